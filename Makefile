@@ -171,6 +171,7 @@ lint:
 	$(CARGO) fmt --all --check
 	$(CARGO) clippy --workspace --all-targets -- -D warnings
 	RUSTDOCFLAGS="-D warnings" $(CARGO) doc --workspace --no-deps
+	sh scripts/lint-scripts
 
 clean:
 	$(CARGO) clean

@@ -112,7 +112,7 @@ def whole(c, seconds, chosen, note):
 
 
 def run(arguments, products):
-    found = {product: {} for product in products}
+    found: dict[str, dict] = {product: {} for product in products}
     for number in range(arguments.rounds):
         for product, command in products.items():
             def note(key, value, product=product):

@@ -111,7 +111,7 @@ def quiet(cluster, arguments, note):
 
 
 def run(arguments, products, chosen):
-    found = {product: {} for product in products}
+    found: dict[str, dict] = {product: {} for product in products}
 
     def noting(product):
         def note(key, value):

@@ -1,5 +1,6 @@
 """The clients of a measurement: one that writes to whichever node takes it and remembers every acknowledgement, and pgbench."""
 
+import itertools
 import os
 import signal
 import subprocess
@@ -51,7 +52,7 @@ class Client:
     def longest_gap(self, since, until=float("inf")):
         """The longest time without an acknowledged write: its begin, its end, and who ended it."""
         acks = sorted(ack for ack in list(self.acks) if since <= ack[0] <= until)
-        pairs = [(before, after, by) for (before, _), (after, by) in zip(acks, acks[1:])]
+        pairs = [(before, after, by) for (before, _), (after, by) in itertools.pairwise(acks)]
         return max(pairs, key=lambda pair: pair[1] - pair[0])
 
     def wait_for_write(self, after, seconds, by=None):

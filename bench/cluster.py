@@ -20,9 +20,9 @@ PASSWORD = "bench"
 
 
 class Cluster:
-    def __init__(self, product, command, timing, home):
+    def __init__(self, product, command, timing, home, etcd_type=Etcd):
         self.product, self.command, self.timing, self.home = product, command, timing, home
-        self.etcd = Etcd(home)
+        self.etcd = etcd_type(home)
         self.nodes = [Node(self, n) for n in range(1, NODES + 1)]
         self.wait(self.etcd.serves, 30, "etcd serves")
 

@@ -16,7 +16,6 @@ import tempfile
 import time
 import urllib.request
 
-import cluster as clusters
 import report
 from client import Client
 from cluster import Cluster, both
@@ -102,8 +101,9 @@ def renewals(node):
     """The times of renewals so far: how many took no longer than each bound."""
     found = {}
     for name, value in series(f"http://127.0.0.1:{node.rest}").items():
-        if name.startswith("pgherd_dcs_seconds_bucket") and 'request="renew"' in name:
-            found[float(re.search(r'le="([^"]+)"', name).group(1).replace("+Inf", "inf"))] = value
+        bound = re.search(r'le="([^"]+)"', name)
+        if bound and name.startswith("pgherd_dcs_seconds_bucket") and 'request="renew"' in name:
+            found[float(bound[1])] = value
     return found
 
 
@@ -130,7 +130,8 @@ def lost_together(cluster, rounds):
     """The primary's node dies at the same time as a member of etcd that follows, and as the one that leads: how long writes stopped."""
     cluster.start()
     cluster.settle()
-    client, stopped = Client(cluster), {False: [], True: []}
+    client = Client(cluster)
+    stopped: dict[bool, list[float]] = {False: [], True: []}
     try:
         for number in range(2 * rounds):
             leads = number % 2 == 1
@@ -155,8 +156,7 @@ def lost_together(cluster, rounds):
 def made(product, command, timing, etcd, measure):
     home = tempfile.mkdtemp(prefix="pgherd-bench-")
     os.chmod(home, 0o755)
-    clusters.Etcd = etcd
-    cluster = Cluster(product, command(home), timing, home)
+    cluster = Cluster(product, command(home), timing, home, etcd)
     try:
         return measure(cluster)
     finally:

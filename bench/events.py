@@ -91,8 +91,7 @@ def second_synchronous_standby(cluster, client):
     def cause():
         for wanted in (2, 1):
             cluster.configure({"synchronous_node_count": wanted})
-            counted = lambda: sum(n.check("/sync") for n in cluster.nodes) == wanted
-            cluster.wait(counted, 60, f"{wanted} synchronous standbys")
+            cluster.wait(lambda: sum(n.check("/sync") for n in cluster.nodes) == wanted, 60, f"{wanted} synchronous standbys")
         return {primary.name}
 
     return longest_pause(cluster, client, cause)
@@ -218,8 +217,11 @@ def takes_part_early(cluster, node):
 
 def early_death(cluster, client, standbys, freezes):
     """In a synchronous mode the primary's node dies or stands still, and its lease lives on: the time to the first write elsewhere."""
+
+    def ready():
+        return len(synchronous_standbys(cluster)) == standbys and all(takes_part_early(cluster, node) for node in cluster.nodes)
+
     cluster.settle()
-    ready = lambda: len(synchronous_standbys(cluster)) == standbys and all(takes_part_early(cluster, node) for node in cluster.nodes)
     cluster.wait(ready, 60, f"{standbys} synchronous standbys")
     client.wait_for_write(time.monotonic(), 60)
     # the standbys ask the primary twice a second, and it dies at any moment between two questions
@@ -239,7 +241,7 @@ def idle(cluster, settle_s, seconds):
     before, begun = [n.usage()[0] for n in cluster.nodes], time.monotonic()
     time.sleep(seconds)
     after, passed = [n.usage() for n in cluster.nodes], time.monotonic() - begun
-    cpu = [(a[0] - b) * 60 / passed for a, b in zip(after, before)]
+    cpu = [(a[0] - b) * 60 / passed for a, b in zip(after, before, strict=True)]
     return max(cpu), max(a[1] for a in after)
 
 

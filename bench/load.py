@@ -59,18 +59,18 @@ class Followers:
             if b" 200 " not in head.splitlines()[0]:
                 raise SystemExit(f"bench: {head!r}")
             s.setblocking(False)
-            self.selector.register(s, selectors.EVENT_READ)
+            self.selector.register(s, selectors.EVENT_READ, data=s)
 
     def until_all_have(self, word, seconds):
         """When the last of them had it, by the monotonic clock."""
         left, deadline = set(self.sockets), time.monotonic() + seconds
         while left and time.monotonic() < deadline:
             for key, _ in self.selector.select(1):
-                received = key.fileobj.recv(1 << 16)
+                received = key.data.recv(1 << 16)
                 if not received:
                     raise SystemExit("bench: a connection that followed events was closed")
                 if word in received:
-                    left.discard(key.fileobj)
+                    left.discard(key.data)
         if left:
             raise SystemExit(f"bench: {len(left)} of {len(self.sockets)} had no event after {seconds} s")
         return time.monotonic()

@@ -137,6 +137,12 @@ class Node:
     def data(self):
         return f"{self.home}/data"
 
+    @property
+    def started_agent(self):
+        if self.agent is None:
+            raise SystemExit(f"bench: the agent of {self.name} was never started")
+        return self.agent
+
     def ports(self):
         return free_port(), free_port()
 
@@ -201,14 +207,14 @@ class Node:
     def send_all(self, number):
         """This signal for agent, guard and every process of PostgreSQL, at once."""
         pids = self.guard_pids() + self.postgres_pids()
-        for pid in [self.agent.pid, *pids]:
+        for pid in [self.started_agent.pid, *pids]:
             with contextlib.suppress(ProcessLookupError):
                 os.kill(pid, number)
 
     def kill(self):
         """The death of the node."""
         self.send_all(signal.SIGKILL)
-        self.agent.wait()
+        self.started_agent.wait()
 
     def end(self):
         """The agent ends in order, and whatever is left is killed."""
@@ -228,9 +234,9 @@ class Node:
         self.send_all(signal.SIGCONT)
 
     def usage(self):
-        with open(f"/proc/{self.agent.pid}/stat") as f:
+        with open(f"/proc/{self.started_agent.pid}/stat") as f:
             fields = f.read().rsplit(")", 1)[1].split()
-        with open(f"/proc/{self.agent.pid}/status") as f:
+        with open(f"/proc/{self.started_agent.pid}/status") as f:
             rss = next(int(line.split()[1]) for line in f if line.startswith("VmRSS"))
         return (int(fields[11]) + int(fields[12])) / TICKS, rss / 1024
 

@@ -42,7 +42,7 @@ class Node(world.Node):
 
     def kill(self):
         kill_all(self.processes)
-        self.agent.wait()
+        self.started_agent.wait()
 
     def freeze(self):
         freeze_all(self.processes)

@@ -1,6 +1,7 @@
 """Who looks on while a cluster suffers: clients that write, each by its own way to the primary, and a watch at each node that asks its
 PostgreSQL whether it is a primary."""
 
+import abc
 import contextlib
 import itertools
 import logging
@@ -31,10 +32,14 @@ END_S = 2 * ANSWER_S
 logging.getLogger("psycopg").setLevel(logging.ERROR)
 
 
-class Observer:
+class Observer(abc.ABC):
     def __init__(self):
         self.end = threading.Event()
         self.thread = threading.Thread(target=self.run, daemon=True)
+
+    @abc.abstractmethod
+    def run(self):
+        """Works on its own thread until `end` is set."""
 
 
 @dataclass
@@ -56,9 +61,9 @@ class Client(Observer):
         enter(self.namespace)
         while not self.end.is_set():
             try:
-                self.connect()
+                connection = self.connect()
                 while not self.end.is_set():
-                    self.write()
+                    self.write(connection)
                     self.end.wait(AFTER_ACK_S)
             except psycopg.Error as error:
                 self.failures.append(Failure(time.monotonic(), str(error).strip()))
@@ -71,12 +76,13 @@ class Client(Observer):
         # PgBouncer may take each transaction to another connection, where a prepared statement is unknown
         self.connection = psycopg.connect(self.settings, autocommit=True, prepare_threshold=None)
         self.connection.add_notice_handler(lambda notice: self.warnings.append(notice.message_primary))
+        return self.connection
 
-    def write(self):
+    def write(self, connection):
         number = next(self.numbers)
         self.asked_at = time.monotonic()
         try:
-            self.connection.execute("INSERT INTO ledger VALUES (%s)", (number,))
+            connection.execute("INSERT INTO ledger VALUES (%s)", (number,))
         finally:
             self.asked_at = None
         # PostgreSQL warns that it did not wait for standbys: such a commit is not a promise
@@ -89,7 +95,7 @@ class Client(Observer):
     def give_up(self):
         """Closes the connection if the client has waited for an answer for too long."""
         asked_at, connection = self.asked_at, self.connection
-        if asked_at and time.monotonic() > asked_at + ANSWER_S:
+        if asked_at and connection and time.monotonic() > asked_at + ANSWER_S:
             with contextlib.suppress(OSError, psycopg.Error), socket.socket(fileno=os.dup(connection.fileno())) as link:
                 link.shutdown(socket.SHUT_RDWR)
 
@@ -122,20 +128,20 @@ class Watch(Observer):
 
     def __init__(self, node):
         super().__init__()
-        self.node, self.looks, self.connection = node, [], None
+        self.node, self.looks = node, []
 
     def run(self):
         settings = f"host={self.node.home} port={self.node.port} user=postgres dbname=postgres connect_timeout=2"
         while not self.end.is_set():
-            with contextlib.suppress(psycopg.Error), psycopg.connect(settings, autocommit=True) as self.connection:
+            with contextlib.suppress(psycopg.Error), psycopg.connect(settings, autocommit=True) as connection:
                 while not self.end.is_set():
-                    self.look()
+                    self.look(connection)
                     self.end.wait(LOOK_S)
             self.end.wait(LOOK_S)
 
-    def look(self):
+    def look(self, connection):
         asked_at = time.monotonic()
-        is_standby, started = self.connection.execute("SELECT pg_is_in_recovery(), pg_postmaster_start_time()::text").fetchone()
+        is_standby, started = connection.execute("SELECT pg_is_in_recovery(), pg_postmaster_start_time()::text").fetchone()
         if not is_standby:
             self.looks.append(Look(asked_at, time.monotonic(), started))
 

@@ -8,5 +8,5 @@ LOGIN = ("operator", "let-me-in")
 class WithLogin(Cluster):
     def node_settings(self, node):
         settings = super().node_settings(node)
-        settings["restapi"]["authentication"] = dict(zip(("username", "password"), LOGIN))
+        settings["restapi"]["authentication"] = dict(zip(("username", "password"), LOGIN, strict=True))
         return settings

@@ -98,7 +98,8 @@ def moves(cluster, writers, old, cut, mend):
     late, first = writers.of(old, begun), writers.of(new, begun)[0][0]
     check("the old primary went on for a while, with a client beside it", late)
     check("no write of the old primary was acknowledged after the new one's first", late[-1][0] < first, (late[-1][0], first))
-    print(f"    {old.name} acknowledged {len(late)} writes while it was cut off, the last {first - late[-1][0]:.3f} s before the first of {new.name}", flush=True)
+    print(f"    {old.name} acknowledged {len(late)} writes while it was cut off, the last {first - late[-1][0]:.3f} s before the first of {new.name}",
+          flush=True)
     mend()
     eventually(f"{old.name} follows {new.name}", lambda: cluster.complete() is new)
     check("the old primary acknowledged nothing more", writers.of(old, begun)[-1] == late[-1])
