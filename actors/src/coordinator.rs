@@ -67,7 +67,8 @@ pub struct Coordinator {
     askers: early::Askers,
     etcd_look: early::EtcdLook,
     waiting: requests::Waiting,
-    alarm: Option<SpawnHandle>,
+    /// The time of the next decision, and the task that waits for it.
+    alarm: Option<(Instant, SpawnHandle)>,
     last_logged: Option<(String, Instant)>,
     dcs_last_seen: pgherd_types::WallTime,
     dcs_survey: pgherd_types::DcsSurvey,
@@ -316,15 +317,19 @@ impl Coordinator {
     }
 
     fn set_alarm(&mut self, at: Instant, now: Instant, ctx: &mut Context<Self>) {
-        if let Some(alarm) = self.alarm.take() {
-            ctx.cancel_future(alarm);
+        let at = at.max(now + Duration::from_millis(1));
+        if let Some((set_for, task)) = self.alarm {
+            if set_for == at {
+                return;
+            }
+            ctx.cancel_future(task);
         }
-        // This timer stops while the machine is suspended, and may be late afterwards. That is
-        // acceptable here: the fence has its own clock.
-        let wait = now.until(at).max(Duration::from_millis(1));
-        self.alarm = Some(ctx.run_later(wait, |coordinator, ctx| {
-            coordinator.act(pgherd_clock::now(), ctx)
+        let alarm = pgherd_clock::sleep_until(at).into_actor(self);
+        let task = ctx.spawn(alarm.map(|(), coordinator, ctx| {
+            coordinator.alarm = None;
+            coordinator.act(pgherd_clock::now(), ctx);
         }));
+        self.alarm = Some((at, task));
     }
 
     /// Ends the process: either the shutdown is complete, or this agent cannot manage the server.

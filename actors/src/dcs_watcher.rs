@@ -11,6 +11,7 @@ mod watch_link;
 use crate::mailbox::MAILBOX_CAPACITY;
 use actix::prelude::*;
 use lease_manager::{LeaseManager, OwnMember};
+use pgherd_clock::Cadence;
 use pgherd_dcs::{Dcs, EtcdOptions};
 use pgherd_kernel::Me;
 use pgherd_protocol::coordinator::{ClusterObserved, DcsLost, DcsSurveyed};
@@ -113,6 +114,12 @@ impl DcsWatcher {
         }
     }
 
+    /// Lets renewals set this cadence, and the regular readings follow it.
+    pub fn in_cadence(self, cadence: Cadence) -> Self {
+        self.reader.follow(cadence);
+        self
+    }
+
     /// Adds receivers for the state of etcd, and for the reason if this agent must end.
     pub fn telling(
         mut self,
@@ -168,6 +175,7 @@ impl Drop for DcsWatcher {
 impl Handler<RenewLease> for DcsWatcher {
     type Result = ResponseFuture<Result<Renewed, DcsError>>;
     fn handle(&mut self, message: RenewLease, _: &mut Self::Context) -> Self::Result {
+        self.reader.renewing();
         let leases = self.leases.clone();
         let RenewLease {
             prove_leader,

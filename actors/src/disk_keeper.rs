@@ -1,69 +1,71 @@
-//! Tells the coordinator, and whoever reads the log, how the file systems of data and WAL are. This is a thread of its own, because the
-//! threads that write there may hang, and somebody has to notice. It touches no disk itself.
+//! Checks the file systems of data and WAL, and reports to the coordinator and the log how they are. This task touches no disk itself:
+//! the threads that write there may hang.
 
 use actix::prelude::Recipient;
+use arc_swap::ArcSwap;
+use pgherd_clock::Cadence;
 use pgherd_disks::Disks;
 use pgherd_postgres::Postgres;
 use pgherd_protocol::coordinator::DisksChanged;
-use pgherd_types::{Disk, DiskTrouble, DiskUse, Instant};
+use pgherd_types::{Disk, DiskTrouble, DiskUse, NodeStatus, Settings};
 use std::collections::BTreeMap;
+use std::sync::Arc;
 use std::time::Duration;
 
-const LOOK_EVERY: Duration = Duration::from_secs(1);
-/// How often free space alone is reported.
-const REPORT_EVERY: Duration = Duration::from_secs(10);
+/// The longest time between two checks of disks that are in order.
+const INTERVAL_IN_ORDER: Duration = Duration::from_secs(10);
+/// The same while a disk is in trouble, or nothing is known about it.
+const INTERVAL_IN_TROUBLE: Duration = Duration::from_secs(3);
+const INTERVAL_MIN: Duration = Duration::from_secs(1);
 
-/// Starts the threads. They end with the process; this one also with the coordinator.
-pub fn start(server: &Postgres, to: Recipient<DisksChanged>) {
-    let (data_dir, state_dir) = (&server.options().data_dir, server.state_dir().path());
-    let keep = |disks| {
-        let mut keeper = Keeper::new(to);
-        std::thread::Builder::new()
-            .name("disks".to_owned())
-            .stack_size(256 << 10)
-            .spawn(move || keeper.keep(disks))
+/// Starts the task and its threads. They end with the coordinator. Needs a running actix system.
+pub fn start(
+    server: &Postgres,
+    status: Arc<ArcSwap<NodeStatus>>,
+    cadence: Cadence,
+    to: Recipient<DisksChanged>,
+) {
+    let keeper = Keeper {
+        to,
+        status,
+        reported: Vec::new(),
+        troubles: BTreeMap::new(),
     };
-    if let Err(e) = Disks::watch(data_dir, state_dir).and_then(keep) {
-        log::error!(
+    match Disks::watch(
+        &server.options().data_dir,
+        server.state_dir().path(),
+        cadence,
+    ) {
+        Ok(disks) => drop(actix_rt::spawn(keeper.keep(disks))),
+        Err(e) => log::error!(
             "cannot start the threads that check the disks: {e}; a full disk is not reported"
-        );
+        ),
     }
 }
 
 struct Keeper {
     to: Recipient<DisksChanged>,
+    /// Has the settings in force.
+    status: Arc<ArcSwap<NodeStatus>>,
     reported: Vec<Disk>,
-    reported_at: Instant,
     /// What was logged last.
     troubles: BTreeMap<DiskUse, DiskTrouble>,
 }
 
 impl Keeper {
-    fn new(to: Recipient<DisksChanged>) -> Self {
-        Self {
-            to,
-            reported: Vec::new(),
-            reported_at: Instant::default(),
-            troubles: BTreeMap::new(),
-        }
-    }
-
-    fn keep(&mut self, mut disks: Disks) {
+    async fn keep(mut self, mut disks: Disks) {
         while self.to.connected() {
-            let now = pgherd_clock::boottime();
-            let found = disks.look(now);
+            let interval = interval(&self.status.load().settings, &self.reported);
+            let found = disks.next_check(interval).await;
             self.log(&found);
-            self.report(found, now);
-            std::thread::sleep(LOOK_EVERY);
+            self.report(found);
         }
     }
 
-    fn report(&mut self, found: Vec<Disk>, now: Instant) {
-        let is_due = now.since(self.reported_at) >= REPORT_EVERY;
-        let has_news = without_numbers(&found) != without_numbers(&self.reported);
-        let message = DisksChanged(found.clone());
-        if (is_due || has_news) && crate::mailbox::try_send(&self.to, message) {
-            (self.reported, self.reported_at) = (found, now);
+    fn report(&mut self, found: Vec<Disk>) {
+        if found != self.reported && crate::mailbox::try_send(&self.to, DisksChanged(found.clone()))
+        {
+            self.reported = found;
         }
     }
 
@@ -89,16 +91,19 @@ impl Keeper {
     }
 }
 
-/// What is worth a message at once.
-fn without_numbers(disks: &[Disk]) -> Vec<Disk> {
-    let without = |disk: &Disk| {
-        let mut disk = disk.clone();
-        if let Some(room) = &mut disk.room {
-            (room.free_bytes, room.total_bytes) = (0, 0);
-        }
-        disk
+/// The time between two checks. A silence is timed from the last check before it, so it may be shorter by one interval than it seems.
+/// When the renewals stop, more than a third of the lease is left. So a disk that is back within the timeout never costs the lead.
+fn interval(settings: &Settings, disks: &[Disk]) -> Duration {
+    let is_in_order = !disks.is_empty() && disks.iter().all(|disk| disk.trouble().is_none());
+    let longest = if is_in_order {
+        INTERVAL_IN_ORDER
+    } else {
+        INTERVAL_IN_TROUBLE
     };
-    disks.iter().map(without).collect()
+    if settings.disk_stall_timeout.is_zero() {
+        return longest;
+    }
+    (settings.disk_stall_timeout.min(settings.ttl) / 3).clamp(INTERVAL_MIN, longest)
 }
 
 fn advice(trouble: DiskTrouble) -> &'static str {
@@ -109,5 +114,41 @@ fn advice(trouble: DiskTrouble) -> &'static str {
             "check the device, and whether its file system has become read-only"
         }
         DiskTrouble::Silent => "check the storage: commits may hang",
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use pgherd_types::Instant;
+
+    fn interval_s(ttl_s: u64, timeout_s: u64, disks: &[Disk]) -> u64 {
+        let settings = Settings {
+            ttl: Duration::from_secs(ttl_s),
+            disk_stall_timeout: Duration::from_secs(timeout_s),
+            ..Settings::default()
+        };
+        interval(&settings, disks).as_secs()
+    }
+
+    #[test]
+    fn three_checks_fit_into_the_timeout_and_into_the_lease() {
+        let in_order = [Disk::default()];
+        assert_eq!(interval_s(30, 30, &in_order), 10);
+        assert_eq!(interval_s(30, 12, &in_order), 4);
+        assert_eq!(interval_s(6, 30, &in_order), 2);
+        assert_eq!(interval_s(30, 1, &in_order), 1);
+        assert_eq!(interval_s(300, 300, &in_order), 10);
+        assert_eq!(interval_s(6, 0, &in_order), 10, "only warnings are wanted");
+    }
+
+    #[test]
+    fn a_disk_in_trouble_or_an_unknown_one_is_checked_more_often() {
+        let silent = Disk {
+            silent_since: Some(Instant::default()),
+            ..Disk::default()
+        };
+        assert_eq!(interval_s(30, 30, &[Disk::default(), silent]), 3);
+        assert_eq!(interval_s(30, 30, &[]), 3);
     }
 }

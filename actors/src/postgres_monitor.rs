@@ -3,6 +3,7 @@
 
 use crate::walsender_watch::{Change, WalsenderWatch};
 use actix::prelude::*;
+use pgherd_clock::{Cadence, boottime, sleep_until};
 use pgherd_postgres::{
     Observation, PidFd, Postgres, Postmaster, find_wal_end, needs_wal_end, observe,
 };
@@ -30,6 +31,7 @@ pub struct PostgresMonitor {
     server: Arc<Postgres>,
     observed: Recipient<PostgresObserved>,
     every: Duration,
+    cadence: Cadence,
     observing: bool,
     observe_again: bool,
     next_observation: Option<SpawnHandle>,
@@ -58,6 +60,7 @@ impl PostgresMonitor {
             server,
             observed,
             every,
+            cadence: Cadence::default(),
             observing,
             observe_again,
             next_observation: None,
@@ -67,6 +70,11 @@ impl PostgresMonitor {
             hung: None,
             last_data: None,
         }
+    }
+
+    /// Lets the regular observations of a running server follow this cadence.
+    pub fn in_cadence(self, cadence: Cadence) -> Self {
+        Self { cadence, ..self }
     }
 
     fn look(&mut self, ctx: &mut Context<Self>) {
@@ -125,14 +133,16 @@ impl PostgresMonitor {
 
     fn schedule(&mut self, state: &PostgresState, ctx: &mut Context<Self>) {
         let cut_off = |running: &RunningServer| running.upstream.is_some() && !running.streaming;
-        let pause = match &state.server {
+        let now = boottime();
+        let due_at = match &state.server {
             Server::Running(running) if running.in_recovery && cut_off(running) => {
-                self.every.min(INTERVAL_NOT_STREAMING)
+                now + self.every.min(INTERVAL_NOT_STREAMING)
             }
-            Server::Running(_) => self.every,
-            _ => self.every.min(INTERVAL_NOT_RUNNING),
+            Server::Running(_) => self.cadence.next_after(now, self.every),
+            _ => now + self.every.min(INTERVAL_NOT_RUNNING),
         };
-        let next = ctx.run_later(pause, |monitor, ctx| monitor.look(ctx));
+        let due = sleep_until(due_at).into_actor(self);
+        let next = ctx.spawn(due.map(|(), monitor, ctx| monitor.look(ctx)));
         if let Some(old) = self.next_observation.replace(next) {
             ctx.cancel_future(old);
         }

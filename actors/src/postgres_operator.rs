@@ -21,10 +21,6 @@ use pgherd_protocol::postgres_operator::{
 };
 use pgherd_types::{Operation, OperationEnd, OperationId, StopMode};
 use std::sync::Arc;
-use std::time::Duration;
-
-/// How often to ask whether a failed trial start is due again.
-const TRIAL_CHECK_INTERVAL: Duration = Duration::from_secs(5);
 
 pub struct PostgresOperator {
     server: Arc<Postgres>,
@@ -227,7 +223,7 @@ impl Actor for PostgresOperator {
     type Context = Context<Self>;
     fn started(&mut self, ctx: &mut Self::Context) {
         ctx.set_mailbox_capacity(crate::mailbox::MAILBOX_CAPACITY);
-        ctx.run_interval(TRIAL_CHECK_INTERVAL, Self::repeat_failed_trial);
+        self.watch_failed_trials(ctx);
     }
 }
 

@@ -20,6 +20,7 @@ use crate::start_up::Inherited;
 use crate::sync_manager::SyncManager;
 use actix::prelude::*;
 use arc_swap::ArcSwap;
+use pgherd_clock::Cadence;
 use pgherd_dcs::{EtcdOptions, Layout};
 use pgherd_kernel::View;
 use pgherd_kernel::poolers::PoolerMemory;
@@ -193,7 +194,6 @@ pub fn start(parts: NodeParts) -> RunningNode {
             .inherited
             .addresses
             .report_to(ctx.address().recipient());
-        disk_keeper::start(&parts.postgres, ctx.address().recipient());
         let fresh = View::new(
             parts.me,
             settings,
@@ -310,9 +310,18 @@ fn links(
         coordinator.clone().recipient(),
         coordinator.clone().recipient(),
     );
-    let me = parts.me.clone();
+    let cadence = Cadence::default();
+    disk_keeper::start(
+        &parts.postgres,
+        parts.status.clone(),
+        cadence.clone(),
+        coordinator.clone().recipient(),
+    );
+    let (me, renewals) = (parts.me.clone(), cadence.clone());
     let watcher = DcsWatcher::start_in_arbiter(dcs_thread, move |_| {
-        DcsWatcher::new(&options, observed, lost).telling(&me, surveyed, refuses)
+        DcsWatcher::new(&options, observed, lost)
+            .in_cadence(renewals)
+            .telling(&me, surveyed, refuses)
     });
     let peers = parts.peers.clone();
     let prober = PeerProber::start_in_arbiter(dcs_thread, move |_| {
@@ -331,7 +340,7 @@ fn links(
     let (promoted, sync_aligned) = (coordinator.clone().recipient(), coordinator.recipient());
     let (one, two, three, four) = (server(), server(), server(), server());
     let monitor = PostgresMonitor::start_in_arbiter(postgres_thread, move |_| {
-        PostgresMonitor::new(one, looked, loop_wait)
+        PostgresMonitor::new(one, looked, loop_wait).in_cadence(cadence)
     });
     let (guarded, watchdog) = (
         parts.inherited.fence.guarded(),

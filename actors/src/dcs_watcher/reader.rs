@@ -8,7 +8,7 @@
 
 use crate::mailbox::{send, try_send};
 use actix::prelude::*;
-use pgherd_clock::boottime;
+use pgherd_clock::{Cadence, boottime, left_until};
 use pgherd_dcs::{Complaint, Dcs, Reading};
 use pgherd_protocol::coordinator::{ClusterObserved, DcsLost};
 use pgherd_protocol::dcs_watcher::ChangeTimes;
@@ -30,6 +30,7 @@ pub(super) struct Reader {
     observed: Recipient<ClusterObserved>,
     lost: Recipient<DcsLost>,
     times: Cell<ChangeTimes>,
+    cadence: RefCell<Cadence>,
     wake: Notify,
     /// Read at least up to this revision.
     wanted: Cell<i64>,
@@ -42,6 +43,7 @@ pub(super) struct Reader {
     overdue: Cell<i64>,
     overdue_check: Cell<bool>,
     missed_change: Rc<Notify>,
+    /// The cluster, and when it is to be published again even if it has not changed.
     published: RefCell<Option<(Arc<Cluster>, Instant)>>,
     reported: RefCell<BTreeMap<String, i64>>,
 }
@@ -65,6 +67,7 @@ impl Reader {
             observed,
             lost,
             times: Cell::new(times),
+            cadence: RefCell::default(),
             wake: Notify::new(),
             wanted: Cell::new(0),
             wanted_anyhow: Cell::new(false),
@@ -91,8 +94,21 @@ impl Reader {
         self.missed_change.clone()
     }
 
+    pub fn follow(&self, cadence: Cadence) {
+        self.cadence.replace(cadence);
+    }
+
+    /// The lease is being renewed. Later readings come together with the renewals.
+    pub fn renewing(&self) {
+        let loop_wait = self.times.get().loop_wait;
+        self.cadence.borrow().renewing(loop_wait, boottime());
+    }
+
     pub fn change_times(&self, times: ChangeTimes) {
-        self.times.set(times);
+        let before = self.times.replace(times);
+        if let Some((_, due_at)) = &mut *self.published.borrow_mut() {
+            *due_at = (*due_at + times.loop_wait).minus(before.loop_wait);
+        }
         self.request_reading();
     }
 
@@ -124,7 +140,7 @@ impl Reader {
         }
         let reader = self.clone();
         actix_rt::spawn(async move {
-            tokio::time::sleep(SECOND).await;
+            pgherd_clock::sleep_until(boottime() + SECOND).await;
             reader.overdue_check.set(false);
             if !reader.knows_of(revision) {
                 reader.overdue.set(revision);
@@ -167,7 +183,7 @@ impl Reader {
                 self.wake.notified().await;
             }
         };
-        let _ = tokio::time::timeout(again_in, wanted).await;
+        pgherd_clock::timeout(again_in, wanted).await;
     }
 
     /// Handles a reading. Returns when to read again if nothing is reported before.
@@ -181,13 +197,11 @@ impl Reader {
                 read_at.since(outage.since).as_secs_f64()
             );
         }
-        let loop_wait = self.times.get().loop_wait;
-        let last = self.published.borrow().clone();
-        let unchanged_since =
-            last.filter(|(cluster, _)| outage.is_none() && same(cluster, &reading.cluster));
-        let due = unchanged_since.map_or(Duration::ZERO, |(_, at)| read_at.until(at + loop_wait));
-        if !due.is_zero() {
-            return due;
+        if let Some((cluster, due_at)) = &*self.published.borrow() {
+            let is_unchanged = outage.is_none() && same(cluster, &reading.cluster);
+            if is_unchanged && read_at < *due_at {
+                return left_until(*due_at);
+            }
         }
         let cluster = Arc::new(reading.cluster);
         if try_send(
@@ -197,8 +211,10 @@ impl Reader {
                 read_at,
             },
         ) {
-            self.published.replace(Some((cluster, read_at)));
-            return loop_wait;
+            let loop_wait = self.times.get().loop_wait;
+            let due_at = self.cadence.borrow().next_after(boottime(), loop_wait);
+            self.published.replace(Some((cluster, due_at)));
+            return left_until(due_at);
         }
         self.published.replace(None);
         PAUSE.0

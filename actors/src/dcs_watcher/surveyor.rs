@@ -56,7 +56,7 @@ impl Surveyor {
                     AFTER_FAILURE
                 }
             };
-            let _ = tokio::time::timeout(pause, self.leases.lead_changed()).await;
+            pgherd_clock::timeout(pause, self.leases.lead_changed()).await;
         }
     }
 

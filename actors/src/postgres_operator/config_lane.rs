@@ -17,8 +17,12 @@ use pgherd_protocol::postgres_operator::{
 };
 use pgherd_types::PostgresState;
 use std::sync::Arc;
+use std::time::Duration;
 use tokio::sync::oneshot;
 use tokio::task::spawn_blocking;
+
+/// How often to ask whether a failed trial start is due again.
+const TRIAL_CHECK_INTERVAL: Duration = Duration::from_secs(5);
 
 /// The configuration changes that wait.
 #[derive(Default)]
@@ -130,8 +134,21 @@ impl PostgresOperator {
 }
 
 impl PostgresOperator {
+    /// Runs as long as the operator, and sleeps while no trial has failed.
+    pub(super) fn watch_failed_trials(&mut self, ctx: &mut Context<Self>) {
+        let server = self.server.clone();
+        let due = async move {
+            server.until_next_start_is_refused().await;
+            tokio::time::sleep(TRIAL_CHECK_INTERVAL).await;
+        };
+        ctx.spawn(due.into_actor(self).map(|(), operator, ctx| {
+            operator.repeat_failed_trial(ctx);
+            operator.watch_failed_trials(ctx);
+        }));
+    }
+
     /// Repeats a failed check whether PostgreSQL would start again: a missing library may have been installed.
-    pub(super) fn repeat_failed_trial(&mut self, ctx: &mut Context<Self>) {
+    fn repeat_failed_trial(&mut self, ctx: &mut Context<Self>) {
         if !self.config.busy && self.server.next_start_is_to_be_tried() {
             let (nobody, _) = oneshot::channel();
             self.config.asked.push(Asked {

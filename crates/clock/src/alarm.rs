@@ -1,19 +1,16 @@
 //! A thread's alarm on the boot-time clock: it rings during or right after a suspend, when every timer that stands
 //! still with the machine would be late, and needs no periodic wake-ups.
 
+use crate::timer::Timer;
 use pgherd_types::Instant;
 use rustix::event::{EventfdFlags, PollFd, PollFlags, eventfd, poll};
 use rustix::fd::{BorrowedFd, OwnedFd};
 use rustix::io::{Errno, read, write};
-use rustix::time::{
-    Itimerspec, TimerfdClockId, TimerfdFlags, TimerfdTimerFlags, Timespec, timerfd_create,
-    timerfd_settime,
-};
 use std::sync::Arc;
 
 #[derive(Debug)]
 pub struct Alarm {
-    timer: OwnedFd,
+    timer: Timer,
     woken: Arc<OwnedFd>,
 }
 
@@ -31,10 +28,7 @@ impl Waker {
 
 impl Alarm {
     pub fn new() -> std::io::Result<(Self, Waker)> {
-        let timer = timerfd_create(
-            TimerfdClockId::Boottime,
-            TimerfdFlags::CLOEXEC | TimerfdFlags::NONBLOCK,
-        )?;
+        let timer = Timer::new()?;
         let woken = Arc::new(eventfd(0, EventfdFlags::CLOEXEC | EventfdFlags::NONBLOCK)?);
         Ok((
             Self {
@@ -57,22 +51,9 @@ impl Alarm {
         until: Option<Instant>,
         others: &[BorrowedFd<'_>],
     ) -> std::io::Result<()> {
-        // zero would disarm the timer, and a time in the past ends the wait at once
-        let at = until.map_or(0, |at| at.as_millis().max(1));
-        let value = Timespec {
-            tv_sec: i64::try_from(at / 1000).unwrap_or(i64::MAX),
-            tv_nsec: i64::try_from(at % 1000 * 1_000_000).unwrap_or(0),
-        };
-        let once = Itimerspec {
-            it_interval: Timespec {
-                tv_sec: 0,
-                tv_nsec: 0,
-            },
-            it_value: value,
-        };
-        timerfd_settime(&self.timer, TimerfdTimerFlags::ABSTIME, &once)?;
+        self.timer.set(until)?;
         let mut fds = vec![
-            PollFd::new(&self.timer, PollFlags::IN),
+            PollFd::new(&self.timer.fd, PollFlags::IN),
             PollFd::new(&self.woken, PollFlags::IN),
         ];
         fds.extend(others.iter().map(|other| PollFd::new(other, PollFlags::IN)));

@@ -4,10 +4,15 @@
 //! does not. The wall clock is read for people only.
 
 mod alarm;
+mod cadence;
+mod sleep;
+mod timer;
 
 pub use alarm::{Alarm, Waker};
+pub use cadence::Cadence;
 use pgherd_types::{Instant, Now, WallTime, millis};
 use rustix::time::{ClockId, clock_gettime};
+pub use sleep::{sleep_until, timeout};
 use std::sync::LazyLock;
 use std::time::Duration;
 

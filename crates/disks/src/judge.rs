@@ -1,7 +1,7 @@
 //! What the notes of a writer mean. Disks are slow at times: a checkpoint, a backup or another program may keep a single flush waiting
 //! for half a minute. So a disk is silent only as long as nothing at all reaches it, whoever writes.
 
-use crate::writer::{EVERY, Notes};
+use crate::writer::Notes;
 use pgherd_types::{Disk, DiskRoom, DiskUse, Instant};
 use std::path::Path;
 use std::time::Duration;
@@ -17,57 +17,75 @@ const SHORT_BYTES: u64 = 20 << 30;
 
 pub struct Judge {
     holds: DiskUse,
-    /// How much the device had written at the last look.
-    device_wrote: Option<u64>,
-    /// Something reached the disk, or nobody looked.
+    pending: Option<PendingWrite>,
+    is_short: bool,
+}
+
+/// A write that has not returned.
+struct PendingWrite {
+    begun_at: Instant,
+    /// The last time at which something is known to have reached the disk, or at which this process woke up from a halt.
     alive_at: Instant,
     looked_at: Instant,
-    is_short: bool,
+    /// How much the device had written at the last look.
+    device_wrote: Option<u64>,
+}
+
+impl PendingWrite {
+    fn silent_since(&mut self, device_wrote: Option<u64>, now: Instant) -> Option<Instant> {
+        let was_halted = now.since(self.looked_at) >= HALTED;
+        if was_halted || device_wrote != self.device_wrote {
+            self.alive_at = now;
+        }
+        (self.looked_at, self.device_wrote) = (now, device_wrote);
+        // Before the write began, the disk may have had nothing to do.
+        let certainly_silent_since = self.alive_at.max(self.begun_at);
+        (now.since(certainly_silent_since) >= NOTABLE).then_some(self.alive_at)
+    }
 }
 
 impl Judge {
     pub fn new(holds: DiskUse) -> Self {
         Self {
             holds,
-            device_wrote: None,
-            alive_at: Instant::default(),
-            looked_at: Instant::default(),
+            pending: None,
             is_short: false,
         }
     }
 
-    /// `None` while nothing is known, or if there is no such file system.
-    pub fn look(&mut self, notes: &Notes, now: Instant) -> Option<Disk> {
-        let wrote = notes.device.as_deref().and_then(device_wrote);
-        self.judge(notes, wrote, now)
-    }
-
-    fn judge(&mut self, notes: &Notes, device_wrote: Option<u64>, now: Instant) -> Option<Disk> {
-        let was_halted = now.since(self.looked_at) >= HALTED;
-        if was_halted || device_wrote != self.device_wrote {
-            self.alive_at = now;
-        }
-        (self.looked_at, self.device_wrote) = (now, device_wrote);
+    /// `None` while nothing is known, or if there is no such file system. `interval` is the time between two writes.
+    pub fn look(&mut self, notes: &Notes, interval: Duration, now: Instant) -> Option<Disk> {
         if *notes == Notes::default() {
             return None;
         }
-        let silent_since = notes
-            .writes_since
-            .map(|since| self.silent_since(since, notes.written_at))
-            .filter(|since| now.since(*since) >= NOTABLE);
+        let wrote = || notes.device.as_deref().and_then(device_wrote);
         Some(Disk {
             holds: self.holds,
-            silent_since,
+            silent_since: self.silent_since(notes, wrote, interval, now),
             error: notes.error.clone(),
             room: notes.room.map(|(free, total)| self.room(free, total)),
         })
     }
 
-    /// The write began a moment after the last one, so the disk may have fallen silent before it.
-    fn silent_since(&self, writes_since: Instant, written_at: Option<Instant>) -> Instant {
-        let earliest = writes_since.minus(EVERY);
-        let last_write = written_at.unwrap_or(writes_since).max(earliest);
-        last_write.max(self.alive_at)
+    /// The disk may have fallen silent right after the last write, so the silence is timed from there.
+    fn silent_since(
+        &mut self,
+        notes: &Notes,
+        device_wrote: impl FnOnce() -> Option<u64>,
+        interval: Duration,
+        now: Instant,
+    ) -> Option<Instant> {
+        let begun_at = notes.writes_since?;
+        let device_wrote = device_wrote();
+        self.pending.take_if(|known| known.begun_at != begun_at);
+        let last_write = notes.written_at.unwrap_or(begun_at);
+        let pending = self.pending.get_or_insert(PendingWrite {
+            begun_at,
+            alive_at: last_write.max(begun_at.minus(interval)),
+            looked_at: begun_at,
+            device_wrote,
+        });
+        pending.silent_since(device_wrote, now)
     }
 
     /// The warning ends a little later than it begins, so that it does not come and go.
@@ -109,6 +127,8 @@ fn device_wrote(statistics: &Path) -> Option<u64> {
 mod tests {
     use super::*;
 
+    const INTERVAL: Duration = Duration::from_secs(10);
+
     fn at(seconds: u64) -> Instant {
         Instant::from_millis(seconds * 1000)
     }
@@ -129,9 +149,8 @@ mod tests {
         wrote: impl Fn(u64) -> Option<u64>,
     ) -> Option<Instant> {
         seconds
-            .map(|second| judge.judge(notes, wrote(second), at(second)))
-            .last()??
-            .silent_since
+            .map(|second| judge.silent_since(notes, || wrote(second), INTERVAL, at(second)))
+            .last()?
     }
 
     #[test]
@@ -143,9 +162,18 @@ mod tests {
         };
         assert_eq!(watch(&mut judge, &idle, 90..103, |_| Some(7)), None);
         let hangs = writing(103, 100);
-        assert_eq!(watch(&mut judge, &hangs, 103..105, |_| Some(7)), None);
-        let since = watch(&mut judge, &hangs, 105..140, |_| Some(7));
+        assert_eq!(watch(&mut judge, &hangs, 103..108, |_| Some(7)), None);
+        let since = watch(&mut judge, &hangs, 108..140, |_| Some(7));
         assert_eq!(since, Some(at(100)));
+    }
+
+    #[test]
+    fn a_silence_begins_at_most_one_interval_before_the_write() {
+        let mut judge = Judge::new(DiskUse::Data);
+        let since = watch(&mut judge, &writing(110, 100), 111..120, |_| Some(7));
+        assert_eq!(since, Some(at(100)));
+        let after_a_halt = watch(&mut judge, &writing(500, 120), 501..510, |_| Some(9));
+        assert_eq!(after_a_halt, Some(at(490)));
     }
 
     #[test]

@@ -1,8 +1,8 @@
 //! Can the file systems of the data directory and of WAL be written, and how much room do they have?
 //!
 //! A thread for each of them writes a small file there and flushes it, again and again. It may hang in the kernel for as long as the
-//! disk does, and nobody ever waits for it: [`Disks::look`] only compares what it noted last with the clock. No thread is started in
-//! its place.
+//! disk does, and no other thread waits for it: [`Disks::next_check`] compares what it noted last with the clock. No thread is started
+//! in its place.
 //!
 //! Reading order: `place` (where the file is), `writer` (the thread), `judge` (what its notes mean).
 
@@ -11,32 +11,107 @@ mod place;
 mod writer;
 
 use judge::Judge;
+use pgherd_clock::{Cadence, boottime, sleep_until};
 use pgherd_types::{Disk, DiskUse, Instant};
 use std::path::Path;
+use std::time::Duration;
 use writer::Writer;
+
+/// How often the disks are judged while a write is pending.
+const PENDING_INTERVAL: Duration = Duration::from_secs(1);
 
 /// The file systems of one server.
 pub struct Disks {
     watched: Vec<(Writer, Judge)>,
+    cadence: Cadence,
+    /// When the last writes began.
+    begun_at: Option<Instant>,
+    /// The last check did not see the end of all writes.
+    was_pending: bool,
 }
 
 impl Disks {
     /// Starts the threads. Fails only if that is impossible.
-    pub fn watch(data_dir: &Path, state_dir: &Path) -> std::io::Result<Self> {
+    pub fn watch(data_dir: &Path, state_dir: &Path, cadence: Cadence) -> std::io::Result<Self> {
         let start = |holds| -> std::io::Result<_> {
             let writer = Writer::start(holds, data_dir, state_dir)?;
             Ok((writer, Judge::new(holds)))
         };
         Ok(Self {
             watched: vec![start(DiskUse::Data)?, start(DiskUse::Wal)?],
+            cadence,
+            begun_at: None,
+            was_pending: false,
         })
     }
 
-    /// How they are now. Never waits for a disk. To be called about once a second: after a longer pause this process did not run
-    /// either, and nothing is known about the time before.
-    pub fn look(&mut self, now: Instant) -> Vec<Disk> {
-        let look = |(writer, judge): &mut (Writer, Judge)| judge.look(&writer.notes(), now);
+    /// Waits until the next writes are due, and returns how the disks are afterwards. While a write is pending it returns once a
+    /// second. The caller must then call again at once: a longer pause is taken for a halt of this process.
+    pub async fn next_check(&mut self, interval: Duration) -> Vec<Disk> {
+        let due_at = self
+            .begun_at
+            .map_or_else(boottime, |at| self.cadence.next_after(at, interval));
+        if !self.was_pending {
+            sleep_until(due_at).await;
+        }
+        if boottime() >= due_at {
+            self.begin_writes();
+        }
+        let returned = tokio::time::timeout(PENDING_INTERVAL, self.all_returned()).await;
+        self.was_pending = returned.is_err();
+        let now = boottime();
+        let look =
+            |(writer, judge): &mut (Writer, Judge)| judge.look(&writer.notes(), interval, now);
         self.watched.iter_mut().filter_map(look).collect()
+    }
+
+    fn begin_writes(&mut self) {
+        self.begun_at = Some(boottime());
+        for (writer, _) in &mut self.watched {
+            writer.begin();
+        }
+    }
+
+    async fn all_returned(&mut self) {
+        for (writer, _) in &mut self.watched {
+            writer.returned().await;
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::testing::Directory;
+    use rustix::fs::{CWD, Mode, mkfifoat};
+
+    /// To open a pipe without a reader hangs like a write to a frozen disk.
+    #[tokio::test]
+    async fn a_write_that_hangs_is_reported_without_waiting_for_the_next_one() {
+        let directory = Directory::new("hangs");
+        let file = directory.path().join("disk-check");
+        mkfifoat(CWD, &file, Mode::RUSR | Mode::WUSR).unwrap();
+        let mut disks =
+            Disks::watch(directory.path(), directory.path(), Cadence::default()).unwrap();
+        let a_day = Duration::from_secs(86_400);
+        let story = async {
+            for _ in 0..2 {
+                disks.next_check(a_day).await;
+                assert!(disks.was_pending);
+            }
+            let _reader = std::fs::File::open(&file).unwrap();
+            loop {
+                let found = disks.next_check(a_day).await;
+                if !disks.was_pending {
+                    return found;
+                }
+            }
+        };
+        let found = tokio::time::timeout(Duration::from_secs(60), story)
+            .await
+            .unwrap();
+        assert_eq!(found[0].silent_since, None);
+        assert!(found[0].error.is_some(), "a pipe is no file");
     }
 }
 

@@ -9,10 +9,8 @@ use std::io;
 use std::os::unix::fs::{FileExt, OpenOptionsExt};
 use std::path::{Path, PathBuf};
 use std::sync::{Arc, Mutex, PoisonError};
-use std::time::Duration;
+use tokio::sync::{mpsc, oneshot};
 
-/// Pause between two writes.
-pub const EVERY: Duration = Duration::from_secs(3);
 /// PostgreSQL's files grow by pages of 8 KiB. With less room than this they cannot.
 const BYTES: usize = 16 << 10;
 
@@ -35,28 +33,68 @@ pub struct Notes {
     pub device: Option<PathBuf>,
 }
 
-/// The thread's notes. Their lock is held for a copy only, never while something is written.
-#[derive(Clone)]
-pub struct Writer(Arc<Mutex<Notes>>);
+/// The handle of the thread, which ends with it.
+pub struct Writer {
+    notes: SharedNotes,
+    /// Each order is answered when its write has returned.
+    orders: mpsc::Sender<oneshot::Sender<()>>,
+    pending: Option<oneshot::Receiver<()>>,
+}
 
 impl Writer {
     pub fn start(holds: DiskUse, data_dir: &Path, state_dir: &Path) -> io::Result<Self> {
-        let writer = Self(Arc::default());
-        let (own, data_dir, state_dir) =
-            (writer.clone(), data_dir.to_owned(), state_dir.to_owned());
+        let notes = SharedNotes::default();
+        let (orders, mut ordered) = mpsc::channel::<oneshot::Sender<()>>(1);
+        let (own, data_dir, state_dir) = (notes.clone(), data_dir.to_owned(), state_dir.to_owned());
         std::thread::Builder::new()
             .name(format!("disk-{}", holds.as_str()))
             .stack_size(256 << 10)
             .spawn(move || {
-                loop {
+                while let Some(returned) = ordered.blocking_recv() {
                     own.write(holds, &data_dir, &state_dir);
-                    std::thread::sleep(EVERY);
+                    let _ = returned.send(());
                 }
             })?;
-        Ok(writer)
+        Ok(Self {
+            notes,
+            orders,
+            pending: None,
+        })
+    }
+
+    /// Lets the thread write once, unless its last write is still pending.
+    pub fn begin(&mut self) {
+        let (returned, pending) = oneshot::channel();
+        if !self.is_pending() && self.orders.try_send(returned).is_ok() {
+            self.pending = Some(pending);
+        }
+    }
+
+    pub fn is_pending(&self) -> bool {
+        self.pending
+            .as_ref()
+            .is_some_and(|answer| answer.is_empty())
+    }
+
+    /// Waits for the pending write, perhaps for ever. The wait may be canceled and begun again.
+    pub async fn returned(&mut self) {
+        if let Some(answer) = &mut self.pending {
+            let _ = answer.await;
+            self.pending = None;
+        }
     }
 
     pub fn notes(&self) -> Notes {
+        self.notes.get()
+    }
+}
+
+/// The lock is held for a copy only, never while something is written.
+#[derive(Clone, Default)]
+struct SharedNotes(Arc<Mutex<Notes>>);
+
+impl SharedNotes {
+    fn get(&self) -> Notes {
         self.0
             .lock()
             .unwrap_or_else(PoisonError::into_inner)
@@ -144,16 +182,18 @@ mod tests {
     use super::*;
     use crate::testing::Directory;
 
-    #[test]
-    fn a_write_leaves_an_empty_file_and_a_note() {
+    #[tokio::test]
+    async fn a_write_leaves_an_empty_file_and_a_note() {
         let directory = Directory::new("writer");
         let (data_dir, state_dir) = (directory.path().join("pg"), directory.path().join("state"));
-        let writer = Writer(Arc::default());
-        writer.write(DiskUse::Data, &data_dir, &state_dir);
+        let mut writer = Writer::start(DiskUse::Data, &data_dir, &state_dir).unwrap();
+        writer.begin();
+        writer.returned().await;
         assert_eq!(writer.notes(), Notes::default(), "there are no data yet");
         std::fs::create_dir_all(&data_dir).unwrap();
         std::fs::create_dir_all(&state_dir).unwrap();
-        writer.write(DiskUse::Data, &data_dir, &state_dir);
+        writer.begin();
+        writer.returned().await;
         let notes = writer.notes();
         assert!(
             notes.written_at.is_some() && notes.writes_since.is_none() && notes.error.is_none()

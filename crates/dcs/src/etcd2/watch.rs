@@ -8,7 +8,7 @@ use crate::codec::MemberChanges;
 use crate::etcd3::client::Client;
 use crate::etcd3::endpoint::Endpoint;
 use crate::etcd3::request::excerpt;
-use crate::etcd3::watch::{Chunks, HEALTH_CHECK_TIMEOUT, HealthCheck, OPEN_TIMEOUT, SILENCE_MAX};
+use crate::etcd3::watch::{Chunks, HEALTH_CHECK_TIMEOUT, HealthCheck, OPEN_TIMEOUT, next_chunk};
 use crate::port::{Answer, Watch, WatchEnded, WatchEvent};
 use futures_util::StreamExt;
 use pgherd_types::{DcsError, Instant};
@@ -60,23 +60,20 @@ impl Watch for Etcd2Watch {
                 let Some(pending) = &mut self.pending else {
                     return Err(WatchEnded::Broken("it has ended".into()));
                 };
-                match tokio::time::timeout(SILENCE_MAX, pending.chunks.next()).await {
-                    Err(_) => (self.health_check)().await.map_err(WatchEnded::Broken)?,
-                    Ok(Some(Ok(chunk)))
-                        if pending.body.len() + chunk.len() <= EVENT_LIMIT_BYTES =>
-                    {
+                match next_chunk(&mut pending.chunks, &self.health_check).await? {
+                    Some(Ok(chunk)) if pending.body.len() + chunk.len() <= EVENT_LIMIT_BYTES => {
                         pending.body.extend(chunk)
                     }
-                    Ok(Some(Ok(_))) => {
+                    Some(Ok(_)) => {
                         let why = format!("a watch event is larger than {EVENT_LIMIT_BYTES} bytes");
                         return Err(WatchEnded::Broken(why));
                     }
-                    Ok(Some(Err(why))) => {
+                    Some(Err(why)) => {
                         return Err(WatchEnded::Broken(format!(
                             "the watch connection broke: {why}"
                         )));
                     }
-                    Ok(None) => break,
+                    None => break,
                 }
             }
             let body = match self.pending.take() {
@@ -262,7 +259,7 @@ impl Etcd2 {
                     .ok()
                     .flatten()
                 {
-                    Some(status) if status.is_success() => Ok(()),
+                    Some(status) if status.is_success() => Ok(pgherd_clock::boottime()),
                     Some(status) => Err(format!(
                         "{url}: {status}: the member has no leader, and the watch on it is silent"
                     )),

@@ -46,7 +46,7 @@ pub(crate) struct Reply<T = Vec<u8>> {
 pub(crate) struct Client {
     server: SharedServer,
     pub in_force: RefCell<Arc<EtcdServer>>,
-    pub endpoints: Endpoints,
+    pub endpoints: Rc<Endpoints>,
     pub pools: RefCell<Rc<Pools>>,
     pub session: Session,
     pub api: Cell<&'static str>,
@@ -63,7 +63,7 @@ pub(crate) struct Client {
 impl Client {
     pub fn new(server: SharedServer) -> Self {
         let in_force = server.load_full();
-        let endpoints = Endpoints::default();
+        let endpoints = Rc::new(Endpoints::default());
         endpoints.configure(&in_force.endpoints);
         Self {
             pools: RefCell::new(Rc::new(Pools::new(&in_force))),

@@ -24,6 +24,8 @@ struct State {
     configured: Vec<Rc<Endpoint>>,
     discovered: Vec<Rc<Endpoint>>,
     current: Option<Rc<Endpoint>>,
+    /// When `current` answered.
+    answered_at: Instant,
     failed_at: BTreeMap<Rc<Endpoint>, Instant>,
     member_ids: BTreeMap<Rc<Endpoint>, u64>,
 }
@@ -82,9 +84,15 @@ impl Endpoints {
         let mut state = self.0.borrow_mut();
         state.failed_at.remove(endpoint);
         state.current = Some(endpoint.clone());
+        state.answered_at = pgherd_clock::boottime();
         if member != 0 {
             state.member_ids.insert(endpoint.clone(), member);
         }
+    }
+    /// The time of the last answer, if it came from this endpoint.
+    pub fn answered_at(&self, endpoint: &Rc<Endpoint>) -> Option<Instant> {
+        let state = self.0.borrow();
+        (state.current.as_ref() == Some(endpoint)).then_some(state.answered_at)
     }
     pub fn mark_failed(&self, endpoint: &Rc<Endpoint>, now: Instant) {
         self.0.borrow_mut().failed_at.insert(endpoint.clone(), now);

@@ -7,10 +7,11 @@ use super::etcd_error::EtcdError;
 use super::failure::{Failure, from_etcd_error, from_send_error, with_advice};
 use super::session::Token;
 use super::version::api_for;
-use super::watch::{HealthCheck, HealthCheckFuture};
+use super::watch::{HealthCheck, HealthCheckFuture, SILENCE_MAX};
 use super::wire::{TokenReply, parse_header};
 use crate::options::EtcdLogin;
 use crate::port::WatchEnded;
+use pgherd_clock::boottime;
 use std::rc::Rc;
 use std::time::Duration;
 
@@ -206,15 +207,21 @@ impl Client {
     }
 
     /// Requests the version, which needs no other member of etcd. Any answer shows that the process
-    /// is alive.
+    /// is alive, so a recent answer to another request spares this one.
     pub fn health_check(&self, at: &Rc<Endpoint>, timeout: Duration) -> HealthCheck {
         let (http, url) = (self.pools.borrow().http.clone(), format!("{at}/version"));
+        let (endpoints, at) = (self.endpoints.clone(), at.clone());
         Box::new(move || -> HealthCheckFuture {
+            if let Some(answered_at) = endpoints.answered_at(&at)
+                && boottime().since(answered_at) < SILENCE_MAX
+            {
+                return Box::pin(std::future::ready(Ok(answered_at)));
+            }
             let (request, url) = (http.get(&url), url.clone());
             Box::pin(async move {
                 let alive = async { request.send().await.ok()?.body().await.ok() };
                 let answer = tokio::time::timeout(timeout, alive).await.ok().flatten();
-                answer.map(drop).ok_or_else(|| {
+                answer.map(|_| boottime()).ok_or_else(|| {
                     format!("{url} gives no sign of life, and the watch on it is silent")
                 })
             })

@@ -9,7 +9,7 @@ use super::wire::{Framed, WatchFrame, watch_body};
 use crate::codec::MemberChanges;
 use crate::port::{Answer, Watch, WatchEnded, WatchEvent};
 use futures_util::{Stream, StreamExt};
-use pgherd_clock::left_until;
+use pgherd_clock::{boottime, left_until};
 use pgherd_types::{DcsError, Instant};
 use std::collections::VecDeque;
 use std::pin::Pin;
@@ -25,9 +25,23 @@ pub(crate) const HEALTH_CHECK_TIMEOUT: Duration = Duration::from_secs(2);
 pub(crate) type Chunks = Pin<Box<dyn Stream<Item = Result<Vec<u8>, String>>>>;
 
 /// Checks on another connection whether the member of etcd is alive. A frozen member keeps the
-/// watch open, but sends no events.
+/// watch open, but sends no events. Returns the time of its last sign of life.
 pub(crate) type HealthCheck = Box<dyn Fn() -> HealthCheckFuture>;
-pub(crate) type HealthCheckFuture = Pin<Box<dyn Future<Output = Result<(), String>>>>;
+pub(crate) type HealthCheckFuture = Pin<Box<dyn Future<Output = Result<Instant, String>>>>;
+
+/// Waits for the next part of a watch, for as long as its member of etcd is alive.
+pub(crate) async fn next_chunk(
+    chunks: &mut Chunks,
+    health_check: &HealthCheck,
+) -> Result<Option<Result<Vec<u8>, String>>, WatchEnded> {
+    let mut alive_at = boottime();
+    loop {
+        match pgherd_clock::timeout(left_until(alive_at + SILENCE_MAX), chunks.next()).await {
+            Some(chunk) => return Ok(chunk),
+            None => alive_at = health_check().await.map_err(WatchEnded::Broken)?,
+        }
+    }
+}
 
 struct EtcdWatch {
     health_check: HealthCheck,
@@ -112,13 +126,7 @@ impl EtcdWatch {
     }
 
     async fn read_chunk(&mut self) -> Result<(), WatchEnded> {
-        let chunk = loop {
-            match tokio::time::timeout(SILENCE_MAX, self.chunks.next()).await {
-                Ok(chunk) => break chunk,
-                Err(_) => (self.health_check)().await.map_err(WatchEnded::Broken)?,
-            }
-        };
-        let chunk = match chunk {
+        let chunk = match next_chunk(&mut self.chunks, &self.health_check).await? {
             Some(Ok(chunk)) => chunk,
             Some(Err(why)) => {
                 return Err(WatchEnded::Broken(format!(
@@ -195,7 +203,7 @@ impl Client {
         deadline: Instant,
     ) -> Result<W, WatchEnded> {
         self.ready(deadline).await.map_err(WatchEnded::Broken)?;
-        let endpoints = self.endpoints.order(pgherd_clock::boottime());
+        let endpoints = self.endpoints.order(boottime());
         let mut ended = WatchEnded::Broken("no time was left to open a watch".into());
         for (done, endpoint) in endpoints.iter().enumerate() {
             let share =
@@ -316,7 +324,7 @@ mod tests {
         EtcdWatch::new(
             "",
             chunks,
-            Box::new(|| -> HealthCheckFuture { Box::pin(std::future::ready(Ok(()))) }),
+            Box::new(|| -> HealthCheckFuture { Box::pin(std::future::ready(Ok(boottime()))) }),
         )
     }
 

@@ -79,7 +79,7 @@ impl NextStart {
             (Change::Begins | Change::None, _) => {}
         }
         let refused = refused.map(|why| (why, Instant::now()));
-        *self.refused.lock().unwrap_or_else(PoisonError::into_inner) = refused;
+        self.refused.send_replace(refused);
     }
 }
 
@@ -97,11 +97,7 @@ impl Postgres {
 
     /// The reason why PostgreSQL would not start again, by the last trial.
     pub fn refuses_next_start(&self) -> Option<String> {
-        let refused = self
-            .next_start
-            .refused
-            .lock()
-            .unwrap_or_else(PoisonError::into_inner);
+        let refused = self.next_start.refused.borrow();
         refused.as_ref().map(|(why, _)| why.clone())
     }
 
@@ -112,13 +108,16 @@ impl Postgres {
         self.refuses_next_start()
     }
 
+    /// Waits until a trial has failed. Returns at once if the last one has.
+    pub async fn until_next_start_is_refused(&self) {
+        let mut refused = self.next_start.refused.subscribe();
+        // This fails only if the sender is gone, which is part of `self`.
+        let _ = refused.wait_for(Option::is_some).await;
+    }
+
     /// Has the last trial failed, and is it time to repeat it?
     pub fn next_start_is_to_be_tried(&self) -> bool {
-        let refused = self
-            .next_start
-            .refused
-            .lock()
-            .unwrap_or_else(PoisonError::into_inner);
+        let refused = self.next_start.refused.borrow();
         refused
             .as_ref()
             .is_some_and(|(_, at)| at.elapsed() >= RETRY_AFTER)

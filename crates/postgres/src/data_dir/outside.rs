@@ -24,7 +24,7 @@ use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
 use std::process::Command;
 use std::sync::PoisonError;
-use std::sync::atomic::Ordering;
+use std::sync::mpsc::{SyncSender, sync_channel};
 use std::time::{Duration, Instant};
 
 const WAL: &str = "pg_wal";
@@ -263,27 +263,37 @@ fn file(options: &PostgresOptions) -> PathBuf {
 /// Saves the paths from time to time. That has its own thread, because a tablespace may be on a
 /// volume that does not respond.
 pub(crate) fn save_soon(server: &Postgres) {
-    let (saved, options) = (&server.parts_saved, server.options.clone());
+    let saved = &server.parts_saved;
     let mut saved_at = saved.at.lock().unwrap_or_else(PoisonError::into_inner);
-    let is_recent = saved_at.is_some_and(|at| at.elapsed() < SAVE_EVERY);
-    if is_recent || saved.writing.swap(true, Ordering::SeqCst) {
+    if saved_at.is_some_and(|at| at.elapsed() < SAVE_EVERY) {
         return;
     }
     *saved_at = Some(Instant::now());
-    let writing = saved.writing.clone();
-    let work = move || {
-        save(&options);
-        writing.store(false, Ordering::SeqCst);
-    };
-    if let Err(e) = std::thread::Builder::new()
+    let mut saver = saved.saver.lock().unwrap_or_else(PoisonError::into_inner);
+    if saver.is_none() {
+        *saver = start_saver(server);
+    }
+    if let Some(saver) = &*saver {
+        // If the thread hangs, one request already waits for it.
+        let _ = saver.try_send(());
+    }
+}
+
+/// The thread saves the paths once for each message, and ends with the sender.
+fn start_saver(server: &Postgres) -> Option<SyncSender<()>> {
+    let (saver, requests) = sync_channel(1);
+    let options = server.options.clone();
+    let started = std::thread::Builder::new()
         .name("outside".to_owned())
         .stack_size(STACK_BYTES)
-        .spawn(work)
-    {
+        .spawn(move || requests.iter().for_each(|()| save(&options)));
+    if let Err(e) = started {
         log::warn!(
             "could not save where the tablespaces are, because no thread could be started: {e}"
         );
+        return None;
     }
+    Some(saver)
 }
 
 /// Saves the paths, if the data are complete.

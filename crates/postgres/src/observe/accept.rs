@@ -10,6 +10,7 @@ use crate::server::connection::Address;
 use crate::server::session::{CONNECT_TIMEOUT, SqlError, own_address, socket_path};
 use std::fs;
 use std::io;
+use std::net::Ipv4Addr;
 use std::path::Path;
 use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt};
 use tokio::net::{TcpStream, UnixStream};
@@ -92,12 +93,22 @@ async fn probe_at(address: &Address) -> Result<(), SqlError> {
 async fn connect_and_request(address: &Address) -> io::Result<()> {
     match address {
         Address::Own(host, port, _) | Address::Tcp(host, port) => {
-            request(TcpStream::connect((host.as_str(), *port)).await?).await
+            request(connect(host, *port).await?).await
         }
         Address::Socket(directory, port) => {
             request(UnixStream::connect(socket_path(directory.clone(), *port)).await?).await
         }
     }
+}
+
+/// To look up `localhost` takes a thread and several files, so its usual address is tried first.
+async fn connect(host: &str, port: u16) -> io::Result<TcpStream> {
+    if host == "localhost"
+        && let Ok(stream) = TcpStream::connect((Ipv4Addr::LOCALHOST, port)).await
+    {
+        return Ok(stream);
+    }
+    TcpStream::connect((host, port)).await
 }
 
 async fn request<S: AsyncRead + AsyncWrite + Unpin>(mut stream: S) -> io::Result<()> {

@@ -92,8 +92,10 @@ async fn observe_server_and_data(
     server: &Arc<Postgres>,
     postmaster: Postmaster,
 ) -> (Alive, DataDirectory, Server) {
-    let ((found, state), data) =
-        tokio::join!(observe_server(server, postmaster), data_directory(server));
+    let ((found, state), data) = tokio::join!(
+        observe_server(server, postmaster),
+        running_data_directory(server)
+    );
     match found {
         Alive::Postmaster(postmaster) if postmaster.accepts_clients() => {
             let state = match state {
@@ -171,12 +173,25 @@ fn with_known_wal_end(server: &Postgres, data: DataDirectory) -> DataDirectory {
 
 async fn data_directory(server: &Arc<Postgres>) -> DataDirectory {
     let server = server.clone();
+    or_unusable(spawn_blocking(move || read_data_directory(&server)).await)
+}
+
+/// The same for a running server, whose archiver may have got a placeholder meanwhile.
+async fn running_data_directory(server: &Arc<Postgres>) -> DataDirectory {
+    let server = server.clone();
     let read = move || {
-        observe_data_directory_with(&server.options, || {
-            server.known_control.read(&server.options)
-        })
+        if let Err(e) = timeline_files::leave_out_of_archive(&server.options.data_dir) {
+            log::debug!("cannot tell which history files are not to be archived: {e}");
+        }
+        read_data_directory(&server)
     };
     or_unusable(spawn_blocking(read).await)
+}
+
+fn read_data_directory(server: &Postgres) -> DataDirectory {
+    observe_data_directory_with(&server.options, || {
+        server.known_control.read(&server.options)
+    })
 }
 
 fn or_unusable(observed: Result<DataDirectory, JoinError>) -> DataDirectory {
@@ -322,7 +337,6 @@ async fn query(server: &Arc<Postgres>, postmaster: Postmaster) -> Result<Running
     {
         (running.timeline, running.received) = (Some(timeline), end);
     }
-    leave_placeholders_out_of_archive(server).await;
     let is_cut_off_from_other_cluster =
         running.in_recovery && !running.streaming && server.config().standby_cluster.is_some();
     if is_cut_off_from_other_cluster && let Some(timeline) = running.timeline {
@@ -334,14 +348,6 @@ async fn query(server: &Arc<Postgres>, postmaster: Postmaster) -> Result<Running
         running.history = timeline_files::history(&server.options.data_dir, timeline);
     }
     Ok(running)
-}
-
-async fn leave_placeholders_out_of_archive(server: &Arc<Postgres>) {
-    let data_dir = server.options.data_dir.clone();
-    let left_out = spawn_blocking(move || timeline_files::leave_out_of_archive(&data_dir)).await;
-    if let Ok(Err(e)) = left_out {
-        log::debug!("cannot tell which history files are not to be archived: {e}");
-    }
 }
 
 /// The monitoring connection, and the reason if PostgreSQL refuses new connections. In that case

@@ -44,9 +44,9 @@ impl Stamp {
     }
     /// Must the next change have another time? Where times have a fraction of a second, a tick takes
     /// some milliseconds, and no stopped server can start and write so soon.
-    fn is_settled(&self, now: Duration, stopped: bool) -> bool {
+    fn is_settled(&self, now: Duration, is_stopped: impl FnOnce() -> bool) -> bool {
         let is_fine = self.changed.subsec_nanos() != 0 && self.changed <= now;
-        (stopped && is_fine) || self.changed + TICK < now
+        self.changed + TICK < now || (is_fine && is_stopped())
     }
 }
 
@@ -59,10 +59,10 @@ impl KnownControl {
         let now = SystemTime::now()
             .duration_since(UNIX_EPOCH)
             .unwrap_or_default();
-        let stopped = find_postmaster(&options.data_dir).is_none();
+        let is_stopped = || find_postmaster(&options.data_dir).is_none();
         let stamp = Stamp::of(&options.data_dir.join("global/pg_control"))
             .ok()
-            .filter(|stamp| stamp.is_settled(now, stopped));
+            .filter(|stamp| stamp.is_settled(now, is_stopped));
         if let (Some(stamp), Some((known_stamp, file))) = (stamp, &*known)
             && *known_stamp == stamp
         {
@@ -87,7 +87,7 @@ mod tests {
                 size: 8192,
                 changed: Duration::from_millis(ms),
             };
-            stamp.is_settled(Duration::from_secs(10), stopped)
+            stamp.is_settled(Duration::from_secs(10), || stopped)
         };
         assert!(is_settled(7999, false));
         assert!(!is_settled(8000, false), "within a tick");

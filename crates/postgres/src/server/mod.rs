@@ -481,7 +481,7 @@ impl Postgres {
         kept.filter(|kept| kept.of == postmaster && !kept.session.is_closed())
     }
 
-    /// The monitoring connection, for other queries while PostgreSQL refuses new logins.
+    /// The monitoring connection, for quick statements, and for others while PostgreSQL refuses new logins.
     pub(crate) fn monitoring_session(&self) -> Option<Session> {
         let kept = self
             .monitoring

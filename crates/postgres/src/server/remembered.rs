@@ -6,9 +6,10 @@ use crate::server::session::SqlError;
 use pgherd_types::{Lsn, Timeline};
 use std::collections::BTreeSet;
 use std::path::PathBuf;
-use std::sync::atomic::AtomicBool;
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::mpsc::SyncSender;
+use std::sync::{Mutex, PoisonError};
 use std::time::{Duration, Instant};
+use tokio::sync::watch;
 use tokio::task::JoinHandle;
 
 /// Since when a standby does not stream from its upstream. See `observe/cut_off.rs`.
@@ -59,7 +60,7 @@ impl StopPrepared {
 /// `config_files/settings_trial.rs`.
 #[derive(Debug, Default)]
 pub(crate) struct NextStart {
-    pub refused: Mutex<Option<(String, Instant)>>,
+    pub refused: watch::Sender<Option<(String, Instant)>>,
     pub logged: Logged,
     /// Held during a trial, because trials share a directory.
     pub trying: Mutex<()>,
@@ -76,7 +77,8 @@ pub(crate) struct BegunCheckpoint {
 #[derive(Debug, Default)]
 pub(crate) struct PartsSaved {
     pub at: Mutex<Option<Instant>>,
-    pub writing: Arc<AtomicBool>,
+    /// Wakes the thread that saves them, once that is started.
+    pub saver: Mutex<Option<SyncSender<()>>>,
 }
 
 /// The slots for `synchronized_standby_slots` by the last decision of the coordinator. See

@@ -21,11 +21,13 @@ pub async fn align(
     may_go_on: impl Fn() -> bool,
 ) -> Result<SlotReport, String> {
     let mut report = SlotReport::default();
-    let claim = target.claim.clone();
-    update_managed(server, move |server| {
-        server.managed_slots.add(&server.state, &claim)
-    })
-    .await?;
+    if !target.claim.is_empty() {
+        let claim = target.claim.clone();
+        update_managed(server, move |server| {
+            server.managed_slots.add(&server.state, &claim)
+        })
+        .await?;
+    }
     let mut sessions = Sessions {
         server,
         open: BTreeMap::new(),
@@ -128,6 +130,15 @@ struct Sessions<'a> {
 }
 
 impl Sessions<'_> {
+    /// A standby advances its physical slots every `loop_wait`. That takes far less time than a
+    /// login, so it shares the monitoring connection. A logical slot has a database, and may take long.
+    async fn to_advance(&mut self, database: Option<&str>) -> Result<Session, SqlError> {
+        match (database, self.server.monitoring_session()) {
+            (None, Some(monitoring)) => Ok(monitoring),
+            _ => self.of(database).await.cloned(),
+        }
+    }
+
     async fn of(&mut self, database: Option<&str>) -> Result<&Session, SqlError> {
         let current = self.server.current();
         let name = database.unwrap_or(&current.database);
@@ -192,7 +203,8 @@ async fn apply_change(
             Ok(())
         }
         SlotChange::Advance { name, to, database } => {
-            slot_queries::advance(sessions.of(database.as_deref()).await?, name, *to).await?;
+            let session = sessions.to_advance(database.as_deref()).await?;
+            slot_queries::advance(&session, name, *to).await?;
             Ok(())
         }
     }

@@ -1,0 +1,85 @@
+//! Lets the regular checks of an agent happen together.
+//!
+//! After some idle seconds the caches of the processor are empty, and to fill them costs more than a check does. So the checks of etcd,
+//! PostgreSQL and the disks are moved to the time at which the lease is renewed.
+
+use pgherd_types::{Instant, millis};
+use std::sync::{Arc, Mutex, PoisonError};
+use std::time::Duration;
+
+/// Shared by all its clones. Before the first renewal it moves no check.
+#[derive(Clone, Debug, Default)]
+pub struct Cadence(Arc<Mutex<Option<Renewals>>>);
+
+#[derive(Clone, Copy, Debug)]
+struct Renewals {
+    last_at: Instant,
+    /// Checks are due at whole intervals after this renewal.
+    followed_at: Instant,
+}
+
+impl Cadence {
+    /// The lease is being renewed. A short lease is renewed more often than every `loop_wait`: checks do not follow such renewals,
+    /// because they would become as frequent.
+    pub fn renewing(&self, loop_wait: Duration, now: Instant) {
+        let mut renewals = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        let followed_at = match *renewals {
+            Some(known) if now.since(known.last_at) < loop_wait => known.followed_at,
+            _ => now,
+        };
+        *renewals = Some(Renewals {
+            last_at: now,
+            followed_at,
+        });
+    }
+
+    /// When a check is due again that is repeated every `interval`. It may come earlier, and at most a hundredth of that later.
+    pub fn next_after(&self, checked_at: Instant, interval: Duration) -> Instant {
+        let usual = checked_at + interval;
+        let Some(renewals) = *self.0.lock().unwrap_or_else(PoisonError::into_inner) else {
+            return usual;
+        };
+        let earlier_by = millis(usual.since(renewals.followed_at)) % millis(interval).max(1);
+        let together = usual.minus(Duration::from_millis(earlier_by));
+        // A check that came just before a renewal is not repeated with it.
+        let is_too_soon = together < checked_at + interval / 100;
+        if is_too_soon { together + interval } else { together }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    const LOOP_WAIT: Duration = Duration::from_secs(10);
+
+    fn next_ms(renewals_ms: &[u64], checked_ms: u64) -> u64 {
+        let cadence = Cadence::default();
+        for at in renewals_ms {
+            cadence.renewing(LOOP_WAIT, Instant::from_millis(*at));
+        }
+        let checked_at = Instant::from_millis(checked_ms);
+        cadence.next_after(checked_at, LOOP_WAIT).as_millis()
+    }
+
+    #[test]
+    fn a_check_moves_to_the_next_renewal() {
+        assert_eq!(next_ms(&[], 54_000), 64_000);
+        assert_eq!(next_ms(&[50_000], 54_000), 60_000);
+        assert_eq!(next_ms(&[50_000, 60_002], 60_007), 70_002);
+        assert_eq!(next_ms(&[50_000, 60_002], 60_000), 70_002);
+    }
+
+    #[test]
+    fn frequent_renewals_cause_no_more_checks() {
+        assert_eq!(next_ms(&[50_000, 54_000, 58_000], 60_000), 70_000);
+    }
+
+    #[test]
+    fn a_check_is_hardly_late_and_never_due_at_once() {
+        for checked_ms in (0..100_000).step_by(7) {
+            let wait_ms = next_ms(&[50_000], checked_ms) - checked_ms;
+            assert!((100..10_100).contains(&wait_ms), "{checked_ms}: {wait_ms}");
+        }
+    }
+}
