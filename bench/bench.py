@@ -6,6 +6,7 @@ if it is named there: Patroni takes a quarter of an hour for four rounds of it.
 """
 
 import argparse
+import contextlib
 import math
 import sys
 import time
@@ -14,7 +15,7 @@ import events
 import report
 import table
 from client import Client
-from cluster import both, measured
+from cluster import both, made, measured
 from servers import theirs_version
 
 # ttl (Patroni's minimum), loop_wait (the default), retry_timeout (what fits)
@@ -102,12 +103,20 @@ def early(cluster, note):
         client.stop()
 
 
-def quiet(cluster, arguments, note):
-    cluster.start()
-    cluster.settle()
-    cpu, memory = events.idle(cluster, arguments.settle_seconds, arguments.idle_seconds)
-    note("cpu", cpu)
-    note("memory", memory)
+def quiet(products, arguments, noting):
+    """All products rest at the same time: what a wake-up costs changes from minute to minute with what else the machine does."""
+    with contextlib.ExitStack() as stack:
+        clusters = [stack.enter_context(made(product, command, DEFAULTS)) for product, command in products.items()]
+        for cluster in clusters:
+            cluster.start()
+        for cluster in clusters:
+            cluster.settle()
+        time.sleep(arguments.settle_seconds)
+        for _ in range(arguments.rounds):
+            for cluster, (cpu, memory) in events.idle(clusters, arguments.idle_seconds).items():
+                note = noting(cluster.product)
+                note("cpu", cpu)
+                note("memory", memory)
 
 
 def run(arguments, products, chosen):
@@ -120,8 +129,7 @@ def run(arguments, products, chosen):
         return note
 
     if "idle" in chosen:
-        for product, command in products.items():
-            measured(product, command, DEFAULTS, lambda cluster: quiet(cluster, arguments, noting(cluster.product)))
+        quiet(products, arguments, noting)
     for n in range(arguments.rounds):
         say(f"round {n + 1} of {arguments.rounds}")
         if chosen & {"nothing", *CYCLE}:

@@ -95,18 +95,23 @@ class Cluster:
 
 
 def measured(product, command, timing, measure):
-    """Makes a cluster (not started), measures it, and removes it; its logs stay when something could not be measured."""
+    with made(product, command, timing) as cluster:
+        return measure(cluster)
+
+
+@contextlib.contextmanager
+def made(product, command, timing):
+    """Makes a cluster (not started), and removes it afterwards; its logs stay when something could not be measured."""
     home = tempfile.mkdtemp(prefix="pgherd-bench-")
     os.chmod(home, 0o755)
     cluster = Cluster(product, command(home), timing, home)
     try:
-        result = measure(cluster)
+        yield cluster
     finally:
         cluster.stop()
     if not os.environ.get("BENCH_KEEP"):
         give_back_space(home)
         atexit.register(shutil.rmtree, home, ignore_errors=True)
-    return result
 
 
 def give_back_space(home):

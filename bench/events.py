@@ -235,14 +235,13 @@ def early_death(cluster, client, standbys, freezes):
     return first - begun
 
 
-def idle(cluster, settle_s, seconds):
-    """CPU seconds per minute and resident MiB: each the highest of the three agents."""
-    time.sleep(settle_s)
-    before, begun = [n.usage()[0] for n in cluster.nodes], time.monotonic()
+def idle(clusters, seconds):
+    """For each cluster CPU seconds per minute and resident MiB: each the highest of its agents."""
+    before, begun = {node: node.usage()[0] for cluster in clusters for node in cluster.nodes}, time.monotonic()
     time.sleep(seconds)
-    after, passed = [n.usage() for n in cluster.nodes], time.monotonic() - begun
-    cpu = [(a[0] - b) * 60 / passed for a, b in zip(after, before, strict=True)]
-    return max(cpu), max(a[1] for a in after)
+    after, minutes = {node: node.usage() for node in before}, (time.monotonic() - begun) / 60
+    return {cluster: (max(after[node][0] - before[node] for node in cluster.nodes) / minutes, max(after[node][1] for node in cluster.nodes))
+            for cluster in clusters}
 
 
 def undisturbed(cluster, client):

@@ -2,6 +2,7 @@
 
 import base64
 import contextlib
+import ctypes
 import http.client
 import json
 import os
@@ -16,7 +17,6 @@ import time
 import urllib.error
 import urllib.request
 
-TICKS = os.sysconf("SC_CLK_TCK")
 # below the ports that the system gives to outgoing connections: a server that is started again finds its port free
 PORTS = iter(range(30000, 32700))
 
@@ -234,11 +234,19 @@ class Node:
         self.send_all(signal.SIGCONT)
 
     def usage(self):
-        with open(f"/proc/{self.started_agent.pid}/stat") as f:
-            fields = f.read().rsplit(")", 1)[1].split()
+        """CPU seconds of the agent and its guard process, and resident MiB of the agent."""
         with open(f"/proc/{self.started_agent.pid}/status") as f:
             rss = next(int(line.split()[1]) for line in f if line.startswith("VmRSS"))
-        return (int(fields[11]) + int(fields[12])) / TICKS, rss / 1024
+        return sum(map(cpu_seconds, [self.started_agent.pid, *self.guard_pids()])), rss / 1024
+
+
+def cpu_seconds(pid):
+    """Of all threads of this process, by its clock. /proc counts in hundredths of a second, and an idle agent needs two of them a minute."""
+    clock = ctypes.c_int()
+    error = ctypes.CDLL(None).clock_getcpuclockid(pid, ctypes.byref(clock))
+    if error:
+        raise OSError(error, os.strerror(error))
+    return time.clock_gettime(clock.value)
 
 
 def machine():
