@@ -309,6 +309,8 @@ impl Fence {
 }
 
 fn keep(shared: &Shared<Record>, alarm: &Alarm, path: &Path, written: &watch::Sender<Record>) {
+    // On a full disk every attempt fails, and the log may be on that disk, too.
+    let mut logged_error = None;
     loop {
         let wanted = shared.get();
         let mut again_at = None;
@@ -318,12 +320,17 @@ fn keep(shared: &Shared<Record>, alarm: &Alarm, path: &Path, written: &watch::Se
                     .and_then(|()| mark(path, UNMANAGED, wanted.unmanaged))
             };
             match write_record(path, wanted.promise).and_then(|()| marks()) {
-                Ok(()) => drop(written.send_replace(wanted)),
+                Ok(()) => {
+                    written.send_replace(wanted);
+                    logged_error = None;
+                }
                 Err(e) => {
-                    let path = path.display();
-                    log::error!(
-                        "cannot write the lease record {path}: {e}; if pgherd restarts now, it stops PostgreSQL"
-                    );
+                    if logged_error.replace(e.kind()) != Some(e.kind()) {
+                        let path = path.display();
+                        log::error!(
+                            "cannot write the lease record {path}: {e}; if pgherd restarts now, it stops PostgreSQL"
+                        );
+                    }
                     again_at = Some(pgherd_clock::boottime() + RECORD_AGAIN);
                 }
             }
