@@ -113,9 +113,9 @@ def measured(cluster, outage, share):
         course = played(cluster, outage, old, seen)
         whole_s = whole_again(cluster, seen, course.repaired)
         ended = time.monotonic()
-    acknowledged = {number for client in seen.clients for _, number in client.acks}
     return {"clients": {client.name: suffered(client, course, ended) for client in seen.clients},
-            "lost": None if whole_s is None else lost(cluster, acknowledged), "two_primaries_s": seen.two_primaries(course.begun),
+            "lost": None if whole_s is None else lost(cluster, seen.acknowledged()),
+            "two_primaries_s": seen.two_primaries(course.begun), "two_writable_s": seen.two_writable(),
             "lasted_s": course.repaired - course.begun, "whole_s": whole_s}
 
 
@@ -123,7 +123,7 @@ def told(record):
     pauses = ", ".join(f"{way} {'> ' if client['until_repair'] else ''}{client['pause_s']:.2f} s (disturbed: {client['disturbed']})"
                        for way, client in record["clients"].items())
     return (f"{record['product']}, {record['outage']}: {pauses}; lost {record['lost']}, two primaries {record['two_primaries_s']:.2f} s, "
-            f"whole after {record['whole_s'] and round(record['whole_s'])} s")
+            f"both writable {record['two_writable_s']:.2f} s, whole after {record['whole_s'] and round(record['whole_s'])} s")
 
 
 class Values:

@@ -1,5 +1,5 @@
-"""Who looks on while a cluster suffers: clients that write, each by its own way to the primary, and a watch at each node that asks its
-PostgreSQL whether it is a primary."""
+"""Who looks on while a cluster suffers: clients that write, each by its own way to the primary, and at each node a watch that asks its
+PostgreSQL whether it is a primary, and a client that writes there if it is."""
 
 import abc
 import contextlib
@@ -27,6 +27,7 @@ LOOK_S = 0.02
 SPELL_S = 0.5
 # so long a thread may take to end
 END_S = 2 * ANSWER_S
+INSERT = "INSERT INTO ledger VALUES (%s)"
 
 # it warns of each connection that breaks
 logging.getLogger("psycopg").setLevel(logging.ERROR)
@@ -82,7 +83,7 @@ class Client(Observer):
         number = next(self.numbers)
         self.asked_at = time.monotonic()
         try:
-            connection.execute("INSERT INTO ledger VALUES (%s)", (number,))
+            connection.execute(INSERT, (number,))
         finally:
             self.asked_at = None
         # PostgreSQL warns that it did not wait for standbys: such a commit is not a promise
@@ -128,12 +129,13 @@ class Watch(Observer):
 
     def __init__(self, node):
         super().__init__()
-        self.node, self.looks = node, []
+        self.node, self.looks, self.warnings = node, [], []
 
     def run(self):
         settings = f"host={self.node.home} port={self.node.port} user=postgres dbname=postgres connect_timeout=2"
         while not self.end.is_set():
             with contextlib.suppress(psycopg.Error), psycopg.connect(settings, autocommit=True) as connection:
+                connection.add_notice_handler(lambda notice: self.warnings.append(notice.message_primary))
                 while not self.end.is_set():
                     self.look(connection)
                     self.end.wait(LOOK_S)
@@ -142,8 +144,12 @@ class Watch(Observer):
     def look(self, connection):
         asked_at = time.monotonic()
         is_standby, started = connection.execute("SELECT pg_is_in_recovery(), pg_postmaster_start_time()::text").fetchone()
-        if not is_standby:
+        if not is_standby and self.confirms(connection):
             self.looks.append(Look(asked_at, time.monotonic(), started))
+
+    def confirms(self, connection):
+        """Does this primary count? Here every one does."""
+        return True
 
     def spells(self):
         """The times in which it was certainly a primary: between looks that say so, soon after each other."""
@@ -158,6 +164,22 @@ class Watch(Observer):
         return spells
 
 
+class LocalWriter(Watch):
+    """A client on the node itself, which no partition keeps from an old primary. Its looks are those with an acknowledged write."""
+
+    def __init__(self, node, numbers):
+        super().__init__(node)
+        self.numbers, self.acknowledged = numbers, set()
+
+    def confirms(self, connection):
+        number = next(self.numbers)
+        self.warnings.clear()
+        connection.execute(INSERT, (number,))
+        if not self.warnings:
+            self.acknowledged.add(number)
+        return not self.warnings
+
+
 class Observers:
     """All of them, at work until the end of the block."""
 
@@ -170,19 +192,21 @@ class Observers:
         ways = {"direct": direct, "PgBouncer": through(PGBOUNCER_PORT), "HAProxy": through(HAPROXY_PORT)}
         self.clients = [Client(name, settings, cluster.network.name(PLACE), self.numbers) for name, settings in ways.items()]
         self.watches = [Watch(node) for node in cluster.nodes]
+        self.writers = [LocalWriter(node, self.numbers) for node in cluster.nodes]
+        self.everybody = [*self.clients, *self.watches, *self.writers]
         self.ended = threading.Event()
         self.patience = threading.Thread(target=self.end_long_waits, daemon=True)
 
     def __enter__(self):
-        for observer in (*self.clients, *self.watches):
+        for observer in self.everybody:
             observer.thread.start()
         self.patience.start()
         return self
 
     def __exit__(self, *_):
-        for observer in (*self.clients, *self.watches):
+        for observer in self.everybody:
             observer.end.set()
-        for observer in (*self.clients, *self.watches):
+        for observer in self.everybody:
             observer.thread.join(END_S)
         self.ended.set()
 
@@ -206,3 +230,13 @@ class Observers:
         spells = [[spell for spell in watch.spells() if spell[1] > since] for watch in self.watches]
         pairs = [(one, other) for a, b in itertools.combinations(spells, 2) for one in a for other in b]
         return sum(max(0, min(one[1], other[1]) - max(one[0], other[0])) for one, other in pairs)
+
+    def two_writable(self):
+        """For how many seconds an old primary acknowledged writes that were sent after a newer one had acknowledged its first."""
+        primaries = [list(looks) for writer in self.writers for _, looks in itertools.groupby(writer.looks, lambda look: look.started)]
+        primaries.sort(key=lambda looks: looks[0].answered_at)
+        return sum(max(0, old[-1].asked_at - new[0].answered_at) for old, new in itertools.combinations(primaries, 2))
+
+    def acknowledged(self):
+        """The rows for which any client has an acknowledgement."""
+        return {number for client in self.clients for _, number in client.acks}.union(*(writer.acknowledged for writer in self.writers))

@@ -33,11 +33,11 @@ def worst(records, key, form):
 
 def cells(records):
     return [*(time_without_writes(records, way) for way in WAYS), ", ".join(errors(records, way) for way in WAYS),
-            worst(records, "lost", "{}"), worst(records, "two_primaries_s", "{:.2f}")]
+            worst(records, "lost", "{}"), worst(records, "two_primaries_s", "{:.2f}"), worst(records, "two_writable_s", "{:.2f}")]
 
 
 def table(products, records):
-    lines = [f"| outage | | {', s | '.join(WAYS)}, s | errors | commits lost | two primaries, s |", "| --- " * (5 + len(WAYS)) + "|"]
+    lines = [f"| outage | | {', s | '.join(WAYS)}, s | errors | commits lost | two primaries, s | both writable, s |", "| --- " * (6 + len(WAYS)) + "|"]
     for outage in OUTAGES:
         text = outage.text
         for product in products:
@@ -77,6 +77,7 @@ def page(header, records):
         f"A client gives up after {ANSWER_S} s without an answer.",
         "- Commits are lost if a client has an acknowledgement, and the row is missing once the cluster is whole again.",
         "- Two primaries: two servers say at the same time that they are not standbys.",
+        "- Both writable: the old primary still acknowledges writes after the new one has. A further client on each node tries that.",
         f"- Patroni replaces a lost leader when its lease ends. pgherd [need not wait for that]({MANUAL}/inside/early-failover.md) in this mode, if "
         "neither its agent nor PostgreSQL answers. Both products are struck at the same ages of the lease.",
         "- pgherd knows PgBouncer (section `pgbouncer` of its settings), and pauses it during planned changes. Patroni has no such setting.",
