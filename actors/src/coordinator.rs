@@ -385,6 +385,7 @@ fn severity(reason: &Reason) -> log::Level {
         | Reason::WatchdogUnusable
         | Reason::UnresponsiveMakesRoom
         | Reason::DiskHangs { .. }
+        | Reason::DiskPreventsStart { .. }
         | Reason::DiskFailedAlone { .. }
         | Reason::NotStreaming { .. }
         | Reason::StartTimedOut

@@ -1,12 +1,14 @@
 """Freezes and fills the disk of the leader. Another node must lead, and only if it must; the old leader comes back by itself."""
 
 import argparse
+import contextlib
 import os
 import shutil
 import sys
 import tempfile
 import time
 
+import psycopg2
 from steps import Failed, check
 from world import STALL_TIMEOUT, TTL, Cluster, eventually
 
@@ -79,17 +81,43 @@ def nearly_full(c):
     return "warned, and not any more"
 
 
-def full(c):
-    leader = c.settled()
-    began = time.monotonic()
-    leader.disk.fill(percent_left=0)
-    first = eventually("a write elsewhere", lambda: c.client.first(began, others(c, leader)), 90)
+def replaced_while_full(c, leader, began):
+    """Another program takes at once whatever room PostgreSQL frees. So PostgreSQL crashes at each checkpoint, also at that of a stop."""
+
+    def write_elsewhere():
+        leader.disk.fill()
+        return c.client.first(began, others(c, leader))
+
+    took = eventually("a write elsewhere", write_elsewhere) - began
     leader.disk.make_room()
     check("another node leads", c.settled() is not leader)
-    return f"first write elsewhere after {first - began:.1f} s; the old leader follows"
+    check("the old leader acknowledges nothing after that", c.client.last(leader.name) < began + took)
+    check(f"the first write elsewhere within {STALL_TIMEOUT} + {TTL} s", took <= STALL_TIMEOUT + TTL, took)
+    return f"first write elsewhere after {took:.1f} s; the old leader follows"
 
 
-STEPS = [nearly_full, full, frozen, frozen_for_a_moment, frozen_without_a_successor]
+def full(c):
+    return replaced_while_full(c, c.settled(), time.monotonic())
+
+
+def full_at_a_checkpoint(c):
+    """The postmaster lives on, and begins its crash recovery again and again."""
+    leader = c.settled()
+    began = time.monotonic()
+    with contextlib.closing(leader.connect()) as connection:
+
+        def has_crashed():
+            leader.disk.fill()
+            with contextlib.suppress(psycopg2.Error):
+                connection.cursor().execute("CHECKPOINT")
+            return connection.closed
+
+        connection.autocommit = True
+        eventually("a crash at a checkpoint", has_crashed)
+    return replaced_while_full(c, leader, began)
+
+
+STEPS = [nearly_full, full, full_at_a_checkpoint, frozen, frozen_for_a_moment, frozen_without_a_successor]
 
 
 def main():

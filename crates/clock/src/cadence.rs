@@ -43,7 +43,11 @@ impl Cadence {
         let together = usual.minus(Duration::from_millis(earlier_by));
         // A check that came just before a renewal is not repeated with it.
         let is_too_soon = together < checked_at + interval / 100;
-        if is_too_soon { together + interval } else { together }
+        if is_too_soon {
+            together + interval
+        } else {
+            together
+        }
     }
 }
 

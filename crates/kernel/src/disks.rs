@@ -22,6 +22,8 @@ pub struct DiskMemory {
     pub lets_lease_end: bool,
     /// The lead was to be handed over, and nobody could take it.
     pub kept_lead_at: Option<Instant>,
+    /// Since when this disk has had no room for a WAL file.
+    without_room: Option<(DiskUse, Instant)>,
     /// Where the primary's WAL ended at the last look, and when that was.
     wal: Option<(Lsn, Instant)>,
     /// WAL was written after this time.
@@ -30,9 +32,12 @@ pub struct DiskMemory {
 
 impl DiskMemory {
     /// The disks were looked at.
-    pub(crate) fn observed(&mut self, found: Vec<Disk>) {
+    pub(crate) fn observed(&mut self, found: Vec<Disk>, now: Instant) {
         let hangs = found.iter().any(|disk| disk.silent_since.is_some());
         self.lets_lease_end &= hangs;
+        let since = self.without_room.map_or(now, |(_, since)| since);
+        let without_room = found.iter().find(|disk| lacks_room(disk));
+        self.without_room = without_room.map(|disk| (disk.holds, since));
         self.found = found;
     }
 
@@ -50,13 +55,16 @@ impl DiskMemory {
 
     /// PostgreSQL could not make its next WAL file: after a crash that was the reason.
     pub fn lacks_room(&self) -> bool {
-        self.found.iter().any(|disk| {
-            let is_full = disk.error.as_ref().is_some_and(|error| error.is_full);
-            is_full
-                || disk
-                    .room
-                    .is_some_and(|room| room.free_bytes < WAL_FILE_BYTES)
-        })
+        self.without_room.is_some()
+    }
+
+    /// Crash recovery ends with a checkpoint, which needs room and perhaps a new WAL file. This disk has not allowed that for the whole
+    /// timeout. Zero turns that off.
+    pub fn prevents_recovery(&self, timeout: Duration, now: Instant) -> Option<DiskUse> {
+        match self.without_room {
+            Some((disk, since)) if !timeout.is_zero() && now >= since + timeout => Some(disk),
+            _ => self.refuses_writes(timeout, now),
+        }
     }
 
     /// This disk has refused all writes for the whole timeout. Zero turns that off.
@@ -109,6 +117,14 @@ impl DiskMemory {
     }
 }
 
+fn lacks_room(disk: &Disk) -> bool {
+    let is_full = disk.error.as_ref().is_some_and(|error| error.is_full);
+    is_full
+        || disk
+            .room
+            .is_some_and(|room| room.free_bytes < WAL_FILE_BYTES)
+}
+
 fn refuses_since(disk: &Disk) -> Option<Instant> {
     let error = disk.error.as_ref().filter(|error| error.ends_writes)?;
     Some(error.since)
@@ -126,10 +142,13 @@ mod tests {
 
     fn silent_since(seconds: u64) -> DiskMemory {
         let mut disks = DiskMemory::default();
-        disks.observed(vec![Disk {
-            silent_since: Some(at(seconds)),
-            ..Disk::default()
-        }]);
+        disks.observed(
+            vec![Disk {
+                silent_since: Some(at(seconds)),
+                ..Disk::default()
+            }],
+            at(seconds),
+        );
         disks
     }
 

@@ -304,6 +304,9 @@ pub enum Reason {
     DiskHangs {
         disk: DiskUse,
     },
+    DiskPreventsStart {
+        disk: DiskUse,
+    },
     DiskFailedAlone {
         disk: DiskUse,
         why: String,
@@ -499,6 +502,11 @@ impl fmt::Display for Reason {
             Self::DiskHangs { disk } => write!(
                 f,
                 "the disk of {} hangs, and another member could lead: not renewing the lease unless the disk is written again",
+                disk.directory()
+            ),
+            Self::DiskPreventsStart { disk } => write!(
+                f,
+                "PostgreSQL cannot start because the disk of {} is full or failing: another member takes over",
                 disk.directory()
             ),
             Self::DiskFailedAlone { disk, why } => write!(

@@ -93,6 +93,8 @@ pub enum Fault {
     DiskHang,
     /// It has no room for a while.
     DiskFull,
+    /// A primary crashes at every checkpoint for a while, as on a disk without a free block.
+    CheckpointsFail,
 }
 
 /// The agent of a primary that was set up by hand comes so much later than those of its standbys.
@@ -118,7 +120,7 @@ pub const RESTORES: [Fault; 1] = [Fault::EtcdRestored];
 pub const BY_HAND: [Fault; 1] = [Fault::HandRestart];
 
 /// Those of disks.
-pub const DISKS: [Fault; 2] = [Fault::DiskHang, Fault::DiskFull];
+pub const DISKS: [Fault; 3] = [Fault::DiskHang, Fault::DiskFull, Fault::CheckpointsFail];
 
 /// All other kinds.
 pub const ALL: [Fault; 26] = [
@@ -328,6 +330,7 @@ impl World {
                 self.disk_is_full(n);
                 self.push(over, end);
             }
+            Fault::CheckpointsFail => self.nodes[n].checkpoints_fail_until = over,
             Fault::PoolerFreeze => self.nodes[n].pooler.frozen_until = over,
             Fault::LongTransaction => self.nodes[n].pooler.busy_until = over,
             Fault::Switchover => return self.ask_for_failover(true),

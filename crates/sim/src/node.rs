@@ -202,6 +202,8 @@ pub struct Node {
     pub waits_in_vain_until: u64,
     /// Nothing is written to its disk before this (true time).
     pub disk_hangs_until: u64,
+    /// Until then a primary can neither stop in order nor finish its crash recovery.
+    pub checkpoints_fail_until: u64,
     /// Commands to its operator begin up to this much late.
     pub operator_slow: u64,
     /// Somebody stops its PostgreSQL, to start it again.
@@ -273,6 +275,7 @@ impl Node {
             disturbed_at: 0,
             waits_in_vain_until: 0,
             disk_hangs_until: 0,
+            checkpoints_fail_until: 0,
             operator_slow: 0,
             restarted_by_hand: false,
             closed_until: 0,

@@ -668,7 +668,11 @@ impl World {
             return self.push(disk_hangs_until, ev);
         }
         let attempts = pg.attempts;
+        let checkpoints_fail_until = self.nodes[n].checkpoints_fail_until;
+        let checkpoint_fails = !pg.in_recovery && checkpoints_fail_until > self.now;
         match ev {
+            Ev::PgReady { .. } if checkpoint_fails => self.push(checkpoints_fail_until, ev),
+            Ev::PgCut { .. } if checkpoint_fails => self.pg_stop_immediately(n),
             Ev::PgReady { .. } => self.pg_ready(n),
             Ev::PgPromoted { timeline, .. } => self.pg_promoted(n, timeline),
             Ev::PgCut { .. } => self.pg_cut(n),

@@ -25,9 +25,12 @@ pub fn busy(view: &View, running: &RunningOperation, now: Instant) -> Verdict {
         return verdict;
     }
     // a process that hangs with the disk does not end, and the lease must
-    if matches!(running.operation, Operation::Stop { .. })
+    if !view.settings.pause
         && let Some(verdict) = disk::hangs(view, now)
     {
+        return verdict;
+    }
+    if let Some(verdict) = disk::starts_in_vain(view, running, now) {
         return verdict;
     }
     if let Some(verdict) = starts_behind_the_wrong_one(view, running, now) {

@@ -2,13 +2,13 @@
 //! leader stays, because clients can at least read.
 
 use crate::candidates::{ASK_AGAIN, CandidateSearch, somebody_else};
-use crate::rules::handover;
+use crate::rules::{handover, release_once, start_unless_failing};
 use crate::verdict::Verdict;
-use crate::view::ViewUpdate;
-use crate::{LeaderLock, Reason, View};
+use crate::view::{RunningOperation, ViewUpdate};
+use crate::{Action, LeaderLock, Reason, View};
 use alloc::{borrow::ToOwned, vec::Vec};
 use core::time::Duration;
-use pgherd_types::{Candidacy, Instant, MemberName, PeerAnswer};
+use pgherd_types::{Candidacy, DiskUse, Instant, MemberName, Operation, PeerAnswer, StopMode};
 
 /// Writes fail, and PostgreSQL runs: the lead is handed over in order, so nothing is lost.
 pub fn refuses_writes(view: &View, now: Instant) -> Option<Verdict> {
@@ -24,6 +24,66 @@ pub fn refuses_writes(view: &View, now: Instant) -> Option<Verdict> {
         }
         CandidateSearch::Nobody(why) => Verdict::hold(Reason::DiskFailedAlone { disk, why }),
     })
+}
+
+/// The disk had no room even for the shutdown checkpoint of a handover. PostgreSQL would not start again, so another member takes over
+/// as after any crash. `None` if none can.
+pub fn crashed_in_handover(view: &View, now: Instant) -> Option<Verdict> {
+    let disk = prevents_recovery(view, now)?;
+    match successor(view, now) {
+        CandidateSearch::Asking(step) => Some(*step),
+        CandidateSearch::Able(_) => {
+            let release = release_once(view, now, None, Reason::DiskPreventsStart { disk });
+            Some(release.with_update_on_release(ViewUpdate::CannotServe))
+        }
+        CandidateSearch::Nobody(_) => None,
+    }
+}
+
+/// The postmaster outlives a checkpoint that fails, and begins crash recovery, which ends with the next such checkpoint. To pgherd that
+/// looks like one long start.
+pub fn recovers_in_vain(view: &View, now: Instant) -> Option<Verdict> {
+    give_up_start(view, now, |reason| {
+        let stop = Operation::Stop {
+            mode: StopMode::Immediate,
+        };
+        start_unless_failing(view, now, stop, reason).with_update(ViewUpdate::ShouldStepDown)
+    })
+}
+
+/// The same after a start by pgherd. That start gets the whole timeout, because it may save commits that no standby has received.
+pub fn starts_in_vain(view: &View, running: &RunningOperation, now: Instant) -> Option<Verdict> {
+    let starts_primary = running.operation == Operation::StartPrimary && !running.cancelled;
+    if !starts_primary || now < running.since + view.settings.disk_stall_timeout {
+        return None;
+    }
+    give_up_start(view, now, |reason| {
+        Verdict::act(Action::Cancel(running.id), reason)
+    })
+}
+
+fn give_up_start(
+    view: &View,
+    now: Instant,
+    stop: impl FnOnce(Reason) -> Verdict,
+) -> Option<Verdict> {
+    let disk = prevents_recovery(view, now)?;
+    Some(match successor(view, now) {
+        CandidateSearch::Asking(step) => *step,
+        CandidateSearch::Able(_) => stop(Reason::DiskPreventsStart { disk }),
+        CandidateSearch::Nobody(why) => {
+            Verdict::hold_until(Reason::DiskFailedAlone { disk, why }, now + ASK_AGAIN)
+        }
+    })
+}
+
+/// The disk that keeps this leader from starting, unless maintenance mode forbids a failover.
+fn prevents_recovery(view: &View, now: Instant) -> Option<DiskUse> {
+    if !view.leads(now) || view.settings.pause {
+        return None;
+    }
+    view.disks
+        .prevents_recovery(view.settings.disk_stall_timeout, now)
 }
 
 /// Nothing can be written, and PostgreSQL may hang in Linux, where not even SIGKILL ends it. So the leader key is not given up: the leader
@@ -82,8 +142,8 @@ fn is_last_resort(view: &View, name: &MemberName) -> bool {
 #[cfg(test)]
 mod tests {
     use crate::testing::*;
-    use crate::view::RunningOperation;
-    use crate::{Observation, View};
+    use crate::view::{Handover, RunningOperation};
+    use crate::Observation;
     use pgherd_types::*;
     use std::time::Duration;
 
@@ -107,10 +167,23 @@ mod tests {
         }
     }
 
+    fn with_room(free_bytes: u64) -> Disk {
+        let room = DiskRoom {
+            free_bytes,
+            total_bytes: 1 << 40,
+            is_short: true,
+        };
+        Disk {
+            room: Some(room),
+            ..Disk::default()
+        }
+    }
+
     fn with_disk(case: Case, disk: Disk) -> Case {
         case.with_view(|view| {
             view.settings.disk_stall_timeout = Duration::from_secs(30);
-            view.disks.observed(vec![disk]);
+            view.disks
+                .observed(vec![disk], Instant::from_millis(30_000));
         })
     }
 
@@ -162,16 +235,8 @@ mod tests {
     #[test]
     fn a_crash_for_want_of_room_makes_way_at_once() {
         let crashed = |free_bytes| {
-            let room = DiskRoom {
-                free_bytes,
-                total_bytes: 1 << 40,
-                is_short: true,
-            };
-            let disk = Disk {
-                room: Some(room),
-                ..Disk::default()
-            };
-            able(with_disk(primary().stopped(), disk)).with_view(|view| view.crashed = true)
+            able(with_disk(primary().stopped(), with_room(free_bytes)))
+                .with_view(|view| view.crashed = true)
         };
         check(crashed(1 << 20), "Release", "StoppedToFailOver");
         check(
@@ -179,6 +244,75 @@ mod tests {
             "Start StartPrimary",
             "StartingPrimaryAfterFailure",
         );
+    }
+
+    #[test]
+    fn a_leader_that_crashes_in_its_handover_is_not_started_again() {
+        let crashed = |disk| {
+            let handover = Handover {
+                request: None,
+                action: "failover",
+            };
+            with_disk(primary().stopped(), disk)
+                .with_control(|control| control.state = postgres::ControlState::InProduction)
+                .with_view(|view| view.handover = Some(handover))
+        };
+        check(
+            able(crashed(full_since(1000))),
+            "Release",
+            "DiskPreventsStart",
+        );
+        check(
+            unfit(crashed(full_since(1000))),
+            "Start StartPrimary",
+            "HandoverGivenUp",
+        );
+        check(
+            able(crashed(Disk::default())),
+            "Start StartPrimary",
+            "HandoverGivenUp",
+        );
+    }
+
+    #[test]
+    fn crash_recovery_on_a_full_disk_is_ended_for_a_healthy_successor() {
+        for disk in [full_since(1000), with_room(1 << 20)] {
+            let recovers = |timeout_s| {
+                with_disk(primary().server(Server::Starting), disk.clone()).with_view(|view| {
+                    view.settings.disk_stall_timeout = Duration::from_secs(timeout_s);
+                    view.starting_since = Some(Instant::from_millis(59_000));
+                })
+            };
+            check(able(recovers(30)), "Stop Immediate", "DiskPreventsStart");
+            assert!(able(recovers(30)).decide().0.should_step_down);
+            check(unfit(recovers(30)), "Hold", "DiskFailedAlone");
+            check(able(recovers(60)), "Hold", "StartingUntil");
+            check(able(recovers(0)), "Hold", "StartingUntil");
+        }
+    }
+
+    fn running_since(case: Case, operation: Operation, since_ms: u64) -> Case {
+        case.with_view(|view| {
+            view.operation = Some(RunningOperation {
+                id: OperationId(3),
+                operation,
+                since: Instant::from_millis(since_ms),
+                cancelled: false,
+            });
+        })
+    }
+
+    #[test]
+    fn a_start_on_a_full_disk_is_given_up_after_the_timeout() {
+        let starts = |since_ms| {
+            let case = with_disk(primary().server(Server::Starting), full_since(1000));
+            running_since(case, Operation::StartPrimary, since_ms)
+        };
+        check(able(starts(30_001)), "Hold", "OperationInProgress");
+        check(able(starts(30_000)), "Cancel", "DiskPreventsStart");
+        check(unfit(starts(30_000)), "Hold", "DiskFailedAlone");
+        let paused = able(starts(30_000)).with_view(|view| view.settings.pause = true);
+        check(paused, "Hold", "OperationInProgress");
     }
 
     fn renews(decision: &crate::Decision) -> bool {
@@ -234,19 +368,16 @@ mod tests {
     }
 
     #[test]
-    fn a_stop_that_hangs_with_the_disk_does_not_keep_the_lease() {
-        let stops = |view: &mut View| {
-            view.operation = Some(RunningOperation {
-                id: OperationId(3),
-                operation: Operation::Stop {
-                    mode: StopMode::Immediate,
-                },
-                since: Instant::from_millis(50_000),
-                cancelled: false,
-            });
+    fn an_operation_that_hangs_with_the_disk_does_not_keep_the_lease() {
+        let stop = Operation::Stop {
+            mode: StopMode::Immediate,
         };
-        let decision = check(able(hangs(30_000)).with_view(stops), "Hold", "DiskHangs");
-        assert!(!renews(&decision));
+        for operation in [stop, Operation::StartPrimary] {
+            let case = || running_since(able(hangs(30_000)), operation.clone(), 50_000);
+            assert!(!renews(&check(case(), "Hold", "DiskHangs")));
+            let paused = case().with_view(|view| view.settings.pause = true);
+            assert!(renews(&check(paused, "Hold", "OperationInProgress")));
+        }
     }
 
     #[test]

@@ -76,6 +76,12 @@ fn with_lock(view: &View, cluster: &Cluster, control: &ControlData, now: Instant
             return handover::stopped(view, cluster, control, handover, now);
         }
         Some(handover) => {
+            // An operator who asks for a switchover expects that no commit is lost.
+            if handover.request.is_none()
+                && let Some(verdict) = disk::crashed_in_handover(view, now)
+            {
+                return verdict;
+            }
             let why = "PostgreSQL did not stop in order".to_owned();
             return handover::give_up(view, cluster, handover, why, now);
         }

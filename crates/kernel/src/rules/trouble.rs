@@ -59,7 +59,9 @@ pub fn not_serving(view: &View, cluster: &Cluster, server: &Server, now: Instant
         }
     }
     match view.starting_since.filter(|_| view.leads(now)) {
-        Some(since) => starts_long(view, since, now),
+        Some(since) => {
+            disk::recovers_in_vain(view, now).unwrap_or_else(|| starts_long(view, since, now))
+        }
         None => standby_starts(view, cluster, server, now)
             .unwrap_or_else(|| Verdict::hold(words(view, server))),
     }

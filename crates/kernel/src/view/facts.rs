@@ -623,7 +623,7 @@ impl View {
     fn disks_observed(&mut self, found: Vec<Disk>, now: Instant) {
         let timeout = self.settings.disk_stall_timeout;
         let was_silent = self.disks.is_silent(timeout);
-        self.disks.observed(found);
+        self.disks.observed(found, now);
         let is_back = was_silent && !self.disks.is_silent(timeout);
         if is_back && self.unresponsive_since.is_some() {
             self.unresponsive_since = Some(now);
