@@ -37,7 +37,7 @@ MEASURES = [
     Measure("sync_stall", "the synchronous standby dies, another one is there: writes interrupted, s", wanted=0.5, of_theirs=1),
     Measure("death", "the primary's node dies: from the end of the lease to the first write, s", "{:.3f}", of_theirs=1, more=0.1),
     Measure("death_total", "the same, from the death on (`ttl: 20`), s", "{:.1f}", is_outage=True),
-    Measure("death_short", "the same with `ttl: 3`, which Patroni does not allow, s", wanted=4),
+    Measure("death_short", "the primary's node dies with `ttl: 3`, which Patroni does not allow: writes interrupted, s", wanted=4),
     Measure("death_short_lapsed", "the same, from the end of the lease, s", "{:.3f}"),
     Measure("early_killed_on", "`early_failover`, `ttl: 30`, `synchronous_mode: true`: the primary's node dies: until another takes writes, s", wanted=1),
     Measure("early_killed_quorum", "the same with `synchronous_mode: quorum`, s", wanted=1),

@@ -7,10 +7,12 @@ import shutil
 import sys
 import tempfile
 import time
+from concurrent.futures import ThreadPoolExecutor
 
 import psycopg2
+from disk import Disk
 from steps import Failed, check
-from world import STALL_TIMEOUT, TTL, Cluster, eventually
+from world import DISK_BYTES, STALL_TIMEOUT, TTL, Cluster, eventually
 
 # an election, and the look at a lease that has ended
 ELECTION = 2
@@ -71,6 +73,31 @@ def frozen_without_a_successor(c):
     return "the leader stayed"
 
 
+def frozen_tablespace(c):
+    """Only PostgreSQL shows this. The replicas are stopped, because they would use the same directory. So this step comes last."""
+    leader = c.settled()
+    for node in c.nodes:
+        if node is not leader:
+            node.end()
+    disk = Disk(f"{leader.home}/tablespace.img", f"{leader.home}/tablespace", DISK_BYTES)
+    with contextlib.closing(leader.connect()) as connection, ThreadPoolExecutor() as beside:
+        connection.autocommit = True
+        cursor = connection.cursor()
+        cursor.execute(f"CREATE TABLESPACE elsewhere LOCATION '{disk.place}'")
+        cursor.execute("CREATE TABLE far TABLESPACE elsewhere AS SELECT 1")
+        disk.freeze()
+        try:
+            checkpoint = beside.submit(cursor.execute, "CHECKPOINT")
+            eventually("a warning", lambda: "is stuck: checkpointer" in c.run("list"))
+        finally:
+            disk.thaw()
+        checkpoint.result()
+    eventually("its end", lambda: "is stuck" not in c.run("list"))
+    events = c.run("events")
+    check("events tell the begin and the end", events.count("disk.write_stuck") == 2, events)
+    return "warned, and not any more"
+
+
 def nearly_full(c):
     leader = c.settled()
     leader.disk.fill(percent_left=7)
@@ -117,7 +144,7 @@ def full_at_a_checkpoint(c):
     return replaced_while_full(c, leader, began)
 
 
-STEPS = [nearly_full, full, full_at_a_checkpoint, frozen, frozen_for_a_moment, frozen_without_a_successor]
+STEPS = [nearly_full, full, full_at_a_checkpoint, frozen, frozen_for_a_moment, frozen_without_a_successor, frozen_tablespace]
 
 
 def main():

@@ -198,6 +198,7 @@ fn standby_server() -> RunningServer {
         replayed_timestamp: Some("2026-11-21 22:00:00.5+00".into()),
         replay_paused: false,
         replay_held_up: None,
+        stuck_write: None,
         streaming: true,
         latest_end: Some(Lsn(0x100_0028)),
         restore_command: false,

@@ -46,6 +46,8 @@ struct Phases {
     operation_at: Option<Instant>,
     /// How many tenths of a copy were already reported.
     tenths: u64,
+    /// The stuck write that was reported last.
+    stuck_write: Option<String>,
     slot_notes: BTreeSet<(String, &'static str)>,
     safe_slots: BTreeSet<String>,
 }

@@ -194,10 +194,12 @@ fn server_trouble(postgres: &PostgresState) -> Option<String> {
         .or_else(replays)
 }
 
-/// The first disk in trouble. PostgreSQL may have none yet.
+/// A write of PostgreSQL that is stuck, or else the first disk in trouble.
 fn disk_trouble(view: &View) -> Option<String> {
     let mut troubles = view.disks.found.iter().filter_map(Disk::trouble);
-    troubles.next().map(|(_, text)| text)
+    let running = view.postgres.get().and_then(|postgres| postgres.running());
+    let stuck_write = running.and_then(|running| running.stuck_write.clone());
+    stuck_write.or_else(|| troubles.next().map(|(_, text)| text))
 }
 
 /// Every member reads every key: the whole text is in the log and in `/patroni`.

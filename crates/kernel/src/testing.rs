@@ -69,6 +69,7 @@ pub fn server(in_recovery: bool) -> RunningServer {
         replayed_timestamp: None,
         replay_paused: false,
         replay_held_up: None,
+        stuck_write: None,
         streaming: in_recovery,
         receiver_pid: None,
         stream_error: None,

@@ -305,6 +305,7 @@ impl Postgres {
             replayed_timestamp: None,
             replay_paused: false,
             replay_held_up: None,
+            stuck_write: None,
             streaming,
             receiver_pid: None,
             stream_error: None,

@@ -172,6 +172,8 @@ pub struct RunningServer {
     /// PostgreSQL itself has paused it, because a parameter is lower here than it was on the primary: which one, and what it
     /// must be. Only a restart makes it go on.
     pub replay_held_up: Option<String>,
+    /// A process has waited for one write for long: which one, and for what.
+    pub stuck_write: Option<String>,
     /// The WAL receiver is streaming.
     pub streaming: bool,
     /// The WAL receiver's process.
@@ -331,6 +333,7 @@ impl PostgresState {
             replayed: Lsn(0),
             replay_paused: false,
             replay_held_up: None,
+            stuck_write: None,
             streaming: false,
             receiver_pid: None,
             stream_error: None,

@@ -25,6 +25,11 @@ pub fn put(page: &mut Page, status: &NodeStatus, now: Instant) {
     put_disks(page, &status.disks);
     put_sync(page, status, server(status, now));
     if let Some(server) = server(status, now) {
+        page.flag(
+            "pgherd_postgres_write_stuck",
+            "Value is 1 while a process of PostgreSQL is stuck in a write.",
+            server.stuck_write.is_some(),
+        );
         let help = "Value is 1 while PostgreSQL runs but refuses pgherd's login.";
         page.flag(
             "pgherd_postgres_login_refused",

@@ -20,6 +20,7 @@ pub fn changes(
     }
     addresses(last, status, happened);
     disks(last, status, happened);
+    stuck_write(status, phases, happened);
     early_failover(last, status, happened);
     operation(last, status, phases, happened);
     login(last, status, happened);
@@ -180,6 +181,18 @@ fn disks(last: &NodeStatus, status: &NodeStatus, happened: &mut Vec<Happening>) 
             });
             happened.push(Happening::new("disk.trouble", data));
         }
+    }
+}
+
+/// Reports when a write of PostgreSQL is stuck, and when that is over. While PostgreSQL does not answer, neither is known.
+fn stuck_write(status: &NodeStatus, phases: &mut Phases, happened: &mut Vec<Happening>) {
+    let Some(server) = server(status) else { return };
+    if phases.stuck_write != server.stuck_write {
+        phases.stuck_write.clone_from(&server.stuck_write);
+        happened.push(Happening::new(
+            "disk.write_stuck",
+            json!({"text": server.stuck_write}),
+        ));
     }
 }
 

@@ -141,9 +141,9 @@ fn is_last_resort(view: &View, name: &MemberName) -> bool {
 
 #[cfg(test)]
 mod tests {
+    use crate::Observation;
     use crate::testing::*;
     use crate::view::{Handover, RunningOperation};
-    use crate::Observation;
     use pgherd_types::*;
     use std::time::Duration;
 

@@ -14,7 +14,7 @@ use crate::data_dir::contents::observe_data_directory_with;
 use crate::data_dir::outside;
 use crate::data_dir::timeline_files;
 use crate::data_dir::wal_end;
-use crate::observe::monitoring_row::{objects, pid, running};
+use crate::observe::monitoring_row::{objects, pid, running, writes};
 use crate::observe::wal_timeline::timeline_of;
 use crate::process::{Alive, PidFileStatus, Postmaster, alive};
 use crate::server::Postgres;
@@ -309,6 +309,7 @@ async fn query(server: &Arc<Postgres>, postmaster: Postmaster) -> Result<Running
         || SqlError::Unreachable("the monitoring query's answer could not be read".to_owned());
     let mut running = running(&row).ok_or_else(unreadable)?;
     running.refuses = refuses;
+    running.stuck_write = server.stuck_writes.observe(writes(&row), boottime());
     running.refuses_restart = server.refuses_next_start();
     for slot in &mut running.slots {
         slot.managed = server.managed_slots.has(&slot.name);

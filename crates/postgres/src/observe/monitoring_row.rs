@@ -1,5 +1,6 @@
 //! Reads the result of the monitoring query (`sql/queries.rs`).
 
+use crate::server::stuck_writes::{Write, waits_of};
 use crate::sql::conninfo::host_and_port;
 use pgherd_types::postgres::{SeenSlot, WalSender};
 use pgherd_types::{Lsn, RunningServer, SyncReport, Timeline, Xid};
@@ -28,6 +29,7 @@ pub(crate) fn running(row: &SimpleQueryRow) -> Option<RunningServer> {
         replayed_timestamp: text("replayed_timestamp").map(str::to_owned),
         replay_paused: is("replay_paused"),
         replay_held_up: None,
+        stuck_write: None,
         streaming: is("streaming"),
         receiver_pid: text("receiver").and_then(|pid| pid.parse().ok()),
         stream_error: None,
@@ -44,6 +46,19 @@ pub(crate) fn running(row: &SimpleQueryRow) -> Option<RunningServer> {
         server_version: version,
         pending_restart: false,
         pending_restart_reason: Vec::new(),
+    })
+}
+
+/// The processes that wait for a write, and still live.
+pub(crate) fn writes(row: &SimpleQueryRow) -> impl Iterator<Item = Write> {
+    objects(row.get("writes")).into_iter().filter_map(|write| {
+        let pid = pid(&write["pid"])?;
+        Some(Write {
+            pid,
+            backend_type: text_of(&write["backend_type"]),
+            wait_event: text_of(&write["wait_event"]),
+            waits: waits_of(pid)?,
+        })
     })
 }
 

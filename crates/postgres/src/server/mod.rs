@@ -22,6 +22,7 @@ pub(crate) mod settings_mark;
 pub(crate) mod standby_names;
 pub(crate) mod startup;
 pub(crate) mod state_dir;
+pub(crate) mod stuck_writes;
 
 use crate::process::error::{OperationError, Outcome, Tried};
 use crate::process::exit_watch::PidFd;
@@ -43,6 +44,7 @@ use crate::server::session::Session;
 use crate::server::settings_mark::SettingsMark;
 use crate::server::standby_names::{PARAMETER, StandbyNamesOwner};
 use crate::server::state_dir::{StateDir, make_parents};
+use crate::server::stuck_writes::StuckWrites;
 use crate::settings::controlled::add_versions_default;
 use crate::settings::local_options;
 use crate::settings::methods::{self, CloneMethod};
@@ -91,6 +93,8 @@ pub struct Postgres {
     monitoring: Mutex<Option<Monitoring>>,
     /// When each standby confirmed WAL for the last time.
     pub(crate) replies: Mutex<Replies>,
+    /// Since when processes have waited for their writes.
+    pub(crate) stuck_writes: StuckWrites,
     /// The WAL receiver of a standby, as of the last observation.
     pub(crate) receiver: KnownReceiver,
     /// The output of pg_controldata, as long as the control file is unchanged.
@@ -238,6 +242,7 @@ impl Postgres {
             files: Mutex::new(()),
             monitoring: Mutex::new(None),
             replies: Mutex::default(),
+            stuck_writes: StuckWrites::default(),
             receiver: KnownReceiver::default(),
             known_control: KnownControl::default(),
             logged_pause: Logged::default(),

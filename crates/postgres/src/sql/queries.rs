@@ -35,6 +35,8 @@ SELECT pg_is_in_recovery() AS in_recovery,
   current_setting('server_version_num') AS version,
 {settings},
   {slots} AS slots,
+  (SELECT json_agg(w) FROM (SELECT pid, backend_type, wait_event FROM pg_stat_get_activity(NULL) WHERE wait_event_type = 'IO'
+     AND wait_event ~* '^(WAL|DataFile|ControlFile|SLRU).*(Write|Sync|Flush|Extend)' ORDER BY pid LIMIT 20) AS w) AS writes,
   current_setting('synchronous_standby_names') AS sync_names,
   current_setting('synchronous_commit') AS sync_commit,
   CASE WHEN current_setting('synchronous_standby_names') <> '' THEN
