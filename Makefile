@@ -4,7 +4,7 @@ SEEDS ?= 20000
 # tests with real servers wait more than they compute
 export RUST_TEST_THREADS ?= $(shell expr 4 \* $$(nproc))
 
-.PHONY: all build dist install deb rpm archive image test-packages test-image deps test test-all test-long walk test-net test-disks chaos test-watchdog test-versions test-api test-alerts test-ui test-manual test-backups explore demo bench bench-handover bench-early bench-api bench-etcd bench-pgbouncer outage compat lint clean
+.PHONY: all build dist install deb rpm archive image test-packages test-image deps test test-all test-long walk test-net test-disks chaos test-watchdog test-versions test-api test-alerts test-ui test-manual test-backups explore demo bench bench-handover bench-early bench-idle bench-api bench-etcd bench-pgbouncer outage compat lint clean
 
 all: build
 
@@ -70,7 +70,7 @@ test-net:
 	$(CARGO) build --bin pgherd
 	sh tests/net/run --program $${CARGO_TARGET_DIR:-target}/debug/pgherd $(if $(PART),--only $(PART))
 
-# The disks of three nodes, which are loop devices, are filled and frozen; about four minutes. Root.
+# The disks of three nodes, which are loop devices, are filled and frozen; about five minutes. Root.
 test-disks: deps
 	sh scripts/install-deps python3-psycopg2
 	$(CARGO) build --bin pgherd
@@ -130,7 +130,7 @@ demo: deps
 	$(CARGO) build --bin pgherd
 	sh scripts/demo
 
-# Everything that is measured, beside Patroni; 20 to 25 minutes. `sh bench/run --save` writes it into docs/reference/performance.md.
+# Interruptions and starts, beside Patroni; 20 to 25 minutes. `sh bench/run --save` writes it into docs/reference/performance.md.
 bench: deps build
 	sh bench/run
 
@@ -143,6 +143,10 @@ bench-handover: deps build
 bench-early: deps build
 	sh bench/run --only early_death --rounds $(or $(ROUNDS),10)
 
+# Processor time and memory of idle agents beside Patroni's, with the program for packages and the environment of its unit; six minutes.
+bench-idle: deps dist
+	MALLOC_ARENA_MAX=1 sh bench/run --only idle --pgherd $(packaged)
+
 # The REST API beside Patroni's; about 14 minutes, and needs `ab`. `PROGRAM=api.py sh bench/run --save` writes the page, too.
 bench-api: deps build
 	PROGRAM=api.py sh bench/run
@@ -151,7 +155,7 @@ bench-api: deps build
 bench-etcd: deps build
 	PROGRAM=etcd.py sh bench/run
 
-# Outages of every kind, beside Patroni: how long clients cannot write, and what is lost; just under an hour. Root: it makes network namespaces
+# Outages of every kind, beside Patroni: how long clients cannot write, and what is lost; about 45 minutes. Root: it makes network namespaces
 # and disks. `PROGRAM=outage/main.py sh bench/run --save` writes the page, too; `--only switchover,node --rounds 1 --alone` makes it short.
 outage: deps build
 	PROGRAM=outage/main.py sh bench/run

@@ -1,8 +1,8 @@
 """pgherd beside Patroni: same machine, same run, same settings file, in turns. Writes a page to standard output.
 
 Each round makes a new cluster of each product and takes it through all events in the same order; the death of the node is
-the last. `--only` takes a comma-separated choice of: idle, short (ttl 3, pgherd alone), and the names in CYCLE. `early_death` is measured only
-if it is named there: Patroni takes a quarter of an hour for four rounds of it.
+the last. `--only` takes a comma-separated choice of: idle, short (ttl 3, pgherd alone), and the names in CYCLE. Two are measured only
+if they are named there: `idle` is about the program for packages, and Patroni takes a quarter of an hour for four rounds of `early_death`.
 """
 
 import argparse
@@ -39,12 +39,13 @@ CYCLE = {
 }
 
 HOW = [
-    "- `ttl: 20`, `loop_wait: 10`, `retry_timeout: 5`, unless the row says otherwise. CPU and memory are measured with the defaults (30, 10, 10).",
+    "- `ttl: 20`, `loop_wait: 10`, `retry_timeout: 5`, unless the row says otherwise.",
     "- One client for each node writes one row after the other. It waits 2 ms after each acknowledgement, and 8 ms after a failure before it connects again.",
     "- `pgbench -c 4` (scale 10) keeps both cores busy where the row says so.",
     "- In the rows about synchronous replication there are one synchronous standby and one other replica.",
     "- A node dies by SIGKILL of its agent, guard process and PostgreSQL at once. etcd lives on.",
 ]
+HOW_IDLE = ["- Both products rest at the same time, with the default times. The most expensive node counts, with its guard process."]
 
 
 def say(text):
@@ -157,8 +158,8 @@ def main():
     parser.add_argument("--save", action="store_true", help="write the result into docs/reference/performance.md")
     arguments = parser.parse_args()
 
-    usual = {"idle", "short", "nothing", *CYCLE}
-    known = {*usual, "early_death"}
+    usual = {"short", "nothing", *CYCLE}
+    known = {*usual, "idle", "early_death"}
     chosen = set(filter(None, arguments.only.split(","))) or usual
     if chosen - known:
         parser.error(f"--only: unknown {', '.join(sorted(chosen - known))}; known are {', '.join(sorted(known))}")
@@ -167,7 +168,7 @@ def main():
         del products["Patroni"]
     found = run(arguments, products, chosen)
     found.setdefault("Patroni", {})
-    text, misses = table.page(found, theirs_version(arguments.patroni), arguments.rounds, HOW)
+    text, misses = table.page(found, theirs_version(arguments.patroni), arguments.rounds, HOW_IDLE if chosen == {"idle"} else HOW)
     print(text)
     if arguments.save:
         report.save("make bench", text)

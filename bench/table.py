@@ -48,7 +48,7 @@ MEASURES = [
     Measure("replica_restart", "restart of a replica: until it streams again, s", of_theirs=1),
     Measure("replica_new", "a new replica of 150 MB: until it streams, s", of_theirs=1),
     Measure("cpu", "idle agent: CPU seconds per minute", "{:.3f}", of_theirs=1),
-    Measure("memory", "idle agent: resident memory, MiB", "{:.1f}", wanted=15),
+    Measure("memory", "idle agent: resident memory, MiB", "{:.1f}", wanted=12),
     Measure("undisturbed", "longest time between two writes when nothing happens, s", "{:.3f}"),
 ]
 

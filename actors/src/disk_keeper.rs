@@ -92,7 +92,7 @@ impl Keeper {
 }
 
 /// The time between two checks. A silence is timed from the last check before it, so it may be shorter by one interval than it seems.
-/// When the renewals stop, more than a third of the lease is left. So a disk that is back within the timeout never costs the lead.
+/// The rest of the lease makes up for that: with the default margin more than a third of it is left when the renewals stop.
 fn interval(settings: &Settings, disks: &[Disk]) -> Duration {
     let is_in_order = !disks.is_empty() && disks.iter().all(|disk| disk.trouble().is_none());
     let longest = if is_in_order {
