@@ -132,7 +132,7 @@ struct Sessions<'a> {
 impl Sessions<'_> {
     /// A standby advances its physical slots every `loop_wait`. That takes far less time than a
     /// login, so it shares the monitoring connection. A logical slot has a database, and may take long.
-    async fn to_advance(&mut self, database: Option<&str>) -> Result<Session, SqlError> {
+    async fn for_advance(&mut self, database: Option<&str>) -> Result<Session, SqlError> {
         match (database, self.server.monitoring_session()) {
             (None, Some(monitoring)) => Ok(monitoring),
             _ => self.of(database).await.cloned(),
@@ -203,7 +203,7 @@ async fn apply_change(
             Ok(())
         }
         SlotChange::Advance { name, to, database } => {
-            let session = sessions.to_advance(database.as_deref()).await?;
+            let session = sessions.for_advance(database.as_deref()).await?;
             slot_queries::advance(&session, name, *to).await?;
             Ok(())
         }
