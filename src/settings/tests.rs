@@ -449,7 +449,9 @@ fn all_forms_of_etcd_endpoints_are_accepted() {
             user,
             "{section}"
         );
-        let pgherd_dcs::Backend::Etcd { server, .. } = etcd3.backend().unwrap();
+        let pgherd_dcs::Backend::Etcd { server, .. } = etcd3.backend().unwrap() else {
+            unreachable!()
+        };
         assert_eq!(server.load().discover, !proxies);
     }
     let password = load_text(&with("{url: 'http://u:p%40ss@a:1/'}"))

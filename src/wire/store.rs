@@ -12,7 +12,9 @@ pub fn open(
     dcs: &DcsOptions,
     status: PublishedStatus,
 ) -> Result<Option<(Supervisor, Link)>, String> {
-    let Backend::Etcd { server, .. } = &dcs.backend;
+    let Backend::Etcd { server, .. } = &dcs.backend else {
+        return Ok(None);
+    };
     let role = move || match status.load().leader_until {
         Some(_) => Role::Primary,
         None => Role::Replica,

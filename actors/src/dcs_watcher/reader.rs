@@ -164,8 +164,9 @@ impl Reader {
             let read_at = boottime();
             match self.dcs.read(read_at + self.timeout()).await {
                 Ok(reading) => {
+                    let expires_in = reading.next_expiry.map_or(Duration::MAX, left_until);
                     let again_in = self.read(reading, read_at, outage.take());
-                    self.until_wanted(again_in).await;
+                    self.until_wanted(again_in.min(expires_in)).await;
                 }
                 Err(cause) => {
                     let pause = self.failed(&mut outage, read_at, &cause);

@@ -549,6 +549,7 @@ impl Dcs for Scripted {
             cluster: self.cluster.borrow().clone(),
             changed_at: ChangeIndex(self.changed_at.get()),
             complaints: Vec::new(),
+            next_expiry: None,
         };
         Box::pin(async { Ok(reading) })
     }

@@ -19,7 +19,7 @@ pub use options::{EtcdApi, EtcdLogin, EtcdServer, SharedServer, Srv, endpoint};
 
 use crate::layout::Layout;
 use crate::port::Capabilities;
-use pgherd_types::{Revision, RevisionGuard, StoreDescription};
+use pgherd_types::StoreDescription;
 
 impl EtcdApi {
     /// The same value as [`crate::Dcs::capabilities`], without a client.
@@ -34,17 +34,4 @@ impl EtcdApi {
 
 pub(crate) fn description(layout: &Layout) -> StoreDescription {
     StoreDescription::new("etcd", format!("etcdctl del {}", layout.prefix()))
-}
-
-/// etcd compares an absent key as revision 0.
-pub(crate) fn mod_revision(revision: Option<Revision>) -> i64 {
-    revision.map_or(0, Revision::number)
-}
-
-/// The revision to compare; `None` if there is no comparison.
-pub(crate) fn compared(guard: RevisionGuard) -> Option<i64> {
-    match guard {
-        RevisionGuard::Unguarded => None,
-        RevisionGuard::At(revision) => Some(mod_revision(revision)),
-    }
 }

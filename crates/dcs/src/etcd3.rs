@@ -2,9 +2,7 @@
 //! docs/inside/etcd-client.md).
 //!
 //! - `request` sends a request with the authentication token, and `wire` contains the JSON formats.
-//! - `kv` defines the condition of each write, and `settle` retries a write until its outcome is
-//!   known.
-//! - `early` contains the two transactions of an early failover.
+//! - `key_store` executes the conditional writes.
 //! - `lease` keeps a lease alive, and `renewal` decides whether the last renewal is still valid.
 //! - `reading` reads the cluster's keys, `watch` reports changes, and `survey` reads the state of
 //!   etcd.
@@ -21,13 +19,11 @@
 //! - When etcd has exceeded its space quota, writes fail, but leases are renewed and the primary
 //!   keeps running.
 
-mod early;
-mod kv;
+mod key_store;
 mod lease;
 mod reading;
 mod renewal;
 mod request;
-mod settle;
 mod survey;
 pub(crate) mod version;
 mod watch;
@@ -36,6 +32,7 @@ mod wire;
 #[cfg(test)]
 mod golden_tests;
 
+use crate::conditional::Writer;
 use crate::etcd::client::Client;
 use crate::etcd::{self, EtcdApi, SharedServer};
 use crate::layout::Layout;
@@ -106,7 +103,11 @@ impl Dcs for Etcd3 {
         prove_leader: bool,
         deadline: Instant,
     ) -> DcsFuture<'_, Result<(), DcsError>> {
-        Box::pin(self.move_our_keys(from, to, prove_leader, deadline))
+        Box::pin(async move {
+            Writer::new(self)
+                .move_our_keys(from, to, prove_leader, deadline)
+                .await
+        })
     }
     fn leader_lease_remaining(
         &self,
@@ -125,7 +126,10 @@ impl Dcs for Etcd3 {
         deadline: Instant,
     ) -> DcsFuture<'_, Result<(), DcsError>> {
         Box::pin(async move {
-            match self.acquire_leader(lease, sync, deadline).await {
+            match Writer::new(self)
+                .acquire_leader(lease, sync, deadline)
+                .await
+            {
                 Ok(()) => Ok(()),
                 Err(cause) => Err(self.confirm_lease_expired(cause, lease, deadline).await),
             }
@@ -138,7 +142,10 @@ impl Dcs for Etcd3 {
         deadline: Instant,
     ) -> DcsFuture<'_, Result<Revision, DcsError>> {
         Box::pin(async move {
-            match self.take_over_leadership(lease, &takeover, deadline).await {
+            match Writer::new(self)
+                .take_over_leadership(lease, &takeover, deadline)
+                .await
+            {
                 Ok(revision) => Ok(Revision::new(revision)),
                 Err(cause) => Err(self.confirm_lease_expired(cause, lease, deadline).await),
             }
@@ -149,7 +156,7 @@ impl Dcs for Etcd3 {
         write: SyncWrite,
         deadline: Instant,
     ) -> DcsFuture<'_, Result<(), DcsError>> {
-        Box::pin(async move { self.rewrite_sync(&write, deadline).await })
+        Box::pin(async move { Writer::new(self).rewrite_sync(&write, deadline).await })
     }
     fn release(
         &self,
@@ -157,7 +164,11 @@ impl Dcs for Etcd3 {
         status: Option<StatusKey>,
         deadline: Instant,
     ) -> DcsFuture<'_, Result<(), DcsError>> {
-        Box::pin(self.release_leader(lease, status, deadline))
+        Box::pin(async move {
+            Writer::new(self)
+                .release_leader(lease, status, deadline)
+                .await
+        })
     }
     fn write(
         &self,
@@ -166,7 +177,12 @@ impl Dcs for Etcd3 {
         deadline: Instant,
     ) -> DcsFuture<'_, Result<(), DcsError>> {
         Box::pin(async move {
-            match (self.guarded_write(lease, write, deadline).await, lease) {
+            match (
+                Writer::new(self)
+                    .guarded_write(lease, write, deadline)
+                    .await,
+                lease,
+            ) {
                 (Err(cause), Some(lease)) => {
                     Err(self.confirm_lease_expired(cause, lease, deadline).await)
                 }

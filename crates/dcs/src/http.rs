@@ -17,4 +17,5 @@ mod search_list;
 pub(crate) mod srv;
 pub(crate) mod stream;
 pub(crate) mod tls;
+pub(crate) mod token;
 pub(crate) mod transport;

@@ -8,11 +8,14 @@
 //! This crate neither decides when to write nor renews leases automatically. The caller does both.
 
 pub mod codec;
+mod conditional;
+pub mod consul;
 mod emulated_lease;
 pub mod etcd;
 mod etcd2;
 mod etcd3;
 mod http;
+pub mod kubernetes;
 mod layout;
 mod options;
 mod port;
@@ -20,6 +23,7 @@ mod port;
 pub use etcd3::version::revokes_live_leases;
 pub use http::endpoint::{Endpoint, is_loopback};
 pub use http::tls::ClientTls;
+pub use http::token::Token;
 pub use layout::Layout;
 pub use options::{Backend, DcsOptions};
 pub use port::{Capabilities, Dcs, DcsFuture, Reading, Watch, WatchEnded, WatchEvent};

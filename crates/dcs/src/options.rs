@@ -5,6 +5,8 @@ use crate::etcd2::Etcd2;
 use crate::etcd3::Etcd3;
 use crate::layout::Layout;
 use crate::port::Dcs;
+use crate::{consul, kubernetes};
+use arc_swap::ArcSwap;
 use pgherd_types::{MemberName, StoreDescription};
 
 #[derive(Clone, Debug)]
@@ -20,7 +22,15 @@ pub struct DcsOptions {
 /// A DCS and how to reach it. Clones share the part that a configuration reload can replace.
 #[derive(Clone, Debug)]
 pub enum Backend {
-    Etcd { api: EtcdApi, server: SharedServer },
+    Etcd {
+        api: EtcdApi,
+        server: SharedServer,
+    },
+    Consul(consul::SharedServer),
+    Kubernetes {
+        server: kubernetes::SharedServer,
+        objects: Box<kubernetes::Objects>,
+    },
 }
 
 impl DcsOptions {
@@ -31,13 +41,22 @@ impl DcsOptions {
                 EtcdApi::V3 => Box::new(Etcd3::new(server.clone(), self.layout())),
                 EtcdApi::V2 => Box::new(Etcd2::new(server.clone(), self.layout())),
             },
+            Backend::Consul(server) => consul::open(server.clone(), &self.scope, self.layout()),
+            Backend::Kubernetes { server, objects } => kubernetes::open(
+                server.clone(),
+                (**objects).clone(),
+                &self.scope,
+                self.member.clone(),
+            ),
         }
     }
 
     /// The same value as [`Dcs::description`], without a client.
     pub fn description(&self) -> StoreDescription {
-        match self.backend {
+        match &self.backend {
             Backend::Etcd { .. } => etcd::description(&self.layout()),
+            Backend::Consul(_) => consul::description(&self.layout()),
+            Backend::Kubernetes { objects, .. } => kubernetes::description(objects, &self.scope),
         }
     }
 
@@ -45,23 +64,34 @@ impl DcsOptions {
     /// these options or a clone, from its next request on. Returns true if anything changed. A
     /// different DCS or API is ignored, because it requires a restart.
     pub fn reload(&self, new: &Backend) -> bool {
-        let (
-            Backend::Etcd { api, server },
-            Backend::Etcd {
-                api: new_api,
-                server: new,
-            },
-        ) = (&self.backend, new);
-        let changed = api == new_api && **server.load() != **new.load();
-        if changed {
-            server.store(new.load_full());
+        match (&self.backend, new) {
+            (
+                Backend::Etcd { api, server },
+                Backend::Etcd {
+                    api: new_api,
+                    server: new,
+                },
+            ) => api == new_api && replace(server, new),
+            (Backend::Consul(server), Backend::Consul(new)) => replace(server, new),
+            (Backend::Kubernetes { server, .. }, Backend::Kubernetes { server: new, .. }) => {
+                replace(server, new)
+            }
+            _ => false,
         }
-        changed
     }
 
     fn layout(&self) -> Layout {
         Layout::new(&self.namespace, &self.scope, self.member.clone())
     }
+}
+
+/// Returns true if the value has changed.
+fn replace<T: PartialEq>(in_use: &ArcSwap<T>, new: &ArcSwap<T>) -> bool {
+    let changed = **in_use.load() != **new.load();
+    if changed {
+        in_use.store(new.load_full());
+    }
+    changed
 }
 
 #[cfg(test)]
@@ -85,7 +115,9 @@ mod tests {
             scope: "main".into(),
             member: "pg1".into(),
         };
-        let Backend::Etcd { server: in_use, .. } = options.backend.clone();
+        let Backend::Etcd { server: in_use, .. } = options.backend.clone() else {
+            unreachable!()
+        };
         assert!(!options.reload(&backend(EtcdApi::V3, "a")));
         assert!(!options.reload(&backend(EtcdApi::V2, "b")));
         assert_eq!(**in_use.load(), server("a"));

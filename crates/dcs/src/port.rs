@@ -35,6 +35,9 @@ pub struct Reading {
     pub changed_at: ChangeIndex,
     /// The values that could not be parsed.
     pub complaints: Vec<Complaint>,
+    /// When the next lease expires that the adapter times itself. No watch reports that change, so
+    /// the cluster must be read again at this time.
+    pub next_expiry: Option<Instant>,
 }
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]

@@ -22,6 +22,7 @@ pub mod manual;
 pub mod member;
 pub mod network;
 pub mod node_status;
+pub mod observed_lease;
 pub mod operation;
 pub mod peer;
 pub mod pooler;
@@ -58,6 +59,7 @@ pub use manual::{
 pub use member::{Member, MemberDoc, MemberName, Role};
 pub use network::SlowNetwork;
 pub use node_status::{NodeStatus, RefusedRequest};
+pub use observed_lease::ObservedLease;
 pub use operation::{Operation, OperationEnd, OperationId, Progress, StopMode, Upstream};
 pub use peer::{Candidacy, PeerReport, PeerResponse, PeerStatus, PeerTarget};
 pub use pooler::{

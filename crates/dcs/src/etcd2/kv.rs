@@ -8,9 +8,10 @@ use super::Etcd2;
 use super::request::{dcs_error, send};
 use super::settle::{CurrentKeys, NextStep};
 use super::wire::{Guard, Request};
+use crate::conditional;
 use crate::etcd::failure::Failure;
 use crate::http::backoff::Backoff;
-use crate::{codec, etcd};
+use crate::codec;
 use NextStep::{Done, Fail, Try};
 use pgherd_types::{DcsError, DcsWrite, Instant, LeaseId, SyncWrite, Timeline};
 
@@ -123,7 +124,7 @@ impl Etcd2 {
     async fn operators_write(&self, write: &DcsWrite, deadline: Instant) -> Result<(), DcsError> {
         let key = self.layout.key(write.key());
         let (value, guard) = codec::operators_value(write)?;
-        let expected = etcd::compared(guard);
+        let expected = conditional::compared(guard);
         let value = text(&value);
         let next_step = |current: &CurrentKeys<'_>| {
             let node = current.get(&key);
@@ -300,7 +301,7 @@ impl Etcd2 {
         deadline: Instant,
     ) -> Result<(), DcsError> {
         let key = self.layout.key("sync");
-        let expected = etcd::mod_revision(write.seen);
+        let expected = conditional::mod_revision(write.seen);
         let next_step = |current: &CurrentKeys<'_>| {
             let node = current.get(&key);
             let modified = node.map_or(0, |node| node.modified);

@@ -11,9 +11,10 @@ use super::Etcd2;
 use super::request::{dcs_error, send};
 use super::settle::{CurrentKeys, NextStep};
 use super::wire::{Guard, Node, Request};
+use crate::conditional;
 use crate::emulated_lease::state::LastWrite;
 use crate::etcd::failure::Failure;
-use crate::{codec, etcd};
+use crate::codec;
 use pgherd_clock::boottime;
 use pgherd_types::{DcsError, Instant, LeaseId, RevisionGuard, StatusKey};
 use std::time::Duration;
@@ -148,7 +149,7 @@ impl Etcd2 {
         sync: RevisionGuard,
         deadline: Instant,
     ) -> Result<(), DcsError> {
-        let judged_by = etcd::compared(sync);
+        let judged_by = conditional::compared(sync);
         let key = self.layout.key("sync");
         let next_step = |current: &CurrentKeys<'_>| {
             let key_exists = current

@@ -97,6 +97,7 @@ impl Etcd2 {
             cluster,
             changed_at: ChangeIndex(changed_at),
             complaints,
+            next_expiry: None,
         })
     }
 

@@ -2,9 +2,8 @@
 
 use super::Etcd3;
 use super::renewal::Keepalive;
-use super::settle::{CurrentKeys, NextStep, parse};
-use super::wire::{Framed, LeaseReply, Txn};
-use crate::codec::KeyValue;
+use super::wire::{Framed, LeaseReply, parse};
+use crate::conditional::Writer;
 use crate::etcd::error::EtcdError;
 use crate::etcd::failure::Failure;
 use crate::http::backoff::Backoff;
@@ -184,43 +183,6 @@ impl Etcd3 {
         }
     }
 
-    /// Moves both keys in one transaction. The condition includes their revisions, because a
-    /// delayed duplicate of this request could otherwise move a recreated leader key.
-    pub(super) async fn move_our_keys(
-        &self,
-        from: LeaseId,
-        to: LeaseId,
-        prove_leader: bool,
-        deadline: Instant,
-    ) -> Result<(), DcsError> {
-        let (leader_key, member_key) = (self.layout.key("leader"), self.layout.my_member());
-        let next_step = |current: &CurrentKeys| {
-            let has_old_lease = |kv: &&KeyValue| kv.lease == Some(from);
-            let leader = current.leader.as_ref().filter(has_old_lease);
-            let member = current.key.as_ref().filter(has_old_lease);
-            if prove_leader
-                && leader.is_none()
-                && let Some(error) = self.leader_key_error(current.leader.as_ref(), to)
-            {
-                return NextStep::Fail(error);
-            }
-            if leader.is_none() && member.is_none() {
-                return NextStep::Done;
-            }
-            let mut txn = Txn::new();
-            for (key, kv) in [(&leader_key, leader), (&member_key, member)] {
-                if let Some(kv) = kv {
-                    txn = txn
-                        .if_lease(key, from)
-                        .if_modified(key, kv.mod_revision)
-                        .put(key, &kv.value, Some(to));
-                }
-            }
-            NextStep::Try(txn)
-        };
-        self.settle(&member_key, None, next_step, deadline).await
-    }
-
     /// etcd reports whole seconds, rounded down, and -1 for a lease that does not exist.
     pub(super) async fn lease_remaining(
         &self,
@@ -270,33 +232,16 @@ impl Etcd3 {
     ) -> Result<Option<DcsError>, Failure> {
         let key = self.layout.key("leader");
         let leader = self.read_one(&key, deadline).await?;
-        let error = self.leader_key_error(leader.as_ref(), lease);
+        let error = Writer::new(self).leader_key_error(leader.as_ref(), lease);
         if error.is_none() {
             return Ok(None);
         }
         let current = self.read_current_confirmed(&key, deadline).await?;
-        if self.leader_key_error(current.leader.as_ref(), lease) == error {
+        if Writer::new(self).leader_key_error(current.leader.as_ref(), lease) == error {
             return Ok(error);
         }
         Err(Failure::outcome_unknown(
             "etcd returned inconsistent responses about the leader key",
         ))
-    }
-
-    /// Why the leader key does not prove that this member holds the leader lock. `None` if it does.
-    ///
-    /// A leader key with this member's name and no lease is treated as missing. Such a key was
-    /// written manually or by a tool that copied the keys.
-    fn leader_key_error(&self, leader: Option<&KeyValue>, lease: LeaseId) -> Option<DcsError> {
-        match leader {
-            None => Some(DcsError::KeyMissing),
-            Some(kv) if kv.lease == Some(lease) => None,
-            Some(kv) if self.has_own_name_without_lease(kv) => Some(DcsError::KeyMissing),
-            Some(_) => Some(DcsError::Conflict),
-        }
-    }
-    /// Such a key never expires, and no other member may take it.
-    pub(super) fn has_own_name_without_lease(&self, leader: &KeyValue) -> bool {
-        leader.lease.is_none() && leader.value == self.layout.me().as_str().as_bytes()
     }
 }

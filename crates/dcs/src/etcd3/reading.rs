@@ -10,9 +10,9 @@
 //! periodically.
 
 use super::Etcd3;
-use super::settle::{CurrentKeys, parse};
-use super::wire::{RangeReply, key_body, range_body, range_since_body};
+use super::wire::{RangeReply, key_body, parse, range_body, range_since_body};
 use crate::codec::{self, KeyValue};
+use crate::conditional::CurrentKeys;
 use crate::etcd::failure::Failure;
 use crate::etcd::wire::Header;
 use crate::port::Reading;
@@ -51,6 +51,9 @@ struct Conditions {
 }
 
 impl KeyCache {
+    pub fn get(&self, key: &str) -> Option<KeyValue> {
+        self.keys.get(key.as_bytes()).cloned()
+    }
     fn complete(revision: i64, keys: Vec<KeyValue>, conditions: Conditions) -> Self {
         let keys = keys.into_iter().map(|kv| (kv.key.clone(), kv)).collect();
         Self {
@@ -130,12 +133,8 @@ impl Etcd3 {
             cluster,
             changed_at: ChangeIndex(changed_at),
             complaints,
+            next_expiry: None,
         })
-    }
-
-    /// The key as it was read last.
-    pub(super) fn cached(&self, key: &str) -> Option<KeyValue> {
-        self.cache.borrow().keys.get(key.as_bytes()).cloned()
     }
 
     async fn read_confirmed(
@@ -151,7 +150,7 @@ impl Etcd3 {
         self.reread_until_equal(known, first, deadline).await
     }
 
-    /// Like `read_current`, for conclusions that would demote the primary: two consecutive responses
+    /// Reads the key and the leader key for conclusions that would demote the primary: two consecutive responses
     /// must contain the same critical keys.
     pub(super) async fn read_current_confirmed(
         &self,
@@ -162,7 +161,7 @@ impl Etcd3 {
         let first = self.read_once(&empty, deadline).await?;
         let read = self.reread_until_equal(&empty, first, deadline).await?;
         let keys: Vec<_> = read.keys.values().cloned().collect();
-        Ok(self.current_keys(&keys, key, false))
+        Ok(CurrentKeys::among(&keys, &self.layout, key))
     }
 
     async fn reread_until_equal(

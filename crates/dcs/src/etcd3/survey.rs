@@ -9,8 +9,8 @@
 //! root. They are optional, so pgherd continues without them.
 
 use super::Etcd3;
-use super::settle::parse;
 use super::version::{advisory, known_fault};
+use super::wire::parse;
 use super::wire::{MembersReply, StatusReply};
 use crate::etcd::advertised;
 use crate::etcd::error::EtcdError;

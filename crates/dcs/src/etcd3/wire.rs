@@ -2,7 +2,10 @@
 //! default values are omitted.
 
 use crate::codec::KeyValue;
+use crate::conditional::{Change, Condition, Txn};
+use crate::etcd::failure::Failure;
 use crate::etcd::wire::{Header, MemberInfo, int64, uint64};
+use crate::http::transport::Reply;
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
 use pgherd_types::LeaseId;
@@ -15,58 +18,35 @@ pub(super) fn b64(bytes: impl AsRef<[u8]>) -> String {
     STANDARD.encode(bytes)
 }
 
-/// A transaction that writes only if all its conditions hold.
-#[derive(Clone, Default)]
-pub(super) struct Txn {
-    compare: Vec<Value>,
-    then: Vec<Value>,
+/// The transaction must contain a write; use a range request for reading. etcd 3.5.0 to 3.5.6
+/// crash if a client disconnects during a read-only transaction, and pgherd disconnects whenever a
+/// duplicate of a request completes first.
+pub(super) fn txn_body(txn: &Txn) -> String {
+    let compare = txn.conditions.iter().map(|(key, condition)| {
+        let (target, field, expected) = match condition {
+            Condition::Absent => ("CREATE", "create_revision", "0".to_owned()),
+            Condition::Modified(revision) => ("MOD", "mod_revision", revision.to_string()),
+            Condition::Lease(lease) => ("LEASE", "lease", lease.as_i64().to_string()),
+            Condition::Value(value) => ("VALUE", "value", b64(value)),
+        };
+        json!({"target": target, "key": b64(key), field: expected})
+    });
+    let success = txn.changes.iter().map(|(key, change)| match change {
+        Change::Put(value, lease) => {
+            let lease = lease.map_or(0, LeaseId::as_i64).to_string();
+            json!({"request_put": {"key": b64(key), "value": b64(value), "lease": lease}})
+        }
+        Change::Delete => json!({"request_delete_range": {"key": b64(key)}}),
+    });
+    json!({"compare": Value::from_iter(compare), "success": Value::from_iter(success)}).to_string()
 }
 
-impl Txn {
-    pub fn new() -> Self {
-        Self::default()
-    }
-    /// The key is attached to this lease.
-    pub fn if_lease(mut self, key: &str, lease: LeaseId) -> Self {
-        self.compare
-            .push(json!({"target": "LEASE", "key": b64(key), "lease": lease.as_i64().to_string()}));
-        self
-    }
-    /// The key was created at this revision. 0 means that it does not exist.
-    pub fn if_created(mut self, key: &str, revision: i64) -> Self {
-        self.compare.push(
-            json!({"target": "CREATE", "key": b64(key), "create_revision": revision.to_string()}),
-        );
-        self
-    }
-    /// The key was last changed at this revision. 0 means that it does not exist.
-    pub fn if_modified(mut self, key: &str, revision: i64) -> Self {
-        self.compare
-            .push(json!({"target": "MOD", "key": b64(key), "mod_revision": revision.to_string()}));
-        self
-    }
-    pub fn if_value(mut self, key: &str, value: &[u8]) -> Self {
-        self.compare
-            .push(json!({"target": "VALUE", "key": b64(key), "value": b64(value)}));
-        self
-    }
-    pub fn put(mut self, key: &str, value: &[u8], lease: Option<LeaseId>) -> Self {
-        let lease = lease.map_or(0, LeaseId::as_i64).to_string();
-        self.then
-            .push(json!({"request_put": {"key": b64(key), "value": b64(value), "lease": lease}}));
-        self
-    }
-    pub fn delete(mut self, key: &str) -> Self {
-        self.then
-            .push(json!({"request_delete_range": {"key": b64(key)}}));
-        self
-    }
-    /// The transaction must contain a write; use a range request for reading. etcd 3.5.0 to 3.5.6
-    /// crash if a client disconnects during a read-only transaction, and pgherd disconnects
-    /// whenever a duplicate of a request completes first.
-    pub fn body(&self) -> String {
-        json!({"compare": self.compare, "success": self.then}).to_string()
-    }
+/// A response that cannot be parsed leaves the outcome unknown.
+pub(super) fn parse<T: serde::de::DeserializeOwned>(reply: &Reply) -> Result<T, Failure> {
+    serde_json::from_slice(&reply.body).map_err(|e| Failure::NoResponse {
+        cause: format!("etcd returned an invalid response: {e}"),
+        maybe_done: true,
+    })
 }
 
 pub(super) fn range_body(from: &str, end: &[u8]) -> String {

@@ -152,6 +152,7 @@ impl Dcs for ModelClient {
                 cluster,
                 changed_at,
                 complaints: Vec::new(),
+                next_expiry: None,
             })
         })
     }

@@ -1,22 +1,20 @@
 //! The two transactions of an early failover (docs/inside/early-failover.md): a voter takes over
 //! from an unresponsive leader, or withdraws its fencing vote.
 
-use super::Etcd3;
 use super::settle::{CurrentKeys, NextStep};
-use super::wire::Txn;
+use super::{KeyStore, Txn, Writer, mod_revision};
 use crate::codec::{self, KeyValue};
-use crate::etcd;
 use NextStep::{Done, Fail, Try};
 use pgherd_types::{DcsError, Instant, LeaseId, SyncWrite, TakeOver};
 
-impl Etcd3 {
+impl<S: KeyStore> Writer<'_, S> {
     /// Changes both keys atomically, and only if nothing that the fencing votes depend on has
     /// changed. Returns the new revision of the `sync` key.
     ///
     /// No other request attaches the leader key to this lease while this one is in flight. If the
     /// response is lost and the leader key is attached to the lease, this request was therefore
     /// applied.
-    pub(super) async fn take_over_leadership(
+    pub async fn take_over_leadership(
         &self,
         lease: LeaseId,
         takeover: &TakeOver,
@@ -34,10 +32,8 @@ impl Etcd3 {
         let TakeOver {
             sync: new, from, ..
         } = takeover;
-        let (sync_revision, config_revision) = (
-            etcd::mod_revision(new.seen),
-            etcd::mod_revision(takeover.config),
-        );
+        let (sync_revision, config_revision) =
+            (mod_revision(new.seen), mod_revision(takeover.config));
         let take = |previous: Option<&[u8]>| {
             Txn::new()
                 .if_value(&leader, former)
@@ -65,11 +61,7 @@ impl Etcd3 {
 
     /// Changes only the revision of the key. A concurrent change by another member invalidates the
     /// old revision just as well.
-    pub(super) async fn rewrite_sync(
-        &self,
-        write: &SyncWrite,
-        deadline: Instant,
-    ) -> Result<(), DcsError> {
+    pub async fn rewrite_sync(&self, write: &SyncWrite, deadline: Instant) -> Result<(), DcsError> {
         let expected = write.seen.ok_or(DcsError::Conflict)?.number();
         let key = self.layout.key("sync");
         let put = |previous: Option<&[u8]>| {

@@ -1,68 +1,13 @@
 //! The writes and their conditions. Each condition makes a write fail if the key, or the leader
 //! key, has changed in the meantime.
 
-use super::Etcd3;
 use super::settle::{CurrentKeys, NextStep};
-use super::wire::{Txn, range_body};
-use crate::etcd::failure::Failure;
-use crate::http::backoff::Backoff;
-use crate::{codec, etcd};
+use super::{KeyStore, Txn, Writer, compared, mod_revision};
+use crate::codec;
 use NextStep::{Done, Fail, Try};
-use pgherd_types::{
-    DcsError, DcsWrite, Instant, LeaseId, RevisionGuard, StatusKey, SyncWrite, Timeline,
-};
+use pgherd_types::{DcsError, DcsWrite, Instant, LeaseId, SyncWrite, Timeline};
 
-impl Etcd3 {
-    /// Retries until the outcome is known. The deletion is idempotent.
-    pub(super) async fn remove_prefix(&self, deadline: Instant) -> Result<(), DcsError> {
-        let body = range_body(self.layout.prefix(), &self.layout.range_end());
-        let mut backoff = Backoff::default();
-        loop {
-            match self.client.call("/kv/deleterange", &body, deadline).await {
-                Ok(_) => return Ok(()),
-                Err(Failure::NoResponse { .. }) if backoff.wait_within(deadline).await => {}
-                Err(failure) => return Err(failure.into_dcs_error()),
-            }
-        }
-    }
-
-    /// Two agents may have the same name. If the leader key has this name and no lease, each may
-    /// take it over. The condition on the key's revision lets only one succeed.
-    pub(super) async fn acquire_leader(
-        &self,
-        lease: LeaseId,
-        sync: RevisionGuard,
-        deadline: Instant,
-    ) -> Result<(), DcsError> {
-        let (key, sync_key, me) = (
-            self.layout.key("leader"),
-            self.layout.key("sync"),
-            self.layout.me().as_str().as_bytes(),
-        );
-        let judged_by = etcd::compared(sync);
-        let take = |free: Txn| {
-            let guarded = match judged_by {
-                Some(revision) => free.if_modified(&sync_key, revision),
-                None => free,
-            };
-            guarded.put(&key, me, Some(lease))
-        };
-        let create = take(Txn::new().if_created(&key, 0));
-        let next_step = |current: &CurrentKeys| match &current.leader {
-            Some(kv) if kv.lease == Some(lease) && kv.value == me => Done,
-            _ if judged_by.is_some_and(|revision| revision != current.mod_revision()) => {
-                Fail(DcsError::Conflict)
-            }
-            None => Try(create.clone()),
-            Some(kv) if self.has_own_name_without_lease(kv) => {
-                Try(take(Txn::new().if_modified(&key, kv.mod_revision)))
-            }
-            Some(_) => Fail(DcsError::Conflict),
-        };
-        self.settle(&sync_key, Some(create.clone()), next_step, deadline)
-            .await
-    }
-
+impl<S: KeyStore> Writer<'_, S> {
     /// The write has two conditions: this member holds the leader lock, and the key still has the
     /// revision from which the new value was derived.
     ///
@@ -75,7 +20,7 @@ impl Etcd3 {
         deadline: Instant,
     ) -> Result<(), DcsError> {
         let (key, leader) = (self.layout.key("sync"), self.layout.key("leader"));
-        let expected = etcd::mod_revision(write.seen);
+        let expected = mod_revision(write.seen);
         let put = |previous: Option<&[u8]>| {
             Txn::new()
                 .if_lease(&leader, lease)
@@ -109,7 +54,7 @@ impl Etcd3 {
         if mod_revision == 0 {
             return Some(txn(None));
         }
-        let cached = self.cached(key)?;
+        let cached = self.store.cached(key)?;
         (cached.mod_revision == mod_revision).then(|| txn(Some(&cached.value)))
     }
 
@@ -134,48 +79,7 @@ impl Etcd3 {
             .await
     }
 
-    /// The condition includes the revision of the leader key. Otherwise a delayed duplicate of this
-    /// request could remove a key that was acquired again on the same lease.
-    ///
-    /// A leader key with this member's name and no lease is removed, too. It never expires, and no
-    /// other member may take it.
-    pub(super) async fn release_leader(
-        &self,
-        lease: LeaseId,
-        status: Option<StatusKey>,
-        deadline: Instant,
-    ) -> Result<(), DcsError> {
-        let (leader, status_key) = (self.layout.key("leader"), self.layout.key("status"));
-        let next_step = |current: &CurrentKeys| {
-            let status = status
-                .as_ref()
-                .map(|status| codec::rewrite_status(status, current.value()));
-            let status_is_written = match &status {
-                Some(value) => current.value() == Some(value),
-                None => true,
-            };
-            match &current.leader {
-                Some(kv) if kv.lease == Some(lease) => {
-                    let guarded = Txn::new()
-                        .if_lease(&leader, lease)
-                        .if_modified(&leader, kv.mod_revision);
-                    let with_status = match &status {
-                        Some(value) => guarded.put(&status_key, value, None),
-                        None => guarded,
-                    };
-                    Try(with_status.delete(&leader))
-                }
-                Some(kv) if self.has_own_name_without_lease(kv) => Try(Txn::new()
-                    .if_modified(&leader, kv.mod_revision)
-                    .delete(&leader)),
-                _ if current.maybe_written && status_is_written => Done,
-                _ => Fail(DcsError::Conflict),
-            }
-        };
-        self.settle(&status_key, None, next_step, deadline).await
-    }
-
-    pub(super) async fn guarded_write(
+    pub async fn guarded_write(
         &self,
         lease: Option<LeaseId>,
         write: DcsWrite,
@@ -265,7 +169,7 @@ impl Etcd3 {
     async fn operators_write(&self, write: &DcsWrite, deadline: Instant) -> Result<(), DcsError> {
         let key = self.layout.key(write.key());
         let (value, guard) = codec::operators_value(write)?;
-        let expected = etcd::compared(guard);
+        let expected = compared(guard);
         let next_step = |current: &CurrentKeys| match expected {
             _ if current.maybe_written && current.value() == Some(&value) => Done,
             Some(expected) if current.mod_revision() != expected => Fail(DcsError::Conflict),
@@ -278,7 +182,7 @@ impl Etcd3 {
 
     async fn claim_initialize(&self, lease: LeaseId, deadline: Instant) -> Result<(), DcsError> {
         let key = self.layout.key("initialize");
-        let claim = Txn::new().if_created(&key, 0).put(&key, b"", Some(lease));
+        let claim = Txn::new().if_absent(&key).put(&key, b"", Some(lease));
         let next_step = |current: &CurrentKeys| match current.value() {
             None => Try(claim.clone()),
             Some(b"") if current.key_has_lease(lease) => Done,
@@ -325,7 +229,7 @@ impl Etcd3 {
 
     async fn adopt_initialize(&self, id: &[u8], deadline: Instant) -> Result<(), DcsError> {
         let key = self.layout.key("initialize");
-        let create = Txn::new().if_created(&key, 0).put(&key, id, None);
+        let create = Txn::new().if_absent(&key).put(&key, id, None);
         let next_step = |current: &CurrentKeys| match current.value() {
             None => Try(create.clone()),
             Some(value) if current.maybe_written && value == id => Done,
@@ -335,7 +239,7 @@ impl Etcd3 {
             .await
     }
 
-    /// Needs no condition: etcd refuses to attach a key to a lease that does not exist.
+    /// Needs no condition: a key cannot be attached to a lease that does not exist.
     async fn put_member(
         &self,
         lease: LeaseId,
@@ -372,7 +276,11 @@ impl Etcd3 {
             _ => Fail(DcsError::Conflict),
         };
         // Only the leader writes these keys, so the last read is recent enough.
-        let first = put(self.cached(&key).as_ref().map(|kv| kv.value.as_slice()));
+        let first = put(self
+            .store
+            .cached(&key)
+            .as_ref()
+            .map(|kv| kv.value.as_slice()));
         self.settle(&key, Some(first), next_step, deadline).await
     }
 

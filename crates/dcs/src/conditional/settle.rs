@@ -5,18 +5,16 @@
 //! and the leader key are read back to determine whether the write was applied, has failed, or must
 //! be retried with a new condition.
 
-use super::Etcd3;
-use super::wire::{Txn, TxnReply};
+use super::{Commit, KeyStore, Rejection, Txn, Writer};
 use crate::codec::KeyValue;
-use crate::etcd::error::EtcdError;
-use crate::etcd::failure::Failure;
 use crate::http::backoff::Backoff;
-use crate::http::transport::Reply;
+use crate::http::failure::Failure;
+use crate::layout::Layout;
 use pgherd_types::{DcsError, Instant, LeaseId};
 
 /// The key to write and the leader key, read at the same revision.
 #[derive(Default)]
-pub(super) struct CurrentKeys {
+pub(crate) struct CurrentKeys {
     pub key: Option<KeyValue>,
     pub leader: Option<KeyValue>,
     /// The revision of the key `config`. 0 if it does not exist.
@@ -26,6 +24,15 @@ pub(super) struct CurrentKeys {
 }
 
 impl CurrentKeys {
+    pub fn among(keys: &[KeyValue], layout: &Layout, key: &str) -> Self {
+        let find = |name: &str| keys.iter().find(|kv| kv.key == name.as_bytes()).cloned();
+        Self {
+            key: find(key),
+            leader: find(&layout.key("leader")),
+            config_revision: find(&layout.key("config")).map_or(0, |kv| kv.mod_revision),
+            maybe_written: false,
+        }
+    }
     pub fn leader_has_lease(&self, lease: LeaseId) -> bool {
         self.leader
             .as_ref()
@@ -53,7 +60,7 @@ pub(super) enum NextStep {
 /// The maximum number of attempts while other members keep changing the key.
 const ROUNDS_MAX: u32 = 8;
 
-impl Etcd3 {
+impl<S: KeyStore> Writer<'_, S> {
     /// Sends `first` without a prior read. With `None`, the keys are read first.
     pub(super) async fn settle(
         &self,
@@ -77,19 +84,21 @@ impl Etcd3 {
         let (mut maybe_written, mut backoff, mut rounds) = (false, Backoff::default(), 0);
         loop {
             let result = match first.take() {
-                Some(txn) => self.txn(&txn, deadline).await,
+                Some(txn) => self.store.commit(&txn, deadline).await,
                 None => match self.read_current(key, maybe_written, deadline).await {
                     Ok(current) => match next_step(&current) {
                         NextStep::Done => return Ok(current.mod_revision()),
                         NextStep::Fail(cause) => return Err(cause),
-                        NextStep::Try(txn) => self.txn(&txn, deadline).await,
+                        NextStep::Try(txn) => self.store.commit(&txn, deadline).await,
                     },
                     Err(failure) => Err(failure),
                 },
             };
             match result {
-                Ok((reply, _)) if reply.succeeded => return Ok(reply.header.revision),
-                Ok((_, maybe_done_before)) => maybe_written |= maybe_done_before,
+                Ok(Commit::Applied(revision)) => return Ok(revision),
+                Ok(Commit::ConditionFailed { maybe_done_before }) => {
+                    maybe_written |= maybe_done_before
+                }
                 Err(Failure::NoResponse { cause, maybe_done }) => {
                     maybe_written |= maybe_done;
                     if !backoff.wait_within(deadline).await {
@@ -97,10 +106,10 @@ impl Etcd3 {
                     }
                     continue;
                 }
-                Err(Failure::Refused(e)) if e.may_have_been_applied() => {
+                Err(Failure::Refused(e)) if e.maybe_applied => {
                     return self.check_refused_write(e, key, &next_step, deadline).await;
                 }
-                Err(refused) => return Err(refused.into_dcs_error()),
+                Err(refused) => return Err(refused.into()),
             }
             rounds += 1;
             if rounds == ROUNDS_MAX {
@@ -109,10 +118,10 @@ impl Etcd3 {
         }
     }
 
-    /// Handles a write that etcd rejected but may nevertheless have applied.
+    /// Handles a write that the DCS rejected but may nevertheless have applied.
     async fn check_refused_write(
         &self,
-        refusal: EtcdError,
+        refusal: Rejection,
         key: &str,
         next_step: &impl Fn(&CurrentKeys) -> NextStep,
         deadline: Instant,
@@ -121,56 +130,25 @@ impl Etcd3 {
             Ok(current) => match next_step(&current) {
                 NextStep::Done => Ok(current.mod_revision()),
                 NextStep::Fail(cause) => Err(cause),
-                NextStep::Try(_) => Err(Failure::Refused(refusal).into_dcs_error()),
+                NextStep::Try(_) => Err(refusal.error),
             },
             Err(_) => Err(DcsError::OutcomeUnknown(format!(
-                "etcd rejected a write ({}) but may have applied it",
-                refusal.message
+                "the DCS rejected a write ({}) but may have applied it",
+                refusal.error
             ))),
         }
     }
 
-    /// Returns the response, and whether a duplicate of the request may have been applied before
-    /// it.
-    async fn txn(&self, txn: &Txn, deadline: Instant) -> Result<(TxnReply, bool), Failure> {
-        let reply = self.client.call("/kv/txn", &txn.body(), deadline).await?;
-        let maybe_done_before = reply.maybe_done_before;
-        let reply: TxnReply = parse(&reply)?;
-        self.renewals.record_term(reply.header.raft_term);
-        Ok((reply, maybe_done_before))
-    }
-
-    /// One range cannot contain just these two keys, so this reads all keys of the cluster.
-    pub(super) async fn read_current(
+    async fn read_current(
         &self,
         key: &str,
         maybe_written: bool,
         deadline: Instant,
-    ) -> Result<CurrentKeys, Failure> {
-        let (_, keys) = self.read_all(deadline).await?;
-        Ok(self.current_keys(&keys, key, maybe_written))
-    }
-
-    pub(super) fn current_keys(
-        &self,
-        keys: &[KeyValue],
-        key: &str,
-        maybe_written: bool,
-    ) -> CurrentKeys {
-        let find = |name: &str| keys.iter().find(|kv| kv.key == name.as_bytes()).cloned();
-        CurrentKeys {
-            key: find(key),
-            leader: find(&self.layout.key("leader")),
-            config_revision: find(&self.layout.key("config")).map_or(0, |kv| kv.mod_revision),
+    ) -> Result<CurrentKeys, Failure<Rejection>> {
+        let keys = self.store.read_keys(deadline).await?;
+        Ok(CurrentKeys {
             maybe_written,
-        }
+            ..CurrentKeys::among(&keys, self.layout, key)
+        })
     }
-}
-
-/// A response that cannot be parsed leaves the outcome unknown.
-pub(super) fn parse<T: serde::de::DeserializeOwned>(reply: &Reply) -> Result<T, Failure> {
-    serde_json::from_slice(&reply.body).map_err(|e| Failure::NoResponse {
-        cause: format!("etcd returned an invalid response: {e}"),
-        maybe_done: true,
-    })
 }
