@@ -85,18 +85,23 @@ async fn end_lease(store: &dyn Store, owner: &Client, lease: LeaseId) {
 
 /// Defines one test for each case, with a new store.
 macro_rules! cases {
-    ($start:expr; $($module:ident::$case:ident,)*) => {$(
+    ([$($attribute:meta)?] $start:expr =>) => {};
+    ([$($attribute:meta)?] $start:expr => $module:ident::$case:ident, $($rest:tt)*) => {
         #[actix_rt::test]
+        $(#[$attribute])*
         async fn $case() {
             super::$module::$case(&mut $start).await;
         }
-    )*};
+        cases! { [$($attribute)*] $start => $($rest)* }
+    };
 }
 
 /// Like `cases`. A store without transactions must reject them instead.
 macro_rules! transaction_cases {
-    ($start:expr; $($module:ident::$case:ident,)*) => {$(
+    ([$($attribute:meta)?] $start:expr =>) => {};
+    ([$($attribute:meta)?] $start:expr => $module:ident::$case:ident, $($rest:tt)*) => {
         #[actix_rt::test]
+        $(#[$attribute])*
         async fn $case() {
             let store = $start;
             let client = super::Store::client(&store, "b");
@@ -106,12 +111,13 @@ macro_rules! transaction_cases {
                 super::early_failover::both_transactions_are_rejected(&client).await;
             }
         }
-    )*};
+        transaction_cases! { [$($attribute)*] $start => $($rest)* }
+    };
 }
 
 macro_rules! store_suite {
-    ($start:expr) => {
-        cases! { $start;
+    ($start:expr $(, #[$attribute:meta])?) => {
+        cases! { [$($attribute)*] $start =>
             leases::another_member_reads_a_lower_bound_of_the_leaders_lease,
             leases::a_lease_is_renewed_and_its_loss_is_detected,
             leases::the_granted_ttl_overrides_the_requested_ttl,
@@ -130,7 +136,7 @@ macro_rules! store_suite {
             keys::config_is_repaired_but_never_overwritten,
             keys::operator_writes_are_conditional_on_the_revision,
         }
-        transaction_cases! { $start;
+        transaction_cases! { [$($attribute)*] $start =>
             early_failover::a_voter_takes_both_keys_while_the_old_lease_is_valid,
             early_failover::any_change_rejects_the_takeover,
             early_failover::rewriting_the_sync_key_changes_only_its_revision,
@@ -139,18 +145,26 @@ macro_rules! store_suite {
 }
 
 macro_rules! server_suite {
-    ($start:expr) => {
-        cases! { $start;
+    ($start:expr $(, #[$attribute:meta])?) => {
+        cases! { [$($attribute)*] $start =>
             network::invalid_values_are_tolerated_and_reported,
             network::a_watch_ends_with_its_server,
             network::the_outcome_is_unknown_if_a_write_cannot_be_read_back,
             network::a_competing_leader_is_not_mistaken_for_a_duplicate_request,
-            network::dead_and_unresponsive_endpoints_are_skipped,
-            network::requests_fail_over_from_an_unresponsive_endpoint,
             network::a_frozen_server_times_out_and_recovers_automatically,
             network::a_restarted_server_is_waited_for_until_the_deadline,
             unknown_fields::every_write_of_sync_keeps_unknown_fields,
             unknown_fields::every_write_of_status_keeps_unknown_fields,
+        }
+    };
+}
+
+/// For an adapter that can be configured with several endpoints.
+macro_rules! endpoints_suite {
+    ($start:expr) => {
+        cases! { [] $start =>
+            network::dead_and_unresponsive_endpoints_are_skipped,
+            network::requests_fail_over_from_an_unresponsive_endpoint,
         }
     };
 }
@@ -161,6 +175,7 @@ mod etcd_v3 {
 
     store_suite!(EtcdStore::start(EtcdApi::V3));
     server_suite!(EtcdStore::start(EtcdApi::V3));
+    endpoints_suite!(EtcdStore::start(EtcdApi::V3));
 }
 
 mod etcd_v2 {
@@ -169,6 +184,7 @@ mod etcd_v2 {
 
     store_suite!(EtcdStore::start(EtcdApi::V2));
     server_suite!(EtcdStore::start(EtcdApi::V2));
+    endpoints_suite!(EtcdStore::start(EtcdApi::V2));
 }
 
 mod simulator {
