@@ -1,12 +1,44 @@
-//! The client for Consul.
+//! The client for Consul (docs/operate/consul.md).
+//!
+//! Keys, values and sessions are those of Patroni. A session alone cannot fence a primary: it ends
+//! at once if its node leaves the catalog, and a deposed Consul leader may confirm its renewal. A
+//! lease is therefore a number of our own, which the leader publishes in a heartbeat key. It
+//! outlives its session, and the other members time it themselves.
+//!
+//! - `client` sends requests, `failure` classifies errors, and `wire` contains the JSON formats.
+//! - `heartbeat` defines that key, and `view` presents Consul's keys as keys with leases.
+//! - `reading` reads the keys, and `watch` reports changes.
+//! - `lease` maintains sessions, and `txn` translates conditional writes.
+//! - `service` registers the member for service discovery.
 
+mod client;
+mod failure;
+mod heartbeat;
+mod lease;
 mod options;
+mod reading;
+mod service;
+mod txn;
+mod view;
+mod watch;
+mod wire;
 
 pub use options::{Consistency, ConsulServer, Service, SharedServer, endpoint};
 
+use crate::conditional::Writer;
 use crate::layout::Layout;
-use crate::port::{Capabilities, Dcs};
-use pgherd_types::StoreDescription;
+use crate::port::{Capabilities, Dcs, DcsFuture, Reading, Watch, WatchEnded};
+use client::Client;
+use lease::Sessions;
+use pgherd_types::{
+    ChangeIndex, DcsError, DcsSurvey, DcsWrite, Instant, LeaseGrant, LeaseId, Revision,
+    RevisionGuard, StatusKey, StoreDescription, SyncWrite, TakeOver,
+};
+use service::Registrar;
+use std::cell::{Cell, RefCell};
+use std::rc::Rc;
+use std::time::Duration;
+use view::View;
 
 pub const CAPABILITIES: Capabilities = Capabilities {
     transactions: true,
@@ -14,10 +46,175 @@ pub const CAPABILITIES: Capabilities = Capabilities {
 };
 
 pub(crate) fn description(layout: &Layout) -> StoreDescription {
-    let prefix = layout.prefix().trim_start_matches('/');
+    let prefix = wire::stored_name(layout.prefix());
     StoreDescription::new("Consul", format!("consul kv delete {prefix}"))
 }
 
-pub(crate) fn open(_: SharedServer, _: &str, _: Layout) -> Box<dyn Dcs> {
-    unimplemented!()
+/// Does not connect until the first request. Must be called on the thread that uses the result.
+pub(crate) fn open(server: SharedServer, scope: &str, layout: Layout) -> Box<dyn Dcs> {
+    let client = Rc::new(Client::new(server));
+    Box::new(Consul {
+        registrar: Rc::new(Registrar::new(client.clone(), scope, layout.me().clone())),
+        session_name: format!("{scope}-{}", layout.me()),
+        view: RefCell::new(View::new(layout.clone())),
+        sessions: Sessions::default(),
+        index_seen: Cell::new(0),
+        client,
+        layout,
+    })
+}
+
+struct Consul {
+    client: Rc<Client>,
+    layout: Layout,
+    session_name: String,
+    sessions: Sessions,
+    view: RefCell<View>,
+    registrar: Rc<Registrar>,
+    index_seen: Cell<i64>,
+}
+
+impl Dcs for Consul {
+    fn description(&self) -> StoreDescription {
+        description(&self.layout)
+    }
+    fn capabilities(&self) -> Capabilities {
+        CAPABILITIES
+    }
+    fn read(&self, deadline: Instant) -> DcsFuture<'_, Result<Reading, DcsError>> {
+        Box::pin(self.read_cluster(deadline))
+    }
+    fn grant(
+        &self,
+        ttl: Duration,
+        deadline: Instant,
+    ) -> DcsFuture<'_, Result<LeaseGrant, DcsError>> {
+        Box::pin(self.grant_lease(ttl, deadline))
+    }
+    fn renew(
+        &self,
+        lease: LeaseId,
+        prove_leader: bool,
+        deadline: Instant,
+    ) -> DcsFuture<'_, Result<LeaseGrant, DcsError>> {
+        Box::pin(async move {
+            let grant = self.renew_lease(lease, prove_leader, deadline).await?;
+            self.registrar.reconcile_in_background();
+            Ok(grant)
+        })
+    }
+    fn move_keys(
+        &self,
+        from: LeaseId,
+        to: LeaseId,
+        prove_leader: bool,
+        deadline: Instant,
+    ) -> DcsFuture<'_, Result<(), DcsError>> {
+        Box::pin(async move {
+            Writer::new(self)
+                .move_our_keys(from, to, prove_leader, deadline)
+                .await
+        })
+    }
+    fn renewal_is_valid(&self, lease: LeaseId) -> bool {
+        self.sessions.heartbeat_followed_renewal(lease)
+    }
+    fn leader_lease_remaining(
+        &self,
+        lease: LeaseId,
+        deadline: Instant,
+    ) -> DcsFuture<'_, Result<Option<Duration>, DcsError>> {
+        Box::pin(self.lease_remaining(lease, deadline))
+    }
+    fn revoke(&self, lease: LeaseId, deadline: Instant) -> DcsFuture<'_, ()> {
+        Box::pin(self.revoke_lease(lease, deadline))
+    }
+    fn acquire(
+        &self,
+        lease: LeaseId,
+        sync: RevisionGuard,
+        deadline: Instant,
+    ) -> DcsFuture<'_, Result<(), DcsError>> {
+        Box::pin(async move {
+            Writer::new(self)
+                .acquire_leader(lease, sync, deadline)
+                .await
+        })
+    }
+    fn take_over(
+        &self,
+        lease: LeaseId,
+        takeover: TakeOver,
+        deadline: Instant,
+    ) -> DcsFuture<'_, Result<Revision, DcsError>> {
+        Box::pin(async move {
+            let writer = Writer::new(self);
+            let revision = writer
+                .take_over_leadership(lease, &takeover, deadline)
+                .await?;
+            Ok(Revision::new(revision))
+        })
+    }
+    fn repeat_sync(
+        &self,
+        write: SyncWrite,
+        deadline: Instant,
+    ) -> DcsFuture<'_, Result<(), DcsError>> {
+        Box::pin(async move { Writer::new(self).rewrite_sync(&write, deadline).await })
+    }
+    fn release(
+        &self,
+        lease: LeaseId,
+        status: Option<StatusKey>,
+        deadline: Instant,
+    ) -> DcsFuture<'_, Result<(), DcsError>> {
+        Box::pin(self.release_lock(lease, status, deadline))
+    }
+    fn write(
+        &self,
+        lease: Option<LeaseId>,
+        write: DcsWrite,
+        deadline: Instant,
+    ) -> DcsFuture<'_, Result<(), DcsError>> {
+        Box::pin(async move {
+            let writer = Writer::new(self);
+            let DcsWrite::Member(doc) = &write else {
+                return writer.guarded_write(lease, write, deadline).await;
+            };
+            if let Some(ttl) = lease.and_then(|lease| self.sessions.ttl(lease)) {
+                self.registrar.describe(doc, ttl);
+            }
+            // The last write before the agent exits must not return before the deregistration.
+            let registered = self.registrar.reconcile(deadline);
+            tokio::join!(writer.guarded_write(lease, write, deadline), registered).0
+        })
+    }
+    fn remove_all(&self, deadline: Instant) -> DcsFuture<'_, Result<(), DcsError>> {
+        Box::pin(self.remove_prefix(deadline))
+    }
+    fn watch(
+        &self,
+        after: Option<ChangeIndex>,
+        deadline: Instant,
+    ) -> DcsFuture<'_, Result<Box<dyn Watch>, WatchEnded>> {
+        Box::pin(watch::open(
+            self.client.clone(),
+            self.layout.clone(),
+            after,
+            deadline,
+        ))
+    }
+    fn survey(
+        &self,
+        _leading: bool,
+        deadline: Instant,
+    ) -> DcsFuture<'_, Result<DcsSurvey, DcsError>> {
+        Box::pin(self.survey_consul(deadline))
+    }
+    fn login_refused(&self) -> Option<String> {
+        self.client.login_refused()
+    }
+    fn index_seen(&self) -> ChangeIndex {
+        ChangeIndex(self.index_seen.get())
+    }
 }

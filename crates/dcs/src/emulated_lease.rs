@@ -62,7 +62,7 @@ pub(crate) const fn synthetic_lease(created: i64) -> LeaseId {
 }
 
 /// A random lease ID, so that agents do not collide.
-fn new_lease() -> LeaseId {
+pub(crate) fn new_lease() -> LeaseId {
     // `RandomState` is seeded differently each time.
     let number = RandomState::new().build_hasher().finish() & (i64::MAX as u64);
     LeaseId::new(i64::try_from(number.max(1)).unwrap_or(1))

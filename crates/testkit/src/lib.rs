@@ -7,6 +7,7 @@
 pub mod authority;
 pub mod capacity;
 pub mod cluster;
+pub mod consul;
 pub mod dns;
 pub mod etcd;
 pub mod eventually;

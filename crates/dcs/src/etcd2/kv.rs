@@ -8,10 +8,10 @@ use super::Etcd2;
 use super::request::{dcs_error, send};
 use super::settle::{CurrentKeys, NextStep};
 use super::wire::{Guard, Request};
+use crate::codec;
 use crate::conditional;
 use crate::etcd::failure::Failure;
 use crate::http::backoff::Backoff;
-use crate::codec;
 use NextStep::{Done, Fail, Try};
 use pgherd_types::{DcsError, DcsWrite, Instant, LeaseId, SyncWrite, Timeline};
 

@@ -3,6 +3,7 @@
 //! **etcd ignores a condition with the index 0, so it must never be sent.**
 
 use crate::etcd::error::EtcdError;
+use crate::http::url::percent_encoded;
 use awc::http::Method;
 use serde::Deserialize;
 use std::collections::BTreeMap;
@@ -128,15 +129,7 @@ impl Request {
 
 /// Percent-encodes a path.
 fn encoded(path: &str) -> String {
-    let mut text = String::with_capacity(path.len());
-    for byte in path.trim_end_matches('/').bytes() {
-        match byte {
-            b'/' | b'-' | b'_' | b'.' | b'~' => text.push(byte.into()),
-            byte if byte.is_ascii_alphanumeric() => text.push(byte.into()),
-            byte => text.push_str(&format!("%{byte:02X}")),
-        }
-    }
-    text
+    percent_encoded(path.trim_end_matches('/'))
 }
 
 /// A key with its value, or a directory with its content.

@@ -3,6 +3,7 @@
 
 mod bad_days;
 mod common;
+mod consul;
 mod contract;
 mod corruption;
 mod delayed_requests;

@@ -23,6 +23,13 @@ pub struct Scripted {
 impl Scripted {
     /// The server thread runs until the test process exits.
     pub fn start(script: impl Fn(&Received) -> ScriptedResponse + Send + Sync + 'static) -> Self {
+        Self::with_headers("", script)
+    }
+    /// Adds these lines, each ending with CRLF, to every response.
+    pub fn with_headers(
+        headers: &'static str,
+        script: impl Fn(&Received) -> ScriptedResponse + Send + Sync + 'static,
+    ) -> Self {
         let listener = TcpListener::bind("127.0.0.1:0").unwrap();
         let url = format!("http://{}", listener.local_addr().unwrap());
         let (asked, script): (_, Arc<Script>) =
@@ -31,7 +38,7 @@ impl Scripted {
         std::thread::spawn(move || {
             for stream in listener.incoming().flatten() {
                 let (log, script) = (log.clone(), script.clone());
-                std::thread::spawn(move || serve(stream, &*script, &log));
+                std::thread::spawn(move || serve(stream, headers, &*script, &log));
             }
         });
         Self { url, asked }
@@ -54,7 +61,12 @@ impl Scripted {
     }
 }
 
-fn serve(stream: TcpStream, script: &Script, log: &Mutex<Vec<Received>>) -> Option<()> {
+fn serve(
+    stream: TcpStream,
+    headers: &str,
+    script: &Script,
+    log: &Mutex<Vec<Received>>,
+) -> Option<()> {
     let mut reader = BufReader::new(stream);
     loop {
         let (mut path, mut length) = (String::new(), 0);
@@ -85,7 +97,7 @@ fn serve(stream: TcpStream, script: &Script, log: &Mutex<Vec<Received>>) -> Opti
         log.lock().unwrap().push(asked.clone());
         let response = match script(&asked) {
             Some((status, body)) => format!(
-                "HTTP/1.1 {status} X\r\nContent-Length: {}\r\n\r\n{body}",
+                "HTTP/1.1 {status} X\r\n{headers}Content-Length: {}\r\n\r\n{body}",
                 body.len()
             ),
             None => "HTTP/1.1 200 X\r\nContent-Length: 10\r\n\r\n".to_owned(),

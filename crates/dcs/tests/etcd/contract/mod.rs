@@ -2,6 +2,7 @@
 //! simulator's model. To test a new adapter, implement [`Store`] and [`Server`] for its DCS and add
 //! a module at the end of this file.
 
+pub mod consul_store;
 pub mod early_failover;
 pub mod etcd_store;
 mod keys;
@@ -35,7 +36,7 @@ pub trait Server: Store {
     fn restart(&mut self);
 }
 
-async fn leader_in(store: &dyn Store, member: &str) -> (Client, LeaseId) {
+pub async fn leader_in(store: &dyn Store, member: &str) -> (Client, LeaseId) {
     let node = store.client(member);
     let lease = lease_of(&node).await;
     node.acquire(lease, RevisionGuard::At(None), soon())
@@ -45,7 +46,7 @@ async fn leader_in(store: &dyn Store, member: &str) -> (Client, LeaseId) {
 }
 
 /// Obtains a lease and writes the member key, as the kernel does first.
-async fn joined(node: Client) -> (Client, LeaseId) {
+pub async fn joined(node: Client) -> (Client, LeaseId) {
     let lease = lease_of(&node).await;
     node.write(Some(lease), DcsWrite::Member(Box::default()), soon())
         .await
@@ -185,6 +186,13 @@ mod etcd_v2 {
     store_suite!(EtcdStore::start(EtcdApi::V2));
     server_suite!(EtcdStore::start(EtcdApi::V2));
     endpoints_suite!(EtcdStore::start(EtcdApi::V2));
+}
+
+mod real_consul {
+    use super::consul_store::ConsulStore;
+
+    store_suite!(ConsulStore::start(), #[ignore = "make test SUITE=stores"]);
+    server_suite!(ConsulStore::start(), #[ignore = "make test SUITE=stores"]);
 }
 
 mod simulator {
