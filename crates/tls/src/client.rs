@@ -20,6 +20,8 @@ pub struct ClientFiles {
     pub authorities: Option<PathBuf>,
     /// The client certificate, for servers that require one.
     pub identity: Option<IdentityFiles>,
+    /// PEM data that is embedded in a configuration. It is used instead of the file with its path.
+    pub inline: Vec<PemFile>,
     /// Disables verification of server certificates.
     pub insecure: bool,
     /// If no CA is configured, accept a server that the system trust store rejects, and log one
@@ -47,11 +49,13 @@ impl ClientFiles {
 
     /// Blocks until the files are read.
     pub fn read(&self) -> Result<ClientMaterial, TlsError> {
+        let bundle = |path| PemFile::find_or_read(path, &self.inline);
+        let identity = |files| Identity::find_or_read(files, &self.inline);
         let (authorities, identity) = match &self.issuer {
             Some(issuer) => (Some(issuer.ca_file()?), Some(Identity::issued_by(issuer)?)),
             None => (
-                self.authorities.as_deref().map(PemFile::read).transpose()?,
-                self.identity.as_ref().map(Identity::read).transpose()?,
+                self.authorities.as_deref().map(bundle).transpose()?,
+                self.identity.as_ref().map(identity).transpose()?,
             ),
         };
         Ok(ClientMaterial {

@@ -57,10 +57,18 @@ pub struct Identity {
 impl Identity {
     /// Blocks until the files are read.
     pub fn read(files: &IdentityFiles) -> Result<Self, TlsError> {
+        Self::find_or_read(files, &[])
+    }
+
+    pub(crate) fn find_or_read(
+        files: &IdentityFiles,
+        inline: &[PemFile],
+    ) -> Result<Self, TlsError> {
+        let read = |path| PemFile::find_or_read(path, inline);
         let key = files.key.as_deref().filter(|key| *key != files.certificate);
         Ok(Self {
-            certificate: PemFile::read(&files.certificate)?,
-            key: key.map(PemFile::read).transpose()?,
+            certificate: read(files.certificate.as_path())?,
+            key: key.map(read).transpose()?,
             password: files.password.clone(),
         })
     }

@@ -36,6 +36,7 @@ pub use fingerprint::fingerprint_of;
 pub use identity::{IdentityFiles, Password};
 pub use issuer::Issuer;
 pub use members::{MemberTls, Unnamed};
+pub use pem::PemFile;
 pub use revocation::Revocations;
 pub use rustls::{ClientConfig, ServerConfig};
 pub use server::{ServerFiles, ServerIdentity, ServerMaterial, VerifyClient};

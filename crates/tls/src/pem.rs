@@ -50,6 +50,12 @@ impl PemFile {
         })
     }
 
+    /// Like `read`, unless `inline` has the content for this path.
+    pub(crate) fn find_or_read(path: &Path, inline: &[Self]) -> Result<Self, TlsError> {
+        let found = inline.iter().find(|file| file.path == path);
+        found.cloned().map_or_else(|| Self::read(path), Ok)
+    }
+
     /// All certificates, in file order. Fails if there is none.
     pub fn certificates(&self) -> Result<Vec<CertificateDer<'static>>, TlsError> {
         let certificates: Vec<_> = CertificateDer::pem_slice_iter(&self.bytes)
