@@ -7,10 +7,13 @@ mod addresses;
 mod agent;
 mod certificates;
 mod clock;
+mod consul;
 mod data;
-mod etcd;
+mod dcs;
+mod dcs_api;
 mod failover;
 mod file;
+mod kubernetes;
 mod machine;
 mod members;
 mod pgbouncer;
@@ -142,15 +145,14 @@ pub async fn diagnose(path: &Path, settings: &NodeSettings, report: &mut Report)
         survey.check(report).await;
         obstacle = survey.obstacle();
     }
-    let (etcd_problems, cluster) = match obstacle {
+    let cluster = match obstacle {
         Some(cause) => {
             report.skip("etcd", cause);
-            (Vec::new(), None)
+            None
         }
-        None => etcd::check(settings).await,
+        None => dcs::check(settings, report).await,
     };
     let cluster = cluster.as_ref();
-    report.add("etcd", etcd_problems);
     report.add("virtual_ip", virtual_ip::check_leftovers(&node, cluster));
     report.add("addresses", addresses::check(settings, cluster).await);
     report.add("pgbouncer", pgbouncer::check(settings, cluster).await);
@@ -167,11 +169,10 @@ pub async fn diagnose(path: &Path, settings: &NodeSettings, report: &mut Report)
         }
     }
     let Some(cluster) = cluster else {
+        let store = settings.dcs.product();
+        let unreadable = format!("the cluster could not be read from {store}");
         for check in ["members", "failover"] {
-            report.skip(
-                check,
-                obstacle.unwrap_or("the cluster could not be read from etcd"),
-            );
+            report.skip(check, obstacle.unwrap_or(&unreadable));
         }
         return;
     };

@@ -46,7 +46,7 @@ fn sample_passwords(settings: &NodeSettings) -> Option<String> {
     let (api, postgresql) = (&settings.restapi.authentication, &settings.postgresql);
     let rewind = Some(&postgresql.rewind).filter(|role| **role != postgresql.superuser);
     let mut poolers = settings.pgbouncer.poolers.iter();
-    let dcs_login = settings.dcs.external().and_then(|etcd| etcd.login.as_ref());
+    let dcs_login = settings.dcs.etcd().and_then(|etcd| etcd.login.as_ref());
     let found = [
         (
             "restapi.authentication",

@@ -185,7 +185,8 @@ fn metric_help(source: &str, name: &str) -> String {
     });
     regex(r"\\\n\s*")
         .replace_all(&text, "")
-        .replace("{store}", "etcd")
+        .replace("the {store}", "the DCS")
+        .replace("{store}", "the DCS")
         .replace("\\\"", "\"")
 }
 

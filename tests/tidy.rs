@@ -87,7 +87,7 @@ fn configuration_keys() {
     let pages: String = pages
         .map(|page| read(&format!("docs/reference/{page}.md")))
         .concat();
-    let local = "src/settings/(bootstrap|ctl|etcd3|events|log|node|pgbouncer|postgresql|restapi|server_files|store|tags|tls|virtual_ip|watchdog)";
+    let local = "src/settings/(bootstrap|consul|ctl|etcd3|events|kubernetes|log|node|pgbouncer|postgresql|restapi|server_files|store|tags|tls|virtual_ip|watchdog)";
     let dynamic = "crates/config/src/(settings|scripts|slots|standby_cluster|postgresql|roles)";
     let word = r#""([a-z][a-z0-9_]*)""#;
     let documented: Names = find("`([^`\n]+)`", &pages)

@@ -43,7 +43,7 @@ enum Format {
 /// Validation options.
 #[derive(Args, Clone, Copy, Default)]
 pub struct CheckOptions {
-    /// Print the merged configuration, including passwords, if it is valid.
+    /// Print the merged configuration, including passwords but not the Consul token, if it is valid.
     #[arg(short, long)]
     pub print: bool,
     /// Do not check that the listen address of the REST API is available on this host.
@@ -213,7 +213,13 @@ fn parameter_warnings(settings: &NodeSettings) -> Vec<String> {
 }
 
 fn print(file: Option<&Path>) -> Result<(), String> {
-    let merged = settings::merged(file, variables()).map_err(|e| e.to_string())?;
+    let mut merged = settings::merged(file, variables()).map_err(|e| e.to_string())?;
+    if let Some(token) = merged
+        .pointer_mut("/consul/token")
+        .filter(|it| !it.is_null())
+    {
+        *token = "***".into();
+    }
     print!("{}", yaml_text::block(&merged));
     Ok(())
 }

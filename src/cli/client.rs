@@ -60,7 +60,7 @@ pub enum ClientCommand {
     History(ClusterArguments<history::HistoryArguments>),
     /// Cancel a scheduled restart or switchover.
     Flush(ClusterArguments<flush::FlushArguments>),
-    /// Remove all keys of a cluster from etcd.
+    /// Remove all keys of a cluster from the DCS.
     Remove(ClusterArguments<remove::RemoveArguments>),
     /// Show the version of pgherd and, optionally, of cluster members.
     Version(ClusterArguments<version::VersionArguments>),

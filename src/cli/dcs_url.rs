@@ -1,24 +1,18 @@
 //! `--dcs-url`: `[scheme://][host][:port][/namespace]`.
 
-/// A DCS address that overrides the one in the configuration.
-#[derive(Clone, PartialEq, Eq, Debug)]
-pub struct DcsUrl {
-    /// The configuration section to override.
-    pub section: &'static str,
-    /// `host:port`.
-    pub host: String,
-    pub namespace: Option<String>,
-}
+use crate::settings::OtherDcs;
+use crate::settings::dcs::Kind;
+use pgherd_dcs::etcd::EtcdApi;
 
-/// Unsupported DCS types and their default ports, which identify a URL that has no scheme.
-const OTHER_STORES: &[(&str, &str)] = &[
+/// The default ports of other stores than etcd, which identify a URL that has no scheme.
+const PORTS: [(&str, &str); 3] = [
     ("zookeeper", "2181"),
     ("exhibitor", "8181"),
     ("consul", "8500"),
 ];
 
 /// Parses a URL. The scheme defaults to etcd3, unless the port is the default of another DCS.
-pub fn parse(text: &str) -> Result<DcsUrl, String> {
+pub fn parse(text: &str) -> Result<OtherDcs, String> {
     let (scheme, rest) = match text.split_once("://") {
         Some((scheme, rest)) => (Some(scheme), rest),
         None => (None, text),
@@ -31,29 +25,46 @@ pub fn parse(text: &str) -> Result<DcsUrl, String> {
         Some((host, port)) if !port.contains(']') => (host, port),
         _ => (authority, ""),
     };
-    let store_by_port = OTHER_STORES
+    let store_by_port = PORTS
         .iter()
         .find(|(_, default)| *default == port)
         .map_or("etcd3", |(name, _)| *name);
-    let section = match scheme.unwrap_or(store_by_port) {
-        "etcd3" => "etcd3",
-        "etcd" => "etcd",
-        other if OTHER_STORES.iter().any(|(name, _)| *name == other) => {
-            return Err(format!("DCS {other} is not supported; hint: use etcd3://"));
+    let namespace = namespace.filter(|path| !path.trim_matches('/').is_empty());
+    let (kind, default_port) = match scheme.unwrap_or(store_by_port) {
+        "etcd3" => (Kind::Etcd(EtcdApi::V3), "2379"),
+        "etcd" => (Kind::Etcd(EtcdApi::V2), "2379"),
+        "consul" => (Kind::Consul, "8500"),
+        "kubernetes" => return kubernetes(authority, namespace),
+        other @ ("zookeeper" | "exhibitor") => {
+            return Err(format!(
+                "DCS {other} is not supported; hint: use etcd3://, consul:// or kubernetes://"
+            ));
         }
         other => return Err(format!("Unknown dcs scheme: {other}")),
     };
     let host = if host.is_empty() { "localhost" } else { host };
-    let port = if port.is_empty() { "2379" } else { port };
+    let port = if port.is_empty() { default_port } else { port };
     port.parse::<u16>()
         .map_err(|_| format!("{text}: invalid port {port}"))?;
-    let namespace = namespace
-        .filter(|path| !path.trim_matches('/').is_empty())
-        .map(str::to_owned);
-    Ok(DcsUrl {
-        section,
+    Ok(OtherDcs {
+        kind,
         host: format!("{host}:{port}"),
-        namespace,
+        namespace: namespace.map(str::to_owned),
+    })
+}
+
+fn kubernetes(authority: &str, namespace: Option<&str>) -> Result<OtherDcs, String> {
+    if !authority.is_empty() {
+        return Err(
+            "a kubernetes:// URL must not have a host, because the service account or the \
+             kubeconfig file determines the API server; hint: write kubernetes:///NAMESPACE"
+                .to_owned(),
+        );
+    }
+    Ok(OtherDcs {
+        kind: Kind::Kubernetes,
+        host: String::new(),
+        namespace: namespace.map(|path| path.trim_matches('/').to_owned()),
     })
 }
 
@@ -72,20 +83,27 @@ mod tests {
             ("[::1]:2380/", "[::1]:2380", None),
             ("[::1]", "[::1]:2379", None),
         ] {
-            let expected = DcsUrl {
-                section: "etcd3",
+            let expected = OtherDcs {
+                kind: Kind::Etcd(EtcdApi::V3),
                 host: host.to_owned(),
                 namespace: namespace.map(str::to_owned),
             };
             assert_eq!(parse(text), Ok(expected), "{text}");
         }
-        assert_eq!(
-            parse("etcd://h:4001").map(|url| (url.section, url.host)),
-            Ok(("etcd", "h:4001".to_owned()))
-        );
+        for (text, section, host, namespace) in [
+            ("etcd://h:4001", "etcd", "h:4001", None),
+            ("consul://", "consul", "localhost:8500", None),
+            ("h:8500/db", "consul", "h:8500", Some("db")),
+            ("kubernetes://", "kubernetes", "", None),
+            ("kubernetes:///db/", "kubernetes", "", Some("db")),
+        ] {
+            let url = parse(text).unwrap();
+            let found = (url.kind.section(), &*url.host, url.namespace.as_deref());
+            assert_eq!(found, (section, host, namespace), "{text}");
+        }
         for (text, part) in [
             ("x://h", "Unknown dcs scheme: x"),
-            ("h:8500", "consul"),
+            ("kubernetes://db", "kubernetes:///NAMESPACE"),
             ("zookeeper://h", "zookeeper"),
             ("etcd3://h:x", "invalid port"),
         ] {

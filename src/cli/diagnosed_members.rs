@@ -35,7 +35,7 @@ pub async fn find(
     };
     let Some(local) = local else {
         return Err(Stop::Error(format!(
-            "{cause}; hint: with the configuration file of a member (-c), this command works without etcd"
+            "{cause}; hint: with the configuration file of a member (-c), this command works without the DCS"
         )));
     };
     let warning = format!("Warning: {cause}; using the local agent {}", local.name);

@@ -141,7 +141,7 @@ fn failover(document: &Value) -> String {
     // The members are evaluated as if they could reach the DCS.
     if facts.any(|fact| fact["name"] == "dcs" && fact["value"] == "unreachable") {
         return format!(
-            "Failover is not possible unless other members can reach etcd: {} cannot, and its view of them may be outdated.",
+            "Failover is not possible unless other members can reach the DCS: {} cannot, and its view of them may be outdated.",
             plain(&document["name"])
         );
     }

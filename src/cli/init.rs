@@ -61,7 +61,7 @@ const SHARED: [&str; 9] = [
 ];
 
 const HEADER: &str = "\
-# Generated from the running PostgreSQL server. Review scope, etcd3.hosts and the addresses.
+# Generated from the running PostgreSQL server. Review scope, the DCS section and the addresses.
 # For the other nodes, copy this file, keep the passwords, and change name, connect_address and
 # data_dir.
 ";
@@ -288,6 +288,12 @@ async fn settings_of_server(dsn: Option<&str>) -> Result<(Value, bool), String> 
     let found: BTreeMap<String, String> = found.rows.into_iter().filter_map(pair).collect();
     let mut settings = settings_tree(&server, &found)?;
     let variables = settings::merged_variables(variables()).map_err(|e| e.to_string())?;
+    if ["consul", "kubernetes"]
+        .iter()
+        .any(|it| variables.contains_key(*it))
+    {
+        settings.shift_remove("etcd3");
+    }
     merge(&mut settings, &variables);
     Ok((Value::Object(settings), has_cluster(&found)))
 }

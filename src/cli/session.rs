@@ -59,13 +59,14 @@ impl CalledAs {
 /// Connection options.
 #[derive(Args, Clone, Default, PartialEq, Eq, Debug)]
 pub struct Connection {
-    /// Configuration file that provides the etcd endpoints and the default cluster, such as the
+    /// Configuration file that provides the DCS address and the default cluster, such as the
     /// agent's [default: PATRONICTL_CONFIG_FILE, ~/.config/patroni/patronictl.yaml, or
     /// /etc/pgherd/pgherd.yml].
     #[arg(short = 'c', long = "config-file", value_name = "FILE")]
     pub config: Option<PathBuf>,
-    /// etcd endpoint, as `[etcd3://][host][:port][/namespace]`, or `etcd://` for the v2 API
-    /// [default: DCS_URL, or the endpoints in the configuration file].
+    /// DCS address, as `[etcd3://][host][:port][/namespace]`. The other schemes are `etcd://` for
+    /// the v2 API, `consul://`, and `kubernetes://` without a host [default: DCS_URL, or the DCS in
+    /// the configuration file].
     #[arg(short = 'd', long = "dcs-url", alias = "dcs", value_name = "URL")]
     dcs_url: Option<String>,
     /// Do not verify the TLS certificates of members.
@@ -127,12 +128,7 @@ impl<'a> Session<'a> {
             .map(|url| dcs_url::parse(url))
             .transpose()
             .map_err(Stop::Error)?;
-        let other_dcs = url.map(|url| settings::OtherDcs {
-            section: url.section,
-            host: url.host,
-            namespace: url.namespace,
-        });
-        let settings = settings::load_client(file.as_deref().ok(), variables.clone(), other_dcs);
+        let settings = settings::load_client(file.as_deref().ok(), variables.clone(), url);
         let settings = settings.map_err(|e| Stop::Error(e.to_string()))?;
         let mut ctl = settings.ctl.clone();
         if connection.insecure {
@@ -201,7 +197,7 @@ impl<'a> Session<'a> {
         let store = self.settings.dcs.as_ref().and_then(settings::Dcs::managed);
         store.ok_or_else(|| match &self.file {
             Ok(file) => Stop::Error(format!(
-                "{} has no store section; hint: an external etcd is operated with etcdctl",
+                "{} has no store section; hint: an external DCS is operated with its own tools, such as etcdctl",
                 file.display()
             )),
             Err(cause) => Stop::Error(cause.clone()),
@@ -219,13 +215,20 @@ impl<'a> Session<'a> {
         let Some(dcs) = &self.settings.dcs else {
             let text = "Can not find suitable configuration of distributed configuration store";
             let cause = match &self.file {
-                Ok(file) => format!("{} has no etcd3 section", file.display()),
+                Ok(file) => format!(
+                    "{} has no etcd3, consul, kubernetes or store section",
+                    file.display()
+                ),
                 Err(cause) => cause.clone(),
             };
             return Err(Stop::Error(format!(
-                "{text}\nAvailable implementations: etcd, etcd3\nCause: {cause}"
+                "{text}\nAvailable implementations: consul, etcd, etcd3, kubernetes\nCause: {cause}"
             )));
         };
+        if matches!(dcs, settings::Dcs::Kubernetes(_)) {
+            let invalid = |cause| Stop::Error(format!("invalid cluster name: {cause}"));
+            settings::kubernetes::names::scope(scope).map_err(invalid)?;
+        }
         // One managed store can hold several clusters, but its agents know only their own.
         let locate = || dcs.locate(self.settings.scope.as_deref().unwrap_or(scope));
         let backend = self.backend.get_or_try_init(locate).await;
@@ -292,13 +295,20 @@ impl<'a> Session<'a> {
                 "unexpected response from the DCS".to_owned()
             }
         };
-        let hosts = self
-            .settings
-            .dcs
-            .as_ref()
-            .map(|dcs| dcs.names())
-            .unwrap_or_default();
-        Stop::Error(format!("could not {action} at {hosts}: {cause}"))
+        let place = match &self.settings.dcs {
+            Some(dcs @ (settings::Dcs::Consul(_) | settings::Dcs::Kubernetes(_))) => {
+                format!("in {} at {}", dcs.product(), dcs.names())
+            }
+            Some(dcs) => format!("at {}", dcs.names()),
+            None => "in the DCS".to_owned(),
+        };
+        Stop::Error(format!("could not {action} {place}: {cause}"))
+    }
+
+    /// The name of the configured DCS product, for messages.
+    pub fn dcs_name(&self) -> &'static str {
+        let dcs = self.settings.dcs.as_ref();
+        dcs.map_or("the DCS", settings::Dcs::product)
     }
 
     /// Patches the dynamic configuration through the leader's REST API, falling back to the other

@@ -76,14 +76,15 @@ pub fn report_failure(console: &Console, arguments: &StatusArguments, stop: &Sto
 
 /// The members in the DCS, the leader first.
 async fn members(session: &Session<'_>, scope: &str) -> Result<Vec<Member>, String> {
+    let store = session.dcs_name();
     match tokio::time::timeout(DCS_TIMEOUT, session.cluster(scope)).await {
         Ok(Ok(cluster)) if cluster.members.is_empty() => {
-            Err(format!("the cluster {scope} has no members in etcd"))
+            Err(format!("the cluster {scope} has no members in {store}"))
         }
         Ok(Ok(cluster)) => Ok(leader_first(&cluster).into_iter().cloned().collect()),
         Ok(Err(Stop::Error(cause) | Stop::Usage(cause))) => Err(cause),
         Ok(Err(Stop::Aborted | Stop::OutputClosed)) | Err(_) => Err(format!(
-            "could not read the cluster {scope} from etcd within {} s",
+            "could not read the cluster {scope} from {store} within {} s",
             DCS_TIMEOUT.as_secs()
         )),
     }
@@ -138,7 +139,7 @@ fn with_dcs_problem(mut summary: Summary, cause: String) -> Summary {
         summary.failover = summary::Verdict {
             level: Level::Warning,
             answer: Answer::Unknown,
-            text: "an election needs etcd".to_owned(),
+            text: "an election needs the DCS".to_owned(),
         };
     }
     summary.level = summary.level.max(Level::Warning);

@@ -25,10 +25,8 @@ pub async fn check(settings: &NodeSettings, cluster: Option<&Cluster>) -> Vec<Pr
         .any(|(host, _)| !is_loopback(&host));
     let has_dcs_elsewhere = settings
         .dcs
-        .external()
-        .iter()
-        .flat_map(|etcd| &etcd.endpoints)
-        .any(|endpoint| !endpoint.is_loopback());
+        .connection()
+        .is_some_and(|(endpoints, _)| endpoints.iter().any(|it| !it.is_loopback()));
     let has_store_elsewhere = settings.dcs.managed().is_some_and(has_other_machines);
     problems(
         &addresses,

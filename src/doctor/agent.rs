@@ -11,7 +11,7 @@ const SEE_LOG: &str = "see `pgherd explain` for this member, the agent's log, an
 
 pub async fn check(node: &Node<'_>, api: &Api, cluster: Option<&Cluster>, report: &mut Report) {
     let settings = node.settings;
-    // Built from the configuration, so that the agent can be queried without etcd.
+    // Built from the configuration, so that the agent can be queried without the DCS.
     let mut this = Member {
         name: settings.name.clone(),
         lease: None,

@@ -2,9 +2,9 @@
 //! problems.
 
 use super::Problem;
-use crate::settings::NodeSettings;
 use crate::settings::ctl::Ctl;
 use crate::settings::restapi::RestApi;
+use crate::settings::{Dcs, NodeSettings};
 use pgherd_tls::{ClientFiles, ServerIdentity};
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
@@ -27,11 +27,14 @@ fn now() -> Duration {
 
 /// `now` is measured from the Unix epoch.
 fn problems(settings: &NodeSettings, now: Duration) -> Vec<Problem> {
-    let key = format!("{}.cert", settings.dcs.section());
+    let key = match &settings.dcs {
+        Dcs::Kubernetes(_) => "the kubeconfig file".to_owned(),
+        other => format!("{}.cert", other.section()),
+    };
     let expiry = settings
         .dcs
-        .external()
-        .and_then(|etcd| client_expiry(&etcd.tls));
+        .connection()
+        .and_then(|(_, tls)| client_expiry(tls));
     let mut problems = rest_problems(&settings.restapi, &settings.ctl, now);
     problems.extend(expiry.and_then(|expiry| expiry_problem(&key, expiry, now)));
     problems
@@ -89,7 +92,7 @@ mod tests {
     fn a_dcs_certificate_is_reported_under_the_configured_section() {
         let directory = TestDir::new();
         let certificate = write(directory.path(), "client.pem", &self_signed());
-        for section in ["etcd3", "etcd"] {
+        for section in ["etcd3", "etcd", "consul"] {
             let text = format!(
                 "scope: demo\nname: pg1\n{section}: {{url: 'https://localhost', cert: {0}, cacert: {0}}}\n\
                  restapi: {{listen: '127.0.0.1:8008'}}\npostgresql:\n  listen: 127.0.0.1\n  \

@@ -1,36 +1,24 @@
-//! Checks for clock skew between this host and an etcd member, or the agents of the managed store.
+//! Checks for clock skew between this host and a server of the DCS, or the agents of the managed store.
 //!
 //! pgherd's decisions do not depend on the wall clock, but certificates, logs and schedules do.
 
 use super::Problem;
-use crate::settings::NodeSettings;
+use super::dcs_api::DcsApi;
+use crate::settings::{Dcs, NodeSettings};
 use jiff::Timestamp;
 use pgherd_store::{Agent, Agents};
-use std::time::Duration;
 
-const CLOCK_QUERY_TIMEOUT: Duration = Duration::from_secs(5);
 const DIFFERENCE_MAX_S: i64 = 10;
 
 pub async fn check(settings: &NodeSettings) -> Option<Problem> {
-    // One endpoint is enough, so TLS endpoints, which would need certificates here, are skipped.
-    let endpoint = settings
-        .dcs
-        .external()?
-        .endpoints
-        .iter()
-        .find(|endpoint| !endpoint.is_tls())?;
-    let client = awc::Client::builder().timeout(CLOCK_QUERY_TIMEOUT).finish();
-    let response = client
-        .get(format!("{endpoint}/version"))
-        .send()
-        .await
-        .ok()?;
-    let date = response.headers().get("date")?.to_str().ok()?;
-    difference(
-        &format!("etcd at {endpoint}"),
-        parse(date)?,
-        Timestamp::now(),
-    )
+    let api = DcsApi::of(&settings.dcs).ok()?;
+    let path = match settings.dcs {
+        Dcs::Consul(_) => "/v1/status/leader",
+        _ => "/version",
+    };
+    let date = api.get(path).await.ok()?.date?;
+    let other = format!("{} at {}", settings.dcs.product(), api.endpoint);
+    difference(&other, parse(&date)?, Timestamp::now())
 }
 
 pub async fn check_agent(agents: &Agents, agent: &Agent) -> Option<Problem> {

@@ -1,58 +1,103 @@
-//! The choice of the DCS: an external etcd, or the managed store.
+//! The choice of the DCS: an external etcd, the managed store, Consul or Kubernetes.
 
+use super::consul::Consul;
 use super::error::SettingsError;
 use super::etcd3::{self, Etcd3};
+use super::kubernetes::Kubernetes;
 use super::section::Section;
 use super::store::Store;
 use pgherd_dcs::etcd::{EtcdApi, EtcdServer};
-use pgherd_dcs::{Backend, Capabilities};
+use pgherd_dcs::{Backend, Capabilities, Endpoint, consul, kubernetes};
+use pgherd_tls::ClientFiles;
+use serde_json::{Map, Value, json};
 
 /// Sections of DCS types that pgherd does not support.
-pub(super) const OTHER_STORES: &[&str] =
-    &["consul", "zookeeper", "exhibitor", "kubernetes", "raft"];
+const UNSUPPORTED: [&str; 3] = ["zookeeper", "exhibitor", "raft"];
 
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub enum Dcs {
     /// The section `etcd3` or `etcd`.
-    External(Etcd3),
+    Etcd(Etcd3),
     /// The section `store`.
     Managed(Store),
+    Consul(Consul),
+    Kubernetes(Box<Kubernetes>),
 }
 
 impl Dcs {
-    pub const fn external(&self) -> Option<&Etcd3> {
+    /// `None` unless the DCS is an external etcd.
+    pub const fn etcd(&self) -> Option<&Etcd3> {
         match self {
-            Self::External(etcd) => Some(etcd),
-            Self::Managed(_) => None,
+            Self::Etcd(etcd) => Some(etcd),
+            _ => None,
         }
     }
 
     pub const fn managed(&self) -> Option<&Store> {
         match self {
-            Self::External(_) => None,
             Self::Managed(store) => Some(store),
+            _ => None,
         }
     }
 
     pub const fn section(&self) -> &'static str {
+        let kind = match self {
+            Self::Etcd(etcd) => Kind::Etcd(etcd.api),
+            Self::Managed(_) => Kind::Managed,
+            Self::Consul(_) => Kind::Consul,
+            Self::Kubernetes(_) => Kind::Kubernetes,
+        };
+        kind.section()
+    }
+
+    /// The name of the product, for messages.
+    pub const fn product(&self) -> &'static str {
         match self {
-            Self::External(etcd) => etcd3::name(etcd.api),
-            Self::Managed(_) => Kind::Managed.section(),
+            Self::Etcd(_) | Self::Managed(_) => "etcd",
+            Self::Consul(_) => "Consul",
+            Self::Kubernetes(_) => "Kubernetes",
         }
     }
 
     pub const fn capabilities(&self) -> Capabilities {
         match self {
-            Self::External(etcd) => etcd.api.capabilities(),
+            Self::Etcd(etcd) => etcd.api.capabilities(),
             Self::Managed(_) => EtcdApi::V3.capabilities(),
+            Self::Consul(_) => consul::CAPABILITIES,
+            Self::Kubernetes(_) => kubernetes::CAPABILITIES,
         }
     }
 
     /// The endpoints as text, for messages.
     pub fn names(&self) -> String {
         match self {
-            Self::External(etcd) => etcd.names(),
+            Self::Etcd(etcd) => etcd.names(),
             Self::Managed(_) => "the managed store".to_owned(),
+            Self::Consul(consul) => consul.endpoint.to_string(),
+            Self::Kubernetes(kubernetes) => kubernetes.names(),
+        }
+    }
+
+    /// The configured endpoints of an external DCS, and the TLS files for them.
+    pub fn connection(&self) -> Option<(&[Endpoint], &ClientFiles)> {
+        let single = std::slice::from_ref;
+        match self {
+            Self::Etcd(etcd) => Some((&etcd.endpoints, &etcd.tls)),
+            Self::Managed(_) => None,
+            Self::Consul(consul) => Some((single(&consul.endpoint), &consul.tls)),
+            Self::Kubernetes(kubernetes) => {
+                let access = kubernetes.access.as_ref().ok()?;
+                Some((single(&access.endpoint), &access.tls))
+            }
+        }
+    }
+
+    /// True if a reload may pass the endpoints and credentials of `new` to the running clients.
+    pub fn can_reload(&self, new: &Self) -> bool {
+        match (self, new) {
+            (Self::Managed(_), _) => false,
+            (Self::Kubernetes(old), Self::Kubernetes(new)) => old.context() == new.context(),
+            _ => self.section() == new.section(),
         }
     }
 
@@ -60,16 +105,18 @@ impl Dcs {
     /// briefly to read the TLS files; an error names the file.
     pub fn backend(&self) -> Result<Backend, String> {
         match self {
-            Self::External(etcd) => etcd.backend(),
+            Self::Etcd(etcd) => etcd.backend(),
             Self::Managed(_) => Ok(v3(EtcdServer::default())),
+            Self::Consul(consul) => consul.backend(),
+            Self::Kubernetes(kubernetes) => kubernetes.backend(),
         }
     }
 
     /// For a command, which has to query the agents of a managed store.
     pub async fn locate(&self, scope: &str) -> Result<Backend, String> {
         match self {
-            Self::External(etcd) => etcd.backend(),
             Self::Managed(store) => pgherd_store::locate(&store.access, scope).await.map(v3),
+            _ => self.backend(),
         }
     }
 }
@@ -81,75 +128,123 @@ fn v3(server: EtcdServer) -> Backend {
     }
 }
 
+/// A DCS given on the command line, which overrides the configured one.
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub struct OtherDcs {
+    pub kind: Kind,
+    /// `host:port`. Empty for Kubernetes, whose address comes with the credentials.
+    pub host: String,
+    /// `None` keeps the configured namespace.
+    pub namespace: Option<String>,
+}
+
+impl OtherDcs {
+    /// Replaces the DCS sections, so that their credentials are not sent to another server.
+    pub(super) fn apply(self, tree: &mut Map<String, Value>) {
+        let section = self.kind.section();
+        let keys = match self.kind {
+            Kind::Etcd(_) | Kind::Managed => json!({"hosts": [self.host]}),
+            Kind::Consul => json!({"host": self.host}),
+            // The section tells which objects hold the cluster's state, so it is kept.
+            Kind::Kubernetes => {
+                let configured = tree.get(section).and_then(Value::as_object).cloned();
+                if configured.is_none() {
+                    // This is the key prefix of another DCS.
+                    tree.remove("namespace");
+                }
+                let mut keys = configured.unwrap_or_default();
+                keys.entry("labels").or_insert(json!({}));
+                Value::Object(keys)
+            }
+        };
+        tree.retain(|key, _| !Kind::is_section(key));
+        tree.insert(section.to_owned(), keys);
+        tree.extend(self.namespace.map(|it| ("namespace".to_owned(), it.into())));
+    }
+}
+
 /// The section that a file has.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub(super) enum Kind {
-    External(EtcdApi),
+pub enum Kind {
+    Etcd(EtcdApi),
     Managed,
+    Consul,
+    Kubernetes,
 }
 
 impl Kind {
-    const ALL: [Self; 3] = [
-        Self::External(EtcdApi::V3),
-        Self::External(EtcdApi::V2),
+    const ALL: [Self; 5] = [
+        Self::Etcd(EtcdApi::V3),
+        Self::Etcd(EtcdApi::V2),
         Self::Managed,
+        Self::Kubernetes,
+        Self::Consul,
     ];
 
     pub const fn section(self) -> &'static str {
         match self {
-            Self::External(api) => etcd3::name(api),
+            Self::Etcd(api) => etcd3::name(api),
             Self::Managed => "store",
-        }
-    }
-
-    pub const fn api(self) -> EtcdApi {
-        match self {
-            Self::External(api) => api,
-            Self::Managed => EtcdApi::V3,
+            Self::Consul => "consul",
+            Self::Kubernetes => "kubernetes",
         }
     }
 
     pub fn is_section(key: &str) -> bool {
-        Self::ALL.iter().any(|kind| kind.section() == key) || OTHER_STORES.contains(&key)
+        Self::ALL.iter().any(|kind| kind.section() == key) || UNSUPPORTED.contains(&key)
     }
 
-    /// A file that configures only an unsupported DCS is rejected, because the node would otherwise
-    /// start without knowing its cluster.
-    pub fn of(root: &Section) -> Result<Option<Self>, SettingsError> {
-        let mut present = Self::ALL.into_iter();
-        let mut next = || present.find(|kind| root.raw(kind.section()).is_some());
-        let kind = next();
-        if let (Some(first), Some(second)) = (kind, next()) {
-            let hint = match second {
-                Self::Managed => "keep store only if pgherd should run etcd itself",
-                Self::External(_) => "keep only etcd3, or only etcd for the legacy v2 API",
-            };
-            let first = first.section();
-            let message = format!("conflicts with the {first} section; hint: {hint}");
-            return Err(root.error(second.section(), message));
+    /// Never selects another DCS than Patroni would. Patroni uses the section whose name sorts
+    /// first among those whose client library is installed, and does not know `store`.
+    pub(super) fn of(root: &Section) -> Result<Option<Self>, SettingsError> {
+        let is_present = |kind: &Self| root.raw(kind.section()).is_some();
+        let mut present = Self::ALL.into_iter().filter(is_present);
+        let kind = present.next();
+        if let Some(used) = kind {
+            present.try_for_each(|other| check_second(root, used, other))?;
         }
-        for other in OTHER_STORES.iter().filter(|it| root.raw(it).is_some()) {
+        for other in UNSUPPORTED.iter().filter(|it| root.raw(it).is_some()) {
             check_unsupported(root, other, kind)?;
         }
         Ok(kind)
     }
 }
 
+fn check_second(root: &Section, used: Kind, other: Kind) -> Result<(), SettingsError> {
+    let name = used.section();
+    let hint = match (used, other) {
+        (Kind::Etcd(_), Kind::Kubernetes) => {
+            let warning = format!("ignored because {name} is also configured");
+            root.warn(other.section(), &warning);
+            return Ok(());
+        }
+        (_, Kind::Managed) => "keep store only if pgherd should run etcd itself",
+        (_, Kind::Etcd(_)) => "keep only etcd3, or only etcd for the legacy v2 API",
+        (_, Kind::Consul | Kind::Kubernetes) => {
+            "keep only the section of the DCS that the other members use, because a different \
+             leader lock causes split-brain"
+        }
+    };
+    let message = format!("conflicts with the {name} section; hint: {hint}");
+    Err(root.error(other.section(), message))
+}
+
+/// A file that configures only an unsupported DCS is rejected, because the node would otherwise
+/// start without knowing its cluster.
 fn check_unsupported(root: &Section, other: &str, kind: Option<Kind>) -> Result<(), SettingsError> {
-    let message = "this DCS is not supported; hint: use etcd3";
+    let message = "this DCS is not supported; hint: use etcd3, consul or kubernetes";
     let Some(used) = kind.map(Kind::section) else {
         return Err(root.error(other, message));
     };
-    // Patroni uses the section whose name sorts first, and does not know `store`.
     if other < used || kind == Some(Kind::Managed) {
         let message = format!(
             "this DCS is not supported, and Patroni prefers it to {used}, so this member might \
              use a different leader lock than its peers; hint: remove this section if the cluster \
-             uses etcd"
+             uses {used}"
         );
         return Err(root.error(other, message));
     }
-    let warning = format!("ignored because {used} is also configured: {message}");
+    let warning = format!("ignored because {used} is also configured: this DCS is not supported");
     root.warn(other, &warning);
     Ok(())
 }

@@ -3,7 +3,7 @@
 //! them.
 
 use super::environment_table::Kind::{self, Text};
-use super::environment_table::{OLD_NAMES, OTHER_STORES, TABLE};
+use super::environment_table::{OLD_NAMES, OPEN_SECTIONS, TABLE};
 use super::error::SettingsError;
 use super::yaml;
 use config::{ConfigError, Map, Source, Value, ValueKind};
@@ -12,6 +12,22 @@ use config::{ConfigError, Map, Source, Value, ValueKind};
 #[derive(Clone, Debug, Default)]
 pub struct Environment {
     pub entries: Map<String, Value>,
+}
+
+impl Environment {
+    /// The maps that replace those of the files instead of being merged with them, with their
+    /// sections and keys. Merged labels would select other objects than Patroni's.
+    pub fn whole_maps(&self) -> Vec<(&'static str, &'static str, Value)> {
+        let section = "kubernetes";
+        let Some(ValueKind::Table(keys)) = self.entries.get(section).map(|it| &it.kind) else {
+            return Vec::new();
+        };
+        let map = |key| Some((section, key, keys.get(key)?.clone()));
+        ["labels", "bootstrap_labels"]
+            .into_iter()
+            .filter_map(map)
+            .collect()
+    }
 }
 
 impl Source for Environment {
@@ -95,7 +111,7 @@ fn target(name: &str) -> Option<(Vec<String>, Kind)> {
     }
     let rest = name.strip_prefix("PATRONI_")?.to_lowercase();
     let (section, key) = rest.split_once('_')?;
-    OTHER_STORES
+    OPEN_SECTIONS
         .contains(&section)
         .then(|| (vec![section.to_owned(), key.to_owned()], Text))
 }
@@ -130,6 +146,7 @@ fn read_text(name: &str, text: &str, kind: Kind) -> Result<ValueKind, SettingsEr
             .ok_or_else(|| {
                 SettingsError::at(name, format!("must be true or false, not {trimmed}"))
             }),
+        Kind::List if trimmed.starts_with('{') => parse_yaml(name, &format!("[{trimmed}]")),
         Kind::List if !trimmed.starts_with('-') && !trimmed.contains('[') => {
             Ok(ValueKind::Array(comma_list(name, trimmed)))
         }

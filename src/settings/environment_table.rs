@@ -176,6 +176,29 @@ pub const TABLE: &[Group] = &[
         path: &["etcd"],
         names: ETCD,
     },
+    Group {
+        prefix: "PATRONI_CONSUL_",
+        path: &["consul"],
+        names: &[
+            ("PORT", Int),
+            ("VERIFY", Bool),
+            ("CHECKS", List),
+            ("REGISTER_SERVICE", Bool),
+            ("SERVICE_TAGS", List),
+        ],
+    },
+    Group {
+        prefix: "PATRONI_KUBERNETES_",
+        path: &["kubernetes"],
+        names: &[
+            ("LABELS", Kind::Map),
+            ("BOOTSTRAP_LABELS", Kind::Map),
+            ("USE_ENDPOINTS", Bool),
+            ("PORTS", List),
+            ("BYPASS_API_SERVICE", Bool),
+            ("RETRIABLE_HTTP_CODES", List),
+        ],
+    },
 ];
 
 /// Old names of variables for the section `log`.
@@ -185,9 +208,9 @@ pub const OLD_NAMES: &[(&str, &str)] = &[
     ("PATRONI_LOG_DATEFMT", "dateformat"),
 ];
 
-/// Sections of unsupported DCS types, and of Citus. Their variables are read so that they can be
-/// rejected like the sections.
-pub const OTHER_STORES: &[&str] = &[
+/// Sections in which every variable that `TABLE` does not list sets a key to a string. Variables
+/// of unsupported sections are thereby rejected like the sections.
+pub const OPEN_SECTIONS: &[&str] = &[
     "consul",
     "zookeeper",
     "exhibitor",

@@ -59,11 +59,16 @@ fn yaml_files_of(directory: &Path) -> Result<Vec<PathBuf>, SettingsError> {
 }
 
 fn read_file(path: &Path, warnings: &mut Vec<String>) -> Result<YamlFile, SettingsError> {
+    parse_file(&path.display().to_string(), &read_text(path)?, warnings)
+}
+
+/// Reads a regular file of limited size.
+pub fn read_text(path: &Path) -> Result<String, SettingsError> {
     let name = path.display().to_string();
     let unreadable = |e: std::io::Error| SettingsError::at(&name, plain(&e));
     let meta = std::fs::metadata(path).map_err(unreadable)?;
     if !meta.is_file() {
-        return Err(SettingsError::at(&name, "neither a file nor a directory"));
+        return Err(SettingsError::at(&name, "not a regular file"));
     }
     if meta.len() > FILE_BYTES_MAX {
         return Err(SettingsError::at(
@@ -72,9 +77,7 @@ fn read_file(path: &Path, warnings: &mut Vec<String>) -> Result<YamlFile, Settin
         ));
     }
     let bytes = std::fs::read(path).map_err(unreadable)?;
-    let text =
-        text_of(&bytes).map_err(|e| SettingsError::at(format!("{name}:{}", e.line), e.cause))?;
-    parse_file(&name, &text, warnings)
+    text_of(&bytes).map_err(|e| SettingsError::at(format!("{name}:{}", e.line), e.cause))
 }
 
 /// Parses the text of a file, or that of the variable `PATRONI_CONFIGURATION`.
@@ -137,7 +140,7 @@ fn without_paths(
 fn plain(error: &std::io::Error) -> String {
     match error.kind() {
         std::io::ErrorKind::NotFound => {
-            "no such file or directory; hint: check the path of the configuration file".to_owned()
+            "no such file or directory; hint: check the path".to_owned()
         }
         std::io::ErrorKind::PermissionDenied => {
             "permission denied; hint: make the file readable by the user that runs pgherd"

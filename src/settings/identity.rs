@@ -6,14 +6,14 @@
 
 use super::dcs::Kind;
 use super::error::SettingsError;
-use super::etcd3;
+use super::kubernetes::names;
 use super::section::Section;
 use pgherd_dcs::etcd::EtcdApi;
 use pgherd_types::{MemberName, SyncName};
 
 /// The keys of the section `postgresql` that this module reads.
 pub const POSTGRESQL_KEYS: [&str; 2] = ["name", "scope"];
-/// The keys of the section `etcd3` or `etcd` that this module reads.
+/// The keys of the DCS section that this module reads.
 pub const DCS_KEYS: [&str; 2] = ["scope", "namespace"];
 
 const DEFAULT_NAMESPACE: &str = "/service";
@@ -24,7 +24,7 @@ pub struct Identity<'a> {
     root: &'a Section<'a>,
     dcs: Section<'a>,
     postgresql: Section<'a>,
-    api: EtcdApi,
+    kind: Kind,
 }
 
 impl<'a> Identity<'a> {
@@ -40,11 +40,16 @@ impl<'a> Identity<'a> {
                  peers; hint: keep running this cluster with Patroni",
             ));
         }
+        // Patroni does not know the section `store`, so it has none of these keys.
+        let dcs = match kind {
+            Kind::Managed => Kind::Etcd(EtcdApi::V3),
+            other => other,
+        };
         Ok(Self {
             root,
-            dcs: root.section(etcd3::name(kind.api()))?,
+            dcs: root.section(dcs.section())?,
             postgresql: root.section("postgresql")?,
-            api: kind.api(),
+            kind,
         })
     }
 
@@ -54,11 +59,18 @@ impl<'a> Identity<'a> {
             let message = "is not a valid synchronous standby name: it must not contain a comma, begin or end with a space, or be * or a reserved name";
             return Err(section.error("name", message));
         }
+        if self.kind == Kind::Kubernetes {
+            let invalid = |cause| format!("{cause}; hint: use the name of this member's Pod");
+            names::object_name(&name).map_err(|cause| section.error("name", invalid(cause)))?;
+        }
         Ok(MemberName(name))
     }
 
     pub fn scope(&self) -> Result<String, SettingsError> {
-        let (_, scope) = self.key_part("scope", &self.scope_sections())?;
+        let (section, scope) = self.key_part("scope", &self.scope_sections())?;
+        if self.kind == Kind::Kubernetes {
+            names::scope(&scope).map_err(|cause| section.error("scope", cause))?;
+        }
         Ok(scope)
     }
 
@@ -71,11 +83,15 @@ impl<'a> Identity<'a> {
         [self.root, &self.dcs, &self.postgresql]
     }
 
-    /// Begins with `/` and does not end with it; empty for the root.
+    /// Begins with `/` and does not end with it; empty for the root. With Kubernetes it is the
+    /// name of a Kubernetes namespace instead.
     ///
-    /// A namespace that is set only in the DCS section is rejected rather than applied, because
+    /// A namespace that is set only in the etcd section is rejected rather than applied, because
     /// some releases of pgherd ignore it, and peers that run them use the default.
     pub fn namespace(&self) -> Result<String, SettingsError> {
+        if self.kind == Kind::Kubernetes {
+            return self.kubernetes_namespace();
+        }
         let key = "namespace";
         let Some((section, text)) = first_set(key, &[self.root, &self.dcs])? else {
             return Ok(DEFAULT_NAMESPACE.to_owned());
@@ -84,7 +100,10 @@ impl<'a> Identity<'a> {
             "" => String::new(),
             trimmed => format!("/{trimmed}"),
         };
-        if self.root.raw(key).is_none() && namespace != DEFAULT_NAMESPACE {
+        if self.kind != Kind::Consul
+            && self.root.raw(key).is_none()
+            && namespace != DEFAULT_NAMESPACE
+        {
             return Err(section.error(
                 key,
                 "is not supported in this section, and this member might use a different leader \
@@ -93,6 +112,16 @@ impl<'a> Identity<'a> {
             ));
         }
         Ok(namespace)
+    }
+
+    fn kubernetes_namespace(&self) -> Result<String, SettingsError> {
+        let key = "namespace";
+        let Some((section, name)) = first_set(key, &[self.root, &self.dcs])? else {
+            return Ok("default".to_owned());
+        };
+        let hint = "with Kubernetes, this key is the namespace of the Pods and not a key prefix";
+        names::dns_label(&name).map_err(|e| section.error(key, format!("{e}; hint: {hint}")))?;
+        Ok(name)
     }
 
     /// Reads a required name that becomes part of a key in the DCS.
@@ -105,10 +134,16 @@ impl<'a> Identity<'a> {
         if text.contains('/') || text.chars().any(char::is_control) {
             return Err(section.error(
                 key,
-                "must not contain `/` or control characters, because it becomes part of a key in etcd",
+                "must not contain `/` or control characters, because it becomes part of a key in the DCS",
             ));
         }
-        if self.api == EtcdApi::V2 && (text.starts_with('_') || text == "." || text == "..") {
+        if self.kind == Kind::Consul && (text == "." || text == "..") {
+            let message = "must not be `.` or `..`, because it becomes part of a URL in Consul";
+            return Err(section.error(key, message));
+        }
+        if self.kind == Kind::Etcd(EtcdApi::V2)
+            && (text.starts_with('_') || text == "." || text == "..")
+        {
             return Err(section.error(
                 key,
                 "must not begin with `_` or be `.` or `..`, because etcd's v2 API hides such keys",

@@ -8,6 +8,7 @@
 
 pub mod address;
 pub mod bootstrap;
+pub mod consul;
 pub mod ctl;
 pub mod dcs;
 pub mod encoding;
@@ -19,6 +20,7 @@ pub mod events;
 pub mod files;
 pub mod identity;
 pub mod invisible;
+pub mod kubernetes;
 mod local_agent;
 pub mod log;
 pub mod node;
@@ -38,7 +40,7 @@ pub mod watchdog;
 mod witness;
 pub mod yaml;
 
-pub use dcs::Dcs;
+pub use dcs::{Dcs, OtherDcs};
 pub use error::SettingsError;
 pub use local_agent::LocalAgent;
 pub use node::{ClientSettings, NodeSettings};
@@ -132,17 +134,6 @@ pub fn merged_variables(
     read_tree(None, variables).map(|(_, tree)| tree)
 }
 
-/// A DCS given on the command line, which overrides the configured one.
-#[derive(Clone, PartialEq, Eq, Debug)]
-pub struct OtherDcs {
-    /// The section that it replaces: `etcd3` or `etcd`.
-    pub section: &'static str,
-    /// `host:port`.
-    pub host: String,
-    /// `None` keeps the configured namespace.
-    pub namespace: Option<String>,
-}
-
 /// Loads the configuration of a cluster command. The file is optional, and may be an agent's file
 /// or contain only the DCS section.
 pub fn load_client(
@@ -151,15 +142,8 @@ pub fn load_client(
     dcs: Option<OtherDcs>,
 ) -> Result<ClientSettings, SettingsError> {
     let (diagnostics, mut tree) = read_tree(path, variables)?;
-    if let Some(OtherDcs {
-        section,
-        host,
-        namespace,
-    }) = dcs
-    {
-        tree.retain(|key, _| !dcs::Kind::is_section(key));
-        tree.insert(section.to_owned(), serde_json::json!({"hosts": [host]}));
-        tree.extend(namespace.map(|namespace| ("namespace".to_owned(), namespace.into())));
+    if let Some(dcs) = dcs {
+        dcs.apply(&mut tree);
     }
     node::read_client(&diagnostics, &tree)
         .map_err(|e| e.explained_by(&diagnostics.warnings.borrow()))
@@ -182,7 +166,7 @@ fn read_tree(
     };
     let environment = match path {
         None if !files.is_empty() => environment::ignored(&variables, &mut warnings),
-        _ => environment::read(variables, &mut warnings)?,
+        _ => environment::read(variables.iter().cloned(), &mut warnings)?,
     };
 
     let mut origins = HashMap::new();
@@ -206,13 +190,18 @@ fn read_tree(
     let layers = files
         .into_iter()
         .fold(Config::builder(), |layers, file| layers.add_source(file));
+    let whole_maps = environment.whole_maps();
     let tree = layers.add_source(environment).build().map_err(unusable)?;
-    let tree = tree.try_deserialize().map_err(unusable)?;
+    let mut tree: serde_json::Map<_, _> = tree.try_deserialize().map_err(unusable)?;
+    for (section, key, map) in whole_maps {
+        tree[section][key] = map.try_deserialize().map_err(unusable)?;
+    }
     Ok((
         Diagnostics {
             file: name,
             origins,
             warnings: warnings.into(),
+            variables,
         },
         tree,
     ))
@@ -239,5 +228,7 @@ fn note_origins(
     }
 }
 
+#[cfg(test)]
+mod dcs_tests;
 #[cfg(test)]
 mod tests;

@@ -11,7 +11,7 @@ use super::postgresql::{self, Postgresql};
 use super::restapi::{self, RestApi};
 use super::section::{Diagnostics, Section};
 use super::store::{self, Node, Store};
-use super::{etcd3, events, paths, pgbouncer, tags, virtual_ip, watchdog};
+use super::{consul, etcd3, events, kubernetes, paths, pgbouncer, tags, virtual_ip, watchdog};
 use pgherd_actors::events::Webhook;
 use pgherd_dcs::etcd::EtcdApi;
 use pgherd_dcs::{Backend, DcsOptions};
@@ -26,6 +26,7 @@ pub struct NodeSettings {
     pub scope: String,
     pub name: MemberName,
     /// The path of the cluster's keys in the DCS. It begins with `/` and does not end with it.
+    /// With Kubernetes it is the name of the namespace.
     pub namespace: String,
     pub restapi: RestApi,
     /// For requests to the REST APIs of other members.
@@ -63,7 +64,7 @@ impl NodeSettings {
 }
 
 /// A file without any DCS section is reported as lacking this one.
-const DEFAULT_DCS: Kind = Kind::External(EtcdApi::V3);
+const DEFAULT_DCS: Kind = Kind::Etcd(EtcdApi::V3);
 
 pub fn read(
     diagnostics: &Diagnostics,
@@ -74,10 +75,7 @@ pub fn read(
     let identity = Identity::of(&root, kind)?;
     let (scope, name, namespace) = (identity.scope()?, identity.name()?, identity.namespace()?);
     let (restapi, ctl) = rest_sections(&root)?;
-    let external = match kind {
-        Kind::External(api) => Some(external(&root, api)?),
-        Kind::Managed => None,
-    };
+    let external = external(&root, kind, &namespace)?;
     let bootstrap = bootstrap::read(root.section("bootstrap")?)?;
     let postgresql = postgresql::read(root.section("postgresql")?)?;
     let managed = || {
@@ -138,25 +136,35 @@ pub fn read_client(
     let local_agent = local_agent::read(&identity, &restapi, issuer.is_some());
     let ctl = ctl::read(&ctl, &restapi, issuer, || restapi::authentication(&restapi))?;
     let scope = identity.default_scope()?;
+    let namespace = identity.namespace()?;
     let dcs = match kind {
-        Some(Kind::External(api)) => Some(external(&root, api)?),
         Some(Kind::Managed) => {
             let node = (scope.as_deref(), local_agent.as_ref());
             Some(Dcs::Managed(client_store(&root, node, &ctl)?))
         }
+        Some(kind) => external(&root, kind, &namespace)?,
         None => None,
     };
     Ok(ClientSettings {
         scope,
-        namespace: identity.namespace()?,
+        namespace,
         dcs,
         ctl,
         local_agent,
     })
 }
 
-fn external(root: &Section, api: EtcdApi) -> Result<Dcs, SettingsError> {
-    etcd3::read(root.section(etcd3::name(api))?, api).map(Dcs::External)
+/// `None` for the managed store, which depends on other sections.
+fn external(root: &Section, kind: Kind, namespace: &str) -> Result<Option<Dcs>, SettingsError> {
+    let section = root.section(kind.section())?;
+    Ok(Some(match kind {
+        Kind::Managed => return Ok(None),
+        Kind::Etcd(api) => Dcs::Etcd(etcd3::read(section, api)?),
+        Kind::Consul => Dcs::Consul(consul::read(section)?),
+        Kind::Kubernetes => {
+            Dcs::Kubernetes(Box::new(kubernetes::read(section, namespace.to_owned())?))
+        }
+    }))
 }
 
 /// Reads the sections `restapi` and `ctl`.

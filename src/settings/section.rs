@@ -14,6 +14,8 @@ pub struct Diagnostics {
     /// From the dotted path of a key to `file:line` or the name of a variable.
     pub origins: HashMap<String, String>,
     pub warnings: RefCell<Vec<String>>,
+    /// The environment, for the defaults that other tools define, such as `KUBECONFIG`.
+    pub variables: Vec<(String, String)>,
 }
 
 impl Diagnostics {
@@ -91,6 +93,12 @@ impl<'a> Section<'a> {
             Some((path, message)) => self.warn(&format!("{key}.{path}"), message),
             None => self.warn(key, warning),
         }
+    }
+    /// An environment variable that is not empty.
+    pub fn variable(&self, name: &str) -> Option<&'a str> {
+        let mut variables = self.diagnostics.variables.iter();
+        let (_, text) = variables.find(|(set, text)| set == name && !text.is_empty())?;
+        Some(text)
     }
     pub fn exists(&self) -> bool {
         self.map.is_some()
@@ -179,6 +187,13 @@ impl<'a> Section<'a> {
         number
             .map(Some)
             .ok_or_else(|| self.error(key, format!("must be an integer, not {}", kind(value))))
+    }
+    /// Reads a TCP port number.
+    pub fn port(&self, key: &str) -> Read<Option<u16>> {
+        let port = |number| u16::try_from(number).ok().filter(|port| *port > 0);
+        let invalid = || self.error(key, "must be a port between 1 and 65535");
+        let number = self.integer(key)?;
+        number.map(|it| port(it).ok_or_else(invalid)).transpose()
     }
     /// Reads a Boolean, which may be quoted.
     pub fn flag(&self, key: &str) -> Read<Option<bool>> {

@@ -330,7 +330,7 @@ fn wrong_types_name_file_line_and_key() {
             "max_connections: [5]",
             "postgresql.parameters.max_connections: ",
         ),
-        ("etcd3: {", "consul: {", "pg.yml:5: consul: *support"),
+        ("etcd3: {", "raft: {", "pg.yml:5: raft: *support"),
         (
             "etcd3: {",
             "etcd: {host: a}\netcd3: {",
@@ -438,7 +438,7 @@ fn all_forms_of_etcd_endpoints_are_accepted() {
         ),
     ] {
         let loaded = load_text(&with(section)).unwrap_or_else(|e| panic!("{section}: {e}"));
-        let etcd3 = loaded.settings.dcs.external().unwrap();
+        let etcd3 = loaded.settings.dcs.etcd().unwrap();
         assert_eq!(
             (etcd3.names().as_str(), etcd3.use_proxies),
             (names, proxies),
@@ -458,7 +458,7 @@ fn all_forms_of_etcd_endpoints_are_accepted() {
         .unwrap()
         .settings
         .dcs
-        .external()
+        .etcd()
         .unwrap()
         .login
         .clone()
@@ -491,7 +491,7 @@ fn all_forms_of_etcd_endpoints_are_accepted() {
         .unwrap()
         .settings
         .dcs
-        .external()
+        .etcd()
         .unwrap()
         .srv
         .clone()
@@ -505,7 +505,7 @@ fn all_forms_of_etcd_endpoints_are_accepted() {
             .unwrap()
             .settings
             .dcs
-            .external()
+            .etcd()
             .unwrap()
             .srv
             .clone()
@@ -534,7 +534,7 @@ fn v2_api_section_has_the_same_keys() {
         "etcd: {hosts: 'a, b:1', username: me, password: x, move_leader: true}",
     ))
     .unwrap();
-    let etcd = loaded.settings.dcs.external().unwrap();
+    let etcd = loaded.settings.dcs.etcd().unwrap();
     assert_eq!(
         (etcd.names().as_str(), etcd.api),
         ("http://a:2379, http://b:1", EtcdApi::V2)
@@ -548,13 +548,7 @@ fn v2_api_section_has_the_same_keys() {
         loaded.warnings
     );
     assert_eq!(
-        load_text(GOOD)
-            .unwrap()
-            .settings
-            .dcs
-            .external()
-            .unwrap()
-            .api,
+        load_text(GOOD).unwrap().settings.dcs.etcd().unwrap().api,
         EtcdApi::V3
     );
     for (section, error) in [
@@ -605,7 +599,7 @@ fn invalid_files_are_rejected_with_a_one_line_error() {
     ));
     assert!(mentions(
         &error(PathBuf::from("/dev/null")),
-        "/dev/null: *directory"
+        "/dev/null: *file"
     ));
 }
 

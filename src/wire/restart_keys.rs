@@ -4,7 +4,10 @@
 //! compile error. `settings_owner` must apply every field that is listed as reloadable.
 
 use crate::settings::bootstrap::Bootstrap;
+use crate::settings::consul::Consul;
 use crate::settings::etcd3::Etcd3;
+use crate::settings::kubernetes::Kubernetes;
+use crate::settings::kubernetes::access::Access;
 use crate::settings::log::Log;
 use crate::settings::postgresql::Postgresql;
 use crate::settings::restapi::RestApi;
@@ -12,6 +15,7 @@ use crate::settings::server_files::ServerFiles;
 use crate::settings::store::Store;
 use crate::settings::{Dcs, NodeSettings, WitnessSettings};
 use pgherd_actors::wiring::LocalPolicy;
+use pgherd_dcs::kubernetes::{LeaderAddress, Objects, RoleLabels};
 use pgherd_postgres::{BootstrapMethod, ReplicaMethod};
 use pgherd_store::MemberOptions;
 use pgherd_tls::{ServerFiles as TlsFiles, ServerIdentity};
@@ -24,6 +28,11 @@ type Keys = BTreeSet<&'static str>;
 pub fn changed(at_start: &NodeSettings, new: &NodeSettings) -> Keys {
     let mut keys = Keys::new();
     node(at_start, new, &mut keys);
+    // Both fields hold the same value, whichever of the two keys has set it.
+    if keys.remove("kubernetes.namespace") {
+        keys.remove("namespace");
+        keys.insert("namespace or kubernetes.namespace");
+    }
     keys
 }
 
@@ -49,6 +58,7 @@ macro_rules! classify {
         mixed: { $($mixed:ident => $compare:ident,)* }
         reloadable: { $($reloadable:ident,)* }
     }) => {
+        #[allow(unused_variables)] // if every field is reloadable
         fn $function(old: &$type, new: &$type, keys: &mut Keys) {
             // The pattern has no `..`, so it must name every field.
             let $type { $($restart: _,)* $($mixed: _,)* $($reloadable: _,)* } = old;
@@ -98,6 +108,74 @@ classify! {
         restart: { api => "etcd or etcd3", }
         mixed: {}
         reloadable: { endpoints, srv, use_proxies, tls, login, move_leader, }
+    }
+}
+
+classify! {
+    fn consul(Consul) {
+        restart: {}
+        mixed: {}
+        reloadable: { endpoint, tls, token, datacenter, consistency, checks, service, }
+    }
+}
+
+classify! {
+    fn kubernetes(Kubernetes) {
+        restart: {}
+        mixed: {
+            access => access_if_found,
+            objects => objects,
+        }
+        reloadable: { bypass_api_service, retriable_http_codes, }
+    }
+}
+
+classify! {
+    fn access(Access) {
+        restart: { context => "kubernetes.context", }
+        mixed: {}
+        reloadable: { endpoint, tls, login, }
+    }
+}
+
+classify! {
+    fn objects(Objects) {
+        restart: {
+            namespace => "kubernetes.namespace",
+            labels => "kubernetes.labels",
+            scope_label => "kubernetes.scope_label",
+            bootstrap_labels => "kubernetes.bootstrap_labels",
+        }
+        mixed: {
+            roles => role_labels,
+            endpoints => endpoints,
+        }
+        reloadable: {}
+    }
+}
+
+classify! {
+    fn role_labels(RoleLabels) {
+        restart: {
+            label => "kubernetes.role_label",
+            leader => "kubernetes.leader_label_value",
+            standby_leader => "kubernetes.standby_leader_label_value",
+            follower => "kubernetes.follower_label_value",
+            temporary_label => "kubernetes.tmp_role_label",
+        }
+        mixed: {}
+        reloadable: {}
+    }
+}
+
+classify! {
+    fn leader_address(LeaderAddress) {
+        restart: {
+            pod_ip => "kubernetes.pod_ip",
+            ports => "kubernetes.ports",
+        }
+        mixed: {}
+        reloadable: {}
     }
 }
 
@@ -202,9 +280,26 @@ classify! {
 
 fn dcs(old: &Dcs, new: &Dcs, keys: &mut Keys) {
     match (old, new) {
-        (Dcs::External(old), Dcs::External(new)) => etcd(old, new, keys),
+        (Dcs::Etcd(old), Dcs::Etcd(new)) => etcd(old, new, keys),
         (Dcs::Managed(old), Dcs::Managed(new)) => store(old, new, keys),
-        _ => _ = keys.insert("etcd3 or store"),
+        (Dcs::Consul(old), Dcs::Consul(new)) => consul(old, new, keys),
+        (Dcs::Kubernetes(old), Dcs::Kubernetes(new)) => kubernetes(old, new, keys),
+        _ => keys.extend([old.section(), new.section()]),
+    }
+}
+
+/// Without access to the API server, the startup or the whole reload fails.
+fn access_if_found(old: &Result<Access, String>, new: &Result<Access, String>, keys: &mut Keys) {
+    if let (Ok(old), Ok(new)) = (old, new) {
+        access(old, new, keys);
+    }
+}
+
+fn endpoints(old: &Option<LeaderAddress>, new: &Option<LeaderAddress>, keys: &mut Keys) {
+    match (old, new) {
+        (Some(old), Some(new)) => leader_address(old, new, keys),
+        (None, None) => {}
+        _ => _ = keys.insert("kubernetes.use_endpoints"),
     }
 }
 

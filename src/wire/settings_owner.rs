@@ -199,8 +199,7 @@ impl SettingsOwner {
         }
         self.apply_certificates(certificates, &new, ctx);
         if let Some(dcs) = &self.dcs
-            && self.store.is_none()
-            && new.dcs.external().is_some()
+            && self.at_start.dcs.can_reload(&new.dcs)
             && dcs.reload(&backend)
         {
             log::info!("now using {} at {}", dcs.description(), new.dcs.names());

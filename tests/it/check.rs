@@ -93,6 +93,22 @@ impl Fixture {
     }
 }
 
+#[test]
+fn consul_and_kubernetes_are_checked_without_printing_tokens() {
+    let fixture = Fixture::new();
+    let with_dcs = |section| SETTINGS.replace("etcd3: {hosts: 'pg1:2379'}", section);
+    let consul = with_dcs("consul: {token: signet-ring}");
+    let (code, out, err) = fixture.run("pgherd", &["check", "--print", "pg.yml"], &consul);
+    assert_eq!(code, Some(0), "{err}");
+    assert!(
+        out.contains("token") && !out.contains("signet-ring"),
+        "{out}"
+    );
+    let kubernetes = with_dcs("kubernetes: {labels: {}}");
+    let (code, _, err) = fixture.run("pgherd", &["check", "pg.yml"], &kubernetes);
+    assert!(code == Some(1) && err.contains("KUBECONFIG"), "{err}");
+}
+
 /// Asserts that a line starts with `place` (severity, file, line and key) and then names `named`.
 #[track_caller]
 fn assert_reported(errors: &str, place: &str, named: &str) {

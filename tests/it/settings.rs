@@ -209,3 +209,27 @@ fn an_unknown_key_is_a_warning_that_names_it() {
     });
     assert_eq!(node.terminate().code(), Some(0));
 }
+
+/// Spilo passes a file and Crunchy's operator a directory, and both probe these two paths.
+#[test]
+fn the_agent_runs_under_patronis_name_from_a_file_or_a_directory() {
+    let mut cluster = pgherd_testkit::cluster::Cluster::prepare(1, options());
+    let node = &mut cluster.nodes[0];
+    let (home, log) = (node.directory().to_owned(), node.log_path());
+    let (link, directory) = (home.join("patroni"), home.join("conf.d"));
+    std::os::unix::fs::symlink(node.command().get_program(), &link).expect("a link");
+    std::fs::create_dir(&directory).expect("a directory");
+    std::os::unix::fs::symlink(node.config(), directory.join("~node.yaml")).expect("a link");
+    for source in [node.config(), directory] {
+        cluster.nodes[0].start_with(|agent| {
+            let log = std::fs::File::options().append(true).open(&log);
+            *agent = command(&link, &home);
+            agent.arg(source).stderr(log.expect("the agent's log"));
+        });
+        cluster.await_primary();
+        for path in ["/liveness", "/readiness"] {
+            assert_eq!(cluster.nodes[0].check(path), Some(200), "{path}");
+        }
+        assert!(cluster.nodes[0].terminate().success());
+    }
+}

@@ -5,6 +5,7 @@ mod changing;
 mod cluster_wide;
 mod conventions;
 mod failover;
+mod operators;
 mod reading;
 mod stage;
 mod status;

@@ -31,6 +31,15 @@ fn restart_cases() -> Value {
     })
 }
 
+fn kubernetes_restart_cases() -> Value {
+    json!({
+        "namespace": "other", "labels": {"a": "b"}, "scope_label": "other", "role_label": "other",
+        "leader_label_value": "other", "standby_leader_label_value": "other",
+        "follower_label_value": "other", "tmp_role_label": "other", "bootstrap_labels": {"a": "b"},
+        "use_endpoints": false, "pod_ip": "192.0.2.1", "ports": [{"port": 7}], "context": "other",
+    })
+}
+
 fn postgresql_restart_cases() -> Value {
     json!({
         "listen": "*:1", "connect_address": "other:1", "proxy_address": "other:1",
@@ -77,6 +86,20 @@ fn reload_cases() -> Vec<(&'static str, Value)> {
                 "use_proxies": true, "protocol": "http", "username": "other", "password": "other",
                 "cacert": "/other", "cert": "/other", "key": "/other", "move_leader": true,
             }),
+        ),
+        (
+            "consul.",
+            json!({
+                "host": "other", "port": 7, "scheme": "http", "url": "https://other",
+                "token": "other", "verify": false, "cacert": "/other", "cert": "/other",
+                "key": "/other", "dc": "other", "consistency": "stale", "checks": ["other"],
+                "register_service": false, "service_tags": ["other"],
+                "service_check_interval": "7s", "service_check_tls_server_name": "other",
+            }),
+        ),
+        (
+            "kubernetes.",
+            json!({"bypass_api_service": true, "cacert": "/other", "retriable_http_codes": [502]}),
         ),
         (
             "log.",
@@ -148,6 +171,7 @@ struct Case {
 fn cases() -> Vec<Case> {
     let restart = [
         ("", restart_cases()),
+        ("kubernetes.", kubernetes_restart_cases()),
         ("postgresql.", postgresql_restart_cases()),
     ];
     let mut cases = Vec::new();
@@ -206,6 +230,10 @@ fn with_store(tree: Value) -> Value {
     with(tree, "store.secret", json!(SECRET))
 }
 
+fn with_dcs(tree: Value, section: &str, keys: Value) -> Value {
+    with(with(tree, "etcd3", Value::Null), section, keys)
+}
+
 /// Sets the key at a dotted path. In a list, the path continues in the first item.
 fn with(mut tree: Value, path: &str, value: Value) -> Value {
     let target = path.split('.').fold(&mut tree, |node, key| match node {
@@ -217,7 +245,18 @@ fn with(mut tree: Value, path: &str, value: Value) -> Value {
 }
 
 fn load(tree: &Value) -> NodeSettings {
-    let variables = vec![(environment::CONFIGURATION.to_owned(), tree.to_string())];
+    let directory = TestDir::new();
+    let kubeconfig = directory.path().join("kubeconfig");
+    let context = |name| json!({"name": name, "context": {"cluster": "a"}});
+    let text = json!({
+        "current-context": "a", "contexts": [context("a"), context("other")],
+        "clusters": [{"name": "a", "cluster": {"server": "https://localhost"}}],
+    });
+    std::fs::write(&kubeconfig, text.to_string()).unwrap();
+    let variables = vec![
+        (environment::CONFIGURATION.to_owned(), tree.to_string()),
+        ("KUBECONFIG".to_owned(), kubeconfig.display().to_string()),
+    ];
     let source = Source {
         path: None,
         variables,
@@ -285,10 +324,21 @@ fn every_change_is_applied_or_reported() {
             "etcd3.srv_suffix" => with(base.clone(), "etcd3.srv", json!("pg1.invalid")),
             "etcd3.protocol" => with(base.clone(), "etcd3.host", json!("pg1:2379")),
             key if key.starts_with("store.") => with_store(base.clone()),
+            key if key.starts_with("consul.") => {
+                let keys = json!({"scheme": "https", "cert": "/a", "register_service": true});
+                with_dcs(base.clone(), "consul", keys)
+            }
+            key if key.starts_with("kubernetes.") => {
+                let keys = json!({"labels": {}, "use_endpoints": true});
+                with_dcs(base.clone(), "kubernetes", keys)
+            }
             _ => base.clone(),
         };
         let (old, new) = (load(&before), load(&with(before, &key, value)));
         let reported = Vec::from_iter(changed(&old, &new));
+        if key == "kubernetes.context" {
+            assert!(!old.dcs.can_reload(&new.dcs));
+        }
         if needs_restart {
             assert!(
                 matches!(reported[..], [name] if names(name, &key)),
@@ -322,7 +372,7 @@ fn adding_or_removing_these_keys_is_reported() {
     let v2 = with(base.clone(), "etcd", base["etcd3"].clone());
     let v2 = load(&with(v2, "etcd3", Value::Null));
     assert_eq!(Vec::from_iter(changed(&all, &v2)), ["etcd or etcd3"]);
-    assert!(changed(&all, &load(&with_store(base))).contains("etcd3 or store"));
+    assert!(changed(&all, &load(&with_store(base))).contains("store"));
 }
 
 /// The keys in the tables of a reference page, each with whether it is marked as requiring a

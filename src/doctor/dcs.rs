@@ -1,0 +1,155 @@
+//! Checks that the DCS is reachable and healthy, that this node has the permissions that it needs,
+//! and that no other node uses its name.
+
+use super::{Problem, Report, consul, kubernetes};
+use crate::settings::store::Store;
+use crate::settings::{self, NodeSettings};
+use pgherd_dcs::Dcs;
+use pgherd_types::{Cluster, DcsError, DcsWrite, Instant, Revision};
+use std::time::Duration;
+
+const DCS_CHECK_TIMEOUT: Duration = Duration::from_secs(10);
+/// No key is ever at this revision, so nothing is written.
+const NO_REVISION: Revision = Revision::new(i64::MAX);
+
+/// What an operator does about each kind of problem.
+pub struct Remedies {
+    pub unusable_files: String,
+    pub unreachable: String,
+    pub denied: String,
+    pub read_only: String,
+    pub unhealthy: &'static str,
+}
+
+/// Returns the cluster, if it could be read.
+pub async fn check(settings: &NodeSettings, report: &mut Report) -> Option<Cluster> {
+    let (check, remedies) = match &settings.dcs {
+        settings::Dcs::Etcd(_) => ("etcd", etcd_remedies(settings.dcs.section())),
+        settings::Dcs::Managed(store) => ("etcd", store_remedies(store)),
+        settings::Dcs::Consul(_) => ("consul", consul::remedies(settings)),
+        settings::Dcs::Kubernetes(it) => ("kubernetes", kubernetes::remedies(it)),
+    };
+    let dcs = match settings.dcs.locate(&settings.scope).await {
+        Ok(backend) => settings.dcs_options(backend).open(),
+        Err(cause) => {
+            report.add(check, [Problem::new(cause, remedies.unusable_files)]);
+            return None;
+        }
+    };
+    let cluster = match dcs.read(deadline()).await {
+        Ok(reading) => Ok(reading.cluster),
+        Err(error) => {
+            report.add(check, [read_error(&error, &settings.dcs, &remedies)]);
+            Err(error)
+        }
+    };
+    match (&settings.dcs, &cluster) {
+        (settings::Dcs::Kubernetes(it), Ok(_) | Err(DcsError::Denied(_))) => {
+            kubernetes::check(settings, it, report).await;
+        }
+        (_, Ok(_)) => report.add(check, missing_write_permission(&*dcs, &remedies).await),
+        (_, Err(_)) => {}
+    }
+    let cluster = cluster.ok()?;
+    if let settings::Dcs::Consul(it) = &settings.dcs {
+        consul::check(settings, it, &cluster, report).await;
+    }
+    report.add(check, troubles(&*dcs, remedies.unhealthy).await);
+    report.add(check, duplicate_name(settings, &cluster));
+    Some(cluster)
+}
+
+fn deadline() -> Instant {
+    pgherd_clock::boottime() + DCS_CHECK_TIMEOUT
+}
+
+fn etcd_remedies(section: &str) -> Remedies {
+    Remedies {
+        unusable_files: format!("correct the TLS files in the {section} section"),
+        unreachable: format!(
+            "start etcd, allow connections from this host to port 2379, or correct {section}.hosts"
+        ),
+        denied: format!(
+            "correct {section}.username and password, or grant the user read and write permission on the cluster's keys"
+        ),
+        read_only: format!(
+            "grant the user in {section}.username write permission on the cluster's keys"
+        ),
+        unhealthy: "see `etcdctl endpoint status --cluster`",
+    }
+}
+
+fn store_remedies(store: &Store) -> Remedies {
+    let remedy = match store.access.members.is_empty() {
+        true => "start the agent, which starts etcd".to_owned(),
+        false => format!(
+            "start pgherd on a majority of store.members with the same store.secret, and allow connections from this host to port {}",
+            store.port
+        ),
+    };
+    Remedies {
+        unusable_files: remedy.clone(),
+        unreachable: remedy.clone(),
+        denied: remedy.clone(),
+        read_only: remedy,
+        unhealthy: "see `pgherd store status`",
+    }
+}
+
+fn read_error(error: &DcsError, dcs: &settings::Dcs, remedies: &Remedies) -> Problem {
+    let (store, names) = (dcs.product(), dcs.names());
+    match error {
+        _ if dcs.managed().is_some() => Problem::new(
+            format!("could not read the cluster from the managed store: {error}"),
+            &remedies.unreachable,
+        ),
+        DcsError::Denied(cause) => Problem::new(
+            format!("{store} at {names} denied access: {cause}"),
+            &remedies.denied,
+        ),
+        other => Problem::new(
+            format!("could not reach {store} at {names}: {other}"),
+            &remedies.unreachable,
+        ),
+    }
+}
+
+/// Attempts a write that can never succeed. etcd and Consul check write permission before they
+/// compare the revision.
+async fn missing_write_permission(dcs: &dyn Dcs, remedies: &Remedies) -> Option<Problem> {
+    let write = DcsWrite::ReplaceConfig {
+        text: "{}".to_owned(),
+        seen: Some(NO_REVISION),
+    };
+    match dcs.write(None, write, deadline()).await {
+        Err(DcsError::Denied(cause)) => Some(Problem::new(
+            format!(
+                "this node can read the cluster's keys in {} but has no write permission: {cause}",
+                dcs.description()
+            ),
+            &remedies.read_only,
+        )),
+        _ => None,
+    }
+}
+
+async fn troubles(dcs: &dyn Dcs, remedy: &str) -> Vec<Problem> {
+    let survey = dcs.survey(false, deadline()).await.unwrap_or_default();
+    survey
+        .troubles
+        .into_iter()
+        .map(|message| Problem::new(message, remedy))
+        .collect()
+}
+
+fn duplicate_name(settings: &NodeSettings, cluster: &Cluster) -> Option<Problem> {
+    let (name, own_url) = (&settings.name, settings.restapi.api_url());
+    let url = cluster.members.get(name)?.doc.api_url.as_ref()?;
+    if *url == own_url {
+        return None;
+    }
+    let message = format!(
+        "another node uses the name {name}: its REST API is {url}, whereas this node's is {own_url}"
+    );
+    Some(Problem::new(message, "give each node a unique `name`"))
+}

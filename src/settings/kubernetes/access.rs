@@ -1,0 +1,141 @@
+//! Finds the API server and the credentials: the Pod's service account, or else a kubeconfig file.
+
+use super::kubeconfig;
+use crate::settings::address::HostPort;
+use crate::settings::error::SettingsError;
+use crate::settings::secret::Secret;
+use crate::settings::section::Section;
+use crate::settings::{files, paths};
+use pgherd_dcs::kubernetes::{self, Credentials};
+use pgherd_dcs::{Endpoint, Token};
+use pgherd_tls::ClientFiles;
+use std::path::{Path, PathBuf};
+
+const SERVICE_ACCOUNT_DIR: &str = "/var/run/secrets/kubernetes.io/serviceaccount";
+/// For a Pod that mounts its service account elsewhere.
+pub const SERVICE_ACCOUNT_VARIABLE: &str = "PGHERD_SERVICE_ACCOUNT_DIR";
+
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub struct Access {
+    pub endpoint: Endpoint,
+    pub tls: ClientFiles,
+    pub login: Login,
+    /// The kubeconfig context. `None` with the Pod's service account.
+    pub context: Option<String>,
+}
+
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub enum Login {
+    /// At most a client certificate.
+    None,
+    Token(Secret),
+    TokenFile(PathBuf),
+    /// `user:password` in base64.
+    Basic(Secret),
+}
+
+impl Login {
+    /// Fails if the token is invalid, or its file is unreadable.
+    pub fn credentials(&self) -> Result<Credentials, String> {
+        let invalid = |cause| format!("could not load the credentials for Kubernetes: {cause}");
+        let token = |secret: &Secret| Token::new(secret.expose()).map_err(invalid);
+        Ok(match self {
+            Self::None => Credentials::None,
+            Self::Token(secret) => Credentials::Bearer(token(secret)?),
+            Self::Basic(secret) => Credentials::Basic(token(secret)?),
+            Self::TokenFile(path) => {
+                read_token(path).map_err(invalid)?;
+                Credentials::TokenFile(path.clone())
+            }
+        })
+    }
+
+    /// The value of the `Authorization` header.
+    pub fn header(&self) -> Result<Option<Secret>, String> {
+        let header = |scheme, secret: &Secret| Secret::new(format!("{scheme} {}", secret.expose()));
+        Ok(match self {
+            Self::None => None,
+            Self::Token(secret) => Some(header("Bearer", secret)),
+            Self::TokenFile(path) => Some(header("Bearer", &read_token(path)?)),
+            Self::Basic(secret) => Some(header("Basic", secret)),
+        })
+    }
+}
+
+fn read_token(path: &Path) -> Result<Secret, String> {
+    let text = files::read_text(path).map_err(|e| e.to_string())?;
+    Token::new(&text).map_err(|cause| format!("{}: {cause}", path.display()))?;
+    Ok(Secret::new(text.trim()))
+}
+
+/// The outer error is about the section, and the inner one about the environment.
+pub(super) fn read(section: &Section) -> Result<Result<Access, String>, SettingsError> {
+    let (context, cacert) = (section.text("context")?, paths::read(section, "cacert")?);
+    let directory = section.variable(SERVICE_ACCOUNT_VARIABLE);
+    let directory = Path::new(directory.unwrap_or(SERVICE_ACCOUNT_DIR));
+    let token = directory.join("token");
+    let service_account = |(host, port): (&str, &str)| {
+        let port = port
+            .parse()
+            .map_err(|_| format!("KUBERNETES_SERVICE_PORT must be a port number, not {port}"))?;
+        let host = host.to_owned();
+        Ok(Access {
+            endpoint: kubernetes::endpoint(&format!("https://{}", HostPort { host, port }))?,
+            tls: ClientFiles {
+                authorities: cacert.clone().or_else(|| Some(directory.join("ca.crt"))),
+                ..ClientFiles::default()
+            },
+            login: Login::TokenFile(token.clone()),
+            context: None,
+        })
+    };
+    let in_pod = section
+        .variable("KUBERNETES_SERVICE_HOST")
+        .zip(section.variable("KUBERNETES_SERVICE_PORT"));
+    // A token that cannot be examined is reported when it is read.
+    let has_token = || token.try_exists().unwrap_or(true);
+    if let Some(address) = in_pod.filter(|_| has_token()) {
+        return Ok(service_account(address));
+    }
+    let candidates = kubeconfig_paths(section);
+    let existing: Vec<_> = candidates.iter().filter(|it| it.exists()).collect();
+    if !existing.is_empty() {
+        let access = kubeconfig::read(&existing, context.as_deref());
+        return Ok(access.map(|mut access| {
+            access.tls.authorities = access.tls.authorities.or(cacert);
+            access
+        }));
+    }
+    // Spilo copies the variables into the section, which helps commands that run without them.
+    let copied = |key| section.scalar(key, section.raw(key)?).ok();
+    if let Some((host, port)) = copied("service_host").zip(copied("service_port"))
+        && has_token()
+    {
+        return Ok(service_account((&host, &port)));
+    }
+    let no_pod = match in_pod {
+        Some(_) => format!("{} does not exist", token.display()),
+        None => "KUBERNETES_SERVICE_HOST and KUBERNETES_SERVICE_PORT are not set".to_owned(),
+    };
+    let places: String = candidates
+        .iter()
+        .map(|path| format!(" at {}", path.display()))
+        .collect::<Vec<_>>()
+        .join(" or");
+    Ok(Err(format!(
+        "could not find credentials for Kubernetes: {no_pod}, and there is no kubeconfig \
+         file{places}; hint: run pgherd in a Pod that mounts its service account token, or set \
+         KUBECONFIG"
+    )))
+}
+
+fn kubeconfig_paths(section: &Section) -> Vec<PathBuf> {
+    match (section.variable("KUBECONFIG"), section.variable("HOME")) {
+        (Some(list), _) => {
+            let paths = list.split(':').filter(|path| !path.is_empty());
+            paths.map(PathBuf::from).collect()
+        }
+        (None, Some(home)) => vec![Path::new(home).join(".kube/config")],
+        (None, None) => Vec::new(),
+    }
+}
