@@ -14,7 +14,7 @@
 
 scope: demo                      # cluster name, the same on all nodes
 name: pg1                        # (1) member name, unique per node; do not change it later
-# namespace: /service            # prefix of all keys in etcd
+# namespace: /service            # prefix of all keys in etcd or Consul
 
 restapi:
   listen: "*:8008"               # host:port; * listens on all addresses
@@ -50,6 +50,7 @@ restapi:
 #   binary: etcd                 # etcd 3.4 or later
 #   secure_restapi: false        # true: HTTPS for the REST API, with certificates from the secret
 
+# For Consul or Kubernetes, replace this section as described in docs/reference/configuration.md.
 etcd3:                           # external etcd 3.4 or later; use `etcd:` for the legacy v2 API
   hosts:                         # etcd endpoints, as a list or as "pg1:2379,pg2:2379"
     - pg1:2379
@@ -70,10 +71,10 @@ bootstrap:
   dcs:                           # initial dynamic configuration
     ttl: 30                      # lifetime of the leader lock, in seconds
     loop_wait: 10                # seconds between checks when idle
-    retry_timeout: 10            # etcd retry time in seconds; loop_wait + 2 * retry_timeout <= ttl
+    retry_timeout: 10            # DCS retry time in seconds; loop_wait + 2 * retry_timeout <= ttl
     maximum_lag_on_failover: 1048576     # maximum lag of a failover candidate, in bytes
     # primary_start_timeout: 300 # seconds allowed for a primary to start; 0: fail over on a crash
-    # failsafe_mode: false       # true: keep the primary without etcd if all members acknowledge it
+    # failsafe_mode: false       # true: keep the primary without a DCS if all members acknowledge it
     # check_timeline: false      # true: promote only a standby on the latest timeline
     # primary_race_backoff: 0    # seconds to delay a failover while WAL is still arriving
     # member_slots_ttl: 30min    # how long the replication slot of an absent member is kept
@@ -86,7 +87,7 @@ bootstrap:
     # maximum_lag_on_syncnode: -1          # maximum lag of a synchronous standby; -1: unlimited
     # primary_stop_timeout: 0    # stop timeout in synchronous modes; 0: pg_ctl_timeout
     # standby_cluster: {host: far.example, port: 5432}   # replicate from a remote primary
-    # dcs_outage_demote: fence   # without etcd, demote at lease expiry (fence) or retry_timeout
+    # dcs_outage_demote: fence   # without a DCS, demote at lease expiry (fence) or retry_timeout
     postgresql:
       use_slots: true            # create a replication slot for each member
       use_pg_rewind: true        # rewind a diverged former primary; its WAL is saved first

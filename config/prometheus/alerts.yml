@@ -105,15 +105,15 @@ groups:
         for: 30s
         labels: {severity: critical}
         annotations:
-          summary: "{{ $labels.name }} ({{ $labels.scope }}) cannot reach etcd"
-          remedy: "A primary that cannot reach etcd is fenced when its lease expires, unless failsafe_mode is on. Check etcd and the network."
+          summary: "{{ $labels.name }} ({{ $labels.scope }}) cannot reach the DCS"
+          remedy: "A primary that cannot reach the DCS is fenced when its lease expires, unless failsafe_mode is on. Check the DCS (etcd, Consul or the Kubernetes API server) and the network."
 
       - alert: PgherdEtcdTrouble
         expr: pgherd_dcs_troubles > 0
         for: 5m
         labels: {severity: warning}
         annotations:
-          summary: "etcd of cluster {{ $labels.scope }} reports {{ $value }} problem(s)"
+          summary: "The DCS of cluster {{ $labels.scope }} reports {{ $value }} problem(s)"
           remedy: "See the pgherd log on {{ $labels.name }} for details."
 
       # Every agent reports its own view of the managed store, and an isolated one sees no quorum.

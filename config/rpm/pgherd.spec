@@ -13,7 +13,7 @@ Recommends: etcd
 
 %description
 pgherd provides high availability and automatic failover for PostgreSQL. An
-agent runs on each server. The agents elect a leader through etcd, use fencing
+agent runs on each server. The agents elect a leader through a DCS, use fencing
 to prevent split-brain, and promote a replica when the primary fails.
 
 pgherd is compatible with Patroni's configuration, REST API and commands, and
