@@ -35,9 +35,9 @@ impl fmt::Display for Unavailable {
             Self::NoVoters => f.write_str("the sync key lists no standby for the current leader"),
             Self::Unsupported(member) => write!(
                 f,
-                "{member} does not support early failover, which requires pgherd, the etcd v3 \
-                 API, a recent minor release of PostgreSQL 13 or later, and a synchronous_commit \
-                 level that waits for standbys"
+                "{member} does not support early failover, which requires pgherd, a DCS API with \
+                 transactions, a recent minor release of PostgreSQL 13 or later, and a \
+                 synchronous_commit level that waits for standbys"
             ),
             Self::TooFewMembers => f.write_str("the cluster has fewer than three members"),
             Self::NoLeader => f.write_str("the cluster has no leader"),
@@ -92,6 +92,13 @@ pub(super) fn disabled_by(settings: &Settings) -> Option<Unavailable> {
 
 /// Why a failover must wait for the lease to expire; `None` if early failover is available.
 pub fn obstacle(view: &View) -> Option<String> {
+    // No change to the members or to the synchronous mode would help, so this cause comes first.
+    if view.settings.early_failover && !view.me.early_failover {
+        return Some(alloc::format!(
+            "the {} API in use has no transactions, which early failover requires",
+            view.me.store
+        ));
+    }
     let unavailable = match view.cluster.get() {
         Some(cluster) => available(view, cluster).err()?,
         None => Unavailable::NoLeader,
@@ -103,6 +110,19 @@ mod tests {
     use super::*;
     use crate::testing::*;
     use pgherd_types::Revision;
+
+    #[test]
+    fn a_store_without_transactions_is_reported_instead_of_a_member() {
+        let case = replica().with_view(|v| {
+            (v.settings.early_failover, v.me.early_failover) = (true, false);
+            v.settings.sync.mode = SyncMode::On;
+            v.me.store = pgherd_types::StoreDescription::new("Kubernetes", String::new());
+        });
+        assert_eq!(
+            obstacle(&case.build().0).as_deref(),
+            Some("the Kubernetes API in use has no transactions, which early failover requires")
+        );
+    }
 
     #[test]
     fn early_failover_is_unavailable_with_two_members() {

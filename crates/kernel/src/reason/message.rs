@@ -332,7 +332,8 @@ impl Reason {
                 f,
                 "the leader lock of {holder} vanished without expiring or being released; \
                  waiting up to {left_s} s until {holder} is fenced, to prevent split-brain; \
-                 hint: if no operator deleted the key or revoked the lease, upgrade {store}"
+                 hint: if no operator deleted the key or revoked the lease, check the {store} \
+                 logs, and upgrade {store} if it ended the lease early"
             ),
             Self::AwaitingFence {
                 holder: None,
@@ -654,7 +655,7 @@ impl Reason {
             Self::LeaderKeyWithoutMember { leader } => write!(
                 f,
                 "the leader key names {leader}, but no such member exists; hint: if {leader} \
-                 is not running, remove the key: {command}",
+                 is not running and the lock does not expire, remove the key: {command}",
                 command = store.delete_command("leader")
             ),
             Self::LeaderKeyWithoutLease { leader } => write!(

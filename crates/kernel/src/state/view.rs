@@ -52,7 +52,7 @@ pub struct Me {
     /// The lease of the previous agent with this name, which has certainly exited. Its member key
     /// may still exist.
     pub predecessor: Option<LeaseId>,
-    /// This agent supports early failover.
+    /// The DCS has the transactions that early failover requires.
     pub early_failover: bool,
     /// The member name that this node has recorded for its data directory before it was renamed.
     pub former_name: Option<MemberName>,
