@@ -6,6 +6,7 @@ use crate::checkers::lock_loss::EarlyLockLoss;
 use crate::etcd::{Etcd, Reply, Request};
 use crate::mutants::InjectedBug;
 use crate::network::End;
+use crate::store::{Response, Sent};
 use crate::world::{Ev, World};
 use pgherd_kernel::EarlyFact;
 use pgherd_kernel::Observation;
@@ -196,6 +197,7 @@ impl World {
             self.schedule_timeout(n, inc, id, attempt, lost_at);
         }
         if let Some(delay) = delay {
+            let request = self.with_basis(n, id, request);
             self.push(
                 now + delay,
                 Ev::EtcdRequest {
@@ -222,7 +224,7 @@ impl World {
         id: u64,
         attempt: u32,
         lost_at: u64,
-        request: Box<Request>,
+        request: Box<Sent>,
     ) {
         if self.etcd.frozen_until > self.now {
             let at = self.etcd.frozen_until + self.rng.below(20);
@@ -241,9 +243,13 @@ impl World {
                 },
             );
         }
-        let name = self.nodes[n].me.name.clone();
-        let reply = self.etcd.serve(n, &name, &request, self.now);
-        self.trace_etcd_request(n, &request, &reply);
+        let Some(sent) = self.unless_queued(n, request) else {
+            return self.schedule_timeout(n, inc, id, attempt, lost_at);
+        };
+        let (request, reply) = (&sent.request, self.serve(n, &sent));
+        if let Response::Plain(reply) = &reply {
+            self.trace_etcd_request(n, request, reply);
+        }
         if self.now >= lost_at {
             // The sender has already timed out.
             return;
@@ -265,7 +271,7 @@ impl World {
                 },
             ),
             None => {
-                if request.writes() && matches!(reply, Reply::Yes) {
+                if request.writes() && matches!(reply, Response::Plain(Reply::Yes)) {
                     self.trace.count("fault:reply lost after effect");
                 }
                 self.schedule_timeout(n, inc, id, attempt, lost_at);
@@ -289,9 +295,10 @@ impl World {
     }
 
     fn trace_etcd_request(&mut self, n: usize, request: &Request, reply: &Reply) {
+        let store = self.setup.store.name();
         self.trace.detail(self.now, || match reply {
             Reply::All(_) => String::new(),
-            _ => format!("   etcd n{}: {request:?} -> {reply:?}", n + 1),
+            _ => format!("   {store} n{}: {request:?} -> {reply:?}", n + 1),
         });
         match (request, reply) {
             (Request::Grant(ttl) | Request::GrantAnother(ttl), Reply::Granted(lease, _)) => self
@@ -303,13 +310,14 @@ impl World {
                 ),
             (Request::CreateLeader(..), Reply::Yes) => {
                 self.trace
-                    .line(self.now, || format!("etcd  leader key: n{}", n + 1));
+                    .line(self.now, || format!("{store}  leader key: n{}", n + 1));
                 self.trace.count("happened:leader key taken");
             }
             (Request::CreateLeader(..), Reply::No) => self.trace.count("happened:acquire refused"),
             (Request::TakeOver(..), Reply::TookOver(_)) => {
-                self.trace
-                    .line(self.now, || format!("etcd  leader key: n{}, early", n + 1));
+                self.trace.line(self.now, || {
+                    format!("{store}  leader key: n{}, early", n + 1)
+                });
                 self.trace.count("happened:early failover");
                 let timeline = self.held(n).map(|(timeline, _)| timeline);
                 self.checks.early_failovers.extend(timeline);
@@ -346,8 +354,9 @@ impl World {
     pub fn etcd_changed(&mut self) {
         if self.etcd.leader_gone {
             self.etcd.leader_gone = false;
+            let store = self.setup.store.name();
             self.trace
-                .line(self.now, || "etcd  leader key: gone".to_owned());
+                .line(self.now, || format!("{store}  leader key: gone"));
             self.leader_expired();
             let holder = self.etcd.last_holder;
             self.checks.early_lock_loss = Some(EarlyLockLoss { holder });
@@ -434,7 +443,7 @@ impl World {
         );
     }
 
-    pub fn etcd_reply(&mut self, n: usize, id: u64, attempt: u32, reply: Reply) {
+    pub fn etcd_reply(&mut self, n: usize, id: u64, attempt: u32, reply: Response) {
         let Some(call) = self
             .call_mut(n, id)
             .filter(|c| c.attempt == attempt)
@@ -443,7 +452,7 @@ impl World {
             return;
         };
         let stale = self.concerns_old_lease(n, &call);
-        match self.step(n, &call, reply) {
+        match self.adapter_step(n, &call, reply) {
             Step::Next(request) => {
                 if let Some(call) = self.call_mut(n, id) {
                     call.request = request;
@@ -467,7 +476,7 @@ impl World {
         }
     }
 
-    fn step(&mut self, n: usize, call: &Call, reply: Reply) -> Step {
+    pub(crate) fn step(&mut self, n: usize, call: &Call, reply: Reply) -> Step {
         match (&call.kind, reply) {
             (Kind::Read, Reply::All(cluster)) => Step::Done(Ok(CallResult::Cluster(cluster))),
             (_, Reply::Remaining(remaining)) => Step::Done(Ok(CallResult::Remaining(remaining))),
@@ -834,7 +843,7 @@ pub fn guard_holds(cluster: &Cluster, guard: RevisionGuard) -> bool {
     }
 }
 
-enum CallResult {
+pub(crate) enum CallResult {
     Cluster(Arc<Cluster>),
     Renewed(LeaseGrant, bool),
     TookOver(LeaseGrant, Revision),
@@ -842,7 +851,7 @@ enum CallResult {
     Done,
 }
 
-enum Step {
+pub(crate) enum Step {
     Next(Request),
     Done(Result<CallResult, DcsError>),
 }

@@ -48,6 +48,9 @@ pub enum Request {
     TakeOver(LeaseId, Arc<TakeOver>, bool),
     /// Rewrite the `sync` key unchanged if it is still at this revision.
     RepeatSync(Revision),
+    /// The second step of an acquire on Kubernetes: give the `sync` key a new revision if it
+    /// satisfies the guard.
+    FenceSync(LeaseId, RevisionGuard),
     TimeToLive(LeaseId),
     /// Read all keys.
     Range,
@@ -59,6 +62,7 @@ impl Request {
             self,
             Self::TakeOver(..)
                 | Self::RepeatSync(_)
+                | Self::FenceSync(..)
                 | Self::CreateLeader(..)
                 | Self::Release(..)
                 | Self::Write(..)
@@ -166,7 +170,17 @@ impl Etcd {
         self.leases.clear();
         self.touch();
     }
-    fn touch(&mut self) {
+    pub fn bump_sync_revision(&mut self) {
+        let revision = next_revision(&self.cluster);
+        match &mut self.cluster.sync {
+            SyncSeen::Valid(SyncKey { mod_revision, .. }) | SyncSeen::Garbage { mod_revision } => {
+                *mod_revision = revision
+            }
+            SyncSeen::Absent => {}
+        }
+        self.touch();
+    }
+    pub fn touch(&mut self) {
         self.cluster.index.0 += 1;
         self.cache = None;
         self.changed = true;
@@ -250,6 +264,11 @@ impl Etcd {
                     _ => Reply::No,
                 }
             }
+            Request::FenceSync(_, guard) if guard_holds(&self.cluster, *guard) => {
+                self.bump_sync_revision();
+                Reply::Yes
+            }
+            Request::FenceSync(..) => Reply::No,
             Request::MoveKeys { from, to, read_at } => self.move_keys(name, *from, *to, *read_at),
             Request::Release(lease, status) => {
                 if !self.leader_on(*lease) {
@@ -517,6 +536,12 @@ impl Etcd {
         {
             self.drop_leader();
         }
+        self.delete_member_keys(LeaseId::new(lease));
+    }
+
+    /// Deletes the member key and the bootstrap claim that are attached to a lease.
+    pub fn delete_member_keys(&mut self, lease: LeaseId) {
+        let gone = Some(lease);
         if matches!(&self.cluster.initialize, Some(Initialize::InProgress { lease }) if *lease == gone)
         {
             self.cluster.initialize = None;

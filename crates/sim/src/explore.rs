@@ -1,6 +1,7 @@
 //! Runs many seeds and aggregates the results.
 
 use crate::scenario::Setup;
+use crate::store::Store;
 use crate::trace::Trace;
 use crate::world::World;
 use std::collections::BTreeMap;
@@ -259,9 +260,13 @@ const MUST_HAPPEN: &[&str] = &[
 ];
 
 /// Returns the required counters that are zero.
-pub fn never_happened(summary: &Summary) -> Vec<String> {
-    let faults = crate::faults::Fault::drawn().map(|fault| format!("fault:{fault:?}"));
-    let must = faults.chain(MUST_HAPPEN.iter().map(|what| (*what).to_owned()));
+pub fn never_happened(summary: &Summary, store: Store) -> Vec<String> {
+    let (faults, events) = match store {
+        Store::Etcd => (crate::faults::Fault::drawn().collect(), MUST_HAPPEN),
+        _ => (store.faults().to_vec(), store.must_happen()),
+    };
+    let faults = faults.iter().map(|fault| format!("fault:{}", fault.name()));
+    let must = faults.chain(events.iter().map(|what| (*what).to_owned()));
     must.filter(|what| summary.counts.get(what).is_none_or(|n| *n == 0))
         .collect()
 }

@@ -4,6 +4,7 @@ use crate::network::End;
 use crate::node::PeerAccess;
 use crate::poolers::Pooler;
 use crate::postgres::Proc;
+use crate::store::{Store, StoreFault};
 use crate::sync_rep::SyncRep;
 use crate::world::{Ev, World};
 use pgherd_kernel::simulation::margin_ms;
@@ -111,7 +112,7 @@ pub enum Fault {
     PromotionCrashes,
     /// The node's watchdog is required and unusable.
     WatchdogUnusable,
-    /// etcd revokes the node's lease before it expires.
+    /// etcd revokes the node's lease before it expires, or Consul ends its session.
     LeaseRevoked,
     /// The same while the agent is frozen and PostgreSQL keeps running.
     LeaseRevokedWhileFrozen,
@@ -129,6 +130,8 @@ pub enum Fault {
     /// SIGTERM reaches the agent and PostgreSQL together. The standbys do not receive the final
     /// segment switch.
     MachineShutdown,
+    /// A fault of Consul or Kubernetes.
+    Store(StoreFault),
 }
 
 /// In a scenario, the second process of a frozen node resumes this long after the first.
@@ -237,7 +240,16 @@ impl Fault {
             .chain(DISKS)
             .chain([Self::SlotsConfigured, Self::BaseBackup, Self::FirstAgents])
             .chain([Self::PoolerFreeze, Self::LongTransaction])
-            .find(|fault| format!("{fault:?}") == name)
+            .chain(Store::Consul.faults().iter().copied())
+            .chain(Store::Kubernetes.faults().iter().copied())
+            .find(|fault| fault.name() == name)
+    }
+
+    pub fn name(self) -> String {
+        match self {
+            Self::Store(fault) => format!("{fault:?}"),
+            _ => format!("{self:?}"),
+        }
     }
 }
 
@@ -289,9 +301,10 @@ impl World {
         let lasts = planned.lasts.unwrap_or_else(|| drawn.min(left));
         let had_effect = self.apply_fault(index, planned.fault, n, lasts);
         if had_effect {
-            self.trace.count(&format!("fault:{:?}", planned.fault));
-            self.trace
-                .line(self.now, || format!("*** {:?} n{}", planned.fault, n + 1));
+            self.trace.count(&format!("fault:{}", planned.fault.name()));
+            self.trace.line(self.now, || {
+                format!("*** {} n{}", planned.fault.name(), n + 1)
+            });
             self.nodes[n].disturbed_at = self.now;
         }
     }
@@ -300,6 +313,13 @@ impl World {
         let over = self.now + lasts;
         let end = Ev::FaultEnd { index, node: n };
         match fault {
+            Fault::Store(fault) => return self.apply_store_fault(index, fault, n, over),
+            Fault::EtcdRestored if self.setup.store != Store::Etcd => return false,
+            Fault::KeyRemoved if self.setup.store == Store::Consul => {
+                // The heartbeat remains, so no invariant is suspended.
+                self.delete_consul_leader_key();
+                self.etcd_changed();
+            }
             Fault::NodeDeath | Fault::Reboot | Fault::DataLoss => {
                 if !self.nodes[n].up || self.nodes[n].agent.is_none() {
                     return false;
@@ -548,6 +568,14 @@ impl World {
     }
 
     fn revoke_lease_early(&mut self, n: usize) -> bool {
+        match self.setup.store {
+            Store::Etcd => {}
+            Store::Consul => {
+                self.end_sessions_of(n);
+                return true;
+            }
+            Store::Kubernetes => return false,
+        }
         let lease = self.lease_of(n);
         let Some((id, lease)) = lease.and_then(|it| self.etcd.leases.get_key_value(&it.as_i64()))
         else {
@@ -655,7 +683,7 @@ impl World {
         self.drop_standbys(n, 1000, 10_000);
     }
 
-    fn cut(&mut self, index: usize, fault: Fault, n: usize, over: u64) {
+    pub(crate) fn cut(&mut self, index: usize, fault: Fault, n: usize, over: u64) {
         let other =
             (n + 1 + self.rng.below(self.nodes.len() as u64 - 1) as usize) % self.nodes.len();
         let ends: Vec<End> = match fault {
@@ -689,7 +717,7 @@ impl World {
     pub fn end_fault(&mut self, index: usize, n: usize) {
         let fault = self.setup.faults[index].fault;
         self.trace
-            .line(self.now, || format!("*** {fault:?} n{} over", n + 1));
+            .line(self.now, || format!("*** {} n{} over", fault.name(), n + 1));
         let network_changed = self.net.heal(index) || MISCONFIGURATIONS.contains(&fault);
         for node in &mut self.nodes {
             node.disturbed_at = self.now;

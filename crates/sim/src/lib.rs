@@ -2,9 +2,9 @@
 //! kernel is a model, and a seed determines the whole run.
 //!
 //! Suggested reading order: `scenario` (the setup of a run), `world` (time and events), `node`,
-//! `agent` (the coordinator's turn), `dcs` and `etcd`, `operator`, `server` and `postgres`, `slots`
-//! and `consumers`, `sync_rep`, `walsenders` and `sync_manager`, `poolers`, `network`, `client`,
-//! `faults`, and then `checkers`, which are independent of the decision rules.
+//! `agent` (the coordinator's turn), `dcs`, `etcd` and `store`, `operator`, `server` and
+//! `postgres`, `slots` and `consumers`, `sync_rep`, `walsenders` and `sync_manager`, `poolers`,
+//! `network`, `client`, `faults`, and then `checkers`, which are independent of the decision rules.
 //! `docs/inside/simulation.md` describes the scope of the model.
 
 pub mod agent;
@@ -36,6 +36,7 @@ pub mod scenario;
 pub mod scenario_file;
 pub mod server;
 pub mod slots;
+pub mod store;
 pub mod sync_manager;
 pub mod sync_rep;
 pub mod sync_settings;

@@ -26,11 +26,15 @@
 //! LessWalTakesOver          S5           the takeover ignores a voter with more WAL
 //! StaleVotesCounted         S5           votes for an earlier sync key are counted
 //! RevisionNotCompared       S5           the takeover does not compare the sync key
+//! HeartbeatIgnored          S10          on Consul, the lock is free once the session has ended
+//! AcquireNotConditional     S10, S2      an acquire replaces a record that it has not timed
+//! SecondStepSkipped         S11          on Kubernetes, an acquire leaves the sync object alone
 //! ```
 
 use crate::explore::Summary;
 use crate::faults::Fault;
 use crate::scenario::Setup;
+use crate::store::{Store, StoreFault};
 use pgherd_kernel::simulation::EarlyFault;
 use pgherd_kernel::simulation::Mutant;
 use pgherd_types::SyncMode;
@@ -51,10 +55,16 @@ pub enum InjectedBug {
     CopiesCountAsSafe,
     /// Consumers do not wait for the standbys.
     ConsumersDoNotWait,
+    /// The Consul adapter relies on the session alone.
+    HeartbeatIgnored,
+    /// An acquire is not conditional on the record that the member has timed.
+    AcquireNotConditional,
+    /// The Kubernetes adapter omits the second step of an acquire.
+    SecondStepSkipped,
 }
 
 /// Every injected bug, by its command-line name.
-pub const ALL: [(&str, InjectedBug); 23] = [
+pub const ALL: [(&str, InjectedBug); 26] = [
     ("NoMargin", InjectedBug::Kernel(Mutant::NoMargin)),
     (
         "PromoteWithoutLock",
@@ -105,6 +115,9 @@ pub const ALL: [(&str, InjectedBug); 23] = [
         early(EarlyFault::RevisionNotCompared),
     ),
     ("StreamsTooSoon", early(EarlyFault::StreamsTooSoon)),
+    ("HeartbeatIgnored", InjectedBug::HeartbeatIgnored),
+    ("AcquireNotConditional", InjectedBug::AcquireNotConditional),
+    ("SecondStepSkipped", InjectedBug::SecondStepSkipped),
 ];
 
 const fn early(fault: EarlyFault) -> InjectedBug {
@@ -153,6 +166,9 @@ impl InjectedBug {
                 Fault::Switchover,
                 Fault::SlowLink,
             ],
+            Self::HeartbeatIgnored => Store::Consul.faults(),
+            Self::AcquireNotConditional => &[Fault::NodeDeath, Fault::EtcdFreeze, Fault::SlowLink],
+            Self::SecondStepSkipped => &[Fault::Store(StoreFault::LateWrites), Fault::NodeDeath],
             Self::ConsumersDoNotWait => &[
                 Fault::NodeDeath,
                 Fault::PostmasterCrash,
@@ -178,6 +194,9 @@ impl InjectedBug {
             | Self::BlindToSyncKey
             | Self::TrustsFormerLeader
             | Self::CopiesCountAsSafe
+            | Self::HeartbeatIgnored
+            | Self::AcquireNotConditional
+            | Self::SecondStepSkipped
             | Self::ConsumersDoNotWait => None,
         };
         Setup {
@@ -194,6 +213,9 @@ impl InjectedBug {
             Self::Kernel(Mutant::NamesBeforeKey) | Self::BlindToSyncKey => {
                 setup.synchronous(&[SyncMode::On])
             }
+            Self::HeartbeatIgnored => setup.on(Store::Consul),
+            Self::AcquireNotConditional => setup.on(Store::Kubernetes),
+            Self::SecondStepSkipped => setup.synchronous(&[SyncMode::On]).on(Store::Kubernetes),
             Self::CountsReplayed => setup.synchronous(&[SyncMode::Quorum]),
             Self::Kernel(Mutant::Early(EarlyFault::RevisionNotCompared)) => {
                 Setup::flapping(seed, SyncMode::On, self.faults())

@@ -7,9 +7,9 @@ use crate::disk_restore::DiskSnapshot;
 use crate::poolers::Pooler;
 use crate::postgres::{Data, Postgres};
 use crate::slots::Confirmed;
+use crate::store::Timers;
 use pgherd_kernel::simulation::Mutant;
 use pgherd_kernel::{FailsafeAcks, Me, Reason, RecordedVote, Startup};
-use pgherd_types::StoreDescription;
 use pgherd_types::{
     AddressClaim, FenceOrder, Instant, LeaseGrant, LeaseId, Lsn, Operation, OperationId,
     PeerReport, Timeline,
@@ -88,6 +88,8 @@ pub struct Agent {
     pub read_again: bool,
     /// DCS watcher: a watch event is in flight.
     pub hinted: bool,
+    /// DCS watcher: the timers for the records of other members.
+    pub timers: Timers,
     /// The current operation of the operator actor.
     pub op: Option<Op>,
     /// The coordinator's next deadline.
@@ -135,6 +137,7 @@ impl Agent {
             last_call: 0,
             read_again: false,
             hinted: false,
+            timers: Timers::default(),
             op: None,
             alarm_at: u64::MAX,
             alarm_queued: u64::MAX,
@@ -264,12 +267,10 @@ impl Node {
     pub fn new(index: usize, clock: Clock) -> Self {
         let name = format!("n{}", index + 1);
         let me = Me {
-            store: StoreDescription::new("etcd", "etcdctl del /service/sim/".to_owned()),
             conn_url: format!("postgres://{name}:5432/postgres"),
             api_url: format!("http://{name}:8008/patroni"),
             name: name.as_str().into(),
             can_bootstrap: true,
-            early_failover: true,
             ..Me::default()
         };
         Self {

@@ -25,6 +25,7 @@
 use crate::faults::{self, Fault, FaultTarget, PlannedFault};
 use crate::mutants::InjectedBug;
 use crate::rng::Rng;
+use crate::store::Store;
 use pgherd_kernel::simulation::Mutant;
 use pgherd_types::{RewindPolicy, Settings, SyncMode, Tags};
 use std::collections::BTreeMap;
@@ -33,6 +34,7 @@ use std::time::Duration;
 #[derive(Clone, Debug)]
 pub struct Setup {
     pub seed: u64,
+    pub store: Store,
     pub nodes: usize,
     /// The dynamic configuration.
     pub settings: Settings,
@@ -146,7 +148,13 @@ impl Setup {
 
     /// Adds up to `count_max` faults of these kinds to `permille` in 1000 runs, without affecting
     /// the other runs.
-    fn sometimes(mut self, salt: u64, permille: u64, count_max: u64, kinds: &[Fault]) -> Self {
+    pub(crate) fn sometimes(
+        mut self,
+        salt: u64,
+        permille: u64,
+        count_max: u64,
+        kinds: &[Fault],
+    ) -> Self {
         let mut rng = Rng::new(self.seed ^ salt);
         if rng.permille(permille) {
             let count = rng.range(1, count_max);
@@ -273,6 +281,7 @@ impl Setup {
         let heavy = rng.permille(100);
         Self {
             seed,
+            store: Store::Etcd,
             nodes: if rng.permille(800) { 3 } else { 2 },
             end_at: heal_at + recovery_period(&settings),
             settings,

@@ -3,6 +3,7 @@
 //!
 //! ```text
 //! nodes 3                        default 3
+//! store consul                   also kubernetes; default etcd
 //! settings 30 10 10              ttl, loop_wait, retry_timeout; these are the defaults
 //! failsafe                       failsafe_mode
 //! early off                      early_failover: false
@@ -26,6 +27,7 @@
 
 use crate::faults::{Fault, FaultTarget, PlannedFault};
 use crate::scenario::{Setup, settings};
+use crate::store::Store;
 use crate::trace::Trace;
 use crate::world::World;
 use pgherd_types::SyncMode;
@@ -81,6 +83,7 @@ fn command(setup: &mut Setup, line: &str) -> Option<()> {
     let number = |text: &str| text.parse::<u64>().ok();
     match words.as_slice() {
         ["nodes", n] => setup.nodes = number(n)? as usize,
+        ["store", name] => setup.store = Store::named(name)?,
         ["seed", n] => setup.seed = number(n)?,
         ["settings", ttl, loop_wait, retry_timeout] => {
             setup.settings = settings(number(ttl)?, number(loop_wait)?, number(retry_timeout)?);

@@ -6,7 +6,7 @@ use crate::checkers::Checks;
 use crate::client::Ledger;
 use crate::digest::Digest;
 use crate::early::{EarlyRequest, EarlyResponse};
-use crate::etcd::{Etcd, Reply, Request, Snapshot};
+use crate::etcd::{Etcd, Snapshot};
 use crate::faults::Fault;
 use crate::foreign_receiver::ForeignReceiver;
 use crate::mutants::InjectedBug;
@@ -17,6 +17,7 @@ use crate::remote::Remote;
 use crate::rng::Rng;
 use crate::scenario::Setup;
 use crate::server::ExitKind;
+use crate::store::{Response, Sent, Store, StoreState};
 use crate::sync_manager::Order;
 use crate::trace::Trace;
 use pgherd_kernel::Observation;
@@ -89,20 +90,24 @@ pub enum Ev {
         n: usize,
         inc: u32,
     },
+    RecordExpiry {
+        n: usize,
+        inc: u32,
+    },
     EtcdRequest {
         n: usize,
         inc: u32,
         id: u64,
         attempt: u32,
         lost_at: u64,
-        request: Box<Request>,
+        request: Box<Sent>,
     },
     EtcdReply {
         n: usize,
         inc: u32,
         id: u64,
         attempt: u32,
-        reply: Box<Reply>,
+        reply: Box<Response>,
     },
     CallTimeout {
         n: usize,
@@ -313,7 +318,9 @@ pub struct World {
     /// A separate random stream for slots.
     pub slot_rng: Rng,
     pub setup: Setup,
+    /// The keys, on every store.
     pub etcd: Etcd,
+    pub store: StoreState,
     /// A backup of etcd that is going to be restored.
     pub backup: Option<Snapshot>,
     /// The latest base backup of PostgreSQL.
@@ -356,6 +363,8 @@ impl World {
             .map(|i| Node::new(i, clock(&mut rng)))
             .collect();
         for node in &mut nodes {
+            node.me.store = setup.store.description();
+            node.me.early_failover = setup.store != Store::Kubernetes;
             node.pg.blind_to_wal = setup.injected == Some(InjectedBug::BlindToWal);
             node.pg.counts_replayed = setup.injected == Some(InjectedBug::CountsReplayed);
         }
@@ -373,6 +382,7 @@ impl World {
             sync: setup.settings.sync,
             setup,
             etcd: Etcd::default(),
+            store: StoreState::default(),
             backup: None,
             base_backup: None,
             net: Network::default(),
@@ -519,7 +529,7 @@ impl World {
             Ev::Heal => self.healed(),
             Ev::LeaseCheck { lease } => self.lease_check(lease),
             Ev::LeaseEnded { lease } => {
-                self.etcd.revoke(lease);
+                self.end_lease(lease);
                 self.etcd_changed();
             }
             Ev::LeaseRevoke { lease } => self.lease_revoke(lease),
@@ -584,6 +594,7 @@ impl World {
             | Ev::PollTick { n, inc }
             | Ev::ReadTick { n, inc }
             | Ev::Hint { n, inc }
+            | Ev::RecordExpiry { n, inc }
             | Ev::EtcdReply { n, inc, .. }
             | Ev::CallTimeout { n, inc, .. }
             | Ev::OpBegin { n, inc, .. }
@@ -621,6 +632,7 @@ impl World {
                 self.read(n);
             }
             Ev::Hint { .. } => self.read(n),
+            Ev::RecordExpiry { .. } => self.record_expiry(n),
             Ev::EtcdReply {
                 id, attempt, reply, ..
             } => self.etcd_reply(n, id, attempt, *reply),
@@ -738,7 +750,8 @@ impl World {
     }
 
     fn lease_check(&mut self, lease: i64) {
-        let Some(held) = self.etcd.leases.get(&lease) else {
+        let held = self.etcd.leases.get(&lease);
+        let Some(held) = held.filter(|_| self.server_times(lease)) else {
             return;
         };
         let (expires, lazily) = (held.expires, if self.rng.permille(500) { 500 } else { 50 });
@@ -763,7 +776,7 @@ impl World {
             return self.lease_check(lease);
         }
         self.trace.count("happened:lease expired");
-        self.etcd.revoke(lease);
+        self.end_lease(lease);
         let lock_expired = self.etcd.leader_gone;
         self.etcd_changed();
         if lock_expired {

@@ -2,6 +2,7 @@
 
 use pgherd_sim::explore::{explore, run};
 use pgherd_sim::scenario::Setup;
+use pgherd_sim::store::Store;
 use pgherd_sim::{mutants, scenario_file};
 use std::path::{Path, PathBuf};
 
@@ -18,6 +19,23 @@ fn three_hundred_seeds_violate_no_invariant() {
         "too few promotions: {:#?}",
         summary.counts
     );
+}
+
+#[test]
+fn a_hundred_seeds_on_each_other_store_violate_no_invariant() {
+    for store in [Store::Consul, Store::Kubernetes] {
+        let summary = explore(1..101, 3, |seed| Setup::draw(seed).on(store));
+        assert!(
+            summary.failures.is_empty(),
+            "{store:?}: {:#?}",
+            summary.failures
+        );
+        assert!(
+            summary.counts["happened:record expired"] > 25,
+            "{store:?}: {:#?}",
+            summary.counts
+        );
+    }
 }
 
 #[test]
@@ -38,6 +56,8 @@ fn regression_seeds_pass() {
             "slots" => Setup::without_refusals(seed),
             "mistaken" => Setup::with_common_configuration(seed),
             "full" => Setup::draw(seed),
+            "consul" => Setup::draw(seed).on(Store::Consul),
+            "kubernetes" => Setup::draw(seed).on(Store::Kubernetes),
             _ => Setup::asynchronous(seed),
         };
         assert_eq!(run(setup, false).failure, None, "{line}");

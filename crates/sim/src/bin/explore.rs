@@ -4,15 +4,18 @@
 //! if an invariant is violated or a required event never occurred.
 //! `explore --seed X [--mutant NAME]` traces one run. `--like NAME` runs the correct kernel under
 //! the faults chosen for that injected bug. `explore --scenario FILE` prints the transcript of a
-//! scenario.
+//! scenario. `--store consul` or `--store kubernetes` runs the seeds on that store.
 
 use pgherd_sim::explore::{Summary, explore_on_all_cores, never_happened, run};
 use pgherd_sim::mutants::{self, InjectedBug};
 use pgherd_sim::scenario::Setup;
 use pgherd_sim::scenario_file;
+use pgherd_sim::store::Store;
 
 /// Coverage is checked only with at least this many seeds.
-const COVERAGE_MIN_SEEDS: u64 = 5000;
+fn coverage_min_seeds(store: Store) -> u64 {
+    if store == Store::Etcd { 5000 } else { 2000 }
+}
 
 fn main() {
     let arguments: Vec<String> = std::env::args().skip(1).collect();
@@ -37,10 +40,13 @@ fn main() {
     }
     let injected = value("--mutant").map(|name| injected(name));
     let like = value("--like").map(|name| self::injected(name));
+    let store = value("--store").map_or(Store::Etcd, |name| {
+        Store::named(name).unwrap_or_else(|| usage_error(&format!("--store {name}")))
+    });
     let setup = |seed| match (injected, like) {
         (Some(injected), _) => injected.setup(seed),
         (None, Some(injected)) => injected.healthy(seed),
-        (None, None) => Setup::draw(seed),
+        (None, None) => Setup::draw(seed).on(store),
     };
     if let Some(seed) = number("--seed") {
         let world = run(setup(seed), true);
@@ -65,10 +71,10 @@ fn main() {
         setup,
     );
     print(&summary, began.elapsed());
-    let missing = if seeds < COVERAGE_MIN_SEEDS || injected.or(like).is_some() {
+    let missing = if seeds < coverage_min_seeds(store) || injected.or(like).is_some() {
         Vec::new()
     } else {
-        never_happened(&summary)
+        never_happened(&summary, store)
     };
     for what in &missing {
         println!("NEVER HAPPENED: {what}");
@@ -80,7 +86,7 @@ fn main() {
 
 fn usage_error(what: &str) -> ! {
     eprintln!(
-        "explore: invalid argument: {what}\nusage: explore --seeds N [--from S] [--failures N] [--mutant NAME | --like NAME] | --seed X [..] | --scenario FILE"
+        "explore: invalid argument: {what}\nusage: explore --seeds N [--from S] [--failures N] [--store NAME | --mutant NAME | --like NAME] | --seed X [..] | --scenario FILE"
     );
     std::process::exit(2)
 }
@@ -111,7 +117,7 @@ fn print(summary: &Summary, took: std::time::Duration) {
     );
     for (seed, failure) in &summary.failures {
         println!(
-            "FAILED seed {seed} {failure}\n  replay: cargo run -p pgherd-sim --bin explore -- --seed {seed} (with the same --mutant or --like option)"
+            "FAILED seed {seed} {failure}\n  replay: cargo run -p pgherd-sim --bin explore -- --seed {seed} (with the same --store, --mutant or --like option)"
         );
     }
 }

@@ -7,6 +7,7 @@
 use crate::network::End;
 use crate::node::PeerAccess;
 use crate::postgres::Proc;
+use crate::store::Store;
 use crate::world::World;
 use pgherd_types::{Initialize, SyncMode, SyncName};
 
@@ -45,7 +46,7 @@ impl World {
     }
 
     fn has_eligible_member(&self) -> bool {
-        let free = self.etcd.cluster.leader.is_none() && self.etcd.frozen_until <= self.now;
+        let free = self.lock_is_free() && self.etcd.frozen_until <= self.now;
         let ordinary = !self.config.pause && !self.config.standby_cluster;
         if !free || !ordinary || self.primary_is_alive() {
             return false;
@@ -125,8 +126,22 @@ impl World {
             && !bound_by_failsafe
             && !backs_off
             && !self.must_await_fence(n)
+            && !self.sees_unverifiable_holder(n)
             && !self.is_ineligible(n)
             && self.is_well_connected(n)
+    }
+
+    /// On Kubernetes a member key can outlast the leader lock. If the holder's responses are
+    /// unusable, node `n` has to believe that key until it expires.
+    fn sees_unverifiable_holder(&self, n: usize) -> bool {
+        let holder = self.etcd.leader().map(|holder| &self.nodes[holder]);
+        let agent = self.nodes[n].agent.as_ref();
+        let cluster = agent.and_then(|agent| agent.kernel.view().cluster.get());
+        holder.zip(cluster).is_some_and(|(holder, cluster)| {
+            self.setup.store == Store::Kubernetes
+                && holder.peer_access != PeerAccess::Normal
+                && cluster.members.contains_key(&holder.me.name)
+        })
     }
 
     pub fn is_well_connected(&self, n: usize) -> bool {

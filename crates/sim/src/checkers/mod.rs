@@ -34,6 +34,8 @@
 //!   `ttl`, because the holder may accept writes until its fence deadline.
 //! - A standby could not reach etcd while the lease expired, and still has a replication
 //!   connection: L4 for `ttl`, because it cannot distinguish the expiry from a revocation.
+//! - On Kubernetes, the member key of the last holder outlasts its lock and its responses are
+//!   unusable: L4 until that key expires, because the key is the only evidence of its role.
 //! - A member's timeline is not in the leader's history: L2 for this member, which may have the
 //!   only copy of those commits.
 //! - A member has diverged and `max_timelines_history` has removed its timeline from `history`: L2

@@ -91,11 +91,12 @@ impl World {
     }
 
     fn note_sync_key(&mut self, before: Option<&SyncKey>, after: Option<&SyncKey>) {
+        let store = self.setup.store.name();
         let Some(after) = after else {
             self.trace.count("happened:sync key removed");
             return self
                 .trace
-                .line(self.now, || "etcd  sync key: gone".to_owned());
+                .line(self.now, || format!("{store}  sync key: gone"));
         };
         self.trace.count("happened:sync key written");
         self.trace.line(self.now, || {
@@ -106,7 +107,7 @@ impl World {
                 .unwrap_or_default();
             let standbys: Vec<&str> = after.standbys.iter().map(SyncName::as_str).collect();
             format!(
-                "etcd  sync key: {leader}, quorum {} of ({})",
+                "{store}  sync key: {leader}, quorum {} of ({})",
                 after.quorum,
                 standbys.join(",")
             )

@@ -1,0 +1,236 @@
+//! Consul and Kubernetes as the DCS. Their adapters present etcd's keys, revisions and leases to
+//! the kernel, so `etcd` remains the model of the keys and `dcs` that of the calls. This module
+//! adds what differs.
+//!
+//! On both stores the leader lock is a *record* that its holder changes with every proving renewal:
+//! Consul's heartbeat key, or the annotations of the Kubernetes leader object. No server expires
+//! it. `Etcd::cluster.leader` stands for this record, and that is what the checkers see. `adapter`
+//! derives what each member sees.
+
+mod adapter;
+mod consul;
+mod faults;
+mod kubernetes;
+
+pub use adapter::Timers;
+pub use faults::StoreFault;
+
+use crate::dcs::guard_holds;
+use crate::etcd::{Reply, Request};
+use crate::mutants::InjectedBug;
+use crate::world::World;
+use pgherd_kernel::LeaseView;
+use pgherd_types::{Cluster, LeaderKey, LeaseId, RevisionGuard, StoreDescription};
+use std::collections::BTreeMap;
+use std::sync::Arc;
+
+#[derive(Copy, Clone, PartialEq, Eq, Debug)]
+pub enum Store {
+    Etcd,
+    Consul,
+    Kubernetes,
+}
+
+impl Store {
+    pub fn named(name: &str) -> Option<Self> {
+        [Self::Etcd, Self::Consul, Self::Kubernetes]
+            .into_iter()
+            .find(|store| store.name().eq_ignore_ascii_case(name))
+    }
+
+    pub fn name(self) -> &'static str {
+        match self {
+            Self::Etcd => "etcd",
+            Self::Consul => "Consul",
+            Self::Kubernetes => "Kubernetes",
+        }
+    }
+
+    pub fn description(self) -> StoreDescription {
+        let delete_command = match self {
+            Self::Etcd => "etcdctl del /service/sim/",
+            Self::Consul => "consul kv delete service/sim/",
+            Self::Kubernetes => "kubectl delete configmap sim-",
+        };
+        StoreDescription::new(self.name(), delete_command.to_owned())
+    }
+}
+
+/// A node, the incarnation of its agent, and the ID of one of its calls.
+type CallId = (usize, u32, u64);
+
+/// The last write of the lock record.
+#[derive(Copy, Clone, Debug, Default)]
+struct Record {
+    version: u64,
+    ttl_ms: u64,
+    written_at: u64,
+    /// The last call that wrote the record as a proof of leadership.
+    written_by: CallId,
+}
+
+/// The state of the servers, in addition to the keys.
+#[derive(Debug, Default)]
+pub struct StoreState {
+    record: Record,
+    /// The last version of the record whose expiry was reported to the checkers.
+    expired_version: u64,
+    consul: consul::Consul,
+    kubernetes: kubernetes::Kubernetes,
+}
+
+/// A request in flight.
+#[derive(Debug)]
+pub struct Sent {
+    pub request: Request,
+    basis: Basis,
+}
+
+/// What the adapter's preceding read showed. The store may change before the request is applied.
+#[derive(Copy, Clone, Debug, Default)]
+struct Basis {
+    call: CallId,
+    /// The call must prove leadership.
+    proves: bool,
+    record_version: u64,
+    /// The sender may replace that version of the record.
+    is_free: bool,
+    /// The record named the sender's lease.
+    held_lock: bool,
+    objects: kubernetes::Versions,
+}
+
+#[derive(Debug)]
+pub enum Response {
+    Plain(Reply),
+    Reading(Reading),
+    /// Kubernetes: HTTP 409. The adapter reads the object again and repeats the write.
+    VersionConflict,
+    /// Kubernetes: the record names this lease, but the second step of the acquire is missing.
+    Unconfirmed(LeaseId),
+}
+
+/// The result of a read, before the member has applied its timers.
+#[derive(Debug)]
+pub struct Reading {
+    cluster: Arc<Cluster>,
+    record: Record,
+    /// Consul: a session holds the `leader` key.
+    key_is_locked: bool,
+    /// Kubernetes: the sign of life and the TTL of each lease.
+    signs: BTreeMap<LeaseId, (u64, u64)>,
+}
+
+impl World {
+    /// Executes a request of node `n`.
+    pub fn serve(&mut self, n: usize, sent: &Sent) -> Response {
+        let Sent { request, basis } = sent;
+        match (self.setup.store, request) {
+            (Store::Etcd, _) => Response::Plain(self.serve_keys(n, request)),
+            (_, Request::Range | Request::TimeToLive(_)) => Response::Reading(Reading {
+                cluster: self.etcd.read(),
+                record: self.store.record,
+                key_is_locked: self.store.consul.key_is_locked,
+                signs: self.store.kubernetes.signs.clone(),
+            }),
+            (Store::Consul, _) => Response::Plain(self.serve_consul(n, request, basis)),
+            (Store::Kubernetes, _) => self.serve_kubernetes(n, request, basis),
+        }
+    }
+
+    fn serve_keys(&mut self, n: usize, request: &Request) -> Reply {
+        let name = self.nodes[n].me.name.clone();
+        self.etcd.serve(n, &name, request, self.now)
+    }
+
+    /// Executes a request whose condition on the lock is evaluated against `leader`.
+    fn serve_as_if(&mut self, leader: Option<LeaderKey>, n: usize, request: &Request) -> Reply {
+        let actual = std::mem::replace(&mut self.etcd.cluster.leader, leader);
+        let reply = self.serve_keys(n, request);
+        self.etcd.cluster.leader = actual;
+        reply
+    }
+
+    fn record_lease(&self) -> Option<LeaseId> {
+        self.etcd.cluster.leader.as_ref()?.lease
+    }
+
+    fn ttl_of(&self, lease: LeaseId) -> u64 {
+        let lease = self.etcd.leases.get(&lease.as_i64());
+        lease.map_or(0, |lease| lease.ttl_ms)
+    }
+
+    fn write_record(&mut self, written_by: CallId) {
+        self.store.record = Record {
+            version: self.store.record.version + 1,
+            ttl_ms: self.record_lease().map_or(0, |lease| self.ttl_of(lease)),
+            written_at: self.now,
+            written_by,
+        };
+        self.etcd.touch();
+    }
+
+    /// Takes the lock if there is no record, or if the record is the one that the sender has timed.
+    fn acquire_record(
+        &mut self,
+        n: usize,
+        lease: LeaseId,
+        guard: RevisionGuard,
+        basis: &Basis,
+    ) -> Reply {
+        let is_timed = basis.record_version == self.store.record.version
+            || self.setup.injected == Some(InjectedBug::AcquireNotConditional);
+        let is_free = self.record_lease().is_none() || (basis.is_free && is_timed);
+        if !is_free || !guard_holds(&self.etcd.cluster, guard) {
+            return Reply::No;
+        }
+        self.check_holder_has_stopped_relying(n);
+        // The checkers have learned of the expiry from the first member that observed it.
+        self.etcd.drop_leader();
+        self.etcd.leader_gone = false;
+        let reply = self.serve_keys(n, &Request::CreateLeader(lease, guard));
+        self.write_record(basis.call);
+        reply
+    }
+
+    /// S10: no member replaces a record while its holder may rely on the lease.
+    fn check_holder_has_stopped_relying(&mut self, n: usize) {
+        let Some(holder) = self.etcd.leader().filter(|holder| *holder != n) else {
+            return;
+        };
+        let relies = self.nodes[holder].recorded.is_some_and(|grant| {
+            self.etcd.leader_on(grant.lease)
+                && self.local(holder) < LeaseView::default().stop_at(&grant)
+        });
+        if relies {
+            self.fail(format!(
+                "S10: n{} takes the leader lock of n{} before its fence deadline",
+                n + 1,
+                holder + 1
+            ));
+        }
+    }
+
+    /// Could a member that has observed every write acquire the leader lock now?
+    pub fn lock_is_free(&self) -> bool {
+        let record = &self.store.record;
+        let has_expired = self.setup.store != Store::Etcd
+            && !self.store.consul.key_is_locked
+            && record.written_at + record.ttl_ms <= self.now;
+        self.etcd.cluster.leader.is_none() || has_expired
+    }
+
+    /// Does a server run a timer for this lease?
+    pub fn server_times(&self, lease: i64) -> bool {
+        self.setup.store != Store::Kubernetes && !self.store.consul.ended.contains(&lease)
+    }
+
+    /// Ends a lease that has expired, or that its owner has given up.
+    pub fn end_lease(&mut self, lease: i64) {
+        match self.setup.store {
+            Store::Etcd => self.etcd.revoke(lease),
+            Store::Consul => self.end_session(lease),
+            Store::Kubernetes => {}
+        }
+    }
+}
