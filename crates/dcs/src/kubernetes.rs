@@ -1,23 +1,254 @@
-//! The client for the Kubernetes API.
+//! The client for the Kubernetes API (docs/inside/kubernetes-client.md).
+//!
+//! The API has neither leases nor transactions. The adapter presents the annotations of four
+//! objects and of the Pods as keys with revisions and leases, and times the leases itself.
+//!
+//! - `api` sends requests, with `credentials`, `error` and `bypass`.
+//! - `object` names and parses the objects. `keys` and `record` interpret their annotations.
+//! - `cache` holds the objects and times their records on `clock`. `reading` and `watch` feed it.
+//! - `key_store` executes conditional writes, `lock` acquires and renews the leader lock, and
+//!   `lease` renews everything else.
+//! - `labels` and `routing` lead clients to the primary.
 
+mod api;
+mod bypass;
+mod cache;
+mod clock;
+mod credentials;
+mod error;
+mod key_store;
+mod keys;
+mod labels;
+mod lease;
+mod lock;
+mod object;
 mod options;
+mod reading;
+mod record;
+mod routing;
+mod watch;
 
 pub use options::{
     ApiServer, Credentials, LeaderAddress, Objects, Port, RoleLabels, SharedServer, endpoint,
 };
 
-use crate::port::{Capabilities, Dcs};
-use pgherd_types::{MemberName, StoreDescription};
+use crate::conditional::Writer;
+use crate::emulated_lease::Leases;
+use crate::layout::Layout;
+use crate::port::{Capabilities, Dcs, DcsFuture, Reading, Watch, WatchEnded};
+use object::{Id, Kind, Names};
+use pgherd_types::{
+    ChangeIndex, DcsError, DcsSurvey, DcsWrite, Instant, LeaseGrant, LeaseId, MemberName,
+    RevisionGuard, StatusKey, StoreDescription,
+};
+use std::cell::{Cell, RefCell};
+use std::collections::BTreeSet;
+use std::rc::Rc;
+use std::time::Duration;
 
 pub const CAPABILITIES: Capabilities = Capabilities {
     transactions: false,
     native_leases: false,
 };
 
-pub(crate) fn description(_: &Objects, _scope: &str) -> StoreDescription {
-    StoreDescription::new("Kubernetes", String::new())
+/// The timeout of requests that no caller waits for.
+const BACKGROUND_TIMEOUT: Duration = Duration::from_secs(10);
+
+pub(crate) fn description(objects: &Objects, scope: &str) -> StoreDescription {
+    let names = Names::new(objects, scope);
+    let annotate = |id| format!("kubectl annotate {}", names.for_kubectl(&id));
+    let initialize = format!("{} initialize- {}-", annotate(Id::Config), record::CLAIM);
+    StoreDescription::new("Kubernetes", "remove the annotation ".to_owned())
+        .with_delete_command("leader", format!("{} leader-", annotate(Id::Leader)))
+        .with_delete_command("initialize", initialize)
 }
 
-pub(crate) fn open(_: SharedServer, _: Objects, _scope: &str, _: MemberName) -> Box<dyn Dcs> {
-    unimplemented!()
+/// An empty `member` marks a command-line client.
+pub(crate) fn open(
+    server: SharedServer,
+    objects: Objects,
+    scope: &str,
+    member: MemberName,
+) -> Box<dyn Dcs> {
+    Box::new(Rc::new(Kubernetes {
+        api: api::Api::new(server),
+        names: Names::new(&objects, scope),
+        layout: Layout::new(&objects.namespace, scope, member),
+        description: description(&objects, scope),
+        objects,
+        cache: RefCell::default(),
+        leases: Leases::default(),
+        revoked: RefCell::default(),
+        timestamps: record::Timestamps::default(),
+        labeling: tokio::sync::Mutex::new(()),
+        has_services: Cell::new(false),
+        warnings: RefCell::default(),
+    }))
+}
+
+struct Kubernetes {
+    api: api::Api,
+    objects: Objects,
+    names: Names,
+    layout: Layout,
+    description: StoreDescription,
+    cache: RefCell<cache::Cache>,
+    leases: Leases,
+    /// The records of these leases are void for this client, even if they could not be removed.
+    revoked: RefCell<BTreeSet<LeaseId>>,
+    timestamps: record::Timestamps,
+    /// Held while the labels of this member's Pod are being changed.
+    labeling: tokio::sync::Mutex<()>,
+    has_services: Cell<bool>,
+    /// The subjects of the warnings that were logged.
+    warnings: RefCell<BTreeSet<&'static str>>,
+}
+
+impl Kubernetes {
+    fn me(&self) -> &str {
+        self.layout.me().as_str()
+    }
+
+    fn own_pod(&self) -> Id {
+        Id::Pod(self.me().to_owned())
+    }
+
+    /// Runs a task that must not delay a renewal, a promotion or a demotion.
+    fn in_background(self: &Rc<Self>, task: impl AsyncFnOnce(&Self, Instant) + 'static) {
+        let (this, deadline) = (self.clone(), pgherd_clock::boottime() + BACKGROUND_TIMEOUT);
+        tokio::task::spawn_local(async move { task(&this, deadline).await });
+    }
+
+    /// For tasks that are repeated with every renewal. `subject` completes "could not".
+    fn warn_once(&self, subject: &'static str, result: Result<(), DcsError>) {
+        let mut warnings = self.warnings.borrow_mut();
+        match result {
+            Ok(()) => drop(warnings.remove(subject)),
+            Err(cause) if warnings.insert(subject) => log::warn!("could not {subject}: {cause}"),
+            Err(cause) => log::debug!("could not {subject}: {cause}"),
+        }
+    }
+}
+
+impl Dcs for Rc<Kubernetes> {
+    fn description(&self) -> StoreDescription {
+        self.description.clone()
+    }
+    fn capabilities(&self) -> Capabilities {
+        CAPABILITIES
+    }
+    fn read(&self, deadline: Instant) -> DcsFuture<'_, Result<Reading, DcsError>> {
+        Box::pin(async move {
+            self.list_all(deadline).await?;
+            self.update_labels_soon();
+            self.discover_api_servers_soon();
+            Ok(self.reading())
+        })
+    }
+    fn grant(
+        &self,
+        ttl: Duration,
+        deadline: Instant,
+    ) -> DcsFuture<'_, Result<LeaseGrant, DcsError>> {
+        Box::pin(self.grant_lease(ttl, deadline))
+    }
+    fn renew(
+        &self,
+        lease: LeaseId,
+        prove_leader: bool,
+        deadline: Instant,
+    ) -> DcsFuture<'_, Result<LeaseGrant, DcsError>> {
+        Box::pin(self.renew_lease(lease, prove_leader, deadline))
+    }
+    fn move_keys(
+        &self,
+        from: LeaseId,
+        to: LeaseId,
+        prove_leader: bool,
+        deadline: Instant,
+    ) -> DcsFuture<'_, Result<(), DcsError>> {
+        Box::pin(self.move_to_lease(from, to, prove_leader, deadline))
+    }
+    fn leader_lease_remaining(
+        &self,
+        lease: LeaseId,
+        deadline: Instant,
+    ) -> DcsFuture<'_, Result<Option<Duration>, DcsError>> {
+        Box::pin(self.lock_remaining(lease, deadline))
+    }
+    fn revoke(&self, lease: LeaseId, deadline: Instant) -> DcsFuture<'_, ()> {
+        Box::pin(self.revoke_lease(lease, deadline))
+    }
+    fn acquire(
+        &self,
+        lease: LeaseId,
+        sync: RevisionGuard,
+        deadline: Instant,
+    ) -> DcsFuture<'_, Result<(), DcsError>> {
+        Box::pin(async move {
+            let result = self.acquire_lock(lease, sync, deadline).await;
+            self.route_clients_soon(result.is_ok());
+            result
+        })
+    }
+    fn release(
+        &self,
+        lease: LeaseId,
+        status: Option<StatusKey>,
+        deadline: Instant,
+    ) -> DcsFuture<'_, Result<(), DcsError>> {
+        Box::pin(async move {
+            let writer = Writer::new(&**self);
+            writer.release_leader(lease, status, deadline).await?;
+            // The agent may exit next, which would cancel a background task.
+            self.update_labels(lease::halfway_to(deadline)).await;
+            Ok(())
+        })
+    }
+    fn write(
+        &self,
+        lease: Option<LeaseId>,
+        write: DcsWrite,
+        deadline: Instant,
+    ) -> DcsFuture<'_, Result<(), DcsError>> {
+        Box::pin(async move {
+            match (write, lease) {
+                (DcsWrite::Member(doc), Some(lease)) => {
+                    self.write_member(lease, &doc, deadline).await
+                }
+                // Every version of Patroni reads the annotation that `status` is stored in.
+                (DcsWrite::LegacyOptime(_), Some(_)) => Ok(()),
+                (write, _) => {
+                    let writer = Writer::new(&**self);
+                    writer.guarded_write(lease, write, deadline).await
+                }
+            }
+        })
+    }
+    fn remove_all(&self, deadline: Instant) -> DcsFuture<'_, Result<(), DcsError>> {
+        Box::pin(self.remove_cluster(deadline))
+    }
+    fn watch(
+        &self,
+        after: Option<ChangeIndex>,
+        deadline: Instant,
+    ) -> DcsFuture<'_, Result<Box<dyn Watch>, WatchEnded>> {
+        Box::pin(self.open_watch(after, deadline))
+    }
+    /// The API server reveals nothing about its own health to a service account. The request
+    /// verifies the credentials.
+    fn survey(&self, _: bool, deadline: Instant) -> DcsFuture<'_, Result<DcsSurvey, DcsError>> {
+        Box::pin(async move {
+            if !self.api.has_accepted_credentials() {
+                self.list(Kind::State, deadline).await?;
+            }
+            Ok(DcsSurvey::default())
+        })
+    }
+    fn login_refused(&self) -> Option<String> {
+        self.api.login_refused()
+    }
+    fn index_seen(&self) -> ChangeIndex {
+        self.cache.borrow().index()
+    }
 }

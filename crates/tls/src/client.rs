@@ -85,6 +85,12 @@ impl ClientMaterial {
         self.config_with(self.verifier(authorities)).map(Arc::new)
     }
 
+    /// Like `config`, but a certificate from a trusted CA is accepted for any host name.
+    pub fn config_for_any_name(&self) -> Result<Arc<ClientConfig>, TlsError> {
+        let verifier = self.verifier(self.authorities()?).with(Names::Any);
+        self.config_with(verifier).map(Arc::new)
+    }
+
     /// Builds the configuration for PostgreSQL connections. A certificate that matches one of the
     /// fingerprints in `known` is accepted unconditionally. May block.
     pub fn for_postgresql(

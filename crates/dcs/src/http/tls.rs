@@ -18,6 +18,14 @@ impl ClientTls {
         let config = material.config()?;
         Ok(Self { material, config })
     }
+
+    /// Verifies the CA but not the host name.
+    pub(crate) fn for_any_name(&self) -> Result<Self, TlsError> {
+        Ok(Self {
+            config: self.material.config_for_any_name()?,
+            material: self.material.clone(),
+        })
+    }
 }
 
 impl PartialEq for ClientTls {

@@ -43,6 +43,7 @@ pub(crate) struct Transport {
     pub endpoints: Rc<Endpoints>,
     pub pools: RefCell<Rc<Pools>>,
     incidents: Cell<u64>,
+    hedge_slowdown: u32,
 }
 
 impl Transport {
@@ -53,6 +54,15 @@ impl Transport {
             endpoints,
             pools: RefCell::new(Rc::new(Pools::new(tls))),
             incidents: Cell::new(0),
+            hedge_slowdown: 1,
+        }
+    }
+
+    /// Multiplies the delays between the duplicates of a request.
+    pub fn with_slower_hedging(self, hedge_slowdown: u32) -> Self {
+        Self {
+            hedge_slowdown,
+            ..self
         }
     }
 
@@ -131,7 +141,7 @@ impl Transport {
                     0 => next_endpoint_after,
                     1 | 2 => REPEAT_INTERVAL,
                     _ => LATER_REPEAT_INTERVAL,
-                };
+                } * self.hedge_slowdown;
                 let response = tokio::select! {
                     response = requests.next() => response,
                     () = tokio::time::sleep(next_copy_after), if copies < COPIES_MAX => break,

@@ -1,0 +1,238 @@
+//! Emulated leases, and the member key and the bootstrap claim that are attached to them.
+//!
+//! The API server expires nothing, so a lease exists until this agent revokes it. Other members
+//! treat its keys as expired while their records do not change.
+
+use super::Kubernetes;
+use super::keys::Patch;
+use super::lock::Contention;
+use super::object::{Id, Kind};
+use super::record::{self, CLAIM, HEARTBEAT, MEMBER};
+use crate::codec;
+use crate::conditional::Commit;
+use crate::emulated_lease::state::LeaseState;
+use crate::http::backoff::Backoff;
+use pgherd_clock::{boottime, left_until};
+use pgherd_types::{DcsError, Instant, LeaseGrant, LeaseId, MemberDoc, millis};
+use serde_json::{Value, json};
+use std::rc::Rc;
+use std::time::Duration;
+
+/// The deadline for an optional step, so that the caller still gets its response in time.
+pub(super) fn halfway_to(deadline: Instant) -> Instant {
+    boottime() + left_until(deadline) / 2
+}
+
+impl Kubernetes {
+    pub(super) async fn grant_lease(
+        &self,
+        ttl: Duration,
+        deadline: Instant,
+    ) -> Result<LeaseGrant, DcsError> {
+        let (sent_at, ttl_s) = (boottime(), millis(ttl).div_ceil(1000).max(1));
+        self.list_all(deadline).await?;
+        Ok(LeaseGrant {
+            lease: self.leases.grant(ttl_s),
+            sent_at,
+            ttl_ms: ttl_s.saturating_mul(1000),
+            requested_ttl_ms: Some(millis(ttl)),
+        })
+    }
+
+    /// Adopts the lease of a previous agent if this member's lock or Pod still has it.
+    pub(super) async fn ttl_s(&self, lease: LeaseId, deadline: Instant) -> Result<u64, DcsError> {
+        if let Some(ttl_s) = self.leases.with(lease, |state| state.ttl_s) {
+            return Ok(ttl_s);
+        }
+        self.list_all(deadline).await?;
+        let lock = self.lock();
+        let lock = lock.filter(|lock| lock.holder == self.me() && lock.lease.is_some());
+        let records = [lock.map(|lock| lock.record), self.own_heartbeat()];
+        let record = records.into_iter().flatten().find(|it| it.lease == lease);
+        let record = record.filter(|_| !self.revoked.borrow().contains(&lease));
+        let ttl_s = record.ok_or(DcsError::LeaseExpired)?.ttl_s;
+        self.leases.adopt(lease, LeaseState::new(ttl_s));
+        Ok(ttl_s)
+    }
+
+    pub(super) async fn renew_lease(
+        self: &Rc<Self>,
+        lease: LeaseId,
+        prove_leader: bool,
+        deadline: Instant,
+    ) -> Result<LeaseGrant, DcsError> {
+        let ttl_s = self.ttl_s(lease, deadline).await?;
+        let sent_at = boottime();
+        let result = if prove_leader {
+            if self.has_other_keys(lease) {
+                self.in_background(async move |this, deadline| {
+                    let result = this.renew_other_keys(lease, ttl_s, deadline).await;
+                    this.warn_once("renew the member key", result);
+                });
+            }
+            self.prove_lock(lease, ttl_s, deadline).await
+        } else if self.has_other_keys(lease) {
+            self.renew_other_keys(lease, ttl_s, deadline).await
+        } else {
+            let reachable = self.list(Kind::State, deadline).await;
+            reachable.map(drop).map_err(DcsError::from)
+        };
+        self.route_clients_soon(prove_leader && result.is_ok());
+        result.map(|()| LeaseGrant {
+            lease,
+            sent_at,
+            ttl_ms: ttl_s.saturating_mul(1000),
+            requested_ttl_ms: None,
+        })
+    }
+
+    /// Retries a denied request, because an API server that has just started denies everything
+    /// until it has loaded the RBAC rules.
+    async fn prove_lock(
+        &self,
+        lease: LeaseId,
+        ttl_s: u64,
+        deadline: Instant,
+    ) -> Result<(), DcsError> {
+        let mut backoff = Backoff::default();
+        loop {
+            match self.renew_lock(lease, (lease, ttl_s), None, deadline).await {
+                Err(DcsError::Denied(_)) if backoff.wait_within(deadline).await => {}
+                result => return result,
+            }
+        }
+    }
+
+    fn own_heartbeat(&self) -> Option<record::Record> {
+        let cache = self.cache.borrow();
+        cache.object(&self.own_pod()).and_then(record::heartbeat_of)
+    }
+    fn has_member_key(&self, lease: LeaseId) -> bool {
+        self.own_heartbeat().is_some_and(|it| it.lease == lease)
+    }
+    fn has_claim(&self, lease: LeaseId) -> bool {
+        let cache = self.cache.borrow();
+        let claim = cache.object(&Id::Config).and_then(record::claim_of);
+        claim.is_some_and(|claim| claim.lease == lease)
+    }
+    fn has_other_keys(&self, lease: LeaseId) -> bool {
+        self.has_member_key(lease) || self.has_claim(lease)
+    }
+
+    async fn renew_other_keys(
+        &self,
+        lease: LeaseId,
+        ttl_s: u64,
+        deadline: Instant,
+    ) -> Result<(), DcsError> {
+        let claim = || {
+            let claim = record::claim(lease, ttl_s, &self.timestamps.next());
+            Patch::from_iter([(CLAIM.into(), claim.into())])
+        };
+        self.change_claim(lease, claim, deadline).await?;
+        if self.has_member_key(lease) {
+            let metadata = json!({"annotations": {HEARTBEAT: self.timestamps.next()}});
+            self.patch_pod(self.me(), metadata, deadline).await?;
+        }
+        Ok(())
+    }
+
+    /// Does nothing unless the claim is on this lease.
+    async fn change_claim(
+        &self,
+        lease: LeaseId,
+        patch: impl Fn() -> Patch,
+        deadline: Instant,
+    ) -> Result<(), DcsError> {
+        let mut contention = Contention::default();
+        while self.has_claim(lease) {
+            if let Commit::Applied(_) = self.update(&Id::Config, patch(), None, deadline).await? {
+                break;
+            }
+            contention.wait(deadline).await?;
+            self.list(Kind::State, deadline).await?;
+        }
+        Ok(())
+    }
+
+    pub(super) async fn write_member(
+        self: &Rc<Self>,
+        lease: LeaseId,
+        doc: &MemberDoc,
+        deadline: Instant,
+    ) -> Result<(), DcsError> {
+        self.ttl_s(lease, deadline).await?;
+        let document = codec::encode_member(doc);
+        self.put_member(lease, &String::from_utf8_lossy(&document), deadline)
+            .await?;
+        self.update_labels_soon();
+        Ok(())
+    }
+
+    /// Needs no condition, because only this agent writes these fields of its Pod.
+    async fn put_member(
+        &self,
+        lease: LeaseId,
+        document: &str,
+        deadline: Instant,
+    ) -> Result<(), DcsError> {
+        let tag = self.leases.tag(lease).ok_or(DcsError::LeaseExpired)?;
+        let metadata = json!({
+            "annotations": {MEMBER: tag.add_to(document), HEARTBEAT: self.timestamps.next()},
+            "labels": self.wanted_labels(document),
+        });
+        Ok(self.patch_pod(self.me(), metadata, deadline).await?)
+    }
+
+    pub(super) async fn remove_member(&self, pod: &str, deadline: Instant) -> Result<(), DcsError> {
+        let metadata = json!({
+            "annotations": {MEMBER: null, HEARTBEAT: null},
+            "labels": self.no_labels(),
+        });
+        Ok(self.patch_pod(pod, metadata, deadline).await?)
+    }
+
+    /// Moves the lock first. Every call writes a new record, even if the lock has already moved, so
+    /// that any earlier grant of the new lease covers the lock.
+    pub(super) async fn move_to_lease(
+        &self,
+        from: LeaseId,
+        to: LeaseId,
+        prove_leader: bool,
+        deadline: Instant,
+    ) -> Result<(), DcsError> {
+        let ttl_s = self.ttl_s(to, deadline).await?;
+        match self.renew_lock(from, (to, ttl_s), None, deadline).await {
+            Err(DcsError::Conflict | DcsError::KeyMissing) if !prove_leader => {}
+            result => result?,
+        }
+        let pod = self.object(&self.own_pod()).unwrap_or_default();
+        if let Some(document) = pod.annotation(MEMBER).filter(|_| self.has_member_key(from)) {
+            // The kernel rewrites a member key that is on the wrong lease.
+            let moved = self.put_member(to, document, halfway_to(deadline)).await;
+            self.warn_once("renew the member key", moved);
+        }
+        Ok(())
+    }
+
+    /// A failure is harmless, because the keys expire.
+    pub(super) async fn revoke_lease(&self, lease: LeaseId, deadline: Instant) {
+        if self.leases.remove(lease).is_some() {
+            self.revoked.borrow_mut().insert(lease);
+        }
+        let unclaimed =
+            || Patch::from_iter(["initialize", CLAIM].map(|it| (it.into(), Value::Null)));
+        let removed = async {
+            self.list_all(deadline).await?;
+            self.release_where(lease, |_| true, deadline).await?;
+            self.change_claim(lease, unclaimed, deadline).await?;
+            match self.has_member_key(lease) {
+                true => self.remove_member(self.me(), deadline).await,
+                false => Ok(()),
+            }
+        };
+        if let Err(cause) = removed.await {
+            log::debug!("could not remove the keys of lease {lease:x}: {cause}");
+        }
+    }
+}

@@ -1,0 +1,95 @@
+//! Leads clients to the primary: through labels, and through the address in the leader's Endpoints.
+
+use super::Kubernetes;
+use super::api::Collection;
+use super::error::{CONFLICT, FORBIDDEN, Failure, INVALID};
+use super::object::Id;
+use pgherd_types::{DcsError, Instant};
+use serde_json::{Value, json};
+use std::rc::Rc;
+
+impl Kubernetes {
+    /// Called after every request for the lock and every renewal.
+    pub(super) fn route_clients_soon(self: &Rc<Self>, lock_is_proven: bool) {
+        self.update_labels_soon();
+        if lock_is_proven {
+            self.remove_stale_leader_labels_soon();
+        }
+        if self.objects.endpoints.is_some() && !self.has_services.replace(true) {
+            self.in_background(async |this, deadline| {
+                let result = this.create_services(deadline).await;
+                this.has_services.set(result.is_ok());
+                this.warn_once("create the Services of the cluster's Endpoints", result);
+            });
+        }
+    }
+
+    /// The `subsets` of the leader's Endpoints. `None` with ConfigMaps or without an address.
+    pub(super) fn subsets(&self) -> Option<Value> {
+        let published = self.objects.endpoints.as_ref()?;
+        let pod = self.object(&self.own_pod());
+        let ip = published.pod_ip.map(|ip| ip.to_string());
+        let ip = ip.or_else(|| pod.as_ref()?.pod_ip.clone());
+        let known = ip.as_ref().map(drop).ok_or_else(|| {
+            DcsError::Denied(format!(
+                "the IP address of Pod {} is unknown; hint: set kubernetes.pod_ip",
+                self.me()
+            ))
+        });
+        self.warn_once("publish the leader's address", known);
+        let mut address = json!({"ip": ip?});
+        if let Some(pod) = pod {
+            // A Pod's name may contain dots, but a host name must be one DNS label.
+            if pod.name.len() <= 63 && !pod.name.contains('.') {
+                address["hostname"] = json!(pod.name);
+            }
+            address["nodeName"] = json!(pod.node_name);
+            address["targetRef"] = json!({
+                "kind": "Pod",
+                "namespace": self.names.namespace,
+                "name": pod.name,
+                "uid": pod.uid,
+            });
+        }
+        let ports = published.ports.iter();
+        let ports =
+            ports.map(|it| json!({"port": it.port, "name": it.name, "protocol": it.protocol}));
+        let ports: Vec<_> = ports.map(without_nulls).collect();
+        Some(json!([{"addresses": [without_nulls(address)], "ports": ports}]))
+    }
+
+    /// When the endpoints controller starts, it deletes all Endpoints that have no Service.
+    async fn create_services(&self, deadline: Instant) -> Result<(), DcsError> {
+        let services = Collection {
+            namespace: &self.names.namespace,
+            resource: "services",
+        };
+        for id in [Id::Config, Id::Sync, Id::Failover] {
+            let name = self.names.name(&id);
+            let service = json!({
+                "metadata": {"name": name, "labels": self.names.labels},
+                "spec": {"clusterIP": "None"},
+            });
+            match self.api.send(&services.create(&service), deadline).await {
+                Ok(_) => {}
+                Err(Failure::Refused(error)) if error.code == CONFLICT => {}
+                Err(Failure::Refused(error)) if matches!(error.code, FORBIDDEN | INVALID) => {
+                    log::warn!(
+                        "Kubernetes may delete the Endpoints {name} unless a Service of that name \
+                         exists: {}",
+                        error.message
+                    );
+                }
+                Err(failure) => return Err(failure.into()),
+            }
+        }
+        Ok(())
+    }
+}
+
+fn without_nulls(mut object: Value) -> Value {
+    if let Some(fields) = object.as_object_mut() {
+        fields.retain(|_, value| !value.is_null());
+    }
+    object
+}
