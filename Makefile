@@ -6,7 +6,7 @@ NAME = failover
 FORMAT = deb
 
 SUITES = default all explore long walk versions packages image \
-	alerts api backups chaos compat disks manual net ui watchdog
+	alerts api backups chaos compat disks manual net stores ui watchdog
 BENCHMARKS = failover handover early idle api etcd outage pgbouncer
 FORMATS = deb rpm archive image
 
@@ -118,6 +118,12 @@ test-chaos: debug
 	$(test_env) sh scripts/test-system chaos --program $(TARGET)/debug/pgherd \
 		$(if $(MINUTES),--minutes $(MINUTES)) $(if $(SEED),--seed $(SEED)) \
 		$(if $(MODE),--mode $(MODE)) $(if $(STORE),--store $(STORE))
+
+test-stores: deps build
+	consul=$$(sh scripts/fetch-store consul) && apiserver=$$(sh scripts/fetch-store kube-apiserver) && \
+		$(test_env) PGHERD_TEST_CONSUL="$$consul" PGHERD_TEST_KUBE_APISERVER="$$apiserver" \
+		$(CARGO) test --workspace --tests -- --ignored real_consul:: real_kubernetes::
+	$(test_env) sh scripts/test-system stores --program $(TARGET)/release/pgherd
 
 test-api test-compat test-ui test-watchdog: test-%: build
 	sh scripts/test-system $* --program $(TARGET)/release/pgherd

@@ -11,7 +11,7 @@ from harness.paths import TARGET, make_scratch_dir, save_logs
 from harness.processes import exit_on_sigterm
 from harness.products import Product, install_patroni, install_pgherd
 
-# The name of the first test that failed, stored on the test itself and on its module.
+# The name of the first test that failed, stored on the test itself, its class and its module.
 FAILED_TEST = pytest.StashKey[str]()
 
 
@@ -35,9 +35,9 @@ def pytest_runtest_makereport(item: pytest.Item) -> Generator[None, pytest.TestR
 
 
 def pytest_runtest_setup(item: pytest.Item) -> None:
-    module = item.getparent(pytest.Module)
-    if module and FAILED_TEST in module.stash and item.get_closest_marker("scenario") and not item.config.getoption("keep_going"):
-        pytest.skip(f"{module.stash[FAILED_TEST]} failed and left the cluster in an unknown state")
+    group = item.getparent(pytest.Class) or item.getparent(pytest.Module)
+    if group and FAILED_TEST in group.stash and item.get_closest_marker("scenario") and not item.config.getoption("keep_going"):
+        pytest.skip(f"{group.stash[FAILED_TEST]} failed and left the cluster in an unknown state")
 
 
 def _scratch_dir(request: pytest.FixtureRequest) -> Iterator[Path]:
@@ -63,6 +63,12 @@ def scratch_dir(request: pytest.FixtureRequest) -> Iterator[Path]:
 @pytest.fixture(scope="module")
 def module_dir(request: pytest.FixtureRequest) -> Iterator[Path]:
     """Like `scratch_dir`, for servers that the tests of a module share."""
+    yield from _scratch_dir(request)
+
+
+@pytest.fixture(scope="class")
+def class_dir(request: pytest.FixtureRequest) -> Iterator[Path]:
+    """Like `scratch_dir`, for servers that the tests of a class share."""
     yield from _scratch_dir(request)
 
 

@@ -39,8 +39,8 @@ def from_now(**delay):
 
 
 class MixedCluster(Cluster):
-    def __init__(self, home, pgherd, patroni):
-        super().__init__(home, [patroni, patroni, pgherd], DYNAMIC, credentials=("operator", PASSWORD))
+    def __init__(self, home, pgherd, patroni, products=None, dynamic=DYNAMIC, **options):
+        super().__init__(home, products or [patroni, patroni, pgherd], dynamic, credentials=("operator", PASSWORD), **options)
         self.tools = {"pgherd": pgherd.cli, "patronictl": patroni.cli}
 
     def member(self, node):
@@ -69,6 +69,9 @@ class MixedCluster(Cluster):
         assert actual == expected, f"{arguments}: patronictl printed\n{expected}\npgherd printed\n{actual}"
         return actual
 
+    def assert_published(self, leader):
+        """Checks what the DCS publishes for routing clients. etcd publishes nothing."""
+
     def wait_settled(self, expected=None):
         """Waits until all servers and both clients agree on the leader, and no replica lags."""
 
@@ -79,14 +82,16 @@ class MixedCluster(Cluster):
                 assert node.rest.healthy("/primary") == (node is leader), f"/primary of {node}"
                 assert node.rest.healthy("/replica?lag=16MB") == (node is not leader), f"/replica of {node}"
                 assert node.scalar("SELECT pg_is_in_recovery()") == (node is not leader), f"recovery state of {node}"
+            self.assert_published(leader)
+            synchronous = {node.name for node in self.synchronous_standbys()}
             for tool in self.tools:
                 rows = {row["Member"]: row for row in json.loads(self.run(tool, "list", "-f", "json"))}
                 assert set(rows) == {node.name for node in self.nodes}, f"{tool}: {rows}"
                 primary = rows.pop(leader.name)
                 assert (primary["Role"], primary["State"]) == ("Leader", "running"), f"{tool}: {primary}"
-                for row in rows.values():
+                for member, row in rows.items():
                     fields = [row.get(name) for name in ("Role", "State", "TL", "Receive Lag", "Replay Lag")]
-                    assert fields == ["Replica", "streaming", primary["TL"], 0, 0], f"{tool}: {row}"
+                    assert fields == ["Sync Standby" if member in synchronous else "Replica", "streaming", primary["TL"], 0, 0], f"{tool}: {row}"
             return leader
 
         return wait_until("a settled cluster", settled, 120, 0.2)

@@ -56,9 +56,11 @@ class Node:
         self.config_file.write_text(json.dumps(self.cluster.node_config(self), indent=2, default=str))
         chown_to_postgres(self.config_file)
 
+    def agent_command(self) -> list[Argument]:
+        return unprivileged([*self.product.agent, self.config_file], self.capabilities)
+
     def start(self) -> None:
-        command = unprivileged([*self.product.agent, self.config_file], self.capabilities)
-        self.agent = spawn(self.host.command(command), self.log_file, new_session=bool(self.host.prefix))
+        self.agent = spawn(self.host.command(self.agent_command()), self.log_file, new_session=bool(self.host.prefix))
 
     @property
     def started(self) -> bool:

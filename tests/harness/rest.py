@@ -6,7 +6,7 @@ import json
 import ssl
 import urllib.error
 import urllib.request
-from dataclasses import dataclass
+from dataclasses import dataclass, field
 from typing import Any
 
 
@@ -36,6 +36,7 @@ class RestClient:
     # User name and password for basic authentication.
     credentials: tuple[str, str] | None = None
     tls: ssl.SSLContext | None = None
+    headers: dict[str, str] = field(default_factory=dict)
 
     @property
     def url(self) -> str:
@@ -47,7 +48,7 @@ class RestClient:
         Raises `OSError` if there is none.
         """
         data = None if body is None else json.dumps(body).encode()
-        request = urllib.request.Request(self.url + path, data, method=method)
+        request = urllib.request.Request(self.url + path, data, self.headers, method=method)
         if self.credentials:
             request.add_header("Authorization", f"Basic {base64.b64encode(':'.join(self.credentials).encode()).decode()}")
         description = f"{method} {request.full_url}"

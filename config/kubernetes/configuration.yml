@@ -1,0 +1,38 @@
+# The agents' configuration file. Names, addresses and passwords come from the StatefulSet's
+# environment. This ConfigMap must not have the cluster's labels, or `pgherd remove` deletes it.
+apiVersion: v1
+kind: ConfigMap
+metadata:
+  name: demo-pgherd
+data:
+  pgherd.yml: |
+    kubernetes:
+      labels:
+        application: pgherd
+    restapi:
+      listen: "*:8008"
+    postgresql:
+      listen: "*:5432"
+      # The state directory, /var/lib/postgresql/pgherd.pgherd, is on the same volume.
+      data_dir: /var/lib/postgresql/pgherd
+      pgpass: /tmp/pgherd.pgpass
+      authentication:
+        superuser: {username: postgres}
+        replication: {username: replicator}
+      pg_hba:
+        - local all all peer
+        - host all all all scram-sha-256
+        - host replication replicator all scram-sha-256
+    bootstrap:
+      initdb:
+        - encoding: UTF8
+        - data-checksums
+      # Applies to a new cluster only. Change it later with `pgherd edit-config`.
+      dcs:
+        synchronous_mode: true
+        # The primary stays writable while the API server is unavailable.
+        failsafe_mode: true
+        postgresql:
+          use_pg_rewind: true
+    watchdog:
+      mode: "off"

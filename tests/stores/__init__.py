@@ -1,0 +1,1 @@
+"""Consul and Kubernetes as the DCS, with real servers and beside Patroni."""
