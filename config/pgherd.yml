@@ -50,8 +50,8 @@ restapi:
 #   binary: etcd                 # etcd 3.4 or later
 #   secure_restapi: false        # true: HTTPS for the REST API, with certificates from the secret
 
-# For Consul or Kubernetes, replace this section as described in docs/reference/configuration.md.
 etcd3:                           # external etcd 3.4 or later; use `etcd:` for the legacy v2 API
+                                 # for Consul or Kubernetes, see docs/reference/configuration.md
   hosts:                         # etcd endpoints, as a list or as "pg1:2379,pg2:2379"
     - pg1:2379
     - pg2:2379
