@@ -152,6 +152,9 @@ impl Etcd {
     pub fn knows_root(&mut self, password: &str) {
         self.root = Some(format!("root:{password}"));
     }
+    pub(crate) fn dir(&self) -> &Path {
+        &self.dir
+    }
     /// The port for clients.
     pub fn port(&self) -> u16 {
         self.client_port

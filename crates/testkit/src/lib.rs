@@ -14,6 +14,7 @@ pub mod eventually;
 pub mod failing_fsync;
 pub mod http;
 pub mod keys;
+pub mod kubernetes;
 pub mod leader_watch;
 pub mod managed_store;
 pub mod node;

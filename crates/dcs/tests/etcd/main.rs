@@ -9,6 +9,7 @@ mod corruption;
 mod delayed_requests;
 mod etcd2;
 mod etcd3;
+mod kubernetes;
 mod login;
 mod members;
 mod model;

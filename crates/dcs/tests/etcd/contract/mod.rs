@@ -6,6 +6,7 @@ pub mod consul_store;
 pub mod early_failover;
 pub mod etcd_store;
 mod keys;
+pub mod kubernetes_store;
 mod leader_lock;
 mod leases;
 mod model_store;
@@ -193,6 +194,24 @@ mod real_consul {
 
     store_suite!(ConsulStore::start(), #[ignore = "make test SUITE=stores"]);
     server_suite!(ConsulStore::start(), #[ignore = "make test SUITE=stores"]);
+}
+
+mod real_kubernetes {
+    use super::*;
+
+    mod config_maps {
+        use super::kubernetes_store::{CONFIG_MAPS, KubernetesStore};
+
+        store_suite!(KubernetesStore::shared(CONFIG_MAPS), #[ignore = "make test SUITE=stores"]);
+        server_suite!(KubernetesStore::exclusive(CONFIG_MAPS), #[ignore = "make test SUITE=stores"]);
+    }
+
+    mod endpoints {
+        use super::kubernetes_store::{ENDPOINTS, KubernetesStore};
+
+        store_suite!(KubernetesStore::shared(ENDPOINTS), #[ignore = "make test SUITE=stores"]);
+        server_suite!(KubernetesStore::exclusive(ENDPOINTS), #[ignore = "make test SUITE=stores"]);
+    }
 }
 
 mod simulator {

@@ -24,7 +24,7 @@ pub async fn invalid_values_are_tolerated_and_reported(store: &mut dyn Server) {
         reading
             .complaints
             .iter()
-            .all(|c| c.mod_revision.number() > 0 && c.key.starts_with("/service/main/"))
+            .all(|c| c.mod_revision.number() > 0 && c.key.contains("/main/"))
     );
     assert_eq!(reading.changed_at, reading.cluster.index);
 }
