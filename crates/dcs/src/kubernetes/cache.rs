@@ -38,6 +38,7 @@ struct Versions {
     listed: i64,
     /// Of any list, object or event.
     latest: i64,
+    restores: u64,
 }
 
 #[derive(Default)]
@@ -47,7 +48,6 @@ pub(super) struct Cache {
     /// Grows with every change of a key. It follows the resource versions where it can, but those
     /// of two kinds have no common order.
     index: i64,
-    restores: u64,
     pub clock: ExpiryClock,
     /// The API server's wall clock at the last list.
     pub server_time: Option<WallTime>,
@@ -59,7 +59,7 @@ impl Cache {
     }
     /// How often the API server's storage was found to be restored from a backup.
     pub fn restores(&self) -> u64 {
-        self.restores
+        self.versions.iter().map(|versions| versions.restores).sum()
     }
     pub fn is_listed(&self, kind: Kind) -> bool {
         self.versions[kind as usize].listed > 0
@@ -81,7 +81,7 @@ impl Cache {
     pub fn ticket(&self, kind: Kind) -> Ticket {
         Ticket {
             latest: self.latest_version(kind),
-            restores: self.restores,
+            restores: self.versions[kind as usize].restores,
         }
     }
 
@@ -93,10 +93,13 @@ impl Cache {
         objects: BTreeMap<Id, Object>,
         now: Instant,
     ) {
-        let was_restored = version < ticket.latest && ticket.restores == self.restores;
+        let restores = self.versions[kind as usize].restores;
+        let was_restored = version < ticket.latest && ticket.restores == restores;
         if was_restored {
-            self.versions[kind as usize] = Versions::default();
-            self.restores += 1;
+            self.versions[kind as usize] = Versions {
+                restores: restores + 1,
+                ..Versions::default()
+            };
             self.entries.retain(|id, _| id.kind() != kind);
         }
         if version < self.versions[kind as usize].listed {
@@ -254,9 +257,11 @@ mod tests {
     fn a_restore_lowers_the_index_and_restarts_the_timer() {
         let mut cache = Cache::default();
         event(&mut cache, lock(70, "t2", "x"), 100);
-        let ticket = cache.ticket(Kind::State);
+        cache.changed(Id::Pod("a".into()), None, 71, at(100));
+        let [ticket, pods] = [Kind::State, Kind::Pods].map(|kind| cache.ticket(kind));
+        cache.listed((Kind::Pods, pods), 6, BTreeMap::new(), at(110));
         list(&mut cache, ticket, 6, Some(lock(5, "t1", "x")), 110);
         assert_eq!(state(&cache), (5, Some(at(140)), 6));
-        assert_eq!(cache.restores(), 1);
+        assert_eq!(cache.restores(), 2);
     }
 }
