@@ -97,7 +97,8 @@ impl Kubernetes {
         let mut backoff = Backoff::default();
         loop {
             match self.renew_lock(lease, (lease, ttl_s), None, deadline).await {
-                Err(DcsError::Denied(_)) if backoff.wait_within(deadline).await => {}
+                Err(DcsError::Denied(_) | DcsError::OutcomeUnknown(_))
+                    if backoff.wait_within(deadline).await => {}
                 result => return result,
             }
         }
