@@ -1,4 +1,4 @@
-//! Checks that the Consul token may create sessions, and that this member's service is registered.
+//! Checks that the Consul token may write keys and create sessions, and that this member's service is registered.
 
 use super::dcs::Remedies;
 use super::dcs_api::DcsApi;
@@ -6,14 +6,19 @@ use super::{Problem, Report};
 use crate::settings::NodeSettings;
 use crate::settings::consul::Consul;
 use awc::http::{Method, StatusCode};
+use pgherd_dcs::Layout;
 use pgherd_types::Cluster;
 use serde_json::json;
 
+fn key_prefix(settings: &NodeSettings) -> String {
+    let layout = Layout::new(&settings.namespace, &settings.scope, settings.name.clone());
+    layout.prefix().trim_matches('/').to_owned()
+}
+
 pub fn remedies(settings: &NodeSettings) -> Remedies {
-    let prefix = format!("{}/{}", settings.namespace, settings.scope);
     let rule = format!(
         "the ACL rule `key_prefix \"{}\" {{ policy = \"write\" }}`",
-        prefix.trim_start_matches('/')
+        key_prefix(settings)
     );
     Remedies {
         unusable_files: "correct the TLS files in the consul section".to_owned(),
@@ -34,6 +39,10 @@ pub async fn check(
 ) {
     let checks = async {
         let api = DcsApi::of(&settings.dcs)?;
+        report.add(
+            "consul",
+            missing_write_permission(&api, settings, consul).await?,
+        );
         report.add("consul", missing_session_permission(&api, consul).await?);
         let member = cluster.members.get(&settings.name);
         let is_running = member.is_some_and(|it| it.doc.state == "running");
@@ -45,9 +54,39 @@ pub async fn check(
     if let Err(cause) = checks.await {
         report.skip(
             "consul",
-            format!("could not check sessions and services: {cause}"),
+            format!("could not check permissions and services: {cause}"),
         );
     }
+}
+
+fn in_datacenter(path: &str, consul: &Consul) -> String {
+    match &consul.datacenter {
+        Some(datacenter) => format!("{path}?dc={datacenter}"),
+        None => path.to_owned(),
+    }
+}
+
+/// Sends a write that can never succeed, because no key has this index. Consul checks the permission
+/// first. The adapter would not send such a write.
+async fn missing_write_permission(
+    api: &DcsApi,
+    settings: &NodeSettings,
+    consul: &Consul,
+) -> Result<Option<Problem>, String> {
+    let key = format!("{}/config", key_prefix(settings));
+    let write = json!([{"KV": {"Verb": "cas", "Key": key, "Index": 1_u64 << 52}}]);
+    let path = in_datacenter("/v1/txn", consul);
+    let response = api.call(Method::PUT, &path, Some(write)).await?;
+    let cause = response.body["Errors"][0]["What"]
+        .as_str()
+        .unwrap_or_default();
+    let is_denied = response.status == StatusCode::FORBIDDEN || cause.contains("Permission denied");
+    Ok(is_denied.then(|| {
+        Problem::new(
+            "this node can read the cluster's keys in Consul but has no write permission",
+            remedies(settings).read_only,
+        )
+    }))
 }
 
 /// Requests a session that can never be created. Consul checks the permission before the TTL.
@@ -55,10 +94,7 @@ async fn missing_session_permission(
     api: &DcsApi,
     consul: &Consul,
 ) -> Result<Option<Problem>, String> {
-    let path = match &consul.datacenter {
-        Some(datacenter) => format!("/v1/session/create?dc={datacenter}"),
-        None => "/v1/session/create".to_owned(),
-    };
+    let path = in_datacenter("/v1/session/create", consul);
     let session = json!({"TTL": "1000h", "Checks": []});
     let response = api.call(Method::PUT, &path, Some(session)).await?;
     Ok((response.status == StatusCode::FORBIDDEN).then(|| {

@@ -47,13 +47,13 @@ pub async fn check(settings: &NodeSettings, report: &mut Report) -> Option<Clust
         (settings::Dcs::Kubernetes(it), Ok(_) | Err(DcsError::Denied(_))) => {
             kubernetes::check(settings, it, report).await;
         }
+        (settings::Dcs::Consul(it), Ok(cluster)) => {
+            consul::check(settings, it, cluster, report).await;
+        }
         (_, Ok(_)) => report.add(check, missing_write_permission(&*dcs, &remedies).await),
         (_, Err(_)) => {}
     }
     let cluster = cluster.ok()?;
-    if let settings::Dcs::Consul(it) = &settings.dcs {
-        consul::check(settings, it, &cluster, report).await;
-    }
     report.add(check, troubles(&*dcs, remedies.unhealthy).await);
     report.add(check, duplicate_name(settings, &cluster));
     Some(cluster)
@@ -114,8 +114,8 @@ fn read_error(error: &DcsError, dcs: &settings::Dcs, remedies: &Remedies) -> Pro
     }
 }
 
-/// Attempts a write that can never succeed. etcd and Consul check write permission before they
-/// compare the revision.
+/// Attempts a write that can never succeed. etcd checks write permission before it compares the
+/// revision.
 async fn missing_write_permission(dcs: &dyn Dcs, remedies: &Remedies) -> Option<Problem> {
     let write = DcsWrite::ReplaceConfig {
         text: "{}".to_owned(),
