@@ -45,7 +45,9 @@ def _scratch_dir(request: pytest.FixtureRequest) -> Iterator[Path]:
     directory = make_scratch_dir(suite)
     yield directory
     if FAILED_TEST in request.node.stash or request.config.getoption("keep_logs"):
-        logs = TARGET / "test-logs" / suite / request.node.name.removesuffix(".py")
+        # Several modules can have a class of the same name.
+        name = f"{request.path.stem}-{request.node.name}" if request.scope == "class" else request.node.name.removesuffix(".py")
+        logs = TARGET / "test-logs" / suite / name
         save_logs(directory, logs)
         print(f"\nserver logs: {logs}")
     shutil.rmtree(directory, ignore_errors=True)

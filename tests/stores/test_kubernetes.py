@@ -97,7 +97,7 @@ class Scenarios:
     def test_remove(self, cluster):
         for node in [*cluster.others(cluster.leader()), cluster.leader()]:
             node.terminate()
-        assert not any(node.labels().get("role") for node in cluster.nodes)
+        assert {node: node.labels().get("role") for node in cluster.nodes} == dict.fromkeys(cluster.nodes)
         assert not cluster.namespace.get(cluster.resource("leader")).get("subsets")
         result = cluster.cli("remove", cluster.scope, command=cluster.tools["pgherd"], stdin=f"{cluster.scope}\nYes I am aware\n")
         assert result.returncode == 0, result

@@ -78,7 +78,6 @@ class TestManifests:
             binary = ["env", *(f"{name}={value}" for name, value in environment.items()), *pgherd.cli]
 
             check = subprocess.run(pod.in_container(unprivileged([*binary, "check", pod.config_file])), check=False, capture_output=True, text=True, timeout=60)
-            print(check.stdout, check.stderr)
             assert check.returncode == 0, check
 
             pod.product = dataclasses.replace(pgherd, agent=[*binary, "run"])
