@@ -42,7 +42,17 @@ const FOLDERS: &[(&str, &[&str])] = &[
     ),
     (
         "crates/dcs/src",
-        &["codec", "http", "emulated_lease", "etcd", "etcd2", "etcd3"],
+        &[
+            "codec",
+            "http",
+            "conditional",
+            "emulated_lease",
+            "etcd",
+            "etcd2",
+            "etcd3",
+            "consul",
+            "kubernetes",
+        ],
     ),
 ];
 

@@ -1,9 +1,9 @@
 //! The client of the distributed configuration store (DCS): the trait [`Dcs`] that the actors use,
-//! and its adapters for the v3 and the v2 API of etcd.
+//! and its adapters for etcd, Consul and Kubernetes.
 //!
 //! Reading order: `port` (the trait), `options` (the choice of an adapter), `layout` (key names)
-//! and `codec` (values). Any adapter can use `http` and `emulated_lease`. `etcd` holds what the
-//! adapters `etcd3` and `etcd2` share.
+//! and `codec` (values). Any adapter can use `http`, `conditional` and `emulated_lease`. `etcd` holds
+//! what the adapters `etcd3` and `etcd2` share.
 //!
 //! This crate neither decides when to write nor renews leases automatically. The caller does both.
 

@@ -5,6 +5,7 @@ use super::api::Request;
 use super::error::{self, CONFLICT, Failure, NOT_FOUND, rejection};
 use super::keys::{self, Patch};
 use super::object::{Id, Kind, Object};
+use super::record::Lock;
 use super::{Kubernetes, record};
 use crate::codec::KeyValue;
 use crate::conditional::{Change, Commit, Condition, KeyStore, Rejection, Txn};
@@ -82,6 +83,16 @@ impl KeyStore for Kubernetes {
         }
         if releases {
             patch.insert(record::LEASE.into(), Value::Null);
+        }
+        // The lock of a leader that can write must not expire. A member that it has just removed
+        // from `failsafe` could otherwise take the lock, on the basis of the older list.
+        let held = self
+            .lock()
+            .filter(|_| needs_lock && !releases && id == Id::Leader);
+        if let Some(Lock { record, .. }) = held {
+            let time = self.timestamps.next();
+            let renewal = Lock::renewal(self.me(), (record.lease, record.ttl_s), &time, false);
+            patch.extend(renewal.map(|(name, value)| (name.to_owned(), value.into())));
         }
         let subsets = releases.then_some(Value::Null);
         let updated = self.update(&id, patch, subsets, deadline).await;

@@ -122,8 +122,7 @@ impl Kubernetes {
     /// `acquireTime` of a pending lock whose second step has succeeded.
     ///
     /// The request compares the record instead of the object's version. It therefore cannot
-    /// conflict with a write of `status` or with an operator's annotations. Only a list can show
-    /// that the lock is lost.
+    /// conflict with an operator's annotations. Only a list can show that the lock is lost.
     pub(super) async fn renew_lock(
         &self,
         from: LeaseId,

@@ -1,4 +1,4 @@
-//! Tests of the etcd clients against real and scripted servers. They form one binary, because most
+//! Tests of the DCS clients against real and scripted servers. They form one binary, because most
 //! of them spend their time waiting and can do so concurrently.
 
 mod bad_days;

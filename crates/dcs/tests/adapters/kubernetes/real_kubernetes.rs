@@ -77,6 +77,22 @@ async fn the_lock_the_claim_and_the_label_of_a_dead_member_expire() {
 
 #[actix_rt::test]
 #[ignore = "make test SUITE=stores"]
+async fn a_write_of_the_failsafe_list_restarts_the_timer_of_the_lock() {
+    let store = KubernetesStore::shared(CONFIG_MAPS);
+    let (a, on_a) = joined(store.client("a")).await;
+    a.acquire(on_a, FREE, soon()).await.unwrap();
+    let renew_time =
+        || store.read(&store.object_of("leader"))["metadata"]["annotations"]["renewTime"].clone();
+    let before = renew_time();
+    a.write(Some(on_a), DcsWrite::Failsafe([].into()), soon())
+        .await
+        .unwrap();
+    assert_ne!(renew_time(), before);
+    renewed(&a, on_a, "the lock is still held").await;
+}
+
+#[actix_rt::test]
+#[ignore = "make test SUITE=stores"]
 async fn an_expired_lock_can_be_renewed_until_another_member_takes_it() {
     let store = KubernetesStore::shared(CONFIG_MAPS);
     let (a, command) = (store.client("a"), || store.client(""));
