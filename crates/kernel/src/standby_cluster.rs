@@ -71,7 +71,9 @@ pub fn follow_remote(view: &View, running: &RunningServer, now: Instant) -> Verd
 
 /// Before its promotion, a standby detaches from any upstream that may still send WAL from the
 /// other cluster, directly or through another member. That WAL could be on a newer timeline than
-/// the reserved one. In an ordinary failover the upstream is gone, so nothing needs to be done.
+/// the reserved one. In an ordinary failover or switchover the upstream is the former primary, so
+/// nothing needs to be done. Any other upstream is left even if it sends nothing at present, because
+/// the WAL receiver may reconnect during the promotion.
 pub fn leave(view: &View, running: &RunningServer, now: Instant) -> Option<Verdict> {
     let Some(upstream) = &running.upstream else {
         return running
@@ -79,10 +81,8 @@ pub fn leave(view: &View, running: &RunningServer, now: Instant) -> Option<Verdi
             .then(|| Verdict::hold(Reason::LeavingRemotePrimary).after_observation());
     };
     let harmless = !view.history.was_standby_cluster()
-        && match view.peers.role_at(upstream) {
-            None => false,
-            Some(role) => role == Some(Role::Primary) || !running.streaming,
-        };
+        && (view.peers.role_at(upstream) == Some(Some(Role::Primary))
+            || (view.peers.was_primary_at(upstream) && !running.streaming));
     let leave = Operation::Follow { upstream: None };
     (!harmless).then(|| {
         start_unless_failing(view, now, leave, Reason::LeavingRemotePrimary).after_observation()

@@ -93,6 +93,35 @@ fn removing_the_standby_cluster_section_promotes_the_standby_leader() {
     check(left(false), "Write ReserveTimeline", "ReservingTimeline");
 }
 
+/// This agent has never seen the `standby_cluster` section, as after a restart.
+#[test]
+fn a_disconnected_upstream_is_left_before_promotion_unless_it_is_the_former_primary() {
+    let upstream_published = |states: &[(Role, u32)]| {
+        let mut case = replica().locked().with_server(|s| s.streaming = false);
+        let upstream = case.cluster.members.get_mut(&"b".into()).unwrap();
+        for (role, timeline) in states {
+            (upstream.doc.role, upstream.doc.timeline) = (Some(*role), Some(Timeline(*timeline)));
+            case.view.peers.member_read(upstream, case.now.mono);
+        }
+        case
+    };
+    let (primary, standby) = ((Role::Primary, 1), (Role::Replica, 1));
+    let standby_leader = (Role::StandbyLeader, 1);
+    for states in [
+        &[standby_leader][..],
+        &[standby],
+        &[primary, standby_leader, standby],
+        &[primary, (Role::Replica, 7)],
+    ] {
+        let case = upstream_published(states);
+        check(case, "Start Follow", "LeavingRemotePrimary");
+    }
+    for states in [&[primary][..], &[primary, standby]] {
+        let case = upstream_published(states);
+        check(case, "Write ReserveTimeline", "ReservingTimeline");
+    }
+}
+
 #[test]
 fn a_primary_shuts_down_cleanly_publishes_its_final_position_and_keeps_the_lock() {
     check(standby(primary()), "Stop Fast", "DemotingToStandbyCluster");

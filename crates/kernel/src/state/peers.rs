@@ -5,7 +5,7 @@
 
 use alloc::collections::BTreeMap;
 use alloc::{string::String, vec::Vec};
-use pgherd_types::{Instant, Member, MemberName, PeerReport, Role};
+use pgherd_types::{Instant, Member, MemberName, PeerReport, Role, Timeline};
 
 /// The result of one round of peer probes.
 #[derive(Clone, PartialEq, Debug)]
@@ -19,6 +19,8 @@ pub struct PeerRound {
 struct Peer {
     api_url: Option<String>,
     server: Option<((String, u16), Option<Role>)>,
+    /// The timeline on which the member was the primary, until it may have WAL from elsewhere.
+    primary_on: Option<Timeline>,
     seen_at: Instant,
 }
 
@@ -65,9 +67,23 @@ impl Peers {
         Some(*role)
     }
 
+    /// Was the server at this address a primary, with no sign of a later timeline since?
+    pub fn was_primary_at(&self, endpoint: &(String, u16)) -> bool {
+        let is_at = |peer: &&Peer| peer.server.as_ref().is_some_and(|(at, _)| at == endpoint);
+        let peer = self.known.values().find(is_at);
+        peer.is_some_and(|peer| peer.primary_on.is_some())
+    }
+
     pub fn member_read(&mut self, member: &Member, now: Instant) {
         let peer = self.known.entry(member.name.clone()).or_default();
         peer.seen_at = now;
+        peer.primary_on = match member.doc.role {
+            Some(Role::Primary) => member.doc.timeline.or(peer.primary_on),
+            Some(Role::StandbyLeader) => None,
+            _ => peer
+                .primary_on
+                .filter(|on| member.doc.timeline <= Some(*on)),
+        };
         if let Some(api_url) = &member.doc.api_url {
             peer.api_url = Some(api_url.clone());
         }
