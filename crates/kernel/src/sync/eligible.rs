@@ -126,6 +126,7 @@ fn awaits_replacement(view: &SyncView, chosen: &SyncNames, row: &StandbyRow) -> 
 }
 
 /// Is the member configured to cascade, directly or indirectly, from another connected standby?
+/// A source that is stopped or gone ends the chain, because its standbys fall back to the leader.
 fn cascades(view: &SyncView, member: &SyncMember) -> bool {
     let mut member = member;
     // The bound guards against cycles.
@@ -140,8 +141,10 @@ fn cascades(view: &SyncView, member: &SyncMember) -> bool {
         let Some(next) = view.members.get(source) else {
             return false;
         };
-        if next.presence != Presence::NotRunning && view.rows.iter().any(|row| row.name == *source)
-        {
+        if matches!(next.presence, Presence::NotRunning | Presence::Gone) {
+            return false;
+        }
+        if view.rows.iter().any(|row| row.name == *source) {
             return true;
         }
         member = next;

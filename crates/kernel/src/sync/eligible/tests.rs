@@ -189,6 +189,22 @@ fn cascading_standbys_are_excluded() {
 }
 
 #[test]
+fn a_standby_that_bypasses_its_stopped_source_is_eligible() {
+    for presence in [Presence::NotRunning, Presence::Gone] {
+        let bypassed = with(two(SyncMode::On), |v| {
+            let source = SyncMember {
+                presence,
+                replicate_from: Some("b".into()),
+                ..SyncMember::default()
+            };
+            v.members.insert("d".into(), source);
+            member(v, "c").replicate_from = Some("d".into());
+        });
+        assert_eq!(ranked(&bypassed), "b,c", "{presence:?}");
+    }
+}
+
+#[test]
 fn ranking_order() {
     let rows = [
         row("b", 900, SyncState::Async),
