@@ -30,6 +30,8 @@ const CHECKPOINT_MS: u64 = 15;
 /// Duration of the search for the end of WAL on a former primary. A health check reports the result
 /// immediately afterwards.
 const WAL_END_SEARCH_MS: u64 = 20;
+/// The monitor's interval while PostgreSQL rejects its connection.
+const REFUSED_POLL_MS: u64 = 1_000;
 
 /// A peer's response to a status probe.
 #[derive(Debug)]
@@ -497,6 +499,7 @@ impl World {
             && let Server::Running(running) = state.server
         {
             state.server = Postgres::without_login(running);
+            self.poll_refusing_server(n);
         }
         if let Server::Running(running) = &mut state.server {
             running.forked_at = self.forked_at(n);
@@ -511,6 +514,20 @@ impl World {
             self.push(self.now + WAL_END_SEARCH_MS, Ev::Observe { n, inc });
         }
         self.turn(n, Some(Observation::Postgres(Arc::new(state))));
+    }
+
+    /// The real monitor does not wait for `loop_wait` to retry a rejected connection. The time that
+    /// S5 allows a leader to notice a foreign WAL receiver depends on that.
+    fn poll_refusing_server(&mut self, n: usize) {
+        let every = self.ms(self.setup.settings.loop_wait);
+        let (now, inc) = (self.now, self.nodes[n].inc);
+        let at = now + every.min(REFUSED_POLL_MS);
+        if let Some(agent) = self.nodes[n].agent.as_mut()
+            && agent.refused_poll_at <= now
+        {
+            agent.refused_poll_at = at;
+            self.push(at, Ev::Observe { n, inc });
+        }
     }
 
     // ---- Fencing: the fence thread and the guard process share one clock and one order ----

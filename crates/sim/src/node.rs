@@ -98,6 +98,8 @@ pub struct Agent {
     pub alarm_queued: u64,
     /// The sync manager is busy until this time.
     pub sync_busy_until: u64,
+    /// When the monitor retries a connection that PostgreSQL has rejected.
+    pub refused_poll_at: u64,
     /// Probes in progress.
     pub rounds: Vec<Round>,
     /// The round of failsafe requests in progress.
@@ -142,6 +144,7 @@ impl Agent {
             alarm_at: u64::MAX,
             alarm_queued: u64::MAX,
             sync_busy_until: 0,
+            refused_poll_at: 0,
             rounds: Vec::new(),
             failsafe_round: None,
             early: Vec::new(),

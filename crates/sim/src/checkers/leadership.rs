@@ -9,7 +9,7 @@ use crate::node::PeerAccess;
 use crate::postgres::Proc;
 use crate::store::Store;
 use crate::world::World;
-use pgherd_types::{Initialize, SyncMode, SyncName};
+use pgherd_types::{Initialize, Role, SyncMode, SyncName};
 
 /// How long the leader lock may be free: the election backoff of 4 s, and one probe that times out
 /// after 2 s.
@@ -90,8 +90,7 @@ impl World {
         let runs = runs && node.pg.refuses_until <= now;
         let acts =
             node.up && node.paused_until <= now && node.operator_slow == 0 && agent.op.is_none();
-        // The simulator polls a server that was unresponsive or rejected the connection only once
-        // per `loop_wait`.
+        // The simulator polls a server that was unresponsive only once per `loop_wait`.
         let sees_it = view
             .postgres
             .get()
@@ -132,7 +131,7 @@ impl World {
     }
 
     /// On Kubernetes a member key can outlast the leader lock. If the holder's responses are
-    /// unusable, node `n` has to believe that key until it expires.
+    /// unusable, node `n` has to believe a key that shows a primary until it expires.
     fn sees_unverifiable_holder(&self, n: usize) -> bool {
         let holder = self.etcd.leader().map(|holder| &self.nodes[holder]);
         let agent = self.nodes[n].agent.as_ref();
@@ -140,7 +139,10 @@ impl World {
         holder.zip(cluster).is_some_and(|(holder, cluster)| {
             self.setup.store == Store::Kubernetes
                 && holder.peer_access != PeerAccess::Normal
-                && cluster.members.contains_key(&holder.me.name)
+                && cluster
+                    .members
+                    .get(&holder.me.name)
+                    .is_some_and(|it| it.doc.role == Some(Role::Primary))
         })
     }
 
