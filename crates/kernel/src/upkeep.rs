@@ -390,11 +390,11 @@ impl<'v> UpkeepPlanner<'v> {
         if !serves_as_leader || !view.leads(self.now) {
             return;
         }
+        if !serving.in_recovery {
+            // A standby leader needs no failsafe acknowledgements.
+            self.poll_members(cluster);
+        }
         if view.dcs_lost_since.is_some() {
-            if !serving.in_recovery {
-                // A standby leader needs no failsafe acknowledgements.
-                self.poll_members(cluster);
-            }
             return;
         }
         if !serving.in_recovery {
@@ -454,7 +454,7 @@ impl<'v> UpkeepPlanner<'v> {
 
     /// Requests failsafe acknowledgements during a DCS outage.
     fn poll_members(&mut self, cluster: &Cluster) {
-        let Some((due, members)) = failsafe::question(self.view, cluster) else {
+        let Some((due, members)) = failsafe::question(self.view, cluster, self.now) else {
             return;
         };
         if self.now < due {

@@ -66,16 +66,18 @@ pub fn members(view: &View, now: Instant) -> Topology {
 
 /// During a DCS outage: when the next round is due, and which members it includes. Rounds are
 /// frequent enough that a failed one can be retried before the fence deadline.
-pub fn question(view: &View, cluster: &Cluster) -> Option<(Instant, Topology)> {
-    let lost_since = view
-        .dcs_lost_since
-        .filter(|_| view.settings.failsafe_mode && !view.settings.pause)?;
+pub fn question(view: &View, cluster: &Cluster, now: Instant) -> Option<(Instant, Topology)> {
+    let lost_since = [view.dcs_lost_since, unrenewed_since(view, now)]
+        .into_iter()
+        .flatten()
+        .min();
+    let lost_since = lost_since.filter(|_| view.settings.failsafe_mode && !view.settings.pause)?;
     let members = topology(view, cluster).filter(|members| members.contains_key(&view.me.name))?;
     let usable = view.lease.usable()?;
     let due = match &view.requests.failsafe {
         Some(request) if request.at >= lost_since => match request.response {
             None => request.at + FAILSAFE_ACK_TIMEOUT + RESPONSE_GRACE,
-            Some((_, true)) => request.at + (usable * 2 / 5).min(view.settings.loop_wait),
+            Some((_, true)) => request.at + view.lease.renewal_interval(view.settings.loop_wait)?,
             Some((at, false)) => at + FAILSAFE_RETRY_INTERVAL,
         },
         _ => {
@@ -86,6 +88,15 @@ pub fn question(view: &View, cluster: &Cluster) -> Option<(Instant, Topology)> {
         }
     };
     Some((due, members))
+}
+
+/// Since when the lock should have been renewed. An overloaded DCS may serve some reads and no
+/// renewal, which is an outage, too. A leader that gives up the lock on purpose has none.
+fn unrenewed_since(view: &View, now: Instant) -> Option<Instant> {
+    let due =
+        view.lease.leader?.grant.sent_at + view.lease.renewal_interval(view.settings.loop_wait)?;
+    let keeps_lock = !view.disks.lets_lease_expire && view.leadership.releasing().is_none();
+    (due <= now && keeps_lock).then_some(due)
 }
 
 /// Every member that the DCS may currently allow to stand for election: the union of the key as
@@ -188,6 +199,20 @@ mod tests {
             response(round, Instant::from_millis(ms), refused),
             at(ms + 100),
         );
+    }
+
+    #[test]
+    fn reads_that_succeed_do_not_postpone_the_round_if_no_renewal_does() {
+        let (mut view, _) = without_dcs();
+        let cluster = view.cluster.get().unwrap().clone();
+        let read_at = at(78_000).mono;
+        view.apply(Observation::Cluster { cluster, read_at }, at(78_000));
+        assert_eq!(view.dcs_lost_since, None);
+        view.disks.lets_lease_expire = true;
+        assert_eq!(decide(&view, at(78_000)).upkeep.failsafe, None);
+        view.disks.lets_lease_expire = false;
+        asked(&mut view, 78_000, vec![]);
+        assert!(view.leads(at(100_000).mono));
     }
 
     #[test]
@@ -382,7 +407,7 @@ mod tests {
                         response,
                     },
                 );
-                let asked = super::question(&view, &cluster)
+                let asked = super::question(&view, &cluster, Instant::default())
                     .map(|(_, members)| members.into_keys().collect::<Vec<_>>());
                 asked.map(|names| names.iter().map(|name| name.as_str()).collect::<String>())
             };

@@ -187,6 +187,10 @@ impl LeaseView {
         let grant = self.leader.map(|proof| proof.grant).or(self.current)?;
         Some(Duration::from_millis(grant.ttl_ms).saturating_sub(self.margin(&grant)))
     }
+    /// The interval between renewals of the leader lock.
+    pub fn renewal_interval(&self, loop_wait: Duration) -> Option<Duration> {
+        Some(loop_wait.min(self.usable()? * 2 / 5))
+    }
     /// When the next renewal is due: early enough for two more attempts before the deadline, and
     /// after `loop_wait` at the latest.
     pub fn renewal_due_at(&self, loop_wait: Duration) -> Option<Instant> {
