@@ -95,6 +95,7 @@ fn prepare_and_serve(source: Source, settings: NodeSettings) -> Result<(), Strin
     let postgres = with_cached_dynamic_config(options::postgres(&settings));
     let bootstrap_dcs = postgres.bootstrap_dcs.clone();
     let server = Postgres::open(postgres).map_err(|e| e.to_string())?;
+    let upgrade = pgherd_postgres::recover_upgrade(&server).map_err(|e| e.to_string())?;
     let status = Arc::new(ArcSwap::from_pointee(initial_status(&settings, &store)));
     let watch = Watch {
         watchdog: Watchdog::new(settings.watchdog.clone()),
@@ -118,7 +119,10 @@ fn prepare_and_serve(source: Source, settings: NodeSettings) -> Result<(), Strin
     let managed_store = store::open(&settings, &dcs, status.clone())?;
     let server = Arc::new(server);
     let parts = NodeParts {
-        me: options::me(&settings, certificates.fingerprint()),
+        me: pgherd_kernel::Me {
+            upgrade,
+            ..options::me(&settings, certificates.fingerprint())
+        },
         scope: settings.scope.clone(),
         dcs,
         postgres: server.clone(),
@@ -338,6 +342,8 @@ fn api_requests(
         failover: Some(requests.failover),
         cancel_switchover: Some(requests.cancel_switchover),
         paused: Some(requests.paused),
+        cluster_operation: Some(requests.cluster_operation),
+        bundle: Some(requests.bundle),
         config: Some(requests.config),
         node_request: requests.node_request,
         failsafe: requests.failsafe,

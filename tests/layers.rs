@@ -18,6 +18,7 @@ const FOLDERS: &[(&str, &[&str])] = &[
             "report",
             "poolers",
             "fencing",
+            "cluster_operation",
             "operator",
             "replica",
             "leader",
@@ -38,6 +39,7 @@ const FOLDERS: &[(&str, &[&str])] = &[
             "observe",
             "slots",
             "operations",
+            "upgrade",
         ],
     ),
     (

@@ -2,12 +2,13 @@
 //! the current state in the DCS and the members' responses, writes the key that triggers the
 //! change, and waits for the result. It makes no decisions: the leader and the candidates act on
 //! the key. `failover` (with `await_leader`) handles switchover and failover, `config` (with
-//! `merge`) the dynamic configuration.
+//! `merge`) the dynamic configuration, and `operation` rolling restarts and major upgrades.
 
 mod await_leader;
 mod config;
 mod failover;
 mod merge;
+mod operation;
 
 use crate::mailbox::{self, MAILBOX_CAPACITY};
 use crate::peer_client::{PeerClient, SharedPeers};
@@ -15,9 +16,10 @@ use actix::prelude::*;
 use arc_swap::ArcSwap;
 use pgherd_clock::boottime;
 use pgherd_config::DynamicConfig;
-use pgherd_postgres::PostgresOptions;
+use pgherd_postgres::{Postgres, PostgresOptions, open_bundle};
 use pgherd_protocol::cluster_requests::{
-    QueryPaused, Reply, RequestCancelSwitchover, RequestConfig, RequestFailover,
+    OpenBundle, QueryPaused, Reply, RequestCancelSwitchover, RequestClusterOperation,
+    RequestConfig, RequestFailover,
 };
 use pgherd_protocol::dcs_watcher::{DcsCommand, FreshCluster};
 use pgherd_types::{Cluster, DcsError, DcsWrite, Instant, NodeStatus, Settings};
@@ -41,6 +43,8 @@ pub struct ClusterRequests {
     access: Rc<Access>,
     /// Locates the `postgres` binary that validates parameters.
     binaries: Option<Arc<PostgresOptions>>,
+    /// Has the bundle of a major upgrade.
+    server: Option<Arc<Postgres>>,
 }
 
 impl ClusterRequests {
@@ -55,12 +59,18 @@ impl ClusterRequests {
                 permits,
             }),
             binaries: None,
+            server: None,
         }
     }
 
     /// Has these PostgreSQL binaries validate the parameters of a configuration change.
     pub fn with_binaries(mut self, options: PostgresOptions) -> Self {
         self.binaries = Some(Arc::new(options));
+        self
+    }
+
+    pub fn with_bundle_of(mut self, server: Arc<Postgres>) -> Self {
+        self.server = Some(server);
         self
     }
 }
@@ -105,6 +115,23 @@ impl Handler<RequestConfig> for ClusterRequests {
                 .limited(config::perform(&access, binaries, request))
                 .await
         })
+    }
+}
+
+impl Handler<RequestClusterOperation> for ClusterRequests {
+    type Result = ResponseFuture<Reply>;
+    fn handle(&mut self, request: RequestClusterOperation, _: &mut Self::Context) -> Self::Result {
+        let access = self.access.clone();
+        Box::pin(async move { access.limited(operation::perform(&access, request.0)).await })
+    }
+}
+
+impl Handler<OpenBundle> for ClusterRequests {
+    type Result = ResponseFuture<Option<std::fs::File>>;
+    fn handle(&mut self, OpenBundle { proof }: OpenBundle, _: &mut Self::Context) -> Self::Result {
+        let server = self.server.clone();
+        let open = move || open_bundle(&*server?, &proof);
+        Box::pin(async move { tokio::task::spawn_blocking(open).await.ok()? })
     }
 }
 

@@ -6,7 +6,9 @@
 mod closing;
 mod config_lane;
 mod perform;
+mod upgrade;
 
+use crate::peer_client::SharedPeers;
 use actix::prelude::*;
 use config_lane::ConfigLane;
 use perform::perform;
@@ -14,11 +16,14 @@ use pgherd_postgres::{
     GuardedUntil, Observer, OperationControl, Postgres, RoleCheck, StopPreparation, WatchdogGate,
 };
 use pgherd_protocol::callbacks::Reloaded;
-use pgherd_protocol::coordinator::{OperationFinished, PostgresObserved, PostgresPromoted};
+use pgherd_protocol::coordinator::{
+    OperationFinished, PostgresObserved, PostgresPromoted, UpgradeRecorded,
+};
 use pgherd_protocol::postgres_operator::{Busy, OperatorCommand, StartOperation};
 use pgherd_protocol::responder::Responder;
-use pgherd_types::{Operation, OperationEnd, OperationId, StopMode};
+use pgherd_types::{Operation, OperationEnd, OperationId, StopMode, UpgradeStep};
 use std::sync::Arc;
+use upgrade::UpgradeLinks;
 
 pub struct PostgresOperator {
     server: Arc<Postgres>,
@@ -35,6 +40,7 @@ pub struct PostgresOperator {
     config: ConfigLane,
     stop_preparation: StopPreparation,
     roles: RoleCheck,
+    upgrade: Option<UpgradeLinks>,
 }
 
 struct Running {
@@ -62,6 +68,7 @@ impl PostgresOperator {
             config: ConfigLane::default(),
             stop_preparation: StopPreparation::default(),
             roles: RoleCheck::default(),
+            upgrade: None,
         }
     }
 
@@ -86,6 +93,18 @@ impl PostgresOperator {
     pub fn report_reloads_to(self, to: Recipient<Reloaded>) -> Self {
         Self {
             reloaded: Some(to),
+            ..self
+        }
+    }
+
+    /// Enables major upgrades, in which a standby downloads from another member.
+    pub fn report_upgrades_to(
+        self,
+        recorded: Recipient<UpgradeRecorded>,
+        peers: SharedPeers,
+    ) -> Self {
+        Self {
+            upgrade: Some(UpgradeLinks { recorded, peers }),
             ..self
         }
     }
@@ -163,11 +182,38 @@ impl PostgresOperator {
             self.finished.clone(),
             self.promoted.clone(),
         );
+        let upgrade = self
+            .upgrade
+            .clone()
+            .filter(|_| matches!(operation, Operation::Upgrade(_)));
         let work = async move {
             let server = observer.server();
             closing::open(server).await;
-            let end = on_own_thread(server.clone(), operation, preparation, control.clone());
+            let end = async {
+                if let (
+                    Operation::Upgrade(UpgradeStep::Link {
+                        source, converted, ..
+                    }),
+                    Some(links),
+                ) = (&operation, &upgrade)
+                    && let Err(cause) = links.download(server, source, converted, &control).await
+                {
+                    return OperationEnd::Failed(format!(
+                        "could not download the bundle from {}: {cause}",
+                        source.0
+                    ));
+                }
+                let (server, control) = (server.clone(), control.clone());
+                let description = operation.description();
+                on_own_thread(description, async move || {
+                    perform(&server, &operation, preparation, &control).await
+                })
+                .await
+            };
             let end = wait_for_end(end, &control, &observer, &observed, promoted).await;
+            if let Some(links) = &upgrade {
+                links.report(server).await;
+            }
             let observation = observer.observe().await;
             // These messages wait for a free place in the mailbox, because the coordinator needs
             // the second one.
@@ -226,10 +272,8 @@ async fn wait_for_end(
 }
 
 async fn on_own_thread(
-    server: Arc<Postgres>,
-    operation: Operation,
-    preparation: StopPreparation,
-    control: Arc<OperationControl>,
+    description: &'static str,
+    work: impl AsyncFnOnce() -> OperationEnd + Send + 'static,
 ) -> OperationEnd {
     let (done, end) = tokio::sync::oneshot::channel();
     let work = move || {
@@ -237,11 +281,8 @@ async fn on_own_thread(
             .enable_all()
             .build();
         let end = match runtime {
-            Ok(runtime) => runtime.block_on(perform(&server, &operation, preparation, &control)),
-            Err(e) => OperationEnd::Failed(format!(
-                "{} could not be started: {e}",
-                operation.description()
-            )),
+            Ok(runtime) => runtime.block_on(work()),
+            Err(e) => OperationEnd::Failed(format!("{description} could not be started: {e}")),
         };
         let _ = done.send(end);
     };
@@ -301,6 +342,9 @@ impl Handler<OperatorCommand> for PostgresOperator {
                 self.request_trial(prepare, responder, ctx)
             }
             OperatorCommand::PrepareStop(responder) => self.prepare_stop(responder, ctx),
+            OperatorCommand::RunUpgradeTask(task, responder) => {
+                self.run_upgrade_task(task, responder)
+            }
             OperatorCommand::ConnectToUpstream => {
                 let server = self.server.clone();
                 tokio::task::spawn_blocking(move || server.connect_to_upstream());

@@ -50,7 +50,8 @@ use pgherd_pgbouncer::PgbouncerOptions;
 use pgherd_postgres::{Observer, Postgres};
 use pgherd_protocol::callbacks::FinishCallbacks;
 use pgherd_protocol::cluster_requests::{
-    QueryPaused, RequestCancelSwitchover, RequestConfig, RequestFailover,
+    OpenBundle, QueryPaused, RequestCancelSwitchover, RequestClusterOperation, RequestConfig,
+    RequestFailover,
 };
 use pgherd_protocol::coordinator::{
     CertificatesChanged, LocalChanged, ObserveNow, PoolersChanged, RequestFailsafe,
@@ -129,6 +130,8 @@ pub struct NodeRequests {
     /// Queries whether maintenance mode is on.
     pub paused: Recipient<QueryPaused>,
     pub config: Recipient<RequestConfig>,
+    pub cluster_operation: Recipient<RequestClusterOperation>,
+    pub bundle: Recipient<OpenBundle>,
     /// Requests an observation of PostgreSQL.
     pub observe: Recipient<ObserveNow>,
     /// Restart and reinitialize.
@@ -169,9 +172,11 @@ pub fn start(parts: NodeParts) -> RunningNode {
     let (dcs_access, status) = (SharedDcs::default(), parts.status.clone());
     let shared_dcs = dcs_access.clone();
     let peers = parts.peers.clone();
-    let binaries = parts.postgres.options().clone();
+    let (binaries, server) = (parts.postgres.options().clone(), parts.postgres.clone());
     let cluster_requests = ClusterRequests::start_in_arbiter(&dcs_thread, move |_| {
-        ClusterRequests::new(status, shared_dcs, peers).with_binaries(binaries)
+        ClusterRequests::new(status, shared_dcs, peers)
+            .with_binaries(binaries)
+            .with_bundle_of(server)
     });
     let peers = parts.peers.clone();
     let surveyor = MemberSurveyor::start_in_arbiter(&dcs_thread, |_| MemberSurveyor::new(peers));
@@ -256,6 +261,8 @@ pub fn start(parts: NodeParts) -> RunningNode {
         failover: cluster_requests.clone().recipient(),
         cancel_switchover: cluster_requests.clone().recipient(),
         paused: cluster_requests.clone().recipient(),
+        cluster_operation: cluster_requests.clone().recipient(),
+        bundle: cluster_requests.clone().recipient(),
         config: cluster_requests.recipient(),
         observe: coordinator.clone().recipient(),
         explain: coordinator.clone().recipient(),
@@ -354,6 +361,7 @@ fn links(
         coordinator.clone().recipient(),
         coordinator.clone().recipient(),
     );
+    let (recorded, peers) = (coordinator.clone().recipient(), parts.peers.clone());
     let (promoted, sync_aligned) = (coordinator.clone().recipient(), coordinator.recipient());
     let observer = Arc::new(Observer::new(server()));
     let (one, two, three, four) = (observer.clone(), observer, server(), server());
@@ -371,6 +379,7 @@ fn links(
             .watched_by(watchdog)
             .report_promotions_to(promoted)
             .report_reloads_to(reloaded)
+            .report_upgrades_to(recorded, peers)
     });
     // Fails only if the node is already shutting down.
     let _ = operator_known.send(operator.clone().recipient());

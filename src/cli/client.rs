@@ -40,6 +40,8 @@ pub enum ClientCommand {
     Failover(ClusterArguments<switchover::FailoverArguments>),
     /// Restart PostgreSQL on cluster members, one at a time and the leader last.
     Restart(ClusterArguments<restart::RestartArguments>),
+    /// Upgrade the cluster to another major version of PostgreSQL.
+    Upgrade(ClusterArguments<super::upgrade::UpgradeArguments>),
     /// Reload the configuration of cluster members.
     Reload(ClusterArguments<reload::ReloadArguments>),
     /// Reinitialize replicas: discard the data directory and clone it again.
@@ -86,6 +88,7 @@ impl ClientCommand {
             Self::Switchover(arguments) => &arguments.connection,
             Self::Failover(arguments) => &arguments.connection,
             Self::Restart(arguments) => &arguments.connection,
+            Self::Upgrade(arguments) => &arguments.connection,
             Self::Reload(arguments) => &arguments.connection,
             Self::Reinit(arguments) => &arguments.connection,
             Self::Pause(arguments) | Self::Resume(arguments) => &arguments.connection,
@@ -114,6 +117,7 @@ impl ClientCommand {
             Self::Switchover(arguments) => switchover::switchover(session, &arguments.own).await,
             Self::Failover(arguments) => switchover::failover(session, &arguments.own).await,
             Self::Restart(arguments) => restart::restart(session, &arguments.own).await,
+            Self::Upgrade(arguments) => super::upgrade::upgrade(session, &arguments.own).await,
             Self::Reload(arguments) => reload::reload(session, &arguments.own).await,
             Self::Reinit(arguments) => reinit::reinit(session, &arguments.own).await,
             Self::Pause(arguments) => pause::pause(session, &arguments.own).await,

@@ -2,6 +2,7 @@
 
 pub mod check;
 pub mod client;
+pub mod cluster_operation;
 pub mod colour;
 pub mod config_change;
 pub mod config_file;
@@ -33,6 +34,7 @@ pub mod reload;
 pub mod remove;
 pub mod rest;
 pub mod restart;
+pub mod rolling_restart;
 pub mod run;
 pub mod schedule;
 pub mod selection;
@@ -45,6 +47,7 @@ pub mod switchover;
 pub mod table;
 #[cfg(test)]
 mod tests;
+pub mod upgrade;
 pub mod version;
 pub mod witness;
 pub mod yaml_text;

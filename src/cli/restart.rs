@@ -1,9 +1,10 @@
-//! `restart`: restarts PostgreSQL on members, immediately or at a scheduled time. This is a rolling
-//! restart with the leader last.
+//! `restart`: restarts PostgreSQL on members, immediately or at a scheduled time, with the leader
+//! last. With `--rolling`, the cluster does that itself (`rolling_restart`).
 
 use super::console::{Outcome, Stop, Verdict};
 use super::flush::flush_restart;
 use super::rest::{Request, RequestError};
+use super::rolling_restart;
 use super::schedule::{self, Moment};
 use super::selection::{RoleFilter, confirm, names, select};
 use super::session::{Session, paused, settings_of};
@@ -42,6 +43,13 @@ pub struct RestartArguments {
     /// Time allowed for PostgreSQL to start, in seconds or with a unit.
     #[arg(long, value_name = "TIME")]
     timeout: Option<String>,
+    /// Let the cluster restart all members: standbys one at a time, then the primary through a
+    /// switchover. It continues if this command exits.
+    #[arg(long, conflicts_with_all = ["members", "role", "any", "scheduled", "pg_version", "timeout"])]
+    rolling: bool,
+    /// End the rolling restart after the current member.
+    #[arg(long, requires = "rolling", conflicts_with = "pending")]
+    abort: bool,
     /// Do not prompt for confirmation.
     #[arg(long)]
     force: bool,
@@ -58,7 +66,13 @@ const CONDITIONS_NOT_MET: &str = "restart conditions are not satisfied";
 pub async fn restart(session: &Session<'_>, arguments: &RestartArguments) -> Outcome {
     let (scope, force) = (&arguments.cluster, arguments.force);
     let cluster = session.cluster(scope).await?;
+    if arguments.abort {
+        return rolling_restart::abort(session, &cluster).await;
+    }
     session.print_members(scope, &cluster)?;
+    if arguments.rolling {
+        return rolling_restart::run(session, scope, &cluster, arguments.pending, force).await;
+    }
     let role_name = format!("'{}'", arguments.role);
     let mut members = select(
         scope,

@@ -10,7 +10,7 @@ use super::server_files::{self, ServerFiles};
 use super::{identity, paths};
 use pgherd_actors::wiring::LocalPolicy;
 use pgherd_config::{CallbackCommands, LocalScripts, Overlay, RoleClass, socket_warning};
-use pgherd_postgres::{ReplicaMethod, command_words};
+use pgherd_postgres::{ReplicaMethod, VERSION_PLACEHOLDER, command_words};
 use pgherd_types::CallbackAction;
 use std::collections::BTreeMap;
 use std::path::PathBuf;
@@ -40,6 +40,10 @@ pub struct Postgresql {
     pub state_dir: Option<PathBuf>,
     /// The directory of the PostgreSQL binaries. `None` means to search `PATH`.
     pub bin_dir: Option<PathBuf>,
+    /// Like `bin_dir`, with a placeholder for the major version.
+    pub bin_dir_template: Option<String>,
+    /// The script that prepares the WAL archive after a major upgrade, split into words.
+    pub after_upgrade: Vec<String>,
     /// Names and directories that differ from the defaults.
     pub files: ServerFiles,
     /// The address of a connection pooler in front of the server.
@@ -151,6 +155,8 @@ pub fn read(section: Section) -> Result<Postgresql, SettingsError> {
         data_dir,
         state_dir: paths::read(&section, "state_dir")?,
         bin_dir: paths::read(&section, "bin_dir")?,
+        bin_dir_template: bin_dir_template(&section)?,
+        after_upgrade: command(&section, "after_upgrade")?.unwrap_or_default(),
         files: server_files::read(&section)?,
         proxy_address: proxy_address(&section)?,
         pgpass: pgpass(&section)?,
@@ -283,6 +289,17 @@ fn warn_about_sockets(section: &Section, postgresql: &Postgresql) {
         for (name, value) in overlay.parameters.iter().flatten() {
             check(&format!("parameters_{}", role.suffix()), name, value);
         }
+    }
+}
+
+fn bin_dir_template(section: &Section) -> Result<Option<String>, SettingsError> {
+    let template = paths::read(section, "bin_dir_template")?.map(|it| it.display().to_string());
+    match template {
+        Some(text) if !text.contains(VERSION_PLACEHOLDER) => Err(section.error(
+            "bin_dir_template",
+            format!("must contain {VERSION_PLACEHOLDER}"),
+        )),
+        template => Ok(template),
     }
 }
 

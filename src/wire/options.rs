@@ -35,6 +35,7 @@ pub fn me(settings: &NodeSettings, fingerprint: Option<String>) -> Me {
         predecessor: None,
         early_failover: settings.dcs.capabilities().transactions,
         former_name: None,
+        upgrade: pgherd_types::UpgradeRecord::default(),
         store: StoreDescription::default(),
         replica_ips: settings
             .virtual_ips
@@ -81,6 +82,8 @@ pub fn postgres(settings: &NodeSettings) -> PostgresOptions {
     PostgresOptions {
         state_dir: from.state_dir.clone(),
         bin_dir: from.bin_dir.clone(),
+        bin_dir_template: from.bin_dir_template.clone(),
+        after_upgrade: from.after_upgrade.clone(),
         bin_name: from.files.bin_name.clone(),
         config_dir: from.files.config_dir.clone(),
         config_base_name: from.files.config_base_name.clone(),

@@ -225,6 +225,7 @@ classify! {
             data_dir => "postgresql.data_dir",
             state_dir => "postgresql.state_dir",
             bin_dir => "postgresql.bin_dir",
+            bin_dir_template => "postgresql.bin_dir_template",
             pgpass => "postgresql.pgpass",
             database => "postgresql.database",
         }
@@ -236,7 +237,7 @@ classify! {
         reloadable: {
             superuser, replication, rewind, parameters, pg_hba, pg_ident, recovery_conf, overlays,
             basebackup, create_replica_methods, rewind_options, use_unix_socket,
-            use_unix_socket_repl, krbsrvname, pg_ctl_timeout, scripts,
+            use_unix_socket_repl, krbsrvname, pg_ctl_timeout, scripts, after_upgrade,
         }
     }
 }

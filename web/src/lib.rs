@@ -13,6 +13,7 @@ mod addressee;
 pub mod api_server;
 pub mod auth;
 pub mod cluster;
+mod cluster_operation;
 pub mod connection;
 pub mod events;
 pub mod explain;

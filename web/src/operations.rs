@@ -10,6 +10,7 @@ mod node_requests;
 mod strict_json;
 
 use crate::auth::{Caller, Denied, Members, SharedAccess};
+use crate::cluster_operation;
 use crate::connection::{Client, SharedTls};
 use crate::headers::SharedHeaders;
 use crate::requests::{Requests, SharedRequests, ask};
@@ -19,11 +20,13 @@ use actix_web::http::{Method, StatusCode, header};
 use actix_web::{HttpRequest, web};
 use background::Background;
 use body::Body;
-use pgherd_protocol::cluster_requests::{QueryPaused, RequestCancelSwitchover, RequestConfig};
+use pgherd_protocol::cluster_requests::{
+    QueryPaused, RequestCancelSwitchover, RequestClusterOperation, RequestConfig,
+};
 use pgherd_protocol::coordinator::{FailsafeResponse, RequestFailsafe, RequestNodeOperation};
 use pgherd_protocol::events::{EventFeed, EventInput};
 use pgherd_protocol::node::ReloadRequested;
-use pgherd_types::{Lsn, NodeRequest, NodeRequestResult, NodeStatus};
+use pgherd_types::{Lsn, NodeRequest, NodeRequestResult, NodeStatus, OperationRequest};
 use serde_json::{Value, json};
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -67,6 +70,12 @@ pub enum Operation {
     CancelRestart,
     /// `POST /reinitialize`.
     Reinitialize,
+    /// `POST /rolling-restart`.
+    RollingRestart,
+    /// `DELETE /rolling-restart`.
+    AbortRollingRestart,
+    /// `POST /upgrade`.
+    Upgrade,
     /// `POST /reload`.
     Reload,
     /// `POST /failsafe`.
@@ -92,6 +101,9 @@ impl Operation {
             Self::Restart => "restart",
             Self::CancelRestart => "cancel restart",
             Self::Reinitialize => "reinitialize",
+            Self::RollingRestart => "rolling restart",
+            Self::AbortRollingRestart => "abort rolling restart",
+            Self::Upgrade => "upgrade",
             Self::Reload => "reload",
             Self::Failsafe => "failsafe",
             Self::Reach => "reach",
@@ -129,6 +141,9 @@ pub const ROUTES: &[(&str, &str, Operation)] = &[
     ("POST", "restart", Operation::Restart),
     ("DELETE", "restart", Operation::CancelRestart),
     ("POST", "reinitialize", Operation::Reinitialize),
+    ("POST", "rolling-restart", Operation::RollingRestart),
+    ("DELETE", "rolling-restart", Operation::AbortRollingRestart),
+    ("POST", "upgrade", Operation::Upgrade),
     ("POST", "reload", Operation::Reload),
     ("POST", "failsafe", Operation::Failsafe),
     ("POST", "reach", Operation::Reach),
@@ -224,7 +239,7 @@ fn record(operation: Operation, client: &str, response: &Response, requests: &Sh
     events.send(EventInput::Happened("request", data));
 }
 
-async fn check_access(
+pub(crate) async fn check_access(
     operation: Operation,
     request: &HttpRequest,
     status: &NodeStatus,
@@ -258,7 +273,20 @@ async fn execute(
     requests: &SharedRequests,
 ) -> Result<Response, Response> {
     let now = pgherd_clock::now();
+    let operate = async |request| {
+        let message = RequestClusterOperation(request);
+        let reply = ask(requests, |r| &r.cluster_operation, message, REQUEST_TIMEOUT).await?;
+        Ok(match reply.code {
+            202 => Response::raw_json(StatusCode::ACCEPTED, reply.text),
+            _ => Response::reply(reply),
+        })
+    };
     match operation {
+        Operation::RollingRestart => {
+            operate(cluster_operation::restart_request(&body.or_empty()?)?).await
+        }
+        Operation::AbortRollingRestart => operate(OperationRequest::AbortRestart).await,
+        Operation::Upgrade => operate(cluster_operation::upgrade_request(&body.needed()?)?).await,
         Operation::Switchover | Operation::Failover => {
             let action = if operation == Operation::Failover {
                 "failover"

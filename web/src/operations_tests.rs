@@ -97,6 +97,8 @@ fn serve(access: AccessOptions, failsafe: FailsafeResponse) -> Served {
     .start();
     let requests = Requests {
         store: None,
+        cluster_operation: None,
+        bundle: None,
         failover: Some(all.clone().recipient()),
         cancel_switchover: Some(all.clone().recipient()),
         paused: None,

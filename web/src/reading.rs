@@ -23,6 +23,8 @@ pub enum Reading {
     Events,
     /// Operations that run in the background.
     Operations,
+    Upgrade,
+    RollingRestart,
     OpenApi,
     Page,
 }
@@ -42,6 +44,8 @@ pub const READINGS: &[(&str, Reading)] = &[
     ("store", Reading::Store),
     ("events", Reading::Events),
     ("operations", Reading::Operations),
+    ("upgrade", Reading::Upgrade),
+    ("rolling-restart", Reading::RollingRestart),
     ("openapi.json", Reading::OpenApi),
     ("ui", Reading::Page),
 ];

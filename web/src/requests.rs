@@ -5,7 +5,8 @@ use crate::response::Response;
 use actix::{Message, Recipient};
 use actix_web::http::StatusCode;
 use pgherd_protocol::cluster_requests::{
-    QueryPaused, RequestCancelSwitchover, RequestConfig, RequestFailover,
+    OpenBundle, QueryPaused, RequestCancelSwitchover, RequestClusterOperation, RequestConfig,
+    RequestFailover,
 };
 use pgherd_protocol::coordinator::ObserveNow;
 use pgherd_protocol::coordinator::{
@@ -29,6 +30,10 @@ pub struct Requests {
     pub paused: Option<Recipient<QueryPaused>>,
     /// `PATCH /config`, `PUT /config`.
     pub config: Option<Recipient<RequestConfig>>,
+    /// `/upgrade` and `/rolling-restart`.
+    pub cluster_operation: Option<Recipient<RequestClusterOperation>>,
+    /// `GET /upgrade/bundle`.
+    pub bundle: Option<Recipient<OpenBundle>>,
     /// `/restart` and `/reinitialize`.
     pub node_request: Option<Recipient<RequestNodeOperation>>,
     /// `POST /failsafe`.

@@ -9,7 +9,8 @@ use crate::query::Parameters;
 use crate::reading::Reading;
 use crate::response::Response;
 use crate::{
-    addressee, cluster, events, explain, metrics, openapi, page, probes, status, store, summary,
+    addressee, cluster, cluster_operation, events, explain, metrics, openapi, page, probes, status,
+    store, summary,
 };
 use actix_web::http::{Method, StatusCode};
 use actix_web::{HttpRequest, HttpResponse, web};
@@ -57,6 +58,12 @@ fn respond_to_read(
             Some((cluster, _)) => json_response(StatusCode::OK, &cluster::history(cluster)),
             None => never_read(status),
         },
+        Reading::Upgrade => operation(status, cluster_operation::upgrade_document, "major upgrade"),
+        Reading::RollingRestart => operation(
+            status,
+            cluster_operation::restart_document,
+            "rolling restart",
+        ),
         Reading::Config => config(status),
         Reading::Failsafe => failsafe(status),
         Reading::OpenApi => openapi::response(&status.store),
@@ -96,6 +103,17 @@ fn health_check(
         Verdict::Invalid(cause) => return error(StatusCode::BAD_REQUEST, &cause),
     };
     Response::raw_json(code, status::text(status, now))
+}
+
+fn operation(
+    status: &NodeStatus,
+    document: fn(&pgherd_types::Cluster) -> Option<Value>,
+    kind: &str,
+) -> Response {
+    match &status.cluster {
+        Some((cluster, _)) => cluster_operation::document_response(document(cluster), kind),
+        None => never_read(status),
+    }
 }
 
 /// The dynamic configuration exactly as stored: tools compare checksums of it.
@@ -224,6 +242,9 @@ async fn respond(request: &HttpRequest, payload: web::Payload, state: &State) ->
     let reading = is_reading(request.method()).then(|| Reading::named(segment));
     let response = match reading {
         Some(Reading::Events) => return events::serve(request, payload, state).await,
+        Some(Reading::Upgrade) if request.path() == "/upgrade/bundle" => {
+            return cluster_operation::serve_bundle(request, state).await;
+        }
         Some(Reading::Operations) => {
             state
                 .background

@@ -111,6 +111,7 @@ impl Coordinator {
             Command::CancelOperation(id) => self.operate(OperatorCommand::CancelOperation(id)),
             Command::ObservePostgres => self.observe_postgres(),
             Command::Checkpoint => self.prepare_stop(ctx),
+            Command::RunUpgradeTask(task) => self.run_upgrade_task(task, ctx),
             Command::Reconnect => self.operate(OperatorCommand::ConnectToUpstream),
             Command::AlignSync {
                 round,
@@ -295,6 +296,20 @@ impl Coordinator {
         ctx.spawn(
             wrap_future::<_, Self>(made)
                 .map(|_, coordinator, ctx| coordinator.turn(Observation::Checkpointed, ctx)),
+        );
+    }
+
+    /// Every command of a task has its own time limit.
+    fn run_upgrade_task(&self, task: pgherd_types::UpgradeTask, ctx: &mut Context<Self>) {
+        let request = crate::mailbox::request(&self.links.operator, move |responder| {
+            OperatorCommand::RunUpgradeTask(task, responder)
+        });
+        ctx.spawn(
+            wrap_future::<_, Self>(request).map(|response, coordinator, ctx| {
+                let result = response
+                    .unwrap_or_else(|_| Err("the PostgreSQL operator did not respond".to_owned()));
+                coordinator.turn(Observation::UpgradeTaskFinished(result), ctx);
+            }),
         );
     }
 

@@ -2,8 +2,8 @@
 
 use pgherd_postgres::{
     OperationControl, Outcome, Postgres, StopPreparation, bootstrap, clone_by_basebackup,
-    clone_from, copy_slots, follow, pre_promote, promote, restore, rewind, start_primary,
-    start_replica, stop_fast_after, stop_immediately,
+    clone_from, copy_slots, follow, pre_promote, promote, restore, rewind, run_upgrade_step,
+    start_primary, start_replica, stop_fast_after, stop_immediately,
 };
 use pgherd_types::{Operation, OperationEnd, StopMode};
 use std::sync::Arc;
@@ -55,5 +55,6 @@ async fn run(
         Operation::Stop {
             mode: StopMode::Immediate,
         } => stop_immediately(server, control),
+        Operation::Upgrade(step) => run_upgrade_step(server, step, control),
     }
 }

@@ -7,6 +7,7 @@
 mod early;
 mod leader;
 mod settle;
+mod system_change;
 mod txn;
 mod writes;
 

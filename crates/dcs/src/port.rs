@@ -256,6 +256,6 @@ pub trait Dcs {
     fn index_seen(&self) -> ChangeIndex;
 }
 
-fn no_transactions() -> DcsError {
+pub(crate) fn no_transactions() -> DcsError {
     DcsError::Denied("this DCS does not support transactions".to_owned())
 }

@@ -7,6 +7,7 @@ use crate::lifecycle::{adopt, busy, crash_loop, maintenance, recover, shutdown, 
 use crate::operator::restart;
 use crate::replica::{bootstrap, dcs_unreachable, follow, reinitialize, suspend_replication};
 use crate::situation::Situation;
+use crate::state::update::ViewUpdate;
 use crate::steps::release_once;
 use crate::verdict::Verdict;
 use crate::{Decision, Reason, View, standby_cluster, upkeep};
@@ -39,6 +40,8 @@ pub fn decide(view: &View, now: Now) -> Decision {
             suspend_replication::suspend_replication(view, cluster, postgres, at)
         }
         Situation::Paused(cluster, postgres) => maintenance::paused(view, cluster, postgres, now),
+        Situation::Upgrading(verdict) => *verdict,
+        Situation::RollingRestart => restart::begin(view, ViewUpdate::RollingRestartBegun, at),
         Situation::Restart => restart::restart(view, at),
         Situation::ScheduledRestart(restart) => restart::scheduled(view, restart, at),
         Situation::Reinitialize(cluster) => reinitialize::reinitialize(view, cluster, at),

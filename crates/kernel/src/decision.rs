@@ -8,7 +8,7 @@ use alloc::{string::String, vec::Vec};
 use core::time::Duration;
 use pgherd_types::{
     DcsWrite, Instant, LeaseId, MemberName, NodeRequestResult, Operation, OperationId, PeerTarget,
-    RequestId, SlotTarget, StatusKey, SyncApply,
+    RequestId, SlotTarget, StatusKey, SyncApply, UpgradeTask,
 };
 
 /// The single action that concerns this node's role.
@@ -70,6 +70,8 @@ pub struct Upkeep {
     pub failsafe: Option<(u64, BTreeMap<MemberName, String>)>,
     /// Steps of an early failover.
     pub early: Vec<EarlyStep>,
+    /// Work for a major upgrade that runs beside PostgreSQL.
+    pub upgrade_task: Option<UpgradeTask>,
     /// The results of operator requests that have completed.
     pub responses: Vec<(RequestId, NodeRequestResult)>,
 }

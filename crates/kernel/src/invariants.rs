@@ -3,6 +3,7 @@
 //! simulator; in production a safe action replaces the decision.
 
 mod takeover;
+mod upgrade;
 
 use crate::{Action, Decision, LeaderLock, View};
 use alloc::string::String;
@@ -101,6 +102,9 @@ pub fn check(view: &View, decision: &Decision, now: Now) -> Result<(), Breach> {
         {
             return breach("S5", "streaming from a primary that does not hold the lock");
         }
+        if let Err((id, what)) = upgrade::check(view, operation) {
+            return breach(id, what);
+        }
         if view.operation.is_some() {
             return breach("S1", "two operations at a time");
         }
@@ -159,6 +163,7 @@ pub fn check(view: &View, decision: &Decision, now: Now) -> Result<(), Breach> {
                 | DcsWrite::Sync(_)
                 | DcsWrite::DropSync { .. }
                 | DcsWrite::ClearFailover { .. }
+                | DcsWrite::ChangeSystem(_)
         )
     };
     let writes_as_leader = decision.upkeep.writes.iter().any(leader_write)

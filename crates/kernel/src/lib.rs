@@ -44,6 +44,7 @@ macro_rules! planted {
     };
 }
 
+mod cluster_operation;
 mod decide;
 mod decision;
 mod early;
@@ -78,6 +79,7 @@ mod transitions;
 mod upkeep;
 mod verdict;
 
+pub use cluster_operation::request::plan as plan_operation;
 pub use early::EarlyFact;
 pub use election::requirements::{NoCandidate, Obstacle, Received, Requirements, is_synchronous};
 pub use explain::{Candidate, Prediction};

@@ -9,7 +9,7 @@ use core::time::Duration;
 use pgherd_types::{
     Cluster, DcsError, DcsWrite, Disk, Instant, LeaseGrant, LeaseId, Lsn, MemberName, NodeRequest,
     OperationEnd, OperationId, PauseResponse, PeerReport, PoolerSettings, PostgresState, Promotion,
-    RequestId, Settings, SlotReport, Tags,
+    RequestId, Settings, SlotReport, Tags, UpgradeRecord,
 };
 
 #[derive(Clone, Debug)]
@@ -123,6 +123,10 @@ pub enum Observation {
     Disks(Vec<Disk>),
     /// The virtual IP addresses now assigned to this node.
     VirtualIps(Vec<IpAddr>),
+    /// The record of the major upgrade in the state directory, after a step or a task.
+    UpgradeRecorded(UpgradeRecord),
+    /// The result of [`crate::Command::RunUpgradeTask`]. It follows the record.
+    UpgradeTaskFinished(Result<(), String>),
     /// The agent must shut down.
     ShutdownRequested,
 }

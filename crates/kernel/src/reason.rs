@@ -279,6 +279,10 @@ pub enum Reason {
     PostponingPromotion,
     /// This standby is waiting to be removed from the synchronous standbys before it shuts down.
     AwaitingSyncRelease,
+    /// A major upgrade determines what this member does.
+    Upgrading { step: &'static str },
+    /// This standby stays stopped on the old major version until the upgrade is confirmed or reverted.
+    KeptOnOldVersion { version: u32 },
     /// This node cannot be promoted because its replication lag exceeds `maximum_lag_on_failover`.
     LagTooLarge { lag_bytes: u64, limit_bytes: u64 },
     /// This node is acquiring the leader lock.

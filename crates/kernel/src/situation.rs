@@ -1,10 +1,13 @@
 //! Classifies a view into the situation whose rule applies.
 
+use crate::cluster_operation::{rolling_restart, upgrade_member};
 use crate::fencing::resumed;
 use crate::operator::validation;
 use crate::state::operator_requests::PendingRequest;
 use crate::state::view::RunningOperation;
+use crate::verdict::Verdict;
 use crate::{LeaderLock, View};
+use alloc::boxed::Box;
 use alloc::sync::Arc;
 use pgherd_types::{
     Cluster, ControlData, DataDirectory, Initialize, Instant, Now, PostgresState, RunningServer,
@@ -33,6 +36,8 @@ pub enum Situation<'v> {
     Reinitialize(&'v Cluster),
     /// A primary that no agent manages yet.
     Unmanaged(&'v RunningServer),
+    /// A major upgrade determines the next step.
+    Upgrading(Box<Verdict>),
     /// The data directory cannot be used.
     Unusable(&'v str),
     /// The DCS was never read.
@@ -61,6 +66,8 @@ pub enum Situation<'v> {
     Restart,
     /// The scheduled restart is due.
     ScheduledRestart(&'v ScheduledRestart),
+    /// It is this member's turn in a rolling restart.
+    RollingRestart,
     /// PostgreSQL is down.
     Down(&'v Cluster, &'v ControlData),
     /// A postmaster is running but not serving clients.
@@ -127,6 +134,9 @@ impl<'v> Situation<'v> {
         {
             return Self::Reinitialize(cluster);
         }
+        if let Some(verdict) = upgrade_member::verdict(view, now.mono) {
+            return Self::Upgrading(Box::new(verdict));
+        }
         if let (DataDirectory::Unusable(cause), false) = (&postgres.data, view.settings.pause) {
             return Self::Unusable(cause);
         }
@@ -149,6 +159,9 @@ impl<'v> Situation<'v> {
             validation::due(view, now).filter(|_| view.operator.pending().is_none())
         {
             return Self::ScheduledRestart(restart);
+        }
+        if view.operator.pending().is_none() && rolling_restart::is_due(view, now.mono) {
+            return Self::RollingRestart;
         }
         if view.settings.pause {
             return Self::Paused(cluster, postgres);

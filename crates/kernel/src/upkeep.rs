@@ -10,7 +10,7 @@ use crate::state::requests::TrackedRequest;
 use crate::state::update::ViewUpdate;
 use crate::sync::{SyncStep, Waiting, duty, verification};
 use crate::verdict::Verdict;
-use crate::{Action, Upkeep, View, early, poolers, slots};
+use crate::{Action, Upkeep, View, cluster_operation, early, poolers, slots};
 use alloc::boxed::Box;
 use core::time::Duration;
 use pgherd_types::{
@@ -53,6 +53,7 @@ pub fn owed(view: &View, now: Now, verdict: &Verdict) -> (Upkeep, Option<Instant
     }
     owed.slots();
     owed.verify_standbys();
+    owed.cluster_operation(verdict);
     owed.disks();
     if let Some(at) = poolers::ends_at(view, now.mono) {
         owed.wake(at);
@@ -90,6 +91,19 @@ impl<'v> UpkeepPlanner<'v> {
         if let Some(at) = next {
             self.wake(at);
         }
+    }
+
+    fn cluster_operation(&mut self, verdict: &Verdict) {
+        let due = cluster_operation::due(self.view, self.now);
+        let is_idle = verdict.role == Action::Hold;
+        if let Some(write) = due.write.filter(|_| is_idle) {
+            self.write(write);
+        }
+        self.upkeep.upgrade_task = due.task.filter(|_| is_idle);
+        let observed_at = self.view.requests.observe;
+        self.upkeep.observe |= due.observe
+            && observed_at.is_none_or(|at| self.now >= at + cluster_operation::CHECK_INTERVAL);
+        due.next.into_iter().for_each(|at| self.wake(at));
     }
 
     fn responses(&mut self) {
@@ -295,7 +309,12 @@ impl<'v> UpkeepPlanner<'v> {
         };
         let (poolers, next_beat_at) = poolers::published(view, verdict.update.as_ref(), self.now);
         next_beat_at.into_iter().for_each(|at| self.wake(at));
-        let doc = MemberDoc { poolers, ..doc };
+        let operation = cluster_operation::progress(view, self.now);
+        let doc = MemberDoc {
+            poolers,
+            operation,
+            ..doc
+        };
         let own_lease = view.lease.current.map(|grant| grant.lease);
         let mut others_wait = false;
         let is_in_place = cluster
@@ -650,7 +669,10 @@ fn begins_to_stream(view: &View, now: Instant) -> bool {
 /// former primary restarts, only when they see the new leader and its timeline. Such a change is
 /// exempt from the rate limit, which repeated switchovers would otherwise reach.
 fn is_awaited(written: &MemberDoc, doc: &MemberDoc) -> bool {
-    written.role != doc.role || written.timeline != doc.timeline || written.poolers != doc.poolers
+    written.role != doc.role
+        || written.timeline != doc.timeline
+        || written.poolers != doc.poolers
+        || written.operation != doc.operation
 }
 
 #[cfg(test)]

@@ -225,6 +225,8 @@ fn cluster() -> impl Strategy<Value = Cluster> {
                 failover,
                 sync,
             )| Cluster {
+                operation: None,
+                operation_revision: None,
                 status_is_leaders: true,
                 failovers: Vec::new(),
                 index: ChangeIndex(1),

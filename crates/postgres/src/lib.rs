@@ -12,6 +12,7 @@
 //! 7. `observe`: observes the data directory, the processes and the running server
 //! 8. `slots`: manages replication slots
 //! 9. `operations`: one file for each operation that the kernel can request
+//! 10. `upgrade`: the steps of a major upgrade
 
 mod config_files;
 mod data_dir;
@@ -22,6 +23,7 @@ mod server;
 mod settings;
 mod slots;
 mod sql;
+mod upgrade;
 
 pub use config_files::cache_file::cached_dynamic;
 pub use config_files::parameter_validation::{
@@ -63,6 +65,7 @@ pub use server::closed::{
 pub use server::scripts::{ScriptEnd, run_script};
 pub use server::session::SqlError;
 pub use server::state_dir::{StateDir, agent_runs, locate as state_dir_for};
+pub use settings::binaries::{BinaryVersion, VERSION_PLACEHOLDER};
 pub use settings::bootstrap_method::BootstrapMethod;
 pub use settings::libpq_defaults::PasswordSources;
 pub use settings::methods::ReplicaMethod;
@@ -71,3 +74,7 @@ pub use settings::paths::{staging_dir, state_dir, uncreatable_reason};
 pub use settings::server_config::ServerConfig;
 pub use slots::align::align as align_slots;
 pub use sql::conninfo::parse as parse_conninfo;
+pub use upgrade::bundle::{create as create_bundle, open as open_bundle, proof as bundle_proof};
+pub use upgrade::cleanup::recover as recover_upgrade;
+pub use upgrade::record::summary as upgrade_record;
+pub use upgrade::{run_step as run_upgrade_step, run_task as run_upgrade_task};

@@ -2,7 +2,7 @@
 //! the responses are Patroni's.
 
 use actix::Message;
-use pgherd_types::{MemberName, WallTime};
+use pgherd_types::{MemberName, OperationRequest, WallTime};
 use serde_json::{Map, Value};
 
 /// A response to a REST client: HTTP status and body.
@@ -61,4 +61,19 @@ pub enum RequestConfig {
     Patch(Map<String, Value>),
     /// Replaces the configuration.
     Replace(Map<String, Value>),
+}
+
+/// Begins or ends a rolling restart or a major upgrade.
+#[derive(Message, Clone, PartialEq, Eq, Debug)]
+#[rtype(result = "Reply")]
+pub struct RequestClusterOperation(pub OperationRequest);
+
+/// Carries a standby's proof that it knows the replication password.
+pub const BUNDLE_PROOF_HEADER: &str = "X-Pgherd-Bundle-Proof";
+
+/// Opens the bundle of a major upgrade. The result is `None` if there is none, or the proof is wrong.
+#[derive(Message)]
+#[rtype(result = "Option<std::fs::File>")]
+pub struct OpenBundle {
+    pub proof: String,
 }

@@ -44,6 +44,11 @@ pub struct PostgresObserved(pub Arc<PostgresState>);
 #[rtype(result = "()")]
 pub struct PostgresPromoted(pub Promotion);
 
+/// The record of the major upgrade, after a step or a task.
+#[derive(Message, Clone, Debug)]
+#[rtype(result = "()")]
+pub struct UpgradeRecorded(pub pgherd_types::UpgradeRecord);
+
 #[derive(Message, Clone, Debug)]
 #[rtype(result = "()")]
 pub struct OperationFinished {

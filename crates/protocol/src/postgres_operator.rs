@@ -52,6 +52,8 @@ pub enum OperatorCommand {
     /// PostgreSQL is about to be stopped. It runs a checkpoint while clients are still active, to
     /// shorten the shutdown. The response is sent when the checkpoint has completed or failed.
     PrepareStop(Responder<()>),
+    /// Runs beside any operation. The response follows `UpgradeRecorded`.
+    RunUpgradeTask(pgherd_types::UpgradeTask, Responder<Result<(), String>>),
 
     /// The upstream of this standby has just started. The standby reconnects at once instead of
     /// waiting for PostgreSQL's next attempt.

@@ -261,6 +261,7 @@ impl World {
     fn execute(&mut self, n: usize, command: Command) {
         let (now, inc) = (self.now, self.nodes[n].inc);
         match command {
+            Command::RunUpgradeTask(_) => unimplemented!(),
             Command::RenewLease { prove_leader } => self.call(n, Kind::Renew(prove_leader)),
             Command::MoveLease { prove_leader, ttl } => {
                 self.call(n, Kind::Move(prove_leader, self.ms(ttl)))

@@ -43,6 +43,7 @@ impl Digest {
 
     fn command(&mut self, command: &Command) {
         match command {
+            Command::RunUpgradeTask(_) => unimplemented!(),
             Command::RenewLease { prove_leader } => {
                 self.text("renew");
                 self.flag(*prove_leader);
@@ -113,6 +114,7 @@ impl Digest {
     fn operation(&mut self, operation: &Operation) {
         self.text(operation.name());
         match operation {
+            Operation::Upgrade(_) => unimplemented!(),
             Operation::Clone { from, replace, .. } => {
                 self.upstream(from);
                 self.flag(*replace);

@@ -377,6 +377,7 @@ impl Etcd {
         let attached = lease.filter(|l| self.leases.contains_key(&l.as_i64()));
         let cluster = &mut self.cluster;
         let done = match write {
+            DcsWrite::Operation(_) | DcsWrite::ChangeSystem(_) => unimplemented!(),
             DcsWrite::ClaimInitialize if cluster.initialize.is_none() => {
                 let Some(lease) = attached else {
                     return Reply::LeaseGone;
@@ -569,6 +570,7 @@ impl Etcd {
         write: &DcsWrite,
     ) -> bool {
         match write {
+            DcsWrite::Operation(_) | DcsWrite::ChangeSystem(_) => unimplemented!(),
             DcsWrite::ClaimInitialize => {
                 matches!(&cluster.initialize, Some(Initialize::InProgress { lease: l }) if *l == lease)
             }

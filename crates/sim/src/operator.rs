@@ -133,6 +133,7 @@ impl World {
             self.check_promotion_has_lock(n, &operation);
         }
         match operation {
+            Operation::Upgrade(_) => unimplemented!(),
             Operation::Bootstrap => {
                 self.check_directory_is_empty(n);
                 self.op_create(n, id, 1500, 4000);
@@ -340,6 +341,7 @@ impl World {
         let (operation, cancelled) = (op.operation.clone(), op.cancelled);
         let fails = self.random_failure(20);
         match operation {
+            Operation::Upgrade(_) => unimplemented!(),
             Operation::Stop { .. } if cancelled => {}
             _ if cancelled => self.op_ends(n, OperationEnd::Cancelled),
             Operation::Bootstrap
@@ -532,6 +534,7 @@ impl World {
         let operation = op.operation.clone();
         self.trace.count("happened:operation cancelled");
         match operation {
+            Operation::Upgrade(_) => unimplemented!(),
             // Cancellation does not stop the server from starting.
             Operation::StartReplica { .. } => {
                 let inc = self.nodes[n].inc;
@@ -630,6 +633,7 @@ fn kind(end: &OperationEnd) -> &'static str {
 
 fn describe(operation: &Operation) -> String {
     match operation {
+        Operation::Upgrade(_) => unimplemented!(),
         Operation::Bootstrap => "initdb".to_owned(),
         Operation::Clone {
             from,

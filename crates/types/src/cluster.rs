@@ -1,8 +1,8 @@
 //! The cluster state stored in the DCS.
 
 use crate::{
-    ChangeIndex, FailoverKey, FailoverSummary, HistoryRow, LeaseId, Lsn, Member, MemberName,
-    Revision, SyncSeen, SystemId, Timeline, WalPadding,
+    ChangeIndex, ClusterOperation, FailoverKey, FailoverSummary, HistoryRow, LeaseId, Lsn, Member,
+    MemberName, Revision, SyncSeen, SystemId, Timeline, Upgrade, WalPadding,
 };
 use std::collections::BTreeMap;
 
@@ -95,6 +95,10 @@ pub struct Cluster {
     pub sync: SyncSeen,
     /// `failsafe`: the API URL of every member, as last written by a leader.
     pub failsafe: Option<BTreeMap<MemberName, String>>,
+    /// `operation`, a pgherd extension; `None` if absent or invalid.
+    pub operation: Option<ClusterOperation>,
+    /// The revision of that key, even if it is invalid.
+    pub operation_revision: Option<Revision>,
 }
 
 impl Cluster {
@@ -109,6 +113,16 @@ impl Cluster {
         self.leader
             .as_ref()
             .is_some_and(|key| key.lease.is_none() && key.name == *member)
+    }
+    /// The major upgrade that is in progress, or was the last operation.
+    pub fn upgrade(&self) -> Option<&Upgrade> {
+        self.operation.as_ref()?.upgrade()
+    }
+    /// Whether this member stays on the old version in the major upgrade that is in progress.
+    pub fn keeps_on_old_version(&self, member: &MemberName) -> bool {
+        self.upgrade().is_some_and(|it| {
+            !it.check_only && !it.phase.has_ended() && it.kept.as_ref() == Some(member)
+        })
     }
     /// The pending switchover or manual failover request, if any.
     pub fn manual(&self) -> Option<&FailoverKey> {

@@ -8,6 +8,7 @@
 pub mod address;
 pub mod callback;
 pub mod cluster;
+pub mod cluster_operation;
 pub mod counts;
 pub mod dcs_survey;
 pub mod disk;
@@ -37,12 +38,17 @@ pub mod sync;
 pub mod sync_names;
 pub mod tags;
 pub mod timeline;
+pub mod upgrade;
 pub mod virtual_ip;
 pub mod writes;
 
 pub use address::{MEMBER_HEADER, addressee, authority, is_addressee};
 pub use callback::CallbackAction;
 pub use cluster::{Cluster, ConfigKey, Initialize, LeaderKey, StatusKey};
+pub use cluster_operation::{
+    ClusterOperation, Keep, MemberProgress, OperationRequest, Plan, RestartPhase, RestartStep,
+    RollingRestart, Stage,
+};
 pub use counts::{Counts, Times};
 pub use dcs_survey::DcsSurvey;
 pub use disk::{Disk, DiskError, DiskSpace, DiskTrouble, DiskUse, Inodes};
@@ -85,8 +91,11 @@ pub use sync::{
 };
 pub use tags::Tags;
 pub use timeline::{HistoryRow, Timeline};
+pub use upgrade::{
+    Converted, ShutdownCheckpoint, Upgrade, UpgradePhase, UpgradeRecord, UpgradeStep, UpgradeTask,
+};
 pub use virtual_ip::{AddressClaim, AddressClaims, AddressRole, VirtualIp};
-pub use writes::{DcsError, DcsWrite, RevisionGuard, SyncWrite, TakeOver};
+pub use writes::{DcsError, DcsWrite, RevisionGuard, SyncWrite, SystemChange, TakeOver};
 
 /// The Patroni version with which this agent is wire-compatible. It is published in the member key
 /// and in REST responses, because tools compare it.

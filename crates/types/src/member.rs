@@ -1,8 +1,8 @@
 //! Cluster members, as described by their member keys.
 
 use crate::{
-    CopyProgress, LeaseId, Lsn, MemberPoolers, ScheduledRestart, StandbyLag, Tags, Timeline,
-    Upstream, kept_name,
+    CopyProgress, LeaseId, Lsn, MemberPoolers, MemberProgress, ScheduledRestart, StandbyLag, Tags,
+    Timeline, Upstream, kept_name,
 };
 use serde::{Deserialize, Serialize};
 use std::borrow::Cow;
@@ -174,6 +174,10 @@ pub struct MemberDoc {
     pub progress: Option<CopyProgress>,
     /// pgherd extension: how far the members that stream from this one are behind it.
     pub standbys: BTreeMap<MemberName, StandbyLag>,
+    /// pgherd extension: the agent takes part in cluster operations.
+    pub runs_operations: bool,
+    /// pgherd extension: the member's acknowledgement for the cluster operation.
+    pub operation: Option<MemberProgress>,
 }
 
 impl MemberDoc {

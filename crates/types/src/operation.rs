@@ -1,6 +1,6 @@
 //! Operations on PostgreSQL. Only one runs at a time.
 
-use crate::{Decoding, Lsn, MemberName, Timeline};
+use crate::{Decoding, Lsn, MemberName, Timeline, UpgradeStep};
 use serde::Serialize;
 use std::collections::BTreeMap;
 
@@ -87,6 +87,8 @@ pub enum Operation {
     Stop {
         mode: StopMode,
     },
+    /// A step of a major upgrade. Leaves PostgreSQL stopped.
+    Upgrade(UpgradeStep),
 }
 
 impl Operation {
@@ -108,6 +110,7 @@ impl Operation {
             Self::PrePromote => "pre_promote",
             Self::Promote { .. } => "promote",
             Self::Stop { .. } => "stop",
+            Self::Upgrade(_) => "major upgrade",
         }
     }
 
@@ -126,6 +129,7 @@ impl Operation {
             Self::PrePromote => "pre_promote",
             Self::Promote { .. } => "promote",
             Self::Stop { .. } => "PostgreSQL shutdown",
+            Self::Upgrade(_) => "major upgrade",
         }
     }
 }

@@ -2,12 +2,12 @@
 
 pub use crate::slot::SeenSlot;
 use crate::{HistoryRow, Instant, Lsn, Now, Progress, Timeline, WalPadding, WallTime};
-use serde::Serialize;
+use serde::{Deserialize, Serialize};
 use std::collections::BTreeSet;
 use std::fmt;
 
 /// PostgreSQL's database system identifier.
-#[derive(Copy, Clone, PartialEq, Eq, PartialOrd, Ord, Hash, Debug, Serialize)]
+#[derive(Copy, Clone, PartialEq, Eq, PartialOrd, Ord, Hash, Debug, Serialize, Deserialize)]
 #[serde(transparent)]
 pub struct SystemId(pub u64);
 

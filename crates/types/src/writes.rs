@@ -1,8 +1,8 @@
 //! The writes that a node makes to the DCS, each with its precondition.
 
 use crate::{
-    FailoverKey, FailoverSummary, HistoryRow, LeaderKey, Lsn, MemberDoc, MemberName, Revision,
-    StatusKey, SyncNames, SystemId, Timeline,
+    ClusterOperation, FailoverKey, FailoverSummary, HistoryRow, LeaderKey, Lsn, MemberDoc,
+    MemberName, Revision, StatusKey, SyncNames, SystemId, Timeline,
 };
 use std::collections::BTreeMap;
 use std::fmt;
@@ -61,6 +61,10 @@ pub enum DcsWrite {
     DropSync { seen: Revision },
     /// Write `failsafe`. Requires the lock.
     Failsafe(BTreeMap<MemberName, String>),
+    /// Write `operation`, if the key is still at the revision in the value.
+    Operation(Box<ClusterOperation>),
+    /// Commit or revert a major upgrade. Requires the lock, and a DCS with transactions.
+    ChangeSystem(Box<SystemChange>),
 }
 
 impl DcsWrite {
@@ -81,6 +85,7 @@ impl DcsWrite {
             Self::SetFailover { .. } | Self::ClearFailover { .. } => "failover",
             Self::Sync(_) | Self::DropSync { .. } => "sync",
             Self::Failsafe(_) => "failsafe",
+            Self::Operation(_) | Self::ChangeSystem(_) => "operation",
         }
     }
 }
@@ -93,6 +98,21 @@ pub struct SyncWrite {
     pub standbys: SyncNames,
     /// The revision on which the value is based; `None` if the key must not exist.
     pub seen: Option<Revision>,
+}
+
+/// One transaction writes `operation`, `initialize` and `sync`, if `operation` is unchanged. It also
+/// removes the keys that describe the WAL of the other system, and any request for a switchover.
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub struct SystemChange {
+    pub operation: ClusterOperation,
+    pub system_id: SystemId,
+    /// `None` leaves the key as it is.
+    pub sync: Option<SyncWrite>,
+}
+
+impl SystemChange {
+    pub const REMOVED_KEYS: [&str; 5] =
+        ["history", "timeline", "status", "optime/leader", "failover"];
 }
 
 /// A voter takes over from an unresponsive leader. One transaction writes the leader key, on this

@@ -44,6 +44,7 @@ fn postgresql_restart_cases() -> Value {
     json!({
         "listen": "*:1", "connect_address": "other:1", "proxy_address": "other:1",
         "data_dir": "/other", "state_dir": "/other", "bin_dir": "/other",
+        "bin_dir_template": "/other/{major_version}",
         "bin_name": {"initdb": "other"}, "config_dir": "/other", "config_base_name": "other",
         "database": "other", "pgpass": "/other", "tool.no_leader": true, "use_pg_rewind": true,
         "remove_data_directory_on_rewind_failure": true,

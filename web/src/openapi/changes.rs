@@ -84,6 +84,28 @@ pub fn described(change: Operation) -> Described {
                 ..reinitialize
             }
         }
+        Operation::RollingRestart => changing(
+            "Begin a rolling restart",
+            Some((object(vec![("restart_pending", flag())], &[]), false)),
+            cluster_operation(),
+        ),
+        Operation::AbortRollingRestart => {
+            changing("Abort the rolling restart", None, cluster_operation())
+        }
+        Operation::Upgrade => {
+            let keys = vec![
+                ("to", number(0, isize::MAX)),
+                ("keep", text()),
+                ("check", flag()),
+                ("drop_slots", flag()),
+                ("action", one_of(&["abort", "confirm", "revert"])),
+            ];
+            changing(
+                "Check, begin or end a major upgrade",
+                Some((object(keys, &[]), true)),
+                cluster_operation(),
+            )
+        }
         Operation::Reload => changing(
             "Reload the configuration file",
             None,
@@ -224,4 +246,12 @@ fn prefer() -> Parameter {
         one_of(&["respond-async"]),
         ParameterIn::Header,
     )
+}
+
+fn cluster_operation() -> Vec<(u16, &'static str, Payload)> {
+    let accepted = Payload::Json(object(vec![("id", number(0, isize::MAX))], &["id"]));
+    vec![
+        (202, "the cluster has accepted the request", accepted),
+        text_response(409, "the state of the cluster does not allow it"),
+    ]
 }

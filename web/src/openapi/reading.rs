@@ -123,6 +123,8 @@ pub fn described(reading: Reading) -> Described {
         }
         Reading::Summary => summary(),
         Reading::Store => store(),
+        Reading::Upgrade => cluster_operation("The state of the major upgrade"),
+        Reading::RollingRestart => cluster_operation("The state of the rolling restart"),
         Reading::Events => events(),
         Reading::Operations => {
             let all = object(vec![("operations", list(map()))], &["operations"]);
@@ -288,4 +290,23 @@ fn status() -> super::parts::Node {
         ("cluster_unlocked", flag()),
     ];
     object(keys, &["state", "role", "dcs_last_seen", "patroni"])
+}
+
+fn cluster_operation(summary: &'static str) -> Described {
+    Described::reading(
+        summary,
+        vec![
+            (
+                200,
+                "it is in progress, or was the last operation",
+                Payload::Json(map()),
+            ),
+            (
+                404,
+                "the last operation, if any, is of another kind",
+                Payload::Text,
+            ),
+            (503, "$DCS has not been read yet", Payload::Text),
+        ],
+    )
 }

@@ -69,6 +69,11 @@ pub fn cluster(layout: &Layout, revision: i64, keys: &[KeyValue]) -> (Cluster, V
                     faults.add(&what);
                 }
             }
+            b"operation" => {
+                let revision = Revision::new(kv.mod_revision);
+                cluster.operation = super::operation::operation(&kv.value, revision, &mut faults);
+                cluster.operation_revision = Some(revision);
+            }
             b"failsafe" => cluster.failsafe = manual::failsafe(&kv.value, &mut faults),
             other => {
                 if let Some(name) = name_in_member_key(other) {

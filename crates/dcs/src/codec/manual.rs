@@ -101,6 +101,10 @@ pub fn operators_value(write: &DcsWrite) -> Result<(Vec<u8>, RevisionGuard), Dcs
         }
         DcsWrite::SetFailover { request, guard } => Ok((encode_failover(request), *guard)),
         DcsWrite::ClearFailover { seen } => Ok((b"{}".to_vec(), RevisionGuard::At(Some(*seen)))),
+        DcsWrite::Operation(operation) => Ok((
+            super::encode_operation(operation),
+            RevisionGuard::At(operation.revision),
+        )),
         other => Err(DcsError::Denied(format!(
             "key {} cannot be written by an operator request",
             other.key()

@@ -130,6 +130,12 @@ fn fields(document: &Fields<'_>, faults: &mut Faults) -> MemberDoc {
             .get("pgherd_standbys")
             .and_then(|lags| Deserialize::deserialize(lags).ok())
             .unwrap_or_default(),
+        runs_operations: document
+            .get("pgherd_runs_operations")
+            .is_some_and(|v| v.as_bool() == Some(true)),
+        operation: document
+            .get("pgherd_operation")
+            .and_then(|value| Deserialize::deserialize(value).ok()),
     }
 }
 
@@ -293,6 +299,14 @@ pub fn encode_member(doc: &MemberDoc) -> Vec<u8> {
     put(
         "pgherd_poolers",
         doc.poolers.as_ref().map(|poolers| json!(poolers)),
+    );
+    put(
+        "pgherd_runs_operations",
+        doc.runs_operations.then_some(Value::Bool(true)),
+    );
+    put(
+        "pgherd_operation",
+        doc.operation.as_ref().map(|it| json!(it)),
     );
     let mut document = Value::Object(out);
     let mut text = document.to_string();

@@ -93,6 +93,7 @@ impl<S: KeyStore> Writer<'_, S> {
             }
             DcsWrite::ReplaceConfig { .. }
             | DcsWrite::SetFailover { .. }
+            | DcsWrite::Operation(_)
             | DcsWrite::ClearFailover { .. } => {
                 return self.operators_write(&write, deadline).await;
             }
@@ -149,6 +150,7 @@ impl<S: KeyStore> Writer<'_, S> {
             }
             DcsWrite::Sync(write) => self.write_sync(lease, &write, deadline).await,
             DcsWrite::DropSync { seen } => self.drop_sync(lease, seen.number(), deadline).await,
+            DcsWrite::ChangeSystem(change) => self.change_system(lease, &change, deadline).await,
             DcsWrite::Failsafe(members) => {
                 self.put_as_leader(
                     lease,
@@ -160,6 +162,7 @@ impl<S: KeyStore> Writer<'_, S> {
             }
             DcsWrite::ReplaceConfig { .. }
             | DcsWrite::SetFailover { .. }
+            | DcsWrite::Operation(_)
             | DcsWrite::ClearFailover { .. } => self.operators_write(&write, deadline).await,
         }
     }

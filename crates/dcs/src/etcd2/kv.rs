@@ -49,6 +49,7 @@ impl Etcd2 {
             }
             DcsWrite::ReplaceConfig { .. }
             | DcsWrite::SetFailover { .. }
+            | DcsWrite::Operation(_)
             | DcsWrite::ClearFailover { .. } => {
                 return self.operators_write(&write, deadline).await;
             }
@@ -97,6 +98,7 @@ impl Etcd2 {
                 self.put_as_leader(lease, "history", |_| codec::encode_history(&rows), deadline)
                     .await
             }
+            DcsWrite::ChangeSystem(_) => Err(crate::port::no_transactions()),
             DcsWrite::Failsafe(members) => {
                 self.put_as_leader(
                     lease,
@@ -115,6 +117,7 @@ impl Etcd2 {
             DcsWrite::AdoptInitialize(_)
             | DcsWrite::ReplaceConfig { .. }
             | DcsWrite::SetFailover { .. }
+            | DcsWrite::Operation(_)
             | DcsWrite::ClearFailover { .. } => self.operators_write(&write, deadline).await,
         }
     }

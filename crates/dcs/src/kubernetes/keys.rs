@@ -10,7 +10,7 @@ use serde_json::{Map, Value, json};
 pub(super) type Patch = Map<String, Value>;
 
 /// The keys that are stored verbatim: the key, its object and its annotation.
-const VERBATIM: [(&str, Id, &str); 7] = [
+const VERBATIM: [(&str, Id, &str); 8] = [
     ("leader", Id::Leader, record::LEADER),
     ("failsafe", Id::Leader, "failsafe"),
     ("timeline", Id::Leader, "pgherdTimeline"),
@@ -18,6 +18,7 @@ const VERBATIM: [(&str, Id, &str); 7] = [
     ("initialize", Id::Config, "initialize"),
     ("config", Id::Config, "config"),
     ("history", Id::Config, "history"),
+    ("operation", Id::Config, "pgherdOperation"),
 ];
 /// The other keys are JSON objects with one annotation for each field.
 const STATUS_FIELDS: [&str; 4] = ["optime", "slots", "retain_slots", "current_site"];

@@ -1,5 +1,6 @@
 //! An operation is in progress. It continues unless its preconditions no longer hold.
 
+use crate::cluster_operation::upgrade_member;
 use crate::leader::archiving::archiving;
 use crate::leader::disk;
 use crate::leader::step_down::{Cause, step_down};
@@ -27,6 +28,13 @@ pub fn busy(view: &View, running: &RunningOperation, now: Instant) -> Verdict {
     }
     if let Some(verdict) = replaced_source::cancel(view, running) {
         return verdict;
+    }
+    if matches!(&running.operation, Operation::Upgrade(step) if !running.cancelled && upgrade_member::is_obsolete(view, step))
+    {
+        return Verdict::act(
+            Action::Cancel(running.id),
+            Reason::Upgrading { step: "aborting" },
+        );
     }
     if let Some(verdict) = archiving(view, running, now) {
         return verdict;

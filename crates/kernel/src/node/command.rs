@@ -120,6 +120,9 @@ pub enum Command {
         cause: String,
     },
 
+    /// No other task or step of the upgrade is running.
+    RunUpgradeTask(pgherd_types::UpgradeTask),
+
     /// An operator's request has completed.
     Respond(RequestId, NodeRequestResult),
     Exit(Exit),
@@ -167,6 +170,7 @@ pub(super) fn list(view: &View, action: Action, upkeep: Upkeep, now: Instant) ->
         commits_wait: _,
         failsafe,
         early,
+        upgrade_task,
         responses,
     } = upkeep;
     let fence = fence_deadline(view, now);
@@ -186,6 +190,7 @@ pub(super) fn list(view: &View, action: Action, upkeep: Upkeep, now: Instant) ->
     commands.extend(repair_config.then_some(Command::RepairConfig));
     commands.extend(observe.then_some(Command::ObservePostgres));
     commands.extend(checkpoint.then_some(Command::Checkpoint));
+    commands.extend(upgrade_task.map(Command::RunUpgradeTask));
     commands.extend(reconnect.then_some(Command::Reconnect));
     commands.extend(sync.map(|(round, apply)| Command::AlignSync {
         round,

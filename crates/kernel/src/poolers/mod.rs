@@ -135,13 +135,17 @@ pub fn current(view: &View, now: Instant) -> Option<&Change> {
 /// Once the shutdown has begun, the pause lasts until the next leader, or this node, accepts
 /// connections.
 fn is_over(view: &View, change: &Change, now: Instant) -> bool {
-    let lasts_max = view.poolers.settings.pause_timeout + PAUSE_OVERRUN_MAX;
     let needed = if change.stops {
         serving(view, now).is_none()
     } else {
         now < change.needed_at + PAUSE_TTL
     };
-    !needed || now >= change.since + lasts_max
+    !needed || now >= change.since + pause_limit(view)
+}
+
+/// The longest pause that this node requests.
+pub(crate) fn pause_limit(view: &View) -> Duration {
+    view.poolers.settings.pause_timeout + PAUSE_OVERRUN_MAX
 }
 
 /// The state of the checkpoint before a pause.

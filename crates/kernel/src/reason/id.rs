@@ -97,6 +97,8 @@ impl Reason {
             Self::QuorumNotReached { .. } => "QuorumNotReached",
             Self::PreparingSynchronous { .. } => "PreparingSynchronous",
             Self::PostponingPromotion => "PostponingPromotion",
+            Self::Upgrading { .. } => "Upgrading",
+            Self::KeptOnOldVersion { .. } => "KeptOnOldVersion",
             Self::AwaitingSyncRelease => "AwaitingSyncRelease",
             Self::LagTooLarge { .. } => "LagTooLarge",
             Self::Acquiring => "Acquiring",

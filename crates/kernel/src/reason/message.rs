@@ -553,6 +553,11 @@ impl Reason {
                 "Postponing promotion because synchronous replication state was updated by \
                  somebody else",
             ),
+            Self::Upgrading { step } => write!(f, "major upgrade: {step}"),
+            Self::KeptOnOldVersion { version } => write!(
+                f,
+                "kept on PostgreSQL {version} until pgherd upgrade --confirm or --revert"
+            ),
             Self::AwaitingSyncRelease => {
                 f.write_str("Waiting for primary to release us from synchronous standby")
             }

@@ -93,6 +93,8 @@ pub(crate) fn member_doc(view: &View, verdict: &Verdict, now: Instant) -> Option
         etcd_ms: view.network.shown_dcs_ms,
         progress: progress::of(view),
         standbys: view.standby_lags.published(),
+        runs_operations: true,
+        operation: None,
     })
 }
 
@@ -304,7 +306,8 @@ pub fn phase(view: &View) -> ServerPhase {
             | Operation::Promote { .. }
             | Operation::Follow { .. }
             | Operation::Rewind { .. }
-            | Operation::CopySlots { .. },
+            | Operation::CopySlots { .. }
+            | Operation::Upgrade(_),
         )
         | None => {}
     }

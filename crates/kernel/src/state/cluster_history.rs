@@ -66,6 +66,11 @@ impl ClusterHistory {
         }
     }
 
+    /// The cluster has another system identifier, whose timelines begin at 1.
+    pub fn forget_timelines(&mut self) {
+        self.highest_timeline = None;
+    }
+
     pub fn timeline_seen(&mut self, timeline: Option<Timeline>) {
         self.highest_timeline = self.highest_timeline.max(timeline);
     }

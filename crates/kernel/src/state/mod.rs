@@ -1,6 +1,7 @@
 //! What one node knows. [`view::View`] is the whole; each other module owns one part of it.
 
 pub mod cluster_history;
+pub mod cluster_operation;
 pub mod disks;
 pub mod failsafe;
 pub mod leader_change;

@@ -54,6 +54,12 @@ pub enum ViewUpdate {
     RequestsCheckpoint,
     /// Pause the connection poolers before PostgreSQL is stopped.
     PausesPoolers,
+    /// This member's step of a rolling restart begins.
+    RollingRestartBegun,
+    /// PostgreSQL is stopped for a major upgrade, and must be started afterwards.
+    StopsForUpgrade,
+    /// A stopped standby is started to replay the shutdown checkpoint of a major upgrade.
+    RestartsReplay,
     /// The requested restart is cancelled. Holds the cause.
     RestartCalledOff(String),
 }

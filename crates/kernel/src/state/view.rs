@@ -1,6 +1,7 @@
 //! Everything one node knows. It changes only in [`crate::transitions`].
 
 use super::cluster_history::ClusterHistory;
+use super::cluster_operation::OperationMemory;
 use super::disks::DiskMemory;
 use super::failsafe::{FailsafeAcks, FailsafeMemory};
 use super::leader_change::LeaderChange;
@@ -27,7 +28,8 @@ use core::net::IpAddr;
 use core::time::Duration;
 use pgherd_types::{
     Cluster, Instant, LeaseGrant, LeaseId, MemberName, Operation, OperationEnd, OperationId,
-    PostgresState, RevisionGuard, Settings, StoreDescription, SyncName, SystemId, Tags, Upstream,
+    PostgresState, RevisionGuard, Settings, StoreDescription, SyncName, SystemId, Tags,
+    UpgradeRecord, Upstream,
 };
 
 /// The identity and local configuration of this node.
@@ -60,6 +62,8 @@ pub struct Me {
     pub replica_ips: Vec<IpAddr>,
     /// How messages refer to the DCS.
     pub store: StoreDescription,
+    /// What the state directory records about a major upgrade.
+    pub upgrade: UpgradeRecord,
 }
 
 impl Me {
@@ -170,6 +174,7 @@ pub struct View {
     pub history: ClusterHistory,
     pub leader_change: LeaderChange,
     pub peers: Peers,
+    pub cluster_operation: OperationMemory,
 
     // The leader lock.
     pub lease: LeaseView,

@@ -212,10 +212,14 @@ pub fn requests_sync_release(view: &View) -> bool {
         Some(crate::state::operator_requests::PendingRequest::Reinitialize { .. })
     );
     let copies = view.slots.copies.release_requested_at.is_some() || view.copies_slots();
+    let is_kept = view
+        .cluster
+        .get()
+        .is_some_and(|it| it.keeps_on_old_version(&view.me.name));
     let standby = !view.key_is_ours();
     view.settings.sync_mode() != SyncMode::Off
         && standby
-        && (view.shutdown.is_some() || restarts || replaced || copies)
+        && (view.shutdown.is_some() || restarts || replaced || copies || is_kept)
 }
 
 /// The minimum timeout for that removal. Each step on the primary takes time regardless of

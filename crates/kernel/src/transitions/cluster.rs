@@ -21,6 +21,7 @@ impl View {
         self.dcs_lost_since = None;
         // The DCS supersedes the positions exchanged in failsafe mode.
         (self.slots.leader_positions, self.slots.member_positions) = (None, BTreeMap::new());
+        self.operation_read(&cluster, now);
         self.history
             .cluster_read(self.cluster.get().map(Arc::as_ref), &cluster, now);
         self.check_lock_against(&cluster, read_at, now);
@@ -157,6 +158,7 @@ impl View {
         match write {
             DcsWrite::Member(_) => self.requests.has_written_member_key = true,
             DcsWrite::Sync(_) | DcsWrite::DropSync { .. } => self.sync.in_doubt = None,
+            DcsWrite::SetFailover { .. } => self.switchover_requested(now),
             DcsWrite::ReserveTimeline { timeline, .. } => {
                 // A standby reserves the timeline for its promotion. A primary only records its
                 // current timeline.

@@ -121,6 +121,17 @@ impl View {
                 self.note_failed_promotion();
             }
             ViewUpdate::RestartBegun => self.operator.begin_scheduled_restart(now),
+            ViewUpdate::RollingRestartBegun => self.begin_rolling_restart(now),
+            ViewUpdate::StopsForUpgrade => {
+                let paused_at = self
+                    .poolers
+                    .change
+                    .as_ref()
+                    .map_or(now, |change| change.since);
+                self.cluster_operation.paused_at.get_or_insert(paused_at);
+                self.operator.owe_start();
+            }
+            ViewUpdate::RestartsReplay => self.cluster_operation.has_restarted_replay = true,
             ViewUpdate::ScheduleDropped => self.operator.schedule(None),
             ViewUpdate::RestartNeeded => self.operator.begin_restart(None, None, now),
             ViewUpdate::RestartCalledOff(cause) => self.operator.restart_failed(cause),
@@ -192,7 +203,9 @@ impl View {
             }
             self.early.dispatched(step, now);
         }
-        if validation::restart_ended(self, now).is_some() {
+        self.cluster_operation.task = upkeep.upgrade_task.or(self.cluster_operation.task);
+        if let Some((_, result)) = validation::restart_ended(self, now) {
+            self.restart_ended(result);
             // The result is in `upkeep.responses`.
             self.operator.finish();
         }

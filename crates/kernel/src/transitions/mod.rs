@@ -1,6 +1,7 @@
 //! The two ways in which the view changes: an observation arrives, or a decision is dispatched.
 
 mod cluster;
+mod cluster_operation;
 mod dispatched;
 mod leader_change;
 mod lock;

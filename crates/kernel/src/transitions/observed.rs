@@ -19,6 +19,7 @@ impl View {
         self.note_leader_change(before.as_deref(), responded_at, now);
         self.check_former_primary(now.mono);
         self.note_lost_wal();
+        self.note_restart_turn();
         if self.unmanaged.is_some() {
             self.join_cluster();
         }
@@ -111,6 +112,8 @@ impl View {
             Observation::WatchdogFailed(failed) => self.watchdog_failed = failed,
             Observation::Disks(found) => self.disks_observed(found, now),
             Observation::VirtualIps(addresses) => self.virtual_ips = addresses,
+            Observation::UpgradeRecorded(record) => self.me.upgrade = record,
+            Observation::UpgradeTaskFinished(result) => self.upgrade_task_finished(result, now),
             Observation::ShutdownRequested => self.shutdown = self.shutdown.or(Some(now)),
         }
     }

@@ -15,7 +15,7 @@ use pgherd_types::{
 impl View {
     pub(super) fn postgres_observed(&mut self, state: Arc<PostgresState>) {
         let at = state.observed_at;
-        if self.postgres.is_newer_than(at) {
+        if self.postgres.is_newer_than(at) || self.shows_upgrade_at_work(&state) {
             return;
         }
         match &state.server {
@@ -161,6 +161,7 @@ impl View {
             (Operation::Rewind { .. } | Operation::Clone { .. }, OperationEnd::Done) => {
                 self.wal.divergence_resolved()
             }
+            (Operation::Upgrade(step), end) => self.upgrade_step_finished(step, end, now),
             (Operation::CopySlots { .. }, end) => {
                 self.slots.copies.clear_pending();
                 if let OperationEnd::Failed(cause) = end {

@@ -57,6 +57,9 @@ pub(crate) const RECOVERY_HEAD: &str = "# recovery.conf\n";
 /// The first version with `wal_keep_size`.
 const WAL_KEEP_SIZE_SINCE: u32 = 13;
 
+/// The first version with `archive_library`.
+pub(crate) const ARCHIVE_LIBRARY_SINCE: u32 = 15;
+
 /// The first version with built-in synchronization of logical slots to standbys.
 const COPIES_SLOTS_SINCE: u32 = 17;
 
@@ -184,6 +187,15 @@ pub(crate) fn parameters(
         all.insert(shutdown_timeout::PARAMETER.to_owned(), value);
     }
     all.extend(controlled);
+    if server.archive_is_suspended() {
+        let library = (major_version >= ARCHIVE_LIBRARY_SINCE).then_some("archive_library");
+        for name in ["archive_command", "restore_command"]
+            .into_iter()
+            .chain(library)
+        {
+            all.insert(name.to_owned(), String::new());
+        }
+    }
     // Read under the file lock, so that an older value never overwrites a newer one.
     if let Some(names) = server.standby_names.set_by_agent() {
         all.insert(STANDBY_NAMES.to_owned(), names);

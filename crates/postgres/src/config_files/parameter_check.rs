@@ -60,11 +60,13 @@ impl Postgres {
             .checked
             .lock()
             .unwrap_or_else(PoisonError::into_inner);
-        if let Some((_, usable)) = checked.iter().find(|(parameters, _)| parameters == wanted) {
+        // Another major version accepts other parameters.
+        let key = (self.options.current_bin_dir(), wanted.clone());
+        if let Some((_, usable)) = checked.iter().find(|(known, _)| *known == key) {
             return Ok(usable.clone());
         }
         let usable = usable(self, wanted)?;
-        checked.push_front((wanted.clone(), usable.clone()));
+        checked.push_front((key, usable.clone()));
         checked.truncate(CHECKED_KEPT);
         Ok(usable)
     }

@@ -127,6 +127,9 @@ pub(crate) fn standby_parameters(
     major_version: u32,
 ) -> BTreeMap<String, String> {
     let mut section = config.recovery.clone();
+    if server.archive_is_suspended() {
+        section.remove(RESTORE_COMMAND);
+    }
     let mut set = |name: &str, value: String| drop(section.insert(name.to_owned(), value));
     set("recovery_target_timeline", "latest".to_owned());
     for name in TARGETS {

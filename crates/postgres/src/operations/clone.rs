@@ -75,10 +75,25 @@ async fn create(
 ) -> Outcome<()> {
     require_replaceable(server, replace)?;
     interrupted::discard_staging(server)?;
+    // After a major upgrade, the source has another version than `bin_dir` or the old data.
+    let _binaries = match from {
+        Some(from) => source_version(server, from)
+            .await
+            .map(|it| server.options.clone_version(it)),
+        None => None,
+    };
     interrupted::begin(server, "clone")?;
     let created = try_in_order(server, from, &methods, control).await;
     interrupted::finish(server)?;
     created
+}
+
+async fn source_version(server: &Postgres, from: &Upstream) -> Option<u32> {
+    const VERSION: &str = "SELECT pg_catalog.current_setting('server_version_num')::int / 10000";
+    free_space::query_source(server, from, &[VERSION])
+        .await?
+        .parse()
+        .ok()
 }
 
 async fn try_in_order(

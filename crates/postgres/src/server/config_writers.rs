@@ -7,6 +7,8 @@ use std::collections::{BTreeMap, VecDeque};
 use std::sync::atomic::AtomicBool;
 use std::sync::{Mutex, MutexGuard, PoisonError};
 
+/// The directory of the binary that checked, and the parameters.
+type Checked = (Option<std::path::PathBuf>, Parameters);
 type Parameters = BTreeMap<String, String>;
 
 #[derive(Debug, Default)]
@@ -14,7 +16,7 @@ pub(crate) struct ConfigWriters {
     writing: Mutex<()>,
     /// Parameters that PostgreSQL has checked, and those of them that it accepts. The latest check
     /// is first.
-    pub checked: Mutex<VecDeque<(Parameters, Parameters)>>,
+    pub checked: Mutex<VecDeque<(Checked, Parameters)>>,
     /// New sessions of the primary that is being started must wait
     /// (`config_files/first_commits.rs`).
     pub delays_sessions: AtomicBool,

@@ -29,6 +29,7 @@ impl ControlFile {
     }
     pub fn read_at(options: &PostgresOptions, data_dir: &Path) -> Result<Self, String> {
         let output = options
+            .for_directory(data_dir)
             .run_short(
                 "pg_controldata",
                 |c| _ = c.arg(data_dir),

@@ -58,8 +58,7 @@ impl PostgresOptions {
     /// The path of a PostgreSQL binary.
     pub fn program(&self, tool: &str) -> PathBuf {
         let name = self.bin_name.get(tool).map_or(tool, String::as_str);
-        self.bin_dir
-            .as_ref()
+        self.current_bin_dir()
             .map_or_else(|| PathBuf::from(name), |dir| dir.join(name))
     }
 

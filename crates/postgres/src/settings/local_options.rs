@@ -12,6 +12,8 @@ pub(crate) fn changeable(started_with: &PostgresOptions, new: PostgresOptions) -
         data_dir: started_with.data_dir,
         state_dir: started_with.state_dir,
         bin_dir: started_with.bin_dir,
+        bin_dir_template: started_with.bin_dir_template,
+        binary_version: started_with.binary_version,
         bin_name: started_with.bin_name,
         config_dir: started_with.config_dir,
         config_base_name: started_with.config_base_name,

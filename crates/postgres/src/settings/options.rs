@@ -1,5 +1,6 @@
 //! The local configuration of the server. The pgherd binary fills it from its configuration file.
 
+use crate::settings::binaries::BinaryVersion;
 use crate::settings::bootstrap_method::BootstrapMethod;
 use crate::settings::libpq_defaults::{PasswordKey, PasswordSources, keywords_of_environment};
 use crate::settings::methods::ReplicaMethod;
@@ -67,6 +68,11 @@ pub struct PostgresOptions {
     pub state_dir: Option<PathBuf>,
     /// Where PostgreSQL's binaries are; `None` searches `PATH`.
     pub bin_dir: Option<PathBuf>,
+    /// Like `bin_dir`, with a placeholder for the major version.
+    pub bin_dir_template: Option<String>,
+    pub binary_version: BinaryVersion,
+    /// `postgresql.after_upgrade`, split into words; empty if it is not set.
+    pub after_upgrade: Vec<String>,
     /// Renamed binaries: the standard name and the local name.
     pub bin_name: BTreeMap<String, String>,
     /// The directory of the configuration files; `None` is the data directory.
@@ -152,6 +158,9 @@ impl PostgresOptions {
             data_dir: data_dir.to_owned(),
             state_dir: None,
             bin_dir: None,
+            bin_dir_template: None,
+            binary_version: BinaryVersion::default(),
+            after_upgrade: Vec::new(),
             bin_name: BTreeMap::new(),
             config_dir: None,
             config_base_name: "postgresql".to_owned(),

@@ -1,0 +1,127 @@
+//! The parts of a major upgrade that are not operations: the tasks beside a running server, the
+//! download of the bundle, and the report of the record.
+
+use super::{PostgresOperator, on_own_thread};
+use crate::peer_client::{PeerClient, SharedPeers};
+use actix::prelude::*;
+use awc::http::Method;
+use futures_util::StreamExt;
+use pgherd_postgres::{
+    OperationControl, Postgres, bundle_proof, create_bundle, run_upgrade_task, upgrade_record,
+};
+use pgherd_protocol::cluster_requests::BUNDLE_PROOF_HEADER;
+use pgherd_protocol::coordinator::UpgradeRecorded;
+use pgherd_protocol::responder::Responder;
+use pgherd_types::{Converted, MemberName, OperationEnd, UpgradeTask};
+use std::io::Write;
+use std::sync::Arc;
+use std::time::Duration;
+
+/// The limit for the response's header, and for each part of its body.
+const DOWNLOAD_STALL_TIMEOUT: Duration = Duration::from_secs(10);
+const WRITE_BUFFER_BYTES: usize = 1 << 20;
+
+#[derive(Clone)]
+pub(super) struct UpgradeLinks {
+    pub recorded: Recipient<UpgradeRecorded>,
+    pub peers: SharedPeers,
+}
+
+impl PostgresOperator {
+    pub(super) fn run_upgrade_task(
+        &self,
+        task: UpgradeTask,
+        responder: Responder<Result<(), String>>,
+    ) {
+        let (server, links) = (self.server.clone(), self.upgrade.clone());
+        actix_rt::spawn(async move {
+            let own = server.clone();
+            let work = async move || {
+                let result = run_upgrade_task(&own, task, &OperationControl::new(None)).await;
+                result.map_or_else(|error| error.end(), |()| OperationEnd::Done)
+            };
+            let end = on_own_thread("the upgrade's task", work).await;
+            if let Some(cause) = end.failure() {
+                log::error!("major upgrade: {cause}");
+            }
+            if let Some(links) = links {
+                links.report(&server).await;
+            }
+            responder.respond(end.failure().map_or(Ok(()), |cause| Err(cause.to_owned())));
+        });
+    }
+}
+
+impl UpgradeLinks {
+    pub async fn report(&self, server: &Arc<Postgres>) {
+        let server = server.clone();
+        match blocking(move || upgrade_record(&server).map_err(|error| error.to_string())).await {
+            Ok(record) => drop(self.recorded.send(UpgradeRecorded(record)).await),
+            Err(cause) => log::error!("major upgrade: {cause}"),
+        }
+    }
+
+    /// The link verifies the checksum.
+    pub async fn download(
+        &self,
+        server: &Arc<Postgres>,
+        (member, api_url): &(MemberName, String),
+        bundle: &Converted,
+        control: &OperationControl,
+    ) -> Result<(), String> {
+        let url = format!(
+            "{}/upgrade/bundle",
+            api_url.strip_suffix("/patroni").unwrap_or(api_url)
+        );
+        let proof = bundle_proof(server, &bundle.bundle_sha256)
+            .ok_or("no replication password is configured")?;
+        let request =
+            PeerClient::new(self.peers.clone()).request_with_login(Method::GET, member, &url)?;
+        let request = request
+            .insert_header((BUNDLE_PROOF_HEADER, proof))
+            .timeout(DOWNLOAD_STALL_TIMEOUT);
+        let mut response = request.send().await.map_err(|error| error.to_string())?;
+        if !response.status().is_success() {
+            return Err(format!(
+                "status {}; hint: check that all members have the same replication password and REST API credentials",
+                response.status()
+            ));
+        }
+        let own = server.clone();
+        let mut file =
+            blocking(move || create_bundle(&own).map_err(|error| error.to_string())).await?;
+        let (mut buffer, mut remaining) = (Vec::new(), bundle.bundle_bytes);
+        while remaining > 0 {
+            control
+                .check_cancelled()
+                .map_err(|error| error.to_string())?;
+            let chunk = pgherd_clock::timeout(DOWNLOAD_STALL_TIMEOUT, response.next()).await;
+            let chunk = chunk
+                .flatten()
+                .ok_or("the transfer has stopped")?
+                .map_err(|error| error.to_string())?;
+            remaining = remaining
+                .checked_sub(chunk.len() as u64)
+                .ok_or("the bundle is too large")?;
+            buffer.extend_from_slice(&chunk);
+            if buffer.len() >= WRITE_BUFFER_BYTES || remaining == 0 {
+                let part = std::mem::take(&mut buffer);
+                file = blocking(move || {
+                    file.write_all(&part)
+                        .map(|()| file)
+                        .map_err(|error| error.to_string())
+                })
+                .await?;
+            }
+        }
+        Ok(())
+    }
+}
+
+async fn blocking<T: Send + 'static>(
+    work: impl FnOnce() -> Result<T, String> + Send + 'static,
+) -> Result<T, String> {
+    tokio::task::spawn_blocking(work)
+        .await
+        .map_err(|error| error.to_string())?
+}

@@ -1,0 +1,74 @@
+//! Operations with several steps on the whole cluster (docs/inside/cluster-operations.md).
+//!
+//! The state is the `operation` key, which is only ever replaced by compare-and-swap. The leader
+//! advances it, and each member acknowledges its step in its member key. Every rule derives the next
+//! step from those keys and from the member's own files, so any agent can be restarted at any time.
+//!
+//! - `request` validates an operator's request, and returns the new value of the key.
+//! - `rolling_restart` contains both sides of a rolling restart.
+//! - `upgrade_phases` advances a major upgrade, and `upgrade_checks` finds its obstacles.
+//! - `upgrade_member` decides what this member does to its data directory, and `upgrade_tasks` what
+//!   it does beside a running server.
+
+pub mod request;
+pub(crate) mod rolling_restart;
+mod upgrade_checks;
+pub(crate) mod upgrade_member;
+mod upgrade_phases;
+mod upgrade_state;
+mod upgrade_tasks;
+
+#[cfg(test)]
+mod tests;
+
+use crate::View;
+use core::time::Duration;
+use pgherd_types::{DcsWrite, Instant, MemberProgress, Plan, UpgradeTask};
+
+/// How often timeouts are checked while an operation is in progress.
+pub(crate) const CHECK_INTERVAL: Duration = Duration::from_millis(250);
+
+/// The routine work for the operation.
+#[derive(Default)]
+pub(crate) struct Due {
+    pub write: Option<DcsWrite>,
+    pub task: Option<UpgradeTask>,
+    /// Other members are waiting for the next observation of PostgreSQL.
+    pub observe: bool,
+    pub next: Option<Instant>,
+}
+
+pub(crate) fn due(view: &View, now: Instant) -> Due {
+    let Some(cluster) = view.cluster.get().filter(|_| view.dcs_lost_since.is_none()) else {
+        return Due::default();
+    };
+    let operation = cluster.operation.as_ref().filter(|it| it.is_active());
+    let (write, observe) = operation.map_or((None, false), |operation| match &operation.plan {
+        Plan::Restart(restart) => (
+            rolling_restart::advance(view, cluster, operation, restart, now),
+            rolling_restart::own_step(view).is_some(),
+        ),
+        Plan::Upgrade(upgrade) => (
+            upgrade_phases::advance(view, cluster, operation, upgrade, now),
+            upgrade.phase == pgherd_types::UpgradePhase::Switching && view.leads(now),
+        ),
+    });
+    let is_waiting_for_operator = operation
+        .and_then(|it| it.upgrade())
+        .is_some_and(|it| it.phase == pgherd_types::UpgradePhase::Unconfirmed);
+    Due {
+        write,
+        task: upgrade_tasks::due(view, cluster, now),
+        observe,
+        next: (operation.is_some() && !is_waiting_for_operator).then_some(now + CHECK_INTERVAL),
+    }
+}
+
+/// This member's acknowledgement.
+pub(crate) fn progress(view: &View, now: Instant) -> Option<MemberProgress> {
+    let operation = view.cluster.get()?.operation.as_ref()?;
+    match &operation.plan {
+        Plan::Restart(_) => rolling_restart::progress(view),
+        Plan::Upgrade(upgrade) => upgrade_state::progress(view, operation.id, upgrade, now),
+    }
+}

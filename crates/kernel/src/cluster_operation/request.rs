@@ -1,0 +1,253 @@
+//! Validates an operator's request against the cluster, and plans the operation.
+
+use alloc::borrow::ToOwned;
+use alloc::string::String;
+use alloc::vec::Vec;
+use alloc::{format, vec};
+use pgherd_types::{
+    Cluster, ClusterOperation, Keep, Member, MemberName, OperationRequest, Plan, RestartPhase,
+    RestartStep, RollingRestart, ServerPhase, Settings, Stage, SyncName, Upgrade, UpgradePhase,
+    WallTime,
+};
+
+/// A standby cannot run with a lower value than its primary.
+const AT_LEAST_AS_ON_PRIMARY: [&str; 5] = [
+    "max_connections",
+    "max_prepared_transactions",
+    "max_locks_per_transaction",
+    "max_wal_senders",
+    "max_worker_processes",
+];
+
+/// The value to write to the `operation` key, or why the request is refused.
+pub fn plan(
+    cluster: &Cluster,
+    settings: &Settings,
+    request: &OperationRequest,
+    now: WallTime,
+) -> Result<ClusterOperation, String> {
+    let active = cluster.operation.as_ref().filter(|it| it.is_active());
+    let plan = match request {
+        OperationRequest::RollingRestart { pending_only } => Plan::Restart(rolling_restart(
+            cluster,
+            leader_for_new(cluster)?,
+            settings,
+            *pending_only,
+        )?),
+        OperationRequest::Upgrade {
+            to,
+            keep,
+            check_only,
+            drop_slots,
+        } => {
+            let leader = leader_for_new(cluster)?;
+            let kept = kept_standby(cluster, leader, keep)?;
+            let standbys = standbys(cluster, leader).map(|it| it.name.clone());
+            Plan::Upgrade(Upgrade {
+                to: *to,
+                leader: leader.name.clone(),
+                standbys: standbys
+                    .filter(|name| Some(name) != kept.as_ref())
+                    .collect(),
+                kept,
+                check_only: *check_only,
+                drop_slots: *drop_slots,
+                ..Upgrade::default()
+            })
+        }
+        OperationRequest::AbortRestart => {
+            let found = active.and_then(|it| Some((it, it.restart()?)));
+            let (operation, restart) = found.ok_or("no rolling restart is in progress")?;
+            let aborted = RollingRestart {
+                phase: RestartPhase::Aborted,
+                ..restart.clone()
+            };
+            return Ok(operation.continued(Plan::Restart(aborted)));
+        }
+        OperationRequest::AbortUpgrade
+        | OperationRequest::ConfirmUpgrade
+        | OperationRequest::RevertUpgrade => {
+            let found = active.and_then(|it| Some((it, it.upgrade()?)));
+            let (operation, upgrade) = found.ok_or("no major upgrade is in progress")?;
+            let ended = end_upgrade(cluster, operation.id, upgrade, request)?;
+            return Ok(operation.continued(Plan::Upgrade(ended)));
+        }
+    };
+    let previous = cluster.operation.as_ref().map_or(0, |it| it.id);
+    // The time keeps the ID unique after the key was removed.
+    let id = u64::try_from(now.0)
+        .unwrap_or(0)
+        .max(previous.saturating_add(1));
+    Ok(ClusterOperation {
+        id,
+        plan,
+        revision: cluster.operation_revision,
+    })
+}
+
+/// The leader, if a new operation can begin.
+fn leader_for_new(cluster: &Cluster) -> Result<&Member, String> {
+    if let Some(active) = cluster.operation.as_ref().filter(|it| it.is_active()) {
+        let hint = match active.upgrade().map(|it| it.phase) {
+            Some(UpgradePhase::Unconfirmed) => "confirm or revert it",
+            Some(_) | None => "wait for it, or abort it",
+        };
+        return Err(format!(
+            "a {} is in progress; hint: {hint}",
+            active.description()
+        ));
+    }
+    if let Some(member) = cluster.members.values().find(|it| !it.doc.runs_operations) {
+        return Err(format!(
+            "{} runs Patroni or an older pgherd; hint: upgrade its agent first",
+            member.name
+        ));
+    }
+    cluster
+        .leader_member()
+        .ok_or_else(|| "the cluster has no leader".to_owned())
+}
+
+fn standbys<'c>(
+    cluster: &'c Cluster,
+    leader: &'c Member,
+) -> impl DoubleEndedIterator<Item = &'c Member> {
+    cluster.members.values().filter(|it| it.name != leader.name)
+}
+
+/// Standbys come first, and the leader switches over to one of them. A lowered limit reverses the
+/// order and rules out the switchover, because a standby keeps the old value as long as its primary
+/// has it.
+fn rolling_restart(
+    cluster: &Cluster,
+    leader: &Member,
+    settings: &Settings,
+    pending_only: bool,
+) -> Result<RollingRestart, String> {
+    if settings.pause {
+        return Err("maintenance mode is on; hint: run pgherd resume first".to_owned());
+    }
+    if let Some(member) = cluster
+        .members
+        .values()
+        .find(|it| it.doc.state != ServerPhase::Running.as_str())
+    {
+        return Err(format!(
+            "{} is in state {}; hint: wait until every member is running",
+            member.name, member.doc.state
+        ));
+    }
+    let changes = leader
+        .doc
+        .pending_restart_reason
+        .iter()
+        .filter_map(|(name, old, new)| {
+            let (old, new): (u64, u64) = (old.parse().ok()?, new.parse().ok()?);
+            AT_LEAST_AS_ON_PRIMARY
+                .contains(&name.as_str())
+                .then_some((old, new))
+        });
+    let (lowers, raises) = changes.fold((false, false), |(lowers, raises), (old, new)| {
+        (lowers || new < old, raises || new > old)
+    });
+    let step = |member: &Member, switches_over| RestartStep {
+        member: member.name.clone(),
+        switches_over,
+    };
+    let standby_steps = || standbys(cluster, leader).map(|it| step(it, true));
+    let has_successor = standbys(cluster, leader).any(|it| it.doc.tags.allows_promotion());
+    let mut steps: Vec<_> = standby_steps().filter(|_| raises || !lowers).collect();
+    steps.push(step(leader, has_successor && !lowers));
+    steps.extend(standby_steps().filter(|_| lowers));
+    Ok(RollingRestart {
+        phase: RestartPhase::Restarting,
+        steps,
+        step: 0,
+        pending_only,
+        position: leader.doc.xlog_location.unwrap_or_default(),
+        error: None,
+    })
+}
+
+/// By default, a standby is kept if the others can still acknowledge every commit. An asynchronous
+/// one is preferred.
+fn kept_standby(
+    cluster: &Cluster,
+    leader: &Member,
+    keep: &Keep,
+) -> Result<Option<MemberName>, String> {
+    match keep {
+        Keep::None => Ok(None),
+        Keep::Member(name) if standbys(cluster, leader).any(|it| it.name == *name) => {
+            Ok(Some(name.clone()))
+        }
+        Keep::Member(name) => Err(format!(
+            "cannot keep {name}: it is not a standby of this cluster"
+        )),
+        Keep::Default => {
+            let key = cluster.sync.active();
+            let needed = key
+                .map_or(0, super::upgrade_state::acknowledgements_needed)
+                .max(1);
+            let can_serve = |it: &&Member| it.doc.tags.allows_promotion() && !it.doc.tags.nosync;
+            let is_synchronous = |it: &Member| {
+                key.is_some_and(|key| key.standbys.contains(&SyncName::from(&it.name)))
+            };
+            let suitable: Vec<_> = standbys(cluster, leader).filter(can_serve).collect();
+            let kept = suitable.iter().rev().min_by_key(|it| is_synchronous(it));
+            Ok(kept
+                .filter(|_| suitable.len() > needed)
+                .map(|it| it.name.clone()))
+        }
+    }
+}
+
+fn end_upgrade(
+    cluster: &Cluster,
+    id: u64,
+    upgrade: &Upgrade,
+    request: &OperationRequest,
+) -> Result<Upgrade, String> {
+    use UpgradePhase::{Aborted, Confirming, Finishing, Reverting, Switching, Unconfirmed};
+    let next = |phase, errors| {
+        Ok(Upgrade {
+            phase,
+            errors,
+            ..upgrade.clone()
+        })
+    };
+    let refuse = |verb: &str, hint: &str| {
+        Err(format!(
+            "cannot {verb} the upgrade in phase {}; hint: {hint}",
+            upgrade.phase.as_str()
+        ))
+    };
+    match (request, upgrade.phase) {
+        (OperationRequest::AbortUpgrade, phase) if phase.precedes_commit() => next(
+            Aborted,
+            vec!["an operator has aborted the upgrade".to_owned()],
+        ),
+        (OperationRequest::AbortUpgrade, _) => refuse(
+            "abort",
+            "the new version may have accepted writes; use --revert",
+        ),
+        (OperationRequest::ConfirmUpgrade, Unconfirmed) => next(Confirming, Vec::new()),
+        (OperationRequest::ConfirmUpgrade, _) => {
+            refuse("confirm", "wait for the phase unconfirmed")
+        }
+        // A new version that does not start never gets beyond `switching`.
+        (_, Switching | Finishing | Unconfirmed) => {
+            let kept = upgrade
+                .kept
+                .as_ref()
+                .ok_or("no standby was kept on the old version; hint: restore a backup")?;
+            match super::upgrade_state::report(cluster, id, kept).map(|it| it.stage) {
+                Some(Stage::Stopped) => next(Reverting, Vec::new()),
+                _ => Err(format!(
+                    "{kept} is down, or no longer has the old data directory"
+                )),
+            }
+        }
+        _ => refuse("revert", "before the phase switching, use --abort"),
+    }
+}

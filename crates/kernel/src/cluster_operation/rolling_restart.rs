@@ -1,0 +1,219 @@
+//! Restarts one member after the other, and stops at the first failure.
+
+use crate::View;
+use crate::state::cluster_operation::OwnRestart;
+use alloc::borrow::ToOwned;
+use alloc::boxed::Box;
+use alloc::format;
+use alloc::string::String;
+use core::time::Duration;
+use pgherd_types::{
+    Cluster, ClusterOperation, DcsWrite, FailoverKey, Instant, MemberProgress, Plan, RestartPhase,
+    RestartStep, RevisionGuard, RollingRestart, RunningServer, Stage, SyncMode,
+};
+
+/// The time for the shutdown and for catching up, in addition to the start timeout.
+const STEP_ALLOWANCE: Duration = Duration::from_secs(300);
+
+/// The rolling restart, if it is this member's turn.
+pub(crate) fn own_step(view: &View) -> Option<(&RollingRestart, &RestartStep)> {
+    let restart = view.cluster.get()?.operation.as_ref()?.restart()?;
+    let step = restart
+        .current()
+        .filter(|step| step.member == view.me.name)?;
+    Some((restart, step))
+}
+
+/// What this member must remember when its turn begins.
+pub(crate) fn turn_begins(view: &View) -> Option<OwnRestart> {
+    let (restart, _) = own_step(view)?;
+    let postgres = view
+        .postgres
+        .get()
+        .filter(|it| it.observed_at >= view.cluster_operation.since())?;
+    let running = postgres.running();
+    let is_skipped = restart.pending_only && running.is_some_and(|it| !it.pending_restart);
+    Some(OwnRestart {
+        old_postmaster: running
+            .map(|it| it.postmaster_start_time.clone())
+            .unwrap_or_default(),
+        is_skipped,
+        error: running
+            .filter(|_| !is_skipped)
+            .and_then(|it| it.refuses_restart.clone()),
+        ..OwnRestart::default()
+    })
+}
+
+/// The running server, if this member's step still has to replace it.
+fn old_server(view: &View) -> Option<(&OwnRestart, &RunningServer)> {
+    let own = view
+        .cluster_operation
+        .restart
+        .as_ref()
+        .filter(|it| !it.is_skipped && it.error.is_none())?;
+    let running = view.postgres.get()?.running()?;
+    (running.postmaster_start_time == own.old_postmaster).then_some((own, running))
+}
+
+/// Whether PostgreSQL must be restarted now. A standby first replays what the primary had written,
+/// which includes the limits that the primary has lowered.
+pub(crate) fn is_due(view: &View, now: Instant) -> bool {
+    let (Some((restart, step)), Some((own, running))) = (own_step(view), old_server(view)) else {
+        return false;
+    };
+    let has_other_leader = view
+        .cluster
+        .get()
+        .and_then(|it| it.leader.as_ref())
+        .is_some_and(|key| key.name != view.me.name);
+    let is_ready = match view.leads(now) {
+        true => !step.switches_over,
+        false => has_other_leader && has_caught_up(view, restart, running),
+    };
+    is_ready && !own.has_begun && view.dcs_lost_since.is_none() && !view.settings.pause
+}
+
+/// A standby that is never promoted may delay its replay on purpose.
+fn has_caught_up(view: &View, restart: &RollingRestart, running: &RunningServer) -> bool {
+    let tags = &view.me.tags;
+    let position = if tags.allows_promotion() {
+        Some(running.replayed)
+    } else {
+        running.position()
+    };
+    !running.in_recovery
+        || tags.nostream
+        || (running.streaming && position >= Some(restart.position))
+}
+
+pub(crate) fn progress(view: &View) -> Option<MemberProgress> {
+    let (restart, _) = own_step(view)?;
+    let own = view.cluster_operation.restart.as_ref()?;
+    let running = view.postgres.get()?.running();
+    let is_idle = view.operation.is_none() && view.operator.pending().is_none();
+    let restarted = running.filter(|it| is_idle && it.postmaster_start_time != own.old_postmaster);
+    // A server that cannot start with the new configuration is started with the previous one.
+    let error = own
+        .error
+        .clone()
+        .or_else(|| restarted?.refuses_restart.clone());
+    let is_done = own.is_skipped
+        || restarted.is_some_and(|it| view.key_is_ours() || has_caught_up(view, restart, it));
+    Some(MemberProgress {
+        id: view.cluster.get()?.operation.as_ref()?.id,
+        step: restart.step,
+        stage: if is_done && error.is_none() {
+            Stage::Restarted
+        } else {
+            Stage::Waiting
+        },
+        errors: error.into_iter().collect(),
+        ..MemberProgress::default()
+    })
+}
+
+/// The leader's next write.
+pub(super) fn advance(
+    view: &View,
+    cluster: &Cluster,
+    operation: &ClusterOperation,
+    restart: &RollingRestart,
+    now: Instant,
+) -> Option<DcsWrite> {
+    let running = view.postgres.get()?.serving().filter(|_| view.leads(now))?;
+    let write = |restart| {
+        Some(DcsWrite::Operation(Box::new(
+            operation.continued(Plan::Restart(restart)),
+        )))
+    };
+    let Some(step) = restart.current() else {
+        return write(RollingRestart {
+            phase: RestartPhase::Done,
+            ..restart.clone()
+        });
+    };
+    let member = cluster.members.get(&step.member);
+    let report = member
+        .and_then(|it| it.doc.operation.as_ref())
+        .filter(|it| (it.id, it.step) == (operation.id, restart.step));
+    if report.is_some_and(|it| it.stage == Stage::Restarted) {
+        let is_last = restart.step + 1 == restart.steps.len();
+        return write(RollingRestart {
+            phase: if is_last {
+                RestartPhase::Done
+            } else {
+                RestartPhase::Restarting
+            },
+            step: restart.step + 1,
+            position: running.position().unwrap_or(restart.position),
+            ..restart.clone()
+        });
+    }
+    let waited = now.since(view.cluster_operation.since());
+    let error = if let Some(error) = report.and_then(|it| it.errors.first()) {
+        error.clone()
+    } else if view.settings.pause {
+        "maintenance mode was turned on".to_owned()
+    } else if member.is_none() && waited > view.settings.ttl {
+        "its agent is not running".to_owned()
+    } else if waited > view.start_timeout() + STEP_ALLOWANCE {
+        format!(
+            "it has not restarted and caught up within {} s",
+            waited.as_secs()
+        )
+    } else {
+        match switch_over(view, cluster) {
+            Ok(request) => return request,
+            Err(cause) => cause,
+        }
+    };
+    let error = Some(format!("{}: {error}", step.member));
+    write(RollingRestart {
+        phase: RestartPhase::Failed,
+        error,
+        ..restart.clone()
+    })
+}
+
+/// On its own turn, the leader requests an ordinary switchover, which restarts it as a standby.
+fn switch_over(view: &View, cluster: &Cluster) -> Result<Option<DcsWrite>, String> {
+    let wanted = own_step(view).filter(|(_, step)| step.switches_over);
+    let Some((own, _)) = wanted.and(old_server(view)) else {
+        return Ok(None);
+    };
+    if let Some(requested_at) = own.switchover_at {
+        let was_refused = view.cluster.when() > Some(requested_at)
+            && cluster.manual().is_none()
+            && view.operation.is_none();
+        let cause = view
+            .operator
+            .refused()
+            .map_or("the request was canceled", |it| &it.cause);
+        return if was_refused {
+            Err(format!("the switchover failed: {cause}"))
+        } else {
+            Ok(None)
+        };
+    }
+    if cluster.manual().is_some_and(|key| key.schedule.is_some()) {
+        return Err("a switchover is scheduled; hint: cancel it with pgherd flush".to_owned());
+    }
+    // The standby that was restarted last may not be synchronous again yet.
+    let is_synchronous =
+        view.settings.sync_mode() != SyncMode::Off && view.settings.standby_cluster.is_none();
+    let has_candidate = !is_synchronous
+        || cluster
+            .sync
+            .active()
+            .is_some_and(|key| !key.standbys.is_empty());
+    Ok(
+        (has_candidate && cluster.manual().is_none()).then(|| DcsWrite::SetFailover {
+            request: FailoverKey {
+                leader: Some(view.me.name.clone()),
+                ..FailoverKey::default()
+            },
+            guard: RevisionGuard::At(cluster.failover.as_ref().map(|key| key.mod_revision)),
+        }),
+    )
+}

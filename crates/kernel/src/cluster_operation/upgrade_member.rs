@@ -1,0 +1,313 @@
+//! What a major upgrade requires of this member's server and data directory. While it requires
+//! anything, no other rule starts PostgreSQL or runs for leader.
+
+use super::upgrade_phases::abort_cause;
+use super::upgrade_state::{abort, has_missed, is_committed, is_in_force, record, stopped_at};
+use crate::poolers::pause::{Pausing, pause_first};
+use crate::state::update::ViewUpdate;
+use crate::steps::{acquire_once, reacquire, release_once, start_unless_failing, write_once};
+use crate::verdict::Verdict;
+use crate::{LeaderLock, Reason, View};
+use alloc::vec;
+use core::time::Duration;
+use pgherd_types::{
+    Cluster, ClusterOperation, Instant, Operation, Server, ShutdownCheckpoint, Stage, StopMode,
+    Upgrade, UpgradePhase, UpgradeStep,
+};
+
+/// How often a standby checks whether it has replayed the shutdown checkpoint.
+const REPLAY_POLL_INTERVAL: Duration = Duration::from_millis(200);
+
+/// The next step; `None` if the ordinary rules apply.
+pub(crate) fn verdict(view: &View, now: Instant) -> Option<Verdict> {
+    let cluster = view.cluster.get()?;
+    let verdict = switch(view, cluster, now).or_else(|| {
+        let operation = cluster.operation.as_ref()?;
+        let upgrade = operation.upgrade()?;
+        let is_new = upgrade
+            .converted
+            .as_ref()
+            .is_some_and(|it| view.system_id() == Some(it.system_id));
+        if is_new {
+            abandon_new_version(view, cluster, upgrade, now)
+        } else if is_committed(cluster, upgrade) {
+            after_commit(view, cluster, operation.id, upgrade, now)
+        } else if upgrade.leader == view.me.name {
+            convert(view, cluster, operation, upgrade, now)
+        } else {
+            prepare_standby(view, cluster, operation.id, upgrade, now)
+        }
+    })?;
+    let has_lost_key = matches!(view.lock(now), LeaderLock::KeyMissing { .. });
+    Some(if has_lost_key {
+        reacquire(view, now)
+    } else {
+        verdict
+    })
+}
+
+/// Whether the running step has become pointless.
+pub(crate) fn is_obsolete(view: &View, step: &UpgradeStep) -> bool {
+    let (UpgradeStep::Convert { id } | UpgradeStep::Link { id, .. }) = step else {
+        return false;
+    };
+    let operation = view.cluster.get().and_then(|it| it.operation.as_ref());
+    operation.is_none_or(|it| it.id != *id || !it.is_active())
+}
+
+const fn reason(step: &'static str) -> Reason {
+    Reason::Upgrading { step }
+}
+
+/// `None` once PostgreSQL has stopped.
+fn stop(view: &View, now: Instant) -> Option<Verdict> {
+    view.postgres
+        .get()
+        .filter(|it| it.server != Server::Stopped)?;
+    let stop = Operation::Stop {
+        mode: StopMode::Fast,
+    };
+    Some(
+        start_unless_failing(view, now, stop, reason("stopping PostgreSQL"))
+            .with_update(ViewUpdate::StopsForUpgrade),
+    )
+}
+
+fn run(view: &View, step: UpgradeStep, description: &'static str, now: Instant) -> Verdict {
+    match view.cluster_operation.task {
+        Some(_) => Verdict::hold(reason("waiting for the previous task")),
+        None => start_unless_failing(view, now, Operation::Upgrade(step), reason(description)),
+    }
+}
+
+/// This depends on `initialize` rather than on the phase, because the `operation` key may have been
+/// replaced while this member was down.
+fn switch(view: &View, cluster: &Cluster, now: Instant) -> Option<Verdict> {
+    let record = Some(&view.me.upgrade).filter(|it| it.stage == Stage::Linked)?;
+    record
+        .converted
+        .as_ref()
+        .filter(|it| is_in_force(cluster, it.system_id))?;
+    stop(view, now).or_else(|| {
+        Some(run(
+            view,
+            UpgradeStep::Switch,
+            "switching to the new data directory",
+            now,
+        ))
+    })
+}
+
+/// The primary before the commit. Once it has stopped, it starts again only after it has read the
+/// outcome, because its commit may be in flight.
+fn convert(
+    view: &View,
+    cluster: &Cluster,
+    operation: &ClusterOperation,
+    upgrade: &Upgrade,
+    now: Instant,
+) -> Option<Verdict> {
+    let may_continue =
+        view.leads(now) && abort_cause(view, cluster, operation.id, upgrade, now).is_none();
+    let wait = |step| Some(Verdict::hold(reason(step)));
+    match upgrade.phase {
+        UpgradePhase::Stopping if may_continue && stopped_at(view).is_some() => {
+            wait("recording the shutdown checkpoint")
+        }
+        UpgradePhase::Stopping if may_continue && view.dcs_lost_since.is_none() => {
+            match pause_first(view, now) {
+                Pausing::Step(step) => Some(*step),
+                Pausing::Done => stop(view, now),
+                Pausing::Cancelled(cause) => {
+                    let write = abort(operation, upgrade, vec![cause.clone()]);
+                    Some(
+                        write_once(view, now, write, reason("aborting"))
+                            .with_update(ViewUpdate::RestartCalledOff(cause)),
+                    )
+                }
+            }
+        }
+        UpgradePhase::Converting
+            if may_continue
+                && record(view, operation.id).is_some_and(|it| it.stage == Stage::Checked) =>
+        {
+            Some(run(
+                view,
+                UpgradeStep::Convert { id: operation.id },
+                "running pg_upgrade",
+                now,
+            ))
+        }
+        UpgradePhase::Converting | UpgradePhase::Linking if may_continue => {
+            wait("waiting for the standbys")
+        }
+        UpgradePhase::Converting | UpgradePhase::Linking => wait("aborting"),
+        _ => None,
+    }
+}
+
+/// A standby before the commit.
+fn prepare_standby(
+    view: &View,
+    cluster: &Cluster,
+    id: u64,
+    upgrade: &Upgrade,
+    now: Instant,
+) -> Option<Verdict> {
+    let has_other_leader = cluster
+        .leader
+        .as_ref()
+        .is_some_and(|key| key.name != upgrade.leader);
+    let shutdown = upgrade
+        .shutdown
+        .filter(|_| upgrade.phase.precedes_commit() && !has_other_leader)?;
+    // A member without data must not clone the old version now, either.
+    let is_old = view.system_id() == Some(shutdown.system_id);
+    let step = is_old
+        .then(|| stop_at(view, shutdown, now).or_else(|| link(view, cluster, id, upgrade, now)));
+    Some(
+        step.flatten()
+            .unwrap_or_else(|| Verdict::hold(reason("waiting for the commit"))),
+    )
+}
+
+/// A member that still has the old version after the commit.
+fn after_commit(
+    view: &View,
+    cluster: &Cluster,
+    id: u64,
+    upgrade: &Upgrade,
+    now: Instant,
+) -> Option<Verdict> {
+    let shutdown = upgrade
+        .shutdown
+        .filter(|it| view.system_id() == Some(it.system_id))?;
+    if is_kept(view, upgrade) {
+        return stop(view, now).or_else(|| Some(stay_behind(view, cluster, upgrade, now)));
+    }
+    if view.leads(now) {
+        return stop(view, now).or_else(|| {
+            Some(release_once(
+                view,
+                now,
+                None,
+                reason("releasing the leader lock"),
+            ))
+        });
+    }
+    if !upgrade.phase.has_ended() && upgrade.leader != view.me.name {
+        let step = stop_at(view, shutdown, now).or_else(|| link(view, cluster, id, upgrade, now));
+        if step.is_some() {
+            return step;
+        }
+    }
+    Some(reinitialize(view, now))
+}
+
+fn is_kept(view: &View, upgrade: &Upgrade) -> bool {
+    let is_released = matches!(upgrade.phase, UpgradePhase::Confirming | UpgradePhase::Done);
+    upgrade.kept.as_ref() == Some(&view.me.name) && !is_released
+}
+
+/// The kept standby stays stopped. For a revert, it acquires the lock like the winner of an election.
+fn stay_behind(view: &View, cluster: &Cluster, upgrade: &Upgrade, now: Instant) -> Verdict {
+    if upgrade.phase != UpgradePhase::Reverting {
+        return Verdict::hold(Reason::KeptOnOldVersion {
+            version: upgrade.from,
+        });
+    }
+    let is_free = cluster.leader.is_none()
+        && view.dcs_lost_since.is_none()
+        && view.leader_lease.vanished().is_none()
+        && view.active_failsafe_ack(now).is_none();
+    if is_free && view.lock(now) == LeaderLock::NotHeld {
+        acquire_once(view, now, reason("reverting"))
+    } else {
+        Verdict::hold(reason("reverting"))
+    }
+}
+
+/// Brings a standby to a clean shutdown at the checkpoint; `None` if it is there, or cannot get there.
+fn stop_at(view: &View, shutdown: ShutdownCheckpoint, now: Instant) -> Option<Verdict> {
+    if stopped_at(view) == Some(shutdown) || has_missed(view, shutdown, now) {
+        return None;
+    }
+    let postgres = view.postgres.get()?;
+    let waiting = reason("replaying the shutdown checkpoint");
+    if postgres.server == Server::Stopped {
+        // A standby that was killed may have replayed the checkpoint without having written its pages.
+        let start = Verdict::start(
+            view,
+            now,
+            Operation::StartReplica { upstream: None },
+            waiting,
+        );
+        return Some(start.with_update(ViewUpdate::RestartsReplay));
+    }
+    match postgres.serving() {
+        Some(running) if running.replayed > shutdown.lsn => stop(view, now),
+        _ => Some(Verdict::hold_until(waiting, now + REPLAY_POLL_INTERVAL).after_observation()),
+    }
+}
+
+/// `None` if this standby has linked, or cannot or must not link.
+fn link(
+    view: &View,
+    cluster: &Cluster,
+    id: u64,
+    upgrade: &Upgrade,
+    now: Instant,
+) -> Option<Verdict> {
+    let shutdown = upgrade
+        .shutdown
+        .filter(|it| stopped_at(view) == Some(*it))?;
+    let is_linked = record(view, id).is_some_and(|it| it.stage >= Stage::Linked);
+    if is_linked || is_kept(view, upgrade) || view.cluster_operation.failure.is_some() {
+        return None;
+    }
+    let api_url = cluster.members.get(&upgrade.leader)?.doc.api_url.clone()?;
+    let step = UpgradeStep::Link {
+        id,
+        to: upgrade.to,
+        source: (upgrade.leader.clone(), api_url),
+        shutdown,
+        converted: upgrade.converted.clone()?,
+    };
+    Some(run(view, step, "linking the new data directory", now))
+}
+
+/// A member of the new version stops for a revert, and is reinitialized after it.
+fn abandon_new_version(
+    view: &View,
+    cluster: &Cluster,
+    upgrade: &Upgrade,
+    now: Instant,
+) -> Option<Verdict> {
+    let is_reverted = upgrade.phase == UpgradePhase::Reverted
+        && upgrade
+            .shutdown
+            .is_some_and(|it| is_in_force(cluster, it.system_id));
+    if !is_reverted && upgrade.phase != UpgradePhase::Reverting {
+        return None;
+    }
+    Some(
+        stop(view, now).unwrap_or_else(|| match (view.leads(now), is_reverted) {
+            (true, _) => release_once(view, now, None, reason("releasing the leader lock")),
+            (false, true) => reinitialize(view, now),
+            (false, false) => Verdict::hold(reason("reverting")),
+        }),
+    )
+}
+
+/// The data directory has the version that the cluster has left. It is replaced only when the clone
+/// is complete, and not in maintenance mode.
+fn reinitialize(view: &View, now: Instant) -> Verdict {
+    let waiting = reason("waiting for a primary to clone");
+    let has_source = crate::poolers::serving(view, now).is_some();
+    let is_ready = has_source && !view.settings.pause && view.dcs_lost_since.is_none();
+    stop(view, now).unwrap_or_else(|| match is_ready {
+        true => Verdict::hold_until(waiting, now + Duration::from_millis(1))
+            .with_update(ViewUpdate::ReinitializationNeeded),
+        false => Verdict::hold(waiting),
+    })
+}

@@ -1,0 +1,327 @@
+//! Advances a major upgrade from phase to phase.
+
+use super::upgrade_checks;
+use super::upgrade_state::{abort, acknowledgements_needed, record, report, stopped_at, write};
+use crate::View;
+use alloc::borrow::ToOwned;
+use alloc::boxed::Box;
+use alloc::string::String;
+use alloc::vec::Vec;
+use alloc::{format, vec};
+use core::time::Duration;
+use pgherd_types::{
+    Cluster, ClusterOperation, DcsWrite, Instant, MemberName, Plan, Server, Stage, SyncName,
+    SyncNames, SyncWrite, SystemChange, Upgrade, UpgradePhase, millis,
+};
+
+/// Once enough standbys have linked, clients do not wait longer for the others, which link later.
+const LINK_GRACE: Duration = Duration::from_secs(5);
+/// How long clients wait for the standbys that the commit needs.
+const LINK_TIMEOUT: Duration = Duration::from_secs(60);
+/// How long the bundle stays available to a standby that is still on the old version.
+const LATE_LINK_TIMEOUT: Duration = Duration::from_secs(600);
+/// The limit for the phases before the shutdown that wait for something other than a check.
+const PREPARATION_TIMEOUT: Duration = Duration::from_secs(120);
+
+/// This member's next write. Only the leader advances the upgrade, but any member can abort it.
+pub(super) fn advance(
+    view: &View,
+    cluster: &Cluster,
+    operation: &ClusterOperation,
+    upgrade: &Upgrade,
+    now: Instant,
+) -> Option<DcsWrite> {
+    if let Some(cause) = abort_cause(view, cluster, operation.id, upgrade, now) {
+        return Some(abort(operation, upgrade, vec![cause]));
+    }
+    if !view.leads(now) {
+        return None;
+    }
+    let next = |phase| Upgrade {
+        phase,
+        ..upgrade.clone()
+    };
+    let next = match upgrade.phase {
+        UpgradePhase::Checking => after_checks(view, cluster, operation.id, upgrade, now)?,
+        UpgradePhase::Stopping => {
+            let shutdown = stopped_at(view).filter(|_| view.operation.is_none())?;
+            Upgrade {
+                shutdown: Some(shutdown),
+                ..next(UpgradePhase::Converting)
+            }
+        }
+        UpgradePhase::Converting => {
+            let converted = record(view, operation.id)?.converted.clone()?;
+            Upgrade {
+                converted: Some(converted),
+                ..next(UpgradePhase::Linking)
+            }
+        }
+        UpgradePhase::Linking => return commit(view, cluster, operation, upgrade, now),
+        UpgradePhase::Switching if accepts_commits(view, upgrade, now) => {
+            let paused_ms = view
+                .cluster_operation
+                .paused_at
+                .map(|at| millis(now.since(at)));
+            Upgrade {
+                paused_ms,
+                ..next(UpgradePhase::Finishing)
+            }
+        }
+        UpgradePhase::Finishing
+            if has_finished(view, operation.id)
+                && have_switched(view, cluster, operation.id, &upgrade.standbys, now) =>
+        {
+            next(if upgrade.kept.is_some() {
+                UpgradePhase::Unconfirmed
+            } else {
+                UpgradePhase::Done
+            })
+        }
+        UpgradePhase::Confirming
+            if have_switched(view, cluster, operation.id, upgrade.kept.as_slice(), now) =>
+        {
+            next(UpgradePhase::Done)
+        }
+        UpgradePhase::Reverting if upgrade.kept.as_ref() == Some(&view.me.name) => {
+            return revert(view, cluster, operation, upgrade);
+        }
+        _ => return None,
+    };
+    Some(write(operation, next))
+}
+
+/// Before the commit, every surprise ends the upgrade. A commit that is in flight and the abort
+/// compare the same revision, so only one of them succeeds.
+pub(super) fn abort_cause(
+    view: &View,
+    cluster: &Cluster,
+    id: u64,
+    upgrade: &Upgrade,
+    now: Instant,
+) -> Option<String> {
+    let (leader, memory) = (&upgrade.leader, &view.cluster_operation);
+    if !upgrade.phase.precedes_commit() {
+        return None;
+    }
+    if cluster
+        .leader
+        .as_ref()
+        .is_none_or(|key| key.name != *leader)
+    {
+        return Some(format!("{leader} has lost the leader lock"));
+    }
+    if *leader != view.me.name {
+        return None;
+    }
+    let postgres = view.postgres.get()?;
+    let is_idle = view.operation.is_none();
+    let is_stopped = postgres.server == Server::Stopped;
+    let has_changed = match upgrade.phase {
+        UpgradePhase::Checking => false,
+        UpgradePhase::Stopping if is_stopped => stopped_at(view).is_none(),
+        UpgradePhase::Stopping => now >= memory.since() + view.settings.ttl + PREPARATION_TIMEOUT,
+        _ => !is_stopped,
+    };
+    let was_promoted = upgrade
+        .shutdown
+        .is_some_and(|it| cluster.latest_timeline() > Some(it.timeline));
+    if let Some(failure) = &memory.failure {
+        Some(format!("{leader}: {}", failure.cause))
+    } else if !memory.has_witnessed(id) || view.shutdown.is_some() {
+        Some(format!("the agent of {leader} was stopped or restarted"))
+    } else if view.settings.pause && upgrade.phase != UpgradePhase::Checking {
+        Some("maintenance mode was turned on".to_owned())
+    } else if (is_idle && has_changed) || was_promoted || is_standby(view) {
+        Some(format!(
+            "PostgreSQL on {leader} was not shut down cleanly as the primary, or was started again"
+        ))
+    } else {
+        None
+    }
+}
+
+/// The leader of a standby cluster is reported as an obstacle instead.
+fn is_standby(view: &View) -> bool {
+    let control = view.postgres.get().and_then(|it| it.control());
+    view.settings.standby_cluster.is_none() && control.is_some_and(|it| it.standby_signal)
+}
+
+fn after_checks(
+    view: &View,
+    cluster: &Cluster,
+    id: u64,
+    upgrade: &Upgrade,
+    now: Instant,
+) -> Option<Upgrade> {
+    let checked = upgrade_checks::results(view, cluster, id, upgrade, now)?;
+    let is_listed = |name: &MemberName| {
+        cluster
+            .sync
+            .active()
+            .is_some_and(|key| key.standbys.contains(&SyncName::from(name)))
+    };
+    let phase = if upgrade.check_only {
+        UpgradePhase::Checked
+    } else if !checked.errors.is_empty() {
+        UpgradePhase::Aborted
+    } else if upgrade.kept.as_ref().is_some_and(is_listed)
+        && now < view.cluster_operation.since() + PREPARATION_TIMEOUT
+    {
+        return None;
+    } else {
+        UpgradePhase::Stopping
+    };
+    Some(Upgrade { phase, ..checked })
+}
+
+/// The commit needs one linked standby if there are any, and as many as synchronous commits wait
+/// for. The kept standby must have everything, or a revert would lose older commits.
+fn commit(
+    view: &View,
+    cluster: &Cluster,
+    operation: &ClusterOperation,
+    upgrade: &Upgrade,
+    now: Instant,
+) -> Option<DcsWrite> {
+    let report = |name| report(cluster, operation.id, name);
+    let has_reached = |name, stage| report(name).is_some_and(|it| it.stage == stage);
+    let has_failed = |name| {
+        !cluster.members.contains_key(name) || report(name).is_some_and(|it| !it.errors.is_empty())
+    };
+    let linked: Vec<_> = upgrade
+        .standbys
+        .iter()
+        .filter(|name| has_reached(name, Stage::Linked))
+        .collect();
+    let sync = cluster.sync.active().map(|key| {
+        let standbys: SyncNames = linked
+            .iter()
+            .map(|name| SyncName::from(*name))
+            .filter(|name| key.standbys.contains(name))
+            .collect();
+        (standbys, acknowledgements_needed(key))
+    });
+    let suffices = (upgrade.standbys.is_empty() || !linked.is_empty())
+        && sync
+            .as_ref()
+            .is_none_or(|(standbys, needed)| standbys.len() >= *needed)
+        && upgrade
+            .kept
+            .iter()
+            .all(|name| has_reached(name, Stage::Stopped));
+    let unready = upgrade
+        .standbys
+        .iter()
+        .filter(|name| !linked.contains(name));
+    let unready: Vec<_> = unready
+        .chain(
+            upgrade
+                .kept
+                .iter()
+                .filter(|name| !has_reached(name, Stage::Stopped)),
+        )
+        .collect();
+    let limit = if suffices { LINK_GRACE } else { LINK_TIMEOUT };
+    if !unready.iter().all(|name| has_failed(name)) && now < view.cluster_operation.since() + limit
+    {
+        return None;
+    }
+    if !suffices {
+        let describe = |name| match report(name).and_then(|it| it.errors.first()) {
+            Some(error) => format!("{name}: {error}"),
+            None => format!("{name} was not ready in time"),
+        };
+        let mut errors: Vec<_> = unready.into_iter().map(describe).collect();
+        errors.push("too few standbys are ready for the new version".to_owned());
+        return Some(abort(operation, upgrade, errors));
+    }
+    let sync = sync.map(|(standbys, needed)| SyncWrite {
+        leader: view.me.name.clone(),
+        quorum: u32::try_from(standbys.len() - needed).unwrap_or(0),
+        standbys,
+        seen: cluster.sync.revision(),
+    });
+    let next = Upgrade {
+        phase: UpgradePhase::Switching,
+        ..upgrade.clone()
+    };
+    Some(DcsWrite::ChangeSystem(Box::new(SystemChange {
+        operation: operation.continued(Plan::Upgrade(next)),
+        system_id: upgrade.converted.as_ref()?.system_id,
+        sync,
+    })))
+}
+
+/// Holding the lock proves that no primary of the new version is running.
+fn revert(
+    view: &View,
+    cluster: &Cluster,
+    operation: &ClusterOperation,
+    upgrade: &Upgrade,
+) -> Option<DcsWrite> {
+    let system_id = upgrade
+        .shutdown
+        .map(|it| it.system_id)
+        .filter(|id| view.system_id() == Some(*id))?;
+    let next = Upgrade {
+        phase: UpgradePhase::Reverted,
+        ..upgrade.clone()
+    };
+    let sync = cluster.sync.revision().map(|revision| SyncWrite {
+        leader: view.me.name.clone(),
+        quorum: 0,
+        standbys: SyncNames::default(),
+        seen: Some(revision),
+    });
+    let operation = operation.continued(Plan::Upgrade(next));
+    Some(DcsWrite::ChangeSystem(Box::new(SystemChange {
+        operation,
+        system_id,
+        sync,
+    })))
+}
+
+/// In a synchronous mode, clients also wait for the standbys to connect.
+fn accepts_commits(view: &View, upgrade: &Upgrade, now: Instant) -> bool {
+    let is_new = upgrade
+        .converted
+        .as_ref()
+        .is_some_and(|it| view.system_id() == Some(it.system_id));
+    let running = view.postgres.get().and_then(|it| it.running());
+    running.is_some_and(|primary| {
+        let has_standby = primary
+            .walsenders
+            .iter()
+            .any(|it| matches!(it.sync_state.as_str(), "sync" | "quorum"));
+        let is_overdue = now >= view.cluster_operation.since() + LINK_TIMEOUT;
+        is_new
+            && !primary.in_recovery
+            && (primary.sync.names.is_empty() || has_standby || is_overdue)
+    })
+}
+
+/// A leader that was cloned during the upgrade has no record.
+fn has_finished(view: &View, id: u64) -> bool {
+    record(view, id).is_none_or(|it| it.stage == Stage::Finished || it.stage < Stage::Linked)
+}
+
+/// Whether none of these members needs the bundle any more.
+fn have_switched(
+    view: &View,
+    cluster: &Cluster,
+    id: u64,
+    members: &[MemberName],
+    now: Instant,
+) -> bool {
+    let needs_bundle = |name: &MemberName| {
+        let may_link =
+            |it: &pgherd_types::MemberProgress| it.errors.is_empty() && it.stage < Stage::Switched;
+        cluster
+            .members
+            .get(name)
+            .is_some_and(|it| it.doc.replication_state.is_none())
+            && report(cluster, id, name).is_some_and(may_link)
+    };
+    !members.iter().any(needs_bundle) || now >= view.cluster_operation.since() + LATE_LINK_TIMEOUT
+}

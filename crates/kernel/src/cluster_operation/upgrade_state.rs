@@ -1,0 +1,132 @@
+//! Facts about a major upgrade that several rules need.
+
+use crate::View;
+use alloc::borrow::ToOwned;
+use alloc::boxed::Box;
+use alloc::string::String;
+use alloc::vec::Vec;
+use core::time::Duration;
+use pgherd_types::{
+    Cluster, ClusterOperation, DcsWrite, Initialize, Instant, MemberName, MemberProgress, Plan,
+    Server, ShutdownCheckpoint, Stage, SyncKey, SystemId, Upgrade, UpgradePhase, UpgradeRecord,
+};
+
+/// How long a standby may take to replay the shutdown checkpoint.
+const REPLAY_TIMEOUT: Duration = Duration::from_secs(30);
+
+/// A member's acknowledgement for this operation.
+pub(super) fn report<'c>(
+    cluster: &'c Cluster,
+    id: u64,
+    member: &MemberName,
+) -> Option<&'c MemberProgress> {
+    cluster
+        .members
+        .get(member)?
+        .doc
+        .operation
+        .as_ref()
+        .filter(|it| it.id == id)
+}
+
+/// This member's record, if it belongs to this operation.
+pub(super) fn record(view: &View, id: u64) -> Option<&UpgradeRecord> {
+    Some(&view.me.upgrade).filter(|it| it.id == id)
+}
+
+/// The number of standbys that a commit waits for.
+pub(super) fn acknowledgements_needed(key: &SyncKey) -> usize {
+    key.standbys.len().saturating_sub(key.quorum as usize)
+}
+
+/// The commit and the revert both change `initialize`, so it shows which version is in force.
+pub(super) fn is_in_force(cluster: &Cluster, system_id: SystemId) -> bool {
+    cluster.initialize == Some(Initialize::Done(system_id))
+}
+
+pub(super) fn is_committed(cluster: &Cluster, upgrade: &Upgrade) -> bool {
+    upgrade
+        .converted
+        .as_ref()
+        .is_some_and(|it| is_in_force(cluster, it.system_id))
+}
+
+/// The checkpoint at which this member's server has stopped cleanly.
+pub(super) fn stopped_at(view: &View) -> Option<ShutdownCheckpoint> {
+    let postgres = view
+        .postgres
+        .get()
+        .filter(|it| it.server == Server::Stopped)?;
+    ShutdownCheckpoint::of(postgres.control()?)
+}
+
+/// Whether this standby has failed to stop at the primary's shutdown checkpoint in time.
+pub(super) fn has_missed(view: &View, shutdown: ShutdownCheckpoint, now: Instant) -> bool {
+    let memory = &view.cluster_operation;
+    let is_stopped = view
+        .postgres
+        .get()
+        .is_some_and(|it| it.server == Server::Stopped);
+    let is_over =
+        (is_stopped && memory.has_restarted_replay) || now >= memory.since() + REPLAY_TIMEOUT;
+    is_over && view.operation.is_none() && stopped_at(view) != Some(shutdown)
+}
+
+pub(super) fn progress(
+    view: &View,
+    id: u64,
+    upgrade: &Upgrade,
+    now: Instant,
+) -> Option<MemberProgress> {
+    if upgrade.phase.has_ended() {
+        return None;
+    }
+    let record = record(view, id).cloned().unwrap_or_default();
+    let mut errors = record.errors;
+    errors.extend(
+        view.cluster_operation
+            .failure
+            .iter()
+            .map(|it| it.cause.clone()),
+    );
+    let is_old = |shutdown: &ShutdownCheckpoint| view.system_id() == Some(shutdown.system_id);
+    let stage = match upgrade
+        .shutdown
+        .filter(is_old)
+        .filter(|_| upgrade.leader != view.me.name)
+    {
+        Some(shutdown) if stopped_at(view) == Some(shutdown) => record.stage.max(Stage::Stopped),
+        Some(shutdown) => {
+            let missed = "PostgreSQL has not replayed the primary's shutdown checkpoint";
+            errors.extend(has_missed(view, shutdown, now).then(|| missed.to_owned()));
+            record.stage.min(Stage::Checked)
+        }
+        None => record.stage,
+    };
+    Some(MemberProgress {
+        id,
+        stage,
+        errors,
+        notes: record.notes,
+        ..MemberProgress::default()
+    })
+}
+
+pub(super) fn write(operation: &ClusterOperation, upgrade: Upgrade) -> DcsWrite {
+    DcsWrite::Operation(Box::new(operation.continued(Plan::Upgrade(upgrade))))
+}
+
+pub(super) fn abort(
+    operation: &ClusterOperation,
+    upgrade: &Upgrade,
+    errors: Vec<String>,
+) -> DcsWrite {
+    write(
+        operation,
+        Upgrade {
+            phase: UpgradePhase::Aborted,
+            errors,
+            ..upgrade.clone()
+        },
+    )
+}

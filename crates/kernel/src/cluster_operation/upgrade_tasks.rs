@@ -1,0 +1,61 @@
+//! The work of a major upgrade that runs beside PostgreSQL.
+
+use super::upgrade_state::is_in_force;
+use crate::View;
+use core::time::Duration;
+use pgherd_types::{Cluster, Instant, Stage, UpgradePhase, UpgradeTask};
+
+const RETRY_INTERVAL: Duration = Duration::from_secs(10);
+
+pub(super) fn due(view: &View, cluster: &Cluster, now: Instant) -> Option<UpgradeTask> {
+    let (memory, record) = (&view.cluster_operation, &view.me.upgrade);
+    let has_just_failed = memory
+        .failure
+        .as_ref()
+        .is_some_and(|it| now < it.at + RETRY_INTERVAL);
+    if memory.task.is_some()
+        || view.operation.is_some()
+        || view.shutdown.is_some()
+        || has_just_failed
+    {
+        return None;
+    }
+    let active = cluster.operation.as_ref().filter(|it| it.is_active());
+    let active = active.and_then(|it| Some((it.id, it.upgrade()?)));
+    let phase = active
+        .filter(|(id, _)| *id == record.id)
+        .map(|(_, upgrade)| upgrade.phase);
+    let is_committed = record
+        .converted
+        .as_ref()
+        .is_some_and(|it| is_in_force(cluster, it.system_id));
+    let running = view.postgres.get()?.running();
+    match record.stage {
+        Stage::Linked if is_committed => None,
+        // The primary goes first, because its `after_upgrade` prepares the archive for the standbys.
+        Stage::Switched if is_committed => {
+            let is_primary = !running?.in_recovery;
+            let has_to_wait = match phase {
+                Some(UpgradePhase::Switching | UpgradePhase::Reverting) => true,
+                Some(UpgradePhase::Finishing) => !is_primary,
+                _ => false,
+            };
+            (!has_to_wait).then_some(UpgradeTask::Finish { is_primary })
+        }
+        _ if record.id != 0 => phase.is_none().then_some(UpgradeTask::Discard),
+        _ => {
+            let (id, upgrade) = active.filter(|(_, it)| it.phase == UpgradePhase::Checking)?;
+            let (to, drop_slots, is_leader) = (
+                upgrade.to,
+                upgrade.drop_slots,
+                upgrade.leader == view.me.name,
+            );
+            running.map(|_| UpgradeTask::Check {
+                id,
+                to,
+                is_leader,
+                drop_slots,
+            })
+        }
+    }
+}

@@ -1,0 +1,94 @@
+//! The progress of a rolling restart or a major upgrade.
+
+use crate::cluster_operation::rolling_restart;
+use crate::state::local_wal::LocalWal;
+use crate::state::view::View;
+use alloc::borrow::ToOwned;
+use alloc::string::String;
+use pgherd_types::{
+    Cluster, Instant, NodeRequestResult, Operation, OperationEnd, PostgresState, Server,
+    UpgradeStep,
+};
+
+impl View {
+    pub(super) fn operation_read(&mut self, cluster: &Cluster, now: Instant) {
+        self.cluster_operation
+            .operation_read(cluster.operation.as_ref(), now);
+        let before = self.cluster.get().filter(|_| cluster.upgrade().is_some());
+        if before.is_some_and(|before| before.initialize != cluster.initialize) {
+            self.forget_other_system();
+        }
+    }
+
+    /// Positions and timelines of one system say nothing about the other.
+    fn forget_other_system(&mut self) {
+        self.history.forget_timelines();
+        self.leadership.reserve(None);
+        self.wal = LocalWal::default();
+    }
+
+    pub(super) fn note_restart_turn(&mut self) {
+        if self.cluster_operation.restart.is_none() {
+            self.cluster_operation.restart = rolling_restart::turn_begins(self);
+        }
+    }
+
+    pub(super) fn begin_rolling_restart(&mut self, now: Instant) {
+        self.operator.begin_restart(None, None, now);
+        if let Some(own) = &mut self.cluster_operation.restart {
+            own.has_begun = true;
+        }
+    }
+
+    pub(super) fn restart_ended(&mut self, result: NodeRequestResult) {
+        if let Some(own) = self
+            .cluster_operation
+            .restart
+            .as_mut()
+            .filter(|it| it.has_begun)
+        {
+            own.error = match result {
+                NodeRequestResult::Failed(cause) | NodeRequestResult::SettingsRefused(cause) => {
+                    Some(cause)
+                }
+                NodeRequestResult::StillStarting => {
+                    Some("PostgreSQL has not started in time".to_owned())
+                }
+                _ => None,
+            };
+        }
+    }
+
+    pub(super) fn switchover_requested(&mut self, now: Instant) {
+        if let Some(own) = &mut self.cluster_operation.restart {
+            own.switchover_at.get_or_insert(now);
+        }
+    }
+
+    /// `pg_upgrade` runs a private server in the data directory, and hides the control file.
+    pub(super) fn shows_upgrade_at_work(&self, state: &PostgresState) -> bool {
+        let upgrades = self
+            .operation
+            .as_ref()
+            .is_some_and(|it| matches!(it.operation, Operation::Upgrade(_)));
+        upgrades && (state.server != Server::Stopped || state.control().is_none())
+    }
+
+    pub(super) fn upgrade_step_finished(
+        &mut self,
+        step: &UpgradeStep,
+        end: &OperationEnd,
+        now: Instant,
+    ) {
+        self.cluster_operation.work_finished(end.failure(), now);
+        if (step, end) == (&UpgradeStep::Switch, &OperationEnd::Done) {
+            self.forget_other_system();
+        }
+    }
+
+    pub(super) fn upgrade_task_finished(&mut self, result: Result<(), String>, now: Instant) {
+        self.cluster_operation.task = None;
+        self.cluster_operation
+            .work_finished(result.err().as_deref(), now);
+    }
+}

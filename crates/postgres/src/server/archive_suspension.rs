@@ -1,0 +1,26 @@
+//! After a major upgrade, the WAL archive still belongs to the old cluster. Its history files would
+//! stop a standby, and it may refuse or overwrite segments. Archiving and `restore_command` are
+//! therefore suspended until `postgresql.after_upgrade` has succeeded. PostgreSQL retains the WAL.
+
+use crate::process::error::Outcome;
+use crate::server::{Postgres, files};
+use std::path::PathBuf;
+
+impl Postgres {
+    fn suspension_marker(&self) -> PathBuf {
+        self.state.path().join("archive_suspended")
+    }
+
+    pub(crate) fn archive_is_suspended(&self) -> bool {
+        self.suspension_marker().exists()
+    }
+
+    pub(crate) fn suspend_archive(&self) -> Outcome<()> {
+        self.state.write(&self.suspension_marker(), "")
+    }
+
+    pub(crate) fn resume_archive(&self) -> Outcome<()> {
+        let marker = self.suspension_marker();
+        files::if_present(&marker, std::fs::remove_file(&marker)).map(drop)
+    }
+}

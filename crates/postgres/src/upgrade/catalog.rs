@@ -1,0 +1,157 @@
+//! What an upgrade needs to know about the running server, and the obstacles that queries reveal.
+
+use crate::process::error::{OperationError, Outcome, Tried};
+use crate::server::Postgres;
+use crate::server::session::{Session, own_address};
+use serde::Deserialize;
+use std::collections::{BTreeMap, BTreeSet};
+use std::time::Duration;
+
+const TIMEOUT: Duration = Duration::from_secs(60);
+
+/// `parameters` has those that the control file records, so that `pg_upgrade` changes none of them,
+/// and those that keep the WAL of the old primary.
+const SERVER: &str = "SELECT pg_catalog.json_build_object(
+    'install_user', (SELECT rolname FROM pg_catalog.pg_roles WHERE oid = 10 AND rolcanlogin),
+    'template', (SELECT pg_catalog.to_jsonb(d) || pg_catalog.jsonb_build_object('encoding', pg_catalog.pg_encoding_to_char(encoding))
+        FROM pg_catalog.pg_database d WHERE datname = 'template0'),
+    'databases', ARRAY(SELECT datname FROM pg_catalog.pg_database WHERE datallowconn AND datconnlimit <> -2),
+    'closed_databases', ARRAY(SELECT datname FROM pg_catalog.pg_database
+        WHERE (datallowconn AND datconnlimit <> -2) = (datname = 'template0')),
+    'prepared_transactions', (SELECT pg_catalog.count(*) FROM pg_catalog.pg_prepared_xacts),
+    'subscriptions', ARRAY(SELECT subname FROM pg_catalog.pg_subscription),
+    'logical_slots', ARRAY(SELECT pg_catalog.json_build_object('name', slot_name, 'plugin', plugin, 'active', active)
+        FROM pg_catalog.pg_replication_slots WHERE slot_type = 'logical' AND NOT temporary),
+    'archiver_fails', (SELECT COALESCE(last_failed_time > COALESCE(last_archived_time, '-infinity'), false)
+        FROM pg_catalog.pg_stat_archiver),
+    'parameters', (SELECT pg_catalog.json_object_agg(name, setting) FROM pg_catalog.pg_settings WHERE name IN (
+        'wal_level', 'wal_log_hints', 'track_commit_timestamp', 'max_connections', 'max_worker_processes',
+        'max_wal_senders', 'max_prepared_transactions', 'max_locks_per_transaction', 'max_replication_slots',
+        'archive_mode', 'wal_keep_size', 'shared_preload_libraries')),
+    'others', (SELECT pg_catalog.json_object_agg(name, setting) FROM pg_catalog.pg_settings WHERE name IN (
+        'data_checksums', 'wal_segment_size', 'restore_command', 'recovery_min_apply_delay',
+        'session_preload_libraries')))";
+
+const LIBRARIES: &str =
+    "SELECT pg_catalog.to_json(ARRAY(SELECT DISTINCT probin FROM pg_catalog.pg_proc
+    WHERE prolang = 13 AND probin IS NOT NULL AND oid >= 16384))";
+
+#[derive(Deserialize, Debug)]
+pub(super) struct Catalog {
+    /// `None` if that role cannot log in.
+    pub install_user: Option<String>,
+    pub template: Template,
+    databases: Vec<String>,
+    pub closed_databases: Vec<String>,
+    pub prepared_transactions: u64,
+    pub subscriptions: Vec<String>,
+    pub logical_slots: Vec<LogicalSlot>,
+    pub archiver_fails: bool,
+    pub parameters: BTreeMap<String, String>,
+    others: BTreeMap<String, String>,
+    /// Those that C functions, logical slots and sessions need.
+    #[serde(skip)]
+    pub libraries: BTreeSet<String>,
+}
+
+/// The database `template0`.
+#[derive(Deserialize, Debug)]
+pub(super) struct Template {
+    encoding: String,
+    datcollate: String,
+    datctype: String,
+    datlocprovider: Option<String>,
+    #[serde(alias = "daticulocale")]
+    datlocale: Option<String>,
+}
+
+#[derive(Deserialize, Debug)]
+pub(super) struct LogicalSlot {
+    pub name: String,
+    plugin: String,
+    pub active: bool,
+}
+
+impl Catalog {
+    pub async fn read(server: &Postgres) -> Outcome<Self> {
+        let mut catalog: Self = query(server, &server.current().database, SERVER).await?;
+        for database in &catalog.databases {
+            let libraries: Vec<String> = query(server, database, LIBRARIES).await?;
+            catalog.libraries.extend(libraries);
+        }
+        let preloaded = catalog.setting("session_preload_libraries").split(',');
+        let preloaded = preloaded
+            .map(|it| it.trim().trim_matches('"').to_owned())
+            .filter(|it| !it.is_empty());
+        let more: Vec<_> = preloaded
+            .chain(catalog.logical_slots.iter().map(|it| it.plugin.clone()))
+            .collect();
+        catalog.libraries.extend(more);
+        Ok(catalog)
+    }
+
+    pub fn setting(&self, name: &str) -> &str {
+        self.parameters
+            .get(name)
+            .or(self.others.get(name))
+            .map_or("", String::as_str)
+    }
+
+    /// The options with which `initdb` of this version creates a matching cluster.
+    pub fn initdb_options(&self, version: u32) -> Vec<String> {
+        let template = &self.template;
+        let segment_mb = self
+            .setting("wal_segment_size")
+            .parse::<u64>()
+            .map_or(16, |bytes| bytes >> 20);
+        let mut options = vec![
+            "--no-sync".to_owned(),
+            "--auth=trust".to_owned(),
+            "--locale=C".to_owned(),
+            format!(
+                "--username={}",
+                self.install_user.as_deref().unwrap_or_default()
+            ),
+            format!("--encoding={}", template.encoding),
+            format!("--lc-collate={}", template.datcollate),
+            format!("--lc-ctype={}", template.datctype),
+            format!("--wal-segsize={segment_mb}"),
+        ];
+        // Checksums are the default since version 18.
+        match self.setting("data_checksums") == "on" {
+            true => options.push("--data-checksums".to_owned()),
+            false => options.extend((version >= 18).then(|| "--no-data-checksums".to_owned())),
+        }
+        let provider = match template.datlocprovider.as_deref() {
+            Some("i") => Some("icu"),
+            Some("b") => Some("builtin"),
+            _ => None,
+        };
+        if let Some((provider, locale)) = provider.zip(template.datlocale.as_ref()) {
+            options.extend([
+                format!("--locale-provider={provider}"),
+                format!("--{provider}-locale={locale}"),
+            ]);
+        }
+        options
+    }
+}
+
+async fn query<T: serde::de::DeserializeOwned>(
+    server: &Postgres,
+    database: &str,
+    statement: &str,
+) -> Outcome<T> {
+    let mut options = (*server.current()).clone();
+    database.clone_into(&mut options.database);
+    let what = || format!("query the database {database}");
+    let session = Session::open(&options, &own_address(server), TIMEOUT)
+        .await
+        .tried(what)?;
+    let rows = session.rows(statement, TIMEOUT).await.tried(what)?;
+    let text = rows.first().and_then(|row| row.get(0));
+    serde_json::from_str(
+        text.ok_or_else(|| OperationError::failed("a catalog query returned no row"))?,
+    )
+    .tried(what)
+}

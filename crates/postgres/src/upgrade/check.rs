@@ -1,0 +1,287 @@
+//! Finds what would make the upgrade fail on this member, while PostgreSQL is running.
+
+use super::catalog::Catalog;
+use super::places::{Places, create_dir};
+use super::record::Record;
+use super::tools::Tools;
+use super::{bundle, rehearsal, users_files};
+use crate::config_files::config_paths::ConfigPaths;
+use crate::config_files::is_in_auto_conf;
+use crate::config_files::parameter_check::READABLE_MESSAGES;
+use crate::data_dir::replaced_data::remove_plainly;
+use crate::process::control::OperationControl;
+use crate::process::error::{OperationError, Outcome, Tried};
+use crate::server::{Postgres, control_data, files};
+use pgherd_types::{Stage, UpgradeRecord};
+use std::fs;
+
+/// From this version on, `pg_upgrade` preserves logical slots and the state of subscriptions.
+const LOGICAL_STATE_SINCE: u32 = 17;
+/// For the rehearsal, the new system catalogs and the bundle of a small schema.
+const FREE_BYTES_MIN: u64 = 256 << 20;
+/// The member key has a limited size.
+const FINDINGS_MAX: usize = 12;
+const FINDING_CHARS_MAX: usize = 1200;
+
+#[derive(Clone, Copy)]
+pub(super) struct Scope {
+    pub to: u32,
+    pub is_leader: bool,
+    pub drop_slots: bool,
+}
+
+#[derive(Default)]
+pub(super) struct Findings {
+    pub errors: Vec<String>,
+    pub notes: Vec<String>,
+    pub estimate_ms: Option<u64>,
+}
+
+impl Findings {
+    /// A check that fails is an obstacle, and the others still run.
+    pub fn check<T>(&mut self, result: Outcome<T>) -> Outcome<Option<T>> {
+        match result {
+            Err(OperationError::Failed(cause)) => {
+                self.errors.push(cause);
+                Ok(None)
+            }
+            result => result.map(Some),
+        }
+    }
+
+    fn refuse_if(&mut self, condition: bool, obstacle: impl Into<String>) {
+        self.errors.extend(condition.then(|| obstacle.into()));
+    }
+}
+
+pub(super) async fn run(
+    server: &Postgres,
+    id: u64,
+    scope: Scope,
+    control: &OperationControl,
+) -> Outcome<()> {
+    let from = control_data::major_version(&server.options.data_dir).unwrap_or(0);
+    let summary = UpgradeRecord {
+        id,
+        from,
+        to: scope.to,
+        ..UpgradeRecord::default()
+    };
+    Record {
+        summary,
+        ..Record::default()
+    }
+    .write(server)?;
+    let mut findings = Findings::default();
+    let result = find(&Tools { server, control }, from, scope, &mut findings).await;
+    findings.check(result)?;
+    let shortened = |texts: Vec<String>| {
+        texts
+            .iter()
+            .take(FINDINGS_MAX)
+            .map(|it| it.chars().take(FINDING_CHARS_MAX).collect())
+            .collect()
+    };
+    Record::update(server, |record| {
+        record.summary.stage = Stage::Checked;
+        record.summary.errors = shortened(findings.errors);
+        record.summary.notes = shortened(findings.notes);
+        record.summary.estimate_ms = findings.estimate_ms;
+    })
+}
+
+async fn find(tools: &Tools<'_>, from: u32, scope: Scope, findings: &mut Findings) -> Outcome<()> {
+    let (server, to) = (tools.server, scope.to);
+    if to <= from {
+        return Err(OperationError::failed(format!(
+            "PostgreSQL {from} is running, so it cannot be upgraded to {to}"
+        )));
+    }
+    let (places, catalog) = (Places::of(server)?, Catalog::read(server).await?);
+    create_dir(server, &places.work, 0o700)?;
+    of_member(server, &catalog, findings);
+    if scope.is_leader {
+        of_primary(&catalog, from, scope, findings);
+    }
+    let has_layout = findings.check(layout(server, &places, to))?.is_some();
+    for version in [from, to] {
+        binaries(server, version)?;
+    }
+    findings.check(configuration(tools, to))?;
+    let Some(install_user) = catalog.install_user.clone() else {
+        return Err(OperationError::failed(
+            "the bootstrap superuser cannot log in, which pg_upgrade requires; hint: grant it LOGIN",
+        ));
+    };
+    Record::update(server, |record| {
+        (record.install_user, record.parameters) = (install_user, catalog.parameters.clone())
+    })?;
+    let rehearsed = rehearsal::run(tools, &places, &catalog, scope.is_leader, findings);
+    rehearsal::remove(&places)?;
+    rehearsed?;
+    if scope.is_leader && has_layout && findings.errors.is_empty() {
+        initialize(tools, &places, &catalog, to)?;
+    }
+    Ok(())
+}
+
+fn of_member(server: &Postgres, catalog: &Catalog, findings: &mut Findings) {
+    let options = server.current();
+    findings.refuse_if(
+        bundle::key(&options).is_none(),
+        "postgresql.authentication.replication.password is not set; hint: set the same value on every member, because it protects the transfer of the new catalog",
+    );
+    let has_archive =
+        catalog.setting("archive_mode") != "off" || !catalog.setting("restore_command").is_empty();
+    findings.refuse_if(
+        has_archive && options.after_upgrade.is_empty(),
+        "a WAL archive is in use, but postgresql.after_upgrade is not set; hint: set it to a script that prepares the archive for the new cluster, for example with pgbackrest stanza-upgrade",
+    );
+    for name in ["archive_command", "archive_library"] {
+        findings.refuse_if(
+            has_archive && is_in_auto_conf(&options.data_dir, name),
+            format!("{name} was set with ALTER SYSTEM, so archiving cannot be suspended; hint: move it to postgresql.parameters"),
+        );
+    }
+    findings.refuse_if(
+        !matches!(catalog.setting("recovery_min_apply_delay"), "" | "0"),
+        "recovery_min_apply_delay is set; hint: remove it for the upgrade",
+    );
+}
+
+fn of_primary(catalog: &Catalog, from: u32, scope: Scope, findings: &mut Findings) {
+    let archives = catalog.setting("archive_mode") != "off";
+    findings.refuse_if(
+        catalog.prepared_transactions > 0,
+        "there are prepared transactions; hint: commit or roll back those in pg_prepared_xacts",
+    );
+    findings.refuse_if(
+        archives && catalog.archiver_fails,
+        "WAL archiving is failing, and the old WAL would be removed; hint: see pg_stat_archiver",
+    );
+    for name in &catalog.closed_databases {
+        findings.errors.push(format!("pg_upgrade requires that every database except template0 accepts connections; hint: alter or drop {name}"));
+    }
+    let loses_state = from < LOGICAL_STATE_SINCE;
+    for name in catalog.subscriptions.iter().filter(|_| loses_state) {
+        findings.errors.push(format!("subscription {name} would lose its state; hint: drop it, and create it again after the upgrade"));
+    }
+    for slot in &catalog.logical_slots {
+        let name = &slot.name;
+        match (loses_state, scope.drop_slots) {
+            (true, true) => findings.notes.push(format!("logical slot {name} will be lost, and its consumer must be synchronized again")),
+            (true, false) => findings.errors.push(format!("logical slot {name} cannot be upgraded from PostgreSQL {from}; hint: drop it, or use --drop-slots")),
+            (false, _) => findings.refuse_if(!slot.active, format!("logical slot {name} has no consumer to read it to the end; hint: start the consumer, or drop the slot")),
+        }
+    }
+    findings.notes.extend(archives.then(|| "take a new base backup after the upgrade; older backups and WAL cannot restore the new version".to_owned()));
+}
+
+fn binaries(server: &Postgres, version: u32) -> Outcome<()> {
+    let options = server.current().for_version(version);
+    let found = options.version_of_programs().unwrap_or_default();
+    let major: String = found.chars().take_while(char::is_ascii_digit).collect();
+    if major == version.to_string() && options.current_bin_dir().is_some() {
+        return Ok(());
+    }
+    let place = options
+        .bin_dir_for(version)
+        .map(|dir| format!(" in {}", dir.display()));
+    Err(OperationError::failed(format!(
+        "PostgreSQL {version} is not installed{}; hint: install it, or set postgresql.bin_dir_template",
+        place.unwrap_or_default()
+    )))
+}
+
+/// Reads the current configuration files with the new binary, which starts nothing.
+fn configuration(tools: &Tools<'_>, to: u32) -> Outcome<()> {
+    let main = ConfigPaths::of(tools.server).main_argument();
+    let output = tools.run(to, "postgres", |command| {
+        command
+            .args(["-C", "port", "-D"])
+            .arg(&tools.server.options.data_dir)
+            .arg(main)
+            .args(READABLE_MESSAGES);
+    })?;
+    match output.success {
+        true => Ok(()),
+        false => Err(OperationError::failed(format!(
+            "PostgreSQL {to} rejects the configuration: {}; hint: remove or correct the parameter",
+            output.quote()
+        ))),
+    }
+}
+
+/// Tries the hard links that the upgrade will need.
+fn layout(server: &Postgres, places: &Places, to: u32) -> Outcome<()> {
+    let refuse = |what: String| Err(OperationError::failed(what));
+    if let Some(dir) = places.version_dirs(to)?.first() {
+        return refuse(format!(
+            "{} already exists; hint: remove it if no cluster uses it",
+            dir.display()
+        ));
+    }
+    let is_inside = |target: &&std::path::PathBuf| {
+        fs::canonicalize(target).is_ok_and(|it| it.starts_with(&places.old))
+    };
+    let is_in_place =
+        files::entries(&places.old.join("pg_tblspc"))?.len() != places.tablespaces.len();
+    if is_in_place
+        || places
+            .tablespaces
+            .iter()
+            .map(|(_, target)| target)
+            .chain(&places.wal)
+            .any(|it| is_inside(&it))
+    {
+        return refuse("a tablespace or the target of pg_wal is inside the data directory; hint: move it elsewhere".to_owned());
+    }
+    for dir in [&places.old, &places.work] {
+        if (server.options.free_bytes)(dir).is_ok_and(|free| free < FREE_BYTES_MIN) {
+            return refuse(format!(
+                "{} has less than {} MB of free space",
+                dir.display(),
+                FREE_BYTES_MIN >> 20
+            ));
+        }
+    }
+    create_dir(server, &places.new, 0o700)?;
+    let probe = || {
+        let databases = files::entries(&places.old.join("base"))?
+            .into_iter()
+            .map(|it| it.path());
+        for (number, file) in databases
+            .map(|it| it.join("PG_VERSION"))
+            .filter(|it| it.exists())
+            .enumerate()
+        {
+            fs::hard_link(&file, places.new.join(format!("probe{number}"))).tried(|| {
+                format!(
+                    "create a hard link to {} in {}",
+                    file.display(),
+                    places.new.display()
+                )
+            })?;
+        }
+        users_files::take_over(server, places)
+    };
+    let probed = probe();
+    remove_plainly(&places.new)?;
+    probed
+}
+
+/// Creates the new cluster now, so that clients do not wait for `initdb`.
+fn initialize(tools: &Tools<'_>, places: &Places, catalog: &Catalog, to: u32) -> Outcome<()> {
+    let allows_group = places.mode()? & 0o050 != 0;
+    let initialized = tools.require(to, "initdb", |command| {
+        command
+            .args(catalog.initdb_options(to))
+            .arg("--pgdata")
+            .arg(&places.new);
+        command.args(allows_group.then_some("--allow-group-access"));
+        if let Some(wal) = places.new_wal() {
+            command.arg("--waldir").arg(wal);
+        }
+    });
+    initialized.map(drop)
+}

@@ -1,0 +1,91 @@
+//! Undoes what an upgrade has left: processes, the hidden control file and staged files.
+
+use super::places::Places;
+use super::record::Record;
+use super::rehearsal;
+use crate::data_dir::interrupted;
+use crate::data_dir::replaced_data::{flush_parent, remove_plainly};
+use crate::process::error::{OperationError, Outcome, Tried};
+use crate::process::kill::Killer;
+use crate::process::start_ticks;
+use crate::server::control_data::major_version;
+use crate::server::{KILL_TIMEOUT, Postgres, files};
+use pgherd_types::{Stage, UpgradeRecord};
+use std::fs;
+
+/// Must be called when the agent starts, before it looks for a running server. A killed `pg_upgrade`
+/// leaves a server running, which must never be adopted.
+pub fn recover(server: &Postgres) -> Outcome<UpgradeRecord> {
+    let record = Record::read(server)?;
+    if let Some((pid, _)) = record
+        .process
+        .filter(|(pid, ticks)| start_ticks(*pid) == Some(*ticks))
+    {
+        interrupted::end(pid);
+    }
+    if record.is_converting {
+        log::warn!(
+            "pgherd was interrupted while pg_upgrade was running; restoring the old data directory"
+        );
+        restore_old_directory(server, &Places::of(server)?)?;
+    }
+    // A check that was interrupted is repeated.
+    if record.summary.id != 0 && record.summary.stage == Stage::Waiting {
+        discard(server)?;
+    }
+    super::record::summary(server)
+}
+
+/// `pg_upgrade --link` renames the control file, so that the old cluster cannot be started.
+pub(super) fn restore_old_directory(server: &Postgres, places: &Places) -> Outcome<()> {
+    for dir in [&places.old, &places.new] {
+        Killer::new(dir)
+            .kill_all(KILL_TIMEOUT)
+            .tried(|| "terminate a server of pg_upgrade".to_owned())?;
+    }
+    let (control, hidden) = (
+        places.old.join("global/pg_control"),
+        places.old.join("global/pg_control.old"),
+    );
+    if !files::exists(&control)? {
+        fs::rename(&hidden, &control).tried(|| format!("rename {}", hidden.display()))?;
+        flush_parent(&control)?;
+    }
+    Record::update(server, |record| record.is_converting = false)
+}
+
+/// Records that this upgrade creates the new version's directories in the tablespaces. Existing ones
+/// may belong to another cluster, and are never removed.
+pub(super) fn claim_tablespaces(server: &Postgres, places: &Places, to: u32) -> Outcome<()> {
+    match places.version_dirs(to)?.first() {
+        Some(dir) => Err(OperationError::failed(format!(
+            "{} already exists; hint: remove it if no cluster uses it",
+            dir.display()
+        ))),
+        None => Record::update(server, |record| record.owns_tablespaces = true),
+    }
+}
+
+pub(super) fn remove_staged(server: &Postgres, places: &Places) -> Outcome<()> {
+    let record = Record::read(server)?;
+    let is_in_use = major_version(&places.old) == Some(record.summary.to);
+    let tablespaces = if record.owns_tablespaces && !is_in_use {
+        places.version_dirs(record.summary.to)?
+    } else {
+        Vec::new()
+    };
+    let staged = tablespaces
+        .into_iter()
+        .chain(places.new_wal())
+        .chain([places.new.clone()]);
+    staged.into_iter().try_for_each(|dir| remove_plainly(&dir))
+}
+
+pub(super) fn discard(server: &Postgres) -> Outcome<()> {
+    let places = Places::of(server)?;
+    rehearsal::remove(&places)?;
+    remove_staged(server, &places)?;
+    remove_plainly(&places.work)?;
+    server.resume_archive()?;
+    Record::remove(server)
+}

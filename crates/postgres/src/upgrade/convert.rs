@@ -1,0 +1,44 @@
+//! Runs `pg_upgrade` on the stopped primary, and writes the bundle for the standbys.
+
+use super::places::Places;
+use super::record::Record;
+use super::tools::Tools;
+use super::{bundle, cleanup, switch, users_files};
+use crate::data_dir::flush;
+use crate::process::control::OperationControl;
+use crate::process::error::{OperationError, Outcome};
+use crate::server::Postgres;
+use pgherd_clock::Stopwatch;
+use pgherd_types::{Converted, Stage, millis};
+
+pub(super) fn run(server: &Postgres, id: u64, control: &OperationControl) -> Outcome<()> {
+    let stopwatch = Stopwatch::start();
+    let (record, places) = (Record::of_upgrade(server, id)?, Places::of(server)?);
+    let versions = (record.summary.from, record.summary.to);
+    cleanup::claim_tablespaces(server, &places, versions.1)?;
+    let began = bundle::mark_time(&places.new)?;
+    Record::update(server, |record| record.is_converting = true)?;
+    let upgraded = Tools { server, control }.pg_upgrade(&record, &places.old, &places.new);
+    // The new cluster has not been started for clients, so the old one is still intact.
+    cleanup::restore_old_directory(server, &places)?;
+    upgraded?;
+    let written = bundle::write(server, &places, versions, &began)?;
+    users_files::take_over(server, &places)?;
+    flush::data(&places.new)?;
+    control.check_cancelled()?;
+    let state_of = |dir| {
+        switch::shutdown_checkpoint(server, dir)?
+            .ok_or_else(|| OperationError::failed("pg_upgrade did not shut down its server"))
+    };
+    let (old, new) = (state_of(&places.old)?, state_of(&places.new)?);
+    Record::update(server, |record| {
+        (record.summary.stage, record.built_from) = (Stage::Linked, Some(old));
+        record.summary.converted = Some(Converted {
+            system_id: new.system_id,
+            bundle_bytes: written.bytes,
+            bundle_sha256: written.sha256,
+            linked_bytes: written.linked_bytes,
+            took_ms: millis(stopwatch.elapsed()),
+        });
+    })
+}

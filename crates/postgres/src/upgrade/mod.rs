@@ -1,0 +1,75 @@
+//! The work of a major upgrade on one member (docs/inside/cluster-operations.md).
+//!
+//! The new data directory is staged beside the old one, and shares its table files through hard
+//! links. Until `switch`, the old one stays complete and can be started.
+//!
+//! - `record` says how far this member has come, and `places` where its files are.
+//! - `check` finds the obstacles, with the queries in `catalog`, and runs the `rehearsal`.
+//! - `convert` runs `pg_upgrade` on the primary, through `tools`, and writes the `bundle`.
+//! - `link` builds a standby's directory. Both take over the `users_files`.
+//! - `switch` puts the new directory in place, and `finish` and `cleanup` end the upgrade.
+
+pub(crate) mod bundle;
+mod catalog;
+mod check;
+pub(crate) mod cleanup;
+mod convert;
+mod finish;
+mod link;
+mod places;
+pub(crate) mod record;
+mod rehearsal;
+mod switch;
+mod tools;
+mod users_files;
+
+use crate::process::control::OperationControl;
+use crate::process::error::Outcome;
+use crate::server::Postgres;
+use pgherd_types::{UpgradeStep, UpgradeTask};
+
+/// PostgreSQL must be stopped. For a link, the bundle must have been downloaded.
+pub fn run_step(server: &Postgres, step: &UpgradeStep, control: &OperationControl) -> Outcome<()> {
+    server.require_stopped()?;
+    match step {
+        UpgradeStep::Convert { id } => convert::run(server, *id, control),
+        UpgradeStep::Link {
+            id,
+            to,
+            shutdown,
+            converted,
+            ..
+        } => link::run(server, (*id, *to), *shutdown, converted, control),
+        UpgradeStep::Switch => switch::run(server),
+    }
+}
+
+/// Blocks the thread.
+pub async fn run_task(
+    server: &std::sync::Arc<Postgres>,
+    task: UpgradeTask,
+    control: &OperationControl,
+) -> Outcome<()> {
+    match task {
+        UpgradeTask::Check {
+            id,
+            to,
+            is_leader,
+            drop_slots,
+        } => {
+            check::run(
+                server,
+                id,
+                check::Scope {
+                    to,
+                    is_leader,
+                    drop_slots,
+                },
+                control,
+            )
+            .await
+        }
+        UpgradeTask::Finish { is_primary } => finish::run(server, is_primary, control).await,
+        UpgradeTask::Discard => cleanup::discard(server),
+    }
+}

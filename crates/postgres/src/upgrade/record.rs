@@ -1,0 +1,69 @@
+//! The file `upgrade.json` in the state directory. Every step is recorded before it creates a file.
+
+use crate::process::error::{OperationError, Outcome, Tried};
+use crate::server::{Postgres, files};
+use pgherd_types::{ShutdownCheckpoint, UpgradeRecord};
+use serde::{Deserialize, Serialize};
+use std::collections::BTreeMap;
+use std::path::PathBuf;
+
+#[derive(Clone, Default, Debug, Serialize, Deserialize)]
+#[serde(default)]
+pub(super) struct Record {
+    #[serde(flatten)]
+    pub summary: UpgradeRecord,
+    /// The role that owns the system catalogs.
+    pub install_user: String,
+    /// The parameters of the servers that `pg_upgrade` starts.
+    pub parameters: BTreeMap<String, String>,
+    /// The directories of the new version in the tablespaces were created by this upgrade.
+    pub owns_tablespaces: bool,
+    /// The state of the old data directory from which the new one was built.
+    pub built_from: Option<ShutdownCheckpoint>,
+    /// The process that was started last, and its start time.
+    pub process: Option<(i32, u64)>,
+    /// `pg_upgrade` may have left a server running in the old data directory.
+    pub is_converting: bool,
+    pub has_statistics: bool,
+}
+
+fn path(server: &Postgres) -> PathBuf {
+    server.state.path().join("upgrade.json")
+}
+
+/// What the kernel needs to know. Its ID is 0 if there is no record.
+pub fn summary(server: &Postgres) -> Outcome<UpgradeRecord> {
+    Ok(Record::read(server)?.summary)
+}
+
+impl Record {
+    pub fn read(server: &Postgres) -> Outcome<Self> {
+        let path = path(server);
+        files::read(&path)?.map_or_else(
+            || Ok(Self::default()),
+            |text| serde_json::from_slice(&text).tried(|| format!("read {}", path.display())),
+        )
+    }
+
+    pub fn of_upgrade(server: &Postgres, id: u64) -> Outcome<Self> {
+        let record = Some(Self::read(server)?).filter(|it| it.summary.id == id);
+        record.ok_or_else(|| OperationError::failed("this member has not checked the upgrade"))
+    }
+
+    pub fn write(&self, server: &Postgres) -> Outcome<()> {
+        let text =
+            serde_json::to_string(self).tried(|| "serialize the upgrade's record".to_owned())?;
+        server.state.write(&path(server), &text)
+    }
+
+    pub fn update(server: &Postgres, change: impl FnOnce(&mut Self)) -> Outcome<()> {
+        let mut record = Self::read(server)?;
+        change(&mut record);
+        record.write(server)
+    }
+
+    pub fn remove(server: &Postgres) -> Outcome<()> {
+        let path = path(server);
+        files::if_present(&path, std::fs::remove_file(&path)).map(drop)
+    }
+}

@@ -1,0 +1,157 @@
+//! Upgrades a copy of the schema. `pg_upgrade --check` misses what only the restore reveals, such as a
+//! view on a column that the new version has removed. The duration is the estimate for the pause.
+
+use super::catalog::Catalog;
+use super::check::Findings;
+use super::places::{Places, create_dir};
+use super::record::Record;
+use super::tools::{PORT, Sandbox, Tools};
+use crate::data_dir::replaced_data::remove_plainly;
+use crate::process::error::{Outcome, Tried};
+use crate::process::kill::Killer;
+use crate::server::KILL_TIMEOUT;
+use crate::server::session::literal;
+use pgherd_clock::Stopwatch;
+use pgherd_types::millis;
+use std::path::Path;
+
+/// Stopping, linking on the standbys, and starting.
+const OTHER_STEPS_MS: u64 = 2000;
+
+/// A standby only loads the libraries. Without one it would stream, but fail after its promotion.
+pub(super) fn run(
+    tools: &Tools<'_>,
+    places: &Places,
+    catalog: &Catalog,
+    is_leader: bool,
+    findings: &mut Findings,
+) -> Outcome<()> {
+    let mut record = Record::read(tools.server)?;
+    record
+        .parameters
+        .insert("fsync".to_owned(), "off".to_owned());
+    record
+        .parameters
+        .insert("archive_mode".to_owned(), "off".to_owned());
+    let (from, to) = (record.summary.from, record.summary.to);
+    let (old, new) = (
+        places.rehearsal().join("old"),
+        places.rehearsal().join("new"),
+    );
+    create_dir(tools.server, &places.rehearsal(), 0o700)?;
+    let initdb = |version, dir: &Path| {
+        tools.require(version, "initdb", |it| {
+            _ = it
+                .args(catalog.initdb_options(version))
+                .arg("--pgdata")
+                .arg(dir)
+        })
+    };
+    initdb(to, &new)?;
+    if !is_leader {
+        let loads = catalog
+            .libraries
+            .iter()
+            .map(|it| format!("--command=LOAD {}", literal(it)));
+        let errors = run_psql(
+            tools,
+            &record,
+            to,
+            &new,
+            &loads
+                .chain(["--command=SELECT".to_owned()])
+                .collect::<Vec<_>>(),
+        )?;
+        findings.errors.extend(errors.iter().map(|it| format!("PostgreSQL {to} lacks a library: {it}; hint: install the extension for that version")));
+        return Ok(());
+    }
+    initdb(from, &old)?;
+    let schema = format!("--file={}", places.rehearsal().join("schema.sql").display());
+    let dump = [
+        "--schema-only",
+        "--no-tablespaces",
+        "--no-subscriptions",
+        "--no-role-passwords",
+        "--no-sync",
+        "--lock-wait-timeout=60s",
+        &schema,
+    ];
+    tools.require_client(from, "pg_dumpall", "--dbname", &dump)?;
+    let existing_role = format!("role \"{}\" already exists", record.install_user);
+    let errors = run_psql(tools, &record, from, &old, &[schema])?;
+    let incomplete = errors.iter().find(|it| !it.contains(&existing_role));
+    findings
+        .notes
+        .extend(incomplete.map(|it| format!("the rehearsal did not cover the whole schema: {it}")));
+    let stopwatch = Stopwatch::start();
+    let upgraded = tools
+        .pg_upgrade(&record, &old, &new)
+        .map_err(|error| error.with_context("the rehearsal failed"));
+    if findings.check(upgraded)?.is_some() {
+        findings.estimate_ms = Some(millis(stopwatch.elapsed()) + OTHER_STEPS_MS);
+    }
+    if places.work.join("update_extensions.sql").exists() {
+        findings.notes.push(
+            "extensions have newer versions; run ALTER EXTENSION ... UPDATE after the upgrade"
+                .to_owned(),
+        );
+    }
+    Ok(())
+}
+
+/// Starts a scratch cluster, runs `psql` and stops the cluster. Returns the errors of the statements.
+fn run_psql(
+    tools: &Tools<'_>,
+    record: &Record,
+    version: u32,
+    dir: &Path,
+    arguments: &[String],
+) -> Outcome<Vec<String>> {
+    let sandbox = Sandbox::new(tools.server, &record.parameters)?;
+    let options = format!(
+        "{} -c listen_addresses= -p {PORT} -k {}",
+        sandbox.options(version),
+        sandbox.0.display()
+    );
+    let pg_ctl = |action: &[&str]| {
+        tools.require(version, "pg_ctl", |it| {
+            _ = it
+                .args(["--silent", "--timeout=600", "--pgdata"])
+                .arg(dir)
+                .args(action)
+        })
+    };
+    pg_ctl(&["start", "--options", &options])?;
+    let output = tools.run(version, "psql", |command| {
+        command.args([
+            "--no-psqlrc",
+            "--quiet",
+            "--port",
+            PORT,
+            "--dbname=postgres",
+            "--username",
+            &record.install_user,
+        ]);
+        command.arg("--host").arg(&sandbox.0).args(arguments);
+    })?;
+    pg_ctl(&["stop"])?;
+    let errors = output.stderr.lines().filter_map(|line| {
+        Some(
+            line.split_once("ERROR:")
+                .or(line.split_once("error:"))?
+                .1
+                .trim()
+                .to_owned(),
+        )
+    });
+    Ok(errors.collect())
+}
+
+/// Also kills the scratch servers, which outlive the command that started them.
+pub(super) fn remove(places: &Places) -> Outcome<()> {
+    for name in ["old", "new"] {
+        let killed = Killer::new(&places.rehearsal().join(name)).kill_all(KILL_TIMEOUT);
+        killed.tried(|| "terminate a server of the rehearsal".to_owned())?;
+    }
+    remove_plainly(&places.rehearsal())
+}

@@ -1,0 +1,160 @@
+//! An operation with several steps on the whole cluster: the `operation` key, and what each member
+//! reports about it (docs/inside/cluster-operations.md).
+
+use crate::upgrade::Upgrade;
+use crate::{Lsn, MemberName, Revision};
+use serde::{Deserialize, Serialize};
+
+/// The `operation` key. It remains after the operation has ended, until the next one begins.
+#[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
+pub struct ClusterOperation {
+    /// Differs from that of every earlier operation.
+    pub id: u64,
+    #[serde(flatten)]
+    pub plan: Plan,
+    /// The revision of the key; `None` for the first operation of a cluster, before it is written.
+    #[serde(skip)]
+    pub revision: Option<Revision>,
+}
+
+#[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+pub enum Plan {
+    Restart(RollingRestart),
+    Upgrade(Upgrade),
+}
+
+impl ClusterOperation {
+    pub const fn is_active(&self) -> bool {
+        match &self.plan {
+            Plan::Restart(restart) => matches!(restart.phase, RestartPhase::Restarting),
+            Plan::Upgrade(upgrade) => !upgrade.phase.has_ended(),
+        }
+    }
+    pub const fn restart(&self) -> Option<&RollingRestart> {
+        match &self.plan {
+            Plan::Restart(restart) => Some(restart),
+            Plan::Upgrade(_) => None,
+        }
+    }
+    pub const fn upgrade(&self) -> Option<&Upgrade> {
+        match &self.plan {
+            Plan::Restart(_) => None,
+            Plan::Upgrade(upgrade) => Some(upgrade),
+        }
+    }
+    /// A noun phrase for messages.
+    pub const fn description(&self) -> &'static str {
+        match self.plan {
+            Plan::Restart(_) => "rolling restart",
+            Plan::Upgrade(_) => "major upgrade",
+        }
+    }
+    /// The next value of the key. It can be written only while the key is still at this revision.
+    #[must_use]
+    pub const fn continued(&self, plan: Plan) -> Self {
+        Self {
+            id: self.id,
+            plan,
+            revision: self.revision,
+        }
+    }
+}
+
+#[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
+pub struct RollingRestart {
+    pub phase: RestartPhase,
+    pub steps: Vec<RestartStep>,
+    /// The index of the step that is in progress or has failed.
+    pub step: usize,
+    /// A member without a pending restart is skipped.
+    pub pending_only: bool,
+    /// The leader's WAL position when the step began.
+    pub position: Lsn,
+    /// Why the restart has stopped.
+    pub error: Option<String>,
+}
+
+impl RollingRestart {
+    pub fn current(&self) -> Option<&RestartStep> {
+        self.steps
+            .get(self.step)
+            .filter(|_| self.phase == RestartPhase::Restarting)
+    }
+}
+
+#[derive(Copy, Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+pub enum RestartPhase {
+    Restarting,
+    Done,
+    Failed,
+    Aborted,
+}
+
+#[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
+pub struct RestartStep {
+    pub member: MemberName,
+    /// If the member is the leader, it switches over instead of restarting as the primary.
+    pub switches_over: bool,
+}
+
+/// A member's acknowledgement, in its member key.
+#[derive(Clone, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
+#[serde(default)]
+pub struct MemberProgress {
+    /// The ID of the operation.
+    pub id: u64,
+    /// Rolling restart: the index of the step.
+    pub step: usize,
+    pub stage: Stage,
+    /// Why the member cannot continue. For the check of an upgrade, the obstacles.
+    pub errors: Vec<String>,
+    /// What an operator should know, although the operation can continue.
+    pub notes: Vec<String>,
+}
+
+/// What a member has completed, in order.
+#[derive(Copy, Clone, PartialEq, Eq, PartialOrd, Ord, Debug, Default, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+pub enum Stage {
+    #[default]
+    Waiting,
+    /// Rolling restart: PostgreSQL was restarted, or needed no restart, and has caught up.
+    Restarted,
+    Checked,
+    /// A standby has stopped at the primary's shutdown checkpoint.
+    Stopped,
+    /// The new data directory is complete and durable, but not in place yet.
+    Linked,
+    /// The new data directory has replaced the old one.
+    Switched,
+    Finished,
+}
+
+/// What an operator can request.
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub enum OperationRequest {
+    RollingRestart {
+        pending_only: bool,
+    },
+    AbortRestart,
+    Upgrade {
+        to: u32,
+        keep: Keep,
+        check_only: bool,
+        drop_slots: bool,
+    },
+    AbortUpgrade,
+    ConfirmUpgrade,
+    RevertUpgrade,
+}
+
+/// The standby that stays on the old version until the upgrade is confirmed.
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub enum Keep {
+    /// One standby, if the others suffice.
+    Default,
+    None,
+    Member(MemberName),
+}

@@ -1,0 +1,175 @@
+//! A major upgrade: its state in the DCS, the work on each member, and what a member has recorded.
+
+use crate::{ControlData, Lsn, MemberName, Stage, SystemId, Timeline};
+use serde::{Deserialize, Serialize};
+
+#[derive(Copy, Clone, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+pub enum UpgradePhase {
+    #[default]
+    Checking,
+    Stopping,
+    Converting,
+    Linking,
+    /// Written by the commit.
+    Switching,
+    Finishing,
+    /// A standby is kept on the old version.
+    Unconfirmed,
+    Confirming,
+    Reverting,
+    /// The end of `--check`, with or without obstacles.
+    Checked,
+    Done,
+    Aborted,
+    Reverted,
+}
+
+impl UpgradePhase {
+    pub const fn has_ended(self) -> bool {
+        matches!(
+            self,
+            Self::Checked | Self::Done | Self::Aborted | Self::Reverted
+        )
+    }
+    /// The upgrade is in progress, and can be aborted without any loss.
+    pub const fn precedes_commit(self) -> bool {
+        matches!(
+            self,
+            Self::Checking | Self::Stopping | Self::Converting | Self::Linking
+        )
+    }
+    /// The text on the wire.
+    pub const fn as_str(self) -> &'static str {
+        match self {
+            Self::Checking => "checking",
+            Self::Stopping => "stopping",
+            Self::Converting => "converting",
+            Self::Linking => "linking",
+            Self::Switching => "switching",
+            Self::Finishing => "finishing",
+            Self::Unconfirmed => "unconfirmed",
+            Self::Confirming => "confirming",
+            Self::Reverting => "reverting",
+            Self::Checked => "checked",
+            Self::Done => "done",
+            Self::Aborted => "aborted",
+            Self::Reverted => "reverted",
+        }
+    }
+}
+
+#[derive(Clone, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
+#[serde(default)]
+pub struct Upgrade {
+    pub phase: UpgradePhase,
+    /// The old major version; 0 until the leader has checked.
+    pub from: u32,
+    pub to: u32,
+    /// The primary that runs `pg_upgrade` and serves the bundle.
+    pub leader: MemberName,
+    /// The standbys that are upgraded with the primary.
+    pub standbys: Vec<MemberName>,
+    /// The standby that stays on the old version.
+    pub kept: Option<MemberName>,
+    pub check_only: bool,
+    /// Logical slots may be lost.
+    pub drop_slots: bool,
+    /// Set once the old primary has stopped.
+    pub shutdown: Option<ShutdownCheckpoint>,
+    /// Set once `pg_upgrade` has succeeded.
+    pub converted: Option<Converted>,
+    /// The obstacles, or why the upgrade was aborted.
+    pub errors: Vec<String>,
+    pub notes: Vec<String>,
+    /// How long writes will probably wait, in milliseconds.
+    pub estimate_ms: Option<u64>,
+    /// How long writes have waited, in milliseconds; `None` if the leader has changed.
+    pub paused_ms: Option<u64>,
+}
+
+/// The last checkpoint of the old primary before `pg_upgrade`.
+#[derive(Copy, Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
+pub struct ShutdownCheckpoint {
+    pub system_id: SystemId,
+    pub timeline: Timeline,
+    pub lsn: Lsn,
+}
+
+impl ShutdownCheckpoint {
+    /// `None` unless the server was shut down cleanly. Only then are all pages up to the checkpoint
+    /// on disk; neither the replay position nor the sizes of the files prove that.
+    pub fn of(control: &ControlData) -> Option<Self> {
+        (control.state.is_shut_down() && !control.rewind_interrupted).then_some(Self {
+            system_id: control.system_id,
+            timeline: control.checkpoint_timeline,
+            lsn: control.checkpoint_lsn,
+        })
+    }
+}
+
+/// The result of `pg_upgrade`.
+#[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
+pub struct Converted {
+    /// The new system identifier.
+    pub system_id: SystemId,
+    /// The bundle contains the files that a standby cannot link from its old data directory.
+    pub bundle_bytes: u64,
+    /// In hexadecimal.
+    pub bundle_sha256: String,
+    pub linked_bytes: u64,
+    /// The duration of the conversion, in milliseconds.
+    pub took_ms: u64,
+}
+
+/// What a member has recorded in its state directory.
+#[derive(Clone, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
+#[serde(default)]
+pub struct UpgradeRecord {
+    /// The ID of the operation; 0 if there are no files of an upgrade.
+    pub id: u64,
+    pub from: u32,
+    pub to: u32,
+    pub stage: Stage,
+    /// The obstacles that the check has found.
+    pub errors: Vec<String>,
+    pub notes: Vec<String>,
+    /// Leader only.
+    pub estimate_ms: Option<u64>,
+    /// From the stage `Linked` on.
+    pub converted: Option<Converted>,
+}
+
+/// Work that needs PostgreSQL to be stopped.
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub enum UpgradeStep {
+    /// Run `pg_upgrade` and write the bundle. The old data directory remains usable.
+    Convert { id: u64 },
+    /// Build the new data directory from the old one and the bundle. The old one remains usable.
+    Link {
+        id: u64,
+        to: u32,
+        /// The member that serves the bundle, and the URL of its REST API.
+        source: (MemberName, String),
+        shutdown: ShutdownCheckpoint,
+        converted: Converted,
+    },
+    /// Replace the old data directory with the new one.
+    Switch,
+}
+
+/// Work that runs beside PostgreSQL, one task at a time.
+#[derive(Copy, Clone, PartialEq, Eq, Debug)]
+pub enum UpgradeTask {
+    /// Find the obstacles. The leader also rehearses the upgrade and initializes the new cluster.
+    Check {
+        id: u64,
+        to: u32,
+        is_leader: bool,
+        drop_slots: bool,
+    },
+    /// Remove the old files, run `after_upgrade`, and collect statistics on the primary.
+    Finish { is_primary: bool },
+    /// Remove the record and every file of the upgrade that is not in use.
+    Discard,
+}

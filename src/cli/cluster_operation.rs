@@ -1,0 +1,99 @@
+//! Requests a cluster operation and watches it. The operation continues if the command exits.
+
+use super::console::Stop;
+use super::rest::{Request, printable};
+use super::session::{Session, leader_first};
+use awc::http::Method;
+use pgherd_clock::boottime;
+use pgherd_types::{Cluster, ClusterOperation};
+use serde_json::Value;
+use std::time::Duration;
+
+const REQUEST_TIMEOUT: Duration = Duration::from_secs(70);
+const POLL_INTERVAL: Duration = Duration::from_millis(200);
+/// How long the command waits for a DCS that does not respond.
+const OUTAGE_TIMEOUT: Duration = Duration::from_secs(120);
+/// The members end every step sooner, unless their agents are down.
+const STEP_TIMEOUT: Duration = Duration::from_secs(24 * 3600);
+
+/// Returns the ID of the operation.
+pub async fn request(
+    session: &Session<'_>,
+    cluster: &Cluster,
+    (method, path): (Method, &str),
+    body: Option<Value>,
+) -> Result<u64, Stop> {
+    let request = Request {
+        method,
+        path,
+        body,
+        timeout: REQUEST_TIMEOUT,
+    };
+    let mut cause = "the cluster has no member".to_owned();
+    for member in leader_first(cluster) {
+        match session.rest.call_verified(member, request.clone()).await {
+            Ok(response) => {
+                let document: Value = serde_json::from_str(&response.body).unwrap_or_default();
+                return document["id"]
+                    .as_u64()
+                    .filter(|_| response.status == 202)
+                    .ok_or_else(|| {
+                        Stop::Error(format!(
+                            "{} refused the request: {}",
+                            member.name,
+                            printable(&response.body)
+                        ))
+                    });
+            }
+            Err(super::rest::RequestError::NotSent(error)) => cause = error,
+            Err(error) => {
+                return Err(Stop::Error(format!(
+                    "{} did not respond, but may have accepted the request: {}",
+                    member.name,
+                    error.text()
+                )));
+            }
+        }
+    }
+    Err(Stop::Error(format!(
+        "could not send the request to any member: {cause}"
+    )))
+}
+
+/// Calls `report` with every reading, until it returns a result.
+pub async fn watch<T>(
+    session: &Session<'_>,
+    scope: &str,
+    id: u64,
+    mut report: impl FnMut(&Cluster, &ClusterOperation) -> Result<Option<T>, Stop>,
+) -> Result<T, Stop> {
+    let dcs = session.dcs(scope).await?;
+    let (mut read_at, mut changed) = (boottime(), (None, boottime()));
+    loop {
+        match dcs.read(super::session::deadline()).await {
+            Ok(reading) => {
+                read_at = boottime();
+                let operation = reading.cluster.operation.as_ref().filter(|it| it.id == id);
+                let operation = operation.ok_or_else(|| {
+                    Stop::error("the operation was removed or replaced; hint: see pgherd events")
+                })?;
+                if let Some(result) = report(&reading.cluster, operation)? {
+                    return Ok(result);
+                }
+                if operation.revision != changed.0 {
+                    changed = (operation.revision, read_at);
+                }
+                if read_at.since(changed.1) > STEP_TIMEOUT {
+                    return Err(Stop::error(
+                        "the operation has not advanced for a day; hint: see pgherd list",
+                    ));
+                }
+            }
+            Err(error) if boottime().since(read_at) > OUTAGE_TIMEOUT => {
+                return Err(session.dcs_error("watch the operation", error));
+            }
+            Err(_) => {}
+        }
+        tokio::time::sleep(POLL_INTERVAL).await;
+    }
+}

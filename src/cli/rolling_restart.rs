@@ -1,0 +1,110 @@
+//! `restart --rolling`: the cluster restarts its members one at a time.
+
+use super::cluster_operation::{request, watch};
+use super::console::{Outcome, Stop, Verdict};
+use super::rest::printable;
+use super::session::Session;
+use awc::http::Method;
+use pgherd_types::{Cluster, RestartPhase};
+use serde_json::json;
+
+const PATH: &str = "/rolling-restart";
+
+pub async fn abort(session: &Session<'_>, cluster: &Cluster) -> Outcome {
+    request(session, cluster, (Method::DELETE, PATH), None).await?;
+    session
+        .console
+        .print("The rolling restart was aborted; a restart that has begun is completed")?;
+    Ok(Verdict::Done)
+}
+
+/// Only watches if a rolling restart is already in progress.
+pub async fn run(
+    session: &Session<'_>,
+    scope: &str,
+    cluster: &Cluster,
+    pending_only: bool,
+    force: bool,
+) -> Outcome {
+    let id = match cluster
+        .operation
+        .as_ref()
+        .filter(|it| it.is_active() && it.restart().is_some())
+    {
+        Some(operation) => {
+            session
+                .console
+                .print("A rolling restart is already in progress")?;
+            operation.id
+        }
+        None => {
+            if !force
+                && !session
+                    .console
+                    .confirm("Restart all members, one at a time, with a switchover?")
+                    .await?
+            {
+                return Err(Stop::error("Aborted restart"));
+            }
+            request(
+                session,
+                cluster,
+                (Method::POST, PATH),
+                Some(json!({"restart_pending": pending_only})),
+            )
+            .await?
+        }
+    };
+    let mut announced = 0;
+    watch(session, scope, id, |cluster, operation| {
+        let Some(restart) = operation.restart() else {
+            return Ok(None);
+        };
+        for (index, step) in restart
+            .steps
+            .iter()
+            .enumerate()
+            .take(restart.step + 1)
+            .skip(announced)
+        {
+            let is_leader = cluster
+                .leader
+                .as_ref()
+                .is_some_and(|key| key.name == step.member);
+            let how = match (is_leader, step.switches_over) {
+                (true, true) => " through a switchover",
+                (true, false) => " as the primary",
+                (false, _) => "",
+            };
+            let condition = if restart.pending_only {
+                ", if a restart is pending"
+            } else {
+                ""
+            };
+            let (name, count) = (printable(step.member.as_str()), restart.steps.len());
+            session.console.print(format!(
+                "[{}/{count}] restarting {name}{how}{condition}",
+                index + 1
+            ))?;
+        }
+        announced = restart.step + 1;
+        let (line, verdict) = match restart.phase {
+            RestartPhase::Restarting => return Ok(None),
+            RestartPhase::Done => ("Success: rolling restart".to_owned(), Verdict::Done),
+            RestartPhase::Aborted => (
+                "The rolling restart was aborted".to_owned(),
+                Verdict::Exit(1),
+            ),
+            RestartPhase::Failed => {
+                let cause = printable(restart.error.as_deref().unwrap_or_default());
+                (
+                    format!("Failed: the rolling restart has stopped at {cause}"),
+                    Verdict::Exit(1),
+                )
+            }
+        };
+        session.console.print(line)?;
+        Ok(Some(verdict))
+    })
+    .await
+}
