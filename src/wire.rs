@@ -119,10 +119,7 @@ fn prepare_and_serve(source: Source, settings: NodeSettings) -> Result<(), Strin
     let managed_store = store::open(&settings, &dcs, status.clone())?;
     let server = Arc::new(server);
     let parts = NodeParts {
-        me: pgherd_kernel::Me {
-            upgrade,
-            ..options::me(&settings, certificates.fingerprint())
-        },
+        me: options::me(&settings, certificates.fingerprint(), upgrade),
         scope: settings.scope.clone(),
         dcs,
         postgres: server.clone(),

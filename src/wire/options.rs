@@ -5,11 +5,11 @@ use crate::settings::{DatabaseCredentials, NodeSettings};
 use pgherd_actors::wiring::Me;
 use pgherd_postgres::{Credentials, PostgresOptions};
 use pgherd_tls::VerifyClient;
-use pgherd_types::{AddressRole, StoreDescription};
+use pgherd_types::{AddressRole, StoreDescription, UpgradeRecord};
 use pgherd_web::{AccessOptions, ApiOptions, BasicLogin, ListenerTls};
 
 /// For the coordinator. `fingerprint` belongs to the certificate of the REST API.
-pub fn me(settings: &NodeSettings, fingerprint: Option<String>) -> Me {
+pub fn me(settings: &NodeSettings, fingerprint: Option<String>, upgrade: UpgradeRecord) -> Me {
     let postgres = &settings.postgresql;
     Me {
         name: settings.name.clone(),
@@ -35,7 +35,7 @@ pub fn me(settings: &NodeSettings, fingerprint: Option<String>) -> Me {
         predecessor: None,
         early_failover: settings.dcs.capabilities().transactions,
         former_name: None,
-        upgrade: pgherd_types::UpgradeRecord::default(),
+        upgrade,
         store: StoreDescription::default(),
         replica_ips: settings
             .virtual_ips

@@ -15,6 +15,7 @@ mod by_hand;
 mod callbacks;
 mod check;
 mod cli;
+mod cluster_operations;
 mod coming_back;
 mod config_api;
 mod custom_bootstrap;

@@ -1,1 +1,369 @@
+use super::request::plan;
+use crate::testing::*;
+use crate::{Decision, Observation, decide};
+use pgherd_types::postgres::ControlState;
+use pgherd_types::*;
 
+const ID: u64 = 7;
+const NEW: SystemId = SystemId(42);
+
+fn shutdown() -> ShutdownCheckpoint {
+    ShutdownCheckpoint::of(&ControlData {
+        state: ControlState::ShutDown,
+        ..control()
+    })
+    .unwrap()
+}
+
+fn converted() -> Converted {
+    Converted {
+        system_id: NEW,
+        bundle_bytes: 1,
+        bundle_sha256: "00".into(),
+        linked_bytes: 1,
+        took_ms: 1,
+    }
+}
+
+/// The case with an upgrade by `leader` that has converted its data directory.
+fn upgrading(
+    case: Case,
+    leader: &str,
+    phase: UpgradePhase,
+    change: impl FnOnce(&mut Upgrade),
+) -> Case {
+    let standbys = ["a", "b", "c"]
+        .into_iter()
+        .filter(|name| *name != leader)
+        .map(MemberName::from);
+    let mut upgrade = Upgrade {
+        from: 15,
+        to: 18,
+        leader: leader.into(),
+        standbys: standbys.collect(),
+        shutdown: Some(shutdown()),
+        converted: Some(converted()),
+        ..Upgrade::default()
+    };
+    let operation = |upgrade| ClusterOperation {
+        id: ID,
+        plan: Plan::Upgrade(upgrade),
+        revision: Some(Revision::new(3)),
+    };
+    let first = operation(upgrade.clone());
+    upgrade.phase = phase;
+    change(&mut upgrade);
+    let case = case.with_view(|v| v.cluster_operation.operation_read(Some(&first), v.began));
+    case.with_cluster(|c| {
+        if !phase.precedes_commit()
+            && !matches!(phase, UpgradePhase::Aborted | UpgradePhase::Reverted)
+        {
+            c.initialize = Some(Initialize::Done(NEW));
+        }
+        c.operation = Some(operation(upgrade));
+    })
+}
+
+fn cleanly_stopped(case: Case) -> Case {
+    case.stopped().with_control(|c| {
+        c.state = if c.standby_signal {
+            ControlState::ShutDownInRecovery
+        } else {
+            ControlState::ShutDown
+        }
+    })
+}
+
+fn linked(case: Case) -> Case {
+    let record = UpgradeRecord {
+        id: ID,
+        stage: Stage::Linked,
+        converted: Some(converted()),
+        ..UpgradeRecord::default()
+    };
+    cleanly_stopped(case).with_view(|v| v.me.upgrade = record)
+}
+
+fn reporting(case: Case, name: &str, stage: Stage, errors: &[&str]) -> Case {
+    let errors = errors.iter().map(|it| (*it).into()).collect();
+    let report = MemberProgress {
+        id: ID,
+        stage,
+        errors,
+        ..MemberProgress::default()
+    };
+    case.with_cluster(|c| c.members.get_mut(&name.into()).unwrap().doc.operation = Some(report))
+}
+
+fn operation_write(decision: Decision) -> Option<DcsWrite> {
+    decision
+        .upkeep
+        .writes
+        .into_iter()
+        .find(|it| it.key() == "operation")
+}
+
+fn written_phase(decision: Decision) -> Option<UpgradePhase> {
+    match operation_write(decision)? {
+        DcsWrite::Operation(operation) => Some(operation.upgrade()?.phase),
+        DcsWrite::ChangeSystem(change) => Some(change.operation.upgrade()?.phase),
+        _ => None,
+    }
+}
+
+#[test]
+fn a_standby_links_only_after_a_clean_stop_at_the_shutdown_checkpoint() {
+    let standby = || upgrading(replica(), "b", UpgradePhase::Linking, |_| {});
+    check(
+        standby().with_server(|s| s.replayed = shutdown().lsn),
+        "Hold",
+        "Upgrading",
+    );
+    check(
+        standby().with_server(|s| s.replayed = Lsn(shutdown().lsn.0 + 120)),
+        "Stop Fast",
+        "Upgrading",
+    );
+    check(cleanly_stopped(standby()), "Start Upgrade", "Upgrading");
+    check(standby().stopped(), "Start StartReplica", "Upgrading");
+    let behind = || cleanly_stopped(standby()).with_control(|c| c.checkpoint_lsn = Lsn(800));
+    check(behind(), "Start StartReplica", "Upgrading");
+    check(
+        behind().with_view(|v| v.cluster_operation.has_restarted_replay = true),
+        "Hold",
+        "Upgrading",
+    );
+}
+
+#[test]
+fn a_linked_member_switches_only_after_the_commit_and_otherwise_discards() {
+    let standby = |phase| linked(upgrading(replica(), "b", phase, |_| {}));
+    check(standby(UpgradePhase::Linking), "Hold", "Upgrading");
+    check(
+        standby(UpgradePhase::Switching),
+        "Start Upgrade",
+        "Upgrading",
+    );
+    check(
+        standby(UpgradePhase::Switching).with_cluster(|c| c.operation = None),
+        "Start Upgrade",
+        "Upgrading",
+    );
+    check(
+        standby(UpgradePhase::Aborted),
+        "Start StartReplica",
+        "StartingAsSecondary",
+    );
+    let (_, decision) = standby(UpgradePhase::Aborted)
+        .running(server(true))
+        .decide();
+    assert_eq!(decision.upkeep.upgrade_task, Some(UpgradeTask::Discard));
+}
+
+#[test]
+fn the_commit_needs_the_standbys_that_commits_wait_for() {
+    let leader = |quorum| {
+        let key = SyncKey {
+            mod_revision: Revision::new(2),
+            leader: Some("a".into()),
+            quorum,
+            standbys: ["b".into(), "c".into()].into(),
+        };
+        let case = linked(upgrading(primary(), "a", UpgradePhase::Linking, |_| {}));
+        reporting(case, "b", Stage::Linked, &[]).with_cluster(|c| c.sync = SyncSeen::Valid(key))
+    };
+    assert_eq!(
+        written_phase(leader(1).decide().1),
+        None,
+        "c may still link"
+    );
+    let without_c = |quorum| {
+        reporting(leader(quorum), "c", Stage::Stopped, &["no space"])
+            .decide()
+            .1
+    };
+    assert_eq!(written_phase(without_c(0)), Some(UpgradePhase::Aborted));
+    let Some(DcsWrite::ChangeSystem(change)) = operation_write(without_c(1)) else {
+        panic!("no commit")
+    };
+    let sync = change.sync.unwrap();
+    assert_eq!(
+        (change.system_id, sync.quorum, sync.standbys),
+        (NEW, 0, ["b".into()].into())
+    );
+}
+
+#[test]
+fn any_member_aborts_once_the_leader_is_gone_and_none_starts_before_that_is_read() {
+    let standby = linked(upgrading(replica(), "b", UpgradePhase::Linking, |_| {}))
+        .with_cluster(|c| c.leader = None);
+    assert_eq!(
+        written_phase(check(standby, "Hold", "Upgrading")),
+        Some(UpgradePhase::Aborted)
+    );
+    let restarted = linked(upgrading(primary(), "a", UpgradePhase::Linking, |_| {}))
+        .with_view(|v| v.cluster_operation = Default::default());
+    assert_eq!(
+        written_phase(check(restarted, "Hold", "Upgrading")),
+        Some(UpgradePhase::Aborted)
+    );
+}
+
+#[test]
+fn the_kept_standby_runs_for_leader_only_to_revert() {
+    let kept = |phase| {
+        cleanly_stopped(upgrading(replica(), "b", phase, |it| {
+            it.kept = Some("a".into())
+        }))
+    };
+    let leaderless = |phase| kept(phase).with_cluster(|c| c.leader = None);
+    check(
+        leaderless(UpgradePhase::Unconfirmed),
+        "Hold",
+        "KeptOnOldVersion",
+    );
+    check(kept(UpgradePhase::Reverting), "Hold", "Upgrading");
+    check(leaderless(UpgradePhase::Reverting), "Acquire", "Upgrading");
+    assert_eq!(
+        written_phase(kept(UpgradePhase::Reverting).locked().decide().1),
+        Some(UpgradePhase::Reverted)
+    );
+    check(kept(UpgradePhase::Confirming), "Start Upgrade", "Upgrading");
+}
+
+#[test]
+fn a_member_that_missed_the_upgrade_is_reinitialized_unless_maintenance_mode_is_on() {
+    let missed = || upgrading(replica(), "b", UpgradePhase::Done, |_| {}).stopped();
+    let reinitializes = |case| check(case, "Hold", "Upgrading").update.is_some();
+    assert!(reinitializes(missed()));
+    assert!(!reinitializes(
+        missed().with_view(|v| v.settings.pause = true)
+    ));
+}
+
+/// The steps of a rolling restart while these parameters are pending on the leader `b`.
+fn steps(pending: &[(&str, &str, &str)]) -> Vec<String> {
+    let mut cluster = replica().cluster;
+    for member in cluster.members.values_mut() {
+        member.doc.runs_operations = true;
+        member.doc.pending_restart_reason = pending
+            .iter()
+            .map(|(a, b, c)| ((*a).into(), (*b).into(), (*c).into()))
+            .collect();
+    }
+    let request = OperationRequest::RollingRestart {
+        pending_only: false,
+    };
+    let operation = plan(&cluster, &Settings::default(), &request, WallTime(1)).unwrap();
+    let describe = |step: &RestartStep| {
+        format!(
+            "{}{}",
+            step.member,
+            if step.switches_over { "" } else { " in place" }
+        )
+    };
+    operation
+        .restart()
+        .unwrap()
+        .steps
+        .iter()
+        .map(describe)
+        .collect()
+}
+
+#[test]
+fn a_lowered_limit_restarts_the_primary_first() {
+    let (raised, lowered) = (
+        ("max_connections", "100", "200"),
+        ("max_wal_senders", "10", "5"),
+    );
+    assert_eq!(
+        steps(&[raised, ("shared_buffers", "2000", "1000")]),
+        ["a", "c", "b"]
+    );
+    assert_eq!(steps(&[lowered]), ["b in place", "a", "c"]);
+    assert_eq!(
+        steps(&[raised, lowered]),
+        ["a", "c", "b in place", "a", "c"]
+    );
+}
+
+#[test]
+fn no_operation_begins_beside_patroni_or_another_operation() {
+    let request = OperationRequest::RollingRestart {
+        pending_only: false,
+    };
+    let refusal =
+        |case: Case| plan(&case.cluster, &Settings::default(), &request, WallTime(1)).unwrap_err();
+    assert!(refusal(replica()).contains("a runs Patroni or an older pgherd"));
+    assert!(
+        refusal(upgrading(replica(), "b", UpgradePhase::Unconfirmed, |_| {}))
+            .contains("confirm or revert")
+    );
+}
+
+fn restarting(case: Case, member: &str) -> Case {
+    let steps = [member, "c"]
+        .map(|name| RestartStep {
+            member: name.into(),
+            switches_over: true,
+        })
+        .into();
+    let restart = RollingRestart {
+        phase: RestartPhase::Restarting,
+        steps,
+        step: 0,
+        pending_only: false,
+        position: Lsn(0),
+        error: None,
+    };
+    case.with_cluster(|c| {
+        c.operation = Some(ClusterOperation {
+            id: ID,
+            plan: Plan::Restart(restart),
+            revision: None,
+        })
+    })
+}
+
+#[test]
+fn a_standby_restarts_on_its_turn_and_the_leader_switches_over() {
+    assert_ne!(
+        restarting(replica(), "c").decide().1.reason.id(),
+        "Restarting"
+    );
+    let (view, now) = restarting(replica(), "a").build();
+    assert_eq!(name_of(&decide(&view, now).role), "Stop Fast");
+    let (mut view, now) = restarting(primary(), "a").build();
+    let decision = decide(&view, now);
+    let request = decision
+        .upkeep
+        .writes
+        .iter()
+        .find(|it| it.key() == "failover")
+        .expect("a switchover");
+    view.dispatched(&decision, now);
+    view.apply(Observation::Written(request.clone()), now);
+    assert_eq!(name_of(&decide(&view, now).role), "Hold");
+}
+
+#[test]
+fn the_leader_advances_after_an_acknowledgement_and_stops_at_a_failure() {
+    let next = |stage, errors| match operation_write(
+        reporting(restarting(primary(), "b"), "b", stage, errors)
+            .decide()
+            .1,
+    )? {
+        DcsWrite::Operation(operation) => operation.restart().map(|it| (it.phase, it.step)),
+        _ => None,
+    };
+    assert_eq!(next(Stage::Waiting, &[]), None);
+    assert_eq!(
+        next(Stage::Restarted, &[]),
+        Some((RestartPhase::Restarting, 1))
+    );
+    assert_eq!(
+        next(Stage::Waiting, &["invalid value"]),
+        Some((RestartPhase::Failed, 0))
+    );
+}

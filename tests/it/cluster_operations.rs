@@ -1,0 +1,51 @@
+//! Rolling restarts, and the check of a major upgrade. `make test SUITE=upgrade` runs real upgrades,
+//! which need a second version of PostgreSQL.
+
+use crate::support::*;
+
+#[test]
+fn a_rolling_restart_replaces_every_postmaster_and_switches_over() {
+    let mut cluster = Cluster::start(3, options_with(60, 2, 10));
+    let primary = cluster.await_complete();
+    cluster.run(
+        primary,
+        &["edit-config", "--force", "-s", "synchronous_mode=true"],
+    );
+    let postmasters = |cluster: &Cluster| {
+        cluster
+            .nodes
+            .iter()
+            .map(|node| node.postmaster())
+            .collect::<Vec<_>>()
+    };
+    let (before, writer) = (postmasters(&cluster), cluster.write());
+    let output = cluster.run(primary, &["restart", "main", "--rolling", "--force"]);
+    assert!(output.contains("Success: rolling restart"), "{output}");
+    let successor = cluster.await_complete();
+    assert_ne!(successor, primary);
+    assert!(
+        postmasters(&cluster)
+            .iter()
+            .all(|pid| !before.contains(pid))
+    );
+    cluster.await_acks(&writer, 20);
+    assert_nothing_lost(&cluster, successor, &writer.stop());
+}
+
+#[test]
+fn the_check_of_an_upgrade_lists_the_obstacles_and_changes_nothing() {
+    let mut cluster = Cluster::start(1, options_with(60, 2, 10));
+    let primary = cluster.await_complete();
+    let node = &cluster.nodes[primary];
+    node.sql("CREATE DATABASE closed ALLOW_CONNECTIONS false");
+    let postmaster = node.postmaster();
+    let output = cluster
+        .try_run(primary, &["upgrade", "--to", "99", "--check"])
+        .unwrap_err();
+    for obstacle in ["PostgreSQL 99 is not installed", "alter or drop closed"] {
+        assert!(output.contains(obstacle), "{output}");
+    }
+    assert_eq!(node.postmaster(), postmaster);
+    let bundle = node.get("/upgrade/bundle").expect("a response");
+    assert_eq!(bundle.status, 403);
+}
