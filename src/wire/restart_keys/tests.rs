@@ -293,7 +293,7 @@ fn applied(settings: &NodeSettings, server: &Postgres) -> impl PartialEq + use<>
 fn fixed_at_start(settings: &NodeSettings) -> String {
     let me = Me {
         tags: Default::default(),
-        ..options::me(settings, None)
+        ..options::me(settings, None, Default::default())
     };
     format!("{me:?}")
 }
