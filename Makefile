@@ -6,7 +6,7 @@ NAME = failover
 FORMAT = deb
 
 SUITES = default all explore long walk versions packages image \
-	alerts api backups chaos compat disks manual net stores ui watchdog
+	alerts api backups chaos compat disks manual net stores ui upgrade watchdog
 BENCHMARKS = failover handover early idle api etcd outage pgbouncer
 FORMATS = deb rpm archive image
 
@@ -125,7 +125,7 @@ test-stores: deps build
 		$(CARGO) test --workspace --tests -- --ignored real_consul:: real_kubernetes::
 	$(test_env) sh scripts/test-system stores --program $(TARGET)/release/pgherd
 
-test-api test-compat test-ui test-watchdog: test-%: build
+test-api test-compat test-ui test-upgrade test-watchdog: test-%: build
 	sh scripts/test-system $* --program $(TARGET)/release/pgherd
 
 # Benchmarks: `make bench NAME=x` is `make bench-x`.

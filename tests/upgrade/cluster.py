@@ -1,0 +1,278 @@
+"""Three synchronous members, each with PgBouncer, a tablespace and a separate WAL directory."""
+
+import contextlib
+import hashlib
+import os
+import re
+import subprocess
+import time
+from collections.abc import Iterator
+from pathlib import Path
+
+from harness.clients import Pacing, Target, Writers, missing_rows
+from harness.cluster import Cluster
+from harness.config import PASSWORD, Config
+from harness.host import LOOPBACK, free_port
+from harness.node import Node
+from harness.paths import REPOSITORY
+from harness.processes import Argument, Process, chown_to_postgres, find_processes, kill_all, spawn, unprivileged
+from harness.products import Product
+from harness.wait import wait_until
+
+from .binaries import NEW, OLD, Binaries, installed
+
+DYNAMIC = {"ttl": 10, "loop_wait": 2, "retry_timeout": 3, "synchronous_mode": True, "postgresql": {"use_pg_rewind": True}}
+UPGRADE = ("upgrade", "--to", str(NEW), "--force")
+CHECK = ("upgrade", "--to", str(NEW), "--check")
+# A serial number that is issued twice violates the unique constraint, and so fails a writer.
+SCHEMA = """
+    CREATE EXTENSION amcheck;
+    CREATE EXTENSION hstore;
+    CREATE TABLE ledger (id bigint PRIMARY KEY, number bigserial UNIQUE);
+    CREATE TABLE accounts (id int PRIMARY KEY, balance int, attributes hstore) WITH (fillfactor = 50) TABLESPACE fast;
+    INSERT INTO accounts SELECT n, 0, hstore('n', n::text) FROM generate_series(1, 10000) n;
+    CREATE INDEX ON accounts USING gin (attributes) TABLESPACE fast;
+    CREATE UNLOGGED TABLE cache AS SELECT generate_series(1, 100) AS id;
+"""
+
+
+def make_directory(path: Path) -> Path:
+    path.mkdir(mode=0o700, exist_ok=True)
+    chown_to_postgres(path)
+    return path
+
+
+class UpgradeNode(Node):
+    pgbouncer: Process | None = None
+
+    def __init__(self, *arguments) -> None:
+        super().__init__(*arguments)
+        self.pgbouncer_port = free_port()
+        self.wal_dir, self.tablespace = self.home / "wal", make_directory(self.home / "tablespace")
+        self.binaries = Binaries(self.home)
+        for version in (self.cluster.old_version, NEW):
+            self.binaries.install(version)
+
+    def start(self) -> None:
+        super().start()
+        if not self.pgbouncer:
+            self._start_pgbouncer()
+
+    def _start_pgbouncer(self) -> None:
+        text = (REPOSITORY / "config/pgbouncer.ini").read_text()
+        text = re.sub(r"/etc/pgbouncer|/var/(run|log)/postgresql", str(self.home), text)
+        text = text.replace("listen_addr = *", f"listen_addr = {self.address}").replace("listen_port = 6432", f"listen_port = {self.pgbouncer_port}")
+        (self.home / "pgbouncer.ini").write_text(text)
+        (self.home / "userlist.txt").write_text(f'"postgres" "{PASSWORD}"\n"pgherd" "console"\n')
+        (self.home / "pgbouncer.pid").unlink(missing_ok=True)
+        self.pgbouncer = spawn(unprivileged(["/usr/sbin/pgbouncer", "--quiet", self.home / "pgbouncer.ini"]), self.home / "pgbouncer-output.log")
+
+    def write_config(self) -> None:
+        super().write_config()
+        (self.home / "databases.ini").touch()
+        chown_to_postgres(self.home / "databases.ini")
+
+    def local_pids(self) -> set[int]:
+        """Every process that works in the node's directory, including pg_upgrade and its servers."""
+        return find_processes(lambda process: os.readlink(process / "cwd").startswith(f"{self.home}/"))
+
+    def pids(self) -> list[int]:
+        return [*super().pids(), *self.local_pids()]
+
+    def kill(self) -> None:
+        super().kill()
+        kill_all(self.pids)
+        if self.pgbouncer:
+            self.pgbouncer.kill()
+            self.pgbouncer.wait()
+            self.pgbouncer = None
+
+    def version(self) -> int:
+        return int(self.scalar("SHOW server_version_num")) // 10000
+
+    def inode(self) -> int:
+        """The inode of a table's file. A link preserves it, and a clone does not."""
+        return (self.data_dir / self.scalar("SELECT pg_relation_filepath('accounts')")).stat().st_ino
+
+    def dump_checksum(self) -> str:
+        dump = self.client("pg_dumpall", f"--dbname={self.conninfo()}", "--no-unlogged-table-data")
+        assert "COPY public.accounts" in dump
+        # A standby's sequences are ahead, because WAL reserves values in batches.
+        lines = [line for line in dump.splitlines() if not re.match(r"\\(un)?restrict |CREATE TABLESPACE |SELECT pg_catalog.setval", line)]
+        return hashlib.sha256("\n".join(lines).encode()).hexdigest()
+
+    def amcheck(self) -> None:
+        self.client("pg_amcheck", "--heapallindexed", "--parent-check", self.conninfo())
+
+    def client(self, name: str, *arguments: Argument) -> str:
+        command, environment = [installed(self.version()) / name, *arguments], os.environ | {"PGPASSWORD": PASSWORD}
+        result = subprocess.run(command, check=False, capture_output=True, text=True, timeout=1800, env=environment)
+        assert result.returncode == 0, f"{name} failed on {self}: {result.stdout[-2000:]}{result.stderr}"
+        return result.stdout
+
+    def leftovers(self) -> list[str]:
+        """The files of an upgrade, and the directories of another version."""
+        version = (self.data_dir / "PG_VERSION").read_text().strip()
+        state_dir = self.store_dir.parent
+        found = [path for path in self.home.glob(f"{self.data_dir.name}.*") if path.is_dir() and path != state_dir]
+        found += [path for path in self.tablespace.iterdir() if not path.name.startswith(f"PG_{version}_")]
+        found += [*state_dir.glob("upgrade*"), *self.data_dir.glob(".pgherd.*"), *self.wal_dir.glob(".pgherd.*"), *self.home.glob("wal.*")]
+        return [str(path) for path in [*found, *self.data_dir.glob("global/pg_control.old")]]
+
+
+class UpgradeCluster(Cluster):
+    node_type = UpgradeNode
+    nodes: list[UpgradeNode]
+    old_version = OLD
+
+    def __init__(self, home: Path, pgherd: Product, dynamic: Config = DYNAMIC) -> None:
+        super().__init__(home, [pgherd] * 3, dynamic)
+
+    def node_config(self, node: UpgradeNode) -> Config:
+        config = super().node_config(node)
+        config["bootstrap"]["initdb"].append({"waldir": str(node.wal_dir)})
+        mappings = [{"tablespace-mapping": f"{other.tablespace}={node.tablespace}"} for other in self.others(node)]
+        config["postgresql"] |= {
+            "bin_dir": str(node.binaries.directory(self.old_version)),
+            "bin_dir_template": node.binaries.template,
+            "basebackup": [{"checkpoint": "fast"}, {"waldir": str(node.wal_dir)}, *mappings],
+        }
+        config["pgbouncer"] = {
+            "poolers": [f"host={node.address} port={node.pgbouncer_port} user=pgherd password=console"],
+            "databases": {"postgres": "postgres"},
+            "databases_file": str(node.home / "databases.ini"),
+        }
+        return config
+
+    def bootstrap(self) -> UpgradeNode:
+        """The tablespace must exist before the replicas are cloned, which maps it to their own directories."""
+        first = self.nodes[0]
+        first.start()
+        wait_until("the first node is the primary", lambda: first.rest.healthy("/primary") and first.scalar("SELECT NOT pg_is_in_recovery()"))
+        first.query(f"CREATE TABLESPACE fast LOCATION '{first.tablespace}'")
+        first.query(SCHEMA)
+        self.start()
+        return self.wait_settled(self.old_version)
+
+    def add_node(self) -> UpgradeNode:
+        node = self.node_type(self, f"n{len(self.nodes) + 1}", self.nodes[0].product, LOOPBACK)
+        self.nodes.append(node)
+        node.write_config()
+        node.start()
+        return node
+
+    def wait_settled(self, version: int, timeout: float = 120) -> UpgradeNode:
+        """Waits until all members stream on this version, and their keys show it. Returns the primary."""
+
+        def settled() -> UpgradeNode:
+            primary = self.assert_healthy()
+            assert self.synchronous_standbys(), "no standby is synchronous"
+            for node in self.nodes:
+                assert node.version() == version, f"{node} runs PostgreSQL {node.version()}"
+                member = self.json_key(f"members/{node.name}")
+                assert member.get("state") == "running", member
+                assert node is primary or member.get("replication_state") == "streaming", member
+            return primary
+
+        return wait_until(f"all members stream on PostgreSQL {version}", settled, timeout, 0.3)
+
+    def upgrade(self) -> Config:
+        return self.json_key("operation").get("upgrade", {})
+
+    def wait_for_phase(self, *phases: str, timeout: float = 120) -> str:
+        def reached() -> str:
+            upgrade = self.upgrade()
+            assert upgrade.get("phase") in phases, upgrade
+            return upgrade["phase"]
+
+        return wait_until(f"the upgrade is in the phase {' or '.join(phases)}", reached, timeout)
+
+    def run(self, *arguments: str, exit_code: int = 0) -> str:
+        result = self.cli(*arguments, timeout=300)
+        output = f"$ pgherd {' '.join(arguments)}\n{result.stdout}{result.stderr}"
+        with (self.home / "cli.log").open("a") as log:
+            log.write(output)
+        assert result.returncode == exit_code, output
+        return output
+
+    @contextlib.contextmanager
+    def background(self, *arguments: str) -> Iterator[Process]:
+        """Runs a command that begins an operation. The body starts once the operation is in the DCS."""
+        node, previous = self.nodes[0], self.json_key("operation").get("id")
+        command = spawn(unprivileged([*node.product.cli, "-c", node.config_file, *arguments]), self.home / "cli.log")
+        try:
+            wait_until("the operation has begun", lambda: self.json_key("operation").get("id") != previous, 30, 0.02)
+            yield command
+        finally:
+            command.kill()
+            command.wait()
+
+    @contextlib.contextmanager
+    def writers(self) -> Iterator[Writers]:
+        """One client per PgBouncer. None of them gives up on a query before PgBouncer does."""
+        targets = [Target(node.name, node.conninfo(port=node.pgbouncer_port)) for node in self.nodes]
+        for node in self.nodes:
+            wait_until(f"PgBouncer on {node} reaches the primary", lambda node=node: node.scalar("SELECT NOT pg_is_in_recovery()", port=node.pgbouncer_port))
+        with Writers(targets, pacing=Pacing(after_success=0.05, after_failure=0.2), skip_standby=False, timeout=180) as writers:
+            self.wait_for_writes(writers)
+            yield writers
+
+    def wait_for_writes(self, writers: Writers, timeout: float = 90) -> None:
+        """Waits for a new commit through the PgBouncer of every running member."""
+        since = time.monotonic()
+
+        def all_write() -> bool:
+            for writer in writers.writers:
+                node = next(node for node in self.nodes if node.name == writer.name)
+                has_written = any(ack.sent_at > since for ack in writer.acks_since(since))
+                assert has_written or not node.running, f"no commit through {node}: {writer.failures[-1:]}; {self.key('operation')}"
+            return True
+
+        wait_until("writes succeed", all_write, timeout)
+
+    def wait_for_replay(self) -> None:
+        primary = self.leader()
+        position = primary.scalar("SELECT pg_current_wal_lsn()")
+        for node in self.others(primary):
+            wait_until(f"{node} has replayed {position}", lambda node=node: node.scalar(f"SELECT pg_last_wal_replay_lsn() >= '{position}'"))
+
+    def assert_same_data(self, writers: Writers) -> None:
+        """Stops the writers. Every member must have every acknowledged row, and the same dump."""
+        writers.stop()
+
+        # A writer that was stopped can leave one insert in progress.
+        def dumps_are_equal() -> bool:
+            self.wait_for_replay()
+            checksums = {node.name: node.dump_checksum() for node in self.nodes}
+            assert len(set(checksums.values())) == 1, f"the dumps differ: {checksums}"
+            return True
+
+        wait_until("the dumps are equal", dumps_are_equal, 15)
+        for node in self.nodes:
+            assert not missing_rows(node.conninfo(), writers.acks()), f"{node} has lost acknowledged rows"
+
+    def wait_for_cleanup(self) -> None:
+        def is_clean() -> bool:
+            leftovers = [path for node in self.nodes for path in node.leftovers()]
+            assert not leftovers, leftovers
+            return True
+
+        wait_until("the files of the upgrade are removed", is_clean, 30)
+
+    def switch_over(self) -> UpgradeNode:
+        """Promotes the synchronous standby, and returns it."""
+        candidate = wait_until("a standby is synchronous", self.synchronous_standbys)[0]
+        self.wait_until_eligible(candidate)
+        self.run("switchover", "--candidate", candidate.name, "--force")
+        assert self.wait_settled(candidate.version()) is candidate
+        return candidate
+
+    def postmasters(self) -> dict[str, int]:
+        return {node.name: node.postmaster_pid() for node in self.nodes}
+
+    def inodes(self) -> dict[str, int]:
+        return {node.name: node.inode() for node in self.nodes}
+
+
+def longest_wait(writers: Writers) -> float:
+    return max(ack.at - ack.sent_at for ack in writers.acks())

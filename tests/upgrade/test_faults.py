@@ -1,0 +1,98 @@
+"""A crash or `--abort` in each phase of an upgrade. Writes must resume without a command."""
+
+import contextlib
+import signal
+from collections.abc import Iterator
+
+import pytest
+
+from harness.processes import signal_all
+from harness.wait import wait_until
+
+from .binaries import NEW, OLD
+from .cluster import UPGRADE, UpgradeCluster, UpgradeNode
+
+BEFORE_COMMIT = ("checking", "stopping", "converting", "linking")
+AFTER_COMMIT = ("switching", "finishing")
+
+
+@contextlib.contextmanager
+def blocked_shutdown(node: UpgradeNode) -> Iterator[None]:
+    """A fast shutdown waits for a backend that is frozen."""
+    with contextlib.closing(node.connect()) as session:
+        backend = session.info.backend_pid
+        signal_all([backend], signal.SIGSTOP)
+        try:
+            yield
+        finally:
+            signal_all({backend} & node.postgres_pids(), signal.SIGCONT)
+
+
+@contextlib.contextmanager
+def held_in(cluster: UpgradeCluster, phase: str) -> Iterator[tuple[UpgradeNode, UpgradeNode]]:
+    """Begins an upgrade that cannot leave the phase. Yields the primary and the standby that links."""
+    primary, (standby,) = cluster.leader(), cluster.synchronous_standbys()
+    (kept,) = cluster.others(primary, standby)
+    with contextlib.ExitStack() as stack:
+        if phase in ("stopping", "linking"):
+            stack.enter_context(blocked_shutdown(primary if phase == "stopping" else kept))
+        else:
+            primary.binaries.hold(phase)
+            stack.callback(primary.binaries.release, phase)
+        stack.enter_context(cluster.background(*UPGRADE, "--keep", kept.name))
+        cluster.wait_for_phase(phase, "aborted")
+        assert cluster.upgrade()["phase"] == phase, cluster.upgrade()
+        if phase == "stopping":
+            wait_until("the shutdown has begun", lambda: "stopping" in (primary.data_dir / "postmaster.pid").read_text())
+        elif phase == "linking":
+            wait_until(f"{standby} has linked", lambda: cluster.json_key(f"members/{standby.name}")["pgherd_operation"]["stage"] == "linked")
+        else:
+            primary.binaries.wait_until_held(phase)
+        assert cluster.upgrade()["phase"] == phase, cluster.upgrade()
+        yield primary, standby
+
+
+@pytest.mark.parametrize("phase", BEFORE_COMMIT)
+def test_abort(cluster: UpgradeCluster, phase: str) -> None:
+    with cluster.writers() as writers:
+        with held_in(cluster, phase):
+            cluster.run("upgrade", "--abort")
+        cluster.wait_for_writes(writers)
+        cluster.wait_settled(OLD)
+        assert writers.failures() == []
+        cluster.assert_same_data(writers)
+    cluster.wait_for_cleanup()
+
+
+CRASHES = [
+    *((victim, phase) for victim in ("agent", "primary") for phase in BEFORE_COMMIT),
+    *(("replica", phase) for phase in BEFORE_COMMIT),
+    *((victim, phase) for phase in AFTER_COMMIT for victim in ("agent", "primary", "replica")),
+]
+
+
+@pytest.mark.parametrize(("victim", "phase"), CRASHES)
+def test_crash(cluster: UpgradeCluster, victim: str, phase: str) -> None:
+    """The leader's agent is restarted at once, as by systemd. A node stays down until writes have resumed."""
+    with cluster.writers() as writers:
+        with held_in(cluster, phase) as (primary, standby):
+            if victim == "agent":
+                primary.kill_agent()
+                primary.start()
+            else:
+                (primary if victim == "primary" else standby).kill()
+        cluster.wait_for_phase("aborted", "finishing", "unconfirmed")
+        cluster.wait_for_writes(writers)
+        cluster.start()
+
+        outcome = cluster.wait_for_phase("aborted", "unconfirmed")
+        if phase in AFTER_COMMIT:
+            assert outcome == "unconfirmed"
+        elif victim != "replica":
+            assert outcome == "aborted"
+        if outcome == "unconfirmed":
+            cluster.run("upgrade", "--confirm", "--force")
+        cluster.wait_settled(OLD if outcome == "aborted" else NEW)
+        cluster.wait_for_writes(writers)
+        cluster.assert_same_data(writers)
+    cluster.wait_for_cleanup()

@@ -1,0 +1,172 @@
+"""Upgrades with other directory layouts, a logical slot and a WAL archive."""
+
+import contextlib
+import os
+import signal
+import subprocess
+from pathlib import Path
+
+from harness.config import Config
+from harness.disks import Disk
+from harness.host import free_port
+from harness.processes import Argument, chown_to_postgres, spawn, unprivileged
+from harness.products import Product
+from harness.wait import wait_until
+
+from .binaries import NEW, installed
+from .cluster import DYNAMIC, UPGRADE, UpgradeCluster, UpgradeNode, make_directory
+
+
+def upgrade_under_writes(cluster: UpgradeCluster) -> None:
+    inodes = cluster.inodes()
+    with cluster.writers() as writers:
+        cluster.run(*UPGRADE)
+        cluster.run("upgrade", "--confirm", "--force")
+        cluster.wait_settled(NEW)
+        cluster.wait_for_writes(writers)
+        assert writers.failures() == []
+        cluster.assert_same_data(writers)
+    assert cluster.inodes() == inodes, "a member was cloned"
+    cluster.wait_for_cleanup()
+
+
+def test_the_data_directory_is_a_mount_point(scratch_dir: Path, pgherd: Product) -> None:
+    cluster = UpgradeCluster(scratch_dir, pgherd)
+    with contextlib.ExitStack() as stack:
+        for node in cluster.nodes:
+            stack.enter_context(Disk(node.data_dir, 1 << 30))
+            # initdb refuses a directory that contains it.
+            (node.data_dir / "lost+found").rmdir()
+            node.data_dir.chmod(0o700)
+        stack.enter_context(cluster)
+        cluster.bootstrap()
+        upgrade_under_writes(cluster)
+        assert all(node.data_dir.is_mount() for node in cluster.nodes)
+        cluster.switch_over().amcheck()
+
+
+class DebianCluster(UpgradeCluster):
+    """The configuration files are outside the data directory, and only `bin_dir` names the version."""
+
+    def node_config(self, node: UpgradeNode) -> Config:
+        config = super().node_config(node)
+        del config["postgresql"]["bin_dir_template"]
+        config["postgresql"]["config_dir"] = str(node.home / "etc")
+        return config
+
+
+def test_debians_layout(scratch_dir: Path, pgherd: Product) -> None:
+    cluster = DebianCluster(scratch_dir, pgherd)
+    for node in cluster.nodes:
+        etc = make_directory(node.home / "etc")
+        make_directory(etc / "conf.d")
+        files = {
+            "postgresql.conf": f"data_directory = '{node.data_dir}'\nhba_file = '{etc}/pg_hba.conf'\nident_file = '{etc}/pg_ident.conf'\n"
+            f"external_pid_file = '{node.home}/15-main.pid'\ninclude_dir = 'conf.d'\n",
+            "conf.d/local.conf": "work_mem = 7MB\n",
+            "pg_hba.conf": "local all postgres peer\n",
+            "pg_ident.conf": "",
+        }
+        for name, text in files.items():
+            (etc / name).write_text(text)
+            chown_to_postgres(etc / name)
+    with cluster:
+        cluster.bootstrap()
+        for node in cluster.nodes:
+            for name in ("postgresql.conf", "pg_hba.conf", "pg_ident.conf"):
+                (node.data_dir / name).unlink(missing_ok=True)
+            node.query("ALTER SYSTEM SET temp_buffers = '9MB'")
+        upgrade_under_writes(cluster)
+        for node in cluster.nodes:
+            assert node.scalar("SHOW config_file") == str(node.home / "etc/postgresql.conf")
+            assert (node.scalar("SHOW work_mem"), node.scalar("SHOW temp_buffers")) == ("7MB", "9MB")
+        cluster.switch_over().amcheck()
+
+
+class Cluster17(UpgradeCluster):
+    old_version = 17
+
+
+def test_a_logical_slot_from_17_delivers_every_row(scratch_dir: Path, pgherd: Product) -> None:
+    """The consumer is a subscription on a separate server."""
+    dynamic = DYNAMIC | {"postgresql": {"use_pg_rewind": True, "parameters": {"wal_level": "logical"}}, "ignore_slots": [{"name": "changes"}]}
+    with Cluster17(scratch_dir, pgherd, dynamic) as cluster:
+        primary = cluster.bootstrap()
+        primary.query("CREATE PUBLICATION changes FOR TABLE ledger")
+        home = make_directory(scratch_dir / "subscriber")
+        run(installed(NEW) / "initdb", "--no-sync", "--username=postgres", home / "data")
+        with server(home, "-c", "wal_retrieve_retry_interval=200ms") as subscriber:
+            primary.query("CREATE TABLE ledger (id bigint PRIMARY KEY, number bigint)", **subscriber)
+            primary.query(f"CREATE SUBSCRIPTION changes CONNECTION '{primary.conninfo()}' PUBLICATION changes", **subscriber)
+            wait_until("the table is synchronized", lambda: primary.scalar("SELECT srsubstate IN ('s', 'r') FROM pg_subscription_rel", **subscriber))
+            upgrade_under_writes(cluster)
+            rows = "SELECT * FROM ledger ORDER BY id"
+            wait_until("the subscriber has every row", lambda: primary.query(rows, **subscriber) == primary.query(rows), 30)
+
+
+def run(*command: Argument) -> str:
+    result = subprocess.run(unprivileged(command), check=False, capture_output=True, text=True, cwd="/", timeout=180)
+    assert result.returncode == 0, f"{command}: {result.stdout}{result.stderr}"
+    return result.stdout
+
+
+@contextlib.contextmanager
+def server(home: Path, *options: str):
+    """Runs the new version on `home`/data, without an agent. Yields its connection options."""
+    port = free_port()
+    command = [installed(NEW) / "postgres", "-D", home / "data", "-p", str(port), "-k", home, "-c", "listen_addresses=", *options]
+    process = spawn(unprivileged(command), home / "postgres.log")
+    try:
+        wait_until("the server accepts connections", lambda: run(installed(NEW) / "pg_isready", "-h", home, "-p", str(port)))
+        yield {"host": str(home), "port": port}
+    finally:
+        process.send_signal(signal.SIGQUIT)
+        process.wait(30)
+
+
+class ArchivingCluster(UpgradeCluster):
+    def pgbackrest(self, node: UpgradeNode) -> list[str]:
+        return [os.environ["PGHERD_TEST_PGBACKREST"], f"--config={node.home}/pgbackrest.conf", "--stanza=test"]
+
+    def node_config(self, node: UpgradeNode) -> Config:
+        (node.home / "pgbackrest.conf").write_text(
+            f"[global]\nrepo1-path={make_directory(self.home / 'repository')}\nrepo1-retention-full=9\nstart-fast=y\ncompress-type=lz4\n"
+            f"log-path={node.home}\nlock-path={node.home}\nspool-path={node.home}\n"
+            f"[test]\npg1-path={node.data_dir}\npg1-port={node.port}\npg1-socket-path={node.home}\n"
+        )
+        pgbackrest, script = " ".join(self.pgbackrest(node)), node.home / "after-upgrade"
+        script.write_text(f'#!/bin/sh\necho "$@" >>{node.home}/after-upgrade.log\n[ "$1" != primary ] || exec {pgbackrest} stanza-upgrade\n')
+        script.chmod(0o755)
+        config = super().node_config(node)
+        config["postgresql"] |= {"after_upgrade": str(script), "recovery_conf": {"restore_command": f'{pgbackrest} archive-get %f "%p"'}}
+        config["postgresql"]["parameters"] |= {"archive_mode": "on", "archive_command": f"{pgbackrest} archive-push %p"}
+        return config
+
+
+def wait_until_archived(primary: UpgradeNode) -> None:
+    segment = primary.scalar("SELECT pg_walfile_name(pg_switch_wal())")
+    wait_until(f"{segment} is archived", lambda: primary.scalar(f"SELECT last_archived_wal >= '{segment}' FROM pg_stat_archiver"))
+
+
+def test_a_restore_from_the_new_pgbackrest_archive(scratch_dir: Path, pgherd: Product) -> None:
+    with ArchivingCluster(scratch_dir, pgherd) as cluster:
+        primary = cluster.bootstrap()
+        run(*cluster.pgbackrest(primary), "stanza-create")
+        # The old archive gets a history file, which must not mislead the new version's standbys.
+        primary = cluster.switch_over()
+        run(*cluster.pgbackrest(primary), "backup")
+        upgrade_under_writes(cluster)
+        for node in cluster.nodes:
+            assert (node.home / "after-upgrade.log").read_text() == f"{'primary' if node is primary else 'replica'} 15 18\n"
+            assert "archive-push" in node.scalar("SHOW archive_command")
+            assert node is primary or "archive-get" in node.scalar("SHOW restore_command")
+
+        run(*cluster.pgbackrest(primary), "--type=full", "backup")
+        primary.query("UPDATE accounts SET balance = 1")
+        wait_until_archived(primary)
+        home = make_directory(scratch_dir / "restored")
+        run(*cluster.pgbackrest(primary), f"--pg1-path={home}/data", f"--tablespace-map-all={home}/tablespaces", "--archive-mode=off", "restore")
+        with server(home, "-c", f"hba_file={home}/data/pg_hba.conf", "-c", f"ident_file={home}/data/pg_ident.conf") as restored:
+            wait_until("recovery has ended", lambda: primary.scalar("SELECT NOT pg_is_in_recovery()", **restored))
+            for rows in ("SELECT * FROM ledger ORDER BY id", "SELECT * FROM accounts ORDER BY id"):
+                assert primary.query(rows, **restored) == primary.query(rows)
