@@ -19,7 +19,7 @@ fn a_rolling_restart_replaces_every_postmaster_and_switches_over() {
             .collect::<Vec<_>>()
     };
     let (before, writer) = (postmasters(&cluster), cluster.write());
-    let output = cluster.run(primary, &["restart", "main", "--rolling", "--force"]);
+    let output = cluster.run(primary, &["restart", "test", "--rolling", "--force"]);
     assert!(output.contains("Success: rolling restart"), "{output}");
     let successor = cluster.await_complete();
     assert_ne!(successor, primary);

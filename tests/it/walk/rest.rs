@@ -6,7 +6,7 @@ use serde_json::{Value, json};
 use std::collections::BTreeSet;
 
 /// The cluster's keys in etcd, apart from the member keys.
-const KEYS: [&str; 10] = [
+const KEYS: [&str; 11] = [
     "initialize",
     "config",
     "leader",
@@ -17,6 +17,7 @@ const KEYS: [&str; 10] = [
     "failover",
     "sync",
     "failsafe",
+    "operation",
 ];
 /// The size limit of a value.
 const VALUE_BYTES_MAX: usize = 10_000;

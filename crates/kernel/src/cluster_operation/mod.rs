@@ -57,10 +57,23 @@ pub(crate) fn due(view: &View, now: Instant) -> Due {
         .and_then(|it| it.upgrade())
         .is_some_and(|it| it.phase == pgherd_types::UpgradePhase::Unconfirmed);
     Due {
-        write,
+        write: write.filter(|_| has_read_own_write(view)),
         task: upgrade_tasks::due(view, cluster, now),
         observe,
         next: (operation.is_some() && !is_waiting_for_operator).then_some(now + CHECK_INTERVAL),
+    }
+}
+
+/// Until then, a write would compare the previous revision.
+fn has_read_own_write(view: &View) -> bool {
+    match view
+        .requests
+        .writes
+        .get("operation")
+        .and_then(|it| it.response)
+    {
+        Some((written_at, true)) => view.cluster.when() >= Some(written_at),
+        Some((_, false)) | None => true,
     }
 }
 

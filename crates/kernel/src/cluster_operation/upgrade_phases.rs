@@ -306,7 +306,7 @@ fn has_finished(view: &View, id: u64) -> bool {
     record(view, id).is_none_or(|it| it.stage == Stage::Finished || it.stage < Stage::Linked)
 }
 
-/// Whether none of these members needs the bundle any more.
+/// Whether each of these members is streaming on the new version, has failed or is down.
 fn have_switched(
     view: &View,
     cluster: &Cluster,
@@ -314,14 +314,14 @@ fn have_switched(
     members: &[MemberName],
     now: Instant,
 ) -> bool {
-    let needs_bundle = |name: &MemberName| {
-        let may_link =
-            |it: &pgherd_types::MemberProgress| it.errors.is_empty() && it.stage < Stage::Switched;
-        cluster
+    let is_on_its_way = |name: &MemberName| {
+        let streams = cluster
             .members
             .get(name)
-            .is_some_and(|it| it.doc.replication_state.is_none())
-            && report(cluster, id, name).is_some_and(may_link)
+            .is_some_and(|it| it.doc.replication_state.is_some());
+        *name != view.me.name
+            && !streams
+            && report(cluster, id, name).is_some_and(|it| it.errors.is_empty())
     };
-    !members.iter().any(needs_bundle) || now >= view.cluster_operation.since() + LATE_LINK_TIMEOUT
+    !members.iter().any(is_on_its_way) || now >= view.cluster_operation.since() + LATE_LINK_TIMEOUT
 }

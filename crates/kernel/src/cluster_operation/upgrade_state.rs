@@ -78,10 +78,12 @@ pub(super) fn progress(
     upgrade: &Upgrade,
     now: Instant,
 ) -> Option<MemberProgress> {
-    if upgrade.phase.has_ended() {
+    let record = record(view, id).cloned().unwrap_or_default();
+    // A standby runs `after_upgrade` last, and does not archive WAL until the script has succeeded.
+    let is_unfinished = record.stage == Stage::Switched && view.cluster_operation.failure.is_some();
+    if upgrade.phase.has_ended() && !is_unfinished {
         return None;
     }
-    let record = record(view, id).cloned().unwrap_or_default();
     let mut errors = record.errors;
     errors.extend(
         view.cluster_operation

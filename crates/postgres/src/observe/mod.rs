@@ -116,7 +116,10 @@ impl Observer {
             .unwrap_or_else(PoisonError::into_inner)
             .save_if_due(server);
         let (found, data, state) = match processes(server).await {
-            Alive::Postmaster(postmaster) if postmaster.accepts_clients() => {
+            Alive::Postmaster(postmaster)
+                if postmaster.accepts_clients()
+                    && !server.runs_pg_upgrade.load(Ordering::Relaxed) =>
+            {
                 self.observe_server_and_data(postmaster).await
             }
             found => observe_data(server, found).await,

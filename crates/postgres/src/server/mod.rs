@@ -51,6 +51,7 @@ use crate::server::state_dir::{StateDir, make_parents};
 use crate::settings::options::PostgresOptions;
 use pgherd_config::DynamicConfig;
 use rustix::process::Signal;
+use std::sync::atomic::AtomicBool;
 use std::time::Duration;
 
 /// Server processes without a postmaster must be killed within this time, or the operation fails.
@@ -88,6 +89,8 @@ pub struct Postgres {
     pub(crate) monitoring: Monitoring,
     /// The output of pg_controldata, cached for all as long as the control file is unchanged.
     pub(crate) known_control: KnownControl,
+    /// Set by the operator. Observations must not connect to the private server of `pg_upgrade`.
+    pub(crate) runs_pg_upgrade: AtomicBool,
 }
 
 impl Postgres {
@@ -127,6 +130,7 @@ impl Postgres {
             findings: Findings::default(),
             monitoring: Monitoring::default(),
             known_control: KnownControl::default(),
+            runs_pg_upgrade: AtomicBool::new(false),
         })
     }
 

@@ -19,9 +19,9 @@ use std::fs;
 const LOGICAL_STATE_SINCE: u32 = 17;
 /// For the rehearsal, the new system catalogs and the bundle of a small schema.
 const FREE_BYTES_MIN: u64 = 256 << 20;
-/// The member key has a limited size.
-const FINDINGS_MAX: usize = 12;
-const FINDING_CHARS_MAX: usize = 1200;
+/// The findings are published in the member key, which has a limited size.
+const ERROR_BYTES_MAX: usize = 4000;
+const NOTE_BYTES_MAX: usize = 1000;
 
 #[derive(Clone, Copy)]
 pub(super) struct Scope {
@@ -75,19 +75,32 @@ pub(super) async fn run(
     let mut findings = Findings::default();
     let result = find(&Tools { server, control }, from, scope, &mut findings).await;
     findings.check(result)?;
-    let shortened = |texts: Vec<String>| {
-        texts
-            .iter()
-            .take(FINDINGS_MAX)
-            .map(|it| it.chars().take(FINDING_CHARS_MAX).collect())
-            .collect()
-    };
     Record::update(server, |record| {
         record.summary.stage = Stage::Checked;
-        record.summary.errors = shortened(findings.errors);
-        record.summary.notes = shortened(findings.notes);
+        record.summary.errors = shortened(findings.errors, ERROR_BYTES_MAX);
+        record.summary.notes = shortened(findings.notes, NOTE_BYTES_MAX);
         record.summary.estimate_ms = findings.estimate_ms;
     })
+}
+
+/// The first findings that fit in `limit` bytes, and a count of the others.
+fn shortened(findings: Vec<String>, limit: usize) -> Vec<String> {
+    let (total, mut remaining) = (findings.len(), limit);
+    let mut kept = Vec::new();
+    for mut finding in findings {
+        let end = (0..=limit / 2).rfind(|end| finding.is_char_boundary(*end));
+        finding.truncate(end.unwrap_or(0));
+        let Some(rest) = remaining.checked_sub(finding.len()) else {
+            kept.push(format!(
+                "{} more findings are not shown; hint: correct these, and check again",
+                total - kept.len()
+            ));
+            break;
+        };
+        remaining = rest;
+        kept.push(finding);
+    }
+    kept
 }
 
 async fn find(tools: &Tools<'_>, from: u32, scope: Scope, findings: &mut Findings) -> Outcome<()> {
@@ -284,4 +297,22 @@ fn initialize(tools: &Tools<'_>, places: &Places, catalog: &Catalog, to: u32) ->
         }
     });
     initialized.map(drop)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::shortened;
+
+    #[test]
+    fn findings_beyond_the_limit_are_counted() {
+        let findings = vec!["é".repeat(40), "b".repeat(40), "c".repeat(40), "d".into()];
+        assert_eq!(
+            shortened(findings, 102),
+            [
+                "é".repeat(25),
+                "b".repeat(40),
+                "2 more findings are not shown; hint: correct these, and check again".into()
+            ]
+        );
+    }
 }

@@ -10,6 +10,7 @@ use crate::process::error::{OperationError, Outcome};
 use crate::server::Postgres;
 use pgherd_clock::Stopwatch;
 use pgherd_types::{Converted, Stage, millis};
+use std::sync::atomic::Ordering;
 
 pub(super) fn run(server: &Postgres, id: u64, control: &OperationControl) -> Outcome<()> {
     let stopwatch = Stopwatch::start();
@@ -18,10 +19,12 @@ pub(super) fn run(server: &Postgres, id: u64, control: &OperationControl) -> Out
     cleanup::claim_tablespaces(server, &places, versions.1)?;
     let began = bundle::mark_time(&places.new)?;
     Record::update(server, |record| record.is_converting = true)?;
+    server.runs_pg_upgrade.store(true, Ordering::Relaxed);
     let upgraded = Tools { server, control }.pg_upgrade(&record, &places.old, &places.new);
     // The new cluster has not been started for clients, so the old one is still intact.
-    cleanup::restore_old_directory(server, &places)?;
-    upgraded?;
+    let restored = cleanup::restore_old_directory(server, &places);
+    server.runs_pg_upgrade.store(false, Ordering::Relaxed);
+    restored.and(upgraded)?;
     let written = bundle::write(server, &places, versions, &began)?;
     users_files::take_over(server, &places)?;
     flush::data(&places.new)?;
