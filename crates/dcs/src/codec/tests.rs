@@ -99,6 +99,13 @@ fn full_member() -> MemberDoc {
         etcd_ms: Some(8),
         progress: None,
         standbys: Default::default(),
+        runs_operations: true,
+        operation: Some(pgherd_types::MemberProgress {
+            id: 4,
+            stage: pgherd_types::Stage::Checked,
+            errors: vec!["no space".into()],
+            ..Default::default()
+        }),
     }
 }
 
@@ -112,7 +119,8 @@ fn a_member_document_round_trips() {
         r#""xlog_location":67109040,"receive_lsn":67109040,"replay_lsn":67109000,"#,
         r#""replication_state":"streaming","timeline":3,"scheduled_restart":{"schedule":"2030-01-01T12:00:00+00:00","#,
         r#""restart_pending":true,"postmaster_start_time":"2026-01-01 00:00:00+00"},"pause":true,"pgherd":"0.1.0","pgherd_reason":"rewind failed","pgherd_sync_names":"pg2","pgherd_slot":"pg1","pgherd_certificates":["0a1b","ff00"],"pgherd_virtual_ips":["10.0.0.10","fd00::10"],"pgherd_early_failover":true,"pgherd_replay_held_up":true,"pgherd_etcd_ms":8,"#,
-        r#""pgherd_poolers":{"count":2,"pause":{"number":7,"beat":1},"answer":{"by":"b","number":6,"complete":true,"failed":["p:6432"]},"problems":["no file"]}}"#
+        r#""pgherd_poolers":{"count":2,"pause":{"number":7,"beat":1},"answer":{"by":"b","number":6,"complete":true,"failed":["p:6432"]},"problems":["no file"]},"#,
+        r#""pgherd_runs_operations":true,"pgherd_operation":{"id":4,"step":0,"stage":"checked","errors":["no space"],"notes":[]}}"#
     );
     assert_eq!(text(encode_member(&full_member())), expected);
     assert_eq!(
