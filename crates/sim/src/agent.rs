@@ -6,6 +6,7 @@ use crate::early::EarlyQuery;
 use crate::mutants::InjectedBug;
 use crate::network::End;
 use crate::node::{Agent, Op, PeerAccess, Round};
+use crate::operations::workload::Moment;
 use crate::postgres::{Postgres, Proc};
 use crate::world::{Ev, World};
 use pgherd_kernel::simulation::{LOCK_ACQUIRE_TIMEOUT, margin_ms, slow_network};
@@ -88,6 +89,7 @@ impl World {
 
     /// Starts the control loop once startup fencing is complete.
     pub fn agent_ready(&mut self, n: usize) {
+        self.recover_upgrade_record(n);
         let local = self.local(n);
         let (mutant, random) = (self.setup.mutant, self.rng.bits());
         let node = &mut self.nodes[n];
@@ -261,7 +263,7 @@ impl World {
     fn execute(&mut self, n: usize, command: Command) {
         let (now, inc) = (self.now, self.nodes[n].inc);
         match command {
-            Command::RunUpgradeTask(_) => unimplemented!(),
+            Command::RunUpgradeTask(task) => self.begin_upgrade_task(n, task),
             Command::RenewLease { prove_leader } => self.call(n, Kind::Renew(prove_leader)),
             Command::MoveLease { prove_leader, ttl } => {
                 self.call(n, Kind::Move(prove_leader, self.ms(ttl)))
@@ -273,6 +275,9 @@ impl World {
                 block_start,
             } => self.release_key(n, status, block_start),
             Command::Write(write) | Command::ConfigureAndRegister(write) => {
+                if matches!(write, DcsWrite::ChangeSystem(_)) {
+                    self.reach(Moment::SystemChangeSent, Some(n));
+                }
                 self.call(n, Kind::Write(Arc::new(write)))
             }
             Command::RepairConfig => {
@@ -470,6 +475,7 @@ impl World {
 
     /// Terminates the agent. The guard process continues to enforce the last fence order.
     pub fn agent_exit(&mut self, n: usize) {
+        self.interrupt_upgrade_work(n);
         let node = &mut self.nodes[n];
         if let Some(agent) = node.agent.take() {
             // A running clone or initdb dies with the agent, and its staging directory is not

@@ -39,6 +39,11 @@ impl Ledger {
         }
         before != self.acknowledged
     }
+    /// Does this data directory have every acknowledged commit?
+    pub fn is_within(&self, data: &Data) -> bool {
+        let mut commits = self.acknowledged.iter();
+        commits.all(|(timeline, end)| data.end_on(*timeline) >= *end)
+    }
     /// The first timeline on which `has` holds an acknowledged commit that `lacks` does not.
     pub fn missing(&self, has: &Data, lacks: &Data) -> Option<(Timeline, u64, u64)> {
         self.acknowledged.iter().find_map(|(timeline, end)| {

@@ -6,6 +6,7 @@ use crate::checkers::lock_loss::EarlyLockLoss;
 use crate::etcd::{Etcd, Reply, Request};
 use crate::mutants::InjectedBug;
 use crate::network::End;
+use crate::operations::key;
 use crate::store::{Response, Sent};
 use crate::world::{Ev, World};
 use pgherd_kernel::EarlyFact;
@@ -273,6 +274,11 @@ impl World {
             None => {
                 if request.writes() && matches!(reply, Response::Plain(Reply::Yes)) {
                     self.trace.count("fault:reply lost after effect");
+                    if matches!(request, Request::Write(_, it) if matches!(**it, DcsWrite::ChangeSystem(_)))
+                    {
+                        self.trace
+                            .count("happened:response to a system change lost");
+                    }
                 }
                 self.schedule_timeout(n, inc, id, attempt, lost_at);
             }
@@ -343,6 +349,8 @@ impl World {
             (Request::Write(_, write), Reply::Yes) => match &**write {
                 DcsWrite::History(rows) => self.history_written(n, rows),
                 DcsWrite::Sync(_) | DcsWrite::DropSync { .. } => self.sync_key_written(n),
+                DcsWrite::Operation(_) => self.operation_written(),
+                DcsWrite::ChangeSystem(_) => self.system_changed(n),
                 _ => {}
             },
             _ => {}
@@ -723,6 +731,10 @@ impl World {
                     } => cluster.failover.as_ref().map(|key| key.mod_revision) == *seen,
                     DcsWrite::ClearFailover { seen } => {
                         cluster.failover.as_ref().map(|key| key.mod_revision) == Some(*seen)
+                    }
+                    DcsWrite::Operation(operation) => key::is_unchanged(cluster, operation),
+                    DcsWrite::ChangeSystem(change) => {
+                        ours && key::is_unchanged(cluster, &change.operation)
                     }
                     _ => ours || !for_leaders,
                 };

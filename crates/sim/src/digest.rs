@@ -3,6 +3,7 @@
 //! It covers who decided what, when and for which reason id. Message texts and the names of Rust
 //! types are left out, so that rewording and renaming do not affect it.
 
+use crate::operations::workload::Work;
 use pgherd_kernel::{Command, Ready};
 use pgherd_types::{
     DcsWrite, FenceOrder, Instant, NodeRequestResult, Operation, PeerTarget, StatusKey, StopMode,
@@ -43,7 +44,7 @@ impl Digest {
 
     fn command(&mut self, command: &Command) {
         match command {
-            Command::RunUpgradeTask(_) => unimplemented!(),
+            Command::RunUpgradeTask(task) => self.number(Work::of_task(*task) as u64),
             Command::RenewLease { prove_leader } => {
                 self.text("renew");
                 self.flag(*prove_leader);
@@ -114,7 +115,7 @@ impl Digest {
     fn operation(&mut self, operation: &Operation) {
         self.text(operation.name());
         match operation {
-            Operation::Upgrade(_) => unimplemented!(),
+            Operation::Upgrade(step) => self.number(Work::of_step(step) as u64),
             Operation::Clone { from, replace, .. } => {
                 self.upstream(from);
                 self.flag(*replace);

@@ -3,6 +3,7 @@
 //! delivered.
 
 use crate::dcs::guard_holds;
+use crate::operations::key;
 use pgherd_types::{
     ChangeIndex, Cluster, ConfigKey, DcsWrite, FailoverKey, Initialize, LeaderKey, LeaseId, Member,
     MemberName, Revision, RevisionGuard, StatusKey, SyncKey, SyncSeen, TakeOver,
@@ -377,7 +378,17 @@ impl Etcd {
         let attached = lease.filter(|l| self.leases.contains_key(&l.as_i64()));
         let cluster = &mut self.cluster;
         let done = match write {
-            DcsWrite::Operation(_) | DcsWrite::ChangeSystem(_) => unimplemented!(),
+            DcsWrite::Operation(operation) if key::is_unchanged(cluster, operation) => {
+                key::put(cluster, operation);
+                true
+            }
+            DcsWrite::ChangeSystem(change)
+                if ours && key::is_unchanged(cluster, &change.operation) =>
+            {
+                key::change_system(cluster, change);
+                true
+            }
+            DcsWrite::Operation(_) | DcsWrite::ChangeSystem(_) => false,
             DcsWrite::ClaimInitialize if cluster.initialize.is_none() => {
                 let Some(lease) = attached else {
                     return Reply::LeaseGone;
@@ -570,7 +581,8 @@ impl Etcd {
         write: &DcsWrite,
     ) -> bool {
         match write {
-            DcsWrite::Operation(_) | DcsWrite::ChangeSystem(_) => unimplemented!(),
+            DcsWrite::Operation(operation) => key::shows(cluster, operation),
+            DcsWrite::ChangeSystem(change) => key::shows(cluster, &change.operation),
             DcsWrite::ClaimInitialize => {
                 matches!(&cluster.initialize, Some(Initialize::InProgress { lease: l }) if *l == lease)
             }

@@ -63,6 +63,12 @@ impl Summary {
         }
     }
 
+    /// Those of the counters that are zero.
+    pub fn missing(&self, counters: impl IntoIterator<Item = String>) -> Vec<String> {
+        let is_zero = |what: &String| self.counts.get(what).is_none_or(|n| *n == 0);
+        counters.into_iter().filter(is_zero).collect()
+    }
+
     fn merge(&mut self, other: Self) {
         self.runs += other.runs;
         self.events += other.events;
@@ -266,7 +272,5 @@ pub fn never_happened(summary: &Summary, store: Store) -> Vec<String> {
         _ => (store.faults().to_vec(), store.must_happen()),
     };
     let faults = faults.iter().map(|fault| format!("fault:{}", fault.name()));
-    let must = faults.chain(events.iter().map(|what| (*what).to_owned()));
-    must.filter(|what| summary.counts.get(what).is_none_or(|n| *n == 0))
-        .collect()
+    summary.missing(faults.chain(events.iter().map(|what| (*what).to_owned())))
 }

@@ -299,8 +299,12 @@ impl World {
         };
         let left = self.setup.heal_at.saturating_sub(self.now);
         let lasts = planned.lasts.unwrap_or_else(|| drawn.min(left));
+        let moments = self.moments_of(n);
         let had_effect = self.apply_fault(index, planned.fault, n, lasts);
         if had_effect {
+            for moment in moments {
+                self.trace.count(&format!("fault at:{moment:?}"));
+            }
             self.trace.count(&format!("fault:{}", planned.fault.name()));
             self.trace.line(self.now, || {
                 format!("*** {} n{}", planned.fault.name(), n + 1)

@@ -4,7 +4,7 @@
 //! Suggested reading order: `scenario` (the setup of a run), `world` (time and events), `node`,
 //! `agent` (the coordinator's turn), `dcs`, `etcd` and `store`, `operator`, `server` and
 //! `postgres`, `slots` and `consumers`, `sync_rep`, `walsenders` and `sync_manager`, `poolers`,
-//! `network`, `client`, `faults`, and then `checkers`, which are independent of the decision rules.
+//! `network`, `client`, `faults`, `operations`, and then `checkers`, which are independent of the decision rules.
 //! `docs/inside/simulation.md` describes the scope of the model.
 
 pub mod agent;
@@ -26,6 +26,7 @@ pub mod foreign_receiver;
 pub mod mutants;
 pub mod network;
 pub mod node;
+pub mod operations;
 pub mod operator;
 pub mod poolers;
 pub mod postgres;

@@ -4,6 +4,7 @@
 
 use crate::dcs::Call;
 use crate::disk_restore::DiskSnapshot;
+use crate::operations::upgrade::UpgradeFiles;
 use crate::poolers::Pooler;
 use crate::postgres::{Data, Postgres};
 use crate::slots::Confirmed;
@@ -242,6 +243,7 @@ pub struct Node {
     /// Its data directory as it was before a restore, until the node has every guaranteed commit
     /// again.
     pub lost_by_restore: Option<Data>,
+    pub upgrade: UpgradeFiles,
 }
 
 impl Node {
@@ -316,6 +318,7 @@ impl Node {
             revoked_after_connection: 0,
             snapshot: None,
             lost_by_restore: None,
+            upgrade: UpgradeFiles::default(),
         }
     }
 }

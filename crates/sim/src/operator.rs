@@ -4,6 +4,7 @@
 use crate::configuration::USER_SLOT;
 use crate::network::End;
 use crate::node::Op;
+use crate::operations::workload::Work;
 use crate::postgres::{Data, OldSettings, Proc};
 use crate::remote::{self, REMOTE};
 use crate::slots::Slots;
@@ -133,7 +134,7 @@ impl World {
             self.check_promotion_has_lock(n, &operation);
         }
         match operation {
-            Operation::Upgrade(_) => unimplemented!(),
+            Operation::Upgrade(step) => self.begin_upgrade_step(n, id, &step),
             Operation::Bootstrap => {
                 self.check_directory_is_empty(n);
                 self.op_create(n, id, 1500, 4000);
@@ -341,7 +342,8 @@ impl World {
         let (operation, cancelled) = (op.operation.clone(), op.cancelled);
         let fails = self.random_failure(20);
         match operation {
-            Operation::Upgrade(_) => unimplemented!(),
+            Operation::Upgrade(_) if cancelled => self.end_upgrade_step(n, OperationEnd::Cancelled),
+            Operation::Upgrade(step) => self.continue_upgrade_step(n, id, &step),
             Operation::Stop { .. } if cancelled => {}
             _ if cancelled => self.op_ends(n, OperationEnd::Cancelled),
             Operation::Bootstrap
@@ -444,6 +446,7 @@ impl World {
         };
         if replace {
             self.check_replacement(n);
+            self.operation.reinitializations += u32::from(self.operation.moment.is_some());
             let pending = self.nodes[n]
                 .agent
                 .as_ref()
@@ -534,7 +537,6 @@ impl World {
         let operation = op.operation.clone();
         self.trace.count("happened:operation cancelled");
         match operation {
-            Operation::Upgrade(_) => unimplemented!(),
             // Cancellation does not stop the server from starting.
             Operation::StartReplica { .. } => {
                 let inc = self.nodes[n].inc;
@@ -549,6 +551,7 @@ impl World {
             | Operation::Clone { .. }
             | Operation::Restore
             | Operation::PrePromote
+            | Operation::Upgrade(_)
             | Operation::Rewind { .. } => {
                 let inc = self.nodes[n].inc;
                 self.push(self.now + 100, Ev::OpStep { n, inc, id });
@@ -633,7 +636,7 @@ fn kind(end: &OperationEnd) -> &'static str {
 
 fn describe(operation: &Operation) -> String {
     match operation {
-        Operation::Upgrade(_) => unimplemented!(),
+        Operation::Upgrade(step) => format!("{:?}", Work::of_step(step)),
         Operation::Bootstrap => "initdb".to_owned(),
         Operation::Clone {
             from,

@@ -3,6 +3,7 @@
 //! history identify the contents of a data directory.
 
 use crate::configuration::USER_SLOT;
+use crate::operations::workload::NEW_VERSION;
 use crate::slots::Slots;
 use crate::sync_rep::SyncRep;
 use pgherd_types::postgres::{ControlState, SeenSlot};
@@ -56,6 +57,8 @@ pub struct Data {
     pub has_manual_conninfo: bool,
     /// The padding of the last forced segment switch.
     pub padding: Option<WalPadding>,
+    /// After a major upgrade, the data directory from which the tables were linked.
+    pub upgraded_from: Option<Arc<Self>>,
 }
 
 impl Data {
@@ -79,6 +82,7 @@ impl Data {
             names: None,
             has_manual_conninfo: false,
             padding: None,
+            upgraded_from: None,
         }
     }
     /// The end of this data directory's WAL on a timeline.
@@ -117,7 +121,10 @@ impl Data {
             min_recovery_timeline: self.min_recovery.0,
             standby_signal: self.standby_signal,
             wal_end: found.then_some(Lsn(self.wal_end)),
-            major_version,
+            major_version: self
+                .upgraded_from
+                .as_ref()
+                .map_or(major_version, |_| NEW_VERSION),
             rewindable: true,
             rewind_interrupted: false,
             needs_reinitialization: false,
@@ -211,6 +218,12 @@ pub struct Postgres {
     /// Injected bug: until a standby receives WAL, its replay position is reported as its end of
     /// WAL.
     pub counts_replayed: bool,
+    /// Report what cluster operations depend on: the start time, the start of the checkpoint record
+    /// instead of its end, and the completion of replay. Other runs omit this, so that their seeds
+    /// stay reproducible.
+    pub is_detailed: bool,
+    /// The postmaster that must be restarted for a new `max_connections`, and that value.
+    pub pending_restart: Option<(u64, u32)>,
 }
 
 impl Postgres {
@@ -249,11 +262,14 @@ impl Postgres {
         let data = match &mut self.data {
             None => DataDirectory::Empty,
             Some(data) => {
-                let seen = DataDirectory::Present(data.control(stopped, version));
+                let mut control = data.control(stopped, version);
+                if self.is_detailed {
+                    control.checkpoint_lsn.0 -= CHECKPOINT_BYTES;
+                }
                 // The first health check of a stopped server finds the end of WAL, and the next one
                 // reports it.
                 data.wal_end_found = stopped;
-                seen
+                DataDirectory::Present(control)
             }
         };
         let server = match self.proc {
@@ -303,7 +319,8 @@ impl Postgres {
         };
         let end = Lsn(data.wal_end);
         // Every other start of a server has delayed replay.
-        let delay_bytes = if self.received || self.pid % 4 == 1 {
+        let has_replayed = self.received || (self.is_detailed && self.wal_end_found);
+        let delay_bytes = if has_replayed || self.pid % 4 == 1 {
             0
         } else {
             REPLAY_DELAY_BYTES
@@ -313,6 +330,14 @@ impl Postgres {
             _ if self.counts_replayed && !self.received => replayed,
             true => end,
             false => Lsn(0),
+        };
+        let pending = self.pending_restart.filter(|(pid, _)| *pid == self.pid);
+        let change = |(_, new): (u64, u32)| {
+            (
+                "max_connections".to_owned(),
+                "100".to_owned(),
+                new.to_string(),
+            )
         };
         RunningServer {
             in_recovery: standby,
@@ -349,10 +374,18 @@ impl Postgres {
             slots_gone: BTreeSet::new(),
             walsenders: Vec::new(),
             sync: Default::default(),
-            postmaster_start_time: String::new(),
-            server_version: if self.native { 170_005 } else { 150_018 },
-            pending_restart: false,
-            pending_restart_reason: Vec::new(),
+            postmaster_start_time: if self.is_detailed {
+                self.pid.to_string()
+            } else {
+                String::new()
+            },
+            server_version: match data.upgraded_from {
+                Some(_) => 180_001,
+                None if self.native => 170_005,
+                None => 150_018,
+            },
+            pending_restart: pending.is_some(),
+            pending_restart_reason: pending.map(change).into_iter().collect(),
         }
     }
 }

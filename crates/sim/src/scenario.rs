@@ -24,6 +24,7 @@
 
 use crate::faults::{self, Fault, FaultTarget, PlannedFault};
 use crate::mutants::InjectedBug;
+use crate::operations::workload::Workload;
 use crate::rng::Rng;
 use crate::store::Store;
 use pgherd_kernel::simulation::Mutant;
@@ -62,6 +63,8 @@ pub struct Setup {
     pub first_leader: Option<usize>,
     /// The first primary has a slot that pgherd does not manage.
     pub has_user_slot: bool,
+    /// A rolling restart or a major upgrade.
+    pub operation: Option<Workload>,
 }
 
 /// `ttl`, `loop_wait`, `retry_timeout` and the length of the fault period, in seconds.
@@ -297,6 +300,7 @@ impl Setup {
             tags: BTreeMap::new(),
             first_leader: None,
             has_user_slot: false,
+            operation: None,
         }
     }
 }

@@ -12,6 +12,7 @@ use crate::foreign_receiver::ForeignReceiver;
 use crate::mutants::InjectedBug;
 use crate::network::Network;
 use crate::node::{Clock, Node, PeerAccess};
+use crate::operations::OperationRun;
 use crate::postgres::Proc;
 use crate::remote::Remote;
 use crate::rng::Rng;
@@ -21,7 +22,9 @@ use crate::store::{Response, Sent, Store, StoreState};
 use crate::sync_manager::Order;
 use crate::trace::Trace;
 use pgherd_kernel::Observation;
-use pgherd_types::{HistoryRow, Instant, Lsn, OperationEnd, SlotTarget, SyncSettings, Timeline};
+use pgherd_types::{
+    HistoryRow, Instant, Lsn, OperationEnd, SlotTarget, SyncSettings, Timeline, UpgradeTask,
+};
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, BinaryHeap};
 use std::sync::Arc;
@@ -144,6 +147,11 @@ pub enum Ev {
         inc: u32,
         id: u64,
         end: Box<OperationEnd>,
+    },
+    UpgradeTaskEnd {
+        n: usize,
+        inc: u32,
+        task: UpgradeTask,
     },
     Slots {
         n: usize,
@@ -335,6 +343,7 @@ pub struct World {
     pub backends: u32,
     pub remote: Remote,
     pub foreign_receiver: Option<ForeignReceiver>,
+    pub operation: OperationRun,
     pub ledger: Ledger,
     pub checks: Checks,
     pub trace: Trace,
@@ -365,6 +374,7 @@ impl World {
         for node in &mut nodes {
             node.me.store = setup.store.description();
             node.me.early_failover = setup.store != Store::Kubernetes;
+            node.pg.is_detailed = setup.operation.is_some();
             node.pg.blind_to_wal = setup.injected == Some(InjectedBug::BlindToWal);
             node.pg.counts_replayed = setup.injected == Some(InjectedBug::CountsReplayed);
         }
@@ -391,6 +401,7 @@ impl World {
             backends: 0,
             remote: Remote::default(),
             foreign_receiver: None,
+            operation: OperationRun::default(),
             ledger: Ledger::default(),
             trace,
             config: Default::default(),
@@ -497,7 +508,8 @@ impl World {
             let ticks = matches!(queued.ev, Ev::Client);
             self.handle(queued.ev);
             self.check();
-            if ticks && self.setup.random_failures && self.settled() {
+            let ends_early = self.setup.random_failures || self.setup.operation.is_some();
+            if ticks && ends_early && self.settled() {
                 break;
             }
         }
@@ -601,6 +613,7 @@ impl World {
             | Ev::OpStep { n, inc, .. }
             | Ev::OpCancel { n, inc, .. }
             | Ev::OpEnd { n, inc, .. }
+            | Ev::UpgradeTaskEnd { n, inc, .. }
             | Ev::Slots { n, inc, .. }
             | Ev::SyncOrder { n, inc, .. }
             | Ev::SyncDone { n, inc, .. }
@@ -641,6 +654,7 @@ impl World {
             Ev::OpStep { id, .. } => self.op_step(n, id),
             Ev::OpCancel { id, .. } => self.op_cancel(n, id),
             Ev::OpEnd { id, end, .. } => self.op_end(n, id, *end),
+            Ev::UpgradeTaskEnd { task, .. } => self.end_upgrade_task(n, task),
             Ev::Slots { round, target, .. } => self.slots(n, round, &target),
             Ev::SyncOrder { order, .. } => self.sync_order(n, *order),
             Ev::SyncDone { round, pid, .. } => self.sync_done(n, round, pid),
@@ -727,6 +741,7 @@ impl World {
 
     fn client(&mut self) {
         self.push(self.now + self.setup.write_every, Ev::Client);
+        self.operator_tick();
         self.remote_ticks();
         self.status_replies();
         self.foreign_receiver_tick();

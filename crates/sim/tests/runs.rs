@@ -1,6 +1,7 @@
 //! Random runs, regression seeds, scenarios and injected bugs.
 
 use pgherd_sim::explore::{explore, run};
+use pgherd_sim::operations::workload;
 use pgherd_sim::scenario::Setup;
 use pgherd_sim::store::Store;
 use pgherd_sim::{mutants, scenario_file};
@@ -39,6 +40,13 @@ fn a_hundred_seeds_on_each_other_store_violate_no_invariant() {
 }
 
 #[test]
+fn cluster_operations_survive_a_fault_at_every_step() {
+    let summary = explore(1..401, 3, Setup::with_operation);
+    assert!(summary.failures.is_empty(), "{:#?}", summary.failures);
+    assert_eq!(summary.missing(workload::must_happen()), [""; 0]);
+}
+
+#[test]
 fn regression_seeds_pass() {
     let text = std::fs::read_to_string(scenarios().join("seeds.txt")).unwrap();
     let mut count = 0;
@@ -56,6 +64,7 @@ fn regression_seeds_pass() {
             "slots" => Setup::without_refusals(seed),
             "mistaken" => Setup::with_common_configuration(seed),
             "full" => Setup::draw(seed),
+            "operations" => Setup::with_operation(seed),
             "consul" => Setup::draw(seed).on(Store::Consul),
             "kubernetes" => Setup::draw(seed).on(Store::Kubernetes),
             _ => Setup::asynchronous(seed),

@@ -4,10 +4,12 @@
 //! if an invariant is violated or a required event never occurred.
 //! `explore --seed X [--mutant NAME]` traces one run. `--like NAME` runs the correct kernel under
 //! the faults chosen for that injected bug. `explore --scenario FILE` prints the transcript of a
-//! scenario. `--store consul` or `--store kubernetes` runs the seeds on that store.
+//! scenario. `--store consul` or `--store kubernetes` runs the seeds on that store. `--operations`
+//! runs rolling restarts and major upgrades.
 
 use pgherd_sim::explore::{Summary, explore_on_all_cores, never_happened, run};
 use pgherd_sim::mutants::{self, InjectedBug};
+use pgherd_sim::operations::workload;
 use pgherd_sim::scenario::Setup;
 use pgherd_sim::scenario_file;
 use pgherd_sim::store::Store;
@@ -16,6 +18,8 @@ use pgherd_sim::store::Store;
 fn coverage_min_seeds(store: Store) -> u64 {
     if store == Store::Etcd { 5000 } else { 2000 }
 }
+
+const OPERATIONS_COVERAGE_MIN_SEEDS: u64 = 1000;
 
 fn main() {
     let arguments: Vec<String> = std::env::args().skip(1).collect();
@@ -43,14 +47,22 @@ fn main() {
     let store = value("--store").map_or(Store::Etcd, |name| {
         Store::named(name).unwrap_or_else(|| usage_error(&format!("--store {name}")))
     });
+    let operations = arguments.iter().any(|it| it == "--operations");
+    if operations && (store != Store::Etcd || injected.or(like).is_some()) {
+        usage_error("--operations with --store, --mutant or --like");
+    }
     let setup = |seed| match (injected, like) {
         (Some(injected), _) => injected.setup(seed),
         (None, Some(injected)) => injected.healthy(seed),
+        (None, None) if operations => Setup::with_operation(seed),
         (None, None) => Setup::draw(seed).on(store),
     };
     if let Some(seed) = number("--seed") {
         let world = run(setup(seed), true);
         println!("{:?}", world.setup.settings);
+        if let Some(workload) = &world.setup.operation {
+            println!("{workload:?}");
+        }
         for node in &world.nodes {
             println!("{}: {:?}", node.me.name, node.me.tags);
         }
@@ -71,7 +83,9 @@ fn main() {
         setup,
     );
     print(&summary, began.elapsed());
-    let missing = if seeds < coverage_min_seeds(store) || injected.or(like).is_some() {
+    let missing = if operations && seeds >= OPERATIONS_COVERAGE_MIN_SEEDS {
+        summary.missing(workload::must_happen())
+    } else if seeds < coverage_min_seeds(store) || injected.or(like).is_some() {
         Vec::new()
     } else {
         never_happened(&summary, store)
@@ -86,7 +100,7 @@ fn main() {
 
 fn usage_error(what: &str) -> ! {
     eprintln!(
-        "explore: invalid argument: {what}\nusage: explore --seeds N [--from S] [--failures N] [--store NAME | --mutant NAME | --like NAME] | --seed X [..] | --scenario FILE"
+        "explore: invalid argument: {what}\nusage: explore --seeds N [--from S] [--failures N] [--operations | --store NAME | --mutant NAME | --like NAME] | --seed X [..] | --scenario FILE"
     );
     std::process::exit(2)
 }
@@ -117,7 +131,7 @@ fn print(summary: &Summary, took: std::time::Duration) {
     );
     for (seed, failure) in &summary.failures {
         println!(
-            "FAILED seed {seed} {failure}\n  replay: cargo run -p pgherd-sim --bin explore -- --seed {seed} (with the same --store, --mutant or --like option)"
+            "FAILED seed {seed} {failure}\n  replay: cargo run -p pgherd-sim --bin explore -- --seed {seed} (with the same --operations, --store, --mutant or --like option)"
         );
     }
 }

@@ -35,7 +35,7 @@ impl World {
         for (c, held) in candidates.iter().enumerate().filter(|(c, _)| *c != n) {
             let Some(held) = held
                 .as_ref()
-                .filter(|_| self.was_candidate(c, n, expired_at))
+                .filter(|it| self.is_in_force(it) && self.was_candidate(c, n, expired_at))
             else {
                 continue;
             };

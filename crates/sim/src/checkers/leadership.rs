@@ -74,6 +74,7 @@ impl World {
             .pg
             .data
             .as_ref()
+            .filter(|data| self.is_in_force(data))
             .map(|data| (data.timeline, data.wal_end))
     }
 

@@ -29,7 +29,7 @@ impl World {
             return;
         }
         let serving = self.serving();
-        let due = self.setup.heal_at + self.serve_within();
+        let due = self.setup.heal_at.max(self.planned_outage_ends_at()) + self.serve_within();
         match (serving, self.checks.serving_since) {
             (Some(_), None) => {
                 self.checks.serving_since = Some(self.now);
@@ -62,18 +62,20 @@ impl World {
             return false;
         }
         let needed = self.ttl_longest() + self.ms(self.setup.settings.loop_wait) + 3000;
-        let in_place = self.serving().is_some_and(|leader| {
-            (0..self.nodes.len()).all(|n| self.recovery_problem(n, leader).is_none())
-        });
-        let sync_right = || {
-            self.serving()
-                .is_some_and(|leader| self.sync_mismatch(leader).is_none())
-        };
-        if !in_place || self.commits_wait_for() > COMMITS_WAIT_MS || !sync_right() {
+        if !self.is_healthy() {
             self.checks.settled_since = None;
             return false;
         }
         self.now >= *self.checks.settled_since.get_or_insert(self.now) + needed
+    }
+
+    /// Would the run pass if it ended now?
+    pub fn is_healthy(&self) -> bool {
+        self.serving().is_some_and(|leader| {
+            (0..self.nodes.len()).all(|n| self.recovery_problem(n, leader).is_none())
+                && self.commits_wait_for() <= COMMITS_WAIT_MS
+                && self.sync_mismatch(leader).is_none()
+        })
     }
 
     /// L2: at the end every standby replicates from the leader, unless it has diverged beyond
@@ -105,6 +107,7 @@ impl World {
         if let Some(what) = self.sync_mismatch(leader) {
             self.fail(format!("L3: {what}"));
         }
+        self.check_operation_outcome();
     }
 
     /// The age of the oldest waiting commit, or 0 if no standby could ever acknowledge it.
@@ -259,7 +262,10 @@ impl World {
         if !self.etcd.cluster.members.contains_key(&node.me.name) {
             return Some(format!("it has no member key ({})", cause()));
         }
-        if self.needs_operator_decision(n, leader) {
+        if let Some(what) = self.operation_problem(n) {
+            return Some(format!("O1: {what} ({})", cause()));
+        }
+        if self.kept_behind() == Some(n) || self.needs_operator_decision(n, leader) {
             return None;
         }
         // A bootstrap that was not registered in time leaves a data directory that belongs to no

@@ -46,6 +46,7 @@ pub mod eligibility;
 pub mod leadership;
 pub mod liveness;
 pub mod lock_loss;
+pub mod operations;
 pub mod promotion;
 pub mod safety;
 pub mod slots;

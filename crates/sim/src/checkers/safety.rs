@@ -18,6 +18,7 @@ impl World {
         self.check_leader_exists();
         self.check_commits_continue();
         self.check_poolers();
+        self.check_operation();
     }
 
     /// S1: at most one server can acknowledge a commit.
@@ -69,7 +70,7 @@ impl World {
     /// After an early failover the old primary may keep running, and keep its address, for some
     /// time. That is harmless while it cannot acknowledge synchronous commits, because the new
     /// primary announces the address repeatedly.
-    fn commits_are_blocked(&self, n: usize) -> bool {
+    pub fn commits_are_blocked(&self, n: usize) -> bool {
         let acknowledges = self.nodes[n].pg.writable && self.could_acknowledge(n);
         self.etcd.replaced_early.contains(&n) && !acknowledges
     }
@@ -292,6 +293,7 @@ impl World {
     /// replaced automatically.
     pub fn check_no_timeline_is_discarded(&mut self, n: usize, leader: &Data) {
         if let Some(ours) = &self.nodes[n].pg.data
+            && self.is_in_force(ours)
             && self.checks.made.contains_key(&ours.timeline)
             && !ours.timeline_is_known_to(leader)
         {

@@ -53,7 +53,9 @@ impl World {
             return;
         }
         let newest = self.nodes.iter().filter_map(|node| node.pg.data.as_ref());
-        let newest = newest.max_by_key(|data| data.timeline);
+        let newest = newest
+            .filter(|data| self.is_in_force(data))
+            .max_by_key(|data| data.timeline);
         if newest.is_some_and(|data| data.end_on(timeline) < end) {
             self.fail(format!(
                 "S3: n{} acknowledged {end:#x} of timeline {timeline}, which the newest primary does not have",
@@ -65,6 +67,13 @@ impl World {
     /// Suspends the quorum guarantee after an operator action.
     pub fn suspend_guarantee(&mut self) {
         self.checks.guarantee.holds = false;
+    }
+
+    /// The system identifier has changed, and the `sync` key with it.
+    pub fn restart_guarantee(&mut self) {
+        let guarantee = &mut self.checks.guarantee;
+        guarantee.covered = self.ledger.acknowledged.clone();
+        (guarantee.key, guarantee.changed) = (self.etcd.cluster.sync.clone(), true);
     }
 
     /// Notes that a data directory was cloned, rewound or lost.
