@@ -32,7 +32,7 @@ const BEGIN_MS: u64 = 1_000_000;
 /// An observation whose timestamps are still offsets before its arrival time.
 #[derive(Clone, Debug)]
 enum Raw {
-    Cluster(Cluster, u64),
+    Cluster(Arc<Cluster>, u64),
     DcsLost(u64),
     Renewed(i64, u64, bool),
     LeaseRefused(DcsError),
@@ -444,7 +444,7 @@ fn fact() -> impl Strategy<Value = Raw> {
     ];
     let ago = || 0..400u64;
     prop_oneof![
-        48 => (cluster(), ago()).prop_map(|(c, ago)| Raw::Cluster(c, ago)),
+        48 => (cluster(), ago()).prop_map(|(c, ago)| Raw::Cluster(Arc::new(c), ago)),
         8 => ago().prop_map(Raw::DcsLost),
         32 => (lease(), ago(), any::<bool>()).prop_map(|(l, ago, proven)| Raw::Renewed(l, ago, proven)),
         8 => refused().prop_map(Raw::LeaseRefused),
@@ -481,7 +481,7 @@ fn observations(raw: Raw, view: &View, now: Now) -> Vec<Observation> {
     };
     vec![match raw {
         Raw::Cluster(cluster, ago) => Observation::Cluster {
-            cluster: Arc::new(cluster),
+            cluster,
             read_at: before(ago),
         },
         Raw::DcsLost(ago) => Observation::DcsLost { since: before(ago) },
