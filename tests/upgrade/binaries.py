@@ -40,11 +40,11 @@ class Binaries:
     def uninstall(self, version: int) -> None:
         shutil.rmtree(self.directory(version), ignore_errors=True)
 
-    def install(self, version: int, source: Path | None = None) -> None:
+    def install(self, version: int) -> None:
         self.uninstall(version)
         directory = self.directory(version)
         directory.mkdir(parents=True)
-        for binary in (source or installed(version)).iterdir():
+        for binary in installed(version).iterdir():
             path = directory / binary.name
             if version == NEW and binary.name in _WRAPPERS:
                 path.write_text(f'#!/bin/sh\n{_HOLD.format(home=self.home)}\n{_WRAPPERS[binary.name]}\nexec "{binary}" "$@"\n')

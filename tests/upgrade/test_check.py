@@ -3,6 +3,7 @@
 import shutil
 from pathlib import Path
 
+from harness.host import LOOPBACK, Host
 from harness.wait import wait_until
 
 from .binaries import NEW, OLD, installed
@@ -55,11 +56,19 @@ def test_a_view_on_a_removed_column(cluster: UpgradeCluster) -> None:
 
 def test_a_library_is_missing_on_one_replica(cluster: UpgradeCluster) -> None:
     replica = cluster.others(cluster.leader())[0]
-    prefix = replica.home / "without-hstore"
-    shutil.copytree(installed(NEW).parent, prefix, symlinks=True, ignore=shutil.ignore_patterns("hstore.so"))
-    replica.binaries.install(NEW, prefix / "bin")
+    libraries, incomplete = installed(NEW).parent / "lib", replica.home / "without-hstore"
+    shutil.copytree(libraries, incomplete, symlinks=True, ignore=shutil.ignore_patterns("hstore.so"))
+
+    def move_to(host: Host) -> None:
+        replica.terminate()
+        replica.host = host
+        replica.start()
+        cluster.wait_settled(OLD)
+
+    # The path of the libraries is compiled in, so the replica needs its own mount namespace.
+    move_to(Host(prefix=("unshare", "--mount", "sh", "-c", 'mount --bind "$0" "$1" && shift && exec "$@"', str(incomplete), str(libraries))))
     check(cluster, f"{replica.name}:", "hstore")
-    replica.binaries.install(NEW)
+    move_to(LOOPBACK)
 
 
 def test_the_binaries_are_missing_on_one_replica(cluster: UpgradeCluster) -> None:

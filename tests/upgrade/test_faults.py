@@ -65,8 +65,7 @@ def test_abort(cluster: UpgradeCluster, phase: str) -> None:
 
 
 CRASHES = [
-    *((victim, phase) for victim in ("agent", "primary") for phase in BEFORE_COMMIT),
-    *(("replica", phase) for phase in BEFORE_COMMIT),
+    *((victim, phase) for victim in ("agent", "primary", "replica") for phase in BEFORE_COMMIT),
     *((victim, phase) for phase in AFTER_COMMIT for victim in ("agent", "primary", "replica")),
 ]
 
@@ -88,7 +87,8 @@ def test_crash(cluster: UpgradeCluster, victim: str, phase: str) -> None:
         outcome = cluster.wait_for_phase("aborted", "unconfirmed")
         if phase in AFTER_COMMIT:
             assert outcome == "unconfirmed"
-        elif victim != "replica":
+        # An agent that is restarted before anything has stopped repeats its check, and continues.
+        elif victim != "replica" and (victim, phase) != ("agent", "checking"):
             assert outcome == "aborted"
         if outcome == "unconfirmed":
             cluster.run("upgrade", "--confirm", "--force")

@@ -103,7 +103,9 @@ def test_stops_at_the_first_failure(cluster: UpgradeCluster) -> None:
             assert node.postmaster_pid() == postmasters[node.name]
         assert writers.failures() == []
 
-        (first.data_dir / "postgresql.auto.conf").write_text("")
+        first.query("ALTER SYSTEM RESET shared_preload_libraries")
+        first.query("SELECT pg_reload_conf()")
+        wait_until(f"{first} reports no problem", lambda: "no_such_library" not in cluster.key(f"members/{first.name}"), 30)
         cluster.wait_settled(OLD)
         cluster.run(*RESTART)
         cluster.wait_settled(OLD)
