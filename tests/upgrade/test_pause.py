@@ -1,4 +1,4 @@
-"""How long clients wait, by the size of the data. Needs an idle machine and 16 GB of disk space."""
+"""How long clients wait, by the size of the data. Needs an idle machine and 12 GB of disk space."""
 
 from pathlib import Path
 
