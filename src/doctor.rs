@@ -20,6 +20,7 @@ mod pgbouncer;
 mod postgresql;
 mod store;
 mod store_host;
+mod upgrade;
 mod user;
 mod virtual_ip;
 mod wal;
@@ -176,6 +177,7 @@ pub async fn diagnose(path: &Path, settings: &NodeSettings, report: &mut Report)
         }
         return;
     };
+    upgrade::check(cluster, report);
     let (member_problems, responsive) = members::check(settings, &api, cluster).await;
     report.add("members", member_problems);
     failover::check(settings, &api, (cluster, &responsive), report).await;

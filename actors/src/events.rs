@@ -6,7 +6,7 @@
 //! skipped, the next one shows the same change.
 //!
 //! - The sequence number in an event ID gives the order. The timeline that precedes it identifies
-//!   the leadership term on all nodes.
+//!   the leadership term on all nodes, until a major upgrade restarts the timelines.
 //! - Readers consume events from memory at their own pace, so a slow reader delays nothing else.
 //! - Files are written without `fsync`. A machine crash can lose the latest events, but no data.
 //! - A webhook stores its position after each delivery, so delivery is at least once across a

@@ -3,6 +3,7 @@
 mod sync_waits;
 
 use pgherd_kernel::{EarlyFact, Node, Observation};
+use pgherd_protocol::operation_progress::{is_reverting, kept_standby};
 use pgherd_types::{Counts, MemberName, Now, Operation, OperationEnd};
 use std::time::Duration;
 use sync_waits::SyncWaits;
@@ -12,7 +13,7 @@ pub struct Metrics {
     counts: Counts,
     /// The last known leader.
     leader: Option<MemberName>,
-    /// A switchover or failover was requested since this leader was elected.
+    /// A switchover, failover or revert was requested since this leader was elected.
     was_requested: bool,
     fenced: bool,
     sync_waits: SyncWaits,
@@ -24,7 +25,9 @@ impl Metrics {
         match fact {
             Observation::Cluster { cluster, read_at } => {
                 self.counts.readings.add(now.mono.since(*read_at));
-                self.was_requested |= cluster.manual().is_some();
+                let awaits_revert =
+                    is_reverting(cluster) && self.leader.as_ref() != kept_standby(cluster);
+                self.was_requested |= cluster.manual().is_some() || awaits_revert;
                 if let Some(leader) = &cluster.leader {
                     self.led_by(&leader.name);
                 }

@@ -4,6 +4,7 @@ use super::colour::Colour;
 use super::session::{paused, sync_mode};
 use super::table::{Align, Column, Table};
 use super::{python_json, yaml_text};
+use pgherd_protocol::operation_progress::{describe, is_reverting, upgrade_errors};
 use pgherd_types::{Cluster, Initialize, Member, MemberDoc, MemberName, Schedule, WallTime};
 use pgherd_web::cluster::{Behind, MemberView, Position, members};
 use pgherd_web::synchronous::{awaited, could_lead};
@@ -363,7 +364,8 @@ fn system_id(cluster: &Cluster) -> String {
     }
 }
 
-/// Footer lines: maintenance mode, a scheduled switchover, and problems reported by members.
+/// Footer lines: maintenance mode, a scheduled switchover, a cluster operation, and problems
+/// reported by members.
 pub fn service_lines(cluster: &Cluster) -> Vec<String> {
     let maintenance = paused(cluster).then(|| " Maintenance mode: on".to_owned());
     let scheduled = scheduled_switchover(cluster).into_iter().flatten();
@@ -371,12 +373,22 @@ pub fn service_lines(cluster: &Cluster) -> Vec<String> {
     maintenance
         .into_iter()
         .chain(scheduled)
+        .chain(operation_lines(cluster))
         .chain(troubles)
         .chain(cluster.members.values().filter_map(progress_line))
         .chain(cluster.members.values().filter_map(ineligible_line))
         .chain(pooler_problems(cluster).map(|problem| format!(" {problem}")))
         .chain(shared_address_lines(cluster))
         .collect()
+}
+
+fn operation_lines(cluster: &Cluster) -> impl Iterator<Item = String> {
+    let progress = describe(cluster).map(|text| format!(" In progress: {}", printable(&text)));
+    let errors = cluster.members.keys().flat_map(|name| {
+        let errors = upgrade_errors(cluster, name).iter();
+        errors.map(move |error| format!(" {name}: major upgrade: {}", printable(error)))
+    });
+    progress.into_iter().chain(errors)
 }
 
 fn progress_line(member: &Member) -> Option<String> {
@@ -412,7 +424,7 @@ fn scheduled_switchover(cluster: &Cluster) -> Option<Vec<String>> {
 
 /// In synchronous mode, lists the members that must return before a leader can be elected.
 pub fn waiting_line(cluster: &Cluster) -> Option<String> {
-    let awaited = awaited(cluster, sync_mode(cluster))?;
+    let awaited = awaited(cluster, sync_mode(cluster)).filter(|_| !is_reverting(cluster))?;
     let (names, others) = (awaited.names(), awaited.others.join(", "));
     let members = match (names.as_slice(), &awaited.last_primary) {
         ([only], _) => format!(": {only} (synchronous member)"),

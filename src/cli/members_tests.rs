@@ -391,3 +391,39 @@ fn old_member_publishes_a_single_position() {
         "{json}"
     );
 }
+
+#[test]
+fn the_footer_shows_an_upgrade_and_its_errors() {
+    use pgherd_types::{ClusterOperation, MemberProgress, Plan, Upgrade, UpgradePhase};
+    let doc = MemberDoc {
+        operation: Some(MemberProgress {
+            id: 7,
+            errors: vec!["no\x1b archive".into()],
+            ..MemberProgress::default()
+        }),
+        ..MemberDoc::default()
+    };
+    let upgrade = Upgrade {
+        phase: UpgradePhase::Unconfirmed,
+        from: 15,
+        to: 18,
+        kept: Some("b".into()),
+        ..Upgrade::default()
+    };
+    let cluster = Cluster {
+        members: [("a".into(), member("a", "h:1", doc))].into(),
+        operation: Some(ClusterOperation {
+            id: 7,
+            plan: Plan::Upgrade(upgrade),
+            revision: None,
+        }),
+        ..Cluster::default()
+    };
+    assert_eq!(
+        service_lines(&cluster),
+        [
+            " In progress: major upgrade to PostgreSQL 18: unconfirmed; b stays stopped on 15 until pgherd upgrade --confirm or --revert",
+            " a: major upgrade: no? archive",
+        ]
+    );
+}

@@ -238,6 +238,8 @@ fn text(summary: &Summary) -> String {
         row(name, &format!("{answer}, {}", verdict.text))
     }));
     lines.extend(store.map(|store| row("Store", &store.text)));
+    let operation = summary.operation.iter();
+    lines.extend(operation.map(|it| row("Operation", &it.text)));
     let problems = summary.problems.iter();
     let others = problems.filter(|problem| problem.text != summary.health.text);
     lines.extend(others.map(|problem| row("Problem", &problem.text)));

@@ -4,6 +4,7 @@
 use super::members::Api;
 use super::{Node, Problem, Report};
 use pgherd_postgres::{agent_runs, state_dir_for};
+use pgherd_protocol::operation_progress::is_planned_stop;
 use pgherd_types::{Cluster, Member, MemberDoc};
 use serde_json::Value;
 
@@ -26,8 +27,12 @@ pub async fn check(node: &Node<'_>, api: &Api, cluster: Option<&Cluster>, report
     let served = published.iter().flat_map(|doc| doc.certificates.clone());
     this.doc.certificates.extend(served);
     let state_dir = state_dir_for(&node.options.data_dir, node.options.state_dir.as_deref());
+    let trouble = published.and_then(|doc| doc.trouble.as_deref());
     let problem = match api.get(&this, "/patroni").await {
-        Ok(status) => server_problem(&status, published.and_then(|doc| doc.trouble.as_deref())),
+        Ok(_) if cluster.is_some_and(|it| is_planned_stop(it, &settings.name)) => {
+            trouble.map(|trouble| Problem::from_hinted(trouble, SEE_LOG))
+        }
+        Ok(status) => server_problem(&status, trouble),
         Err(cause) if agent_runs(&state_dir) => Some(Problem::new(
             format!("the agent is running, but its REST API does not respond: {cause}"),
             "check restapi.listen, restapi.connect_address, the firewall and the agent's log",

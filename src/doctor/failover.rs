@@ -3,6 +3,7 @@
 use super::members::Api;
 use super::{Problem, Report};
 use crate::settings::NodeSettings;
+use pgherd_protocol::operation_progress::is_reverting;
 use pgherd_types::{Cluster, Member};
 use pgherd_web::summary::{Answer, Summary};
 
@@ -13,6 +14,9 @@ pub async fn check(
     (cluster, responsive): (&Cluster, &[&Member]),
     report: &mut Report,
 ) {
+    if is_reverting(cluster) {
+        return report.skip("failover", "the major upgrade is being reverted");
+    }
     let Some(leader) = &cluster.leader else {
         // A cluster that has never been started has no leader to lose.
         let exists = cluster.initialize.is_some() || !cluster.members.is_empty();

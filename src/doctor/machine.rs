@@ -31,8 +31,7 @@ fn programs(node: &Node) -> Option<Problem> {
         .collect();
     let directory = node
         .options
-        .bin_dir
-        .as_ref()
+        .current_bin_dir()
         .map_or("PATH".to_owned(), |directory| {
             directory.display().to_string()
         });
@@ -63,7 +62,7 @@ fn version(node: &Node) -> Option<Problem> {
     );
     Some(Problem::new(
         message,
-        "correct postgresql.bin_dir, or upgrade the data directory with pg_upgrade",
+        "install the version of the data directory, and correct postgresql.bin_dir or postgresql.bin_dir_template",
     ))
 }
 

@@ -5,6 +5,7 @@ use crate::cli::rest::{Request, Response, Rest};
 use crate::settings::NodeSettings;
 use awc::http::Method;
 use futures_util::future::join_all;
+use pgherd_protocol::operation_progress::is_planned_stop;
 use pgherd_types::{Cluster, Member};
 use serde_json::{Value, json};
 use std::time::Duration;
@@ -71,7 +72,7 @@ pub async fn check<'c>(
         match response {
             Ok(status) => {
                 problems.extend(rejection(member, status));
-                problems.extend(published_problem(member));
+                problems.extend(published_problem(member, is_planned_stop(cluster, &member.name)));
                 responsive.push(member);
             }
             Err(cause) => problems.push(Problem::new(
@@ -102,10 +103,10 @@ fn rejection(member: &Member, status: u16) -> Option<Problem> {
     Some(Problem::new(message, remedy))
 }
 
-fn published_problem(Member { name, doc, .. }: &Member) -> Option<Problem> {
+fn published_problem(Member { name, doc, .. }: &Member, is_planned_stop: bool) -> Option<Problem> {
     let text = match &doc.trouble {
         Some(trouble) => format!("member {name}: {trouble}"),
-        None if doc.state != "running" => format!(
+        None if doc.state != "running" && !is_planned_stop => format!(
             "PostgreSQL is not running normally on member {name} (state: {})",
             doc.state
         ),

@@ -4,12 +4,19 @@
 use super::{Node, Problem, Report, wal};
 use crate::settings::DatabaseCredentials;
 use pgherd_postgres::{ClientConnection, ClientLogin, SqlError};
+use pgherd_protocol::operation_progress::pausing_upgrade;
 use pgherd_types::Cluster;
 use tokio_postgres::error::SqlState;
 
 pub async fn check(node: &Node<'_>, cluster: Option<&Cluster>, report: &mut Report) {
+    if cluster.and_then(pausing_upgrade).is_some() {
+        for check in ["postgresql", "archiving", "slots"] {
+            report.skip(check, "a major upgrade is restarting PostgreSQL");
+        }
+        return;
+    }
     if node.postgres_running {
-        check_own_server(node, report).await;
+        check_own_server(node, cluster, report).await;
     }
     let leader = cluster.and_then(Cluster::leader_member);
     let Some(leader) = leader.filter(|leader| leader.name != node.settings.name) else {
@@ -20,7 +27,7 @@ pub async fn check(node: &Node<'_>, cluster: Option<&Cluster>, report: &mut Repo
     };
     let superuser = login(node, &node.settings.postgresql.superuser);
     match ClientConnection::open(&host, port, &superuser).await {
-        Ok(connection) => wal::check(&connection, leader.name.as_str(), report).await,
+        Ok(connection) => wal::check(&connection, cluster, &leader.name, report).await,
         // pg_hba.conf does not have to admit the superuser from other hosts.
         Err(error) => {
             let cause = format!(
@@ -51,7 +58,7 @@ fn login(node: &Node, role: &DatabaseCredentials) -> ClientLogin {
     }
 }
 
-async fn check_own_server(node: &Node<'_>, report: &mut Report) {
+async fn check_own_server(node: &Node<'_>, cluster: Option<&Cluster>, report: &mut Report) {
     let postgresql = &node.settings.postgresql;
     let login = |role| login(node, role);
     let local_host = if postgresql.use_unix_socket {
@@ -94,7 +101,7 @@ async fn check_own_server(node: &Node<'_>, report: &mut Report) {
         report.add("postgresql", [problem]);
     }
     if let Ok(connection) = agent_connection {
-        wal::check(&connection, node.settings.name.as_str(), report).await;
+        wal::check(&connection, cluster, &node.settings.name, report).await;
     }
 }
 

@@ -2,6 +2,8 @@
 
 use super::{Problem, Report};
 use pgherd_postgres::ClientConnection;
+use pgherd_protocol::operation_progress::{self, kept_standby};
+use pgherd_types::{Cluster, MemberName, Stage};
 use std::time::Duration;
 
 const QUERY_TIMEOUT: Duration = Duration::from_secs(10);
@@ -33,8 +35,21 @@ const SLOTS: &str = "\
     ORDER BY retained DESC";
 
 /// `member` is the name of the member that `connection` leads to.
-pub async fn check(connection: &ClientConnection, member: &str, report: &mut Report) {
+pub async fn check(
+    connection: &ClientConnection,
+    cluster: Option<&Cluster>,
+    member: &MemberName,
+    report: &mut Report,
+) {
+    let progress = cluster.and_then(|it| operation_progress::report(it, member));
+    let is_suspended = progress.is_some_and(|it| it.stage == Stage::Switched);
+    let kept_slot = cluster.and_then(kept_standby).map(MemberName::slot_name);
+    let member = member.as_str();
     match rows(connection, ARCHIVING).await {
+        Ok(_) if is_suspended => report.skip(
+            "archiving",
+            format!("member {member} is still finishing the major upgrade"),
+        ),
         Ok(rows) => report.add(
             "archiving",
             rows.iter().filter_map(|it| archiving(member, it)),
@@ -42,7 +57,14 @@ pub async fn check(connection: &ClientConnection, member: &str, report: &mut Rep
         Err(cause) => report.skip("archiving", format!("member {member}: {cause}")),
     }
     match rows(connection, SLOTS).await {
-        Ok(rows) => report.add("slots", rows.iter().filter_map(|it| slot(member, it))),
+        Ok(rows) => {
+            for row in &rows {
+                match row.as_slice() {
+                    [name, Some(size)] if *name == kept_slot => report.note("slots", format!("member {member} retains {size} of WAL for the standby that is kept on the old version")),
+                    _ => report.add("slots", slot(member, row)),
+                }
+            }
+        }
         Err(cause) => report.skip("slots", format!("member {member}: {cause}")),
     }
 }

@@ -68,6 +68,11 @@ const SENTENCES = {
   "operation.failed": (d) => `Operation failed: ${d.operation}: ${d.why}`,
   "restart.pending": (d) => `PostgreSQL needs a restart for ${listed(d.settings)}`,
   "restart.scheduled": (d) => d.at ? `A restart of PostgreSQL is scheduled for ${d.at}` : "No restart is scheduled",
+  "restart.rolling.step": (d) => `Rolling restart: step ${d.step} of ${d.steps}, restarting ${d.member}`,
+  "restart.rolling.ended": (d) => d.result === "done" ? "The rolling restart is complete"
+    : d.error ? `The rolling restart has stopped at ${d.error}` : "The rolling restart was aborted",
+  "upgrade.phase": (d) => [`${d.check ? "Check of the major" : "Major"} upgrade to PostgreSQL ${d.to}: ${d.phase}`, ...d.errors].join("; "),
+  "upgrade.member": (d) => [`Major upgrade of ${d.member}: ${d.stage}`, ...d.errors].join("; "),
   "slots.changed": (d) => [d.added.length && `Replication slots created: ${listed(d.added)}`,
     d.removed.length && `Replication slots removed: ${listed(d.removed)}`].filter(Boolean).join("; "),
   "slot.noted": (d) => `Replication slot ${d.slot}: ${d.text}`,

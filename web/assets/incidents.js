@@ -10,6 +10,8 @@ const INCIDENT_LEVELS = {
   "fence.fired": () => "critical",
   "invariant.breached": () => "critical",
   "operation.failed": () => "warning",
+  "upgrade.phase": (d) => d.phase === "aborted" ? "warning" : "ok",
+  "restart.rolling.ended": (d) => d.error ? "warning" : "ok",
   "disk.trouble": (d) => d.text ? "warning" : "ok",
   "dcs.lost": () => "critical",
   "dcs.back": () => "ok",

@@ -28,6 +28,19 @@ function renderStore(store) {
   renderAnswer("store", store);
   replaceIfChanged($("store-members"), store.members.map((member) => storeMember(member, store)));
 }
+function upgradeMember({name, stage, errors}, kept) {
+  const text = `${name}${name === kept ? " (kept on the old version)" : ""}: ${stage || "no report"}`;
+  const item = element("li", [text, ...errors].join("; "), errors.length ? "bad" : "");
+  item.dataset.member = name;
+  return item;
+}
+// A rolling restart or a major upgrade.
+function renderOperation(operation) {
+  show("operation", !!operation);
+  setText("operation-text", operation ? capitalized(operation.text) : "");
+  const {members = [], kept} = operation?.upgrade || {};
+  replaceIfChanged($("operation-members"), members.map((member) => upgradeMember(member, kept)));
+}
 function renderButtons(isConnected) {
   const leader = summary && summary.members.find(isLeader);
   $("restart").disabled = $("pause").disabled = !isConnected;
@@ -48,6 +61,7 @@ function renderOverview() {
   replaceIfChanged($("problems"), others.map((problem) =>
     element("li", problem.text, "banner " + (problem.level === "critical" ? "bad" : ""))));
   show("paused", summary.pause);
+  renderOperation(summary.operation);
   setText("pause", summary.pause ? "Resume…" : "Pause…");
   renderButtons(true);
 }

@@ -5,6 +5,7 @@ mod compatible;
 mod own;
 mod page;
 mod store;
+mod upgrade;
 
 use page::Page;
 use pgherd_protocol::store_manager::StoreStatus;
@@ -21,6 +22,7 @@ pub fn text(
     let mut page = Page::new(&status.scope, status.name.as_str());
     compatible::put(&mut page, status, now);
     own::put(&mut page, status, now);
+    upgrade::put(&mut page, status);
     put_certificate(&mut page, certificate_ends);
     if let Some(store) = store {
         store::put(&mut page, store);

@@ -2,6 +2,7 @@
 //! `reading` and `changes` describe every entry; an undescribed route does not compile.
 
 mod changes;
+mod cluster_operation;
 mod parts;
 mod reading;
 
@@ -34,6 +35,7 @@ fn document() -> OpenApi {
         add_reader(&mut paths, segment, reading::described(*reading));
     }
     add_reader(&mut paths, "operations/{id}", reading::operation_by_id());
+    add_reader(&mut paths, "upgrade/bundle", cluster_operation::bundle());
     for (method, segment, change) in ROUTES {
         add(
             &mut paths,
@@ -139,7 +141,7 @@ mod tests {
             .iter()
             .map(|(segment, _)| *segment)
             .chain(health::PATHS.iter().copied())
-            .chain(["operations/{id}"]);
+            .chain(["operations/{id}", "upgrade/bundle"]);
         let reads = reads.flat_map(|path| {
             ["GET", "HEAD", "OPTIONS"].map(|method| (method.to_owned(), path.to_owned()))
         });
@@ -174,10 +176,15 @@ mod tests {
                 // The body of `POST /store` is signed instead.
                 let changes =
                     !["get", "head", "options"].contains(&method.as_str()) && path != "/store";
-                assert_eq!(operation["security"].is_array(), changes, "{method} {path}");
+                let is_guarded = changes || path == "/upgrade/bundle";
+                assert_eq!(
+                    operation["security"].is_array(),
+                    is_guarded,
+                    "{method} {path}"
+                );
                 assert_eq!(
                     operation["responses"]["401"].is_object(),
-                    changes,
+                    is_guarded,
                     "{method} {path}"
                 );
                 assert!(operation["responses"]["400"].is_object(), "{method} {path}");

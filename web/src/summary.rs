@@ -4,6 +4,7 @@
 //! `pgherd status` and the web UI only display that document.
 
 mod assess;
+mod cluster_operation;
 mod data_loss;
 mod departures;
 mod document;
@@ -15,7 +16,7 @@ mod store;
 mod tests;
 
 pub use assess::without_cluster;
-pub use document::{Answer, Level, Problem, StoreSummary, Summary, Verdict};
+pub use document::{Answer, Level, OperationSummary, Problem, StoreSummary, Summary, Verdict};
 
 use crate::operations::State;
 use crate::requests::ask;
@@ -51,12 +52,15 @@ pub async fn response(state: &State) -> Response {
     let (status, now) = (state.status.load_full(), pgherd_clock::boottime());
     let own = serde_json::from_str(&crate::status::text(&status, now)).unwrap_or_default();
     survey.insert(status.name.clone(), Probe::Responded(Arc::new(own)));
+    let wall = pgherd_clock::now().wall;
+    let cluster = status.cluster.as_ref();
     let summary = assess::summary(&assess::Inputs {
         status: &status,
         survey: &survey,
         prediction: prediction.as_ref().ok(),
         store: crate::store::status(&state.requests).as_ref(),
-        departures: &departures::recent(&state.feed, pgherd_clock::now().wall),
+        departures: &departures::recent(&state.feed, wall),
+        phase_age: cluster.and_then(|(it, _)| cluster_operation::phase_age(&state.feed, it, wall)),
         now,
     });
     Response::json(StatusCode::OK, &json!(summary))

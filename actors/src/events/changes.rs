@@ -2,6 +2,7 @@
 //! the last leader change.
 
 mod cluster;
+mod cluster_operation;
 mod node;
 mod slots;
 
@@ -48,6 +49,8 @@ struct Phases {
     tenths: u64,
     /// The stuck write that was reported last.
     stuck_write: Option<String>,
+    /// The replication error that was reported last.
+    stream_error: Option<String>,
     slot_notes: BTreeSet<(String, &'static str)>,
     safe_slots: BTreeSet<String>,
 }

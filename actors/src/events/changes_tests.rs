@@ -499,3 +499,106 @@ fn changes_of_etcd_health_are_reported() {
         ]
     );
 }
+
+fn with_operation(plan: Plan, change: impl FnOnce(&mut NodeStatus, &mut Cluster)) -> NodeStatus {
+    at(0, |status, cluster| {
+        cluster.operation = Some(ClusterOperation {
+            id: 7,
+            plan,
+            revision: None,
+        });
+        change(status, cluster);
+    })
+}
+
+fn upgrade_in(phase: UpgradePhase) -> Plan {
+    Plan::Upgrade(Upgrade {
+        phase,
+        from: 15,
+        to: 18,
+        ..Upgrade::default()
+    })
+}
+
+#[test]
+fn an_upgrade_reports_its_phases_but_not_the_new_system_identifier() {
+    let status = |phase, system, timeline, stage| {
+        with_operation(upgrade_in(phase), |status, cluster| {
+            cluster.initialize = Some(Initialize::Done(SystemId(system)));
+            status.timeline = Some(Timeline(timeline));
+            let progress = MemberProgress {
+                id: 7,
+                stage,
+                ..MemberProgress::default()
+            };
+            cluster.members.get_mut(&"b".into()).unwrap().doc.operation = Some(progress);
+        })
+    };
+    let happened = events_of([
+        usual(0),
+        status(UpgradePhase::Linking, 1, 6, Stage::Waiting),
+        status(UpgradePhase::Linking, 1, 6, Stage::Linked),
+        status(UpgradePhase::Switching, 2, 1, Stage::Linked),
+    ]);
+    assert_eq!(
+        kinds(&happened),
+        ["upgrade.phase", "upgrade.member", "upgrade.phase"]
+    );
+    assert_eq!(
+        happened[1].1,
+        json!({"id": 7, "member": "b", "stage": "linked", "errors": []})
+    );
+    assert_eq!(happened[2].1["phase"], "switching");
+}
+
+#[test]
+fn a_revert_releases_the_leader_lock_on_request() {
+    let reverting = || upgrade_in(UpgradePhase::Reverting);
+    let happened = events_of([
+        with_operation(reverting(), |_, _| {}),
+        with_operation(reverting(), |status, cluster| {
+            (cluster.leader, status.reason.id) = (None, "Upgrading".into());
+        }),
+    ]);
+    assert_eq!(
+        happened,
+        [("leader.lost", json!({"leader": "a", "asked_for": true}))]
+    );
+}
+
+#[test]
+fn a_rolling_restart_reports_each_step_and_its_end() {
+    let status = |phase, step, error: Option<&str>| {
+        let steps = ["b", "a"].map(|name| RestartStep {
+            member: name.into(),
+            switches_over: true,
+        });
+        let restart = RollingRestart {
+            phase,
+            steps: steps.into(),
+            step,
+            pending_only: false,
+            position: Lsn(0),
+            error: error.map(str::to_owned),
+        };
+        with_operation(Plan::Restart(restart), |_, _| {})
+    };
+    let happened = events_of([
+        usual(0),
+        status(RestartPhase::Restarting, 0, None),
+        status(RestartPhase::Restarting, 0, None),
+        status(RestartPhase::Restarting, 1, None),
+        status(RestartPhase::Failed, 1, Some("a: no")),
+    ]);
+    let step = |member, step| {
+        (
+            "restart.rolling.step",
+            json!({"id": 7, "member": member, "step": step, "steps": 2}),
+        )
+    };
+    let ended = json!({"id": 7, "result": "failed", "completed": 1, "steps": 2, "error": "a: no"});
+    assert_eq!(
+        happened,
+        [step("b", 1), step("a", 2), ("restart.rolling.ended", ended)]
+    );
+}

@@ -184,6 +184,17 @@ pub fn number(min: isize, max: isize) -> Node {
         .maximum(limit(max))
         .into()
 }
+pub fn text_or_null() -> Node {
+    or_null(Type::String)
+}
+pub fn number_or_null() -> Node {
+    or_null(Type::Integer)
+}
+fn or_null(kind: Type) -> Node {
+    ObjectBuilder::new()
+        .schema_type(SchemaType::from_iter([kind, Type::Null]))
+        .into()
+}
 pub fn map() -> Node {
     of(Type::Object).into()
 }

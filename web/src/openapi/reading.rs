@@ -1,12 +1,13 @@
 //! Descriptions of the read-only endpoints.
 
+use super::cluster_operation;
 use super::parts::{
     Described, Payload, flag, list, map, number, object, one_of, parameter, query, text, text_like,
 };
 use crate::reading::Reading;
 use utoipa::openapi::path::{Parameter, ParameterIn};
 
-const NEVER_READ: (u16, &str, Payload) = (
+pub const NEVER_READ: (u16, &str, Payload) = (
     503,
     "the cluster has not been read from $DCS yet",
     Payload::Text,
@@ -123,8 +124,8 @@ pub fn described(reading: Reading) -> Described {
         }
         Reading::Summary => summary(),
         Reading::Store => store(),
-        Reading::Upgrade => cluster_operation("The state of the major upgrade"),
-        Reading::RollingRestart => cluster_operation("The state of the rolling restart"),
+        Reading::Upgrade => cluster_operation::upgrade(),
+        Reading::RollingRestart => cluster_operation::rolling_restart(),
         Reading::Events => events(),
         Reading::Operations => {
             let all = object(vec![("operations", list(map()))], &["operations"]);
@@ -220,6 +221,7 @@ fn summary() -> Described {
         ("failover", verdict()),
         ("data_loss", verdict()),
         ("store", verdict()),
+        ("operation", cluster_operation::in_summary()),
         ("problems", list(map())),
         ("members", list(map())),
     ];
@@ -290,23 +292,4 @@ fn status() -> super::parts::Node {
         ("cluster_unlocked", flag()),
     ];
     object(keys, &["state", "role", "dcs_last_seen", "patroni"])
-}
-
-fn cluster_operation(summary: &'static str) -> Described {
-    Described::reading(
-        summary,
-        vec![
-            (
-                200,
-                "it is in progress, or was the last operation",
-                Payload::Json(map()),
-            ),
-            (
-                404,
-                "the last operation, if any, is of another kind",
-                Payload::Text,
-            ),
-            (503, "$DCS has not been read yet", Payload::Text),
-        ],
-    )
 }

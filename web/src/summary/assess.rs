@@ -3,12 +3,13 @@
 use super::departures::Departures;
 use super::document::{Answer, Level, Problem, Summary, Verdict};
 use super::observed::{Observed, ObservedMember};
-use super::{data_loss, failover, health, store};
+use super::{cluster_operation, data_loss, failover, health, store};
 use pgherd_protocol::explain::Explanation;
 use pgherd_protocol::member_survey::Survey;
 use pgherd_protocol::store_manager::StoreStatus;
 use pgherd_types::{Instant, NodeStatus};
 use serde_json::{Value, json};
+use std::time::Duration;
 
 pub struct Inputs<'a> {
     pub status: &'a NodeStatus,
@@ -20,6 +21,8 @@ pub struct Inputs<'a> {
     /// `None` with an external DCS.
     pub store: Option<&'a StoreStatus>,
     pub departures: &'a Departures,
+    /// How long a major upgrade has been in its phase.
+    pub phase_age: Option<Duration>,
     pub now: Instant,
 }
 
@@ -49,6 +52,7 @@ pub fn summary(inputs: &Inputs) -> Summary {
         cluster,
         store: inputs.store,
         members: members.collect(),
+        phase_age: inputs.phase_age,
     };
     let mut departed = inputs.departures.clone();
     departed.retain(|name, _| observed.member(name).is_none());
@@ -79,6 +83,7 @@ pub fn summary(inputs: &Inputs) -> Summary {
         members: present.chain(departed).collect(),
         problems,
         pause: status.settings.pause,
+        operation: cluster_operation::summary(cluster),
         failovers: failovers.cloned().unwrap_or_default(),
     }
 }
@@ -123,6 +128,7 @@ pub fn without_cluster(
         store: store.map(store::summary),
         problems,
         pause: false,
+        operation: None,
         members: Vec::new(),
         failovers: Vec::new(),
     }

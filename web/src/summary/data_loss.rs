@@ -2,10 +2,30 @@
 
 use super::document::{Answer, Level, Verdict};
 use super::observed::{Observed, ObservedMember, names, size};
-use pgherd_types::SyncMode;
+use pgherd_types::{SyncMode, UpgradePhase};
 use serde_json::Value;
 
 pub fn verdict(observed: &Observed) -> Verdict {
+    let planned = |answer, text| Verdict::new(Level::Ok, answer, text);
+    match observed.planned_pause().map(|it| it.phase) {
+        None => of_replication(observed),
+        Some(UpgradePhase::Reverting) => planned(
+            Answer::Yes,
+            "the revert discards all commits since the upgrade",
+        ),
+        // The standbys may still be stopping or starting.
+        Some(UpgradePhase::Stopping | UpgradePhase::Switching) => planned(
+            Answer::Unknown,
+            "the major upgrade is restarting the members",
+        ),
+        Some(_) => planned(
+            Answer::No,
+            "the primary has shut down cleanly for the major upgrade",
+        ),
+    }
+}
+
+fn of_replication(observed: &Observed) -> Verdict {
     let settings = &observed.status.settings;
     if settings.sync_mode() == SyncMode::Off {
         return asynchronous(observed);

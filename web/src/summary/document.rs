@@ -75,6 +75,15 @@ pub struct StoreSummary {
     pub status: StoreStatus,
 }
 
+/// A rolling restart or a major upgrade that is in progress.
+#[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
+pub struct OperationSummary {
+    pub text: String,
+    /// The body of `GET /upgrade`.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub upgrade: Option<Value>,
+}
+
 #[derive(Clone, PartialEq, Debug, Serialize, Deserialize)]
 pub struct Summary {
     /// The responding member.
@@ -94,6 +103,8 @@ pub struct Summary {
     /// The most severe first.
     pub problems: Vec<Problem>,
     pub pause: bool,
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub operation: Option<OperationSummary>,
     /// The members of `/cluster` with additional fields, followed by recently departed members.
     pub members: Vec<Value>,
     /// `pgherd.failovers` of `/cluster`.

@@ -5,6 +5,7 @@ use super::document::{Answer, Level, Verdict};
 use super::observed::{Observed, ObservedMember, names};
 use super::store;
 use pgherd_protocol::explain::{ExplainedMember, Explanation};
+use pgherd_types::{Upgrade, UpgradePhase};
 
 /// The reasons of members that are eligible but rank behind another member.
 const OUTRANKED: [&str; 5] = [
@@ -16,7 +17,7 @@ const OUTRANKED: [&str; 5] = [
 ];
 
 pub fn verdict(observed: &Observed, prediction: Option<&Explanation>) -> Verdict {
-    let is_needed = observed.serving_leader().is_none();
+    let is_needed = observed.serving_leader().is_none() && observed.planned_pause().is_none();
     let level = match is_needed {
         true => Level::Critical,
         false => Level::Warning,
@@ -28,6 +29,9 @@ pub fn verdict(observed: &Observed, prediction: Option<&Explanation>) -> Verdict
     let unknown = |text: String| Verdict::new(Level::Warning, Answer::Unknown, text);
     if observed.status.dcs_lost_since.is_some() {
         return unknown(format!("{me} cannot reach {store}; check another member"));
+    }
+    if let Some(upgrade) = observed.planned_pause() {
+        return during_upgrade(observed, upgrade);
     }
     let Some(prediction) = prediction else {
         return unknown(format!("{me} could not predict the election; see its log"));
@@ -56,6 +60,30 @@ pub fn verdict(observed: &Observed, prediction: Option<&Explanation>) -> Verdict
         ),
     };
     Verdict::new(Level::Ok, Answer::Yes, text)
+}
+
+/// The standbys are stopped, so there is no election to predict.
+fn during_upgrade(observed: &Observed, upgrade: &Upgrade) -> Verdict {
+    if upgrade.phase == UpgradePhase::Reverting {
+        let text = "the standby that was kept on the old version is being promoted";
+        return Verdict::new(Level::Ok, Answer::Unknown, text);
+    }
+    let (version, kept) = match upgrade.phase.precedes_commit() {
+        true => (upgrade.from, None),
+        false => (upgrade.to, upgrade.kept.as_ref()),
+    };
+    let has_candidate = observed.standbys().any(|it| {
+        observed.is_planned_stop(it)
+            && it.key.doc.tags.allows_promotion()
+            && kept != Some(&it.key.name)
+    });
+    if has_candidate {
+        let text = format!("a replica would start PostgreSQL {version} and take over");
+        Verdict::new(Level::Ok, Answer::Yes, text)
+    } else {
+        let text = format!("no replica can take over on PostgreSQL {version}");
+        Verdict::new(Level::Warning, Answer::No, text)
+    }
 }
 
 /// A cause that prevents a failover to any member.

@@ -1,12 +1,14 @@
 //! Is the cluster healthy? A problem is critical if clients probably cannot write, or if there may
 //! be a split-brain.
 
+use super::cluster_operation;
 use super::departures::Departures;
 use super::document::Level::{Critical, Warning};
 use super::document::{Answer, Level, Problem, Verdict};
 use super::observed::{Observed, ObservedMember, names, size};
 use crate::synchronous::awaited;
 use pgherd_protocol::member_survey::Probe;
+use pgherd_protocol::operation_progress::describe;
 use pgherd_types::SyncMode;
 use std::cmp::Reverse;
 
@@ -18,14 +20,20 @@ pub fn problems(observed: &Observed, departed: &Departures) -> Vec<Problem> {
     let mut problems = Vec::from_iter(split_brain(observed));
     problems.extend(no_leader(observed));
     for member in observed.leader().into_iter().chain(observed.standbys()) {
+        let is_planned = observed.is_planned_stop(member);
+        // Until it stops too, a standby reports that it has lost its primary.
+        let has_lost_primary = is_planned && !member.is_leader && member.is_running();
         let found = [
-            availability(observed, member).or_else(|| replication(observed, member)),
+            availability(observed, member)
+                .or_else(|| replication(observed, member))
+                .filter(|problem| !is_planned || problem.id == "invalid_response"),
             dcs(observed, member),
-            reported(member),
+            reported(member).filter(|_| !has_lost_primary),
         ];
         problems.extend(found.into_iter().flatten().map(|it| it.of(member.name())));
     }
     problems.extend(blocked_commits(observed));
+    problems.extend(cluster_operation::problems(observed));
     problems.extend(departed.keys().map(|name| {
         let text = format!("{name} has left the cluster and has not rejoined");
         Problem::new("member_departed", Warning, text).of(name)
@@ -41,8 +49,14 @@ pub fn verdict(observed: &Observed, problems: &[Problem]) -> Verdict {
     if let Some(worst) = problems.first() {
         return Verdict::new(worst.level, Answer::No, worst.text.as_str());
     }
+    if let Some(text) = observed.planned_pause().and(describe(observed.cluster)) {
+        return Verdict::new(Level::Ok, Answer::Yes, text);
+    }
     let leader = observed.leader().map_or("", ObservedMember::name);
-    let replicas = match observed.standbys().count() {
+    let serving = observed
+        .standbys()
+        .filter(|it| !observed.is_planned_stop(it));
+    let replicas = match serving.count() {
         0 => "no replicas".to_owned(),
         1 => "1 replica".to_owned(),
         count => format!("{count} replicas"),
@@ -63,7 +77,7 @@ fn split_brain(observed: &Observed) -> Option<Problem> {
 }
 
 fn no_leader(observed: &Observed) -> Option<Problem> {
-    if observed.leader().is_some() {
+    if observed.leader().is_some() || observed.planned_pause().is_some() {
         return None;
     }
     let mode = observed.status.settings.sync_mode();
@@ -162,6 +176,7 @@ fn blocked_commits(observed: &Observed) -> Option<Problem> {
     let settings = &observed.status.settings;
     let is_blocked = settings.sync_mode() != SyncMode::Off
         && settings.sync.strict
+        && observed.planned_pause().is_none()
         && observed.serving_leader().is_some()
         && observed.synchronous_standbys().is_empty();
     let text = "commits are blocked: synchronous_mode_strict is on and no synchronous standby is \

@@ -1,9 +1,11 @@
 //! The cluster as the DCS and the probes show it together.
 
 use pgherd_protocol::member_survey::Probe;
+use pgherd_protocol::operation_progress::{is_planned_stop, pausing_upgrade};
 use pgherd_protocol::store_manager::StoreStatus;
-use pgherd_types::{Cluster, Member, NodeStatus, SyncKey, SyncName};
+use pgherd_types::{Cluster, Member, NodeStatus, SyncKey, SyncName, Upgrade, UpgradePhase};
 use serde_json::Value;
+use std::time::Duration;
 
 pub struct Observed<'a> {
     pub status: &'a NodeStatus,
@@ -11,6 +13,8 @@ pub struct Observed<'a> {
     /// `None` with an external DCS.
     pub store: Option<&'a StoreStatus>,
     pub members: Vec<ObservedMember<'a>>,
+    /// How long a major upgrade has been in its phase.
+    pub phase_age: Option<Duration>,
 }
 
 pub struct ObservedMember<'a> {
@@ -34,6 +38,21 @@ impl<'a> Observed<'a> {
     /// The leader, if it responds and its PostgreSQL is running.
     pub fn serving_leader(&self) -> Option<&ObservedMember<'a>> {
         self.leader().filter(|leader| leader.is_running())
+    }
+
+    /// Whether a major upgrade explains that this member is stopped or not streaming.
+    pub fn is_planned_stop(&self, member: &ObservedMember) -> bool {
+        !member.is_unreachable() && is_planned_stop(self.cluster, &member.key.name)
+    }
+
+    /// The major upgrade, while it has paused writes and its leader has not failed. A revert has no
+    /// leader until the kept standby acquires the lock.
+    pub fn planned_pause(&self) -> Option<&'a Upgrade> {
+        let upgrade = pausing_upgrade(self.cluster)?;
+        let kept = upgrade.kept.as_ref();
+        let kept = kept.filter(|_| upgrade.phase == UpgradePhase::Reverting);
+        let leader = self.leader().or_else(|| self.member(kept?.as_str()))?;
+        self.is_planned_stop(leader).then_some(upgrade)
     }
 
     pub fn standbys(&self) -> impl Iterator<Item = &ObservedMember<'a>> {

@@ -15,6 +15,9 @@ use pgherd_types::{
 };
 use serde_json::{Value, json};
 use std::sync::Arc;
+use std::time::Duration;
+
+mod upgrade;
 
 /// The primary pg1 and the replicas pg2 and pg3, as seen by pg2. pg3 would win an election.
 struct Case {
@@ -23,6 +26,7 @@ struct Case {
     reasons: [(&'static str, &'static str); 2],
     departures: Departures,
     store: Option<StoreStatus>,
+    phase_age: Option<Duration>,
 }
 
 impl Case {
@@ -33,6 +37,7 @@ impl Case {
             reasons: [("pg2", "PeerAhead"), ("pg3", "Acquiring")],
             departures: Departures::new(),
             store: None,
+            phase_age: None,
         };
         let mut third = case.cluster().members[&"pg2".into()].clone();
         third.name = "pg3".into();
@@ -106,6 +111,7 @@ impl Case {
             prediction: Some(&prediction),
             store: self.store.as_ref(),
             departures: &self.departures,
+            phase_age: self.phase_age,
             now: NOW,
         })
     }

@@ -1,6 +1,7 @@
 //! Cluster events, derived from the keys in the DCS.
 
-use super::{Happening, Phases, ms};
+use super::{Happening, Phases, cluster_operation, ms};
+use pgherd_protocol::operation_progress::is_reverting;
 use pgherd_types::{Cluster, MemberName, NodeStatus, SyncSeen};
 use serde_json::{Map, Value, json};
 use std::sync::Arc;
@@ -19,6 +20,7 @@ pub fn changes(
         return;
     }
     went_back(before, after, happened);
+    cluster_operation::changes(before, after, happened);
     leader(before, after, status, phases, happened);
     members(before, after, happened);
     sync(before, after, status, happened);
@@ -74,7 +76,7 @@ fn leader(
     if let Some(was) = &was {
         phases.former = Some(was.clone());
         phases.leaderless_at = Some(status.turned_at);
-        let asked_for = after.manual().is_some();
+        let asked_for = after.manual().is_some() || is_reverting(before) || is_reverting(after);
         let mut data = json!({"leader": was.as_str(), "asked_for": asked_for});
         if let Some(loss) = status.leader_loss.as_ref().filter(|it| it.leader == *was) {
             data["cause"] = json!(loss.cause);

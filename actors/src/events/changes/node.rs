@@ -1,6 +1,7 @@
 //! Events of this node.
 
 use super::{Happening, Phases, ms, slots};
+use pgherd_protocol::operation_progress::{is_reverting, pausing_upgrade};
 use pgherd_types::{DcsSurvey, DiskTrouble, DiskUse, NodeStatus, Role, RunningServer, millis};
 use serde_json::{Value, json};
 use std::net::IpAddr;
@@ -26,7 +27,7 @@ pub fn changes(
     login(last, status, happened);
     if let (Some(before), Some(after)) = (server(last), server(status)) {
         servers(before, after, happened);
-        stream(before, after, happened);
+        stream(status, after, phases, happened);
         slots::changes(before, after, happened);
     }
     slots::notes(status, phases, happened);
@@ -60,9 +61,18 @@ fn login(last: &NodeStatus, status: &NodeStatus, happened: &mut Vec<Happening>) 
     }
 }
 
-/// Reports when a standby stops or resumes receiving WAL.
-fn stream(before: &RunningServer, after: &RunningServer, happened: &mut Vec<Happening>) {
-    if before.stream_error != after.stream_error {
+/// Reports when a standby stops or resumes receiving WAL. A major upgrade stops the primary on
+/// purpose, so an error is reported only if it outlasts the pause.
+fn stream(
+    status: &NodeStatus,
+    after: &RunningServer,
+    phases: &mut Phases,
+    happened: &mut Vec<Happening>,
+) {
+    let cluster = status.cluster.as_ref();
+    let is_paused = cluster.is_some_and(|(it, _)| pausing_upgrade(it).is_some());
+    if !is_paused && phases.stream_error != after.stream_error {
+        phases.stream_error.clone_from(&after.stream_error);
         happened.push(Happening::new(
             "replication.stream",
             json!({"error": after.stream_error}),
@@ -110,7 +120,7 @@ fn reason(
     let has_no_leader = status
         .cluster
         .as_ref()
-        .is_some_and(|(cluster, _)| cluster.leader.is_none());
+        .is_some_and(|(cluster, _)| cluster.leader.is_none() && !is_reverting(cluster));
     if id == "ShuttingDown" {
         happened.push(Happening::new("agent.stopping", json!({})));
     } else if has_no_leader

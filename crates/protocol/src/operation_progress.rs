@@ -1,0 +1,99 @@
+//! What a rolling restart or a major upgrade means for monitoring. Events, metrics, the summary and
+//! the commands all use these functions, so that they agree on what is planned and what is a failure.
+
+use pgherd_types::{
+    Cluster, MemberName, MemberProgress, Plan, RestartPhase, ServerPhase, Stage, Upgrade,
+    UpgradePhase,
+};
+
+/// The upgrade, unless it has ended.
+pub fn active_upgrade(cluster: &Cluster) -> Option<&Upgrade> {
+    cluster.upgrade().filter(|it| !it.phase.has_ended())
+}
+
+/// The upgrade, in the phases in which the cluster accepts no writes.
+pub fn pausing_upgrade(cluster: &Cluster) -> Option<&Upgrade> {
+    use UpgradePhase::{Converting, Linking, Reverting, Stopping, Switching};
+    cluster.upgrade().filter(|it| {
+        matches!(
+            it.phase,
+            Stopping | Converting | Linking | Switching | Reverting
+        )
+    })
+}
+
+/// A revert moves the leader lock on request, but without a `failover` key.
+pub fn is_reverting(cluster: &Cluster) -> bool {
+    cluster
+        .upgrade()
+        .is_some_and(|it| it.phase == UpgradePhase::Reverting)
+}
+
+/// A member's acknowledgement for the current operation.
+pub fn report<'c>(cluster: &'c Cluster, member: &MemberName) -> Option<&'c MemberProgress> {
+    let id = cluster.operation.as_ref()?.id;
+    let progress = cluster.members.get(member)?.doc.operation.as_ref();
+    progress.filter(|it| it.id == id)
+}
+
+/// The member's errors since the commit. Earlier ones abort the upgrade, and are its result.
+pub fn upgrade_errors<'c>(cluster: &'c Cluster, member: &MemberName) -> &'c [String] {
+    let is_committed = cluster.upgrade().is_some_and(|it| {
+        !it.phase.precedes_commit()
+            && !matches!(it.phase, UpgradePhase::Checked | UpgradePhase::Aborted)
+    });
+    let report = report(cluster, member).filter(|_| is_committed);
+    report.map_or(&[], |it| &it.errors)
+}
+
+/// Whether the upgrade explains that this member's PostgreSQL is stopped or not streaming.
+pub fn is_planned_stop(cluster: &Cluster, member: &MemberName) -> bool {
+    use ServerPhase::{Crashed, StartFailed, StopFailed};
+    let Some(upgrade) = active_upgrade(cluster).filter(|it| it.phase != UpgradePhase::Checking)
+    else {
+        return false;
+    };
+    let has_failed = cluster.members.get(member).is_some_and(|it| {
+        let mut failures = [Crashed, StartFailed, StopFailed].into_iter();
+        failures.any(|phase| phase.as_str() == it.doc.state)
+    });
+    let links_late = upgrade.phase == UpgradePhase::Finishing
+        && upgrade.standbys.contains(member)
+        && report(cluster, member)
+            .is_some_and(|it| (Stage::Checked..Stage::Switched).contains(&it.stage));
+    let is_affected =
+        pausing_upgrade(cluster).is_some() || upgrade.kept.as_ref() == Some(member) || links_late;
+    is_affected && !has_failed && upgrade_errors(cluster, member).is_empty()
+}
+
+/// The standby that is stopped on the old version, or is about to be.
+pub fn kept_standby(cluster: &Cluster) -> Option<&MemberName> {
+    let upgrade = active_upgrade(cluster).filter(|it| it.phase != UpgradePhase::Checking)?;
+    upgrade.kept.as_ref()
+}
+
+/// One line about the operation in progress, without a capital or a full stop.
+pub fn describe(cluster: &Cluster) -> Option<String> {
+    match &cluster.operation.as_ref()?.plan {
+        Plan::Restart(restart) if restart.phase == RestartPhase::Restarting => Some(format!(
+            "rolling restart: step {} of {}, restarting {}",
+            restart.step.saturating_add(1),
+            restart.steps.len(),
+            restart.current()?.member
+        )),
+        Plan::Upgrade(upgrade) if !upgrade.phase.has_ended() => {
+            let detail = match &upgrade.kept {
+                _ if pausing_upgrade(cluster).is_some() => "; writes are paused".to_owned(),
+                Some(kept) if upgrade.phase == UpgradePhase::Unconfirmed => format!(
+                    "; {kept} stays stopped on {} until pgherd upgrade --confirm or --revert",
+                    upgrade.from
+                ),
+                _ if upgrade.check_only => " only".to_owned(),
+                _ => String::new(),
+            };
+            let (to, phase) = (upgrade.to, upgrade.phase.as_str());
+            Some(format!("major upgrade to PostgreSQL {to}: {phase}{detail}"))
+        }
+        Plan::Restart(_) | Plan::Upgrade(_) => None,
+    }
+}

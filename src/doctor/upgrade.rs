@@ -1,0 +1,22 @@
+//! Reports a rolling restart or a major upgrade that is in progress, and members that cannot
+//! complete an upgrade.
+
+use super::{Problem, Report};
+use crate::cli::rest::printable;
+use pgherd_protocol::operation_progress::{describe, upgrade_errors};
+use pgherd_types::Cluster;
+
+pub fn check(cluster: &Cluster, report: &mut Report) {
+    if let Some(text) = describe(cluster) {
+        report.note("upgrade", printable(&text));
+    }
+    for name in cluster.members.keys() {
+        let problems = upgrade_errors(cluster, name).iter().map(|error| {
+            Problem::from_hinted(
+                &format!("member {name} cannot complete the major upgrade: {error}"),
+                "correct the cause that the agent's log on that member shows; the step is retried automatically",
+            )
+        });
+        report.add("upgrade", problems);
+    }
+}

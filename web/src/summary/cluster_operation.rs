@@ -1,0 +1,75 @@
+//! The part of the summary that concerns a rolling restart or a major upgrade.
+
+use super::document::{Level, OperationSummary, Problem};
+use super::observed::Observed;
+use crate::cluster_operation::upgrade_document;
+use pgherd_protocol::events::EventFeed;
+use pgherd_protocol::operation_progress::{
+    active_upgrade, describe, pausing_upgrade, upgrade_errors,
+};
+use pgherd_types::{Cluster, UpgradePhase, WallTime};
+use serde_json::Value;
+use std::time::Duration;
+
+/// No phase of the pause takes this long, apart from `pg_upgrade` itself.
+const PAUSED_PHASE_MAX: Duration = Duration::from_secs(300);
+/// `pg_upgrade` can be much slower than its rehearsal on a busy host.
+const ESTIMATE_FACTOR: u32 = 5;
+const UNCONFIRMED_MAX: Duration = Duration::from_secs(24 * 3600);
+
+/// How long the upgrade has been in its phase. The DCS has no timestamp, so it is taken from the
+/// event log; `None` if this agent did not see the phase begin.
+pub fn phase_age(feed: &EventFeed, cluster: &Cluster, now: WallTime) -> Option<Duration> {
+    let (id, phase) = (
+        cluster.operation.as_ref()?.id,
+        active_upgrade(cluster)?.phase,
+    );
+    let newest = feed.newest(1, |event| event.kind == "pgherd.upgrade.phase");
+    let event: Value = serde_json::from_str(&newest.first()?.text).ok()?;
+    let began = event["time"].as_str()?.parse::<jiff::Timestamp>().ok()?;
+    let age = u64::try_from(now.0 - began.as_millisecond()).ok()?;
+    (event["data"]["id"] == id && event["data"]["phase"] == phase.as_str())
+        .then(|| Duration::from_millis(age))
+}
+
+pub fn summary(cluster: &Cluster) -> Option<OperationSummary> {
+    Some(OperationSummary {
+        text: describe(cluster)?,
+        upgrade: upgrade_document(cluster),
+    })
+}
+
+pub fn problems(observed: &Observed) -> impl Iterator<Item = Problem> {
+    let cluster = observed.cluster;
+    let failing = cluster.members.keys().filter_map(|name| {
+        let error = upgrade_errors(cluster, name).first()?;
+        let text = format!("{name} cannot complete the major upgrade: {error}");
+        Some(Problem::new("upgrade_failing", Level::Warning, text).of(name.as_str()))
+    });
+    failing.chain(overdue(observed))
+}
+
+fn overdue(observed: &Observed) -> Option<Problem> {
+    let (upgrade, age) = (active_upgrade(observed.cluster)?, observed.phase_age?);
+    if upgrade.phase == UpgradePhase::Unconfirmed && age > UNCONFIRMED_MAX {
+        let text = format!(
+            "the major upgrade has been unconfirmed for {} hours, and the kept standby's slot retains WAL; hint: run pgherd upgrade --confirm",
+            age.as_secs() / 3600
+        );
+        return Some(Problem::new("upgrade_unconfirmed", Level::Warning, text));
+    }
+    let estimate_ms = upgrade
+        .estimate_ms
+        .filter(|_| upgrade.phase == UpgradePhase::Converting);
+    let conversion =
+        Duration::from_millis(estimate_ms.unwrap_or(0)).saturating_mul(ESTIMATE_FACTOR);
+    pausing_upgrade(observed.cluster)?;
+    (age > PAUSED_PHASE_MAX.max(conversion)).then(|| {
+        let text = format!(
+            "writes are blocked: the major upgrade has been in phase {} for {} minutes; hint: see pgherd explain",
+            upgrade.phase.as_str(),
+            age.as_secs() / 60
+        );
+        Problem::new("upgrade_stalled", Level::Critical, text)
+    })
+}
