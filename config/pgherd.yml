@@ -107,6 +107,7 @@ postgresql:
   data_dir: /var/lib/postgresql/pgherd   # created by pgherd; its user must own a mount point here
   # state_dir: /var/lib/postgresql/pgherd.pgherd # pgherd's state; as durable as data_dir
   bin_dir: /usr/lib/postgresql/15/bin    # PostgreSQL binaries; default: search PATH
+  # bin_dir_template: /opt/pg/{major_version}/bin  # for major upgrades; default: from bin_dir
   pgpass: /var/lib/postgresql/pgherd.pgpass      # replication password file, written by pgherd
   authentication:
     superuser:
@@ -140,6 +141,7 @@ postgresql:
   # callback_timeout: 60         # seconds allowed for each callback
   # pre_promote: /etc/pgherd/may-lead.sh         # must succeed before this node is promoted
   # before_stop: /etc/pgherd/farewell.sh         # runs before PostgreSQL is shut down
+  # after_upgrade: /etc/pgherd/after-upgrade.sh  # prepares the WAL archive after a major upgrade
   # basebackup: []               # additional pg_basebackup options
   # create_replica_methods: [backrest, basebackup]       # tried in this order
   # backrest: {command: pgbackrest --stanza=main --delta restore, keep_data: true, no_leader: true, no_params: true}

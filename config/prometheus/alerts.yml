@@ -1,6 +1,7 @@
 # Alerts for pgherd clusters. The label `scope` is the cluster and `name` is the member.
 # The `for` durations exceed a switchover, a restart or a failover with `ttl: 30`, so only the last
-# alert fires on a successful failover.
+# alert fires on a successful failover. A major upgrade can stop servers for longer, so the rules
+# exclude the members that it has stopped, and the PgherdUpgrade alerts cover those instead.
 groups:
   - name: pgherd
     rules:
@@ -31,7 +32,9 @@ groups:
           remedy: "Check `systemctl status pgherd` and the agent's log on that node."
 
       - alert: PostgresDown
-        expr: patroni_postgres_running == 0 and on (scope, name) patroni_is_paused == 0
+        expr: |
+          patroni_postgres_running == 0 and on (scope, name) patroni_is_paused == 0
+            unless on (scope, name) pgherd_upgrade_planned_stop == 1
         for: 2m
         labels: {severity: warning}
         annotations:
@@ -50,6 +53,7 @@ groups:
         expr: |
           patroni_replica == 1 and on (scope, name) patroni_postgres_streaming == 0
             unless on (scope, name) patroni_postgres_in_archive_recovery == 1
+            unless on (scope, name) pgherd_upgrade_planned_stop == 1
             and on (scope) pgherd_leader == 1
         for: 2m
         labels: {severity: warning}
@@ -68,8 +72,14 @@ groups:
           summary: "Replica {{ $labels.name }} ({{ $labels.scope }}) is {{ $value | humanize1024 }}B behind"
           remedy: "Check for long-running queries on the replica, a slow disk or a slow network. See maximum_lag_on_failover."
 
+      # The slot of a standby that an upgrade keeps on the old version is inactive on purpose. It is
+      # reported only once it retains more WAL than there is free disk space.
       - alert: PostgresSlotRetainsWal
-        expr: pgherd_slot_retained_bytes > 10 * 1024 * 1024 * 1024
+        expr: |
+          pgherd_slot_retained_bytes > 10 * 1024 * 1024 * 1024
+            unless on (scope, name, slot) pgherd_upgrade_kept_slot
+          or (pgherd_slot_retained_bytes and on (scope, name, slot) pgherd_upgrade_kept_slot)
+            > on (scope, name) group_left () min by (scope, name) (pgherd_disk_free_bytes)
         for: 5m
         labels: {severity: warning}
         annotations:
@@ -77,7 +87,9 @@ groups:
           remedy: "Start its consumer, or drop the slot. max_slot_wal_keep_size limits the WAL that slots retain."
 
       - alert: PostgresNoSynchronousStandby
-        expr: pgherd_leader == 1 and on (scope, name) pgherd_sync_mode > 0 and on (scope, name) pgherd_sync_standbys == 0
+        expr: |
+          pgherd_leader == 1 and on (scope, name) pgherd_sync_mode > 0 and on (scope, name) pgherd_sync_standbys == 0
+            unless on (scope, name) pgherd_upgrade_planned_stop == 1
         for: 2m
         labels: {severity: warning}
         annotations:
@@ -99,6 +111,35 @@ groups:
         annotations:
           summary: "Cluster {{ $labels.scope }} is in maintenance mode: automatic failover is disabled"
           remedy: "Run `pgherd resume` to leave maintenance mode."
+
+      # Only `converting` takes longer with a large schema. Raise its offset if `pgherd upgrade --check`
+      # estimates a pause of more than ten minutes.
+      - alert: PgherdUpgradeBlocksWrites
+        expr: |
+          max by (scope, phase) (
+            pgherd_upgrade_phase{phase=~"stopping|linking|switching|reverting"}
+              or (pgherd_upgrade_phase{phase="converting"} and pgherd_upgrade_phase offset 25m))
+        for: 5m
+        labels: {severity: critical}
+        annotations:
+          summary: "The major upgrade of cluster {{ $labels.scope }} is stuck in phase {{ $labels.phase }}: applications cannot write"
+          remedy: "Run `pgherd explain`. Return to the old version with `pgherd upgrade --abort`, or with `--revert` in phase switching."
+
+      - alert: PgherdUpgradeFailing
+        expr: pgherd_upgrade_errors > 0
+        for: 5m
+        labels: {severity: warning}
+        annotations:
+          summary: "{{ $labels.name }} ({{ $labels.scope }}) cannot complete the major upgrade"
+          remedy: "`pgherd list` shows the error. WAL is not archived, and accumulates, while after_upgrade fails."
+
+      - alert: PgherdUpgradeUnfinished
+        expr: max by (scope) (pgherd_upgrade_phase)
+        for: 24h
+        labels: {severity: info}
+        annotations:
+          summary: "The major upgrade of cluster {{ $labels.scope }} has been unconfirmed or unfinished for a day"
+          remedy: "Run `pgherd upgrade` to see its phase, and `pgherd upgrade --confirm` to upgrade the standby that was kept on the old version."
 
       - alert: PgherdEtcdUnreachable
         expr: pgherd_dcs_lost_seconds > 10

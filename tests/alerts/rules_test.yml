@@ -1,4 +1,5 @@
-# `promtool test rules`: each alert fires for its failure, and none fires during a switchover.
+# `promtool test rules`: each alert fires for its failure, and none fires during a switchover or
+# a major upgrade.
 rule_files: [../../config/prometheus/alerts.yml]
 evaluation_interval: 15s
 
@@ -141,3 +142,78 @@ tests:
         exp_samples:
           - {labels: '{scope="degraded", id="store_member_down"}', value: 1}
           - {labels: '{scope="degraded", id="store_no_quorum"}', value: 1}
+
+  - name: an upgrade with a pause of 20 minutes, which keeps pg3 on the old version for a day
+    interval: 1m
+    input_series:
+      - {series: 'pgherd_info{scope="main", name="pg1"}', values: 1x1500}
+      - {series: 'pgherd_leader{scope="main", name="pg1"}', values: 1x1500}
+      - {series: 'pgherd_sync_mode{scope="main", name="pg1"}', values: 1x1500}
+      - {series: 'pgherd_sync_standbys{scope="main", name="pg1"}', values: 1x5 0x19 1x1475}
+      - {series: 'pgherd_upgrade_phase{scope="main", name="pg1", phase="checking"}', values: 1x5 stale}
+      - {series: 'pgherd_upgrade_phase{scope="main", name="pg1", phase="converting"}', values: _x6 1x18 stale}
+      - {series: 'pgherd_upgrade_phase{scope="main", name="pg1", phase="switching"}', values: _x25 1 stale}
+      - {series: 'pgherd_upgrade_phase{scope="main", name="pg1", phase="finishing"}', values: _x26 1x59 stale}
+      - {series: 'pgherd_upgrade_phase{scope="main", name="pg1", phase="unconfirmed"}', values: _x86 1x1414}
+      - {series: 'patroni_is_paused{scope="main", name="pg1"}', values: 0x1500}
+      - {series: 'patroni_postgres_running{scope="main", name="pg1"}', values: 1x5 0x19 1x1475}
+      - {series: 'pgherd_upgrade_planned_stop{scope="main", name="pg1"}', values: 0x5 1x19 0x1475}
+      - {series: 'patroni_is_paused{scope="main", name="pg2"}', values: 0x1500}
+      - {series: 'patroni_postgres_running{scope="main", name="pg2"}', values: 1x5 0x19 1x1475}
+      - {series: 'pgherd_upgrade_planned_stop{scope="main", name="pg2"}', values: 0x5 1x19 0x1475}
+      - {series: 'patroni_replica{scope="main", name="pg2"}', values: 1x1500}
+      - {series: 'patroni_postgres_streaming{scope="main", name="pg2"}', values: 1x5 0x19 1x1475}
+      - {series: 'patroni_is_paused{scope="main", name="pg3"}', values: 0x1500}
+      - {series: 'patroni_postgres_running{scope="main", name="pg3"}', values: 1x5 0x1495}
+      - {series: 'pgherd_upgrade_planned_stop{scope="main", name="pg3"}', values: 0x5 1x1495}
+      - {series: 'patroni_replica{scope="main", name="pg3"}', values: 1x1500}
+      - {series: 'patroni_postgres_streaming{scope="main", name="pg3"}', values: 1x5 0x1495}
+      - {series: 'patroni_postgres_timeline{scope="main", name="pg1"}', values: 6x5 0x19 1x1475}
+      - {series: 'patroni_xlog_location{scope="main", name="pg1"}', values: 3000000000x5 0x19 23000000000x1475}
+      - {series: 'patroni_xlog_replayed_location{scope="main", name="pg2"}', values: 3000000000x5 0x19 23000000000x1475}
+      - {series: 'patroni_xlog_replayed_location{scope="main", name="pg3"}', values: 3000000000x5 0x1495}
+      - {series: 'pgherd_upgrade_errors{scope="main", name="pg1"}', values: 0x1500}
+      - {series: 'pgherd_upgrade_kept_slot{scope="main", name="pg1", slot="pg3"}', values: _x6 1x1494}
+      - {series: 'pgherd_slot_retained_bytes{scope="main", name="pg1", slot="pg3", type="physical"}', values: 0x25 20000000000x1475}
+      - {series: 'pgherd_disk_free_bytes{scope="main", name="pg1", disk="data"}', values: 90000000000x1500}
+    promql_expr_test:
+      - {expr: 'max_over_time(ALERTS{alertstate="firing"}[23h])', eval_time: 23h, exp_samples: []}
+      - expr: 'count by (alertname, severity) (max_over_time(ALERTS{alertstate="firing"}[25h]))'
+        eval_time: 25h
+        exp_samples:
+          - {labels: '{alertname="PgherdUpgradeUnfinished", severity="info"}', value: 1}
+
+  - name: each failure during an upgrade has its alert
+    interval: 1m
+    input_series:
+      - {series: 'pgherd_upgrade_phase{scope="no-start", name="pg1", phase="switching"}', values: 1x40}
+      - {series: 'pgherd_upgrade_phase{scope="hung", name="pg1", phase="converting"}', values: 1x40}
+      - {series: 'pgherd_upgrade_phase{scope="script", name="pg1", phase="finishing"}', values: 1x40}
+      - {series: 'pgherd_upgrade_errors{scope="script", name="pg1"}', values: 1x40}
+      # pg2 has crashed while pg3 is kept
+      - {series: 'patroni_is_paused{scope="crash", name="pg2"}', values: 0x40}
+      - {series: 'patroni_postgres_running{scope="crash", name="pg2"}', values: 0x40}
+      - {series: 'pgherd_upgrade_planned_stop{scope="crash", name="pg2"}', values: 0x40}
+      - {series: 'patroni_is_paused{scope="crash", name="pg3"}', values: 0x40}
+      - {series: 'patroni_postgres_running{scope="crash", name="pg3"}', values: 0x40}
+      - {series: 'pgherd_upgrade_planned_stop{scope="crash", name="pg3"}', values: 1x40}
+      # the kept standby's slot is filling the disk
+      - {series: 'pgherd_upgrade_kept_slot{scope="disk", name="pg1", slot="pg3"}', values: 1x40}
+      - {series: 'pgherd_slot_retained_bytes{scope="disk", name="pg1", slot="pg3", type="physical"}', values: 5000000000x40}
+      - {series: 'pgherd_disk_free_bytes{scope="disk", name="pg1", disk="data"}', values: 4000000000x40}
+      # another slot is inactive
+      - {series: 'pgherd_upgrade_kept_slot{scope="cdc", name="pg1", slot="pg3"}', values: 1x40}
+      - {series: 'pgherd_slot_retained_bytes{scope="cdc", name="pg1", slot="cdc", type="logical"}', values: 20000000000x40}
+    promql_expr_test:
+      - expr: 'count by (alertname, scope) (ALERTS{alertstate="firing"})'
+        eval_time: 6m
+        exp_samples:
+          - {labels: '{alertname="PgherdUpgradeBlocksWrites", scope="no-start"}', value: 1}
+          - {labels: '{alertname="PgherdUpgradeFailing", scope="script"}', value: 1}
+          - {labels: '{alertname="PostgresDown", scope="crash"}', value: 1}
+          - {labels: '{alertname="PostgresSlotRetainsWal", scope="disk"}', value: 1}
+          - {labels: '{alertname="PostgresSlotRetainsWal", scope="cdc"}', value: 1}
+      - expr: 'count by (scope) (ALERTS{alertstate="firing", alertname="PgherdUpgradeBlocksWrites", phase="converting"})'
+        eval_time: 31m
+        exp_samples:
+          - {labels: '{scope="hung"}', value: 1}

@@ -77,11 +77,11 @@ def test_single_node_beside_the_services_of_debian(reader: Reader) -> None:
     await_output(reader, "pg1", f"{PGHERD} list -f tsv", "10.0.0.1:5433\tLeader\trunning")
 
 
-def test_major_upgrade(reader: Reader) -> None:
+def test_manual_major_upgrade(reader: Reader) -> None:
     """The installed version stands in for both the old and the new one."""
     _, pause, stop, upgrade, configure, start, analyze = (
         re.sub(r"/usr/lib/postgresql/\d+/bin", str(postgres_bin_dir()), script)
-        for script in pages.scripts("docs/operate/upgrades.md", "## PostgreSQL major version upgrade")
+        for script in pages.scripts("docs/operate/manual-major-upgrade.md", "## Running pg_upgrade")
     )
     reader.follow(QUICKSTART, before="## Performing a switchover")
     reader.run("pg1", sql("CREATE TABLE kept AS SELECT 'before the upgrade'"))
