@@ -115,6 +115,24 @@ def test_cascading_standby_is_nested_below_its_upstream(cluster, page):
     page.wait("the leader as the upstream", lambda: page.card(other).get("upstream") == leader.name)
 
 
+def test_upgrade_banner(cluster, page):
+    """The kept standby is no member, so no server is stopped."""
+    leader = cluster.wait_healthy()
+
+    def publish(phase):
+        upgrade = {"phase": phase, "from": 15, "to": 18, "leader": leader.name, "kept": "<b>old</b>"}
+        cluster.etcd.put(cluster.key_path("operation"), json.dumps({"id": 1, "upgrade": upgrade}))
+
+    publish("unconfirmed")
+    page.wait("the phase", lambda: "upgrade to PostgreSQL 18: unconfirmed; <b>old</b> stays" in page.text("#operation-text"))
+    expected = [f"{leader.name}: waiting", "<b>old</b> (kept on the old version): no report"]
+    page.wait("the members as text", lambda: page.values("#operation-members li", "e.innerText") == expected)
+    page.wait("the event", lambda: "18: unconfirmed" in page.text("#log li[data-type='pgherd.upgrade.phase'] summary"))
+    page.screenshot("upgrade")
+    publish("done")
+    page.wait("the banner disappears", lambda: not page.element("operation").is_displayed())
+
+
 def test_failover_is_shown_live(cluster, page):
     page.driver.execute_script("window.notReloaded = true")
     old = cluster.wait_healthy()
