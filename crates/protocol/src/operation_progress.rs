@@ -2,8 +2,7 @@
 //! the commands all use these functions, so that they agree on what is planned and what is a failure.
 
 use pgherd_types::{
-    Cluster, MemberName, MemberProgress, Plan, RestartPhase, ServerPhase, Stage, Upgrade,
-    UpgradePhase,
+    Cluster, MemberName, MemberProgress, Plan, RestartPhase, ServerPhase, Upgrade, UpgradePhase,
 };
 
 /// The upgrade, unless it has ended.
@@ -57,12 +56,13 @@ pub fn is_planned_stop(cluster: &Cluster, member: &MemberName) -> bool {
         let mut failures = [Crashed, StartFailed, StopFailed].into_iter();
         failures.any(|phase| phase.as_str() == it.doc.state)
     });
-    let links_late = upgrade.phase == UpgradePhase::Finishing
+    let doc = cluster.members.get(member).map(|it| &it.doc);
+    let is_late = upgrade.phase == UpgradePhase::Finishing
         && upgrade.standbys.contains(member)
-        && report(cluster, member)
-            .is_some_and(|it| (Stage::Checked..Stage::Switched).contains(&it.stage));
+        && report(cluster, member).is_some()
+        && doc.is_some_and(|it| it.replication_state.is_none());
     let is_affected =
-        pausing_upgrade(cluster).is_some() || upgrade.kept.as_ref() == Some(member) || links_late;
+        pausing_upgrade(cluster).is_some() || upgrade.kept.as_ref() == Some(member) || is_late;
     is_affected && !has_failed && upgrade_errors(cluster, member).is_empty()
 }
 
