@@ -157,7 +157,7 @@ fn reload_cases() -> Vec<(&'static str, Value)> {
                 "callbacks.on_start": "other", "callbacks.on_stop": "other",
                 "callbacks.on_restart": "other", "callbacks.on_reload": "other",
                 "callbacks.on_role_change": "other", "callback_timeout": 7, "pre_promote": "other",
-                "before_stop": "other",
+                "before_stop": "other", "after_upgrade": "other",
             }),
         ),
     ]
