@@ -2,6 +2,7 @@
 //! simulator's model. To test a new adapter, implement [`Store`] and [`Server`] for its DCS and add
 //! a module at the end of this file.
 
+mod cluster_operation;
 pub mod consul_store;
 pub mod early_failover;
 pub mod etcd_store;
@@ -137,11 +138,13 @@ macro_rules! store_suite {
             keys::a_timeline_is_reserved_once,
             keys::config_is_repaired_but_never_overwritten,
             keys::operator_writes_are_conditional_on_the_revision,
+            cluster_operation::the_operation_key_is_replaced_by_compare_and_swap,
         }
         transaction_cases! { [$($attribute)*] $start =>
             early_failover::a_voter_takes_both_keys_while_the_old_lease_is_valid,
             early_failover::any_change_rejects_the_takeover,
             early_failover::rewriting_the_sync_key_changes_only_its_revision,
+            cluster_operation::a_system_change_needs_the_lock_and_an_unchanged_operation,
         }
     };
 }

@@ -251,6 +251,7 @@ impl Dcs for ModelClient {
                 DcsWrite::AdoptInitialize(_)
                 | DcsWrite::ReplaceConfig { .. }
                 | DcsWrite::SetFailover { .. }
+                | DcsWrite::Operation(_)
                 | DcsWrite::ClearFailover { .. } => {}
                 _ if lease.is_none() => return Err(DcsError::LeaseExpired),
                 _ => {}
