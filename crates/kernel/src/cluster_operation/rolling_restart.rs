@@ -14,6 +14,9 @@ use pgherd_types::{
 
 /// The time for the shutdown and for catching up, in addition to the start timeout.
 const STEP_ALLOWANCE: Duration = Duration::from_secs(300);
+/// How long a refused switchover is repeated, in addition to `loop_wait`.
+const SWITCHOVER_RETRY_PERIOD: Duration = Duration::from_secs(5);
+const SWITCHOVER_RETRY_INTERVAL: Duration = Duration::from_secs(1);
 
 /// The rolling restart, if it is this member's turn.
 pub(crate) fn own_step(view: &View) -> Option<(&RollingRestart, &RestartStep)> {
@@ -163,7 +166,7 @@ pub(super) fn advance(
             waited.as_secs()
         )
     } else {
-        match switch_over(view, cluster) {
+        match switch_over(view, cluster, now) {
             Ok(request) => return request,
             Err(cause) => cause,
         }
@@ -177,7 +180,7 @@ pub(super) fn advance(
 }
 
 /// On its own turn, the leader requests an ordinary switchover, which restarts it as a standby.
-fn switch_over(view: &View, cluster: &Cluster) -> Result<Option<DcsWrite>, String> {
+fn switch_over(view: &View, cluster: &Cluster, now: Instant) -> Result<Option<DcsWrite>, String> {
     let wanted = own_step(view).filter(|(_, step)| step.switches_over);
     let Some((own, _)) = wanted.and(old_server(view)) else {
         return Ok(None);
@@ -186,15 +189,18 @@ fn switch_over(view: &View, cluster: &Cluster) -> Result<Option<DcsWrite>, Strin
         let was_refused = view.cluster.when() > Some(requested_at)
             && cluster.manual().is_none()
             && view.operation.is_none();
-        let cause = view
-            .operator
-            .refused()
-            .map_or("the request was canceled", |it| &it.cause);
-        return if was_refused {
-            Err(format!("the switchover failed: {cause}"))
-        } else {
-            Ok(None)
-        };
+        // A standby that has just become synchronous is no candidate until it has read the `sync` key.
+        let retries_until =
+            view.cluster_operation.since() + view.settings.loop_wait + SWITCHOVER_RETRY_PERIOD;
+        match view.operator.refused() {
+            _ if !was_refused => return Ok(None),
+            None => return Err("the switchover failed: the request was canceled".to_owned()),
+            Some(refused) if requested_at >= retries_until => {
+                return Err(format!("the switchover failed: {}", refused.cause));
+            }
+            Some(_) if now < requested_at + SWITCHOVER_RETRY_INTERVAL => return Ok(None),
+            Some(_) => {}
+        }
     }
     if cluster.manual().is_some_and(|key| key.schedule.is_some()) {
         return Err("a switchover is scheduled; hint: cancel it with pgherd flush".to_owned());

@@ -348,6 +348,34 @@ fn a_standby_restarts_on_its_turn_and_the_leader_switches_over() {
 }
 
 #[test]
+fn a_refused_switchover_is_repeated_for_a_while_before_the_restart_fails() {
+    let keys_written_after_refusal_at = |seconds: u64| {
+        let seconds_ago = |now: Now, n: u64| now.mono.minus(core::time::Duration::from_secs(n));
+        let case = restarting(primary(), "a");
+        let (operation, began) = (
+            case.cluster.operation.clone(),
+            seconds_ago(case.now, seconds + 2),
+        );
+        let (mut view, now) = case
+            .with_view(|v| {
+                v.cluster_operation
+                    .operation_read(operation.as_ref(), began)
+            })
+            .build();
+        let own = view.cluster_operation.restart.as_mut().unwrap();
+        own.switchover_at = Some(seconds_ago(now, 2));
+        view.operator.refuse(RefusedRequest {
+            mod_revision: Revision::new(5),
+            cause: "no healthy members found".into(),
+        });
+        let writes = decide(&view, now).upkeep.writes;
+        ["failover", "operation"].map(|key| writes.iter().any(|it| it.key() == key))
+    };
+    assert_eq!(keys_written_after_refusal_at(0), [true, false]);
+    assert_eq!(keys_written_after_refusal_at(20), [false, true]);
+}
+
+#[test]
 fn the_leader_advances_after_an_acknowledgement_and_stops_at_a_failure() {
     let next = |stage, errors| match operation_write(
         reporting(restarting(primary(), "b"), "b", stage, errors)

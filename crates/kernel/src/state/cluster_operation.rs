@@ -34,7 +34,7 @@ pub struct OwnRestart {
     /// No restart is pending, and the operation is limited to members with one.
     pub is_skipped: bool,
     pub has_begun: bool,
-    /// When the DCS accepted this leader's request for a switchover.
+    /// When the DCS accepted this leader's last request for a switchover.
     pub switchover_at: Option<Instant>,
     pub error: Option<String>,
 }

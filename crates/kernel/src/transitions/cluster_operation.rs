@@ -61,7 +61,7 @@ impl View {
 
     pub(super) fn switchover_requested(&mut self, now: Instant) {
         if let Some(own) = &mut self.cluster_operation.restart {
-            own.switchover_at.get_or_insert(now);
+            own.switchover_at = Some(now);
         }
     }
 

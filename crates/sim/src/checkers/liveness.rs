@@ -91,10 +91,11 @@ impl World {
             ));
         }
         for n in 0..self.nodes.len() {
-            if self.has_diverged(n, leader) && self.stays_diverged(n) {
+            let is_comparable = self.held(n).is_some();
+            if is_comparable && self.has_diverged(n, leader) && self.stays_diverged(n) {
                 self.trace.count("happened:diverged permanently");
             }
-            if self.has_unknown_timeline(n, leader) {
+            if is_comparable && self.has_unknown_timeline(n, leader) {
                 self.trace.count("happened:unknown timeline kept");
             }
             if let Some(what) = self.recovery_problem(n, leader) {
