@@ -234,11 +234,11 @@ fn the_kept_standby_runs_for_leader_only_to_revert() {
 #[test]
 fn a_member_that_missed_the_upgrade_is_reinitialized_unless_maintenance_mode_is_on() {
     let missed = || upgrading(replica(), "b", UpgradePhase::Done, |_| {}).stopped();
-    let reinitializes = |case| check(case, "Hold", "Upgrading").update.is_some();
-    assert!(reinitializes(missed()));
-    assert!(!reinitializes(
-        missed().with_view(|v| v.settings.pause = true)
-    ));
+    let (mut view, now) = missed().build();
+    view.dispatched(&decide(&view, now), now);
+    assert_eq!(name_of(&decide(&view, now).role), "Start Clone");
+    let paused = missed().with_view(|v| v.settings.pause = true);
+    assert!(check(paused, "Hold", "Upgrading").update.is_none());
 }
 
 /// The steps of a rolling restart while these parameters are pending on the leader `b`.
