@@ -34,7 +34,7 @@ pub(super) struct Snapshot {
     /// When the keys of a leader without a session disappear from `keys`.
     pub next_expiry: Option<Instant>,
     /// The heartbeat key is invalid or superseded. An expired heartbeat is not obsolete: a member
-    /// whose timer is still running would mistake its deletion for an early loss of the lock.
+    /// whose timer is still running would treat its deletion as an early loss of the lock.
     pub heartbeat_is_obsolete: bool,
 }
 
