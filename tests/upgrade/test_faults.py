@@ -6,6 +6,7 @@ from collections.abc import Iterator
 
 import pytest
 
+from harness.clients import Writers
 from harness.processes import signal_all
 from harness.wait import wait_until
 
@@ -64,13 +65,13 @@ def test_abort(cluster: UpgradeCluster, phase: str) -> None:
     cluster.wait_for_cleanup()
 
 
-CRASHES = [
-    *((victim, phase) for victim in ("agent", "primary", "replica") for phase in BEFORE_COMMIT),
-    *((victim, phase) for phase in AFTER_COMMIT for victim in ("agent", "primary", "replica")),
-]
+# Before the commit, a crash ends the upgrade, with two exceptions. An agent that is restarted before
+# anything has stopped repeats its check, and a standby that has linked is no longer needed.
+HARMLESS_CRASHES = {("agent", "checking"), ("replica", "linking")}
 
 
-@pytest.mark.parametrize(("victim", "phase"), CRASHES)
+@pytest.mark.parametrize("phase", BEFORE_COMMIT + AFTER_COMMIT)
+@pytest.mark.parametrize("victim", ["agent", "primary", "replica"])
 def test_crash(cluster: UpgradeCluster, victim: str, phase: str) -> None:
     """The leader's agent is restarted at once, as by systemd. A node stays down until writes have resumed."""
     with cluster.writers() as writers:
@@ -83,16 +84,28 @@ def test_crash(cluster: UpgradeCluster, victim: str, phase: str) -> None:
         cluster.wait_for_phase("aborted", "finishing", "unconfirmed")
         cluster.wait_for_writes(writers)
         cluster.start()
-
-        outcome = cluster.wait_for_phase("aborted", "unconfirmed")
-        if phase in AFTER_COMMIT:
-            assert outcome == "unconfirmed"
-        # An agent that is restarted before anything has stopped repeats its check, and continues.
-        elif victim != "replica" and (victim, phase) != ("agent", "checking"):
-            assert outcome == "aborted"
-        if outcome == "unconfirmed":
-            cluster.run("upgrade", "--confirm", "--force")
-        cluster.wait_settled(OLD if outcome == "aborted" else NEW)
-        cluster.wait_for_writes(writers)
-        cluster.assert_same_data(writers)
+        assert_outcome(cluster, writers, is_upgraded=phase in AFTER_COMMIT or (victim, phase) in HARMLESS_CRASHES)
     cluster.wait_for_cleanup()
+
+
+@pytest.mark.parametrize("phase", ["linking", "switching"])
+def test_frozen_primary(cluster: UpgradeCluster, phase: str) -> None:
+    """The machine closes no connection, and returns after the failover with its old state."""
+    with cluster.writers() as writers:
+        with held_in(cluster, phase) as (primary, _):
+            signal_all(primary.pids(), signal.SIGSTOP)
+        try:
+            wait_until("another member is the primary", lambda: any(node.rest.healthy("/primary") for node in cluster.others(primary)), 90)
+        finally:
+            primary.thaw()
+        assert_outcome(cluster, writers, is_upgraded=phase in AFTER_COMMIT)
+    cluster.wait_for_cleanup()
+
+
+def assert_outcome(cluster: UpgradeCluster, writers: Writers, is_upgraded: bool) -> None:
+    assert cluster.wait_for_phase("aborted", "unconfirmed") == ("unconfirmed" if is_upgraded else "aborted")
+    if is_upgraded:
+        cluster.run("upgrade", "--confirm", "--force")
+    cluster.wait_settled(NEW if is_upgraded else OLD)
+    cluster.wait_for_writes(writers)
+    cluster.assert_same_data(writers)
