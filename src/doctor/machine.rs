@@ -62,7 +62,7 @@ fn version(node: &Node) -> Option<Problem> {
     );
     Some(Problem::new(
         message,
-        "install the version of the data directory, and correct postgresql.bin_dir or postgresql.bin_dir_template",
+        "correct postgresql.bin_dir or bin_dir_template; changing the major version requires `pgherd upgrade` or pg_upgrade",
     ))
 }
 
