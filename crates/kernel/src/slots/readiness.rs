@@ -2,12 +2,14 @@
 
 use alloc::collections::BTreeSet;
 use alloc::{borrow::ToOwned, string::String};
-use pgherd_types::{Instant, LeaderSlots, MemberName, SeenSlot, Xid};
+use pgherd_types::{Instant, LeaderSlots, MemberName, SeenSlot, Timeline, Xid};
 
-/// Valid for one leader and one run of the local postmaster.
+/// Valid for one promotion of one leader, and one run of the local postmaster.
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
 pub struct Readiness {
     leader: Option<MemberName>,
+    /// The timeline on which that leader was last known to be the primary.
+    timeline: Option<Timeline>,
     server: String,
     /// H in the safety argument in `ready`.
     kept_since: Option<Xid>,
@@ -34,7 +36,19 @@ impl Readiness {
     pub(crate) fn set_leader(&mut self, leader: &MemberName) {
         if self.leader.as_ref() != Some(leader) {
             self.forget();
-            self.leader = Some(leader.clone());
+            (self.leader, self.timeline) = (Some(leader.clone()), None);
+        }
+    }
+
+    /// Resets the state when the same leader has been promoted again. While it was a standby, it may
+    /// have dropped the physical slot that retained catalog rows for this node.
+    pub(crate) fn set_primary_timeline(&mut self, timeline: Timeline) {
+        if self
+            .timeline
+            .replace(timeline)
+            .is_some_and(|it| it != timeline)
+        {
+            self.forget();
         }
     }
 

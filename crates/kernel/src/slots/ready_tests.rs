@@ -213,6 +213,23 @@ fn a_cascading_standby_checks_the_topmost_slot() {
 }
 
 #[test]
+fn another_promotion_of_the_same_leader_resets_slot_safety() {
+    let (mut view, _) = case(replica(), vec![slot(5)]).build();
+    let is_safe_after = |view: &mut View, timeline: Option<u32>| {
+        let mut cluster = view.cluster.get().unwrap().as_ref().clone();
+        let leader = &mut cluster.members.get_mut(&"b".into()).unwrap().doc;
+        leader.timeline = timeline.map(pgherd_types::Timeline);
+        let (cluster, read_at) = (Arc::new(cluster), at(5).mono);
+        view.apply(Observation::Cluster { cluster, read_at }, at(5));
+        cause(view, at(5)).is_none()
+    };
+    leader_reports(&mut view, at(0), Some(Some(5)), 5);
+    assert!(is_safe_after(&mut view, Some(1)));
+    assert!(is_safe_after(&mut view, None));
+    assert!(!is_safe_after(&mut view, Some(2)));
+}
+
+#[test]
 fn a_leader_change_or_restart_resets_slot_safety() {
     let ready = || {
         let (mut view, _) = case(replica(), vec![slot(5)]).build();

@@ -9,7 +9,8 @@ use alloc::collections::BTreeMap;
 use alloc::string::String;
 use alloc::sync::Arc;
 use pgherd_types::{
-    Cluster, DcsError, DcsWrite, Instant, LeaderKey, ServerPhase, Settings, SyncName, SyncWrite,
+    Cluster, DcsError, DcsWrite, Instant, LeaderKey, Role, ServerPhase, Settings, SyncName,
+    SyncWrite,
 };
 
 impl View {
@@ -41,6 +42,12 @@ impl View {
             .filter(|leader| leader.name != self.me.name)
         {
             self.slots.readiness.set_leader(&leader.name);
+            let published = cluster
+                .leader_member()
+                .map(|it| (it.doc.role, it.doc.timeline));
+            if let Some((Some(Role::Primary), Some(timeline))) = published {
+                self.slots.readiness.set_primary_timeline(timeline);
+            }
         }
         if upstream_is_cloned(self, &cluster) {
             self.slots.readiness.forget();
