@@ -1,5 +1,4 @@
-//! HAProxy in front of a cluster, using the sample configuration with only addresses and ports
-//! changed.
+//! HAProxy in front of a cluster, using the sample configuration with local addresses and ports.
 
 use crate::support::*;
 use pgherd_testkit::node::command;
@@ -108,6 +107,9 @@ fn rendered(cluster: &Cluster, binds: &[(u16, u16); 3]) -> String {
         assert_eq!(text.matches(from).count(), times, "{from} in {SAMPLE}");
         text = text.replace(from, to);
     };
+    // With one thread, the statistics page cannot show a new primary before HAProxy has closed the
+    // existing sessions.
+    replace("\nglobal\n", "\nglobal\n    nbthread 1\n", 1);
     for (sample, port) in binds {
         replace(
             &format!("bind *:{sample}\n"),
@@ -126,6 +128,11 @@ fn rendered(cluster: &Cluster, binds: &[(u16, u16); 3]) -> String {
             &line(&format!("10.0.0.{number}:5432"), 8008),
             &line(&format!("127.0.0.1:{}", node.pg_port), node.rest_port),
             2,
+        );
+        replace(
+            &format!("10.0.0.{number}:5432 track"),
+            &format!("127.0.0.1:{} track", node.pg_port),
+            1,
         );
     }
     text
