@@ -6,51 +6,70 @@ import signal
 from collections.abc import Iterator
 from pathlib import Path
 
-from bench.outage.poolers import PGBOUNCER_CONSOLE, start_poolers
+from bench.outage.setups import PRODUCTION, Setup
 from harness.clients import create_ledger
-from harness.config import Config
+from harness.config import PASSWORD, Config
 from harness.disks import Disk
-from harness.network import Network
-from harness.network_cluster import NetworkCluster
+from harness.network import SUBNET, Network
+from harness.network_cluster import NetworkCluster, VirtualIpNode
 from harness.node import Node
 from harness.paths import make_scratch_dir, save_logs
-from harness.processes import kill_all
+from harness.poolers import HAPROXY_PORT, PGBOUNCER_CONSOLE, running_haproxy, start_pgbouncer
+from harness.processes import Process, chown_to_postgres
 from harness.products import PGHERD, Product
 from harness.wait import wait_until
 
-# The defaults of both products, except for `synchronous_mode` and `use_pg_rewind`.
-DYNAMIC = {"ttl": 30, "loop_wait": 10, "retry_timeout": 10, "synchronous_mode": True, "postgresql": {"use_pg_rewind": True}}
 CLIENT_HOST = "client"
+VIRTUAL_IP = f"{SUBNET}.200"
+# Not a superuser, so that it is treated like any application.
+APPLICATION_USER = "app"
 DISK_BYTES = 2 << 30
 RECOVERY_TIMEOUT_S = 180
 
 
 class OutageCluster(NetworkCluster):
-    def __init__(self, home: Path, product: Product, network: Network) -> None:
-        super().__init__(home, [product] * 3, DYNAMIC, network, etcd_members=3)
+    """HAProxy runs on the client host, and PgBouncer on every node."""
+
+    node_type = VirtualIpNode
+
+    def __init__(self, home: Path, product: Product, setup: Setup, network: Network) -> None:
+        super().__init__(home, [product] * 3, setup.dynamic, network, etcd_members=3)
         self.product = product.name
         self.client_host = self.add_host(CLIENT_HOST, 50)
         self.disks: dict[Node, Disk] = {}
+        self._pgbouncers: dict[Node, Process] = {}
+        # Patroni cannot redirect PgBouncer.
+        through_haproxy = f"[databases]\npostgres = host={self.client_host.address} port={HAPROXY_PORT}\n"
+        for node in self.nodes:
+            (node.home / "databases.ini").write_text("" if self.product == PGHERD else through_haproxy)
+            chown_to_postgres(node.home / "databases.ini")
 
     def node_config(self, node: Node) -> Config:
         config = super().node_config(node)
-        # Benchmarks use PostgreSQL's default.
+        # The setup or PostgreSQL's default applies.
         del config["postgresql"]["parameters"]["shared_buffers"]
-        # Patroni has no PgBouncer integration.
         if self.product == PGHERD:
-            config["pgbouncer"] = {"poolers": [f"host={self.client_host.address} {PGBOUNCER_CONSOLE}"], "databases": {"postgres": "postgres"}}
+            config["pgbouncer"] = {"poolers": [PGBOUNCER_CONSOLE], "databases": {"postgres": "postgres"}, "databases_file": node.home / "databases.ini"}
+            config["virtual_ip"] = {"address": f"{VIRTUAL_IP}/24", "interface": "eth0"}
+            config["postgresql"]["listen"] = f"*:{node.port}"
         return config
 
-    def wait_recovered(self) -> Node:
-        """Waits for a healthy cluster with a synchronous standby.
+    def start(self) -> None:
+        for node in self.nodes:
+            if node not in self._pgbouncers or self._pgbouncers[node].poll() is not None:
+                self._pgbouncers[node] = start_pgbouncer(node, {APPLICATION_USER: PASSWORD})
+        super().start()
 
-        Like systemd, it restarts agents that have exited.
+    def wait_recovered(self) -> Node:
+        """Waits for a healthy cluster, with a synchronous standby if one is configured.
+
+        Like systemd, it restarts agents and poolers that have exited.
         """
 
         def recovered() -> Node:
             self.start()
             assert self.etcd.serves(), "an etcd member is unavailable"
-            assert self.synchronous_standbys(), "there is no synchronous standby"
+            assert self.synchronous_standbys() or not self.dynamic["synchronous_mode"], "there is no synchronous standby"
             return self.assert_healthy()
 
         return wait_until(f"recovery of the {self.product} cluster", recovered, RECOVERY_TIMEOUT_S)
@@ -63,22 +82,24 @@ class OutageCluster(NetworkCluster):
                 disk.thaw()
             super().stop()
         finally:
-            kill_all(lambda: self.network.pids(CLIENT_HOST))
             signal.signal(signal.SIGINT, handler)
 
 
 @contextlib.contextmanager
-def running_cluster(product: Product, logs: Path) -> Iterator[OutageCluster]:
+def running_cluster(product: Product, setup: Setup, logs: Path) -> Iterator[OutageCluster]:
     """Yields a new cluster. Afterwards, only its logs remain."""
     home = make_scratch_dir("outage")
     with contextlib.ExitStack() as stack:
         stack.callback(shutil.rmtree, home)
         stack.callback(save_logs, home, logs)
-        cluster = OutageCluster(home, product, stack.enter_context(Network()))
-        for node in cluster.nodes:
+        cluster = OutageCluster(home, product, setup, stack.enter_context(Network()))
+        # No disk fails at production size, and a loop device would cache every page twice.
+        for node in [] if setup is PRODUCTION else cluster.nodes:
             disk = cluster.disks[node] = stack.enter_context(Disk(node.home / "disk", DISK_BYTES))
             node.data_dir = disk.path / "data"
         stack.enter_context(cluster)
-        start_poolers(home / "poolers", cluster.client_host, cluster.nodes)
-        create_ledger(cluster.wait_recovered().conninfo())
+        stack.enter_context(running_haproxy(home, cluster.client_host, cluster.nodes))
+        primary = cluster.wait_recovered()
+        create_ledger(primary.conninfo())
+        primary.query(f"CREATE USER {APPLICATION_USER} PASSWORD '{PASSWORD}' IN ROLE pg_read_all_stats; GRANT INSERT ON ledger TO {APPLICATION_USER}")
         yield cluster

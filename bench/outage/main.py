@@ -1,20 +1,21 @@
 """Downtime, client errors and data loss under each kind of outage, for pgherd and Patroni."""
 
+import argparse
 import json
 import os
-import subprocess
 import sys
-from collections.abc import Sequence
+import traceback
 from pathlib import Path
 
-import psycopg
-
 from bench import report
-from bench.cli import installed_products, log, make_parser, subset_of
+from bench.cli import installed_products, log, make_parser, positive_int, subset_of
 from bench.outage import page
+from bench.outage.backlog import DEFAULT_ROWS
 from bench.outage.cluster import running_cluster
-from bench.outage.measure import MAX_OUTAGE_S, Record, measure
+from bench.outage.measure import Record, measure
 from bench.outage.outages import OUTAGES, Outage
+from bench.outage.schedule import Batch, Trial, run_all
+from bench.outage.setups import PRODUCTION
 from harness.paths import TARGET
 from harness.products import PGHERD, Product, patroni_version, pgherd_version
 
@@ -23,26 +24,32 @@ LEASE_AGES = (0.5, 0.2, 0.8)
 
 
 class RawValues:
-    """A JSON Lines file with a header that describes the set-up, and one record per outage."""
+    """A JSON Lines file with a header that describes the set-up, and one record per trial.
 
-    def __init__(self, path: Path, header: Record, resume: bool) -> None:
-        self.path, self.header = path, header
-        self.records: list[Record] = []
-        if resume and path.exists():
-            saved_header, *self.records = map(json.loads, path.read_text().splitlines())
-            header["settings"] = saved_header["settings"]
-            if saved_header != header:
-                sys.exit(f"bench: cannot resume: {path} was measured with {saved_header}, but this run has {header}")
-        else:
-            path.unlink(missing_ok=True)
-        path.parent.mkdir(parents=True, exist_ok=True)
+    Several processes append to it.
+    """
 
-    def contains(self, product: Product, outage: Outage, number: int) -> bool:
-        return any((record["product"], record["outage"], record["round"]) == (product.name, outage.name, number) for record in self.records)
+    def __init__(self, path: Path) -> None:
+        self.path = path
 
-    def add(self, record: Record) -> None:
-        self.records.append(record)
-        self.path.write_text("".join(json.dumps(line) + "\n" for line in (self.header, *self.records)))
+    def begin(self, header: Record, resume: bool) -> None:
+        if not (resume and self.path.exists()):
+            self.path.parent.mkdir(parents=True, exist_ok=True)
+            self.path.write_text(json.dumps(header) + "\n")
+        elif (saved := self.read()[0]) != header:
+            sys.exit(f"bench: cannot resume: {self.path} was measured with {saved}, but this run has {header}")
+
+    def read(self) -> tuple[Record, list[Record]]:
+        header, *records = map(json.loads, self.path.read_text().splitlines())
+        return header, records
+
+    def missing(self, trials: list[Trial]) -> list[Trial]:
+        measured = {(record["product"], record["outage"], record["round"]) for record in self.read()[1]}
+        return [trial for trial in trials if (trial.product.name, trial.outage.name, trial.round) not in measured]
+
+    def add(self, trial: Trial, record: Record) -> None:
+        with self.path.open("a") as file:
+            file.write(json.dumps({"product": trial.product.name, "outage": trial.outage.name, "round": trial.round, **record}) + "\n")
 
 
 def summary(record: Record) -> str:
@@ -51,59 +58,69 @@ def summary(record: Record) -> str:
         for route, client in record["clients"].items()
     )
     recovery = "not recovered" if record["whole_s"] is None else f"recovered after {record['whole_s']:.0f} s"
-    return (
-        f"{record['product']}, {record['outage']}: {downtimes}; lost {record['lost']}, two primaries {record['two_primaries_s']:.2f} s, "
-        f"both writable {record['two_writable_s']:.2f} s, {recovery}"
-    )
+    return f"{downtimes}; lost {record['lost']}, two primaries {record['two_primaries_s']:.2f} s, both writable {record['two_writable_s']:.2f} s, {recovery}"
 
 
-def run_round(product: Product, outages: Sequence[Outage], number: int, values: RawValues) -> list[str]:
-    """Returns the outages that could not be measured.
-
-    A cluster that does not recover is replaced for the remaining outages.
-    """
-    pending = [outage for outage in outages if not values.contains(product, outage, number)]
-    failures = []
+def run_batch(batch: Batch, values: RawValues, rows: int) -> None:
+    """After an error, or if the cluster does not recover, the remaining trials get a new cluster."""
+    pending = list(batch)
     while pending:
-        with running_cluster(product, logs=values.path.parent / f"{product.name.lower()}-{number}-{pending[0].name}") as cluster:
-            values.header["settings"].setdefault(product.name, cluster.json_key("config"))
-            while pending:
-                outage = pending.pop(0)
-                try:
-                    record = measure(cluster, outage, LEASE_AGES[number % len(LEASE_AGES)])
-                except (AssertionError, OSError, psycopg.Error, subprocess.SubprocessError) as error:
-                    failures.append(f"{product.name}, {outage.name}, round {number + 1}: not measured: {error}")
-                    log(failures[-1])
-                    break
-                values.add({"product": product.name, "outage": outage.name, "round": number, **record})
-                log(summary(values.records[-1]))
-                if record["whole_s"] is None:
-                    break
-    return failures
+        trial = pending.pop(0)
+        logs = values.path.parent / f"{trial.product.name.lower()}-{trial.round}-{trial.outage.name}"
+        try:
+            with running_cluster(trial.product, trial.outage.setup, logs) as cluster:
+                while True:
+                    record = measure(cluster, trial.outage, LEASE_AGES[trial.round % len(LEASE_AGES)], rows)
+                    values.add(trial, record)
+                    log(f"{trial}: {summary(record)}")
+                    if not pending or record["whole_s"] is None:
+                        break
+                    trial = pending.pop(0)
+        except Exception:
+            log(f"{trial} failed; the logs are in {logs}\n{traceback.format_exc()}")
+
+
+def parse_arguments() -> argparse.Namespace:
+    parser = make_parser(__doc__, rounds=3)
+    names = [outage.name for outage in OUTAGES]
+    parser.add_argument("--long-rounds", type=positive_int, default=1, help="rounds for Patroni, at production size, and of other rows that take long")
+    parser.add_argument("--only", type=subset_of(names), default=names, metavar="ROW,...", help=f"any of {', '.join(names)}")
+    parser.add_argument("--rows", type=positive_int, default=DEFAULT_ROWS, help="rows that are updated before an outage at production size")
+    parser.add_argument("--jobs", type=positive_int, default=4, help="clusters that wait for timeouts at the same time")
+    parser.add_argument("--values", type=Path, default=TARGET / "outage/values.jsonl", help="file for the raw values; logs are saved next to it")
+    parser.add_argument("--resume", "--go-on", action="store_true", help="measure only what that file does not contain yet")
+    parser.add_argument("--render", action="store_true", help="measure nothing, and print the table for that file")
+    return parser.parse_args()
+
+
+def measure_all(arguments: argparse.Namespace, values: RawValues) -> list[Trial]:
+    """Returns the trials that could not be measured."""
+    if os.geteuid() != 0:
+        sys.exit("bench: the outage benchmark needs root to create network namespaces and disks")
+
+    def rounds(product: Product, outage: Outage) -> int:
+        is_long = product.name != PGHERD or outage.setup is PRODUCTION or outage.is_long
+        return arguments.long_rounds if is_long else arguments.rounds
+
+    with installed_products(arguments) as products:
+        versions = {product.name: pgherd_version(arguments.pgherd) if product.name == PGHERD else patroni_version() for product in products}
+        values.begin({"versions": versions, "machine": report.machine(), "rows": arguments.rows}, arguments.resume)
+        outages = [outage for outage in OUTAGES if outage.name in arguments.only]
+        trials = [Trial(product, outage, number) for product in products for outage in outages for number in range(rounds(product, outage))]
+        run_all(values.missing(trials), lambda batch: run_batch(batch, values, arguments.rows), arguments.jobs)
+    return values.missing(trials)
 
 
 def main() -> None:
-    parser = make_parser(__doc__, rounds=3)
-    names = [outage.name for outage in OUTAGES]
-    parser.add_argument("--only", type=subset_of(names), metavar="ROW,...", help=f"any of {', '.join(names)}")
-    parser.add_argument("--values", type=Path, default=TARGET / "outage/values.jsonl", help="file for the raw values; logs are saved next to it")
-    parser.add_argument("--resume", "--go-on", action="store_true", help="measure only what that file does not contain yet")
-    arguments = parser.parse_args()
-    if os.geteuid() != 0:
-        sys.exit("bench: the outage benchmark needs root to create network namespaces and disks")
-    outages = [outage for outage in OUTAGES if outage.name in (arguments.only or names)]
-
-    failures = []
-    with installed_products(arguments) as products:
-        versions = {product.name: pgherd_version(arguments.pgherd) if product.name == PGHERD else patroni_version() for product in products}
-        values = RawValues(arguments.values, {"versions": versions, "machine": report.machine(), "limit_s": MAX_OUTAGE_S, "settings": {}}, arguments.resume)
-        for number in range(arguments.rounds):
-            for product in products:
-                log(f"round {number + 1} of {arguments.rounds}: {product.name}")
-                failures += run_round(product, outages, number, values)
-    if not values.records:
+    arguments = parse_arguments()
+    values = RawValues(arguments.values)
+    if arguments.render and not values.path.exists():
+        sys.exit(f"bench: {values.path} does not exist: name the raw values of a run with --values")
+    failed = [] if arguments.render else measure_all(arguments, values)
+    header, records = values.read()
+    if not records:
         sys.exit(f"bench: no outage could be measured; the logs are in {values.path.parent}")
-    report.publish("outage", page.render(values.header, values.records), arguments.save, failures)
+    report.publish("outage", page.render(header, records), arguments.save, [f"{trial}: not measured; --resume repeats it" for trial in failed])
 
 
 if __name__ == "__main__":

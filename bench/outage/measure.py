@@ -4,17 +4,17 @@ import time
 from typing import Any
 
 from bench.cli import log
+from bench.outage.backlog import build_backlog
 from bench.outage.cluster import OutageCluster
-from bench.outage.observers import Observers, error_episodes, longest_pause
+from bench.outage.observers import Observers, error_episodes, error_span, longest_pause
 from bench.outage.outages import Outage
+from bench.outage.setups import PRODUCTION
 from harness.clients import Writer
 from harness.wait import WaitTimeout, wait_until
 
 # A line of the file with the raw values.
 Record = dict[str, Any]
 
-# Longer than the ttl plus the time to detect a hanging disk.
-MAX_OUTAGE_S = 75
 # A client has recovered after this many commits.
 RECOVERY_COMMITS = 20
 # The measurement window after recovery, in which a second interruption can occur.
@@ -33,17 +33,22 @@ def wait_for_lease_age(cluster: OutageCluster, age: float) -> None:
     wait_until(f"{remaining} s remain of the lease", lambda: cluster.etcd.lease_remaining(cluster.key_path("leader")) == remaining, 60)
 
 
-def client_record(client: Writer, start: float, end: float, forced_repair: float | None) -> Record:
+def client_record(client: Writer, outage: Outage, start: float, end: float, forced_repair: float | None) -> Record:
     """`forced_repair` is the time of the repair if the clients had not recovered by then."""
     since, until = longest_pause(client, start, end)
+    if outage.intermittent:
+        since, until = max((since, until), error_span(client, start, end), key=lambda span: span[1] - span[0])
     until_repair = False
     if forced_repair is not None and since < forced_repair < until:
         until, until_repair = forced_repair, True
+    episodes = error_episodes(client, start)
     messages = [failure.message for failure in client.failures if failure.at > start]
     return {
         "pause_s": until - since,
+        "pause_began_s": since - start,
         "until_repair": until_repair,
-        "disturbed": error_episodes(client, start),
+        "disturbed": len(episodes),
+        "disturbed_at_s": episodes,
         "failures": len(messages),
         "errors": sorted(set(messages))[:10],
     }
@@ -54,10 +59,13 @@ def lost_commits(cluster: OutageCluster, acknowledged: set[int]) -> int:
     return len(acknowledged - {row_id for (row_id,) in rows})
 
 
-def measure(cluster: OutageCluster, outage: Outage, lease_age: float) -> Record:
+def measure(cluster: OutageCluster, outage: Outage, lease_age: float, rows: int) -> Record:
     """`lost` and `whole_s` (from repair to recovery) are None if the cluster did not recover."""
     primary = cluster.wait_recovered()
-    with Observers(cluster) as observers:
+    wal_bytes = build_backlog(cluster, primary, rows) if outage.setup is PRODUCTION else None
+    # The fault spares the node whose PgBouncer is used.
+    pooler = cluster.others(primary)[0] if outage.duration_s is None else primary
+    with Observers(cluster, pooler) as observers:
         wait_for_commits(observers)
         if outage.depends_on_lease:
             wait_for_lease_age(cluster, lease_age)
@@ -70,7 +78,7 @@ def measure(cluster: OutageCluster, outage: Outage, lease_age: float) -> Record:
 
         with outage.fault(cluster, primary):
             try:
-                wait_until("the end of the outage", clients_recovered, start + MAX_OUTAGE_S - time.monotonic())
+                wait_until("the end of the outage", clients_recovered, start + outage.limit_s - time.monotonic())
                 time.sleep(AFTER_RECOVERY_S)
                 forced_repair = None
             except WaitTimeout:
@@ -86,10 +94,11 @@ def measure(cluster: OutageCluster, outage: Outage, lease_age: float) -> Record:
             recovery_s = None
         end = time.monotonic()
     return {
-        "clients": {client.name: client_record(client, start, end, forced_repair) for client in observers.clients},
+        "clients": {client.name: client_record(client, outage, start, end, forced_repair) for client in observers.clients},
         "lost": None if recovery_s is None else lost_commits(cluster, observers.acknowledged_ids()),
         "two_primaries_s": observers.two_primaries_seconds(start),
         "two_writable_s": observers.two_writable_seconds(),
         "lasted_s": repaired - start,
         "whole_s": recovery_s,
+        "wal_bytes": wal_bytes,
     }

@@ -1,7 +1,7 @@
 """The clients that observe an outage.
 
-Three application clients reach the primary by different routes. On each node, one probe records
-when PostgreSQL is a primary, and another one when it acknowledges writes.
+Application clients reach the primary by different routes. On each node, one probe records when
+PostgreSQL responds to an application as a primary, and another one when it acknowledges writes.
 """
 
 import itertools
@@ -14,14 +14,15 @@ from typing import Self
 
 from psycopg.conninfo import make_conninfo
 
-from bench.outage.cluster import CLIENT_HOST, OutageCluster
-from bench.outage.poolers import HAPROXY_PORT, PGBOUNCER_PORT
+from bench.outage.cluster import APPLICATION_USER, CLIENT_HOST, VIRTUAL_IP, OutageCluster
 from harness.clients import INSERT_ROW, Client, Pacing, Session, Target, Writer
 from harness.config import PASSWORD
 from harness.node import Node
 from harness.paths import REPOSITORY
+from harness.poolers import HAPROXY_PORT, PGBOUNCER_PORT
+from harness.products import PGHERD
 
-ROUTES = ("direct", "PgBouncer", "HAProxy")
+ROUTES = DIRECT, PGBOUNCER, HAPROXY, VIP = ("direct", "PgBouncer", "HAProxy", "virtual IP")
 CLIENT_PACING = Pacing(after_success=0.01, after_failure=0.02)
 CLIENT_TIMEOUT_S = 10
 PROBE_INTERVAL_S = 0.02
@@ -31,11 +32,23 @@ MAX_SAMPLE_GAP_S = 0.5
 _row_ids = itertools.count(1)
 
 
-def documented_conninfo(cluster: OutageCluster) -> str:
-    """The connection string that docs/operate/clients.md recommends."""
-    match = re.search(r'psql "([^"]*target_session_attrs[^"]*)"', (REPOSITORY / "docs/operate/clients.md").read_text())
-    assert match, "docs/operate/clients.md has no psql example with target_session_attrs"
-    return make_conninfo(match[1], host=",".join(node.address for node in cluster.nodes), password=PASSWORD, dbname="postgres")
+def documented_conninfo(example_host: str, host: str) -> str:
+    """The connection string that docs/operate/clients.md recommends for `example_host`."""
+    match = re.search(rf'psql "(host={re.escape(example_host)} [^"]*)"', (REPOSITORY / "docs/operate/clients.md").read_text())
+    assert match, f"docs/operate/clients.md has no psql example with host={example_host}"
+    return make_conninfo(match[1], host=host, user=APPLICATION_USER, password=PASSWORD, dbname="postgres")
+
+
+def route_conninfos(cluster: OutageCluster, pooler: Node) -> dict[str, str]:
+    direct = documented_conninfo("pg1,pg2,pg3", ",".join(node.address for node in cluster.nodes))
+    routes = {
+        DIRECT: direct,
+        PGBOUNCER: make_conninfo(direct, host=pooler.address, port=PGBOUNCER_PORT, target_session_attrs="any"),
+        HAPROXY: make_conninfo(direct, host="127.0.0.1", port=HAPROXY_PORT, target_session_attrs="any"),
+    }
+    if cluster.product == PGHERD:
+        routes[VIP] = documented_conninfo("10.0.0.10", VIRTUAL_IP)
+    return routes
 
 
 def longest_pause(client: Writer, start: float, end: float) -> tuple[float, float]:
@@ -45,13 +58,22 @@ def longest_pause(client: Writer, start: float, end: float) -> tuple[float, floa
     return max(itertools.pairwise(moments), key=lambda pause: pause[1] - pause[0])
 
 
-def error_episodes(client: Writer, start: float) -> int:
-    """How often an error followed a commit.
+def error_span(client: Writer, start: float, end: float) -> tuple[float, float]:
+    """From the last commit before the first error to the first commit after the last one."""
+    errors = [failure.at for failure in client.failures if failure.at > start]
+    if not errors:
+        return start, start
+    times = [ack.at for ack in client.acks]
+    return max((at for at in times if at < errors[0]), default=start), min((at for at in times if at > errors[-1]), default=end)
+
+
+def error_episodes(client: Writer, start: float) -> list[float]:
+    """The seconds after `start` at which an error followed a commit.
 
     The number of further errors only reflects the retry rate.
     """
     outcomes = sorted([(ack.at, False) for ack in client.acks] + [(failure.at, True) for failure in client.failures])
-    return sum(at > start and is_error and not was_error for (_, was_error), (at, is_error) in itertools.pairwise(outcomes))
+    return [at - start for (_, was_error), (at, is_error) in itertools.pairwise(outcomes) if at > start and is_error and not was_error]
 
 
 @dataclass(frozen=True)
@@ -59,24 +81,30 @@ class Sample:
     sent_at: float
     received_at: float
     # Distinguishes a restarted primary from its predecessor.
-    postmaster_start: str
+    server_start: str
 
 
 class PrimaryProbe(Client):
-    """Samples a node's server while it is a primary.
+    """Samples a server while it responds as a primary."""
 
-    It uses the Unix socket, which no partition affects.
-    """
-
-    def __init__(self, node: Node) -> None:
-        super().__init__(Target(node.name, node.conninfo(host=str(node.home))), pacing=Pacing(after_failure=PROBE_INTERVAL_S))
+    def __init__(self, target: Target) -> None:
+        super().__init__(target, pacing=Pacing(after_failure=PROBE_INTERVAL_S))
         self.samples: list[Sample] = []
+        self._server_start = ""
+
+    def on_connect(self) -> None:
+        self._server_start = ""
 
     def step(self, session: Session, target: Target) -> float:
+        if not self._server_start:
+            # Unlike the postmaster, the checkpointer is also restarted after the crash of a backend.
+            rows = session.query("SELECT backend_start::text FROM pg_stat_activity WHERE backend_type = 'checkpointer'", timeout=math.inf)
+            self._server_start = rows[0][0] if rows else ""
+            return 0
         sent_at = time.monotonic()
-        ((is_standby, postmaster_start),) = session.query("SELECT pg_is_in_recovery(), pg_postmaster_start_time()::text", timeout=math.inf)
+        ((is_standby,),) = session.query("SELECT pg_is_in_recovery()", timeout=math.inf)
         if not is_standby and self.confirm(session):
-            self.samples.append(Sample(sent_at, time.monotonic(), postmaster_start))
+            self.samples.append(Sample(sent_at, time.monotonic(), self._server_start))
         return PROBE_INTERVAL_S
 
     def confirm(self, session: Session) -> bool:
@@ -87,7 +115,7 @@ class PrimaryProbe(Client):
         runs: list[list[Sample]] = []
         for sample in self.samples:
             last = runs[-1][-1] if runs else None
-            if last and sample.postmaster_start == last.postmaster_start and sample.received_at < last.received_at + MAX_SAMPLE_GAP_S:
+            if last and sample.server_start == last.server_start and sample.received_at < last.received_at + MAX_SAMPLE_GAP_S:
                 runs[-1].append(sample)
             else:
                 runs.append([sample])
@@ -97,8 +125,8 @@ class PrimaryProbe(Client):
 class WriteProbe(PrimaryProbe):
     """Takes a sample only if the primary also acknowledges a write."""
 
-    def __init__(self, node: Node) -> None:
-        super().__init__(node)
+    def __init__(self, target: Target) -> None:
+        super().__init__(target)
         self.row_ids: set[int] = set()
 
     def confirm(self, session: Session) -> bool:
@@ -114,16 +142,17 @@ class WriteProbe(PrimaryProbe):
 class Observers:
     """A context manager that runs all clients and probes."""
 
-    def __init__(self, cluster: OutageCluster) -> None:
-        direct = documented_conninfo(cluster)
-        pooled = [make_conninfo(direct, host="127.0.0.1", port=port, target_session_attrs="any") for port in (PGBOUNCER_PORT, HAPROXY_PORT)]
+    def __init__(self, cluster: OutageCluster, pooler: Node) -> None:
+        """`pooler` is the node whose PgBouncer is used."""
         namespace = cluster.network.namespace(CLIENT_HOST)
         self.clients = [
             Writer(Target(route, conninfo, namespace), pacing=CLIENT_PACING, timeout=CLIENT_TIMEOUT_S, ids=_row_ids)
-            for route, conninfo in zip(ROUTES, [direct, *pooled], strict=True)
+            for route, conninfo in route_conninfos(cluster, pooler).items()
         ]
-        self._primary_probes = [PrimaryProbe(node) for node in cluster.nodes]
-        self._write_probes = [WriteProbe(node) for node in cluster.nodes]
+        # No partition separates a probe from its server. Reads use TCP, as an application on the
+        # server's side of the partition does. Writes use the most privileged access.
+        self._primary_probes = [PrimaryProbe(target) for target in cluster.local_targets(user=APPLICATION_USER, tcp_user_timeout=0)]
+        self._write_probes = [WriteProbe(Target(node.name, node.conninfo(host=str(node.home)))) for node in cluster.nodes]
         self._all: list[Client] = [*self.clients, *self._primary_probes, *self._write_probes]
 
     def __enter__(self) -> Self:
@@ -142,19 +171,19 @@ class Observers:
 
     def new_primary_time(self, since: float) -> float | None:
         """When a promoted or restarted server first reported that it is a primary."""
-        samples = [(sample.received_at, (probe.name, sample.postmaster_start)) for probe in self._primary_probes for sample in list(probe.samples)]
+        samples = [(sample.received_at, (probe.name, sample.server_start)) for probe in self._primary_probes for sample in list(probe.samples)]
         known = {server for at, server in samples if at <= since}
         return min((at for at, server in samples if at > since and server not in known), default=None)
 
     def two_primaries_seconds(self, since: float) -> float:
-        """For how long two servers were out of recovery at the same time."""
+        """For how long two servers responded to applications as primaries."""
         periods = [[period for period in probe.periods() if period[1] > since] for probe in self._primary_probes]
         pairs = [pair for one, other in itertools.combinations(periods, 2) for pair in itertools.product(one, other)]
         return sum(max(0, min(one[1], other[1]) - max(one[0], other[0])) for one, other in pairs)
 
     def two_writable_seconds(self) -> float:
         """For how long an old primary acknowledged writes sent after its successor's commit."""
-        primaries = [list(run) for probe in self._write_probes for _, run in itertools.groupby(probe.samples, lambda sample: sample.postmaster_start)]
+        primaries = [list(run) for probe in self._write_probes for _, run in itertools.groupby(probe.samples, lambda sample: sample.server_start)]
         primaries.sort(key=lambda samples: samples[0].received_at)
         return sum(max(0, old[-1].sent_at - new[0].received_at) for old, new in itertools.combinations(primaries, 2))
 

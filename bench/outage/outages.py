@@ -4,13 +4,17 @@ Agents that have exited are restarted afterwards by `OutageCluster.wait_recovere
 """
 
 import contextlib
+import os
+import signal
 from collections.abc import Callable, Iterator
 from contextlib import AbstractContextManager, contextmanager
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 
 from bench.cli import log
 from bench.outage.cluster import OutageCluster
+from bench.outage.setups import ASYNCHRONOUS, PRODUCTION, SYNCHRONOUS, Setup
 from harness.node import Node
+from harness.products import PATRONI, PGHERD
 
 Fault = Callable[[OutageCluster, Node], AbstractContextManager[object]]
 Action = Callable[[OutageCluster, Node], object]
@@ -29,6 +33,15 @@ class Outage:
     # If set, the primary survives and clients must write after this many seconds. Otherwise the
     # outage lasts until a server has been promoted or restarted.
     duration_s: float | None = None
+    # The fault is repaired after this long, even if the clients have not recovered.
+    limit_s: float = 75
+    # Some commits can succeed during the outage, so it lasts from the first error to the last.
+    intermittent: bool = False
+    setup: Setup = SYNCHRONOUS
+    # The products that wait for a long timeout, which other load on the machine does not change.
+    slow_for: tuple[str, ...] = ()
+    # A round takes long with pgherd too.
+    is_long: bool = False
 
 
 def without_repair(action: Action) -> Fault:
@@ -43,7 +56,14 @@ def request(primary: Node, path: str, body: object) -> None:
 
 
 def switchover(cluster: OutageCluster, primary: Node) -> None:
-    request(primary, "/switchover", {"leader": primary.name, "candidate": cluster.synchronous_standbys()[0].name})
+    candidate = (cluster.synchronous_standbys() or cluster.others(primary))[0]
+    request(primary, "/switchover", {"leader": primary.name, "candidate": candidate.name})
+
+
+def kill_backend(_: OutageCluster, primary: Node) -> None:
+    """As the OOM killer does. The postmaster survives, and runs crash recovery."""
+    with primary.connect() as connection:
+        os.kill(connection.info.backend_pid, signal.SIGKILL)
 
 
 @contextmanager
@@ -87,20 +107,43 @@ def partition_from_replicas(cluster: OutageCluster, primary: Node) -> AbstractCo
     return cluster.network.partitioned([primary.name], [node.name for node in cluster.others(primary)])
 
 
-# Outages from which a cluster might not recover come last.
+def lease_outage(name: str, label: str, fault: Fault) -> Outage:
+    return Outage(name, label, fault, depends_on_lease=True, slow_for=(PATRONI,))
+
+
+SWITCHOVER = Outage("switchover", "planned switchover", without_repair(switchover))
+POSTMASTER = Outage("postgres", "the postmaster is killed", without_repair(lambda _, primary: primary.kill_postmaster()))
+NODE = lease_outage("node", "all processes of the node are killed", without_repair(lambda _, primary: primary.kill()))
+# Half as long again as `disk_stall_timeout`.
+DISK_LIMIT_S = 45
+
+# Within a setup, outages from which a cluster might not recover come last.
 OUTAGES = [
-    Outage("switchover", "planned switchover", without_repair(switchover)),
+    SWITCHOVER,
     Outage("restart", "planned restart of the primary", without_repair(lambda _, primary: request(primary, "/restart", {}))),
-    Outage("postgres", "PostgreSQL is killed", without_repair(lambda _, primary: primary.kill_postmaster())),
-    Outage("agent", "the agent is killed and not restarted", without_repair(lambda _, primary: primary.kill_agent()), depends_on_lease=True),
-    Outage("node", "all processes of the node are killed", without_repair(lambda _, primary: primary.kill()), depends_on_lease=True),
-    Outage("frozen", "all processes of the node are frozen", frozen_node, depends_on_lease=True),
-    Outage("power", "the node loses power", power_loss, depends_on_lease=True),
-    Outage("cut_etcd", "network partition between the primary and etcd", partition_from_etcd, depends_on_lease=True),
-    Outage("cut_all", "network partition that isolates the primary", lambda cluster, primary: cluster.network.isolated(primary.name), depends_on_lease=True),
-    Outage("cut_replicas", "network partition between the primary and its replicas", partition_from_replicas, duration_s=5),
+    POSTMASTER,
+    lease_outage("agent", "the agent is killed and not restarted", without_repair(lambda _, primary: primary.kill_agent())),
+    NODE,
+    lease_outage("frozen", "all processes of the node are frozen", frozen_node),
+    lease_outage("power", "the node loses power", power_loss),
+    lease_outage("cut_etcd", "network partition between the primary and etcd", partition_from_etcd),
+    lease_outage("cut_all", "network partition that isolates the primary", lambda cluster, primary: cluster.network.isolated(primary.name)),
+    Outage("cut_replicas", "network partition between the primary and its replicas", partition_from_replicas, duration_s=5, slow_for=(PATRONI,)),
     # Longer than the interval between two lease renewals plus the timeout of one.
-    Outage("etcd", "the etcd leader is lost", etcd_leader_loss, duration_s=22),
-    Outage("disk_stalled", "the disk hangs", lambda cluster, primary: cluster.disks[primary].frozen(), depends_on_lease=True),
-    Outage("disk_full", "the disk is full", full_disk, sustain=lambda cluster, primary: cluster.disks[primary].fill()),
+    Outage("etcd", "the etcd leader is lost", etcd_leader_loss, duration_s=22, is_long=True),
+    Outage(
+        "disk_stalled", "the disk hangs", lambda cluster, primary: cluster.disks[primary].frozen(),
+        depends_on_lease=True, limit_s=DISK_LIMIT_S, slow_for=(PGHERD, PATRONI), is_long=True,
+    ),
+    Outage(
+        "disk_full", "the disk is full", full_disk,
+        sustain=lambda cluster, primary: cluster.disks[primary].fill(), limit_s=DISK_LIMIT_S, intermittent=True, slow_for=(PATRONI,),
+    ),
+    replace(SWITCHOVER, name="large_switchover", setup=PRODUCTION),
+    Outage("large_backend", "a backend is killed", without_repair(kill_backend), setup=PRODUCTION),
+    replace(POSTMASTER, name="large_postgres", setup=PRODUCTION),
+    replace(NODE, name="large_node", setup=PRODUCTION, slow_for=()),
+    replace(SWITCHOVER, name="async_switchover", setup=ASYNCHRONOUS),
+    # Both products wait for the lease, and other load would hide the difference.
+    replace(NODE, name="async_node", setup=ASYNCHRONOUS, slow_for=(), is_long=True),
 ]

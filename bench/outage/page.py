@@ -9,11 +9,17 @@ from bench import report
 from bench.outage.cluster import RECOVERY_TIMEOUT_S
 from bench.outage.measure import Record
 from bench.outage.observers import CLIENT_TIMEOUT_S, ROUTES
-from bench.outage.outages import OUTAGES
+from bench.outage.outages import OUTAGES, Outage
+from bench.outage.setups import DYNAMIC, PRODUCTION_PARAMETERS, SYNCHRONOUS
 from harness.products import PATRONI
 
 # The root of the manual, relative to the page with the table.
 MANUAL = ".."
+SETUP_LABELS = {"production": "production size", "asynchronous": "asynchronous"}
+
+
+def label_of(outage: Outage) -> str:
+    return outage.label if outage.setup is SYNCHRONOUS else f"{SETUP_LABELS[outage.setup.name]}: {outage.label}"
 
 
 def median_downtime(records: Sequence[Record], route: str) -> str:
@@ -31,15 +37,17 @@ def worst(records: Sequence[Record], key: str, digits: int) -> str:
 
 
 def cells(records: Sequence[Record]) -> list[str]:
-    errors = ", ".join(f"{statistics.median(record['clients'][route]['disturbed'] for record in records):g}" for route in ROUTES)
-    downtimes = [median_downtime(records, route) for route in ROUTES]
-    return [*downtimes, errors, worst(records, "lost", 0), worst(records, "two_primaries_s", 2), worst(records, "two_writable_s", 2)]
+    routes = [route for route in ROUTES if route in records[0]["clients"]]
+    errors = ", ".join(f"{statistics.median(record['clients'][route]['disturbed'] for record in records):g}" for route in routes)
+    downtimes = [median_downtime(records, route) if route in routes else "-" for route in ROUTES]
+    safety = [worst(records, "lost", 0), worst(records, "two_primaries_s", 2), worst(records, "two_writable_s", 2)]
+    return [str(len(records)), *downtimes, errors, *safety]
 
 
 def table(products: Iterable[str], records: Sequence[Record]) -> list[str]:
-    lines = report.header(["outage", "product", *(f"{route}, s" for route in ROUTES), "errors", "commits lost", "two primaries, s", "split-brain, s"])
+    lines = report.header(["outage", "product", "rounds", *(f"{route}, s" for route in ROUTES), "errors", "commits lost", "two primaries, s", "split-brain, s"])
     for outage in OUTAGES:
-        label = outage.label
+        label = label_of(outage)
         for product in products:
             if measured := [record for record in records if (record["outage"], record["product"]) == (outage.name, product)]:
                 lines.append(report.row([label, product, *cells(measured)]))
@@ -48,7 +56,7 @@ def table(products: Iterable[str], records: Sequence[Record]) -> list[str]:
 
 
 def failed_recoveries(records: Sequence[Record]) -> list[str]:
-    labels = {outage.name: outage.label for outage in OUTAGES}
+    labels = {outage.name: label_of(outage) for outage in OUTAGES}
     return [
         f"- {record['product']}, {labels[record['outage']]}, round {record['round'] + 1}: "
         f"the cluster did not recover within {RECOVERY_TIMEOUT_S} s after the repair."
@@ -57,27 +65,33 @@ def failed_recoveries(records: Sequence[Record]) -> list[str]:
     ]
 
 
-def configuration(header: Record) -> list[str]:
-    """One line if all products have the same configuration, otherwise one per product."""
-    texts = {f" of {product}": json.dumps(dynamic) for product, dynamic in header["settings"].items()}
-    if len(set(texts.values())) == 1:
-        texts = {"": next(iter(texts.values()))}
-    return [f"- Dynamic configuration{owner}: `{text}`; no watchdog." for owner, text in texts.items()]
+def production_size(header: Record, records: Sequence[Record]) -> list[str]:
+    sizes = [record["wal_bytes"] / 1e9 for record in records if record["wal_bytes"] is not None]
+    if not sizes:
+        return []
+    parameters = ", ".join(f"`{name} = {value}`" for name, value in PRODUCTION_PARAMETERS.items())
+    return [
+        f"- Production size: {parameters}. Before each outage, an update of {header['rows']:,} rows leaves at least {min(sizes):.1f} GB of WAL "
+        "since the last checkpoint, and the standbys replay it. All nodes share one disk."
+    ]
 
 
 def render(header: Record, records: Sequence[Record]) -> str:
-    title = report.measured_by("outage", alone=PATRONI not in header["versions"])
-    rounds = 1 + max(record["round"] for record in records)
+    title = "Measured by `make bench NAME=outage`" + (f" against Patroni {header['versions'][PATRONI]}" if PATRONI in header["versions"] else "")
     return "\n".join([
-        f"{title}: medians of {rounds} rounds. The last three columns show the worst round.", "",
+        f"{title}: medians of the stated number of rounds. The last three columns show the worst round.", "",
         f"Machine: {header['machine']}.", "",
         *table(header["versions"], records), "",
-        f"- Direct, PgBouncer, HAProxy: the longest write downtime of a client on each route. The [direct client]({MANUAL}/operate/clients.md) uses a "
-        "multi-host connection string. PgBouncer connects through HAProxy, both with the samples in `config/`; only pgherd pauses it for planned changes.",
-        f"- `>`: writes did not resume until the fault was repaired after {header['limit_s']} s.",
+        "- Direct, PgBouncer, HAProxy, virtual IP: the longest write downtime of a client on each route, with the "
+        f"[recommended connection strings]({MANUAL}/operate/clients.md) and the samples in `config/`. The direct client lists all hosts.",
+        "- PgBouncer runs on a node that the fault spares. pgherd pauses and redirects it; with Patroni, it connects through HAProxy. "
+        "Patroni has no virtual IP address.",
+        "- On a full disk, the downtime lasts from the first failed commit to the last.",
+        "- `>`: writes did not resume until the fault was repaired after that time.",
         f"- Errors: failures on each route, counting consecutive ones once. Queries time out after {CLIENT_TIMEOUT_S} s.",
         "- Commits lost: acknowledged rows missing after recovery.",
-        "- Two primaries: two servers are out of recovery at once. Split-brain: both acknowledge writes.",
-        "- Faults are injected at the same lease ages for both products.",
-        *configuration(header), *failed_recoveries(records),
+        "- Two primaries: two servers are out of recovery and respond to an application's queries. Split-brain: both acknowledge writes.",
+        "- Faults are injected half of `loop_wait` after a lease renewal, and in further rounds earlier and later.",
+        f"- Dynamic configuration: `{json.dumps(DYNAMIC)}`; no watchdog. The asynchronous rows have `synchronous_mode: false`.",
+        *production_size(header, records), *failed_recoveries(records),
     ])
