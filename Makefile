@@ -117,7 +117,7 @@ test-backups test-manual test-net: test-%: debug
 test-chaos: debug
 	$(test_env) sh scripts/test-system chaos --program $(TARGET)/debug/pgherd \
 		$(if $(MINUTES),--minutes $(MINUTES)) $(if $(SEED),--seed $(SEED)) \
-		$(if $(MODE),--mode $(MODE)) $(if $(STORE),--store $(STORE))
+		$(if $(MODE),--mode $(MODE)) $(if $(STORE),--store $(STORE)) $(if $(LOAD),--load $(LOAD))
 
 test-stores: deps build
 	consul=$$(sh scripts/fetch-store consul) && apiserver=$$(sh scripts/fetch-store kube-apiserver) && \

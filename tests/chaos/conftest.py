@@ -71,6 +71,11 @@ def pytest_addoption(parser: pytest.Parser) -> None:
     # pgherd needs about ten seconds. The rest allows for a busy machine and for TCP backoff.
     parser.addoption("--recovery", type=int, default=180, metavar="SECONDS", help="the time limit for recovery after the last fault of a round")
     parser.addoption("--no-watchdog", action="store_true", help="do not reset a frozen primary in asynchronous mode")
+    parser.addoption("--load", type=int, default=0, metavar="CLIENTS", help="instead of injecting faults, run pgbench with this many clients")
+
+
+def pytest_collection_modifyitems(config: pytest.Config, items: list[pytest.Item]) -> None:
+    items[:] = [item for item in items if item.path.stem == ("test_load" if config.getoption("load") else "test_chaos")]
 
 
 class SmallWalCluster(VirtualIpCluster):
