@@ -10,6 +10,7 @@ mod panics;
 mod reaper;
 mod service_manager;
 mod settings;
+mod stand_in;
 mod wire;
 
 fn main() -> ExitCode {

@@ -8,6 +8,7 @@ mod rehearsal;
 mod restart_keys;
 mod settings_owner;
 mod signals;
+mod stand_in;
 mod store;
 mod tls;
 mod witness;
@@ -44,6 +45,7 @@ use pgherd_web::{ApiServer, Requests, SharedRequests, StopServing};
 use prepared::{Prepared, PreparedWebhook};
 use settings_owner::{ApiRecipients, PublishedCertificates, SettingsOwner};
 use signals::Signals;
+use stand_in::StandInSettings;
 use std::path::Path;
 use std::process::ExitCode;
 use std::sync::Arc;
@@ -209,9 +211,12 @@ async fn serve(
         actix_rt::spawn(run_webhook(webhook, tls, feed.clone(), state_dir.clone()));
     }
     let api = options::api(&settings.restapi, certificates.listener());
-    let api = ApiServer::bind(&api, status, feed, shared_requests.clone())
-        .map_err(|e| e.to_string())?
-        .start();
+    let bind = || ApiServer::bind(&api, status.clone(), feed.clone(), shared_requests.clone());
+    let api = stand_in::take_port_over(&parts.inherited, bind)
+        .await
+        .map_err(|e| e.to_string())?;
+    let stand_in = StandInSettings::new(parts.inherited.fence.clone(), &settings, &certificates);
+    let adopts_primary = parts.inherited.fence.is_armed() && dcs_responds;
     if reaper::is_needed() {
         actix_rt::spawn(reaper::run());
     }
@@ -219,6 +224,10 @@ async fn serve(
     let addresses = parts.inherited.addresses.clone();
     let dcs = parts.dcs.clone();
     let node = wiring::start(parts);
+    if adopts_primary {
+        stand_in::await_adoption(&status).await;
+    }
+    let api = api.start();
     let published_certificates = PublishedCertificates {
         recipient: node.certificates,
         status: published_status.clone(),
@@ -252,6 +261,7 @@ async fn serve(
         .with_peers(peers)
         .with_dcs(dcs, store_link.clone())
         .with_pgbouncer(pgbouncer)
+        .with_stand_in(stand_in)
         .with_api(ApiRecipients::of(&api))
         .start();
     let reload = owner.clone().recipient();

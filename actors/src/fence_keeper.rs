@@ -9,6 +9,7 @@
 //! A second thread writes the lease record next to the data directory, for the next agent. It is
 //! separate because a hung disk must not block the fence.
 
+mod stand_in;
 mod watchdog_keeper;
 
 pub use watchdog_keeper::Watch;
@@ -16,12 +17,12 @@ pub use watchdog_keeper::Watch;
 use crate::shared::Shared;
 use actix::prelude::Recipient;
 use pgherd_clock::Alarm;
-use pgherd_guard::{GuardProgram, Link};
+use pgherd_guard::{GuardProgram, Link, StandInConfigFile, StandInOrder};
 use pgherd_log_once::LogOnce;
 use pgherd_postgres::{Fencer, GuardedUntil, WatchdogGate};
 use pgherd_protocol::coordinator::WatchdogChecked;
 use pgherd_state_file::StateFile;
-use pgherd_types::{FenceDue, FenceOrder, Instant, LeaseGrant, LeaseId};
+use pgherd_types::{FenceDue, FenceOrder, Instant, LeaseGrant, LeaseId, NodeStatus};
 use std::path::{Path, PathBuf};
 use std::sync::mpsc::{Receiver, SyncSender, sync_channel};
 use std::sync::{Arc, Mutex, PoisonError};
@@ -55,6 +56,7 @@ struct FenceInput {
     granted_ttl: Option<Option<Duration>>,
     /// The agent is shutting down, and the guard process must exit with it.
     leaving: bool,
+    stand_in: StandInOrder,
 }
 
 /// The coordinator's handle of the fence.
@@ -67,6 +69,7 @@ pub struct FenceHandle {
     watchdog_gate: Option<WatchdogGate>,
     watchdog_listener: SharedListener,
     dismissed: Arc<Mutex<Receiver<()>>>,
+    stand_in_config: StandInConfigFile,
 }
 
 impl FenceHandle {
@@ -106,6 +109,30 @@ impl FenceHandle {
         self.record.change(|record| record.unmanaged = unmanaged);
     }
 
+    /// Sets the configuration of a stand-in that starts after this agent has died.
+    pub fn configure_stand_in(&self, config: &[u8]) -> std::io::Result<()> {
+        self.stand_in_config.replace(config)?;
+        self.input.waker.wake();
+        Ok(())
+    }
+
+    /// Tells the guard process to stop the previous agent's stand-in, without waiting for that.
+    pub fn stop_stand_in(&self) {
+        self.input
+            .change(|input| input.stand_in = StandInOrder::Off);
+    }
+
+    /// Allows a stand-in for as long as this status passes the primary's health checks.
+    pub fn published(&self, status: &NodeStatus) {
+        let order = stand_in::order(status);
+        self.input.change(|input| input.stand_in = order);
+    }
+
+    /// True if the fence has a deadline. At startup, this means that a primary is being adopted.
+    pub fn is_armed(&self) -> bool {
+        self.input.get().order != FenceOrder::Disarmed
+    }
+
     /// Completes the shutdown: disarms the fence and terminates the guard process. In maintenance
     /// mode the node keeps the leader lock, so the lease stays recorded for the next agent to
     /// adopt.
@@ -114,6 +141,7 @@ impl FenceHandle {
             order: FenceOrder::Disarmed,
             granted_ttl: Some(None),
             leaving: true,
+            stand_in: StandInOrder::Off,
         });
         self.record.change(|record| record.leader_grant = kept);
     }
@@ -162,6 +190,7 @@ pub fn start(
         order: initial,
         granted_ttl: None,
         leaving: false,
+        stand_in: StandInOrder::Keep,
     })?;
     let (paused, unmanaged) = (is_paused(&record_path), is_unmanaged(&record_path));
     let found = Record {
@@ -172,9 +201,10 @@ pub fn start(
     let (record, record_alarm) = Shared::new(found)?;
     let (written, on_disk) = watch::channel(found);
     let guarded = guard.is_some().then(GuardedUntil::default);
+    let stand_in_config = StandInConfigFile::default();
     let link = guard
         .zip(guarded.clone())
-        .map(|(guard, by)| Link::new(guard, input.waker.clone(), by));
+        .map(|(guard, by)| Link::new(guard, input.waker.clone(), by, stand_in_config.clone()));
     let (dismiss, dismissed) = sync_channel(1);
     let dismissed = Arc::new(Mutex::new(dismissed));
     let watchdog_listener = SharedListener::default();
@@ -187,6 +217,7 @@ pub fn start(
         watchdog_gate: watchdog.gate(),
         watchdog_listener,
         dismissed,
+        stand_in_config,
     };
     let thread = |name: &str| {
         std::thread::Builder::new()
@@ -294,7 +325,15 @@ impl Fence {
     }
 
     /// Sends the order to the guard process. Returns when to check again. Never waits.
-    fn tend(&mut self, FenceInput { order, leaving, .. }: FenceInput) -> Option<Instant> {
+    fn tend(
+        &mut self,
+        FenceInput {
+            order,
+            leaving,
+            stand_in,
+            ..
+        }: FenceInput,
+    ) -> Option<Instant> {
         let Some(link) = &mut self.link else {
             if leaving {
                 let _ = self.dismiss.try_send(());
@@ -302,7 +341,7 @@ impl Fence {
             return None;
         };
         if !leaving || order != FenceOrder::Disarmed {
-            return link.tend(order);
+            return link.tend(order, stand_in);
         }
         if link.dismiss() {
             let _ = self.dismiss.try_send(());

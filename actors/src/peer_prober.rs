@@ -10,6 +10,7 @@ use actix::prelude::*;
 use awc::http::{Method, StatusCode};
 use futures_util::future::join_all;
 use pgherd_protocol::coordinator::{EarlyResponse, FailsafeAcksReceived, PeersProbed};
+use pgherd_protocol::node::STAND_IN_HEADER;
 use pgherd_protocol::peer_prober::{ProbePeers, ProberCommand};
 use pgherd_types::{
     Candidacy, Instant, Lsn, MemberName, PeerReport, PeerResponse, PeerStatus, PeerTarget,
@@ -174,6 +175,9 @@ pub(crate) async fn fetch(
         .send()
         .await
         .map_err(|e| failure::answer_of(url, &e))?;
+    if response.headers().contains_key(STAND_IN_HEADER) {
+        return Err(PeerResponse::Silent("the agent is not running".to_owned()));
+    }
     let status = response.status();
     let body = response
         .body()

@@ -8,6 +8,7 @@ use crate::settings::restapi::BasicCredentials;
 use awc::error::{ConnectError, SendRequestError};
 use awc::http::header::HeaderValue;
 use awc::http::{Method, StatusCode, Uri};
+use pgherd_protocol::node::STAND_IN_HEADER;
 use pgherd_tls::{ClientConfig, ClientFiles, MemberTls, Unnamed};
 use pgherd_types::{MEMBER_HEADER, Member, addressee};
 use serde_json::Value;
@@ -234,6 +235,12 @@ impl Rest {
             None => sent.send().await,
         };
         let mut response = sent.map_err(|e| send_failure(url, &e))?;
+        if response.headers().contains_key(STAND_IN_HEADER) {
+            return Err(RequestError::NotSent(format!(
+                "{url}: the agent is not running; hint: start pgherd on {}",
+                member.name
+            )));
+        }
         let body = response.body().limit(BODY_BYTES_MAX).await;
         let body = body.map_err(|e| {
             RequestError::OutcomeUnknown(format!("{url}: could not read the response body: {e}"))

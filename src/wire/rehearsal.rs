@@ -57,7 +57,8 @@ pub fn dry_run(settings: &NodeSettings, with_ports: bool) -> Result<(), String> 
     if let Some(member) = settings.store_options() {
         check_store(&member)?;
     }
-    if with_ports && !agent_runs(&state_dir) {
+    // After an agent crash, the stand-in of the guard process may hold the port.
+    if with_ports && !agent_runs(&state_dir) && pgherd_guard::holder(&state_dir).is_none() {
         try_to_listen(&settings.restapi)?;
     }
     Ok(())

@@ -2,6 +2,7 @@
 //! time and logs those that require a restart. If the file has an error, the current configuration
 //! stays in effect.
 
+use super::stand_in::StandInSettings;
 use super::tls::{self, Certificates};
 use super::{options, restart_keys};
 use crate::logging;
@@ -31,6 +32,7 @@ pub struct SettingsOwner {
     coordinator: Recipient<LocalChanged>,
     certificates: Certificates,
     api: Option<ApiRecipients>,
+    stand_in: Option<StandInSettings>,
     peers: Option<SharedPeers>,
     dcs: Option<DcsOptions>,
     store: Option<Link>,
@@ -114,6 +116,7 @@ impl SettingsOwner {
             coordinator,
             certificates,
             api: None,
+            stand_in: None,
             peers: None,
             dcs: None,
             store: None,
@@ -127,6 +130,14 @@ impl SettingsOwner {
     pub fn with_api(self, api: ApiRecipients) -> Self {
         Self {
             api: Some(api),
+            ..self
+        }
+    }
+
+    /// Forwards new tags, headers and certificates to the guard process, for the stand-in.
+    pub fn with_stand_in(self, stand_in: StandInSettings) -> Self {
+        Self {
+            stand_in: Some(stand_in),
             ..self
         }
     }
@@ -261,6 +272,9 @@ impl SettingsOwner {
         }
         if let Some(peers) = &self.peers {
             peers.change_access(certificates.peers(new));
+        }
+        if let Some(stand_in) = &mut self.stand_in {
+            stand_in.reload(new, &certificates);
         }
         self.certificates = certificates;
     }

@@ -30,11 +30,7 @@ impl Certificates {
         let of = |section: &'static str| move |e: TlsError| format!("{section}: {e}");
         let server = restapi.tls.as_ref().map(|files| {
             let material = files.read()?;
-            let tls = ListenerTls {
-                config: material.config()?,
-                verify_client: files.verify_client,
-                valid_until: material.identity().valid_until(),
-            };
+            let tls = ListenerTls::new(&material)?;
             Ok((material, tls))
         });
         // Other members may use TLS even if this one does not.
@@ -96,6 +92,10 @@ impl Certificates {
         self.server.as_ref().map(|(_, tls)| tls.clone())
     }
 
+    pub fn server_material(&self) -> Option<ServerMaterial> {
+        self.server.as_ref().map(|(material, _)| material.clone())
+    }
+
     /// For requests to other members.
     pub fn peers(&self, settings: &NodeSettings) -> PeerAccess {
         let login = settings.ctl.login.as_ref();
@@ -110,8 +110,7 @@ impl Certificates {
 
     /// True if the REST API's certificate or TLS configuration has changed.
     pub fn server_differs(&self, other: &Self) -> bool {
-        let material = |of: &Self| of.server.as_ref().map(|(material, _)| material.clone());
-        material(self) != material(other)
+        self.server_material() != other.server_material()
     }
 }
 

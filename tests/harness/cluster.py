@@ -112,6 +112,7 @@ class Cluster:
         leader = self.leader()
         assert leader, "the cluster has no leader"
         assert leader.rest.healthy("/primary"), f"{leader} holds the leader lock but fails /primary"
+        assert leader.rest.healthy("/liveness"), f"the agent of {leader} is not running"
         streaming = leader.streaming_standbys()
         for node in self.others(leader):
             assert node.name in streaming, f"{node} does not stream from {leader}"

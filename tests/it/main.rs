@@ -66,6 +66,7 @@ mod shutdown;
 mod slots;
 mod slow_network;
 mod split_brain;
+mod stand_in;
 mod standby_cluster;
 mod status;
 mod store;

@@ -11,6 +11,7 @@ use crate::listener::bind_sockets;
 use crate::operations::State;
 use crate::operations::background::Background;
 use crate::requests::SharedRequests;
+use crate::stand_in::{self, StandInState};
 use crate::witness::{self, Witness};
 use crate::{PublishedStatus, routes, worker};
 use actix::{
@@ -167,6 +168,15 @@ impl ApiServer {
         };
         Self::bind_app(options, shared, move |app| {
             witness::configure(app, state.clone())
+        })
+    }
+
+    /// Like `bind`, for the stand-in of a dead agent.
+    pub fn bind_stand_in(options: &ApiOptions, state: StandInState) -> io::Result<Self> {
+        let shared = shared(options, EventFeed::default());
+        let headers = options.headers.clone();
+        Self::bind_app(options, shared, move |app| {
+            stand_in::configure(app, state.clone(), headers.clone())
         })
     }
 

@@ -9,10 +9,12 @@ use actix_http::error::DispatchError;
 use actix_web::HttpRequest;
 use actix_web::dev::Extensions;
 use arc_swap::ArcSwapOption;
-use pgherd_tls::{ServerConfig, VerifyClient};
+use pgherd_tls::{ServerConfig, ServerMaterial, TlsError, VerifyClient};
+use std::cell::Cell;
 use std::io;
 use std::net::SocketAddr;
 use std::pin::Pin;
+use std::rc::Rc;
 use std::sync::Arc;
 use std::task::{Context, Poll, ready};
 use std::time::Duration;
@@ -30,6 +32,16 @@ pub struct ListenerTls {
     pub verify_client: VerifyClient,
     /// The certificate's expiry time, since the Unix epoch.
     pub valid_until: Option<Duration>,
+}
+
+impl ListenerTls {
+    pub fn new(material: &ServerMaterial) -> Result<Self, TlsError> {
+        Ok(Self {
+            config: material.config()?,
+            verify_client: material.verify_client(),
+            valid_until: material.identity().valid_until(),
+        })
+    }
 }
 
 /// `None` for plain HTTP.
@@ -50,9 +62,30 @@ impl Client {
     }
 }
 
+/// Once set, every write fails, which closes the connection.
+#[derive(Clone, Default)]
+struct Aborted(Rc<Cell<bool>>);
+
+impl Aborted {
+    fn check(&self) -> io::Result<()> {
+        match self.0.get() {
+            true => Err(io::ErrorKind::ConnectionAborted.into()),
+            false => Ok(()),
+        }
+    }
+}
+
+/// Closes the connection of this request instead of sending the response.
+pub(crate) fn abort(request: &HttpRequest) {
+    if let Some(Aborted(aborted)) = request.conn_data() {
+        aborted.set(true);
+    }
+}
+
 pub struct Connection {
     stream: Stream,
     host_header: HostHeader,
+    aborted: Aborted,
 }
 
 enum Stream {
@@ -65,6 +98,7 @@ impl From<Stream> for Connection {
         Self {
             stream,
             host_header: HostHeader::default(),
+            aborted: Aborted::default(),
         }
     }
 }
@@ -107,6 +141,7 @@ pub fn remember(connection: &Connection, beside: &mut Extensions) {
         },
     };
     beside.insert(client);
+    beside.insert(connection.aborted.clone());
 }
 
 impl AsyncRead for Connection {
@@ -118,6 +153,7 @@ impl AsyncRead for Connection {
         let Self {
             stream,
             host_header,
+            ..
         } = self.get_mut();
         if host_header.read_rest(buf) {
             return Poll::Ready(Ok(()));
@@ -138,6 +174,7 @@ impl AsyncWrite for Connection {
         cx: &mut Context<'_>,
         buf: &[u8],
     ) -> Poll<io::Result<usize>> {
+        self.aborted.check()?;
         match &mut self.get_mut().stream {
             Stream::Plain(stream) => Pin::new(stream).poll_write(cx, buf),
             Stream::Tls(stream) => Pin::new(stream).poll_write(cx, buf),
@@ -160,6 +197,7 @@ impl AsyncWrite for Connection {
         cx: &mut Context<'_>,
         bufs: &[io::IoSlice<'_>],
     ) -> Poll<io::Result<usize>> {
+        self.aborted.check()?;
         match &mut self.get_mut().stream {
             Stream::Plain(stream) => Pin::new(stream).poll_write_vectored(cx, bufs),
             Stream::Tls(stream) => Pin::new(stream).poll_write_vectored(cx, bufs),

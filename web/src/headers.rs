@@ -72,6 +72,15 @@ impl ExtraHeaders {
             .map(Self)
     }
 
+    /// The names and values, including `Server`.
+    pub fn pairs(&self) -> Vec<(String, String)> {
+        let text = |value: &HeaderValue| String::from_utf8_lossy(value.as_bytes()).into_owned();
+        self.0
+            .iter()
+            .map(|(name, value)| (name.to_string(), text(value)))
+            .collect()
+    }
+
     pub fn add_to(&self, response: &mut HttpResponse) {
         for (name, value) in &self.0 {
             response.headers_mut().insert(name.clone(), value.clone());

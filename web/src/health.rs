@@ -28,7 +28,7 @@ pub fn check(status: &NodeStatus, path: &str, parameters: &Parameters, now: Inst
     let replica = || {
         is_usable_replica(status, parameters, lag_bytes, now) && !leads_standby_cluster(status, now)
     };
-    let tagged = || has_tags(status, parameters);
+    let tagged = || has_tags(&status.tags.shown, parameters);
     let healthy = match check_kind(path) {
         CheckKind::Leader => {
             leads(status, now)
@@ -58,6 +58,25 @@ pub fn check(status: &NodeStatus, path: &str, parameters: &Parameters, now: Inst
         Verdict::Healthy
     } else {
         Verdict::Unhealthy
+    }
+}
+
+/// True if a running primary with these tags passes this check, whatever the state of the DCS.
+pub(crate) fn passes_on_primary(
+    path: &str,
+    tags: &[(String, String)],
+    parameters: &Parameters,
+) -> bool {
+    match check_kind(path) {
+        CheckKind::Primary | CheckKind::Leader => true,
+        CheckKind::ReadOnly => parameters.lag_bytes().is_ok() && has_tags(tags, parameters),
+        CheckKind::Health => has_tags(tags, parameters),
+        CheckKind::StandbyLeader
+        | CheckKind::Replica
+        | CheckKind::Asynchronous
+        | CheckKind::Synchronous(_)
+        | CheckKind::ReadOnlySynchronous(_)
+        | CheckKind::Unknown => false,
     }
 }
 
@@ -258,14 +277,9 @@ pub fn lag(status: &NodeStatus, server: &RunningServer, stage: WalStage) -> u64 
 }
 
 /// True if the node has all requested tags. Non-string values are compared as lower-case text.
-fn has_tags(status: &NodeStatus, parameters: &Parameters) -> bool {
+fn has_tags(tags: &[(String, String)], parameters: &Parameters) -> bool {
     parameters.tags().all(|(name, wanted)| {
-        let value = status
-            .tags
-            .shown
-            .iter()
-            .find(|(n, _)| n == name)
-            .map(|(_, json)| json);
+        let value = tags.iter().find(|(n, _)| n == name).map(|(_, json)| json);
         value.is_some_and(|json| match serde_json::from_str::<String>(json) {
             Ok(text) => text == wanted,
             Err(_) => json.to_lowercase() == wanted,

@@ -7,7 +7,7 @@
 //! `operations` (changes), `addressee` (intended member), `auth` (access control), `origin`
 //! (cross-site requests), `requests` (dispatch to actors); `api_server`, `listener`, `connection`
 //! (sockets and TLS), `host_header` (missing `Host` headers); `store` (the managed store), `witness`
-//! (the API of a node without a database).
+//! (the API of a node without a database), `stand_in` (health checks while the agent is down).
 
 mod addressee;
 pub mod api_server;
@@ -35,6 +35,7 @@ pub mod response;
 pub mod routes;
 pub mod server_time;
 mod slots;
+mod stand_in;
 mod status;
 mod store;
 pub mod summary;
@@ -48,6 +49,7 @@ pub use connection::ListenerTls;
 pub use headers::{AllHeaders, ExtraHeaders, ServerTokens};
 pub use listener::try_to_listen;
 pub use requests::{Requests, SharedRequests};
+pub use stand_in::StandInState;
 pub use worker::is_http_worker;
 
 use arc_swap::ArcSwap;

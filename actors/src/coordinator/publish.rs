@@ -38,6 +38,7 @@ impl Coordinator {
         {
             self.slot_log.notes(&status.slot_notes, &status.safe_slots);
         }
+        self.fence.published(&status);
         self.status.store(status.clone());
         // Callbacks move addresses, so they must not run until the agent manages PostgreSQL.
         if self.records.unmanaged.is_none() {

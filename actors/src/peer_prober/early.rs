@@ -13,6 +13,7 @@ use awc::http::{Method, StatusCode};
 use futures_util::future::{Either, join_all, select};
 use pgherd_log_once::LogOnce;
 use pgherd_protocol::coordinator::EarlyResponse;
+use pgherd_protocol::node::STAND_IN_HEADER;
 use pgherd_protocol::peer_prober::{ContactMember, PollMembers, RequestFencingVotes};
 use pgherd_types::{
     Contact, FencingVote, Lsn, MemberName, PeerTarget, Reach, Revision, SyncName, Timeline,
@@ -94,6 +95,7 @@ async fn probe_agent(client: &PeerClient, query: &ContactMember) -> Contact {
         return Contact::Responded;
     };
     match request.timeout(LATE_RESPONSE_TIMEOUT).send().await {
+        Ok(response) if response.headers().contains_key(STAND_IN_HEADER) => Contact::Refused,
         Ok(_) => Contact::Responded,
         Err(e) => failure::contact_of(&url, &e),
     }
@@ -310,6 +312,19 @@ mod tests {
         // a proxy accepts for a server that is down
         let hangs_up = server(Behaviour::HangsUp).await;
         assert_eq!(of(closed_port(), hangs_up).await, Contact::Refused);
+    }
+
+    #[actix_rt::test]
+    async fn a_stand_in_is_treated_as_a_dead_agent() {
+        let head = format!("503 Any\r\n{STAND_IN_HEADER}: true");
+        let stand_in = async || member(http(&head, ""), None).await;
+        assert_eq!(of(stand_in().await, lasting_port()).await, Contact::Refused);
+        let (client, url) = (PeerClient::new(Default::default()), stand_in().await);
+        let status = super::super::fetch(&client, &"pg1".into(), &url).await;
+        assert!(
+            matches!(status, Err(pgherd_types::PeerResponse::Silent(_))),
+            "{status:?}"
+        );
     }
 
     #[actix_rt::test]

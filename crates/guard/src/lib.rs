@@ -14,6 +14,8 @@
 //! - The guard exits when the agent shuts down. Without an agent, it exits after 10 s with nothing
 //!   to fence. A primary that was left with virtual IP addresses in maintenance mode delays the
 //!   exit until it stops.
+//! - If the agent of a primary dies, the guard starts a child process, the stand-in, which responds
+//!   to the primary's health checks until the deadline.
 //! - Messages carry only deadlines, so agents and guards of different versions interoperate. During
 //!   an upgrade, the old guard exits once the new one is armed.
 //!
@@ -26,8 +28,8 @@
 //! and dependencies.
 //!
 //! Reading order: `message` (the protocol), `watch` (the guard's state machine), `process` (the
-//! guard process), `addresses` (removal of virtual IP addresses at the same deadline), `link` (the
-//! agent's side of the connection).
+//! guard process), `addresses` (removal of virtual IP addresses at the same deadline), `stand_in`
+//! (the stand-in's lifecycle), `link` (the agent's side of the connection).
 
 mod addresses;
 mod link;
@@ -35,8 +37,12 @@ mod log_file;
 mod message;
 mod place;
 mod process;
+mod socket;
+mod stand_in;
 mod watch;
 
 pub use link::{GuardProgram, Link};
+pub use message::StandInOrder;
 pub use place::{end, holder};
 pub use process::{Post, run};
+pub use stand_in::{StandIn, StandInConfigFile};

@@ -2,9 +2,10 @@
 //! acknowledgement. This code runs on the fence thread and must not block: the socket is
 //! non-blocking, and a short-lived thread finds or starts the guard, which may require disk access.
 
-use crate::message::{LEN, Request, Response, read_response, request};
+use crate::message::{LEN, Request, Response, StandInOrder, read_response, request};
 use crate::process::Post;
-use crate::{log_file, place};
+use crate::stand_in::StandInConfigFile;
+use crate::{log_file, place, socket};
 use pgherd_clock::{Waker, boottime};
 use pgherd_postgres::{GuardedUntil, PidFd};
 use pgherd_types::{FenceOrder, Instant};
@@ -38,6 +39,7 @@ pub struct Link {
     program: GuardProgram,
     waker: Waker,
     guarded: GuardedUntil,
+    stand_in_config: StandInConfigFile,
     connection: Option<Connection>,
     search: Arc<Mutex<Search>>,
     /// A guard that has been started but is not listening yet. While a disk hangs it can neither
@@ -55,6 +57,8 @@ struct Connection {
     guard: i32,
     number: u64,
     last_request: Option<Request>,
+    /// The stand-in configuration that was last sent.
+    stand_in_config: Option<Arc<OwnedFd>>,
     /// When the oldest unacknowledged request was sent.
     pending_since: Option<Instant>,
     known: bool,
@@ -69,13 +73,19 @@ enum Search {
 impl Link {
     /// `waker` wakes the fence thread when a guard has been found. `guarded` publishes whether the
     /// guard is armed.
-    pub fn new(program: GuardProgram, waker: Waker, guarded: GuardedUntil) -> Self {
+    pub fn new(
+        program: GuardProgram,
+        waker: Waker,
+        guarded: GuardedUntil,
+        stand_in_config: StandInConfigFile,
+    ) -> Self {
         let search = Arc::new(Mutex::new(Search::Idle));
         let (connection, try_at) = (None, Instant::default());
         Self {
             program,
             waker,
             guarded,
+            stand_in_config,
             connection,
             search,
             starting: Arc::default(),
@@ -91,10 +101,10 @@ impl Link {
     }
 
     /// Ensures that the guard receives this order. Returns the time of the next call.
-    pub fn tend(&mut self, order: FenceOrder) -> Option<Instant> {
+    pub fn tend(&mut self, order: FenceOrder, stand_in: StandInOrder) -> Option<Instant> {
         self.find();
         self.receive_responses();
-        self.send_request(Request::Order(order));
+        self.send_request(Request::Order(order, stand_in));
         self.tend_again_at()
     }
 
@@ -102,7 +112,7 @@ impl Link {
     pub fn dismiss(&mut self) -> bool {
         self.take_found();
         self.receive_responses();
-        let disarmed = Request::Order(FenceOrder::Disarmed);
+        let disarmed = Request::Order(FenceOrder::Disarmed, StandInOrder::Off);
         if self
             .connection
             .as_ref()
@@ -176,6 +186,7 @@ impl Link {
                     guard,
                     number: 0,
                     last_request: None,
+                    stand_in_config: None,
                     pending_since: None,
                     known: false,
                 };
@@ -187,21 +198,34 @@ impl Link {
     }
 
     fn send_request(&mut self, wanted: Request) {
-        let Some(connection) = self
-            .connection
-            .as_mut()
-            .filter(|c| c.last_request != Some(wanted))
-        else {
+        let Some(connection) = &mut self.connection else {
             return;
         };
-        if let Request::Order(order) = wanted {
+        let sent_config = connection.stand_in_config.as_ref().map(Arc::as_ptr);
+        let new_config = self
+            .stand_in_config
+            .current()
+            .filter(|file| Some(Arc::as_ptr(file)) != sent_config);
+        if connection.last_request == Some(wanted) && new_config.is_none() {
+            return;
+        }
+        if let Request::Order(order, _) = wanted {
             self.guarded.limit(deadline(order));
         }
         connection.number += 1;
         connection.last_request = Some(wanted);
         connection.pending_since = Some(connection.pending_since.unwrap_or_else(boottime));
         let message = request(connection.number, wanted);
-        match send(&connection.socket, &message, SendFlags::NOSIGNAL) {
+        let send_plain = || send(&connection.socket, &message, SendFlags::NOSIGNAL);
+        let sent = match new_config {
+            // The kernel limits the files in transit, and the deadline must arrive regardless.
+            Some(file) => {
+                let file = connection.stand_in_config.insert(file);
+                socket::send_with_file(&connection.socket, &message, file).or_else(|_| send_plain())
+            }
+            None => send_plain(),
+        };
+        match sent {
             Ok(_) => {}
             Err(Errno::AGAIN) => self.disconnect("its message queue is full"),
             Err(_) => self.disconnect("connection closed"),
@@ -242,7 +266,7 @@ impl Link {
             return;
         };
         connection.pending_since = None;
-        if let Some(Request::Order(order)) = connection.last_request {
+        if let Some(Request::Order(order, _)) = connection.last_request {
             self.guarded.set(deadline(order));
         }
         if !std::mem::replace(&mut connection.known, true) {

@@ -60,6 +60,12 @@ impl Log {
         }
     }
 
+    /// Like `record`, for another thread.
+    pub(crate) fn recorder(&self) -> impl Fn(&str) + Send + use<> {
+        let lines = self.lines.clone();
+        move |what| drop(lines.try_send(stamped(what)))
+    }
+
     /// Flushes the remaining lines, waiting at most `FLUSH_TIMEOUT`.
     pub(crate) fn close(self) {
         drop(self.lines);

@@ -1,13 +1,17 @@
 //! The protocol between agent and guard. Messages have a fixed size and begin with the protocol
 //! version. An agent discovers guards of other versions by their socket names. `Replaced` has the
 //! same encoding in every version.
+//!
+//! The stand-in was added without a new version. Older agents send zeros in its field, and older
+//! guards ignore both the field and the attached configuration file.
 
 use pgherd_types::{FenceOrder, Instant, LeaseId};
+use std::ops::Range;
 
 /// Version of the messages and of the file names in the state directory.
 pub(crate) const VERSION: u8 = 1;
-/// The message size in bytes. Layout: version, kind, 6 unused bytes, number, lease, stop_at,
-/// kill_at. Integers are little-endian.
+/// The message size in bytes. Layout: version, kind, 6 bytes for the stand-in, number, lease,
+/// stop_at, kill_at. Integers are little-endian.
 pub(crate) const LEN: usize = 40;
 
 const DISARMED: u8 = 1;
@@ -17,10 +21,26 @@ const REPLACED: u8 = 4;
 const TAKEN: u8 = 5;
 const REFUSED: u8 = 6;
 
+const STAND_IN_FIELD: Range<usize> = 2..8;
+/// The largest value of that field. Zero is `Off`, and any other value is a time in milliseconds.
+const STAND_IN_KEEP: u64 = (1 << 48) - 1;
+
+/// What the guard does about the stand-in. It applies only while the guard is armed.
+#[derive(Copy, Clone, PartialEq, Eq, Debug, Default)]
+pub enum StandInOrder {
+    /// No stand-in may run.
+    #[default]
+    Off,
+    /// The agent is starting and does not need its REST port yet. A running stand-in continues.
+    Keep,
+    /// The agent serves `/primary`. If it dies, a stand-in may do so until this time.
+    Until(Instant),
+}
+
 #[derive(Copy, Clone, PartialEq, Eq, Debug)]
 pub(crate) enum Request {
     /// A new deadline, or none.
-    Order(FenceOrder),
+    Order(FenceOrder, StandInOrder),
     /// The agent is shutting down. Rejected while a deadline is set.
     Quit,
     /// A guard of another version has taken over.
@@ -37,20 +57,24 @@ pub(crate) type Message = [u8; LEN];
 
 pub(crate) fn request(number: u64, request: Request) -> Message {
     match request {
-        Request::Order(FenceOrder::Disarmed) => message(DISARMED, number, [0; 3]),
-        Request::Order(FenceOrder::Armed {
-            lease,
-            stop_at,
-            kill_at,
-        }) => message(
-            ARMED,
-            number,
-            [
-                lease.as_i64().cast_unsigned(),
-                stop_at.as_millis(),
-                kill_at.as_millis(),
-            ],
-        ),
+        Request::Order(FenceOrder::Disarmed, _) => message(DISARMED, number, [0; 3]),
+        Request::Order(
+            FenceOrder::Armed {
+                lease,
+                stop_at,
+                kill_at,
+            },
+            stand_in,
+        ) => {
+            let lease = lease.as_i64().cast_unsigned();
+            let mut bytes = message(
+                ARMED,
+                number,
+                [lease, stop_at.as_millis(), kill_at.as_millis()],
+            );
+            write_stand_in(&mut bytes, stand_in);
+            bytes
+        }
         Request::Quit => message(QUIT, number, [0; 3]),
         Request::Replaced => message(REPLACED, number, [0; 3]),
     }
@@ -84,7 +108,26 @@ pub(crate) fn read_request(bytes: &[u8]) -> Option<(u64, Request)> {
         QUIT => return Some((number, Request::Quit)),
         _ => return None,
     };
-    Some((number, Request::Order(order)))
+    Some((number, Request::Order(order, read_stand_in(bytes))))
+}
+
+fn write_stand_in(bytes: &mut Message, order: StandInOrder) {
+    let value = match order {
+        StandInOrder::Off => 0,
+        StandInOrder::Keep => STAND_IN_KEEP,
+        StandInOrder::Until(until) => until.as_millis().min(STAND_IN_KEEP - 1),
+    };
+    bytes[STAND_IN_FIELD].copy_from_slice(&value.to_le_bytes()[..STAND_IN_FIELD.len()]);
+}
+
+fn read_stand_in(bytes: &[u8]) -> StandInOrder {
+    let mut value = [0; 8];
+    value[..STAND_IN_FIELD.len()].copy_from_slice(&bytes[STAND_IN_FIELD]);
+    match u64::from_le_bytes(value) {
+        0 => StandInOrder::Off,
+        STAND_IN_KEEP => StandInOrder::Keep,
+        until => StandInOrder::Until(Instant::from_millis(until)),
+    }
 }
 
 pub(crate) fn read_response(bytes: &[u8]) -> Option<(u64, Response)> {
@@ -131,8 +174,10 @@ mod tests {
             kill_at: Instant::from_millis(3),
         };
         for wanted in [
-            Request::Order(FenceOrder::Disarmed),
-            Request::Order(armed),
+            Request::Order(FenceOrder::Disarmed, StandInOrder::Off),
+            Request::Order(armed, StandInOrder::Off),
+            Request::Order(armed, StandInOrder::Keep),
+            Request::Order(armed, StandInOrder::Until(Instant::from_millis(1 << 40))),
             Request::Quit,
         ] {
             assert_eq!(read_request(&request(9, wanted)), Some((9, wanted)));
@@ -145,6 +190,26 @@ mod tests {
             );
             assert_eq!(read_request(&response(1, wanted)), None);
         }
+    }
+
+    #[test]
+    fn the_stand_in_uses_only_bytes_that_the_previous_release_left_unused() {
+        let armed = FenceOrder::Armed {
+            lease: LeaseId::new(7),
+            stop_at: Instant::from_millis(8),
+            kill_at: Instant::from_millis(9),
+        };
+        let mut previous = [0; 40];
+        for (at, byte) in [(0, 1), (1, 2), (8, 5), (16, 7), (24, 8), (32, 9)] {
+            previous[at] = byte;
+        }
+        assert_eq!(
+            read_request(&previous),
+            Some((5, Request::Order(armed, StandInOrder::Off)))
+        );
+        let mut current = request(5, Request::Order(armed, StandInOrder::Keep));
+        current[2..8].fill(0);
+        assert_eq!(current, previous);
     }
 
     #[test]

@@ -6,14 +6,15 @@
 use crate::addresses::{self, Addresses};
 use crate::log_file::Log;
 use crate::message::{LEN, Request, Response, read_request, response};
-use crate::place;
+use crate::stand_in::Supervisor;
 use crate::watch::{Step, Watch};
+use crate::{place, socket};
 use pgherd_clock::{Alarm, boottime};
 use pgherd_postgres::Fencer;
 use pgherd_types::FenceOrder;
 use pgherd_virtual_ip::ADDRESS_REMOVAL_DELAY;
 use rustix::io::Errno;
-use rustix::net::{RecvFlags, SendFlags, SocketFlags, accept_with, recv, send};
+use rustix::net::{SendFlags, SocketFlags, accept_with, send};
 use std::ffi::{OsStr, OsString};
 use std::fs::File;
 use std::os::fd::{AsFd, OwnedFd};
@@ -94,6 +95,8 @@ struct Guard<'a> {
     watch: Watch,
     fencer: Fencer,
     addresses: Addresses,
+    stand_in: Supervisor,
+    post: &'a Post,
     listener: OwnedFd,
     agents: Vec<OwnedFd>,
     alarm: Alarm,
@@ -104,7 +107,7 @@ struct Guard<'a> {
 }
 
 impl<'a> Guard<'a> {
-    fn start(post: &Post, log: &'a Log) -> Result<Self, String> {
+    fn start(post: &'a Post, log: &'a Log) -> Result<Self, String> {
         // Start a new session, so that signals to the agent's terminal or process group do not
         // reach the guard. This fails only if the process is already a session leader.
         let _ = rustix::process::setsid();
@@ -118,6 +121,8 @@ impl<'a> Guard<'a> {
             watch: Watch::default(),
             fencer: Fencer::new(&post.data_dir),
             addresses: Addresses::new(post.state_dir.clone()),
+            stand_in: Supervisor::default(),
+            post,
             listener,
             agents: Vec::new(),
             alarm,
@@ -154,6 +159,7 @@ impl<'a> Guard<'a> {
                     }
                 }
                 Step::Stop => {
+                    self.stand_in.stop();
                     if self.fencer.stop_immediate() {
                         self.record(
                             "the leader lock was lost or is about to expire: stopped PostgreSQL immediately",
@@ -171,6 +177,7 @@ impl<'a> Guard<'a> {
     }
 
     fn kill(&mut self) {
+        self.stand_in.stop();
         let any_alive = self.fencer.anything_alive();
         if any_alive {
             match self.fencer.kill_all(KILL_TIMEOUT) {
@@ -217,37 +224,44 @@ impl<'a> Guard<'a> {
                     self.record(&format!(
                         "pgherd has disconnected; PostgreSQL may run for {left_ms} ms"
                     ));
+                    self.stand_in.start(self.post, boottime(), self.log);
                 }
             }
         }
     }
 
-    /// Returns false if the connection is closed.
+    /// Returns false if the connection is closed. An agent that has died causes `CONNRESET` and
+    /// `PIPE` while its last messages are still queued, and those must be handled.
     fn read(&mut self, agent: &OwnedFd) -> bool {
         let mut bytes = [0; LEN + 1];
         loop {
-            let len = match recv(agent, &mut bytes, RecvFlags::empty()) {
+            let (len, file) = match socket::receive(agent, &mut bytes) {
                 Err(Errno::AGAIN) => return true,
-                Err(Errno::INTR) => continue,
+                Err(Errno::INTR | Errno::CONNRESET) => continue,
                 Err(_) | Ok((0, _)) => return false,
-                Ok((len, _)) => len,
+                Ok(received) => received,
             };
             let Some((number, request)) = read_request(&bytes[..len]) else {
                 self.record("received an unknown message, possibly from another version of pgherd");
                 return false;
             };
+            if let Some(config) = file {
+                self.stand_in.configure(config);
+            }
             let reply = response(number, self.handle(request));
-            if send(agent, &reply, SendFlags::NOSIGNAL).is_err() {
-                return false;
+            match send(agent, &reply, SendFlags::NOSIGNAL) {
+                Ok(_) | Err(Errno::PIPE | Errno::CONNRESET) => {}
+                Err(_) => return false,
             }
         }
     }
 
     fn handle(&mut self, request: Request) -> Response {
         match request {
-            Request::Order(order) => {
+            Request::Order(order, stand_in) => {
                 self.log_transition(order);
                 self.watch.take(order);
+                self.stand_in.take(order, stand_in);
                 if order != FenceOrder::Disarmed {
                     self.fencer.prepare();
                 }
@@ -278,9 +292,10 @@ impl<'a> Guard<'a> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::message::{read_response, request};
+    use crate::message::{StandInOrder, read_response, request};
     use pgherd_postgres::PidFd;
     use rustix::fs::{CWD, FileType, Mode, mknodat};
+    use rustix::net::{RecvFlags, recv};
     use std::path::Path;
     use std::process::{Child, Command};
     use std::sync::{Mutex, PoisonError};
@@ -362,11 +377,14 @@ mod tests {
         let guard = std::thread::spawn(move || run(&post));
         let agent = connected(&state);
         let now = boottime();
-        let armed = Request::Order(FenceOrder::Armed {
-            lease: pgherd_types::LeaseId::new(1),
-            stop_at: now + Duration::from_millis(10),
-            kill_at: now + Duration::from_millis(20),
-        });
+        let armed = Request::Order(
+            FenceOrder::Armed {
+                lease: pgherd_types::LeaseId::new(1),
+                stop_at: now + Duration::from_millis(10),
+                kill_at: now + Duration::from_millis(20),
+            },
+            StandInOrder::Off,
+        );
         assert_eq!(exchange(&agent, 1, armed), Some(Response::Accepted));
         let process = PidFd::open(i32::try_from(server.id()).unwrap()).unwrap();
         let ended = process.wait(Duration::from_secs(30));
@@ -380,6 +398,39 @@ mod tests {
         assert_eq!(guard.join().unwrap(), Ok(()));
         std::fs::remove_dir_all(&data_dir).unwrap();
         std::fs::remove_dir_all(&state).unwrap();
+    }
+
+    #[test]
+    fn every_message_of_a_dead_agent_is_handled() {
+        let _alone = ONE_AT_A_TIME.lock().unwrap_or_else(PoisonError::into_inner);
+        let state = std::env::temp_dir().join(format!("pgherd-guard-dead-{}", std::process::id()));
+        std::fs::create_dir(&state).unwrap();
+        let post = Post {
+            data_dir: state.join("data"),
+            state_dir: state.clone(),
+        };
+        let log = Log::start(place::log_path(&state));
+        let mut guard = Guard::start(&post, &log).unwrap();
+        let armed = |ms| FenceOrder::Armed {
+            lease: pgherd_types::LeaseId::new(1),
+            stop_at: pgherd_types::Instant::from_millis(ms),
+            kill_at: pgherd_types::Instant::from_millis(ms),
+        };
+        let agent = connected(&state);
+        for number in 1..=3 {
+            let message = request(number, Request::Order(armed(number), StandInOrder::Off));
+            send(&agent, &message, SendFlags::NOSIGNAL).unwrap();
+            // The first response stays unread, which resets the connection when the agent dies.
+            if number == 1 {
+                guard.listen();
+            }
+        }
+        drop(agent);
+        guard.listen();
+        assert_eq!(guard.watch.order(), armed(3));
+        drop(guard);
+        log.close();
+        let _ = std::fs::remove_dir_all(&state);
     }
 
     #[test]
@@ -397,11 +448,14 @@ mod tests {
             state_dir: state.clone(),
         };
         let far = boottime() + Duration::from_secs(3600);
-        let armed = Request::Order(FenceOrder::Armed {
-            lease: pgherd_types::LeaseId::new(1),
-            stop_at: far,
-            kill_at: far,
-        });
+        let armed = Request::Order(
+            FenceOrder::Armed {
+                lease: pgherd_types::LeaseId::new(1),
+                stop_at: far,
+                kill_at: far,
+            },
+            StandInOrder::Off,
+        );
         for last in [Request::Quit, Request::Replaced] {
             let its = post.clone();
             let guard = std::thread::spawn(move || run(&its));
@@ -415,7 +469,11 @@ mod tests {
             assert!(run(&post).unwrap_err().contains("another guard"));
             let number = if last == Request::Quit {
                 assert_eq!(
-                    exchange(&agent, 3, Request::Order(FenceOrder::Disarmed)),
+                    exchange(
+                        &agent,
+                        3,
+                        Request::Order(FenceOrder::Disarmed, StandInOrder::Off)
+                    ),
                     Some(Response::Accepted)
                 );
                 4

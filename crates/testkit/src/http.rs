@@ -29,6 +29,11 @@ impl Response {
     pub fn json(&self) -> serde_json::Value {
         serde_json::from_slice(&self.body).unwrap_or_default()
     }
+
+    /// True if the stand-in of a dead agent has responded.
+    pub fn is_from_stand_in(&self) -> bool {
+        self.head.contains("\r\nx-pgherd-stand-in:")
+    }
 }
 
 /// Sends a request to a local port. Returns `None` if no complete response arrives in time.

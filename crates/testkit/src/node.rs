@@ -337,7 +337,8 @@ impl Node {
         let responsive = !self.frozen.load(Ordering::Relaxed);
         responsive.then(|| self.request("GET", path, "", PATIENCE))?
     }
-    /// Sends a request to the node's REST API.
+    /// Sends a request to the node's agent. Returns `None` if the agent is down, even if the
+    /// stand-in responds.
     pub fn request(
         &self,
         method: &str,
@@ -353,6 +354,7 @@ impl Node {
             "",
             body,
         )
+        .filter(|response| !response.is_from_stand_in())
     }
     /// The status code of a health check, if the node responds.
     pub fn check(&self, path: &str) -> Option<u16> {

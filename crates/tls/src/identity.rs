@@ -9,6 +9,7 @@ use crate::{encrypted, provider};
 use rustls::pki_types::pem::{self, PemObject};
 use rustls::pki_types::{CertificateDer, PrivateKeyDer};
 use rustls::sign::CertifiedKey;
+use serde::{Deserialize, Serialize};
 use std::fmt;
 use std::path::PathBuf;
 use std::sync::Arc;
@@ -17,7 +18,7 @@ use x509_cert::Certificate;
 use x509_cert::der::Decode;
 
 /// The password of a private key. Never printed.
-#[derive(Clone, PartialEq, Eq)]
+#[derive(Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Password(String);
 
 impl Password {
@@ -47,7 +48,7 @@ pub struct IdentityFiles {
 }
 
 /// The contents of the certificate and key files.
-#[derive(Clone, PartialEq, Eq, Debug)]
+#[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub struct Identity {
     certificate: PemFile,
     key: Option<PemFile>,

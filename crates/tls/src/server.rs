@@ -12,11 +12,12 @@ use rustls::pki_types::UnixTime;
 use rustls::server::WebPkiClientVerifier;
 use rustls::server::danger::ClientCertVerifier;
 use rustls::sign::SingleCertAndKey;
+use serde::{Deserialize, Serialize};
 use std::path::PathBuf;
 use std::sync::Arc;
 
 /// Whether client certificates are requested.
-#[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
+#[derive(Clone, Copy, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
 pub enum VerifyClient {
     /// No certificate is requested.
     #[default]
@@ -51,7 +52,9 @@ pub struct ServerFiles {
     pub ciphers: Option<String>,
 }
 
-#[derive(Clone, PartialEq, Eq, Debug)]
+/// The serialized form contains the private key. It is meant only for the stand-in process, which
+/// may be of another release, so the field names are stable.
+#[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub struct ServerMaterial {
     identity: Identity,
     authorities: Option<PemFile>,

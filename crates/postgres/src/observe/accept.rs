@@ -27,7 +27,7 @@ pub(crate) async fn probe(server: &Postgres) -> Result<(), SqlError> {
 /// Does the server of this data directory respond? pgherd uses the addresses in its
 /// `postmaster.pid`, because another process may be listening at the configured address and may
 /// have rejected the connection there.
-pub(crate) async fn responds(data_dir: &Path) -> bool {
+pub async fn responds(data_dir: &Path) -> bool {
     let text = fs::read_to_string(data_dir.join("postmaster.pid")).unwrap_or_default();
     for address in addresses(&text) {
         if probe_at(&address).await.is_ok() {
