@@ -1,5 +1,5 @@
-//! Observes PostgreSQL periodically, on request, and immediately when the postmaster or a walsender
-//! exits. One observation runs at a time; a request during it triggers another.
+//! Observes PostgreSQL periodically, on request, and immediately when the postmaster, a walsender
+//! or the WAL receiver exits. One observation runs at a time; a request during it triggers another.
 
 use crate::walsender_watch::{Change, WalsenderWatch};
 use actix::prelude::*;
@@ -15,11 +15,6 @@ use std::time::Duration;
 const STOPPED_POLL_INTERVAL: Duration = Duration::from_secs(1);
 /// Interval while a standby does not stream.
 const NOT_STREAMING_POLL_INTERVAL: Duration = Duration::from_secs(2);
-
-/// Delay between the exit of a standby's WAL receiver and the next observation. The receiver exits
-/// whenever the primary restarts or another member is promoted, and the delay leaves the CPU to
-/// that server. A leader race requests a fresh position explicitly.
-const RECEIVER_EXIT_DELAY: Duration = Duration::from_millis(500);
 
 /// Every step of an observation has a timeout except disk reads, so an observation that takes
 /// longer is blocked on the disk. That is reported too.
@@ -179,8 +174,8 @@ impl PostgresMonitor {
         self.watched = Some(Watched { postmaster, watch });
     }
 
-    /// Watches for the exit of walsenders and the WAL receiver, to detect a lost standby
-    /// immediately.
+    /// Watches for the exit of walsenders and the WAL receiver, to detect a lost standby or
+    /// primary immediately.
     fn watch_walsenders(&mut self, state: &PostgresState, ctx: &mut Context<Self>) {
         let Change {
             begun,
@@ -190,17 +185,11 @@ impl PostgresMonitor {
         for handle in given_up {
             ctx.cancel_future(handle);
         }
-        let receiver = state.running().and_then(|running| running.receiver_pid);
         for (pid, fd) in begun {
-            let is_receiver = receiver == Some(pid);
             let end = fd.exited().into_actor(self).map(move |end, monitor, ctx| match end {
                 Ok(()) => {
                     monitor.walsenders.ended(pid);
-                    if is_receiver {
-                        ctx.run_later(RECEIVER_EXIT_DELAY, |monitor, ctx| monitor.start_observation(ctx));
-                    } else {
-                        monitor.start_observation(ctx);
-                    }
+                    monitor.start_observation(ctx);
                 }
                 Err(e) => {
                     log::warn!("could not watch walsender {pid}: {e}; its exit will be detected only at the next health check")

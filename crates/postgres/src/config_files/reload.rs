@@ -18,7 +18,7 @@ use tokio::runtime::Handle;
 /// PostgreSQL reloads within milliseconds. pgherd waits for it only so that the next observation
 /// shows the new values.
 const RELOAD_TIMEOUT: Duration = Duration::from_secs(5);
-const RELOAD_POLL_INTERVAL: Duration = Duration::from_millis(10);
+const RELOAD_POLL_INTERVAL: Duration = Duration::from_millis(2);
 
 /// When a running server must reload its files.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -33,17 +33,27 @@ pub(crate) enum Reload {
 /// running server reload them if they changed. Returns true after a reload.
 pub async fn apply_dynamic(server: &Arc<Postgres>, dynamic: Arc<DynamicConfig>) -> Outcome<bool> {
     server.take_dynamic(dynamic);
-    in_background(server, Reload::IfChanged).await
+    reload_and_reconnect(server, Reload::IfChanged).await
 }
 
 /// Writes the files and makes a running server reload them, whether they changed or not. Returns
 /// true after a reload.
 pub async fn reload_config(server: &Arc<Postgres>) -> Outcome<bool> {
-    in_background(server, Reload::Always).await
+    reload_and_reconnect(server, Reload::Always).await
+}
+
+/// The user's changes may make PostgreSQL reject pgherd's connections, which only a new monitoring
+/// connection reveals.
+async fn reload_and_reconnect(server: &Arc<Postgres>, when: Reload) -> Outcome<bool> {
+    let is_reloaded = rewrite_in_background(server, when).await?;
+    if is_reloaded {
+        server.monitoring.mark_outdated();
+    }
+    Ok(is_reloaded)
 }
 
 /// Writes the files on a thread that may block on disk I/O.
-async fn in_background(server: &Arc<Postgres>, when: Reload) -> Outcome<bool> {
+pub(crate) async fn rewrite_in_background(server: &Arc<Postgres>, when: Reload) -> Outcome<bool> {
     let (server, runtime) = (server.clone(), Handle::current());
     let work = move || runtime.block_on(rewrite(&server, Recovery::Keep, when));
     tokio::task::spawn_blocking(work)
@@ -69,10 +79,25 @@ pub(crate) async fn rewrite(
     if !must_reload || find_postmaster(&server.options.data_dir).is_none() {
         return Ok(false);
     }
-    match queries::open(server).await {
+    let monitoring = queries::monitoring_session(server).await;
+    let is_monitoring = monitoring.is_some();
+    let session = match monitoring {
+        Some(session) => Ok(session),
+        None => queries::open(server).await,
+    };
+    match session {
         Ok(session) => {
             check_access(server, &session, &replaced).await?;
-            reload_and_wait(server, &session).await;
+            let has_reloaded = reload_and_wait(server, &session).await;
+            // A standby may be about to be promoted, and clients would wait for a new connection.
+            let is_standby = control_data::has_signal_file(&options.data_dir);
+            let keeps_connection = is_standby && is_monitoring && has_reloaded;
+            if !keeps_connection || !replaced.is_empty() {
+                server.monitoring.mark_outdated();
+            }
+            if let Err(e) = report_refused(&session).await {
+                log::debug!("could not query PostgreSQL for rejected parameters: {e}");
+            }
         }
         Err(e) => {
             log::info!(
@@ -98,7 +123,9 @@ pub(crate) async fn rewrite_without_waiting(
     let written = write_in_place(server, recovery)?;
     check_access(server, session, &written.replaced).await?;
     server.reload();
-    server.monitoring.mark_outdated();
+    if !written.replaced.is_empty() {
+        server.monitoring.mark_outdated();
+    }
     Ok(())
 }
 
@@ -139,31 +166,25 @@ async fn check_access(server: &Postgres, session: &Session, replaced: &[Replaced
     Ok(())
 }
 
-/// Reloads the configuration and waits until the server has read it. After that every new
-/// connection shows the new values. The monitoring connection may still show old ones, so it is
-/// replaced.
-async fn reload_and_wait(server: &Postgres, session: &Session) {
+/// Reloads the configuration. Returns true once this session has read it. From then on every new
+/// connection shows the new values, but other open ones may still show the old values.
+async fn reload_and_wait(server: &Postgres, session: &Session) -> bool {
     let before = queries::config_load_time(session).await;
     server.reload();
     let started_at = Instant::now();
     while started_at.elapsed() < RELOAD_TIMEOUT {
         let now = queries::config_load_time(session).await;
-        let is_unchanged = now.is_ok() && now == before;
-        if !is_unchanged {
-            break;
+        if now.is_err() || now != before {
+            return now.is_ok() && before.is_ok();
         }
         tokio::time::sleep(RELOAD_POLL_INTERVAL).await;
     }
-    server.monitoring.mark_outdated();
-    if let Err(e) = report_refused(server).await {
-        log::debug!("could not query PostgreSQL for rejected parameters: {e}");
-    }
+    false
 }
 
 /// Logs the parameters in the configuration files that the server rejects.
-async fn report_refused(server: &Postgres) -> Result<(), SqlError> {
-    let session = queries::open(server).await?;
-    for (name, config_error) in queries::refused_settings(&session).await? {
+async fn report_refused(session: &Session) -> Result<(), SqlError> {
+    for (name, config_error) in queries::refused_settings(session).await? {
         log::warn!("PostgreSQL rejected parameter {name}: {config_error}");
     }
     Ok(())

@@ -3,15 +3,19 @@
 //! A change takes effect only when every process that uses the value has read it:
 //! - A new connection shows the value as soon as the postmaster has read the file. At that time
 //!   each process has received its signal.
-//! - Walsenders release commits by their own copy of the value. pgherd waits 100 ms for them.
+//! - Walsenders release commits by their own copy of the value. pgherd waits 100 ms for them,
+//!   except on a standby: there a walsender handles its signal before it can send a commit of the
+//!   promoted server and receive the acknowledgement.
 //! - The checkpointer maintains a flag that decides whether commits wait at all. During a
 //!   checkpoint it reads the configuration files only when it pauses, and a fast checkpoint has no
 //!   pauses.
 
 use crate::config_files;
 use crate::config_files::config_paths::ConfigPaths;
-use crate::config_files::reload::reload_config;
+use crate::config_files::reload::{Reload, reload_config, rewrite_in_background};
+use crate::process::sleep_number;
 use crate::server::Postgres;
+use crate::server::control_data::has_signal_file;
 use crate::server::session::Session;
 use crate::sql::queries;
 use pgherd_types::{StandbyNames, SyncApply};
@@ -24,8 +28,11 @@ use tokio::time::sleep;
 /// A change that has not taken effect within this time fails and is retried later.
 const APPLY_TIMEOUT: Duration = Duration::from_secs(10);
 const APPLY_POLL_INTERVAL: Duration = Duration::from_millis(10);
-/// Within this time every walsender has read the new value.
-const WALSENDER_RELOAD_DELAY: Duration = Duration::from_millis(100);
+/// Within this time every walsender and an idle checkpointer have read the new value.
+const RELOAD_DELAY: Duration = Duration::from_millis(100);
+const IDLE_POLL_INTERVAL: Duration = Duration::from_millis(2);
+/// The wait event of a checkpointer without work.
+const CHECKPOINTER_IDLE: &str = "CheckpointerMain";
 /// A spread checkpoint sleeps for 100 ms at a time, and the checkpointer reloads the configuration
 /// before each sleep. After this interval it has done so.
 const CHECKPOINT_PAUSE: Duration = Duration::from_millis(250);
@@ -40,9 +47,13 @@ pub async fn apply(
     apply: &SyncApply,
     may_continue: impl Fn() -> bool,
 ) -> Result<(), String> {
-    let session = queries::open(server)
-        .await
-        .map_err(|e| format!("could not connect to PostgreSQL: {e}"))?;
+    // On a primary a step may write WAL, which must not block the monitoring connection.
+    let session = if has_signal_file(&server.options.data_dir) {
+        queries::reuse_or_open(server).await
+    } else {
+        queries::open(server).await
+    };
+    let session = session.map_err(|e| format!("could not connect to PostgreSQL: {e}"))?;
     if !may_continue() {
         return Err("the fence deadline has passed".to_owned());
     }
@@ -90,14 +101,21 @@ async fn set(
     let former = server.standby_names.change_begins(&before);
     write_and_reload(server, Some(names.clone())).await?;
     wait_until_shown(server, &names, started_at).await?;
-    // Most walsenders have read the new value by now.
-    release_commits(session, wanted).await;
-    sleep(WALSENDER_RELOAD_DELAY).await;
     let commits_begin_to_wait = former.is_empty() && !names.is_empty();
-    if commits_begin_to_wait {
-        wait_for_checkpointer(session, started_at).await?;
+    // Every process has received its signal, so a standby's first commit comes later.
+    if queries::in_recovery(session).await == Ok(true) {
+        if commits_begin_to_wait && !checkpointer_becomes_idle(session).await {
+            wait_for_checkpointer(session, started_at).await?;
+        }
+    } else {
+        // Most walsenders have read the new value by now.
+        release_commits(session, wanted).await;
+        sleep(RELOAD_DELAY).await;
+        if commits_begin_to_wait {
+            wait_for_checkpointer(session, started_at).await?;
+        }
+        release_commits(session, wanted).await;
     }
-    release_commits(session, wanted).await;
     server.standby_names.settled();
     Ok(())
 }
@@ -132,7 +150,7 @@ async fn write_and_reload(server: &Arc<Postgres>, names: Option<String>) -> Resu
     let owner = server.clone();
     let set = spawn_blocking(move || owner.standby_names.set(&owner.state, names.as_deref())).await;
     set.map_err(|e| e.to_string())?.map_err(|e| e.to_string())?;
-    reload_config(server)
+    rewrite_in_background(server, Reload::Always)
         .await
         .map(drop)
         .map_err(|e| e.to_string())
@@ -205,6 +223,33 @@ async fn remove_from_auto_conf(server: &Arc<Postgres>) -> Result<(), String> {
         .map_err(|e| e.to_string())
 }
 
+/// Returns true as soon as the checkpointer is known to have handled its signal, and false after
+/// [`RELOAD_DELAY`].
+async fn checkpointer_becomes_idle(session: &Session) -> bool {
+    let since = Instant::now();
+    let pid = queries::checkpointer_pid(session).await.ok().flatten();
+    while since.elapsed() < RELOAD_DELAY {
+        if let Some(pid) = pid
+            && is_asleep_in_main_loop(session, pid).await
+        {
+            return true;
+        }
+        sleep(IDLE_POLL_INTERVAL).await;
+    }
+    false
+}
+
+/// The wait event alone is insufficient, because a process that a signal has woken shows it until
+/// the process gets a CPU. Linux does not report such a process as sleeping.
+async fn is_asleep_in_main_loop(session: &Session, checkpointer: i32) -> bool {
+    let Some(before) = sleep_number(checkpointer) else {
+        return false;
+    };
+    let waits_for = queries::checkpointer_waits_for(session).await;
+    waits_for.is_ok_and(|event| event.as_deref() == Some(CHECKPOINTER_IDLE))
+        && sleep_number(checkpointer) == Some(before)
+}
+
 /// Waits until the checkpointer has read the new value. Until then commits do not wait for
 /// standbys.
 async fn wait_for_checkpointer(session: &Session, started_at: Instant) -> Result<(), String> {
@@ -214,7 +259,7 @@ async fn wait_for_checkpointer(session: &Session, started_at: Instant) -> Result
         let waits_for = waits_for
             .map_err(|e| format!("could not read the wait event of the checkpointer: {e}"))?;
         match waits_for.as_deref() {
-            Some("CheckpointerMain") => return Ok(()),
+            Some(CHECKPOINTER_IDLE) => return Ok(()),
             Some("CheckpointWriteDelay") if since.elapsed() >= CHECKPOINT_PAUSE => return Ok(()),
             _ if started_at.elapsed() >= APPLY_TIMEOUT => {
                 return Err(format!(

@@ -4,6 +4,7 @@ pub(crate) mod accept;
 pub(crate) mod monitoring_row;
 pub(crate) mod receiver;
 pub(crate) mod recovery_parameters;
+pub(crate) mod replayed_timeline;
 pub(crate) mod replies;
 pub(crate) mod rewind_source;
 pub(crate) mod source_watch;
@@ -22,6 +23,7 @@ use crate::data_dir::timeline_files;
 use crate::data_dir::wal_end;
 use crate::observe::monitoring_row::{objects, pid, running, writes};
 use crate::observe::receiver::KnownReceiver;
+use crate::observe::replayed_timeline::{ReplayPosition, ReplayedTimeline};
 use crate::observe::replies::Replies;
 use crate::observe::standby_wal_end::StandbyWalEnd;
 use crate::observe::stuck_writes::StuckWrites;
@@ -71,6 +73,7 @@ pub struct Observer {
     replies: Mutex<Replies>,
     stuck_writes: StuckWrites,
     receiver: KnownReceiver,
+    replayed_timeline: ReplayedTimeline,
     wal_padding: KnownPadding,
     standby_wal_end: StandbyWalEnd,
     wal_end_search: WalEndSearch,
@@ -91,6 +94,7 @@ impl Observer {
             replies: Mutex::default(),
             stuck_writes: StuckWrites::default(),
             receiver: KnownReceiver::default(),
+            replayed_timeline: ReplayedTimeline::default(),
             wal_padding: KnownPadding::default(),
             standby_wal_end: StandbyWalEnd::default(),
             wal_end_search: WalEndSearch::default(),
@@ -274,7 +278,17 @@ impl Observer {
         );
         stream_failure::explain(server, &self.stream_problem, &mut running).await;
         if running.in_recovery && running.timeline.is_none() {
-            running.timeline = standby_timeline(server, &running, replication).await;
+            let backend = row.get("backend").and_then(|pid| pid.parse().ok());
+            let position = ReplayPosition {
+                postmaster: started,
+                backend: backend.ok_or_else(unreadable)?,
+                replayed: running.replayed,
+            };
+            let known = &self.replayed_timeline;
+            running.timeline =
+                standby_timeline(server, &running, (known, position), replication).await;
+        } else {
+            self.replayed_timeline.set(None);
         }
         let received_nothing = running.in_recovery && running.received.is_zero();
         if received_nothing
@@ -323,11 +337,11 @@ impl Observer {
     }
 
     /// A standby without a WAL receiver reports its timeline only through a replication connection.
-    /// If the receiver is known to have exited, pgherd opens that connection during the monitoring
-    /// query, because a leader race waits for both.
+    /// If the receiver is known to have exited and the timeline has not been queried since, pgherd
+    /// opens that connection during the monitoring query, because a leader race waits for both.
     async fn replication_if_needed(&self) -> Option<Result<Replication, SqlError>> {
         let server = &self.server;
-        if self.receiver.is_lost() {
+        if self.receiver.is_lost() && self.replayed_timeline.is_empty() {
             Some(replication::open(server).await)
         } else {
             None
@@ -534,6 +548,7 @@ async fn connection(
 async fn standby_timeline(
     server: &Arc<Postgres>,
     running: &RunningServer,
+    (known, at): (&ReplayedTimeline, ReplayPosition),
     connected: Option<Result<Replication, SqlError>>,
 ) -> Option<Timeline> {
     let position = running.received.max(running.replayed);
@@ -546,6 +561,9 @@ async fn standby_timeline(
     if running.received > running.replayed {
         return by_files().await;
     }
+    if let Some(timeline) = known.at(at) {
+        return Some(timeline);
+    }
     let replayed = async {
         let connection = match connected {
             Some(connection) => connection?,
@@ -554,7 +572,11 @@ async fn standby_timeline(
         connection.replayed_timeline().await
     };
     match replayed.await {
-        Ok(timeline) => timeline.filter(|timeline| *timeline > 0).map(Timeline),
+        Ok(timeline) => {
+            let timeline = timeline.filter(|timeline| *timeline > 0).map(Timeline);
+            known.set(timeline.map(|timeline| (at, timeline)));
+            timeline
+        }
         Err(e) => {
             log::warn!(
                 "could not query the replayed timeline: {e}; reading the WAL files instead; hint: \

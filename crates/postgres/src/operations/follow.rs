@@ -82,10 +82,9 @@ async fn restart(
     Ok(())
 }
 
-/// The parameters that differ from their values for this upstream; `None` if that is unknown. A new
-/// session has the values that the postmaster has read.
+/// The parameters that differ from their values for this upstream; `None` if that is unknown.
 async fn drift(server: &Postgres, upstream: &Upstream) -> Option<(DriftInputs, Vec<String>)> {
-    let session = queries::open(server).await.ok()?;
+    let session = queries::reuse_or_open(server).await.ok()?;
     let in_force = recovery_parameters::in_force(&session).await.ok()?;
     let inputs = DriftInputs::new(server, in_force);
     let address = (upstream.host.clone(), upstream.port);

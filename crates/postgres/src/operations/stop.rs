@@ -20,8 +20,13 @@ use tokio::task::JoinHandle;
 
 /// After this time an immediate shutdown escalates to SIGKILL.
 const IMMEDIATE_TIMEOUT: Duration = Duration::from_secs(2);
-/// A checkpoint before a fast shutdown makes the shutdown checkpoint short. It may take this long.
+/// The checkpoints before a fast shutdown make the shutdown checkpoint short. Together they may take
+/// this long.
 const CHECKPOINT_TIMEOUT: Duration = Duration::from_secs(30);
+/// Clients dirty few buffers during a checkpoint that is no longer than this.
+const SHORT_CHECKPOINT: Duration = Duration::from_millis(500);
+/// The checkpoints do not become shorter if clients write as fast as the disk.
+const CHECKPOINTS_MAX: u32 = 3;
 /// A checkpoint that began so recently need not be repeated before a stop.
 const CHECKPOINT_MAX_AGE: Duration = Duration::from_secs(1);
 /// If the stop was prepared, connection poolers are already paused, having waited at most a minute
@@ -75,9 +80,7 @@ impl StopPreparation {
     pub fn begin_checkpoint(&mut self, server: Arc<Postgres>) {
         self.begun = Some(BegunCheckpoint {
             at: Instant::now(),
-            end: tokio::spawn(
-                async move { queries::checkpoint(&server, CHECKPOINT_TIMEOUT).await },
-            ),
+            end: tokio::spawn(async move { flush_buffers(&server).await }),
         });
     }
 
@@ -107,7 +110,29 @@ async fn checkpoint(server: &Postgres, begun: Option<BegunCheckpoint>) -> Result
     {
         return end;
     }
-    queries::checkpoint(server, CHECKPOINT_TIMEOUT).await
+    flush_buffers(server).await
+}
+
+async fn flush_buffers(server: &Postgres) -> Result<(), SqlError> {
+    repeat_until_short(|timeout| queries::checkpoint(server, timeout)).await
+}
+
+/// Repeats a long checkpoint, because the shutdown checkpoint would have to write the buffers that
+/// clients have dirtied meanwhile, and clients wait for that one.
+async fn repeat_until_short<F: Future<Output = Result<(), SqlError>>>(
+    mut checkpoint: impl FnMut(Duration) -> F,
+) -> Result<(), SqlError> {
+    let mut remaining = CHECKPOINT_TIMEOUT;
+    for _ in 0..CHECKPOINTS_MAX {
+        let started_at = tokio::time::Instant::now();
+        checkpoint(remaining).await?;
+        let took = started_at.elapsed();
+        remaining = remaining.saturating_sub(took);
+        if took <= SHORT_CHECKPOINT || remaining < took {
+            break;
+        }
+    }
+    Ok(())
 }
 
 fn log_skipped(checkpoint: Result<(), SqlError>) {
@@ -228,5 +253,33 @@ impl Postgres {
 async fn hurried(control: &OperationControl) {
     while control.hurries() == 0 {
         tokio::time::sleep(STOP_POLL_INTERVAL).await;
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// The timeouts, in milliseconds, of the checkpoints that run if they take these times.
+    async fn timeouts(durations_ms: &[u64]) -> Vec<u128> {
+        let (mut durations, mut timeouts) = (durations_ms.iter(), Vec::new());
+        let checkpoint = |timeout: Duration| {
+            timeouts.push(timeout.as_millis());
+            let duration = Duration::from_millis(*durations.next().unwrap());
+            async move {
+                tokio::time::advance(duration).await;
+                Ok(())
+            }
+        };
+        repeat_until_short(checkpoint).await.unwrap();
+        timeouts
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn a_long_checkpoint_is_repeated_within_one_timeout() {
+        assert_eq!(timeouts(&[500]).await, [30_000]);
+        assert_eq!(timeouts(&[4000, 100]).await, [30_000, 26_000]);
+        assert_eq!(timeouts(&[5000; 3]).await, [30_000, 25_000, 20_000]);
+        assert_eq!(timeouts(&[16_000]).await, [30_000]);
     }
 }

@@ -15,6 +15,7 @@
 
 use crate::config_files::reload::{self, Reload};
 use crate::config_files::{self, Recovery};
+use crate::observe::accept;
 use crate::process::control::OperationControl;
 use crate::process::error::{OperationError, Outcome, Tried};
 use crate::process::exit_watch::PidFd;
@@ -56,7 +57,7 @@ fn unproven(cause: &str) -> OperationError {
 
 async fn prove(server: &Postgres, mark: &str, control: &OperationControl) -> Outcome<()> {
     let no_upstream = Recovery::Standby(None);
-    let session = match queries::open(server).await {
+    let session = match queries::reuse_or_open(server).await {
         Ok(session) => session,
         // PostgreSQL loads the new configuration regardless.
         Err(e) => {
@@ -73,6 +74,7 @@ async fn prove(server: &Postgres, mark: &str, control: &OperationControl) -> Out
     while Instant::now() < deadline {
         control.check_cancelled()?;
         await_postmaster(server).await?;
+        require_no_upstream(&session).await?;
         let another_has_started = terminate_receivers(&postmaster, deadline)?;
         if !another_has_started {
             return Ok(());
@@ -117,19 +119,31 @@ async fn await_startup_process(
 
 /// Waits until the postmaster has handled its pending requests to start a process. The second
 /// connection is accepted in a later iteration of its main loop than the first, and each iteration
-/// ends by handling those requests.
+/// ends by handling those requests. The first response of a backend shows that its connection was
+/// accepted, so no authentication is needed.
 async fn await_postmaster(server: &Postgres) -> Outcome<()> {
-    let connected = || "connect to PostgreSQL".to_owned();
     for _ in 0..2 {
-        let session = queries::open_new(server).await.tried(connected)?;
-        let conninfo = queries::conninfo(&session).await.tried(connected)?;
-        if !conninfo.is_empty() {
+        if !accept::responds(&server.options.data_dir).await {
             return Err(OperationError::failed(
-                "primary_conninfo has a value that pgherd did not set",
+                "PostgreSQL does not respond to new connections",
             ));
         }
     }
     Ok(())
+}
+
+/// Call this after [`await_postmaster`]. By then the session has received the reload signal, which
+/// it handles before its next statement.
+async fn require_no_upstream(session: &Session) -> Outcome<()> {
+    let conninfo = queries::conninfo(session)
+        .await
+        .tried(|| "read primary_conninfo".to_owned())?;
+    if conninfo.is_empty() {
+        return Ok(());
+    }
+    Err(OperationError::failed(
+        "primary_conninfo has a value that pgherd did not set",
+    ))
 }
 
 /// Terminates the running WAL receivers. Returns true if there was one. Blocks the thread.

@@ -356,6 +356,16 @@ pub fn start_ticks(pid: i32) -> Option<u64> {
     Stat::read(pid).map(|s| s.start_ticks)
 }
 
+/// Identifies the interruptible sleep that a process is in; `None` if it is in another state. Two
+/// equal results show that the process did not run in between.
+pub(crate) fn sleep_number(pid: i32) -> Option<u64> {
+    let status = proc_files::read_text(format!("/proc/{pid}/status"))?;
+    let field = |name| status.lines().find_map(|line| line.strip_prefix(name));
+    let sleeps = field("State:")?.trim().starts_with('S');
+    let switches = field("voluntary_ctxt_switches:")?.trim().parse().ok();
+    switches.filter(|_| sleeps)
+}
+
 /// How long a live process has been running.
 pub fn age(pid: i32) -> Option<Duration> {
     let started = Duration::from_millis(start_ticks(pid)? * 1000 / TICKS_PER_SECOND);
@@ -631,6 +641,30 @@ mod tests {
         child.kill().unwrap();
         assert!(exit.wait(std::time::Duration::from_secs(30)));
         assert_eq!(start_ticks(pid), None);
+        child.wait().unwrap();
+    }
+
+    #[test]
+    fn a_process_that_has_run_is_in_another_sleep() {
+        let mut child = std::process::Command::new("sleep")
+            .arg("1000")
+            .spawn()
+            .unwrap();
+        let pid = i32::try_from(child.id()).unwrap();
+        let process = PidFd::open(pid).unwrap();
+        let asleep = || {
+            let patience = Duration::from_secs(180);
+            pgherd_testkit::eventually::eventually_blocking(patience, "it sleeps", || {
+                sleep_number(pid)
+            })
+        };
+        let first = asleep();
+        process.signal(rustix::process::Signal::STOP).unwrap();
+        pgherd_testkit::process::await_stopped(child.id());
+        assert_eq!(sleep_number(pid), None);
+        process.signal(rustix::process::Signal::CONT).unwrap();
+        assert_ne!(asleep(), first);
+        child.kill().unwrap();
         child.wait().unwrap();
     }
 

@@ -28,7 +28,7 @@ const HELPERS: [&str; 6] = [
 /// How often the control file is read even if its modification time is unchanged.
 const CONTROL_FILE_READ_INTERVAL: Duration = Duration::from_secs(1);
 /// How often the processes are checked while the control file shows `shut down`.
-const PROCESS_CHECK_INTERVAL: Duration = Duration::from_millis(100);
+const PROCESS_CHECK_INTERVAL: Duration = Duration::from_millis(20);
 
 /// Has the server of this data directory written its shutdown checkpoint, so that it only archives
 /// WAL and sends it to standbys?
@@ -46,8 +46,7 @@ impl Postgres {
     /// The same check for a known postmaster. `state` must have been read from the control file
     /// after the postmaster was found.
     ///
-    /// Once true, the result stays true until the postmaster exits. A connection attempt briefly
-    /// creates a backend, which must not change the result.
+    /// Once true, the result stays true until the postmaster exits.
     pub(crate) fn only_archives(&self, postmaster: Postmaster, state: ControlState) -> bool {
         if state != ControlState::ShutDown {
             return false;
@@ -70,8 +69,12 @@ impl Postgres {
 /// Call this after the control file has shown `shut down`. That state may be left from an earlier
 /// shutdown, if a new server has just started. The check of the postmaster excludes this case.
 fn no_client_is_left(options: &PostgresOptions, postmaster: Postmaster) -> bool {
-    // A process that has exited meanwhile has no title.
-    let may_commit = |pid: i32| title(pid).is_some_and(|title| !is_helper(&title));
+    // A backend keeps the postmaster's title until its startup packet is accepted, and a server
+    // that is shutting down rejects every one. While clients reconnect, there is always such a
+    // process. A process that has exited meanwhile has no title.
+    let inherited = title(postmaster.pid);
+    let is_client = |title: String| Some(&title) != inherited.as_ref() && !is_helper(&title);
+    let may_commit = |pid: i32| title(pid).is_some_and(is_client);
     let any_client = server_processes(&options.data_dir)
         .into_iter()
         .any(|pid| pid != postmaster.pid && may_commit(pid));
@@ -136,7 +139,8 @@ impl<'a> ShutdownWatch<'a> {
         }
         let options = &self.server.options;
         let postmaster = find_postmaster(&options.data_dir);
-        let state = ControlFile::read(options).and_then(|file| file.state());
+        let control = self.server.known_control.read(options);
+        let state = control.and_then(|file| file.state());
         let shut_down = state == Ok(ControlState::ShutDown);
         self.read = changed;
         self.check_at = now

@@ -2,51 +2,43 @@
 //! that file rarely, mostly at checkpoints, and spawning a process costs more than observing a
 //! running server.
 
-use crate::process::find_postmaster;
 use crate::server::control_data::ControlFile;
 use crate::settings::options::PostgresOptions;
-use std::fs;
-use std::io;
+use std::fs::File;
+use std::io::{self, Read};
 use std::os::unix::fs::MetadataExt;
 use std::path::Path;
 use std::sync::{Mutex, PoisonError};
-use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
-/// The coarsest timestamp resolution of a file system. Two changes within one tick have the same
-/// timestamp.
-const MTIME_RESOLUTION: Duration = Duration::from_secs(2);
+/// PostgreSQL keeps the control data within one disk sector. The rest of the file is padding.
+const CONTROL_DATA_BYTES: u64 = 512;
 
 /// The last output, and the state of the control file from which it was read.
 #[derive(Debug, Default)]
 pub(crate) struct KnownControl(Mutex<Option<(Stamp, ControlFile)>>);
 
-/// Identifies a version of the control file. No process can set the ctime of a file.
-#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+/// Identifies a version of the control file. It includes the content, because two changes within
+/// one clock tick have the same timestamp.
+#[derive(PartialEq, Eq, Debug)]
 struct Stamp {
     device: u64,
     inode: u64,
-    size: u64,
-    changed: Duration,
+    changed: (i64, i64),
+    content: Vec<u8>,
 }
 
 impl Stamp {
     fn of(path: &Path) -> io::Result<Self> {
-        let metadata = fs::metadata(path)?;
-        let seconds = Duration::from_secs(u64::try_from(metadata.ctime()).unwrap_or_default());
-        let changed = seconds
-            + Duration::from_nanos(u64::try_from(metadata.ctime_nsec()).unwrap_or_default());
+        let file = File::open(path)?;
+        let metadata = file.metadata()?;
+        let mut content = Vec::new();
+        file.take(CONTROL_DATA_BYTES).read_to_end(&mut content)?;
         Ok(Self {
             device: metadata.dev(),
             inode: metadata.ino(),
-            size: metadata.size(),
-            changed,
+            changed: (metadata.ctime(), metadata.ctime_nsec()),
+            content,
         })
-    }
-    /// Is the next change guaranteed to have a different timestamp? With sub-second timestamps a
-    /// tick takes a few milliseconds, and a stopped server cannot start and write that quickly.
-    fn is_settled(&self, now: Duration, is_stopped: impl FnOnce() -> bool) -> bool {
-        let is_fine = self.changed.subsec_nanos() != 0 && self.changed <= now;
-        self.changed + MTIME_RESOLUTION < now || (is_fine && is_stopped())
     }
 }
 
@@ -56,20 +48,18 @@ impl KnownControl {
     /// and the others wait for its result.
     pub fn read(&self, options: &PostgresOptions) -> Result<ControlFile, String> {
         let mut known = self.0.lock().unwrap_or_else(PoisonError::into_inner);
-        let now = SystemTime::now()
-            .duration_since(UNIX_EPOCH)
-            .unwrap_or_default();
-        let is_stopped = || find_postmaster(&options.data_dir).is_none();
-        let stamp = Stamp::of(&options.data_dir.join("global/pg_control"))
-            .ok()
-            .filter(|stamp| stamp.is_settled(now, is_stopped));
-        if let (Some(stamp), Some((known_stamp, file))) = (stamp, &*known)
-            && *known_stamp == stamp
+        let path = options.data_dir.join("global/pg_control");
+        let stamp = Stamp::of(&path).ok();
+        if let (Some(stamp), Some((known_stamp, file))) = (&stamp, &*known)
+            && known_stamp == stamp
         {
             return Ok(file.clone());
         }
         let file = ControlFile::read(options)?;
-        *known = stamp.map(|stamp| (stamp, file.clone()));
+        let is_unchanged = |stamp: &Stamp| Stamp::of(&path).is_ok_and(|now| now == *stamp);
+        *known = stamp
+            .filter(is_unchanged)
+            .map(|stamp| (stamp, file.clone()));
         Ok(file)
     }
 }
@@ -77,24 +67,7 @@ impl KnownControl {
 #[cfg(test)]
 mod tests {
     use super::*;
-
-    #[test]
-    fn a_stamp_is_trusted_once_a_later_write_must_change_it() {
-        let is_settled = |ms, stopped| {
-            let stamp = Stamp {
-                device: 1,
-                inode: 2,
-                size: 8192,
-                changed: Duration::from_millis(ms),
-            };
-            stamp.is_settled(Duration::from_secs(10), || stopped)
-        };
-        assert!(is_settled(7999, false));
-        assert!(!is_settled(8000, false), "within a tick");
-        assert!(!is_settled(20_001, true), "the clock was set back");
-        assert!(is_settled(9999, true) && !is_settled(9999, false));
-        assert!(!is_settled(9000, true), "a tick may take a second or two");
-    }
+    use std::fs;
 
     #[test]
     fn every_change_and_every_other_file_has_a_different_stamp() {
@@ -114,6 +87,13 @@ mod tests {
             first,
             "a different file with the same age and size"
         );
+        let before = Stamp::of(&path).unwrap();
+        fs::write(&path, "2").unwrap();
+        let within_one_tick = Stamp {
+            changed: before.changed,
+            ..Stamp::of(&path).unwrap()
+        };
+        assert_ne!(within_one_tick, before);
         assert!(Stamp::of(&other).is_err());
         fs::remove_dir_all(&home).unwrap();
     }

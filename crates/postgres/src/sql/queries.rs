@@ -34,6 +34,7 @@ SELECT pg_is_in_recovery() AS in_recovery,
   CASE WHEN pg_is_in_recovery() THEN current_setting('primary_conninfo') END AS conninfo,
   CASE WHEN pg_is_in_recovery() THEN {recovery_parameters} END AS recovery_parameters,
   pg_postmaster_start_time() AS start_time,
+  pg_backend_pid() AS backend,
   current_setting('server_version_num') AS version,
 {settings},
   {slots} AS slots,
@@ -95,6 +96,22 @@ pub(crate) async fn open(server: &Postgres) -> Result<Session, SqlError> {
     match open_new(server).await {
         Err(refused) if refused.is_refusal() => server.monitoring.session().ok_or(refused),
         opened => opened,
+    }
+}
+
+/// The monitoring connection, if it responds. It is meant for read-only statements that clients
+/// wait for: a new backend has to authenticate and load its caches first.
+pub(crate) async fn monitoring_session(server: &Postgres) -> Option<Session> {
+    let session = server.monitoring.session()?;
+    session.rows("", STATEMENT_TIMEOUT).await.ok()?;
+    Some(session)
+}
+
+/// The monitoring connection if it responds, and otherwise a new session.
+pub(crate) async fn reuse_or_open(server: &Postgres) -> Result<Session, SqlError> {
+    match monitoring_session(server).await {
+        Some(session) => Ok(session),
+        None => open(server).await,
     }
 }
 
@@ -225,6 +242,13 @@ pub(crate) async fn checkpointer_waits_for(session: &Session) -> Result<Option<S
         "SELECT wait_event FROM pg_stat_activity WHERE backend_type = 'checkpointer'",
     )
     .await
+}
+
+/// The pid of the checkpointer.
+pub(crate) async fn checkpointer_pid(session: &Session) -> Result<Option<i32>, SqlError> {
+    let text = "SELECT pid FROM pg_stat_activity WHERE backend_type = 'checkpointer'";
+    let pid = first_text(session, text).await?;
+    Ok(pid.and_then(|pid| pid.parse().ok()))
 }
 
 /// Does a commit wait for standbys?

@@ -1,13 +1,15 @@
 //! Fast shutdown of real servers.
 
 use crate::servers::{PATIENCE, free, primary_with, running, standby};
-use pgherd_postgres::{Alive, alive, stop_fast};
+use pgherd_postgres::{Alive, PidFileStatus, alive, find_postmaster, only_archives, stop_fast};
 use pgherd_testkit::eventually::eventually;
 use pgherd_testkit::postgres::{PASSWORD, TestDir, options, server_programs};
 use pgherd_testkit::process::await_stopped;
 use pgherd_types::postgres::ControlState;
 use rustix::fs::{CWD, Mode, OFlags, mkfifoat};
 use rustix::process::{Pid, Signal, kill_process};
+use std::io::{Read, Write};
+use std::net::TcpStream;
 use std::process::{Child, Command, Stdio};
 
 /// A PostgreSQL client tool that receives WAL; killed on drop.
@@ -128,4 +130,50 @@ async fn a_server_that_is_restarting_after_a_crash_is_stopped_without_waiting_fo
     let log = std::fs::read_to_string(a.server.state_dir().log_path()).unwrap();
     let since_crash = log.split_once("terminated by signal 9").unwrap().1;
     assert!(!since_crash.contains("fast shutdown request"), "{log}");
+}
+
+/// Applications reconnect throughout a switchover, and each attempt forks a backend.
+#[tokio::test]
+async fn a_connection_attempt_does_not_hide_the_shutdown_checkpoint() {
+    let dir = TestDir::new();
+    let mut of = options("a1", dir.path());
+    let busy = dir.path().join("busy");
+    std::fs::write(&busy, "").unwrap();
+    let command = format!("while [ -e {} ]; do sleep 0.02; done", busy.display());
+    for (name, value) in [
+        ("archive_mode", "on"),
+        ("archive_command", &command),
+        ("authentication_timeout", "600s"),
+    ] {
+        of.parameters.insert(name.to_owned(), value.to_owned());
+    }
+    let a = primary_with(of).await;
+    a.sql("CREATE TABLE t AS SELECT 1 AS n; SELECT pg_switch_wal()")
+        .await
+        .unwrap();
+    let archives = "SELECT 1 FROM pg_stat_activity WHERE backend_type = 'archiver'";
+    eventually(PATIENCE, "the archiver runs", async || {
+        a.sql(archives).await.ok()?.pop()
+    })
+    .await;
+    let options = a.server.options();
+    assert!(!only_archives(options));
+
+    a.server.killer().signal_postmaster(Signal::INT);
+    eventually(PATIENCE, "the shutdown begins", async || {
+        find_postmaster(&options.data_dir).filter(|it| it.status == PidFileStatus::Stopping)
+    })
+    .await;
+    // After a request for TLS has been declined, the backend waits for the startup packet.
+    let mut client = TcpStream::connect(("127.0.0.1", options.listen_port)).unwrap();
+    client
+        .write_all(&[0, 0, 0, 8, 0x04, 0xd2, 0x16, 0x2f])
+        .unwrap();
+    client.read_exact(&mut [0]).unwrap();
+
+    eventually(PATIENCE, "only archiving remains", async || {
+        only_archives(options).then_some(())
+    })
+    .await;
+    std::fs::remove_file(&busy).unwrap();
 }

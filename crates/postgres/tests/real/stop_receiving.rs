@@ -5,6 +5,7 @@ use crate::servers::{PATIENCE, free, primary, running, standby, standby_with};
 use pgherd_postgres::follow;
 use pgherd_testkit::eventually::eventually;
 use pgherd_testkit::postgres::{TestDir, TestPostgres, options, sql};
+use pgherd_types::Timeline;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 
@@ -166,4 +167,34 @@ async fn verification_fails_while_replay_waits_for_a_query() {
     query.await.unwrap();
     follow(&b.server, None, &free()).await.unwrap();
     receives_nothing(&b, &a).await;
+}
+
+/// Clients wait for these steps in a failover, and every connection costs them milliseconds.
+#[tokio::test]
+async fn the_verification_and_later_observations_reuse_the_monitoring_connection() {
+    let dir = TestDir::new();
+    let a = writing_primary(&dir).await;
+    let mut options = options("b1", dir.path());
+    let logged = ("log_connections".to_owned(), "on".to_owned());
+    options.parameters.extend([logged]);
+    let b = standby_with(options, &a).await;
+    streams(&b).await;
+    let connections = || {
+        let log = std::fs::read_to_string(b.server.state_dir().log_path()).unwrap();
+        log.matches("connection authorized").count()
+    };
+    let before = connections();
+    assert!(before > 0, "connections are logged");
+
+    follow(&b.server, None, &free()).await.unwrap();
+
+    assert_eq!(connections(), before);
+    assert_eq!(running(&b).await.upstream, None);
+    // Until replay has caught up, the timeline may change and is queried again.
+    eventually(PATIENCE, "an observation opens no connection", async || {
+        let before = connections();
+        assert_eq!(running(&b).await.timeline, Some(Timeline(1)));
+        (connections() == before).then_some(())
+    })
+    .await;
 }

@@ -4,12 +4,12 @@
 use crate::servers::{self, PATIENCE, free, in_force, primary, primary_with, running};
 use pgherd_config::{Overlay, RoleClass};
 use pgherd_postgres::{
-    Observer, Postgres, PostgresOptions, apply_dynamic, apply_sync, reload_config, start_primary,
-    stop_fast,
+    Observer, Postgres, PostgresOptions, apply_dynamic, apply_sync, promote, reload_config,
+    start_primary, stop_fast,
 };
 use pgherd_testkit::eventually::{eventually, eventually_blocking};
 use pgherd_testkit::postgres::{TestDir, TestPostgres, options, replace_program, sql};
-use pgherd_types::{StandbyNames, SyncApply, SyncKind, SyncName, SyncNames};
+use pgherd_types::{Lsn, StandbyNames, SyncApply, SyncKind, SyncName, SyncNames, Timeline};
 use std::process::Command;
 use std::sync::Arc;
 use std::time::Duration;
@@ -422,6 +422,24 @@ async fn names_take_effect_only_when_the_checkpointer_has_read_them() {
     change.await.unwrap().unwrap();
     assert_eq!(running(&b).await.sync.names, "c1");
     restartpoint.await.unwrap().unwrap();
+}
+
+#[tokio::test]
+async fn names_that_are_set_on_a_standby_apply_to_the_first_commit_after_its_promotion() {
+    let dir = TestDir::new();
+    let a = primary(&dir, "a1").await;
+    let b = standby(&dir, &a).await;
+    assert_applied(&b, SyncApply::Names(names(&["c1"]))).await;
+    assert_eq!(running(&b).await.sync.names, "c1");
+
+    promote(&b.server, Timeline(2), Lsn(0), &free())
+        .await
+        .unwrap();
+
+    let commit = client(&b, "CREATE TABLE t AS SELECT 1 AS n");
+    commits_wait(&b, 1).await;
+    assert_applied(&b, SyncApply::Names(StandbyNames::none())).await;
+    commit.await.unwrap().unwrap();
 }
 
 /// A backend that cannot exit blocks the shutdown checkpoint.
