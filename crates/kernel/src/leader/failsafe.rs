@@ -317,6 +317,32 @@ mod tests {
     }
 
     #[test]
+    fn a_read_that_overtakes_the_response_to_the_reacquisition_does_not_fence_the_primary() {
+        let role_after_reading = |name: &str| {
+            let (mut view, _) = without_dcs();
+            asked(&mut view, 70_000, vec![]);
+            let new_key = LeaderKey {
+                name: name.into(),
+                lease: Some(LeaseId::new(77)),
+            };
+            for (ms, leader) in [(90_000, None), (90_100, Some(new_key))] {
+                let cluster = std::sync::Arc::new(Cluster {
+                    leader,
+                    ..view.cluster.get().unwrap().as_ref().clone()
+                });
+                let read_at = at(ms).mono;
+                view.apply(Observation::Cluster { cluster, read_at }, at(ms));
+                let decision = decide(&view, at(ms));
+                view.dispatched(&decision, at(ms));
+            }
+            view.operation.map(|running| running.operation)
+        };
+        assert_eq!(role_after_reading("a"), None);
+        let mode = StopMode::Immediate;
+        assert_eq!(role_after_reading("b"), Some(Operation::Stop { mode }));
+    }
+
+    #[test]
     fn the_leader_writes_the_failsafe_key() {
         let case = primary().with_view(|v| v.settings.failsafe_mode = true);
         let decision = check(case, "Hold", "LeaderWithLock");

@@ -230,6 +230,9 @@ impl View {
             // The key may already be on the new lease. That grant applies only once the response to
             // the move confirms it.
             Some(key) if key.name == self.me.name && self.lease.moving.is_some() => {}
+            // The lease expired in failsafe mode, and a read can show the key on a new lease before
+            // the response to the reacquisition. Until then the acknowledgements apply.
+            Some(key) if key.name == self.me.name && self.lease.agreed(now) => {}
             Some(_) => self.lose_lock(now),
         }
     }
