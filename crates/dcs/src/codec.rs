@@ -24,8 +24,22 @@ pub(crate) use rewrite::{rewrite_status, rewrite_sync};
 pub use scalars::{encode_history, encode_status, is_config_object, read_timeline};
 pub use sync::{decode_sync, encode_sync};
 
-use pgherd_types::Revision;
+use pgherd_types::{DcsWrite, Revision};
 use serde_json::Value;
+
+/// The value of a key that only the holder of the leader lock writes, given its previous value.
+///
+/// Panics for a write that has another condition.
+pub(crate) fn leaders_value(write: &DcsWrite, previous: Option<&[u8]>) -> Vec<u8> {
+    match write {
+        DcsWrite::Status(status) => rewrite_status(status, previous),
+        DcsWrite::LegacyOptime(at) => at.0.to_string().into_bytes(),
+        DcsWrite::FailoverHistory(summaries) => encode_failovers(summaries),
+        DcsWrite::History(rows) => encode_history(rows),
+        DcsWrite::Failsafe(members) => encode_failsafe(members),
+        other => unreachable!("key {} has its own condition", other.key()),
+    }
+}
 
 /// A value under the cluster's prefix that cannot be parsed.
 #[derive(Clone, PartialEq, Eq, Debug)]

@@ -115,30 +115,13 @@ impl<S: KeyStore> Writer<'_, S> {
                 self.put_member(lease, &codec::encode_member(&doc), deadline)
                     .await
             }
-            DcsWrite::Status(status) => {
-                let value = |previous: Option<&[u8]>| codec::rewrite_status(&status, previous);
-                self.put_as_leader(lease, "status", value, deadline).await
-            }
-            DcsWrite::LegacyOptime(at) => {
-                self.put_as_leader(
-                    lease,
-                    "optime/leader",
-                    |_| at.0.to_string().into_bytes(),
-                    deadline,
-                )
-                .await
-            }
-            DcsWrite::FailoverHistory(summaries) => {
-                self.put_as_leader(
-                    lease,
-                    "failover_history",
-                    |_| codec::encode_failovers(&summaries),
-                    deadline,
-                )
-                .await
-            }
-            DcsWrite::History(rows) => {
-                self.put_as_leader(lease, "history", |_| codec::encode_history(&rows), deadline)
+            DcsWrite::Status(_)
+            | DcsWrite::LegacyOptime(_)
+            | DcsWrite::FailoverHistory(_)
+            | DcsWrite::History(_)
+            | DcsWrite::Failsafe(_) => {
+                let value = |previous: Option<&[u8]>| codec::leaders_value(&write, previous);
+                self.put_as_leader(lease, write.key(), value, deadline)
                     .await
             }
             DcsWrite::ReserveTimeline { timeline, seen } => {
@@ -151,15 +134,6 @@ impl<S: KeyStore> Writer<'_, S> {
             DcsWrite::Sync(write) => self.write_sync(lease, &write, deadline).await,
             DcsWrite::DropSync { seen } => self.drop_sync(lease, seen.number(), deadline).await,
             DcsWrite::ChangeSystem(change) => self.change_system(lease, &change, deadline).await,
-            DcsWrite::Failsafe(members) => {
-                self.put_as_leader(
-                    lease,
-                    "failsafe",
-                    |_| codec::encode_failsafe(&members),
-                    deadline,
-                )
-                .await
-            }
             DcsWrite::ReplaceConfig { .. }
             | DcsWrite::SetFailover { .. }
             | DcsWrite::Operation(_)

@@ -72,42 +72,16 @@ impl Etcd2 {
                 self.put_member(lease, &text(&codec::encode_member(&doc)), deadline)
                     .await
             }
-            DcsWrite::Status(status) => {
-                let value = |previous: Option<&[u8]>| codec::rewrite_status(&status, previous);
-                self.put_as_leader(lease, "status", value, deadline).await
-            }
-            DcsWrite::LegacyOptime(at) => {
-                self.put_as_leader(
-                    lease,
-                    "optime/leader",
-                    |_| at.0.to_string().into_bytes(),
-                    deadline,
-                )
-                .await
-            }
-            DcsWrite::FailoverHistory(summaries) => {
-                self.put_as_leader(
-                    lease,
-                    "failover_history",
-                    |_| codec::encode_failovers(&summaries),
-                    deadline,
-                )
-                .await
-            }
-            DcsWrite::History(rows) => {
-                self.put_as_leader(lease, "history", |_| codec::encode_history(&rows), deadline)
+            DcsWrite::Status(_)
+            | DcsWrite::LegacyOptime(_)
+            | DcsWrite::FailoverHistory(_)
+            | DcsWrite::History(_)
+            | DcsWrite::Failsafe(_) => {
+                let value = |previous: Option<&[u8]>| codec::leaders_value(&write, previous);
+                self.put_as_leader(lease, write.key(), value, deadline)
                     .await
             }
             DcsWrite::ChangeSystem(_) => Err(crate::port::no_transactions()),
-            DcsWrite::Failsafe(members) => {
-                self.put_as_leader(
-                    lease,
-                    "failsafe",
-                    |_| codec::encode_failsafe(&members),
-                    deadline,
-                )
-                .await
-            }
             DcsWrite::ReserveTimeline { timeline, seen } => {
                 self.reserve_timeline(lease, timeline, seen, deadline).await
             }
