@@ -35,6 +35,15 @@ fn synchronous(case: Case) -> Case {
 }
 
 #[test]
+fn a_primary_that_rejects_the_agent_has_not_lost_the_wal_after_its_checkpoint() {
+    check(
+        published(primary(), 5000).refusing(),
+        "Hold",
+        "LeaderWithLock",
+    );
+}
+
+#[test]
 fn a_restarted_agent_probes_the_standbys_before_it_starts_the_primary() {
     check(restarted(), "Probe", "VerifyingWal");
     for response in [responded(1000), silent()] {

@@ -54,6 +54,9 @@ use tokio_postgres::error::SqlState;
 /// it only before the collector starts and after it has exited.
 const LOG_LIMIT_BYTES: u64 = 32 << 20;
 
+/// How often one observation reconnects after its connection was closed.
+const RECONNECTS_MAX: u32 = 2;
+
 /// The observed state, and the postmaster that it belongs to.
 #[derive(Clone, Debug)]
 pub struct Observation {
@@ -192,7 +195,15 @@ impl Observer {
 
     async fn observe_server(&self, postmaster: Postmaster) -> (Alive, Server) {
         let server = &self.server;
-        let error = match self.query(postmaster).await {
+        let mut result = self.query(postmaster).await;
+        // After the crash of a backend, the postmaster closes the open connection and those that it
+        // accepted before it noticed the crash. Only a later one is told about the recovery.
+        for _ in 0..RECONNECTS_MAX {
+            if matches!(result, Err(SqlError::Unreachable(_))) {
+                result = self.query(postmaster).await;
+            }
+        }
+        let error = match result {
             Ok(running) => {
                 self.log_refusal(running.refuses.as_ref());
                 return (Alive::Postmaster(postmaster), Server::Running(running));
