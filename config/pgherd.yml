@@ -73,6 +73,7 @@ bootstrap:
     loop_wait: 10                # seconds between checks when idle
     retry_timeout: 10            # DCS retry time in seconds; loop_wait + 2 * retry_timeout <= ttl
     maximum_lag_on_failover: 1048576     # maximum lag of a failover candidate, in bytes
+    # If this is unset, a synchronous mode fails over when that is faster than crash recovery.
     # primary_start_timeout: 300 # seconds allowed for a primary to start; 0: fail over on a crash
     # failsafe_mode: false       # true: keep the primary without a DCS if all members acknowledge it
     # check_timeline: false      # true: promote only a standby on the latest timeline

@@ -88,7 +88,16 @@ impl Keeper {
 /// The interval between checks. A stall is measured from the last check before it, so it may be
 /// overestimated by one interval. The remaining lease compensates: with the default margin more
 /// than a third of it is left when renewals stop.
+///
+/// In a synchronous mode a failover waits neither for the lease nor, on a full disk, for the
+/// timeout. The checks are then frequent, and an error is confirmed before the failover.
 fn interval(settings: &Settings, disks: &[Disk]) -> Duration {
+    if settings.fails_over_on_full_disk() {
+        return match disks.iter().any(Disk::is_full) {
+            true => settings.disk_full_timeout() / 3,
+            false => CHECK_INTERVAL_MIN,
+        };
+    }
     let is_healthy = !disks.is_empty() && disks.iter().all(|disk| disk.trouble().is_none());
     let longest = if is_healthy {
         HEALTHY_CHECK_INTERVAL
@@ -138,6 +147,13 @@ mod tests {
         assert_eq!(interval_s(30, 1, &healthy), 1);
         assert_eq!(interval_s(300, 300, &healthy), 10);
         assert_eq!(interval_s(6, 0, &healthy), 10, "only warnings are wanted");
+    }
+
+    #[test]
+    fn a_synchronous_mode_checks_every_second() {
+        let mut settings = Settings::default();
+        settings.sync.mode = pgherd_types::SyncMode::On;
+        assert_eq!(interval(&settings, &[Disk::default()]).as_secs(), 1);
     }
 
     #[test]

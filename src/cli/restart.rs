@@ -201,7 +201,7 @@ fn body(
 
 /// Must exceed the member's own timeout.
 fn timeout(cluster: &Cluster, arguments: &RestartArguments) -> Duration {
-    let configured = settings_of(cluster).primary_start_timeout.as_secs();
+    let configured = settings_of(cluster).start_timeout().as_secs();
     let start_s = match arguments.timeout.as_deref().map(seconds) {
         Some(Some(given)) => given.max(configured),
         // Only the member parses values with a unit, so wait for the longest possible restart.

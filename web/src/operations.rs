@@ -334,9 +334,9 @@ async fn execute(
             let request =
                 node_requests::restart(&body.or_empty()?, now.wall, server.unwrap_or_default())?;
             let timeout = match &request {
-                NodeRequest::Restart(restart) => restart
-                    .timeout
-                    .unwrap_or(status.settings.primary_start_timeout),
+                NodeRequest::Restart(restart) => {
+                    restart.timeout.unwrap_or(status.settings.start_timeout())
+                }
                 NodeRequest::ScheduleRestart(_)
                 | NodeRequest::CancelRestart
                 | NodeRequest::Reinitialize { .. } => Duration::ZERO,

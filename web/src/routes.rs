@@ -16,6 +16,7 @@ use actix_web::http::{Method, StatusCode};
 use actix_web::{HttpRequest, HttpResponse, web};
 use pgherd_protocol::coordinator::ObserveNow;
 use pgherd_types::Instant;
+use pgherd_types::RESIGNATION_HEADER;
 use pgherd_types::node_status::NodeStatus;
 use serde_json::Value;
 use std::sync::Arc;
@@ -47,7 +48,7 @@ fn respond_to_read(
         Err(cause) => return error(StatusCode::BAD_REQUEST, &cause),
     };
     match Reading::named(first_segment(path)) {
-        Reading::Liveness => bare(probes::liveness(status, now)),
+        Reading::Liveness => liveness(status, now),
         Reading::Readiness => bare(probes::readiness(status, &parameters, now)),
         Reading::Status => Response::raw_json(StatusCode::OK, status::text(status, now)),
         Reading::Cluster => cluster::document(status, now).map_or_else(
@@ -148,6 +149,15 @@ fn failsafe(status: &NodeStatus) -> Response {
             StatusCode::BAD_GATEWAY,
             "failsafe_mode is not enabled, or its members are not known",
         ),
+    }
+}
+
+/// The voters of an early failover probe this endpoint, so a leader resigns here.
+fn liveness(status: &NodeStatus, now: Instant) -> Response {
+    let response = bare(probes::liveness(status, now));
+    match status.resignation {
+        Some(cause) => response.with_header(RESIGNATION_HEADER, cause.id().to_owned()),
+        None => response,
     }
 }
 

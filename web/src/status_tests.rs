@@ -63,6 +63,7 @@ pub fn primary() -> NodeStatus {
 pub fn replica() -> NodeStatus {
     NodeStatus {
         progress: None,
+        resignation: None,
         leader_loss: None,
         own_failover: None,
         store: pgherd_types::StoreDescription::new("etcd", String::new()),

@@ -27,6 +27,11 @@ impl Coordinator {
         });
         self.failover_log
             .published(&step.reason, &self.status.load(), &status);
+        if let Some(cause) = status.resignation
+            && self.status.load().resignation != Some(cause)
+        {
+            log::warn!("{}; requesting an early failover", cause.text());
+        }
         self.reason_log.decided(&step.reason, &status);
         self.slow_network
             .found(status.slow_network.as_ref(), &self.links.events);

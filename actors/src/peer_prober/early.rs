@@ -3,7 +3,8 @@
 //!
 //! Any response within 1.5 s shows that the leader is alive, including an unexpected HTTP status, a
 //! rejected certificate, or a single byte from PostgreSQL. An accepted connection does not: Linux
-//! accepts connections for a frozen process, and a proxy accepts them for a dead one.
+//! accepts connections for a frozen process, and a proxy accepts them for a dead one. An agent that
+//! resigns overrules PostgreSQL, which also responds during crash recovery and on a hung disk.
 
 use super::{PeerProber, route};
 use crate::peer_client::{PeerClient, failure};
@@ -16,7 +17,8 @@ use pgherd_protocol::coordinator::EarlyResponse;
 use pgherd_protocol::node::STAND_IN_HEADER;
 use pgherd_protocol::peer_prober::{ContactMember, PollMembers, RequestFencingVotes};
 use pgherd_types::{
-    Contact, FencingVote, Lsn, MemberName, PeerTarget, Reach, Revision, SyncName, Timeline,
+    Contact, FencingVote, Lsn, MemberName, PeerTarget, RESIGNATION_HEADER, Reach, Revision,
+    SyncName, Timeline,
 };
 use serde_json::{Value, json};
 use std::cell::RefCell;
@@ -71,6 +73,7 @@ async fn contact(client: &PeerClient, query: &ContactMember) -> Contact {
         Either::Left((Contact::Responded, _)) | Either::Right((Contact::Responded, _)) => {
             Contact::Responded
         }
+        Either::Left((Contact::Resigned, _)) => Contact::Resigned,
         // Nothing is listening on the agent's port, so probe PostgreSQL immediately.
         Either::Left((agent, _)) => both(agent, probe_server(query).await),
         Either::Right((server, agent)) => both(agent.await, server),
@@ -79,6 +82,7 @@ async fn contact(client: &PeerClient, query: &ContactMember) -> Contact {
 
 fn both(agent: Contact, server: Contact) -> Contact {
     match (agent, server) {
+        (Contact::Resigned, _) => Contact::Resigned,
         (Contact::Responded, _) | (_, Contact::Responded) => Contact::Responded,
         (Contact::Refused, Contact::Refused) => Contact::Refused,
         _ => Contact::Silent,
@@ -95,6 +99,7 @@ async fn probe_agent(client: &PeerClient, query: &ContactMember) -> Contact {
         return Contact::Responded;
     };
     match request.timeout(LATE_RESPONSE_TIMEOUT).send().await {
+        Ok(response) if response.headers().contains_key(RESIGNATION_HEADER) => Contact::Resigned,
         Ok(response) if response.headers().contains_key(STAND_IN_HEADER) => Contact::Refused,
         Ok(_) => Contact::Responded,
         Err(e) => failure::contact_of(&url, &e),
@@ -312,6 +317,13 @@ mod tests {
         // a proxy accepts for a server that is down
         let hangs_up = server(Behaviour::HangsUp).await;
         assert_eq!(of(closed_port(), hangs_up).await, Contact::Refused);
+    }
+
+    #[actix_rt::test]
+    async fn a_leader_resigns_with_a_header() {
+        let head = format!("200 OK\r\n{RESIGNATION_HEADER}: hung_disk");
+        let agent = member(http(&head, ""), None).await;
+        assert_eq!(of(agent, lasting_port()).await, Contact::Resigned);
     }
 
     #[actix_rt::test]

@@ -3,9 +3,10 @@
 use crate::findings::Section;
 use crate::slots;
 use crate::standby_cluster::StandbySection;
-use crate::values::{flag, whole};
+use crate::values::{flag, seconds, whole};
 use pgherd_types::{RewindPolicy, Settings, SyncMode, SyncSettings};
 use serde_json::Value;
+use std::time::Duration;
 
 /// Reads the settings from the document and its section `postgresql`, which may be absent.
 pub(crate) fn read(
@@ -31,11 +32,7 @@ pub(crate) fn read(
             bytes,
             whole,
         ),
-        primary_start_timeout: document.seconds(
-            &["primary_start_timeout", "master_start_timeout"],
-            default.primary_start_timeout,
-            before.primary_start_timeout,
-        ),
+        primary_start_timeout: primary_start_timeout(document, before),
         primary_stop_timeout: document.seconds(
             &["primary_stop_timeout", "master_stop_timeout"],
             default.primary_stop_timeout,
@@ -108,6 +105,15 @@ pub(crate) fn read(
         );
     }
     settings
+}
+
+/// `None` if it is not set. An invalid value keeps the previous one, even if that was `None`.
+fn primary_start_timeout(document: &Section<'_>, before: &Settings) -> Option<Duration> {
+    let names = ["primary_start_timeout", "master_start_timeout"];
+    let (_, value) = document.first(&names)?;
+    let kept = before.primary_start_timeout;
+    let read = document.seconds(&names, Duration::ZERO, kept.unwrap_or_default());
+    seconds(value).map_or(kept, |_| Some(read))
 }
 
 /// A leader that reads `false` relies on no member performing an early failover. All members must

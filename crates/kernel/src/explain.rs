@@ -303,6 +303,7 @@ fn data(state: &str, system_id: Option<SystemId>, timeline: Option<Timeline>) ->
         system_id: system_id.unwrap_or(SystemId(0)),
         state: ControlState::InArchiveRecovery,
         checkpoint_lsn: Lsn(0),
+        redo_lsn: Lsn(0),
         checkpoint_timeline: timeline.unwrap_or(Timeline(1)),
         min_recovery_lsn: Lsn(0),
         min_recovery_timeline: Timeline(0),

@@ -416,6 +416,9 @@ pub enum Reason {
     /// The leader is releasing the leader lock for a failover instead of restarting PostgreSQL
     /// after a failure.
     StoppedToFailOver,
+    /// Crash recovery would take longer than a failover to a synchronous standby, so the primary is
+    /// being stopped.
+    RecoveryTooSlow,
     /// This node is releasing the leader lock, and the DCS has not confirmed the release yet.
     GivingUpKey,
     /// The primary has been unresponsive for `ttl` seconds and is being stopped for a failover.

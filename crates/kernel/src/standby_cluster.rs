@@ -80,9 +80,12 @@ pub fn leave(view: &View, running: &RunningServer, now: Instant) -> Option<Verdi
             .streaming
             .then(|| Verdict::hold(Reason::LeavingRemotePrimary).after_observation());
     };
+    // A former primary that has handed over keeps its walsenders until its postmaster exits.
+    let ended_on = view.cluster.get().and_then(|it| it.status.ended_on);
+    let has_ended = !running.streaming || (ended_on.is_some() && running.timeline == ended_on);
     let harmless = !view.history.was_standby_cluster()
         && (view.peers.role_at(upstream) == Some(Some(Role::Primary))
-            || (view.peers.was_primary_at(upstream) && !running.streaming));
+            || (view.peers.was_primary_at(upstream) && has_ended));
     let leave = Operation::Follow { upstream: None };
     (!harmless).then(|| {
         start_unless_failing(view, now, leave, Reason::LeavingRemotePrimary).after_observation()

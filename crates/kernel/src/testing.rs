@@ -47,6 +47,7 @@ pub fn control() -> ControlData {
         system_id: SYSTEM,
         state: ControlState::InProduction,
         checkpoint_lsn: Lsn(900),
+        redo_lsn: Lsn(900),
         checkpoint_timeline: Timeline(1),
         min_recovery_lsn: Lsn(0),
         min_recovery_timeline: Timeline(0),

@@ -49,7 +49,10 @@ pub fn owed(view: &View, now: Now, verdict: &Verdict) -> (Upkeep, Option<Instant
         if view.lease.current.is_some() {
             owed.leaders_keys();
         }
-        owed.sync();
+        // A new revision of the `sync` key would invalidate the votes that this leader requests.
+        if early::resignation(view, now.mono).is_none() {
+            owed.sync();
+        }
     }
     owed.slots();
     owed.verify_standbys();
@@ -598,11 +601,10 @@ impl<'v> UpkeepPlanner<'v> {
         if !view.leads(self.now) {
             return;
         }
-        let timeout = view.settings.disk_stall_timeout;
-        if let Some(at) = view.disks.changes_at(timeout, self.now) {
+        if let Some(at) = view.disks.changes_at(&view.settings, self.now) {
             self.wake(at);
         }
-        if view.disks.is_silent(timeout) {
+        if view.disks.is_silent(view.settings.disk_stall_timeout) {
             self.observe_each_second();
         }
     }

@@ -137,6 +137,7 @@ fn data() -> DataDirectory {
         system_id: SystemId(7),
         state: ControlState::InArchiveRecovery,
         checkpoint_lsn: Lsn(900),
+        redo_lsn: Lsn(900),
         checkpoint_timeline: Timeline(1),
         min_recovery_lsn: Lsn(0),
         min_recovery_timeline: Timeline(0),

@@ -79,11 +79,17 @@ impl World {
     }
 
     /// The result of probing a member's host, or `None` if it does not respond.
-    fn contact(&self, member: usize) -> Option<Contact> {
+    fn contact(&mut self, member: usize) -> Option<Contact> {
         let node = &self.nodes[member];
         let agent_responds = node.agent.is_some()
             && node.paused_until <= self.now
             && node.peer_access == PeerAccess::Normal;
+        let agent = node.agent.as_ref().filter(|_| node.up && agent_responds);
+        if let Some(cause) = agent.and_then(|it| it.kernel.resignation(self.local(member))) {
+            self.trace
+                .count(&format!("happened:resignation, {}", cause.id()));
+            return Some(Contact::Resigned);
+        }
         let accepts = !matches!(node.pg.proc, Proc::Stopped | Proc::Orphaned)
             && node.pg.stalled_until <= self.now;
         let has_no_listener = node.agent.is_none() && !node.pg.alive();

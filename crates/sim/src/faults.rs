@@ -21,6 +21,10 @@ pub enum Fault {
     AgentRestart,
     /// The postmaster crashes, and its backends survive briefly.
     PostmasterCrash,
+    /// The primary writes much WAL. When the fault ends, the postmaster crashes.
+    PostmasterCrashAfterLoad,
+    /// The same, but a backend crashes, and the postmaster begins crash recovery.
+    BackendCrashAfterLoad,
     /// PostgreSQL hangs.
     PostgresStall,
     /// The node cannot reach etcd (one or both directions).
@@ -187,6 +191,14 @@ pub const RESTORES: [Fault; 1] = [Fault::EtcdRestored];
 /// Uses of `pg_ctl` that bypass the agent.
 pub const MANUAL_RESTARTS: [Fault; 1] = [Fault::HandRestart];
 
+/// Crashes whose recovery takes longer than a failover.
+pub const SLOW_RECOVERIES: [Fault; 2] = [
+    Fault::PostmasterCrashAfterLoad,
+    Fault::BackendCrashAfterLoad,
+];
+/// The time from the load to the crash, in which the standbys replay the WAL.
+const LOAD_MS: u64 = 3_000;
+
 pub const DISKS: [Fault; 3] = [Fault::DiskHang, Fault::DiskFull, Fault::CheckpointsFail];
 
 /// The common faults, which any random run may draw.
@@ -233,6 +245,7 @@ impl Fault {
             .chain(REVOCATIONS)
             .chain(DISK_RESTORES)
             .chain(REPLICATION)
+            .chain(SLOW_RECOVERIES)
     }
 
     pub fn named(name: &str) -> Option<Self> {
@@ -352,6 +365,12 @@ impl World {
                     return false;
                 }
                 self.pg_crash(n);
+            }
+            Fault::PostmasterCrashAfterLoad | Fault::BackendCrashAfterLoad => {
+                if !self.pg_bulk_load(n) {
+                    return false;
+                }
+                self.push(over.min(self.now + LOAD_MS), end);
             }
             Fault::PostgresStall => {
                 if !self.nodes[n].pg.alive() {
@@ -736,6 +755,8 @@ impl World {
             }
             Fault::EtcdRestored => self.restore_etcd(),
             Fault::DiskHang | Fault::DiskFull => self.disk_recovered(n),
+            Fault::PostmasterCrashAfterLoad => self.pg_crash(n),
+            Fault::BackendCrashAfterLoad => self.pg_crash_backend(n),
             Fault::WatchdogUnusable => self.report_watchdog(n),
             Fault::ForeignReceiver | Fault::ForeignReceiverWithSlot => self.stop_foreign_receiver(),
             Fault::Pause => self.set_pause(false),

@@ -116,6 +116,7 @@ impl Data {
             system_id: self.system,
             state: self.state,
             checkpoint_lsn: Lsn(self.checkpoint.1),
+            redo_lsn: Lsn(self.checkpoint.1),
             checkpoint_timeline: self.checkpoint.0,
             min_recovery_lsn: Lsn(self.min_recovery.1),
             min_recovery_timeline: self.min_recovery.0,

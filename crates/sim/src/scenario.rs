@@ -103,6 +103,7 @@ impl Setup {
             .sometimes(0x01EA_5E00, 120, 2, &faults::REVOCATIONS)
             .sometimes(0x0D15_C000, 80, 1, &faults::DISK_RESTORES)
             .sometimes(0x0F02_E160, 200, 3, &faults::REPLICATION)
+            .sometimes(0x0510_12EC, 150, 2, &faults::SLOW_RECOVERIES)
     }
 
     /// Like `draw`, but without the rarely used tags and parameters and without the faults that
@@ -254,6 +255,30 @@ impl Setup {
         }
     }
 
+    /// A setup with early failover in which leaders resign, amid partitions and other failures.
+    pub fn resigning(seed: u64) -> Self {
+        const KINDS: [Fault; 10] = [
+            Fault::PostmasterCrashAfterLoad,
+            Fault::BackendCrashAfterLoad,
+            Fault::DiskHang,
+            Fault::DiskFull,
+            Fault::EtcdCut,
+            Fault::PeerCut,
+            Fault::LostReplies,
+            Fault::AgentRestart,
+            Fault::NodeDeath,
+            Fault::Switchover,
+        ];
+        let mut rng = Rng::new(seed ^ 0x02E5_1600);
+        let mut setup = Self::focused(seed, None, &KINDS);
+        let settings = &mut setup.settings;
+        settings.early_failover = true;
+        settings.sync.mode = [SyncMode::On, SyncMode::Quorum][rng.below(2) as usize];
+        settings.sync.strict = rng.permille(300);
+        settings.disk_stall_timeout = settings.ttl / 3;
+        setup
+    }
+
     /// Draws the setup for a seed with faults of these kinds only.
     pub fn focused(seed: u64, mutant: Option<Mutant>, kinds: &[Fault]) -> Self {
         let mut rng = Rng::new(seed ^ 0x5EED);
@@ -270,7 +295,7 @@ impl Setup {
             replace_on_divergence: rng.permille(200),
         };
         if rng.permille(150) {
-            settings.primary_start_timeout = Duration::ZERO;
+            settings.primary_start_timeout = Some(Duration::ZERO);
         }
         let heal_at = fault_period_s * 1000;
         let count = rng.range(1, 9);

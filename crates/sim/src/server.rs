@@ -11,6 +11,10 @@ use pgherd_types::postgres::ControlState;
 use pgherd_types::{HistoryRow, Lsn, Operation, Timeline};
 use std::sync::Arc;
 
+/// The WAL of a bulk load, and the time that it adds to a crash recovery.
+const BULK_LOAD_BYTES: u64 = 256 << 20;
+const BULK_LOAD_RECOVERY_MS: u64 = 2_500;
+
 /// How a server exited.
 #[derive(Copy, Clone, PartialEq, Eq, Debug)]
 pub enum ExitKind {
@@ -29,6 +33,7 @@ impl World {
         let pg = &mut self.nodes[n].pg;
         let Some(data) = pg.data.as_mut() else { return };
         let slow = crashed(data.state);
+        let replays_load = slow && primary && data.wal_end >= data.checkpoint.1 + BULK_LOAD_BYTES;
         (data.wal_end_found, data.held_back) = (false, false);
         data.state = if primary {
             ControlState::InCrashRecovery
@@ -42,7 +47,12 @@ impl World {
         pg.sync = pg.data.as_ref().map(SyncRep::of).unwrap_or_default();
         (pg.waited_for, pg.consumers_held) = (pg.standby_slots_file.clone(), false);
         let pid = pg.pid;
-        let took = self.rng.range(100, if slow { 2500 } else { 800 });
+        let took = self.rng.range(100, if slow { 2500 } else { 800 })
+            + if replays_load {
+                BULK_LOAD_RECOVERY_MS
+            } else {
+                0
+            };
         let fails = self.random_failure(10);
         self.push(
             self.now + took,
@@ -302,6 +312,31 @@ impl World {
                 },
             );
         }
+    }
+
+    /// Returns false unless the server is a primary that serves clients.
+    pub fn pg_bulk_load(&mut self, n: usize) -> bool {
+        let pg = &mut self.nodes[n].pg;
+        let serves = pg.writable && pg.proc == Proc::Running && pg.stalled_until <= self.now;
+        let Some(data) = pg.data.as_mut().filter(|_| serves) else {
+            return false;
+        };
+        data.wal_end += BULK_LOAD_BYTES;
+        self.ship(n);
+        true
+    }
+
+    /// A backend of a primary crashes. The postmaster terminates the others and recovers.
+    pub fn pg_crash_backend(&mut self, n: usize) {
+        let pg = &mut self.nodes[n].pg;
+        if !pg.writable || pg.proc != Proc::Running {
+            return;
+        }
+        pg.attempts += 1;
+        self.drop_standbys(n, 10, 200);
+        self.pg_start(n, true);
+        let (inc, notice) = (self.nodes[n].inc, self.rng.range(1, 100));
+        self.push(self.now + notice, Ev::Observe { n, inc });
     }
 
     /// Only the postmaster crashes. Busy backends keep running briefly.

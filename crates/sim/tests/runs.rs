@@ -47,6 +47,15 @@ fn cluster_operations_survive_a_fault_at_every_step() {
 }
 
 #[test]
+fn leaders_resign_for_every_cause_without_a_violation() {
+    let summary = explore(1..401, 3, Setup::resigning);
+    assert!(summary.failures.is_empty(), "{:#?}", summary.failures);
+    let causes = ["slow_recovery", "hung_disk", "dcs_unreachable"];
+    let resignations = causes.map(|cause| format!("happened:resignation, {cause}"));
+    assert_eq!(summary.missing(resignations.into_iter()), [""; 0]);
+}
+
+#[test]
 fn regression_seeds_pass() {
     let text = std::fs::read_to_string(scenarios().join("seeds.txt")).unwrap();
     let mut count = 0;

@@ -93,6 +93,11 @@ pub struct Disk {
 }
 
 impl Disk {
+    /// Whether the last write failed for lack of disk space or inodes.
+    pub fn is_full(&self) -> bool {
+        self.error.as_ref().is_some_and(|error| error.is_full)
+    }
+
     /// The most severe problem, if any: its kind for metrics and events, and a message.
     pub fn trouble(&self) -> Option<(DiskTrouble, String)> {
         let directory = self.holds.directory();

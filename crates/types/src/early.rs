@@ -12,6 +12,38 @@ pub enum Contact {
     Refused,
     /// There was no response.
     Silent,
+    /// The agent responds, and asks the voters to take over.
+    Resigned,
+}
+
+/// The response header of `/liveness` with which a leader resigns. Its value is
+/// [`Resignation::id`].
+pub const RESIGNATION_HEADER: &str = "x-pgherd-resigned";
+
+/// Why a leader asks its voters for an early failover.
+#[derive(Copy, Clone, PartialEq, Eq, Debug)]
+pub enum Resignation {
+    SlowRecovery,
+    HungDisk,
+    DcsUnreachable,
+}
+
+impl Resignation {
+    pub const fn id(self) -> &'static str {
+        match self {
+            Self::SlowRecovery => "slow_recovery",
+            Self::HungDisk => "hung_disk",
+            Self::DcsUnreachable => "dcs_unreachable",
+        }
+    }
+
+    pub const fn text(self) -> &'static str {
+        match self {
+            Self::SlowRecovery => "crash recovery is expected to take longer than a failover",
+            Self::HungDisk => "the disk is hung",
+            Self::DcsUnreachable => "the primary has stopped and cannot reach the DCS",
+        }
+    }
 }
 
 /// Whether a member can reach the leader.

@@ -33,7 +33,9 @@ impl FailoverCause {
             Self::Switchover => "a switchover was requested",
             Self::ManualFailover => "a manual failover was requested",
             Self::LeaseExpired => "the leader's lease expired",
-            Self::EarlyFailover => "the leader was unresponsive (early failover)",
+            Self::EarlyFailover => {
+                "the leader was unresponsive or unable to serve (early failover)"
+            }
             Self::SteppedDown => "the leader released the lock after PostgreSQL failed or stopped",
             Self::LockRemoved => "the leader lock was removed before its lease expired",
             Self::Unknown => "the loss of the leader was not observed",

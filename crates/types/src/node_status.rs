@@ -3,8 +3,9 @@
 
 use crate::{
     Candidacy, Cluster, CopyProgress, Counts, DcsSurvey, Disk, EarlyReport, FailoverSummary,
-    Instant, LeaderLoss, MemberName, PostgresState, Revision, Role, ScheduledRestart, ServerPhase,
-    Settings, SlotNote, SlowNetwork, StoreDescription, SystemId, Tags, Timeline, WallTime,
+    Instant, LeaderLoss, MemberName, PostgresState, Resignation, Revision, Role, ScheduledRestart,
+    ServerPhase, Settings, SlotNote, SlowNetwork, StoreDescription, SystemId, Tags, Timeline,
+    WallTime,
 };
 use serde::Serialize;
 use std::collections::BTreeSet;
@@ -91,6 +92,8 @@ pub struct NodeStatus {
     pub refused_request: Option<RefusedRequest>,
     /// The early failover state, if early failover is enabled.
     pub early: Option<EarlyReport>,
+    /// Set while this leader asks its voters to take over.
+    pub resignation: Option<Resignation>,
     /// The progress of a running clone or rewind.
     pub progress: Option<CopyProgress>,
     /// The last loss of the leader lock by any member.

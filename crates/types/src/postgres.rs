@@ -50,6 +50,8 @@ pub struct ControlData {
     pub state: ControlState,
     /// `Latest checkpoint location`.
     pub checkpoint_lsn: Lsn,
+    /// `Latest checkpoint's REDO location`, where crash recovery begins.
+    pub redo_lsn: Lsn,
     /// `Latest checkpoint's TimeLineID`.
     pub checkpoint_timeline: Timeline,
     /// `Minimum recovery ending location`; zero when none.
@@ -146,6 +148,13 @@ pub struct SyncReport {
     /// A sample of the backends whose commit is waiting for standbys: process ID and statement
     /// start time.
     pub waiting: Vec<(u32, String)>,
+}
+
+impl SyncReport {
+    /// Whether `synchronous_commit` makes commits wait for the synchronous standbys.
+    pub fn waits_for_standbys(&self) -> bool {
+        ["on", "remote_write", "remote_apply"].contains(&self.commit.as_str())
+    }
 }
 
 /// A server that is serving clients.

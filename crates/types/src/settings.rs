@@ -3,6 +3,10 @@
 use crate::{SlotSettings, StandbyCluster, SyncMode, SyncSettings};
 use std::time::Duration;
 
+const DEFAULT_START_TIMEOUT: Duration = Duration::from_secs(300);
+/// A query whose temporary files have filled the disk fails and removes them within this time.
+const FULL_DISK_CONFIRMATION_DELAY: Duration = Duration::from_secs(1);
+
 /// The cluster-wide configuration, after validation and correction.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Settings {
@@ -15,8 +19,10 @@ pub struct Settings {
     /// A replica that lags more than this many bytes behind the last known leader position is not
     /// promoted.
     pub maximum_lag_on_failover: u64,
-    /// How long a primary may take to start before it releases the lock.
-    pub primary_start_timeout: Duration,
+    /// How long a primary may take to start before it releases the lock. Zero means a failover
+    /// after every crash. `None` leaves the choice between crash recovery and a failover to the
+    /// kernel.
+    pub primary_start_timeout: Option<Duration>,
     /// How long the slot of an absent member is kept.
     pub member_slots_ttl: Duration,
     /// `postgresql.use_slots`.
@@ -70,6 +76,25 @@ impl Settings {
     pub fn allows_early_failover(&self) -> bool {
         self.early_failover && self.sync_mode() != SyncMode::Off
     }
+    /// How long a primary may take to start. A `primary_start_timeout` of zero only affects the
+    /// handling of a crash, so the default applies here.
+    pub fn start_timeout(&self) -> Duration {
+        let configured = self.primary_start_timeout.filter(|it| !it.is_zero());
+        configured.unwrap_or(DEFAULT_START_TIMEOUT)
+    }
+    /// Whether a full disk causes a failover without `disk_stall_timeout`. With asynchronous
+    /// replication that failover can lose commits, so the operator gets time to free disk space.
+    pub fn fails_over_on_full_disk(&self) -> bool {
+        self.sync_mode() != SyncMode::Off && !self.disk_stall_timeout.is_zero()
+    }
+    /// How long a disk must be full before the leader is replaced. Zero disables this.
+    pub fn disk_full_timeout(&self) -> Duration {
+        if self.fails_over_on_full_disk() {
+            FULL_DISK_CONFIRMATION_DELAY
+        } else {
+            self.disk_stall_timeout
+        }
+    }
 }
 
 impl Default for Settings {
@@ -79,7 +104,7 @@ impl Default for Settings {
             loop_wait: Duration::from_secs(10),
             retry_timeout: Duration::from_secs(10),
             maximum_lag_on_failover: 1_048_576,
-            primary_start_timeout: Duration::from_secs(300),
+            primary_start_timeout: None,
             member_slots_ttl: Duration::from_secs(1800),
             use_slots: true,
             slots: SlotSettings::default(),

@@ -47,6 +47,7 @@ pub(super) fn standby(receives: bool) -> PostgresObserved {
         system_id: SystemId(7),
         state: ControlState::InArchiveRecovery,
         checkpoint_lsn: Lsn(900),
+        redo_lsn: Lsn(900),
         checkpoint_timeline: Timeline(1),
         min_recovery_lsn: Lsn(0),
         min_recovery_timeline: Timeline(0),

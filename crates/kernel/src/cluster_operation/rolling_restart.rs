@@ -160,7 +160,7 @@ pub(super) fn advance(
         "maintenance mode was turned on".to_owned()
     } else if member.is_none() && waited > view.settings.ttl {
         "its agent is not running".to_owned()
-    } else if waited > view.start_timeout() + STEP_ALLOWANCE {
+    } else if waited > view.settings.start_timeout() + STEP_ALLOWANCE {
         format!(
             "it has not restarted and caught up within {} s",
             waited.as_secs()

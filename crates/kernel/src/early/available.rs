@@ -72,6 +72,11 @@ pub fn available<'c>(
     }
 }
 
+pub(crate) fn is_available(view: &View) -> bool {
+    let cluster = view.cluster.get();
+    cluster.is_some_and(|cluster| available(view, cluster).is_ok())
+}
+
 /// Does any member run Patroni, or a pgherd release without early failover? That rules out an early
 /// failover. Any other member may gain support at any moment, before its member key shows it.
 pub(crate) fn has_older_agent(cluster: &Cluster) -> bool {

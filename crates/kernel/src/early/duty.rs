@@ -1,6 +1,7 @@
 //! Detects the failure of the leader and drives the takeover.
 
 use super::available::available;
+use super::isolation::isolated_at;
 use super::memory::{ELECTION_BACKOFF, EarlyStep, LEADER_PROBE_INTERVAL, SUSPECT_PROBE_INTERVAL};
 use super::voting::{may_vote, own_fencing_vote, receiver_stopped_since, revoke_vote};
 use crate::election::race;
@@ -24,6 +25,8 @@ const VOTER_TIMEOUT_MS: u64 = 1500;
 const WAL_END_POLL_INTERVAL: Duration = Duration::from_millis(100);
 /// Older responses from members and voters are ignored.
 const VOTER_STATUS_MAX_AGE: Duration = Duration::from_secs(1);
+/// The members detect a dead leader at almost the same time, so the first polls follow quickly.
+const FIRST_POLL_INTERVAL: Duration = Duration::from_millis(20);
 /// A partition that isolates only this standby can last for hours, so the members are eventually
 /// polled at this lower rate.
 const ISOLATED_PROBE_INTERVAL: Duration = Duration::from_secs(1);
@@ -72,6 +75,9 @@ pub fn due(view: &View, at: Now) -> Due {
     let (mut due, now) = (Due::default(), at.mono);
     if view.key_is_ours() {
         probe_voters(view, now, &mut due);
+        if let Some(at) = isolated_at(view).filter(|at| now < *at) {
+            due.wake(at);
+        }
         return due;
     }
     let is_standby = view
@@ -211,14 +217,7 @@ impl Candidate<'_> {
         }
         if !(is_fresh(early.members.as_ref(), now) && self.is_confirmed()) {
             let round = self.view.requests.last_round + 1;
-            let pause = match early.has_failed_probes(
-                &self.leader.name,
-                &self.view.settings,
-                ELECTION_BACKOFF,
-            ) {
-                true => ISOLATED_PROBE_INTERVAL,
-                false => SUSPECT_PROBE_INTERVAL,
-            };
+            let pause = self.poll_interval();
             return due.at(retry_at(early.members.as_ref(), pause, now), now, || {
                 EarlyStep::PollMembers {
                     round,
@@ -258,6 +257,19 @@ impl Candidate<'_> {
                 voters: self.others(is_listed, VOTER_TIMEOUT_MS),
             },
         );
+    }
+
+    fn poll_interval(&self) -> Duration {
+        let (early, settings) = (&self.view.early, &self.view.settings);
+        let has_failed = |more| early.has_failed_probes(&self.leader.name, settings, more);
+        let is_undecided = early.reached.iter().any(|(_, it)| *it == Reach::Unknown);
+        if has_failed(ELECTION_BACKOFF) {
+            ISOLATED_PROBE_INTERVAL
+        } else if is_undecided && !has_failed(1) {
+            FIRST_POLL_INTERVAL
+        } else {
+            SUSPECT_PROBE_INTERVAL
+        }
     }
 
     /// The leader must be unreachable from a majority of the members and from more than `quorum`

@@ -1,10 +1,11 @@
 //! The old leader's side of an early failover. A primary that can reach neither the DCS nor the
 //! standbys that a commit needs cannot acknowledge commits, and may already have been replaced.
 //!
-//! After 1 s in that state, `/primary` returns 503 and the virtual IP address is removed. To detect
-//! it quickly, the primary reads the DCS every second while too few standbys respond. PostgreSQL is
-//! stopped only after half the lease time: after a brief outage of the whole network no member has
-//! taken over, and stopping would force a needless crash recovery.
+//! After 1 s in that state, `/primary` returns 503, the virtual IP address is removed, and clients
+//! are disconnected and rejected, because their reads could be stale. To detect it quickly, the
+//! primary reads the DCS every second while too few standbys respond. PostgreSQL is stopped only
+//! after half the lease time: after a brief outage of the whole network no member has taken over,
+//! and stopping would force a needless crash recovery.
 //!
 //! PostgreSQL detects unresponsive standbys only when a commit waits for them, so the agent also
 //! probes the voters every second. If those probes are the only evidence, clients are redirected,
@@ -59,6 +60,11 @@ pub fn isolated_at(view: &View) -> Option<Instant> {
     let unresponsive_from = Unresponsiveness::of(view)?.to_either()?;
     let at = view.dcs_lost_since?.max(unresponsive_from) + ISOLATION_REPORT_DELAY;
     Some(view.lease.kept_until().map_or(at, |until| at.max(until)))
+}
+
+/// Whether this primary must disconnect its clients and reject new ones.
+pub fn rejects_clients(view: &View, now: Instant) -> bool {
+    view.may_be_writable() && view.key_is_ours() && isolated_at(view).is_some_and(|at| at <= now)
 }
 
 /// When PostgreSQL is stopped if nothing changes: after half the lease time. No member takes over

@@ -17,7 +17,7 @@ pub const LEADER_PROBE_INTERVAL: Duration = Duration::from_millis(500);
 pub const VOTER_PROBE_INTERVAL: Duration = Duration::from_secs(1);
 /// The shorter interval that applies after the first sign of a leader failure.
 pub(super) const SUSPECT_PROBE_INTERVAL: Duration = Duration::from_millis(100);
-/// Consecutive refused connections after which the leader is suspected.
+/// Consecutive refused connections or resignations after which the leader is suspected.
 const REFUSAL_THRESHOLD: u32 = 2;
 /// Consecutive probe timeouts after which the leader is suspected. This is a count rather than a
 /// duration, because an agent that was itself frozen has sent only one probe.
@@ -102,6 +102,8 @@ struct Probes {
     requested_at: Option<Instant>,
     /// The last probe has not completed.
     is_pending: bool,
+    /// Replication was interrupted after the last probe was sent.
+    is_due: bool,
     responded_at: Option<Instant>,
     /// When the last probe was sent, if it was refused.
     refused_at: Option<Instant>,
@@ -170,7 +172,7 @@ impl EarlyMemory {
         more: u32,
     ) -> bool {
         let probes = &self.probes;
-        // A refused connection shows that the processes are gone, so the timeout does not apply.
+        // A refused connection or a resignation is definite, so the timeout does not apply.
         let timeout_ms = millis(settings.early_failover_timeout);
         let timeouts = timeout_ms
             .div_ceil(millis(LEADER_PROBE_INTERVAL))
@@ -188,6 +190,7 @@ impl EarlyMemory {
             Some(at) if (1..REFUSAL_THRESHOLD).contains(&probes.refusals) => {
                 at + SUSPECT_PROBE_INTERVAL
             }
+            Some(_) if probes.is_due && probes.refusals + probes.timeouts == 0 => now,
             Some(at) => at + LEADER_PROBE_INTERVAL,
             None => now,
         }
@@ -265,6 +268,11 @@ impl EarlyMemory {
         }
     }
 
+    /// The leader's node may have failed, so the next probe is not delayed.
+    pub(crate) fn replication_lost(&mut self) {
+        self.probes.is_due = true;
+    }
+
     /// Records that PostgreSQL is about to be polled.
     pub(crate) fn observed(&mut self, now: Instant) {
         self.observed_at = Some(now);
@@ -286,7 +294,16 @@ impl EarlyMemory {
         match fact {
             EarlyFact::Contacted { member, contact } => {
                 if let Some(probes) = self.voter_probes.get_mut(&member) {
-                    probes.record(contact, now);
+                    // A former leader may not know yet that it is a voter.
+                    let is_resigned = contact == Contact::Resigned;
+                    probes.record(
+                        if is_resigned {
+                            Contact::Responded
+                        } else {
+                            contact
+                        },
+                        now,
+                    );
                 } else if member == self.leader {
                     self.probes.record(contact, now);
                 }
@@ -348,7 +365,7 @@ impl EarlyMemory {
 
 impl Probes {
     fn sent(&mut self, now: Instant) {
-        (self.requested_at, self.is_pending) = (Some(now), true);
+        (self.requested_at, self.is_pending, self.is_due) = (Some(now), true, false);
     }
 
     fn record(&mut self, contact: Contact, now: Instant) {
@@ -356,7 +373,7 @@ impl Probes {
         self.refused_at = self.requested_at.filter(|_| contact == Contact::Refused);
         (self.refusals, self.timeouts) = match contact {
             Contact::Responded => (0, 0),
-            Contact::Refused => (self.refusals + 1, self.timeouts),
+            Contact::Refused | Contact::Resigned => (self.refusals + 1, self.timeouts),
             Contact::Silent => (self.refusals, self.timeouts + 1),
         };
         if contact == Contact::Responded {

@@ -6,20 +6,24 @@
 //! receiver is running and that none can be started. Only then is its vote available.
 //!
 //! Reading order: `memory`, `available` (preconditions), `voting` (the voter), `duty` (failure
-//! detection and takeover), `isolation` (the old leader). Votes are counted in `sync::tally`.
+//! detection and takeover), `resignation` and `isolation` (the old leader). Votes are counted in
+//! `sync::tally`.
 
 mod available;
 mod duty;
 mod isolation;
 mod memory;
+mod resignation;
 mod voting;
 
-pub(crate) use available::has_older_agent;
 pub use available::obstacle;
+pub(crate) use available::{has_older_agent, is_available};
 pub use duty::{Due, due, reach};
-pub use isolation::{awaits_confirmation, commits_are_blocked, isolated_at, stop_deadline};
+pub use isolation::{
+    awaits_confirmation, commits_are_blocked, isolated_at, rejects_clients, stop_deadline,
+};
 pub use memory::{EarlyFact, EarlyMemory, EarlyStep, OwnFencingVote};
-
+pub use resignation::resignation;
 pub use voting::{may_vote, own_fencing_vote, receiver_stopped_since};
 
 #[cfg(test)]

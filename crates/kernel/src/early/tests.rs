@@ -605,6 +605,99 @@ fn leader() -> Case {
 }
 
 #[test]
+fn the_leader_is_probed_as_soon_as_replication_is_interrupted() {
+    let mut node = Harness::of(voter());
+    node.probe_leader(&[Contact::Responded]);
+    assert_eq!(node.after(10), []);
+    node.has_no_upstream();
+    let steps = decide(&node.view, node.now).upkeep.early;
+    assert_eq!(steps, [EarlyStep::ProbeLeader { leader: "b".into() }]);
+}
+
+#[test]
+fn a_resignation_overrides_the_timeout_but_does_not_prove_that_the_leader_has_stopped() {
+    let patient = |view: &mut View| view.settings.early_failover_timeout = Duration::from_secs(20);
+    let mut node = Harness::of(voter().with_view(patient));
+    node.probe_leader(&[Contact::Resigned, Contact::Resigned]);
+    assert_eq!(reach(&node.view, &"b".into(), node.now.mono), Reach::No);
+    assert!(
+        !node
+            .view
+            .early
+            .refuses_since(&"b".into(), Instant::default())
+    );
+    node.probe_leader(&[Contact::Responded]);
+    assert_eq!(reach(&node.view, &"b".into(), node.now.mono), Reach::Yes);
+}
+
+#[test]
+fn a_busy_leader_is_isolated_only_if_its_standby_makes_no_progress() {
+    let is_isolated_after = |bytes_per_second: u64| {
+        let (mut view, mut now) = leader().build();
+        view.apply(Observation::DcsLost { since: now.mono }, now);
+        for second in 0..3 {
+            now.mono = now.mono + Duration::from_secs(1);
+            let mut state = view.postgres.get().unwrap().as_ref().clone();
+            state.observed_at = now.mono;
+            let Server::Running(running) = &mut state.server else {
+                panic!("not running")
+            };
+            let position = 1000 + second * bytes_per_second;
+            running.flushed = Lsn(position + 100);
+            running.sync.waiting = vec![(7, position.to_string())];
+            running.walsenders = vec![postgres::WalSender {
+                application_name: "b".into(),
+                state: "streaming".into(),
+                flushed: Some(Lsn(position)),
+                ..Default::default()
+            }];
+            view.apply(Observation::Postgres(Arc::new(state)), now);
+        }
+        isolated_at(&view).is_some()
+    };
+    assert!(!is_isolated_after(5000));
+    assert!(is_isolated_after(0));
+}
+
+#[test]
+fn a_leader_with_a_hung_disk_does_not_replace_a_voter_that_has_suspended_replication() {
+    let changes_sync_state = |has_resigned| {
+        let (mut view, mut now) = leader().build();
+        now.mono = now.mono + view.settings.loop_wait;
+        let hung = Disk {
+            unresponsive_from: Some(Instant::default()),
+            ..Disk::default()
+        };
+        view.apply(Observation::Disks(vec![hung]), now);
+        view.disks.lets_lease_expire = has_resigned;
+        assert_eq!(resignation(&view, now.mono).is_some(), has_resigned);
+        let upkeep = decide(&view, now).upkeep;
+        upkeep.sync.is_some() || upkeep.writes.iter().any(|write| write.key() == "sync")
+    };
+    assert!(changes_sync_state(false));
+    assert!(!changes_sync_state(true));
+}
+
+#[test]
+fn a_leader_without_the_dcs_resigns_once_it_has_been_fenced() {
+    let resignation_after = |case: Case, seconds| {
+        let (mut view, now) = case.build();
+        view.apply(Observation::DcsLost { since: now.mono }, now);
+        resignation(&view, now.mono + Duration::from_secs(seconds))
+    };
+    assert_eq!(resignation_after(leader(), 26), None, "it may still commit");
+    assert_eq!(
+        resignation_after(leader().stopped(), 1),
+        None,
+        "a planned stop"
+    );
+    assert_eq!(
+        resignation_after(leader().stopped(), 26),
+        Some(Resignation::DcsUnreachable)
+    );
+}
+
+#[test]
 fn a_leader_partitioned_from_etcd_and_its_standbys_stops_early() {
     let mut node = Harness::of(leader());
     node.view.apply(
@@ -626,6 +719,8 @@ fn a_leader_partitioned_from_etcd_and_its_standbys_stops_early() {
         AddressClaim::Absent,
         "another member may have taken over"
     );
+    let rejects = |ms| rejects_clients(&node.view, at(ms).mono);
+    assert!(!rejects(999) && rejects(1_000));
     assert_eq!(decide(&node.view, at(14_999)).role, Action::Hold);
     let decision = decide(&node.view, at(15_000));
     assert_eq!(name_of(&decision.role), "Stop Immediate");

@@ -143,8 +143,10 @@ pub fn rank(
             ours,
         });
     }
+    // A crashed leader reports a position only after its recovery, and would not take precedence.
     let is_stale = |(_, status): &&(MemberName, PeerStatus)| {
-        (counts(status) && status.observed_at < lost_at) || awaits_position(status, stale_before)
+        (counts(status) && status.observed_at < lost_at)
+            || (awaits_position(status, stale_before) && !defers(view, ballot, status, now))
     };
     let requires_fresh = stale_before > Instant::default();
     match (count.wins(), responses.iter().find(is_stale)) {
@@ -172,6 +174,13 @@ fn has_lost_wal(view: &View, name: &MemberName, status: &PeerStatus) -> bool {
         .is_some_and(|it| lost_wal::of_member(it, name, status.timeline, status.position).is_some())
 }
 
+/// Whether this peer is a last resort that defers to this node regardless of its position.
+fn defers(view: &View, ballot: &Ballot, peer: &PeerStatus, now: Instant) -> bool {
+    peer.candidacy == Candidacy::LastResort
+        && recent_candidacy(view, now) != Candidacy::LastResort
+        && backoff::overrules_position(Some(ballot))
+}
+
 /// A member with more WAL that takes precedence. Members that cannot or would not be promoted are
 /// ignored, which is safe because the winner of the ballot has every acknowledged commit.
 fn candidate_ahead(
@@ -183,16 +192,11 @@ fn candidate_ahead(
     now: Instant,
 ) -> Option<SyncName> {
     let order = Order::of(ours, reports);
-    let last_resort = recent_candidacy(view, now) == Candidacy::LastResort;
     let is_candidate = |status: &PeerStatus| {
-        let defers = backoff::overrules_position(Some(ballot)) && !last_resort;
         status.observed_at >= lost_at
             && counts(status)
-            && match status.candidacy {
-                Candidacy::Barred => false,
-                Candidacy::LastResort => !defers,
-                Candidacy::Runs | Candidacy::SteppedDown => true,
-            }
+            && status.candidacy != Candidacy::Barred
+            && !defers(view, ballot, status, now)
     };
     // A node that does not know its timeline receives no votes.
     let may_win = |name: &MemberName, status: &PeerStatus| {

@@ -48,7 +48,7 @@ pub(crate) fn backoff(view: &View, now: Instant) -> Option<Ineligible> {
 pub(crate) fn published(view: &View, now: Instant) -> Option<Reason> {
     let cluster = view.cluster.get().filter(|_| !view.leads(now))?;
     let ineligible = always(view, cluster, now).or_else(|| backoff(view, now));
-    let disk_failed = view.disks.is_unfit(view.settings.disk_stall_timeout, now);
+    let disk_failed = view.disks.is_unfit(&view.settings, now);
     ineligible
         .map(|ineligible| ineligible.reason)
         .or(disk_failed.then_some(Reason::DiskUnfitForPrimary))

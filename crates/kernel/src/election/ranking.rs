@@ -77,7 +77,11 @@ pub fn recent_candidacy(view: &View, now: Instant) -> Candidacy {
     let recent = |then: Option<Instant>| then.is_some_and(|then| now < then + view.settings.ttl);
     match () {
         () if recent(view.leadership.could_not_serve_at()) => Candidacy::LastResort,
-        () if view.disks.is_unfit(view.settings.disk_stall_timeout, now) => Candidacy::LastResort,
+        () if view.disks.is_unfit(&view.settings, now) => Candidacy::LastResort,
+        // Disks of the same size fill up together, and the leader may have noticed it first.
+        () if view.settings.fails_over_on_full_disk() && view.disks.is_full() => {
+            Candidacy::LastResort
+        }
         () if recent(view.leadership.stepped_down_at()) => Candidacy::SteppedDown,
         () => Candidacy::Runs,
     }

@@ -10,6 +10,8 @@
 //!   before it returns to user space.
 //! - The decision is reversible. The leader renews the lease if the disk recovers before the
 //!   deadline, or if a final check shortly before the deadline finds no eligible member.
+//! - Where early failover is available, the leader also resigns, so that a voter takes over without
+//!   waiting for the lease.
 //! - A start or stop that is blocked on the disk does not keep the lease alive.
 //!
 //! No decision waits for a disk. The agent's own files are written by separate threads. The
@@ -25,8 +27,7 @@ use pgherd_types::{DiskUse, Instant, Operation};
 /// Writes fail while PostgreSQL is running. The leader hands over after a clean shutdown, so no
 /// commit is lost.
 pub fn refuses_writes(view: &View, now: Instant) -> Option<Verdict> {
-    let timeout = view.settings.disk_stall_timeout;
-    let disk = view.disks.refuses_writes(timeout, now)?;
+    let disk = view.disks.refuses_writes(&view.settings, now)?;
     if view.disks.retains_leadership(now) {
         return None;
     }
@@ -55,7 +56,7 @@ pub fn start_cannot_succeed(
     now: Instant,
 ) -> Option<Verdict> {
     let starts_primary = running.operation == Operation::StartPrimary && !running.cancelled;
-    if !starts_primary || now < running.since + view.settings.disk_stall_timeout {
+    if !starts_primary || now < running.since + view.settings.disk_full_timeout() {
         return None;
     }
     recovery_cannot_succeed(view, now)
@@ -66,8 +67,7 @@ fn prevents_recovery(view: &View, now: Instant) -> Option<DiskUse> {
     if !view.leads(now) || view.settings.pause {
         return None;
     }
-    view.disks
-        .prevents_recovery(view.settings.disk_stall_timeout, now)
+    view.disks.prevents_recovery(&view.settings, now)
 }
 
 /// The disk is hung, and PostgreSQL may be in uninterruptible sleep, where SIGKILL has no effect.

@@ -28,6 +28,8 @@ pub enum Cause {
     StartTimedOut,
     /// PostgreSQL is down, and should not be restarted here or keeps crashing.
     Stopped,
+    /// Crash recovery takes longer than a failover.
+    SlowRecovery,
     /// PostgreSQL has crashed on a full disk.
     StoppedOnFullDisk,
     /// Writes fail while PostgreSQL is running.
@@ -89,6 +91,8 @@ impl Cause {
                 (Eligible, Abort, Reason::StartTimedOut, SearchAgain(None)),
             Self::Stopped =>
                 (LastKnown, Release, Reason::StoppedToFailOver, Continue),
+            Self::SlowRecovery =>
+                (WithHealthyDisk, Abort, Reason::RecoveryTooSlow, Continue),
             Self::StoppedOnFullDisk =>
                 (WithHealthyDisk, Release, Reason::StoppedToFailOver, Continue),
             Self::WritesFail(disk) =>

@@ -2,8 +2,8 @@
 
 use crate::cluster_operation::upgrade_member;
 use crate::leader::archiving::archiving;
-use crate::leader::disk;
 use crate::leader::step_down::{Cause, step_down};
+use crate::leader::{disk, slow_recovery};
 use crate::replica::{replaced_source, upstream};
 use crate::state::operator_requests::PendingRequest;
 use crate::state::view::RunningOperation;
@@ -48,6 +48,12 @@ pub fn busy(view: &View, running: &RunningOperation, now: Instant) -> Verdict {
     if let Some(verdict) = disk::start_cannot_succeed(view, running, now) {
         return verdict;
     }
+    if running.operation == Operation::StartPrimary
+        && !running.cancelled
+        && let Some(verdict) = slow_recovery::fail_over(view, now)
+    {
+        return verdict;
+    }
     if let Some(verdict) = starting_with_wrong_upstream(view, running, now) {
         return verdict;
     }
@@ -71,7 +77,7 @@ pub fn busy(view: &View, running: &RunningOperation, now: Instant) -> Verdict {
             timeout: Some(timeout),
             ..
         }) => *timeout,
-        _ => view.start_timeout(),
+        _ => view.settings.start_timeout(),
     };
     let deadline = running.since + allowed;
     if has_timeout
@@ -144,7 +150,7 @@ mod tests {
         };
         primary().stopped().with_view(|v| {
             v.operation = Some(running);
-            v.settings.primary_start_timeout = std::time::Duration::from_secs(10);
+            v.settings.primary_start_timeout = Some(std::time::Duration::from_secs(10));
         })
     }
 

@@ -1,7 +1,7 @@
 //! PostgreSQL is stopped, and its data directory belongs to this cluster.
 
 use crate::leader::step_down::{Cause, step_down};
-use crate::leader::{handover, stale_data};
+use crate::leader::{handover, slow_recovery, stale_data};
 use crate::replica::diverged::{diverged, half_rewound};
 use crate::replica::divergence::{Standing, of_stopped};
 use crate::replica::follow::copy_slots;
@@ -109,8 +109,8 @@ fn with_lock(view: &View, cluster: &Cluster, control: &ControlData, now: Instant
     )
 }
 
-/// A primary that should not be restarted, or keeps crashing, releases the lock if another member
-/// is eligible.
+/// A primary that should not be restarted, keeps crashing or would recover slowly releases the lock
+/// if another member is eligible.
 fn fail_over(view: &View, now: Instant) -> Option<Verdict> {
     if view.watchdog_failed {
         return Some(release_once(
@@ -121,7 +121,7 @@ fn fail_over(view: &View, now: Instant) -> Option<Verdict> {
         ));
     }
     let restart_disabled =
-        view.server.has_crashed() && view.settings.primary_start_timeout.is_zero();
+        view.server.has_crashed() && view.settings.primary_start_timeout == Some(Duration::ZERO);
     let recent = view
         .server
         .crashes()
@@ -137,7 +137,7 @@ fn fail_over(view: &View, now: Instant) -> Option<Verdict> {
     } else if view.leadership.is_aborting() || restart_disabled || crash_loop {
         step_down(view, Cause::Stopped, now)
     } else {
-        None
+        slow_recovery::fail_over(view, now)
     }
 }
 
@@ -392,8 +392,9 @@ mod tests {
     #[test]
     fn with_a_zero_start_timeout_a_crashed_primary_steps_down_if_there_is_a_candidate() {
         let crashed = || primary().stopped().with_view(crash);
-        let never =
-            |case: Case| case.with_view(|v| v.settings.primary_start_timeout = Duration::ZERO);
+        let never = |case: Case| {
+            case.with_view(|v| v.settings.primary_start_timeout = Some(Duration::ZERO))
+        };
         let with_candidate = |case: Case| case.peers(vec![("b", responded(1000)), ("c", silent())]);
         let without_candidate = |case: Case| case.peers(vec![("b", silent()), ("c", silent())]);
         check(never(crashed()), "Probe", "LookingForSuccessor");

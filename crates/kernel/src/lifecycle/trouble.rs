@@ -1,7 +1,7 @@
 //! PostgreSQL or its data directory is unusable. Usually the agent can only wait and report.
 
-use crate::leader::disk;
 use crate::leader::step_down::{Cause, step_down};
+use crate::leader::{disk, slow_recovery};
 use crate::replica::diverged::stop_once_confirmed;
 use crate::replica::divergence::{Standing, of_stopped};
 use crate::replica::{lacks_wal, upstream};
@@ -49,9 +49,9 @@ pub fn not_serving(view: &View, cluster: &Cluster, server: &Server, now: Instant
         .since(Condition::Starting)
         .filter(|_| view.leads(now))
     {
-        Some(since) => {
-            disk::recovery_cannot_succeed(view, now).or_else(|| slow_start(view, since, now))
-        }
+        Some(since) => disk::recovery_cannot_succeed(view, now)
+            .or_else(|| slow_recovery::fail_over(view, now))
+            .or_else(|| slow_start(view, since, now)),
         None => starting_standby(view, cluster, server, now),
     };
     verdict.unwrap_or_else(|| Verdict::hold(not_serving_reason(view, server)))
@@ -104,7 +104,7 @@ fn starting_standby(
 
 /// The leader's server is still starting, because its recovery is slow or blocked.
 fn slow_start(view: &View, since: Instant, now: Instant) -> Option<Verdict> {
-    let until = since + view.start_timeout();
+    let until = since + view.settings.start_timeout();
     if now < until {
         let left_s = now.until(until).as_secs();
         return Some(Verdict::hold_until(Reason::StartingUntil { left_s }, until));
@@ -151,7 +151,7 @@ mod tests {
             primary().server(Server::Starting).with_view(move |v| {
                 v.server
                     .entered(Condition::Starting, Instant::from_millis(since_ms));
-                v.settings.primary_start_timeout = Duration::from_secs(20);
+                v.settings.primary_start_timeout = Some(Duration::from_secs(20));
             })
         };
         let decision = check(starting(45_000), "Hold", "StartingUntil");

@@ -18,7 +18,7 @@ use alloc::{string::String, vec::Vec};
 use core::time::Duration;
 use pgherd_types::{
     Cluster, FencingVote, Instant, MemberName, NodeRequest, NodeRequestResult, NodeStatus, Now,
-    Operation, PeerStatus, PostgresState, Reach, Revision, Settings, SyncNames,
+    Operation, PeerStatus, PostgresState, Reach, Resignation, Revision, Settings, SyncNames,
 };
 
 /// The facts behind a decision that [`NodeStatus`] does not contain.
@@ -151,7 +151,7 @@ impl Node {
 
     /// How long a primary may take to start.
     pub fn start_timeout(&self) -> Duration {
-        self.view.start_timeout()
+        self.view.settings.start_timeout()
     }
 
     /// Whether the member key shows the current scheduled restart, or its absence.
@@ -183,6 +183,11 @@ impl Node {
     /// Whether this node can reach the leader.
     pub fn reach(&self, leader: &MemberName, now: Instant) -> Reach {
         early::reach(&self.view, leader, now)
+    }
+
+    /// Why this leader asks its voters to take over, if it does.
+    pub fn resignation(&self, now: Instant) -> Option<Resignation> {
+        early::resignation(&self.view, now)
     }
 
     /// Whether this node has decided to vote for this revision of the `sync` key.

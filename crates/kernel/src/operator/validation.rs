@@ -137,7 +137,7 @@ pub fn restart_ended(view: &View, now: Instant) -> Option<(Option<RequestId>, No
     if let Some(cause) = failed {
         return Some((*id, NodeRequestResult::Failed(cause.clone())));
     }
-    let allowed = timeout.unwrap_or(view.start_timeout()) + STOP_ALLOWANCE;
+    let allowed = timeout.unwrap_or(view.settings.start_timeout()) + STOP_ALLOWANCE;
     let overdue = (now >= *at + allowed).then_some((*id, NodeRequestResult::StillStarting));
     let Some(stopped_at) = *stopped_at else {
         return overdue;
@@ -172,7 +172,7 @@ pub fn overdue_at(view: &View) -> Option<Instant> {
     let Some(PendingRequest::Restart { timeout, at, .. }) = view.operator.pending() else {
         return None;
     };
-    Some(*at + timeout.unwrap_or(view.start_timeout()) + STOP_ALLOWANCE)
+    Some(*at + timeout.unwrap_or(view.settings.start_timeout()) + STOP_ALLOWANCE)
 }
 
 /// Whether the server has started or is still starting. Cancelling the start of a standby only

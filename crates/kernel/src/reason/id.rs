@@ -146,6 +146,7 @@ impl Reason {
             Self::CrashBackoff { .. } => "CrashBackoff",
             Self::StartFailedReleasing { .. } => "StartFailedReleasing",
             Self::StoppedToFailOver => "StoppedToFailOver",
+            Self::RecoveryTooSlow => "RecoveryTooSlow",
             Self::GivingUpKey => "GivingUpKey",
             Self::SteppingDownUnresponsive => "UnresponsiveMakesRoom",
             Self::DiskHangs { .. } => "DiskHangs",

@@ -392,6 +392,10 @@ impl Reason {
             Self::StoppedToFailOver => f.write_str(
                 "stopped PostgreSQL to fail over after a crash; hint: see the PostgreSQL log",
             ),
+            Self::RecoveryTooSlow => f.write_str(
+                "crash recovery is expected to take longer than a failover; stopping PostgreSQL \
+                 to fail over; hint: set primary_start_timeout to wait for the recovery instead",
+            ),
             Self::SteppingDownUnresponsive => f.write_str(
                 "PostgreSQL is not responding and another member is eligible for promotion; \
                  stopping PostgreSQL to fail over; hint: check for hung storage and for \
@@ -634,8 +638,8 @@ impl Reason {
             ),
             Self::ReplicationSuspended { leader } => write!(
                 f,
-                "the leader {leader} is unresponsive; suspending replication from it so that \
-                 another member can be promoted"
+                "the leader {leader} is unresponsive or has resigned; suspending replication from \
+                 it so that another member can be promoted"
             ),
             Self::ChangingUpstream { leader } => {
                 write!(f, "changing primary_conninfo to follow {leader}")

@@ -101,9 +101,6 @@ pub(crate) fn member_doc(view: &View, verdict: &Verdict, now: Instant) -> Option
 /// Early failover requires that every commit waits for standbys. Older minor releases skip the wait
 /// briefly after a start.
 fn supports_early_failover(running: Option<&RunningServer>) -> bool {
-    let waits = |running: &RunningServer| {
-        ["on", "remote_write", "remote_apply"].contains(&running.sync.commit.as_str())
-    };
     let version_fits = |running: &RunningServer| {
         let version = running.server_version;
         match version / 10_000 {
@@ -114,7 +111,7 @@ fn supports_early_failover(running: Option<&RunningServer>) -> bool {
                 .is_none_or(|minor| version >= *minor),
         }
     };
-    running.is_none_or(|running| waits(running) && version_fits(running))
+    running.is_none_or(|running| running.sync.waits_for_standbys() && version_fits(running))
 }
 
 /// The tags to publish. A standby that is about to stop sets `nosync`, to be removed from the

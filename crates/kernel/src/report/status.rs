@@ -55,6 +55,7 @@ pub fn of(view: &View, reason: &Reason, now: Now) -> NodeStatus {
         safe_slots: slots::safe(view, now.mono),
         refused_request: view.operator.refused().cloned(),
         early: early_report(view),
+        resignation: early::resignation(view, now.mono),
         progress: progress::of(view),
         leader_loss: view.leader_change.loss.clone(),
         own_failover: view.leader_change.summary.clone(),

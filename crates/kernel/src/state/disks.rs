@@ -1,13 +1,13 @@
 //! The health of the data and WAL file systems, and when it justifies a failover.
 //!
 //! A false alarm costs more than a fast reaction gains, so every condition must persist for the
-//! whole `disk_stall_timeout`. Writes can fail briefly, for example when a query fills the disk
-//! with temporary files that are then removed. A disk counts as stalled only if nothing at all was
-//! written to it, including WAL.
+//! whole `disk_stall_timeout`. Only a full disk in a synchronous mode has a shorter timeout,
+//! because the error is definite and the failover loses nothing. A disk counts as stalled only if
+//! nothing at all was written to it, including WAL.
 
 use alloc::vec::Vec;
 use core::time::Duration;
-use pgherd_types::{Disk, DiskUse, Instant, Lsn};
+use pgherd_types::{Disk, DiskUse, Instant, Lsn, Settings};
 
 /// PostgreSQL crashes if it cannot create the next WAL segment, which leaves less than this free.
 const WAL_FILE_BYTES: u64 = 16 << 20;
@@ -66,26 +66,33 @@ impl DiskMemory {
     /// The disk that has prevented crash recovery for the whole timeout. Recovery ends with a
     /// checkpoint, which needs disk space and possibly a new WAL segment. A zero timeout disables
     /// the check.
-    pub fn prevents_recovery(&self, timeout: Duration, now: Instant) -> Option<DiskUse> {
-        match self.out_of_space {
-            Some((disk, since)) if !timeout.is_zero() && now >= since + timeout => Some(disk),
-            _ => self.refuses_writes(timeout, now),
-        }
+    pub fn prevents_recovery(&self, settings: &Settings, now: Instant) -> Option<DiskUse> {
+        let has_lasted = |(_, since): &(DiskUse, Instant)| {
+            deadline(*since, settings.disk_full_timeout()).is_some_and(|at| at <= now)
+        };
+        let out_of_space = self.out_of_space.filter(has_lasted).map(|(disk, _)| disk);
+        out_of_space.or_else(|| self.refuses_writes(settings, now))
     }
 
     /// The disk on which all writes have failed for the whole timeout. Zero disables the check.
-    pub fn refuses_writes(&self, timeout: Duration, now: Instant) -> Option<DiskUse> {
-        self.first(timeout, now, failing_since)
+    pub fn refuses_writes(&self, settings: &Settings, now: Instant) -> Option<DiskUse> {
+        self.first(now, |disk| failure_deadline(disk, settings))
     }
 
     /// The disk that has been stalled for the whole timeout. Zero disables the check.
     pub fn hangs(&self, timeout: Duration, now: Instant) -> Option<DiskUse> {
-        self.first(timeout, now, |disk| self.stalled_since(disk))
+        self.first(now, |disk| self.stall_deadline(disk, timeout))
     }
 
     /// Whether PostgreSQL cannot write here, so that other members should be preferred.
-    pub fn is_unfit(&self, timeout: Duration, now: Instant) -> bool {
-        self.refuses_writes(timeout, now).is_some() || self.hangs(timeout, now).is_some()
+    pub fn is_unfit(&self, settings: &Settings, now: Instant) -> bool {
+        self.refuses_writes(settings, now).is_some()
+            || self.hangs(settings.disk_stall_timeout, now).is_some()
+    }
+
+    /// Whether the last write failed for lack of disk space or inodes.
+    pub fn is_full(&self) -> bool {
+        self.found.iter().any(Disk::is_full)
     }
 
     /// Whether a write is taking unusually long. WAL progress must then be monitored until the
@@ -99,11 +106,13 @@ impl DiskMemory {
     }
 
     /// When the next timeout expires, unless a disk recovers first.
-    pub(crate) fn changes_at(&self, timeout: Duration, now: Instant) -> Option<Instant> {
-        let since = |disk| [failing_since(disk), self.stalled_since(disk)];
-        let onsets = self.found.iter().flat_map(since).flatten();
-        let upcoming = onsets.map(|since| since + timeout).filter(|at| now < *at);
-        upcoming.min().filter(|_| !timeout.is_zero())
+    pub(crate) fn changes_at(&self, settings: &Settings, now: Instant) -> Option<Instant> {
+        let deadlines = |disk| {
+            let stall = self.stall_deadline(disk, settings.disk_stall_timeout);
+            [failure_deadline(disk, settings), stall]
+        };
+        let all = self.found.iter().flat_map(deadlines).flatten();
+        all.filter(|at| now < *at).min()
     }
 
     /// Whether a handover was recently abandoned for lack of a candidate.
@@ -112,39 +121,43 @@ impl DiskMemory {
             .is_some_and(|kept_at| now < kept_at + STEP_DOWN_RETRY_INTERVAL)
     }
 
-    fn first(
-        &self,
-        timeout: Duration,
-        now: Instant,
-        since: impl Fn(&Disk) -> Option<Instant>,
-    ) -> Option<DiskUse> {
-        let lasts = |disk: &&Disk| since(disk).is_some_and(|since| now >= since + timeout);
-        let disk = self.found.iter().find(lasts)?;
-        (!timeout.is_zero()).then_some(disk.holds)
+    /// The first disk whose deadline has passed.
+    fn first(&self, now: Instant, deadline: impl Fn(&Disk) -> Option<Instant>) -> Option<DiskUse> {
+        let is_overdue = |disk: &&Disk| deadline(disk).is_some_and(|at| at <= now);
+        self.found.iter().find(is_overdue).map(|disk| disk.holds)
     }
 
-    fn stalled_since(&self, disk: &Disk) -> Option<Instant> {
-        Some(disk.unresponsive_from?.max(self.wal_grew_after))
+    fn stall_deadline(&self, disk: &Disk, timeout: Duration) -> Option<Instant> {
+        deadline(disk.unresponsive_from?.max(self.wal_grew_after), timeout)
     }
 }
 
+/// `None` if the timeout is zero, which disables it.
+fn deadline(since: Instant, timeout: Duration) -> Option<Instant> {
+    (!timeout.is_zero()).then(|| since + timeout)
+}
+
 fn lacks_space(disk: &Disk) -> bool {
-    let is_full = disk.error.as_ref().is_some_and(|error| error.is_full);
-    is_full
+    disk.is_full()
         || disk
             .room
             .is_some_and(|room| room.free_bytes < WAL_FILE_BYTES)
         || disk.inodes.is_some_and(|inodes| inodes.free < INODES_MIN)
 }
 
-fn failing_since(disk: &Disk) -> Option<Instant> {
+fn failure_deadline(disk: &Disk, settings: &Settings) -> Option<Instant> {
     let error = disk.error.as_ref().filter(|error| error.ends_writes)?;
-    Some(error.since)
+    let timeout = match error.is_full {
+        true => settings.disk_full_timeout(),
+        false => settings.disk_stall_timeout,
+    };
+    deadline(error.since, timeout)
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
+    use pgherd_types::{DiskError, SyncMode};
 
     const TIMEOUT: Duration = Duration::from_secs(30);
 
@@ -167,10 +180,41 @@ mod tests {
     #[test]
     fn a_disk_is_stalled_only_after_the_whole_timeout() {
         let disks = unresponsive_from(100);
-        assert_eq!(disks.changes_at(TIMEOUT, at(110)), Some(at(130)));
+        assert_eq!(
+            disks.changes_at(&Settings::default(), at(110)),
+            Some(at(130))
+        );
         assert_eq!(disks.hangs(TIMEOUT, at(129)), None);
         assert_eq!(disks.hangs(TIMEOUT, at(130)), Some(DiskUse::Data));
         assert_eq!(disks.hangs(Duration::ZERO, at(999)), None);
+    }
+
+    #[test]
+    fn only_a_full_disk_in_a_synchronous_mode_skips_the_timeout() {
+        let deadline = |mode, is_full, disk_stall_timeout| {
+            let error = DiskError {
+                is_full,
+                ends_writes: true,
+                since: at(100),
+                text: String::new(),
+            };
+            let disk = Disk {
+                error: Some(error),
+                ..Disk::default()
+            };
+            let mut disks = DiskMemory::default();
+            disks.observed(vec![disk], at(100));
+            let mut settings = Settings {
+                disk_stall_timeout,
+                ..Settings::default()
+            };
+            settings.sync.mode = mode;
+            (100..200).find(|s| disks.refuses_writes(&settings, at(*s)).is_some())
+        };
+        assert_eq!(deadline(SyncMode::On, true, TIMEOUT), Some(101));
+        assert_eq!(deadline(SyncMode::On, false, TIMEOUT), Some(130));
+        assert_eq!(deadline(SyncMode::Off, true, TIMEOUT), Some(130));
+        assert_eq!(deadline(SyncMode::On, true, Duration::ZERO), None);
     }
 
     #[test]
@@ -179,13 +223,19 @@ mod tests {
         disks.wal_observed(Some(Lsn(1)), at(95));
         disks.wal_observed(Some(Lsn(2)), at(105));
         assert_eq!(
-            disks.changes_at(TIMEOUT, at(105)),
+            disks.changes_at(&Settings::default(), at(105)),
             Some(at(130)),
             "the WAL may have been written before the stall"
         );
         disks.wal_observed(Some(Lsn(3)), at(115));
-        assert_eq!(disks.changes_at(TIMEOUT, at(115)), Some(at(135)));
+        assert_eq!(
+            disks.changes_at(&Settings::default(), at(115)),
+            Some(at(135))
+        );
         disks.wal_observed(Some(Lsn(3)), at(125));
-        assert_eq!(disks.changes_at(TIMEOUT, at(125)), Some(at(135)));
+        assert_eq!(
+            disks.changes_at(&Settings::default(), at(125)),
+            Some(at(135))
+        );
     }
 }

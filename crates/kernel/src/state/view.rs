@@ -2,6 +2,7 @@
 
 use super::cluster_history::ClusterHistory;
 use super::cluster_operation::OperationMemory;
+use super::crash_recovery::CrashRecoveryMemory;
 use super::disks::DiskMemory;
 use super::failsafe::{FailsafeAcks, FailsafeMemory};
 use super::leader_change::LeaderChange;
@@ -28,7 +29,7 @@ use core::net::IpAddr;
 use core::time::Duration;
 use pgherd_types::{
     Cluster, Instant, LeaseGrant, LeaseId, MemberName, Operation, OperationEnd, OperationId,
-    PostgresState, RevisionGuard, Settings, StoreDescription, SyncName, SystemId, Tags,
+    PostgresState, RevisionGuard, Settings, StoreDescription, SyncMode, SyncName, SystemId, Tags,
     UpgradeRecord, Upstream,
 };
 
@@ -192,6 +193,7 @@ pub struct View {
     /// Set if the server was already running when the agent started, and has not been adopted yet.
     pub unmanaged: Option<Unmanaged>,
     pub server: ServerHistory,
+    pub crash_recovery: CrashRecoveryMemory,
     pub wal: LocalWal,
     pub upstream: UpstreamMemory,
     /// The running operation.
@@ -281,16 +283,6 @@ impl View {
     /// How long a failsafe acknowledgement lasts.
     pub fn failsafe_ack_duration(&self) -> Duration {
         self.failsafe.ack_duration(self.settings.ttl)
-    }
-    /// How long a primary may take to start. A `primary_start_timeout` of zero only affects the
-    /// handling of a crash, so the default applies here.
-    pub fn start_timeout(&self) -> Duration {
-        let configured = self.settings.primary_start_timeout;
-        if configured.is_zero() {
-            Settings::default().primary_start_timeout
-        } else {
-            configured
-        }
     }
     /// The API URL of another live node with the same name. The key of a failed node expires with
     /// its lease. A key with this node's own API URL belongs to the previous agent.
@@ -412,6 +404,21 @@ impl View {
             && hangs.is_some()
             && self.key_is_ours()
             && !self.settings.pause
+    }
+    /// Whether this leader should be replaced instead of completing a crash recovery.
+    pub(crate) fn prefers_failover_to_recovery(&self, now: Instant) -> bool {
+        let settings = &self.settings;
+        let is_allowed = settings.primary_start_timeout.is_none()
+            && settings.sync_mode() != SyncMode::Off
+            && !settings.pause;
+        let control = self.postgres.get().and_then(|it| it.control());
+        let sync_key = self.cluster.get().and_then(|it| it.sync.active());
+        is_allowed
+            && control.is_some_and(|control| self.crash_recovery.is_slow(control, now))
+            && self.leads(now)
+            && sync_key.is_some_and(|key| {
+                key.is_led_by(&SyncName::from(&self.me.name)) && !key.standbys.is_empty()
+            })
     }
     /// The lease grant on which the next agent process may rely. `None` once a release of the
     /// leader lock has been sent: the request could take effect at any time, and the next agent

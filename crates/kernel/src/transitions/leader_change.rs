@@ -1,5 +1,6 @@
 //! Determines why a leader was lost, and summarizes the failover once this node is promoted.
 
+use crate::early;
 use crate::state::leader_change::Outage;
 use crate::state::view::View;
 use pgherd_types::{
@@ -8,13 +9,28 @@ use pgherd_types::{
     SyncName, Timeline, WalLoss, millis,
 };
 
+/// What the probes of an early failover have shown about the leader.
+#[derive(Copy, Clone, Default)]
+pub(super) struct LeaderHealth {
+    responded_at: Option<Instant>,
+    /// The leader is suspected, or is this node and has resigned.
+    has_failed: bool,
+}
+
 impl View {
-    /// `before` is the cluster before the last observation, and `responded_at` is when its leader
-    /// last responded to a probe.
+    pub(super) fn health_of(&self, leader: &LeaderKey, now: Instant) -> LeaderHealth {
+        LeaderHealth {
+            responded_at: self.early.responded_at(&leader.name),
+            has_failed: self.early.suspects(&leader.name, &self.settings)
+                || early::resignation(self, now).is_some(),
+        }
+    }
+
+    /// `before` is the cluster before the last observation, and `health` describes its leader.
     pub(super) fn note_leader_change(
         &mut self,
         before: Option<&Cluster>,
-        responded_at: Option<Instant>,
+        health: LeaderHealth,
         now: Now,
     ) {
         let Some(cluster) = self.cluster.get().cloned() else {
@@ -24,7 +40,7 @@ impl View {
         if let Some(before) = before
             && let Some(key) = before.leader.as_ref().filter(|it| holder != Some(&it.name))
         {
-            self.leader_lost(key, before, &cluster, responded_at, now);
+            self.leader_lost(key, before, &cluster, health, now);
         }
         let change = &mut self.leader_change;
         match cluster.leader_member() {
@@ -46,19 +62,19 @@ impl View {
         key: &LeaderKey,
         before: &Cluster,
         cluster: &Cluster,
-        responded_at: Option<Instant>,
+        health: LeaderHealth,
         now: Now,
     ) {
         // An end marker that was present while the lock was held belongs to an earlier term.
         let status = &cluster.status;
         let ended_on = status.ended_on.filter(|_| *status != before.status);
-        let cause = cause(self, key, before, cluster, ended_on.is_some(), now);
+        let cause = cause(self, key, before, cluster, ended_on.is_some(), health, now);
         let down_since = self.leader_change.leader_down_since.take();
         let healthy_at = match cause {
-            FailoverCause::LeaseExpired => {
-                responded_at.max(Some(now.mono.minus(self.settings.ttl)))
-            }
-            FailoverCause::EarlyFailover => responded_at,
+            FailoverCause::LeaseExpired => health
+                .responded_at
+                .max(Some(now.mono.minus(self.settings.ttl))),
+            FailoverCause::EarlyFailover => health.responded_at,
             _ => down_since,
         };
         let loss = LeaderLoss {
@@ -122,6 +138,7 @@ fn cause(
     before: &Cluster,
     cluster: &Cluster,
     was_handed_over: bool,
+    health: LeaderHealth,
     now: Now,
 ) -> FailoverCause {
     let member = cluster.members.get(&key.name);
@@ -132,7 +149,8 @@ fn cause(
     let has_released =
         was_handed_over || (key.name == view.me.name && view.leadership.has_released());
     if !has_released {
-        if is_replaced && lease_is_alive && was_serving && view.settings.allows_early_failover() {
+        let kept_lock = lease_is_alive && (was_serving || health.has_failed);
+        if is_replaced && kept_lock && view.settings.allows_early_failover() {
             return FailoverCause::EarlyFailover;
         }
         let was_watched = !is_replaced && key.name != view.me.name && key.lease.is_some();

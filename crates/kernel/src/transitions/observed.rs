@@ -1,5 +1,6 @@
 //! Routes each observation to the part of the view that it changes.
 
+use super::leader_change::LeaderHealth;
 use crate::Observation;
 use crate::early::EarlyFact;
 use crate::report::slow_network;
@@ -14,9 +15,9 @@ impl View {
     pub fn apply(&mut self, fact: Observation, now: Now) {
         let before = self.cluster.get().cloned();
         let leader = before.as_ref().and_then(|cluster| cluster.leader.as_ref());
-        let responded_at = leader.and_then(|key| self.early.responded_at(&key.name));
+        let health = leader.map_or_else(LeaderHealth::default, |key| self.health_of(key, now.mono));
         self.take(fact, now.mono);
-        self.note_leader_change(before.as_deref(), responded_at, now);
+        self.note_leader_change(before.as_deref(), health, now);
         self.check_former_primary(now.mono);
         self.note_lost_wal();
         self.note_restart_turn();

@@ -24,9 +24,7 @@ impl View {
             Server::Starting | Server::Stopping | Server::Archiving | Server::Unresponsive(_) => {}
         }
         self.server.observed(&state, self.operation.is_some());
-        if let Some(running) = state.running() {
-            self.record_unresponsive_standbys(running, at);
-        }
+        self.crash_recovery.observed(&state);
         let primary = state.serving().filter(|running| !running.in_recovery);
         self.disks
             .wal_observed(primary.map(|running| running.flushed), at);
@@ -36,6 +34,9 @@ impl View {
         let position = state.serving().and_then(|running| running.position());
         self.upstream.position_observed(position);
         self.sync.observed(state.running(), at);
+        if let Some(running) = state.running() {
+            self.record_unresponsive_standbys(running, at);
+        }
         let is_another_server = self
             .slots
             .observed(state.running(), &self.settings.slots, at);
@@ -55,6 +56,10 @@ impl View {
         let is_first = self.postgres.get().is_none();
         if is_first && state.serving().is_some_and(|it| it.upstream.is_some()) {
             self.early.forget_unsent_vote();
+        }
+        let streams = |state: &PostgresState| state.running().is_some_and(|it| it.streaming);
+        if self.postgres.get().is_some_and(|last| streams(last)) && !streams(&state) {
+            self.early.replication_lost();
         }
         self.postgres = Seen::At(state, at);
         self.forget_failed_start();

@@ -106,6 +106,7 @@ impl ControlFile {
             system_id: SystemId(self.number("Database system identifier")?),
             state,
             checkpoint_lsn: self.lsn("Latest checkpoint location")?,
+            redo_lsn: self.lsn("Latest checkpoint's REDO location")?,
             checkpoint_timeline: self.checkpoint_timeline()?,
             min_recovery_lsn: self.lsn("Minimum recovery ending location")?,
             min_recovery_timeline: Timeline(self.number("Min recovery ending loc's timeline")?),

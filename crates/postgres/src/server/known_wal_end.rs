@@ -61,6 +61,7 @@ mod tests {
             system_id: SystemId(1),
             state: ControlState::InProduction,
             checkpoint_lsn: Lsn(5),
+            redo_lsn: Lsn(5),
             checkpoint_timeline: Timeline(1),
             min_recovery_lsn: Lsn(0),
             min_recovery_timeline: Timeline(0),

@@ -91,7 +91,7 @@ impl ServerConfig {
             logical_slots: settings.slots.logical().next().is_some(),
             consumers_wait: settings.use_slots && settings.slots.consumers_wait,
             standby_cluster: dynamic.standby_cluster.clone(),
-            primary_start_timeout: primary_start_timeout(settings),
+            primary_start_timeout: settings.start_timeout(),
             primary_stop_timeout: primary_stop_timeout(settings),
             scripts: options.scripts.over(shared.scripts.clone()),
         }
@@ -187,16 +187,6 @@ fn take_recovery_parameters(parameters: &mut Parameters, recovery: &mut Paramete
                  hint: remove it"
             );
         }
-    }
-}
-
-/// Zero means "fail over at once after a crash". For a start the default applies then.
-fn primary_start_timeout(settings: &Settings) -> Duration {
-    let configured = settings.primary_start_timeout;
-    if configured.is_zero() {
-        Settings::default().primary_start_timeout
-    } else {
-        configured
     }
 }
 

@@ -1,0 +1,34 @@
+//! A leader whose agent responds is not suspected, even if it knows that its primary cannot serve.
+//! It therefore resigns in its response to the voters' probes, which they count as failed.
+//!
+//! A resignation is only an input to failure detection. It grants nothing, can be withdrawn at any
+//! time, and needs neither the DCS nor the disk.
+
+use super::available::is_available;
+use crate::View;
+use pgherd_types::{Instant, Resignation};
+
+/// Why this leader asks its voters to take over, if it does.
+pub fn resignation(view: &View, now: Instant) -> Option<Resignation> {
+    let leader = view.cluster.get()?.leader.as_ref()?;
+    if leader.name != view.me.name || !is_available(view) {
+        None
+    } else if view.lets_lease_expire(now) {
+        Some(Resignation::HungDisk)
+    } else if stays_down_without_dcs(view, now) {
+        Some(Resignation::DcsUnreachable)
+    } else {
+        view.prefers_failover_to_recovery(now)
+            .then_some(Resignation::SlowRecovery)
+    }
+}
+
+/// The primary was demoted or has crashed, and needs the DCS to start again. A planned stop does
+/// not count, so that a brief outage does not abort a restart or an upgrade.
+fn stays_down_without_dcs(view: &View, now: Instant) -> bool {
+    let is_demoted = !view.leads(now) || view.early_demotion_at().is_some_and(|at| at <= now);
+    view.dcs_lost_since.is_some()
+        && view.postgres.get().is_some()
+        && !view.may_be_writable()
+        && (is_demoted || view.server.has_crashed())
+}

@@ -1,0 +1,161 @@
+//! A failover instead of a slow crash recovery ([`crate::state::crash_recovery`]).
+//!
+//! Where early failover is available, the leader only resigns (`early::resignation`). Its recovery
+//! continues until a voter has taken over, so nothing is lost if none can. Elsewhere the leader
+//! stops PostgreSQL and releases the lock.
+
+use crate::leader::step_down::{Cause, step_down};
+use crate::verdict::Verdict;
+use crate::{View, early};
+use pgherd_types::Instant;
+
+/// The next step of a failover without early failover. `None` if the recovery continues.
+pub fn fail_over(view: &View, now: Instant) -> Option<Verdict> {
+    if !view.prefers_failover_to_recovery(now) || early::is_available(view) || !can_rejoin(view) {
+        return None;
+    }
+    step_down(view, Cause::SlowRecovery, now)
+}
+
+/// A crashed primary usually has WAL that no standby has received. Only an early failover rewinds
+/// it by default, and a failover must not turn a crash into a member that needs an operator.
+fn can_rejoin(view: &View) -> bool {
+    let policy = view.settings.rewind;
+    let control = view.postgres.get().and_then(|it| it.control());
+    let is_rewound = policy.use_pg_rewind == Some(true) && control.is_some_and(|it| it.rewindable);
+    is_rewound || policy.replace_on_divergence
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::state::crash_recovery::{RECOVERY_TIME_MAX, REPLAY_BYTES_MAX};
+    use crate::testing::*;
+    use crate::{Observation, decide, early};
+    use pgherd_types::postgres::{ControlState, WalSender};
+    use pgherd_types::*;
+    use std::sync::Arc;
+    use std::time::Duration;
+
+    const GIB: u64 = 1 << 30;
+
+    /// A leader with 1 GiB of WAL since its checkpoint, which its synchronous standby `b` has
+    /// replayed up to this position.
+    fn leader(replayed: u64) -> Case {
+        primary()
+            .with_view(|view| {
+                view.me.early_failover = true;
+                view.settings.sync.mode = SyncMode::On;
+            })
+            .with_cluster(|cluster| {
+                let members = cluster.members.values_mut();
+                members.for_each(|member| member.doc.early_failover = true);
+                cluster.sync = SyncSeen::Valid(SyncKey {
+                    mod_revision: Revision::new(7),
+                    leader: Some("a".into()),
+                    quorum: 0,
+                    standbys: ["b".into()].into(),
+                });
+            })
+            .with_server(|server| {
+                server.flushed = Lsn(GIB);
+                server.sync.commit = "on".into();
+                server.walsenders = vec![WalSender {
+                    application_name: "b".into(),
+                    sync_state: "sync".into(),
+                    replayed: Some(Lsn(replayed)),
+                    ..WalSender::default()
+                }];
+            })
+    }
+
+    fn observe(view: &mut View, now: Now, server: Server, state: ControlState) {
+        let observed = PostgresState {
+            server,
+            data: DataDirectory::Present(ControlData { state, ..control() }),
+            ..view.postgres.get().unwrap().as_ref().clone()
+        };
+        view.apply(Observation::Postgres(Arc::new(observed)), now);
+    }
+
+    /// The postmaster has begun crash recovery after the death of a backend.
+    fn recovering(case: Case) -> (View, Now) {
+        let (mut view, now) = case.build();
+        observe(
+            &mut view,
+            now,
+            Server::Starting,
+            ControlState::InCrashRecovery,
+        );
+        (view, now)
+    }
+
+    fn resigns_after(case: Case, seconds: u64) -> bool {
+        let (view, now) = recovering(case);
+        early::resignation(&view, now.mono + Duration::from_secs(seconds))
+            == Some(Resignation::SlowRecovery)
+    }
+
+    #[test]
+    fn the_leader_resigns_and_continues_its_recovery() {
+        let (mut view, now) = recovering(leader(GIB));
+        let resignation = |view: &View| early::resignation(view, now.mono);
+        assert_eq!(resignation(&view), Some(Resignation::SlowRecovery));
+        assert_eq!(name_of(&decide(&view, now).role), "Hold");
+        let recovered = Server::Running(server(false));
+        observe(&mut view, now, recovered, ControlState::InProduction);
+        assert_eq!(resignation(&view), None);
+    }
+
+    #[test]
+    fn a_crashed_postmaster_resigns_but_a_clean_shutdown_does_not() {
+        let after_exit = |state| {
+            let (mut view, now) = leader(GIB).build();
+            observe(&mut view, now, Server::Stopped, state);
+            observe(&mut view, now, Server::Starting, ControlState::InProduction);
+            early::resignation(&view, now.mono + RECOVERY_TIME_MAX)
+        };
+        assert!(after_exit(ControlState::InProduction).is_some());
+        assert_eq!(after_exit(ControlState::ShutDown), None);
+    }
+
+    #[test]
+    fn a_standby_without_a_head_start_is_preferred_only_once_the_recovery_is_slow() {
+        assert!(!resigns_after(leader(REPLAY_BYTES_MAX), 4));
+        assert!(resigns_after(leader(REPLAY_BYTES_MAX), 5));
+    }
+
+    #[test]
+    fn recovery_is_kept_if_it_is_configured_or_a_failover_could_lose_commits() {
+        let changes: [fn(&mut Settings); 3] = [
+            |it| it.primary_start_timeout = Some(Duration::from_secs(300)),
+            |it| it.sync.mode = SyncMode::Off,
+            |it| it.pause = true,
+        ];
+        for change in changes {
+            let case = leader(GIB).with_view(|view| change(&mut view.settings));
+            assert!(!resigns_after(case, 10));
+        }
+        let local = leader(GIB).with_server(|server| server.sync.commit = "local".into());
+        assert!(!resigns_after(local, 10));
+    }
+
+    #[test]
+    fn without_early_failover_only_a_leader_that_can_rejoin_steps_down() {
+        let step = |use_pg_rewind| {
+            let case = leader(GIB).with_view(|view| {
+                view.settings.early_failover = false;
+                view.settings.rewind.use_pg_rewind = use_pg_rewind;
+            });
+            let (view, now) = recovering(case.peers(vec![("b", responded(GIB))]));
+            assert_eq!(early::resignation(&view, now.mono), None);
+            let decision = decide(&view, now);
+            (name_of(&decision.role), decision.reason.id())
+        };
+        assert_eq!(
+            step(Some(true)),
+            ("Stop Immediate".into(), "RecoveryTooSlow")
+        );
+        assert_eq!(step(None).0, "Hold");
+    }
+}

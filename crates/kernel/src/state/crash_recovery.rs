@@ -1,0 +1,63 @@
+//! Compares the crash recovery of the primary with a failover. In a synchronous mode neither loses
+//! an acknowledged commit, so the faster one is preferred, unless `primary_start_timeout` is set.
+
+use core::time::Duration;
+use pgherd_types::{ControlData, Instant, Lsn, PostgresState, RunningServer, Server};
+
+/// PostgreSQL replays about this much WAL in the second that a failover takes.
+pub const REPLAY_BYTES_MAX: u64 = 100 << 20;
+/// A recovery that lasts this long is slow regardless of the amount of WAL, for example because of
+/// random reads or the initial fsync of the data directory.
+pub const RECOVERY_TIME_MAX: Duration = Duration::from_secs(5);
+
+#[derive(Clone, Debug, Default)]
+pub struct CrashRecoveryMemory {
+    /// The highest replay position of a synchronous standby while this server was a primary. `None`
+    /// if commits did not wait for one.
+    standby_replayed: Option<Lsn>,
+    /// When the primary was first seen to need crash recovery.
+    since: Option<Instant>,
+}
+
+impl CrashRecoveryMemory {
+    /// Whether the primary has crashed, and a synchronous standby would accept writes sooner. WAL
+    /// that the standby has not replayed yet delays its promotion, too.
+    pub fn is_slow(&self, control: &ControlData, now: Instant) -> bool {
+        let (Some(since), Some(replayed)) = (self.since, self.standby_replayed) else {
+            return false;
+        };
+        replayed.ahead_of(control.redo_lsn) > REPLAY_BYTES_MAX || now >= since + RECOVERY_TIME_MAX
+    }
+
+    pub fn observed(&mut self, state: &PostgresState) {
+        let needs_recovery = state
+            .control()
+            .is_some_and(|control| !control.standby_signal && !control.state.is_shut_down());
+        match &state.server {
+            Server::Running(primary) if !primary.in_recovery => {
+                // The walsenders may be the first processes to notice a crash.
+                let replayed = standby_replayed(primary).or(self.standby_replayed);
+                self.standby_replayed = replayed.filter(|_| primary.sync.waits_for_standbys());
+                self.since = None;
+            }
+            Server::Refusing(primary) if !primary.in_recovery => self.since = None,
+            Server::Stopped | Server::Orphaned | Server::Starting if needs_recovery => {
+                self.since.get_or_insert(state.observed_at);
+            }
+            Server::Stopping | Server::Archiving | Server::Unresponsive(_) => {}
+            Server::Stopped
+            | Server::Orphaned
+            | Server::Starting
+            | Server::Running(_)
+            | Server::Refusing(_) => *self = Self::default(),
+        }
+    }
+}
+
+fn standby_replayed(primary: &RunningServer) -> Option<Lsn> {
+    let walsenders = primary.walsenders.iter();
+    walsenders
+        .filter(|sender| ["sync", "quorum"].contains(&sender.sync_state.as_str()))
+        .filter_map(|sender| sender.replayed)
+        .max()
+}
