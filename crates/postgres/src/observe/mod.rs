@@ -197,7 +197,7 @@ impl Observer {
         let server = &self.server;
         let mut result = self.query(postmaster).await;
         // After the crash of a backend, the postmaster closes the open connection and those that it
-        // accepted before it noticed the crash. Only a later one is told about the recovery.
+        // accepted before it noticed the crash. Only a later one reports the recovery.
         for _ in 0..RECONNECTS_MAX {
             if matches!(result, Err(SqlError::Unreachable(_))) {
                 result = self.query(postmaster).await;
