@@ -45,7 +45,8 @@ class RestClient:
     def request(self, method: str, path: str, body: object = None, timeout: float = 120) -> Response:
         """Sends one request and returns the response, whatever its status.
 
-        Raises `OSError` if there is none.
+        Raises `OSError` if there is none. Like pgherd's own clients, it counts the stand-in of a
+        dead agent as no response, except for a health check that succeeds.
         """
         data = None if body is None else json.dumps(body).encode()
         request = urllib.request.Request(self.url + path, data, self.headers, method=method)
@@ -58,6 +59,8 @@ class RestClient:
             except urllib.error.HTTPError as error:
                 response = error
             with response:
+                if response.status != 200 and "X-Pgherd-Stand-In" in response.headers:
+                    raise ConnectionError(f"{description}: the agent is not running")
                 return Response(description, response.status, response.read().decode())
         except http.client.HTTPException as error:
             raise ConnectionError(f"{description}: {error!r}") from error

@@ -85,10 +85,15 @@ impl World {
         let deadline = agent.kernel.view().former_fence_deadline();
         let noticed_recently = deadline.is_some_and(|deadline| self.local(n) < deadline);
         let is_unknown = agent.missed_lease_expiry && self.nodes[n].pg.receiver.is_some();
+        // Node `n` may have missed a brief term, and then waits for the holder before that.
+        let lock = agent.kernel.view().leader_lease.vanished();
+        let known_holder = lock.and_then(|lock| {
+            let (name, _) = lock.holder.as_ref()?;
+            self.nodes.iter().position(|node| node.me.name == *name)
+        });
+        let has_stopped = |holder: usize| self.is_verifiably_stopped(holder, n);
         let may_be_writable = self.checks.early_lock_loss.is_some_and(|loss| {
-            !loss
-                .holder
-                .is_some_and(|it| self.is_verifiably_stopped(it, n))
+            !(loss.holder.is_some_and(has_stopped) && known_holder.is_none_or(has_stopped))
         });
         noticed_recently && (may_be_writable || is_unknown)
     }

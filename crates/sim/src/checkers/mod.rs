@@ -31,7 +31,8 @@
 //! - etcd has just revoked the lease of a node that begins a promotion: S2 for this node, whose
 //!   agent cannot know yet. S1 and S3 still apply.
 //! - The leader lock disappears early and its holder cannot report that it has stopped: L4 for
-//!   `ttl`, because the holder may accept writes until its fence deadline.
+//!   `ttl`, because the holder may accept writes until its fence deadline. For a standby that has
+//!   missed that term, the same applies to the last holder that it has seen.
 //! - A standby could not reach etcd while the lease expired, and still has a replication
 //!   connection: L4 for `ttl`, because it cannot distinguish the expiry from a revocation.
 //! - On Kubernetes, the member key of the last holder outlasts its lock and its responses are

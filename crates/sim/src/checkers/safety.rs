@@ -222,7 +222,9 @@ impl World {
     /// not reconnect?
     fn was_replaced_early(&self, n: usize) -> bool {
         let waits = !self.nodes[n].pg.sync.in_force.is_none();
-        self.etcd.replaced_early.contains(&n) && waits && !self.could_acknowledge(n)
+        // A restore of etcd can return the leader lock to it.
+        let is_replaced = self.etcd.replaced_early.contains(&n) && self.etcd.leader() != Some(n);
+        is_replaced && waits && !self.could_acknowledge(n)
     }
 
     /// S4: the `history` key matches the actual timeline history.
