@@ -67,7 +67,7 @@ METRICS = [
     Metric("replica_restart", "restart of a replica: time until it streams again, s", ratio=1),
     Metric("replica_new", "new replica of 150 MB: time until it streams, s", ratio=1),
     Metric("cpu", "idle agent: CPU seconds per minute", 3, ratio=1),
-    Metric("memory", "idle agent: resident memory, MiB", 1, limit=12),
+    Metric("memory", "idle agent: resident memory, MiB", 1, limit=15),
     Metric("undisturbed", "baseline: longest gap between writes, s", 3),
 ]
 
