@@ -191,6 +191,7 @@ mod tests {
 
     const OUTPUT: &str = "Database system identifier:           7300000000000000001\nDatabase cluster state:               in production\n\
         Latest checkpoint location:           0/15D6F28\nLatest checkpoint's TimeLineID:       3\n\
+        Latest checkpoint's REDO location:    0/15D6EF0\n\
         Minimum recovery ending location:     0/0\nMin recovery ending loc's timeline:   0\nCurrent wal_level setting: replica\n\
         Current wal_log_hints setting:        off\nData page checksum version:           0\n";
 
@@ -213,6 +214,7 @@ mod tests {
             (ControlState::InProduction, Timeline(3))
         );
         assert_eq!(data.checkpoint_lsn.to_string(), "0/15D6F28");
+        assert_eq!(data.redo_lsn.to_string(), "0/15D6EF0");
         assert_eq!(file(OUTPUT).text("wal_level setting"), Ok("replica"));
         assert!(!data.rewindable && !data.rewind_interrupted);
         for (off, on) in [
