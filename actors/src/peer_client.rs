@@ -1,13 +1,17 @@
 //! HTTP client for the REST APIs of other members: credentials, trusted certificates, and the
 //! header that names the addressee. Configuration changes apply to the next request.
 
+pub(crate) mod connect;
 pub(crate) mod failure;
+pub(crate) mod resolver;
 
+use actix_tls::connect::{ConnectError, ConnectInfo, Connection};
 use arc_swap::ArcSwap;
-use awc::http::Method;
 use awc::http::header::HeaderValue;
+use awc::http::{Method, Uri};
 use pgherd_tls::{ClientConfig, MemberTls};
 use pgherd_types::{Cluster, MEMBER_HEADER, MemberName, addressee};
+use resolver::{Resolution, Resolver};
 use std::cell::RefCell;
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -35,6 +39,7 @@ pub struct Peers {
     /// Each member's certificate fingerprints. They outlive the member key, because the member may
     /// still be probed.
     certificates: ArcSwap<BTreeMap<MemberName, Vec<String>>>,
+    resolver: Resolver,
 }
 
 pub type SharedPeers = Arc<Peers>;
@@ -52,8 +57,15 @@ impl Peers {
         self.access.store(Arc::new(access));
     }
 
-    /// Remembers the fingerprints in the member keys.
+    /// Remembers the fingerprints in the member keys, and the addresses of their hosts.
     pub fn remember(&self, cluster: &Cluster) {
+        for doc in cluster.members.values().map(|member| &member.doc) {
+            let agent = doc.api_url.as_deref().and_then(host_of);
+            let server = doc.endpoint().map(|(host, _)| host);
+            for host in agent.iter().chain(&server) {
+                self.resolver.prefetch(host);
+            }
+        }
         let known = self.certificates.load();
         let is_new = |(name, member): &(&MemberName, &pgherd_types::Member)| {
             known
@@ -73,13 +85,26 @@ impl Peers {
     pub fn scope(&self) -> &str {
         &self.scope
     }
+
+    #[cfg(test)]
+    pub(crate) fn with_resolver(resolver: Resolver) -> SharedPeers {
+        Arc::new(Self {
+            resolver,
+            ..Self::default()
+        })
+    }
+}
+
+fn host_of(url: &str) -> Option<String> {
+    Some(url.parse::<Uri>().ok()?.host()?.to_owned())
 }
 
 /// After a network partition an idle connection may be dead without an error, so most requests open
 /// a new one.
 const NO_KEEP_ALIVE: Duration = Duration::ZERO;
 /// Probes sent twice a second reuse their connection until one fails. A TLS handshake costs the
-/// leader about as much as hundreds of probes.
+/// leader about as much as hundreds of probes, and the connection may still work when no new one
+/// can be opened.
 const PROBE_KEEP_ALIVE: Duration = Duration::from_secs(2);
 
 /// A keep-alive client and the configuration it was built for.
@@ -105,9 +130,9 @@ pub struct PeerClient {
 impl PeerClient {
     pub fn new(peers: SharedPeers) -> Self {
         Self {
+            plain: client(&peers, None, NO_KEEP_ALIVE),
+            plain_kept: client(&peers, None, PROBE_KEEP_ALIVE),
             peers,
-            plain: client(None, NO_KEEP_ALIVE),
-            plain_kept: client(None, PROBE_KEEP_ALIVE),
             secure_kept: RefCell::default(),
             unverified: RefCell::default(),
         }
@@ -115,6 +140,17 @@ impl PeerClient {
 
     pub fn scope(&self) -> &str {
         self.peers.scope()
+    }
+
+    pub(crate) fn resolver(&self) -> &Resolver {
+        &self.peers.resolver
+    }
+
+    /// What is known about the addresses of the host in `url`.
+    pub(crate) fn resolution(&self, url: &str) -> Resolution {
+        host_of(url).map_or(Resolution::Unknown, |host| {
+            self.resolver().resolution(&host)
+        })
     }
 
     /// A request that names this member, so that any other member refuses it.
@@ -218,7 +254,11 @@ impl PeerClient {
                  on that member"
             );
         }
-        Ok(client(Some(tls.for_member(fingerprints)), keep_alive))
+        Ok(client(
+            &self.peers,
+            Some(tls.for_member(fingerprints)),
+            keep_alive,
+        ))
     }
 }
 
@@ -232,8 +272,24 @@ fn fingerprints_of<'c>(
         .unwrap_or_default()
 }
 
-fn client(tls: Option<Arc<ClientConfig>>, keep_alive: Duration) -> awc::Client {
-    let connector = awc::Connector::new().conn_keep_alive(keep_alive);
+fn client(
+    peers: &SharedPeers,
+    tls: Option<Arc<ClientConfig>>,
+    keep_alive: Duration,
+) -> awc::Client {
+    let peers = peers.clone();
+    let open = actix_service::fn_service(move |to: ConnectInfo<Uri>| {
+        let peers = peers.clone();
+        async move {
+            let stream = connect::connect(&peers.resolver, to.hostname(), to.port()).await;
+            let stream = stream.map_err(ConnectError::Io)?;
+            Ok(Connection::new(to.request().clone(), stream))
+        }
+    });
+    let connector = awc::Connector::new()
+        .connector(open)
+        .conn_keep_alive(keep_alive)
+        .conn_lifetime(Duration::MAX);
     let connector = match tls {
         Some(config) => connector.rustls_0_23(config),
         None => connector,

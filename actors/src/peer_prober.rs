@@ -4,6 +4,7 @@
 mod early;
 mod failsafe;
 
+use crate::peer_client::resolver::Resolution;
 use crate::peer_client::{PeerClient, SharedPeers, failure};
 use actix::fut::wrap_future;
 use actix::prelude::*;
@@ -100,7 +101,14 @@ pub(crate) async fn ask(client: Rc<PeerClient>, peer: PeerTarget, purpose: &str)
         timeout_ms,
     } = peer;
     let timeout = Duration::from_millis(timeout_ms);
-    let late = |_| PeerResponse::Silent(format!("no response within {timeout_ms} ms"));
+    let late = |_| match client.resolution(&api_url) {
+        Resolution::Unknown => PeerResponse::Unreadable(format!(
+            "its host name was not resolved within {timeout_ms} ms"
+        )),
+        Resolution::Current | Resolution::Remembered => {
+            PeerResponse::Silent(format!("no response within {timeout_ms} ms"))
+        }
+    };
     let url = with_fresh_observation(&api_url);
     let response = tokio::time::timeout(timeout, status_of(&client, &name, &url))
         .await
@@ -111,8 +119,8 @@ pub(crate) async fn ask(client: Rc<PeerClient>, peer: PeerTarget, purpose: &str)
         }
         PeerResponse::Unreadable(cause) => {
             log::error!(
-                "{purpose}: invalid response from {name} at {api_url}: {cause}; hint: check that \
-                 member's certificate and restapi.connect_address"
+                "{purpose}: could not read the status of {name} at {api_url}: {cause}; hint: check \
+                 that member's certificate and restapi.connect_address"
             );
         }
         PeerResponse::Status(_) => {}

@@ -1,7 +1,9 @@
 //! Classifies failed requests to a member. A member that does not respond is considered down, and
 //! an election proceeds without it. A member that sends an invalid response may be alive and may
-//! have every synchronous commit, so it must not be considered down.
+//! have every synchronous commit, so it must not be considered down. The same applies to a member
+//! that this node could not send a request to, because of an error of its own.
 
+use super::connect::is_local;
 use awc::error::{ConnectError, SendRequestError};
 use pgherd_types::{Contact, PeerResponse};
 use std::error::Error as _;
@@ -18,10 +20,10 @@ pub fn answer_of(url: &str, error: &SendRequestError) -> PeerResponse {
 
 /// Classifies a failed probe of the leader.
 pub fn contact_of(url: &str, error: &SendRequestError) -> Contact {
-    if !is_unresponsive(url, error) {
-        return Contact::Responded;
-    }
     match error {
+        SendRequestError::Url(_) => Contact::Inconclusive,
+        SendRequestError::Connect(ConnectError::Io(e)) if is_local(e) => Contact::Inconclusive,
+        _ if !is_unresponsive(url, error) => Contact::Responded,
         SendRequestError::Connect(ConnectError::Io(e)) | SendRequestError::Send(e) => {
             contact_of_io(e)
         }
@@ -44,6 +46,7 @@ pub fn contact_of_io(error: &Error) -> Contact {
         BrokenPipe | ConnectionAborted | ConnectionRefused | ConnectionReset | UnexpectedEof => {
             Contact::Refused
         }
+        _ if is_local(error) => Contact::Inconclusive,
         _ => Contact::Silent,
     }
 }
@@ -52,14 +55,8 @@ pub fn contact_of_io(error: &Error) -> Contact {
 /// and closes it.
 fn is_unresponsive(url: &str, error: &SendRequestError) -> bool {
     match error {
-        SendRequestError::Timeout => true,
+        SendRequestError::Timeout | SendRequestError::Connect(ConnectError::Timeout) => true,
         SendRequestError::Connect(ConnectError::Io(e)) => is_connection_failure(e),
-        SendRequestError::Connect(
-            ConnectError::Resolver(_)
-            | ConnectError::NoRecords
-            | ConnectError::Unresolved
-            | ConnectError::Timeout,
-        ) => true,
         // After a TLS handshake the server is alive. It may have closed the connection because it
         // requires a client certificate.
         _ if url.starts_with("https:") => false,
@@ -75,13 +72,12 @@ fn is_unresponsive(url: &str, error: &SendRequestError) -> bool {
 
 fn is_connection_failure(error: &Error) -> bool {
     use ErrorKind::{
-        AddrNotAvailable, BrokenPipe, ConnectionAborted, ConnectionRefused, ConnectionReset,
-        HostUnreachable, NetworkDown, NetworkUnreachable, NotConnected, TimedOut, UnexpectedEof,
+        BrokenPipe, ConnectionAborted, ConnectionRefused, ConnectionReset, HostUnreachable,
+        NetworkDown, NetworkUnreachable, NotConnected, TimedOut, UnexpectedEof,
     };
     matches!(
         error.kind(),
-        AddrNotAvailable
-            | BrokenPipe
+        BrokenPipe
             | ConnectionAborted
             | ConnectionRefused
             | ConnectionReset

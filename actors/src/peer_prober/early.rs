@@ -4,9 +4,12 @@
 //! Any response within 1.5 s shows that the leader is alive, including an unexpected HTTP status, a
 //! rejected certificate, or a single byte from PostgreSQL. An accepted connection does not: Linux
 //! accepts connections for a frozen process, and a proxy accepts them for a dead one. An agent that
-//! resigns overrules PostgreSQL, which also responds during crash recovery and on a hung disk.
+//! resigns overrules PostgreSQL, which also responds during crash recovery and on a hung disk. A
+//! probe that cannot be sent to both is inconclusive, unless the other one responds.
 
 use super::{PeerProber, route};
+use crate::peer_client::connect::connect;
+use crate::peer_client::resolver::Resolution;
 use crate::peer_client::{PeerClient, failure};
 use actix::fut::wrap_future;
 use actix::prelude::*;
@@ -48,7 +51,7 @@ impl PeerProber {
             match tokio::time::timeout(CONTACT_TIMEOUT, &mut response).await {
                 Ok(contact) => report(&query.member, contact),
                 Err(_) => {
-                    report(&query.member, Contact::Silent);
+                    report(&query.member, timed_out(&client, &query));
                     let late =
                         tokio::time::timeout(LATE_RESPONSE_TIMEOUT - CONTACT_TIMEOUT, response)
                             .await;
@@ -61,21 +64,50 @@ impl PeerProber {
     }
 }
 
+/// A probe that is still waiting for its first address has not been sent.
+fn timed_out(client: &PeerClient, query: &ContactMember) -> Contact {
+    let agent = query.api_url.as_deref().map(|url| client.resolution(url));
+    let server = query.server.as_ref();
+    let server = server.map(|(host, _)| client.resolver().resolution(host));
+    match (agent, server) {
+        (None | Some(Resolution::Unknown), _) | (_, Some(Resolution::Unknown)) => {
+            Contact::Inconclusive
+        }
+        _ => Contact::Silent,
+    }
+}
+
+/// A refusal at a remembered address may come from another host, so it is not definite.
+fn qualified(contact: Contact, resolution: Resolution) -> Contact {
+    match (contact, resolution) {
+        (Contact::Refused, Resolution::Remembered) => Contact::Silent,
+        _ => contact,
+    }
+}
+
 /// Any sign of life suffices: a response from the agent, even an error, or one byte from
 /// PostgreSQL.
 async fn contact(client: &PeerClient, query: &ContactMember) -> Contact {
     let agent = pin!(probe_agent(client, query));
     let server = pin!(async {
         tokio::time::sleep(POSTGRES_PROBE_DELAY).await;
-        probe_server(query).await
+        probe_server(client, query).await
     });
     match select(agent, server).await {
         Either::Left((Contact::Responded, _)) | Either::Right((Contact::Responded, _)) => {
             Contact::Responded
         }
         Either::Left((Contact::Resigned, _)) => Contact::Resigned,
+        // A silent server must not turn this into a timeout.
+        Either::Left((Contact::Inconclusive, _)) => {
+            let server = tokio::time::timeout(POSTGRES_PROBE_DELAY, probe_server(client, query));
+            both(
+                Contact::Inconclusive,
+                server.await.unwrap_or(Contact::Silent),
+            )
+        }
         // Nothing is listening on the agent's port, so probe PostgreSQL immediately.
-        Either::Left((agent, _)) => both(agent, probe_server(query).await),
+        Either::Left((agent, _)) => both(agent, probe_server(client, query).await),
         Either::Right((server, agent)) => both(agent.await, server),
     }
 }
@@ -84,35 +116,38 @@ fn both(agent: Contact, server: Contact) -> Contact {
     match (agent, server) {
         (Contact::Resigned, _) => Contact::Resigned,
         (Contact::Responded, _) | (_, Contact::Responded) => Contact::Responded,
+        (Contact::Inconclusive, _) | (_, Contact::Inconclusive) => Contact::Inconclusive,
         (Contact::Refused, Contact::Refused) => Contact::Refused,
         _ => Contact::Silent,
     }
 }
 
-/// An agent that cannot be probed is not suspected.
 async fn probe_agent(client: &PeerClient, query: &ContactMember) -> Contact {
     let Some(api_url) = &query.api_url else {
-        return Contact::Responded;
+        return Contact::Inconclusive;
     };
     let url = route(api_url, "liveness");
     let Ok(request) = client.repeated_request(Method::GET, &query.member, &url) else {
-        return Contact::Responded;
+        return Contact::Inconclusive;
     };
     match request.timeout(LATE_RESPONSE_TIMEOUT).send().await {
         Ok(response) if response.headers().contains_key(RESIGNATION_HEADER) => Contact::Resigned,
         Ok(response) if response.headers().contains_key(STAND_IN_HEADER) => Contact::Refused,
         Ok(_) => Contact::Responded,
-        Err(e) => failure::contact_of(&url, &e),
+        Err(e) => qualified(failure::contact_of(&url, &e), client.resolution(&url)),
     }
 }
 
-async fn probe_server(query: &ContactMember) -> Contact {
+async fn probe_server(client: &PeerClient, query: &ContactMember) -> Contact {
     let Some((host, port)) = &query.server else {
         return Contact::Silent;
     };
-    match pgherd_postgres::probe_member(host, *port).await {
+    let resolver = client.resolver();
+    let probe =
+        async { pgherd_postgres::probe_member(connect(resolver, host, *port).await?).await };
+    match probe.await {
         Ok(()) => Contact::Responded,
-        Err(e) => failure::contact_of_io(&e),
+        Err(e) => qualified(failure::contact_of_io(&e), resolver.resolution(host)),
     }
 }
 
@@ -278,7 +313,9 @@ fn read_fencing_vote(payload: &Value, voter: &MemberName) -> Result<FencingVote,
 mod tests {
     use super::super::response_tests::{Behaviour, http, member};
     use super::*;
+    use crate::peer_client::{Peers, resolver::Resolver};
     use pgherd_testkit::ports::lasting_port;
+    use std::sync::atomic::{AtomicBool, Ordering};
 
     /// Probes a leader with this agent URL and PostgreSQL port.
     async fn of(agent: String, server: u16) -> Contact {
@@ -317,6 +354,35 @@ mod tests {
         // a proxy accepts for a server that is down
         let hangs_up = server(Behaviour::HangsUp).await;
         assert_eq!(of(closed_port(), hangs_up).await, Contact::Refused);
+    }
+
+    #[actix_rt::test]
+    async fn a_name_that_does_not_resolve_is_no_evidence_against_the_leader() {
+        static RESOLVES: AtomicBool = AtomicBool::new(false);
+        let client = PeerClient::new(Peers::with_resolver(Resolver::with(|_| {
+            let address = RESOLVES.load(Ordering::SeqCst).then_some([127, 0, 0, 1]);
+            Ok(vec![address.ok_or(std::io::ErrorKind::NotFound)?.into()])
+        })));
+        let at = |agent: u16, server: u16| ContactMember {
+            member: "pg1".into(),
+            api_url: Some(format!("http://pg1:{agent}/patroni")),
+            server: Some(("pg1".to_owned(), server)),
+        };
+        let dead = at(lasting_port(), lasting_port());
+        assert_eq!(contact(&client, &dead).await, Contact::Inconclusive);
+        assert_eq!(timed_out(&client, &dead), Contact::Inconclusive);
+        let status = super::super::fetch(&client, &dead.member, "http://pg1:1/patroni").await;
+        assert!(
+            matches!(status, Err(pgherd_types::PeerResponse::Unreadable(_))),
+            "{status:?}"
+        );
+        RESOLVES.store(true, Ordering::SeqCst);
+        client.resolver().addresses("pg1").await.unwrap();
+        RESOLVES.store(false, Ordering::SeqCst);
+        let alive = at(server(http("200 OK", "")).await, lasting_port());
+        assert_eq!(contact(&client, &alive).await, Contact::Responded);
+        assert_eq!(contact(&client, &dead).await, Contact::Silent);
+        assert_eq!(timed_out(&client, &dead), Contact::Silent);
     }
 
     #[actix_rt::test]

@@ -37,4 +37,6 @@ pub enum EarlyFault {
     StaleVotesCounted,
     RevisionNotCompared,
     StreamsTooSoon,
+    /// WAL from the leader is not treated as a sign of life.
+    TrafficIgnored,
 }

@@ -14,6 +14,9 @@ pub enum Contact {
     Silent,
     /// The agent responds, and asks the voters to take over.
     Resigned,
+    /// The probe could not be sent, for example because the host name is unknown or this node has
+    /// no free file descriptor. That is no evidence for or against the member.
+    Inconclusive,
 }
 
 /// The response header of `/liveness` with which a leader resigns. Its value is

@@ -16,8 +16,9 @@ pub struct PeerTarget {
 pub enum PeerResponse {
     /// The member is unreachable, or its PostgreSQL has no WAL position. Holds the cause.
     Silent(String),
-    /// The member's address responds, but the position is unavailable: the certificate is rejected,
-    /// or the response is an error or is malformed. The member counts as alive. Holds the cause.
+    /// The position is unavailable, but the member may be alive: its certificate is rejected, the
+    /// response is an error or is malformed, or this node could not send the request. Holds the
+    /// cause.
     Unreadable(String),
     /// A valid status.
     Status(PeerStatus),

@@ -3,6 +3,7 @@
 use super::available::available;
 use super::isolation::isolated_at;
 use super::memory::{ELECTION_BACKOFF, EarlyStep, LEADER_PROBE_INTERVAL, SUSPECT_PROBE_INTERVAL};
+use super::traffic::streams_from;
 use super::voting::{may_vote, own_fencing_vote, receiver_stopped_since, revoke_vote};
 use crate::election::race;
 use crate::election::ranking::Slots;
@@ -21,7 +22,7 @@ use pgherd_types::{
 const MEMBER_TIMEOUT_MS: u64 = 500;
 /// Timeout for a voter to stop its WAL receiver and respond.
 const VOTER_TIMEOUT_MS: u64 = 1500;
-/// How often PostgreSQL is polled until it reports the end of its WAL.
+/// How often PostgreSQL is polled for the end of its WAL, or for traffic after a failed probe.
 const WAL_END_POLL_INTERVAL: Duration = Duration::from_millis(100);
 /// Older responses from members and voters are ignored.
 const VOTER_STATUS_MAX_AGE: Duration = Duration::from_secs(1);
@@ -36,7 +37,7 @@ const ISOLATED_PROBE_INTERVAL: Duration = Duration::from_secs(1);
 pub struct Due {
     pub steps: Vec<EarlyStep>,
     pub next: Option<Instant>,
-    /// Poll PostgreSQL for the end of its WAL.
+    /// Poll PostgreSQL for its WAL positions.
     pub observe: bool,
 }
 
@@ -125,7 +126,12 @@ pub fn due(view: &View, at: Now) -> Due {
     if !is_standby {
         return due;
     }
-    if receiver_stopped_since(view).is_some() && own_fencing_vote(view).is_none() {
+    let awaits_wal_end = receiver_stopped_since(view).is_some() && own_fencing_vote(view).is_none();
+    let awaits_traffic = streams_from(view, &leader.name)
+        && view
+            .early
+            .awaits_leader_traffic(&leader.name, &view.settings);
+    if awaits_wal_end || awaits_traffic {
         observe_soon(view, now, &mut due);
     }
     if let Ok((leader, key)) = available
@@ -158,6 +164,10 @@ fn probe_voters(view: &View, now: Instant, due: &mut Due) {
                 voter: voter.clone(),
             }
         });
+        // Unreachable voters have consequences only while the DCS is unreachable too.
+        if view.dcs_lost_since.is_some() && view.early.awaits_voter_traffic(voter) {
+            observe_soon(view, now, due);
+        }
     }
 }
 

@@ -111,6 +111,10 @@ struct Probes {
     timeouts: u32,
     /// When the first of the consecutive failed probes was sent.
     failing_since: Option<Instant>,
+    /// When the first probe after the last response failed. Later traffic is a sign of life.
+    first_failure_at: Option<Instant>,
+    /// The result of the last probe, and when it arrived.
+    last: Option<(Contact, Instant)>,
 }
 
 #[derive(Clone, PartialEq, Debug, Default)]
@@ -141,12 +145,18 @@ impl EarlyMemory {
     /// Did `leader` respond to the last probe, at or after `since`?
     pub fn responded_since(&self, leader: &MemberName, since: Instant) -> bool {
         let probes = &self.probes;
-        self.leader == *leader
-            && probes.responded_at >= Some(since)
-            && probes.refusals + probes.timeouts == 0
+        self.leader == *leader && probes.responded_at >= Some(since) && probes.failures() == 0
     }
 
-    /// When `leader` last responded to a probe.
+    /// Has a probe of `leader` completed at or after `since`, and is no failure on record?
+    pub(super) fn is_cleared_since(&self, leader: &MemberName, since: Instant) -> bool {
+        let probes = &self.probes;
+        self.leader == *leader
+            && probes.last.is_some_and(|(_, at)| at >= since)
+            && probes.failures() == 0
+    }
+
+    /// When `leader` last showed a sign of life.
     pub(crate) fn responded_at(&self, leader: &MemberName) -> Option<Instant> {
         self.probes.responded_at.filter(|_| self.leader == *leader)
     }
@@ -190,7 +200,7 @@ impl EarlyMemory {
             Some(at) if (1..REFUSAL_THRESHOLD).contains(&probes.refusals) => {
                 at + SUSPECT_PROBE_INTERVAL
             }
-            Some(_) if probes.is_due && probes.refusals + probes.timeouts == 0 => now,
+            Some(_) if probes.is_due && probes.refusals == 0 => now,
             Some(at) => at + LEADER_PROBE_INTERVAL,
             None => now,
         }
@@ -232,6 +242,35 @@ impl EarlyMemory {
             .collect();
         failing.sort_unstable();
         failing.get(key.quorum as usize).copied()
+    }
+
+    pub(super) fn probed_leader(&self) -> &MemberName {
+        &self.leader
+    }
+
+    /// Could traffic from `leader` still prevent a suspicion?
+    pub(super) fn awaits_leader_traffic(&self, leader: &MemberName, settings: &Settings) -> bool {
+        self.leader == *leader && self.probes.timeouts > 0 && !self.suspects(leader, settings)
+    }
+
+    /// Have the probes of `voter` just begun to fail?
+    pub(super) fn awaits_voter_traffic(&self, voter: &MemberName) -> bool {
+        self.voter_probes.get(voter).is_some_and(|probes| {
+            probes.responded_at.is_some() && (1..TIMEOUT_THRESHOLD).contains(&probes.failures())
+        })
+    }
+
+    /// WAL has arrived from the probed leader after `since`.
+    pub(super) fn leader_sent_data(&mut self, since: Instant) {
+        self.probes.data_arrived(since);
+    }
+
+    /// The voter has acknowledged WAL after `since`.
+    pub(super) fn voter_sent_data(&mut self, voter: &SyncName, since: Instant) {
+        let mut probed = self.voter_probes.iter_mut();
+        if let Some((_, probes)) = probed.find(|(name, _)| SyncName::from(*name) == *voter) {
+            probes.data_arrived(since);
+        }
     }
 
     /// Records a step before the driver executes it.
@@ -368,18 +407,37 @@ impl Probes {
         (self.requested_at, self.is_pending, self.is_due) = (Some(now), true, false);
     }
 
+    fn failures(&self) -> u32 {
+        self.refusals + self.timeouts
+    }
+
     fn record(&mut self, contact: Contact, now: Instant) {
-        self.is_pending = false;
+        (self.is_pending, self.last) = (false, Some((contact, now)));
         self.refused_at = self.requested_at.filter(|_| contact == Contact::Refused);
-        (self.refusals, self.timeouts) = match contact {
-            Contact::Responded => (0, 0),
-            Contact::Refused | Contact::Resigned => (self.refusals + 1, self.timeouts),
-            Contact::Silent => (self.refusals, self.timeouts + 1),
-        };
-        if contact == Contact::Responded {
-            (self.responded_at, self.failing_since) = (Some(now), None);
-        } else {
-            self.failing_since = self.failing_since.or(self.requested_at);
+        match contact {
+            Contact::Responded => {
+                (self.responded_at, self.first_failure_at) = (Some(now), None);
+                return self.clear_failures();
+            }
+            Contact::Inconclusive => return self.clear_failures(),
+            Contact::Refused | Contact::Resigned => self.refusals += 1,
+            Contact::Silent => self.timeouts += 1,
         }
+        self.failing_since = self.failing_since.or(self.requested_at);
+        self.first_failure_at.get_or_insert(now);
+    }
+
+    /// A leader that has resigned is known to be alive, and must be replaced nevertheless.
+    fn data_arrived(&mut self, since: Instant) {
+        let has_resigned = matches!(self.last, Some((Contact::Resigned, _)));
+        if self.first_failure_at.is_some_and(|at| at <= since) && !has_resigned {
+            self.responded_at = self.responded_at.map(|_| since);
+            self.clear_failures();
+        }
+    }
+
+    fn clear_failures(&mut self) {
+        (self.refusals, self.timeouts) = (0, 0);
+        (self.refused_at, self.failing_since) = (None, None);
     }
 }

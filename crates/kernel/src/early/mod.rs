@@ -5,15 +5,16 @@
 //! A voter's `Follow` operation without an upstream succeeds only after verifying that no WAL
 //! receiver is running and that none can be started. Only then is its vote available.
 //!
-//! Reading order: `memory`, `available` (preconditions), `voting` (the voter), `duty` (failure
-//! detection and takeover), `resignation` and `isolation` (the old leader). Votes are counted in
-//! `sync::tally`.
+//! Reading order: `memory`, `available` (preconditions), `voting` (the voter), `duty` and `traffic`
+//! (failure detection and takeover), `resignation` and `isolation` (the old leader). Votes are
+//! counted in `sync::tally`.
 
 mod available;
 mod duty;
 mod isolation;
 mod memory;
 mod resignation;
+mod traffic;
 mod voting;
 
 pub use available::obstacle;

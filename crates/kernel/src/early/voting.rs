@@ -76,9 +76,9 @@ pub fn own_fencing_vote(view: &View) -> Option<FencingVote> {
     })
 }
 
-/// The write that revokes the vote by rewriting the `sync` key unchanged, if the old leader
-/// responds again or early failover has been disabled. A new leader writes the key itself, except
-/// in a standby cluster.
+/// The write that revokes the vote by rewriting the `sync` key unchanged, if the probes of the
+/// old leader no longer fail or early failover has been disabled. A new leader writes the key
+/// itself, except in a standby cluster.
 pub fn revoke_vote(view: &View) -> Option<SyncWrite> {
     let OwnFencingVote {
         revision,
@@ -97,7 +97,7 @@ pub fn revoke_vote(view: &View) -> Option<SyncWrite> {
     let is_still_leader =
         former == *leader && cluster.leader.as_ref().map(|key| &key.name) == Some(leader);
     let is_obsolete =
-        view.early.responded_since(leader, *at) || disabled_by(&view.settings).is_some();
+        view.early.is_cleared_since(leader, *at) || disabled_by(&view.settings).is_some();
     let is_standby_cluster = view.settings.standby_cluster.is_some();
     (is_still_leader && is_obsolete || is_standby_cluster).then(|| SyncWrite {
         leader: former,

@@ -109,6 +109,9 @@ impl View {
                 write,
                 revision,
             }) => self.took_over(grant, &write, revision, now),
+            Observation::Early(EarlyFact::Contacted { member, contact }) => {
+                self.member_contacted(member, contact, now)
+            }
             Observation::Early(fact) => self.early.apply(fact, now),
             Observation::WatchdogFailed(failed) => self.watchdog_failed = failed,
             Observation::Disks(found) => self.disks_observed(found, now),

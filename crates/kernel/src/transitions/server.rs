@@ -61,6 +61,7 @@ impl View {
         if self.postgres.get().is_some_and(|last| streams(last)) && !streams(&state) {
             self.early.replication_lost();
         }
+        self.record_replication_traffic(&state);
         self.postgres = Seen::At(state, at);
         self.forget_failed_start();
         if serves && self.operation.is_none() && self.leadership.handover().is_none() {

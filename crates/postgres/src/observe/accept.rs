@@ -40,8 +40,8 @@ pub async fn responds(data_dir: &Path) -> bool {
 /// Does another member's PostgreSQL respond? Any byte suffices. An accepted connection alone proves
 /// nothing: the kernel also accepts connections for a frozen process, and a proxy for a server that
 /// is down. The caller sets the timeout.
-pub async fn probe_member(host: &str, port: u16) -> io::Result<()> {
-    request(TcpStream::connect((host, port)).await?).await
+pub async fn probe_member(connection: TcpStream) -> io::Result<()> {
+    request(connection).await
 }
 
 /// Like [`probe_member`], with a timeout for each step.

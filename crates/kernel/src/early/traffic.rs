@@ -1,0 +1,69 @@
+//! Traffic on a replication connection is a sign of life. A probe may need a new connection, which
+//! a firewall or a full connection tracking table can prevent while the existing ones work.
+//!
+//! Only traffic between two observations that both began after a probe had failed overrules that
+//! probe. The last data from a dead node arrives earlier, so it does not delay a failover.
+
+use super::memory::EarlyFact;
+use crate::View;
+use pgherd_types::{
+    Contact, Instant, MemberName, PostgresState, RunningServer, SyncName, WalSender,
+};
+
+/// Is this standby's WAL receiver connected to `member`?
+pub(super) fn streams_from(view: &View, member: &MemberName) -> bool {
+    let standby = view.postgres.get().and_then(|postgres| postgres.serving());
+    standby.is_some_and(|standby| is_upstream(view, standby, member))
+}
+
+fn is_upstream(view: &View, standby: &RunningServer, member: &MemberName) -> bool {
+    let upstream = standby.upstream.as_ref().filter(|_| standby.streaming);
+    upstream.is_some_and(|upstream| view.peers.endpoint(member) == Some(upstream))
+}
+
+impl View {
+    /// A server that exits closes its connections. While the replication connection is open, a
+    /// refused connection therefore proves no more than a timeout.
+    pub(crate) fn member_contacted(&mut self, member: MemberName, contact: Contact, now: Instant) {
+        let contact = match contact {
+            Contact::Refused if streams_from(self, &member) => Contact::Silent,
+            other => other,
+        };
+        self.early
+            .apply(EarlyFact::Contacted { member, contact }, now);
+    }
+
+    /// Compares `state` with the previous observation, which the view must still hold.
+    pub(crate) fn record_replication_traffic(&mut self, state: &PostgresState) {
+        let Some(previous) = self.postgres.get() else {
+            return;
+        };
+        let (Some(before), Some(after)) = (previous.serving(), state.serving()) else {
+            return;
+        };
+        let since = previous.observed_at;
+        let has_sent_wal = |leader| {
+            is_upstream(self, before, leader)
+                && is_upstream(self, after, leader)
+                && before.received < after.received
+        };
+        let leader_is_alive = has_sent_wal(self.early.probed_leader());
+        let has_acknowledged = |sender: &&WalSender| {
+            let mut earlier = before.walsenders.iter();
+            earlier.any(|it| it.pid == sender.pid && it.flushed < sender.flushed)
+        };
+        for sender in after.walsenders.iter().filter(has_acknowledged) {
+            let voter = SyncName::from(sender.application_name.as_str());
+            if self.sync.identities.is_verified(&voter, sender.pid) {
+                self.early.voter_sent_data(&voter, since);
+            }
+        }
+        if leader_is_alive && !planted!(self, Early::TrafficIgnored) {
+            self.early.leader_sent_data(since);
+        }
+    }
+}
+
+#[cfg(test)]
+#[path = "traffic_tests.rs"]
+mod tests;
