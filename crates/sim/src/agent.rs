@@ -659,7 +659,7 @@ impl World {
                 continue;
             };
             let until = now + target.timeout_ms;
-            if let Some(delay) = self.net.delay(&mut self.rng, End::Node(n), End::Node(peer)) {
+            if let Some(delay) = self.net.request_delay(&mut self.rng, n, peer) {
                 self.push(
                     now + delay,
                     Ev::ProbeRequest {

@@ -2,6 +2,7 @@
 //! request fencing votes. A voter responds once its WAL receiver has exited.
 
 use crate::network::End;
+use crate::new_connections::ConnectFailure;
 use crate::node::PeerAccess;
 use crate::postgres::Proc;
 use crate::world::{Ev, World};
@@ -67,7 +68,12 @@ impl World {
             let delay = self
                 .net
                 .delay(&mut self.sync_rng, End::Node(n), End::Node(index))?;
-            let contact = self.contact(index)?;
+            let contact = match self.net.connect_failure(End::Node(n), End::Node(index)) {
+                None => self.contact(index)?,
+                Some(ConnectFailure::Dropped) => return None,
+                Some(ConnectFailure::Rejected) => Contact::Refused,
+                Some(ConnectFailure::LocalError) => Contact::Inconclusive,
+            };
             let back = self
                 .net
                 .delay(&mut self.sync_rng, End::Node(index), End::Node(n))?;
@@ -115,6 +121,9 @@ impl World {
         query: &EarlyQuery,
     ) {
         let (now, inc) = (self.now, self.nodes[n].inc);
+        if matches!(query, EarlyQuery::FencingVote { .. }) {
+            self.check_vote_has_cause(n);
+        }
         if let Some(agent) = self.nodes[n].agent.as_mut() {
             agent.early.push(EarlyRound {
                 round,
@@ -129,10 +138,7 @@ impl World {
                 .iter()
                 .position(|node| node.me.name == target.name);
             let until = now + target.timeout_ms;
-            let delay = peer.and_then(|peer| {
-                self.net
-                    .delay(&mut self.sync_rng, End::Node(n), End::Node(peer))
-            });
+            let delay = peer.and_then(|peer| self.net.request_delay(&mut self.sync_rng, n, peer));
             if let (Some(peer), Some(delay)) = (peer, delay) {
                 let query = query.clone();
                 let request = Box::new(EarlyRequest {

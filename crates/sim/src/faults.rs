@@ -1,6 +1,7 @@
 //! Fault injection. A fault is counted only if it had an effect.
 
 use crate::network::End;
+use crate::new_connections::{self, ConnectFailure};
 use crate::node::PeerAccess;
 use crate::poolers::Pooler;
 use crate::postgres::Proc;
@@ -35,6 +36,8 @@ pub enum Fault {
     Isolation,
     /// The node is isolated, and its PostgreSQL hangs and ignores shutdown requests.
     StalledIsolation,
+    /// New connections between the node and the other members fail, while existing ones work.
+    NewConnections(ConnectFailure),
     /// etcd is unresponsive.
     EtcdFreeze,
     /// etcd elects a new leader. It is briefly unresponsive, and every lease is reset to its full
@@ -237,6 +240,7 @@ impl Fault {
         ALL.into_iter()
             .chain(SYNCHRONOUS)
             .chain(REFUSALS)
+            .chain(new_connections::DRAWN)
             .chain(MISCONFIGURATIONS)
             .chain(RESTORES)
             .chain(MANUAL_RESTARTS)
@@ -251,6 +255,7 @@ impl Fault {
     pub fn named(name: &str) -> Option<Self> {
         Self::drawn()
             .chain(DISKS)
+            .chain(new_connections::ALL)
             .chain([Self::SlotsConfigured, Self::BaseBackup, Self::FirstAgents])
             .chain([Self::PoolerFreeze, Self::LongTransaction])
             .chain(Store::Consul.faults().iter().copied())
@@ -261,6 +266,7 @@ impl Fault {
     pub fn name(self) -> String {
         match self {
             Self::Store(fault) => format!("{fault:?}"),
+            Self::NewConnections(how) => format!("NewConnections{how:?}"),
             _ => format!("{self:?}"),
         }
     }
@@ -389,6 +395,7 @@ impl World {
                 self.cut(index, fault, n, over);
                 self.nodes[n].pg.stalled_until = over;
             }
+            Fault::NewConnections(how) => self.block_connections(index, how, n, over),
             Fault::LostReplies => {
                 let chance = self.rng.range(100, 600);
                 self.net.lossy.push((index, End::Node(n), chance));

@@ -25,6 +25,7 @@ pub mod faults;
 pub mod foreign_receiver;
 pub mod mutants;
 pub mod network;
+pub mod new_connections;
 pub mod node;
 pub mod operations;
 pub mod operator;

@@ -26,6 +26,7 @@
 //! LessWalTakesOver          S5           the takeover ignores a voter with more WAL
 //! StaleVotesCounted         S5           votes for an earlier sync key are counted
 //! RevisionNotCompared       S5           the takeover does not compare the sync key
+//! TrafficIgnored            L6           failed probes overrule WAL that arrives from the leader
 //! HeartbeatIgnored          S10          on Consul, the lock is free once the session has ended
 //! AcquireNotConditional     S10, S2      an acquire replaces a record that it has not timed
 //! SecondStepSkipped         S11          on Kubernetes, an acquire leaves the sync object alone
@@ -64,7 +65,7 @@ pub enum InjectedBug {
 }
 
 /// Every injected bug, by its command-line name.
-pub const ALL: [(&str, InjectedBug); 26] = [
+pub const ALL: [(&str, InjectedBug); 27] = [
     ("NoMargin", InjectedBug::Kernel(Mutant::NoMargin)),
     (
         "PromoteWithoutLock",
@@ -115,6 +116,7 @@ pub const ALL: [(&str, InjectedBug); 26] = [
         early(EarlyFault::RevisionNotCompared),
     ),
     ("StreamsTooSoon", early(EarlyFault::StreamsTooSoon)),
+    ("TrafficIgnored", early(EarlyFault::TrafficIgnored)),
     ("HeartbeatIgnored", InjectedBug::HeartbeatIgnored),
     ("AcquireNotConditional", InjectedBug::AcquireNotConditional),
     ("SecondStepSkipped", InjectedBug::SecondStepSkipped),
@@ -219,6 +221,9 @@ impl InjectedBug {
             Self::CountsReplayed => setup.synchronous(&[SyncMode::Quorum]),
             Self::Kernel(Mutant::Early(EarlyFault::RevisionNotCompared)) => {
                 Setup::flapping(seed, SyncMode::On, self.faults())
+            }
+            Self::Kernel(Mutant::Early(EarlyFault::TrafficIgnored)) => {
+                Setup::with_failing_connections(seed)
             }
             Self::Kernel(Mutant::Early(_)) => {
                 Setup::flapping(seed, SyncMode::Quorum, self.faults())

@@ -1,5 +1,6 @@
 //! The network model: partitions, delays and lost responses.
 
+use crate::new_connections::ConnectFailure;
 use crate::rng::Rng;
 
 #[derive(Copy, Clone, PartialEq, Eq, Debug)]
@@ -18,6 +19,8 @@ pub struct Network {
     pub slow: Vec<(usize, End, u64)>,
     /// Endpoints that lose responses, with the probability in permille.
     pub lossy: Vec<(usize, End, u64)>,
+    /// Nodes for which new connections to and from other members fail.
+    pub blocked: Vec<(usize, usize, ConnectFailure)>,
     /// No more responses are lost.
     pub calm: bool,
 }
@@ -26,9 +29,22 @@ impl Network {
     pub fn up(&self, from: End, to: End) -> bool {
         !self.cuts.iter().any(|(_, f, t)| (*f, *t) == (from, to))
     }
-    /// Is the link up in both directions?
+    /// Is the link up in both directions, and can a connection be opened?
     pub fn both(&self, a: End, b: End) -> bool {
-        self.up(a, b) && self.up(b, a)
+        self.up(a, b) && self.up(b, a) && self.connect_failure(a, b).is_none()
+    }
+    pub fn connect_failure(&self, a: End, b: End) -> Option<ConnectFailure> {
+        let (End::Node(a), End::Node(b)) = (a, b) else {
+            return None;
+        };
+        let mut blocked = self.blocked.iter().filter(|_| a != b);
+        blocked.find(|(_, n, _)| [a, b].contains(n)).map(|it| it.2)
+    }
+    /// Like `delay`, for a request between members, which needs a new connection.
+    pub fn request_delay(&self, rng: &mut Rng, from: usize, to: usize) -> Option<u64> {
+        let (from, to) = (End::Node(from), End::Node(to));
+        self.delay(rng, from, to)
+            .filter(|_| self.connect_failure(from, to).is_none())
     }
     /// Draws the latency of a message, or returns `None` if the message is lost.
     pub fn delay(&self, rng: &mut Rng, from: End, to: End) -> Option<u64> {
@@ -63,10 +79,11 @@ impl Network {
     }
     /// Removes the effects of a fault. Returns whether it had partitioned or slowed a link.
     pub fn heal(&mut self, fault: usize) -> bool {
-        let impaired = self.cuts.len() + self.slow.len();
+        let impaired = self.cuts.len() + self.slow.len() + self.blocked.len();
+        self.blocked.retain(|(f, ..)| *f != fault);
         self.cuts.retain(|(f, ..)| *f != fault);
         self.slow.retain(|(f, ..)| *f != fault);
         self.lossy.retain(|(f, ..)| *f != fault);
-        self.cuts.len() + self.slow.len() < impaired
+        self.cuts.len() + self.slow.len() + self.blocked.len() < impaired
     }
 }

@@ -215,8 +215,7 @@ impl World {
         let positions = Arc::new(positions);
         for name in others {
             let peer = self.nodes.iter().position(|node| node.me.name == name);
-            let delay =
-                peer.and_then(|peer| self.net.delay(&mut self.rng, End::Node(n), End::Node(peer)));
+            let delay = peer.and_then(|peer| self.net.request_delay(&mut self.rng, n, peer));
             if let (Some(peer), Some(delay)) = (peer, delay) {
                 self.push(
                     now + delay,

@@ -98,6 +98,7 @@ impl Setup {
         Self::with_common_configuration(seed)
             .maybe_varied_settings()
             .maybe_tagged()
+            .sometimes(0x0C02_2EC7, 150, 2, &crate::new_connections::DRAWN)
             .sometimes(0x0F2E_E2E0, 200, 3, &faults::FREEZES)
             .sometimes(0x0E11_61B1, 200, 3, &faults::PROMOTIONS)
             .sometimes(0x01EA_5E00, 120, 2, &faults::REVOCATIONS)

@@ -4,7 +4,7 @@ use pgherd_sim::explore::{explore, run};
 use pgherd_sim::operations::workload;
 use pgherd_sim::scenario::Setup;
 use pgherd_sim::store::Store;
-use pgherd_sim::{mutants, scenario_file};
+use pgherd_sim::{mutants, new_connections, scenario_file};
 use std::path::{Path, PathBuf};
 
 fn scenarios() -> PathBuf {
@@ -53,6 +53,15 @@ fn leaders_resign_for_every_cause_without_a_violation() {
     let causes = ["slow_recovery", "hung_disk", "dcs_unreachable"];
     let resignations = causes.map(|cause| format!("happened:resignation, {cause}"));
     assert_eq!(summary.missing(resignations.into_iter()), [""; 0]);
+}
+
+#[test]
+fn failing_new_connections_cause_no_failover() {
+    let summary = explore(1..41, 3, Setup::with_failing_connections);
+    assert!(summary.failures.is_empty(), "{:#?}", summary.failures);
+    let faults = new_connections::ALL.map(|fault| format!("fault:{}", fault.name()));
+    assert_eq!(summary.missing(faults.into_iter()), [""; 0]);
+    assert_eq!(summary.counts.get("happened:promotion"), None);
 }
 
 #[test]

@@ -160,7 +160,8 @@ impl World {
             .iter()
             .chain(&self.net.lossy)
             .any(|(_, at, _)| *at == end);
-        !cut && !slow && self.nodes[n].etcd_retry_at <= self.now
+        let blocked = self.net.blocked.iter().any(|(_, at, _)| *at == n);
+        !cut && !slow && !blocked && self.nodes[n].etcd_retry_at <= self.now
     }
 
     /// In a synchronous mode the `sync` key determines who may win, and whose votes are required.
