@@ -16,6 +16,10 @@ enum Mode {
     Pass,
     /// Connections are dropped and refused.
     Cut,
+    /// New connections are refused, and existing ones work.
+    RefuseNew,
+    /// Connections are dropped, and new ones are accepted and closed.
+    HangUp,
     /// Connections stay open and new ones are accepted, but no data is forwarded.
     Stall,
     /// Forwards `after` responses, then drops the connection at the next response, once.
@@ -113,6 +117,14 @@ impl Proxy {
     pub fn cut(&self) {
         self.switch.mode.send_replace(Mode::Cut);
     }
+    /// Refuses new connections, and keeps forwarding on the existing ones.
+    pub fn refuse_new(&self) {
+        self.switch.mode.send_replace(Mode::RefuseNew);
+    }
+    /// Drops all connections, and closes each new one after counting it.
+    pub fn hang_up(&self) {
+        self.switch.mode.send_replace(Mode::HangUp);
+    }
     /// Stops forwarding, but keeps connections open and accepts new ones.
     pub fn stall(&self) {
         self.switch.mode.send_replace(Mode::Stall);
@@ -157,7 +169,7 @@ async fn serve(first: std::net::TcpListener, target: SocketAddr, switch: Arc<Swi
         let now = *mode.borrow_and_update();
         match now {
             Mode::Ended => return,
-            Mode::Cut => listener = None,
+            Mode::Cut | Mode::RefuseNew => listener = None,
             _ if listener.is_none() => listener = Some(bind_again(address).await),
             _ => {}
         }
@@ -207,7 +219,7 @@ async fn link(client: TcpStream, target: SocketAddr, switch: Arc<Switch>) {
     tokio::select! {
         () = pump(client_in, server_out, &switch, false) => {}
         () = pump(server_in, client_out, &switch, true) => {}
-        _ = mode.wait_for(|m| matches!(m, Mode::Cut | Mode::Ended)) => {}
+        _ = mode.wait_for(|m| matches!(m, Mode::Cut | Mode::HangUp | Mode::Ended)) => {}
     }
 }
 
@@ -234,7 +246,7 @@ async fn pump(mut from: OwnedReadHalf, mut to: OwnedWriteHalf, switch: &Switch, 
         let now = *mode.borrow_and_update();
         let (bytes, ends) = match now {
             // Data sent after the cut is never forwarded, however late this thread notices the cut.
-            Mode::Cut | Mode::Ended => return,
+            Mode::Cut | Mode::HangUp | Mode::Ended => return,
             Mode::Spoil(how) if replies => spoiled(how, &buffer[..n]).await,
             _ => (buffer[..n].to_vec(), false),
         };
