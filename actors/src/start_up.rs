@@ -81,6 +81,7 @@ pub fn inherit(
         }
         forget_promotion(server);
     }
+    pgherd_postgres::resume_shutdown(&server.options().data_dir);
     let writable = may_be_writable(server);
     let unmanaged = match server_without_record(server, &record_path, shared.is_some())? {
         Some(Unmanaged::Recently) if !writable || paused => None,

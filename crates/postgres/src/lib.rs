@@ -51,6 +51,7 @@ pub use operations::stop::{StopPreparation, stop_fast, stop_fast_after, stop_imm
 pub use process::control::{GuardedUntil, OperationControl, WatchdogGate};
 pub use process::error::{OperationError, Outcome};
 pub use process::exit_watch::{PidFd, unwatchable_reason};
+pub use process::fast_shutdown::resume_shutdown;
 pub use process::fencer::Fencer;
 pub use process::kill::{Killer, StillAlive};
 pub use process::{

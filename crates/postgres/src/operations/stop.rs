@@ -6,7 +6,7 @@ use crate::operations::wal_receivers::WalReceivers;
 use crate::process::control::OperationControl;
 use crate::process::error::{OperationError, Outcome};
 use crate::process::exit_watch::PidFd;
-use crate::process::find_postmaster;
+use crate::process::{PidFileStatus, fast_shutdown, find_postmaster};
 use crate::server::Postgres;
 use crate::server::archiving::ShutdownWatch;
 use crate::server::control_data::has_signal_file;
@@ -194,7 +194,12 @@ pub async fn stop_fast_after(
     let started_at = Instant::now();
     let process = PidFd::open(postmaster.pid).ok();
     let mut watch = ShutdownWatch::new(server);
-    server.killer().signal_postmaster(Signal::INT);
+    if !server.commits_may_wait() || postmaster.status != PidFileStatus::Ready {
+        server.killer().signal_postmaster(Signal::INT);
+    } else if !fast_shutdown::request(&postmaster, || control.hurries() > 0) {
+        log::warn!("PostgreSQL did not begin its fast shutdown; killing its processes");
+        return server.kill_all();
+    }
     let mut archives_since = None;
     let ends_within_step = || {
         process
@@ -238,6 +243,15 @@ impl Postgres {
     /// Stops a server that must not continue: sends SIGQUIT, and SIGKILL after two seconds.
     pub(crate) fn terminate(&self) -> Outcome<()> {
         stop_immediately(self, &OperationControl::new(None))
+    }
+
+    /// Whether this is a primary with synchronous standbys.
+    fn commits_may_wait(&self) -> bool {
+        let names = self.standby_names.set_by_agent();
+        !has_signal_file(&self.options.data_dir)
+            && !names
+                .unwrap_or_else(|| self.users_standby_names(false))
+                .is_empty()
     }
 
     /// How long PostgreSQL may take to write its shutdown checkpoint.

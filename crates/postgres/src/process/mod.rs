@@ -7,6 +7,7 @@ pub(crate) mod control;
 pub(crate) mod environment;
 pub(crate) mod error;
 pub(crate) mod exit_watch;
+pub(crate) mod fast_shutdown;
 pub(crate) mod fencer;
 pub(crate) mod kill;
 mod proc_files;

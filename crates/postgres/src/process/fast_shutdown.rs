@@ -1,0 +1,77 @@
+//! Requests a fast shutdown so that no client sees a commit that still waits for a standby.
+//!
+//! The postmaster terminates its backends one after another. A backend that waits for a standby
+//! then completes its commit, and one that has not been signaled yet can report the result to its
+//! client. For a repeated `INSERT ... ON CONFLICT DO NOTHING`, that is an acknowledgement of a row
+//! that no standby has. The backends are therefore suspended until all of them have the signal.
+
+use crate::process::exit_watch::PidFd;
+use crate::process::{
+    PidFileStatus, Postmaster, descendants, find_postmaster, parent, proc_files, sleep_number,
+};
+use rustix::process::Signal;
+use std::path::Path;
+use std::time::{Duration, Instant};
+
+/// The postmaster flushes `postmaster.pid` before it signals its children.
+const SIGNAL_TIMEOUT: Duration = Duration::from_secs(10);
+const SIGNAL_POLL_INTERVAL: Duration = Duration::from_millis(1);
+
+/// Sends SIGINT to the postmaster, and resumes its children once it has signaled them. Returns
+/// false if it has not done so by the timeout or until `gives_up`. The children then stay
+/// suspended, and the caller must kill them.
+pub(crate) fn request(postmaster: &Postmaster, gives_up: impl Fn() -> bool) -> bool {
+    let Some(process) = PidFd::of(postmaster.pid, postmaster.start_ticks) else {
+        return true;
+    };
+    let children = children(postmaster);
+    signal(postmaster, &children, Signal::STOP);
+    let _ = process.signal(Signal::INT);
+    let started_at = Instant::now();
+    while !has_signaled(postmaster, &children) {
+        if process.wait(SIGNAL_POLL_INTERVAL) || gives_up() || started_at.elapsed() > SIGNAL_TIMEOUT
+        {
+            return false;
+        }
+    }
+    signal(postmaster, &children, Signal::CONT);
+    true
+}
+
+/// Lets a shutdown continue if the previous agent exited while the backends were suspended.
+pub fn resume_shutdown(data_dir: &Path) {
+    let postmaster = find_postmaster(data_dir);
+    if let Some(postmaster) = postmaster.filter(|it| it.status == PidFileStatus::Stopping) {
+        signal(&postmaster, &children(&postmaster), Signal::CONT);
+    }
+}
+
+fn children(postmaster: &Postmaster) -> Vec<i32> {
+    let mut found = descendants(postmaster.pid);
+    found.retain(|pid| parent(*pid) == Some(postmaster.pid));
+    found
+}
+
+/// A server can have more children than this process may have open files, so no pidfd is kept.
+fn signal(postmaster: &Postmaster, children: &[i32], signal: Signal) {
+    for pid in children {
+        let process = PidFd::open(*pid).ok();
+        if let Some(process) = process.filter(|_| parent(*pid) == Some(postmaster.pid)) {
+            let _ = process.signal(signal);
+        }
+    }
+}
+
+/// The postmaster does not sleep between the first and the last signal.
+fn has_signaled(postmaster: &Postmaster, children: &[i32]) -> bool {
+    children.iter().any(|pid| has_pending_sigterm(*pid)) && sleep_number(postmaster.pid).is_some()
+}
+
+fn has_pending_sigterm(pid: i32) -> bool {
+    let pending = || {
+        let status = proc_files::read_text(format!("/proc/{pid}/status"))?;
+        let mask = status.lines().find_map(|it| it.strip_prefix("ShdPnd:"))?;
+        u64::from_str_radix(mask.trim(), 16).ok()
+    };
+    pending().is_some_and(|mask| mask & (1 << (Signal::TERM.as_raw() - 1)) != 0)
+}
