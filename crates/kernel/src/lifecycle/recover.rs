@@ -37,6 +37,12 @@ pub fn down(view: &View, cluster: &Cluster, control: &ControlData, now: Instant)
     match view.lock(now) {
         LeaderLock::Held { .. } => with_lock(view, cluster, control, now),
         LeaderLock::KeyMissing { .. } => reacquire(view, now),
+        // Even a read-only server would show commits that a successor may not have.
+        LeaderLock::NotHeld
+            if view.dcs_lost_since.is_some() && view.unreplicated.are_stranded() =>
+        {
+            Verdict::hold(Reason::Isolated)
+        }
         LeaderLock::NotHeld if view.dcs_lost_since.is_some() => {
             without_dcs(view, cluster, control, now)
         }
@@ -52,8 +58,8 @@ pub fn down(view: &View, cluster: &Cluster, control: &ControlData, now: Instant)
     }
 }
 
-/// This node holds the lock. It starts as the primary if that cannot fork the timeline, and
-/// otherwise starts as a standby and is promoted.
+/// This node holds the lock. It starts as the primary if that can neither fork the timeline nor
+/// expose unreplicated commits, and otherwise starts as a standby and is promoted.
 fn with_lock(view: &View, cluster: &Cluster, control: &ControlData, now: Instant) -> Verdict {
     let start_cancelled = view.ended.as_ref().is_some_and(|e| {
         e.operation == Operation::StartPrimary && e.end == OperationEnd::Cancelled
@@ -90,7 +96,10 @@ fn with_lock(view: &View, cluster: &Cluster, control: &ControlData, now: Instant
         });
     }
     let is_demoted = view.early_demotion_at().is_some_and(|at| at <= now);
-    if may_resume(cluster, control) && !is_demoted {
+    // A promotion needs the DCS. In failsafe mode no member can be promoted before the DCS is back,
+    // and the `sync` key is cleared then.
+    let needs_promotion = view.unreplicated.are_stranded() && !view.lease.agreed(now);
+    if may_resume(cluster, control) && !is_demoted && !needs_promotion {
         if let Some(verdict) = stale_data::before_start(view, cluster, control, now) {
             return verdict;
         }

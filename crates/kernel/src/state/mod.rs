@@ -18,6 +18,7 @@ pub mod replica_address;
 pub mod requests;
 pub mod server_history;
 pub mod standby_lags;
+pub mod unreplicated;
 pub mod update;
 pub mod upstream;
 pub mod view;

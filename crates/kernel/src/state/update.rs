@@ -45,6 +45,8 @@ pub enum ViewUpdate {
     StepsDown,
     /// The leader lock is released because this node cannot serve.
     CannotServe,
+    /// The primary is stopped while commits may be waiting for a standby.
+    StrandsCommits,
     /// The running primary has less WAL than it has published.
     WalLost,
     /// Whether a leader with a stalled disk lets its lease expire, so that another member can take

@@ -18,6 +18,7 @@ use super::replica_address::ReplicaAddressMemory;
 use super::requests::TrackedRequests;
 use super::server_history::ServerHistory;
 use super::standby_lags::StandbyLags;
+use super::unreplicated::UnreplicatedCommits;
 use super::upstream::UpstreamMemory;
 use crate::early::{EarlyMemory, OwnFencingVote};
 use crate::poolers::PoolerMemory;
@@ -201,6 +202,7 @@ pub struct View {
     /// The last finished operation.
     pub ended: Option<FinishedOperation>,
     pub sync: SyncMemory,
+    pub unreplicated: UnreplicatedCommits,
     pub slots: SlotMemory,
     pub standby_lags: StandbyLags,
 

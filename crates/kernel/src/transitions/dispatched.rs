@@ -6,6 +6,7 @@ use crate::operator::validation;
 use crate::poolers::{self, Checkpoint};
 use crate::state::leadership::Handover;
 use crate::state::requests::TrackedRequest;
+use crate::state::unreplicated::UnreplicatedCommits;
 use crate::state::update::ViewUpdate;
 use crate::state::view::{RunningOperation, View};
 use crate::sync::duty;
@@ -143,6 +144,7 @@ impl View {
             ViewUpdate::SlotCopyNotNeeded => self.slots.copies.clear_pending(),
             ViewUpdate::Detours(detour) => self.upstream.begin_detour(detour.clone()),
             ViewUpdate::Diverged(found) => self.wal.divergence_confirmed(found.clone()),
+            ViewUpdate::StrandsCommits => self.unreplicated = UnreplicatedCommits::Stranded,
             ViewUpdate::WalLost => self.wal.primary_checked(false),
             ViewUpdate::SuspectsDivergence(_)
             | ViewUpdate::RequestsCheckpoint

@@ -20,6 +20,9 @@ impl View {
         self.note_leader_change(before.as_deref(), health, now);
         self.check_former_primary(now.mono);
         self.note_lost_wal();
+        if let Some(cluster) = self.cluster.get() {
+            self.unreplicated.check_key(cluster, &self.me.name);
+        }
         self.note_restart_turn();
         if self.unmanaged.is_some() {
             self.join_cluster();

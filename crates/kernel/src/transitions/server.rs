@@ -3,6 +3,7 @@
 use crate::election::lost_wal;
 use crate::state::server_history::Condition;
 use crate::state::server_history::ServedAs;
+use crate::state::unreplicated::UnreplicatedCommits;
 use crate::state::view::{FinishedOperation, Seen, View};
 use crate::steps::is_same_kind;
 use alloc::sync::Arc;
@@ -34,6 +35,8 @@ impl View {
         let position = state.serving().and_then(|running| running.position());
         self.upstream.position_observed(position);
         self.sync.observed(state.running(), at);
+        self.unreplicated
+            .observed(&state, self.sync.commits_wait_since());
         if let Some(running) = state.running() {
             self.record_unresponsive_standbys(running, at);
         }
@@ -165,7 +168,8 @@ impl View {
         };
         match (&running.operation, &end) {
             (Operation::Rewind { .. } | Operation::Clone { .. }, OperationEnd::Done) => {
-                self.wal.divergence_resolved()
+                self.wal.divergence_resolved();
+                self.unreplicated = UnreplicatedCommits::Absent;
             }
             (Operation::Upgrade(step), end) => self.upgrade_step_finished(step, end, now),
             (Operation::CopySlots { .. }, end) => {
