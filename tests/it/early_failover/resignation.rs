@@ -50,6 +50,8 @@ fn slow_recovery_fails_over(mut cluster: Cluster, old: usize, cause: &str) {
     let new = await_successor(&writer, old);
     drop(blocked);
     assert_eq!(cluster.nodes[old].reason_since(0, "WalLost"), None);
+    let stopped = cluster.nodes[old].reason_since(0, "RecoveryTooSlow");
+    assert!(stopped.is_some(), "the recovery could have completed");
     await_event(&cluster.nodes[new], "failover.completed", |event| {
         event["cause"] == cause
     });

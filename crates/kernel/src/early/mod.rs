@@ -24,7 +24,7 @@ pub use isolation::{
     awaits_confirmation, commits_are_blocked, isolated_at, rejects_clients, stop_deadline,
 };
 pub use memory::{EarlyFact, EarlyMemory, EarlyStep, OwnFencingVote};
-pub use resignation::resignation;
+pub use resignation::{replaces_recovery, resignation};
 pub use voting::{may_vote, own_fencing_vote, receiver_stopped_since};
 
 #[cfg(test)]

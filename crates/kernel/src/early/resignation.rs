@@ -18,17 +18,24 @@ pub fn resignation(view: &View, now: Instant) -> Option<Resignation> {
     } else if stays_down_without_dcs(view, now) {
         Some(Resignation::DcsUnreachable)
     } else {
-        view.prefers_failover_to_recovery(now)
-            .then_some(Resignation::SlowRecovery)
+        let is_stopping = view.operation.as_ref().is_some_and(|it| it.is_stop());
+        let is_down = is_stopping || !view.may_be_writable();
+        (is_down && replaces_recovery(view, now)).then_some(Resignation::SlowRecovery)
     }
 }
 
-/// The primary was demoted or has crashed, and needs the DCS to start again. A planned stop does
-/// not count, so that a brief outage does not abort a restart or an upgrade.
+/// Whether an early failover should replace the crash recovery. No member takes over while its
+/// failsafe acknowledgement is valid.
+pub fn replaces_recovery(view: &View, now: Instant) -> bool {
+    view.prefers_failover_to_recovery(now) && is_available(view) && !view.lease.agreed(now)
+}
+
+/// The primary was demoted, isolated or has crashed, and needs the DCS to start again. A planned
+/// stop does not count, so that a brief outage does not abort a restart or an upgrade.
 fn stays_down_without_dcs(view: &View, now: Instant) -> bool {
     let is_demoted = !view.leads(now) || view.early_demotion_at().is_some_and(|at| at <= now);
     view.dcs_lost_since.is_some()
         && view.postgres.get().is_some()
         && !view.may_be_writable()
-        && (is_demoted || view.server.has_crashed())
+        && (is_demoted || view.server.has_crashed() || view.unreplicated.are_stranded())
 }

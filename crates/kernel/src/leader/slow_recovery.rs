@@ -1,20 +1,49 @@
 //! A failover instead of a slow crash recovery ([`crate::state::crash_recovery`]).
 //!
-//! Where early failover is available, the leader only resigns (`early::resignation`). Its recovery
-//! continues until a voter has taken over, so nothing is lost if none can. Elsewhere the leader
-//! stops PostgreSQL and releases the lock.
+//! The leader stops the recovery first. If it completed during the failover, clients could see
+//! commits that the successor does not have. Where early failover is available, the leader then
+//! resigns (`early::resignation`), and recovers after all if no voter takes over. Elsewhere it
+//! releases the lock.
 
 use crate::leader::step_down::{Cause, step_down};
+use crate::state::server_history::Condition;
+use crate::state::update::ViewUpdate;
+use crate::steps::start_unless_failing;
 use crate::verdict::Verdict;
-use crate::{View, early};
-use pgherd_types::Instant;
+use crate::{Action, Reason, View, early};
+use core::time::Duration;
+use pgherd_types::{Instant, Operation, StopMode};
 
-/// The next step of a failover without early failover. `None` if the recovery continues.
+/// How long the stopped leader waits for a takeover. This covers the voters' election backoff.
+const TAKEOVER_TIMEOUT: Duration = Duration::from_secs(5);
+
+/// The next step of the failover. `None` if the recovery begins or continues.
 pub fn fail_over(view: &View, now: Instant) -> Option<Verdict> {
+    if early::replaces_recovery(view, now) {
+        return await_takeover(view, now);
+    }
     if !view.prefers_failover_to_recovery(now) || early::is_available(view) || !can_rejoin(view) {
         return None;
     }
     step_down(view, Cause::SlowRecovery, now)
+}
+
+/// A late takeover is still possible after the timeout, so the commits count as stranded.
+fn await_takeover(view: &View, now: Instant) -> Option<Verdict> {
+    let reason = Reason::RecoveryTooSlow;
+    let verdict = match (&view.operation, view.server.since(Condition::Stopped)) {
+        (Some(start), _) => Verdict::act(Action::Cancel(start.id), reason),
+        (None, None) => {
+            let mode = StopMode::Immediate;
+            start_unless_failing(view, now, Operation::Stop { mode }, reason)
+        }
+        (None, Some(since)) if now < since + TAKEOVER_TIMEOUT => {
+            Verdict::hold_until(reason, since + TAKEOVER_TIMEOUT)
+        }
+        (None, Some(_)) if view.unreplicated.are_stranded() => return None,
+        (None, Some(_)) => Verdict::hold_until(reason, now),
+    };
+    Some(verdict.with_update(ViewUpdate::StrandsCommits))
 }
 
 /// A crashed primary usually has WAL that no standby has received. Only an early failover rewinds
@@ -91,20 +120,38 @@ mod tests {
     }
 
     fn resigns_after(case: Case, seconds: u64) -> bool {
-        let (view, now) = recovering(case);
+        let (mut view, now) = recovering(case);
+        let state = ControlState::InCrashRecovery;
+        observe(&mut view, now, Server::Stopped, state);
         early::resignation(&view, now.mono + Duration::from_secs(seconds))
             == Some(Resignation::SlowRecovery)
     }
 
     #[test]
-    fn the_leader_resigns_and_continues_its_recovery() {
+    fn the_leader_stops_its_recovery_before_it_resigns() {
         let (mut view, now) = recovering(leader(GIB));
-        let resignation = |view: &View| early::resignation(view, now.mono);
-        assert_eq!(resignation(&view), Some(Resignation::SlowRecovery));
-        assert_eq!(name_of(&decide(&view, now).role), "Hold");
-        let recovered = Server::Running(server(false));
-        observe(&mut view, now, recovered, ControlState::InProduction);
-        assert_eq!(resignation(&view), None);
+        assert_eq!(early::resignation(&view, now.mono), None);
+        let decision = decide(&view, now);
+        assert_eq!(name_of(&decision.role), "Stop Immediate");
+        view.dispatched(&decision, now);
+        let resignation = early::resignation(&view, now.mono);
+        assert_eq!(resignation, Some(Resignation::SlowRecovery));
+    }
+
+    #[test]
+    fn without_a_takeover_the_leader_recovers_as_a_standby() {
+        let (mut view, mut now) = leader(GIB).build();
+        observe(&mut view, now, Server::Stopped, ControlState::InProduction);
+        let decision = decide(&view, now);
+        assert_eq!(decision.role, Action::Hold);
+        view.dispatched(&decision, now);
+        now.mono = now.mono + TAKEOVER_TIMEOUT;
+        let grant = LeaseGrant {
+            sent_at: now.mono,
+            ..view.lease.current.unwrap()
+        };
+        view.lease.prove(grant, now.mono);
+        assert_eq!(decide(&view, now).reason, Reason::StartingReadOnlyWithLock);
     }
 
     #[test]
@@ -112,7 +159,6 @@ mod tests {
         let after_exit = |state| {
             let (mut view, now) = leader(GIB).build();
             observe(&mut view, now, Server::Stopped, state);
-            observe(&mut view, now, Server::Starting, ControlState::InProduction);
             early::resignation(&view, now.mono + RECOVERY_TIME_MAX)
         };
         assert!(after_exit(ControlState::InProduction).is_some());

@@ -70,7 +70,8 @@ fn with_lock(view: &View, cluster: &Cluster, control: &ControlData, now: Instant
             Operation::StartPrimary | Operation::StartReplica { .. } | Operation::Promote { .. }
         )
     };
-    if start_cancelled || failed(view, starts) {
+    let has_failed = start_cancelled || failed(view, starts);
+    if has_failed && !early::replaces_recovery(view, now) {
         let cause = view
             .last_failure()
             .unwrap_or("startup timed out")
