@@ -5,7 +5,6 @@
 
 mod closing;
 mod config_lane;
-mod isolation;
 mod perform;
 mod upgrade;
 
@@ -41,8 +40,6 @@ pub struct PostgresOperator {
     config: ConfigLane,
     stop_preparation: StopPreparation,
     roles: RoleCheck,
-    /// The task that disconnects the clients of an isolated primary.
-    disconnecting: Option<SpawnHandle>,
     upgrade: Option<UpgradeLinks>,
 }
 
@@ -71,7 +68,6 @@ impl PostgresOperator {
             config: ConfigLane::default(),
             stop_preparation: StopPreparation::default(),
             roles: RoleCheck::default(),
-            disconnecting: None,
             upgrade: None,
         }
     }
@@ -333,7 +329,6 @@ impl Handler<OperatorCommand> for PostgresOperator {
                 self.server.set_leads_standby_cluster(leads);
                 self.rewrite_config(ctx);
             }
-            OperatorCommand::RejectClients(rejects) => self.reject_clients(rejects, ctx),
             OperatorCommand::SetStandbyFeedback(feedback) => {
                 self.server
                     .set_standby_feedback(feedback.rows, feedback.copies);

@@ -126,42 +126,6 @@ fn an_isolated_primary_fails_its_health_check_and_stops_before_its_lease_expires
 }
 
 #[test]
-fn an_isolated_primary_rejects_clients_until_the_network_is_back() {
-    let (mut cluster, primary) = cluster_with(&json!(true), 1);
-    // An isolated primary is stopped after half of the `ttl`.
-    configure(&cluster, json!({"ttl": 600}));
-    let node = &cluster.nodes[primary];
-    eventually(PATIENCE, "the lease has the new ttl", || {
-        lease_left_s(node).filter(|left| *left > 300.0)
-    });
-    let postmaster = node.postmaster();
-    std::thread::scope(|scope| {
-        let session = scope.spawn(|| node.try_sql("SELECT pg_sleep(300)"));
-        eventually(PATIENCE, "the session is running", || {
-            let text = "SELECT 1 FROM pg_stat_activity WHERE wait_event = 'PgSleep'";
-            node.sql(text).pop()
-        });
-        // Without the DCS no standby takes over.
-        cluster.nodes.iter().for_each(Node::cut_etcd);
-        node.pg_link.cut();
-        let error = session.join().expect("a result").expect_err("no rows");
-        assert!(error.contains("terminating connection"), "{error}");
-    });
-    eventually(PATIENCE, "new sessions are rejected", || {
-        let error = node.try_sql("SELECT 1").err()?;
-        error.contains("this primary is isolated").then_some(())
-    });
-    node.heal_etcd();
-    node.pg_link.heal();
-    eventually(PATIENCE, "new sessions are accepted", || {
-        node.try_sql("SELECT 1").ok()
-    });
-    assert_eq!(node.postmaster(), postmaster);
-    cluster.nodes.iter().for_each(Node::heal_etcd);
-    cluster.await_complete();
-}
-
-#[test]
 fn failover_waits_for_the_lease_if_a_member_lacks_early_failover_support() {
     let (mut cluster, old) = cluster_with(&json!("quorum"), 2);
     let [unable, other] = cluster.others(old)[..] else {

@@ -13,7 +13,6 @@ use std::mem::replace;
 #[derive(Default)]
 pub(super) struct Sent {
     forbids_primary: bool,
-    rejects_clients: bool,
     leads_standby_cluster: bool,
     standby_feedback: Option<StandbyFeedback>,
     synchronized_standby_slots: Option<BTreeSet<String>>,
@@ -25,7 +24,6 @@ impl Coordinator {
         let Desired {
             addresses,
             forbids_primary,
-            rejects_clients,
             leads_standby_cluster,
             standby_feedback,
             native_slot_sync,
@@ -36,9 +34,6 @@ impl Coordinator {
         let was_forbidden = replace(&mut self.sent.forbids_primary, forbids_primary);
         if forbids_primary && !was_forbidden {
             self.operate(OperatorCommand::CloseDirectory(Responder::ignored()));
-        }
-        if replace(&mut self.sent.rejects_clients, rejects_clients) != rejects_clients {
-            self.operate(OperatorCommand::RejectClients(rejects_clients));
         }
         self.await_standby_slots(synchronized_standby_slots);
         if replace(&mut self.sent.leads_standby_cluster, leads_standby_cluster)

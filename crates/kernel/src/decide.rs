@@ -20,6 +20,7 @@ pub fn decide(view: &View, now: Now) -> Decision {
     let at = now.mono;
     let verdict = match Situation::of(view, now) {
         Situation::Unfenced => stop::unfenced(view, at),
+        Situation::Isolated => stop::isolated(view, at),
         Situation::Resumed(until) => resumed::acquire_lock(view, until, at),
         Situation::Leaving => shutdown::shut_down(view, at),
         Situation::Busy(running) => busy::busy(view, running, at),

@@ -6,7 +6,7 @@ use crate::operator::validation;
 use crate::state::operator_requests::PendingRequest;
 use crate::state::view::RunningOperation;
 use crate::verdict::Verdict;
-use crate::{LeaderLock, View};
+use crate::{LeaderLock, View, early};
 use alloc::boxed::Box;
 use alloc::sync::Arc;
 use pgherd_types::{
@@ -19,6 +19,8 @@ use pgherd_types::{
 pub enum Situation<'v> {
     /// PostgreSQL is or may become writable and the lock does not allow it.
     Unfenced,
+    /// PostgreSQL is or may become writable, and an early failover may have replaced it.
+    Isolated,
     /// Maintenance mode has ended, the primary is running without the leader lock, and the lock is
     /// free.
     Resumed(Instant),
@@ -102,6 +104,9 @@ impl<'v> Situation<'v> {
         }
         if view.may_be_writable() && lock == LeaderLock::NotHeld && must_be_fenced {
             return Self::Unfenced;
+        }
+        if early::stop_deadline(view).is_some_and(|at| at <= now.mono) {
+            return Self::Isolated;
         }
         if view.shutdown.is_some() {
             return Self::Leaving;

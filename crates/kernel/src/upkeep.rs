@@ -62,6 +62,7 @@ pub fn owed(view: &View, now: Now, verdict: &Verdict) -> (Upkeep, Option<Instant
         owed.wake(at);
     }
     owed.early(now);
+    owed.isolation();
     (owed.upkeep, owed.next)
 }
 
@@ -92,6 +93,18 @@ impl<'v> UpkeepPlanner<'v> {
         self.upkeep.early = steps;
         self.upkeep.observe |= observe;
         if let Some(at) = next {
+            self.wake(at);
+        }
+    }
+
+    /// A primary whose commits are blocked finds out whether it may be replaced.
+    fn isolation(&mut self) {
+        match early::poll(self.view, self.now) {
+            Some((at, _)) if self.now < at => self.wake(at),
+            Some((_, step)) => self.upkeep.early.push(step),
+            None => {}
+        }
+        if let Some(at) = early::stop_deadline(self.view).filter(|at| self.now < *at) {
             self.wake(at);
         }
     }

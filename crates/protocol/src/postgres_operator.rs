@@ -25,10 +25,6 @@ pub enum OperatorCommand {
     /// The response reports whether a server is already running.
     CloseDirectory(Responder<Result<(), String>>),
 
-    /// The primary is isolated and may have been replaced (true), or no longer is (false). While it
-    /// is, its clients are disconnected and new ones are rejected.
-    RejectClients(bool),
-
     /// The dynamic configuration changed. The operator writes PostgreSQL's configuration files, and
     /// reloads PostgreSQL if they changed.
     ConfigChanged(Arc<DynamicConfig>),

@@ -1,78 +1,123 @@
 //! The old leader's side of an early failover. A primary that can reach neither the DCS nor the
 //! standbys that a commit needs cannot acknowledge commits, and may already have been replaced.
 //!
-//! After 1 s in that state, `/primary` returns 503, the virtual IP address is removed, and clients
-//! are disconnected and rejected, because their reads could be stale. To detect it quickly, the
-//! primary reads the DCS every second while too few standbys respond. PostgreSQL is stopped only
-//! after half the lease time: after a brief outage of the whole network no member has taken over,
-//! and stopping would force a needless crash recovery.
+//! Such a primary polls the members, because a takeover needs a majority that suspects it. If that
+//! majority is possible, `/primary` returns 503, the virtual IP address is removed, and PostgreSQL
+//! is stopped. To detect this quickly, the primary reads the DCS every second while too few
+//! standbys respond. PostgreSQL detects unresponsive standbys only when a commit waits for them, so
+//! the agent also probes the voters every second.
 //!
-//! PostgreSQL detects unresponsive standbys only when a commit waits for them, so the agent also
-//! probes the voters every second. If those probes are the only evidence, clients are redirected,
-//! but PostgreSQL keeps running until a commit waits.
+//! The stop is an immediate shutdown, because nothing gentler is both complete and safe:
+//!
+//! - Terminating a session that waits for a standby makes its commit visible to other sessions.
+//! - A smart shutdown leaves sessions, apply workers and other background workers running.
+//! - The checkpoint of a fast shutdown may remove WAL that `pg_rewind` needs.
 
 use super::available::{available, has_older_agent};
+use super::memory::EarlyStep;
 use crate::View;
 use crate::state::server_history::Condition;
+use alloc::vec::Vec;
 use core::time::Duration;
-use pgherd_types::{Instant, RunningServer, StandbyNames};
+use pgherd_types::{
+    Cluster, Instant, Member, MemberName, PeerTarget, RunningServer, StandbyNames, SyncKey,
+    SyncName, millis,
+};
 
-/// How long the isolation must last before it is reported to load balancers.
-const ISOLATION_REPORT_DELAY: Duration = Duration::from_secs(1);
+/// How long the isolation must last before the primary acts on it.
+const ISOLATION_DELAY: Duration = Duration::from_secs(1);
+
+/// The interval between polls of the members, and the timeout of each.
+const POLL_INTERVAL: Duration = Duration::from_millis(500);
+
+/// A member that was in contact with this primary needs about this long to suspect it and to vote.
+/// The time covers one lost poll.
+const CONTACT_MAX_AGE: Duration = Duration::from_secs(2);
 
 /// No takeover can happen this soon after the DCS has confirmed the leader lock, because the
 /// voters' probes must fail first.
 const LOCK_CONFIRMATION_MAX_AGE: Duration = Duration::from_secs(1);
 
-/// Since when too few standbys have been responsive to acknowledge a commit.
-#[derive(Copy, Clone)]
-struct Unresponsiveness {
-    /// PostgreSQL receives no acknowledgements from the standbys, so commits block or would block.
-    to_postgres: Option<Instant>,
-    /// Neither the standbys' agents nor their servers respond to this agent's probes.
-    to_agent: Option<Instant>,
-}
-
-impl Unresponsiveness {
-    /// Returns `None` if early failover is unavailable.
-    fn of(view: &View) -> Option<Self> {
-        let (_, key) = available(view, view.cluster.get()?).ok()?;
-        Some(Self {
-            to_postgres: view.early.unacknowledged_since,
-            to_agent: view.early.voters_unreachable_since(key),
-        })
-    }
-
-    fn to_either(self) -> Option<Instant> {
-        self.to_postgres.into_iter().chain(self.to_agent).min()
-    }
-}
-
 /// Are too few standbys responsive to acknowledge a commit? If so, the primary needs to know
-/// whether the DCS is still reachable.
+/// whether the DCS and the other members are still reachable.
 pub fn commits_are_blocked(view: &View) -> bool {
-    Unresponsiveness::of(view).is_some_and(|silence| silence.to_either().is_some())
+    let keys = view.cluster.get().and_then(|it| available(view, it).ok());
+    keys.is_some_and(|(_, key)| blocked_since(view, key).is_some())
 }
 
-/// When load balancers should stop routing clients to this primary, if nothing changes. No member
-/// takes over while the failsafe acknowledgements of all members are valid.
+/// Since when too few standbys have been acknowledging WAL, or responding to probes.
+fn blocked_since(view: &View, key: &SyncKey) -> Option<Instant> {
+    let unreachable_since = view.early.voters_unreachable_since(key);
+    let evidence = [view.early.unacknowledged_since, unreachable_since];
+    evidence.into_iter().flatten().min()
+}
+
+/// When load balancers should stop routing clients to this primary, if nothing changes.
 pub fn isolated_at(view: &View) -> Option<Instant> {
-    let unresponsive_from = Unresponsiveness::of(view)?.to_either()?;
-    let at = view.dcs_lost_since?.max(unresponsive_from) + ISOLATION_REPORT_DELAY;
-    Some(view.lease.kept_until().map_or(at, |until| at.max(until)))
+    replaceable_at(view, ISOLATION_DELAY)
 }
 
-/// Whether this primary must disconnect its clients and reject new ones.
-pub fn rejects_clients(view: &View, now: Instant) -> bool {
-    view.may_be_writable() && view.key_is_ours() && isolated_at(view).is_some_and(|at| at <= now)
-}
-
-/// When PostgreSQL is stopped if nothing changes: after half the lease time. No member takes over
-/// during a brief outage of the whole network, and stopping would force a crash recovery. Only the
-/// replication connections are considered, because a firewall may separate the agents.
+/// When PostgreSQL is stopped if nothing changes. An outage that the voters are configured to
+/// tolerate must not cause a crash recovery either.
 pub fn stop_deadline(view: &View) -> Option<Instant> {
-    let unresponsive_from = Unresponsiveness::of(view)?.to_postgres?;
-    Some(view.dcs_lost_since?.max(unresponsive_from) + view.settings.ttl / 2)
+    let delay = ISOLATION_DELAY.max(view.settings.early_failover_timeout);
+    replaceable_at(view, delay).filter(|_| view.may_be_writable() && view.key_is_ours())
+}
+
+/// The time after which this primary may have been replaced without noticing it. No member takes
+/// over while the failsafe acknowledgements of all members are valid.
+fn replaceable_at(view: &View, delay: Duration) -> Option<Instant> {
+    let cluster = view.cluster.get()?;
+    let (_, key) = available(view, cluster).ok()?;
+    let at = view.dcs_lost_since?.max(blocked_since(view, key)?) + delay;
+    let protections = [
+        view.lease.kept_until(),
+        in_contact_until(view, cluster, key),
+    ];
+    Some(protections.into_iter().flatten().fold(at, Instant::max))
+}
+
+/// Until when so many members are in contact with this primary that the others are no majority, or
+/// include too few voters.
+fn in_contact_until(view: &View, cluster: &Cluster, key: &SyncKey) -> Option<Instant> {
+    // When the last contact with each member was, earliest first.
+    let contacts = |is_included: &dyn Fn(&MemberName) -> bool| {
+        let others = cluster.members.keys().filter(|it| **it != view.me.name);
+        let mut times: Vec<Option<Instant>> = others
+            .filter(|name| is_included(name))
+            .map(|name| view.contacts.last(&SyncName::from(name)))
+            .collect();
+        times.sort_unstable();
+        times
+    };
+    let members = contacts(&|_| true);
+    let voters = contacts(&|name| key.standbys.contains(&SyncName::from(name)));
+    let completes_majority = members.get(cluster.members.len() / 2).copied().flatten();
+    let completes_votes = voters.get(key.quorum as usize).copied().flatten();
+    Some(completes_majority.max(completes_votes)? + CONTACT_MAX_AGE)
+}
+
+/// While commits are blocked: when to poll the members on whether they suspect this primary.
+pub fn poll(view: &View, now: Instant) -> Option<(Instant, EarlyStep)> {
+    if !(view.may_be_writable() && view.key_is_ours() && commits_are_blocked(view)) {
+        return None;
+    }
+    let members = view.cluster.get()?.members.values();
+    let others = members.filter(|member| member.name != view.me.name);
+    let target = |member: &Member| {
+        Some(PeerTarget {
+            name: member.name.clone(),
+            api_url: member.doc.api_url.clone()?,
+            timeout_ms: millis(POLL_INTERVAL),
+        })
+    };
+    let step = EarlyStep::PollMembers {
+        round: view.requests.last_round + 1,
+        leader: view.me.name.clone(),
+        members: others.filter_map(target).collect(),
+    };
+    let last = view.contacts.polled_at();
+    Some((last.map_or(now, |at| at + POLL_INTERVAL), step))
 }
 
 /// PostgreSQL is down and the DCS has not confirmed the leader lock recently. A voter may have
@@ -95,7 +140,9 @@ pub fn awaits_confirmation(view: &View, now: Instant) -> bool {
 }
 
 impl View {
-    /// Records whether as many standbys are responsive as a commit on this primary needs.
+    /// Records whether as many standbys are responsive as a commit on this primary needs. If not,
+    /// those that are responsive have acknowledged the WAL that the others lack, so they are in
+    /// contact even if their agents do not respond.
     pub(crate) fn record_unresponsive_standbys(&mut self, running: &RunningServer, at: Instant) {
         let names = StandbyNames::read(&running.sync.names);
         let responsive = self.sync.responsive_standbys(running, at);
@@ -106,5 +153,8 @@ impl View {
         } else {
             None
         };
+        for name in responsive.into_iter().filter(|_| commits_are_blocked) {
+            self.contacts.record(name, at);
+        }
     }
 }

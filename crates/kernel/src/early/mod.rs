@@ -20,12 +20,12 @@ mod voting;
 pub use available::obstacle;
 pub(crate) use available::{has_older_agent, is_available};
 pub use duty::{Due, due, reach};
-pub use isolation::{
-    awaits_confirmation, commits_are_blocked, isolated_at, rejects_clients, stop_deadline,
-};
+pub use isolation::{awaits_confirmation, commits_are_blocked, isolated_at, poll, stop_deadline};
 pub use memory::{EarlyFact, EarlyMemory, EarlyStep, OwnFencingVote};
 pub use resignation::{replaces_recovery, resignation};
 pub use voting::{may_vote, own_fencing_vote, receiver_stopped_since};
 
+#[cfg(test)]
+mod isolation_tests;
 #[cfg(test)]
 mod tests;

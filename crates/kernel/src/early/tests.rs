@@ -719,10 +719,8 @@ fn a_leader_partitioned_from_etcd_and_its_standbys_stops_early() {
         AddressClaim::Absent,
         "another member may have taken over"
     );
-    let rejects = |ms| rejects_clients(&node.view, at(ms).mono);
-    assert!(!rejects(999) && rejects(1_000));
-    assert_eq!(decide(&node.view, at(14_999)).role, Action::Hold);
-    let decision = decide(&node.view, at(15_000));
+    assert_eq!(decide(&node.view, at(999)).role, Action::Hold);
+    let decision = decide(&node.view, at(1_000));
     assert_eq!(name_of(&decision.role), "Stop Immediate");
     assert_eq!(decision.reason.id(), "CutOff");
 }
@@ -736,7 +734,7 @@ fn an_idle_leader_detects_isolation_by_probing_its_voters() {
         for contact in contacts {
             let asked = node.after(1_000);
             let voter: MemberName = "b".into();
-            assert_eq!(asked, [EarlyStep::ProbeVoter { voter }]);
+            assert!(asked.contains(&EarlyStep::ProbeVoter { voter }));
             node.apply(EarlyFact::Contacted {
                 member: "b".into(),
                 contact: *contact,
@@ -744,7 +742,6 @@ fn an_idle_leader_detects_isolation_by_probing_its_voters() {
         }
         let since = node.now.mono;
         node.view.apply(Observation::DcsLost { since }, node.now);
-        assert_eq!(stop_deadline(&node.view), None, "PostgreSQL keeps running");
         is_isolated(&node.view, since + Duration::from_secs(1))
     };
     use Contact::{Refused, Responded, Silent};

@@ -1,6 +1,7 @@
-//! PostgreSQL is or may become writable without a valid leader lock. Stopping it takes precedence
-//! over every other rule.
+//! PostgreSQL is or may become writable although another member may be the primary. Stopping it
+//! takes precedence over every other rule.
 
+use crate::state::update::ViewUpdate;
 use crate::verdict::Verdict;
 use crate::{Action, Reason, View};
 use pgherd_types::{Instant, Operation, Server, StopMode};
@@ -37,6 +38,12 @@ pub fn unfenced(view: &View, now: Instant) -> Verdict {
             }
         }
     }
+}
+
+/// The lease is still valid, but the voters may have taken over (`early::isolation`). Commits may
+/// have begun to wait since the last observation.
+pub fn isolated(view: &View, now: Instant) -> Verdict {
+    Verdict::act(unfenced(view, now).role, Reason::Isolated).with_update(ViewUpdate::StrandsCommits)
 }
 
 fn cause(view: &View) -> Reason {

@@ -7,7 +7,7 @@ use crate::state::update::ViewUpdate;
 use crate::steps::{reacquire, release_once, start_unless_failing, write_once};
 use crate::sync::{SyncStep, duty};
 use crate::verdict::Verdict;
-use crate::{LeaderLock, Reason, View, early, standby_cluster};
+use crate::{LeaderLock, Reason, View, standby_cluster};
 use core::time::Duration;
 use pgherd_types::{
     Cluster, DcsWrite, Initialize, Instant, Now, Operation, RunningServer, StopMode, Timeline,
@@ -26,24 +26,12 @@ pub fn leading(view: &View, cluster: &Cluster, running: &RunningServer, at: Now)
     if view.lease.agreed(now) && view.dcs_lost_since.is_some() {
         return Verdict::hold(failsafe_active(view, now));
     }
-    if let Some(ends_at) = early::stop_deadline(view)
-        && now >= ends_at
-    {
-        let stop = Operation::Stop {
-            mode: StopMode::Immediate,
-        };
-        return start_unless_failing(view, now, stop, Reason::Isolated);
-    }
     if let (Some(_), LeaderLock::Held { until }) = (view.dcs_lost_since, view.lock(now)) {
         let Some(early_at) = view.early_demotion_at() else {
-            let reason = Reason::LeaderHoldsWithoutDcs {
+            return Verdict::hold(Reason::LeaderHoldsWithoutDcs {
                 me,
                 left_s: now.until(until).as_secs(),
-            };
-            return match early::stop_deadline(view) {
-                Some(ends_at) => Verdict::hold_until(reason, ends_at),
-                None => Verdict::hold(reason),
-            };
+            });
         };
         if now >= early_at {
             return Verdict::start(

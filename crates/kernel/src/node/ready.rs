@@ -6,7 +6,7 @@ use crate::decision::Decision;
 use crate::invariants::Breach;
 use crate::report::member;
 use crate::state::view::View;
-use crate::{Reason, early, poolers, slots};
+use crate::{Reason, poolers, slots};
 use alloc::collections::BTreeSet;
 use alloc::{string::String, vec::Vec};
 use pgherd_types::{AddressClaims, FenceOrder, Instant, PoolerOrder, Role};
@@ -33,8 +33,6 @@ pub struct Desired {
     pub addresses: AddressClaims,
     /// A server that is started manually must not accept writes.
     pub forbids_primary: bool,
-    /// The primary may have been replaced, so it must disconnect and reject clients.
-    pub rejects_clients: bool,
     /// PostgreSQL needs the parameters of a standby leader.
     pub leads_standby_cluster: bool,
     /// Whether logical slots need `hot_standby_feedback`; `None` if that is unknown.
@@ -72,7 +70,6 @@ impl Ready {
             desired: Desired {
                 addresses: view.address_claims(now),
                 forbids_primary: view.forbids_primary(now),
-                rejects_clients: early::rejects_clients(view, now),
                 leads_standby_cluster: member::role(view, now) == Role::StandbyLeader,
                 standby_feedback: slots::feedback(view),
                 native_slot_sync: slots::can_sync_natively(view),

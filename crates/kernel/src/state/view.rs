@@ -2,6 +2,7 @@
 
 use super::cluster_history::ClusterHistory;
 use super::cluster_operation::OperationMemory;
+use super::contacts::Contacts;
 use super::crash_recovery::CrashRecoveryMemory;
 use super::disks::DiskMemory;
 use super::failsafe::{FailsafeAcks, FailsafeMemory};
@@ -187,6 +188,7 @@ pub struct View {
     pub failsafe: FailsafeMemory,
     /// The early failover state, including this node's fencing vote.
     pub early: EarlyMemory,
+    pub contacts: Contacts,
 
     // PostgreSQL.
     /// The state of PostgreSQL, dated from the start of the observation.

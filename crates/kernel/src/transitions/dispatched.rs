@@ -194,10 +194,11 @@ impl View {
         }
         for step in &upkeep.early {
             match step {
-                EarlyStep::PollMembers { round, .. }
-                | EarlyStep::RequestFencingVotes { round, .. } => {
+                EarlyStep::PollMembers { round, .. } => {
                     self.requests.round_begins(*round);
+                    self.contacts.poll_sent(now);
                 }
+                EarlyStep::RequestFencingVotes { round, .. } => self.requests.round_begins(*round),
                 EarlyStep::TakeOver(_) => self.note_lock_request(now),
                 EarlyStep::ProbeLeader { .. }
                 | EarlyStep::ProbeVoter { .. }

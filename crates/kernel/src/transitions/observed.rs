@@ -115,6 +115,11 @@ impl View {
             Observation::Early(EarlyFact::Contacted { member, contact }) => {
                 self.member_contacted(member, contact, now)
             }
+            Observation::Early(EarlyFact::MembersPolled { responses, .. })
+                if self.key_is_ours() =>
+            {
+                self.contacts.poll_completed(&responses, now)
+            }
             Observation::Early(fact) => self.early.apply(fact, now),
             Observation::WatchdogFailed(failed) => self.watchdog_failed = failed,
             Observation::Disks(found) => self.disks_observed(found, now),

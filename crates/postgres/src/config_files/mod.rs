@@ -18,7 +18,6 @@ pub(crate) mod passfile;
 pub(crate) mod recovery_drift;
 pub(crate) mod recovery_section;
 pub(crate) mod recovery_target;
-pub(crate) mod rejected_clients;
 pub(crate) mod reload;
 pub(crate) mod restore_command;
 pub(crate) mod settings_that_worked;
@@ -207,10 +206,6 @@ pub(crate) fn parameters(
         .load(Ordering::Relaxed)
     {
         all.insert(first_commits::PARAMETER.to_owned(), "1".to_owned());
-    }
-    if server.rejects_clients() {
-        let (name, value) = (rejected_clients::PARAMETER, rejected_clients::VALUE);
-        all.insert(name.to_owned(), value.to_owned());
     }
     // A standby's file may have been cloned from its source and list slots that do not exist here.
     let is_primary = server.role_class(dir, recovery) == RoleClass::Primary;

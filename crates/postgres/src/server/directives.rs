@@ -16,7 +16,6 @@ pub(crate) struct Directives {
     /// files.
     left_alone: AtomicBool,
     leads_standby_cluster: AtomicBool,
-    rejects_clients: AtomicBool,
     /// `None` until the coordinator has decided.
     standby_feedback: Mutex<Option<StandbyFeedback>>,
     pub waited_slots: WaitedSlots,
@@ -98,18 +97,6 @@ impl Postgres {
         self.directives
             .leads_standby_cluster
             .load(Ordering::Relaxed)
-    }
-
-    /// Sets whether this server must reject new sessions. The next write of the configuration files
-    /// applies that.
-    pub fn set_rejects_clients(&self, rejects: bool) {
-        self.directives
-            .rejects_clients
-            .store(rejects, Ordering::Relaxed);
-    }
-
-    pub(crate) fn rejects_clients(&self) -> bool {
-        self.directives.rejects_clients.load(Ordering::Relaxed)
     }
 
     /// Sets whether this standby must send `hot_standby_feedback`. Logical slots on it, or on

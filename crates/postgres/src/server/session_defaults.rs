@@ -45,7 +45,7 @@ const COMMON: [Parameter; 22] = [
 /// Only a superuser may set these. A server without the extensions accepts their parameters too.
 pub(crate) const SUPERUSER_ONLY: [Parameter; 5] = [
     ("lc_messages", "C"),
-    // An isolated primary rejects other sessions with this parameter.
+    // An earlier release may have left a value that rejects every session.
     ("session_preload_libraries", ""),
     ("temp_file_limit", "-1"),
     // pgherd's statements are not the users' work, and some contain passwords.

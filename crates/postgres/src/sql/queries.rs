@@ -126,19 +126,6 @@ pub(crate) async fn checkpoint(server: &Postgres, timeout: Duration) -> Result<(
     session.rows("CHECKPOINT", timeout).await.map(drop)
 }
 
-/// Terminates all client sessions except pgherd's. A commit that waits for a standby is not
-/// acknowledged.
-pub async fn disconnect_clients(server: &Postgres) -> Result<(), SqlError> {
-    let session = match server.monitoring.session() {
-        Some(session) => session,
-        None => open_new(server).await?,
-    };
-    let text = "SELECT count(pg_terminate_backend(pid)) FROM pg_stat_activity \
-                WHERE backend_type = 'client backend' \
-                AND (usename, application_name) <> (session_user, current_setting('application_name'))";
-    first_text(&session, text).await.map(drop)
-}
-
 pub(crate) async fn resume_replay(server: &Postgres) -> Result<(), SqlError> {
     let session = open(server).await?;
     first_text(&session, "SELECT pg_wal_replay_resume()")

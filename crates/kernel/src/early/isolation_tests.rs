@@ -1,0 +1,226 @@
+//! An isolated primary: when it is stopped, and how it returns.
+
+use super::*;
+use crate::testing::*;
+use crate::{Decision, Observation, View, decide};
+use pgherd_types::postgres::SyncReport;
+use pgherd_types::*;
+use std::sync::Arc;
+use std::time::Duration;
+
+/// The primary `a` in strict mode. Its synchronous standby `b` is not connected.
+fn leader() -> Case {
+    primary()
+        .with_view(|view| {
+            view.me.early_failover = true;
+            (view.settings.sync.mode, view.settings.sync.strict) = (SyncMode::On, true);
+        })
+        .with_cluster(|cluster| {
+            let members = cluster.members.values_mut();
+            members.for_each(|member| member.doc.early_failover = true);
+            cluster.sync = key(&["b"]);
+        })
+        .with_server(|server| server.sync = sync_report())
+}
+
+fn sync_report() -> SyncReport {
+    SyncReport {
+        names: "b".into(),
+        managed: true,
+        commit: "on".into(),
+        ..SyncReport::default()
+    }
+}
+
+fn key(standbys: &[&str]) -> SyncSeen {
+    SyncSeen::Valid(SyncKey {
+        mod_revision: Revision::new(7),
+        leader: Some("a".into()),
+        quorum: 0,
+        standbys: standbys.iter().map(|name| (*name).into()).collect(),
+    })
+}
+
+struct Leader {
+    view: View,
+    now: Now,
+}
+
+impl Leader {
+    fn of(case: Case) -> Self {
+        let (view, now) = case.build();
+        Self { view, now }
+    }
+
+    fn without_dcs(case: Case) -> Self {
+        let mut it = Self::of(case);
+        it.apply(Observation::DcsLost { since: it.now.mono });
+        it
+    }
+
+    fn apply(&mut self, fact: Observation) {
+        self.view.apply(fact, self.now);
+    }
+
+    fn decide(&mut self) -> Decision {
+        let decision = decide(&self.view, self.now);
+        self.view.dispatched(&decision, self.now);
+        decision
+    }
+
+    /// Runs until the primary is stopped, for up to 10 s. Every poll gets these responses.
+    fn stopped_after_ms(&mut self, responses: &[(&str, Reach)]) -> Option<u64> {
+        for elapsed_ms in (0..10_000).step_by(100) {
+            let decision = self.decide();
+            if let crate::Action::Start { id, .. } = decision.role {
+                assert_eq!(name_of(&decision.role), "Stop Immediate");
+                assert_eq!(decision.reason.id(), "CutOff");
+                self.observe(Server::Stopped);
+                let end = OperationEnd::Done;
+                self.apply(Observation::OperationFinished { id, end });
+                return Some(elapsed_ms);
+            }
+            for step in decision.upkeep.early {
+                if let EarlyStep::PollMembers { round, .. } = step {
+                    let responses = responses.iter().map(|(name, it)| ((*name).into(), *it));
+                    let responses = responses.collect();
+                    self.apply(Observation::Early(EarlyFact::MembersPolled {
+                        round,
+                        responses,
+                    }));
+                }
+            }
+            self.now.mono = self.now.mono + Duration::from_millis(100);
+        }
+        None
+    }
+
+    fn observe(&mut self, server: Server) {
+        let state = PostgresState {
+            server,
+            observed_at: self.now.mono,
+            ..self.view.postgres.get().unwrap().as_ref().clone()
+        };
+        self.apply(Observation::Postgres(Arc::new(state)));
+    }
+
+    /// The DCS confirms the lock, and has this `sync` key.
+    fn read_dcs(&mut self, sync: SyncSeen) {
+        let cluster = Arc::new(Cluster {
+            sync,
+            ..self.view.cluster.get().unwrap().as_ref().clone()
+        });
+        let read_at = self.now.mono;
+        self.apply(Observation::Cluster { cluster, read_at });
+        let grant = LeaseGrant {
+            sent_at: read_at,
+            ..self.view.lease.current.unwrap()
+        };
+        self.view.lease.prove(grant, read_at);
+    }
+}
+
+#[test]
+fn the_primary_is_stopped_only_if_a_majority_could_replace_it() {
+    use Reach::{No, Unknown, Yes};
+    let after = |responses: &[_]| Leader::without_dcs(leader()).stopped_after_ms(responses);
+    assert_eq!(after(&[]), Some(1_000));
+    assert_eq!(after(&[("c", No)]), Some(1_000));
+    assert_eq!(after(&[("b", No), ("c", No)]), Some(1_000));
+    assert_eq!(after(&[("c", Yes)]), None);
+    assert_eq!(after(&[("b", No), ("c", Unknown)]), None);
+    assert_eq!(Leader::of(leader()).stopped_after_ms(&[]), None);
+}
+
+#[test]
+fn one_of_five_members_protects_the_primary_only_if_its_vote_is_needed() {
+    let after = |name| {
+        let five = leader().with_cluster(|cluster| {
+            for name in ["d", "e"] {
+                let mut member = cluster.members[&"c".into()].clone();
+                member.name = name.into();
+                cluster.members.insert(name.into(), member);
+            }
+        });
+        Leader::without_dcs(five).stopped_after_ms(&[(name, Reach::Yes)])
+    };
+    assert_eq!((after("b"), after("c")), (None, Some(1_000)));
+}
+
+#[test]
+fn a_standby_that_acknowledges_wal_is_in_contact_without_its_agent() {
+    let connected = leader().with_server(|server| {
+        server.walsenders = vec![postgres::WalSender {
+            application_name: "c".into(),
+            state: "streaming".into(),
+            flushed: Some(server.flushed),
+            ..Default::default()
+        }];
+    });
+    let stopped_after = Leader::without_dcs(connected).stopped_after_ms(&[]);
+    assert_eq!(stopped_after, Some(2_000), "the observation has expired");
+}
+
+#[test]
+fn an_outage_that_the_voters_tolerate_does_not_stop_the_primary() {
+    let timeout = Duration::from_secs(8);
+    let patient = leader().with_view(|view| view.settings.early_failover_timeout = timeout);
+    let stopped_after = Leader::without_dcs(patient).stopped_after_ms(&[]);
+    assert_eq!(stopped_after, Some(8_000));
+}
+
+#[test]
+fn a_stopped_primary_stays_down_without_the_dcs_even_after_its_lease() {
+    let mut node = Leader::without_dcs(leader());
+    node.stopped_after_ms(&[]);
+    assert_eq!(node.decide().reason.id(), "CutOff");
+    node.now.mono = node.now.mono + node.view.settings.ttl;
+    assert_eq!(node.decide().reason.id(), "CutOff");
+}
+
+#[test]
+fn a_stopped_primary_clears_the_sync_key_before_it_accepts_writes_again() {
+    let mut node = Leader::without_dcs(leader());
+    node.stopped_after_ms(&[]);
+    node.read_dcs(key(&["b"]));
+    let reason = decide(&node.view, node.now).reason;
+    assert_eq!(reason, crate::Reason::StartingReadOnlyWithLock);
+
+    let blocked = StandbyNames::blocked(SyncKind::First).to_string();
+    node.observe(Server::Running(RunningServer {
+        sync: SyncReport {
+            names: blocked,
+            ..sync_report()
+        },
+        streaming: false,
+        ..server(true)
+    }));
+    let next_step =
+        |node: &Leader| crate::sync::before_promotion(&node.view.sync_view(node.now.mono).unwrap());
+    let crate::sync::SyncStep::WriteKey(write) = next_step(&node) else {
+        panic!("{:?}", next_step(&node))
+    };
+    assert!(write.standbys.is_empty());
+    node.read_dcs(key(&[]));
+    assert_eq!(next_step(&node), crate::sync::SyncStep::Nothing);
+    assert!(!node.view.unreplicated.are_stranded());
+}
+
+#[test]
+fn a_crash_strands_only_commits_that_were_blocked_while_the_key_lists_a_standby() {
+    let restarts_as_primary = |waited_ms, standbys: &[&str]| {
+        let mut node = Leader::of(leader());
+        let mut primary = server(false);
+        primary.sync = sync_report();
+        primary.sync.waiting = vec![(7, "700".into())];
+        node.observe(Server::Running(primary.clone()));
+        node.now.mono = node.now.mono + Duration::from_millis(waited_ms);
+        node.observe(Server::Running(primary));
+        node.observe(Server::Stopped);
+        node.read_dcs(key(standbys));
+        node.decide().reason == crate::Reason::StartingPrimaryAfterFailure
+    };
+    assert!(restarts_as_primary(999, &["b"]));
+    assert!(!restarts_as_primary(1_000, &["b"]));
+    assert!(restarts_as_primary(1_000, &[]));
+}
