@@ -5,4 +5,5 @@ mod foreign_receiver;
 mod partial_archive;
 mod restored_snapshot;
 mod unknown_timeline;
+mod unreplicated_commits;
 mod wiped_member;

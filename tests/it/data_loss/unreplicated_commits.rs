@@ -1,0 +1,224 @@
+//! A client that repeats `INSERT ... ON CONFLICT DO NOTHING` succeeds without waiting for a standby
+//! if it can see its first attempt. That row must then survive any automatic failover.
+
+use crate::scenario::*;
+use crate::support::*;
+use pgherd_testkit::node::Node;
+use pgherd_testkit::writer::connect;
+use serde_json::json;
+use std::io::Write;
+use std::sync::mpsc::{Sender, channel};
+use std::thread::{Scope, ScopedJoinHandle};
+
+fn insert(id: i64) -> String {
+    format!("INSERT INTO ledger VALUES ({id}) ON CONFLICT DO NOTHING")
+}
+
+/// Waits until a commit has been waiting for a standby for this many seconds.
+fn await_blocked_commit(node: &Node, seconds: u32) {
+    let query = format!(
+        "SELECT true FROM pg_stat_activity WHERE wait_event = 'SyncRep' \
+         AND query LIKE 'INSERT%' AND now() - query_start > interval '{seconds} s'"
+    );
+    await_query(node, &query);
+}
+
+/// Repeats the statement until it succeeds, and asserts that no standby can be promoted then.
+fn assert_repeated_safely(cluster: &Cluster, id: i64) {
+    eventually(PATIENCE, "the repeated statement succeeds", || {
+        cluster.nodes[0].try_sql(&insert(id)).ok()
+    });
+    assert_eq!(sync_standbys(cluster), [""; 0], "they lack row {id}");
+}
+
+fn strict_cluster(nodes: usize) -> Cluster {
+    let cluster = Cluster::prepare(nodes, long_lease());
+    bootstrap_with(&cluster, &json!({"synchronous_mode_strict": true}));
+    cluster
+}
+
+#[test]
+fn an_isolated_primary_shows_no_commit_that_a_failover_could_lose() {
+    let mut cluster = strict_cluster(3);
+    start_for_early_failover(&mut cluster, "quorum");
+    let primary = &cluster.nodes[0];
+    primary.sql("ALTER ROLE postgres SET session_preload_libraries = auto_explain");
+    std::thread::scope(|scope| {
+        // Without the DCS no standby takes over, which the primary cannot know.
+        cluster.nodes.iter().for_each(Node::cut_etcd);
+        primary.pg_link.cut();
+        let first_attempt = scope.spawn(|| primary.try_sql(&insert(101)));
+        await_waiting_commit(primary);
+        primary.rest_link.cut();
+        first_attempt.join().unwrap().expect_err("no standby");
+    });
+    eventually(PATIENCE, "PostgreSQL has stopped", || {
+        assert!(primary.try_sql(&insert(101)).is_err(), "a visible commit");
+        (!primary.postgres_is_alive()).then_some(())
+    });
+
+    primary.heal_etcd();
+    assert_repeated_safely(&cluster, 101);
+
+    cluster.nodes.iter().for_each(Node::heal_etcd);
+    primary.pg_link.heal();
+    primary.rest_link.heal();
+    await_sync_standbys(&cluster, &["pg2", "pg3"]);
+    assert_eq!(cluster.await_complete(), 0);
+    for standby in cluster.others(0) {
+        cluster.await_caught_up(0, standby);
+        assert_rows(&cluster.nodes[standby], 1..=101);
+    }
+}
+
+#[test]
+fn a_primary_that_crashes_with_blocked_commits_makes_its_standby_catch_up() {
+    let mut cluster = strict_cluster(2);
+    bootstrap_with(&cluster, &json!({"synchronous_mode": true}));
+    start_with_ledger(&mut cluster);
+    await_sync_standbys(&cluster, &["pg2"]);
+    let primary = &cluster.nodes[0];
+    primary.pg_link.cut();
+    std::thread::scope(|scope| {
+        let first_attempt = scope.spawn(|| primary.try_sql(&insert(1)));
+        await_blocked_commit(primary, 5);
+        primary.kill_postgres();
+        first_attempt.join().unwrap().expect_err("no standby");
+    });
+    assert_repeated_safely(&cluster, 1);
+    primary.pg_link.heal();
+    await_sync_standbys(&cluster, &["pg2"]);
+    cluster.await_caught_up(0, 1);
+    assert_rows(&cluster.nodes[1], 1..=1);
+}
+
+#[test]
+fn a_fast_shutdown_acknowledges_no_statement_that_waits_behind_a_blocked_commit() {
+    const ROWS: i64 = 8;
+    let mut cluster = Cluster::prepare(1, long_lease());
+    start_with_ledger(&mut cluster);
+    let strict = json!({"synchronous_mode": true, "synchronous_mode_strict": true});
+    configure(&cluster, strict);
+    let node = &cluster.nodes[0];
+    await_query(
+        node,
+        "SELECT current_setting('synchronous_standby_names') <> ''",
+    );
+    let port = node.pg_port;
+    let acknowledged = std::thread::scope(|scope| {
+        let mut statements = Vec::new();
+        // The postmaster terminates the newest session first, so the retries use the oldest ones.
+        let mut sessions =
+            || Vec::from_iter((0..ROWS).map(|_| session(scope, port, &mut statements)));
+        let (retries, first_attempts) = (sessions(), sessions());
+        for (sessions, wait) in [(first_attempts, "SyncRep"), (retries, "transactionid")] {
+            for (id, session) in (0..).zip(sessions) {
+                session.send(insert(id)).unwrap();
+            }
+            let waiting = format!(
+                "SELECT count(*) = {ROWS} FROM pg_stat_activity \
+                 WHERE wait_event = '{wait}' AND query LIKE 'INSERT%'"
+            );
+            await_query(&cluster.nodes[0], &waiting);
+        }
+        assert!(cluster.nodes[0].terminate().success());
+        let results = statements.into_iter().map(|it| it.join().unwrap());
+        results.filter(|succeeded| *succeeded).count()
+    });
+    assert_eq!(acknowledged, 0);
+}
+
+/// Opens a session that runs the statement sent to it. Its thread returns whether that succeeded.
+fn session<'s>(
+    scope: &'s Scope<'s, '_>,
+    port: u16,
+    threads: &mut Vec<ScopedJoinHandle<'s, bool>>,
+) -> Sender<String> {
+    let mut builder = tokio::runtime::Builder::new_current_thread();
+    let runtime = builder.enable_all().build().unwrap();
+    let client = runtime.block_on(connect(port)).expect("a session");
+    let (sender, statement) = channel::<String>();
+    threads.push(scope.spawn(move || {
+        let text = statement.recv().unwrap();
+        runtime.block_on(client.batch_execute(&text)).is_ok()
+    }));
+    sender
+}
+
+#[test]
+fn a_stalled_standby_during_a_dcs_outage_disturbs_no_session_while_a_member_is_in_contact() {
+    let mut cluster = Cluster::prepare(3, long_lease());
+    bootstrap_with(&cluster, &json!({"failsafe_mode": true}));
+    start_for_early_failover(&mut cluster, "on");
+    let names = sync_standbys(&cluster);
+    let standby = cluster.nodes.iter().find(|it| it.name == names[0]).unwrap();
+    let primary = &cluster.nodes[0];
+    cluster.nodes.iter().for_each(Node::cut_etcd);
+    standby.freeze_node();
+    std::thread::scope(|scope| {
+        let commit = scope.spawn(|| primary.try_sql(&insert(101)));
+        await_blocked_commit(primary, 6);
+        assert_eq!(primary.check("/primary"), Some(200));
+        standby.thaw_node();
+        assert_eq!(commit.join().unwrap(), Ok(Vec::new()));
+    });
+}
+
+/// An apply worker that keeps running would confirm rows to its publisher that no successor has.
+#[test]
+fn the_subscription_of_an_isolated_primary_moves_to_its_successor() {
+    let mut cluster = Cluster::prepare(4, long_lease());
+    // The fourth node is a cluster of its own.
+    let mut publisher = cluster.nodes.pop().unwrap();
+    edit_config_file(&publisher, "scope: ", "scope: publisher-");
+    let logical = "      use_slots: true\n      parameters: {wal_level: logical}\n";
+    edit_config_file(&publisher, "      use_slots: true\n", logical);
+    publisher.start();
+    start_for_early_failover(&mut cluster, "quorum");
+    await_query(&publisher, "SELECT NOT pg_is_in_recovery()");
+    publisher.sql(
+        "CREATE TABLE ledger (id bigint PRIMARY KEY); CREATE PUBLICATION everything FOR ALL TABLES",
+    );
+    let old = &cluster.nodes[0];
+    let password = pgherd_testkit::postgres::PASSWORD
+        .replace('\\', r"\\")
+        .replace('\'', r"\'");
+    old.sql(&format!(
+        "CREATE SUBSCRIPTION orders \
+         CONNECTION $$host=127.0.0.1 port={} user=postgres password='{password}'$$ \
+         PUBLICATION everything WITH (copy_data = false)",
+        publisher.pg_port,
+    ));
+    await_query(&publisher, "SELECT active FROM pg_replication_slots");
+
+    old.cut_etcd();
+    old.pg_link.cut();
+    old.rest_link.cut();
+    let new = eventually(PATIENCE, "a standby is promoted", || {
+        cluster.nodes[1..].iter().find(|node| is_writable(node))
+    });
+    eventually(REACTION_TIMEOUT, "the old primary has stopped", || {
+        (!old.postgres_is_alive()).then_some(())
+    });
+    insert_rows(&publisher, 101..=200);
+    await_query(new, "SELECT count(*) = 200 FROM ledger");
+}
+
+/// An earlier release rejected clients with this parameter, and could die before it reset it.
+#[test]
+fn a_configuration_file_that_rejects_every_session_is_repaired() {
+    let mut cluster = Cluster::prepare(1, long_lease());
+    start_with_ledger(&mut cluster);
+    let node = &mut cluster.nodes[0];
+    node.kill_agent();
+    let path = node.data_dir().join("postgresql.conf");
+    let mut file = std::fs::File::options().append(true).open(path).unwrap();
+    let library = "\"pgherd: this primary is isolated and rejects connections\"";
+    writeln!(file, "session_preload_libraries = '{library}'").unwrap();
+    node.sql("SELECT pg_reload_conf()");
+    eventually(PATIENCE, "sessions are rejected", || {
+        node.try_sql("SELECT 1").err()
+    });
+    node.start();
+    await_query(node, "SELECT true");
+}
