@@ -2,7 +2,8 @@
 
 An application writes to whichever server accepts writes. Two probes on each node's own host read
 and write continuously, so that a partitioned primary is observed too. A write without a response
-has an unknown outcome, and its id is not used again.
+has an unknown outcome, and its id is not used again, except by one more client on each host. That
+one repeats the write idempotently, and counts a successful retry as an acknowledgement.
 """
 
 import contextlib
@@ -28,6 +29,9 @@ FULL_SCAN_TIMEOUT = 60
 
 TIMELINE = "left(pg_walfile_name(pg_current_wal_insert_lsn()), 8)"
 WRITE = f"INSERT INTO ledger (id) VALUES ($1) RETURNING {TIMELINE}"
+# Also returns whether this attempt wrote the row.
+IDEMPOTENT_WRITE = f"""WITH written AS (INSERT INTO ledger (id) VALUES ($1) ON CONFLICT DO NOTHING RETURNING id)
+    SELECT {TIMELINE}, EXISTS (SELECT FROM written)"""
 READ = f"SELECT CASE WHEN pg_is_in_recovery() THEN NULL ELSE {TIMELINE} END, EXISTS (SELECT FROM ledger WHERE id = $1)"
 RANGES = "unnest($1::bigint[], $2::bigint[]) AS range (first, last)"
 CHECKSUM = f"SELECT count(*), sum(hashint8(id)) FROM {RANGES} JOIN ledger ON id BETWEEN first AND last"
@@ -56,6 +60,8 @@ def split_range(ids: IdRange, sorted_gaps: Sequence[int]) -> Iterator[IdRange]:
 class RecordingWriter(Writer):
     """Sends its commits to the history, and keeps only ranges of ids in memory."""
 
+    statement = WRITE
+
     def __init__(self, history: History, block: int, targets: Sequence[Target], pause: float, timeout: float) -> None:
         self.history = history
         self.first_id = block * IDS_PER_WRITER + 1
@@ -64,7 +70,7 @@ class RecordingWriter(Writer):
         self.downtimes: list[float] = []
         self._ranges: list[IdRange] = []
         self._lock = threading.Lock()
-        super().__init__(*targets, pacing=Pacing(pause, pause, pause), timeout=timeout, statement=WRITE, ids=iter(self._next_id, None))
+        super().__init__(*targets, pacing=Pacing(pause, pause, pause), timeout=timeout, statement=self.statement, ids=iter(self._next_id, None))
 
     def _next_id(self) -> int:
         self.last_id += 1
@@ -72,13 +78,16 @@ class RecordingWriter(Writer):
 
     def record_ack(self, ack: Ack) -> None:
         commit = Commit(ack.id, ack.target, int(ack.returned[0], 16), ack.sent_at, ack.at)
-        with self._lock:
-            extends_range = self._ranges and self._ranges[-1][1] == ack.id - 1
-            self._ranges.append((self._ranges.pop()[0] if extends_range else ack.id, ack.id))
+        self._remember(ack.id)
         self.history.add(commit)
         if self.latest and ack.at - self.latest.acknowledged_at > MIN_DOWNTIME:
             self.downtimes.append(ack.at - self.latest.acknowledged_at)
         self.latest = commit
+
+    def _remember(self, row_id: int) -> None:
+        with self._lock:
+            extends_range = self._ranges and self._ranges[-1][1] == row_id - 1
+            self._ranges.append((self._ranges.pop()[0] if extends_range else row_id, row_id))
 
     def record_failure(self, failure: Failure) -> None:
         """Failures are expected, and too many to keep."""
@@ -106,6 +115,32 @@ class Probe(RecordingWriter):
         return super().step(session, target) if timeline else self.pacing.after_standby
 
 
+class RetryingWriter(RecordingWriter):
+    """Repeats a write until it succeeds. A retry that finds its row does not wait for a standby."""
+
+    statement = IDEMPOTENT_WRITE
+    retries_without_write = 0
+    _acknowledged_id = 0
+
+    def step(self, session: Session, target: Target) -> float:
+        in_recovery = session.query("SELECT pg_is_in_recovery()", timeout=self.timeout)[0][0]
+        return self.pacing.after_standby if in_recovery else super().step(session, target)
+
+    def _next_id(self) -> int:
+        is_unconfirmed = self.last_id >= self.first_id and self.last_id != self._acknowledged_id
+        return self.last_id if is_unconfirmed else super()._next_id()
+
+    def record_ack(self, ack: Ack) -> None:
+        self._acknowledged_id = ack.id
+        if ack.returned[1]:
+            super().record_ack(ack)
+            return
+        # Finding a row does not show that the server can commit, so it is no evidence of split-brain.
+        self.retries_without_write += 1
+        self._remember(ack.id)
+        self.history.log(Commit(ack.id, ack.target, int(ack.returned[0], 16), ack.sent_at, ack.at))
+
+
 class Checker:
     def __init__(self, local_targets: Sequence[Target], history: History, synchronous: bool) -> None:
         self.history, self.synchronous = history, synchronous
@@ -115,6 +150,9 @@ class Checker:
         self.application = RecordingWriter(history, 0, remote_targets, 0.02, APPLICATION_TIMEOUT)
         probes = enumerate(itertools.product(local_targets, PROBE_TIMEOUTS), 1)
         self._writers = [self.application, *(Probe(history, block, [target], 0.05, timeout) for block, (target, timeout) in probes)]
+        blocks = enumerate(local_targets, len(self._writers))
+        self.retrying = [RetryingWriter(history, block, [target], 0.05, PROBE_TIMEOUTS[1]) for block, target in blocks]
+        self._writers += self.retrying
         self._running = contextlib.ExitStack()
 
     def __enter__(self) -> Self:

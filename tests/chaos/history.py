@@ -56,6 +56,11 @@ class History:
             self.latest = commit
             term = self._terms.get(key) or Term(*key, commit.acknowledged_at, commit.sent_at)
             self._terms[key] = term._replace(last_sent_at=max(term.last_sent_at, commit.sent_at))
+        self.log(commit)
+
+    def log(self, commit: Commit) -> None:
+        """Records an acknowledgement without treating it as a write."""
+        with self._lock:
             self._file.write(f"{commit.id} {commit.server} {commit.timeline} {commit.sent_at:.6f} {commit.acknowledged_at:.6f}\n")
 
     def commits(self) -> Iterator[Commit]:

@@ -110,6 +110,7 @@ class Run:
             "faults": ", ".join(f"{count} {kind.replace('_', ' ')}" for kind, count in sorted(self.injected.items())) or "none",
             "refused commands": self.refused_commands,
             "acknowledged commits": self.checker.acknowledged_count(),
+            "retries that found their row": sum(writer.retries_without_write for writer in self.checker.retrying),
             "lost commits": self.checker.lost_count,
             "split-brain": f"{sum(split_brain.seconds for split_brain in history.split_brains()):.3f} s",
             "stale reads on a primary": len(history.stale_reads),
