@@ -231,6 +231,17 @@ impl Handler<MonitorCommand> for PostgresMonitor {
     fn handle(&mut self, command: MonitorCommand, ctx: &mut Self::Context) {
         match command {
             MonitorCommand::ObserveNow => self.start_observation(ctx),
+            MonitorCommand::QueryStandby {
+                server,
+                timeout,
+                responder,
+            } => {
+                let postgres = self.observer.server().clone();
+                ctx.spawn(actix::fut::wrap_future(async move {
+                    let wal = pgherd_postgres::wal_of(&postgres, server, timeout).await;
+                    responder.respond(wal.map_err(|e| e.to_string()));
+                }));
+            }
             MonitorCommand::ChangeSchedule { every } => {
                 if std::mem::replace(&mut self.every, every) != every {
                     self.start_observation(ctx);

@@ -18,7 +18,7 @@ use pgherd_protocol::postgres_operator::{OperatorCommand, StartOperation};
 use pgherd_protocol::responder::Responder;
 use pgherd_protocol::slot_manager::AlignSlots;
 use pgherd_protocol::sync_manager::AlignSync;
-use pgherd_types::{DcsError, DcsWrite, Instant, Now, OperationEnd, Settings};
+use pgherd_types::{DcsError, DcsWrite, Instant, MemberName, Now, OperationEnd, Settings};
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -110,6 +110,12 @@ impl Coordinator {
             Command::ExtendFence(until) => self.operate(OperatorCommand::ExtendFence(until)),
             Command::CancelOperation(id) => self.operate(OperatorCommand::CancelOperation(id)),
             Command::ObservePostgres => self.observe_postgres(),
+            Command::QueryStandby {
+                member,
+                server,
+                sent_at,
+                timeout,
+            } => self.query_standby(member, server, sent_at, timeout, ctx),
             Command::Checkpoint => self.prepare_stop(ctx),
             Command::RunUpgradeTask(task) => self.run_upgrade_task(task, ctx),
             Command::Reconnect => self.operate(OperatorCommand::ConnectToUpstream),
@@ -335,6 +341,39 @@ impl Coordinator {
                     },
                     ctx,
                 );
+            }),
+        );
+    }
+
+    fn query_standby(
+        &self,
+        member: MemberName,
+        server: (String, u16),
+        sent_at: Instant,
+        timeout: Duration,
+        ctx: &mut Context<Self>,
+    ) {
+        let request = crate::mailbox::request(&self.links.monitor, move |responder| {
+            MonitorCommand::QueryStandby {
+                server,
+                timeout,
+                responder,
+            }
+        });
+        let request = tokio::time::timeout(timeout + ACTOR_RESPONSE_GRACE, request);
+        ctx.spawn(
+            wrap_future::<_, Self>(request).map(move |result, coordinator, ctx| {
+                let result = result.ok().and_then(Result::ok);
+                let result = result.unwrap_or_else(|| Err("the query timed out".to_owned()));
+                coordinator
+                    .sync_log
+                    .standby_queried(&member, result.as_ref().err());
+                let fact = Observation::StandbyQueried {
+                    member,
+                    sent_at,
+                    wal: result.ok(),
+                };
+                coordinator.turn(fact, ctx);
             }),
         );
     }

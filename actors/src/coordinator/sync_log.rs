@@ -1,8 +1,10 @@
-//! Logs changes to synchronous replication. Except for the duplicate `application_name` warning,
+//! Logs changes to synchronous replication. Except for the warnings about replication connections,
 //! the messages are Patroni's, because operators and their tools match them.
 
-use pgherd_log_once::LogOnce;
-use pgherd_types::{DcsWrite, Instant, PostgresState, SyncMode, SyncName, SyncNames, SyncWrite};
+use pgherd_log_once::{Change, LogOnce};
+use pgherd_types::{
+    DcsWrite, Instant, MemberName, PostgresState, SyncMode, SyncName, SyncNames, SyncWrite,
+};
 use std::collections::BTreeMap;
 use std::time::Duration;
 
@@ -12,6 +14,8 @@ pub(super) struct SyncLog {
     commits_wait: LogOnce,
     /// Members whose name another client also uses: since when, and whether it was logged.
     duplicate_names: BTreeMap<SyncName, (Instant, bool)>,
+    /// Why the last query of a member's PostgreSQL failed.
+    query_errors: BTreeMap<MemberName, LogOnce<String>>,
 }
 
 /// While a standby reconnects, its old and its new connection may exist together for a moment.
@@ -30,6 +34,19 @@ impl SyncLog {
             log::warn!(
                 "No active replication connections from Patroni members and synchronous_mode_strict is requested. Continue \
                  using old value of synchronous_standby_names=\"{names}\". Commits will be delayed."
+            );
+        }
+    }
+
+    /// Logs each new cause for which a member's PostgreSQL could not be queried.
+    pub fn standby_queried(&mut self, member: &MemberName, error: Option<&String>) {
+        let known = self.query_errors.entry(member.clone()).or_default();
+        if let Change::New(cause) = known.update(error) {
+            log::warn!(
+                "could not verify the replication connection named {member}: its agent has not \
+                 confirmed it, and its PostgreSQL could not be queried: {cause}; {member} cannot be \
+                 a synchronous standby until one of them responds; hint: check that member's agent, \
+                 and that its pg_hba.conf admits replication connections from this node"
             );
         }
     }

@@ -64,6 +64,8 @@ pub struct Upkeep {
     pub sync: Option<(u64, SyncApply)>,
     /// Members to probe as for [`Action::Probe`], to verify their replication connections.
     pub verify_standbys: Option<(u64, Vec<PeerTarget>)>,
+    /// Members whose PostgreSQL is queried for the same purpose, with its host and port.
+    pub query_standbys: Vec<(MemberName, (String, u16))>,
     /// Strict mode without a standby: commits wait.
     pub commits_wait: bool,
     /// The members from which to request failsafe acknowledgements, with the round number.

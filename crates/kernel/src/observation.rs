@@ -9,7 +9,7 @@ use core::time::Duration;
 use pgherd_types::{
     Cluster, DcsError, DcsWrite, Disk, Instant, LeaseGrant, LeaseId, Lsn, MemberName, NodeRequest,
     OperationEnd, OperationId, PauseResponse, PeerReport, PoolerSettings, PostgresState, Promotion,
-    RequestId, Settings, SlotReport, Tags, UpgradeRecord,
+    RequestId, ServerWal, Settings, SlotReport, Tags, UpgradeRecord,
 };
 
 #[derive(Clone, Debug)]
@@ -62,6 +62,14 @@ pub enum Observation {
     Peers {
         round: u64,
         reports: Vec<PeerReport>,
+    },
+    /// A member's PostgreSQL was queried.
+    StandbyQueried {
+        member: MemberName,
+        /// From the command.
+        sent_at: Instant,
+        /// `None` if the query failed.
+        wal: Option<ServerWal>,
     },
     OperationFinished {
         id: OperationId,

@@ -286,7 +286,10 @@ impl Case {
         // The members have confirmed the replication connections of the case.
         let identities = view.sync.identities.clone();
         for (name, _) in identities.unconfirmed() {
-            view.sync.identities.probed(name, true, now.mono, now.mono);
+            let report = crate::sync::identity::AgentReport::Confirms;
+            view.sync
+                .identities
+                .probed(name, report, now.mono, now.mono);
             view.apply(Observation::Postgres(postgres.clone()), now);
         }
         (view, now)

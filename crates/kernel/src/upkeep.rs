@@ -268,17 +268,15 @@ impl<'v> UpkeepPlanner<'v> {
         if !peers.is_empty() {
             self.upkeep.verify_standbys = Some((view.requests.last_round + 5, peers));
         }
-        if let Some(at) = next {
+        let (servers, next_query) = verification::due_queries(view, self.now);
+        self.upkeep.query_standbys = servers;
+        for at in next.into_iter().chain(next_query) {
             self.wake(at);
         }
-        if let Some((responded_at, _)) = view
-            .requests
-            .verification
-            .as_ref()
-            .and_then(|it| it.response)
-        {
-            self.upkeep.observe |= view.requests.observe < Some(responded_at);
-        }
+        let probe = view.requests.verification.as_ref();
+        let probed_at = probe.and_then(|it| it.response).map(|(at, _)| at);
+        self.upkeep.observe |=
+            view.requests.observe < probed_at.max(view.requests.standby_queried_at);
     }
 
     /// An election needs this node's position from after the loss of the leader.

@@ -75,6 +75,7 @@ pub use settings::paths::{staging_dir, state_dir, uncreatable_reason};
 pub use settings::server_config::ServerConfig;
 pub use slots::align::align as align_slots;
 pub use sql::conninfo::parse as parse_conninfo;
+pub use sql::replication::wal_of;
 pub use upgrade::bundle::{create as create_bundle, open as open_bundle, proof as bundle_proof};
 pub use upgrade::cleanup::recover as recover_upgrade;
 pub use upgrade::record::summary as upgrade_record;

@@ -1,12 +1,21 @@
 //! Commands for the PostgreSQL monitor.
 
+use crate::responder::Responder;
 use actix::Message;
+use pgherd_types::ServerWal;
 
 #[derive(Message, Debug)]
 #[rtype(result = "()")]
 pub enum MonitorCommand {
     /// Observes PostgreSQL immediately. The result is sent as `PostgresObserved`.
     ObserveNow,
+
+    /// Reads the end of WAL from another member's PostgreSQL.
+    QueryStandby {
+        server: (String, u16),
+        timeout: std::time::Duration,
+        responder: Responder<Result<ServerWal, String>>,
+    },
 
     /// Changes the longest interval between two observations of PostgreSQL.
     ChangeSchedule {

@@ -294,6 +294,12 @@ impl World {
                 let took = self.rng.range(2, 10);
                 self.push(now + took, Ev::Observe { n, inc });
             }
+            Command::QueryStandby {
+                member,
+                sent_at,
+                timeout,
+                ..
+            } => self.query_standby(n, member, sent_at, timeout),
             Command::Checkpoint => {
                 let fact = Box::new(Observation::Checkpointed);
                 self.push(now + CHECKPOINT_MS, Ev::Turn { n, inc, fact });

@@ -77,6 +77,7 @@ impl Digest {
                 self.number(id.0);
             }
             Command::ObservePostgres => self.text("observe"),
+            Command::QueryStandby { member, .. } => self.text(member.as_str()),
             Command::Checkpoint => self.text("checkpoint"),
             Command::Reconnect => self.text("reconnect"),
             Command::AlignSync { round, .. } => {

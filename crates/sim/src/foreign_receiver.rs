@@ -2,9 +2,13 @@
 //! does that was built from the same configuration files. It connects to the leader and
 //! acknowledges WAL at once, but it can never be promoted.
 
+use crate::network::End;
 use crate::postgres::Proc;
 use crate::sync_rep::{Peer, STATUS_EVERY_MS, Sender};
 use crate::world::{Ev, World};
+use pgherd_kernel::Observation;
+use pgherd_types::{Instant, Lsn, MemberName, ServerWal};
+use std::time::Duration;
 
 /// How long a leader may take to stop counting the receiver: a health check, a probe that times
 /// out, a write of the `sync` key and a reload.
@@ -118,6 +122,38 @@ impl World {
             };
             self.push(self.now + 2, acked);
         }
+    }
+
+    /// The leader `n` reads the end of WAL from a member's PostgreSQL.
+    pub fn query_standby(
+        &mut self,
+        n: usize,
+        member: MemberName,
+        sent_at: Instant,
+        timeout: Duration,
+    ) {
+        let index = self.nodes.iter().position(|node| node.me.name == member);
+        let wal = index.and_then(|m| {
+            let (node, pg) = (&self.nodes[m], &self.nodes[m].pg);
+            let serves = node.up && pg.proc == Proc::Running && pg.stalled_until <= self.now;
+            let data = pg.data.as_ref();
+            let data = data.filter(|_| serves && self.net.both(End::Node(n), End::Node(m)))?;
+            Some(ServerWal {
+                system_id: data.system,
+                timeline: data.timeline,
+                flushed: Lsn(data.wal_end),
+            })
+        });
+        self.trace
+            .count("happened:standby queried without its agent");
+        let took = wal.map_or(self.ms(timeout), |_| 10);
+        let fact = Box::new(Observation::StandbyQueried {
+            member,
+            sent_at,
+            wal,
+        });
+        let inc = self.nodes[n].inc;
+        self.push(self.now + took, Ev::Turn { n, inc, fact });
     }
 
     /// Is a commit that only the foreign receiver has acknowledged on node `n` outside the

@@ -24,6 +24,14 @@ pub enum PeerResponse {
     Status(PeerStatus),
 }
 
+/// The end of a server's WAL, as `IDENTIFY_SYSTEM` reports it.
+#[derive(Copy, Clone, PartialEq, Eq, Debug)]
+pub struct ServerWal {
+    pub system_id: crate::SystemId,
+    pub timeline: Timeline,
+    pub flushed: Lsn,
+}
+
 impl PeerResponse {
     /// The cause in [`Self::Silent`] if the agent responded without a WAL position.
     pub const NO_POSITION: &str = "its status has no WAL position";

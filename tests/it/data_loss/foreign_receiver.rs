@@ -165,3 +165,48 @@ fn the_quorum_continues_without_the_duplicated_name() {
     drop(foreign);
     await_sync_standbys(&cluster, &[MEMBER, "pg3"]);
 }
+
+/// Waits until the member streams on a new connection, which the leader has to verify.
+fn reconnect(cluster: &Cluster) {
+    let primary = &cluster.nodes[0];
+    let pid = primary.sql("SELECT pid FROM pg_stat_replication").remove(0);
+    primary.sql(&format!("SELECT pg_terminate_backend({pid})"));
+    await_query(
+        primary,
+        &format!(
+            "SELECT count(*) = 1 FROM pg_stat_replication WHERE pid <> {pid} AND state = 'streaming'"
+        ),
+    );
+}
+
+#[test]
+fn a_member_whose_agent_is_down_acknowledges_commits_but_no_other_receiver_does() {
+    let mut cluster = strict_pair("on", false);
+    cluster.nodes[1].kill_agent();
+    let mark = cluster.nodes[0].log_mark();
+    reconnect(&cluster);
+    cluster.nodes[0].await_log(mark, &format!("could not get the status of {MEMBER}"));
+    // Each renewal takes a `loop_wait`, in which the leader would have removed the name.
+    for _ in 0..3 {
+        await_renewal(&cluster.nodes[0]);
+    }
+    await_synchronous(&cluster);
+    insert_rows(&cluster.nodes[0], 1..=50);
+    assert_eq!(
+        find_message(&cluster.nodes[0], mark, &["another client"]),
+        None
+    );
+
+    // The member's PostgreSQL keeps responding, but another receiver takes its place.
+    cluster.nodes[1].sql("ALTER SYSTEM SET primary_conninfo = ''");
+    cluster.nodes[1].sql("SELECT pg_reload_conf()");
+    await_walsenders(&cluster, 0);
+    let _foreign = WalReceiver::start(&cluster.nodes[0], MEMBER, None);
+    await_walsenders(&cluster, 1);
+    cluster.nodes[0].sql("SET synchronous_commit = local; CREATE TABLE unreplicated ()");
+    await_name_removed(&cluster);
+    let writer = start_blocked_commit(&cluster);
+    // The blocked commit must end before the writer can stop.
+    cluster.nodes[0].kill_processes();
+    assert_eq!(writer.stop().len(), 0);
+}

@@ -7,6 +7,7 @@ use crate::leader::failsafe::FAILSAFE_ACK_TIMEOUT;
 use crate::slots;
 use crate::state::lease::LeaderLock;
 use crate::state::view::View;
+use crate::sync::identity::SERVER_QUERY_TIMEOUT;
 use alloc::collections::BTreeMap;
 use alloc::{string::String, vec::Vec};
 use core::time::Duration;
@@ -63,6 +64,13 @@ pub enum Command {
     ExtendFence(Instant),
     CancelOperation(OperationId),
     ObservePostgres,
+    /// Read the end of WAL from a member's PostgreSQL, over a replication connection.
+    QueryStandby {
+        member: MemberName,
+        server: (String, u16),
+        sent_at: Instant,
+        timeout: Duration,
+    },
     /// Run a checkpoint in preparation for a shutdown.
     Checkpoint,
     /// Make this standby reconnect immediately, because its upstream has just started.
@@ -167,6 +175,7 @@ pub(super) fn list(view: &View, action: Action, upkeep: Upkeep, now: Instant) ->
         slots,
         sync,
         verify_standbys,
+        query_standbys,
         commits_wait: _,
         failsafe,
         early,
@@ -186,6 +195,16 @@ pub(super) fn list(view: &View, action: Action, upkeep: Upkeep, now: Instant) ->
         peers,
         purpose: ProbePurpose::Identity,
     }));
+    commands.extend(
+        query_standbys
+            .into_iter()
+            .map(|(member, server)| Command::QueryStandby {
+                member,
+                server,
+                sent_at: now,
+                timeout: SERVER_QUERY_TIMEOUT,
+            }),
+    );
     commands.extend(writes.into_iter().map(|write| of_write(view, write)));
     commands.extend(repair_config.then_some(Command::RepairConfig));
     commands.extend(observe.then_some(Command::ObservePostgres));

@@ -99,6 +99,8 @@ pub struct TrackedRequests {
     pub probe: Option<TrackedRequest<u64>>,
     /// A probe that verifies replication connections, by round.
     pub verification: Option<TrackedRequest<u64>>,
+    /// When a query of a standby's PostgreSQL last completed.
+    pub standby_queried_at: Option<Instant>,
     /// A request for failsafe acknowledgements, by round.
     pub failsafe: Option<TrackedRequest<u64>>,
     /// An observation of PostgreSQL.

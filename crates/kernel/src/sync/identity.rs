@@ -7,17 +7,25 @@
 //! A member has one WAL receiver. So a connection is the member's if it is the only one with that
 //! name, and the member confirms afterwards that it streams from this primary. The result holds as
 //! long as the connection remains the only one.
+//!
+//! An agent that does not respond neither confirms nor denies. The member's PostgreSQL is then
+//! queried every second instead, and must have all WAL that the connection has acknowledged.
 
 use alloc::collections::BTreeMap;
 use alloc::vec::Vec;
 use core::time::Duration;
-use pgherd_types::{Instant, SyncName, SyncNames};
+use pgherd_types::{Instant, Lsn, SyncName, SyncNames};
 
 /// How long a member may take to confirm a connection.
 pub const CONFIRMATION_TIMEOUT: Duration = Duration::from_secs(2);
 /// The first delay before a member that did not confirm is probed again. It doubles each time.
 const RETRY_DELAY: Duration = Duration::from_millis(500);
 const RETRY_DOUBLINGS_MAX: u32 = 4;
+/// PostgreSQL is queried too if the agent has not responded by then.
+const SERVER_QUERY_DELAY: Duration = Duration::from_millis(500);
+/// The first query ends within [`CONFIRMATION_TIMEOUT`].
+pub const SERVER_QUERY_TIMEOUT: Duration = Duration::from_millis(1500);
+const SERVER_QUERY_INTERVAL: Duration = Duration::from_secs(1);
 
 /// A walsender that streams or catches up.
 #[derive(Clone, PartialEq, Eq, Debug)]
@@ -28,6 +36,39 @@ pub struct Connection {
     pub lacks_slot: bool,
     /// A member with this name has been seen, so it can be probed.
     pub is_member: bool,
+    /// The position that the receiver has reported as flushed.
+    pub acknowledged: Lsn,
+}
+
+/// What the member's agent reports about a connection.
+#[derive(Copy, Clone, PartialEq, Eq, Debug)]
+pub enum AgentReport {
+    Confirms,
+    Denies,
+    Unavailable,
+}
+
+/// What the WAL position of the member's PostgreSQL shows about a connection.
+#[derive(Copy, Clone, PartialEq, Eq, Debug)]
+enum ServerReport {
+    /// It has all acknowledged WAL, including some that was written after the connection appeared.
+    Receives,
+    /// It has all acknowledged WAL, but on an idle primary so does a member that is not connected.
+    CaughtUp,
+    /// It lacks acknowledged WAL, so another receiver has acknowledged it.
+    Behind,
+    Unavailable,
+}
+
+/// The result of all checks of a connection.
+#[derive(Copy, Clone, PartialEq, Eq, Debug)]
+enum Standing {
+    Verified,
+    /// The member keeps its place, but is not newly selected.
+    Pending,
+    /// Neither the agent nor PostgreSQL responds, as if the member were down.
+    Unverifiable,
+    Foreign,
 }
 
 #[derive(Clone, Debug)]
@@ -36,9 +77,22 @@ struct Claim {
     /// Another connection has the same name.
     contested: bool,
     since: Instant,
-    confirmed: bool,
-    /// How often the member has not confirmed it, and the last time.
-    denials: Option<(u32, Instant)>,
+    /// The primary's position at `since`.
+    wal_at_connect: Lsn,
+    agent: Option<AgentReport>,
+    /// How often the agent has not confirmed it, and the last time.
+    attempts: Option<(u32, Instant)>,
+    server: Option<ServerReport>,
+    /// The last query of the member's PostgreSQL.
+    query: Option<ServerQuery>,
+}
+
+#[derive(Copy, Clone, Debug)]
+struct ServerQuery {
+    sent_at: Instant,
+    /// What the connection had acknowledged before the query was sent.
+    acknowledged: Lsn,
+    is_pending: bool,
 }
 
 /// The connections of this primary, by name.
@@ -47,16 +101,19 @@ pub struct Identities {
     claims: BTreeMap<SyncName, Claim>,
     /// These connections were verified as of the last observation.
     verified: BTreeMap<SyncName, u32>,
+    excluded: SyncNames,
     foreign: SyncNames,
 }
 
 impl Identities {
-    /// Records one observation of the primary; `listed` is `synchronous_standby_names`. Returns
-    /// true if an unverified receiver may have acknowledged commits and has disconnected.
+    /// Records one observation of the primary; `listed` is `synchronous_standby_names`, and
+    /// `position` the end of its WAL. Returns true if an unconfirmed receiver may have acknowledged
+    /// commits and has disconnected.
     pub fn observe(
         &mut self,
         connections: Vec<Connection>,
         listed: &SyncNames,
+        position: Lsn,
         at: Instant,
     ) -> bool {
         let mut before = core::mem::take(&mut self.claims);
@@ -77,26 +134,34 @@ impl Identities {
                     connection: connection.clone(),
                     contested,
                     since: at,
-                    confirmed: false,
-                    denials: None,
+                    wal_at_connect: position,
+                    agent: None,
+                    attempts: None,
+                    server: None,
+                    query: None,
                 },
             };
             self.claims.insert(connection.name.clone(), claim);
         }
         // A name stays excluded until PostgreSQL no longer waits for it, even if the receiver has
         // gone.
-        self.foreign.retain(|name| listed.contains(name));
+        self.excluded.retain(|name| listed.contains(name));
         self.verified.clear();
+        self.foreign.clear();
         for (name, claim) in &self.claims {
-            if claim.is_foreign(at) && (claim.connection.is_member || listed.contains(name)) {
-                self.foreign.insert(name.clone());
-            } else if claim.confirmed {
+            let standing = claim.standing(at);
+            let matters = claim.connection.is_member || listed.contains(name);
+            if standing == Standing::Verified {
                 self.verified.insert(name.clone(), claim.connection.pid);
+            } else if standing != Standing::Pending && matters {
+                self.excluded.insert(name.clone());
+                self.foreign
+                    .extend((standing == Standing::Foreign).then(|| name.clone()));
             }
         }
         before
             .iter()
-            .any(|(name, claim)| !claim.confirmed && listed.contains(name))
+            .any(|(name, claim)| !claim.is_confirmed() && listed.contains(name))
     }
 
     /// Is this walsender known to serve the member?
@@ -104,23 +169,48 @@ impl Identities {
         self.verified.get(name) == Some(&pid)
     }
 
-    /// Names that another WAL receiver uses, or that it used while PostgreSQL was waiting for them.
+    /// Names that another WAL receiver may use, or may have used while PostgreSQL was waiting for
+    /// them.
+    pub fn excluded(&self) -> &SyncNames {
+        &self.excluded
+    }
+
+    /// The excluded names for which there is evidence of another WAL receiver.
     pub fn foreign(&self) -> &SyncNames {
         &self.foreign
     }
 
+    fn open_claims(&self) -> impl Iterator<Item = (&SyncName, &Claim)> {
+        self.claims.iter().filter(|(_, claim)| {
+            claim.connection.is_member && !claim.is_confirmed() && !claim.contested
+        })
+    }
+
     /// The members that have to confirm a connection, and when to probe each.
     pub fn unconfirmed(&self) -> impl Iterator<Item = (&SyncName, Instant)> {
-        let claims = self.claims.iter();
-        claims
-            .filter(|(_, claim)| claim.connection.is_member && !claim.confirmed && !claim.contested)
-            .map(|(name, claim)| match claim.denials {
+        self.open_claims()
+            .map(|(name, claim)| match claim.attempts {
                 None => (name, claim.since),
                 Some((count, at)) => (
                     name,
                     at + RETRY_DELAY * (1 << (count - 1).min(RETRY_DOUBLINGS_MAX)),
                 ),
             })
+    }
+
+    /// The members whose PostgreSQL is queried because their agent is unavailable, and when.
+    pub fn server_queries(&self) -> impl Iterator<Item = (&SyncName, Instant)> {
+        let claims = self.open_claims().filter(|(_, claim)| !claim.is_refuted());
+        claims.map(|(name, claim)| {
+            let at = match claim.query {
+                // The driver times out the query, but may report that late.
+                Some(query) if query.is_pending => query.sent_at + 2 * SERVER_QUERY_TIMEOUT,
+                Some(query) => query.sent_at + SERVER_QUERY_INTERVAL,
+                None if claim.agent.is_some() => claim.since,
+                None => claim.since + SERVER_QUERY_DELAY,
+            };
+            (name, at)
+        })
     }
 
     /// When the connection with this name was first observed.
@@ -130,26 +220,78 @@ impl Identities {
 
     /// The result of a probe that was sent at `probed_at`. It takes effect with the next
     /// observation, which shows whether the member had connected in addition to a foreign receiver.
-    pub fn probed(&mut self, name: &SyncName, confirmed: bool, probed_at: Instant, now: Instant) {
+    pub fn probed(
+        &mut self,
+        name: &SyncName,
+        report: AgentReport,
+        probed_at: Instant,
+        now: Instant,
+    ) {
         let claim = self.claims.get_mut(name);
-        let Some(claim) = claim.filter(|claim| claim.since <= probed_at && !claim.confirmed) else {
+        let Some(claim) = claim.filter(|claim| claim.since <= probed_at && !claim.is_confirmed())
+        else {
             return;
         };
-        claim.confirmed = confirmed;
         let count = claim
-            .denials
+            .attempts
             .map_or(1, |(count, _)| count.saturating_add(1));
-        claim.denials = (!confirmed).then_some((count, now));
+        (claim.agent, claim.attempts) = (Some(report), Some((count, now)));
+    }
+
+    /// Records that the member's PostgreSQL is about to be queried.
+    pub fn server_query_sent(&mut self, name: &SyncName, now: Instant) {
+        if let Some(claim) = self.claims.get_mut(name) {
+            claim.query = Some(ServerQuery {
+                sent_at: now,
+                acknowledged: claim.connection.acknowledged,
+                is_pending: true,
+            });
+        }
+    }
+
+    /// The result of the query that was sent at `sent_at`: the member's position on this primary's
+    /// timeline, if known. Like that of a probe, it takes effect with the next observation.
+    pub fn server_queried(&mut self, name: &SyncName, position: Option<Lsn>, sent_at: Instant) {
+        let Some(claim) = self.claims.get_mut(name) else {
+            return;
+        };
+        let Some(query) = claim.query.as_mut().filter(|it| it.sent_at == sent_at) else {
+            return;
+        };
+        query.is_pending = false;
+        claim.server = Some(match position {
+            None => ServerReport::Unavailable,
+            Some(position) if position < query.acknowledged => ServerReport::Behind,
+            Some(position) if position > claim.wal_at_connect => ServerReport::Receives,
+            Some(_) => ServerReport::CaughtUp,
+        });
     }
 }
 
 impl Claim {
-    fn is_foreign(&self, at: Instant) -> bool {
-        let cannot_be_probed =
-            !self.connection.is_member && at >= self.since + CONFIRMATION_TIMEOUT;
+    fn is_confirmed(&self) -> bool {
+        self.agent == Some(AgentReport::Confirms)
+    }
+
+    fn is_refuted(&self) -> bool {
+        self.agent == Some(AgentReport::Denies) || self.server == Some(ServerReport::Behind)
+    }
+
+    fn standing(&self, at: Instant) -> Standing {
         // Slots and walsenders are not read atomically, so the slot is ignored for a new
         // connection.
-        let lacks_slot = self.confirmed && self.connection.lacks_slot;
-        self.contested || self.denials.is_some() || cannot_be_probed || lacks_slot
+        let is_new = self.agent.is_none() && self.server.is_none();
+        let is_overdue = at >= self.since + CONFIRMATION_TIMEOUT;
+        let awaits_agent = self.connection.is_member && self.agent.is_none();
+        match self.server {
+            _ if self.contested || (self.connection.lacks_slot && !is_new) => Standing::Foreign,
+            _ if self.is_confirmed() => Standing::Verified,
+            _ if self.is_refuted() => Standing::Foreign,
+            Some(ServerReport::Receives) => Standing::Verified,
+            Some(ServerReport::Unavailable) if !awaits_agent => Standing::Unverifiable,
+            // No address of the member's PostgreSQL is known.
+            None if is_overdue && self.query.is_none() && !awaits_agent => Standing::Unverifiable,
+            _ => Standing::Pending,
+        }
     }
 }

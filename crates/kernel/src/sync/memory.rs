@@ -80,7 +80,10 @@ impl SyncMemory {
         self.primary_since.get_or_insert(at);
         let names = StandbyNames::read(&primary.sync.names);
         let connections = self.connections(primary);
-        if self.identities.observe(connections, &names.names, at) {
+        if self
+            .identities
+            .observe(connections, &names.names, primary.flushed, at)
+        {
             self.ready.forget();
         }
         if self.in_force_since.is_none_or(|since| at >= since) {
@@ -130,6 +133,7 @@ impl SyncMemory {
                 pid: sender.pid,
                 lacks_slot: slot.is_some_and(|slot| slot.active_pid != Some(sender.pid)),
                 is_member: own_slot.is_some(),
+                acknowledged: sender.flushed.unwrap_or_default(),
                 name,
             }
         };

@@ -41,7 +41,7 @@ impl View {
                     .responsiveness
                     .is_unresponsive(sender, memory.commits_wait_since(), at)
             }),
-            foreign: memory.identities.foreign().clone(),
+            foreign: memory.identities.excluded().clone(),
             members: self.sync_members(now),
             position: running.position().unwrap_or_default(),
             ready: memory.ready.clone(),

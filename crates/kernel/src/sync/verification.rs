@@ -1,15 +1,16 @@
 //! Probes the members whose replication connections are not verified yet ([`super::identity`]).
 
-use super::identity::CONFIRMATION_TIMEOUT;
+use super::identity::{AgentReport, CONFIRMATION_TIMEOUT};
 use crate::View;
-use alloc::vec::Vec;
+use alloc::{string::String, vec::Vec};
 use pgherd_types::{
-    Instant, MemberDoc, PeerReport, PeerResponse, PeerTarget, SyncMode, SyncName, millis,
+    Instant, MemberDoc, MemberName, PeerReport, PeerResponse, PeerTarget, ServerWal, SyncMode,
+    SyncName, millis,
 };
 
 /// The members to probe now, and when the next probe is due.
 pub(crate) fn due(view: &View, now: Instant) -> (Vec<PeerTarget>, Option<Instant>) {
-    if view.settings.sync_mode() == SyncMode::Off || !view.leads(now) {
+    if !verifies(view, now) {
         return (Vec::new(), None);
     }
     let round = view.requests.verification.as_ref();
@@ -32,18 +33,59 @@ pub(crate) fn due(view: &View, now: Instant) -> (Vec<PeerTarget>, Option<Instant
     (peers.filter_map(|(name, _)| peer(name)).collect(), next)
 }
 
+fn verifies(view: &View, now: Instant) -> bool {
+    view.settings.sync_mode() != SyncMode::Off && view.leads(now)
+}
+
+/// A member and the address of its PostgreSQL.
+pub type StandbyAddress = (MemberName, (String, u16));
+
+/// The servers to query now, and when the next query is due.
+pub(crate) fn due_queries(view: &View, now: Instant) -> (Vec<StandbyAddress>, Option<Instant>) {
+    let queries = || {
+        let queries = view.sync.identities.server_queries();
+        queries.filter(|_| verifies(view, now))
+    };
+    // This primary would vouch for any receiver.
+    let is_another =
+        |it: &&(String, u16)| MemberDoc::endpoint_of(&view.me.conn_url).as_ref() != Some(it);
+    let server = |(name, _): (&SyncName, Instant)| {
+        let endpoint = view.peers.endpoint(name.member()).filter(is_another)?;
+        Some((name.member().clone(), endpoint.clone()))
+    };
+    let servers = queries().filter(|(_, at)| *at <= now).filter_map(server);
+    let next = queries().map(|(_, at)| at).filter(|at| now < *at).min();
+    (servers.collect(), next)
+}
+
+/// Applies the result of a query. A position of another system or timeline cannot be compared.
+pub(crate) fn queried(
+    view: &mut View,
+    member: &MemberName,
+    wal: Option<ServerWal>,
+    sent_at: Instant,
+) {
+    let own = view
+        .postgres
+        .get()
+        .and_then(|it| Some((it.control()?.system_id, it.serving()?.timeline?)));
+    let wal = wal.filter(|wal| Some((wal.system_id, wal.timeline)) == own);
+    let (name, position) = (SyncName::from(member), wal.map(|wal| wal.flushed));
+    view.sync
+        .identities
+        .server_queried(&name, position, sent_at);
+}
+
 /// Applies the responses to the probes that were sent at `probed_at`.
 pub(crate) fn responded(view: &mut View, reports: &[PeerReport], probed_at: Instant, now: Instant) {
     for report in reports {
-        let confirmed = confirms(view, report, now);
+        let agent = agent_report(view, report, now);
         let name = SyncName::from(&report.name);
-        view.sync
-            .identities
-            .probed(&name, confirmed, probed_at, now);
+        view.sync.identities.probed(&name, agent, probed_at, now);
     }
 }
 
-fn confirms(view: &View, report: &PeerReport, now: Instant) -> bool {
+fn agent_report(view: &View, report: &PeerReport, now: Instant) -> AgentReport {
     let member = view
         .cluster
         .get()
@@ -55,16 +97,21 @@ fn confirms(view: &View, report: &PeerReport, now: Instant) -> bool {
             let own_address = MemberDoc::endpoint_of(&view.me.conn_url);
             // Patroni and older releases do not report their upstream.
             let from_here = status.upstream.is_none() || status.upstream == own_address;
-            status.streams.unwrap_or(key_shows_streaming) && from_here
+            match status.streams.unwrap_or(key_shows_streaming) && from_here {
+                true => AgentReport::Confirms,
+                false => AgentReport::Denies,
+            }
         }
-        // The agent is alive, so its member key is current.
-        PeerResponse::Unreadable(_) => key_shows_streaming,
         // The key of a dead member remains for up to a `ttl`.
-        PeerResponse::Silent(_) => {
+        PeerResponse::Silent(_) | PeerResponse::Unreadable(_) => {
             let name = SyncName::from(&report.name);
             let since = view.sync.identities.connected_since(&name);
             let read_at = view.cluster.when().unwrap_or_default().min(now);
-            key_shows_streaming && since.is_some_and(|since| read_at >= since + view.settings.ttl)
+            let is_current = since.is_some_and(|since| read_at >= since + view.settings.ttl);
+            match key_shows_streaming && is_current {
+                true => AgentReport::Confirms,
+                false => AgentReport::Unavailable,
+            }
         }
     }
 }

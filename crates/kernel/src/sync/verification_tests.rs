@@ -46,12 +46,13 @@ impl Leader {
         let Server::Running(server) = &mut self.postgres.server else {
             panic!("PostgreSQL is not running");
         };
+        let flushed = Some(server.flushed);
         let walsender = |pid: &u32| WalSender {
             application_name: "c".into(),
             state: "streaming".into(),
             sync_state: "sync".into(),
             pid: *pid,
-            flushed: Some(Lsn(1000)),
+            flushed,
             ..WalSender::default()
         };
         server.walsenders = pids.iter().map(walsender).collect();
@@ -75,7 +76,45 @@ impl Leader {
         self
     }
 
+    /// Commits WAL up to `position`, which the receiver acknowledges.
+    fn commits(&mut self, position: u64) -> &mut Self {
+        let Server::Running(server) = &mut self.postgres.server else {
+            panic!("PostgreSQL is not running");
+        };
+        server.flushed = Lsn(position);
+        self
+    }
+
+    /// The member's PostgreSQL reports this timeline and position, or does not respond.
+    fn queries(&mut self, wal: Option<(u32, u64)>) -> &mut Self {
+        self.now.mono = self.now.mono + Duration::from_secs(1);
+        let decision = decide(&self.view, self.now);
+        self.view.dispatched(&decision, self.now);
+        let (member, _) = decision.upkeep.query_standbys.first().expect("a query");
+        let system_id = self.postgres.control().unwrap().system_id;
+        let fact = Observation::StandbyQueried {
+            member: member.clone(),
+            sent_at: self.now.mono,
+            wal: wal.map(|(timeline, flushed)| ServerWal {
+                system_id,
+                timeline: Timeline(timeline),
+                flushed: Lsn(flushed),
+            }),
+        };
+        self.view.apply(fact, self.now);
+        self.observes(&[7])
+    }
+
+    fn is_verified(&self) -> bool {
+        self.view.sync.identities.is_verified(&"c".into(), 7)
+    }
+
     fn excludes_member(&self) -> bool {
+        let planned = self.view.sync_view(self.now.mono).unwrap();
+        planned.foreign.contains(&"c".into())
+    }
+
+    fn blames_another_client(&self) -> bool {
         duty::duplicate_names(&self.view, self.now.mono).contains(&"c".into())
     }
 
@@ -128,14 +167,58 @@ fn the_only_connection_is_foreign_unless_the_member_streams_from_this_primary() 
         streams: Some(false),
         ..said(1000)
     });
-    for response in [disconnected, streams_from("b"), silent()] {
+    for response in [disconnected, streams_from("b")] {
         let mut leader = Leader::new(SyncMode::On);
         leader
             .observes(&[7])
             .probes(response.clone())
             .observes(&[7]);
         assert!(leader.excludes_member(), "{response:?}");
+        assert!(leader.blames_another_client());
     }
+}
+
+/// The connection is new, and the member's agent gives no usable response.
+fn without_agent() -> [Leader; 2] {
+    [silent(), PeerResponse::Unreadable("no such host".into())].map(|response| {
+        let mut leader = Leader::new(SyncMode::On);
+        leader.observes(&[7]).probes(response).observes(&[7]);
+        assert!(!leader.excludes_member() && !leader.is_verified());
+        leader
+    })
+}
+
+#[test]
+fn a_member_without_an_agent_stays_synchronous_while_it_has_the_acknowledged_wal() {
+    for mut leader in without_agent() {
+        for _ in 0..5 {
+            leader.queries(Some((1, 1000)));
+            assert!(!leader.excludes_member());
+            assert!(!leader.is_verified(), "no WAL has been sent yet");
+        }
+        leader.commits(2000).observes(&[7]).queries(Some((1, 2000)));
+        assert!(leader.is_verified() && !leader.excludes_member());
+        leader.commits(3000).observes(&[7]).queries(Some((1, 2000)));
+        assert!(leader.excludes_member() && leader.blames_another_client());
+    }
+}
+
+#[test]
+fn a_connection_that_cannot_be_verified_is_excluded_without_blaming_another_client() {
+    for wal in [None, Some((2, 5000))] {
+        for mut leader in without_agent() {
+            leader.queries(wal);
+            assert!(leader.excludes_member() && !leader.blames_another_client());
+        }
+    }
+}
+
+#[test]
+fn postgresql_is_queried_while_a_frozen_agent_is_still_being_probed() {
+    let mut leader = Leader::new(SyncMode::On);
+    leader.observes(&[7]).commits(2000).observes(&[7]);
+    assert_eq!(decide(&leader.view, leader.now).upkeep.query_standbys, []);
+    assert!(leader.queries(Some((1, 2000))).is_verified());
 }
 
 #[test]

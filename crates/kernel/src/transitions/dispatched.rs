@@ -178,6 +178,9 @@ impl View {
             self.requests.round_begins(*round);
             self.requests.verification = Some(TrackedRequest::new(*round, now));
         }
+        for (member, _) in &upkeep.query_standbys {
+            self.sync.identities.server_query_sent(&member.into(), now);
+        }
         if upkeep.repair_config {
             self.requests.config = Some(TrackedRequest::new((), now));
         }

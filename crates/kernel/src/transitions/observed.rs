@@ -60,6 +60,14 @@ impl View {
             Observation::Peers { round, reports } => self.peers_responded(round, reports, now),
             Observation::OperationFinished { id, end } => self.operation_finished(id, end, now),
             Observation::SlotsAligned { round, report } => self.slots_aligned(round, report, now),
+            Observation::StandbyQueried {
+                member,
+                sent_at,
+                wal,
+            } => {
+                self.requests.standby_queried_at = Some(now);
+                verification::queried(self, &member, wal, sent_at);
+            }
             Observation::SyncAligned { round, ok } => {
                 if let Some((_, request)) = self.requests.sync.as_mut().filter(|(r, _)| *r == round)
                 {

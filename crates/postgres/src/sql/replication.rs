@@ -9,7 +9,8 @@ use crate::server::session::{
     CONNECT_TIMEOUT, STATEMENT_TIMEOUT, SqlError, login, own_replication_address, within,
 };
 use crate::server::startup::Walsender;
-use pgherd_types::Lsn;
+use pgherd_types::{Lsn, ServerWal, SystemId, Timeline};
+use std::time::Duration;
 use tokio_postgres::{Client, SimpleQueryMessage};
 
 /// A replication connection to this node's server or to another one. It is closed on drop.
@@ -40,6 +41,7 @@ async fn connect_to(server: &Postgres, address: &Address) -> Result<Replication,
 /// The result of `IDENTIFY_SYSTEM`.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(crate) struct Identified {
+    pub system_id: Option<u64>,
     /// On a standby this is the timeline of the last replayed record.
     pub timeline: Option<u32>,
     /// The end of the flushed WAL. On a standby it is at least the replayed position.
@@ -79,6 +81,7 @@ impl Replication {
         };
         let identified = |message: &SimpleQueryMessage| match message {
             SimpleQueryMessage::Row(row) => Some(Identified {
+                system_id: row.get("systemid")?.parse().ok(),
                 timeline: row.get("timeline")?.parse().ok(),
                 position: row.get("xlogpos")?.parse().ok(),
             }),
@@ -95,6 +98,25 @@ pub(crate) async fn reach(server: &Postgres, host: &str, port: u16) -> Result<()
         .identified()
         .await
         .map(drop)
+}
+
+/// The end of the WAL on another member's server.
+pub async fn wal_of(
+    server: &Postgres,
+    (host, port): (String, u16),
+    timeout: Duration,
+) -> Result<ServerWal, SqlError> {
+    let address = Address::Tcp(host, port);
+    let query = async { connect_to(server, &address).await?.identify().await };
+    let identified = within(timeout, "response to IDENTIFY_SYSTEM", query).await?;
+    let wal = || {
+        Some(ServerWal {
+            system_id: SystemId(identified.system_id?),
+            timeline: Timeline(identified.timeline?),
+            flushed: identified.position?,
+        })
+    };
+    wal().ok_or_else(|| SqlError::Unreachable("invalid response to IDENTIFY_SYSTEM".to_owned()))
 }
 
 fn failed(error: tokio_postgres::Error) -> SqlError {
