@@ -91,3 +91,30 @@ fn a_primary_keeps_its_role_and_can_switch_over_while_the_agents_cannot_authenti
     );
     cluster.await_streaming(old);
 }
+
+#[test]
+fn a_restarted_agent_that_cannot_connect_at_all_does_not_report_lost_wal() {
+    let mut cluster = cluster(1);
+    let node = &cluster.nodes[0];
+    node.sql("CHECKPOINT");
+    node.sql("CREATE TABLE after_checkpoint ()");
+    let written = node.sql("SELECT pg_current_wal_flush_lsn() - '0/0'");
+    let written: u64 = written[0].parse().unwrap();
+    eventually(PATIENCE, "the leader has published its position", || {
+        let published = cluster.keys().get("status")?.json()["optime"].as_u64()?;
+        (published >= written).then_some(())
+    });
+    let node = &mut cluster.nodes[0];
+    let (postmaster, mark) = (node.postmaster(), node.log_mark());
+    node.kill_agent();
+    node.sql(
+        "DO $$ DECLARE name text; BEGIN \
+         FOR name IN SELECT rolname FROM pg_roles WHERE rolreplication LOOP \
+         EXECUTE format('ALTER ROLE %I NOLOGIN', name); END LOOP; END $$",
+    );
+    node.start();
+    await_metric(node, "pgherd_postgres_login_refused", |it| it == 1.0);
+    await_renewal(node);
+    assert_eq!(node.reason_since(mark, "WalLost"), None);
+    assert_eq!(node.postmaster(), postmaster);
+}

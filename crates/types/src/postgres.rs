@@ -173,7 +173,8 @@ pub struct RunningServer {
     /// On a primary, the current WAL timeline. On a standby, the timeline of the WAL receiver or
     /// else of the control file.
     pub timeline: Option<Timeline>,
-    /// Primary: flushed WAL position. Standby: zero.
+    /// Primary: flushed WAL position; zero if it rejects all of the agent's connections. Standby:
+    /// zero.
     pub flushed: Lsn,
     /// Standby: the end of the WAL on disk, whether replayed or not. Zero while unknown, as
     /// immediately after a start.
@@ -228,10 +229,10 @@ pub struct RunningServer {
 impl RunningServer {
     /// The end of the WAL. Elections compare this position because a standby may have acknowledged
     /// commits that it has not replayed. `None` while unknown; it may be far beyond the replay
-    /// position.
+    /// position or the last checkpoint.
     pub fn position(&self) -> Option<Lsn> {
         match self.in_recovery {
-            false => Some(self.flushed),
+            false => Some(self.flushed).filter(|flushed| !flushed.is_zero()),
             true => Some(self.received.max(self.replayed)).filter(|_| !self.received.is_zero()),
         }
     }

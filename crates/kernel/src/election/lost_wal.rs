@@ -63,12 +63,7 @@ pub(crate) fn of_running(
     cluster: &Cluster,
     running: &RunningServer,
 ) -> Option<LostWal> {
-    // Without a connection, the position of a primary may be only that of its last checkpoint.
-    let is_lower_bound = !running.in_recovery && running.refuses.is_some();
-    if view.settings.pause
-        || view.system_id_changed(cluster)
-        || (is_lower_bound && view.wal.primary_verified())
-    {
+    if view.settings.pause || view.system_id_changed(cluster) {
         return None;
     }
     of_member(

@@ -35,12 +35,15 @@ fn synchronous(case: Case) -> Case {
 }
 
 #[test]
-fn a_primary_that_rejects_the_agent_has_not_lost_the_wal_after_its_checkpoint() {
-    check(
-        published(primary(), 5000).refusing(),
-        "Hold",
-        "LeaderWithLock",
-    );
+fn a_primary_that_rejects_the_agent_has_lost_wal_only_if_its_position_shows_it() {
+    for was_verified in [true, false] {
+        let case =
+            || published(primary(), 5000).with_view(|view| view.wal.primary_checked(was_verified));
+        let unknown = || case().with_server(|it| it.flushed = Lsn(0)).refusing();
+        check(unknown(), "Hold", "LeaderWithLock");
+        assert_eq!(unknown().build().0.wal.primary_verified(), was_verified);
+        check(case().refusing(), "Stop Immediate", "WalLost");
+    }
 }
 
 #[test]

@@ -126,7 +126,10 @@ impl View {
         let cluster = self.cluster.get();
         let is_verified = !running.in_recovery
             && cluster.is_some_and(|it| lost_wal::of_running(self, it, running).is_none());
-        self.wal.primary_checked(is_verified);
+        // An unknown position neither verifies a primary nor shows a loss.
+        if running.in_recovery || running.position().is_some() {
+            self.wal.primary_checked(is_verified);
+        }
         let before = self.postgres.get().and_then(|p| p.serving());
         if before.is_none_or(|before| before.position() != running.position()) {
             self.server.moved(at);

@@ -34,7 +34,7 @@ impl KnownPadding {
         let is_shut_down = control.state == ControlState::ShutDown && !control.standby_signal;
         let (timeline, position) = match state {
             Server::Running(running) | Server::Refusing(running) if !running.in_recovery => {
-                (running.timeline?, running.flushed)
+                (running.timeline?, running.position()?)
             }
             _ if is_shut_down => (control.checkpoint_timeline, control.checkpoint_lsn),
             _ => return None,

@@ -4,8 +4,8 @@
 //! Any response, including an error, shows that the server is alive. Only a server that is
 //! unresponsive for `ttl` is considered hung. The agent keeps one connection open and tests a new
 //! one every minute. Replication connections have their own role and their own limit, so the agent
-//! falls back to one of these. If that fails too, it derives the role, timeline and WAL position
-//! from the control file, the process titles and the configuration file.
+//! falls back to one of these. If that fails too, it derives the role, the timeline and a standby's
+//! WAL position from the control file, the process titles and the configuration file.
 //!
 //! The node keeps its role and can still be promoted. Its replication slots and synchronous
 //! standbys are unknown and are left unchanged, so in a synchronous mode such a standby defers to
@@ -73,10 +73,8 @@ pub(crate) async fn complete(
             .timeline
             .map(|t| timeline_files::history(&server.options.data_dir, t))
             .unwrap_or_default();
-        known.flushed = identified
-            .position
-            .or(control.map(|control| control.checkpoint_lsn))
-            .unwrap_or_default();
+        // The position of the last checkpoint would look like a loss of WAL.
+        known.flushed = identified.position.unwrap_or_default();
         return known;
     }
     let streamed = titles.iter().find_map(|title| streamed_to(title));

@@ -52,8 +52,8 @@ async fn servers_that_reject_the_agent_are_observed_and_can_be_promoted() {
                 && cause.contains("postgresql.authentication.superuser"))
     );
     assert_eq!(
-        (leader.in_recovery, leader.timeline),
-        (false, Some(Timeline(1)))
+        (leader.in_recovery, leader.timeline, leader.position()),
+        (false, Some(Timeline(1)), None)
     );
     assert_eq!(
         (follower.in_recovery, follower.streaming, follower.timeline),
