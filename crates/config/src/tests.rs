@@ -385,6 +385,29 @@ fn invalid_value_keeps_the_previous_one() {
     );
 }
 
+/// Unset and 300 differ: only the former allows a failover instead of a slow crash recovery.
+#[test]
+fn primary_start_timeout_is_unset_unless_a_valid_value_was_given() {
+    let seconds = |before: &str, text: &str| {
+        let settings = after(&checked(before).config, text).config.settings;
+        let configured = settings.primary_start_timeout.map(|it| it.as_secs());
+        (configured, settings.start_timeout().as_secs())
+    };
+    let (set, invalid) = (
+        r#"{"primary_start_timeout":60}"#,
+        r#"{"primary_start_timeout":"soon"}"#,
+    );
+    assert_eq!(seconds("{}", set), (Some(60), 60));
+    assert_eq!(seconds(set, "{}"), (None, 300));
+    assert_eq!(seconds("{}", invalid), (None, 300));
+    assert_eq!(seconds(set, invalid), (Some(60), 60));
+    // Zero concerns crashes only. A start or restart is allowed the default.
+    assert_eq!(
+        seconds("{}", r#"{"master_start_timeout":0}"#),
+        (Some(0), 300)
+    );
+}
+
 /// Members with different previous configurations must agree on the value.
 #[test]
 fn early_failover_is_independent_of_the_previous_value() {

@@ -93,6 +93,23 @@ fn removing_the_standby_cluster_section_promotes_the_standby_leader() {
     check(left(false), "Write ReserveTimeline", "ReservingTimeline");
 }
 
+#[test]
+fn a_candidate_stays_attached_to_a_former_primary_only_after_the_handover() {
+    let streams = |ended_on: Option<u32>| {
+        let mut case = replica().locked();
+        case.cluster.status.ended_on = ended_on.map(Timeline);
+        let upstream = case.cluster.members.get_mut(&"b".into()).unwrap();
+        for role in [Role::Primary, Role::Replica] {
+            (upstream.doc.role, upstream.doc.timeline) = (Some(role), Some(Timeline(1)));
+            case.view.peers.member_read(upstream, case.now.mono);
+        }
+        let (view, now) = case.build();
+        let running = view.postgres.get().unwrap().running().unwrap();
+        super::leave(&view, running, now.mono).is_none()
+    };
+    assert_eq!([Some(1), Some(2), None].map(streams), [true, false, false]);
+}
+
 /// This agent has never seen the `standby_cluster` section, as after a restart.
 #[test]
 fn a_disconnected_upstream_is_left_before_promotion_unless_it_is_the_former_primary() {

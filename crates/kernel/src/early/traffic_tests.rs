@@ -180,6 +180,35 @@ fn a_voter_that_can_no_longer_probe_the_leader_revokes_its_vote() {
 }
 
 #[test]
+fn members_that_have_not_decided_yet_are_polled_again_sooner() {
+    let pause_ms = |failures, response| {
+        let mut node = Node::voter();
+        for _ in 0..failures {
+            node.probes(Contact::Silent);
+        }
+        let poll = |node: &Node| {
+            let mut steps = due(&node.view, node.now).steps.into_iter();
+            steps.find(|step| matches!(step, EarlyStep::PollMembers { .. }))
+        };
+        let Some(step @ EarlyStep::PollMembers { round, .. }) = poll(&node) else {
+            panic!("the members are not polled");
+        };
+        node.view.early.dispatched(&step, node.now.mono);
+        let responses = vec![("c".into(), response)];
+        let fact = EarlyFact::MembersPolled { round, responses };
+        node.view.apply(Observation::Early(fact), node.now);
+        (1..=2000).find(|_| {
+            node.now.mono = node.now.mono + Duration::from_millis(1);
+            poll(&node).is_some()
+        })
+    };
+    assert_eq!(pause_ms(3, Reach::Unknown), Some(20));
+    assert_eq!(pause_ms(3, Reach::Yes), Some(100));
+    assert_eq!(pause_ms(4, Reach::Unknown), Some(100));
+    assert_eq!(pause_ms(6, Reach::Unknown), Some(1000));
+}
+
+#[test]
 fn a_voter_is_not_unreachable_if_it_acknowledges_wal_or_cannot_be_probed() {
     let acknowledges = |primary: &mut RunningServer| {
         primary.flushed.0 += 100;

@@ -543,3 +543,18 @@ fn a_former_primary_that_has_lost_wal_does_not_keep_a_substitute_out() {
     let case = case.peers(vec![("b", responded(500)), ("c", barred)]);
     check(case, "Acquire", "Acquiring");
 }
+
+#[test]
+fn an_election_does_not_wait_for_the_position_of_a_crashed_last_resort() {
+    let recovering = |candidacy| {
+        let status = PeerStatus {
+            candidacy,
+            ..said(0)
+        };
+        lost(SyncMode::On, 0, &["a"])
+            .peers(vec![("b", PeerResponse::Status(status)), ("c", silent())])
+            .with_view(|v| v.history.election_begins(Instant::from_millis(59_000)))
+    };
+    check(recovering(Candidacy::Runs), "Hold", "AwaitingPeerPosition");
+    check(recovering(Candidacy::LastResort), "Acquire", "Acquiring");
+}

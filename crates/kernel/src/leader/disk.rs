@@ -383,6 +383,17 @@ mod tests {
     }
 
     #[test]
+    fn a_full_standby_is_a_last_resort_at_once_only_in_a_synchronous_mode() {
+        let candidacy = |mode| {
+            let case = with_disk(replica(), full_since(60_000));
+            let (view, now) = case.with_view(|v| v.settings.sync.mode = mode).build();
+            crate::election::ranking::recent_candidacy(&view, now.mono)
+        };
+        assert_eq!(candidacy(pgherd_types::SyncMode::On), Candidacy::LastResort);
+        assert_eq!(candidacy(pgherd_types::SyncMode::Off), Candidacy::Runs);
+    }
+
+    #[test]
     fn a_member_that_cannot_write_is_a_candidate_of_last_resort() {
         let (view, now) = with_disk(replica(), full_since(1000)).build();
         let candidacy = crate::election::race::candidacy(&view, now);
