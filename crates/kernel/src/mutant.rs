@@ -39,4 +39,6 @@ pub enum EarlyFault {
     StreamsTooSoon,
     /// WAL from the leader is not treated as a sign of life.
     TrafficIgnored,
+    /// A leader that has resigned is assumed to be fenced, so no other vote is required.
+    ResignationFences,
 }

@@ -26,6 +26,7 @@
 //! LessWalTakesOver          S5           the takeover ignores a voter with more WAL
 //! StaleVotesCounted         S5           votes for an earlier sync key are counted
 //! RevisionNotCompared       S5           the takeover does not compare the sync key
+//! ResignationFences         S5           a resignation replaces the votes of the other voters
 //! TrafficIgnored            L6           failed probes overrule WAL that arrives from the leader
 //! HeartbeatIgnored          S10          on Consul, the lock is free once the session has ended
 //! AcquireNotConditional     S10, S2      an acquire replaces a record that it has not timed
@@ -65,7 +66,7 @@ pub enum InjectedBug {
 }
 
 /// Every injected bug, by its command-line name.
-pub const ALL: [(&str, InjectedBug); 27] = [
+pub const ALL: [(&str, InjectedBug); 28] = [
     ("NoMargin", InjectedBug::Kernel(Mutant::NoMargin)),
     (
         "PromoteWithoutLock",
@@ -116,6 +117,7 @@ pub const ALL: [(&str, InjectedBug); 27] = [
         early(EarlyFault::RevisionNotCompared),
     ),
     ("StreamsTooSoon", early(EarlyFault::StreamsTooSoon)),
+    ("ResignationFences", early(EarlyFault::ResignationFences)),
     ("TrafficIgnored", early(EarlyFault::TrafficIgnored)),
     ("HeartbeatIgnored", InjectedBug::HeartbeatIgnored),
     ("AcquireNotConditional", InjectedBug::AcquireNotConditional),
@@ -145,6 +147,12 @@ impl InjectedBug {
                 Fault::EtcdFreeze,
                 Fault::EtcdCut,
                 Fault::LostReplies,
+            ],
+            Self::Kernel(Mutant::Early(EarlyFault::ResignationFences)) => &[
+                Fault::BackendCrashAfterLoad,
+                Fault::PostmasterCrashAfterLoad,
+                Fault::SlowLink,
+                Fault::PeerCut,
             ],
             Self::Kernel(Mutant::Early(_)) => &[
                 Fault::SlowLink,

@@ -367,6 +367,9 @@ impl Candidate<'_> {
         if planted!(self.view, Early::OneVoteTooFew) {
             key.quorum = key.quorum.saturating_sub(1);
         }
+        if planted!(self.view, Early::ResignationFences) && self.view.early.leader_has_resigned() {
+            key.quorum = 0;
+        }
         for fencing_vote in fencing_votes
             .iter_mut()
             .filter(|fencing_vote| fencing_vote.voter != *me)

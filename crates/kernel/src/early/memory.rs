@@ -244,6 +244,11 @@ impl EarlyMemory {
         failing.get(key.quorum as usize).copied()
     }
 
+    /// Did the leader resign in its last response?
+    pub(super) fn leader_has_resigned(&self) -> bool {
+        self.probes.has_resigned()
+    }
+
     pub(super) fn probed_leader(&self) -> &MemberName {
         &self.leader
     }
@@ -407,6 +412,10 @@ impl Probes {
         (self.requested_at, self.is_pending, self.is_due) = (Some(now), true, false);
     }
 
+    fn has_resigned(&self) -> bool {
+        matches!(self.last, Some((Contact::Resigned, _)))
+    }
+
     fn failures(&self) -> u32 {
         self.refusals + self.timeouts
     }
@@ -429,8 +438,7 @@ impl Probes {
 
     /// A leader that has resigned is known to be alive, and must be replaced nevertheless.
     fn data_arrived(&mut self, since: Instant) {
-        let has_resigned = matches!(self.last, Some((Contact::Resigned, _)));
-        if self.first_failure_at.is_some_and(|at| at <= since) && !has_resigned {
+        if self.first_failure_at.is_some_and(|at| at <= since) && !self.has_resigned() {
             self.responded_at = self.responded_at.map(|_| since);
             self.clear_failures();
         }
