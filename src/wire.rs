@@ -255,13 +255,13 @@ async fn serve(
         postgres.clone(),
         reload_config,
         local,
+        stand_in,
     );
     let owner = owner
         .with_published_certificates(published_certificates, events.clone())
         .with_peers(peers)
         .with_dcs(dcs, store_link.clone())
         .with_pgbouncer(pgbouncer)
-        .with_stand_in(stand_in)
         .with_api(ApiRecipients::of(&api))
         .start();
     let reload = owner.clone().recipient();

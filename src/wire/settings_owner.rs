@@ -32,7 +32,7 @@ pub struct SettingsOwner {
     coordinator: Recipient<LocalChanged>,
     certificates: Certificates,
     api: Option<ApiRecipients>,
-    stand_in: Option<StandInSettings>,
+    stand_in: StandInSettings,
     peers: Option<SharedPeers>,
     dcs: Option<DcsOptions>,
     store: Option<Link>,
@@ -105,6 +105,7 @@ impl SettingsOwner {
         postgres: Arc<Postgres>,
         reload_config: Recipient<OperatorCommand>,
         coordinator: Recipient<LocalChanged>,
+        stand_in: StandInSettings,
     ) -> Self {
         Self {
             served_fingerprint: certificates.fingerprint(),
@@ -116,7 +117,7 @@ impl SettingsOwner {
             coordinator,
             certificates,
             api: None,
-            stand_in: None,
+            stand_in,
             peers: None,
             dcs: None,
             store: None,
@@ -130,14 +131,6 @@ impl SettingsOwner {
     pub fn with_api(self, api: ApiRecipients) -> Self {
         Self {
             api: Some(api),
-            ..self
-        }
-    }
-
-    /// Forwards new tags, headers and certificates to the guard process, for the stand-in.
-    pub fn with_stand_in(self, stand_in: StandInSettings) -> Self {
-        Self {
-            stand_in: Some(stand_in),
             ..self
         }
     }
@@ -273,9 +266,7 @@ impl SettingsOwner {
         if let Some(peers) = &self.peers {
             peers.change_access(certificates.peers(new));
         }
-        if let Some(stand_in) = &mut self.stand_in {
-            stand_in.reload(new, &certificates);
-        }
+        self.stand_in.reload(new, &certificates);
         self.certificates = certificates;
     }
 
