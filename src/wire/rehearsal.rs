@@ -57,9 +57,10 @@ pub fn dry_run(settings: &NodeSettings, with_ports: bool) -> Result<(), String> 
     if let Some(member) = settings.store_options() {
         check_store(&member)?;
     }
-    // After an agent crash, the stand-in of the guard process may hold the port.
-    if with_ports && !agent_runs(&state_dir) && pgherd_guard::holder(&state_dir).is_none() {
-        try_to_listen(&settings.restapi)?;
+    if with_ports && !agent_runs(&state_dir) {
+        // After an agent crash, the stand-in of the guard process may hold the port.
+        let may_be_in_use = pgherd_guard::holder(&state_dir).is_some();
+        try_to_listen(&settings.restapi, may_be_in_use)?;
     }
     Ok(())
 }
@@ -72,14 +73,17 @@ pub fn dry_run_witness(settings: &WitnessSettings, with_ports: bool) -> Result<(
     tls::Certificates::of(&settings.restapi, &settings.ctl)?;
     check_store(&settings.member)?;
     if with_ports && !pgherd_store::is_in_use(&settings.member.directory) {
-        try_to_listen(&settings.restapi)?;
+        try_to_listen(&settings.restapi, false)?;
     }
     Ok(())
 }
 
-fn try_to_listen(restapi: &RestApi) -> Result<(), String> {
+fn try_to_listen(restapi: &RestApi, may_be_in_use: bool) -> Result<(), String> {
     let api = options::api(restapi, None);
-    pgherd_web::try_to_listen(&api).map_err(|e| format!("restapi.listen: {e}"))
+    match pgherd_web::try_to_listen(&api) {
+        Err(e) if may_be_in_use && e.kind() == std::io::ErrorKind::AddrInUse => Ok(()),
+        result => result.map_err(|e| format!("restapi.listen: {e}")),
+    }
 }
 
 /// A node that is not listed runs no etcd, but also keeps files in the store directory.

@@ -101,6 +101,9 @@ fn the_stand_in_listens_only_while_postgresql_is_responsive() {
     let node = &mut cluster.nodes[0];
     kill_agent(node, 0);
     assert_eq!(stand_in_status(node, "/primary"), 200);
+    let check = node.command().arg("check").arg(node.config()).output();
+    let check = check.expect("run pgherd check");
+    assert!(check.status.success(), "the port is not taken: {check:?}");
     node.signal_postgres(Signal::STOP);
     await_port_closed(node);
     node.signal_postgres(Signal::CONT);
