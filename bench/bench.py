@@ -40,7 +40,11 @@ CYCLE = ("nothing", *EVENTS, "death")
 
 METHOD = [
     "- Replication is asynchronous, with `ttl: 20`, `loop_wait: 10` and `retry_timeout: 5`, unless the row states otherwise.",
-    "- One client per node inserts single rows, waiting 2 ms after a commit and 8 ms after a failure. `pgbench -c 4` (scale 10) saturates both cores.",
+    "- One client per node inserts single rows, waiting 2 ms after a commit and 8 ms after a failure.",
+]
+# These notes concern only rows that the performance page omits.
+UNSAVED_METHOD = [
+    "- `pgbench -c 4` (scale 10) saturates both cores.",
     "- A node failure is a simultaneous SIGKILL of the agent, its guard process and PostgreSQL.",
 ]
 IDLE_METHOD = ["- Both products are idle at the same time, with the default timing. The figures are for the most expensive node, including its guard process."]
@@ -140,8 +144,9 @@ def main() -> None:
                 for product in products if number < arguments.their_early_deaths else products[:1]:
                     run_early_failover(product, results)
 
-    text, misses = table.render(results, arguments.rounds, arguments.alone, IDLE_METHOD if selected == {"idle"} else METHOD)
-    report.publish("failover", text, arguments.save, misses, [metric.label for metric in table.METRICS if metric.in_outage_table])
+    text, misses = table.render(results, arguments.rounds, arguments.alone, IDLE_METHOD if selected == {"idle"} else [*METHOD, *UNSAVED_METHOD])
+    unsaved_rows = [f"| {metric.label} |" for metric in table.METRICS if metric.in_outage_table]
+    report.publish("failover", text, arguments.save, misses, [*unsaved_rows, *UNSAVED_METHOD])
 
 
 if __name__ == "__main__":

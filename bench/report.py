@@ -34,15 +34,14 @@ def machine() -> str:
     return f"{os.cpu_count()} cores ({model}), {memory:.0f} GiB, Linux {linux}, PostgreSQL {postgres}, etcd {etcd}"
 
 
-def publish(name: str, text: str, save: bool, misses: Sequence[str] = (), unsaved_rows: Sequence[str] = ()) -> None:
+def publish(name: str, text: str, save: bool, misses: Sequence[str] = (), unsaved_lines: Sequence[str] = ()) -> None:
     """Prints a result, saves it on request, and exits with status 1 if a target was missed."""
     print(text)
     if save:
         begin, end = f"<!-- benchmark: {name} -->\n", f"<!-- end of benchmark: {name} -->\n"
         before, rest = PAGE.read_text().split(begin)
         _, after = rest.split(end)
-        omitted = tuple(f"| {label} |" for label in unsaved_rows)
-        part = "".join(f"{line}\n" for line in text.strip().splitlines() if not line.startswith(omitted))
+        part = "".join(f"{line}\n" for line in text.strip().splitlines() if not line.startswith(tuple(unsaved_lines)))
         PAGE.write_text(f"{before}{begin}{part}{end}{after}")
     if misses:
         sys.exit("\n".join(["missed:", *misses]))
