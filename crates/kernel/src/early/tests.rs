@@ -89,10 +89,23 @@ impl Harness {
             .apply(Observation::Postgres(Arc::new(state)), self.now);
     }
 
+    /// A leader that has exited has also closed the replication connection.
+    fn loses_connection(&mut self) {
+        let mut state = self.view.postgres.get().unwrap().as_ref().clone();
+        if let Server::Running(running) = &mut state.server {
+            running.streaming = false;
+        }
+        self.view
+            .apply(Observation::Postgres(Arc::new(state)), self.now);
+    }
+
     /// Probes the leader once for each of these results.
     fn probe_leader(&mut self, contacts: &[Contact]) {
         for contact in contacts {
             let asked = self.after(500);
+            if *contact == Contact::Refused {
+                self.loses_connection();
+            }
             let leader: MemberName = "b".into();
             let step = EarlyStep::ProbeLeader {
                 leader: leader.clone(),

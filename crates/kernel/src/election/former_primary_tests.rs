@@ -172,12 +172,13 @@ fn evidence_that_the_primary_has_stopped_ends_the_wait() {
     let mut standby = Standby::with_remaining(25);
     standby.reads(lease_ends);
     assert!(standby.contacts_leader(Contact::Responded).awaits_fence());
-    assert!(
-        !standby
-            .after_ms(500)
-            .contacts_leader(Contact::Refused)
-            .awaits_fence()
-    );
+    standby.after_ms(500).contacts_leader(Contact::Refused);
+    assert!(standby.awaits_fence(), "the replication connection is open");
+    let mut standby = Standby::of(replica().with_server(|it| it.streaming = false));
+    standby.decide();
+    standby.lease_read(25);
+    assert!(standby.reads(lease_ends).awaits_fence());
+    assert!(!standby.contacts_leader(Contact::Refused).awaits_fence());
 }
 
 #[test]
