@@ -155,6 +155,10 @@ impl SyncKey {
             .as_ref()
             .is_some_and(|leader| SyncName::from(leader) == *name)
     }
+    /// Whether the key names this leader and at least one standby.
+    pub fn has_standbys_of(&self, leader: &MemberName) -> bool {
+        self.is_led_by(&leader.into()) && !self.standbys.is_empty()
+    }
     /// A copy of the key in which one member is renamed.
     pub fn renamed(&self, former: &SyncName, now: &MemberName) -> Self {
         let leader = if self.is_led_by(former) {

@@ -3,7 +3,7 @@
 use crate::View;
 use alloc::string::{String, ToString};
 use core::fmt;
-use pgherd_types::{Cluster, LeaderKey, Member, MemberName, Settings, SyncKey, SyncMode, SyncName};
+use pgherd_types::{Cluster, LeaderKey, Member, MemberName, Settings, SyncKey, SyncMode};
 
 /// A majority of all members, counting the leader, must find the leader unresponsive.
 const MEMBERS_MIN: usize = 3;
@@ -55,8 +55,7 @@ pub fn available<'c>(
     }
     let leader = cluster.leader.as_ref().filter(|key| key.lease.is_some());
     let leader = leader.ok_or(Unavailable::NoLeader)?;
-    let names_leader =
-        |key: &&SyncKey| key.is_led_by(&SyncName::from(&leader.name)) && !key.standbys.is_empty();
+    let names_leader = |key: &&SyncKey| key.has_standbys_of(&leader.name);
     let is_ours = !view.system_id_changed(cluster);
     let key = cluster.sync.active().filter(names_leader);
     let key = key.filter(|_| is_ours).ok_or(Unavailable::NoVoters)?;

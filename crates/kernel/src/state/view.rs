@@ -420,9 +420,7 @@ impl View {
         is_allowed
             && control.is_some_and(|control| self.crash_recovery.is_slow(control, now))
             && self.leads(now)
-            && sync_key.is_some_and(|key| {
-                key.is_led_by(&SyncName::from(&self.me.name)) && !key.standbys.is_empty()
-            })
+            && sync_key.is_some_and(|key| key.has_standbys_of(&self.me.name))
     }
     /// The lease grant on which the next agent process may rely. `None` once a release of the
     /// leader lock has been sent: the request could take effect at any time, and the next agent

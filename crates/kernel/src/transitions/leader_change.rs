@@ -6,7 +6,7 @@ use crate::state::view::View;
 use pgherd_types::{
     Cluster, FailoverCause, FailoverKey, FailoverSummary, HandoverKind, Instant, LeaderKey,
     LeaderLoss, Lsn, Member, MemberName, Now, Role, RunningServer, Schedule, ServerPhase, SyncMode,
-    SyncName, Timeline, WalLoss, millis,
+    Timeline, WalLoss, millis,
 };
 
 /// What the probes of an early failover have shown about the leader.
@@ -87,9 +87,7 @@ impl View {
             loss: loss.clone(),
             healthy_at,
             wal_end: ended_on.map(|timeline| (timeline, status.optime)),
-            had_sync_standbys: sync.is_some_and(|sync| {
-                sync.is_led_by(&SyncName::from(&key.name)) && !sync.standbys.is_empty()
-            }),
+            had_sync_standbys: sync.is_some_and(|sync| sync.has_standbys_of(&key.name)),
         };
         let change = &mut self.leader_change;
         change.loss = Some(loss);
