@@ -94,18 +94,21 @@ fn check_priority(section: &Section, key: &str, flag: &str) -> Result<(), Settin
     Ok(())
 }
 
-/// The normalized value that is published to other members. A false flag is omitted unless it
-/// overrides a priority.
+/// Tags are published as written, as Patroni does. A false flag is omitted unless it overrides a
+/// priority, and is then published as a Boolean because Patroni would read `"false"` as true.
 fn shown_value(tags: &Tags, name: &str, value: &Value) -> Option<String> {
-    let flag = |set: bool, overrides: bool| (set || overrides).then(|| set.to_string());
+    let written_if = |is_set: bool| is_set.then(|| value.to_string());
+    let flag = |is_set, overrides: bool| {
+        written_if(is_set).or_else(|| overrides.then(|| false.to_string()))
+    };
     match name {
         "nofailover" => flag(tags.nofailover, tags.failover_priority.is_some()),
         "nosync" => flag(tags.nosync, tags.sync_priority.is_some()),
-        "noloadbalance" => flag(tags.noloadbalance, false),
-        "clonefrom" => flag(tags.clonefrom, false),
-        "nostream" => flag(tags.nostream, false),
-        "failover_priority" => tags.failover_priority.map(|priority| priority.to_string()),
-        "sync_priority" => tags.sync_priority.map(|priority| priority.to_string()),
+        "noloadbalance" => written_if(tags.noloadbalance),
+        "clonefrom" => written_if(tags.clonefrom),
+        "nostream" => written_if(tags.nostream),
+        "failover_priority" => written_if(tags.failover_priority.is_some()),
+        "sync_priority" => written_if(tags.sync_priority.is_some()),
         _ => Some(value.to_string()),
     }
 }

@@ -358,7 +358,7 @@ fn too_many_parameters_are_an_error() {
 }
 
 #[test]
-fn tags_are_published_in_normalized_form() {
+fn tags_are_published_as_written() {
     let read = |tags: &str| {
         let loaded = load_text(&GOOD.replacen("nofailover: false", tags, 1)).unwrap();
         let shown: Vec<_> = loaded
@@ -377,15 +377,19 @@ fn tags_are_published_in_normalized_form() {
     let others = load_text(GOOD).unwrap().warnings.len();
     assert_eq!(
         read("failover_priority: \"0\""),
-        (0, "failover_priority=0".to_owned(), others)
+        (0, r#"failover_priority="0""#.to_owned(), others)
     );
     let wins = (
         1,
-        "nofailover=false failover_priority=1".to_owned(),
+        "nofailover=false failover_priority=0".to_owned(),
         others + 1,
     );
     assert_eq!(read("nofailover: false, failover_priority: 0"), wins);
     assert_eq!(read("nofailover: true, failover_priority: 3").0, 0);
+    assert_eq!(
+        read("nostream: 'yes', nosync: 'false', sync_priority: '2'").1,
+        r#"nostream="yes" nosync=false sync_priority="2""#
+    );
 }
 
 #[test]
