@@ -130,6 +130,15 @@ pub fn diverged(
     // acknowledged.
     let by_default =
         cluster.status.early_failovers.contains(&found.timeline) || control.rewind_interrupted;
+    // A new leader publishes its history before `status`, which records how it took over.
+    let may_be_early = view.settings.allows_early_failover()
+        && leader.doc.early_failover
+        && !cluster.status_is_leaders;
+    if policy.use_pg_rewind.is_none() && !by_default && may_be_early {
+        let cause = "the leader has not published yet whether it took over in an early failover";
+        return Verdict::hold(Reason::DivergenceUnknown { cause })
+            .with_update(ViewUpdate::Diverged(found));
+    }
     let use_pg_rewind = policy.use_pg_rewind.unwrap_or(by_default);
     let can_rewind = use_pg_rewind && control.rewindable;
     let ended = view
@@ -291,6 +300,21 @@ mod tests {
         check(early(), "Start Rewind", "Rewinding");
         let forbidden = early().with_view(|v| v.settings.rewind.use_pg_rewind = Some(false));
         check(forbidden, "Hold", "Diverged");
+    }
+
+    #[test]
+    fn the_default_policy_waits_for_the_status_of_the_new_leader() {
+        let case = |status_is_leaders| {
+            former_primary(1000, Some(1001))
+                .with_view(|v| v.settings.sync.mode = pgherd_types::SyncMode::On)
+                .with_cluster(|c| {
+                    c.status_is_leaders = status_is_leaders;
+                    let members = c.members.values_mut();
+                    members.for_each(|member| member.doc.early_failover = true);
+                })
+        };
+        check(case(false), "Hold", "DivergenceUnknown");
+        check(case(true), "Hold", "Diverged");
     }
 
     #[test]
