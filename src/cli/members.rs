@@ -180,6 +180,15 @@ pub fn lag_lines(cluster: &Cluster, now: WallTime) -> Vec<String> {
     members.iter().filter_map(line).collect()
 }
 
+/// A footer line for each former primary whose member key is outdated.
+pub fn deposed_lines(cluster: &Cluster) -> impl Iterator<Item = String> {
+    let deposed = cluster.members.values().filter(|it| cluster.is_deposed(it));
+    deposed.map(|member| {
+        let name = printable(member.name.as_str());
+        format!(" {name}: former primary, has not reported since the failover")
+    })
+}
+
 /// Reasons for a pending restart, as `parameter: old->new`.
 fn reasons(doc: &MemberDoc) -> Vec<String> {
     doc.pending_restart_reason

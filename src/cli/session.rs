@@ -377,6 +377,7 @@ impl<'a> Session<'a> {
         members::service_lines(cluster)
             .into_iter()
             .chain(lags.into_iter().filter(|_| self.is_pgherd()))
+            .chain(members::deposed_lines(cluster).filter(|_| self.is_pgherd()))
             .chain(waiting)
             .chain(failover_hint)
             .collect()

@@ -82,7 +82,9 @@ fn view<'a>(
         .replication_state
         .as_deref()
         .filter(|state| !leads && !state.is_empty());
+    let is_deposed = cluster.is_deposed(member);
     let received = doc.receive_lsn.max(doc.replay_lsn).or(doc.xlog_location);
+    let received = received.filter(|_| !is_deposed);
     let position = |lsn: Option<Lsn>, measured_bytes: Option<u64>| Position {
         lsn,
         lag_bytes: lsn.map(|lsn| measured_bytes.unwrap_or(cluster.status.optime.ahead_of(lsn))),
@@ -105,9 +107,12 @@ fn view<'a>(
         role: match (leads, doc.role) {
             (true, Some(Role::StandbyLeader)) => "standby_leader",
             (true, _) => "leader",
+            (false, _) if is_deposed => "replica",
             (false, _) => standing(cluster, mode, &member.name).unwrap_or("replica"),
         },
-        state: if doc.role == Some(Role::StandbyLeader) || !leads {
+        state: if is_deposed {
+            "unknown"
+        } else if doc.role == Some(Role::StandbyLeader) || !leads {
             replication.unwrap_or(&doc.state)
         } else {
             &doc.state

@@ -2,7 +2,7 @@
 
 use crate::{
     ChangeIndex, ClusterOperation, FailoverKey, FailoverSummary, HistoryRow, LeaseId, Lsn, Member,
-    MemberName, Revision, SyncSeen, SystemId, Timeline, Upgrade, WalPadding,
+    MemberName, Revision, Role, ServerPhase, SyncSeen, SystemId, Timeline, Upgrade, WalPadding,
 };
 use std::collections::BTreeMap;
 
@@ -105,6 +105,15 @@ impl Cluster {
     /// The member that holds the leader lock, if its member key exists.
     pub fn leader_member(&self) -> Option<&Member> {
         self.members.get(&self.leader.as_ref()?.name)
+    }
+    /// Whether this member's key still shows a running primary although another member is the
+    /// leader. After an early failover, the key of a failed node remains until its lease expires,
+    /// and its contents are outdated. In maintenance mode such a primary may really be running.
+    pub fn is_deposed(&self, Member { name, doc, .. }: &Member) -> bool {
+        self.leader.as_ref().is_some_and(|key| key.name != *name)
+            && doc.role == Some(Role::Primary)
+            && doc.state == ServerPhase::Running.as_str()
+            && !doc.pause
     }
     /// Whether the leader key names this member but is attached to no lease, because an operator or
     /// a tool that copies keys created it. Such a key has no holder and never expires. Only the

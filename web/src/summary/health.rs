@@ -95,6 +95,7 @@ fn no_leader(observed: &Observed) -> Option<Problem> {
 fn availability(observed: &Observed, member: &ObservedMember) -> Option<Problem> {
     let (level, title) = match member.is_leader {
         true => (Critical, observed.leader_title()),
+        false if observed.cluster.is_deposed(member.key) => (Warning, "former primary"),
         false => (Warning, "replica"),
     };
     let (subject, me) = (
