@@ -34,6 +34,7 @@ use pgherd_types::{
 
 /// At most this many members are evaluated.
 pub const MEMBERS_MAX: usize = 64;
+const DEPOSED: &str = "the former primary has not reported since the failover";
 
 /// Whether a member could take over if the leader failed now.
 #[derive(Clone, PartialEq, Debug)]
@@ -58,7 +59,11 @@ pub fn candidates(view: &View, now: Now) -> Vec<Candidate> {
         Some(leader) if leader == name => leading(view, name, now),
         _ => {
             let member = cluster.members.get(name).filter(|_| *name != view.me.name);
-            let (could_lead, reason) = match member.and_then(|it| it.doc.ineligible.clone()) {
+            let obstacle = member.and_then(|member| match cluster.is_deposed(member) {
+                true => Some(DEPOSED.to_owned()),
+                false => member.doc.ineligible.clone(),
+            });
+            let (could_lead, reason) = match obstacle {
                 Some(cause) => (false, Reason::Ineligible { cause }),
                 None => {
                     let decision = decide(&leaderless(&aligned, cluster, name, now), now);
@@ -173,6 +178,9 @@ fn leaderless(view: &View, cluster: &Arc<Cluster>, name: &MemberName, now: Now) 
         let response = match &lost {
             Some(lost) if member.name == *lost => {
                 PeerResponse::Silent("assumed to have failed".to_owned())
+            }
+            _ if member.name != view.me.name && cluster.is_deposed(member) => {
+                PeerResponse::Silent(DEPOSED.to_owned())
             }
             _ => response_of(view, member, now),
         };

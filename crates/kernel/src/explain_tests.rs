@@ -231,3 +231,14 @@ fn real_lag_decides_the_prediction() {
         "a has received at least what c has"
     );
 }
+
+#[test]
+fn the_outdated_key_of_a_former_primary_blocks_no_member() {
+    let case = following(1000, 2000).with_cluster(|cluster| {
+        cluster.members.get_mut(&"c".into()).unwrap().doc.role = Some(Role::Primary);
+    });
+    assert_eq!(
+        now(case),
+        "a:Acquiring b:leads LeaderWithLock c:!Ineligible"
+    );
+}

@@ -103,12 +103,27 @@ pub fn obstacle(view: &View) -> Option<String> {
             view.me.store
         ));
     }
-    let unavailable = match view.cluster.get() {
-        Some(cluster) => available(view, cluster).err()?,
-        None => Unavailable::NoLeader,
+    let Some(cluster) = view.cluster.get() else {
+        return Some(Unavailable::NoLeader.to_string());
     };
-    Some(unavailable.to_string())
+    match available(view, cluster) {
+        Ok(_) => missing_majority(cluster),
+        Err(unavailable) => Some(unavailable.to_string()),
+    }
 }
+
+/// A failed former primary counts as a member until its key expires, but confirms no failure.
+fn missing_majority(cluster: &Cluster) -> Option<String> {
+    let deposed = || cluster.members.values().filter(|it| cluster.is_deposed(it));
+    let name = &deposed().next()?.name;
+    let standbys = cluster.members.len() - 1 - deposed().count();
+    (2 * standbys <= cluster.members.len()).then(|| {
+        alloc::format!(
+            "without the former primary {name}, too few members remain to confirm a failure"
+        )
+    })
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;
