@@ -102,7 +102,7 @@ fn text(document: &Value, width: usize) -> String {
     let conclusion = match document["if"].is_string() {
         true => [
             Some(failover(document)),
-            lease(&document["lease"]),
+            lease(&document["lease"]).filter(|_| document["obstacle"].is_null()),
             decision,
         ],
         false => [decision, Some(failover(document)), None],
@@ -143,6 +143,12 @@ fn failover(document: &Value) -> String {
         return format!(
             "Failover is not possible unless other members can reach the DCS: {} cannot, and its view of them may be outdated.",
             plain(&document["name"])
+        );
+    }
+    if document["obstacle"].is_string() && !names.is_empty() {
+        return format!(
+            "Failover is not possible if the leader's machine fails: {}.",
+            plain(&document["obstacle"])
         );
     }
     match names.as_slice() {

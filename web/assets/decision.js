@@ -5,7 +5,9 @@ function renderDecision(explanation) {
   const next = explanation.next_leader && (explanation.next_leader.length ? explanation.next_leader.join(" or ") + " would become the leader." : "No member could take over.");
   const lease = explanation.lease && (explanation.lease.must_expire ? `The leader's lease would have to expire first: ${explanation.lease.why}.`
     : "The leader's lease would not have to expire first.");
-  setText("decision", [next, lease, decision && decision.reason.text].filter(Boolean).join(" "));
+  const outcome = explanation.next_leader && explanation.obstacle
+    ? [`No member could take over if the leader's machine failed: ${explanation.obstacle}.`] : [next, lease];
+  setText("decision", [...outcome, decision && decision.reason.text].filter(Boolean).join(" "));
   $("candidates").replaceChildren(...explanation.members.map((member) => {
     const row = element("tr");
     const name = element("th", member.name + (member.leads ? " (leader)" : ""));

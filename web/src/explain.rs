@@ -4,8 +4,10 @@
 use crate::query::Parameters;
 use crate::requests::{SharedRequests, ask};
 use crate::response::Response;
+use crate::summary::election_obstacle;
 use actix_web::http::StatusCode;
 use pgherd_protocol::explain::{Explanation, RequestExplanation};
+use pgherd_types::MemberName;
 use std::time::Duration;
 use tokio::sync::Semaphore;
 
@@ -13,13 +15,19 @@ use tokio::sync::Semaphore;
 const EXPLAIN_TIMEOUT: Duration = Duration::from_secs(2);
 static PERMITS: Semaphore = Semaphore::const_new(2);
 
-pub async fn response(query: &str, requests: &SharedRequests) -> Response {
+pub async fn response(
+    query: &str,
+    leader: Option<&MemberName>,
+    requests: &SharedRequests,
+) -> Response {
     let request = match read(query) {
         Ok(request) => request,
         Err(cause) => return Response::error(StatusCode::BAD_REQUEST, &cause),
     };
+    let store = crate::store::status(requests);
+    let obstacle = store.and_then(|store| election_obstacle(&store, leader?.as_str()));
     match explanation(request, requests).await {
-        Ok(explanation) => match serde_json::to_value(&explanation) {
+        Ok(explanation) => match serde_json::to_value(with_obstacle(explanation, obstacle)) {
             Ok(document) => Response::json(StatusCode::OK, &document),
             Err(e) => Response::error(
                 StatusCode::INTERNAL_SERVER_ERROR,
@@ -27,6 +35,18 @@ pub async fn response(query: &str, requests: &SharedRequests) -> Response {
             ),
         },
         Err(response) => response,
+    }
+}
+
+/// The kernel assumes that the DCS survives the leader. Without the store, no takeover is possible.
+fn with_obstacle(mut explanation: Explanation, obstacle: Option<String>) -> Explanation {
+    if let (Some(lease), Some(_)) = (&mut explanation.lease, &obstacle) {
+        lease.must_expire = true;
+        lease.cause.clone_from(&obstacle);
+    }
+    Explanation {
+        obstacle,
+        ..explanation
     }
 }
 
@@ -64,7 +84,7 @@ mod tests {
             Ok(RequestExplanation { leader_lost: true })
         );
         let requests = SharedRequests::default();
-        assert_eq!(response("if=rain", &requests).await.code, 400);
-        assert_eq!(response("", &requests).await.code, 503);
+        assert_eq!(response("if=rain", None, &requests).await.code, 400);
+        assert_eq!(response("", None, &requests).await.code, 503);
     }
 }

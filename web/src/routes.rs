@@ -265,7 +265,15 @@ async fn respond(request: &HttpRequest, payload: web::Payload, state: &State) ->
             store::of(&state.requests).map_or_else(|error| error, store::document)
         }
         Some(Reading::Metrics) => metrics(state),
-        Some(Reading::Explain) => explain::response(request.query_string(), &state.requests).await,
+        Some(Reading::Explain) => {
+            let status = state.status.load_full();
+            let leader = status
+                .cluster
+                .as_ref()
+                .and_then(|(it, _)| it.leader.as_ref());
+            let leader = leader.map(|key| &key.name);
+            explain::response(request.query_string(), leader, &state.requests).await
+        }
         _ => {
             if reading == Some(Reading::Status)
                 && request.query_string().split('&').any(|p| p == LOOK_NOW)

@@ -17,6 +17,7 @@ mod tests;
 
 pub use assess::without_cluster;
 pub use document::{Answer, Level, OperationSummary, Problem, StoreSummary, Summary, Verdict};
+pub(crate) use store::election_obstacle;
 
 use crate::operations::State;
 use crate::requests::ask;

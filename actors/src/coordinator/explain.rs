@@ -43,6 +43,7 @@ impl Coordinator {
                 .into_iter()
                 .map(|member| self.explained_member(member))
                 .collect(),
+            obstacle: None,
             next_leader: leader_lost.then_some(next),
             lease: leader_lost.then(|| {
                 let cause = kernel.early_failover_obstacle();

@@ -34,6 +34,9 @@ pub struct Explanation {
     /// With an assumption: whether the leader's lease must expire before another member takes over.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub lease: Option<LeaseWait>,
+    /// Why the managed store would prevent any election after the loss of the leader's machine.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub obstacle: Option<String>,
 }
 
 #[derive(Clone, PartialEq, Debug, Serialize)]

@@ -43,6 +43,13 @@ pub fn obstacle(status: &StoreStatus) -> Option<&'static str> {
     }
 }
 
+/// Why the store would prevent any election if the machine of this leader failed.
+pub fn election_obstacle(status: &StoreStatus, leader: &str) -> Option<String> {
+    let lost_quorum = || format!("the store would lose its quorum with the machine of {leader}");
+    let present = obstacle(status).map(str::to_owned);
+    present.or_else(|| depends_on(status, leader).then(lost_quorum))
+}
+
 /// Whether the store loses its quorum if this member's machine fails.
 pub fn depends_on(status: &StoreStatus, name: &str) -> bool {
     let mut members = status.members.iter();

@@ -102,6 +102,7 @@ impl Case {
             decision: None,
             facts: Vec::new(),
             members: self.reasons.map(member).into(),
+            obstacle: None,
             next_leader: None,
             lease: None,
         };
