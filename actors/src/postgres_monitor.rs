@@ -105,6 +105,7 @@ impl PostgresMonitor {
             progress: None,
             start_trouble: None,
             wal_padding: None,
+            crashed_with_local_commits: false,
         };
         crate::mailbox::send(&self.observed, PostgresObserved(Arc::new(state)));
     }

@@ -199,6 +199,7 @@ fn look(server: RunningServer) -> Arc<PostgresState> {
         progress: None,
         start_trouble: None,
         wal_padding: None,
+        crashed_with_local_commits: false,
         observed_at: NOW.minus(Duration::from_millis(500)),
         wall: WallTime::default(),
         data: DataDirectory::Empty,

@@ -138,6 +138,7 @@ mod tests {
                 progress: None,
                 start_trouble: None,
                 wal_padding: None,
+                crashed_with_local_commits: false,
             })),
             ..NodeStatus::default()
         };

@@ -274,6 +274,7 @@ fn with_server(ms: u64, change: impl FnOnce(&mut RunningServer)) -> NodeStatus {
             progress: None,
             start_trouble: None,
             wal_padding: None,
+            crashed_with_local_commits: false,
         }));
     })
 }
@@ -362,6 +363,7 @@ fn operations_and_clone_progress() {
                 }),
                 start_trouble: None,
                 wal_padding: None,
+                crashed_with_local_commits: false,
             }));
         })
     };

@@ -195,6 +195,7 @@ impl NewReplica {
             progress: None,
             start_trouble: None,
             wal_padding: None,
+            crashed_with_local_commits: false,
         })));
         Self {
             coordinator,

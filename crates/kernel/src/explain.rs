@@ -291,6 +291,7 @@ fn become_member(view: &mut View, member: &Member, now: Now) {
         progress: None,
         start_trouble: None,
         wal_padding: None,
+        crashed_with_local_commits: false,
     };
     view.postgres = Seen::At(Arc::new(state), now.mono);
     (view.operation, view.ended, view.shutdown) = (None, None, None);

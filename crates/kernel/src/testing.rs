@@ -156,6 +156,7 @@ pub fn replica() -> Case {
         progress: None,
         start_trouble: None,
         wal_padding: None,
+        crashed_with_local_commits: false,
     };
     Case {
         view,

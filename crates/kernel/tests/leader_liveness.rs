@@ -210,6 +210,7 @@ fn view(name: &str, node: &Node, cluster: &Arc<Cluster>, mode: SyncMode, after_m
         progress: None,
         start_trouble: None,
         wal_padding: None,
+        crashed_with_local_commits: false,
     };
     view.apply(Observation::Postgres(Arc::new(state)), now);
     view

@@ -512,6 +512,7 @@ fn observations(raw: Raw, view: &View, now: Now) -> Vec<Observation> {
                 progress: None,
                 start_trouble: None,
                 wal_padding: None,
+                crashed_with_local_commits: false,
             };
             Observation::Postgres(Arc::new(state))
         }
@@ -981,5 +982,6 @@ fn primary_on_timeline_3(row: HistoryRow) -> PostgresState {
         progress: None,
         start_trouble: None,
         wal_padding: None,
+        crashed_with_local_commits: false,
     }
 }

@@ -297,6 +297,7 @@ impl Postgres {
             server,
             progress: None,
             start_trouble: None,
+            crashed_with_local_commits: false,
             wal_padding: primary.and_then(Data::padding_before_current_segment),
         }
     }

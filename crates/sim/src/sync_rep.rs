@@ -161,6 +161,7 @@ impl Postgres {
             managed: self.data.as_ref().is_some_and(|data| data.names.is_some()),
             user_names: String::new(),
             commit: "on".to_owned(),
+            local_commits: Vec::new(),
             waiting: self
                 .sync
                 .waiting

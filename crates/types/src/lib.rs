@@ -18,6 +18,7 @@ pub mod instant;
 pub mod kept_name;
 pub mod lag;
 pub mod lease;
+pub mod local_commits;
 pub mod lsn;
 pub mod manual;
 pub mod member;
@@ -57,6 +58,7 @@ pub use failover::{FAILOVERS_MAX, FailoverCause, FailoverSummary, LeaderLoss, Wa
 pub use instant::{Instant, Now, WallTime, millis};
 pub use lag::{Lag, StandbyLag};
 pub use lease::{FenceDue, FenceOrder, LeaseGrant, LeaseId};
+pub use local_commits::LocalCommits;
 pub use lsn::{Lsn, WalPadding};
 pub use manual::{
     FailoverKey, HandoverKind, NodeRequest, NodeRequestResult, RequestId, RestartFilter,

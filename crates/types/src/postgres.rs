@@ -1,7 +1,9 @@
 //! An observation of the local PostgreSQL server.
 
 pub use crate::slot::SeenSlot;
-use crate::{HistoryRow, Instant, Lsn, Now, Progress, Timeline, WalPadding, WallTime};
+use crate::{
+    HistoryRow, Instant, LocalCommits, Lsn, Now, Progress, Timeline, WalPadding, WallTime,
+};
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeSet;
 use std::fmt;
@@ -143,8 +145,10 @@ pub struct SyncReport {
     pub managed: bool,
     /// The value in the user's configuration.
     pub user_names: String,
-    /// `synchronous_commit`.
+    /// `synchronous_commit` in the agent's session.
     pub commit: String,
+    /// The settings with which commits do not wait for standbys, up to a limit.
+    pub local_commits: Vec<LocalCommits>,
     /// A sample of the backends whose commit is waiting for standbys: process ID and statement
     /// start time.
     pub waiting: Vec<(u32, String)>,
@@ -290,6 +294,9 @@ pub struct PostgresState {
     /// Of a running or cleanly stopped primary: the padding directly before its current WAL
     /// segment.
     pub wal_padding: Option<WalPadding>,
+    /// Of a primary that needs crash recovery: its configuration files set a `synchronous_commit`
+    /// level that does not wait for standbys, or could not be read.
+    pub crashed_with_local_commits: bool,
 }
 
 /// PostgreSQL's files show that it has left recovery and accepts writes. This is reported
@@ -378,6 +385,7 @@ impl PostgresState {
             progress: None,
             start_trouble: None,
             wal_padding: None,
+            crashed_with_local_commits: false,
         })
     }
     pub fn control(&self) -> Option<&ControlData> {

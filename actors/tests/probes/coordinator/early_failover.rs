@@ -83,6 +83,7 @@ pub(super) fn standby(receives: bool) -> PostgresObserved {
         progress: None,
         start_trouble: None,
         wal_padding: None,
+        crashed_with_local_commits: false,
     }))
 }
 

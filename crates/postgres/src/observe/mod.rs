@@ -1,6 +1,7 @@
 //! Observes the data directory, the processes and the running server.
 
 pub(crate) mod accept;
+pub(crate) mod local_commits;
 pub(crate) mod monitoring_row;
 pub(crate) mod receiver;
 pub(crate) mod recovery_parameters;
@@ -21,6 +22,7 @@ use crate::data_dir::contents::observe_data_directory_with;
 use crate::data_dir::outside::PathSaver;
 use crate::data_dir::timeline_files;
 use crate::data_dir::wal_end;
+use crate::observe::local_commits::LevelAfterCrash;
 use crate::observe::monitoring_row::{objects, pid, running, writes};
 use crate::observe::receiver::KnownReceiver;
 use crate::observe::replayed_timeline::{ReplayPosition, ReplayedTimeline};
@@ -78,6 +80,7 @@ pub struct Observer {
     receiver: KnownReceiver,
     replayed_timeline: ReplayedTimeline,
     wal_padding: KnownPadding,
+    level_after_crash: LevelAfterCrash,
     standby_wal_end: StandbyWalEnd,
     wal_end_search: WalEndSearch,
     settings_saver: SettingsSaver,
@@ -99,6 +102,7 @@ impl Observer {
             receiver: KnownReceiver::default(),
             replayed_timeline: ReplayedTimeline::default(),
             wal_padding: KnownPadding::default(),
+            level_after_crash: LevelAfterCrash::default(),
             standby_wal_end: StandbyWalEnd::default(),
             wal_end_search: WalEndSearch::default(),
             settings_saver: SettingsSaver::default(),
@@ -146,10 +150,13 @@ impl Observer {
             None
         };
         let wal_padding = self.wal_padding.find(server, &data, &state).await;
+        let crashed_with_local_commits =
+            self.level_after_crash.is_local(server, &data, &state).await;
         let (progress, observed_at, wall) = (server.progress(), now.mono, now.wall);
         Observation {
             state: PostgresState {
                 wal_padding,
+                crashed_with_local_commits,
                 observed_at,
                 wall,
                 data,
@@ -273,6 +280,7 @@ impl Observer {
             .managed_slots
             .missing_in(running.slots.iter().map(|slot| slot.name.as_str()));
         self.complete_sync(&mut running, &row, at_start);
+        running.sync.local_commits = local_commits::of_running(&session).await?;
         let settings = objects(row.get("settings"));
         running.pending_restart_reason = pending_restart::reasons(&settings, &controlled);
         running.pending_restart = !running.pending_restart_reason.is_empty();

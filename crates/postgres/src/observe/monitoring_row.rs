@@ -118,6 +118,7 @@ fn sync_report(row: &SimpleQueryRow) -> SyncReport {
         managed: false,
         user_names: String::new(),
         commit: text("sync_commit").to_owned(),
+        local_commits: Vec::new(),
         waiting: waiting
             .iter()
             .filter_map(|w| Some((pid(&w["pid"])?, text_of(&w["since"]))))
