@@ -30,6 +30,7 @@ fn member(name: &str, lease: LeaseId, role: Role) -> (MemberName, Member) {
         role: Some(role),
         pgherd: Some("0.1.0".into()),
         timeline: Some(Timeline(1)),
+        commits_wait: true,
         ..MemberDoc::default()
     };
     (
@@ -87,7 +88,10 @@ pub fn server(in_recovery: bool) -> RunningServer {
         recovery_parameters_outdated: false,
         slots_gone: Default::default(),
         walsenders: vec![],
-        sync: Default::default(),
+        sync: pgherd_types::SyncReport {
+            commit: "on".into(),
+            ..Default::default()
+        },
         postmaster_start_time: String::new(),
         server_version: 150_000,
         pending_restart: false,
@@ -158,6 +162,8 @@ pub fn replica() -> Case {
         wal_padding: None,
         crashed_with_local_commits: false,
     };
+    // A case with a stopped server has seen it run before.
+    view.server.observed(&postgres, false);
     Case {
         view,
         cluster,

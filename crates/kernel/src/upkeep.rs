@@ -612,7 +612,7 @@ impl<'v> UpkeepPlanner<'v> {
         if !view.leads(self.now) {
             return;
         }
-        if let Some(at) = view.disks.changes_at(&view.settings, self.now) {
+        if let Some(at) = view.disks.changes_at(view.disk_timeouts(), self.now) {
             self.wake(at);
         }
         if view.disks.is_silent(view.settings.disk_stall_timeout) {

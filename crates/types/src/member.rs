@@ -158,6 +158,9 @@ pub struct MemberDoc {
     pub replay_held_up: bool,
     /// pgherd extension: the member casts fencing votes as a standby and honors them as the leader.
     pub early_failover: bool,
+    /// pgherd extension, in a synchronous mode: the member's server was last seen without any
+    /// [`crate::LocalCommits`].
+    pub commits_wait: bool,
     /// pgherd extension: the member's replication slot. The default is [`MemberName::slot_name`].
     pub slot: Option<String>,
     /// pgherd extension: the fingerprints of the certificates that the REST API may present. There

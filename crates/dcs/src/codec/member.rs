@@ -119,6 +119,9 @@ fn fields(document: &Fields<'_>, faults: &mut Faults) -> MemberDoc {
         early_failover: document
             .get("pgherd_early_failover")
             .is_some_and(|v| v.as_bool() == Some(true)),
+        commits_wait: document
+            .get("pgherd_commits_wait")
+            .is_some_and(|v| v.as_bool() == Some(true)),
         certificates: certificates(document.get("pgherd_certificates")),
         poolers: poolers(document, faults),
         virtual_ips: virtual_ips(document.get("pgherd_virtual_ips")),
@@ -281,6 +284,10 @@ pub fn encode_member(doc: &MemberDoc) -> Vec<u8> {
     put(
         "pgherd_early_failover",
         doc.early_failover.then_some(Value::Bool(true)),
+    );
+    put(
+        "pgherd_commits_wait",
+        doc.commits_wait.then_some(Value::Bool(true)),
     );
     put(
         "pgherd_replay_held_up",

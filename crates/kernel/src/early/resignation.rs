@@ -2,7 +2,8 @@
 //! It therefore resigns in its response to the voters' probes, which they count as failed.
 //!
 //! A resignation is only an input to failure detection. It grants nothing, can be withdrawn at any
-//! time, and needs neither the DCS nor the disk.
+//! time, and needs neither the DCS nor the disk. It only saves time, so a leader that may have
+//! unreplicated commits waits for its lease instead, and keeps them if it recovers meanwhile.
 
 use super::available::is_available;
 use crate::View;
@@ -11,7 +12,7 @@ use pgherd_types::{Instant, Resignation};
 /// Why this leader asks its voters to take over, if it does.
 pub fn resignation(view: &View, now: Instant) -> Option<Resignation> {
     let leader = view.cluster.get()?.leader.as_ref()?;
-    if leader.name != view.me.name || !is_available(view) {
+    if leader.name != view.me.name || !is_available(view) || !view.all_commits_wait() {
         None
     } else if view.lets_lease_expire(now) {
         Some(Resignation::HungDisk)

@@ -22,12 +22,12 @@ use crate::leader::step_down::{Cause, step_down};
 use crate::state::view::RunningOperation;
 use crate::verdict::Verdict;
 use crate::{LeaderLock, Reason, View};
-use pgherd_types::{DiskUse, Instant, Operation};
+use pgherd_types::{DiskUse, Instant, Operation, SyncMode};
 
 /// Writes fail while PostgreSQL is running. The leader hands over after a clean shutdown, so no
 /// commit is lost.
 pub fn refuses_writes(view: &View, now: Instant) -> Option<Verdict> {
-    let disk = view.disks.refuses_writes(&view.settings, now)?;
+    let disk = view.disks.refuses_writes(view.disk_timeouts(), now)?;
     if view.disks.retains_leadership(now) {
         return None;
     }
@@ -37,8 +37,24 @@ pub fn refuses_writes(view: &View, now: Instant) -> Option<Verdict> {
 /// The disk was too full even for the shutdown checkpoint of a handover. PostgreSQL would not start
 /// again, so another member takes over as after a crash. `None` if no member can.
 pub fn crashed_in_handover(view: &View, now: Instant) -> Option<Verdict> {
-    let disk = prevents_recovery(view, now)?;
-    step_down(view, Cause::CrashedInHandover(disk), now)
+    await_standby_reports(view, now).or_else(|| {
+        let disk = prevents_recovery(view, now)?;
+        step_down(view, Cause::CrashedInHandover(disk), now)
+    })
+}
+
+/// PostgreSQL has exited on a full disk, and would probably fail to start. In a synchronous mode,
+/// the start is still attempted if it may preserve commits that no standby has received.
+pub fn crashed(view: &View, now: Instant) -> Option<Verdict> {
+    if view.settings.sync_mode() == SyncMode::Off || view.failover_keeps_all_commits() {
+        return step_down(view, Cause::StoppedOnFullDisk, now);
+    }
+    await_standby_reports(view, now)
+}
+
+fn await_standby_reports(view: &View, now: Instant) -> Option<Verdict> {
+    let until = view.awaits_standby_reports(now)?;
+    Some(Verdict::hold_until(Reason::LookingForSuccessor, until))
 }
 
 /// The postmaster survives a failed checkpoint and begins crash recovery, whose final checkpoint
@@ -56,7 +72,7 @@ pub fn start_cannot_succeed(
     now: Instant,
 ) -> Option<Verdict> {
     let starts_primary = running.operation == Operation::StartPrimary && !running.cancelled;
-    if !starts_primary || now < running.since + view.settings.disk_full_timeout() {
+    if !starts_primary || now < running.since + view.disk_timeouts().full {
         return None;
     }
     recovery_cannot_succeed(view, now)
@@ -67,7 +83,7 @@ fn prevents_recovery(view: &View, now: Instant) -> Option<DiskUse> {
     if !view.leads(now) || view.settings.pause {
         return None;
     }
-    view.disks.prevents_recovery(&view.settings, now)
+    view.disks.prevents_recovery(view.disk_timeouts(), now)
 }
 
 /// The disk is hung, and PostgreSQL may be in uninterruptible sleep, where SIGKILL has no effect.
@@ -223,6 +239,36 @@ mod tests {
                 "StartingPrimaryAfterFailure",
             );
         }
+    }
+
+    #[test]
+    fn a_full_disk_skips_the_timeout_only_if_no_commit_can_be_lost() {
+        let synchronous = |case: Case| {
+            with_candidate(with_disk(case, full_since(58_000)))
+                .with_view(|view| view.settings.sync.mode = SyncMode::On)
+                .with_cluster(|cluster| {
+                    cluster.sync = SyncSeen::Valid(SyncKey {
+                        leader: Some("a".into()),
+                        standbys: ["b".into()].into(),
+                        ..SyncKey::default()
+                    });
+                })
+        };
+        let step = |case: Case| name_of(&case.decide().1.role);
+        let local = |it: &mut RunningServer| it.sync.local_commits = vec![LocalCommits::Unknown];
+        assert_eq!(step(synchronous(primary())), "Stop Fast");
+        assert_eq!(step(synchronous(primary().with_server(local))), "Hold");
+
+        let crashed = |change: fn(&mut MemberDoc)| {
+            synchronous(primary().stopped())
+                .with_view(crash)
+                .with_cluster(|it| change(&mut it.members.get_mut(&"b".into()).unwrap().doc))
+        };
+        check(crashed(|_| {}), "Release", "StoppedToFailOver");
+        let has_not_checked = crashed(|doc| doc.replication_state = Some("streaming".into()));
+        check(has_not_checked, "Hold", "LookingForSuccessor");
+        let has_seen_local = crashed(|doc| doc.commits_wait = false);
+        assert_eq!(step(has_seen_local), "Start StartPrimary");
     }
 
     #[test]

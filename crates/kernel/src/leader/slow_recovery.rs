@@ -184,6 +184,34 @@ mod tests {
         }
         let local = leader(GIB).with_server(|server| server.sync.commit = "local".into());
         assert!(!resigns_after(local, 10));
+        let role = leader(GIB).with_server(|server| {
+            server.sync.local_commits = vec![LocalCommits::Sessions {
+                role: Some("app".into()),
+                database: None,
+                level: "local".into(),
+            }];
+        });
+        assert!(!resigns_after(role, 10));
+    }
+
+    #[test]
+    fn a_setting_that_is_newer_than_the_last_observation_keeps_the_recovery() {
+        let changes: [fn(&mut MemberDoc); 2] = [
+            |doc| doc.commits_wait = false,
+            |doc| doc.replication_state = Some("streaming".into()),
+        ];
+        for change in changes {
+            let case = leader(GIB)
+                .with_cluster(|it| change(&mut it.members.get_mut(&"b".into()).unwrap().doc));
+            assert!(!resigns_after(case, 10));
+        }
+        let (mut view, now) = recovering(leader(GIB));
+        let altered = PostgresState {
+            crashed_with_local_commits: true,
+            ..view.postgres.get().unwrap().as_ref().clone()
+        };
+        view.apply(Observation::Postgres(Arc::new(altered)), now);
+        assert_eq!(early::resignation(&view, now.mono), None);
     }
 
     #[test]

@@ -1,7 +1,7 @@
 //! PostgreSQL is stopped, and its data directory belongs to this cluster.
 
 use crate::leader::step_down::{Cause, step_down};
-use crate::leader::{handover, slow_recovery, stale_data};
+use crate::leader::{disk, handover, slow_recovery, stale_data};
 use crate::replica::diverged::{diverged, half_rewound};
 use crate::replica::divergence::{Standing, of_stopped};
 use crate::replica::follow::copy_slots;
@@ -142,9 +142,12 @@ fn fail_over(view: &View, now: Instant) -> Option<Verdict> {
     let lacks_space = view.server.has_crashed()
         && view.disks.lacks_space()
         && !view.settings.disk_stall_timeout.is_zero();
-    if lacks_space {
+    let must_step_down = view.leadership.is_aborting() || restart_disabled || crash_loop;
+    if lacks_space && must_step_down {
         step_down(view, Cause::StoppedOnFullDisk, now)
-    } else if view.leadership.is_aborting() || restart_disabled || crash_loop {
+    } else if lacks_space {
+        disk::crashed(view, now)
+    } else if must_step_down {
         step_down(view, Cause::Stopped, now)
     } else {
         slow_recovery::fail_over(view, now)

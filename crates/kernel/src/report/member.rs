@@ -86,6 +86,7 @@ pub(crate) fn member_doc(view: &View, verdict: &Verdict, now: Instant) -> Option
         early_failover: view.me.early_failover
             && view.settings.allows_early_failover()
             && supports_early_failover(running),
+        commits_wait: view.settings.sync_mode() != SyncMode::Off && view.server.commits_wait(),
         slot: Some(view.me.slot_name()),
         certificates: view.me.certificates.clone(),
         poolers: None,

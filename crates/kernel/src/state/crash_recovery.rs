@@ -1,5 +1,5 @@
-//! Compares the crash recovery of the primary with a failover. In a synchronous mode neither loses
-//! an acknowledged commit, so the faster one is preferred, unless `primary_start_timeout` is set.
+//! Compares the crash recovery of the primary with a failover. If neither loses a commit
+//! ([`super::commit_safety`]), the faster one is preferred, unless `primary_start_timeout` is set.
 
 use core::time::Duration;
 use pgherd_types::{ControlData, Instant, Lsn, PostgresState, RunningServer, Server};
@@ -12,14 +12,18 @@ pub const RECOVERY_TIME_MAX: Duration = Duration::from_secs(5);
 
 #[derive(Clone, Debug, Default)]
 pub struct CrashRecoveryMemory {
-    /// The highest replay position of a synchronous standby while this server was a primary. `None`
-    /// if commits did not wait for one.
+    /// The highest replay position of a synchronous standby while this server was a primary.
     standby_replayed: Option<Lsn>,
     /// When the primary was first seen to need crash recovery.
     since: Option<Instant>,
 }
 
 impl CrashRecoveryMemory {
+    /// Since when the primary has needed crash recovery, if it does.
+    pub fn since(&self) -> Option<Instant> {
+        self.since
+    }
+
     /// Whether the primary has crashed, and a synchronous standby would accept writes sooner. WAL
     /// that the standby has not replayed yet delays its promotion, too.
     pub fn is_slow(&self, control: &ControlData, now: Instant) -> bool {
@@ -36,8 +40,7 @@ impl CrashRecoveryMemory {
         match &state.server {
             Server::Running(primary) if !primary.in_recovery => {
                 // The walsenders may be the first processes to notice a crash.
-                let replayed = standby_replayed(primary).or(self.standby_replayed);
-                self.standby_replayed = replayed.filter(|_| primary.sync.waits_for_standbys());
+                self.standby_replayed = standby_replayed(primary).or(self.standby_replayed);
                 self.since = None;
             }
             Server::Refusing(primary) if !primary.in_recovery => self.since = None,

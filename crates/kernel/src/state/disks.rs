@@ -1,8 +1,8 @@
 //! The health of the data and WAL file systems, and when it justifies a failover.
 //!
 //! A false alarm costs more than a fast reaction gains, so every condition must persist for the
-//! whole `disk_stall_timeout`. Only a full disk in a synchronous mode has a shorter timeout,
-//! because the error is definite and the failover loses nothing. A disk counts as stalled only if
+//! whole `disk_stall_timeout`. Only a full disk has a shorter timeout, because the error is
+//! definite, and only if the failover loses nothing. A disk counts as stalled only if
 //! nothing at all was written to it, including WAL.
 
 use alloc::vec::Vec;
@@ -16,6 +16,23 @@ const WAL_FILE_BYTES: u64 = 16 << 20;
 const INODES_MIN: u64 = 64;
 /// The delay before another handover is attempted after no member could take over.
 const STEP_DOWN_RETRY_INTERVAL: Duration = Duration::from_secs(600);
+
+/// How long a condition must persist. Zero disables the check.
+#[derive(Copy, Clone, Debug)]
+pub struct DiskTimeouts {
+    pub full: Duration,
+    /// For a stalled or failing disk.
+    pub stall: Duration,
+}
+
+impl DiskTimeouts {
+    pub fn of(settings: &Settings) -> Self {
+        Self {
+            full: settings.disk_full_timeout(),
+            stall: settings.disk_stall_timeout,
+        }
+    }
+}
 
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
 pub struct DiskMemory {
@@ -66,17 +83,17 @@ impl DiskMemory {
     /// The disk that has prevented crash recovery for the whole timeout. Recovery ends with a
     /// checkpoint, which needs disk space and possibly a new WAL segment. A zero timeout disables
     /// the check.
-    pub fn prevents_recovery(&self, settings: &Settings, now: Instant) -> Option<DiskUse> {
+    pub fn prevents_recovery(&self, timeouts: DiskTimeouts, now: Instant) -> Option<DiskUse> {
         let has_lasted = |(_, since): &(DiskUse, Instant)| {
-            deadline(*since, settings.disk_full_timeout()).is_some_and(|at| at <= now)
+            deadline(*since, timeouts.full).is_some_and(|at| at <= now)
         };
         let out_of_space = self.out_of_space.filter(has_lasted).map(|(disk, _)| disk);
-        out_of_space.or_else(|| self.refuses_writes(settings, now))
+        out_of_space.or_else(|| self.refuses_writes(timeouts, now))
     }
 
     /// The disk on which all writes have failed for the whole timeout. Zero disables the check.
-    pub fn refuses_writes(&self, settings: &Settings, now: Instant) -> Option<DiskUse> {
-        self.first(now, |disk| failure_deadline(disk, settings))
+    pub fn refuses_writes(&self, timeouts: DiskTimeouts, now: Instant) -> Option<DiskUse> {
+        self.first(now, |disk| failure_deadline(disk, timeouts))
     }
 
     /// The disk that has been stalled for the whole timeout. Zero disables the check.
@@ -86,7 +103,8 @@ impl DiskMemory {
 
     /// Whether PostgreSQL cannot write here, so that other members should be preferred.
     pub fn is_unfit(&self, settings: &Settings, now: Instant) -> bool {
-        self.refuses_writes(settings, now).is_some()
+        self.refuses_writes(DiskTimeouts::of(settings), now)
+            .is_some()
             || self.hangs(settings.disk_stall_timeout, now).is_some()
     }
 
@@ -106,10 +124,10 @@ impl DiskMemory {
     }
 
     /// When the next timeout expires, unless a disk recovers first.
-    pub(crate) fn changes_at(&self, settings: &Settings, now: Instant) -> Option<Instant> {
+    pub(crate) fn changes_at(&self, timeouts: DiskTimeouts, now: Instant) -> Option<Instant> {
         let deadlines = |disk| {
-            let stall = self.stall_deadline(disk, settings.disk_stall_timeout);
-            [failure_deadline(disk, settings), stall]
+            let stall = self.stall_deadline(disk, timeouts.stall);
+            [failure_deadline(disk, timeouts), stall]
         };
         let all = self.found.iter().flat_map(deadlines).flatten();
         all.filter(|at| now < *at).min()
@@ -145,11 +163,11 @@ fn lacks_space(disk: &Disk) -> bool {
         || disk.inodes.is_some_and(|inodes| inodes.free < INODES_MIN)
 }
 
-fn failure_deadline(disk: &Disk, settings: &Settings) -> Option<Instant> {
+fn failure_deadline(disk: &Disk, timeouts: DiskTimeouts) -> Option<Instant> {
     let error = disk.error.as_ref().filter(|error| error.ends_writes)?;
     let timeout = match error.is_full {
-        true => settings.disk_full_timeout(),
-        false => settings.disk_stall_timeout,
+        true => timeouts.full,
+        false => timeouts.stall,
     };
     deadline(error.since, timeout)
 }
@@ -181,7 +199,7 @@ mod tests {
     fn a_disk_is_stalled_only_after_the_whole_timeout() {
         let disks = unresponsive_from(100);
         assert_eq!(
-            disks.changes_at(&Settings::default(), at(110)),
+            disks.changes_at(DiskTimeouts::of(&Settings::default()), at(110)),
             Some(at(130))
         );
         assert_eq!(disks.hangs(TIMEOUT, at(129)), None);
@@ -209,7 +227,11 @@ mod tests {
                 ..Settings::default()
             };
             settings.sync.mode = mode;
-            (100..200).find(|s| disks.refuses_writes(&settings, at(*s)).is_some())
+            (100..200).find(|s| {
+                disks
+                    .refuses_writes(DiskTimeouts::of(&settings), at(*s))
+                    .is_some()
+            })
         };
         assert_eq!(deadline(SyncMode::On, true, TIMEOUT), Some(101));
         assert_eq!(deadline(SyncMode::On, false, TIMEOUT), Some(130));
@@ -223,18 +245,18 @@ mod tests {
         disks.wal_observed(Some(Lsn(1)), at(95));
         disks.wal_observed(Some(Lsn(2)), at(105));
         assert_eq!(
-            disks.changes_at(&Settings::default(), at(105)),
+            disks.changes_at(DiskTimeouts::of(&Settings::default()), at(105)),
             Some(at(130)),
             "the WAL may have been written before the stall"
         );
         disks.wal_observed(Some(Lsn(3)), at(115));
         assert_eq!(
-            disks.changes_at(&Settings::default(), at(115)),
+            disks.changes_at(DiskTimeouts::of(&Settings::default()), at(115)),
             Some(at(135))
         );
         disks.wal_observed(Some(Lsn(3)), at(125));
         assert_eq!(
-            disks.changes_at(&Settings::default(), at(125)),
+            disks.changes_at(DiskTimeouts::of(&Settings::default()), at(125)),
             Some(at(135))
         );
     }

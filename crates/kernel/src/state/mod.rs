@@ -2,6 +2,7 @@
 
 pub mod cluster_history;
 pub mod cluster_operation;
+pub mod commit_safety;
 pub mod contacts;
 pub mod crash_recovery;
 pub mod disks;

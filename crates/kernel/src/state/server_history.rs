@@ -56,6 +56,7 @@ pub struct ServerHistory {
     copy_began: Option<(Instant, u64)>,
     moved_at: Option<Instant>,
     wal_padding: Option<WalPadding>,
+    commits_wait: bool,
 }
 
 impl ServerHistory {
@@ -96,7 +97,17 @@ impl ServerHistory {
         self.wal_padding
     }
 
+    /// Whether every setting of `synchronous_commit` waited for standbys when the server last ran.
+    /// False if that is unknown, as when the agent has started after a crash.
+    pub fn commits_wait(&self) -> bool {
+        self.commits_wait
+    }
+
     pub fn observed(&mut self, state: &PostgresState, operation_runs: bool) {
+        self.commits_wait = match state.serving() {
+            Some(it) => it.sync.waits_for_standbys() && it.sync.local_commits.is_empty(),
+            None => self.commits_wait && !state.crashed_with_local_commits,
+        };
         match Condition::of(&state.server, operation_runs) {
             Some(condition) if self.since(condition).is_some() => {}
             Some(condition) => self.entered(condition, state.observed_at),

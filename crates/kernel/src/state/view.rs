@@ -31,7 +31,7 @@ use core::net::IpAddr;
 use core::time::Duration;
 use pgherd_types::{
     Cluster, Instant, LeaseGrant, LeaseId, MemberName, Operation, OperationEnd, OperationId,
-    PostgresState, RevisionGuard, Settings, StoreDescription, SyncMode, SyncName, SystemId, Tags,
+    PostgresState, RevisionGuard, Settings, StoreDescription, SyncName, SystemId, Tags,
     UpgradeRecord, Upstream,
 };
 
@@ -412,15 +412,12 @@ impl View {
     /// Whether this leader should be replaced instead of completing a crash recovery.
     pub(crate) fn prefers_failover_to_recovery(&self, now: Instant) -> bool {
         let settings = &self.settings;
-        let is_allowed = settings.primary_start_timeout.is_none()
-            && settings.sync_mode() != SyncMode::Off
-            && !settings.pause;
+        let is_allowed = settings.primary_start_timeout.is_none() && !settings.pause;
         let control = self.postgres.get().and_then(|it| it.control());
-        let sync_key = self.cluster.get().and_then(|it| it.sync.active());
         is_allowed
             && control.is_some_and(|control| self.crash_recovery.is_slow(control, now))
             && self.leads(now)
-            && sync_key.is_some_and(|key| key.has_standbys_of(&self.me.name))
+            && self.failover_keeps_all_commits()
     }
     /// The lease grant on which the next agent process may rely. `None` once a release of the
     /// leader lock has been sent: the request could take effect at any time, and the next agent
