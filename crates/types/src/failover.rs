@@ -83,7 +83,8 @@ pub struct FailoverSummary {
     pub wal_loss: WalLoss,
     /// A lower bound.
     pub lost_bytes: Option<u64>,
-    /// The election followed the `sync` key, which listed at least one standby.
+    /// The election followed the `sync` key, which listed at least one standby, and no known
+    /// setting of `synchronous_commit` skipped the wait for it.
     #[serde(default)]
     pub synchronous: bool,
 }

@@ -26,4 +26,6 @@ pub struct Outage {
     pub wal_end: Option<(Timeline, Lsn)>,
     /// The former leader's `sync` key listed standbys.
     pub had_sync_standbys: bool,
+    /// The former leader could not confirm that all commits waited for them.
+    pub had_local_commits: bool,
 }

@@ -83,11 +83,13 @@ impl View {
             noticed_at: now.mono,
         };
         let sync = before.sync.active();
+        let former = before.members.get(&key.name).map(|member| &member.doc);
         let outage = Outage {
             loss: loss.clone(),
             healthy_at,
             wal_end: ended_on.map(|timeline| (timeline, status.optime)),
             had_sync_standbys: sync.is_some_and(|sync| sync.has_standbys_of(&key.name)),
+            had_local_commits: former.is_some_and(|it| it.pgherd.is_some() && !it.commits_wait),
         };
         let change = &mut self.leader_change;
         change.loss = Some(loss);
@@ -201,6 +203,8 @@ fn summary(
         .manual()
         .is_some_and(|request| request.kind() == HandoverKind::ManualFailover);
     let has_sync_mode = view.settings.sync_mode() != SyncMode::Off;
+    let commits_waited = server.sync.local_commits.is_empty()
+        && outage.is_some_and(|it| it.had_sync_standbys && !it.had_local_commits);
     Some(FailoverSummary {
         at: now.wall,
         former: former.clone(),
@@ -212,7 +216,7 @@ fn summary(
         promotion_ms: Some(millis(now.mono.since(elected_at))),
         wal_loss,
         lost_bytes,
-        synchronous: has_sync_mode && !is_forced && outage.is_some_and(|it| it.had_sync_standbys),
+        synchronous: has_sync_mode && !is_forced && commits_waited,
     })
 }
 
