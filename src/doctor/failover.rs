@@ -1,7 +1,9 @@
-//! Checks that another member could take over if the leader failed now.
+//! Checks that another member could take over if the leader failed now, and which commits such a
+//! failover could lose in a synchronous mode.
 
 use super::members::Api;
 use super::{Problem, Report};
+use crate::cli::rest::printable;
 use crate::settings::NodeSettings;
 use pgherd_protocol::operation_progress::is_reverting;
 use pgherd_types::{Cluster, Member};
@@ -41,11 +43,25 @@ pub async fn check(
             Ok(summary) if summary.failover.answer == Answer::Unknown => {
                 cause = summary.failover.text
             }
-            Ok(summary) => return report.add("failover", obstacle(&summary)),
+            Ok(summary) => {
+                report.add("failover", obstacle(&summary));
+                return check_local_commits(&summary, report);
+            }
             Err(error) => cause = format!("{}: {error}", member.name),
         }
     }
     report.skip("failover", cause);
+}
+
+/// A deliberate setting is only noted.
+fn check_local_commits(summary: &Summary, report: &mut Report) {
+    for setting in &summary.local_commits {
+        let message = format!("data loss is possible: {setting}");
+        match setting.remedy() {
+            Some(remedy) => report.add("data_loss", [Problem::new(message, remedy)]),
+            None => report.note("data_loss", printable(&message)),
+        }
+    }
 }
 
 fn obstacle(summary: &Summary) -> Option<Problem> {

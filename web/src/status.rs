@@ -13,7 +13,7 @@ use crate::slots;
 use pgherd_types::node_status::NodeStatus;
 use pgherd_types::{
     COMPATIBLE_VERSION, Candidacy, EarlyReport, Instant, Lsn, MemberName, PRODUCT_VERSION, Role,
-    RunningServer, ScheduledRestart, ServerPhase, millis,
+    RunningServer, ScheduledRestart, ServerPhase, SyncMode, millis,
 };
 use serde_json::{Map, Value, json};
 use std::cell::RefCell;
@@ -250,6 +250,11 @@ fn own_part(status: &NodeStatus) -> Value {
         let upstream = standby.upstream.as_ref();
         let upstream = upstream.map(|(host, port)| json!({"host": host, "port": port}));
         own.insert("upstream".to_owned(), json!(upstream));
+    }
+    if let Some(server) = server.filter(|it| !it.sync.local_commits.is_empty())
+        && status.settings.sync_mode() != SyncMode::Off
+    {
+        own.insert("local_commits".to_owned(), json!(server.sync.local_commits));
     }
     if status.candidacy != Candidacy::Runs {
         own.insert("candidacy".to_owned(), status.candidacy.as_str().into());

@@ -10,6 +10,7 @@ mod departures;
 mod document;
 mod failover;
 mod health;
+mod local_commits;
 mod observed;
 mod store;
 #[cfg(test)]

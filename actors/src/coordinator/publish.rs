@@ -53,6 +53,8 @@ impl Coordinator {
         self.report_poolers(now.mono);
         self.sync_log
             .commits_wait(step.commits_wait, self.kernel.postgres());
+        self.sync_log
+            .subscriptions(self.kernel.settings().sync_mode(), self.kernel.postgres());
         let duplicates = self.kernel.duplicate_standby_names(now.mono);
         self.sync_log.duplicate_names(duplicates, now.mono);
     }

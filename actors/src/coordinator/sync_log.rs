@@ -1,9 +1,10 @@
-//! Logs changes to synchronous replication. Except for the warnings about replication connections,
-//! the messages are Patroni's, because operators and their tools match them.
+//! Logs changes to synchronous replication. Except for the warnings about replication connections
+//! and subscriptions, the messages are Patroni's, because operators and their tools match them.
 
 use pgherd_log_once::{Change, LogOnce};
 use pgherd_types::{
-    DcsWrite, Instant, MemberName, PostgresState, SyncMode, SyncName, SyncNames, SyncWrite,
+    DcsWrite, Instant, LocalCommits, MemberName, PostgresState, SyncMode, SyncName, SyncNames,
+    SyncWrite,
 };
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -16,6 +17,7 @@ pub(super) struct SyncLog {
     duplicate_names: BTreeMap<SyncName, (Instant, bool)>,
     /// Why the last query of a member's PostgreSQL failed.
     query_errors: BTreeMap<MemberName, LogOnce<String>>,
+    local_commits: Vec<LocalCommits>,
 }
 
 /// While a standby reconnects, its old and its new connection may exist together for a moment.
@@ -49,6 +51,24 @@ impl SyncLog {
                  and that its pg_hba.conf admits replication connections from this node"
             );
         }
+    }
+
+    /// Logs once for each subscription of this primary that bypasses the synchronous standbys.
+    pub fn subscriptions(&mut self, mode: SyncMode, postgres: Option<&PostgresState>) {
+        let running = postgres.and_then(PostgresState::running);
+        let Some(primary) = running.filter(|it| !it.in_recovery && mode != SyncMode::Off) else {
+            return;
+        };
+        let settings = &primary.sync.local_commits;
+        for setting in settings
+            .iter()
+            .filter(|it| !self.local_commits.contains(it))
+        {
+            if let Some(remedy) = setting.remedy() {
+                log::warn!("{setting}; hint: {remedy}");
+            }
+        }
+        self.local_commits.clone_from(settings);
     }
 
     /// Logs once for each member whose name another client uses for `RECONNECT_TIME`. Returns true

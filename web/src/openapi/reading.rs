@@ -220,6 +220,7 @@ fn summary() -> Described {
         ("health", verdict()),
         ("failover", verdict()),
         ("data_loss", verdict()),
+        ("local_commits", list(map())),
         ("store", verdict()),
         ("operation", cluster_operation::in_summary()),
         ("problems", list(map())),

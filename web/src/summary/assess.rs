@@ -3,7 +3,7 @@
 use super::departures::Departures;
 use super::document::{Answer, Level, Problem, Summary, Verdict};
 use super::observed::{Observed, ObservedMember};
-use super::{cluster_operation, data_loss, failover, health, store};
+use super::{cluster_operation, data_loss, failover, health, local_commits, store};
 use pgherd_protocol::explain::Explanation;
 use pgherd_protocol::member_survey::Survey;
 use pgherd_protocol::store_manager::StoreStatus;
@@ -58,10 +58,12 @@ pub fn summary(inputs: &Inputs) -> Summary {
     departed.retain(|name, _| observed.member(name).is_none());
 
     let mut problems = health::problems(&observed, &departed);
+    let local_commits = local_commits::find(&observed);
+    problems.extend(local_commits::problems(&local_commits));
     store::add_problems(inputs.store, &mut problems);
     let health = health::verdict(&observed, &problems);
     let failover = failover::verdict(&observed, inputs.prediction);
-    let data_loss = data_loss::verdict(&observed);
+    let data_loss = data_loss::verdict(&observed, &local_commits);
     let store = inputs.store.map(store::summary);
     let levels = [&health, &failover, &data_loss].map(|verdict| verdict.level);
     let store_level = store.as_ref().map_or(Level::Ok, |it| it.verdict.level);
@@ -79,6 +81,7 @@ pub fn summary(inputs: &Inputs) -> Summary {
         health,
         failover,
         data_loss,
+        local_commits,
         store,
         members: present.chain(departed).collect(),
         problems,
@@ -125,6 +128,7 @@ pub fn without_cluster(
         health: unknown(&problems[0].text),
         failover,
         data_loss: unknown(cause),
+        local_commits: Vec::new(),
         store: store.map(store::summary),
         problems,
         pause: false,

@@ -2,13 +2,12 @@
 
 use super::document::{Answer, Level, Verdict};
 use super::observed::{Observed, ObservedMember, names, size};
-use pgherd_types::{SyncMode, UpgradePhase};
-use serde_json::Value;
+use pgherd_types::{LocalCommits, SyncMode, UpgradePhase};
 
-pub fn verdict(observed: &Observed) -> Verdict {
+pub fn verdict(observed: &Observed, local_commits: &[LocalCommits]) -> Verdict {
     let planned = |answer, text| Verdict::new(Level::Ok, answer, text);
     match observed.planned_pause().map(|it| it.phase) {
-        None => of_replication(observed),
+        None => of_replication(observed, local_commits),
         Some(UpgradePhase::Reverting) => planned(
             Answer::Yes,
             "the revert discards all commits since the upgrade",
@@ -25,17 +24,24 @@ pub fn verdict(observed: &Observed) -> Verdict {
     }
 }
 
-fn of_replication(observed: &Observed) -> Verdict {
+fn of_replication(observed: &Observed, local_commits: &[LocalCommits]) -> Verdict {
     let settings = &observed.status.settings;
     if settings.sync_mode() == SyncMode::Off {
         return asynchronous(observed);
     }
     let at_risk = |text: &str| Verdict::new(Level::Warning, Answer::Yes, text);
     let safe = |text: &str| Verdict::new(Level::Ok, Answer::No, text);
-    if let Some(value) = weak_synchronous_commit(observed) {
-        return at_risk(&format!(
-            "synchronous_commit is {value}, so commits do not wait for a standby"
-        ));
+    match local_commits {
+        [] => {}
+        [unknown @ LocalCommits::Unknown] => {
+            return Verdict::new(Level::Warning, Answer::Unknown, unknown.to_string());
+        }
+        [only] => return at_risk(&only.to_string()),
+        [first, ..] => {
+            return at_risk(&format!(
+                "{first}; `pgherd doctor` lists more such settings"
+            ));
+        }
     }
     let standbys = names(observed.synchronous_standbys()).join(", ");
     match (standbys.is_empty(), observed.serving_leader()) {
@@ -80,21 +86,4 @@ fn asynchronous(observed: &Observed) -> Verdict {
         lag.unwrap_or_default()
     );
     possible(Level::Ok, text)
-}
-
-/// The default of `synchronous_commit`, if it does not wait for standbys. Only the leader knows the
-/// effective value. Other members use the dynamic configuration.
-fn weak_synchronous_commit(observed: &Observed) -> Option<String> {
-    let postgres = observed.status.postgres.as_ref();
-    let value = match postgres.and_then(|postgres| postgres.running()) {
-        Some(server) if !server.in_recovery => server.sync.commit.clone(),
-        _ => {
-            let text = &observed.cluster.config.as_ref()?.text;
-            let config: Value = serde_json::from_str(text).ok()?;
-            let value = config.pointer("/postgresql/parameters/synchronous_commit")?;
-            let text = value.as_str();
-            text.map_or_else(|| value.to_string(), str::to_lowercase)
-        }
-    };
-    matches!(value.as_str(), "local" | "off" | "false" | "no" | "0").then_some(value)
 }

@@ -1,6 +1,7 @@
 //! The body of `GET /summary`.
 
 use pgherd_protocol::store_manager::StoreStatus;
+use pgherd_types::LocalCommits;
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
 
@@ -97,6 +98,9 @@ pub struct Summary {
     pub failover: Verdict,
     /// Could a failover lose acknowledged commits?
     pub data_loss: Verdict,
+    /// In a synchronous mode, the settings with which commits do not wait for standbys.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub local_commits: Vec<LocalCommits>,
     /// `None` with an external DCS.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub store: Option<StoreSummary>,

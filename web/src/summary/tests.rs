@@ -229,6 +229,18 @@ fn commits_are_safe_only_while_they_wait_for_a_standby() {
 }
 
 #[test]
+fn a_subscription_is_reported_even_if_only_a_standby_responds() {
+    let setting = json!({"scope": "subscription", "name": "s", "database": "d", "level": "off"});
+    let summary = Case::new()
+        .synchronous(SyncMode::On, 0, &["pg2"])
+        .unreachable("pg1")
+        .reports("pg2", json!({"pgherd": {"local_commits": [setting]}}))
+        .summary();
+    assert_eq!(of(&summary.data_loss), (Warning, Yes));
+    assert_eq!(ids(&summary), ["unreachable", "asynchronous_subscription"]);
+}
+
+#[test]
 fn the_upstream_is_reported_by_the_standby_or_by_its_source() {
     let sends = json!({"role": "primary", "replication": [{"application_name": "pg2"}]});
     let follows = json!({"pgherd": {"upstream": {"host": "10.0.0.2", "port": 5432}}});
