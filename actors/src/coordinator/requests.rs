@@ -7,7 +7,7 @@ use pgherd_kernel::{Node, Observation};
 use pgherd_protocol::coordinator::{FailsafeResponse, RequestFailsafe, RequestNodeOperation};
 use pgherd_protocol::dcs_watcher::{DcsCommand, FreshCluster};
 use pgherd_protocol::postgres_operator::{OperatorCommand, PrepareRestart};
-use pgherd_types::{NodeRequest, NodeRequestResult, PostgresState, RequestId, RestartFilter};
+use pgherd_types::{NodeRequest, NodeRequestResult, PostgresState, RequestId};
 use std::collections::BTreeMap;
 use std::future::{Future, ready};
 use std::sync::Arc;
@@ -119,21 +119,16 @@ impl Handler<RequestNodeOperation> for Coordinator {
 }
 
 impl Coordinator {
-    /// Before a restart, checks that PostgreSQL would start with its current configuration and, if
-    /// the request filters on it, whether a restart is pending. Returns the new state, if any.
+    /// Before a restart, checks that PostgreSQL would start with its current configuration.
+    /// Returns the new state, if any.
     fn prepared(
         &self,
         request: &NodeRequest,
     ) -> impl Future<Output = Option<Arc<PostgresState>>> + use<> {
-        let filter = match request {
-            NodeRequest::Restart(restart) if !self.kernel.is_busy() => Some(&restart.filter),
-            _ => None,
-        };
+        let is_restart = matches!(request, NodeRequest::Restart(_));
         let now = pgherd_clock::now().mono;
-        let prepare = filter.map(|filter| {
+        let prepare = (is_restart && !self.kernel.is_busy()).then(|| {
             let prepare = PrepareRestart {
-                observe: *filter != RestartFilter::default(),
-                refused: self.kernel.restart_obstacle().map(str::to_owned),
                 begin_checkpoint: self.kernel.validate(request, now).is_ok(),
             };
             crate::mailbox::request(&self.links.operator, |responder| {

@@ -30,7 +30,7 @@ pub(super) struct ConfigLane {
     /// pgherd has just adopted this server, so it logs first what it will change.
     adopted: bool,
     /// Requests for a trial start, served once no change is pending.
-    trials: Vec<TrialRequest>,
+    trials: Vec<Responder<Option<Arc<PostgresState>>>>,
 }
 
 /// The changes that are applied together.
@@ -39,14 +39,6 @@ struct Batch {
     again: bool,
     reload: bool,
     adopted: bool,
-}
-
-struct TrialRequest {
-    responder: Responder<Option<Arc<PostgresState>>>,
-    /// Observe PostgreSQL regardless of the trial's result.
-    observe: bool,
-    /// The already known reason why a start would fail.
-    refused: Option<String>,
 }
 
 impl ConfigLane {
@@ -96,11 +88,7 @@ impl PostgresOperator {
         if prepare.begin_checkpoint {
             self.stop_preparation.begin_checkpoint(self.server.clone());
         }
-        self.config.trials.push(TrialRequest {
-            responder,
-            observe: prepare.observe,
-            refused: prepare.refused,
-        });
+        self.config.trials.push(responder);
         self.apply_next_config(ctx);
     }
 
@@ -188,11 +176,7 @@ impl PostgresOperator {
     /// Repeats a failed trial start, because a missing library may have been installed since.
     fn repeat_failed_trial(&mut self, ctx: &mut Context<Self>) {
         if !self.config.busy && self.server.next_start_needs_trial() {
-            self.config.trials.push(TrialRequest {
-                responder: Responder::ignored(),
-                observe: true,
-                refused: None,
-            });
+            self.config.trials.push(Responder::ignored());
             self.apply_next_config(ctx);
         }
     }
@@ -207,18 +191,12 @@ impl PostgresOperator {
         let (observer, observed) = (self.observer.clone(), self.observed.clone());
         let work = async move {
             try_next_start(&server).await;
-            let refused = server.refuses_next_start();
-            let is_needed = |trial: &TrialRequest| trial.observe || trial.refused != refused;
-            let state = if trials.iter().any(is_needed) {
-                let state = Arc::new(observer.observe().await.state);
-                let _ = observed.send(PostgresObserved(state.clone())).await;
-                Some(state)
-            } else {
-                None
-            };
-            trials
-                .into_iter()
-                .for_each(|trial| trial.responder.respond(state.clone()));
+            // The result also depends on the data, such as the number of prepared transactions.
+            let state = Arc::new(observer.observe().await.state);
+            let _ = observed.send(PostgresObserved(state.clone())).await;
+            for responder in trials {
+                responder.respond(Some(state.clone()));
+            }
         };
         ctx.spawn(work.into_actor(self).map(|(), operator, ctx| {
             operator.config.busy = false;

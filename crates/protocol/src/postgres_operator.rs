@@ -46,7 +46,7 @@ pub enum OperatorCommand {
     SetSynchronizedStandbySlots(BTreeSet<String>),
 
     /// Prepares a restart: applies all pending configuration changes and checks whether PostgreSQL
-    /// would start with them. The response is a new observation, if one is needed.
+    /// would start with them. The response is a new observation.
     PrepareRestart(PrepareRestart, Responder<Option<Arc<PostgresState>>>),
 
     /// PostgreSQL is about to be stopped. It runs a checkpoint while clients are still active, to
@@ -90,11 +90,6 @@ pub struct StandbyFeedback {
 /// What the coordinator knows about a requested restart.
 #[derive(Clone, Debug)]
 pub struct PrepareRestart {
-    /// The restart has conditions, so PostgreSQL is observed in any case.
-    pub observe: bool,
-    /// Why PostgreSQL would not start, according to the last observation. A new observation is made
-    /// if the check has a different result.
-    pub refused: Option<String>,
     /// The restart will probably be accepted, so the checkpoint before the shutdown starts
     /// immediately.
     pub begin_checkpoint: bool,

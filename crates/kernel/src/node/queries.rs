@@ -144,11 +144,6 @@ impl Node {
         validation::not_busy(&self.view).is_err()
     }
 
-    /// Why the running server would fail to restart with its current configuration, if it would.
-    pub fn restart_obstacle(&self) -> Option<&str> {
-        validation::refuses_restart(&self.view)
-    }
-
     /// How long a primary may take to start.
     pub fn start_timeout(&self) -> Duration {
         self.view.settings.start_timeout()

@@ -30,9 +30,12 @@ const SET_BY_PGHERD: [&str; 7] = [
 
 /// Fragments of PostgreSQL's error messages about parameters that prevent startup. The trial start
 /// does not detect all of these errors.
-const SETTINGS_ERRORS: [&str; 9] = [
+const SETTINGS_ERRORS: [&str; 12] = [
     "shared memory",
     "free replication state",
+    "maximum number of prepared transactions",
+    "too many replication slots",
+    "exists, but",
     "semaphore",
     "huge page",
     "configuration file",

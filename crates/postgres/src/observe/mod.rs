@@ -10,6 +10,7 @@ pub(crate) mod replies;
 pub(crate) mod rewind_source;
 pub(crate) mod source_watch;
 pub(crate) mod standby_wal_end;
+pub(crate) mod start_limits;
 pub(crate) mod stream_failure;
 pub(crate) mod stuck_writes;
 pub(crate) mod wal_padding;
@@ -272,7 +273,6 @@ impl Observer {
             .set(postmaster, running.replayed);
         running.refuses = refuses;
         running.stuck_write = self.stuck_writes.observe(writes(&row), boottime());
-        running.refuses_restart = server.refuses_next_start();
         for slot in &mut running.slots {
             slot.managed = server.managed_slots.has(&slot.name);
         }
@@ -284,6 +284,10 @@ impl Observer {
         let settings = objects(row.get("settings"));
         running.pending_restart_reason = pending_restart::reasons(&settings, &controlled);
         running.pending_restart = !running.pending_restart_reason.is_empty();
+        running.refuses_restart = match server.refuses_next_start() {
+            None => start_limits::refusal(&session, &running).await,
+            refused => refused,
+        };
         running.recovery_parameters_outdated =
             recovery_parameters::are_outdated(server, &running, row.get("recovery_parameters"))
                 .await;
