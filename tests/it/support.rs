@@ -21,8 +21,9 @@ pub use std::time::Instant;
 pub const PROGRAM: &str = env!("CARGO_BIN_EXE_pgherd");
 
 /// One etcd member, and a `ttl` long enough that no healthy node loses its lease.
+/// `PGHERD_TEST_PROGRAM` selects another binary for the nodes, such as an earlier release.
 pub fn options() -> ClusterOptions {
-    ClusterOptions::new(PROGRAM)
+    ClusterOptions::new(std::env::var("PGHERD_TEST_PROGRAM").unwrap_or_else(|_| PROGRAM.into()))
 }
 
 /// Options with these timeouts, in seconds.
