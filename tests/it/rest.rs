@@ -245,3 +245,18 @@ fn asynchronous_operations_can_be_polled_until_they_complete() {
         "{remembered}"
     );
 }
+
+#[test]
+fn tags_are_published_as_written() {
+    let mut cluster = Cluster::prepare(1, options());
+    let tags =
+        serde_json::json!({"failover_priority": "1", "sync_priority": "2", "clonefrom": "yes"});
+    cluster.nodes[0].add_section(&format!("tags: {tags}"));
+    cluster.nodes[0].start();
+    cluster.await_complete();
+    let key = eventually(PATIENCE, "the member key exists", || {
+        cluster.keys().get("members/pg1")
+    });
+    assert_eq!(key.json()["tags"], tags);
+    assert_eq!(cluster.nodes[0].status()["tags"], tags);
+}
