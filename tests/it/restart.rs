@@ -206,3 +206,45 @@ fn reinitialize_replaces_the_data_directory_of_a_replica_but_not_of_the_leader()
     cluster.await_caught_up(primary, replica);
     assert_eq!(cluster.nodes[replica].rows(), cluster.nodes[primary].rows());
 }
+
+#[test]
+fn a_restart_is_refused_if_the_data_exceeds_a_new_limit() {
+    let mut cluster = cluster(1);
+    let parameters = |values: Value| json!({"postgresql": {"parameters": values}});
+    let restart = |cluster: &Cluster| call(cluster, 0, "POST", "/restart", &Value::Null);
+    let working =
+        json!({"max_prepared_transactions": 2, "max_replication_slots": 6, "wal_level": "logical"});
+    configure(&cluster, parameters(working.clone()));
+    assert_eq!(restart(&cluster).0, 200);
+    let node = &cluster.nodes[0];
+    node.sql("SELECT pg_create_logical_replication_slot('l', 'pgoutput')");
+    node.sql("SELECT pg_create_physical_replication_slot('p' || n) FROM generate_series(1, 4) n");
+    node.sql("BEGIN; CREATE TABLE t (); PREPARE TRANSACTION 'x'");
+    let postmaster = node.postmaster();
+    for (name, value) in [
+        ("max_replication_slots", json!(4)),
+        ("wal_level", json!("replica")),
+        ("max_prepared_transactions", json!(0)),
+    ] {
+        let mut values = working.clone();
+        values[name] = value;
+        configure(&cluster, parameters(values));
+        let (code, text) = restart(&cluster);
+        assert!(code != 200 && text.contains(name), "{code}: {text}");
+        assert_eq!(node.postmaster(), postmaster, "{name}");
+    }
+    let rolling = ["restart", "test", "--rolling", "--force"];
+    let refusal = cluster.try_run(0, &rolling).expect_err("a refusal");
+    assert!(refusal.contains("prepared transactions"), "{refusal}");
+    assert_eq!(node.postmaster(), postmaster);
+
+    // After a crash, the server starts with the previous value.
+    node.kill_postmaster();
+    eventually(PATIENCE, "PostgreSQL is running again", || {
+        node.try_sql("COMMIT PREPARED 'x'").ok()
+    });
+    cluster.await_complete();
+    assert_eq!(restart(&cluster).0, 200);
+    let limit = cluster.nodes[0].sql("SHOW max_prepared_transactions");
+    assert_eq!(limit, ["0"]);
+}
