@@ -1,6 +1,7 @@
 //! An unresponsive leader is replaced before its lease expires. The leader key proves this: an
 //! expired key is created again, while a takeover keeps its create revision.
 
+mod former_primary;
 mod new_connections;
 mod resignation;
 mod under_load;
