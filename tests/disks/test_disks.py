@@ -160,6 +160,22 @@ def test_failover_when_the_disk_is_full_at_a_checkpoint(cluster: DiskCluster, wr
     assert_fails_over_while_full(cluster, writers, primary, start)
 
 
+@pytest.mark.parametrize("level", ["on", "local"])
+def test_a_full_disk_skips_the_timeout_only_if_all_commits_wait(cluster: DiskCluster, writers: Writers, primary: Node, level: str) -> None:
+    with primary.connect() as connection:
+        connection.execute(f"ALTER DATABASE template1 SET synchronous_commit = {level}".encode())
+    primary.rest.request("PATCH", "/config", {"synchronous_mode": True}).expect(200)
+    try:
+        wait_until("a standby is synchronous", cluster.synchronous_standbys)
+        primary.wait_for_lease_renewals(2)
+        start = time.monotonic()
+        assert_fails_over_while_full(cluster, writers, primary, start)
+        assert (acks_elsewhere(writers, primary)[0].at - start >= STALL_TIMEOUT) == (level == "local")
+    finally:
+        cluster.disks[primary].free()
+        cluster.wait_healthy().rest.request("PATCH", "/config", {"synchronous_mode": None}).expect(200)
+
+
 def test_failover_when_the_disk_is_frozen(cluster: DiskCluster, writers: Writers, primary: Node) -> None:
     start = time.monotonic()
     with cluster.disks[primary].frozen():

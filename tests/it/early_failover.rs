@@ -2,6 +2,7 @@
 //! expired key is created again, while a takeover keeps its create revision.
 
 mod former_primary;
+mod local_commits;
 mod new_connections;
 mod resignation;
 mod under_load;

@@ -4,10 +4,10 @@ use super::*;
 use std::path::PathBuf;
 
 /// Crash recovery blocks until this value is dropped, because a file that it reads is a FIFO.
-struct BlockedRecovery(PathBuf);
+pub struct BlockedRecovery(PathBuf);
 
 impl BlockedRecovery {
-    fn of(node: &Node) -> Self {
+    pub fn of(node: &Node) -> Self {
         // A checkpoint would replace the file, and a promotion leaves one running.
         node.sql("CHECKPOINT");
         let path = node.data_dir().join("pg_logical/replorigin_checkpoint");
@@ -29,12 +29,12 @@ impl Drop for BlockedRecovery {
     }
 }
 
-fn kill_backend(node: &Node) {
+pub fn kill_backend(node: &Node) {
     let _ = node.try_sql("COPY (SELECT) TO PROGRAM 'kill -KILL $PPID'");
 }
 
 /// Waits until the leader's agent has observed its synchronous standby.
-fn await_synchronous_walsender(leader: &Node) {
+pub fn await_synchronous_walsender(leader: &Node) {
     eventually(PATIENCE, "the leader reports a synchronous standby", || {
         let status = leader.status();
         let mut standbys = status["replication"].as_array()?.iter();
