@@ -27,13 +27,14 @@ use crate::failsafe_record::FailsafeRecord;
 use crate::fence_keeper::FenceHandle;
 use crate::metrics::Metrics;
 use crate::peer_client::SharedPeers;
+use crate::progress_record::ProgressRecord;
 use crate::vote_record::{VoteKeeper, VoteRecord};
 use actix::prelude::*;
 use arc_swap::ArcSwap;
 use desired::Sent;
 use failover_log::FailoverLog;
 use pgherd_clock::Stopwatch;
-use pgherd_kernel::{Exit, Node, Observation, Ready, Reason, Records, Unmanaged};
+use pgherd_kernel::{DcsProgress, Exit, Node, Observation, Ready, Reason, Records, Unmanaged};
 use pgherd_protocol::coordinator::*;
 use pgherd_protocol::events::EventInput;
 use pgherd_protocol::postgres_monitor::MonitorCommand;
@@ -50,7 +51,7 @@ use std::iter::once;
 use std::sync::Arc;
 use std::time::Duration;
 use sync_log::SyncLog;
-use tokio::sync::oneshot;
+use tokio::sync::{oneshot, watch};
 
 pub struct Coordinator {
     kernel: Node,
@@ -65,6 +66,7 @@ pub struct Coordinator {
     config: ConfigTree,
     failsafe_acks: FailsafeRecord,
     fencing_votes: VoteKeeper,
+    dcs_progress: watch::Sender<Option<DcsProgress>>,
     vote_requests: early::VoteRequests,
     dcs_probe: early::DcsProbe,
     waiting: requests::Waiting,
@@ -103,6 +105,8 @@ pub struct CoordinatorParts {
     pub failsafe_acks: FailsafeRecord,
     /// Persists the fencing vote across agent restarts.
     pub fencing_votes: VoteRecord,
+    /// Persists how far the cluster's keys have advanced.
+    pub dcs_progress: ProgressRecord,
     /// Notified when the shutdown is complete.
     pub done: oneshot::Sender<()>,
     /// Receives the reason if the agent must exit and leave PostgreSQL running.
@@ -124,10 +128,12 @@ impl Coordinator {
             config,
             failsafe_acks,
             fencing_votes,
+            dcs_progress,
             done,
             unfit,
         } = parts;
         let fencing_votes = VoteKeeper::start(fencing_votes, records.fencing_vote.clone());
+        let dcs_progress = dcs_progress.keep(records.dcs_progress);
         kernel.reseed(random());
         let dcs_last_seen = pgherd_types::WallTime(0);
         Self {
@@ -142,6 +148,7 @@ impl Coordinator {
             config,
             failsafe_acks,
             fencing_votes,
+            dcs_progress,
             vote_requests: early::VoteRequests::default(),
             dcs_probe: early::DcsProbe::default(),
             waiting: requests::Waiting::default(),
@@ -206,6 +213,9 @@ impl Coordinator {
             commands,
         } = ready;
         self.fencing_votes.keep(persist.fencing_vote.clone());
+        if persist.dcs_progress != self.records.dcs_progress {
+            self.dcs_progress.send_replace(persist.dcs_progress);
+        }
         self.fence.paused(persist.paused);
         self.fence
             .unmanaged(persist.unmanaged == Some(Unmanaged::Ever));

@@ -40,6 +40,7 @@ pub mod peer_prober;
 pub mod pooler_keeper;
 pub mod postgres_monitor;
 pub mod postgres_operator;
+pub mod progress_record;
 mod shared;
 pub mod slot_manager;
 pub mod start_up;

@@ -36,6 +36,7 @@ pub use crate::pooler_keeper::ChangePoolers;
 use crate::pooler_keeper::{KeeperParts, PoolerKeeper};
 use crate::postgres_monitor::PostgresMonitor;
 use crate::postgres_operator::PostgresOperator;
+use crate::progress_record::ProgressRecord;
 use crate::slot_manager::SlotManager;
 use crate::start_up::Inherited;
 use crate::sync_manager::SyncManager;
@@ -218,6 +219,7 @@ pub fn start(parts: NodeParts) -> RunningNode {
         let state_dir = parts.postgres.state_dir().path();
         let (failsafe_acks, fencing_votes) =
             (FailsafeRecord::new(state_dir), VoteRecord::new(state_dir));
+        let dcs_progress = ProgressRecord::new(state_dir);
         let records = Records {
             leader_grant: parts.inherited.leader_grant,
             paused: parts.inherited.paused,
@@ -227,6 +229,7 @@ pub fn start(parts: NodeParts) -> RunningNode {
                 false => RecordedVote::Nothing, // the vote could be neither used nor withdrawn
             },
             failsafe_acks: failsafe_acks.read(),
+            dcs_progress: dcs_progress.read(),
         };
         let startup = Startup {
             me: Me {
@@ -246,6 +249,7 @@ pub fn start(parts: NodeParts) -> RunningNode {
             records,
             failsafe_acks,
             fencing_votes,
+            dcs_progress,
             scope: parts.scope,
             links,
             fence: parts.inherited.fence,

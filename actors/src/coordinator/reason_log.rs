@@ -53,6 +53,9 @@ fn severity(reason: &Reason) -> log::Level {
         | Reason::LeaderKeyWithoutMember { .. }
         | Reason::LeaderKeyWithoutLease { .. }
         | Reason::RemovingKeyWithoutLease
+        | Reason::ReleasingOutdatedLock
+        | Reason::UnrecordedTimeline { .. }
+        | Reason::DcsRolledBack { .. }
         | Reason::DcsNotAccessible
         | Reason::ServingUnmanaged
         | Reason::PrimaryHasNoAgent

@@ -10,6 +10,7 @@ use pgherd_actors::coordinator::{ConfigTree, Coordinator, CoordinatorParts, Link
 use pgherd_actors::failsafe_record::FailsafeRecord;
 use pgherd_actors::fence_keeper::{self, FenceHandle, Watch};
 use pgherd_actors::peer_client::SharedPeers;
+use pgherd_actors::progress_record::ProgressRecord;
 use pgherd_actors::vote_record::VoteRecord;
 use pgherd_clock::boottime;
 use pgherd_kernel::simulation::{RunningOperation, Seen};
@@ -134,6 +135,7 @@ fn start(
         peers: SharedPeers::default(),
         config,
         failsafe_acks: FailsafeRecord::new(state_dir),
+        dcs_progress: ProgressRecord::new(state_dir),
         fencing_votes: VoteRecord::new(state_dir),
         done: tokio::sync::oneshot::channel().0,
         unfit: tokio::sync::oneshot::channel().0,

@@ -2,7 +2,7 @@
 
 use crate::election::race;
 use crate::fencing::{replica_address, resumed, stop};
-use crate::leader::lead;
+use crate::leader::{lead, outdated_lock};
 use crate::lifecycle::{adopt, busy, crash_loop, maintenance, recover, shutdown, trouble};
 use crate::operator::restart;
 use crate::replica::{bootstrap, dcs_unreachable, follow, reinitialize, suspend_replication};
@@ -27,6 +27,9 @@ pub fn decide(view: &View, now: Now) -> Decision {
         Situation::Releasing(status) => release_once(view, at, status.clone(), Reason::GivingUpKey),
         Situation::NothingKnown => Verdict::hold(Reason::NothingKnown),
         Situation::Orphaned => stop::orphaned(view, at),
+        _ if view.lock_is_outdated() && view.dcs_lost_since.is_none() => {
+            outdated_lock::release(view, at)
+        }
         Situation::Unusable(cause) => trouble::unusable(view, cause, at),
         Situation::NameTaken(api_url) => Verdict::hold(Reason::NameTaken {
             me: view.me.name.clone(),
@@ -51,12 +54,16 @@ pub fn decide(view: &View, now: Now) -> Decision {
         }
         Situation::Down(cluster, control) => {
             let start = recover::down(view, cluster, control, at);
+            let start = outdated_lock::before_start(view, cluster, start, at);
             crash_loop::pace(view, cluster, start, at)
         }
         Situation::NotServing(cluster, server) => trouble::not_serving(view, cluster, server, at),
         Situation::KeyMissing => lead::key_vanished(view, at),
         Situation::Leading(cluster, running) => lead::leading(view, cluster, running, now),
-        Situation::AwaitingPromotion(cluster, running) => lead::elected(view, cluster, running, at),
+        Situation::AwaitingPromotion(cluster, running) => {
+            outdated_lock::verify_inherited(view, cluster, at)
+                .unwrap_or_else(|| lead::elected(view, cluster, running, at))
+        }
         Situation::PrimaryInStandbyCluster => standby_cluster::demote(view, at),
         Situation::StandbyLeader(cluster, running) => {
             standby_cluster::leading(view, cluster, running, now)

@@ -20,6 +20,8 @@ pub enum Mutant {
     EndlessElectionBackoff,
     /// A standby restarts to copy the slots that it knows of, without waiting for the others.
     SlotsOneByOne,
+    /// A restored DCS is trusted like a current one.
+    RollbackIgnored,
     Early(EarlyFault),
 }
 

@@ -11,6 +11,7 @@ pub use ready::{Desired, Ready, Status};
 pub use records::{RecordedVote, Records};
 
 use crate::decide::decide;
+use crate::state::dcs_rollback::DcsRollback;
 use crate::state::failsafe::FailsafeMemory;
 use crate::state::view::{Me, View};
 use crate::{Observation, invariants};
@@ -50,6 +51,7 @@ impl Node {
         settings.pause |= records.paused;
         let mut view = View::new(me, settings, records.leader_grant, now);
         view.unmanaged = records.unmanaged;
+        view.dcs_rollback = DcsRollback::new(records.dcs_progress);
         view.poolers.settings = poolers;
         view.watchdog_failed = watchdog_failed;
         view.random = random;

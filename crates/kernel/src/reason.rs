@@ -402,6 +402,18 @@ pub enum Reason {
     /// This node cannot be the primary because it has lost flushed WAL, for example through a
     /// restore from a snapshot.
     WalLost { end: Lsn, flushed: Lsn },
+    /// The DCS has gone back in time, so this node is promoted only after every other member has
+    /// reported its WAL position.
+    DcsRolledBack { missing: Vec<MemberName> },
+    /// This node deletes a leader key that names it but may stem from an earlier term, as after a
+    /// restore of the DCS from a backup.
+    ReleasingOutdatedLock,
+    /// This node postpones its promotion because a member is on a timeline that the DCS does not
+    /// record.
+    UnrecordedTimeline {
+        peer: MemberName,
+        timeline: Timeline,
+    },
     /// This node holds the leader lock and is starting PostgreSQL as a standby in order to promote
     /// it.
     StartingReadOnlyWithLock,

@@ -13,7 +13,7 @@ use std::time::Duration;
 
 pub const LEASE: LeaseId = LeaseId::new(11);
 const OTHER: LeaseId = LeaseId::new(99);
-const SYSTEM: SystemId = SystemId(7_000_000_000_000_000_001);
+pub const SYSTEM: SystemId = SystemId(7_000_000_000_000_000_001);
 
 pub struct Case {
     pub view: View,

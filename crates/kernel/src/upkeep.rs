@@ -44,8 +44,8 @@ pub fn owed(view: &View, now: Now, verdict: &Verdict) -> (Upkeep, Option<Instant
     if owed.view.lease.current.is_some() && owed.view.cluster.get().is_some() {
         owed.member(verdict);
     }
-    // The keys still describe the data that this server has lost.
-    if !has_lost_wal(view) {
+    // The keys still describe the data that this server has lost, or the lock is not its own.
+    if !has_lost_wal(view) && !view.lock_is_outdated() {
         if view.lease.current.is_some() {
             owed.leaders_keys();
         }
@@ -152,7 +152,7 @@ impl<'v> UpkeepPlanner<'v> {
             return;
         }
         let leads = view.leads(self.now);
-        let key_is_unproven = view.key_is_ours() && !leads;
+        let key_is_unproven = view.may_prove_lock() && !leads;
         let new_ttl = self.changed_ttl(leads);
         let awaits_confirmation = leads && early::awaits_confirmation(view, self.now);
         let is_urgent = key_is_unproven
@@ -177,7 +177,7 @@ impl<'v> UpkeepPlanner<'v> {
         let lets_lease_expire =
             view.leadership.has_released() && view.shutdown.is_some() && view.operation.is_none();
         if !requests_lock && !lets_lease_expire {
-            self.upkeep.renew = Some(leads || view.key_is_ours());
+            self.upkeep.renew = Some(leads || view.may_prove_lock());
             self.upkeep.new_ttl = new_ttl;
         }
     }

@@ -10,7 +10,7 @@ use crate::postgres::{Data, Postgres};
 use crate::slots::Confirmed;
 use crate::store::Timers;
 use pgherd_kernel::simulation::Mutant;
-use pgherd_kernel::{FailsafeAcks, Me, Reason, RecordedVote, Startup};
+use pgherd_kernel::{DcsProgress, FailsafeAcks, Me, Reason, RecordedVote, Startup};
 use pgherd_types::{
     AddressClaim, FenceOrder, Instant, LeaseGrant, LeaseId, Lsn, Operation, OperationId,
     PeerReport, Timeline,
@@ -191,6 +191,7 @@ pub struct Node {
     pub recorded_unmanaged: bool,
     /// State file: the failsafe acknowledgements given since the last boot.
     pub recorded_failsafe_acks: Option<FailsafeAcks>,
+    pub recorded_dcs_progress: Option<DcsProgress>,
     /// State file: the fencing vote.
     pub recorded_fencing_vote: RecordedVote,
     /// For an injected bug: the position from the last health check before the fencing vote.
@@ -290,6 +291,7 @@ impl Node {
             recorded_pause: false,
             recorded_unmanaged: false,
             recorded_failsafe_acks: None,
+            recorded_dcs_progress: None,
             recorded_fencing_vote: RecordedVote::Nothing,
             position_before_vote: None,
             recorded_promotion: false,

@@ -150,6 +150,9 @@ pub struct MemberDoc {
     pub trouble: Option<String>,
     /// pgherd extension: why the member cannot currently be promoted, apart from its tags and lag.
     pub ineligible: Option<String>,
+    /// pgherd extension: the member has seen the DCS go back in time, and no leader has repaired
+    /// the keys yet. Holds the highest timeline that had been reserved.
+    pub dcs_rollback: Option<Timeline>,
     /// pgherd extension, on a leader in a synchronous mode: the effective
     /// `synchronous_standby_names`.
     pub sync_names: Option<String>,

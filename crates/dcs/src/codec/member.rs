@@ -111,6 +111,10 @@ fn fields(document: &Fields<'_>, faults: &mut Faults) -> MemberDoc {
             .is_some_and(|v| v.as_bool() == Some(false)),
         trouble: document.text("pgherd_reason", faults),
         ineligible: document.text("pgherd_ineligible", faults),
+        dcs_rollback: document
+            .get("pgherd_dcs_rollback")
+            .and_then(|v| u32::try_from(v.as_u64()?).ok())
+            .map(Timeline),
         sync_names: document.text("pgherd_sync_names", faults),
         slot: document.text("pgherd_slot", faults),
         replay_held_up: document
@@ -294,6 +298,10 @@ pub fn encode_member(doc: &MemberDoc) -> Vec<u8> {
         doc.replay_held_up.then_some(Value::Bool(true)),
     );
     put("pgherd_ineligible", doc.ineligible.clone().map(Value::from));
+    put(
+        "pgherd_dcs_rollback",
+        doc.dcs_rollback.map(|it| it.0.into()),
+    );
     put("pgherd_etcd_ms", doc.etcd_ms.map(Value::from));
     put(
         "pgherd_progress",

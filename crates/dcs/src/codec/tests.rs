@@ -80,6 +80,7 @@ fn full_member() -> MemberDoc {
         certificates: vec!["0a1b".into(), "ff00".into()],
         early_failover: true,
         replay_held_up: true,
+        dcs_rollback: None,
         poolers: Some(MemberPoolers {
             count: 2,
             pause: Some(PauseRequest { number: 7, beat: 1 }),

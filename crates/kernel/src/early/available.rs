@@ -21,6 +21,8 @@ pub enum Unavailable {
     Unsupported(MemberName),
     /// Without a third member, a failed leader cannot be distinguished from a network partition.
     TooFewMembers,
+    /// The keys may be outdated until the leader has rewritten them.
+    DcsRolledBack,
     /// The cluster has no leader, or its leader key is not attached to a lease.
     NoLeader,
 }
@@ -40,6 +42,7 @@ impl fmt::Display for Unavailable {
                  synchronous_commit level that waits for standbys"
             ),
             Self::TooFewMembers => f.write_str("the cluster has fewer than three members"),
+            Self::DcsRolledBack => f.write_str("the DCS has gone back in time"),
             Self::NoLeader => f.write_str("the cluster has no leader"),
         }
     }
@@ -52,6 +55,9 @@ pub fn available<'c>(
 ) -> Result<(&'c LeaderKey, &'c SyncKey), Unavailable> {
     if let Some(cause) = disabled_by(&view.settings) {
         return Err(cause);
+    }
+    if view.rollback().is_some() {
+        return Err(Unavailable::DcsRolledBack);
     }
     let leader = cluster.leader.as_ref().filter(|key| key.lease.is_some());
     let leader = leader.ok_or(Unavailable::NoLeader)?;

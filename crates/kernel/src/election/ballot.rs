@@ -18,8 +18,8 @@ pub fn rule(
     cluster: &Cluster,
     manual: Option<&FailoverKey>,
 ) -> Result<Option<Ballot>, Reason> {
-    if view.system_id_changed(cluster) {
-        // The key describes another data directory, so it guarantees nothing about this one.
+    if view.system_id_changed(cluster) || view.rollback().is_some() {
+        // The key describes another data directory or the past, so it guarantees nothing.
         return Ok(None);
     }
     let me = SyncName::from(&view.me.name);

@@ -5,6 +5,9 @@
 //! same conditions before a leader steps down.
 
 pub mod after_handover;
+pub mod after_rollback;
+#[cfg(test)]
+mod after_rollback_tests;
 pub mod backoff;
 pub mod ballot;
 pub mod former_primary;

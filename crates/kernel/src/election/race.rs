@@ -23,7 +23,7 @@
 use crate::election::ineligibility::{self, Ineligible};
 use crate::election::ranking::{Rank, own_server, rank, recent_candidacy};
 use crate::election::requirements::{Obstacle, Received, Requirements};
-use crate::election::{after_handover, backoff, ballot, lost_wal, unreadable};
+use crate::election::{after_handover, after_rollback, backoff, ballot, lost_wal, unreadable};
 use crate::situation::Situation;
 use crate::state::peers::PeerRound;
 use crate::steps::{acquire_once, probe_once};
@@ -166,9 +166,21 @@ impl Election<'_> {
         } else {
             Instant::default()
         };
-        let rank = match &self.ballot {
-            None => rank(self.view, self.running, &reports, stale_before, self.now),
-            Some(ballot) => ballot::rank(
+        if let Some(reason) = after_rollback::unrecorded_timeline(self.view, self.cluster, &reports)
+        {
+            return self.probe_again(reason, self.responses.requested_at + PEER_STATUS_MAX_AGE);
+        }
+        let rank = match (self.view.rollback(), &self.ballot) {
+            (Some(rollback), _) => after_rollback::rank(
+                self.view,
+                self.cluster,
+                self.running,
+                rollback,
+                &reports,
+                self.lost_at,
+            ),
+            (None, None) => rank(self.view, self.running, &reports, stale_before, self.now),
+            (None, Some(ballot)) => ballot::rank(
                 self.view,
                 self.running,
                 ballot,
@@ -347,11 +359,22 @@ pub(crate) fn request_in_force<'c>(
     now: Now,
 ) -> Option<&'c FailoverKey> {
     let tolerance_ms = i64::try_from(view.settings.loop_wait.as_millis()).unwrap_or(i64::MAX);
-    cluster.manual().filter(|key| match &key.schedule {
+    let is_current = |key: &&FailoverKey| match key.leader {
+        Some(_) => view.rollback().is_none(),
+        None => !is_restored_failover(view, key),
+    };
+    let request = cluster.manual().filter(is_current);
+    request.filter(|key| match &key.schedule {
         None => true,
         Some(Schedule::At { at, .. }) => at.0 <= now.wall.0.saturating_add(tolerance_ms),
         Some(Schedule::Garbage(_)) => false,
     })
+}
+
+/// A manual failover accepts data loss, but not if the request itself has come from a backup.
+pub(crate) fn is_restored_failover(view: &View, key: &FailoverKey) -> bool {
+    let first_read_at = view.history.request_seen_at();
+    key.leader.is_none() && first_read_at.is_some_and(|at| view.dcs_rollback.may_have_restored(at))
 }
 
 /// Conditions that make this node ineligible regardless of the other members' positions.
@@ -472,7 +495,9 @@ fn behind(
     if view.system_id_changed(cluster) {
         return None;
     }
-    if synchronous && let Some(lost) = lost_wal::of_candidate(view, running) {
+    if (synchronous || view.rollback().is_some())
+        && let Some(lost) = lost_wal::of_candidate(view, running)
+    {
         return Some(lost.reason());
     }
     let requirements = Requirements {
@@ -504,7 +529,7 @@ fn behind(
 /// All members that this agent has seen: one whose key has just expired may still be alive, and may
 /// be the primary. After a DCS outage all keys have expired, so every member gets the full timeout,
 /// in case a busy one has the last commits.
-fn peers_to_probe(view: &View, cluster: &Cluster, now: Instant) -> Vec<PeerTarget> {
+pub(crate) fn peers_to_probe(view: &View, cluster: &Cluster, now: Instant) -> Vec<PeerTarget> {
     let all_expired = view.lease.expired_recently(view.settings.ttl, now);
     let alive = |name: &MemberName| all_expired || cluster.members.contains_key(name);
     let target = |(name, api_url): (&MemberName, &String)| PeerTarget {

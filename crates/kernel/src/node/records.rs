@@ -1,6 +1,7 @@
 //! The state that must survive a crash of the agent.
 
 use crate::early::EarlyMemory;
+use crate::state::dcs_rollback::DcsProgress;
 use crate::state::failsafe::FailsafeAcks;
 use crate::state::view::{Unmanaged, View};
 use pgherd_types::{Instant, LeaseGrant, MemberName, Revision};
@@ -17,6 +18,7 @@ pub struct Records {
     pub fencing_vote: RecordedVote,
     /// `None` if the previous agent left no record.
     pub failsafe_acks: Option<FailsafeAcks>,
+    pub dcs_progress: Option<DcsProgress>,
 }
 
 impl Records {
@@ -27,6 +29,7 @@ impl Records {
             unmanaged: view.unmanaged,
             fencing_vote: RecordedVote::of(&view.early),
             failsafe_acks: Some(view.failsafe.acks().clone()),
+            dcs_progress: view.dcs_rollback.progress(),
         }
     }
 }

@@ -67,6 +67,7 @@ fn a_new_node_persists_what_it_was_started_with() {
             unmanaged: None,
             fencing_vote,
             failsafe_acks: Some(Default::default()),
+            dcs_progress: None,
         };
         let startup = Startup {
             records: records.clone(),

@@ -349,6 +349,24 @@ impl Reason {
                 "comparing the local WAL with the positions of the other members before \
                  starting as the primary",
             ),
+            Self::DcsRolledBack { missing } => write!(
+                f,
+                "{store} has gone back in time and no longer shows which member has every \
+                 commit; waiting for the WAL position of {}; hint: start every member, or accept \
+                 possible data loss with pgherd failover --candidate",
+                list(missing)
+            ),
+            Self::ReleasingOutdatedLock => write!(
+                f,
+                "the leader key names this member, but may stem from an earlier term; {store} \
+                 may have been restored from a backup; releasing the lock for an election"
+            ),
+            Self::UnrecordedTimeline { peer, timeline } => write!(
+                f,
+                "{peer} is on timeline {timeline}, which {store} does not record; {store} may \
+                 have been restored from a backup; postponing the promotion until {peer} has \
+                 updated its member key"
+            ),
             Self::WalLost { end, flushed } => write!(
                 f,
                 "the local WAL ends at {end}, but this member had flushed up to {flushed}; \

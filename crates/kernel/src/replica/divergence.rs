@@ -97,6 +97,9 @@ fn known_divergence(
     leader: &Member,
     control: &ControlData,
 ) -> Option<Diverged> {
+    if view.rollback().is_some() {
+        return None;
+    }
     // A new leader publishes its timeline only after its history, but has reserved it before.
     let same_leader = |found: &Diverged| match leader.doc.timeline {
         Some(timeline) => timeline == found.leader_timeline,
@@ -131,6 +134,11 @@ fn compare_history(
     let (Some(Role::Primary), Some(theirs)) = (leader.doc.role, leader.doc.timeline) else {
         return Standing::Unknown("the leader has not finished its promotion");
     };
+    if view.rollback().is_some() {
+        return Standing::Unknown(
+            "the DCS has gone back in time, and may name the wrong leader and history",
+        );
+    }
     let diverged = |text: String| {
         Standing::Diverged(Diverged {
             timeline: ours,

@@ -77,6 +77,10 @@ pub(crate) fn member_doc(view: &View, verdict: &Verdict, now: Instant) -> Option
             .map(shortened),
         ineligible: ineligibility::published(view, now)
             .map(|reason| reason.message(&view.me.store).to_string()),
+        dcs_rollback: view
+            .rollback()
+            .filter(|rollback| rollback.is_witnessed)
+            .map(|rollback| rollback.timeline),
         replay_held_up: running.is_some_and(|r| r.replay_held_up.is_some()),
         sync_names: running
             .filter(|r| {
@@ -185,6 +189,7 @@ fn trouble(view: &View, reason: &Reason) -> Option<String> {
         | Reason::CrashBackoff { .. }
         | Reason::WalRemoved { .. }
         | Reason::WalLost { .. }
+        | Reason::DcsRolledBack { .. }
         | Reason::RestoreWouldLoseCommits
         | Reason::InitializeIsGarbage => Some(reason.message(&view.me.store).to_string()),
         _ => None,

@@ -55,6 +55,9 @@ pub struct Leadership {
     stepped_down_at: Option<Instant>,
     could_not_serve_at: Option<Instant>,
     promotion_vetoed_at: Option<Instant>,
+    inherited_at: Option<Instant>,
+    term_ended_at: Option<Instant>,
+    last_primary_on: Option<Timeline>,
 }
 
 impl Leadership {
@@ -112,10 +115,45 @@ impl Leadership {
         self.promotion_vetoed_at
     }
 
+    /// When this node found the lock on its lease without having requested it, after an agent
+    /// restart or after its fence deadline. Cleared once PostgreSQL runs as the primary.
+    pub fn inherited_at(&self) -> Option<Instant> {
+        self.inherited_at
+    }
+
+    /// When this node released the lock or saw another member take it, unless it has requested the
+    /// lock since.
+    pub fn term_ended_at(&self) -> Option<Instant> {
+        self.term_ended_at
+    }
+
+    /// The timeline on which this agent last saw PostgreSQL as the primary with the lock.
+    pub fn last_primary_on(&self) -> Option<Timeline> {
+        self.last_primary_on
+    }
+
+    pub fn inherited(&mut self, now: Instant) {
+        self.inherited_at = Some(now);
+    }
+
+    pub fn term_ended(&mut self, now: Instant) {
+        self.term_ended_at = Some(now);
+    }
+
+    pub fn lock_requested(&mut self) {
+        (self.term_ended_at, self.inherited_at) = (None, None);
+    }
+
+    pub fn serves_as_primary(&mut self, timeline: Option<Timeline>) {
+        self.inherited_at = None;
+        self.last_primary_on = timeline.or(self.last_primary_on);
+    }
+
     /// A term begins. A departure continues if the leader has only recreated its deleted key.
     pub fn acquired(&mut self) {
         *self = Self {
             departure: self.departure.take(),
+            last_primary_on: self.last_primary_on,
             ..Self::default()
         };
     }
@@ -131,6 +169,7 @@ impl Leadership {
 
     /// A renewal found the leader key attached to this node's lease.
     pub fn proven(&mut self) {
+        self.term_ended_at = None;
         if self.has_released() {
             self.release = Release::NotSent;
         }

@@ -5,6 +5,7 @@ pub mod cluster_operation;
 pub mod commit_safety;
 pub mod contacts;
 pub mod crash_recovery;
+pub mod dcs_rollback;
 pub mod disks;
 pub mod failsafe;
 pub mod leader_change;

@@ -4,6 +4,7 @@ use super::cluster_history::ClusterHistory;
 use super::cluster_operation::OperationMemory;
 use super::contacts::Contacts;
 use super::crash_recovery::CrashRecoveryMemory;
+use super::dcs_rollback::{DcsRollback, Rollback};
 use super::disks::DiskMemory;
 use super::failsafe::{FailsafeAcks, FailsafeMemory};
 use super::leader_change::LeaderChange;
@@ -175,6 +176,7 @@ pub struct View {
     /// Since when the DCS has been unreachable.
     pub dcs_lost_since: Option<Instant>,
     pub history: ClusterHistory,
+    pub dcs_rollback: DcsRollback,
     pub leader_change: LeaderChange,
     pub peers: Peers,
     pub cluster_operation: OperationMemory,
@@ -236,6 +238,10 @@ impl View {
             // The proof dates from the previous agent, so every read by this one can refute it.
             lease.prove(grant, grant.sent_at);
         }
+        let mut leadership = Leadership::default();
+        if recorded.is_some() {
+            leadership.inherited(now);
+        }
         let failsafe = FailsafeMemory::new(FailsafeAcks {
             known_since: now,
             last: None,
@@ -244,6 +250,7 @@ impl View {
             me,
             settings,
             lease,
+            leadership,
             leader_lease: LeaderLease::unread(),
             failsafe,
             began: now,
@@ -276,6 +283,29 @@ impl View {
                 && l.lease.is_some()
                 && l.lease == self.lease.current.map(|g| g.lease)
         })
+    }
+    /// The unrepaired rollback of the DCS, if any. A standby cluster has no commits of its own.
+    pub fn rollback(&self) -> Option<&Rollback> {
+        let applies = self.settings.standby_cluster.is_none() && !planted!(self, RollbackIgnored);
+        self.dcs_rollback.current().filter(|_| applies)
+    }
+    /// Whether the leader key is on this node's lease, but may stem from an earlier term. A server
+    /// that has been the primary without interruption keeps its lock after a rollback.
+    pub(crate) fn lock_is_outdated(&self) -> bool {
+        if !self.key_is_ours() || planted!(self, RollbackIgnored) {
+            return false;
+        }
+        let term_ended_at = self.leadership.term_ended_at();
+        let has_reappeared = term_ended_at.is_some() && term_ended_at < self.cluster.when();
+        let is_unelected = self.rollback().is_some() && !self.dcs_rollback.won_election();
+        has_reappeared || (is_unelected && self.postgres.get().is_some() && !self.may_be_writable())
+    }
+    /// Whether a renewal may establish that this node holds the leader lock.
+    pub(crate) fn may_prove_lock(&self) -> bool {
+        let has_ended = self.leadership.term_ended_at().is_some();
+        self.key_is_ours()
+            && !self.lock_is_outdated()
+            && (!has_ended || planted!(self, RollbackIgnored))
     }
     /// The primary to which this node has given a failsafe acknowledgement that is still valid, and
     /// its expiry.

@@ -52,15 +52,16 @@ impl View {
         Some(planned)
     }
 
-    /// A key that refers to another system identifier or to this node's former name, or that
-    /// predates stranded commits, guarantees nothing and must be rewritten.
+    /// A key that refers to another system identifier or to this node's former name, that predates
+    /// stranded commits, or that has been rolled back, guarantees nothing and must be rewritten.
     fn sync_key(&self, cluster: &Cluster) -> SyncSeen {
         let former = self.former_name(cluster);
         let me = SyncName::from(&self.me.name);
         let guarantees_others = |key: &SyncKey| !key.standbys.is_empty() || !key.is_led_by(&me);
         let others_lack_data = self.system_id_changed(cluster) || self.unreplicated.are_stranded();
         let outdated = |key: &SyncKey| {
-            (others_lack_data && guarantees_others(key))
+            self.rollback().is_some()
+                || (others_lack_data && guarantees_others(key))
                 || former.as_ref().is_some_and(|former| key.has_member(former))
         };
         match &cluster.sync {

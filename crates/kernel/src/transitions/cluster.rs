@@ -8,9 +8,10 @@ use crate::sync::duty;
 use alloc::collections::BTreeMap;
 use alloc::string::String;
 use alloc::sync::Arc;
+use core::time::Duration;
 use pgherd_types::{
-    Cluster, DcsError, DcsWrite, Instant, LeaderKey, Role, ServerPhase, Settings, SyncName,
-    SyncWrite,
+    Cluster, DcsError, DcsWrite, Instant, LeaderKey, Role, ServerPhase, Settings, SyncMode,
+    SyncName, SyncWrite,
 };
 
 impl View {
@@ -25,9 +26,10 @@ impl View {
         self.operation_read(&cluster, now);
         self.history
             .cluster_read(self.cluster.get().map(Arc::as_ref), &cluster, now);
+        self.check_rollback(&cluster, now);
         self.check_lock_against(&cluster, read_at, now);
         if let Some(leader) = &cluster.leader {
-            self.leader_read(leader);
+            self.leader_read(leader, now);
         }
         self.leader_lease.cluster_read(&cluster, &self.me.name, now);
         self.members_read(&cluster, now);
@@ -93,7 +95,37 @@ impl View {
         }
     }
 
-    fn leader_read(&mut self, leader: &LeaderKey) {
+    fn check_rollback(&mut self, cluster: &Cluster, now: Instant) {
+        let before = self.cluster.get().map(Arc::as_ref);
+        self.dcs_rollback
+            .cluster_read(before, cluster, &self.me.name, now);
+        let Some(rollback) = self.dcs_rollback.current() else {
+            return;
+        };
+        self.history.timeline_seen(Some(rollback.timeline));
+        let Some(server) = self.postgres.get().and_then(|it| it.serving()) else {
+            return;
+        };
+        let leader = cluster.leader_member();
+        let keeps_lock = self.leads(now) && leader.is_some_and(|it| it.name == self.me.name);
+        if keeps_lock && !server.in_recovery && self.settings.sync_mode() == SyncMode::Off {
+            // Without a `sync` key, the primary's routine writes repair everything.
+            self.dcs_rollback.repaired(now, Duration::ZERO);
+        } else if let Some(leader) = leader.filter(|it| it.doc.role == Some(Role::Primary))
+            && server.streaming
+            && server.upstream == leader.doc.endpoint()
+        {
+            // An idle primary may have nothing to rewrite, but it has had time to do so.
+            self.dcs_rollback.repaired(now, self.settings.ttl * 2);
+        }
+    }
+
+    fn leader_read(&mut self, leader: &LeaderKey, now: Instant) {
+        let before = self.cluster.get().and_then(|it| it.leader.as_ref());
+        let is_new = before.is_none_or(|before| before.name != leader.name);
+        if is_new && leader.name != self.me.name && self.lease.leader.is_none() {
+            self.leadership.term_ended(now);
+        }
         if leader.name != self.me.name && !planted!(self, EndlessElectionBackoff) {
             self.leadership.succeeded();
         }
@@ -164,7 +196,12 @@ impl View {
         self.requests.write_completed(write, now, true);
         match write {
             DcsWrite::Member(_) => self.requests.has_written_member_key = true,
-            DcsWrite::Sync(_) | DcsWrite::DropSync { .. } => self.sync.in_doubt = None,
+            DcsWrite::Sync(_) | DcsWrite::DropSync { .. } => {
+                self.sync.in_doubt = None;
+                if let Some(request) = self.requests.writes.get(write.key()) {
+                    self.dcs_rollback.repaired(request.at, Duration::ZERO);
+                }
+            }
             DcsWrite::SetFailover { .. } => self.switchover_requested(now),
             DcsWrite::ReserveTimeline { timeline, .. } => {
                 // A standby reserves the timeline for its promotion. A primary only records its

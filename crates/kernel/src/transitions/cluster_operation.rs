@@ -2,6 +2,7 @@
 
 use crate::cluster_operation::rolling_restart;
 use crate::state::local_wal::LocalWal;
+use crate::state::skipped_timelines::SkippedTimelines;
 use crate::state::view::View;
 use alloc::borrow::ToOwned;
 use alloc::string::String;
@@ -25,6 +26,7 @@ impl View {
         self.history.forget_timelines();
         self.leadership.reserve(None);
         self.wal = LocalWal::default();
+        self.skipped_timelines = SkippedTimelines::default();
     }
 
     pub(super) fn note_restart_turn(&mut self) {

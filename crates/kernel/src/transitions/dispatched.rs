@@ -10,7 +10,7 @@ use crate::state::unreplicated::UnreplicatedCommits;
 use crate::state::update::ViewUpdate;
 use crate::state::view::{RunningOperation, View};
 use crate::sync::duty;
-use crate::{Action, Decision};
+use crate::{Action, Decision, LeaderLock};
 use pgherd_types::{DcsWrite, Instant, Now, Operation};
 
 impl View {
@@ -156,6 +156,10 @@ impl View {
     fn note_lock_request(&mut self, now: Instant) {
         self.requests.acquire = Some(TrackedRequest::new((), now));
         self.promotion.candidate_lsn = self.standby_position();
+        self.leadership.lock_requested();
+        if self.lock(now) == LeaderLock::NotHeld {
+            self.dcs_rollback.election_entered();
+        }
     }
 
     fn note_upkeep(&mut self, decision: &Decision, now: Instant) {

@@ -193,7 +193,9 @@ fn summary(
     let former = outage.map(|outage| &outage.loss.leader);
     let former = former.or(publisher.filter(|name| **name != view.me.name))?;
     let wal_end = outage.and_then(|outage| outage.wal_end);
-    let (wal_loss, lost_bytes) = if view.system_id_changed(cluster) {
+    // Restored keys do not show which WAL the last primary had, or who had acknowledged it.
+    let is_restored = view.dcs_rollback.won_election();
+    let (wal_loss, lost_bytes) = if view.system_id_changed(cluster) || is_restored {
         (WalLoss::Possible, None)
     } else {
         wal_loss(cluster, former, wal_end, server, timeline)
@@ -216,7 +218,7 @@ fn summary(
         promotion_ms: Some(millis(now.mono.since(elected_at))),
         wal_loss,
         lost_bytes,
-        synchronous: has_sync_mode && !is_forced && commits_waited,
+        synchronous: has_sync_mode && !is_restored && !is_forced && commits_waited,
     })
 }
 

@@ -128,6 +128,12 @@ impl View {
         }
         self.lease.current = Some(grant);
         if leader_proven {
+            let request = self.requests.acquire.as_ref();
+            let was_requested = (self.leadership.acquire_unsure() && self.lease.leader.is_none())
+                || request.is_some_and(|request| request.response.is_none());
+            if self.lock(now) == LeaderLock::NotHeld && !was_requested {
+                self.leadership.inherited(now);
+            }
             // A request for the lock succeeded, but its response was lost or is still to come.
             if self.requests.acquire.is_some() && !self.leads(now) {
                 self.note_election();
@@ -272,6 +278,7 @@ impl View {
     /// response.
     fn lock_released(&mut self, now: Instant) {
         self.leadership.release_confirmed();
+        self.leadership.term_ended(now);
         self.lose_lock(now);
     }
 

@@ -122,6 +122,9 @@ impl View {
         self.server.serves(running);
         if !running.in_recovery {
             self.history.local_primary_seen();
+            if self.leads(at) {
+                self.leadership.serves_as_primary(running.timeline);
+            }
         }
         let cluster = self.cluster.get();
         let is_verified = !running.in_recovery

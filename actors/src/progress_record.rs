@@ -1,0 +1,99 @@
+//! Records how far the cluster's keys have advanced, so that an agent that starts after the DCS was
+//! restored from a backup still notices the rollback.
+
+use pgherd_kernel::DcsProgress;
+use pgherd_log_once::LogOnce;
+use pgherd_state_file::StateFile;
+use pgherd_types::{SystemId, Timeline};
+use std::fs;
+use std::io::Result;
+use std::path::Path;
+use tokio::sync::watch;
+
+/// One line: the system identifier, the highest reserved timeline and, if the `sync` key exists,
+/// its revision.
+#[derive(Clone, Debug)]
+pub struct ProgressRecord {
+    file: StateFile,
+}
+
+impl ProgressRecord {
+    pub fn new(state_dir: &Path) -> Self {
+        Self {
+            file: StateFile::durable(state_dir.join("dcs-progress")),
+        }
+    }
+
+    pub fn read(&self) -> Option<DcsProgress> {
+        let text = fs::read_to_string(self.file.path()).ok()?;
+        let mut words = text.strip_suffix('\n')?.split(' ');
+        Some(DcsProgress {
+            system: SystemId(words.next()?.parse().ok()?),
+            timeline: Timeline(words.next()?.parse().ok()?),
+            sync: words.next().and_then(|word| word.parse().ok()),
+        })
+    }
+
+    fn write(&self, progress: Option<DcsProgress>) -> Result<()> {
+        let Some(progress) = progress else {
+            return self.file.remove();
+        };
+        let sync = progress
+            .sync
+            .map_or_else(String::new, |it| format!(" {it}"));
+        let (system, timeline) = (progress.system.0, progress.timeline.0);
+        self.file.write(format!("{system} {timeline}{sync}\n"))
+    }
+
+    /// Writes every new value of the returned channel in the background. Nothing waits for the
+    /// disk: an outdated record only leaves the detection to the other members. Needs a running
+    /// actix system.
+    pub fn keep(self, found: Option<DcsProgress>) -> watch::Sender<Option<DcsProgress>> {
+        let (sender, mut changes) = watch::channel(found);
+        actix_rt::spawn(async move {
+            let failure = LogOnce::default();
+            while changes.changed().await.is_ok() {
+                let (record, progress) = (self.clone(), *changes.borrow_and_update());
+                let written = tokio::task::spawn_blocking(move || record.write(progress)).await;
+                let Ok(Err(cause)) = written else {
+                    failure.resolve();
+                    continue;
+                };
+                if failure.is_first() {
+                    log::warn!(
+                        "could not write {}: {cause}; after a restart, this agent may not notice \
+                         that the DCS was restored from a backup",
+                        self.file.path().display()
+                    );
+                }
+            }
+        });
+        sender
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use pgherd_types::Revision;
+
+    #[test]
+    fn the_next_agent_reads_what_was_written() {
+        let dir = std::env::temp_dir().join(format!("pgherd-progress-{}", std::process::id()));
+        fs::create_dir(&dir).unwrap();
+        let record = ProgressRecord::new(&dir);
+        let progress = |sync| DcsProgress {
+            system: SystemId(7),
+            timeline: Timeline(2),
+            sync,
+        };
+        let revision = Some(Revision::new(40));
+        for written in [Some(progress(None)), Some(progress(revision)), None] {
+            record.write(written).unwrap();
+            assert_eq!(record.read(), written);
+        }
+        fs::write(dir.join("dcs-progress"), "7 2").unwrap();
+        assert_eq!(record.read(), None, "a truncated line");
+        fs::remove_dir_all(dir).unwrap();
+    }
+}

@@ -1,0 +1,88 @@
+//! The election after the DCS has gone back in time ([`crate::state::dcs_rollback`]). Its keys no
+//! longer show who has every commit, so only the members' own timelines and positions apply.
+
+use crate::election::ranking::Rank;
+use crate::state::dcs_rollback::Rollback;
+use crate::{Reason, View};
+use alloc::collections::BTreeSet;
+use pgherd_types::{
+    Cluster, Instant, MemberName, PeerReport, PeerResponse, RunningServer, SyncName, Timeline,
+};
+
+/// No member may be ahead, whether it can be promoted or not. Every member must have reported its
+/// position, unless this node was the last primary and therefore has all WAL.
+pub(super) fn rank(
+    view: &View,
+    cluster: &Cluster,
+    running: &RunningServer,
+    rollback: &Rollback,
+    reports: &[PeerReport],
+    lost_at: Instant,
+) -> Rank {
+    let ours = (running.timeline, running.position().unwrap_or_default());
+    let mut missing = members(view, cluster, reports);
+    for PeerReport { name, response } in reports {
+        let PeerResponse::Status(status) = response else {
+            continue;
+        };
+        let (peer, theirs) = (name.clone(), (status.timeline, status.position));
+        if status.is_primary {
+            return Rank::NotFirst(Reason::PrimaryStillAlive { peer });
+        }
+        if theirs > ours {
+            return Rank::NotFirst(Reason::PeerAhead { peer, theirs, ours });
+        }
+        if status.timeline.is_some() && !status.position.is_zero() && status.observed_at >= lost_at
+        {
+            missing.remove(&SyncName::from(name));
+        }
+    }
+    let primary_on = view.leadership.last_primary_on();
+    let was_last_primary = primary_on >= Some(rollback.timeline) && primary_on == running.timeline;
+    if was_last_primary || missing.is_empty() {
+        return Rank::First;
+    }
+    Rank::NotFirst(Reason::DcsRolledBack {
+        missing: missing.iter().map(|name| name.member().clone()).collect(),
+    })
+}
+
+/// The other members: those that were probed, and those that only the `sync` key names.
+fn members(view: &View, cluster: &Cluster, reports: &[PeerReport]) -> BTreeSet<SyncName> {
+    let mut names: BTreeSet<SyncName> = reports.iter().map(|it| (&it.name).into()).collect();
+    if let Some(key) = cluster.sync.active() {
+        names.extend(key.leader.iter().map(SyncName::from));
+        names.extend(key.standbys.iter().cloned());
+    }
+    let own = [
+        Some(SyncName::from(&view.me.name)),
+        view.former_name(cluster),
+    ];
+    names.retain(|name| !own.iter().flatten().any(|own| own == name));
+    names
+}
+
+/// A member is on a timeline that neither the cluster's keys nor its own member key show. It may be
+/// about to report a rollback that this node cannot see, so no promotion begins until it has written
+/// its key. The timeline alone proves nothing, because an operator may have promoted that server.
+pub(crate) fn unrecorded_timeline(
+    view: &View,
+    cluster: &Cluster,
+    reports: &[PeerReport],
+) -> Option<Reason> {
+    if view.settings.standby_cluster.is_some() || view.system_id_changed(cluster) {
+        return None;
+    }
+    let latest = view.history.highest_timeline().unwrap_or(Timeline(1));
+    let published = |name: &MemberName| cluster.members.get(name)?.doc.timeline;
+    reports.iter().find_map(|PeerReport { name, response }| {
+        let PeerResponse::Status(status) = response else {
+            return None;
+        };
+        let timeline = status.timeline?;
+        (timeline > latest && published(name) != Some(timeline)).then(|| {
+            let peer = name.clone();
+            Reason::UnrecordedTimeline { peer, timeline }
+        })
+    })
+}

@@ -1,0 +1,159 @@
+//! `b` was the leader on timeline 2. The restored keys are from timeline 1, when `a` was the leader.
+
+use crate::state::dcs_rollback::{DcsProgress, DcsRollback};
+use crate::testing::*;
+use crate::{Observation, View};
+use alloc::sync::Arc;
+use pgherd_types::{
+    Cluster, DcsWrite, FailoverKey, Instant, Lsn, PeerResponse, PeerStatus, Revision, SyncKey,
+    SyncMode, SyncSeen, Timeline,
+};
+
+fn key(leader: &str, standby: &str, revision: i64) -> SyncSeen {
+    SyncSeen::Valid(SyncKey {
+        mod_revision: Revision::new(revision),
+        leader: Some(leader.into()),
+        quorum: 0,
+        standbys: [standby.into()].into(),
+    })
+}
+
+/// This node knows nothing of timeline 2.
+fn unaware(case: Case) -> Case {
+    case.with_view(|view| view.settings.sync.mode = SyncMode::On)
+        .with_cluster(|cluster| cluster.sync = key("a", "b", 5))
+}
+
+/// This agent, or its predecessor, has seen timeline 2 in the DCS.
+fn restored(case: Case) -> Case {
+    let progress = DcsProgress {
+        system: SYSTEM,
+        timeline: Timeline(2),
+        sync: None,
+    };
+    unaware(case)
+        .with_view(|view| view.dcs_rollback = DcsRollback::new(Some(progress)))
+        .with_server(|server| server.timeline = Some(Timeline(2)))
+}
+
+fn on_timeline_2(position: u64) -> PeerResponse {
+    PeerResponse::Status(PeerStatus {
+        timeline: Some(Timeline(2)),
+        ..said(position)
+    })
+}
+
+fn election(b: PeerResponse, c: PeerResponse) -> Case {
+    restored(replica().unlocked()).peers(vec![("b", b), ("c", c)])
+}
+
+fn read(view: &mut View, change: impl FnOnce(&mut Cluster)) {
+    let (_, mut now) = replica().build();
+    now.mono = Instant::from_millis(61_000);
+    let mut cluster = Cluster::clone(view.cluster.get().unwrap());
+    change(&mut cluster);
+    let (cluster, read_at) = (Arc::new(cluster), now.mono);
+    view.apply(Observation::Cluster { cluster, read_at }, now);
+}
+
+#[test]
+fn a_restored_leader_key_is_released_without_being_proven() {
+    let case = || restored(replica().led_by("a", Some(LEASE)));
+    for case in [case(), case().stopped()] {
+        let decision = check(case, "Release", "ReleasingOutdatedLock");
+        assert_ne!(decision.upkeep.renew, Some(true));
+    }
+}
+
+#[test]
+fn a_key_that_reappears_after_another_leader_is_outdated_even_without_other_evidence() {
+    let (mut view, _) = replica().build();
+    read(&mut view, |cluster| {
+        let key = cluster.leader.as_mut().unwrap();
+        (key.name, key.lease) = ("a".into(), Some(LEASE));
+    });
+    assert!(view.rollback().is_none() && view.lock_is_outdated());
+}
+
+#[test]
+fn a_member_that_missed_the_later_term_learns_of_it_from_the_others() {
+    let reported = unaware(primary().stopped()).with_cluster(|cluster| {
+        let reporter = cluster.members.get_mut(&"c".into()).unwrap();
+        reporter.doc.dcs_rollback = Some(Timeline(2));
+    });
+    check(reported, "Release", "ReleasingOutdatedLock");
+
+    let inherited = |case| {
+        unaware(case).with_view(|view| view.leadership.inherited(Instant::from_millis(59_000)))
+    };
+    let peers = || vec![("b", silent()), ("c", on_timeline_2(1000))];
+    check(inherited(replica().locked()), "Probe", "VerifyingWal");
+    for case in [
+        inherited(replica().locked()),
+        inherited(primary().stopped()),
+        unaware(replica().unlocked()),
+    ] {
+        check(case.peers(peers()), "Hold", "UnrecordedTimeline");
+    }
+}
+
+#[test]
+fn the_election_ignores_the_sync_key_and_needs_every_position() {
+    let (level, ahead) = (|| on_timeline_2(1000), || on_timeline_2(2000));
+    check(election(level(), level()), "Acquire", "Acquiring");
+    check(election(level(), ahead()), "Hold", "PeerAhead");
+    check(election(silent(), level()), "Hold", "DcsRolledBack");
+    check(election(level(), responded(9000)), "Acquire", "Acquiring");
+}
+
+#[test]
+fn the_last_primary_needs_no_other_member() {
+    let primary_on = |timeline| {
+        election(silent(), silent())
+            .with_view(|view| view.leadership.serves_as_primary(Some(Timeline(timeline))))
+    };
+    check(primary_on(2), "Acquire", "Acquiring");
+    check(primary_on(1), "Hold", "DcsRolledBack");
+}
+
+#[test]
+fn only_a_failover_request_made_after_the_restore_accepts_data_loss() {
+    let request = |cluster: &mut Cluster| {
+        cluster.failover = Some(FailoverKey {
+            candidate: Some("a".into()),
+            ..FailoverKey::default()
+        });
+    };
+    let case = || election(silent(), silent());
+    check(case().with_cluster(request), "Hold", "DcsRolledBack");
+    let (mut view, now) = case().build();
+    read(&mut view, request);
+    assert_eq!(name_of(&crate::decide(&view, now).role), "Acquire");
+}
+
+#[test]
+fn a_running_primary_keeps_the_lock_and_voids_the_restored_sync_key() {
+    let decision = check(restored(primary()), "Hold", "LeaderWithLock");
+    let voids = |it: &DcsWrite| matches!(it, DcsWrite::Sync(key) if key.standbys.is_empty());
+    assert!(decision.upkeep.writes.iter().any(voids));
+}
+
+#[test]
+fn a_rollback_within_one_term_lasts_until_the_leader_has_rewritten_a_key() {
+    let published = |cluster: &mut Cluster, optime, sync| {
+        cluster.status.published_by = Some(("b".into(), Timeline(1)));
+        (cluster.status.optime, cluster.sync) = (Lsn(optime), sync);
+    };
+    let case = || replica().with_cluster(|cluster| published(cluster, 1000, key("b", "c", 9)));
+    for (optime, revision) in [(1000, 5), (500, 12)] {
+        let (mut view, _) = case().build();
+        read(&mut view, |it| {
+            published(it, optime, key("b", "a", revision))
+        });
+        assert!(view.rollback().is_some());
+        read(&mut view, |it| it.sync = key("b", "a", 20));
+        assert!(view.rollback().is_some(), "the same value was repeated");
+        read(&mut view, |it| it.sync = key("b", "c", 21));
+        assert!(view.rollback().is_none());
+    }
+}
