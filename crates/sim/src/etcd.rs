@@ -162,6 +162,15 @@ impl Etcd {
             .map(|(lease, held)| (*lease, held.expires))
             .collect()
     }
+    /// Restores a backup, but keeps the configuration and the leases that were granted since.
+    pub fn roll_back(&mut self, mut snapshot: Snapshot, now: u64) -> Vec<(i64, u64)> {
+        snapshot.leases.append(&mut self.leases);
+        snapshot.cluster.config = self.cluster.config.take();
+        let was_restored = self.was_restored;
+        let leases = self.restore(snapshot, now);
+        self.was_restored = was_restored;
+        leases
+    }
     /// Deletes all keys and leases.
     pub fn forget_all(&mut self) {
         self.cluster = Cluster {

@@ -95,6 +95,9 @@ pub enum Fault {
     /// etcd is restored from a backup under higher revisions, as `snapshot restore --bump-revision`
     /// does.
     EtcdRestored,
+    /// The keys are set back to their values at the start of the fault, while all leases survive
+    /// (scenarios and dedicated runs only).
+    DcsRolledBack,
     /// An operator restarts PostgreSQL with `pg_ctl`, bypassing the agent.
     HandRestart,
     /// A connection pooler hangs (scenarios only).
@@ -257,7 +260,11 @@ impl Fault {
             .chain(DISKS)
             .chain(new_connections::ALL)
             .chain([Self::SlotsConfigured, Self::BaseBackup, Self::FirstAgents])
-            .chain([Self::PoolerFreeze, Self::LongTransaction])
+            .chain([
+                Self::PoolerFreeze,
+                Self::LongTransaction,
+                Self::DcsRolledBack,
+            ])
             .chain(Store::Consul.faults().iter().copied())
             .chain(Store::Kubernetes.faults().iter().copied())
             .find(|fault| fault.name() == name)
@@ -522,13 +529,14 @@ impl World {
                 self.nodes[n].peer_access = PeerAccess::Misaddressed(other);
                 self.push(over, end);
             }
-            Fault::EtcdRestored => {
+            Fault::EtcdRestored | Fault::DcsRolledBack => {
                 if !matches!(self.etcd.cluster.initialize, Some(Initialize::Done(_))) {
                     // The backup would predate the bootstrap.
                     return false;
                 }
                 // The backup is restored when the fault ends.
                 self.backup = Some(self.etcd.snapshot());
+                self.back_up_store();
                 self.push(over, end);
             }
             Fault::SyncSettings => self.change_sync_settings(),
@@ -761,6 +769,7 @@ impl World {
                 self.nodes[n].peer_access = PeerAccess::Normal
             }
             Fault::EtcdRestored => self.restore_etcd(),
+            Fault::DcsRolledBack => self.roll_back_dcs(),
             Fault::DiskHang | Fault::DiskFull => self.disk_recovered(n),
             Fault::PostmasterCrashAfterLoad => self.pg_crash(n),
             Fault::BackendCrashAfterLoad => self.pg_crash_backend(n),

@@ -15,6 +15,7 @@ pub mod client;
 pub mod configuration;
 pub mod consumers;
 pub mod dcs;
+pub mod dcs_rollback;
 pub mod digest;
 pub mod disk_restore;
 pub mod disks;

@@ -28,6 +28,7 @@
 //! RevisionNotCompared       S5           the takeover does not compare the sync key
 //! ResignationFences         S5           a resignation replaces the votes of the other voters
 //! TrafficIgnored            L6           failed probes overrule WAL that arrives from the leader
+//! RollbackIgnored           S3, S12      a DCS that has gone back in time is trusted
 //! HeartbeatIgnored          S10          on Consul, the lock is free once the session has ended
 //! AcquireNotConditional     S10, S2      an acquire replaces a record that it has not timed
 //! SecondStepSkipped         S11          on Kubernetes, an acquire leaves the sync object alone
@@ -66,7 +67,7 @@ pub enum InjectedBug {
 }
 
 /// Every injected bug, by its command-line name.
-pub const ALL: [(&str, InjectedBug); 28] = [
+pub const ALL: [(&str, InjectedBug); 29] = [
     ("NoMargin", InjectedBug::Kernel(Mutant::NoMargin)),
     (
         "PromoteWithoutLock",
@@ -119,6 +120,10 @@ pub const ALL: [(&str, InjectedBug); 28] = [
     ("StreamsTooSoon", early(EarlyFault::StreamsTooSoon)),
     ("ResignationFences", early(EarlyFault::ResignationFences)),
     ("TrafficIgnored", early(EarlyFault::TrafficIgnored)),
+    (
+        "RollbackIgnored",
+        InjectedBug::Kernel(Mutant::RollbackIgnored),
+    ),
     ("HeartbeatIgnored", InjectedBug::HeartbeatIgnored),
     ("AcquireNotConditional", InjectedBug::AcquireNotConditional),
     ("SecondStepSkipped", InjectedBug::SecondStepSkipped),
@@ -141,6 +146,7 @@ impl InjectedBug {
                 Fault::NodeDeath,
             ],
             Self::Kernel(Mutant::EndlessElectionBackoff) => &[Fault::Switchover],
+            Self::Kernel(Mutant::RollbackIgnored) => &[Fault::DcsRolledBack],
             Self::Kernel(Mutant::Early(EarlyFault::RevisionNotCompared)) => &[
                 Fault::SlowLink,
                 Fault::Isolation,
@@ -223,6 +229,7 @@ impl InjectedBug {
             Self::Kernel(Mutant::NamesBeforeKey) | Self::BlindToSyncKey => {
                 setup.synchronous(&[SyncMode::On])
             }
+            Self::Kernel(Mutant::RollbackIgnored) => Setup::rolling_back(seed),
             Self::HeartbeatIgnored => setup.on(Store::Consul),
             Self::AcquireNotConditional => setup.on(Store::Kubernetes),
             Self::SecondStepSkipped => setup.synchronous(&[SyncMode::On]).on(Store::Kubernetes),

@@ -21,7 +21,7 @@ use crate::mutants::InjectedBug;
 use crate::world::World;
 use pgherd_kernel::LeaseView;
 use pgherd_types::{Cluster, LeaderKey, LeaseId, RevisionGuard, StoreDescription};
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 #[derive(Copy, Clone, PartialEq, Eq, Debug)]
@@ -77,6 +77,8 @@ pub struct StoreState {
     expired_version: u64,
     consul: consul::Consul,
     kubernetes: kubernetes::Kubernetes,
+    /// Whether a session held Consul's `leader` key at the last backup, and which had ended.
+    backup: (bool, BTreeSet<i64>),
 }
 
 /// A request in flight.
@@ -208,6 +210,25 @@ impl World {
                 n + 1,
                 holder + 1
             ));
+        }
+    }
+
+    pub fn back_up_store(&mut self) {
+        let consul = &self.store.consul;
+        self.store.backup = (consul.key_is_locked, consul.ended.clone());
+    }
+
+    /// Completes a rollback of the keys. Consul's snapshot includes the sessions. On Kubernetes, old
+    /// annotations are written under new versions.
+    pub fn roll_back_store(&mut self) {
+        let consul = &mut self.store.consul;
+        (consul.key_is_locked, consul.ended) = std::mem::take(&mut self.store.backup);
+        if self.setup.store == Store::Kubernetes {
+            self.store.kubernetes.objects_replaced();
+            self.etcd.bump_sync_revision();
+        }
+        if self.setup.store != Store::Etcd {
+            self.write_record(CallId::default());
         }
     }
 

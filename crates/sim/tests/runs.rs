@@ -65,6 +65,19 @@ fn failing_new_connections_cause_no_failover() {
 }
 
 #[test]
+fn a_rollback_of_any_store_loses_no_commit() {
+    let summary = explore(1..301, 3, Setup::rolling_back);
+    assert!(summary.failures.is_empty(), "{:#?}", summary.failures);
+    let expected = [
+        "happened:former leader's lock restored",
+        "reason:DcsRolledBack",
+        "reason:ReleasingOutdatedLock",
+    ];
+    let missing = summary.missing(expected.into_iter().map(str::to_owned));
+    assert_eq!(missing, [""; 0]);
+}
+
+#[test]
 fn regression_seeds_pass() {
     let text = std::fs::read_to_string(scenarios().join("seeds.txt")).unwrap();
     let mut count = 0;

@@ -119,7 +119,13 @@ impl World {
             .leaderless_since()
             .map(|it| it + settings.primary_race_backoff);
         let backs_off = node.pg.receiver.is_some() && Some(self.local(n)) < backoff_ends_at;
+        let was_last_primary = |timeline| view.leadership.last_primary_on() >= Some(timeline);
+        let lacks_positions = view
+            .rollback()
+            .is_some_and(|it| !was_last_primary(it.timeline))
+            && !(0..self.nodes.len()).all(|m| m == n || self.responds_to_probe(m, n));
         runs && acts
+            && !lacks_positions
             && knows
             && sees_it
             && registered

@@ -11,6 +11,7 @@
 //! - Disabling the synchronous mode or corrupting the `sync` key: S3 and S5, until a primary
 //!   rewrites the key.
 //! - Restoring etcd from a backup: all of the above, for one to three times `ttl`.
+//! - Rolling the DCS back while leases survive: only S5, until a leader rewrites the `sync` key.
 //!
 //! # Exemptions where no agent has enough information
 //!
@@ -37,6 +38,8 @@
 //!   connection: L4 for `ttl`, because it cannot distinguish the expiry from a revocation.
 //! - On Kubernetes, the member key of the last holder outlasts its lock and its responses are
 //!   unusable: L4 until that key expires, because the key is the only evidence of its role.
+//! - The DCS has gone back in time and a member cannot report its position: L4 for every member
+//!   but the last primary, because the keys no longer show who has every commit.
 //! - A member's timeline is not in the leader's history: L2 for this member, which may have the
 //!   only copy of those commits.
 //! - A member has diverged and `max_timelines_history` has removed its timeline from `history`: L2
@@ -92,6 +95,8 @@ pub struct Checks {
     pub early_lock_loss: Option<lock_loss::EarlyLockLoss>,
     /// The timelines whose primary lost the leader lock in an early failover.
     pub early_failovers: BTreeSet<Timeline>,
+    /// The node that was the primary when the DCS was rolled back.
+    pub last_primary_before_rollback: Option<usize>,
 }
 
 impl Checks {
@@ -113,6 +118,7 @@ impl Checks {
             last_padding: None,
             early_lock_loss: None,
             early_failovers: BTreeSet::new(),
+            last_primary_before_rollback: None,
         }
     }
 }

@@ -214,6 +214,7 @@ impl World {
                 .count("happened:former leader became a primary with blocked commits");
         }
         self.check_quorum_guarantee(n);
+        self.check_rollback_loses_nothing(n);
         self.check_nothing_confirmed_is_lost(n);
         self.nodes[n].lost_by_restore = None;
     }

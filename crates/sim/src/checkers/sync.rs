@@ -17,6 +17,8 @@ pub struct QuorumGuarantee {
     covered: BTreeMap<Timeline, u64>,
     /// The `sync` key as a member last wrote it.
     pub key: SyncSeen,
+    /// The `sync` key has been rolled back, and no member has written it since.
+    pub key_is_restored: bool,
     /// S5 has to be checked again.
     changed: bool,
 }
@@ -88,7 +90,7 @@ impl World {
         self.note_sync_key(before.active(), after.active());
         let primary = self.nodes[n].pg.writable && self.etcd.leader() == Some(n);
         let guarantee = &mut self.checks.guarantee;
-        guarantee.changed = true;
+        (guarantee.changed, guarantee.key_is_restored) = (true, false);
         match after.active() {
             None => guarantee.holds = false,
             Some(_) if primary && self.sync.mode != SyncMode::Off && !self.remote.wanted => {
@@ -202,7 +204,8 @@ impl World {
         if !std::mem::take(&mut guarantee.changed) || !guarantee.holds || self.operator_override() {
             return;
         }
-        let Some(key) = self.etcd.cluster.sync.active() else {
+        let key = self.etcd.cluster.sync.active();
+        let Some(key) = key.filter(|_| !self.checks.guarantee.key_is_restored) else {
             return;
         };
         let member = |n: usize| key.has_member(&SyncName::from(&self.nodes[n].me.name));

@@ -32,6 +32,14 @@ pub struct Kubernetes {
     queued: Vec<(usize, Box<Sent>)>,
 }
 
+impl Kubernetes {
+    pub(super) fn objects_replaced(&mut self) {
+        self.versions.sync += 1;
+        self.versions.config += 1;
+        (self.has_foreign_change, self.is_confirmed) = (true, true);
+    }
+}
+
 /// The object that a write changes.
 #[derive(Copy, Clone, PartialEq, Eq)]
 enum Object {

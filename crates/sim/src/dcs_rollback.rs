@@ -1,0 +1,104 @@
+//! The DCS goes back in time while leases and sessions survive: a snapshot of Consul is restored, or
+//! the keys of etcd or the annotations of Kubernetes are set back. No invariant about commits is
+//! suspended, because the primary of that moment can tell the other members.
+
+use crate::faults::{Fault, FaultTarget, PlannedFault};
+use crate::network::End;
+use crate::rng::Rng;
+use crate::scenario::{Setup, recovery_period};
+use crate::store::Store;
+use crate::world::{Ev, World};
+use pgherd_types::SyncMode;
+
+impl Setup {
+    /// A run in which leaders and synchronous standbys change between a backup of the DCS and its
+    /// restore. Failures may last beyond the restore, and agents may restart around it.
+    pub fn rolling_back(seed: u64) -> Self {
+        const KINDS: [Fault; 7] = [
+            Fault::Switchover,
+            Fault::Switchover,
+            Fault::NodeDeath,
+            Fault::Isolation,
+            Fault::Shutdown,
+            Fault::PostmasterCrash,
+            Fault::AgentRestart,
+        ];
+        let mut rng = Rng::new(seed ^ 0x0BAC_71DE);
+        let mut setup = Self::focused(seed, None, &KINDS);
+        let ttl = setup.settings.ttl.as_millis() as u64;
+        let backup_at = rng.range(20_000, 25_000);
+        let restore_at = backup_at + rng.range(ttl, 4 * ttl);
+        let planned = |at, fault, lasts| PlannedFault {
+            at,
+            fault,
+            target: FaultTarget::Drawn,
+            lasts: Some(lasts),
+        };
+        setup.faults = vec![planned(
+            backup_at,
+            Fault::DcsRolledBack,
+            restore_at - backup_at,
+        )];
+        for _ in 0..rng.range(1, 3) {
+            let at = rng.range(backup_at - 1_000, restore_at - 1_000);
+            let fault = KINDS[rng.below(KINDS.len() as u64) as usize];
+            let lasts = rng.range(500, restore_at - at + 2 * ttl);
+            setup.faults.push(planned(at, fault, lasts));
+        }
+        for _ in 0..rng.below(3) {
+            let at = restore_at + rng.below(3_000);
+            setup.faults.push(planned(at, Fault::AgentRestart, 0));
+        }
+        setup.faults.sort_by_key(|planned| planned.at);
+        setup.heal_at = restore_at + 2 * ttl + 5_000;
+        setup.end_at = setup.heal_at + recovery_period(&setup.settings);
+        setup.store = [Store::Etcd, Store::Consul, Store::Kubernetes][rng.below(3) as usize];
+        let settings = &mut setup.settings;
+        settings.early_failover = setup.store != Store::Kubernetes && rng.permille(500);
+        settings.sync.mode = [SyncMode::Off, SyncMode::On, SyncMode::Quorum][rng.below(3) as usize];
+        settings.sync.strict = rng.permille(300);
+        setup
+    }
+}
+
+impl World {
+    /// Restores the backup, provided that there is a primary whose agent will notice it.
+    pub fn roll_back_dcs(&mut self) {
+        let can_report = |n: &usize| {
+            self.nodes[*n].agent.is_some()
+                && self.nodes[*n].down == 0
+                && self.net.both(End::Node(*n), End::Etcd)
+        };
+        let primary = self.serving().filter(can_report);
+        let (Some(backup), Some(primary)) = (self.backup.take(), primary) else {
+            return;
+        };
+        self.checks.last_primary_before_rollback = Some(primary);
+        self.checks.guarantee.key_is_restored = true;
+        let leases = self.etcd.roll_back(backup, self.now);
+        self.roll_back_store();
+        for (lease, expires_at) in leases {
+            self.push(expires_at, Ev::LeaseCheck { lease });
+        }
+        self.etcd_changed();
+        self.trace.count("happened:DCS rolled back");
+        if self.etcd.leader() != Some(primary) {
+            self.trace.count("happened:former leader's lock restored");
+        }
+    }
+
+    /// S12: in any mode, a primary after a rollback has every commit of the last primary before it.
+    pub fn check_rollback_loses_nothing(&mut self, n: usize) {
+        let data = |n: usize| self.nodes[n].pg.data.as_ref();
+        let last = self.checks.last_primary_before_rollback.and_then(data);
+        let missing = last.zip(data(n));
+        if let Some((timeline, here, there)) =
+            missing.and_then(|(last, new)| self.ledger.missing(last, new))
+        {
+            self.fail(format!(
+                "S12: n{} became primary with {here:#x} of timeline {timeline} after a rollback of the DCS, but {there:#x} was acknowledged",
+                n + 1
+            ));
+        }
+    }
+}
