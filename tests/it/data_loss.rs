@@ -3,6 +3,7 @@
 mod deposed_primary;
 mod foreign_receiver;
 mod partial_archive;
+mod restored_dcs;
 mod restored_snapshot;
 mod unknown_timeline;
 mod unreplicated_commits;
