@@ -4,8 +4,8 @@ use crate::View;
 use alloc::vec::Vec;
 use pgherd_types::{Cluster, ControlData, RunningServer, StatusKey, Timeline};
 
-/// How many early failovers the key lists.
-const EARLY_FAILOVERS_MAX: usize = 8;
+/// How many timelines each list in the key holds.
+const TIMELINES_MAX: usize = 8;
 
 /// The status of a running leader, without its slots.
 pub(crate) fn of_running(view: &View, cluster: &Cluster, running: &RunningServer) -> StatusKey {
@@ -15,7 +15,18 @@ pub(crate) fn of_running(view: &View, cluster: &Cluster, running: &RunningServer
         system: view.system_id(),
         published_by: timeline.map(|timeline| (view.me.name.clone(), timeline)),
         padding: view.server.wal_padding(),
-        early_failovers: early_failovers(view, cluster),
+        early_failovers: extended(
+            view,
+            cluster,
+            &cluster.status.early_failovers,
+            view.leadership.took_over_on().as_slice(),
+        ),
+        abandoned_timelines: extended(
+            view,
+            cluster,
+            &cluster.status.abandoned_timelines,
+            view.skipped_timelines.abandoned(),
+        ),
         ..StatusKey::default()
     }
 }
@@ -44,16 +55,18 @@ pub(crate) fn of_stopped(view: &View, published: &StatusKey, control: &ControlDa
 }
 
 /// Every leader carries the list on, because a former primary may return after several failovers.
-fn early_failovers(view: &View, cluster: &Cluster) -> Vec<Timeline> {
-    let mut timelines = cluster.status.early_failovers.clone();
-    if view.system_id_changed(cluster) {
-        timelines.clear();
-    }
-    timelines.extend(
-        view.leadership
-            .took_over_on()
-            .filter(|ended| !timelines.contains(ended)),
-    );
-    timelines.drain(..timelines.len().saturating_sub(EARLY_FAILOVERS_MAX));
+fn extended(
+    view: &View,
+    cluster: &Cluster,
+    published: &[Timeline],
+    own: &[Timeline],
+) -> Vec<Timeline> {
+    let published = published
+        .iter()
+        .filter(|_| !view.system_id_changed(cluster));
+    let mut timelines: Vec<Timeline> = published.chain(own).copied().collect();
+    timelines.sort_unstable();
+    timelines.dedup();
+    timelines.drain(..timelines.len().saturating_sub(TIMELINES_MAX));
     timelines
 }

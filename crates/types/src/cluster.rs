@@ -52,6 +52,9 @@ pub struct StatusKey {
     pub padding: Option<WalPadding>,
     /// The most recent timelines whose primary was replaced by an early failover, oldest first.
     pub early_failovers: Vec<Timeline>,
+    /// The most recent timelines that no leader continued and that have no acknowledged commit,
+    /// oldest first.
+    pub abandoned_timelines: Vec<Timeline>,
 }
 
 /// The `config` key.

@@ -17,6 +17,7 @@ const ENDED_ON: &str = "pgherd_ended_on";
 const PUBLISHED_BY: &str = "pgherd_published_by";
 const PADDING: &str = "pgherd_padding";
 const EARLY_FAILOVERS: &str = "pgherd_early_failovers";
+const ABANDONED_TIMELINES: &str = "pgherd_abandoned_timelines";
 
 pub(super) fn initialize(value: &[u8], lease: Option<LeaseId>, faults: &mut Faults) -> Initialize {
     if value.is_empty() {
@@ -69,12 +70,14 @@ pub(super) fn status(value: &[u8], faults: &mut Faults) -> StatusKey {
         published_by: own_field::<(String, u32)>(&document, PUBLISHED_BY)
             .map(|(name, timeline)| (MemberName(name), Timeline(timeline))),
         padding: own_field(&document, PADDING).map(|(start, end)| WalPadding { start, end }),
-        early_failovers: own_field::<Vec<u32>>(&document, EARLY_FAILOVERS)
-            .into_iter()
-            .flatten()
-            .map(Timeline)
-            .collect(),
+        early_failovers: timelines(&document, EARLY_FAILOVERS),
+        abandoned_timelines: timelines(&document, ABANDONED_TIMELINES),
     }
+}
+
+fn timelines(document: &Map<String, Value>, name: &str) -> Vec<Timeline> {
+    let numbers = own_field::<Vec<u32>>(document, name);
+    numbers.into_iter().flatten().map(Timeline).collect()
 }
 
 /// A value of another form is treated as absent, because a later release may have written it.
@@ -163,9 +166,13 @@ pub fn encode_status(status: &StatusKey) -> Vec<u8> {
     if let Some(WalPadding { start, end }) = status.padding {
         document.insert(PADDING.into(), serde_json::json!([start, end]));
     }
-    if !status.early_failovers.is_empty() {
-        let timelines = status.early_failovers.iter().map(|timeline| timeline.0);
-        document.insert(EARLY_FAILOVERS.into(), timelines.collect());
+    for (name, timelines) in [
+        (EARLY_FAILOVERS, &status.early_failovers),
+        (ABANDONED_TIMELINES, &status.abandoned_timelines),
+    ] {
+        if !timelines.is_empty() {
+            document.insert(name.into(), timelines.iter().map(|it| it.0).collect());
+        }
     }
     Value::Object(document).to_string().into_bytes()
 }

@@ -46,6 +46,7 @@ const STATUS: DcsWrite = DcsWrite::Status(StatusKey {
     published_by: None,
     padding: None,
     early_failovers: Vec::new(),
+    abandoned_timelines: Vec::new(),
 });
 
 /// The leader key, on the lease.

@@ -8,7 +8,7 @@ use crate::{Reason, View};
 use alloc::vec::Vec;
 use pgherd_types::{
     Candidacy, Cluster, FailoverKey, Instant, Member, MemberName, PeerReport, PeerResponse,
-    PeerStatus, RunningServer, SyncKey, SyncName, SyncSeen,
+    PeerStatus, RunningServer, SyncKey, SyncName, SyncSeen, Timeline,
 };
 
 /// The ballot that this node must win, `None` for an asynchronous election, or the reason why it is
@@ -51,6 +51,21 @@ pub fn rule(
         }
         RaceRule::Ballot(ballot) => Ok(Some(ballot)),
     }
+}
+
+/// The last reserved timeline, if this node is on an earlier one and its election proves that it
+/// has every acknowledged commit ([`crate::state::skipped_timelines`]).
+pub(crate) fn skipped_timeline(view: &View) -> Option<Timeline> {
+    let cluster = view.cluster.get()?;
+    let standby = view.postgres.get()?.serving().filter(|it| it.in_recovery)?;
+    let ballot = rule(view, cluster, None).ok()??;
+    let is_forced = cluster.manual().is_some_and(|key| key.leader.is_none());
+    let is_proof = !ballot.remembered
+        && !is_forced
+        && !view.settings.pause
+        && view.settings.standby_cluster.is_none();
+    let (ours, reserved) = (standby.timeline?, cluster.timeline_reserved?);
+    (is_proof && ours < reserved).then_some(reserved)
 }
 
 /// In mode `on` only members of the key are candidates. If none of those that are present can be
@@ -234,7 +249,7 @@ fn peer((name, status): &(MemberName, PeerStatus)) -> Peer {
     }
 }
 
-type Position = (Option<pgherd_types::Timeline>, pgherd_types::Lsn);
+type Position = (Option<Timeline>, pgherd_types::Lsn);
 
 /// Members of the key that did not respond. At least one of them is needed.
 fn missing(

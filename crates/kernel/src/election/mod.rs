@@ -16,4 +16,6 @@ pub mod lost_wal;
 pub mod race;
 pub mod ranking;
 pub mod requirements;
+#[cfg(test)]
+mod skipped_timeline_tests;
 pub mod unreadable;

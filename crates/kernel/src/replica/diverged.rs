@@ -122,7 +122,12 @@ pub fn diverged(
     now: Instant,
 ) -> Verdict {
     let policy = view.settings.rewind;
-    if !control.rewind_interrupted && !is_ancestor(cluster, &found) {
+    if !control.rewind_interrupted && !is_covered_by_policy(cluster, &found) {
+        if !cluster.status_is_leaders && leader.doc.pgherd.is_some() {
+            // The leader may be about to declare the timeline abandoned.
+            let cause = "the leader has not published its status yet";
+            return Verdict::hold(Reason::DivergenceUnknown { cause });
+        }
         let remark = Some(UNKNOWN_TIMELINE.to_owned());
         return report(Diverged { remark, ..found });
     }
@@ -176,11 +181,12 @@ pub fn diverged(
     }
 }
 
-/// The rewind policy applies to the tail of a timeline that the leader continued. Any other
-/// timeline holds all the commits of another primary's term.
-fn is_ancestor(cluster: &Cluster, found: &Diverged) -> bool {
+/// The rewind policy applies to the tail of a timeline that the leader continued, and to a timeline
+/// without acknowledged commits. Any other holds all the commits of another primary's term.
+fn is_covered_by_policy(cluster: &Cluster, found: &Diverged) -> bool {
     let mut ancestors = cluster.history.iter().flatten();
     ancestors.any(|row| row.timeline == found.timeline)
+        || cluster.status.abandoned_timelines.contains(&found.timeline)
 }
 
 /// Rewinds once the source's control file shows its new timeline. A failing rewind is retried

@@ -20,6 +20,7 @@ pub mod promotion;
 pub mod replica_address;
 pub mod requests;
 pub mod server_history;
+pub mod skipped_timelines;
 pub mod standby_lags;
 pub mod unreplicated;
 pub mod update;

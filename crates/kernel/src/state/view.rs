@@ -19,6 +19,7 @@ use super::promotion::PromotionMemory;
 use super::replica_address::ReplicaAddressMemory;
 use super::requests::TrackedRequests;
 use super::server_history::ServerHistory;
+use super::skipped_timelines::SkippedTimelines;
 use super::standby_lags::StandbyLags;
 use super::unreplicated::UnreplicatedCommits;
 use super::upstream::UpstreamMemory;
@@ -187,6 +188,7 @@ pub struct View {
     pub leader_lease: LeaderLease,
     pub leadership: Leadership,
     pub promotion: PromotionMemory,
+    pub skipped_timelines: SkippedTimelines,
     pub failsafe: FailsafeMemory,
     /// The early failover state, including this node's fencing vote.
     pub early: EarlyMemory,

@@ -203,7 +203,8 @@ impl View {
                 }
             }
             DcsWrite::SetFailover { .. } => self.switchover_requested(now),
-            DcsWrite::ReserveTimeline { timeline, .. } => {
+            DcsWrite::ReserveTimeline { timeline, seen } => {
+                self.skipped_timelines.reserved_after(*seen);
                 // A standby reserves the timeline for its promotion. A primary only records its
                 // current timeline.
                 let is_primary = self

@@ -2,6 +2,7 @@
 //! same request twice.
 
 use crate::early::EarlyStep;
+use crate::election::ballot;
 use crate::operator::validation;
 use crate::poolers::{self, Checkpoint};
 use crate::state::leadership::Handover;
@@ -159,6 +160,8 @@ impl View {
         self.leadership.lock_requested();
         if self.lock(now) == LeaderLock::NotHeld {
             self.dcs_rollback.election_entered();
+            self.skipped_timelines
+                .election_entered(ballot::skipped_timeline(self));
         }
     }
 

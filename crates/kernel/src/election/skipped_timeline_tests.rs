@@ -1,0 +1,50 @@
+//! `b` has reserved timeline 2 and failed. This node is still on timeline 1.
+
+use crate::testing::*;
+use crate::{Observation, decide, status};
+use alloc::vec::Vec;
+use pgherd_types::{DcsWrite, FailoverKey, SyncKey, SyncMode, SyncSeen, Timeline};
+
+fn election() -> Case {
+    replica()
+        .unlocked()
+        .peers(vec![("b", silent()), ("c", responded(1000))])
+        .with_view(|view| view.settings.sync.mode = SyncMode::Quorum)
+        .with_cluster(|cluster| {
+            cluster.timeline_reserved = Some(Timeline(2));
+            cluster.sync = SyncSeen::Valid(SyncKey {
+                leader: Some("b".into()),
+                quorum: 1,
+                standbys: ["a".into(), "c".into()].into(),
+                ..SyncKey::default()
+            });
+        })
+}
+
+/// What this node publishes after it has won the election and reserved a timeline.
+fn abandoned(case: Case) -> Vec<Timeline> {
+    let (mut view, now) = case.build();
+    let decision = decide(&view, now);
+    assert_eq!(name_of(&decision.role), "Acquire");
+    view.dispatched(&decision, now);
+    let (timeline, seen) = (Timeline(3), Some(Timeline(2)));
+    let write = DcsWrite::ReserveTimeline { timeline, seen };
+    view.apply(Observation::Written(write), now);
+    status::of_running(&view, view.cluster.get().unwrap(), &server(false)).abandoned_timelines
+}
+
+#[test]
+fn only_a_synchronous_election_proves_that_a_skipped_timeline_has_no_commit() {
+    assert_eq!(abandoned(election()), [Timeline(2)]);
+    let asynchronous = election().with_view(|view| view.settings.sync.mode = SyncMode::Off);
+    let continued = election().with_server(|server| server.timeline = Some(Timeline(2)));
+    let manual = election().with_cluster(|cluster| {
+        cluster.failover = Some(FailoverKey {
+            candidate: Some("a".into()),
+            ..FailoverKey::default()
+        });
+    });
+    for case in [asynchronous, continued, manual] {
+        assert_eq!(abandoned(case), []);
+    }
+}
