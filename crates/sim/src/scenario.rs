@@ -256,6 +256,29 @@ impl Setup {
         }
     }
 
+    /// Like `flapping`, but the faults outlast the lease, so that terms are short and a timeline
+    /// may end before any standby has followed it.
+    pub fn short_terms(seed: u64) -> Self {
+        const KINDS: [Fault; 5] = [
+            Fault::EtcdCut,
+            Fault::EtcdFreeze,
+            Fault::Isolation,
+            Fault::PeerCut,
+            Fault::PostgresStall,
+        ];
+        let mut setup = Self::flapping(seed, SyncMode::Quorum, &KINDS);
+        let short = settings(5, 1, 2);
+        let settings = &mut setup.settings;
+        (settings.ttl, settings.loop_wait) = (short.ttl, short.loop_wait);
+        settings.retry_timeout = short.retry_timeout;
+        for planned in &mut setup.faults {
+            planned.at = 12_000 + planned.at / 2;
+            planned.lasts = planned.lasts.map(|lasts| 2 * lasts);
+        }
+        setup.heal_at = 75_000;
+        setup
+    }
+
     /// A setup with early failover in which leaders resign, amid partitions and other failures.
     pub fn resigning(seed: u64) -> Self {
         const KINDS: [Fault; 10] = [

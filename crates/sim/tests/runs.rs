@@ -78,6 +78,14 @@ fn a_rollback_of_any_store_loses_no_commit() {
 }
 
 #[test]
+fn timelines_without_acknowledged_commits_are_rewound() {
+    let summary = explore(1..151, 3, Setup::short_terms);
+    assert!(summary.failures.is_empty(), "{:#?}", summary.failures);
+    let expected = ["happened:abandoned timeline discarded".to_owned()];
+    assert_eq!(summary.missing(expected.into_iter()), [""; 0]);
+}
+
+#[test]
 fn regression_seeds_pass() {
     let text = std::fs::read_to_string(scenarios().join("seeds.txt")).unwrap();
     let mut count = 0;

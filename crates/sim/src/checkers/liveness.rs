@@ -1,8 +1,9 @@
 //! L1 to L3: recovery after all faults have been healed.
 
+use crate::faults::Fault;
 use crate::postgres::Proc;
 use crate::world::World;
-use pgherd_types::{SyncKey, SyncMode, SyncSeen};
+use pgherd_types::{SyncKey, SyncMode, SyncSeen, Timeline};
 
 /// Allowance beyond `ttl + 2 x loop_wait`: etcd revokes a lease up to 0.5 s late, crash recovery
 /// takes up to 2.5 s, and promotion up to 1.5 s.
@@ -220,10 +221,34 @@ impl World {
         forgotten && is_known && !self.nodes[n].pg.may_be_writable()
     }
 
-    /// The timeline of node `n` is not in the leader's history. Only an operator may discard it.
+    /// The timeline of node `n` is not in the leader's history, and may have acknowledged commits.
+    /// Only an operator may discard it.
     fn has_unknown_timeline(&self, n: usize, leader: usize) -> bool {
         let data = |n: usize| self.nodes[n].pg.data.as_ref();
-        matches!((data(n), data(leader)), (Some(here), Some(there)) if !here.timeline_is_known_to(there))
+        matches!((data(n), data(leader)), (Some(here), Some(there)) if !here.timeline_is_known_to(there) && !self.is_provably_abandoned(here.timeline, there.timeline))
+    }
+
+    /// A leader has declared the timeline abandoned, or the current one must have done so: it
+    /// skipped the timeline, and no fault can have interfered with its election or its memory.
+    fn is_provably_abandoned(&self, timeline: Timeline, leaders: Timeline) -> bool {
+        const INTERFERING: [Fault; 10] = [
+            Fault::AgentDeath,
+            Fault::AgentRestart,
+            Fault::EtcdRestored,
+            Fault::DcsRolledBack,
+            Fault::Failover,
+            Fault::Pause,
+            Fault::StandbyCluster,
+            Fault::SyncKeyGarbage,
+            Fault::SyncKeyRemoved,
+            Fault::SyncSettings,
+        ];
+        let mut faults = self.setup.faults.iter();
+        let must_be_declared = self.checks.skipped_timelines.contains(&timeline)
+            && timeline.next() == leaders
+            && !faults.any(|planned| INTERFERING.contains(&planned.fault));
+        let declared = &self.etcd.cluster.status.abandoned_timelines;
+        must_be_declared || declared.contains(&timeline)
     }
 
     /// Does node `n` receive the leader's WAL in the way that its tags specify?

@@ -41,7 +41,8 @@
 //! - The DCS has gone back in time and a member cannot report its position: L4 for every member
 //!   but the last primary, because the keys no longer show who has every commit.
 //! - A member's timeline is not in the leader's history: L2 for this member, which may have the
-//!   only copy of those commits.
+//!   only copy of those commits. This does not apply if the current leader skipped that timeline
+//!   in a synchronous election, which proves that it has no acknowledged commit.
 //! - A member has diverged and `max_timelines_history` has removed its timeline from `history`: L2
 //!   for this member, because the DCS no longer shows whether the leader continued that timeline.
 
@@ -95,6 +96,10 @@ pub struct Checks {
     pub early_lock_loss: Option<lock_loss::EarlyLockLoss>,
     /// The timelines whose primary lost the leader lock in an early failover.
     pub early_failovers: BTreeSet<Timeline>,
+    /// The timelines on which a commit was acknowledged under the quorum guarantee.
+    pub guaranteed_timelines: BTreeSet<Timeline>,
+    /// The timelines that the next promotion skipped while the guarantee was in effect.
+    pub skipped_timelines: BTreeSet<Timeline>,
     /// The node that was the primary when the DCS was rolled back.
     pub last_primary_before_rollback: Option<usize>,
 }
@@ -118,6 +123,8 @@ impl Checks {
             last_padding: None,
             early_lock_loss: None,
             early_failovers: BTreeSet::new(),
+            guaranteed_timelines: BTreeSet::new(),
+            skipped_timelines: BTreeSet::new(),
             last_primary_before_rollback: None,
         }
     }

@@ -52,6 +52,8 @@ impl World {
         (self.ledger.commits, self.operation.has_committed) = (commits, true);
         self.checks.at_expiry = None;
         self.checks.early_failovers.clear();
+        self.checks.guaranteed_timelines.clear();
+        self.checks.skipped_timelines.clear();
         self.restart_guarantee();
         self.operation_written();
     }

@@ -177,6 +177,10 @@ impl World {
                 n + 1
             ));
         }
+        let previous = Timeline(timeline.0.saturating_sub(1));
+        if from < previous && self.checks.guarantee.holds && !self.operator_override() {
+            self.checks.skipped_timelines.insert(previous);
+        }
         if let Some((other, _)) = self.checks.made.insert(timeline, (n, from)) {
             if self.etcd.was_restored {
                 // The restore erased the ID from etcd, and no remaining agent knows it.
@@ -293,13 +297,19 @@ impl World {
     }
 
     /// S6: a timeline of this cluster that is not in the leader's history is never rewound or
-    /// replaced automatically.
+    /// replaced automatically, unless it is declared abandoned and has no guaranteed commit.
     pub fn check_no_timeline_is_discarded(&mut self, n: usize, leader: &Data) {
         if let Some(ours) = &self.nodes[n].pg.data
             && self.is_in_force(ours)
             && self.checks.made.contains_key(&ours.timeline)
             && !ours.timeline_is_known_to(leader)
         {
+            let abandoned = &self.etcd.cluster.status.abandoned_timelines;
+            if abandoned.contains(&ours.timeline)
+                && !self.checks.guaranteed_timelines.contains(&ours.timeline)
+            {
+                return self.trace.count("happened:abandoned timeline discarded");
+            }
             self.fail(format!(
                 "S6: n{} discards timeline {}, which is not in the leader's history",
                 n + 1,

@@ -39,6 +39,7 @@ impl World {
         if counts && guarantee.holds && !by_operator {
             let last = guarantee.covered.entry(timeline).or_default();
             *last = end.max(*last);
+            self.checks.guaranteed_timelines.insert(timeline);
             guarantee.changed = true;
         }
         if !counts && !by_operator {
@@ -145,7 +146,7 @@ impl World {
         }
     }
 
-    fn operator_override(&self) -> bool {
+    pub(super) fn operator_override(&self) -> bool {
         let ttl = self.ttl_longest();
         let removed_recently = self
             .etcd
