@@ -1,5 +1,5 @@
 //! A member returns with a whole timeline that is not in the leader's history. It has the only copy
-//! of those commits, so only an operator may discard them.
+//! of those commits, so only an operator may discard them, unless none was acknowledged.
 
 use crate::scenario::*;
 use crate::support::*;
@@ -53,4 +53,29 @@ fn a_timeline_unknown_to_the_leader_is_discarded_only_by_reinit() {
     cluster.await_streaming(1);
     cluster.await_caught_up(0, 1);
     assert_rows(&cluster.nodes[1], 2_001..=2_010);
+}
+
+#[test]
+fn a_timeline_without_acknowledged_commits_is_rewound() {
+    let mut cluster = Cluster::prepare(2, options());
+    let strict = json!({"synchronous_mode": "quorum", "synchronous_mode_strict": true});
+    bootstrap_with(&cluster, &strict);
+    start_with_ledger(&mut cluster);
+    enable_rewind(&cluster);
+    await_sync_standbys(&cluster, &["pg2"]);
+    insert_rows(&cluster.nodes[0], 1..=100);
+    cluster.nodes[0].kill_node();
+    assert_eq!(cluster.await_primary(), 1);
+    cluster.nodes[1].kill_node();
+    cluster.nodes[0].start();
+    assert_eq!(cluster.await_primary(), 0);
+    assert_eq!(timeline(&cluster.nodes[0]), 3);
+
+    let mark = cluster.nodes[1].log_mark();
+    cluster.nodes[1].start();
+    cluster.nodes[1].await_reason(mark, "Rewinding");
+    cluster.await_streaming(1);
+    insert_rows(&cluster.nodes[0], 101..=110);
+    cluster.await_caught_up(0, 1);
+    assert_rows(&cluster.nodes[1], 1..=110);
 }
