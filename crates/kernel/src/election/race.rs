@@ -361,7 +361,7 @@ pub(crate) fn request_in_force<'c>(
     let tolerance_ms = i64::try_from(view.settings.loop_wait.as_millis()).unwrap_or(i64::MAX);
     let is_current = |key: &&FailoverKey| match key.leader {
         Some(_) => view.rollback().is_none(),
-        None => !is_restored_failover(view, key),
+        None => !view.is_restored_failover(key),
     };
     let request = cluster.manual().filter(is_current);
     request.filter(|key| match &key.schedule {
@@ -369,12 +369,6 @@ pub(crate) fn request_in_force<'c>(
         Some(Schedule::At { at, .. }) => at.0 <= now.wall.0.saturating_add(tolerance_ms),
         Some(Schedule::Garbage(_)) => false,
     })
-}
-
-/// A manual failover accepts data loss, but not if the request itself has come from a backup.
-pub(crate) fn is_restored_failover(view: &View, key: &FailoverKey) -> bool {
-    let first_read_at = view.history.request_seen_at();
-    key.leader.is_none() && first_read_at.is_some_and(|at| view.dcs_rollback.may_have_restored(at))
 }
 
 /// Conditions that make this node ineligible regardless of the other members' positions.

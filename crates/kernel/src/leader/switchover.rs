@@ -17,7 +17,6 @@
 //! than 1.5 times `loop_wait` is discarded. A failed request is removed rather than retried, so
 //! that the cluster does not switch over unexpectedly later.
 
-use crate::election::race;
 use crate::leader::candidates::{CandidateCriteria, CandidateSearch, find};
 use crate::leader::step_down::begin_handover;
 use crate::poolers::pause::{Pausing, pause_first};
@@ -48,7 +47,7 @@ pub fn requested(
 ) -> Option<Verdict> {
     let key = cluster.manual()?;
     let at = now.mono;
-    if race::is_restored_failover(view, key) {
+    if view.is_restored_failover(key) {
         let cause = "the request may have been restored from a backup of the DCS";
         return Some(clear(view, key, cause.into(), at));
     }

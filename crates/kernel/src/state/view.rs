@@ -32,9 +32,9 @@ use alloc::{string::String, vec::Vec};
 use core::net::IpAddr;
 use core::time::Duration;
 use pgherd_types::{
-    Cluster, Instant, LeaseGrant, LeaseId, MemberName, Operation, OperationEnd, OperationId,
-    PostgresState, RevisionGuard, Settings, StoreDescription, SyncName, SystemId, Tags,
-    UpgradeRecord, Upstream,
+    Cluster, FailoverKey, Instant, LeaseGrant, LeaseId, MemberName, Operation, OperationEnd,
+    OperationId, PostgresState, RevisionGuard, Settings, StoreDescription, SyncName, SystemId,
+    Tags, UpgradeRecord, Upstream,
 };
 
 /// The identity and local configuration of this node.
@@ -290,6 +290,12 @@ impl View {
     pub fn rollback(&self) -> Option<&Rollback> {
         let applies = self.settings.standby_cluster.is_none() && !planted!(self, RollbackIgnored);
         self.dcs_rollback.current().filter(|_| applies)
+    }
+    /// A manual failover accepts data loss, but not if the request itself has come from a backup.
+    pub(crate) fn is_restored_failover(&self, key: &FailoverKey) -> bool {
+        let first_read_at = self.history.request_seen_at();
+        key.leader.is_none()
+            && first_read_at.is_some_and(|at| self.dcs_rollback.may_have_restored(at))
     }
     /// Whether the leader key is on this node's lease, but may stem from an earlier term. A server
     /// that has been the primary without interruption keeps its lock after a rollback.
