@@ -777,7 +777,7 @@ fn a_leader_without_standbys_tries_failsafe_mode_before_stopping() {
         Harness::of(case.with_cluster(|c| c.failsafe = Some(apis.into_iter().collect())));
     let since = node.now.mono;
     node.view.apply(Observation::DcsLost { since }, node.now);
-    node.now.mono = since + Duration::from_secs(1);
+    node.now.mono = since + Duration::from_millis(500);
     let decision = decide(&node.view, node.now);
     node.view.dispatched(&decision, node.now);
     let (round, _) = decision.upkeep.failsafe.expect("the members are polled");

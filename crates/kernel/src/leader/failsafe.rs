@@ -52,6 +52,9 @@ pub const FAILSAFE_ACK_TIMEOUT: Duration = Duration::from_secs(2);
 /// The delay before a failed round is retried.
 const FAILSAFE_RETRY_INTERVAL: Duration = Duration::from_millis(500);
 
+/// How long before an isolated primary is stopped its first round starts.
+const ISOLATION_ROUND_LEAD: Duration = Duration::from_millis(500);
+
 /// The members to list in the `failsafe` key, including those whose member key expired recently.
 pub fn members(view: &View, now: Instant) -> Topology {
     let mut members: Topology = view
@@ -82,9 +85,9 @@ pub fn question(view: &View, cluster: &Cluster, now: Instant) -> Option<(Instant
         },
         _ => {
             let usual = lost_since + view.settings.retry_timeout.min(usable / 4);
-            // A leader that is also partitioned from its standbys would be fenced before the usual
-            // time.
-            early::isolated_at(view).map_or(usual, |at| usual.min(at))
+            // A leader that is also partitioned from its standbys would be stopped before the usual
+            // time. The round must complete before that.
+            early::isolated_at(view).map_or(usual, |at| usual.min(at.minus(ISOLATION_ROUND_LEAD)))
         }
     };
     Some((due, members))
