@@ -287,6 +287,7 @@ fn read_reach(payload: &Value) -> Result<Reach, String> {
     match &payload["reaches_leader"] {
         Value::Bool(true) => Ok(Reach::Yes),
         Value::Bool(false) => Ok(Reach::No),
+        Value::Null if payload["not_leader"] == true => Ok(Reach::NotLeader),
         Value::Null => Ok(Reach::Unknown),
         _ => Err("invalid response".to_owned()),
     }

@@ -58,6 +58,9 @@ pub enum Reach {
     No,
     /// The member has no result yet.
     Unknown,
+    /// The member does not probe this leader, because the leader key that it last read names
+    /// another member or is absent.
+    NotLeader,
 }
 
 /// The response of a voter after its WAL receiver has exited.

@@ -133,7 +133,8 @@ pub fn described(change: Operation) -> Described {
             Some((object(vec![("leader", text())], &["leader"]), true)),
             vec![(
                 200,
-                "`member`, and `reaches_leader`: null if it is not known",
+                "`member`; `reaches_leader`, null if it is not known; and `not_leader`, true if this \
+                 node knows another leader or none",
                 Payload::Json(map()),
             )],
         ),

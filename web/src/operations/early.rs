@@ -29,9 +29,13 @@ pub async fn reach(
     let reaches_leader = match reach {
         Reach::Yes => Some(true),
         Reach::No => Some(false),
-        Reach::Unknown => None,
+        Reach::Unknown | Reach::NotLeader => None,
     };
-    let document = json!({"member": status.name, "reaches_leader": reaches_leader});
+    let document = json!({
+        "member": status.name,
+        "reaches_leader": reaches_leader,
+        "not_leader": reach == Reach::NotLeader,
+    });
     Ok(Response::json(StatusCode::OK, &document))
 }
 

@@ -65,6 +65,11 @@ pub fn reach(view: &View, leader: &MemberName, now: Instant) -> Reach {
         .responded_since(leader, now.minus(3 * LEADER_PROBE_INTERVAL))
     {
         Reach::Yes
+    } else if view.cluster.get().is_some_and(|cluster| {
+        let key = cluster.leader.as_ref();
+        key.is_none_or(|key| key.name != *leader)
+    }) {
+        Reach::NotLeader
     } else {
         Reach::Unknown
     }
@@ -272,7 +277,8 @@ impl Candidate<'_> {
     fn poll_interval(&self) -> Duration {
         let (early, settings) = (&self.view.early, &self.view.settings);
         let has_failed = |more| early.has_failed_probes(&self.leader.name, settings, more);
-        let is_undecided = early.reached.iter().any(|(_, it)| *it == Reach::Unknown);
+        let mut responses = early.reached.iter().map(|(_, it)| it);
+        let is_undecided = responses.any(|it| matches!(it, Reach::Unknown | Reach::NotLeader));
         if has_failed(ELECTION_BACKOFF) {
             ISOLATED_PROBE_INTERVAL
         } else if is_undecided && !has_failed(1) {

@@ -122,14 +122,22 @@ impl Leader {
 
 #[test]
 fn the_primary_is_stopped_only_if_a_majority_could_replace_it() {
-    use Reach::{No, Unknown, Yes};
+    use Reach::{No, NotLeader, Unknown, Yes};
     let after = |responses: &[_]| Leader::without_dcs(leader()).stopped_after_ms(responses);
     assert_eq!(after(&[]), Some(1_000));
     assert_eq!(after(&[("c", No)]), Some(1_000));
     assert_eq!(after(&[("b", No), ("c", No)]), Some(1_000));
+    assert_eq!(after(&[("b", NotLeader), ("c", NotLeader)]), Some(1_000));
     assert_eq!(after(&[("c", Yes)]), None);
     assert_eq!(after(&[("b", No), ("c", Unknown)]), None);
     assert_eq!(Leader::of(leader()).stopped_after_ms(&[]), None);
+}
+
+#[test]
+fn a_member_distinguishes_a_former_leader_from_one_that_it_has_not_probed() {
+    let (view, now) = replica().build();
+    assert_eq!(reach(&view, &"b".into(), now.mono), Reach::Unknown);
+    assert_eq!(reach(&view, &"c".into(), now.mono), Reach::NotLeader);
 }
 
 #[test]

@@ -9,7 +9,7 @@ pub struct Contacts {
     polled_at: Option<Instant>,
     /// When each member last responded to a poll or acknowledged WAL.
     last: BTreeMap<SyncName, Instant>,
-    /// The members that suspected this primary in the last poll.
+    /// The members that suspected this primary in the last poll, or had another leader.
     suspecting: BTreeSet<SyncName>,
 }
 
@@ -34,7 +34,7 @@ impl Contacts {
         for (member, reach) in responses {
             let member = SyncName::from(member);
             match reach {
-                Reach::No => {
+                Reach::No | Reach::NotLeader => {
                     self.last.remove(&member);
                     self.suspecting.insert(member);
                 }
