@@ -268,6 +268,8 @@ fn read_status(
             let port = u16::try_from(upstream.get("port")?.as_u64()?).ok()?;
             Some((upstream.get("host")?.as_str()?.to_owned(), port))
         }),
+        recovery_parameters_outdated: own("recovery_parameters_outdated")
+            == Some(&Value::Bool(true)),
         priority: tags.priority(),
         safe_slots: safe_slots(document),
         watchdog_failed: document

@@ -250,6 +250,9 @@ fn own_part(status: &NodeStatus) -> Value {
         let upstream = standby.upstream.as_ref();
         let upstream = upstream.map(|(host, port)| json!({"host": host, "port": port}));
         own.insert("upstream".to_owned(), json!(upstream));
+        if standby.recovery_parameters_outdated {
+            own.insert("recovery_parameters_outdated".to_owned(), true.into());
+        }
     }
     if let Some(server) = server.filter(|it| !it.sync.local_commits.is_empty())
         && status.settings.sync_mode() != SyncMode::Off

@@ -421,6 +421,7 @@ mod tests {
     fn a_request_that_the_leader_would_reject_is_not_written() {
         let good = PeerStatus {
             streams: None,
+            recovery_parameters_outdated: false,
             upstream: None,
             is_primary: false,
             position: Lsn(900),

@@ -393,6 +393,7 @@ pub fn said(position: u64) -> PeerStatus {
         position: Lsn(position),
         timeline: Some(Timeline(1)),
         streams: Some(true),
+        recovery_parameters_outdated: false,
         upstream: None,
         priority: 1,
         watchdog_failed: false,

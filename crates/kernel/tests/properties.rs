@@ -396,6 +396,7 @@ fn report() -> impl Strategy<Value = PeerReport> {
                 position,
                 timeline,
                 streams: None,
+                recovery_parameters_outdated: false,
                 upstream: None,
                 priority,
                 safe_slots: None,

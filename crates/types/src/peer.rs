@@ -92,6 +92,8 @@ pub struct PeerStatus {
     pub streams: Option<bool>,
     /// Host and port of its `primary_conninfo`; `None` if it has none or does not report them.
     pub upstream: Option<(String, u16)>,
+    /// Its recovery parameters differ from pgherd's, so it may stream under another name.
+    pub recovery_parameters_outdated: bool,
     /// `failover_priority`, 0 with `nofailover`.
     pub priority: i32,
     /// Logical slots that are safe to use after the peer is promoted; `None` if not reported.

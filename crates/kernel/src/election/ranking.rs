@@ -112,6 +112,7 @@ pub(crate) fn own_server(view: &View, running: Option<&RunningServer>) -> PeerSt
         timeline: running.and_then(|running| running.timeline),
         streams: running.map(|running| running.streaming && running.upstream.is_some()),
         upstream: running.and_then(|running| running.upstream.clone()),
+        recovery_parameters_outdated: running.is_some_and(|it| it.recovery_parameters_outdated),
         priority: view.me.tags.priority(),
         safe_slots: None,
         watchdog_failed: view.watchdog_failed,

@@ -68,6 +68,7 @@ pub fn status_from_member_key(member: &Member, observed_at: Instant) -> Result<P
         position: position(member),
         timeline: doc.timeline,
         streams: None,
+        recovery_parameters_outdated: false,
         upstream: None,
         priority: doc.tags.priority(),
         safe_slots: None,

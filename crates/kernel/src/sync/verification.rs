@@ -98,6 +98,8 @@ fn agent_report(view: &View, report: &PeerReport, now: Instant) -> AgentReport {
             // Patroni and older releases do not report their upstream.
             let from_here = status.upstream.is_none() || status.upstream == own_address;
             match status.streams.unwrap_or(key_shows_streaming) && from_here {
+                // The member may stream under another name, beside a receiver that uses its own.
+                true if status.recovery_parameters_outdated => AgentReport::Unavailable,
                 true => AgentReport::Confirms,
                 false => AgentReport::Denies,
             }

@@ -178,6 +178,19 @@ fn the_only_connection_is_foreign_unless_the_member_streams_from_this_primary() 
     }
 }
 
+#[test]
+fn a_member_that_may_stream_under_another_name_confirms_nothing() {
+    let response = PeerResponse::Status(PeerStatus {
+        recovery_parameters_outdated: true,
+        ..said(1000)
+    });
+    let mut leader = Leader::new(SyncMode::On);
+    leader.observes(&[7]).probes(response).observes(&[7]);
+    assert!(!leader.is_verified() && !leader.excludes_member());
+    leader.commits(2000).observes(&[7]).queries(Some((1, 1000)));
+    assert!(leader.excludes_member());
+}
+
 /// The connection is new, and the member's agent gives no usable response.
 fn without_agent() -> [Leader; 2] {
     [silent(), PeerResponse::Unreadable("no such host".into())].map(|response| {
