@@ -568,6 +568,9 @@ impl World {
     fn freeze_agent(&mut self, n: usize, until: u64) -> bool {
         let node = &mut self.nodes[n];
         if node.agent.is_some() {
+            if node.paused_until <= self.now {
+                node.paused_since = self.now;
+            }
             node.paused_until = node.paused_until.max(until);
         }
         node.agent.is_some()

@@ -182,6 +182,8 @@ pub struct Node {
     pub agent: Option<Box<Agent>>,
     /// The agent is frozen until this time.
     pub paused_until: u64,
+    /// When the last freeze of the agent began.
+    pub paused_since: u64,
     pub pg: Postgres,
     /// State file: the lease grant.
     pub recorded: Option<LeaseGrant>,
@@ -286,6 +288,7 @@ impl Node {
             inc: 0,
             agent: None,
             paused_until: 0,
+            paused_since: 0,
             pg: Postgres::default(),
             recorded: None,
             recorded_pause: false,

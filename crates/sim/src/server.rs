@@ -109,7 +109,9 @@ impl World {
 
     /// Is the agent suspended for longer than the fencing margin allows for?
     fn is_frozen(&self, n: usize) -> bool {
-        self.nodes[n].paused_until > self.now + margin_ms(self.ttl_shortest()) / 2
+        let node = &self.nodes[n];
+        let longest_ms = margin_ms(self.ttl_shortest()) / 2;
+        node.paused_until > self.now && node.paused_until > node.paused_since + longest_ms
     }
 
     /// Completes the startup.
