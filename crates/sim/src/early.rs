@@ -80,8 +80,22 @@ impl World {
             Some((self.now + delay + back, contact)).filter(|(at, _)| *at < until)
         });
         let (at, contact) = contact.unwrap_or((until, Contact::Silent));
+        if contact == Contact::Refused {
+            self.observe_receiver_exit(n);
+        }
         let fact = EarlyFact::Contacted { member, contact };
         self.report_early(n, at, fact);
+    }
+
+    /// The real monitor observes a standby as soon as its WAL receiver exits. That matters to a
+    /// refused probe, which is inconclusive while the replication connection seems to be open.
+    fn observe_receiver_exit(&mut self, n: usize) {
+        let node = &self.nodes[n];
+        let agent = node.agent.as_ref();
+        let seen = agent.and_then(|it| it.kernel.view().postgres.get()?.serving());
+        if node.pg.receiver.is_none() && seen.is_some_and(|it| it.streaming) {
+            self.push(self.now, Ev::Observe { n, inc: node.inc });
+        }
     }
 
     /// The result of probing a member's host, or `None` if it does not respond.
