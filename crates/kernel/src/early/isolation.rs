@@ -30,6 +30,10 @@ const ISOLATION_DELAY: Duration = Duration::from_secs(1);
 /// The interval between polls of the members, and the timeout of each.
 const POLL_INTERVAL: Duration = Duration::from_millis(500);
 
+/// How long after commits became blocked the first poll may complete. That moment is noticed only
+/// when a probe has timed out, and an unresponsive member delays the result of the whole poll.
+const FIRST_POLL_TIMEOUT: Duration = Duration::from_secs(3);
+
 /// A member that was in contact with this primary needs about this long to suspect it and to vote.
 /// The time covers one lost poll.
 const CONTACT_MAX_AGE: Duration = Duration::from_secs(2);
@@ -69,8 +73,11 @@ pub fn stop_deadline(view: &View) -> Option<Instant> {
 fn replaceable_at(view: &View, delay: Duration) -> Option<Instant> {
     let cluster = view.cluster.get()?;
     let (_, key) = available(view, cluster).ok()?;
-    let at = view.dcs_lost_since?.max(blocked_since(view, key)?) + delay;
+    let blocked_since = blocked_since(view, key)?;
+    let at = view.dcs_lost_since?.max(blocked_since) + delay;
+    let awaits_poll = view.contacts.poll_completed_at() < Some(blocked_since);
     let protections = [
+        awaits_poll.then(|| blocked_since + FIRST_POLL_TIMEOUT),
         view.lease.kept_until(),
         in_contact_until(view, cluster, key),
     ];

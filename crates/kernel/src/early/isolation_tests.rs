@@ -134,6 +134,13 @@ fn the_primary_is_stopped_only_if_a_majority_could_replace_it() {
 }
 
 #[test]
+fn the_primary_waits_for_the_result_of_its_first_poll() {
+    let node = Leader::without_dcs(leader());
+    let deadline = node.now.mono + Duration::from_secs(3);
+    assert_eq!(stop_deadline(&node.view), Some(deadline));
+}
+
+#[test]
 fn a_member_distinguishes_a_former_leader_from_one_that_it_has_not_probed() {
     let (view, now) = replica().build();
     assert_eq!(reach(&view, &"b".into(), now.mono), Reach::Unknown);

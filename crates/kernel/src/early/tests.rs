@@ -713,6 +713,7 @@ fn a_leader_without_the_dcs_resigns_once_it_has_been_fenced() {
 #[test]
 fn a_leader_partitioned_from_etcd_and_its_standbys_stops_early() {
     let mut node = Harness::of(leader());
+    node.view.contacts.poll_completed(&[], node.now.mono);
     node.view.apply(
         Observation::DcsLost {
             since: node.now.mono,
@@ -755,6 +756,7 @@ fn an_idle_leader_detects_isolation_by_probing_its_voters() {
         }
         let since = node.now.mono;
         node.view.apply(Observation::DcsLost { since }, node.now);
+        node.view.contacts.poll_completed(&[], since);
         is_isolated(&node.view, since + Duration::from_secs(1))
     };
     use Contact::{Refused, Responded, Silent};
@@ -777,6 +779,7 @@ fn a_leader_without_standbys_tries_failsafe_mode_before_stopping() {
         Harness::of(case.with_cluster(|c| c.failsafe = Some(apis.into_iter().collect())));
     let since = node.now.mono;
     node.view.apply(Observation::DcsLost { since }, node.now);
+    node.view.contacts.poll_completed(&[], since);
     node.now.mono = since + Duration::from_millis(500);
     let decision = decide(&node.view, node.now);
     node.view.dispatched(&decision, node.now);

@@ -411,6 +411,7 @@ mod tests {
         let soon = now.mono + Duration::from_secs(1);
         assert!(by_lease > soon, "etcd is reachable");
         view.apply(Observation::DcsLost { since: now.mono }, now);
+        view.contacts.poll_completed(&[], now.mono);
         assert_eq!(leads_until(&view, now.mono), Some(soon));
     }
 

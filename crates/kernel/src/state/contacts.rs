@@ -7,6 +7,7 @@ use pgherd_types::{Instant, MemberName, Reach, SyncName};
 #[derive(Clone, Debug, Default)]
 pub struct Contacts {
     polled_at: Option<Instant>,
+    poll_completed_at: Option<Instant>,
     /// When each member last responded to a poll or acknowledged WAL.
     last: BTreeMap<SyncName, Instant>,
     /// The members that suspected this primary in the last poll, or had another leader.
@@ -17,6 +18,10 @@ impl Contacts {
     /// When the last poll was sent.
     pub fn polled_at(&self) -> Option<Instant> {
         self.polled_at
+    }
+
+    pub fn poll_completed_at(&self) -> Option<Instant> {
+        self.poll_completed_at
     }
 
     /// `None` if the member suspects this primary.
@@ -30,6 +35,7 @@ impl Contacts {
     }
 
     pub fn poll_completed(&mut self, responses: &[(MemberName, Reach)], now: Instant) {
+        self.poll_completed_at = Some(now);
         self.suspecting.clear();
         for (member, reach) in responses {
             let member = SyncName::from(member);
