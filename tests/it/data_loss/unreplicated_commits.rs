@@ -93,6 +93,29 @@ fn a_primary_that_crashes_with_blocked_commits_makes_its_standby_catch_up() {
 }
 
 #[test]
+fn a_restart_with_blocked_commits_keeps_the_primary_in_maintenance_mode() {
+    let mut cluster = strict_cluster(2);
+    bootstrap_with(&cluster, &json!({"synchronous_mode": true}));
+    start_with_ledger(&mut cluster);
+    await_sync_standbys(&cluster, &["pg2"]);
+    let primary = &cluster.nodes[0];
+    configure(&cluster, json!({"pause": true}));
+    eventually(PATIENCE, "the primary is in maintenance mode", || {
+        (primary.status()["pause"] == true).then_some(())
+    });
+    primary.pg_link.cut();
+    std::thread::scope(|scope| {
+        let first_attempt = scope.spawn(|| primary.try_sql(&insert(1)));
+        await_blocked_commit(primary, 5);
+        let (code, text) = send(primary, "POST", "/restart", &json!({}));
+        assert_eq!(code, 200, "{text}");
+        first_attempt.join().unwrap().expect_err("no standby");
+    });
+    assert!(is_writable(primary));
+    await_sync_standbys(&cluster, &[]);
+}
+
+#[test]
 fn a_fast_shutdown_acknowledges_no_statement_that_waits_behind_a_blocked_commit() {
     const ROWS: i64 = 8;
     let mut cluster = Cluster::prepare(1, long_lease());

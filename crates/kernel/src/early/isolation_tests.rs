@@ -193,6 +193,20 @@ fn a_stopped_primary_stays_down_without_the_dcs_even_after_its_lease() {
     assert_eq!(node.decide().reason.id(), "CutOff");
 }
 
+/// The acknowledgements would expire after another failure, and leave the `sync` key in force.
+#[test]
+fn failsafe_acknowledgements_do_not_allow_a_start_with_stranded_commits() {
+    let mut node = Leader::without_dcs(leader());
+    node.stopped_after_ms(&[]);
+    node.view.lease.agreed = Some(crate::state::lease::AcknowledgedRound {
+        requested_at: node.now.mono,
+        ttl_ms: 30_000,
+    });
+    let decision = node.decide();
+    assert_eq!(decision.role, crate::Action::Hold);
+    assert_eq!(decision.reason.id(), "CutOff");
+}
+
 #[test]
 fn a_stopped_primary_clears_the_sync_key_before_it_accepts_writes_again() {
     let mut node = Leader::without_dcs(leader());

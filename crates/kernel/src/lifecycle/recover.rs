@@ -88,8 +88,10 @@ fn with_lock(view: &View, cluster: &Cluster, control: &ControlData, now: Instant
     if let Some(verdict) = fail_over(view, now).filter(|_| !view.settings.pause) {
         return verdict;
     }
-    if early::awaits_confirmation(view, now) {
-        let is_isolated = view.dcs_lost_since.is_some();
+    // In maintenance mode no member is promoted automatically, and this one must not be either.
+    let needs_promotion = view.unreplicated.are_stranded() && !view.settings.pause;
+    let is_isolated = view.dcs_lost_since.is_some();
+    if early::awaits_confirmation(view, now) || (needs_promotion && is_isolated) {
         return Verdict::hold(if is_isolated {
             Reason::Isolated
         } else {
@@ -97,9 +99,6 @@ fn with_lock(view: &View, cluster: &Cluster, control: &ControlData, now: Instant
         });
     }
     let is_demoted = view.early_demotion_at().is_some_and(|at| at <= now);
-    // A promotion needs the DCS. In failsafe mode no member can be promoted before the DCS is back,
-    // and the `sync` key is cleared then.
-    let needs_promotion = view.unreplicated.are_stranded() && !view.lease.agreed(now);
     if may_resume(cluster, control) && !is_demoted && !needs_promotion {
         if let Some(verdict) = stale_data::before_start(view, cluster, control, now) {
             return verdict;
