@@ -63,8 +63,16 @@ pub fn isolated_at(view: &View) -> Option<Instant> {
 
 /// When PostgreSQL is stopped if nothing changes. An outage that the voters are configured to
 /// tolerate must not cause a crash recovery either.
+///
+/// A stopped primary needs the DCS to start again, which would defeat failsafe mode. In that mode
+/// the members get half the lease time to respond, unless commits can complete without them.
 pub fn stop_deadline(view: &View) -> Option<Instant> {
-    let delay = ISOLATION_DELAY.max(view.settings.early_failover_timeout);
+    let settings = &view.settings;
+    let delay = match settings.failsafe_mode && view.server.commits_wait() {
+        true => settings.ttl / 2,
+        false => ISOLATION_DELAY,
+    };
+    let delay = delay.max(settings.early_failover_timeout);
     replaceable_at(view, delay).filter(|_| view.may_be_writable() && view.key_is_ours())
 }
 

@@ -185,6 +185,15 @@ fn an_outage_that_the_voters_tolerate_does_not_stop_the_primary() {
 }
 
 #[test]
+fn failsafe_mode_postpones_the_stop_only_if_every_commit_waits() {
+    let failsafe = || leader().with_view(|view| view.settings.failsafe_mode = true);
+    let local = failsafe().with_server(|it| it.sync.local_commits = vec![LocalCommits::Unknown]);
+    let stopped_after = |case| Leader::without_dcs(case).stopped_after_ms(&[]);
+    assert_eq!(stopped_after(failsafe()), None);
+    assert_eq!(stopped_after(local), Some(1_000));
+}
+
+#[test]
 fn a_stopped_primary_stays_down_without_the_dcs_even_after_its_lease() {
     let mut node = Leader::without_dcs(leader());
     node.stopped_after_ms(&[]);
