@@ -62,6 +62,7 @@ pub(crate) fn skipped_timeline(view: &View) -> Option<Timeline> {
     let is_forced = cluster.manual().is_some_and(|key| key.leader.is_none());
     let is_proof = !ballot.remembered
         && !is_forced
+        && view.server.commits_wait()
         && !view.settings.pause
         && view.settings.standby_cluster.is_none();
     let (ours, reserved) = (standby.timeline?, cluster.timeline_reserved?);

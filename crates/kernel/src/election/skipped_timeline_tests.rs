@@ -3,7 +3,7 @@
 use crate::testing::*;
 use crate::{Observation, decide, status};
 use alloc::vec::Vec;
-use pgherd_types::{DcsWrite, FailoverKey, SyncKey, SyncMode, SyncSeen, Timeline};
+use pgherd_types::{DcsWrite, FailoverKey, LocalCommits, SyncKey, SyncMode, SyncSeen, Timeline};
 
 fn election() -> Case {
     replica()
@@ -44,7 +44,8 @@ fn only_a_synchronous_election_proves_that_a_skipped_timeline_has_no_commit() {
             ..FailoverKey::default()
         });
     });
-    for case in [asynchronous, continued, manual] {
+    let local = election().with_server(|it| it.sync.local_commits = vec![LocalCommits::Unknown]);
+    for case in [asynchronous, continued, manual, local] {
         assert_eq!(abandoned(case), []);
     }
 }
