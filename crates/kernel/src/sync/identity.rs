@@ -9,7 +9,8 @@
 //! long as the connection remains the only one.
 //!
 //! An agent that does not respond neither confirms nor denies. The member's PostgreSQL is then
-//! queried every second instead, and must have all WAL that the connection has acknowledged.
+//! queried every second instead, and must have all WAL that the connection has acknowledged. The
+//! member key is the weakest evidence, and never overrules the agent or PostgreSQL.
 
 use alloc::collections::BTreeMap;
 use alloc::vec::Vec;
@@ -46,6 +47,8 @@ pub enum AgentReport {
     Confirms,
     Denies,
     Unavailable,
+    /// It is unreachable, but its member key has shown for a `ttl` that it streams from somewhere.
+    PublishesStreaming,
 }
 
 /// What the WAL position of the member's PostgreSQL shows about a connection.
@@ -80,6 +83,7 @@ struct Claim {
     /// The primary's position at `since`.
     wal_at_connect: Lsn,
     agent: Option<AgentReport>,
+    was_denied: bool,
     /// How often the agent has not confirmed it, and the last time.
     attempts: Option<(u32, Instant)>,
     server: Option<ServerReport>,
@@ -136,6 +140,7 @@ impl Identities {
                     since: at,
                     wal_at_connect: position,
                     agent: None,
+                    was_denied: false,
                     attempts: None,
                     server: None,
                     query: None,
@@ -235,6 +240,7 @@ impl Identities {
         let count = claim
             .attempts
             .map_or(1, |(count, _)| count.saturating_add(1));
+        claim.was_denied |= report == AgentReport::Denies;
         (claim.agent, claim.attempts) = (Some(report), Some((count, now)));
     }
 
@@ -288,6 +294,9 @@ impl Claim {
             _ if self.is_confirmed() => Standing::Verified,
             _ if self.is_refuted() => Standing::Foreign,
             Some(ServerReport::Receives) => Standing::Verified,
+            _ if self.agent == Some(AgentReport::PublishesStreaming) && !self.was_denied => {
+                Standing::Verified
+            }
             Some(ServerReport::Unavailable) if !awaits_agent => Standing::Unverifiable,
             // No address of the member's PostgreSQL is known.
             None if is_overdue && self.query.is_none() && !awaits_agent => Standing::Unverifiable,

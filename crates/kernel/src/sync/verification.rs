@@ -111,7 +111,7 @@ fn agent_report(view: &View, report: &PeerReport, now: Instant) -> AgentReport {
             let read_at = view.cluster.when().unwrap_or_default().min(now);
             let is_current = since.is_some_and(|since| read_at >= since + view.settings.ttl);
             match key_shows_streaming && is_current {
-                true => AgentReport::Confirms,
+                true => AgentReport::PublishesStreaming,
                 false => AgentReport::Unavailable,
             }
         }

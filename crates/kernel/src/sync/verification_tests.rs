@@ -1,5 +1,6 @@
 //! Only a member's own replication connection may acknowledge commits.
 
+use crate::sync::identity::AgentReport;
 use crate::sync::{SyncStep, duty};
 use crate::testing::{primary, said, silent};
 use crate::{Observation, View, decide};
@@ -214,6 +215,25 @@ fn a_member_without_an_agent_stays_synchronous_while_it_has_the_acknowledged_wal
         leader.commits(3000).observes(&[7]).queries(Some((1, 2000)));
         assert!(leader.excludes_member() && leader.blames_another_client());
     }
+}
+
+#[test]
+fn the_member_key_does_not_overrule_the_agent_or_postgresql() {
+    let after_a_ttl = |leader: &mut Leader| {
+        let (name, now) = ("c".into(), leader.now.mono);
+        let identities = &mut leader.view.sync.identities;
+        identities.probed(&name, AgentReport::PublishesStreaming, now, now);
+        leader.observes(&[7]).is_verified()
+    };
+    let [mut behind, mut unknown] = without_agent();
+    behind.commits(2000).observes(&[7]).queries(Some((1, 1000)));
+    unknown.queries(None);
+    let mut denied = Leader::new(SyncMode::On);
+    denied.observes(&[7]).probes(streams_from("b"));
+    assert!(!after_a_ttl(&mut behind) && !after_a_ttl(&mut denied));
+    assert!(after_a_ttl(&mut unknown));
+    unknown.commits(2000).observes(&[7]);
+    assert!(unknown.queries(Some((1, 1000))).excludes_member());
 }
 
 #[test]
