@@ -5,8 +5,8 @@ use crate::testing::*;
 use crate::{Observation, View};
 use alloc::sync::Arc;
 use pgherd_types::{
-    Cluster, DcsWrite, FailoverKey, Instant, Lsn, PeerResponse, PeerStatus, Revision, SyncKey,
-    SyncMode, SyncSeen, Timeline,
+    Cluster, DcsWrite, FailoverKey, HistoryRow, Instant, Lsn, PeerResponse, PeerStatus, Revision,
+    SyncKey, SyncMode, SyncSeen, Timeline,
 };
 
 fn key(leader: &str, standby: &str, revision: i64) -> SyncSeen {
@@ -156,4 +156,19 @@ fn a_rollback_within_one_term_lasts_until_the_leader_has_rewritten_a_key() {
         read(&mut view, |it| it.sync = key("b", "c", 21));
         assert!(view.rollback().is_none());
     }
+}
+
+#[test]
+fn a_deleted_reservation_is_no_rollback_while_the_history_remains() {
+    let row = HistoryRow {
+        timeline: Timeline(1),
+        switch_lsn: Lsn(500),
+        reason: "no recovery target specified".into(),
+        at: None,
+        new_leader: None,
+    };
+    let case = restored(replica()).with_cluster(|cluster| {
+        (cluster.timeline_reserved, cluster.history) = (None, Some(vec![row]));
+    });
+    assert!(case.build().0.rollback().is_none());
 }

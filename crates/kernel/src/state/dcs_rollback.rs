@@ -32,7 +32,7 @@ impl DcsProgress {
         let is_settled = !is_upgrading && cluster.status.system.is_none_or(|it| it == system);
         is_settled.then(|| Self {
             system,
-            timeline: cluster.timeline_reserved.unwrap_or(Timeline(1)),
+            timeline: reserved_timeline(cluster),
             sync: cluster.sync.revision(),
         })
     }
@@ -162,7 +162,7 @@ impl DcsRollback {
             key.is_led_by(&SyncName::from(&leader.name))
                 && !rollback.restored_sync.as_ref().is_some_and(repeated)
         };
-        let has_timeline = cluster.timeline_reserved.unwrap_or(Timeline(1)) >= rollback.timeline;
+        let has_timeline = reserved_timeline(cluster) >= rollback.timeline;
         has_published || (has_timeline && cluster.sync.active().is_some_and(is_rewritten))
     }
 
@@ -176,6 +176,12 @@ impl DcsRollback {
             (progress.timeline, progress.sync) = (Timeline(1), None);
         }
     }
+}
+
+/// On Kubernetes the reservation is deleted with the leader object, which is not a rollback.
+fn reserved_timeline(cluster: &Cluster) -> Timeline {
+    let timeline = cluster.timeline_reserved.or(cluster.latest_timeline());
+    timeline.unwrap_or(Timeline(1))
 }
 
 fn position(cluster: &Cluster) -> Option<(Timeline, Lsn)> {
