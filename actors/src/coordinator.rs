@@ -133,7 +133,7 @@ impl Coordinator {
             unfit,
         } = parts;
         let fencing_votes = VoteKeeper::start(fencing_votes, records.fencing_vote.clone());
-        let dcs_progress = dcs_progress.keep(records.dcs_progress);
+        let dcs_progress = dcs_progress.keep(records.dcs_progress.clone());
         kernel.reseed(random());
         let dcs_last_seen = pgherd_types::WallTime(0);
         Self {
@@ -214,7 +214,7 @@ impl Coordinator {
         } = ready;
         self.fencing_votes.keep(persist.fencing_vote.clone());
         if persist.dcs_progress != self.records.dcs_progress {
-            self.dcs_progress.send_replace(persist.dcs_progress);
+            self.dcs_progress.send_replace(persist.dcs_progress.clone());
         }
         self.fence.paused(persist.paused);
         self.fence

@@ -5,13 +5,14 @@ use pgherd_kernel::DcsProgress;
 use pgherd_log_once::LogOnce;
 use pgherd_state_file::StateFile;
 use pgherd_types::{SystemId, Timeline};
+use serde_json::Value;
 use std::fs;
 use std::io::Result;
 use std::path::Path;
 use tokio::sync::watch;
 
-/// One line: the system identifier, the highest reserved timeline and, if the `sync` key exists,
-/// its revision.
+/// The first line has the system identifier, the highest reserved timeline and, if the `sync` key
+/// exists, its revision. The second is a JSON array of the members' names.
 #[derive(Clone, Debug)]
 pub struct ProgressRecord {
     file: StateFile,
@@ -26,11 +27,14 @@ impl ProgressRecord {
 
     pub fn read(&self) -> Option<DcsProgress> {
         let text = fs::read_to_string(self.file.path()).ok()?;
-        let mut words = text.strip_suffix('\n')?.split(' ');
+        let (numbers, members) = text.split_once('\n')?;
+        let members: Vec<String> = serde_json::from_str(members).ok()?;
+        let mut words = numbers.split(' ');
         Some(DcsProgress {
             system: SystemId(words.next()?.parse().ok()?),
             timeline: Timeline(words.next()?.parse().ok()?),
             sync: words.next().and_then(|word| word.parse().ok()),
+            members: members.iter().map(|name| name.as_str().into()).collect(),
         })
     }
 
@@ -42,7 +46,10 @@ impl ProgressRecord {
             .sync
             .map_or_else(String::new, |it| format!(" {it}"));
         let (system, timeline) = (progress.system.0, progress.timeline.0);
-        self.file.write(format!("{system} {timeline}{sync}\n"))
+        let members = progress.members.iter().map(|name| name.member().0.as_str());
+        let members: Value = members.collect();
+        self.file
+            .write(format!("{system} {timeline}{sync}\n{members}\n"))
     }
 
     /// Writes every new value of the returned channel in the background. Nothing waits for the
@@ -53,7 +60,7 @@ impl ProgressRecord {
         actix_rt::spawn(async move {
             let failure = LogOnce::default();
             while changes.changed().await.is_ok() {
-                let (record, progress) = (self.clone(), *changes.borrow_and_update());
+                let (record, progress) = (self.clone(), changes.borrow_and_update().clone());
                 let written = tokio::task::spawn_blocking(move || record.write(progress)).await;
                 let Ok(Err(cause)) = written else {
                     failure.resolve();
@@ -86,10 +93,11 @@ mod tests {
             system: SystemId(7),
             timeline: Timeline(2),
             sync,
+            members: ["pg 1".into(), "pg2".into()].into(),
         };
         let revision = Some(Revision::new(40));
         for written in [Some(progress(None)), Some(progress(revision)), None] {
-            record.write(written).unwrap();
+            record.write(written.clone()).unwrap();
             assert_eq!(record.read(), written);
         }
         fs::write(dir.join("dcs-progress"), "7 2").unwrap();

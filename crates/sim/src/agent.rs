@@ -113,7 +113,7 @@ impl World {
                 unmanaged: node.recorded_unmanaged.then_some(Unmanaged::Ever),
                 fencing_vote: node.recorded_fencing_vote.clone(),
                 failsafe_acks: node.recorded_failsafe_acks.clone(),
-                dcs_progress: node.recorded_dcs_progress,
+                dcs_progress: node.recorded_dcs_progress.clone(),
             },
             watchdog_failed: node.watchdog_unusable_until > self.now,
             random,
@@ -198,7 +198,7 @@ impl World {
         node.recorded_unmanaged = records.unmanaged.is_some();
         node.recorded_fencing_vote = records.fencing_vote;
         node.recorded_failsafe_acks = records.failsafe_acks;
-        node.recorded_dcs_progress = records.dcs_progress;
+        node.recorded_dcs_progress = records.dcs_progress.clone();
     }
 
     fn holds_lock(&self, n: usize) -> bool {

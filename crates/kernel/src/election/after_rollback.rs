@@ -2,7 +2,7 @@
 //! longer show who has every commit, so only the members' own timelines and positions apply.
 
 use crate::election::ranking::Rank;
-use crate::state::dcs_rollback::Rollback;
+use crate::state::dcs_rollback::{self, Rollback};
 use crate::{Reason, View};
 use alloc::collections::BTreeSet;
 use pgherd_types::{
@@ -47,13 +47,13 @@ pub(super) fn rank(
     })
 }
 
-/// The other members: those that were probed, and those that only the `sync` key names.
+/// The other members: those that were probed, and those that the keys named before the rollback or
+/// name now.
 fn members(view: &View, cluster: &Cluster, reports: &[PeerReport]) -> BTreeSet<SyncName> {
     let mut names: BTreeSet<SyncName> = reports.iter().map(|it| (&it.name).into()).collect();
-    if let Some(key) = cluster.sync.active() {
-        names.extend(key.leader.iter().map(SyncName::from));
-        names.extend(key.standbys.iter().cloned());
-    }
+    let before = view.dcs_rollback.progress().map(|it| &it.members);
+    names.extend(before.into_iter().flatten().cloned());
+    names.extend(dcs_rollback::members(cluster));
     let own = [
         Some(SyncName::from(&view.me.name)),
         view.former_name(cluster),

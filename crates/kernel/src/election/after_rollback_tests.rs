@@ -30,6 +30,7 @@ fn restored(case: Case) -> Case {
         system: SYSTEM,
         timeline: Timeline(2),
         sync: None,
+        members: ["a".into(), "b".into(), "c".into()].into(),
     };
     unaware(case)
         .with_view(|view| view.dcs_rollback = DcsRollback::new(Some(progress)))
@@ -104,6 +105,18 @@ fn the_election_ignores_the_sync_key_and_needs_every_position() {
     check(election(level(), ahead()), "Hold", "PeerAhead");
     check(election(silent(), level()), "Hold", "DcsRolledBack");
     check(election(level(), responded(9000)), "Acquire", "Acquiring");
+}
+
+#[test]
+fn the_election_needs_the_members_that_the_restored_keys_do_not_show() {
+    let case = restored(replica().unlocked())
+        .with_cluster(|cluster| drop(cluster.members.remove(&"c".into())))
+        .peers(vec![("b", on_timeline_2(1000))]);
+    let missing = vec!["c".into()];
+    assert_eq!(
+        case.decide().1.reason,
+        crate::Reason::DcsRolledBack { missing }
+    );
 }
 
 #[test]

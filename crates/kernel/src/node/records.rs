@@ -29,7 +29,7 @@ impl Records {
             unmanaged: view.unmanaged,
             fencing_vote: RecordedVote::of(&view.early),
             failsafe_acks: Some(view.failsafe.acks().clone()),
-            dcs_progress: view.dcs_rollback.progress(),
+            dcs_progress: view.dcs_rollback.progress().cloned(),
         }
     }
 }

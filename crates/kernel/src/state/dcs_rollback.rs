@@ -5,6 +5,7 @@
 //! key only grow, so a read in which one of them has decreased is from the past. A member that
 //! notices this reports it in its member key, for the members that never saw the later values.
 
+use alloc::collections::BTreeSet;
 use core::time::Duration;
 use pgherd_types::{
     Cluster, Initialize, Instant, Lsn, Member, MemberName, Revision, SyncKey, SyncName, SystemId,
@@ -13,13 +14,15 @@ use pgherd_types::{
 
 /// How far the keys had advanced. It is persisted, and therefore omits the leader's position, which
 /// changes constantly.
-#[derive(Copy, Clone, PartialEq, Eq, Debug)]
+#[derive(Clone, PartialEq, Eq, Debug)]
 pub struct DcsProgress {
     pub system: SystemId,
     /// The highest reserved timeline.
     pub timeline: Timeline,
     /// The revision of the `sync` key.
     pub sync: Option<Revision>,
+    /// The members that had a key or were in the `sync` key. The restored keys may not show them.
+    pub members: BTreeSet<SyncName>,
 }
 
 impl DcsProgress {
@@ -34,10 +37,11 @@ impl DcsProgress {
             system,
             timeline: reserved_timeline(cluster),
             sync: cluster.sync.revision(),
+            members: members(cluster),
         })
     }
 
-    fn precedes(self, other: Self) -> bool {
+    fn precedes(&self, other: &Self) -> bool {
         let sync = other.sync.zip(self.sync);
         self.timeline < other.timeline
             || sync.is_some_and(|(other, ours)| other.is_written_after(Some(ours)))
@@ -76,8 +80,8 @@ impl DcsRollback {
         }
     }
 
-    pub fn progress(&self) -> Option<DcsProgress> {
-        self.progress
+    pub fn progress(&self) -> Option<&DcsProgress> {
+        self.progress.as_ref()
     }
 
     pub fn current(&self) -> Option<&Rollback> {
@@ -106,17 +110,15 @@ impl DcsRollback {
         now: Instant,
     ) {
         let progress = DcsProgress::of(cluster);
-        let same_system = self
-            .progress
-            .zip(progress)
-            .filter(|(known, read)| known.system == read.system);
-        if same_system.is_none() || self.is_repaired_by_another(cluster, me) {
-            (self.current, self.progress) = (None, progress);
+        let both = self.progress.as_ref().zip(progress.as_ref());
+        let is_same_system = both.is_some_and(|(known, read)| known.system == read.system);
+        if !is_same_system || self.is_repaired_by_another(cluster, me) {
+            (self.current, self.progress) = (None, progress.clone());
         }
-        if let Some((known, read)) = self.progress.zip(progress) {
+        if let Some((known, read)) = self.progress.as_ref().zip(progress.as_ref()) {
             let positions = before.and_then(position).zip(position(cluster));
             let position_decreased =
-                same_system.is_some() && positions.is_some_and(|(before, read)| read < before);
+                is_same_system && positions.is_some_and(|(before, read)| read < before);
             let is_known = self.current.as_ref().is_some_and(|it| it.is_witnessed);
             if position_decreased || (read.precedes(known) && !is_known) {
                 self.won_election = false;
@@ -176,6 +178,16 @@ impl DcsRollback {
             (progress.timeline, progress.sync) = (Timeline(1), None);
         }
     }
+}
+
+/// The members that have a key or are in the `sync` key.
+pub(crate) fn members(cluster: &Cluster) -> BTreeSet<SyncName> {
+    let mut names: BTreeSet<SyncName> = cluster.members.keys().map(SyncName::from).collect();
+    if let Some(key) = cluster.sync.active() {
+        names.extend(key.leader.iter().map(SyncName::from));
+        names.extend(key.standbys.iter().cloned());
+    }
+    names
 }
 
 /// On Kubernetes the reservation is deleted with the leader object, which is not a rollback.
