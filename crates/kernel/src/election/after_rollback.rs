@@ -62,27 +62,19 @@ fn members(view: &View, cluster: &Cluster, reports: &[PeerReport]) -> BTreeSet<S
     names
 }
 
-/// A member is on a timeline that neither the cluster's keys nor its own member key show. It may be
-/// about to report a rollback that this node cannot see, so no promotion begins until it has written
-/// its key. The timeline alone proves nothing, because an operator may have promoted that server.
-pub(crate) fn unrecorded_timeline(
-    view: &View,
-    cluster: &Cluster,
-    reports: &[PeerReport],
-) -> Option<Reason> {
+/// A member has responded from a timeline that neither the cluster's keys nor its own member key
+/// show. It may be about to report a rollback that this node cannot see, so no promotion begins
+/// until it has written its key, even if it no longer responds. The timeline alone proves nothing,
+/// because an operator may have promoted that server.
+pub(crate) fn unrecorded_timeline(view: &View, cluster: &Cluster) -> Option<Reason> {
     if view.settings.standby_cluster.is_some() || view.system_id_changed(cluster) {
         return None;
     }
     let latest = view.history.highest_timeline().unwrap_or(Timeline(1));
     let published = |name: &MemberName| cluster.members.get(name)?.doc.timeline;
-    reports.iter().find_map(|PeerReport { name, response }| {
-        let PeerResponse::Status(status) = response else {
-            return None;
-        };
-        let timeline = status.timeline?;
-        (timeline > latest && published(name) != Some(timeline)).then(|| {
-            let peer = name.clone();
-            Reason::UnrecordedTimeline { peer, timeline }
-        })
-    })
+    let mut timelines = view.peers.unpublished_timelines();
+    let (peer, timeline) =
+        timelines.find(|(name, it)| *it > latest && published(name) != Some(*it))?;
+    let peer = peer.clone();
+    Some(Reason::UnrecordedTimeline { peer, timeline })
 }

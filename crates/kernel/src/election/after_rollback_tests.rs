@@ -89,13 +89,23 @@ fn a_member_that_missed_the_later_term_learns_of_it_from_the_others() {
     };
     let peers = || vec![("b", silent()), ("c", on_timeline_2(1000))];
     check(inherited(replica().locked()), "Probe", "VerifyingWal");
-    for case in [
-        inherited(replica().locked()),
-        inherited(primary().stopped()),
-        unaware(replica().unlocked()),
-    ] {
-        check(case.peers(peers()), "Hold", "UnrecordedTimeline");
+    for case in [replica().locked(), primary().stopped()] {
+        let case = inherited(case).peers(peers());
+        check(case, "Release", "ReleasingOutdatedLock");
     }
+    let election = || unaware(replica().unlocked()).peers(peers());
+    check(election(), "Hold", "UnrecordedTimeline");
+
+    let (mut view, now) = election().build();
+    let mut round = view.peers.round().unwrap().clone();
+    round.reports[1].response = silent();
+    view.peers.responded(round.requested_at, round.reports);
+    let reason = crate::decide(&view, now).reason;
+    assert_eq!(
+        reason.id(),
+        "UnrecordedTimeline",
+        "the member is restarting"
+    );
 }
 
 #[test]

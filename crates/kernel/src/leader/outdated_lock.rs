@@ -8,8 +8,6 @@ use crate::{Action, Reason, View};
 use core::time::Duration;
 use pgherd_types::{Cluster, Instant};
 
-/// How often the members are probed again while one is on an unrecorded timeline.
-const PROBE_INTERVAL: Duration = Duration::from_secs(1);
 /// How long before the proof the keys may have been read.
 const READ_MAX_AGE: Duration = Duration::from_secs(1);
 
@@ -39,14 +37,8 @@ pub fn verify_inherited(view: &View, cluster: &Cluster, now: Instant) -> Option<
         return Some(Verdict::hold(Reason::VerifyingWal));
     }
     let round = view.peers.round();
-    let Some(round) = round.filter(|round| round.requested_at >= inherited_at) else {
+    if round.is_none_or(|round| round.requested_at < inherited_at) {
         return Some(probe_once(view, peers, now, Reason::VerifyingWal));
-    };
-    let reason = after_rollback::unrecorded_timeline(view, cluster, &round.reports)?;
-    let again_at = round.requested_at + PROBE_INTERVAL;
-    Some(if now < again_at {
-        Verdict::hold_until(reason, again_at)
-    } else {
-        probe_once(view, peers, now, reason)
-    })
+    }
+    after_rollback::unrecorded_timeline(view, cluster).map(|_| release(view, now))
 }

@@ -5,7 +5,7 @@
 
 use alloc::collections::BTreeMap;
 use alloc::{string::String, vec::Vec};
-use pgherd_types::{Instant, Member, MemberName, PeerReport, Role, Timeline};
+use pgherd_types::{Instant, Member, MemberName, PeerReport, PeerResponse, Role, Timeline};
 
 /// The result of one round of peer probes.
 #[derive(Clone, PartialEq, Debug)]
@@ -21,6 +21,8 @@ struct Peer {
     server: Option<((String, u16), Option<Role>)>,
     /// The timeline on which the member was the primary, until it may have WAL from elsewhere.
     primary_on: Option<Timeline>,
+    /// The timeline in the member's last response, until its member key shows it.
+    unpublished_timeline: Option<Timeline>,
     seen_at: Instant,
 }
 
@@ -74,9 +76,23 @@ impl Peers {
         peer.is_some_and(|peer| peer.primary_on.is_some())
     }
 
+    /// The timelines that members have reported in responses, and not yet in a later read.
+    pub fn unpublished_timelines(&self) -> impl Iterator<Item = (&MemberName, Timeline)> {
+        let known = self.known.iter();
+        known.filter_map(|(name, peer)| Some((name, peer.unpublished_timeline?)))
+    }
+
+    pub fn forget_timelines(&mut self) {
+        for peer in self.known.values_mut() {
+            peer.unpublished_timeline = None;
+        }
+    }
+
     pub fn member_read(&mut self, member: &Member, now: Instant) {
         let peer = self.known.entry(member.name.clone()).or_default();
         peer.seen_at = now;
+        peer.unpublished_timeline
+            .take_if(|it| member.doc.timeline == Some(*it));
         peer.primary_on = match member.doc.role {
             Some(Role::Primary) => member.doc.timeline.or(peer.primary_on),
             Some(Role::StandbyLeader) => None,
@@ -93,6 +109,12 @@ impl Peers {
     }
 
     pub fn responded(&mut self, requested_at: Instant, reports: Vec<PeerReport>) {
+        for PeerReport { name, response } in &reports {
+            if let PeerResponse::Status(status) = response {
+                let peer = self.known.entry(name.clone()).or_default();
+                peer.unpublished_timeline = status.timeline.or(peer.unpublished_timeline);
+            }
+        }
         self.round = Some(PeerRound {
             requested_at,
             reports,

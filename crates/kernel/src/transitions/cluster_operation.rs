@@ -24,6 +24,7 @@ impl View {
     /// Positions and timelines of one system say nothing about the other.
     fn forget_other_system(&mut self) {
         self.history.forget_timelines();
+        self.peers.forget_timelines();
         self.leadership.reserve(None);
         self.wal = LocalWal::default();
         self.skipped_timelines = SkippedTimelines::default();
