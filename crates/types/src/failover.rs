@@ -18,6 +18,7 @@ pub enum FailoverCause {
     EarlyFailover,
     SteppedDown,
     LockRemoved,
+    DcsRestored,
     #[serde(other)]
     Unknown,
 }
@@ -38,6 +39,7 @@ impl FailoverCause {
             }
             Self::SteppedDown => "the leader released the lock after PostgreSQL failed or stopped",
             Self::LockRemoved => "the leader lock was removed before its lease expired",
+            Self::DcsRestored => "the DCS has gone back in time",
             Self::Unknown => "the loss of the leader was not observed",
         }
     }

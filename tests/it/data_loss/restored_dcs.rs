@@ -58,6 +58,7 @@ fn a_lagging_former_leader_is_not_promoted_by_its_restored_key() {
         event["timeline"] == 3
     });
     assert_eq!(summary["data"]["synchronous"], false, "{summary}");
+    assert_eq!(summary["data"]["cause"], "dcs_restored", "{summary}");
 }
 
 #[test]

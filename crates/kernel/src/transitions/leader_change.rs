@@ -141,6 +141,9 @@ fn cause(
     health: LeaderHealth,
     now: Now,
 ) -> FailoverCause {
+    if view.rollback().is_some() {
+        return FailoverCause::DcsRestored;
+    }
     let member = cluster.members.get(&key.name);
     let last_known = member.or_else(|| before.members.get(&key.name));
     let was_serving = last_known.is_some_and(serves);
