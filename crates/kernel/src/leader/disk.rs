@@ -22,7 +22,10 @@ use crate::leader::step_down::{Cause, step_down};
 use crate::state::view::RunningOperation;
 use crate::verdict::Verdict;
 use crate::{LeaderLock, Reason, View};
+use core::time::Duration;
 use pgherd_types::{DiskUse, Instant, Operation, SyncMode};
+
+const START_RETRY_INTERVAL: Duration = Duration::from_secs(1);
 
 /// Writes fail while PostgreSQL is running. The leader hands over after a clean shutdown, so no
 /// commit is lost.
@@ -50,6 +53,18 @@ pub fn crashed(view: &View, now: Instant) -> Option<Verdict> {
         return step_down(view, Cause::StoppedOnFullDisk, now);
     }
     await_standby_reports(view, now)
+}
+
+/// When to repeat a start that has failed on a full disk. If a failover can lose commits in a
+/// synchronous mode, the leader keeps its lock for the whole timeout, so that space can be freed.
+pub fn next_start_at(view: &View, now: Instant) -> Option<Instant> {
+    let failed = view
+        .ended
+        .as_ref()
+        .filter(|it| it.end.failure().is_some())?;
+    let deadline = view.disks.filled_at? + view.settings.disk_stall_timeout;
+    let is_lossy = view.settings.sync_mode() != SyncMode::Off && !view.all_commits_wait();
+    (is_lossy && now < deadline).then(|| failed.at + START_RETRY_INTERVAL)
 }
 
 fn await_standby_reports(view: &View, now: Instant) -> Option<Verdict> {
@@ -269,6 +284,20 @@ mod tests {
         check(has_not_checked, "Hold", "LookingForSuccessor");
         let has_seen_local = crashed(|doc| doc.commits_wait = false);
         assert_eq!(step(has_seen_local), "Start StartPrimary");
+
+        let after_failed_start = |filled_ms| {
+            let failure = pgherd_types::OperationEnd::Failed("no space left".into());
+            let case = crashed(|doc| doc.commits_wait = false);
+            let (mut view, now) = case.ended(Operation::StartPrimary, failure).build();
+            view.disks.filled_at = Some(Instant::from_millis(filled_ms));
+            [0, 1].map(|seconds| {
+                let mono = now.mono + Duration::from_secs(seconds);
+                name_of(&crate::decide(&view, pgherd_types::Now { mono, ..now }).role)
+            })
+        };
+        assert_eq!(after_failed_start(58_000)[0], "Hold");
+        assert_ne!(after_failed_start(58_000)[1], "Release");
+        assert_eq!(after_failed_start(30_000), ["Release"; 2]);
     }
 
     #[test]

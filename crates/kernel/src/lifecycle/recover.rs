@@ -76,8 +76,21 @@ fn with_lock(view: &View, cluster: &Cluster, control: &ControlData, now: Instant
             .last_failure()
             .unwrap_or("startup timed out")
             .to_owned();
-        return release_once(view, now, None, Reason::StartFailedReleasing { cause })
-            .with_update_on_release(ViewUpdate::CannotServe);
+        match disk::next_start_at(view, now) {
+            None => {
+                return release_once(view, now, None, Reason::StartFailedReleasing { cause })
+                    .with_update_on_release(ViewUpdate::CannotServe);
+            }
+            Some(at) if now < at => {
+                let reason = Reason::WaitingBeforeRetry {
+                    what: Operation::StartPrimary.description(),
+                    failures: view.ended.as_ref().map_or(0, |it| it.failures),
+                    cause,
+                };
+                return Verdict::hold_until(reason, at);
+            }
+            Some(_) => {}
+        }
     }
     if view.settings.standby_cluster.is_some() {
         return standby_cluster::down_with_lock(view, cluster, control, now);

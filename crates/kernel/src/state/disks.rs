@@ -45,6 +45,8 @@ pub struct DiskMemory {
     pub retained_leadership_at: Option<Instant>,
     /// The disk that has no space for a WAL segment, and since when.
     out_of_space: Option<(DiskUse, Instant)>,
+    /// When a disk last ran out of space, even if space has been freed since.
+    pub filled_at: Option<Instant>,
     /// The primary's flush position at the last observation, and the time of that observation.
     wal: Option<(Lsn, Instant)>,
     /// WAL was written after this time.
@@ -59,6 +61,7 @@ impl DiskMemory {
         let since = self.out_of_space.map_or(now, |(_, since)| since);
         let out_of_space = found.iter().find(|disk| lacks_space(disk));
         self.out_of_space = out_of_space.map(|disk| (disk.holds, since));
+        self.filled_at = out_of_space.map(|_| since).or(self.filled_at);
         self.found = found;
     }
 
