@@ -126,8 +126,8 @@ fn start_with_saved(
         return start(&Settings::new());
     }
     let refused = settings_trial::refusal(server).unwrap_or_default();
-    let settings_are_to_blame =
-        refused.is_some() || SETTINGS_ERRORS.iter().any(|part| cause.contains(part));
+    let is_settings_error = |text: &str| SETTINGS_ERRORS.iter().any(|part| text.contains(part));
+    let settings_are_to_blame = refused.is_some() || is_settings_error(cause);
     if !settings_are_to_blame {
         return Err(error);
     }
@@ -137,8 +137,8 @@ fn start_with_saved(
     log::error!("could not start PostgreSQL with the current configuration: {cause}");
     match start(&saved) {
         Ok(()) => {
-            let cause =
-                refused.unwrap_or_else(|| cause.lines().last().unwrap_or_default().to_owned());
+            let line = cause.lines().rfind(|line| is_settings_error(line));
+            let cause = refused.unwrap_or_else(|| line.unwrap_or_default().to_owned());
             log::error!(
                 "started PostgreSQL with the last working configuration, because it fails to \
                  start with the new one: {cause}; hint: correct the configuration, then run \
