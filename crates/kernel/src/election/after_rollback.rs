@@ -5,9 +5,12 @@ use crate::election::ranking::Rank;
 use crate::state::dcs_rollback::{self, Rollback};
 use crate::{Reason, View};
 use alloc::collections::BTreeSet;
-use pgherd_types::{
-    Cluster, Instant, MemberName, PeerReport, PeerResponse, RunningServer, SyncName, Timeline,
-};
+use core::time::Duration;
+use pgherd_types::{Cluster, Instant, PeerReport, PeerResponse, RunningServer, SyncName, Timeline};
+
+/// A member that regains the DCS may write its key before it has read the others and noticed a
+/// rollback. Its report follows within this time.
+const REPORT_TIME: Duration = Duration::from_secs(2);
 
 /// No member may be ahead, whether it can be promoted or not. Every member must have reported its
 /// position, unless this node was the last primary and therefore has all WAL.
@@ -66,15 +69,13 @@ fn members(view: &View, cluster: &Cluster, reports: &[PeerReport]) -> BTreeSet<S
 /// show. It may be about to report a rollback that this node cannot see, so no promotion begins
 /// until it has written its key, even if it no longer responds. The timeline alone proves nothing,
 /// because an operator may have promoted that server.
-pub(crate) fn unrecorded_timeline(view: &View, cluster: &Cluster) -> Option<Reason> {
+pub(crate) fn unrecorded_timeline(view: &View, cluster: &Cluster, now: Instant) -> Option<Reason> {
     if view.settings.standby_cluster.is_some() || view.system_id_changed(cluster) {
         return None;
     }
     let latest = view.history.highest_timeline().unwrap_or(Timeline(1));
-    let published = |name: &MemberName| cluster.members.get(name)?.doc.timeline;
-    let mut timelines = view.peers.unpublished_timelines();
-    let (peer, timeline) =
-        timelines.find(|(name, it)| *it > latest && published(name) != Some(*it))?;
+    let mut timelines = view.peers.unpublished_timelines(now.minus(REPORT_TIME));
+    let (peer, timeline) = timelines.find(|(_, timeline)| *timeline > latest)?;
     let peer = peer.clone();
     Some(Reason::UnrecordedTimeline { peer, timeline })
 }

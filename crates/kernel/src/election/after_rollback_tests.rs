@@ -109,6 +109,21 @@ fn a_member_that_missed_the_later_term_learns_of_it_from_the_others() {
 }
 
 #[test]
+fn a_member_that_publishes_an_unrecorded_timeline_has_time_to_report_a_rollback() {
+    let peers = vec![("b", silent()), ("c", on_timeline_2(1000))];
+    let (mut view, _) = unaware(replica().unlocked()).peers(peers).build();
+    read(&mut view, |cluster| {
+        let member = cluster.members.get_mut(&"c".into()).unwrap();
+        member.doc.timeline = Some(Timeline(2));
+    });
+    let postpones_at = |ms| {
+        let (cluster, now) = (view.cluster.get().unwrap(), Instant::from_millis(ms));
+        super::after_rollback::unrecorded_timeline(&view, cluster, now).is_some()
+    };
+    assert!(postpones_at(62_999) && !postpones_at(63_000));
+}
+
+#[test]
 fn the_election_ignores_the_sync_key_and_needs_every_position() {
     let (level, ahead) = (|| on_timeline_2(1000), || on_timeline_2(2000));
     check(election(level(), level()), "Acquire", "Acquiring");

@@ -166,7 +166,8 @@ impl Election<'_> {
         } else {
             Instant::default()
         };
-        if let Some(reason) = after_rollback::unrecorded_timeline(self.view, self.cluster) {
+        if let Some(reason) = after_rollback::unrecorded_timeline(self.view, self.cluster, self.now)
+        {
             return self.probe_again(reason, self.responses.requested_at + PEER_STATUS_MAX_AGE);
         }
         let rank = match (self.view.rollback(), &self.ballot) {

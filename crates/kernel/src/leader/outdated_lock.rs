@@ -40,5 +40,5 @@ pub fn verify_inherited(view: &View, cluster: &Cluster, now: Instant) -> Option<
     if round.is_none_or(|round| round.requested_at < inherited_at) {
         return Some(probe_once(view, peers, now, Reason::VerifyingWal));
     }
-    after_rollback::unrecorded_timeline(view, cluster).map(|_| release(view, now))
+    after_rollback::unrecorded_timeline(view, cluster, now).map(|_| release(view, now))
 }

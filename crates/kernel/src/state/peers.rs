@@ -21,8 +21,10 @@ struct Peer {
     server: Option<((String, u16), Option<Role>)>,
     /// The timeline on which the member was the primary, until it may have WAL from elsewhere.
     primary_on: Option<Timeline>,
-    /// The timeline in the member's last response, until its member key shows it.
-    unpublished_timeline: Option<Timeline>,
+    /// The last timeline that the member has reported in a response.
+    responded_on: Option<Timeline>,
+    /// The last timeline in its member key, and when that was first read.
+    published_on: Option<(Timeline, Instant)>,
     seen_at: Instant,
 }
 
@@ -76,23 +78,31 @@ impl Peers {
         peer.is_some_and(|peer| peer.primary_on.is_some())
     }
 
-    /// The timelines that members have reported in responses, and not yet in a later read.
-    pub fn unpublished_timelines(&self) -> impl Iterator<Item = (&MemberName, Timeline)> {
-        let known = self.known.iter();
-        known.filter_map(|(name, peer)| Some((name, peer.unpublished_timeline?)))
+    /// The timelines that members have reported in responses, but had not published by this time.
+    pub fn unpublished_timelines(
+        &self,
+        by: Instant,
+    ) -> impl Iterator<Item = (&MemberName, Timeline)> {
+        self.known.iter().filter_map(move |(name, peer)| {
+            let timeline = peer.responded_on?;
+            let is_published = |(on, at)| on == timeline && at <= by;
+            (!peer.published_on.is_some_and(is_published)).then_some((name, timeline))
+        })
     }
 
     pub fn forget_timelines(&mut self) {
         for peer in self.known.values_mut() {
-            peer.unpublished_timeline = None;
+            peer.responded_on = None;
         }
     }
 
     pub fn member_read(&mut self, member: &Member, now: Instant) {
         let peer = self.known.entry(member.name.clone()).or_default();
         peer.seen_at = now;
-        peer.unpublished_timeline
-            .take_if(|it| member.doc.timeline == Some(*it));
+        if let Some(timeline) = member.doc.timeline {
+            let known = peer.published_on.filter(|(on, _)| *on == timeline);
+            peer.published_on = known.or(Some((timeline, now)));
+        }
         peer.primary_on = match member.doc.role {
             Some(Role::Primary) => member.doc.timeline.or(peer.primary_on),
             Some(Role::StandbyLeader) => None,
@@ -112,7 +122,7 @@ impl Peers {
         for PeerReport { name, response } in &reports {
             if let PeerResponse::Status(status) = response {
                 let peer = self.known.entry(name.clone()).or_default();
-                peer.unpublished_timeline = status.timeline.or(peer.unpublished_timeline);
+                peer.responded_on = status.timeline.or(peer.responded_on);
             }
         }
         self.round = Some(PeerRound {
