@@ -83,6 +83,7 @@ struct Claim {
     /// The primary's position at `since`.
     wal_at_connect: Lsn,
     agent: Option<AgentReport>,
+    /// The member has received WAL from elsewhere, or none. Only its agent can then confirm it.
     was_denied: bool,
     /// How often the agent has not confirmed it, and the last time.
     attempts: Option<(u32, Instant)>,
@@ -293,7 +294,7 @@ impl Claim {
             _ if self.contested || (self.connection.lacks_slot && !is_new) => Standing::Foreign,
             _ if self.is_confirmed() => Standing::Verified,
             _ if self.is_refuted() => Standing::Foreign,
-            Some(ServerReport::Receives) => Standing::Verified,
+            Some(ServerReport::Receives) if !self.was_denied => Standing::Verified,
             _ if self.agent == Some(AgentReport::PublishesStreaming) && !self.was_denied => {
                 Standing::Verified
             }

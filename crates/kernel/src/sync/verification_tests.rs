@@ -231,6 +231,8 @@ fn the_member_key_does_not_overrule_the_agent_or_postgresql() {
     let mut denied = Leader::new(SyncMode::On);
     denied.observes(&[7]).probes(streams_from("b"));
     assert!(!after_a_ttl(&mut behind) && !after_a_ttl(&mut denied));
+    denied.commits(2000).observes(&[7]).queries(Some((1, 2000)));
+    assert!(!denied.is_verified(), "its WAL may come from elsewhere");
     assert!(after_a_ttl(&mut unknown));
     unknown.commits(2000).observes(&[7]);
     assert!(unknown.queries(Some((1, 1000))).excludes_member());
