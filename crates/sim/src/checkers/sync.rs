@@ -164,17 +164,20 @@ impl World {
         self.checks.guarantee.covered.iter().find_map(lacks)
     }
 
+    /// A disk was restored, and nothing shows node `n` that it lacks commits.
+    fn restore_is_undetectable(&self, n: usize) -> bool {
+        self.nodes.iter().any(|it| it.lost_by_restore.is_some())
+            && !self.lacks_published_wal(n)
+            && !self.reachable_member_is_ahead_of(n)
+    }
+
     /// S3: a new primary has every commit that the guarantee covers.
     pub fn check_quorum_guarantee(&mut self, n: usize) {
         if !self.checks.guarantee.holds {
             return;
         }
         if let Some((timeline, here, end)) = self.uncovered(n) {
-            let was_restored = self.nodes.iter().any(|it| it.lost_by_restore.is_some());
-            let is_undetectable = was_restored
-                && !self.lacks_published_wal(n)
-                && !self.reachable_member_is_ahead_of(n);
-            if !self.operator_override() && !is_undetectable {
+            if !self.operator_override() && !self.restore_is_undetectable(n) {
                 return self.fail(format!(
                     "S3: n{} became primary with {here:#x} of timeline {timeline}, but {end:#x} was acknowledged in a synchronous mode",
                     n + 1
@@ -228,6 +231,10 @@ impl World {
             let votes = (0..self.nodes.len()).filter(level).count() as i64 - i64::from(!member(n));
             let is_leader = key.is_led_by(&SyncName::from(&self.nodes[n].me.name));
             if votes < i64::from(key.quorum) && !is_leader {
+                continue;
+            }
+            // The vote of a restored member may have elected it.
+            if is_leader && self.restore_is_undetectable(n) {
                 continue;
             }
             if let Some((timeline, here, end)) = self.uncovered(n) {
