@@ -58,6 +58,9 @@ impl World {
     /// leader.
     pub fn needs_manual_failover(&self) -> bool {
         let nodes = || 0..self.nodes.len();
+        if self.etcd.was_restored && nodes().any(|n| self.nodes[n].pg.data.is_none()) {
+            return true;
+        }
         let allows_promotion = |n: usize| self.nodes[n].me.tags.allows_promotion();
         // The members remember a `sync` key that an operator has removed.
         let keys = [&self.etcd.cluster.sync, &self.checks.guarantee.key];

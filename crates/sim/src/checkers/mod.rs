@@ -41,6 +41,8 @@
 //!   unusable: L4 until that key expires, because the key is the only evidence of its role.
 //! - The DCS has gone back in time and a member cannot report its position: L4 for every member
 //!   but the last primary, because the keys no longer show who has every commit.
+//! - etcd was restored and a member has lost its data: L1, and the run ends. That member may have
+//!   had the last commits.
 //! - A member's timeline is not in the leader's history: L2 for this member, which may have the
 //!   only copy of those commits. This does not apply if the current leader skipped that timeline
 //!   in a synchronous election, which proves that it has no acknowledged commit.
