@@ -83,8 +83,8 @@ struct Claim {
     /// The primary's position at `since`.
     wal_at_connect: Lsn,
     agent: Option<AgentReport>,
-    /// The member has received WAL from elsewhere, or none. Only its agent can then confirm it.
-    was_denied: bool,
+    /// The member may get its WAL from elsewhere, so only its agent can confirm the connection.
+    needs_agent: bool,
     /// How often the agent has not confirmed it, and the last time.
     attempts: Option<(u32, Instant)>,
     server: Option<ServerReport>,
@@ -141,7 +141,7 @@ impl Identities {
                     since: at,
                     wal_at_connect: position,
                     agent: None,
-                    was_denied: false,
+                    needs_agent: false,
                     attempts: None,
                     server: None,
                     query: None,
@@ -241,8 +241,15 @@ impl Identities {
         let count = claim
             .attempts
             .map_or(1, |(count, _)| count.saturating_add(1));
-        claim.was_denied |= report == AgentReport::Denies;
+        claim.needs_agent |= report == AgentReport::Denies;
         (claim.agent, claim.attempts) = (Some(report), Some((count, now)));
+    }
+
+    /// The member's tags direct it to the archive or to another standby.
+    pub fn has_other_source(&mut self, name: &SyncName) {
+        if let Some(claim) = self.claims.get_mut(name) {
+            claim.needs_agent = true;
+        }
     }
 
     /// Records that the member's PostgreSQL is about to be queried.
@@ -294,8 +301,8 @@ impl Claim {
             _ if self.contested || (self.connection.lacks_slot && !is_new) => Standing::Foreign,
             _ if self.is_confirmed() => Standing::Verified,
             _ if self.is_refuted() => Standing::Foreign,
-            Some(ServerReport::Receives) if !self.was_denied => Standing::Verified,
-            _ if self.agent == Some(AgentReport::PublishesStreaming) && !self.was_denied => {
+            Some(ServerReport::Receives) if !self.needs_agent => Standing::Verified,
+            _ if self.agent == Some(AgentReport::PublishesStreaming) && !self.needs_agent => {
                 Standing::Verified
             }
             Some(ServerReport::Unavailable) if !awaits_agent => Standing::Unverifiable,

@@ -5,7 +5,7 @@ use crate::View;
 use alloc::{string::String, vec::Vec};
 use pgherd_types::{
     Instant, MemberDoc, MemberName, PeerReport, PeerResponse, PeerTarget, ServerWal, SyncMode,
-    SyncName, millis,
+    SyncName, Tags, millis,
 };
 
 /// The members to probe now, and when the next probe is due.
@@ -71,6 +71,17 @@ pub(crate) fn queried(
         .and_then(|it| Some((it.control()?.system_id, it.serving()?.timeline?)));
     let wal = wal.filter(|wal| Some((wal.system_id, wal.timeline)) == own);
     let (name, position) = (SyncName::from(member), wal.map(|wal| wal.flushed));
+    let key = view.cluster.get().and_then(|it| it.members.get(member));
+    let has_other_source = |tags: &Tags| {
+        tags.nostream
+            || tags
+                .replicatefrom
+                .as_ref()
+                .is_some_and(|it| *it != view.me.name.0)
+    };
+    if key.is_some_and(|it| has_other_source(&it.doc.tags)) {
+        view.sync.identities.has_other_source(&name);
+    }
     view.sync
         .identities
         .server_queried(&name, position, sent_at);
