@@ -275,6 +275,9 @@ pub enum Reason {
     },
     /// The `sync` key and `synchronous_standby_names` must be updated before this node is promoted.
     PreparingSynchronous { step: &'static str },
+    /// The primary stopped while commits were waiting for a standby. The standbys are removed from
+    /// the `sync` key before it starts again.
+    ClearingSyncKey,
     /// This node is releasing the leader lock because the `sync` key changed after the election.
     PostponingPromotion,
     /// This standby is waiting to be removed from the synchronous standbys before it shuts down.

@@ -93,26 +93,30 @@ fn a_primary_that_crashes_with_blocked_commits_makes_its_standby_catch_up() {
 }
 
 #[test]
-fn a_restart_with_blocked_commits_keeps_the_primary_in_maintenance_mode() {
+fn a_restart_with_blocked_commits_clears_the_sync_key_and_keeps_unlogged_tables() {
     let mut cluster = strict_cluster(2);
     bootstrap_with(&cluster, &json!({"synchronous_mode": true}));
     start_with_ledger(&mut cluster);
-    await_sync_standbys(&cluster, &["pg2"]);
     let primary = &cluster.nodes[0];
-    configure(&cluster, json!({"pause": true}));
-    eventually(PATIENCE, "the primary is in maintenance mode", || {
-        (primary.status()["pause"] == true).then_some(())
-    });
-    primary.pg_link.cut();
-    std::thread::scope(|scope| {
-        let first_attempt = scope.spawn(|| primary.try_sql(&insert(1)));
-        await_blocked_commit(primary, 5);
-        let (code, text) = send(primary, "POST", "/restart", &json!({}));
-        assert_eq!(code, 200, "{text}");
-        first_attempt.join().unwrap().expect_err("no standby");
-    });
-    assert!(is_writable(primary));
-    await_sync_standbys(&cluster, &[]);
+    primary.sql("CREATE UNLOGGED TABLE cache AS SELECT 1");
+    for (id, pause) in [(1, false), (2, true)] {
+        await_sync_standbys(&cluster, &["pg2"]);
+        configure(&cluster, json!({"pause": pause}));
+        eventually(PATIENCE, "the primary has read the mode", || {
+            ((primary.status()["pause"] == true) == pause).then_some(())
+        });
+        primary.pg_link.cut();
+        std::thread::scope(|scope| {
+            let first_attempt = scope.spawn(|| primary.try_sql(&insert(id)));
+            await_blocked_commit(primary, 3);
+            let (code, text) = send(primary, "POST", "/restart", &json!({}));
+            assert_eq!(code, 200, "{text}");
+            first_attempt.join().unwrap().expect_err("no standby");
+        });
+        assert_repeated_safely(&cluster, id);
+        await_query(primary, "SELECT count(*) = 1 FROM cache");
+        primary.pg_link.heal();
+    }
 }
 
 #[test]

@@ -245,6 +245,22 @@ fn a_stopped_primary_clears_the_sync_key_before_it_accepts_writes_again() {
 }
 
 #[test]
+fn after_a_clean_shutdown_the_key_is_cleared_and_the_server_starts_as_the_primary() {
+    let case = leader()
+        .stopped()
+        .with_control(|it| it.state = postgres::ControlState::ShutDown);
+    let mut node = Leader::of(case);
+    node.view.unreplicated = crate::state::unreplicated::UnreplicatedCommits::Stranded;
+    node.read_dcs(key(&["b"]));
+    let crate::Action::Write(DcsWrite::Sync(write)) = node.decide().role else {
+        panic!("the key is not written")
+    };
+    assert!(write.standbys.is_empty());
+    node.read_dcs(key(&[]));
+    assert_eq!(name_of(&node.decide().role), "Start StartPrimary");
+}
+
+#[test]
 fn a_crash_strands_only_commits_that_were_blocked_while_the_key_lists_a_standby() {
     let restarts_as_primary = |waited_ms, standbys: &[&str]| {
         let mut node = Leader::of(leader());

@@ -18,7 +18,8 @@ pub fn release(view: &View, now: Instant) -> Verdict {
 
 /// Postpones a start as the primary until an inherited lock has been verified.
 pub fn before_start(view: &View, cluster: &Cluster, next: Verdict, now: Instant) -> Verdict {
-    let starts = matches!(&next.role, Action::Start { operation, .. } if operation.needs_lock());
+    let starts = matches!(&next.role, Action::Start { operation, .. } if operation.needs_lock())
+        || next.reason == Reason::ClearingSyncKey;
     let check = starts.then(|| verify_inherited(view, cluster, now));
     check.flatten().unwrap_or(next)
 }

@@ -7,14 +7,17 @@ use crate::replica::divergence::{Standing, of_stopped};
 use crate::replica::follow::copy_slots;
 use crate::replica::upstream;
 use crate::state::update::ViewUpdate;
-use crate::steps::{acquire_once, failed, reacquire, release_once, start_unless_failing};
+use crate::steps::{
+    acquire_once, failed, reacquire, release_once, start_unless_failing, write_once,
+};
 use crate::verdict::Verdict;
 use crate::{LeaderLock, Reason, View, early, slots, standby_cluster};
 use alloc::borrow::ToOwned;
 use core::time::Duration;
 use pgherd_types::postgres::ControlState;
 use pgherd_types::{
-    Cluster, ControlData, Initialize, Instant, LeaderKey, Member, Operation, OperationEnd,
+    Cluster, ControlData, DcsWrite, Initialize, Instant, LeaderKey, Member, Operation,
+    OperationEnd, SyncNames, SyncWrite,
 };
 
 /// How long this node waits for a successor after releasing the lock.
@@ -101,10 +104,9 @@ fn with_lock(view: &View, cluster: &Cluster, control: &ControlData, now: Instant
     if let Some(verdict) = fail_over(view, now).filter(|_| !view.settings.pause) {
         return verdict;
     }
-    // In maintenance mode no member is promoted automatically, and this one must not be either.
-    let needs_promotion = view.unreplicated.are_stranded() && !view.settings.pause;
+    let has_stranded_commits = view.unreplicated.are_stranded();
     let is_isolated = view.dcs_lost_since.is_some();
-    if early::awaits_confirmation(view, now) || (needs_promotion && is_isolated) {
+    if early::awaits_confirmation(view, now) || (has_stranded_commits && is_isolated) {
         return Verdict::hold(if is_isolated {
             Reason::Isolated
         } else {
@@ -112,9 +114,15 @@ fn with_lock(view: &View, cluster: &Cluster, control: &ControlData, now: Instant
         });
     }
     let is_demoted = view.early_demotion_at().is_some_and(|at| at <= now);
+    // The standbys stay eligible until crash recovery has succeeded. Maintenance mode does not promote.
+    let needs_promotion =
+        has_stranded_commits && !control.state.is_shut_down() && !view.settings.pause;
     if may_resume(cluster, control) && !is_demoted && !needs_promotion {
         if let Some(verdict) = stale_data::before_start(view, cluster, control, now) {
             return verdict;
+        }
+        if has_stranded_commits {
+            return clear_sync_key(view, cluster, now);
         }
         let reason = if view.server.has_crashed() {
             Reason::StartingPrimaryAfterFailure
@@ -129,6 +137,16 @@ fn with_lock(view: &View, cluster: &Cluster, control: &ControlData, now: Instant
         Operation::StartReplica { upstream: None },
         Reason::StartingReadOnlyWithLock,
     )
+}
+
+fn clear_sync_key(view: &View, cluster: &Cluster, now: Instant) -> Verdict {
+    let write = SyncWrite {
+        leader: view.me.name.clone(),
+        quorum: 0,
+        standbys: SyncNames::new(),
+        seen: cluster.sync.revision(),
+    };
+    write_once(view, now, DcsWrite::Sync(write), Reason::ClearingSyncKey)
 }
 
 /// A primary that should not be restarted, keeps crashing or would recover slowly releases the lock

@@ -96,6 +96,7 @@ impl Reason {
             Self::NotSynchronous { .. } => "NotSynchronous",
             Self::QuorumNotReached { .. } => "QuorumNotReached",
             Self::PreparingSynchronous { .. } => "PreparingSynchronous",
+            Self::ClearingSyncKey => "ClearingSyncKey",
             Self::PostponingPromotion => "PostponingPromotion",
             Self::Upgrading { .. } => "Upgrading",
             Self::KeptOnOldVersion { .. } => "KeptOnOldVersion",

@@ -571,6 +571,10 @@ impl Reason {
                 f,
                 "preparing synchronous replication before promotion: {step}"
             ),
+            Self::ClearingSyncKey => f.write_str(
+                "commits were waiting for a standby when PostgreSQL stopped; removing the standbys \
+                 from the sync key until they have caught up",
+            ),
             Self::PostponingPromotion => f.write_str(
                 "Postponing promotion because synchronous replication state was updated by \
                  somebody else",

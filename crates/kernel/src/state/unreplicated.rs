@@ -2,9 +2,11 @@
 //!
 //! PostgreSQL forgets the wait, so a restart makes these commits visible. A client that repeats its
 //! statement idempotently then writes nothing, waits for nothing, and succeeds.
-//! No standby that may lack them must be promoted from then on. The server therefore restarts as a
-//! standby, and the `sync` key is cleared before its promotion. The standbys return to the key when
-//! they have caught up.
+//! No standby that may lack them must be promoted from then on, so the `sync` key is cleared first.
+//! The standbys return to the key when they have caught up.
+//!
+//! After a crash the server recovers as a standby and the key is cleared just before its promotion,
+//! because the recovery may fail. After a clean shutdown that would empty the unlogged tables.
 
 use core::time::Duration;
 use pgherd_types::{Cluster, Instant, MemberName, PostgresState, SyncName};
