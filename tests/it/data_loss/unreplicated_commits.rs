@@ -155,6 +155,36 @@ fn a_fast_shutdown_acknowledges_no_statement_that_waits_behind_a_blocked_commit(
     assert_eq!(acknowledged, 0);
 }
 
+#[test]
+fn a_fast_shutdown_is_clean_while_the_logging_collector_is_busy() {
+    let mut cluster = strict_cluster(1);
+    bootstrap_with(&cluster, &json!({"synchronous_mode": true}));
+    let parameters = "    jit: off\n    logging_collector: on\n    log_filename: server.log\n";
+    edit_config_file(&cluster.nodes[0], "    jit: off\n", parameters);
+    cluster.nodes[0].start();
+    cluster.await_primary();
+    let node = &mut cluster.nodes[0];
+    await_query(
+        node,
+        "SELECT current_setting('synchronous_standby_names') <> ''",
+    );
+    let (port, log) = (node.pg_port, node.data_dir().join("log/server.log"));
+    let flood = "DO $$ BEGIN LOOP RAISE LOG '%', repeat('x', 1000000); PERFORM pg_sleep(0.01); END LOOP; END $$";
+    std::thread::scope(|scope| {
+        for _ in 0..3 {
+            session(scope, port, &mut Vec::new())
+                .send(flood.into())
+                .unwrap();
+        }
+        eventually(PATIENCE, "the sessions fill the log", || {
+            (log.metadata().ok()?.len() > 3_000_000).then_some(())
+        });
+        assert!(node.terminate().success());
+    });
+    let text = std::fs::read_to_string(log).unwrap();
+    assert!(text.contains("database system is shut down"));
+}
+
 /// Opens a session that runs the statement sent to it. Its thread returns whether that succeeded.
 fn session<'s>(
     scope: &'s Scope<'s, '_>,
