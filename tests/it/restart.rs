@@ -212,18 +212,16 @@ fn a_restart_is_refused_if_the_data_exceeds_a_new_limit() {
     let mut cluster = cluster(1);
     let parameters = |values: Value| json!({"postgresql": {"parameters": values}});
     let restart = |cluster: &Cluster| call(cluster, 0, "POST", "/restart", &Value::Null);
-    let working =
-        json!({"max_prepared_transactions": 2, "max_replication_slots": 6, "wal_level": "logical"});
+    let working = json!({"max_prepared_transactions": 2, "max_replication_slots": 6});
     configure(&cluster, parameters(working.clone()));
     assert_eq!(restart(&cluster).0, 200);
     let node = &cluster.nodes[0];
-    node.sql("SELECT pg_create_logical_replication_slot('l', 'pgoutput')");
-    node.sql("SELECT pg_create_physical_replication_slot('p' || n) FROM generate_series(1, 4) n");
+    node.sql("SELECT pg_replication_origin_create('o' || n) FROM generate_series(1, 5) n");
+    node.sql("SELECT pg_replication_origin_advance(roname, '0/1') FROM pg_replication_origin");
     node.sql("BEGIN; CREATE TABLE t (); PREPARE TRANSACTION 'x'");
     let postmaster = node.postmaster();
     for (name, value) in [
         ("max_replication_slots", json!(4)),
-        ("wal_level", json!("replica")),
         ("max_prepared_transactions", json!(0)),
     ] {
         let mut values = working.clone();

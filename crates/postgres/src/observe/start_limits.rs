@@ -1,6 +1,7 @@
 //! Finds pending parameter values that are valid, but with which PostgreSQL would fail to restore
-//! its prepared transactions, replication slots or replication origins. The trial start
-//! (`config_files/settings_trial.rs`) cannot detect these, because it has no data.
+//! its prepared transactions or replication origins. The trial start
+//! (`config_files/settings_trial.rs`) cannot detect these, because it has no data. What the
+//! replication slots need is raised at the start instead (`slots/demand.rs`).
 
 use crate::server::session::{STATEMENT_TIMEOUT, Session};
 use pgherd_types::RunningServer;
@@ -10,49 +11,41 @@ const PREPARED: &str = "SELECT count(*) FROM pg_prepared_xacts";
 const ORIGINS: &str = "SELECT count(*) FROM pg_replication_origin_status";
 /// From this version on, `max_replication_slots` no longer limits the replication origins.
 const ORIGIN_LIMIT_SINCE: u32 = 180_000;
-/// From this version on, logical slots work with `wal_level = replica`.
-const LOGICAL_ON_DEMAND_SINCE: u32 = 190_000;
 
 /// Why PostgreSQL would not start. It is queried only while such a change is pending.
 pub(crate) async fn refusal(session: &Session, running: &RunningServer) -> Option<String> {
-    let pending = |name: &str| {
-        let mut reasons = running.pending_restart_reason.iter();
-        reasons.find(|it| it.0 == name).map(|it| it.2.as_str())
+    let (origin_limit, origin_limit_min) = match running.server_version < ORIGIN_LIMIT_SINCE {
+        true => ("max_replication_slots", running.slots.len()),
+        false => ("max_active_replication_origins", 0),
     };
-    let limit = |name: &str| pending(name)?.parse::<usize>().ok();
-    let too_low = |name: &str, count: usize, objects: &str| {
-        let limit = limit(name).filter(|limit| *limit < count)?;
-        Some(format!(
-            "{name} = {limit} is lower than the number of {objects} ({count})"
-        ))
-    };
-    let origin_limit = match running.server_version < ORIGIN_LIMIT_SINCE {
-        true => "max_replication_slots",
-        false => "max_active_replication_origins",
-    };
-    for (name, query, objects) in [
+    for (name, min, query, objects) in [
         (
             "max_prepared_transactions",
+            0,
             PREPARED,
             "prepared transactions",
         ),
-        (origin_limit, ORIGINS, "replication origins"),
+        (
+            origin_limit,
+            origin_limit_min,
+            ORIGINS,
+            "replication origins",
+        ),
     ] {
-        if limit(name).is_some()
+        let pending = running
+            .pending_restart_reason
+            .iter()
+            .find(|it| it.0 == name);
+        if let Some(limit) = pending.and_then(|it| it.2.parse::<usize>().ok())
             && let Some(count) = count(session, query).await
-            && let Some(cause) = too_low(name, count, objects)
+            && limit.max(min) < count
         {
-            return Some(cause);
+            return Some(format!(
+                "{name} = {limit} is lower than the number of {objects} ({count})"
+            ));
         }
     }
-    let slots = &running.slots;
-    too_low("max_replication_slots", slots.len(), "replication slots").or_else(|| {
-        let level = pending("wal_level").filter(|it| !it.eq_ignore_ascii_case("logical"))?;
-        let slot = &slots.iter().find(|slot| !slot.physical)?.name;
-        (running.server_version < LOGICAL_ON_DEMAND_SINCE).then(|| {
-            format!("wal_level = {level} is too low for the logical replication slot {slot}")
-        })
-    })
+    None
 }
 
 /// After an error the restart is allowed: a failed start falls back to the previous values.
