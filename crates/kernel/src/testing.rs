@@ -31,6 +31,7 @@ fn member(name: &str, lease: LeaseId, role: Role) -> (MemberName, Member) {
         pgherd: Some("0.1.0".into()),
         timeline: Some(Timeline(1)),
         commits_wait: true,
+        detects_rollback: true,
         ..MemberDoc::default()
     };
     (

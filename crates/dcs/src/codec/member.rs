@@ -126,6 +126,9 @@ fn fields(document: &Fields<'_>, faults: &mut Faults) -> MemberDoc {
         commits_wait: document
             .get("pgherd_commits_wait")
             .is_some_and(|v| v.as_bool() == Some(true)),
+        detects_rollback: document
+            .get("pgherd_detects_rollback")
+            .is_some_and(|v| v.as_bool() == Some(true)),
         certificates: certificates(document.get("pgherd_certificates")),
         poolers: poolers(document, faults),
         virtual_ips: virtual_ips(document.get("pgherd_virtual_ips")),
@@ -292,6 +295,10 @@ pub fn encode_member(doc: &MemberDoc) -> Vec<u8> {
     put(
         "pgherd_commits_wait",
         doc.commits_wait.then_some(Value::Bool(true)),
+    );
+    put(
+        "pgherd_detects_rollback",
+        doc.detects_rollback.then_some(Value::Bool(true)),
     );
     put(
         "pgherd_replay_held_up",

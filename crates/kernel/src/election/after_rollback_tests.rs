@@ -210,3 +210,17 @@ fn a_deleted_reservation_is_no_rollback_while_the_history_remains() {
     });
     assert!(case.build().0.rollback().is_none());
 }
+
+#[test]
+fn a_leader_that_cannot_detect_a_rollback_does_not_end_it() {
+    let lasts = |detects_rollback| {
+        let (mut view, _) = restored(replica()).build();
+        read(&mut view, |cluster| {
+            cluster.status.published_by = Some(("b".into(), Timeline(3)));
+            let leader = cluster.members.get_mut(&"b".into()).unwrap();
+            leader.doc.detects_rollback = detects_rollback;
+        });
+        view.rollback().is_some()
+    };
+    assert!(lasts(false) && !lasts(true));
+}

@@ -90,6 +90,7 @@ pub(crate) fn member_doc(view: &View, verdict: &Verdict, now: Instant) -> Option
         early_failover: view.me.early_failover
             && view.settings.allows_early_failover()
             && supports_early_failover(running),
+        detects_rollback: true,
         commits_wait: view.settings.sync_mode() != SyncMode::Off && view.server.commits_wait(),
         slot: Some(view.me.slot_name()),
         certificates: view.me.certificates.clone(),

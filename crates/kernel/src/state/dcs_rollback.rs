@@ -147,9 +147,11 @@ impl DcsRollback {
     }
 
     /// The leader has published a later position, or has rewritten the `sync` key. The revision of
-    /// that key proves nothing, because it also changes when the value is repeated.
+    /// that key proves nothing, because it also changes when the value is repeated. The
+    /// writes of Patroni or an earlier release prove nothing either: it may use a restored lock.
     fn is_repaired_by_another(&self, cluster: &Cluster, me: &MemberName) -> bool {
-        let leader = cluster.leader.as_ref().filter(|key| key.name != *me);
+        let leader = cluster.leader_member();
+        let leader = leader.filter(|it| it.name != *me && it.doc.detects_rollback);
         let (Some(rollback), Some(leader)) = (&self.current, leader) else {
             return false;
         };
