@@ -65,10 +65,11 @@ pub fn isolated_at(view: &View) -> Option<Instant> {
 /// tolerate must not cause a crash recovery either.
 ///
 /// A stopped primary needs the DCS to start again, which would defeat failsafe mode. In that mode
-/// the members get half the lease time to respond, unless commits can complete without them.
+/// the members get half the lease time to respond, unless a statement can succeed without them.
 pub fn stop_deadline(view: &View) -> Option<Instant> {
     let settings = &view.settings;
-    let delay = match settings.failsafe_mode && view.server.commits_wait() {
+    let acknowledges_nothing = view.server.commits_wait() && !view.unreplicated.are_stranded();
+    let delay = match settings.failsafe_mode && acknowledges_nothing {
         true => settings.ttl / 2,
         false => ISOLATION_DELAY,
     };

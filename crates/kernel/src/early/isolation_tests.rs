@@ -191,6 +191,9 @@ fn failsafe_mode_postpones_the_stop_only_if_every_commit_waits() {
     let stopped_after = |case| Leader::without_dcs(case).stopped_after_ms(&[]);
     assert_eq!(stopped_after(failsafe()), None);
     assert_eq!(stopped_after(local), Some(1_000));
+    let mut restarted = Leader::without_dcs(failsafe());
+    restarted.view.unreplicated = crate::state::unreplicated::UnreplicatedCommits::Stranded;
+    assert_eq!(restarted.stopped_after_ms(&[]), Some(1_000));
 }
 
 #[test]
