@@ -179,13 +179,18 @@ pub fn former_primary(view: &View, now: Instant) -> Option<Verdict> {
     ))
 }
 
+/// A restored configuration may predate the promotion of this cluster, whose commits the remote
+/// primary does not have.
 fn may_rewind(view: &View) -> bool {
     let rewindable = view
         .postgres
         .get()
         .and_then(|p| p.control())
         .is_some_and(|control| control.rewindable);
-    view.settings.rewind.use_pg_rewind == Some(true) && rewindable && view.remote().is_some()
+    view.settings.rewind.use_pg_rewind == Some(true)
+        && rewindable
+        && view.remote().is_some()
+        && !view.dcs_rollback.was_noticed()
 }
 
 /// Detects a server that has replayed its timeline beyond the switch point in the remote primary's

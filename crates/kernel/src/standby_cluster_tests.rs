@@ -387,6 +387,11 @@ fn a_former_primary_is_started_only_after_pg_rewind_has_run() {
         "Start Rewind",
         "ComparingWithRemotePrimary",
     );
+    let restored = may_rewind(former()).with_cluster(|cluster| {
+        let reporter = cluster.members.get_mut(&"c".into()).unwrap();
+        reporter.doc.dcs_rollback = Some(Timeline(2));
+    });
+    assert_ne!(name_of(&restored.decide().1.role), "Start Rewind");
     check(
         former().with_control(|c| c.wal_end = Some(Lsn(1))),
         "Hold",

@@ -88,6 +88,11 @@ impl DcsRollback {
         self.current.as_ref()
     }
 
+    /// Whether this agent has noticed any rollback, even one that has been repaired.
+    pub fn was_noticed(&self) -> bool {
+        self.last_noticed_at.is_some()
+    }
+
     /// Whether a key that was first read at this time may have come from the backup.
     pub fn may_have_restored(&self, first_read_at: Instant) -> bool {
         self.last_noticed_at >= Some(first_read_at)
