@@ -114,7 +114,8 @@ fn with_lock(view: &View, cluster: &Cluster, control: &ControlData, now: Instant
         });
     }
     let is_demoted = view.early_demotion_at().is_some_and(|at| at <= now);
-    // The standbys stay eligible until crash recovery has succeeded. Maintenance mode does not promote.
+    // The standbys stay eligible until crash recovery has succeeded. Maintenance mode does not
+    // promote.
     let needs_promotion =
         has_stranded_commits && !control.state.is_shut_down() && !view.settings.pause;
     if may_resume(cluster, control) && !is_demoted && !needs_promotion {
