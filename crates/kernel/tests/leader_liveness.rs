@@ -66,6 +66,7 @@ fn cluster(nodes: &[Node], shared: &Shared) -> Cluster {
             api_url: Some(format!("http://{name}:8008/patroni")),
             state: "running".to_owned(),
             role: Some(Role::Replica),
+            timeline: node.timeline.map(Timeline),
             tags: Tags {
                 failover_priority: Some(node.priority),
                 ..Tags::default()
@@ -186,6 +187,9 @@ fn view(name: &str, node: &Node, cluster: &Arc<Cluster>, mode: SyncMode, after_m
         Past::HandedOver => view.leadership.stepped_down(recently),
         Past::CouldNotServe => view.leadership.failed_to_serve(recently),
         Past::PromotionRefused => view.leadership.promotion_vetoed(recently),
+    }
+    for member in cluster.members.values() {
+        view.peers.member_read(member, recently);
     }
     view.requests.has_written_member_key = true;
     view.leader_lease = Default::default(); // The leader lock has expired.
