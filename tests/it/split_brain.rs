@@ -34,9 +34,11 @@ fn a_revoked_lease_does_not_delay_the_failover_once_the_old_primary_has_stopped(
     // Waiting for the fence deadline of this lease would exceed the timeout of the test.
     let mut cluster = Cluster::prepare(2, long_lease());
     start_with_ledger(&mut cluster);
-    // An agent that runs during the revocation acquires the lock again with a new lease. One that
-    // starts afterwards joins the election, which the tag prevents.
+    // An agent that still relies on its lease, running or recorded, may acquire the lock again with
+    // a new one. Any other joins the election, which the tag prevents.
     cluster.nodes[0].kill_processes();
+    let record = cluster.nodes[0].directory().join("data.pgherd/lease");
+    std::fs::remove_file(record).expect("remove the record of the lease");
     cluster.nodes[0].add_section("tags:\n  nofailover: true");
     cluster.nodes[0].revoke_lease();
     cluster.nodes[0].start();
