@@ -264,7 +264,7 @@ async fn every_operation_reaches_its_actor_and_returns_the_reply() {
             "POST /reach",
             r#"{"leader":"pg9"}"#,
             200,
-            r#"{"member":"pg1","reaches_leader":false}"#,
+            r#"{"member":"pg1","reaches_leader":false,"not_leader":false}"#,
             "RequestReach",
         ),
         (
