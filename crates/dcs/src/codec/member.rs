@@ -82,6 +82,7 @@ impl Fields<'_> {
 }
 
 fn fields(document: &Fields<'_>, faults: &mut Faults) -> MemberDoc {
+    let is_true = |name: &str| document.get(name) == Some(&Value::Bool(true));
     MemberDoc {
         conn_url: document.text("conn_url", faults),
         api_url: document.text("api_url", faults),
@@ -96,16 +97,12 @@ fn fields(document: &Fields<'_>, faults: &mut Faults) -> MemberDoc {
         replay_lsn: document.lsn("replay_lsn", faults),
         replication_state: document.text("replication_state", faults),
         timeline: timeline(document, faults),
-        pending_restart: document
-            .get("pending_restart")
-            .is_some_and(|v| v.as_bool() == Some(true)),
+        pending_restart: is_true("pending_restart"),
         pending_restart_reason: pending_reasons(document.get("pending_restart_reason")),
         scheduled_restart: document
             .get("scheduled_restart")
             .and_then(scheduled_restart),
-        pause: document
-            .get("pause")
-            .is_some_and(|v| v.as_bool() == Some(true)),
+        pause: is_true("pause"),
         checkpoint_pending: document
             .get("checkpoint_after_promote")
             .is_some_and(|v| v.as_bool() == Some(false)),
@@ -117,18 +114,10 @@ fn fields(document: &Fields<'_>, faults: &mut Faults) -> MemberDoc {
             .map(Timeline),
         sync_names: document.text("pgherd_sync_names", faults),
         slot: document.text("pgherd_slot", faults),
-        replay_held_up: document
-            .get("pgherd_replay_held_up")
-            .is_some_and(|v| v.as_bool() == Some(true)),
-        early_failover: document
-            .get("pgherd_early_failover")
-            .is_some_and(|v| v.as_bool() == Some(true)),
-        commits_wait: document
-            .get("pgherd_commits_wait")
-            .is_some_and(|v| v.as_bool() == Some(true)),
-        detects_rollback: document
-            .get("pgherd_detects_rollback")
-            .is_some_and(|v| v.as_bool() == Some(true)),
+        replay_held_up: is_true("pgherd_replay_held_up"),
+        early_failover: is_true("pgherd_early_failover"),
+        commits_wait: is_true("pgherd_commits_wait"),
+        detects_rollback: is_true("pgherd_detects_rollback"),
         certificates: certificates(document.get("pgherd_certificates")),
         poolers: poolers(document, faults),
         virtual_ips: virtual_ips(document.get("pgherd_virtual_ips")),
@@ -140,9 +129,7 @@ fn fields(document: &Fields<'_>, faults: &mut Faults) -> MemberDoc {
             .get("pgherd_standbys")
             .and_then(|lags| Deserialize::deserialize(lags).ok())
             .unwrap_or_default(),
-        runs_operations: document
-            .get("pgherd_runs_operations")
-            .is_some_and(|v| v.as_bool() == Some(true)),
+        runs_operations: is_true("pgherd_runs_operations"),
         operation: document
             .get("pgherd_operation")
             .and_then(|value| Deserialize::deserialize(value).ok()),
