@@ -5,11 +5,12 @@
 //! complete.
 
 use crate::data_dir::free_space::query_source;
-use crate::data_dir::outside::{External, inside, is_wal, known_externals, links};
+use crate::data_dir::outside::{External, inside, known_externals, links};
 use crate::data_dir::replaced_data::{free_name, free_name_inside, remove_plainly};
 use crate::data_dir::swap::{Part, Swap};
 use crate::process::error::{OperationError, Outcome, Tried};
 use crate::server::Postgres;
+use crate::server::entries::is_wal;
 use crate::server::files;
 use crate::server::state_dir::make_parents;
 use crate::settings::options::unquoted;

@@ -2,10 +2,10 @@
 //! parent is not writable. pgherd moves their content instead. Staged and replaced versions of such
 //! a directory are kept inside it, under hidden names, and are not treated as database files.
 
-use crate::data_dir::outside::is_wal;
 use crate::data_dir::replaced_data::flush_parent;
 use crate::process::error::{OperationError, Outcome, Tried};
 use crate::server::control_data::is_data;
+use crate::server::entries::is_wal;
 use crate::server::files;
 use crate::settings::paths::{WAL_INSIDE, is_fixed};
 use std::ffi::OsStr;

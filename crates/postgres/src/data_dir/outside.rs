@@ -13,12 +13,12 @@ use crate::process::error::{OperationError, Outcome, Tried};
 use crate::server::Postgres;
 use crate::server::control_data::is_incomplete;
 use crate::server::control_data::read_major_version;
+use crate::server::entries::is_wal;
 use crate::server::files;
 use crate::server::state_dir::write_private;
 use crate::settings::options::PostgresOptions;
 use crate::settings::paths::{INSIDE, WAL_INSIDE};
 use serde::{Deserialize, Serialize};
-use std::ffi::OsStr;
 use std::fs::{self, File};
 use std::io::{ErrorKind, Read};
 use std::os::unix::fs::MetadataExt;
@@ -195,25 +195,6 @@ fn holds_only_wal_of(dir: &Path, system_id: Option<u64>) -> Outcome<bool> {
     Ok(true)
 }
 
-/// Is this the name of a file or directory that PostgreSQL creates in `pg_wal`?
-pub(crate) fn is_wal(name: &OsStr) -> bool {
-    let name = name.to_string_lossy();
-    let begins_with_number = |digits: usize| {
-        name.get(..digits)
-            .is_some_and(|number| number.bytes().all(|b| b.is_ascii_hexdigit()))
-    };
-    let is_segment = begins_with_number(24)
-        && (name.len() == 24 || name.ends_with(".partial") || name.ends_with(".backup"));
-    let is_history = begins_with_number(8) && name.len() == 16 && name.ends_with(".history");
-    let known = [
-        "archive_status",
-        "summaries",
-        "RECOVERYXLOG",
-        "RECOVERYHISTORY",
-    ];
-    is_segment || is_history || known.contains(&&*name) || name.starts_with("xlogtemp.")
-}
-
 /// The path for a temporary version of an external part: its replacement until that is complete, or
 /// the old part until it is removed. It is inside the same directory, which is known to be writable
 /// and on the same volume.
@@ -369,32 +350,6 @@ fn system_id_of(dir: &Path) -> Option<u64> {
 #[cfg(test)]
 mod tests {
     use super::*;
-
-    #[test]
-    fn wal_file_names_are_recognized() {
-        for name in [
-            "000000010000000000000001",
-            "000000010000000000000001.partial",
-            "000000010000000000000001.00000028.backup",
-            "00000002.history",
-            "archive_status",
-            "summaries",
-            "xlogtemp.123",
-            "RECOVERYXLOG",
-        ] {
-            assert!(is_wal(OsStr::new(name)), "{name}");
-        }
-        for name in [
-            "lost+found",
-            "PG_15_202209061",
-            "README",
-            "00000002",
-            "0000000100000000000000xy",
-            "notes.history",
-        ] {
-            assert!(!is_wal(OsStr::new(name)), "{name}");
-        }
-    }
 
     #[test]
     fn only_own_external_parts_are_known_after_the_data_directory_is_emptied() {

@@ -12,6 +12,7 @@ pub(crate) mod control_data;
 pub(crate) mod data_copy;
 pub(crate) mod directives;
 pub(crate) mod encryption;
+pub(crate) mod entries;
 pub(crate) mod file_modes;
 pub(crate) mod files;
 pub(crate) mod findings;
