@@ -14,6 +14,7 @@ use crate::config_files::write_check;
 use crate::process::error::{Outcome, Tried};
 use crate::server::Postgres;
 use crate::server::control_data::major_version;
+use crate::server::entries::Entry;
 use crate::server::next_start::NextStart;
 use crate::server::programs::ProgramOutput;
 use crate::server::state_dir::set_owner;
@@ -21,7 +22,7 @@ use crate::settings::units;
 use pgherd_log_once::Change;
 use std::fs::{self, DirBuilder};
 use std::os::unix::fs::{DirBuilderExt, symlink};
-use std::path::{Path, PathBuf};
+use std::path::PathBuf;
 use std::sync::PoisonError;
 use std::time::{Duration, Instant};
 
@@ -285,8 +286,8 @@ impl Stage {
             .tried(|| format!("read {}", data.display()))?
             .flatten()
         {
-            if !is_server_owned(&entry.file_name().to_string_lossy()) {
-                let link = stage.0.join(entry.file_name());
+            let link = stage.0.join(entry.file_name());
+            if Entry::of(&entry.file_name()) == Entry::Other && !link.exists() {
                 symlink(entry.path(), &link).tried(|| format!("create {}", link.display()))?;
             }
         }
@@ -322,25 +323,6 @@ impl Drop for Stage {
     }
 }
 
-/// Does PostgreSQL itself maintain this entry of the data directory? Such entries must be hidden
-/// from the trial.
-fn is_server_owned(name: &str) -> bool {
-    let file = Path::new(name);
-    let signal = file
-        .extension()
-        .is_some_and(|extension| extension == "signal");
-    let known = [
-        "base",
-        "global",
-        "PG_VERSION",
-        "postgresql.auto.conf",
-        "backup_label",
-        "tablespace_map",
-        "current_logfiles",
-    ];
-    signal || known.contains(&name) || name.starts_with("pg_") || name.starts_with("postmaster.")
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -366,20 +348,5 @@ mod tests {
             ["0", "1", "2"].map(|mode| limit_mb(mode, meminfo)),
             [Some(3.0), Some(3.0), Some(4.0)]
         );
-    }
-
-    #[test]
-    fn server_owned_files_are_hidden_from_the_trial() {
-        for name in [
-            "pg_wal",
-            "base",
-            "global",
-            "postmaster.pid",
-            "standby.signal",
-            "backup_label",
-        ] {
-            assert!(is_server_owned(name), "{name}");
-        }
-        assert!(!is_server_owned("server.crt") && !is_server_owned("postgresql.conf"));
     }
 }

@@ -1,6 +1,137 @@
-//! Recognizes the files that PostgreSQL creates in a data directory.
+//! Recognizes the files that PostgreSQL and pgherd create in a data directory. Every other file may
+//! be the only copy of a key or a certificate, and is never removed.
 
+use crate::settings::paths::INSIDE;
 use std::ffi::OsStr;
+use std::path::Path;
+
+/// PostgreSQL manual, "Database File Layout".
+const DATA: [&str; 18] = [
+    "PG_VERSION",
+    "base",
+    "global",
+    "pg_commit_ts",
+    "pg_dynshmem",
+    "pg_logical",
+    "pg_multixact",
+    "pg_notify",
+    "pg_replslot",
+    "pg_serial",
+    "pg_snapshots",
+    "pg_stat",
+    "pg_stat_tmp",
+    "pg_subtrans",
+    "pg_tblspc",
+    "pg_twophase",
+    "pg_wal",
+    "pg_xact",
+];
+const RUNTIME: [&str; 18] = [
+    "backup_label",
+    "backup_label.old",
+    "backup_manifest",
+    "current_logfiles",
+    "logrotate",
+    "lost+found",
+    "pg_upgrade_output.d",
+    "postmaster.opts",
+    "postmaster.pid",
+    "postmaster.pid.pgherd",
+    "promote",
+    "recovery.conf",
+    "recovery.done",
+    "recovery.signal",
+    "standby.signal",
+    "tablespace_map",
+    "tablespace_map.old",
+    UPGRADE_MARKER,
+];
+/// The files beside the relations in `global` and in the directory of a database.
+const BESIDE_RELATIONS: [&str; 6] = [
+    "PG_VERSION",
+    "pg_control",
+    "pg_control.old",
+    "pg_filenode.map",
+    "pg_filenode.map.tmp",
+    "pg_internal.init",
+];
+/// Backup tools keep prefetched segments and their archiving status in these directories.
+const WAL_CACHES: [&str; 4] = [".wal-e", ".wal-g", "pbk_prefetch", "walg_data"];
+const TEMPORARY_PREFIX: &str = "pgsql_tmp";
+
+/// Describes the last major upgrade of the cluster (`upgrade/archive.rs`).
+pub(crate) const UPGRADE_MARKER: &str = "pgherd.upgrade.json";
+
+/// An entry at the top of a data directory.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub(crate) enum Entry {
+    /// The databases, their WAL and the transaction status.
+    Data,
+    /// Describes one run of the server, one backup or one operation of pgherd.
+    Runtime,
+    /// Configuration files, certificates, logs, the files of extensions, and anything else.
+    Other,
+}
+
+impl Entry {
+    pub fn of(name: &OsStr) -> Self {
+        let name = name.to_str().unwrap_or_default();
+        // A replaced directory remains only if it contains unrecognized files.
+        let is_staged = name
+            .strip_prefix(INSIDE)
+            .is_some_and(|word| !word.starts_with("old"));
+        let is_temporary = name.starts_with(TEMPORARY_PREFIX) || name.starts_with(".s.PGSQL.");
+        if DATA.contains(&name) {
+            Self::Data
+        } else if RUNTIME.contains(&name) || is_staged || is_temporary {
+            Self::Runtime
+        } else {
+            Self::Other
+        }
+    }
+}
+
+/// Is this a data file or a runtime file? The path is relative to the data directory.
+pub(crate) fn is_server_file(path: &Path) -> bool {
+    let names: Vec<_> = path.iter().map(|it| it.to_str().unwrap_or("?")).collect();
+    match names.as_slice() {
+        ["base", inner @ ..] | ["pg_tblspc", _, _, inner @ ..] => is_in_tablespace(inner),
+        ["pg_tblspc", link] => is_number(link),
+        ["global", inner @ ..] => matches!(inner, [name] if is_database_file(name)),
+        ["pg_wal", name, ..] if WAL_CACHES.contains(name) => true,
+        ["pg_wal", name, ..] => is_wal(name.as_ref()) || Entry::of(name.as_ref()) == Entry::Runtime,
+        [first, ..] => Entry::of(first.as_ref()) != Entry::Other,
+        [] => false,
+    }
+}
+
+fn is_in_tablespace(names: &[&str]) -> bool {
+    match names {
+        [TEMPORARY_PREFIX, name, ..] => name.starts_with(TEMPORARY_PREFIX),
+        [database, name] => is_number(database) && is_database_file(name),
+        _ => false,
+    }
+}
+
+/// A relation file is named like `16384`, `16384_fsm.1` or, if it is temporary, `t3_16384`.
+fn is_database_file(name: &str) -> bool {
+    let without_segment = name
+        .rsplit_once('.')
+        .filter(|(_, number)| is_number(number))
+        .map_or(name, |(name, _)| name);
+    let node = ["_fsm", "_vm", "_init"]
+        .iter()
+        .find_map(|fork| without_segment.strip_suffix(fork))
+        .unwrap_or(without_segment);
+    let temporary = node.strip_prefix('t').and_then(|it| it.split_once('_'));
+    is_number(node)
+        || temporary.is_some_and(|(backend, node)| is_number(backend) && is_number(node))
+        || BESIDE_RELATIONS.contains(&without_segment)
+}
+
+fn is_number(text: &str) -> bool {
+    !text.is_empty() && text.bytes().all(|byte| byte.is_ascii_digit())
+}
 
 /// Is this the name of a file or directory that PostgreSQL creates in `pg_wal`?
 pub(crate) fn is_wal(name: &OsStr) -> bool {
@@ -24,6 +155,79 @@ pub(crate) fn is_wal(name: &OsStr) -> bool {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn only_exact_names_belong_to_postgresql() {
+        let entry = |name: &str| Entry::of(name.as_ref());
+        for name in ["PG_VERSION", "base", "global", "pg_wal", "pg_xact"] {
+            assert_eq!(entry(name), Entry::Data, "{name}");
+        }
+        for name in [
+            "postmaster.opts",
+            "backup_label.old",
+            "standby.signal",
+            ".pgherd.upgrade",
+            ".s.PGSQL.5432.lock",
+            "pg_upgrade_output.d",
+        ] {
+            assert_eq!(entry(name), Entry::Runtime, "{name}");
+        }
+        for name in [
+            "pg_ssl",
+            "pg_tde",
+            "pg_log",
+            "pg_wal_archive",
+            "pg_hba.conf",
+            "postgresql.auto.conf",
+            "postmaster.log",
+            "backup_label_notes",
+            "base.conf",
+            "server.key",
+            ".pgpass",
+            ".pgherd.old.20260101T000000Z",
+        ] {
+            assert_eq!(entry(name), Entry::Other, "{name}");
+        }
+    }
+
+    #[test]
+    fn foreign_files_in_the_directories_of_postgresql_are_not_recognized() {
+        for path in [
+            "base/5/16384",
+            "base/5/16384.12",
+            "base/5/16384_vm",
+            "base/5/16384_fsm.1",
+            "base/5/t3_16384_init",
+            "base/5/PG_VERSION",
+            "base/5/pg_internal.init.4711",
+            "base/pgsql_tmp/pgsql_tmp7.0.fileset/i1of2.p0.0",
+            "global/pg_control",
+            "global/1262",
+            "pg_tblspc/16400",
+            "pg_tblspc/16400/PG_15_202209061/5/16401",
+            "pg_wal",
+            "pg_wal/archive_status/000000010000000000000001.done",
+            "pg_wal/pgsql_tmp.pgherd",
+            "pg_replslot/n2/state",
+        ] {
+            assert!(is_server_file(Path::new(path)), "{path}");
+        }
+        for path in [
+            "base",
+            "base/5",
+            "base/pgsql_tmp",
+            "base/5/16384.bak",
+            "base/5/pg_tde.map",
+            "base/5.saved/16384",
+            "global/notes.txt",
+            "global/keys/1",
+            "pg_tblspc/README",
+            "pg_wal/dump.sql",
+            "pg_ssl/server.key",
+        ] {
+            assert!(!is_server_file(Path::new(path)), "{path}");
+        }
+    }
 
     #[test]
     fn wal_file_names_are_recognized() {

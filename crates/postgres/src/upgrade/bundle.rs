@@ -6,8 +6,8 @@
 
 use super::places::{Places, work_dir};
 use super::record::Record;
-use super::users_files::is_cluster_data;
 use crate::process::error::{OperationError, Outcome, Tried};
+use crate::server::entries::Entry;
 use crate::server::state_dir::write_private;
 use crate::server::{Postgres, files};
 use crate::settings::options::PostgresOptions;
@@ -183,11 +183,9 @@ fn is_unlogged_data(path: &Path, all: &BTreeSet<&PathBuf>) -> bool {
 
 /// PostgreSQL's files and directories in a data directory, each directory before its content.
 fn tree(places: &Places, dir: &Path, version: u32) -> Outcome<Vec<(PathBuf, Metadata)>> {
-    let top_level = files::entries(dir)?
-        .into_iter()
-        .map(|it| it.file_name().to_string_lossy().into_owned());
+    let top_level = files::entries(dir)?.into_iter().map(|it| it.file_name());
     let mut pending: Vec<PathBuf> = top_level
-        .filter(|name| is_cluster_data(name))
+        .filter(|name| Entry::of(name) == Entry::Data)
         .map(PathBuf::from)
         .collect();
     for version_dir in places.version_dirs(version)? {

@@ -1,55 +1,36 @@
 //! Takes over what is in the old data directory but does not belong to PostgreSQL's data:
-//! configuration files, certificates and logs. Each member keeps its own.
+//! configuration files, certificates, logs and the files of extensions. Each member keeps its own.
 
 use super::places::{Places, create_dir};
 use crate::process::error::{Outcome, Tried};
+use crate::server::control_data::is_data;
+use crate::server::entries::Entry;
 use crate::server::state_dir::set_owner;
 use crate::server::{Postgres, files};
-use crate::settings::paths::INSIDE;
-use std::fs;
+use std::fs::{self, DirEntry};
 use std::os::unix::fs::{PermissionsExt, symlink};
 use std::path::Path;
 
-/// The beginnings of the names of files that describe one server or one backup.
-const NOT_TAKEN_OVER: [&str; 10] = [
-    "postmaster.",
-    "backup_label",
-    "backup_manifest",
-    "tablespace_map",
-    "current_logfiles",
-    "standby.signal",
-    "recovery.signal",
-    "pg_upgrade_output.d",
-    "lost+found",
-    INSIDE,
-];
-
-/// Whether this entry of a data directory contains PostgreSQL's data.
-pub(super) fn is_cluster_data(name: &str) -> bool {
-    ["PG_VERSION", "base", "global"].contains(&name)
-        || (name.starts_with("pg_") && !name.contains('.') && name != "pg_log")
+/// The entries of a data directory that are neither data nor runtime files.
+pub(super) fn entries(dir: &Path) -> Outcome<Vec<DirEntry>> {
+    let mut entries = files::entries(dir)?;
+    entries.retain(|it| Entry::of(&it.file_name()) == Entry::Other);
+    Ok(entries)
 }
 
-fn is_users(name: &str) -> bool {
-    !is_cluster_data(name) && !NOT_TAKEN_OVER.iter().any(|it| name.starts_with(it))
-}
-
-/// Replaces the configuration files that `initdb` wrote.
+/// Replaces the files that `initdb` or an extension wrote in the new directory.
 pub(super) fn take_over(server: &Postgres, places: &Places) -> Outcome<()> {
-    let users = |dir: &Path| {
-        Ok::<_, crate::OperationError>(
-            files::entries(dir)?
-                .into_iter()
-                .filter(|it| is_users(&it.file_name().to_string_lossy())),
-        )
-    };
-    for entry in
-        users(&places.new)?.filter(|it| it.path().extension().is_some_and(|it| it == "conf"))
-    {
-        fs::remove_file(entry.path()).tried(|| format!("remove {}", entry.path().display()))?;
+    for path in entries(&places.new)?.iter().map(DirEntry::path) {
+        if path.extension().is_some_and(|it| it == "conf") {
+            fs::remove_file(&path).tried(|| format!("remove {}", path.display()))?;
+        }
     }
-    for entry in users(&places.old)? {
-        duplicate(server, &entry.path(), &places.new.join(entry.file_name()))?;
+    // Hidden files stay where they are in a directory that cannot be renamed.
+    let is_in_place = places.new.starts_with(&places.old);
+    for entry in entries(&places.old)? {
+        if !is_in_place || is_data(&entry.file_name()) {
+            duplicate(server, &entry.path(), &places.new.join(entry.file_name()))?;
+        }
     }
     Ok(())
 }
@@ -59,6 +40,9 @@ pub(super) fn take_over(server: &Postgres, places: &Places) -> Outcome<()> {
 fn duplicate(server: &Postgres, from: &Path, to: &Path) -> Outcome<()> {
     let what = || format!("take over {} into the new data directory", from.display());
     let metadata = from.symlink_metadata().tried(what)?;
+    if !metadata.is_dir() {
+        files::if_present(to, fs::remove_file(to))?;
+    }
     if metadata.is_symlink() {
         fs::read_link(from)
             .and_then(|target| symlink(target, to))
@@ -79,41 +63,6 @@ fn duplicate(server: &Postgres, from: &Path, to: &Path) -> Outcome<()> {
                 set_owner(to, server.options.run_as)
             }
             linked => linked.tried(what),
-        }
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn only_the_files_of_postgresql_are_left_behind() {
-        for name in [
-            "postgresql.auto.conf",
-            "pg_hba.conf.backup",
-            "pg_log",
-            "log",
-            "server.key",
-            "pg_server.crt",
-            "base.conf",
-            "global_ca.pem",
-            ".pgpass",
-        ] {
-            assert!(is_users(name), "{name}");
-        }
-        for name in [
-            "base",
-            "global",
-            "pg_wal",
-            "PG_VERSION",
-            "postmaster.opts",
-            "backup_label.old",
-            "standby.signal",
-            ".pgherd.upgrade",
-            "pg_upgrade_output.d",
-        ] {
-            assert!(!is_users(name), "{name}");
         }
     }
 }
