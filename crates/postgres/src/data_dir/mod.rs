@@ -8,6 +8,7 @@ pub(crate) mod free_space;
 pub(crate) mod in_place;
 pub(crate) mod interrupted;
 pub(crate) mod leftovers;
+pub(crate) mod mounts;
 pub(crate) mod moving;
 pub(crate) mod outside;
 pub(crate) mod promotion_floor;

@@ -7,7 +7,7 @@ use crate::process::error::{OperationError, Outcome, Tried};
 use crate::server::control_data::is_data;
 use crate::server::entries::is_wal;
 use crate::server::files;
-use crate::settings::paths::{WAL_INSIDE, is_fixed};
+use crate::settings::paths::{WAL_INSIDE, is_fixed, mounts_within};
 use std::ffi::OsStr;
 use std::fs::{self, DirBuilder, DirEntry};
 use std::io::{self, ErrorKind};
@@ -143,8 +143,13 @@ fn remove_entries(entries: Vec<DirEntry>) -> io::Result<()> {
     Ok(())
 }
 
-/// Removes a directory, or its content if it cannot be removed itself. Does not follow links.
+/// Removes a directory, or its content if it cannot be removed itself. Does not follow links, and
+/// never empties a volume that is mounted inside.
 pub(crate) fn remove(dir: &Path) -> io::Result<()> {
+    if let Some(mount) = mounts_within(dir).iter().find(|mount| *mount != dir) {
+        let cause = format!("{} is a mount point", mount.display());
+        return Err(io::Error::other(cause));
+    }
     let removed = if is_fixed(dir) {
         entries(dir, is_data).and_then(remove_entries)
     } else {

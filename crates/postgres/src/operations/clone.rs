@@ -9,6 +9,7 @@ use crate::data_dir::copy_layout;
 use crate::data_dir::free_space;
 use crate::data_dir::in_place;
 use crate::data_dir::interrupted;
+use crate::data_dir::mounts;
 use crate::data_dir::staging::{install, require_replaceable};
 use crate::data_dir::tool::{Tool, file_name};
 use crate::data_dir::wal_gap;
@@ -134,6 +135,7 @@ async fn by_basebackup(
     from: &Upstream,
     control: &OperationControl,
 ) -> Outcome<()> {
+    mounts::require_none(server)?;
     free_space::ensure(server, from).await?;
     free_space::remove_leftovers(server, from).await?;
     let staging = server.staging();
@@ -157,10 +159,11 @@ async fn by_tool(
     from: Option<&Upstream>,
     control: &OperationControl,
 ) -> Outcome<()> {
-    if !method.keep_data
-        && let Some(from) = from
-    {
-        free_space::ensure(server, from).await?;
+    if !method.keep_data {
+        mounts::require_none(server)?;
+        if let Some(from) = from {
+            free_space::ensure(server, from).await?;
+        }
     }
     let work = in_place::begin(server, method.keep_data, false)?;
     let created = run(server, method, from, control)

@@ -62,12 +62,34 @@ pub fn uncreatable_reason(dir: &Path) -> Option<String> {
 }
 
 pub(crate) fn is_mount_point(path: &Path) -> bool {
-    let mounts = fs::read_to_string("/proc/self/mountinfo").unwrap_or_default();
-    // The file writes a space as \040.
-    let mount_point = path.display().to_string().replace(' ', "\\040");
+    mounts_within(path).iter().any(|mount| mount == path)
+}
+
+/// The mount points at and below a canonical path.
+pub(crate) fn mounts_within(path: &Path) -> Vec<PathBuf> {
+    let mut mounts = mount_points(&fs::read("/proc/self/mountinfo").unwrap_or_default());
+    mounts.retain(|mount| mount.starts_with(path));
     mounts
-        .lines()
-        .any(|line| line.split(' ').nth(4) == Some(mount_point.as_str()))
+}
+
+fn mount_points(mountinfo: &[u8]) -> Vec<PathBuf> {
+    let text = String::from_utf8_lossy(mountinfo);
+    let unescaped = |field: &str| {
+        [
+            ("\\040", " "),
+            ("\\011", "\t"),
+            ("\\012", "\n"),
+            ("\\134", "\\"),
+        ]
+        .iter()
+        .fold(field.to_owned(), |path, (code, text)| {
+            path.replace(code, text)
+        })
+    };
+    text.lines()
+        .filter_map(|line| line.split(' ').nth(4))
+        .map(|field| unescaped(field).into())
+        .collect()
 }
 
 /// `<dir>.<word>`, or `<dir>/.pgherd.<word>` if the directory cannot be renamed.
@@ -91,6 +113,16 @@ pub fn free_bytes(path: &Path) -> io::Result<u64> {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn escaped_mount_points_are_decoded() {
+        let text =
+            b"36 35 98:0 / /data/my\\040db/pg_wal rw - ext4 /dev/sdb rw\n37 35 0:1 / /a\\134b rw";
+        assert_eq!(
+            mount_points(text),
+            ["/data/my db/pg_wal", "/a\\b"].map(PathBuf::from)
+        );
+    }
 
     #[test]
     fn the_directories_are_next_to_the_data_directory() {

@@ -4,6 +4,7 @@
 use super::places::Places;
 use super::record::Record;
 use crate::data_dir::copy_layout::removal_of;
+use crate::data_dir::mounts;
 use crate::data_dir::outside::{self, externals};
 use crate::data_dir::replaced_data::{free_name, free_name_inside};
 use crate::data_dir::swap::{self, Part, Swap};
@@ -36,6 +37,7 @@ pub(super) fn run(server: &Postgres) -> Outcome<()> {
                 "the old data directory has changed since the new one was built; hint: reinitialize this member",
             ));
         }
+        mounts::require_none(server)?;
         if !server.current().after_upgrade.is_empty() {
             server.suspend_archive()?;
         }
