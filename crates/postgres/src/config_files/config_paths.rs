@@ -231,7 +231,7 @@ impl ConfigPaths {
     }
 }
 
-fn is_generated(text: &[u8]) -> bool {
+pub(crate) fn is_generated(text: &[u8]) -> bool {
     text.starts_with(GENERATED)
 }
 

@@ -4,12 +4,13 @@
 //! directory as empty and does not start PostgreSQL from it. pgherd moves the previous contents
 //! aside, and moves them back if the method fails.
 
+use crate::data_dir::copy_layout::removal;
 use crate::data_dir::moving::{is_for_wal, move_to_new};
 use crate::data_dir::outside::{self, externals, known_externals};
 use crate::data_dir::replaced_data::{
-    free_name, free_name_inside, keep_failed, remove_plainly, remove_stray_files, remove_tree,
+    free_name, free_name_inside, keep_failed, remove_stray_files, remove_tree,
 };
-use crate::data_dir::rewind_marker;
+use crate::data_dir::{own_files, rewind_marker, swap};
 use crate::process::error::{OperationError, Outcome, Tried};
 use crate::server::Postgres;
 use crate::server::control_data::{in_place_record, is_empty, is_incomplete};
@@ -42,7 +43,8 @@ pub(crate) fn begin(server: &Postgres, keep_data: bool, bootstrap: bool) -> Outc
         replaced: Vec::new(),
     };
     if is_incomplete(&server.options)? && !keep_data {
-        remove_tree(&place, None)?;
+        // A method with `keep_data` has worked in the member's own data directory.
+        swap::execute(server, &removal(server, &place)?)?;
     }
     if !keep_data {
         // A bootstrap does not replace the external parts of a data directory that an operator has
@@ -91,13 +93,8 @@ impl InPlace {
         forget(server)?;
         outside::save(&server.options);
         remove_stray_files(server);
-        for (_, replaced) in &self.replaced {
-            if let Err(e) = remove_plainly(replaced) {
-                log::warn!(
-                    "could not remove the replaced directory {}: {e}; hint: remove it manually",
-                    replaced.display()
-                );
-            }
+        for (place, replaced) in &self.replaced {
+            own_files::retire(server, replaced, place);
         }
         Ok(())
     }

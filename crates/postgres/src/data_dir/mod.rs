@@ -11,6 +11,7 @@ pub(crate) mod leftovers;
 pub(crate) mod mounts;
 pub(crate) mod moving;
 pub(crate) mod outside;
+pub(crate) mod own_files;
 pub(crate) mod promotion_floor;
 pub(crate) mod replaced_data;
 pub(crate) mod rewind_marker;

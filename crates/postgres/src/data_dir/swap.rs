@@ -3,7 +3,8 @@
 //! crashes, pgherd completes them at its next start.
 
 use crate::data_dir::moving::move_to_new;
-use crate::data_dir::replaced_data::{relink, remove_plainly};
+use crate::data_dir::own_files;
+use crate::data_dir::replaced_data::relink;
 use crate::data_dir::rewind_marker;
 use crate::process::error::{OperationError, Outcome, Tried};
 use crate::process::{Alive, alive};
@@ -46,7 +47,7 @@ fn record(server: &Postgres) -> PathBuf {
     server.state.path().join("exchange")
 }
 
-/// Swaps the directories: after this the new ones are in place and the old ones are gone.
+/// Swaps the directories. Only unrecognized files of the old ones remain (`own_files.rs`).
 pub(crate) fn execute(server: &Postgres, swap: &Swap) -> Outcome<()> {
     let text =
         serde_json::to_string(swap).tried(|| "serialize the directory swap record".to_owned())?;
@@ -132,12 +133,7 @@ fn finish(server: &Postgres, swap: &Swap) -> Outcome<()> {
     // The marker describes the replaced data directory.
     rewind_marker::remove(server)?;
     for part in &swap.parts {
-        if let Err(e) = remove_plainly(&part.replaced) {
-            log::warn!(
-                "could not remove the replaced directory {}: {e}; hint: remove it manually",
-                part.replaced.display()
-            );
-        }
+        own_files::retire(server, &part.replaced, &part.place);
     }
     forget(server)
 }
@@ -160,9 +156,9 @@ mod tests {
 
     const SEGMENT: &str = "000000010000000000000001";
     const FILES: [&str; 3] = [
-        "data/which",
+        "data/global/1262",
         "data/pg_wal/000000010000000000000001",
-        "data/pg_tblspc/16400/PG_15_1/which",
+        "data/pg_tblspc/16400/PG_15_1/5/16401",
     ];
 
     /// An old and a new data directory, WAL directory and tablespace, and their swap. The last two
@@ -177,15 +173,16 @@ mod tests {
             for part in [
                 &format!("{data}/pg_tblspc"),
                 wal,
-                &format!("{space}/PG_15_1"),
+                &format!("{data}/global"),
+                &format!("{space}/PG_15_1/5"),
             ] {
                 fs::create_dir_all(dir.join(part)).unwrap();
             }
             fs::write(dir.join(data).join("PG_VERSION"), "15\n").unwrap();
             for file in [
-                format!("{data}/which"),
+                format!("{data}/global/1262"),
                 format!("{wal}/{SEGMENT}"),
-                format!("{space}/PG_15_1/which"),
+                format!("{space}/PG_15_1/5/16401"),
             ] {
                 fs::write(dir.join(file), data).unwrap();
             }

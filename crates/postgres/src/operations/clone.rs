@@ -10,6 +10,7 @@ use crate::data_dir::free_space;
 use crate::data_dir::in_place;
 use crate::data_dir::interrupted;
 use crate::data_dir::mounts;
+use crate::data_dir::own_files;
 use crate::data_dir::staging::{install, require_replaceable};
 use crate::data_dir::tool::{Tool, file_name};
 use crate::data_dir::wal_gap;
@@ -86,7 +87,8 @@ async fn create(
     interrupted::begin(server, "clone")?;
     let created = try_in_order(server, from, &methods, control).await;
     interrupted::finish(server)?;
-    created
+    // A rewind that failed may have saved files.
+    created.and_then(|()| own_files::restore(server))
 }
 
 async fn source_version(server: &Postgres, from: &Upstream) -> Option<u32> {

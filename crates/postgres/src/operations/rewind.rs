@@ -3,6 +3,7 @@
 
 use crate::config_files::{self, Recovery};
 use crate::data_dir::diverged_wal;
+use crate::data_dir::own_files;
 use crate::data_dir::rewind_marker::{self, Found};
 use crate::data_dir::saved_wal;
 use crate::observe::rewind_source::{Source, SourceState};
@@ -43,7 +44,8 @@ pub fn rewind(server: &Postgres, from: &Upstream, control: &OperationControl) ->
             ));
         }
     };
-    match rewound.and_then(|()| become_standby(server, from)) {
+    let restored = rewound.and_then(|()| own_files::restore(server));
+    match restored.and_then(|()| become_standby(server, from)) {
         Ok(()) => {
             source.write_wal(control);
             rewind_marker::remove(server)
@@ -99,7 +101,7 @@ fn needs_reinitialization(server: &Postgres, cause: &str) -> OperationError {
 /// unchanged.
 fn unfinished(server: &Postgres, error: OperationError) -> OperationError {
     match (rewind_marker::settle(server), error) {
-        (Ok(true), error) => error,
+        (Ok(true), error) => own_files::restore(server).err().unwrap_or(error),
         (settled, OperationError::Failed(cause)) => {
             let details = settled.err().map(|e| format!(" ({e})")).unwrap_or_default();
             OperationError::Failed(format!(
@@ -149,6 +151,7 @@ fn rewind_intact(
     if let Some(checkpoint) = checkpoint {
         saved_wal::save(server, checkpoint, segment_bytes(server)?, control)?;
     }
+    own_files::save(server)?;
     // The preceding steps took a while, and the leader may have changed.
     let source_state = source.prepare(system_id(server)?, control)?;
     rewind_marker::note_files(server, source_state.timeline())?;

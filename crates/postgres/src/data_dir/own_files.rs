@@ -1,0 +1,305 @@
+//! Preserves a member's own files when a clone, `pg_rewind` or a major upgrade replaces the contents
+//! of its data directory. Only recognized files and duplicates are removed.
+//!
+//! - A top-level entry that the new directory lacks is moved there, and so is a configuration file.
+//! - The member's certificates and private keys replace those of the source.
+//! - Any other file stays in the replaced directory, and a warning names it. The source's version
+//!   is used, because the files of an extension must match the data.
+
+use crate::config_files::config_paths::is_generated;
+use crate::data_dir::moving::is_for_wal;
+use crate::data_dir::replaced_data::{flush_parent, free_name, remove_plainly};
+use crate::process::error::{Outcome, Tried};
+use crate::server::entries::{Entry, is_server_file};
+use crate::server::state_dir::{make_parents, set_owner};
+use crate::server::{Postgres, files};
+use crate::settings::paths::{INSIDE, mounts_within};
+use std::fs::{self, File, FileType};
+use std::io::{self, BufRead, BufReader, ErrorKind, Read};
+use std::os::unix::fs::{MetadataExt, symlink};
+use std::path::{Path, PathBuf};
+
+/// Larger files are moved out of the way of `pg_rewind` instead of being copied. Smaller ones may be
+/// needed for its connection.
+const COPIED_BYTES_MAX: u64 = 16 << 20;
+/// The part of a file that is read to determine its type. A certificate may follow its description.
+const HEAD_BYTES: u64 = 16 << 10;
+
+/// Removes the former contents of `place`, which is a data directory, a WAL directory or the
+/// version-specific directory of a tablespace. A failure is only logged.
+pub(crate) fn retire(server: &Postgres, replaced: &Path, place: &Path) {
+    let name = replaced.file_name().unwrap_or_default().to_string_lossy();
+    let is_tablespace = name.starts_with(INSIDE) && replaced.parent() == place.parent();
+    let kept = if is_for_wal(replaced) {
+        remove_plainly(replaced).map(|()| Vec::new())
+    } else if is_tablespace {
+        let is_known = |path: &Path| Ok(is_server_file(&Path::new("base").join(path)));
+        remove_if(replaced, is_known)
+    } else {
+        merge(server, replaced, place)
+    };
+    match kept {
+        Ok(kept) => report(replaced, &kept),
+        Err(e) => log::warn!(
+            "could not remove the replaced directory {}: {e}; hint: remove it manually",
+            replaced.display()
+        ),
+    }
+}
+
+fn report(dir: &Path, kept: &[PathBuf]) {
+    if let Some(first) = kept.first() {
+        log::warn!(
+            "kept {} files of the previous data directory in {}, for example {}; pgherd does not \
+             recognize them, and the current data directory has other versions or none; hint: \
+             remove the directory if they are not needed",
+            kept.len(),
+            dir.display(),
+            first.display()
+        );
+    }
+}
+
+/// The files in PostgreSQL's own directories that PostgreSQL has not created, and symbolic links
+/// other than those to the WAL and tablespaces. The paths are relative.
+pub(crate) fn foreign_files(dir: &Path) -> Outcome<Vec<(PathBuf, FileType)>> {
+    let is_data = |entry: &Path| Entry::of(entry.as_os_str()) == Entry::Data;
+    let mut found = Tree::read(dir, is_data)?.files;
+    found.retain(|(path, kind)| {
+        let may_be_link = path == Path::new("pg_wal") || path.starts_with("pg_tblspc");
+        !is_server_file(path) || (kind.is_symlink() && !may_be_link)
+    });
+    Ok(found)
+}
+
+fn saved_dir(server: &Postgres) -> PathBuf {
+    server.state.path().join("own_files")
+}
+
+/// Saves the files in the state directory, because `pg_rewind` overwrites or removes them.
+pub(crate) fn save(server: &Postgres) -> Outcome<()> {
+    restore(server)?;
+    let (dir, saved) = (server.real_data_dir(), saved_dir(server));
+    let tree = Tree::read(&dir, |it| Entry::of(it.as_os_str()) != Entry::Runtime)?;
+    for (path, kind) in tree.files {
+        let (from, to) = (dir.join(&path), saved.join(&path));
+        if !(kind.is_file() || kind.is_symlink()) || is_replaceable(server, &dir, &path) {
+            continue;
+        }
+        make_parents(&to, server.options.run_as)?;
+        let is_large = from
+            .symlink_metadata()
+            .is_ok_and(|it| it.len() > COPIED_BYTES_MAX);
+        let transfer = if is_large { move_file } else { copy_file };
+        transfer(server, &from, &to).map_err(|e| {
+            e.with_context("a file that pg_rewind could destroy must be saved first")
+        })?;
+    }
+    Ok(())
+}
+
+/// Returns the saved files, if any, to the data directory.
+pub(crate) fn restore(server: &Postgres) -> Outcome<()> {
+    let saved = saved_dir(server);
+    let kept = merge(server, &saved, &server.real_data_dir())?;
+    if !kept.is_empty() {
+        let to = free_name(&saved, "old");
+        fs::rename(&saved, &to).tried(|| format!("rename {}", saved.display()))?;
+        report(&to, &kept);
+    }
+    Ok(())
+}
+
+/// Applies the rules to the former contents of a data directory. Returns the files that remain.
+fn merge(server: &Postgres, old: &Path, new: &Path) -> Outcome<Vec<PathBuf>> {
+    let has_successor = files::exists(&new.join("PG_VERSION"))?;
+    let mut missing = Vec::new();
+    for name in files::entries(old)?.iter().map(|it| it.file_name()) {
+        let is_own = Entry::of(&name) == Entry::Other;
+        // After a rewind, the saved files may be on another volume, and are then copied below.
+        if has_successor
+            && is_own
+            && !files::entry_exists(&new.join(&name))?
+            && fs::rename(old.join(&name), new.join(&name)).is_err()
+        {
+            missing.push(name);
+        }
+    }
+    remove_if(old, |path| {
+        let (from, to) = (old.join(path), new.join(path));
+        if is_replaceable(server, old, path) || is_duplicate(&from, &to) {
+            return Ok(true);
+        }
+        let top = path.iter().next().unwrap_or_default();
+        let is_configuration = path.extension().is_some_and(|it| it == "conf");
+        let is_carried_over = has_successor
+            && Entry::of(top) == Entry::Other
+            && !is_behind_link(new, path)
+            && (missing.iter().any(|name| name == top)
+                || is_credential(&from)
+                || (is_configuration && !files::entry_exists(&to)?));
+        if is_carried_over {
+            make_parents(&to, server.options.run_as)?;
+            move_file(server, &from, &to)?;
+        }
+        Ok(is_carried_over)
+    })
+}
+
+/// Is this one of PostgreSQL's files, a server log, or a file that pgherd generates?
+fn is_replaceable(server: &Postgres, dir: &Path, path: &Path) -> bool {
+    let is_log = || {
+        let config = server.config();
+        let configured = config.parameters.get("log_directory").map(String::as_str);
+        let mut directories = ["log", "pg_log"].into_iter().chain(configured);
+        let extension = path.extension().unwrap_or_default();
+        ["log", "csv", "json"].iter().any(|it| extension == *it)
+            && directories.any(|it| path.parent() == Some(Path::new(it)))
+    };
+    let is_copy = || {
+        let name = path.to_string_lossy();
+        name == "patroni.dynamic.json" || (name.ends_with(".conf.backup") && !name.contains('/'))
+    };
+    is_server_file(path) || is_log() || is_copy() || is_generated(&head(&dir.join(path)))
+}
+
+/// A certificate or a private key in PEM format.
+fn is_credential(path: &Path) -> bool {
+    String::from_utf8_lossy(&head(path)).lines().any(|line| {
+        line.starts_with("-----BEGIN ")
+            && (line.contains("CERTIFICATE") || line.contains("PRIVATE KEY"))
+    })
+}
+
+/// The beginning of a regular file; empty for anything else.
+fn head(path: &Path) -> Vec<u8> {
+    let mut bytes = Vec::new();
+    if path.is_file()
+        && let Ok(file) = File::open(path)
+    {
+        let _ = file.take(HEAD_BYTES).read_to_end(&mut bytes);
+    }
+    bytes
+}
+
+/// Writing to such a path would change files outside the directory.
+fn is_behind_link(dir: &Path, path: &Path) -> bool {
+    let parents = path.ancestors().skip(1);
+    parents
+        .filter(|it| !it.as_os_str().is_empty())
+        .any(|it| dir.join(it).is_symlink())
+}
+
+fn is_duplicate(one: &Path, other: &Path) -> bool {
+    let (Ok(first), Ok(second)) = (one.symlink_metadata(), other.symlink_metadata()) else {
+        return false;
+    };
+    if first.is_symlink() {
+        return fs::read_link(one).is_ok_and(|it| fs::read_link(other).is_ok_and(|to| it == to));
+    }
+    let is_comparable = first.is_file() && second.is_file() && first.len() == second.len();
+    (first.dev(), first.ino()) == (second.dev(), second.ino())
+        || (is_comparable && has_same_content(one, other).unwrap_or(false))
+}
+
+/// The files must have the same size.
+fn has_same_content(one: &Path, other: &Path) -> io::Result<bool> {
+    let (mut one, mut other) = (BufReader::new(File::open(one)?), File::open(other)?);
+    loop {
+        let chunk = one.fill_buf()?;
+        let mut counterpart = vec![0; chunk.len()];
+        other.read_exact(&mut counterpart)?;
+        if chunk.is_empty() || chunk != counterpart {
+            return Ok(chunk.is_empty());
+        }
+        one.consume(counterpart.len());
+    }
+}
+
+fn move_file(server: &Postgres, from: &Path, to: &Path) -> Outcome<()> {
+    match fs::rename(from, to) {
+        Err(e) if e.kind() == ErrorKind::CrossesDevices => copy_file(server, from, to),
+        renamed => renamed
+            .tried(|| format!("move {} to {}", from.display(), to.display()))
+            .and_then(|()| flush_parent(to)),
+    }
+}
+
+/// Atomic and durable. A symbolic link is copied as a link.
+fn copy_file(server: &Postgres, from: &Path, to: &Path) -> Outcome<()> {
+    let what = || format!("copy {} to {}", from.display(), to.display());
+    let temporary = to.with_file_name(format!("{INSIDE}copy"));
+    let _ = fs::remove_file(&temporary);
+    if let Ok(target) = fs::read_link(from) {
+        symlink(target, &temporary).tried(what)?;
+    } else {
+        let copied = fs::copy(from, &temporary).and_then(|_| File::open(&temporary)?.sync_all());
+        copied
+            .inspect_err(|_| _ = fs::remove_file(&temporary))
+            .tried(what)?;
+        set_owner(&temporary, server.options.run_as)?;
+    }
+    fs::rename(&temporary, to).tried(what)?;
+    flush_parent(to)
+}
+
+/// Removes the selected files, and all directories that are empty then. Returns the other files and
+/// the mount points.
+fn remove_if(dir: &Path, is_selected: impl Fn(&Path) -> Outcome<bool>) -> Outcome<Vec<PathBuf>> {
+    let mut kept = mounts_within(dir);
+    if !kept.is_empty() {
+        return Ok(kept);
+    }
+    let tree = Tree::read(dir, |_| true)?;
+    for (path, kind) in tree.files {
+        let file = dir.join(&path);
+        let is_special = !(kind.is_file() || kind.is_symlink() || kind.is_dir());
+        let is_removed = (is_special || is_selected(&path)?)
+            && files::if_present(&file, fs::remove_file(&file)).is_ok();
+        if !is_removed {
+            kept.push(path);
+        }
+    }
+    for path in tree.directories.iter().rev() {
+        let _ = fs::remove_dir(dir.join(path));
+    }
+    let _ = fs::remove_dir(dir);
+    Ok(kept)
+}
+
+/// The contents of a directory, with relative paths. Links are not followed.
+#[derive(Default)]
+struct Tree {
+    /// Each directory precedes its subdirectories.
+    directories: Vec<PathBuf>,
+    /// Includes the directories that cannot be read.
+    files: Vec<(PathBuf, FileType)>,
+}
+
+impl Tree {
+    /// `includes` selects top-level entries. Entries may disappear while a server is running.
+    fn read(dir: &Path, includes: impl Fn(&Path) -> bool) -> Outcome<Self> {
+        let (mut tree, mut pending) = (Self::default(), vec![PathBuf::new()]);
+        while let Some(parent) = pending.pop() {
+            for entry in files::entries(&dir.join(&parent))? {
+                let path = parent.join(entry.file_name());
+                let is_included = !parent.as_os_str().is_empty() || includes(&path);
+                match files::if_present(&entry.path(), entry.file_type())? {
+                    Some(kind)
+                        if is_included && kind.is_dir() && fs::read_dir(entry.path()).is_ok() =>
+                    {
+                        tree.directories.push(path.clone());
+                        pending.push(path);
+                    }
+                    Some(kind) if is_included => tree.files.push((path, kind)),
+                    Some(_) | None => {}
+                }
+            }
+        }
+        Ok(tree)
+    }
+}
+
+#[cfg(test)]
+#[path = "own_files_tests.rs"]
+mod tests;
