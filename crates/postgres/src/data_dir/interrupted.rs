@@ -6,7 +6,7 @@ use crate::data_dir::in_place;
 use crate::data_dir::replaced_data::remove_tree;
 use crate::data_dir::rewind_marker;
 use crate::data_dir::swap;
-use crate::process::error::{Outcome, Tried};
+use crate::process::error::{OperationError, Outcome, Tried};
 use crate::process::exit_watch::PidFd;
 use crate::process::kill::Killer;
 use crate::process::{descendants, start_ticks};
@@ -105,6 +105,21 @@ pub(crate) fn end(pid: i32) {
     for process in &processes {
         process.wait(Duration::from_secs(10));
     }
+}
+
+/// Called before an operation creates the staging directory. Without the marker, an existing one is
+/// known to be pgherd's only if it has pgherd's hidden name or is empty.
+pub(crate) fn clear_staging(server: &Postgres) -> Outcome<()> {
+    let staging = server.staging();
+    let is_ours = staging.starts_with(server.real_data_dir()) || files::exists(&marker(server))?;
+    if !is_ours && !files::entries(&staging)?.is_empty() {
+        return Err(OperationError::failed(format!(
+            "{} already exists and is not known to belong to pgherd; nothing was removed; hint: \
+             rename or remove it",
+            staging.display()
+        )));
+    }
+    discard_staging(server)
 }
 
 /// Kills every process in the incomplete staging directory and removes it. Its links may point to

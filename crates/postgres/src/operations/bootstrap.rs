@@ -40,7 +40,7 @@ pub(crate) struct FirstLogin {
 /// Creates the cluster and its roles. PostgreSQL is stopped afterwards.
 pub async fn bootstrap(server: &Postgres, control: &OperationControl) -> Outcome<()> {
     require_replaceable(server, false)?;
-    interrupted::discard_staging(server)?;
+    interrupted::clear_staging(server)?;
     if is_incomplete(&server.options)? {
         keep_failed(server, &server.real_data_dir())?;
         in_place::forget(server)?;

@@ -76,7 +76,7 @@ async fn create(
     control: &OperationControl,
 ) -> Outcome<()> {
     require_replaceable(server, replace)?;
-    interrupted::discard_staging(server)?;
+    interrupted::clear_staging(server)?;
     // After a major upgrade, the source has another version than `bin_dir` or the old data.
     let _binaries = match from {
         Some(from) => source_version(server, from)
