@@ -7,6 +7,7 @@ use crate::data_dir::outside::{externals, inside};
 use crate::process::error::{Outcome, Tried};
 use crate::server::Postgres;
 use crate::server::control_data::{is_data, is_empty, read_major_version};
+use crate::server::entries::is_wal;
 use crate::server::files;
 use crate::settings::paths::name_for_copy;
 use serde::{Deserialize, Serialize};
@@ -28,6 +29,11 @@ pub(crate) fn is_only_ours(dir: &Path, tablespace: &Path) -> Outcome<bool> {
         let name = entry.file_name();
         !is_data(&name) || name.to_string_lossy().starts_with(&prefix)
     }))
+}
+
+fn holds_only_wal(dir: &Path) -> Outcome<bool> {
+    let mut names = files::entries(dir)?.into_iter().map(|it| it.file_name());
+    Ok(names.all(|name| !is_data(&name) || is_wal(&name)))
 }
 
 /// Removes a data directory and its external parts, except those that the data directory `other`
@@ -176,7 +182,11 @@ pub(crate) fn keep_failed(server: &Postgres, dir: &Path) -> Outcome<Option<PathB
         if !external.target.is_dir() || dir.starts_with(&external.target) {
             continue;
         }
-        if !external.is_wal() && !is_only_ours(dir, &external.target)? {
+        let is_only_ours = match external.is_wal() {
+            true => holds_only_wal(&external.target)?,
+            false => is_only_ours(dir, &external.target)?,
+        };
+        if !is_only_ours {
             continue;
         }
         let to = free_name(&external.target, "failed");
@@ -250,6 +260,21 @@ mod tests {
         assert!(stranger.exists());
         fs::create_dir(dir.join("x")).unwrap();
         assert_eq!(keep_failed(&server, &dir.join("x")).unwrap(), None);
+        fs::remove_dir_all(&dir).unwrap();
+    }
+
+    #[test]
+    fn a_failed_bootstrap_does_not_take_other_files_in_its_wal_directory() {
+        let dir = temporary("shared-wal");
+        let server =
+            Postgres::open(PostgresOptions::new("a".into(), "s", &dir.join("data"))).unwrap();
+        for part in ["x", "wal"] {
+            fs::create_dir(dir.join(part)).unwrap();
+        }
+        fs::write(dir.join("wal/notes"), "x").unwrap();
+        std::os::unix::fs::symlink(dir.join("wal"), dir.join("x/pg_wal")).unwrap();
+        keep_failed(&server, &dir.join("x")).unwrap().unwrap();
+        assert!(dir.join("wal/notes").exists());
         fs::remove_dir_all(&dir).unwrap();
     }
 
