@@ -54,9 +54,41 @@ pub(crate) fn discard(path: &Path) -> Result<(), String> {
     discard().map_err(|e| format!("could not discard {}: {e}", path.display()))
 }
 
+/// Removes etcd's files. The directory is renamed if it contains any others, such as a snapshot.
 fn remove(path: &Path) -> io::Result<()> {
-    match fs::remove_dir_all(path) {
+    let ignore_missing = |result: io::Result<()>| match result {
         Err(e) if e.kind() == ErrorKind::NotFound => Ok(()),
         result => result,
+    };
+    ignore_missing(fs::remove_dir_all(path.join("member")))?;
+    match fs::remove_dir(path) {
+        Err(e) if e.kind() == ErrorKind::DirectoryNotEmpty => {
+            let kept = path.with_extension(format!("old.{}", pgherd_clock::wall().0));
+            log::warn!(
+                "{} contains files that etcd did not create; moving them to {}",
+                path.display(),
+                kept.display()
+            );
+            fs::rename(path, kept)
+        }
+        result => ignore_missing(result),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_the_files_of_etcd_are_removed() {
+        let home = std::env::temp_dir().join(format!("pgherd-discard-{}", std::process::id()));
+        let path = home.join("pgherd-etcd");
+        fs::create_dir_all(path.join("member/wal")).unwrap();
+        fs::write(path.join("snapshot.db"), "keys").unwrap();
+        discard(&path).unwrap();
+        assert!(!path.exists());
+        let kept = fs::read_dir(&home).unwrap().next().unwrap().unwrap().path();
+        assert!(kept.join("snapshot.db").exists() && !kept.join("member").exists());
+        fs::remove_dir_all(&home).unwrap();
     }
 }
