@@ -413,6 +413,7 @@ fn the_footer_shows_an_upgrade_and_its_errors() {
     let cluster = Cluster {
         members: [("a".into(), member("a", "h:1", doc))].into(),
         operation: Some(ClusterOperation {
+            lineage: None,
             id: 7,
             plan: Plan::Upgrade(upgrade),
             revision: None,

@@ -505,6 +505,7 @@ fn changes_of_etcd_health_are_reported() {
 fn with_operation(plan: Plan, change: impl FnOnce(&mut NodeStatus, &mut Cluster)) -> NodeStatus {
     at(0, |status, cluster| {
         cluster.operation = Some(ClusterOperation {
+            lineage: None,
             id: 7,
             plan,
             revision: None,

@@ -22,6 +22,8 @@ pub struct OperationRun {
     pub postmasters: Vec<u64>,
     /// The step or phase in the `operation` key.
     pub moment: Option<Moment>,
+    /// The shutdown checkpoint of the upgrade, which outlives the key.
+    pub shutdown: Option<pgherd_types::ShutdownCheckpoint>,
     /// When the key reached that step or phase.
     pub advanced_at: u64,
     /// When the operator tries to abort, confirm or revert.
@@ -56,6 +58,33 @@ impl World {
             && run.ending_due_at.is_some_and(|at| at <= self.now)
         {
             self.operation.was_ended = self.request_operation(&ending.request.clone());
+        }
+        if self.setup.random_failures && self.setup.seed % 2 == 1 {
+            self.replace_ended_upgrade();
+        }
+    }
+
+    /// The next operation removes the upgrade from the key, while members may still be down.
+    fn replace_ended_upgrade(&mut self) {
+        let has_ended = |it: &Upgrade| it.converted.is_some() && it.phase.has_ended();
+        if !self.upgrade().is_some_and(has_ended) || self.etcd.frozen_until > self.now {
+            return;
+        }
+        let request = OperationRequest::Upgrade {
+            to: workload::NEW_VERSION + 1,
+            keep: Keep::None,
+            check_only: true,
+            drop_slots: false,
+        };
+        let (cluster, wall) = (&self.etcd.cluster, self.clocks(0).wall);
+        if let Ok(mut next) = plan_operation(cluster, &self.setup.settings, &request, wall)
+            && let Plan::Upgrade(check) = &mut next.plan
+        {
+            check.phase = pgherd_types::UpgradePhase::Checked;
+            self.trace.count("happened:ended upgrade replaced");
+            self.etcd
+                .write_for_operator(|cluster| key::put(cluster, &next));
+            self.etcd_changed();
         }
     }
 
@@ -109,6 +138,7 @@ impl World {
         let Some(operation) = &self.etcd.cluster.operation else {
             return;
         };
+        self.operation.shutdown = operation.upgrade().and_then(|it| it.shutdown);
         let (moment, errors) = match &operation.plan {
             Plan::Restart(it) if operation.is_active() => (Moment::Step(it.step), Vec::new()),
             Plan::Restart(it) => (Moment::End(it.phase), it.error.iter().cloned().collect()),

@@ -2,7 +2,7 @@
 //! reports about it (docs/inside/cluster-operations.md).
 
 use crate::upgrade::Upgrade;
-use crate::{Lsn, MemberName, Revision};
+use crate::{Lsn, MemberName, Revision, SystemId};
 use serde::{Deserialize, Serialize};
 
 /// The `operation` key. It remains after the operation has ended, until the next one begins.
@@ -12,9 +12,20 @@ pub struct ClusterOperation {
     pub id: u64,
     #[serde(flatten)]
     pub plan: Plan,
+    /// The result of earlier major upgrades. Each operation inherits it from its predecessor.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub lineage: Option<Lineage>,
     /// The revision of the key; `None` for the first operation of a cluster, before it is written.
     #[serde(skip)]
     pub revision: Option<Revision>,
+}
+
+/// Distinguishes a member that has missed an upgrade from one that belongs to another cluster.
+#[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
+pub struct Lineage {
+    pub system_id: SystemId,
+    /// The systems that upgrades and reverts have replaced with this one, oldest first.
+    pub replaced: Vec<SystemId>,
 }
 
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
@@ -52,10 +63,11 @@ impl ClusterOperation {
     }
     /// The next value of the key. It can be written only while the key is still at this revision.
     #[must_use]
-    pub const fn continued(&self, plan: Plan) -> Self {
+    pub fn continued(&self, plan: Plan) -> Self {
         Self {
             id: self.id,
             plan,
+            lineage: self.lineage.clone(),
             revision: self.revision,
         }
     }

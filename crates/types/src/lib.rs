@@ -47,8 +47,8 @@ pub use address::{MEMBER_HEADER, addressee, authority, is_addressee};
 pub use callback::CallbackAction;
 pub use cluster::{Cluster, ConfigKey, Initialize, LeaderKey, StatusKey};
 pub use cluster_operation::{
-    ClusterOperation, Keep, MemberProgress, OperationRequest, Plan, RestartPhase, RestartStep,
-    RollingRestart, Stage,
+    ClusterOperation, Keep, Lineage, MemberProgress, OperationRequest, Plan, RestartPhase,
+    RestartStep, RollingRestart, Stage,
 };
 pub use counts::{Counts, Times};
 pub use dcs_survey::DcsSurvey;

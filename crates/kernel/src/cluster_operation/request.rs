@@ -1,5 +1,6 @@
 //! Validates an operator's request against the cluster, and plans the operation.
 
+use super::upgrade_state::lineage;
 use alloc::borrow::ToOwned;
 use alloc::string::String;
 use alloc::vec::Vec;
@@ -81,6 +82,7 @@ pub fn plan(
     Ok(ClusterOperation {
         id,
         plan,
+        lineage: lineage(cluster),
         revision: cluster.operation_revision,
     })
 }

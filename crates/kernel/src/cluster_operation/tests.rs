@@ -46,6 +46,7 @@ fn upgrading(
         ..Upgrade::default()
     };
     let operation = |upgrade| ClusterOperation {
+        lineage: None,
         id: ID,
         plan: Plan::Upgrade(upgrade),
         revision: Some(Revision::new(3)),
@@ -241,6 +242,41 @@ fn a_member_that_missed_the_upgrade_is_reinitialized_unless_maintenance_mode_is_
     assert!(check(paused, "Hold", "Upgrading").update.is_none());
 }
 
+/// Replaces the `operation` key as an operator's next request does.
+fn after_another_operation(case: Case) -> Case {
+    case.with_cluster(|c| {
+        for member in c.members.values_mut() {
+            member.doc.runs_operations = true;
+        }
+        let request = OperationRequest::RollingRestart {
+            pending_only: false,
+        };
+        let mut next = plan(c, &Settings::default(), &request, WallTime(1)).unwrap();
+        if let Plan::Restart(restart) = &mut next.plan {
+            restart.phase = RestartPhase::Done;
+        }
+        c.operation = Some(next);
+    })
+}
+
+#[test]
+fn later_operations_do_not_hide_that_a_member_missed_the_upgrade() {
+    let missed = || {
+        let case = upgrading(replica(), "b", UpgradePhase::Done, |_| {}).stopped();
+        after_another_operation(after_another_operation(case))
+    };
+    let needs_clone = |case: Case| {
+        let (view, now) = case.build();
+        decide(&view, now).update == Some(crate::state::update::ViewUpdate::ReinitializationNeeded)
+    };
+    assert!(needs_clone(missed()));
+    let other = SystemId(99);
+    assert!(!needs_clone(missed().with_control(|c| c.system_id = other)));
+    assert!(!needs_clone(
+        missed().with_cluster(|c| c.initialize = Some(Initialize::Done(other)))
+    ));
+}
+
 /// The steps of a rolling restart while these parameters are pending on the leader `b`.
 fn steps(pending: &[(&str, &str, &str)]) -> Vec<String> {
     let mut cluster = replica().cluster;
@@ -319,6 +355,7 @@ fn restarting(case: Case, member: &str) -> Case {
     };
     case.with_cluster(|c| {
         c.operation = Some(ClusterOperation {
+            lineage: None,
             id: ID,
             plan: Plan::Restart(restart),
             revision: None,

@@ -2,7 +2,9 @@
 //! anything, no other rule starts PostgreSQL or runs for leader.
 
 use super::upgrade_phases::abort_cause;
-use super::upgrade_state::{abort, has_missed, is_committed, is_in_force, record, stopped_at};
+use super::upgrade_state::{
+    abort, has_missed, is_committed, is_in_force, lineage, record, stopped_at,
+};
 use crate::poolers::pause::{Pausing, pause_first};
 use crate::state::update::ViewUpdate;
 use crate::steps::{acquire_once, reacquire, release_once, start_unless_failing, write_once};
@@ -29,7 +31,7 @@ pub(crate) fn verdict(view: &View, now: Instant) -> Option<Verdict> {
             .as_ref()
             .is_some_and(|it| view.system_id() == Some(it.system_id));
         if is_new {
-            abandon_new_version(view, cluster, upgrade, now)
+            stop_for_revert(view, upgrade, now)
         } else if is_committed(cluster, upgrade) {
             after_commit(view, cluster, operation.id, upgrade, now)
         } else if upgrade.leader == view.me.name {
@@ -37,6 +39,10 @@ pub(crate) fn verdict(view: &View, now: Instant) -> Option<Verdict> {
         } else {
             prepare_standby(view, cluster, operation.id, upgrade, now)
         }
+    });
+    let verdict = verdict.or_else(|| {
+        let is_replaced = lineage(cluster)?.replaced.contains(&view.system_id()?);
+        is_replaced.then(|| abandon_data(view, now))
     })?;
     let has_lost_key = matches!(view.lock(now), LeaderLock::KeyMissing { .. });
     Some(if has_lost_key {
@@ -171,7 +177,7 @@ fn prepare_standby(
     )
 }
 
-/// A member that still has the old version after the commit.
+/// A member that still has the old version after the commit; `None` if it must be reinitialized.
 fn after_commit(
     view: &View,
     cluster: &Cluster,
@@ -185,23 +191,10 @@ fn after_commit(
     if is_kept(view, upgrade) {
         return stop(view, now).or_else(|| Some(stay_behind(view, cluster, upgrade, now)));
     }
-    if view.leads(now) {
-        return stop(view, now).or_else(|| {
-            Some(release_once(
-                view,
-                now,
-                None,
-                reason("releasing the leader lock"),
-            ))
-        });
+    if view.leads(now) || upgrade.phase.has_ended() || upgrade.leader == view.me.name {
+        return None;
     }
-    if !upgrade.phase.has_ended() && upgrade.leader != view.me.name {
-        let step = stop_at(view, shutdown, now).or_else(|| link(view, cluster, id, upgrade, now));
-        if step.is_some() {
-            return step;
-        }
-    }
-    Some(reinitialize(view, now))
+    stop_at(view, shutdown, now).or_else(|| link(view, cluster, id, upgrade, now))
 }
 
 fn is_kept(view: &View, upgrade: &Upgrade) -> bool {
@@ -276,36 +269,27 @@ fn link(
     Some(run(view, step, "linking the new data directory", now))
 }
 
-/// A member of the new version stops for a revert, and is reinitialized after it.
-fn abandon_new_version(
-    view: &View,
-    cluster: &Cluster,
-    upgrade: &Upgrade,
-    now: Instant,
-) -> Option<Verdict> {
-    let is_reverted = upgrade.phase == UpgradePhase::Reverted
-        && upgrade
-            .shutdown
-            .is_some_and(|it| is_in_force(cluster, it.system_id));
-    if !is_reverted && upgrade.phase != UpgradePhase::Reverting {
-        return None;
-    }
-    Some(
-        stop(view, now).unwrap_or_else(|| match (view.leads(now), is_reverted) {
-            (true, _) => release_once(view, now, None, reason("releasing the leader lock")),
-            (false, true) => reinitialize(view, now),
-            (false, false) => Verdict::hold(reason("reverting")),
-        }),
-    )
+/// A member of the new version stops for a revert.
+fn stop_for_revert(view: &View, upgrade: &Upgrade, now: Instant) -> Option<Verdict> {
+    (upgrade.phase == UpgradePhase::Reverting)
+        .then(|| step_down(view, now).unwrap_or_else(|| Verdict::hold(reason("reverting"))))
 }
 
-/// The data directory has the version that the cluster has left. It is replaced only when the clone
-/// is complete, and not in maintenance mode.
-fn reinitialize(view: &View, now: Instant) -> Verdict {
+/// `None` once PostgreSQL has stopped and the leader lock is released.
+fn step_down(view: &View, now: Instant) -> Option<Verdict> {
+    stop(view, now).or_else(|| {
+        view.leads(now)
+            .then(|| release_once(view, now, None, reason("releasing the leader lock")))
+    })
+}
+
+/// The data directory has a version that the cluster has left. It is replaced only when the clone is
+/// complete, and not in maintenance mode.
+fn abandon_data(view: &View, now: Instant) -> Verdict {
     let waiting = reason("waiting for a primary to clone");
     let has_source = crate::poolers::serving(view, now).is_some();
     let is_ready = has_source && !view.settings.pause && view.dcs_lost_since.is_none();
-    stop(view, now).unwrap_or_else(|| match is_ready {
+    step_down(view, now).unwrap_or_else(|| match is_ready {
         true => Verdict::hold_until(waiting, now + Duration::from_millis(1))
             .with_update(ViewUpdate::ReinitializationNeeded),
         false => Verdict::hold(waiting),

@@ -7,12 +7,14 @@ use alloc::string::String;
 use alloc::vec::Vec;
 use core::time::Duration;
 use pgherd_types::{
-    Cluster, ClusterOperation, DcsWrite, Initialize, Instant, MemberName, MemberProgress, Plan,
-    Server, ShutdownCheckpoint, Stage, SyncKey, SystemId, Upgrade, UpgradePhase, UpgradeRecord,
+    Cluster, ClusterOperation, DcsWrite, Initialize, Instant, Lineage, MemberName, MemberProgress,
+    Plan, Server, ShutdownCheckpoint, Stage, SyncKey, SystemId, Upgrade, UpgradePhase,
+    UpgradeRecord,
 };
 
 /// How long a standby may take to replay the shutdown checkpoint.
 const REPLAY_TIMEOUT: Duration = Duration::from_secs(30);
+const REPLACED_SYSTEMS_MAX: usize = 16;
 
 /// A member's acknowledgement for this operation.
 pub(super) fn report<'c>(
@@ -49,6 +51,38 @@ pub(super) fn is_committed(cluster: &Cluster, upgrade: &Upgrade) -> bool {
         .converted
         .as_ref()
         .is_some_and(|it| is_in_force(cluster, it.system_id))
+}
+
+/// The systems that the one in force has replaced; `None` if there are none.
+pub(super) fn lineage(cluster: &Cluster) -> Option<Lineage> {
+    let (Some(Initialize::Done(system_id)), Some(operation)) =
+        (&cluster.initialize, &cluster.operation)
+    else {
+        return None;
+    };
+    let last = operation.upgrade().and_then(|upgrade| {
+        let (old, new) = (
+            upgrade.shutdown?.system_id,
+            upgrade.converted.as_ref()?.system_id,
+        );
+        let is_reverted = upgrade.phase == UpgradePhase::Reverted && old == *system_id;
+        (new == *system_id)
+            .then_some(old)
+            .or(is_reverted.then_some(new))
+    });
+    let inherited = operation
+        .lineage
+        .iter()
+        .filter(|it| it.system_id == *system_id || Some(it.system_id) == last);
+    let mut replaced: Vec<_> = inherited
+        .flat_map(|it| it.replaced.clone())
+        .chain(last)
+        .collect();
+    replaced.drain(..replaced.len().saturating_sub(REPLACED_SYSTEMS_MAX));
+    (!replaced.is_empty()).then_some(Lineage {
+        system_id: *system_id,
+        replaced,
+    })
 }
 
 /// The checkpoint at which this member's server has stopped cleanly.

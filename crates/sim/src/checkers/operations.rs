@@ -60,7 +60,7 @@ impl World {
 
     /// U2: only a standby that has written everything up to the shutdown checkpoint is linked.
     pub fn check_standby_can_be_linked(&mut self, n: usize) {
-        let shutdown = self.upgrade().and_then(|it| it.shutdown);
+        let shutdown = self.operation.shutdown;
         let found = self.nodes[n].pg.data.as_ref().zip(shutdown);
         let is_complete = found.is_some_and(|(data, shutdown)| {
             data.state.is_shut_down()

@@ -128,6 +128,7 @@ pub fn must_happen() -> Vec<String> {
         .chain(outcomes.map(|it| format!("reached:{it:?}")))
         .chain(FAULTS.map(|it| format!("fault:{}", it.name())))
         .chain(["happened:response to a system change lost".to_owned()])
+        .chain(["happened:ended upgrade replaced".to_owned()])
         .collect()
 }
 

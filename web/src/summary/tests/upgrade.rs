@@ -8,6 +8,7 @@ use pgherd_types::{ClusterOperation, MemberProgress, Plan, Stage, Upgrade};
 fn upgrading(phase: UpgradePhase) -> Case {
     let mut case = Case::new().synchronous(SyncMode::On, 0, &["pg3"]);
     case.cluster().operation = Some(ClusterOperation {
+        lineage: None,
         id: 7,
         plan: Plan::Upgrade(Upgrade {
             phase,

@@ -10,6 +10,7 @@ use pgherd_types::{
 
 fn upgrade(phase: UpgradePhase, revision: Option<Revision>) -> ClusterOperation {
     ClusterOperation {
+        lineage: None,
         id: 7,
         plan: Plan::Upgrade(Upgrade {
             phase,
