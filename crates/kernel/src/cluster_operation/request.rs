@@ -20,6 +20,9 @@ const AT_LEAST_AS_ON_PRIMARY: [&str; 5] = [
     "max_worker_processes",
 ];
 
+const CONTINUES: &str = "the upgrade is committed, and continues automatically once the errors \
+                         that pgherd upgrade shows are corrected";
+
 /// The value to write to the `operation` key, or why the request is refused.
 pub fn plan(
     cluster: &Cluster,
@@ -229,20 +232,24 @@ fn end_upgrade(
             Aborted,
             vec!["an operator has aborted the upgrade".to_owned()],
         ),
-        (OperationRequest::AbortUpgrade, _) => refuse(
-            "abort",
-            "the new version may have accepted writes; use --revert",
-        ),
+        (OperationRequest::AbortUpgrade, Switching | Finishing | Unconfirmed)
+            if upgrade.kept.is_some() =>
+        {
+            refuse(
+                "abort",
+                &format!("{CONTINUES}; --revert returns to the old version"),
+            )
+        }
+        (OperationRequest::AbortUpgrade, _) => refuse("abort", CONTINUES),
         (OperationRequest::ConfirmUpgrade, Unconfirmed) => next(Confirming, Vec::new()),
         (OperationRequest::ConfirmUpgrade, _) => {
             refuse("confirm", "wait for the phase unconfirmed")
         }
         // A new version that does not start never gets beyond `switching`.
         (_, Switching | Finishing | Unconfirmed) => {
-            let kept = upgrade
-                .kept
-                .as_ref()
-                .ok_or("no standby was kept on the old version; hint: restore a backup")?;
+            let kept = upgrade.kept.as_ref().ok_or_else(|| {
+                format!("no standby was kept on the old version; hint: {CONTINUES}")
+            })?;
             match super::upgrade_state::report(cluster, id, kept).map(|it| it.stage) {
                 Some(Stage::Stopped) => next(Reverting, Vec::new()),
                 _ => Err(format!(

@@ -277,6 +277,30 @@ fn later_operations_do_not_hide_that_a_member_missed_the_upgrade() {
     ));
 }
 
+fn own_progress(case: Case) -> MemberProgress {
+    let (view, now) = case.build();
+    super::progress(&view, now.mono).expect("a report")
+}
+
+#[test]
+fn a_failed_start_of_the_new_version_is_reported() {
+    let case = linked(upgrading(primary(), "a", UpgradePhase::Switching, |_| {}))
+        .with_control(|c| c.system_id = NEW)
+        .with_view(|v| v.me.upgrade.stage = Stage::Switched)
+        .ended(
+            Operation::StartPrimary,
+            OperationEnd::Failed("could not load pg_hba.conf".into()),
+        );
+    for request in [
+        OperationRequest::AbortUpgrade,
+        OperationRequest::RevertUpgrade,
+    ] {
+        let refusal = plan(&case.cluster, &Settings::default(), &request, WallTime(1));
+        assert!(refusal.unwrap_err().contains("continues automatically"));
+    }
+    assert!(own_progress(case).errors[0].starts_with("could not load pg_hba.conf"));
+}
+
 /// The steps of a rolling restart while these parameters are pending on the leader `b`.
 fn steps(pending: &[(&str, &str, &str)]) -> Vec<String> {
     let mut cluster = replica().cluster;

@@ -3,6 +3,7 @@
 use crate::View;
 use alloc::borrow::ToOwned;
 use alloc::boxed::Box;
+use alloc::format;
 use alloc::string::String;
 use alloc::vec::Vec;
 use core::time::Duration;
@@ -106,6 +107,16 @@ pub(super) fn has_missed(view: &View, shutdown: ShutdownCheckpoint, now: Instant
     is_over && view.operation.is_none() && stopped_at(view) != Some(shutdown)
 }
 
+/// PostgreSQL's error, while the new version does not start.
+fn start_failure(view: &View) -> Option<String> {
+    let last = view.ended.as_ref().filter(|it| it.is_failed_start())?;
+    let cause = last.end.failure()?;
+    let is_down = view.postgres.get()?.serving().is_none();
+    is_down.then(|| {
+        format!("{cause}; hint: correct the cause, and the upgrade continues automatically")
+    })
+}
+
 pub(super) fn progress(
     view: &View,
     id: u64,
@@ -114,17 +125,16 @@ pub(super) fn progress(
 ) -> Option<MemberProgress> {
     let record = record(view, id).cloned().unwrap_or_default();
     // A standby runs `after_upgrade` last, and does not archive WAL until the script has succeeded.
-    let is_unfinished = record.stage == Stage::Switched && view.cluster_operation.failure.is_some();
+    let failure = view.cluster_operation.failure.iter();
+    let failures: Vec<_> = failure
+        .map(|it| it.cause.clone())
+        .chain(start_failure(view).filter(|_| record.stage == Stage::Switched))
+        .collect();
+    let is_unfinished = record.stage == Stage::Switched && !failures.is_empty();
     if upgrade.phase.has_ended() && !is_unfinished {
         return None;
     }
-    let mut errors = record.errors;
-    errors.extend(
-        view.cluster_operation
-            .failure
-            .iter()
-            .map(|it| it.cause.clone()),
-    );
+    let mut errors = [record.errors, failures].concat();
     let is_old = |shutdown: &ShutdownCheckpoint| view.system_id() == Some(shutdown.system_id);
     let stage = match upgrade
         .shutdown
