@@ -181,6 +181,7 @@ fn completed_phases(upgrade: &Upgrade) -> Vec<String> {
     }
     if matches!(upgrade.phase, Unconfirmed | Confirming | Done) {
         lines.push(line("finishing", "statistics collected"));
+        lines.extend(upgrade.warnings.iter().map(|it| line("warning", it)));
     }
     lines
 }

@@ -34,6 +34,7 @@ pub fn upgrade_document(cluster: &Cluster) -> Option<Value> {
         "paused_ms": upgrade.paused_ms,
         "errors": upgrade.errors,
         "notes": upgrade.notes,
+        "warnings": upgrade.warnings,
         "members": members(cluster, operation, upgrade),
     }))
 }

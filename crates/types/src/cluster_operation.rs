@@ -30,6 +30,10 @@ pub struct Lineage {
 
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
+#[expect(
+    clippy::large_enum_variant,
+    reason = "a cluster has only one operation"
+)]
 pub enum Plan {
     Restart(RollingRestart),
     Upgrade(Upgrade),

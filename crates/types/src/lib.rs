@@ -95,6 +95,7 @@ pub use tags::Tags;
 pub use timeline::{HistoryRow, Timeline};
 pub use upgrade::{
     Converted, ShutdownCheckpoint, Upgrade, UpgradePhase, UpgradeRecord, UpgradeStep, UpgradeTask,
+    WaitedFor,
 };
 pub use virtual_ip::{AddressClaim, AddressClaims, AddressRole, VirtualIp};
 pub use writes::{DcsError, DcsWrite, RevisionGuard, SyncWrite, SystemChange, TakeOver};

@@ -72,6 +72,10 @@ pub struct Upgrade {
     pub standbys: Vec<MemberName>,
     /// The standby that stays on the old version.
     pub kept: Option<MemberName>,
+    /// The operator has not selected that standby, so the leader may select another.
+    pub keeps_by_default: bool,
+    /// Set if the user maintains `synchronous_standby_names`.
+    pub waited_for: Option<WaitedFor>,
     pub check_only: bool,
     /// Logical slots may be lost.
     pub drop_slots: bool,
@@ -82,10 +86,25 @@ pub struct Upgrade {
     /// The obstacles, or why the upgrade was aborted.
     pub errors: Vec<String>,
     pub notes: Vec<String>,
+    /// What has gone wrong after the commit without stopping the upgrade.
+    pub warnings: Vec<String>,
     /// How long writes will probably wait, in milliseconds.
     pub estimate_ms: Option<u64>,
     /// How long writes have waited, in milliseconds; `None` if the leader has changed.
     pub paused_ms: Option<u64>,
+}
+
+/// A commit waits for `number` of these standbys.
+#[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
+pub struct WaitedFor {
+    pub number: usize,
+    pub members: Vec<MemberName>,
+}
+
+impl WaitedFor {
+    pub fn is_satisfied_by(&self, is_available: impl Fn(&MemberName) -> bool) -> bool {
+        self.members.iter().filter(|it| is_available(it)).count() >= self.number
+    }
 }
 
 /// The last checkpoint of the old primary before `pg_upgrade`.
@@ -134,6 +153,8 @@ pub struct UpgradeRecord {
     /// The obstacles that the check has found.
     pub errors: Vec<String>,
     pub notes: Vec<String>,
+    /// What the task `Finish` could not do.
+    pub warnings: Vec<String>,
     /// Leader only.
     pub estimate_ms: Option<u64>,
     /// From the stage `Linked` on.

@@ -100,6 +100,7 @@ fn upgrade_schema() -> Node {
         ("paused_ms", number_or_null()),
         ("errors", list(text())),
         ("notes", list(text())),
+        ("warnings", list(text())),
         ("members", list(member)),
     ])
 }

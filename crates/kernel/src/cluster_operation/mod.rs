@@ -6,13 +6,15 @@
 //!
 //! - `request` validates an operator's request, and returns the new value of the key.
 //! - `rolling_restart` contains both sides of a rolling restart.
-//! - `upgrade_phases` advances a major upgrade, and `upgrade_checks` finds its obstacles.
+//! - `upgrade_phases` advances a major upgrade, `upgrade_checks` finds its obstacles, and
+//!   `upgrade_keep` selects the standby that stays on the old version.
 //! - `upgrade_member` decides what this member does to its data directory, and `upgrade_tasks` what
 //!   it does beside a running server.
 
 pub mod request;
 pub(crate) mod rolling_restart;
 mod upgrade_checks;
+mod upgrade_keep;
 pub(crate) mod upgrade_member;
 mod upgrade_phases;
 mod upgrade_state;

@@ -1,14 +1,14 @@
 //! Validates an operator's request against the cluster, and plans the operation.
 
+use super::upgrade_keep;
 use super::upgrade_state::lineage;
 use alloc::borrow::ToOwned;
 use alloc::string::String;
 use alloc::vec::Vec;
 use alloc::{format, vec};
 use pgherd_types::{
-    Cluster, ClusterOperation, Keep, Member, MemberName, OperationRequest, Plan, RestartPhase,
-    RestartStep, RollingRestart, ServerPhase, Settings, Stage, SyncName, Upgrade, UpgradePhase,
-    WallTime,
+    Cluster, ClusterOperation, Keep, Member, OperationRequest, Plan, RestartPhase, RestartStep,
+    RollingRestart, ServerPhase, Settings, Stage, Upgrade, UpgradePhase, WallTime,
 };
 
 /// A standby cannot run with a lower value than its primary.
@@ -45,19 +45,18 @@ pub fn plan(
             drop_slots,
         } => {
             let leader = leader_for_new(cluster)?;
-            let kept = kept_standby(cluster, leader, keep)?;
-            let standbys = standbys(cluster, leader).map(|it| it.name.clone());
-            Plan::Upgrade(Upgrade {
+            let upgrade = Upgrade {
                 to: *to,
                 leader: leader.name.clone(),
-                standbys: standbys
-                    .filter(|name| Some(name) != kept.as_ref())
+                standbys: standbys(cluster, leader)
+                    .map(|it| it.name.clone())
                     .collect(),
-                kept,
+                keeps_by_default: *keep == Keep::Default,
                 check_only: *check_only,
                 drop_slots: *drop_slots,
                 ..Upgrade::default()
-            })
+            };
+            Plan::Upgrade(upgrade_keep::plan(cluster, settings, upgrade, keep)?)
         }
         OperationRequest::AbortRestart => {
             let found = active.and_then(|it| Some((it, it.restart()?)));
@@ -172,39 +171,6 @@ fn rolling_restart(
         position: leader.doc.xlog_location.unwrap_or_default(),
         error: None,
     })
-}
-
-/// By default, a standby is kept if the others can still acknowledge every commit. An asynchronous
-/// one is preferred.
-fn kept_standby(
-    cluster: &Cluster,
-    leader: &Member,
-    keep: &Keep,
-) -> Result<Option<MemberName>, String> {
-    match keep {
-        Keep::None => Ok(None),
-        Keep::Member(name) if standbys(cluster, leader).any(|it| it.name == *name) => {
-            Ok(Some(name.clone()))
-        }
-        Keep::Member(name) => Err(format!(
-            "cannot keep {name}: it is not a standby of this cluster"
-        )),
-        Keep::Default => {
-            let key = cluster.sync.active();
-            let needed = key
-                .map_or(0, super::upgrade_state::acknowledgements_needed)
-                .max(1);
-            let can_serve = |it: &&Member| it.doc.tags.allows_promotion() && !it.doc.tags.nosync;
-            let is_synchronous = |it: &Member| {
-                key.is_some_and(|key| key.standbys.contains(&SyncName::from(&it.name)))
-            };
-            let suitable: Vec<_> = standbys(cluster, leader).filter(can_serve).collect();
-            let kept = suitable.iter().rev().min_by_key(|it| is_synchronous(it));
-            Ok(kept
-                .filter(|_| suitable.len() > needed)
-                .map(|it| it.name.clone()))
-        }
-    }
 }
 
 fn end_upgrade(

@@ -301,6 +301,113 @@ fn a_failed_start_of_the_new_version_is_reported() {
     assert!(own_progress(case).errors[0].starts_with("could not load pg_hba.conf"));
 }
 
+fn planned(mut case: Case, keep: Keep) -> Result<Upgrade, String> {
+    for member in case.cluster.members.values_mut() {
+        member.doc.runs_operations = true;
+    }
+    let request = OperationRequest::Upgrade {
+        to: 18,
+        keep,
+        check_only: false,
+        drop_slots: false,
+    };
+    let (view, _) = case.build();
+    let operation = plan(
+        view.cluster.get().unwrap(),
+        &view.settings,
+        &request,
+        WallTime(1),
+    )?;
+    Ok(operation.upgrade().unwrap().clone())
+}
+
+fn tagged(case: Case, name: &str, change: impl FnOnce(&mut Tags)) -> Case {
+    case.with_cluster(|c| change(&mut c.members.get_mut(&name.into()).unwrap().doc.tags))
+}
+
+#[test]
+fn a_standby_that_the_cluster_needs_is_not_kept() {
+    let refusal = |case| planned(case, Keep::Member("c".into())).unwrap_err();
+    let cascading = || tagged(primary(), "b", |it| it.replicatefrom = Some("c".into()));
+    assert!(refusal(cascading()).contains("b replicates from it"));
+    assert_eq!(
+        planned(cascading(), Keep::Default).unwrap().kept,
+        Some("b".into())
+    );
+    let strict = tagged(primary(), "b", |it| it.nosync = true)
+        .with_view(|v| (v.settings.sync.mode, v.settings.sync.strict) = (SyncMode::On, true));
+    assert!(refusal(strict).contains("synchronous_mode_strict"));
+    let unpromotable = tagged(primary(), "c", |it| it.nofailover = true);
+    assert!(refusal(unpromotable).contains("its tags forbid"));
+}
+
+/// The leader `a` in the phase `checking`, after every member has passed its check.
+fn checked(change: impl FnOnce(&mut Upgrade)) -> Case {
+    let case = upgrading(primary(), "a", UpgradePhase::Checking, |it| {
+        (it.shutdown, it.converted) = (None, None);
+        change(it);
+    });
+    let case = reporting(
+        reporting(case, "b", Stage::Checked, &[]),
+        "c",
+        Stage::Checked,
+        &[],
+    );
+    let sender = |name: &str| WalSender {
+        application_name: name.into(),
+        ..WalSender::default()
+    };
+    case.with_view(|v| (v.me.upgrade.id, v.me.upgrade.stage) = (ID, Stage::Checked))
+        .with_view(|v| v.me.early_failover = true)
+        .with_server(|s| s.walsenders = vec![sender("b"), sender("c")])
+        .with_cluster(|c| {
+            for member in c.members.values_mut() {
+                member.doc.replication_state = Some("streaming".into());
+            }
+        })
+}
+
+fn written_upgrade(case: Case) -> Option<Upgrade> {
+    match operation_write(case.decide().1)? {
+        DcsWrite::Operation(operation) => operation.upgrade().cloned(),
+        _ => None,
+    }
+}
+
+#[test]
+fn the_users_synchronous_standby_names_limit_the_kept_standby() {
+    let next = |names: &str, by_default, waited_for| {
+        let case = checked(|it| {
+            (it.standbys, it.kept) = (vec!["b".into()], Some("c".into()));
+            (it.keeps_by_default, it.waited_for) = (by_default, waited_for);
+        });
+        written_upgrade(case.with_server(|s| s.sync.names = names.into())).unwrap()
+    };
+    assert_eq!(next("ANY 1 (*)", true, None).kept, Some("c".into()));
+    assert_eq!(next("C", true, None).kept, Some("b".into()));
+    assert_eq!(next("ANY 2 (*)", true, None).kept, None);
+    let refusal = |names| next(names, false, next(names, false, None).waited_for).errors;
+    assert!(refusal("ANY 2 (*)")[0].starts_with("cannot keep c"));
+    assert!(refusal("barman")[0].contains("not a member"));
+}
+
+#[test]
+fn the_commit_needs_the_standbys_of_the_users_synchronous_standby_names() {
+    let case = linked(upgrading(primary(), "a", UpgradePhase::Linking, |it| {
+        it.waited_for = Some(WaitedFor {
+            number: 1,
+            members: vec!["c".into()],
+        });
+    }));
+    let case = reporting(
+        reporting(case, "b", Stage::Linked, &[]),
+        "c",
+        Stage::Stopped,
+        &["no space"],
+    );
+    assert_eq!(written_phase(case.decide().1), Some(UpgradePhase::Aborted));
+}
+
 /// The steps of a rolling restart while these parameters are pending on the leader `b`.
 fn steps(pending: &[(&str, &str, &str)]) -> Vec<String> {
     let mut cluster = replica().cluster;

@@ -1,6 +1,7 @@
 //! Collects the obstacles to a major upgrade: those of the cluster, and those that each member has
 //! found on its host.
 
+use super::upgrade_keep;
 use super::upgrade_state::{record, report};
 use crate::View;
 use alloc::borrow::ToOwned;
@@ -33,6 +34,7 @@ pub(super) fn results(
             .iter()
             .map(|error| format!("{}: {error}", view.me.name)),
     );
+    errors.extend(of_kept_standby(view, cluster, upgrade));
     let is_overdue = now >= view.cluster_operation.since() + STANDBY_CHECK_TIMEOUT;
     for name in upgrade.standbys.iter().chain(&upgrade.kept) {
         let mut found: Vec<_> = of_standby(cluster, running, name).into_iter().collect();
@@ -73,6 +75,13 @@ fn of_cluster(view: &View, cluster: &Cluster) -> Vec<String> {
         cluster.manual().map(|_| "a switchover is requested or scheduled; hint: cancel it with pgherd flush".to_owned()),
     ];
     obstacles.into_iter().flatten().collect()
+}
+
+fn of_kept_standby(view: &View, cluster: &Cluster, upgrade: &Upgrade) -> Option<String> {
+    if upgrade_keep::lacks_acknowledgements(upgrade, None) {
+        return Some("commits wait for a standby that cannot be upgraded, because it is not connected or not a member; hint: change synchronous_standby_names for the upgrade".to_owned());
+    }
+    upgrade_keep::obstacle(cluster, &view.settings, upgrade, upgrade.kept.as_ref()?)
 }
 
 fn of_standby(cluster: &Cluster, primary: &RunningServer, name: &MemberName) -> Option<String> {

@@ -1,7 +1,7 @@
 //! Advances a major upgrade from phase to phase.
 
-use super::upgrade_checks;
 use super::upgrade_state::{abort, acknowledgements_needed, record, report, stopped_at, write};
+use super::{upgrade_checks, upgrade_keep};
 use crate::View;
 use alloc::borrow::ToOwned;
 use alloc::boxed::Box;
@@ -10,8 +10,8 @@ use alloc::vec::Vec;
 use alloc::{format, vec};
 use core::time::Duration;
 use pgherd_types::{
-    Cluster, ClusterOperation, DcsWrite, Instant, MemberName, Plan, Server, Stage, SyncName,
-    SyncNames, SyncWrite, SystemChange, Upgrade, UpgradePhase, millis,
+    Cluster, ClusterOperation, DcsWrite, Instant, MemberName, Plan, RunningServer, Server, Stage,
+    StandbyNames, SyncName, SyncNames, SyncWrite, SystemChange, Upgrade, UpgradePhase, millis,
 };
 
 /// Once enough standbys have linked, clients do not wait longer for the others, which link later.
@@ -72,11 +72,7 @@ pub(super) fn advance(
             if has_finished(view, operation.id)
                 && have_switched(view, cluster, operation.id, &upgrade.standbys, now) =>
         {
-            next(if upgrade.kept.is_some() {
-                UpgradePhase::Unconfirmed
-            } else {
-                UpgradePhase::Done
-            })
+            finished(view, operation.id, upgrade)
         }
         UpgradePhase::Confirming
             if have_switched(view, cluster, operation.id, upgrade.kept.as_slice(), now) =>
@@ -154,6 +150,11 @@ fn after_checks(
     upgrade: &Upgrade,
     now: Instant,
 ) -> Option<Upgrade> {
+    let primary = view.postgres.get()?.running()?;
+    let planned = upgrade_keep::reconsider(cluster, &view.settings, upgrade, primary);
+    if planned != *upgrade {
+        return Some(planned);
+    }
     let checked = upgrade_checks::results(view, cluster, id, upgrade, now)?;
     let is_listed = |name: &MemberName| {
         cluster
@@ -206,6 +207,10 @@ fn commit(
         && sync
             .as_ref()
             .is_none_or(|(standbys, needed)| standbys.len() >= *needed)
+        && upgrade
+            .waited_for
+            .as_ref()
+            .is_none_or(|it| it.is_satisfied_by(|name| linked.contains(&name)))
         && upgrade
             .kept
             .iter()
@@ -289,16 +294,34 @@ fn accepts_commits(view: &View, upgrade: &Upgrade, now: Instant) -> bool {
         .as_ref()
         .is_some_and(|it| view.system_id() == Some(it.system_id));
     let running = view.postgres.get().and_then(|it| it.running());
-    running.is_some_and(|primary| {
-        let has_standby = primary
-            .walsenders
-            .iter()
-            .any(|it| matches!(it.sync_state.as_str(), "sync" | "quorum"));
-        let is_overdue = now >= view.cluster_operation.since() + LINK_TIMEOUT;
-        is_new
-            && !primary.in_recovery
-            && (primary.sync.names.is_empty() || has_standby || is_overdue)
-    })
+    let is_overdue = now >= view.cluster_operation.since() + LINK_TIMEOUT;
+    is_new && running.is_some_and(|it| !it.in_recovery && (has_standbys(it) || is_overdue))
+}
+
+/// Whether as many standbys are connected as a commit waits for.
+fn has_standbys(primary: &RunningServer) -> bool {
+    let names: StandbyNames = primary.sync.names.parse().unwrap_or_default();
+    let senders = primary.walsenders.iter();
+    let synchronous = senders.filter(|it| matches!(it.sync_state.as_str(), "sync" | "quorum"));
+    synchronous.count() >= names.number as usize
+}
+
+/// The upgrade with the leader's warnings, once only the kept standby has anything left to do.
+fn finished(view: &View, id: u64, upgrade: &Upgrade) -> Upgrade {
+    let mut warnings = record(view, id).map_or_else(Vec::new, |it| it.warnings.clone());
+    let primary = view.postgres.get().and_then(|it| it.running());
+    if primary.is_some_and(|it| !has_standbys(it)) {
+        warnings.push("commits are waiting for synchronous standbys that are not streaming; hint: see pgherd list".to_owned());
+    }
+    let phase = match upgrade.kept {
+        Some(_) => UpgradePhase::Unconfirmed,
+        None => UpgradePhase::Done,
+    };
+    Upgrade {
+        phase,
+        warnings,
+        ..upgrade.clone()
+    }
 }
 
 /// A leader that was cloned during the upgrade has no record.
