@@ -128,6 +128,10 @@ pub struct MemberProgress {
     pub errors: Vec<String>,
     /// What an operator should know, although the operation can continue.
     pub notes: Vec<String>,
+    /// Check of an upgrade: this standby is streaming and has replayed [`Upgrade::position`]. `None`
+    /// in other phases, and from a release that does not report it.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub is_ready: Option<bool>,
 }
 
 /// What a member has completed, in order.

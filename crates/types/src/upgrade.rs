@@ -79,6 +79,8 @@ pub struct Upgrade {
     pub check_only: bool,
     /// Logical slots may be lost.
     pub drop_slots: bool,
+    /// Set once all checks have passed. Every standby must replay this far before clients are paused.
+    pub position: Option<Lsn>,
     /// Set once the old primary has stopped.
     pub shutdown: Option<ShutdownCheckpoint>,
     /// Set once `pg_upgrade` has succeeded.

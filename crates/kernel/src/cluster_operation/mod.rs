@@ -25,7 +25,7 @@ mod tests;
 
 use crate::View;
 use core::time::Duration;
-use pgherd_types::{DcsWrite, Instant, MemberProgress, Plan, UpgradeTask};
+use pgherd_types::{DcsWrite, Instant, MemberProgress, Plan, UpgradePhase, UpgradeTask};
 
 /// How often timeouts are checked while an operation is in progress.
 pub(crate) const CHECK_INTERVAL: Duration = Duration::from_millis(250);
@@ -52,12 +52,17 @@ pub(crate) fn due(view: &View, now: Instant) -> Due {
         ),
         Plan::Upgrade(upgrade) => (
             upgrade_phases::advance(view, cluster, operation, upgrade, now),
-            upgrade.phase == pgherd_types::UpgradePhase::Switching && view.leads(now),
+            match upgrade.phase {
+                UpgradePhase::Checking if !view.leads(now) => {
+                    upgrade.position.is_some() && !upgrade_state::is_ready(view, upgrade)
+                }
+                phase => phase == UpgradePhase::Switching && view.leads(now),
+            },
         ),
     });
     let is_waiting_for_operator = operation
         .and_then(|it| it.upgrade())
-        .is_some_and(|it| it.phase == pgherd_types::UpgradePhase::Unconfirmed);
+        .is_some_and(|it| it.phase == UpgradePhase::Unconfirmed);
     Due {
         write: write.filter(|_| has_read_own_write(view)),
         task: upgrade_tasks::due(view, cluster, now),

@@ -408,6 +408,50 @@ fn the_commit_needs_the_standbys_of_the_users_synchronous_standby_names() {
     assert_eq!(written_phase(case.decide().1), Some(UpgradePhase::Aborted));
 }
 
+#[test]
+fn clients_are_paused_only_after_every_standby_has_proved_that_it_replays() {
+    let first = written_upgrade(checked(|_| {})).unwrap();
+    assert_eq!(
+        (first.phase, first.position.is_some()),
+        (UpgradePhase::Checking, true)
+    );
+    let phase_after = |seconds, is_ready| {
+        let case = checked(|it| it.position = first.position).with_cluster(|c| {
+            let member = c.members.get_mut(&"c".into()).unwrap();
+            member.doc.operation.as_mut().unwrap().is_ready = is_ready;
+        });
+        let operation = case.cluster.operation.clone();
+        let since = case
+            .now
+            .mono
+            .minus(core::time::Duration::from_secs(seconds));
+        let case = case.with_view(|v| {
+            v.cluster_operation
+                .operation_read(operation.as_ref(), since)
+        });
+        written_phase(case.decide().1)
+    };
+    assert_eq!(phase_after(0, Some(true)), Some(UpgradePhase::Stopping));
+    assert_eq!(phase_after(0, None), Some(UpgradePhase::Stopping));
+    assert_eq!(phase_after(0, Some(false)), None);
+    assert_eq!(phase_after(45, Some(false)), Some(UpgradePhase::Aborted));
+
+    let is_ready = |replayed, is_paused| {
+        let case = upgrading(replica(), "b", UpgradePhase::Checking, |it| {
+            it.position = Some(Lsn(500))
+        });
+        let (operation, since) = (case.cluster.operation.clone(), Instant::default());
+        let case = case
+            .with_view(|v| {
+                v.cluster_operation
+                    .operation_read(operation.as_ref(), since)
+            })
+            .with_server(|s| (s.replayed, s.replay_paused) = (Lsn(replayed), is_paused));
+        own_progress(case).is_ready.unwrap()
+    };
+    assert!(is_ready(500, false) && !is_ready(499, false) && !is_ready(500, true));
+}
+
 /// The steps of a rolling restart while these parameters are pending on the leader `b`.
 fn steps(pending: &[(&str, &str, &str)]) -> Vec<String> {
     let mut cluster = replica().cluster;

@@ -10,13 +10,15 @@ use alloc::string::String;
 use alloc::vec::Vec;
 use core::time::Duration;
 use pgherd_types::{
-    Cluster, Instant, MemberName, RunningServer, ServerPhase, Stage, Upgrade, millis,
+    Cluster, Instant, MemberName, RunningServer, ServerPhase, Stage, SyncName, Upgrade, millis,
 };
 
 /// A standby must replay this much within the pause.
 const LAG_BYTES_MAX: u64 = 64 << 20;
 /// A standby needs no rehearsal, so its check is short.
 const STANDBY_CHECK_TIMEOUT: Duration = Duration::from_secs(600);
+/// The time for the standbys to become ready after the checks, in addition to `loop_wait`.
+const READY_TIMEOUT: Duration = Duration::from_secs(30);
 
 /// The upgrade with the results of all checks; `None` while a check is still running.
 pub(super) fn results(
@@ -64,6 +66,35 @@ pub(super) fn results(
         estimate_ms: own.estimate_ms,
         ..upgrade.clone()
     })
+}
+
+/// The standbys that would cause a rollback after the pause has begun; `None` while they may still
+/// become ready.
+pub(super) fn unready_standbys(
+    view: &View,
+    cluster: &Cluster,
+    id: u64,
+    upgrade: &Upgrade,
+    now: Instant,
+) -> Option<Vec<String>> {
+    let is_unready =
+        |name: &&MemberName| report(cluster, id, name).is_some_and(|it| it.is_ready == Some(false));
+    let unready = upgrade
+        .standbys
+        .iter()
+        .chain(&upgrade.kept)
+        .filter(is_unready);
+    let mut errors: Vec<_> = unready
+        .map(|name| format!("{name}: its replay is paused or does not keep up; hint: see pg_is_wal_replay_paused() and the queries that conflict with recovery"))
+        .collect();
+    let key = cluster.sync.active_in(view.settings.sync_mode());
+    let is_listed = |name: &&MemberName| {
+        !upgrade.check_only && key.is_some_and(|key| key.standbys.contains(&SyncName::from(*name)))
+    };
+    let listed = upgrade.kept.iter().filter(is_listed);
+    errors.extend(listed.map(|name| format!("cannot keep {name}: no other standby has replaced it as a synchronous standby; hint: select another standby, or use --keep none")));
+    let limit = READY_TIMEOUT + view.settings.loop_wait;
+    (errors.is_empty() || now >= view.cluster_operation.since() + limit).then_some(errors)
 }
 
 fn of_cluster(view: &View, cluster: &Cluster) -> Vec<String> {

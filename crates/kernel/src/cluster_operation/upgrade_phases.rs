@@ -20,7 +20,7 @@ const LINK_GRACE: Duration = Duration::from_secs(5);
 const LINK_TIMEOUT: Duration = Duration::from_secs(60);
 /// How long the bundle stays available to a standby that is still on the old version.
 const LATE_LINK_TIMEOUT: Duration = Duration::from_secs(600);
-/// The limit for the phases before the shutdown that wait for something other than a check.
+/// The limit for pausing the clients and stopping the primary, in addition to `ttl`.
 const PREPARATION_TIMEOUT: Duration = Duration::from_secs(120);
 
 /// This member's next write. Only the leader advances the upgrade, but any member can abort it.
@@ -155,23 +155,22 @@ fn after_checks(
     if planned != *upgrade {
         return Some(planned);
     }
-    let checked = upgrade_checks::results(view, cluster, id, upgrade, now)?;
-    let is_listed = |name: &MemberName| {
-        cluster
-            .sync
-            .active()
-            .is_some_and(|key| key.standbys.contains(&SyncName::from(name)))
-    };
+    let mut checked = upgrade_checks::results(view, cluster, id, upgrade, now)?;
+    if checked.errors.is_empty() {
+        if upgrade.position.is_none() {
+            return Some(Upgrade {
+                position: Some(primary.flushed),
+                ..planned
+            });
+        }
+        checked.errors = upgrade_checks::unready_standbys(view, cluster, id, upgrade, now)?;
+    }
     let phase = if upgrade.check_only {
         UpgradePhase::Checked
-    } else if !checked.errors.is_empty() {
-        UpgradePhase::Aborted
-    } else if upgrade.kept.as_ref().is_some_and(is_listed)
-        && now < view.cluster_operation.since() + PREPARATION_TIMEOUT
-    {
-        return None;
-    } else {
+    } else if checked.errors.is_empty() {
         UpgradePhase::Stopping
+    } else {
+        UpgradePhase::Aborted
     };
     Some(Upgrade { phase, ..checked })
 }

@@ -107,6 +107,16 @@ pub(super) fn has_missed(view: &View, shutdown: ShutdownCheckpoint, now: Instant
     is_over && view.operation.is_none() && stopped_at(view) != Some(shutdown)
 }
 
+/// A standby's own check may be hours old when the primary's rehearsal ends.
+pub(super) fn is_ready(view: &View, upgrade: &Upgrade) -> bool {
+    let postgres = view.postgres.get();
+    let fresh = postgres.filter(|it| it.observed_at >= view.cluster_operation.since());
+    fresh
+        .and_then(|it| it.running())
+        .zip(upgrade.position)
+        .is_some_and(|(it, position)| it.streaming && !it.replay_paused && it.replayed >= position)
+}
+
 /// PostgreSQL's error, while the new version does not start.
 fn start_failure(view: &View) -> Option<String> {
     let last = view.ended.as_ref().filter(|it| it.is_failed_start())?;
@@ -154,6 +164,7 @@ pub(super) fn progress(
         stage,
         errors,
         notes: record.notes,
+        is_ready: (upgrade.phase == UpgradePhase::Checking).then(|| is_ready(view, upgrade)),
         ..MemberProgress::default()
     })
 }

@@ -24,7 +24,8 @@ pub struct OperationMemory {
 #[derive(Copy, Clone, PartialEq, Eq, Debug)]
 enum Position {
     Restart(u64, usize),
-    Upgrade(u64, UpgradePhase),
+    /// The flag shows that the standbys must have replayed a position.
+    Upgrade(u64, UpgradePhase, bool),
 }
 
 #[derive(Clone, Debug, Default)]
@@ -49,7 +50,9 @@ impl OperationMemory {
     pub fn operation_read(&mut self, operation: Option<&ClusterOperation>, now: Instant) {
         let position = operation.map(|operation| match &operation.plan {
             Plan::Restart(restart) => Position::Restart(operation.id, restart.step),
-            Plan::Upgrade(upgrade) => Position::Upgrade(operation.id, upgrade.phase),
+            Plan::Upgrade(upgrade) => {
+                Position::Upgrade(operation.id, upgrade.phase, upgrade.position.is_some())
+            }
         });
         if position == self.position.map(|(known, _)| known) {
             return;
@@ -60,7 +63,7 @@ impl OperationMemory {
                 ..Self::default()
             };
         }
-        if let Some(Position::Upgrade(id, UpgradePhase::Checking)) = position {
+        if let Some(Position::Upgrade(id, UpgradePhase::Checking, _)) = position {
             self.witnessed = Some(id);
         }
         self.restart = None;
@@ -88,7 +91,7 @@ impl OperationMemory {
 impl Position {
     const fn id(self) -> u64 {
         match self {
-            Self::Restart(id, _) | Self::Upgrade(id, _) => id,
+            Self::Restart(id, _) | Self::Upgrade(id, ..) => id,
         }
     }
 }
