@@ -4,16 +4,19 @@
 use super::{PostgresOperator, on_own_thread};
 use crate::peer_client::{PeerClient, SharedPeers};
 use actix::prelude::*;
+use awc::error::PayloadError;
 use awc::http::Method;
 use futures_util::StreamExt;
 use pgherd_postgres::{
-    OperationControl, Postgres, bundle_proof, create_bundle, run_upgrade_task, upgrade_record,
+    OperationControl, Postgres, TEST_BUNDLE, bundle_proof, create_bundle, run_upgrade_task,
+    upgrade_record,
 };
 use pgherd_protocol::cluster_requests::BUNDLE_PROOF_HEADER;
 use pgherd_protocol::coordinator::UpgradeRecorded;
 use pgherd_protocol::responder::Responder;
 use pgherd_types::{Converted, MemberName, OperationEnd, UpgradeTask};
 use std::io::Write;
+use std::ops::Deref;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -35,9 +38,28 @@ impl PostgresOperator {
     ) {
         let (server, links) = (self.server.clone(), self.upgrade.clone());
         actix_rt::spawn(async move {
+            let download_error = match (&task, &links) {
+                (
+                    UpgradeTask::Check {
+                        source: Some(source),
+                        ..
+                    },
+                    Some(links),
+                ) => {
+                    let cause = links.request(&server, source, TEST_BUNDLE).await.err();
+                    cause.map(|it| {
+                        format!(
+                            "could not test the download of the new catalog from {}: {it}",
+                            source.0
+                        )
+                    })
+                }
+                _ => None,
+            };
             let own = server.clone();
             let work = async move || {
-                let result = run_upgrade_task(&own, task, &OperationControl::new(None)).await;
+                let control = OperationControl::new(None);
+                let result = run_upgrade_task(&own, task, download_error, &control).await;
                 result.map_or_else(|error| error.end(), |()| OperationEnd::Done)
             };
             let end = on_own_thread("the upgrade's task", work).await;
@@ -61,32 +83,45 @@ impl UpgradeLinks {
         }
     }
 
-    /// The link verifies the checksum.
-    pub async fn download(
+    /// Returns the body of the response.
+    async fn request(
         &self,
-        server: &Arc<Postgres>,
+        server: &Postgres,
         (member, api_url): &(MemberName, String),
-        bundle: &Converted,
-        control: &OperationControl,
-    ) -> Result<(), String> {
+        sha256: &str,
+    ) -> Result<
+        impl Stream<Item = Result<impl Deref<Target = [u8]> + use<>, PayloadError>> + Unpin + use<>,
+        String,
+    > {
         let url = format!(
             "{}/upgrade/bundle",
             api_url.strip_suffix("/patroni").unwrap_or(api_url)
         );
-        let proof = bundle_proof(server, &bundle.bundle_sha256)
-            .ok_or("no replication password is configured")?;
+        let proof = bundle_proof(server, sha256).ok_or("no replication password is configured")?;
         let request =
             PeerClient::new(self.peers.clone()).request_with_login(Method::GET, member, &url)?;
         let request = request
             .insert_header((BUNDLE_PROOF_HEADER, proof))
             .timeout(DOWNLOAD_STALL_TIMEOUT);
-        let mut response = request.send().await.map_err(|error| error.to_string())?;
+        let response = request.send().await.map_err(|error| error.to_string())?;
         if !response.status().is_success() {
             return Err(format!(
                 "status {}; hint: check that all members have the same replication password and REST API credentials",
                 response.status()
             ));
         }
+        Ok(response)
+    }
+
+    /// The link verifies the checksum.
+    pub async fn download(
+        &self,
+        server: &Arc<Postgres>,
+        source: &(MemberName, String),
+        bundle: &Converted,
+        control: &OperationControl,
+    ) -> Result<(), String> {
+        let mut response = self.request(server, source, &bundle.bundle_sha256).await?;
         let own = server.clone();
         let mut file =
             blocking(move || create_bundle(&own).map_err(|error| error.to_string())).await?;

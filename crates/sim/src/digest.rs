@@ -44,7 +44,7 @@ impl Digest {
 
     fn command(&mut self, command: &Command) {
         match command {
-            Command::RunUpgradeTask(task) => self.number(Work::of_task(*task) as u64),
+            Command::RunUpgradeTask(task) => self.number(Work::of_task(task) as u64),
             Command::RenewLease { prove_leader } => {
                 self.text("renew");
                 self.flag(*prove_leader);

@@ -182,7 +182,7 @@ pub enum UpgradeStep {
 }
 
 /// Work that runs beside PostgreSQL, one task at a time.
-#[derive(Copy, Clone, PartialEq, Eq, Debug)]
+#[derive(Clone, PartialEq, Eq, Debug)]
 pub enum UpgradeTask {
     /// Find the obstacles. The leader also rehearses the upgrade and initializes the new cluster.
     Check {
@@ -190,6 +190,8 @@ pub enum UpgradeTask {
         to: u32,
         is_leader: bool,
         drop_slots: bool,
+        /// The member from which a standby tests the download, and the URL of its REST API.
+        source: Option<(MemberName, String)>,
     },
     /// Remove the old files, run `after_upgrade`, and collect statistics on the primary.
     Finish { is_primary: bool },

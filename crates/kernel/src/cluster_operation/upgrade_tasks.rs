@@ -1,6 +1,6 @@
 //! The work of a major upgrade that runs beside PostgreSQL.
 
-use super::upgrade_state::is_in_force;
+use super::upgrade_state::{is_in_force, report};
 use crate::View;
 use core::time::Duration;
 use pgherd_types::{Cluster, Instant, Stage, UpgradePhase, UpgradeTask};
@@ -50,7 +50,18 @@ pub(super) fn due(view: &View, cluster: &Cluster, now: Instant) -> Option<Upgrad
                 upgrade.drop_slots,
                 upgrade.leader == view.me.name,
             );
+            // A leader that reports no readiness runs a release without the test download.
+            let source = match is_leader {
+                true => None,
+                false => report(cluster, id, &upgrade.leader)?
+                    .is_ready
+                    .and_then(|_| {
+                        let api_url = cluster.members.get(&upgrade.leader)?.doc.api_url.clone()?;
+                        Some((upgrade.leader.clone(), api_url))
+                    }),
+            };
             running.map(|_| UpgradeTask::Check {
+                source,
                 id,
                 to,
                 is_leader,

@@ -59,7 +59,7 @@ impl OperationMemory {
         }
         if position.map(Position::id) != self.position.map(|(known, _)| known.id()) {
             *self = Self {
-                task: self.task,
+                task: self.task.take(),
                 ..Self::default()
             };
         }

@@ -216,7 +216,9 @@ impl View {
             }
             self.early.dispatched(step, now);
         }
-        self.cluster_operation.task = upkeep.upgrade_task.or(self.cluster_operation.task);
+        if let Some(task) = &upkeep.upgrade_task {
+            self.cluster_operation.task = Some(task.clone());
+        }
         if let Some((_, result)) = validation::restart_ended(self, now) {
             self.restart_ended(result);
             // The result is in `upkeep.responses`.

@@ -19,6 +19,8 @@ use std::io::{self, BufWriter, Read, Write};
 use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
 
+/// Takes the place of the checksum when a standby tests the download. This bundle is empty.
+pub const TEST_BUNDLE: &str = "test";
 pub(super) const MANIFEST: &str = "manifest.json";
 /// Their content belongs to one server.
 const EMPTIED: [&str; 3] = ["pg_replslot", "pg_stat", "pg_stat_tmp"];
@@ -62,19 +64,23 @@ pub fn proof(server: &Postgres, sha256: &str) -> Option<String> {
 
 /// The file, if this member has a bundle and the proof is right. Blocks briefly.
 pub fn open(server: &Postgres, presented: &str) -> Option<File> {
+    if verify(server, presented, TEST_BUNDLE).is_some() {
+        return File::open("/dev/null").ok();
+    }
     let converted = Record::read(server).ok()?.summary.converted?;
-    let (key, expected) = (
-        key(&server.current())?,
-        proof(server, &converted.bundle_sha256)?,
-    );
+    verify(server, presented, &converted.bundle_sha256)?;
+    File::open(path(server)).ok()
+}
+
+fn verify(server: &Postgres, presented: &str, sha256: &str) -> Option<()> {
+    let (key, expected) = (key(&server.current())?, proof(server, sha256)?);
     // `verify` compares in constant time.
     hmac::verify(
         &key,
         presented.as_bytes(),
         hmac::sign(&key, expected.as_bytes()).as_ref(),
     )
-    .ok()?;
-    File::open(path(server)).ok()
+    .ok()
 }
 
 /// An empty file for the bundle, which only the owner can read.

@@ -58,6 +58,7 @@ pub(super) async fn run(
     server: &Postgres,
     id: u64,
     scope: Scope,
+    download_error: Option<String>,
     control: &OperationControl,
 ) -> Outcome<()> {
     let from = control_data::major_version(&server.options.data_dir).unwrap_or(0);
@@ -73,6 +74,7 @@ pub(super) async fn run(
     }
     .write(server)?;
     let mut findings = Findings::default();
+    findings.errors.extend(download_error);
     let result = find(&Tools { server, control }, from, scope, &mut findings).await;
     findings.check(result)?;
     Record::update(server, |record| {

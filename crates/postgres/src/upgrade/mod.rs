@@ -44,10 +44,11 @@ pub fn run_step(server: &Postgres, step: &UpgradeStep, control: &OperationContro
     }
 }
 
-/// Blocks the thread.
+/// Blocks the thread. A check reports `download_error` as an obstacle.
 pub async fn run_task(
     server: &std::sync::Arc<Postgres>,
     task: UpgradeTask,
+    download_error: Option<String>,
     control: &OperationControl,
 ) -> Outcome<()> {
     match task {
@@ -56,6 +57,7 @@ pub async fn run_task(
             to,
             is_leader,
             drop_slots,
+            ..
         } => {
             check::run(
                 server,
@@ -65,6 +67,7 @@ pub async fn run_task(
                     is_leader,
                     drop_slots,
                 },
+                download_error,
                 control,
             )
             .await

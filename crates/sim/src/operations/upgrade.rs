@@ -203,7 +203,7 @@ impl World {
     pub fn begin_upgrade_task(&mut self, n: usize, task: UpgradeTask) {
         self.trace
             .line(self.now, || format!("n{}    begins {task:?}", n + 1));
-        let (inc, took) = (self.nodes[n].inc, self.begin_work(n, Work::of_task(task)));
+        let (inc, took) = (self.nodes[n].inc, self.begin_work(n, Work::of_task(&task)));
         self.push(self.now + took, Ev::UpgradeTaskEnd { n, inc, task });
     }
 

@@ -60,7 +60,7 @@ impl Work {
             UpgradeStep::Switch => Self::Switch,
         }
     }
-    pub fn of_task(task: UpgradeTask) -> Self {
+    pub fn of_task(task: &UpgradeTask) -> Self {
         match task {
             UpgradeTask::Check { .. } => Self::Check,
             UpgradeTask::Finish { .. } => Self::Finish,
