@@ -452,6 +452,22 @@ fn clients_are_paused_only_after_every_standby_has_proved_that_it_replays() {
     assert!(is_ready(500, false) && !is_ready(499, false) && !is_ready(500, true));
 }
 
+#[test]
+fn the_check_names_the_members_of_each_note_and_those_that_are_down() {
+    let note = || vec!["indexes must be rebuilt".to_owned()];
+    let case = checked(|it| it.position = Some(Lsn(1)))
+        .with_view(|v| v.me.upgrade.notes = note())
+        .with_cluster(|c| {
+            c.status.retain_slots = vec!["b".into(), "d".into()];
+            let member = c.members.get_mut(&"c".into()).unwrap();
+            member.doc.operation.as_mut().unwrap().notes = note();
+        });
+    let notes = written_upgrade(case).unwrap().notes;
+    assert_eq!(notes.len(), 2, "{notes:?}");
+    assert_eq!(notes[0], "a, c: indexes must be rebuilt");
+    assert!(notes[1].contains("slot d is down"));
+}
+
 /// The steps of a rolling restart while these parameters are pending on the leader `b`.
 fn steps(pending: &[(&str, &str, &str)]) -> Vec<String> {
     let mut cluster = replica().cluster;

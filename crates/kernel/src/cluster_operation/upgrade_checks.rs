@@ -2,12 +2,12 @@
 //! found on its host.
 
 use super::upgrade_keep;
-use super::upgrade_state::{record, report};
+use super::upgrade_state::{foreign_standbys, record, report};
 use crate::View;
 use alloc::borrow::ToOwned;
-use alloc::format;
 use alloc::string::String;
 use alloc::vec::Vec;
+use alloc::{format, vec};
 use core::time::Duration;
 use pgherd_types::{
     Cluster, Instant, MemberName, RunningServer, ServerPhase, Stage, SyncName, Upgrade, millis,
@@ -30,7 +30,8 @@ pub(super) fn results(
 ) -> Option<Upgrade> {
     let running = view.postgres.get()?.running()?;
     let own = record(view, id).filter(|it| it.stage == Stage::Checked)?;
-    let (mut errors, mut notes) = (of_cluster(view, cluster), own.notes.clone());
+    let mut errors = of_cluster(view, cluster);
+    let mut member_notes = vec![(&view.me.name, &own.notes)];
     errors.extend(
         own.errors
             .iter()
@@ -49,7 +50,7 @@ pub(super) fn results(
         {
             Some(report) => {
                 found.extend(report.errors.iter().cloned());
-                notes.extend(report.notes.iter().map(|note| format!("{name}: {note}")));
+                member_notes.push((name, &report.notes));
             }
             None if !is_running => {}
             None if is_overdue => found.push("its check has not finished in time".to_owned()),
@@ -57,7 +58,10 @@ pub(super) fn results(
         }
         errors.extend(found.iter().map(|error| format!("{name}: {error}")));
     }
+    let mut notes = merged(&member_notes);
     notes.extend(foreign_standbys(cluster, running));
+    notes.extend(absent_members(cluster));
+    notes.extend(revert_note(view, upgrade));
     notes.extend(own.estimate_ms.and_then(|it| pooler_note(view, it)));
     Some(Upgrade {
         from: own.from,
@@ -137,24 +141,40 @@ fn of_standby(cluster: &Cluster, primary: &RunningServer, name: &MemberName) -> 
     })
 }
 
-fn foreign_standbys<'a>(
-    cluster: &'a Cluster,
-    primary: &'a RunningServer,
-) -> impl Iterator<Item = String> + 'a {
-    let is_member = |name: &str| {
-        cluster
-            .members
-            .keys()
-            .any(|it| it.application_name() == name)
-    };
-    let foreign = primary
-        .walsenders
-        .iter()
-        .filter(move |it| !is_member(&it.application_name));
-    foreign.map(|it| {
-        let address = it.client_addr.as_deref().unwrap_or("local");
-        format!("the replication client {} ({address}) is not a member; a physical standby must be cloned again", it.application_name)
-    })
+/// Each note once, with the members to which it applies.
+fn merged(member_notes: &[(&MemberName, &Vec<String>)]) -> Vec<String> {
+    let mut lines = Vec::new();
+    for note in member_notes.iter().flat_map(|(_, notes)| *notes) {
+        let members = member_notes
+            .iter()
+            .filter(|(_, notes)| notes.contains(note));
+        let names: Vec<_> = members.map(|(name, _)| name.as_str()).collect();
+        let line = format!("{}: {note}", names.join(", "));
+        if !lines.contains(&line) {
+            lines.push(line);
+        }
+    }
+    lines
+}
+
+/// A member whose key has expired is known only by its retained slot.
+fn absent_members(cluster: &Cluster) -> impl Iterator<Item = String> + '_ {
+    let is_absent = |slot: &&String| cluster.members.values().all(|it| it.slot_name() != **slot);
+    let slots = cluster.status.retain_slots.iter().filter(is_absent);
+    slots.map(|slot| format!("the member with the replication slot {slot} is down, and will be reinitialized when it returns"))
+}
+
+fn revert_note(view: &View, upgrade: &Upgrade) -> Option<String> {
+    match &upgrade.kept {
+        None if upgrade.keeps_by_default => Some(
+            "no standby can be kept on the old version, so the upgrade cannot be reverted"
+                .to_owned(),
+        ),
+        Some(kept) if !view.settings.use_slots => Some(format!(
+            "use_slots is off, so {kept} may need the WAL archive or a reinitialization after --confirm"
+        )),
+        Some(_) | None => None,
+    }
 }
 
 fn pooler_note(view: &View, estimate_ms: u64) -> Option<String> {

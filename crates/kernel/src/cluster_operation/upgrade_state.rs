@@ -9,13 +9,15 @@ use alloc::vec::Vec;
 use core::time::Duration;
 use pgherd_types::{
     Cluster, ClusterOperation, DcsWrite, Initialize, Instant, Lineage, MemberName, MemberProgress,
-    Plan, Server, ShutdownCheckpoint, Stage, SyncKey, SystemId, Upgrade, UpgradePhase,
-    UpgradeRecord,
+    Plan, RunningServer, Server, ShutdownCheckpoint, Stage, SyncKey, SystemId, Upgrade,
+    UpgradePhase, UpgradeRecord,
 };
 
 /// How long a standby may take to replay the shutdown checkpoint.
 const REPLAY_TIMEOUT: Duration = Duration::from_secs(30);
 const REPLACED_SYSTEMS_MAX: usize = 16;
+/// The member key has a limited size.
+const FOREIGN_STANDBYS_MAX: usize = 5;
 
 /// A member's acknowledgement for this operation.
 pub(super) fn report<'c>(
@@ -127,6 +129,27 @@ fn start_failure(view: &View) -> Option<String> {
     })
 }
 
+/// A note for each replication client of this server that the upgrade does not cover.
+pub(super) fn foreign_standbys<'a>(
+    cluster: &'a Cluster,
+    server: &'a RunningServer,
+) -> impl Iterator<Item = String> + 'a {
+    let is_member = |name: &str| {
+        cluster
+            .members
+            .keys()
+            .any(|it| it.application_name() == name)
+    };
+    let foreign = server
+        .walsenders
+        .iter()
+        .filter(move |it| !is_member(&it.application_name));
+    foreign.map(|it| {
+        let address = it.client_addr.as_deref().unwrap_or("local");
+        format!("the replication client {} ({address}) is not a member; a physical standby must be cloned again", it.application_name)
+    })
+}
+
 pub(super) fn progress(
     view: &View,
     id: u64,
@@ -159,11 +182,17 @@ pub(super) fn progress(
         }
         None => record.stage,
     };
+    let mut notes = record.notes;
+    let standby = view.postgres.get().and_then(|it| it.running());
+    let standby = standby.filter(|it| it.in_recovery && upgrade.phase == UpgradePhase::Checking);
+    if let Some((standby, cluster)) = standby.zip(view.cluster.get()) {
+        notes.extend(foreign_standbys(cluster, standby).take(FOREIGN_STANDBYS_MAX));
+    }
     Some(MemberProgress {
         id,
         stage,
         errors,
-        notes: record.notes,
+        notes,
         is_ready: (upgrade.phase == UpgradePhase::Checking).then(|| is_ready(view, upgrade)),
         ..MemberProgress::default()
     })
