@@ -11,7 +11,7 @@ mod upgrade;
 use crate::peer_client::SharedPeers;
 use actix::prelude::*;
 use config_lane::ConfigLane;
-use perform::perform;
+use perform::{copies_data, perform};
 use pgherd_postgres::{
     GuardedUntil, Observer, OperationControl, Postgres, RoleCheck, StopPreparation, WatchdogGate,
 };
@@ -185,7 +185,7 @@ impl PostgresOperator {
         let upgrade = self
             .upgrade
             .clone()
-            .filter(|_| matches!(operation, Operation::Upgrade(_)));
+            .filter(|_| matches!(operation, Operation::Upgrade(_)) || copies_data(&operation));
         let work = async move {
             let server = observer.server();
             closing::open(server).await;

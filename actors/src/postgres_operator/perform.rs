@@ -2,8 +2,9 @@
 
 use pgherd_postgres::{
     OperationControl, Outcome, Postgres, StopPreparation, bootstrap, clone_by_basebackup,
-    clone_from, copy_slots, follow, pre_promote, promote, restore, rewind, run_upgrade_step,
-    start_primary, start_replica, stop_fast_after, stop_immediately,
+    clone_from, copy_slots, discard_staged_upgrade, follow, pre_promote, promote, restore, rewind,
+    run_upgrade_step, start_primary, start_replica, stop_fast_after, stop_immediately,
+    suspend_unprepared_archive,
 };
 use pgherd_types::{Operation, OperationEnd, StopMode};
 use std::sync::Arc;
@@ -15,10 +16,28 @@ pub(super) async fn perform(
     preparation: StopPreparation,
     control: &OperationControl,
 ) -> OperationEnd {
-    match run(server, operation, preparation, control).await {
+    let work = async {
+        if matches!(operation, Operation::Clone { .. } | Operation::Restore) {
+            discard_staged_upgrade(server)?;
+        }
+        let result = run(server, operation, preparation, control).await;
+        match copies_data(operation) {
+            true => suspend_unprepared_archive(server).and(result),
+            false => result,
+        }
+    };
+    match work.await {
         Ok(()) => OperationEnd::Done,
         Err(e) => e.end(),
     }
+}
+
+/// The data may come from a major upgrade that this member has missed.
+pub(super) const fn copies_data(operation: &Operation) -> bool {
+    matches!(
+        operation,
+        Operation::Clone { .. } | Operation::Restore | Operation::Rewind { .. }
+    )
 }
 
 async fn run(

@@ -76,9 +76,10 @@ pub use settings::server_config::ServerConfig;
 pub use slots::align::align as align_slots;
 pub use sql::conninfo::parse as parse_conninfo;
 pub use sql::replication::wal_of;
+pub use upgrade::archive::suspend_if_unprepared as suspend_unprepared_archive;
 pub use upgrade::bundle::{
     TEST_BUNDLE, create as create_bundle, open as open_bundle, proof as bundle_proof,
 };
-pub use upgrade::cleanup::recover as recover_upgrade;
+pub use upgrade::cleanup::{discard_staged as discard_staged_upgrade, recover as recover_upgrade};
 pub use upgrade::record::summary as upgrade_record;
 pub use upgrade::{run_step as run_upgrade_step, run_task as run_upgrade_task};

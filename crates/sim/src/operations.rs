@@ -36,8 +36,9 @@ pub struct OperationRun {
     faults_end_at: u64,
     /// The checkers' knowledge of the old system, from the commit until a revert.
     pub old_system: Option<Epoch>,
-    /// The system identifier has changed at least once.
-    pub has_committed: bool,
+    /// The number of commits and reverts, and the ID of their operation.
+    pub system_changes: u32,
+    pub upgrade_id: u64,
     /// The number of data directories that were replaced with a clone since the request.
     pub reinitializations: u32,
 }

@@ -481,6 +481,7 @@ impl World {
             has_manual_conninfo: false,
             ..copy
         });
+        self.upgrade_follows_clone(n);
         self.data_changed();
         self.trace.count("happened:clone");
         OperationEnd::Done

@@ -134,6 +134,9 @@ impl ShutdownCheckpoint {
 pub struct Converted {
     /// The new system identifier.
     pub system_id: SystemId,
+    /// The last checkpoint of `pg_upgrade`; `None` from a release that does not record it.
+    #[serde(default)]
+    pub checkpoint: Option<Lsn>,
     /// The bundle contains the files that a standby cannot link from its old data directory.
     pub bundle_bytes: u64,
     /// In hexadecimal.
@@ -161,6 +164,8 @@ pub struct UpgradeRecord {
     pub estimate_ms: Option<u64>,
     /// From the stage `Linked` on.
     pub converted: Option<Converted>,
+    /// The WAL archive is suspended until `after_upgrade` has prepared it for this system.
+    pub archive_pending: Option<SystemId>,
 }
 
 /// Work that needs PostgreSQL to be stopped.
@@ -175,6 +180,13 @@ pub enum UpgradeStep {
         /// The member that serves the bundle, and the URL of its REST API.
         source: (MemberName, String),
         shutdown: ShutdownCheckpoint,
+        converted: Converted,
+    },
+    /// Stop using the WAL archive on the old version, because it now belongs to the new one.
+    SuspendArchive {
+        id: u64,
+        from: u32,
+        to: u32,
         converted: Converted,
     },
     /// Replace the old data directory with the new one.
@@ -193,7 +205,7 @@ pub enum UpgradeTask {
         /// The member from which a standby tests the download, and the URL of its REST API.
         source: Option<(MemberName, String)>,
     },
-    /// Remove the old files, run `after_upgrade`, and collect statistics on the primary.
+    /// Run `after_upgrade`, resume the WAL archive, and collect statistics on the primary.
     Finish { is_primary: bool },
     /// Remove the record and every file of the upgrade that is not in use.
     Discard,

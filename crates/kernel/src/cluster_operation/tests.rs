@@ -18,6 +18,7 @@ fn shutdown() -> ShutdownCheckpoint {
 fn converted() -> Converted {
     Converted {
         system_id: NEW,
+        checkpoint: None,
         bundle_bytes: 1,
         bundle_sha256: "00".into(),
         linked_bytes: 1,
@@ -216,6 +217,7 @@ fn the_kept_standby_runs_for_leader_only_to_revert() {
         cleanly_stopped(upgrading(replica(), "b", phase, |it| {
             it.kept = Some("a".into())
         }))
+        .with_view(|v| v.me.upgrade.archive_pending = Some(shutdown().system_id))
     };
     let leaderless = |phase| kept(phase).with_cluster(|c| c.leader = None);
     check(
@@ -466,6 +468,52 @@ fn the_check_names_the_members_of_each_note_and_those_that_are_down() {
     assert_eq!(notes.len(), 2, "{notes:?}");
     assert_eq!(notes[0], "a, c: indexes must be rebuilt");
     assert!(notes[1].contains("slot d is down"));
+}
+
+#[test]
+fn the_old_version_never_starts_with_the_archive_after_the_commit() {
+    let suspends = |case: Case| {
+        matches!(
+            case.decide().1.role,
+            crate::Action::Start {
+                operation: Operation::Upgrade(UpgradeStep::SuspendArchive { .. }),
+                ..
+            }
+        )
+    };
+    let kept = upgrading(replica(), "b", UpgradePhase::Reverting, |it| {
+        it.kept = Some("a".into())
+    });
+    assert!(suspends(
+        cleanly_stopped(kept).with_cluster(|c| c.leader = None)
+    ));
+    let late = || upgrading(replica(), "b", UpgradePhase::Finishing, |_| {}).stopped();
+    assert!(suspends(late()));
+    assert!(suspends(linked(upgrading(
+        replica(),
+        "b",
+        UpgradePhase::Reverted,
+        |_| {}
+    ))));
+    let suspended = late().with_view(|v| v.me.upgrade.archive_pending = Some(shutdown().system_id));
+    check(suspended, "Start StartReplica", "Upgrading");
+}
+
+#[test]
+fn a_suspended_archive_is_prepared_after_a_revert_or_a_clone() {
+    let task = |case: Case| {
+        let (view, now) = case
+            .with_view(|v| {
+                (v.me.upgrade.id, v.me.upgrade.archive_pending) = (ID, Some(shutdown().system_id))
+            })
+            .build();
+        super::due(&view, now.mono).task
+    };
+    let finish = |is_primary| Some(UpgradeTask::Finish { is_primary });
+    assert_eq!(task(primary()), finish(true));
+    assert_eq!(task(replica()), finish(false));
+    assert_eq!(task(replica().locked()), None, "it is about to be promoted");
+    assert_eq!(task(replica().stopped()), None);
 }
 
 /// The steps of a rolling restart while these parameters are pending on the leader `b`.

@@ -34,6 +34,11 @@ pub(crate) fn verdict(view: &View, now: Instant) -> Option<Verdict> {
             stop_for_revert(view, upgrade, now)
         } else if is_committed(cluster, upgrade) {
             after_commit(view, cluster, operation.id, upgrade, now)
+        } else if upgrade.phase == UpgradePhase::Reverted {
+            // This member was neither kept nor switched.
+            let is_old = upgrade.shutdown.map(|it| it.system_id) == view.system_id();
+            record(view, operation.id).filter(|it| is_old && it.stage < Stage::Switched)?;
+            suspend_archive(view, operation.id, upgrade, now)
         } else if upgrade.leader == view.me.name {
             convert(view, cluster, operation, upgrade, now)
         } else {
@@ -189,12 +194,32 @@ fn after_commit(
         .shutdown
         .filter(|it| view.system_id() == Some(it.system_id))?;
     if is_kept(view, upgrade) {
-        return stop(view, now).or_else(|| Some(stay_behind(view, cluster, upgrade, now)));
+        return stop(view, now)
+            .or_else(|| suspend_archive(view, id, upgrade, now))
+            .or_else(|| Some(stay_behind(view, cluster, upgrade, now)));
     }
     if view.leads(now) || upgrade.phase.has_ended() || upgrade.leader == view.me.name {
         return None;
     }
-    stop_at(view, shutdown, now).or_else(|| link(view, cluster, id, upgrade, now))
+    match stop_at(view, shutdown, now) {
+        Some(replay) => suspend_archive(view, id, upgrade, now).or(Some(replay)),
+        None => link(view, cluster, id, upgrade, now),
+    }
+}
+
+/// From the commit on, the archive may contain WAL and timeline history files of the new version.
+/// `None` once the old version can be started without it.
+fn suspend_archive(view: &View, id: u64, upgrade: &Upgrade, now: Instant) -> Option<Verdict> {
+    if view.me.upgrade.archive_pending == view.system_id() {
+        return None;
+    }
+    let step = UpgradeStep::SuspendArchive {
+        id,
+        from: upgrade.from,
+        to: upgrade.to,
+        converted: upgrade.converted.clone()?,
+    };
+    stop(view, now).or_else(|| Some(run(view, step, "suspending the WAL archive", now)))
 }
 
 fn is_kept(view: &View, upgrade: &Upgrade) -> bool {
@@ -288,7 +313,9 @@ fn step_down(view: &View, now: Instant) -> Option<Verdict> {
 fn abandon_data(view: &View, now: Instant) -> Verdict {
     let waiting = reason("waiting for a primary to clone");
     let has_source = crate::poolers::serving(view, now).is_some();
-    let is_ready = has_source && !view.settings.pause && view.dcs_lost_since.is_none();
+    // A task that is still running would record its result for the clone.
+    let is_idle = view.cluster_operation.task.is_none();
+    let is_ready = has_source && is_idle && !view.settings.pause && view.dcs_lost_since.is_none();
     step_down(view, now).unwrap_or_else(|| match is_ready {
         true => Verdict::hold_until(waiting, now + Duration::from_millis(1))
             .with_update(ViewUpdate::ReinitializationNeeded),

@@ -163,7 +163,8 @@ pub(super) fn progress(
         .map(|it| it.cause.clone())
         .chain(start_failure(view).filter(|_| record.stage == Stage::Switched))
         .collect();
-    let is_unfinished = record.stage == Stage::Switched && !failures.is_empty();
+    let has_work = record.stage == Stage::Switched || record.archive_pending.is_some();
+    let is_unfinished = has_work && !failures.is_empty();
     if upgrade.phase.has_ended() && !is_unfinished {
         return None;
     }

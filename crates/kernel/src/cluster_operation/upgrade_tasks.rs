@@ -3,7 +3,7 @@
 use super::upgrade_state::{is_in_force, report};
 use crate::View;
 use core::time::Duration;
-use pgherd_types::{Cluster, Instant, Stage, UpgradePhase, UpgradeTask};
+use pgherd_types::{Cluster, Instant, Server, Stage, UpgradePhase, UpgradeTask};
 
 const RETRY_INTERVAL: Duration = Duration::from_secs(10);
 
@@ -29,18 +29,14 @@ pub(super) fn due(view: &View, cluster: &Cluster, now: Instant) -> Option<Upgrad
         .converted
         .as_ref()
         .is_some_and(|it| is_in_force(cluster, it.system_id));
+    let awaits_archive = record
+        .archive_pending
+        .is_some_and(|it| is_in_force(cluster, it));
     let running = view.postgres.get()?.running();
     match record.stage {
         Stage::Linked if is_committed => None,
-        // The primary goes first, because its `after_upgrade` prepares the archive for the standbys.
-        Stage::Switched if is_committed => {
-            let is_primary = !running?.in_recovery;
-            let has_to_wait = match phase {
-                Some(UpgradePhase::Switching | UpgradePhase::Reverting) => true,
-                Some(UpgradePhase::Finishing) => !is_primary,
-                _ => false,
-            };
-            (!has_to_wait).then_some(UpgradeTask::Finish { is_primary })
+        stage if awaits_archive || (stage == Stage::Switched && is_committed) => {
+            finish(view, cluster, phase, now)
         }
         _ if record.id != 0 => phase.is_none().then_some(UpgradeTask::Discard),
         _ => {
@@ -69,4 +65,30 @@ pub(super) fn due(view: &View, cluster: &Cluster, now: Instant) -> Option<Upgrad
             })
         }
     }
+}
+
+/// The primary goes first, because its `after_upgrade` prepares the archive for the standbys. A
+/// standby may need the archive to complete its start.
+fn finish(
+    view: &View,
+    cluster: &Cluster,
+    phase: Option<UpgradePhase>,
+    now: Instant,
+) -> Option<UpgradeTask> {
+    let postgres = view.postgres.get()?;
+    let control = postgres
+        .control()
+        .filter(|it| is_in_force(cluster, it.system_id))?;
+    let is_primary = match &postgres.server {
+        Server::Running(running) => !running.in_recovery,
+        Server::Starting if control.standby_signal => false,
+        _ => return None,
+    };
+    let awaits_promotion = view.leads(now) && view.settings.standby_cluster.is_none();
+    let has_to_wait = match phase {
+        Some(UpgradePhase::Switching | UpgradePhase::Reverting) => true,
+        Some(UpgradePhase::Finishing) => !is_primary,
+        _ => !is_primary && awaits_promotion,
+    };
+    (!has_to_wait).then_some(UpgradeTask::Finish { is_primary })
 }

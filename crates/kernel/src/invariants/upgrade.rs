@@ -58,6 +58,6 @@ pub(super) fn check(
                 .then_some(())
                 .ok_or(("S6", "replacing the old data directory before the commit"))
         }
-        UpgradeStep::Convert { .. } => Ok(()),
+        UpgradeStep::Convert { .. } | UpgradeStep::SuspendArchive { .. } => Ok(()),
     }
 }

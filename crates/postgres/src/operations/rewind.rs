@@ -74,7 +74,7 @@ fn control_state(server: &Postgres) -> Outcome<ControlState> {
         .map_err(OperationError::Failed)
 }
 
-fn system_id(server: &Postgres) -> Outcome<SystemId> {
+pub(crate) fn system_id(server: &Postgres) -> Outcome<SystemId> {
     let file = control_file(server)?;
     let text = file
         .text("Database system identifier")

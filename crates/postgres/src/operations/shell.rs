@@ -50,17 +50,23 @@ pub(crate) fn run(
     timeout: Duration,
     control: &OperationControl,
 ) -> Outcome<ProgramOutput> {
-    let mut shell = server.options.in_clean_environment(Command::new("sh"));
-    shell
-        .arg("-c")
-        .arg(filled(command, path, file))
-        .current_dir(&server.options.data_dir);
+    let shell = self::command(server, command, path, file);
     let log = server.state.path().join("rewind-command.log");
     server
         .options
         .run_within(timeout, "sh", shell, &log, control, |pid| {
             crate::data_dir::rewind_marker::note(server, pid)
         })
+}
+
+/// The process for an archive command or restore command.
+pub(crate) fn command(server: &Postgres, command: &str, path: &str, file: &str) -> Command {
+    let mut shell = server.options.in_clean_environment(Command::new("sh"));
+    shell
+        .arg("-c")
+        .arg(filled(command, path, file))
+        .current_dir(&server.options.data_dir);
+    shell
 }
 
 /// Replaces `%p`, `%f`, `%r` and `%%` in a command.

@@ -1,6 +1,5 @@
-//! After a major upgrade, the WAL archive still belongs to the old cluster. Its history files would
-//! stop a standby, and it may refuse or overwrite segments. Archiving and `restore_command` are
-//! therefore suspended until `postgresql.after_upgrade` has succeeded. PostgreSQL retains the WAL.
+//! Suspends archiving and `restore_command` while the WAL archive belongs to another major version
+//! (`upgrade/archive.rs`). PostgreSQL retains the WAL meanwhile.
 
 use crate::process::error::Outcome;
 use crate::server::{Postgres, files};

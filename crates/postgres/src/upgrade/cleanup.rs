@@ -2,7 +2,7 @@
 
 use super::places::Places;
 use super::record::Record;
-use super::rehearsal;
+use super::{archive, rehearsal};
 use crate::data_dir::interrupted;
 use crate::data_dir::replaced_data::{flush_parent, remove_plainly};
 use crate::process::error::{OperationError, Outcome, Tried};
@@ -33,7 +33,18 @@ pub fn recover(server: &Postgres) -> Outcome<UpgradeRecord> {
     if record.summary.id != 0 && record.summary.stage == Stage::Waiting {
         discard(server)?;
     }
+    archive::suspend_if_unprepared(server)?;
     super::record::summary(server)
+}
+
+/// Must be called before a clone. Files that were staged from the old data directory would occupy
+/// the tablespaces.
+pub fn discard_staged(server: &Postgres) -> Outcome<()> {
+    let record = Record::read(server)?.summary;
+    match record.id != 0 && record.stage < Stage::Switched {
+        true => discard(server),
+        false => Ok(()),
+    }
 }
 
 /// `pg_upgrade --link` renames the control file, so that the old cluster cannot be started.

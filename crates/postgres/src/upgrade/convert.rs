@@ -3,7 +3,7 @@
 use super::places::Places;
 use super::record::Record;
 use super::tools::Tools;
-use super::{bundle, cleanup, switch, users_files};
+use super::{archive, bundle, cleanup, switch, users_files};
 use crate::data_dir::flush;
 use crate::process::control::OperationControl;
 use crate::process::error::{OperationError, Outcome};
@@ -16,6 +16,11 @@ pub(super) fn run(server: &Postgres, id: u64, control: &OperationControl) -> Out
     let stopwatch = Stopwatch::start();
     let (record, places) = (Record::of_upgrade(server, id)?, Places::of(server)?);
     let versions = (record.summary.from, record.summary.to);
+    let state_of = |dir| {
+        switch::shutdown_checkpoint(server, dir)?
+            .ok_or_else(|| OperationError::failed("PostgreSQL was not shut down cleanly"))
+    };
+    let shutdown = state_of(&places.old)?;
     cleanup::claim_tablespaces(server, &places, versions.1)?;
     let began = bundle::mark_time(&places.new)?;
     Record::update(server, |record| record.is_converting = true)?;
@@ -27,17 +32,15 @@ pub(super) fn run(server: &Postgres, id: u64, control: &OperationControl) -> Out
     restored.and(upgraded)?;
     let written = bundle::write(server, &places, versions, &began)?;
     users_files::take_over(server, &places)?;
+    let (old, new) = (state_of(&places.old)?, state_of(&places.new)?);
+    archive::mark_new(server, &places.new, shutdown, new.system_id)?;
     flush::data(&places.new)?;
     control.check_cancelled()?;
-    let state_of = |dir| {
-        switch::shutdown_checkpoint(server, dir)?
-            .ok_or_else(|| OperationError::failed("pg_upgrade did not shut down its server"))
-    };
-    let (old, new) = (state_of(&places.old)?, state_of(&places.new)?);
     Record::update(server, |record| {
         (record.summary.stage, record.built_from) = (Stage::Linked, Some(old));
         record.summary.converted = Some(Converted {
             system_id: new.system_id,
+            checkpoint: Some(new.lsn),
             bundle_bytes: written.bytes,
             bundle_sha256: written.sha256,
             linked_bytes: written.linked_bytes,

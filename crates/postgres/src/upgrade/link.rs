@@ -3,7 +3,7 @@
 use super::bundle::{self, Linked, MANIFEST};
 use super::places::{Places, create_dir};
 use super::record::Record;
-use super::{cleanup, switch, users_files};
+use super::{archive, cleanup, switch, users_files};
 use crate::config_files::set_standby_signal;
 use crate::data_dir::flush;
 use crate::process::control::OperationControl;
@@ -47,6 +47,7 @@ pub(super) fn run(
         link_file(&places, &file)?;
     }
     users_files::take_over(server, &places)?;
+    archive::mark_new(server, &places.new, shutdown, converted.system_id)?;
     set_standby_signal(server, &places.new, true)?;
     flush::data(&places.new)?;
     let _ = fs::remove_file(bundle::path(server));

@@ -8,7 +8,9 @@
 //! - `convert` runs `pg_upgrade` on the primary, through `tools`, and writes the `bundle`.
 //! - `link` builds a standby's directory. Both take over the `users_files`.
 //! - `switch` puts the new directory in place, and `finish` and `cleanup` end the upgrade.
+//! - `archive` keeps the two versions from sharing a WAL archive.
 
+pub(crate) mod archive;
 pub(crate) mod bundle;
 mod catalog;
 mod check;
@@ -40,6 +42,12 @@ pub fn run_step(server: &Postgres, step: &UpgradeStep, control: &OperationContro
             converted,
             ..
         } => link::run(server, (*id, *to), *shutdown, converted, control),
+        UpgradeStep::SuspendArchive {
+            id,
+            from,
+            to,
+            converted,
+        } => archive::suspend_old(server, (*id, *from, *to), converted),
         UpgradeStep::Switch => switch::run(server),
     }
 }

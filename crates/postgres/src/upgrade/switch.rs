@@ -1,6 +1,7 @@
 //! Replaces the old data directory with the new one. The old one is removed in the same recorded
 //! swap, because it shares files with a server that is about to change them.
 
+use super::archive;
 use super::places::Places;
 use super::record::Record;
 use crate::data_dir::copy_layout::removal_of;
@@ -38,11 +39,10 @@ pub(super) fn run(server: &Postgres) -> Outcome<()> {
             ));
         }
         mounts::require_none(server)?;
-        if !server.current().after_upgrade.is_empty() {
-            server.suspend_archive()?;
-        }
+        server.suspend_archive()?;
         swap::execute(server, &plan(&places)?)?;
     }
+    archive::suspend_if_unprepared(server)?;
     outside::save(&server.options);
     server.findings.wal_end.forget();
     Record::update(server, |record| record.summary.stage = Stage::Switched)?;

@@ -1,4 +1,4 @@
-//! U1 to U4 and O1 to O3: major upgrades and rolling restarts.
+//! U1 to U5 and O1 to O3: major upgrades and rolling restarts.
 //!
 //! The other checkers identify WAL by its timeline, and a new system reuses timeline IDs. They
 //! therefore start afresh at the commit, and ignore the data directories of the other system.
@@ -26,7 +26,7 @@ impl World {
     /// committed to.
     pub fn is_in_force(&self, data: &Data) -> bool {
         let registered = self.etcd.cluster.initialize == Some(Initialize::Done(data.system));
-        registered || !self.operation.has_committed
+        registered || self.operation.system_changes == 0
     }
 
     /// Notes that node `n` has committed or reverted the upgrade.
@@ -49,7 +49,9 @@ impl World {
                 }
             }
         }
-        (self.ledger.commits, self.operation.has_committed) = (commits, true);
+        self.ledger.commits = commits;
+        self.operation.system_changes += 1;
+        self.operation.upgrade_id = self.etcd.cluster.operation.as_ref().map_or(0, |it| it.id);
         self.checks.at_expiry = None;
         self.checks.early_failovers.clear();
         self.checks.guaranteed_timelines.clear();
@@ -81,7 +83,7 @@ impl World {
         let data = self.nodes[n].pg.data.as_ref();
         let tables = data.and_then(|it| it.upgraded_from.as_deref());
         let old = self.operation.old_system.as_ref();
-        if !self.operation.has_committed {
+        if self.operation.system_changes == 0 {
             self.fail(format!("U1: n{} switches before the commit", n + 1));
         } else if old
             .zip(tables)
@@ -105,6 +107,13 @@ impl World {
                     n + 1
                 ));
             }
+            let uses_archive = node.me.upgrade.archive_pending.is_none();
+            if accepts_writes && uses_archive && !self.has_prepared_archive(n) {
+                return self.fail(format!(
+                    "U5: n{} uses the archive of the other version",
+                    n + 1
+                ));
+            }
         }
         if let Some(n) = self.kept_behind() {
             let data = self.nodes[n].pg.data.as_ref();
@@ -116,6 +125,15 @@ impl World {
         if !self.setup.random_failures && self.upgrade().is_none() && down.count() > 1 {
             self.fail("O2: the rolling restart has stopped two members".to_owned());
         }
+    }
+
+    /// A member that never ran the script is correct again once another has run it for the revert.
+    fn has_prepared_archive(&self, n: usize) -> bool {
+        let (changes, prepared_at) = (self.operation.system_changes, |m: usize| {
+            self.nodes[m].upgrade.archive_prepared_at
+        });
+        let is_restored = changes == 2 && (0..self.nodes.len()).any(|m| prepared_at(m) == changes);
+        prepared_at(n) == changes || (is_restored && prepared_at(n) == 0)
     }
 
     /// The standby that must stay on the old version.
@@ -143,6 +161,11 @@ impl World {
             node.pg.alive().then_some("the kept standby is running")
         } else if node.pg.data.as_ref().is_none_or(|it| !self.is_in_force(it)) {
             Some("it does not have the version that is in force")
+        } else if !node.pg.alive() {
+            // The script needs a running server. L2 judges whether it may be stopped.
+            None
+        } else if !self.has_prepared_archive(n) {
+            Some("after_upgrade has not run")
         } else {
             let has_files = node.me.upgrade.id != 0 && !is_unconfirmed;
             has_files.then_some("the files of the upgrade remain")

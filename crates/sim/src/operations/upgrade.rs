@@ -26,6 +26,10 @@ pub struct UpgradeFiles {
     bundle: Option<Data>,
     /// The step or task that is running.
     pub work: Option<Work>,
+    /// The value of `OperationRun::system_changes` when `after_upgrade` last succeeded.
+    pub archive_prepared_at: u32,
+    /// The same value when the running task began.
+    task_began_at: u32,
 }
 
 impl Data {
@@ -77,7 +81,12 @@ impl World {
                 converted,
                 ..
             } => self.link(n, *id, &source.0, converted),
+            UpgradeStep::SuspendArchive { id, .. } => {
+                self.suspend_archive(n, *id);
+                Ok(())
+            }
             UpgradeStep::Switch if self.is_upgraded(n) => {
+                self.suspend_archive(n, self.nodes[n].me.upgrade.id);
                 self.nodes[n].me.upgrade.stage = Stage::Switched;
                 Ok(())
             }
@@ -128,6 +137,28 @@ impl World {
         }
     }
 
+    fn suspend_archive(&mut self, n: usize, id: u64) {
+        let node = &mut self.nodes[n];
+        let record = &mut node.me.upgrade;
+        (record.id, record.stage) = (id, record.stage.max(Stage::Checked));
+        record.archive_pending = node.pg.data.as_ref().map(|it| it.system);
+    }
+
+    /// A clone of an upgraded or reverted cluster contains the marker of that upgrade.
+    pub fn upgrade_follows_clone(&mut self, n: usize) {
+        if self.nodes[n].upgrade.archive_prepared_at == self.operation.system_changes {
+            return;
+        }
+        if self.nodes[n].me.upgrade.stage < Stage::Switched {
+            let node = &mut self.nodes[n];
+            (node.me.upgrade, node.upgrade.staged) = Default::default();
+        }
+        self.suspend_archive(n, self.operation.upgrade_id);
+        let fact = Observation::UpgradeRecorded(self.nodes[n].me.upgrade.clone());
+        let (inc, fact) = (self.nodes[n].inc, Box::new(fact));
+        self.push(self.now, Ev::Turn { n, inc, fact });
+    }
+
     fn is_upgraded(&self, n: usize) -> bool {
         let data = self.nodes[n].pg.data.as_ref();
         data.is_some_and(|it| it.upgraded_from.is_some())
@@ -151,6 +182,7 @@ impl World {
         node.me.upgrade.stage = Stage::Linked;
         node.me.upgrade.converted = Some(Converted {
             system_id,
+            checkpoint: None,
             bundle_bytes: 1,
             bundle_sha256: String::new(),
             linked_bytes: 1,
@@ -203,6 +235,7 @@ impl World {
     pub fn begin_upgrade_task(&mut self, n: usize, task: UpgradeTask) {
         self.trace
             .line(self.now, || format!("n{}    begins {task:?}", n + 1));
+        self.nodes[n].upgrade.task_began_at = self.operation.system_changes;
         let (inc, took) = (self.nodes[n].inc, self.begin_work(n, Work::of_task(&task)));
         self.push(self.now + took, Ev::UpgradeTaskEnd { n, inc, task });
     }
@@ -224,7 +257,11 @@ impl World {
                     ..record(id)
                 };
             }
-            UpgradeTask::Finish { .. } => self.nodes[n].me.upgrade.stage = Stage::Finished,
+            UpgradeTask::Finish { .. } => {
+                let node = &mut self.nodes[n];
+                (node.me.upgrade.stage, node.me.upgrade.archive_pending) = (Stage::Finished, None);
+                node.upgrade.archive_prepared_at = node.upgrade.task_began_at;
+            }
             UpgradeTask::Discard => self.discard(n),
         }
         self.report_record(n);
@@ -240,7 +277,7 @@ impl World {
 
     fn discard(&mut self, n: usize) {
         let node = &mut self.nodes[n];
-        (node.me.upgrade, node.upgrade) = Default::default();
+        (node.me.upgrade, node.upgrade.staged, node.upgrade.bundle) = Default::default();
     }
 }
 

@@ -57,7 +57,7 @@ impl Work {
         match step {
             UpgradeStep::Convert { .. } => Self::Convert,
             UpgradeStep::Link { .. } => Self::Link,
-            UpgradeStep::Switch => Self::Switch,
+            UpgradeStep::Switch | UpgradeStep::SuspendArchive { .. } => Self::Switch,
         }
     }
     pub fn of_task(task: &UpgradeTask) -> Self {

@@ -1,0 +1,218 @@
+//! Keeps two major versions from sharing a WAL archive, in which the segments and timeline history
+//! files of one would replace those of the other.
+//!
+//! A data directory that an upgrade has created, or that a revert may return to, contains a marker.
+//! Every clone copies it. A member suspends its archive until it has run `after_upgrade` for that
+//! marker, however it has obtained the directory.
+
+use super::places::{create_dir, work_dir};
+use super::record::Record;
+use crate::config_files::recovery_section::RESTORE_COMMAND;
+use crate::config_files::reload::reload_config;
+use crate::data_dir::wal_files::{WalFiles, system_id_in};
+use crate::operations::rewind::system_id;
+use crate::operations::shell;
+use crate::process::control::OperationControl;
+use crate::process::error::{OperationError, Outcome, Tried};
+use crate::server::entries::UPGRADE_MARKER;
+use crate::server::file_modes::write_server_file;
+use crate::server::scripts::{ScriptEnd, run_script};
+use crate::server::{Postgres, files};
+use pgherd_types::{Converted, ShutdownCheckpoint, Stage, SystemId, Timeline};
+use serde::{Deserialize, Serialize};
+use std::path::{Path, PathBuf};
+use std::sync::Arc;
+use std::time::Duration;
+
+const SCRIPT_TIMEOUT: Duration = Duration::from_secs(600);
+const PROBE_TIMEOUT: Duration = Duration::from_secs(60);
+const PROBE_FILE: &str = "pg_wal/.pgherd.probe";
+const PROBES_MAX: usize = 4;
+
+#[derive(Debug, Serialize, Deserialize)]
+struct Marker {
+    /// The ID of the operation.
+    id: u64,
+    /// The arguments of `after_upgrade`.
+    from: u32,
+    to: u32,
+    /// The system of this data directory. The marker of any other is ignored.
+    system_id: SystemId,
+    /// Segments that the replaced systems have archived, newest first.
+    foreign_segments: Vec<String>,
+}
+
+impl Marker {
+    fn read(dir: &Path) -> Outcome<Option<Self>> {
+        let text = files::read(&dir.join(UPGRADE_MARKER))?;
+        Ok(text.and_then(|text| serde_json::from_slice(&text).ok()))
+    }
+
+    fn of_data_dir(server: &Postgres) -> Outcome<Option<Self>> {
+        match Self::read(&server.options.data_dir)? {
+            Some(marker) if marker.system_id == system_id(server)? => Ok(Some(marker)),
+            Some(_) | None => Ok(None),
+        }
+    }
+
+    /// An archive may also have belonged to an earlier attempt that was reverted.
+    fn write(mut self, server: &Postgres, dir: &Path) -> Outcome<()> {
+        let previous = Self::read(&server.options.data_dir)?.filter(|it| it.id != self.id);
+        self.foreign_segments
+            .extend(previous.into_iter().flat_map(|it| it.foreign_segments));
+        self.foreign_segments.truncate(PROBES_MAX);
+        let text = serde_json::to_string(&self).tried(|| "serialize the marker".to_owned())?;
+        write_server_file(dir, &dir.join(UPGRADE_MARKER), &text, server.options.run_as)
+    }
+
+    fn identity(&self) -> String {
+        format!("{} {}", self.id, self.system_id)
+    }
+}
+
+/// Contains the identity of the marker for which this member has prepared its archive.
+fn prepared_file(server: &Postgres) -> PathBuf {
+    server.state.path().join("archive_prepared")
+}
+
+fn wal_files(server: &Postgres) -> Outcome<WalFiles> {
+    WalFiles::of(&server.options).map_err(OperationError::Failed)
+}
+
+/// Writes the marker into the staged data directory of the new version.
+pub(super) fn mark_new(
+    server: &Postgres,
+    dir: &Path,
+    shutdown: ShutdownCheckpoint,
+    system_id: SystemId,
+) -> Outcome<()> {
+    let (record, wal) = (Record::read(server)?.summary, wal_files(server)?);
+    // A shutdown archives the current segment, and writes its checkpoint to the next one.
+    let last_archived = wal.number_at(shutdown.lsn).saturating_sub(1);
+    let marker = Marker {
+        id: record.id,
+        from: record.from,
+        to: record.to,
+        system_id,
+        foreign_segments: vec![wal.name(shutdown.timeline, last_archived)],
+    };
+    marker.write(server, dir)
+}
+
+/// Marks the data directory of the old version after the commit, and suspends its archive.
+pub(super) fn suspend_old(
+    server: &Postgres,
+    (id, old, new): (u64, u32, u32),
+    converted: &Converted,
+) -> Outcome<()> {
+    let wal = wal_files(server)?;
+    let first_segment = converted
+        .checkpoint
+        .map(|lsn| wal.name(Timeline(1), wal.number_at(lsn)));
+    let marker = Marker {
+        id,
+        from: new,
+        to: old,
+        system_id: system_id(server)?,
+        foreign_segments: first_segment.into_iter().collect(),
+    };
+    marker.write(server, &server.options.data_dir)?;
+    suspend_if_unprepared(server)
+}
+
+/// Must be called whenever the data directory may have been replaced, before PostgreSQL starts.
+pub fn suspend_if_unprepared(server: &Postgres) -> Outcome<()> {
+    let Some(marker) = Marker::read(&server.options.data_dir)? else {
+        return Ok(());
+    };
+    let prepared = files::read(&prepared_file(server))?;
+    // A directory without a readable control file cannot be started, and may be replaced.
+    let is_foreign = || system_id(server).is_ok_and(|it| it != marker.system_id);
+    if prepared.is_some_and(|it| it == marker.identity().as_bytes()) || is_foreign() {
+        return Ok(());
+    }
+    server.suspend_archive()?;
+    Record::update(server, |Record { summary, .. }| {
+        (summary.id, summary.stage) = (marker.id, summary.stage.max(Stage::Checked));
+        summary.archive_pending = Some(marker.system_id);
+    })
+}
+
+/// Runs `after_upgrade`, and resumes the archive if it is no longer that of the other version.
+pub(super) async fn prepare(
+    server: &Arc<Postgres>,
+    is_primary: bool,
+    control: &OperationControl,
+) -> Outcome<()> {
+    if server.archive_is_suspended() {
+        // Release 40f61330 wrote no marker.
+        let (marker, record) = (Marker::of_data_dir(server)?, Record::read(server)?.summary);
+        let versions = marker
+            .as_ref()
+            .map_or((record.from, record.to), |it| (it.from, it.to));
+        run_after_upgrade(server, is_primary, versions, control)?;
+        if let Some(marker) = marker {
+            require_separate(server, &marker, control)?;
+            server
+                .state
+                .write(&prepared_file(server), &marker.identity())?;
+        }
+        server.resume_archive()?;
+    }
+    reload_config(server).await.map(drop)
+}
+
+fn run_after_upgrade(
+    server: &Postgres,
+    is_primary: bool,
+    (from, to): (u32, u32),
+    control: &OperationControl,
+) -> Outcome<()> {
+    let options = server.current();
+    let mut command = options.after_upgrade.clone();
+    if command.is_empty() {
+        return Ok(());
+    }
+    let role = if is_primary { "primary" } else { "replica" };
+    command.extend([role.to_owned(), from.to_string(), to.to_string()]);
+    let may_continue = || control.check_cancelled().is_ok();
+    match run_script(&options, &command, |_| {}, SCRIPT_TIMEOUT, may_continue) {
+        ScriptEnd::Exited(0) => Ok(()),
+        end => Err(OperationError::failed(format!(
+            "the after_upgrade script {} {end}; the WAL archive stays suspended, and the script is retried",
+            command[0]
+        ))),
+    }
+}
+
+/// Only a `restore_command` in pgherd's configuration is known while the archive is suspended.
+fn require_separate(server: &Postgres, marker: &Marker, control: &OperationControl) -> Outcome<()> {
+    let config = server.config();
+    let command = config.recovery.get(RESTORE_COMMAND);
+    let Some(command) = command.or(config.parameters.get(RESTORE_COMMAND)) else {
+        return Ok(());
+    };
+    create_dir(server, &work_dir(server), 0o700)?;
+    let (probe, log) = (
+        server.options.data_dir.join(PROBE_FILE),
+        work_dir(server).join("restore_command.log"),
+    );
+    for segment in &marker.foreign_segments {
+        let shell = shell::command(server, command, PROBE_FILE, segment);
+        let ran = server
+            .options
+            .run_within(PROBE_TIMEOUT, "sh", shell, &log, control, |_| Ok(()));
+        let found = ran.and_then(|_| system_id_in(&probe));
+        let _ = std::fs::remove_file(&probe);
+        let found = found.map_err(|e| e.with_context("could not test restore_command"))?;
+        if found.is_some_and(|it| SystemId(it) != marker.system_id) {
+            return Err(OperationError::failed(format!(
+                "the archive still contains WAL of another major version or upgrade attempt \
+                 (restore_command returns {segment}), so it stays suspended; hint: make \
+                 postgresql.after_upgrade select a separate location for PostgreSQL {}; it is retried",
+                marker.to
+            )));
+        }
+    }
+    Ok(())
+}
