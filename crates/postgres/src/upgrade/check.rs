@@ -1,57 +1,27 @@
 //! Finds what would make the upgrade fail on this member, while PostgreSQL is running.
 
 use super::catalog::Catalog;
+use super::findings::{ERROR_BYTES_MAX, Findings, NOTE_BYTES_MAX, shortened};
 use super::places::{Places, create_dir};
 use super::record::Record;
 use super::tools::Tools;
-use super::{bundle, rehearsal, users_files};
+use super::{bundle, layout, rehearsal};
 use crate::config_files::config_paths::ConfigPaths;
 use crate::config_files::is_in_auto_conf;
 use crate::config_files::parameter_check::READABLE_MESSAGES;
-use crate::data_dir::replaced_data::remove_plainly;
 use crate::process::control::OperationControl;
-use crate::process::error::{OperationError, Outcome, Tried};
-use crate::server::{Postgres, control_data, files};
+use crate::process::error::{OperationError, Outcome};
+use crate::server::{Postgres, control_data};
 use pgherd_types::{Stage, UpgradeRecord};
-use std::fs;
 
 /// From this version on, `pg_upgrade` preserves logical slots and the state of subscriptions.
 const LOGICAL_STATE_SINCE: u32 = 17;
-/// For the rehearsal, the new system catalogs and the bundle of a small schema.
-const FREE_BYTES_MIN: u64 = 256 << 20;
-/// The findings are published in the member key, which has a limited size.
-const ERROR_BYTES_MAX: usize = 4000;
-const NOTE_BYTES_MAX: usize = 1000;
 
 #[derive(Clone, Copy)]
 pub(super) struct Scope {
     pub to: u32,
     pub is_leader: bool,
     pub drop_slots: bool,
-}
-
-#[derive(Default)]
-pub(super) struct Findings {
-    pub errors: Vec<String>,
-    pub notes: Vec<String>,
-    pub estimate_ms: Option<u64>,
-}
-
-impl Findings {
-    /// A check that fails is an obstacle, and the others still run.
-    pub fn check<T>(&mut self, result: Outcome<T>) -> Outcome<Option<T>> {
-        match result {
-            Err(OperationError::Failed(cause)) => {
-                self.errors.push(cause);
-                Ok(None)
-            }
-            result => result.map(Some),
-        }
-    }
-
-    fn refuse_if(&mut self, condition: bool, obstacle: impl Into<String>) {
-        self.errors.extend(condition.then(|| obstacle.into()));
-    }
 }
 
 pub(super) async fn run(
@@ -85,26 +55,6 @@ pub(super) async fn run(
     })
 }
 
-/// The first findings that fit in `limit` bytes, and a count of the others.
-fn shortened(findings: Vec<String>, limit: usize) -> Vec<String> {
-    let (total, mut remaining) = (findings.len(), limit);
-    let mut kept = Vec::new();
-    for mut finding in findings {
-        let end = (0..=limit / 2).rfind(|end| finding.is_char_boundary(*end));
-        finding.truncate(end.unwrap_or(0));
-        let Some(rest) = remaining.checked_sub(finding.len()) else {
-            kept.push(format!(
-                "{} more findings are not shown; hint: correct these, and check again",
-                total - kept.len()
-            ));
-            break;
-        };
-        remaining = rest;
-        kept.push(finding);
-    }
-    kept
-}
-
 async fn find(tools: &Tools<'_>, from: u32, scope: Scope, findings: &mut Findings) -> Outcome<()> {
     let (server, to) = (tools.server, scope.to);
     if to <= from {
@@ -118,7 +68,9 @@ async fn find(tools: &Tools<'_>, from: u32, scope: Scope, findings: &mut Finding
     if scope.is_leader {
         of_primary(&catalog, from, scope, findings);
     }
-    let has_layout = findings.check(layout(server, &places, to))?.is_some();
+    let has_layout = findings
+        .check(layout::check(server, &places, to))?
+        .is_some();
     for version in [from, to] {
         binaries(server, version)?;
     }
@@ -227,64 +179,6 @@ fn configuration(tools: &Tools<'_>, to: u32) -> Outcome<()> {
     }
 }
 
-/// Tries the hard links that the upgrade will need.
-fn layout(server: &Postgres, places: &Places, to: u32) -> Outcome<()> {
-    let refuse = |what: String| Err(OperationError::failed(what));
-    if let Some(dir) = places.version_dirs(to)?.first() {
-        return refuse(format!(
-            "{} already exists; hint: remove it if no cluster uses it",
-            dir.display()
-        ));
-    }
-    let is_inside = |target: &&std::path::PathBuf| {
-        fs::canonicalize(target).is_ok_and(|it| it.starts_with(&places.old))
-    };
-    let is_in_place =
-        files::entries(&places.old.join("pg_tblspc"))?.len() != places.tablespaces.len();
-    if is_in_place
-        || places
-            .tablespaces
-            .iter()
-            .map(|(_, target)| target)
-            .chain(&places.wal)
-            .any(|it| is_inside(&it))
-    {
-        return refuse("a tablespace or the target of pg_wal is inside the data directory; hint: move it elsewhere".to_owned());
-    }
-    for dir in [&places.old, &places.work] {
-        if (server.options.free_bytes)(dir).is_ok_and(|free| free < FREE_BYTES_MIN) {
-            return refuse(format!(
-                "{} has less than {} MB of free space",
-                dir.display(),
-                FREE_BYTES_MIN >> 20
-            ));
-        }
-    }
-    create_dir(server, &places.new, 0o700)?;
-    let probe = || {
-        let databases = files::entries(&places.old.join("base"))?
-            .into_iter()
-            .map(|it| it.path());
-        for (number, file) in databases
-            .map(|it| it.join("PG_VERSION"))
-            .filter(|it| it.exists())
-            .enumerate()
-        {
-            fs::hard_link(&file, places.new.join(format!("probe{number}"))).tried(|| {
-                format!(
-                    "create a hard link to {} in {}",
-                    file.display(),
-                    places.new.display()
-                )
-            })?;
-        }
-        users_files::take_over(server, places)
-    };
-    let probed = probe();
-    remove_plainly(&places.new)?;
-    probed
-}
-
 /// Creates the new cluster now, so that clients do not wait for `initdb`.
 fn initialize(tools: &Tools<'_>, places: &Places, catalog: &Catalog, to: u32) -> Outcome<()> {
     let allows_group = places.mode()? & 0o050 != 0;
@@ -299,22 +193,4 @@ fn initialize(tools: &Tools<'_>, places: &Places, catalog: &Catalog, to: u32) ->
         }
     });
     initialized.map(drop)
-}
-
-#[cfg(test)]
-mod tests {
-    use super::shortened;
-
-    #[test]
-    fn findings_beyond_the_limit_are_counted() {
-        let findings = vec!["é".repeat(40), "b".repeat(40), "c".repeat(40), "d".into()];
-        assert_eq!(
-            shortened(findings, 102),
-            [
-                "é".repeat(25),
-                "b".repeat(40),
-                "2 more findings are not shown; hint: correct these, and check again".into()
-            ]
-        );
-    }
 }

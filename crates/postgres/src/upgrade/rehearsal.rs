@@ -2,7 +2,7 @@
 //! view on a column that the new version has removed. The duration is the estimate for the pause.
 
 use super::catalog::Catalog;
-use super::check::Findings;
+use super::findings::Findings;
 use super::places::{Places, create_dir};
 use super::record::Record;
 use super::tools::{PORT, Sandbox, Tools};

@@ -1,0 +1,69 @@
+//! The results of the check, and their size limits.
+
+use crate::process::error::{OperationError, Outcome};
+
+/// The findings are published in the member key, which has a limited size.
+pub(super) const ERROR_BYTES_MAX: usize = 4000;
+pub(super) const NOTE_BYTES_MAX: usize = 1000;
+
+#[derive(Default)]
+pub(super) struct Findings {
+    pub errors: Vec<String>,
+    pub notes: Vec<String>,
+    pub estimate_ms: Option<u64>,
+}
+
+impl Findings {
+    /// A check that fails is an obstacle, and the others still run.
+    pub fn check<T>(&mut self, result: Outcome<T>) -> Outcome<Option<T>> {
+        match result {
+            Err(OperationError::Failed(cause)) => {
+                self.errors.push(cause);
+                Ok(None)
+            }
+            result => result.map(Some),
+        }
+    }
+
+    pub fn refuse_if(&mut self, condition: bool, obstacle: impl Into<String>) {
+        self.errors.extend(condition.then(|| obstacle.into()));
+    }
+}
+
+/// The first findings that fit in `limit` bytes, and a count of the others.
+pub(super) fn shortened(findings: Vec<String>, limit: usize) -> Vec<String> {
+    let (total, mut remaining) = (findings.len(), limit);
+    let mut kept = Vec::new();
+    for mut finding in findings {
+        let end = (0..=limit / 2).rfind(|end| finding.is_char_boundary(*end));
+        finding.truncate(end.unwrap_or(0));
+        let Some(rest) = remaining.checked_sub(finding.len()) else {
+            kept.push(format!(
+                "{} more findings are not shown; hint: correct these, and check again",
+                total - kept.len()
+            ));
+            break;
+        };
+        remaining = rest;
+        kept.push(finding);
+    }
+    kept
+}
+
+#[cfg(test)]
+mod tests {
+    use super::shortened;
+
+    #[test]
+    fn findings_beyond_the_limit_are_counted() {
+        let findings = vec!["é".repeat(40), "b".repeat(40), "c".repeat(40), "d".into()];
+        assert_eq!(
+            shortened(findings, 102),
+            [
+                "é".repeat(25),
+                "b".repeat(40),
+                "2 more findings are not shown; hint: correct these, and check again".into()
+            ]
+        );
+    }
+}
