@@ -2,7 +2,7 @@
 
 use crate::process::error::{OperationError, Outcome, Tried};
 use crate::server::Postgres;
-use crate::server::session::{Session, own_address};
+use crate::server::session::{Session, SqlError, own_address};
 use serde::Deserialize;
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -15,7 +15,6 @@ const SERVER: &str = "SELECT pg_catalog.json_build_object(
     'install_user', (SELECT rolname FROM pg_catalog.pg_roles WHERE oid = 10 AND rolcanlogin),
     'template', (SELECT pg_catalog.to_jsonb(d) || pg_catalog.jsonb_build_object('encoding', pg_catalog.pg_encoding_to_char(encoding))
         FROM pg_catalog.pg_database d WHERE datname = 'template0'),
-    'databases', ARRAY(SELECT datname FROM pg_catalog.pg_database WHERE datallowconn AND datconnlimit <> -2),
     'closed_databases', ARRAY(SELECT datname FROM pg_catalog.pg_database
         WHERE (datallowconn AND datconnlimit <> -2) = (datname = 'template0')),
     'prepared_transactions', (SELECT pg_catalog.count(*) FROM pg_catalog.pg_prepared_xacts),
@@ -32,6 +31,9 @@ const SERVER: &str = "SELECT pg_catalog.json_build_object(
         'data_checksums', 'wal_segment_size', 'restore_command', 'recovery_min_apply_delay',
         'session_preload_libraries')))";
 
+pub(super) const DATABASES: &str = "SELECT pg_catalog.to_json(ARRAY(SELECT datname
+    FROM pg_catalog.pg_database WHERE datallowconn AND datconnlimit <> -2))";
+
 const LIBRARIES: &str =
     "SELECT pg_catalog.to_json(ARRAY(SELECT DISTINCT probin FROM pg_catalog.pg_proc
     WHERE prolang = 13 AND probin IS NOT NULL AND oid >= 16384))";
@@ -41,7 +43,6 @@ pub(super) struct Catalog {
     /// `None` if that role cannot log in.
     pub install_user: Option<String>,
     pub template: Template,
-    databases: Vec<String>,
     pub closed_databases: Vec<String>,
     pub prepared_transactions: u64,
     pub subscriptions: Vec<String>,
@@ -75,7 +76,8 @@ pub(super) struct LogicalSlot {
 impl Catalog {
     pub async fn read(server: &Postgres) -> Outcome<Self> {
         let mut catalog: Self = query(server, &server.current().database, SERVER).await?;
-        for database in &catalog.databases {
+        let databases: Vec<String> = query(server, &server.current().database, DATABASES).await?;
+        for database in &databases {
             let libraries: Vec<String> = query(server, database, LIBRARIES).await?;
             catalog.libraries.extend(libraries);
         }
@@ -137,17 +139,24 @@ impl Catalog {
     }
 }
 
-async fn query<T: serde::de::DeserializeOwned>(
+pub(super) async fn connect(
+    server: &Postgres,
+    database: &str,
+    timeout: Duration,
+) -> Result<Session, SqlError> {
+    let mut options = (*server.current()).clone();
+    database.clone_into(&mut options.database);
+    Session::open(&options, &own_address(server), timeout).await
+}
+
+/// The statement must return one JSON value.
+pub(super) async fn query<T: serde::de::DeserializeOwned>(
     server: &Postgres,
     database: &str,
     statement: &str,
 ) -> Outcome<T> {
-    let mut options = (*server.current()).clone();
-    database.clone_into(&mut options.database);
     let what = || format!("query the database {database}");
-    let session = Session::open(&options, &own_address(server), TIMEOUT)
-        .await
-        .tried(what)?;
+    let session = connect(server, database, TIMEOUT).await.tried(what)?;
     let rows = session.rows(statement, TIMEOUT).await.tried(what)?;
     let text = rows.first().and_then(|row| row.get(0));
     serde_json::from_str(

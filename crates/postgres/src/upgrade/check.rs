@@ -47,6 +47,9 @@ pub(super) async fn run(
     findings.errors.extend(download_error);
     let result = find(&Tools { server, control }, from, scope, &mut findings).await;
     findings.check(result)?;
+    for finding in findings.errors.iter().chain(&findings.notes) {
+        log::info!("check of the major upgrade: {finding}");
+    }
     Record::update(server, |record| {
         record.summary.stage = Stage::Checked;
         record.summary.errors = shortened(findings.errors, ERROR_BYTES_MAX);

@@ -3,8 +3,9 @@
 use crate::process::error::{OperationError, Outcome};
 
 /// The findings are published in the member key, which has a limited size.
-pub(super) const ERROR_BYTES_MAX: usize = 4000;
-pub(super) const NOTE_BYTES_MAX: usize = 1000;
+pub(super) const ERROR_BYTES_MAX: usize = 3500;
+pub(super) const NOTE_BYTES_MAX: usize = 3000;
+pub(super) const WARNING_BYTES_MAX: usize = 3000;
 
 #[derive(Default)]
 pub(super) struct Findings {
@@ -39,7 +40,7 @@ pub(super) fn shortened(findings: Vec<String>, limit: usize) -> Vec<String> {
         finding.truncate(end.unwrap_or(0));
         let Some(rest) = remaining.checked_sub(finding.len()) else {
             kept.push(format!(
-                "{} more findings are not shown; hint: correct these, and check again",
+                "{} more findings are not shown; hint: see the agent's log",
                 total - kept.len()
             ));
             break;
@@ -62,7 +63,7 @@ mod tests {
             [
                 "é".repeat(25),
                 "b".repeat(40),
-                "2 more findings are not shown; hint: correct these, and check again".into()
+                "2 more findings are not shown; hint: see the agent's log".into()
             ]
         );
     }

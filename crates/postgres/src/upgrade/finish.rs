@@ -1,20 +1,14 @@
 //! The work after the pause: the WAL archive and the planner's statistics.
 
-use super::archive;
-use super::places::{create_dir, work_dir};
 use super::record::Record;
-use super::tools::Tools;
+use super::{archive, statistics};
 use crate::process::control::OperationControl;
 use crate::process::error::Outcome;
 use crate::server::Postgres;
 use pgherd_types::Stage;
 use std::sync::Arc;
 
-/// From this version on, `pg_upgrade` keeps the column statistics, which the first stages of
-/// `--analyze-in-stages` would replace with worse ones.
-const STATISTICS_KEPT_SINCE: u32 = 18;
-
-/// A failing script does not delay the statistics.
+/// A failing script does not delay the statistics. A clone or a reverted cluster already has them.
 pub(super) async fn run(
     server: &Arc<Postgres>,
     is_primary: bool,
@@ -23,20 +17,7 @@ pub(super) async fn run(
     let record = Record::read(server)?;
     let prepared = archive::prepare(server, is_primary, control).await;
     if is_primary && record.summary.stage == Stage::Switched && !record.has_statistics {
-        let to = record.summary.to;
-        let mode = if to >= STATISTICS_KEPT_SINCE {
-            "--analyze-only"
-        } else {
-            "--analyze-in-stages"
-        };
-        create_dir(server, &work_dir(server), 0o700)?;
-        Tools { server, control }.require_client(
-            to,
-            "vacuumdb",
-            "--maintenance-db",
-            &["--all", mode],
-        )?;
-        Record::update(server, |record| record.has_statistics = true)?;
+        statistics::collect(server, control).await?;
     }
     prepared?;
     Record::update(server, |Record { summary, .. }| {

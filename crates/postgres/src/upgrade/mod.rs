@@ -7,7 +7,8 @@
 //! - `check` finds the obstacles, with the queries in `catalog`, and runs the `rehearsal`.
 //! - `convert` runs `pg_upgrade` on the primary, through `tools`, and writes the `bundle`.
 //! - `link` builds a standby's directory. Both take over the `users_files`.
-//! - `switch` puts the new directory in place, and `finish` and `cleanup` end the upgrade.
+//! - `switch` puts the new directory in place, and `finish` (with `statistics`) and `cleanup` end
+//!   the upgrade.
 //! - `archive` keeps the two versions from sharing a WAL archive.
 
 pub(crate) mod archive;
@@ -23,6 +24,7 @@ mod link;
 mod places;
 pub(crate) mod record;
 mod rehearsal;
+mod statistics;
 mod switch;
 mod tools;
 mod users_files;

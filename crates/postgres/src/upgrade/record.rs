@@ -25,6 +25,7 @@ pub(super) struct Record {
     /// `pg_upgrade` may have left a server running in the old data directory.
     pub is_converting: bool,
     pub has_statistics: bool,
+    pub statistics_attempts: u32,
 }
 
 fn path(server: &Postgres) -> PathBuf {

@@ -76,7 +76,7 @@ pub(super) fn run(
         "--lock-wait-timeout=60s",
         &schema,
     ];
-    tools.require_client(from, "pg_dumpall", "--dbname", &dump)?;
+    tools.require_client(from, "pg_dumpall", "--dbname", &dump, &[])?;
     let existing_role = format!("role \"{}\" already exists", record.install_user);
     let errors = run_psql(tools, &record, from, &old, &[schema])?;
     let incomplete = errors.iter().find(|it| !it.contains(&existing_role));

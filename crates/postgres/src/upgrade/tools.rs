@@ -11,6 +11,7 @@ use crate::server::Postgres;
 use crate::server::connection::Address;
 use crate::server::programs::ProgramOutput;
 use crate::server::session::{default_socket_directory, own_address};
+use crate::server::session_defaults::{as_options, of_tools};
 use crate::server::state_dir::write_private;
 use pgherd_types::Upstream;
 use std::collections::BTreeMap;
@@ -84,13 +85,14 @@ impl Tools<'_> {
         }
     }
 
-    /// Runs a client against this member's server, as the superuser.
+    /// Runs a client against this member's server, as the superuser, with additional `parameters`.
     pub fn require_client(
         &self,
         version: u32,
         tool: &str,
         connection_option: &str,
         arguments: &[&str],
+        parameters: &[&str],
     ) -> Outcome<ProgramOutput> {
         let (host, port) = match own_address(self.server) {
             Address::Own(host, port, _) | Address::Tcp(host, port) => (host, port),
@@ -110,6 +112,11 @@ impl Tools<'_> {
         let login = ToolLogin::write(self.server, &own, "upgrade", &options.superuser, &[])?;
         self.require(version, tool, |command| {
             login.configure(command, Some(version));
+            let defaults = as_options(of_tools(Some(version)));
+            let session = parameters
+                .iter()
+                .fold(defaults, |all, it| format!("{all} -c {it}"));
+            command.env("PGOPTIONS", session);
             command
                 .arg(format!("{connection_option}={}", login.connection()))
                 .arg("--no-password")
