@@ -18,10 +18,16 @@ const PROGRAMS: [&str; 6] = [
 ];
 
 pub fn check(node: &Node) -> Vec<Problem> {
-    [programs(node), version(node), port(node), watchdog(node)]
-        .into_iter()
-        .flatten()
-        .collect()
+    [
+        programs(node),
+        version(node),
+        registration(node),
+        port(node),
+        watchdog(node),
+    ]
+    .into_iter()
+    .flatten()
+    .collect()
 }
 
 fn programs(node: &Node) -> Option<Problem> {
@@ -41,6 +47,13 @@ fn programs(node: &Node) -> Option<Problem> {
     );
     let remedy = "install the PostgreSQL server package, and set postgresql.bin_dir to the directory of its binaries";
     (!missing.is_empty()).then(|| Problem::new(message, remedy))
+}
+
+/// An earlier release, or a manual upgrade, may have left the old registration.
+fn registration(node: &Node) -> Option<Problem> {
+    let text = std::fs::read_to_string(node.options.data_dir.join("PG_VERSION")).ok()?;
+    let problem = pgherd_postgres::misregistration(&node.options, text.trim().parse().ok()?)?;
+    Some(Problem::from_hinted(&problem, "remove the registration"))
 }
 
 fn find_program(program: &Path) -> Option<PathBuf> {

@@ -26,6 +26,7 @@ mod sql;
 mod upgrade;
 
 pub use config_files::cache_file::cached_dynamic;
+pub use config_files::debian::misregistration;
 pub use config_files::parameter_validation::{
     ParameterReport, validate_changed_parameters, validate_local_parameters,
 };

@@ -9,6 +9,7 @@ pub(crate) mod cache_file;
 pub(crate) mod check_link;
 pub(crate) mod config_backup;
 pub(crate) mod config_paths;
+pub(crate) mod debian;
 pub(crate) mod first_commits;
 pub(crate) mod hot_standby;
 pub(crate) mod last_options;

@@ -70,7 +70,7 @@ fn may_set_it(text: &[u8]) -> bool {
     lines.any(|line| line.starts_with("data_directory") || line.starts_with("include"))
 }
 
-fn is_same(one: &Path, other: &Path) -> bool {
+pub(crate) fn is_same(one: &Path, other: &Path) -> bool {
     one == other
         || fs::canonicalize(one)
             .is_ok_and(|one| fs::canonicalize(other).is_ok_and(|other| one == other))

@@ -3,6 +3,7 @@
 //! space for both, it is removed first (`data_dir/free_space.rs`).
 
 use crate::config_files::config_backup;
+use crate::config_files::debian;
 use crate::config_files::passfile;
 use crate::config_files::{self, Recovery};
 use crate::data_dir::copy_layout;
@@ -17,7 +18,7 @@ use crate::data_dir::wal_gap;
 use crate::operations::basebackup;
 use crate::process::control::OperationControl;
 use crate::process::error::{OperationError, Outcome};
-use crate::server::Postgres;
+use crate::server::{Postgres, control_data};
 use crate::settings::methods::{CloneMethod, ReplicaMethod};
 use crate::sql::conninfo::pair;
 use pgherd_types::Upstream;
@@ -78,12 +79,15 @@ async fn create(
     require_replaceable(server, replace)?;
     interrupted::clear_staging(server)?;
     // After a major upgrade, the source has another version than `bin_dir` or the old data.
-    let _binaries = match from {
-        Some(from) => source_version(server, from)
-            .await
-            .map(|it| server.options.clone_version(it)),
+    let version = match from {
+        Some(from) => source_version(server, from).await,
         None => None,
     };
+    let local_version = control_data::major_version(&server.options.data_dir);
+    if let Some(version) = version.filter(|it| local_version.is_some_and(|local| local != *it)) {
+        debian::require_compatible(server, version)?;
+    }
+    let _binaries = version.map(|it| server.options.clone_version(it));
     interrupted::begin(server, "clone")?;
     let created = try_in_order(server, from, &methods, control).await;
     interrupted::finish(server)?;

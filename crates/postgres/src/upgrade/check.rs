@@ -7,8 +7,8 @@ use super::record::Record;
 use super::tools::Tools;
 use super::{bundle, layout, rehearsal};
 use crate::config_files::config_paths::ConfigPaths;
-use crate::config_files::is_in_auto_conf;
 use crate::config_files::parameter_check::READABLE_MESSAGES;
+use crate::config_files::{debian, is_in_auto_conf};
 use crate::process::control::OperationControl;
 use crate::process::error::{OperationError, Outcome};
 use crate::server::{Postgres, control_data};
@@ -71,6 +71,7 @@ async fn find(tools: &Tools<'_>, from: u32, scope: Scope, findings: &mut Finding
     if scope.is_leader {
         of_primary(&catalog, from, scope, findings);
     }
+    findings.check(debian::require_compatible(server, to))?;
     let has_layout = findings
         .check(layout::check(server, &places, to))?
         .is_some();
