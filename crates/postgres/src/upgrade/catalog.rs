@@ -34,9 +34,17 @@ const SERVER: &str = "SELECT pg_catalog.json_build_object(
 pub(super) const DATABASES: &str = "SELECT pg_catalog.to_json(ARRAY(SELECT datname
     FROM pg_catalog.pg_database WHERE datallowconn AND datconnlimit <> -2))";
 
-const LIBRARIES: &str =
-    "SELECT pg_catalog.to_json(ARRAY(SELECT DISTINCT probin FROM pg_catalog.pg_proc
-    WHERE prolang = 13 AND probin IS NOT NULL AND oid >= 16384))";
+const DATABASE: &str = "SELECT pg_catalog.json_build_object(
+    'libraries', ARRAY(SELECT DISTINCT probin FROM pg_catalog.pg_proc
+        WHERE prolang = 13 AND probin IS NOT NULL AND oid >= 16384),
+    'bytes', (SELECT pg_catalog.sum(pg_catalog.pg_total_relation_size(oid))::bigint FROM pg_catalog.pg_class
+        WHERE relkind = 'r' AND oid < 16384 AND NOT relisshared AND relname <> 'pg_largeobject'))";
+
+#[derive(Deserialize, Debug)]
+struct Database {
+    libraries: Vec<String>,
+    bytes: u64,
+}
 
 #[derive(Deserialize, Debug)]
 pub(super) struct Catalog {
@@ -53,6 +61,9 @@ pub(super) struct Catalog {
     /// Those that C functions, logical slots and sessions need.
     #[serde(skip)]
     pub libraries: BTreeSet<String>,
+    /// The size of the system catalogs of all databases.
+    #[serde(skip)]
+    pub bytes: u64,
 }
 
 /// The database `template0`.
@@ -78,8 +89,9 @@ impl Catalog {
         let mut catalog: Self = query(server, &server.current().database, SERVER).await?;
         let databases: Vec<String> = query(server, &server.current().database, DATABASES).await?;
         for database in &databases {
-            let libraries: Vec<String> = query(server, database, LIBRARIES).await?;
-            catalog.libraries.extend(libraries);
+            let found: Database = query(server, database, DATABASE).await?;
+            catalog.libraries.extend(found.libraries);
+            catalog.bytes += found.bytes;
         }
         let preloaded = catalog.setting("session_preload_libraries").split(',');
         let preloaded = preloaded

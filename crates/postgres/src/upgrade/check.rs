@@ -11,8 +11,8 @@ use crate::config_files::parameter_check::READABLE_MESSAGES;
 use crate::config_files::{debian, is_in_auto_conf};
 use crate::process::control::OperationControl;
 use crate::process::error::{OperationError, Outcome};
-use crate::server::{Postgres, control_data};
-use pgherd_types::{Stage, UpgradeRecord};
+use crate::server::Postgres;
+use pgherd_types::Stage;
 
 /// From this version on, `pg_upgrade` preserves logical slots and the state of subscriptions.
 const LOGICAL_STATE_SINCE: u32 = 17;
@@ -31,18 +31,7 @@ pub(super) async fn run(
     download_error: Option<String>,
     control: &OperationControl,
 ) -> Outcome<()> {
-    let from = control_data::major_version(&server.options.data_dir).unwrap_or(0);
-    let summary = UpgradeRecord {
-        id,
-        from,
-        to: scope.to,
-        ..UpgradeRecord::default()
-    };
-    Record {
-        summary,
-        ..Record::default()
-    }
-    .write(server)?;
+    let from = Record::begin(server, id, scope.to)?.summary.from;
     let mut findings = Findings::default();
     findings.errors.extend(download_error);
     let result = find(&Tools { server, control }, from, scope, &mut findings).await;
@@ -72,9 +61,7 @@ async fn find(tools: &Tools<'_>, from: u32, scope: Scope, findings: &mut Finding
         of_primary(&catalog, from, scope, findings);
     }
     findings.check(debian::require_compatible(server, to))?;
-    let has_layout = findings
-        .check(layout::check(server, &places, to))?
-        .is_some();
+    layout::check(server, &places, catalog.bytes, findings)?;
     for version in [from, to] {
         binaries(server, version)?;
     }
@@ -90,7 +77,7 @@ async fn find(tools: &Tools<'_>, from: u32, scope: Scope, findings: &mut Finding
     let rehearsed = rehearsal::run(tools, &places, &catalog, scope.is_leader, findings);
     rehearsal::remove(&places)?;
     rehearsed?;
-    if scope.is_leader && has_layout && findings.errors.is_empty() {
+    if scope.is_leader && findings.errors.is_empty() {
         initialize(tools, &places, &catalog, to)?;
     }
     Ok(())

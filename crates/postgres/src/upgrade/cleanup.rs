@@ -2,10 +2,10 @@
 
 use super::places::Places;
 use super::record::Record;
-use super::{archive, rehearsal};
+use super::{archive, layout, rehearsal};
 use crate::data_dir::interrupted;
 use crate::data_dir::replaced_data::{flush_parent, remove_plainly};
-use crate::process::error::{OperationError, Outcome, Tried};
+use crate::process::error::{Outcome, Tried};
 use crate::process::kill::Killer;
 use crate::process::start_ticks;
 use crate::server::control_data::major_version;
@@ -69,10 +69,7 @@ pub(super) fn restore_old_directory(server: &Postgres, places: &Places) -> Outco
 /// may belong to another cluster, and are never removed.
 pub(super) fn claim_tablespaces(server: &Postgres, places: &Places, to: u32) -> Outcome<()> {
     match places.version_dirs(to)?.first() {
-        Some(dir) => Err(OperationError::failed(format!(
-            "{} already exists; hint: remove it if no cluster uses it",
-            dir.display()
-        ))),
+        Some(dir) => Err(layout::already_exists(dir)),
         None => Record::update(server, |record| record.owns_tablespaces = true),
     }
 }
@@ -85,10 +82,12 @@ pub(super) fn remove_staged(server: &Postgres, places: &Places) -> Outcome<()> {
     } else {
         Vec::new()
     };
+    // A record without a version was created only to suspend the archive.
+    let has_staged = record.summary.to != 0 && !record.is_occupied;
     let staged = tablespaces
         .into_iter()
         .chain(places.new_wal())
-        .chain([places.new.clone()]);
+        .chain(has_staged.then(|| places.new.clone()));
     staged.into_iter().try_for_each(|dir| remove_plainly(&dir))
 }
 

@@ -4,7 +4,7 @@ use super::places::Places;
 use super::record::Record;
 use super::tools::Tools;
 use super::{archive, bundle, cleanup, switch, users_files};
-use crate::data_dir::flush;
+use crate::data_dir::{flush, mounts};
 use crate::process::control::OperationControl;
 use crate::process::error::{OperationError, Outcome};
 use crate::server::Postgres;
@@ -20,6 +20,7 @@ pub(super) fn run(server: &Postgres, id: u64, control: &OperationControl) -> Out
         switch::shutdown_checkpoint(server, dir)?
             .ok_or_else(|| OperationError::failed("PostgreSQL was not shut down cleanly"))
     };
+    mounts::require_none(server)?;
     let shutdown = state_of(&places.old)?;
     cleanup::claim_tablespaces(server, &places, versions.1)?;
     let began = bundle::mark_time(&places.new)?;

@@ -6,6 +6,7 @@ use crate::process::error::{OperationError, Outcome};
 pub(super) const ERROR_BYTES_MAX: usize = 3500;
 pub(super) const NOTE_BYTES_MAX: usize = 3000;
 pub(super) const WARNING_BYTES_MAX: usize = 3000;
+const NAMES_MAX: usize = 8;
 
 #[derive(Default)]
 pub(super) struct Findings {
@@ -28,6 +29,16 @@ impl Findings {
 
     pub fn refuse_if(&mut self, condition: bool, obstacle: impl Into<String>) {
         self.errors.extend(condition.then(|| obstacle.into()));
+    }
+}
+
+/// The first names, and a count of the others.
+pub(super) fn listed(names: &[String]) -> String {
+    match names.split_at_checked(NAMES_MAX) {
+        Some((first, others @ [_, ..])) => {
+            format!("{} and {} more", first.join(", "), others.len())
+        }
+        _ => names.join(", "),
     }
 }
 

@@ -3,13 +3,13 @@
 use super::bundle::{self, Linked, MANIFEST};
 use super::places::{Places, create_dir};
 use super::record::Record;
-use super::{archive, cleanup, switch, users_files};
-use crate::config_files::set_standby_signal;
-use crate::data_dir::flush;
+use super::{archive, cleanup, layout, switch, users_files};
+use crate::config_files::{debian, set_standby_signal};
+use crate::data_dir::{flush, mounts};
 use crate::process::control::OperationControl;
 use crate::process::error::{OperationError, Outcome, Tried};
 use crate::server::state_dir::set_owner;
-use crate::server::{Postgres, control_data, files};
+use crate::server::{Postgres, files};
 use pgherd_types::{Converted, ShutdownCheckpoint, Stage};
 use std::fs::{self, File};
 use std::io::{self, BufReader};
@@ -34,11 +34,17 @@ pub(super) fn run(
             "the bundle from the primary has the wrong checksum",
         ));
     }
+    // This member may have been down during the check, or may have only suspended its archive since.
+    let known = Record::read(server)?.summary;
+    if (known.id, known.to) != (id, to) {
+        Record::begin(server, id, to)?;
+    }
+    if Record::read(server)?.is_occupied {
+        return Err(layout::already_exists(&places.new));
+    }
+    mounts::require_none(server)?;
+    debian::require_compatible(server, to)?;
     cleanup::remove_staged(server, &places)?;
-    let from = control_data::major_version(&places.old).unwrap_or(0);
-    Record::update(server, |it| {
-        (it.summary.id, it.summary.from, it.summary.to) = (id, from, to)
-    })?;
     cleanup::claim_tablespaces(server, &places, to)?;
     let mode = places.mode()?;
     create_links(server, &places, mode)?;

@@ -1,6 +1,8 @@
 //! The file `upgrade.json` in the state directory. Every step is recorded before it creates a file.
 
+use super::places::Places;
 use crate::process::error::{OperationError, Outcome, Tried};
+use crate::server::control_data::major_version;
 use crate::server::{Postgres, files};
 use pgherd_types::{ShutdownCheckpoint, UpgradeRecord};
 use serde::{Deserialize, Serialize};
@@ -18,6 +20,8 @@ pub(super) struct Record {
     pub parameters: BTreeMap<String, String>,
     /// The directories of the new version in the tablespaces were created by this upgrade.
     pub owns_tablespaces: bool,
+    /// The path of the staged data directory was in use when this upgrade began.
+    pub is_occupied: bool,
     /// The state of the old data directory from which the new one was built.
     pub built_from: Option<ShutdownCheckpoint>,
     /// The process that was started last, and its start time.
@@ -44,6 +48,24 @@ impl Record {
             || Ok(Self::default()),
             |text| serde_json::from_slice(&text).tried(|| format!("read {}", path.display())),
         )
+    }
+
+    /// Replaces the record of any earlier upgrade.
+    pub fn begin(server: &Postgres, id: u64, to: u32) -> Outcome<Self> {
+        let places = Places::of(server)?;
+        let summary = UpgradeRecord {
+            id,
+            from: major_version(&places.old).unwrap_or(0),
+            to,
+            ..UpgradeRecord::default()
+        };
+        let record = Self {
+            summary,
+            // Inside the data directory, the name has pgherd's prefix.
+            is_occupied: !places.new.starts_with(&places.old) && files::entry_exists(&places.new)?,
+            ..Self::default()
+        };
+        record.write(server).map(|()| record)
     }
 
     pub fn of_upgrade(server: &Postgres, id: u64) -> Outcome<Self> {
