@@ -27,9 +27,12 @@ const SERVER: &str = "SELECT pg_catalog.json_build_object(
         'wal_level', 'wal_log_hints', 'track_commit_timestamp', 'max_connections', 'max_worker_processes',
         'max_wal_senders', 'max_prepared_transactions', 'max_locks_per_transaction', 'max_replication_slots',
         'archive_mode', 'wal_keep_size', 'shared_preload_libraries')),
+    'role_libraries', ARRAY(SELECT pg_catalog.substr(entry, 27)
+        FROM pg_catalog.pg_db_role_setting, pg_catalog.unnest(setconfig) entry
+        WHERE pg_catalog.starts_with(entry, 'session_preload_libraries=')),
     'others', (SELECT pg_catalog.json_object_agg(name, setting) FROM pg_catalog.pg_settings WHERE name IN (
         'data_checksums', 'wal_segment_size', 'restore_command', 'recovery_min_apply_delay',
-        'session_preload_libraries')))";
+        'session_preload_libraries', 'archive_library')))";
 
 pub(super) const DATABASES: &str = "SELECT pg_catalog.to_json(ARRAY(SELECT datname
     FROM pg_catalog.pg_database WHERE datallowconn AND datconnlimit <> -2))";
@@ -57,8 +60,9 @@ pub(super) struct Catalog {
     pub logical_slots: Vec<LogicalSlot>,
     pub archiver_fails: bool,
     pub parameters: BTreeMap<String, String>,
+    role_libraries: Vec<String>,
     others: BTreeMap<String, String>,
-    /// Those that C functions, logical slots and sessions need.
+    /// Those that C functions, logical slots, sessions and the archiver need.
     #[serde(skip)]
     pub libraries: BTreeSet<String>,
     /// The size of the system catalogs of all databases.
@@ -93,8 +97,11 @@ impl Catalog {
             catalog.libraries.extend(found.libraries);
             catalog.bytes += found.bytes;
         }
-        let preloaded = catalog.setting("session_preload_libraries").split(',');
-        let preloaded = preloaded
+        let lists = ["session_preload_libraries", "archive_library"].map(|it| catalog.setting(it));
+        let preloaded = lists
+            .into_iter()
+            .chain(catalog.role_libraries.iter().map(String::as_str))
+            .flat_map(|list| list.split(','))
             .map(|it| it.trim().trim_matches('"').to_owned())
             .filter(|it| !it.is_empty());
         let more: Vec<_> = preloaded

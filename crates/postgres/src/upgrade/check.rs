@@ -6,8 +6,6 @@ use super::places::{Places, create_dir};
 use super::record::Record;
 use super::tools::Tools;
 use super::{bundle, layout, rehearsal};
-use crate::config_files::config_paths::ConfigPaths;
-use crate::config_files::parameter_check::READABLE_MESSAGES;
 use crate::config_files::{debian, is_in_auto_conf};
 use crate::process::control::OperationControl;
 use crate::process::error::{OperationError, Outcome};
@@ -65,7 +63,6 @@ async fn find(tools: &Tools<'_>, from: u32, scope: Scope, findings: &mut Finding
     for version in [from, to] {
         binaries(server, version)?;
     }
-    findings.check(configuration(tools, to))?;
     let Some(install_user) = catalog.install_user.clone() else {
         return Err(OperationError::failed(
             "the bootstrap superuser cannot log in, which pg_upgrade requires; hint: grant it LOGIN",
@@ -149,25 +146,6 @@ fn binaries(server: &Postgres, version: u32) -> Outcome<()> {
         "PostgreSQL {version} is not installed{}; hint: install it, or set postgresql.bin_dir_template",
         place.unwrap_or_default()
     )))
-}
-
-/// Reads the current configuration files with the new binary, which starts nothing.
-fn configuration(tools: &Tools<'_>, to: u32) -> Outcome<()> {
-    let main = ConfigPaths::of(tools.server).main_argument();
-    let output = tools.run(to, "postgres", |command| {
-        command
-            .args(["-C", "port", "-D"])
-            .arg(&tools.server.options.data_dir)
-            .arg(main)
-            .args(READABLE_MESSAGES);
-    })?;
-    match output.success {
-        true => Ok(()),
-        false => Err(OperationError::failed(format!(
-            "PostgreSQL {to} rejects the configuration: {}; hint: remove or correct the parameter",
-            output.quote()
-        ))),
-    }
 }
 
 /// Creates the new cluster now, so that clients do not wait for `initdb`.

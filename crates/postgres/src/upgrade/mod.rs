@@ -27,6 +27,7 @@ mod rehearsal;
 mod statistics;
 mod switch;
 mod tools;
+mod trial_start;
 mod users_files;
 
 use crate::process::control::OperationControl;

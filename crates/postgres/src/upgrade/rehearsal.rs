@@ -1,11 +1,15 @@
 //! Upgrades a copy of the schema. `pg_upgrade --check` misses what only the restore reveals, such as a
 //! view on a column that the new version has removed. The duration is the estimate for the pause.
+//!
+//! Every member also tries the new version with its own libraries and configuration. Without a
+//! library, a standby would stream, but fail after its promotion.
 
 use super::catalog::Catalog;
 use super::findings::Findings;
 use super::places::{Places, create_dir};
 use super::record::Record;
 use super::tools::{PORT, Sandbox, Tools};
+use super::trial_start;
 use crate::data_dir::replaced_data::remove_plainly;
 use crate::process::error::{Outcome, Tried};
 use crate::process::kill::Killer;
@@ -18,7 +22,7 @@ use std::path::Path;
 /// Stopping, linking on the standbys, and starting.
 const OTHER_STEPS_MS: u64 = 2000;
 
-/// A standby only loads the libraries. Without one it would stream, but fail after its promotion.
+/// A standby has no schema to upgrade.
 pub(super) fn run(
     tools: &Tools<'_>,
     places: &Places,
@@ -47,24 +51,25 @@ pub(super) fn run(
                 .arg(dir)
         })
     };
-    initdb(to, &new)?;
+    // `pg_upgrade` needs a cluster in which nothing has been created.
+    let tried = places.rehearsal().join("trial");
+    initdb(to, &tried)?;
+    let loads = catalog
+        .libraries
+        .iter()
+        .map(|it| format!("--command=LOAD {}", literal(it)));
+    let loads: Vec<_> = loads.chain(["--command=SELECT".to_owned()]).collect();
+    let output = run_psql(tools, &record, to, &tried, &loads)?;
+    findings.errors.extend(errors_in(&output).map(|it| {
+        format!(
+            "PostgreSQL {to} lacks a library: {it}; hint: install the extension for that version"
+        )
+    }));
+    findings.check(trial_start::run(tools, places, &record, &tried))?;
     if !is_leader {
-        let loads = catalog
-            .libraries
-            .iter()
-            .map(|it| format!("--command=LOAD {}", literal(it)));
-        let errors = run_psql(
-            tools,
-            &record,
-            to,
-            &new,
-            &loads
-                .chain(["--command=SELECT".to_owned()])
-                .collect::<Vec<_>>(),
-        )?;
-        findings.errors.extend(errors.iter().map(|it| format!("PostgreSQL {to} lacks a library: {it}; hint: install the extension for that version")));
         return Ok(());
     }
+    initdb(to, &new)?;
     initdb(from, &old)?;
     let schema = format!("--file={}", places.rehearsal().join("schema.sql").display());
     let dump = [
@@ -78,8 +83,8 @@ pub(super) fn run(
     ];
     tools.require_client(from, "pg_dumpall", "--dbname", &dump, &[])?;
     let existing_role = format!("role \"{}\" already exists", record.install_user);
-    let errors = run_psql(tools, &record, from, &old, &[schema])?;
-    let incomplete = errors.iter().find(|it| !it.contains(&existing_role));
+    let output = run_psql(tools, &record, from, &old, &[schema])?;
+    let incomplete = errors_in(&output).find(|it| !it.contains(&existing_role));
     findings
         .notes
         .extend(incomplete.map(|it| format!("the rehearsal did not cover the whole schema: {it}")));
@@ -99,14 +104,14 @@ pub(super) fn run(
     Ok(())
 }
 
-/// Starts a scratch cluster, runs `psql` and stops the cluster. Returns the errors of the statements.
+/// Starts a scratch cluster, runs `psql` and stops the cluster. Returns the output of `psql`.
 fn run_psql(
     tools: &Tools<'_>,
     record: &Record,
     version: u32,
     dir: &Path,
     arguments: &[String],
-) -> Outcome<Vec<String>> {
+) -> Outcome<String> {
     let sandbox = Sandbox::new(tools.server, &record.parameters)?;
     let options = format!(
         "{} -c listen_addresses= -p {PORT} -k {}",
@@ -135,21 +140,19 @@ fn run_psql(
         command.arg("--host").arg(&sandbox.0).args(arguments);
     })?;
     pg_ctl(&["stop"])?;
-    let errors = output.stderr.lines().filter_map(|line| {
-        Some(
-            line.split_once("ERROR:")
-                .or(line.split_once("error:"))?
-                .1
-                .trim()
-                .to_owned(),
-        )
-    });
-    Ok(errors.collect())
+    Ok(output.stderr)
+}
+
+fn errors_in(output: &str) -> impl Iterator<Item = &str> {
+    let errors = output
+        .lines()
+        .filter_map(|it| it.split_once("ERROR:").or(it.split_once("error:")));
+    errors.map(|(_, message)| message.trim())
 }
 
 /// Also kills the scratch servers, which outlive the command that started them.
 pub(super) fn remove(places: &Places) -> Outcome<()> {
-    for name in ["old", "new"] {
+    for name in ["old", "new", "trial"] {
         let killed = Killer::new(&places.rehearsal().join(name)).kill_all(KILL_TIMEOUT);
         killed.tried(|| "terminate a server of the rehearsal".to_owned())?;
     }
