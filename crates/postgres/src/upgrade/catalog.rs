@@ -19,8 +19,8 @@ const SERVER: &str = "SELECT pg_catalog.json_build_object(
         WHERE (datallowconn AND datconnlimit <> -2) = (datname = 'template0')),
     'prepared_transactions', (SELECT pg_catalog.count(*) FROM pg_catalog.pg_prepared_xacts),
     'subscriptions', ARRAY(SELECT subname FROM pg_catalog.pg_subscription),
-    'logical_slots', ARRAY(SELECT pg_catalog.json_build_object('name', slot_name, 'plugin', plugin, 'active', active)
-        FROM pg_catalog.pg_replication_slots WHERE slot_type = 'logical' AND NOT temporary),
+    'slots', ARRAY(SELECT pg_catalog.to_json(s) FROM pg_catalog.pg_replication_slots s WHERE NOT temporary),
+    'origins', ARRAY(SELECT roname FROM pg_catalog.pg_replication_origin WHERE roname !~ '^pg_[0-9]'),
     'archiver_fails', (SELECT COALESCE(last_failed_time > COALESCE(last_archived_time, '-infinity'), false)
         FROM pg_catalog.pg_stat_archiver),
     'parameters', (SELECT pg_catalog.json_object_agg(name, setting) FROM pg_catalog.pg_settings WHERE name IN (
@@ -37,7 +37,27 @@ const SERVER: &str = "SELECT pg_catalog.json_build_object(
 pub(super) const DATABASES: &str = "SELECT pg_catalog.to_json(ARRAY(SELECT datname
     FROM pg_catalog.pg_database WHERE datallowconn AND datconnlimit <> -2))";
 
-const DATABASE: &str = "SELECT pg_catalog.json_build_object(
+/// The names of the locale columns depend on the version. The collation with OID 100 stands for the
+/// database's own. Before version 15, no version of that is recorded.
+const DATABASE: &str = "WITH db AS (
+    SELECT pg_catalog.to_jsonb(d) AS j FROM pg_catalog.pg_database d WHERE datname = pg_catalog.current_database()
+), collations AS (
+    SELECT oid, collprovider::text AS provider, collversion AS version,
+        COALESCE(j->>'colllocale', j->>'colliculocale', j->>'collcollate') AS locale
+    FROM (SELECT c.*, pg_catalog.to_jsonb(c) AS j FROM pg_catalog.pg_collation c WHERE oid <> 100) c
+    UNION ALL
+    SELECT 100::oid, j->>'datlocprovider', j->>'datcollversion',
+        COALESCE(j->>'datlocale', j->>'daticulocale', j->>'datcollate') FROM db
+), indexes AS (
+    SELECT pg_catalog.current_database() || '.' || indexrelid::pg_catalog.regclass AS name, indcollation, indclass
+    FROM pg_catalog.pg_index WHERE indexrelid >= 16384 AND pg_catalog.pg_relation_filenode(indexrelid) IS NOT NULL
+) SELECT pg_catalog.json_build_object(
+    'collations', ARRAY(SELECT pg_catalog.json_build_object('provider', provider, 'locale', locale,
+            'version', version, 'indexes', pg_catalog.array_agg(DISTINCT name))
+        FROM collations c JOIN indexes ON c.oid = ANY (indcollation) WHERE version IS NOT NULL
+        GROUP BY provider, locale, version),
+    'text_search_indexes', ARRAY(SELECT DISTINCT name FROM db, indexes JOIN pg_catalog.pg_opclass o ON o.oid = ANY (indclass)
+        WHERE opcname ~ 'tsvector_ops|trgm_ops' AND j->>'datlocprovider' <> 'c'),
     'libraries', ARRAY(SELECT DISTINCT probin FROM pg_catalog.pg_proc
         WHERE prolang = 13 AND probin IS NOT NULL AND oid >= 16384),
     'bytes', (SELECT pg_catalog.sum(pg_catalog.pg_total_relation_size(oid))::bigint FROM pg_catalog.pg_class
@@ -47,6 +67,28 @@ const DATABASE: &str = "SELECT pg_catalog.json_build_object(
 struct Database {
     libraries: Vec<String>,
     bytes: u64,
+    collations: Vec<Collation>,
+    text_search_indexes: Vec<String>,
+}
+
+/// A locale, and the indexes that were built with this version of it.
+#[derive(Deserialize, Debug)]
+pub(super) struct Collation {
+    /// As in `pg_collation.collprovider`.
+    pub provider: String,
+    pub locale: String,
+    pub version: String,
+    pub indexes: Vec<String>,
+}
+
+impl Collation {
+    pub fn provider_name(&self) -> &'static str {
+        match self.provider.as_str() {
+            "i" => "icu",
+            "b" => "builtin",
+            _ => "libc",
+        }
+    }
 }
 
 #[derive(Deserialize, Debug)]
@@ -57,7 +99,9 @@ pub(super) struct Catalog {
     pub closed_databases: Vec<String>,
     pub prepared_transactions: u64,
     pub subscriptions: Vec<String>,
-    pub logical_slots: Vec<LogicalSlot>,
+    pub slots: Vec<Slot>,
+    /// Replication origins other than those of subscriptions.
+    pub origins: Vec<String>,
     pub archiver_fails: bool,
     pub parameters: BTreeMap<String, String>,
     role_libraries: Vec<String>,
@@ -68,6 +112,11 @@ pub(super) struct Catalog {
     /// The size of the system catalogs of all databases.
     #[serde(skip)]
     pub bytes: u64,
+    #[serde(skip)]
+    pub collations: Vec<Collation>,
+    /// In databases whose collation provider is not libc.
+    #[serde(skip)]
+    pub text_search_indexes: Vec<String>,
 }
 
 /// The database `template0`.
@@ -82,10 +131,15 @@ pub(super) struct Template {
 }
 
 #[derive(Deserialize, Debug)]
-pub(super) struct LogicalSlot {
+pub(super) struct Slot {
+    #[serde(rename = "slot_name")]
     pub name: String,
-    plugin: String,
+    /// `None` for a physical slot.
+    pub plugin: Option<String>,
     pub active: bool,
+    /// PostgreSQL has copied the slot from the primary.
+    #[serde(default)]
+    pub synced: bool,
 }
 
 impl Catalog {
@@ -96,6 +150,13 @@ impl Catalog {
             let found: Database = query(server, database, DATABASE).await?;
             catalog.libraries.extend(found.libraries);
             catalog.bytes += found.bytes;
+            catalog
+                .text_search_indexes
+                .extend(found.text_search_indexes);
+            found
+                .collations
+                .into_iter()
+                .for_each(|it| catalog.add_collation(it));
         }
         let lists = ["session_preload_libraries", "archive_library"].map(|it| catalog.setting(it));
         let preloaded = lists
@@ -105,10 +166,20 @@ impl Catalog {
             .map(|it| it.trim().trim_matches('"').to_owned())
             .filter(|it| !it.is_empty());
         let more: Vec<_> = preloaded
-            .chain(catalog.logical_slots.iter().map(|it| it.plugin.clone()))
+            .chain(catalog.slots.iter().filter_map(|it| it.plugin.clone()))
             .collect();
         catalog.libraries.extend(more);
         Ok(catalog)
+    }
+
+    fn add_collation(&mut self, new: Collation) {
+        let is_same = |it: &&mut Collation| {
+            (&it.provider, &it.locale, &it.version) == (&new.provider, &new.locale, &new.version)
+        };
+        match self.collations.iter_mut().find(is_same) {
+            Some(known) => known.indexes.extend(new.indexes),
+            None => self.collations.push(new),
+        }
     }
 
     pub fn setting(&self, name: &str) -> &str {

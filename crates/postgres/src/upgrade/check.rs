@@ -5,15 +5,12 @@ use super::findings::{ERROR_BYTES_MAX, Findings, NOTE_BYTES_MAX, shortened};
 use super::places::{Places, create_dir};
 use super::record::Record;
 use super::tools::Tools;
-use super::{bundle, layout, rehearsal};
+use super::{bundle, layout, losses, rehearsal};
 use crate::config_files::{debian, is_in_auto_conf};
 use crate::process::control::OperationControl;
 use crate::process::error::{OperationError, Outcome};
 use crate::server::Postgres;
 use pgherd_types::Stage;
-
-/// From this version on, `pg_upgrade` preserves logical slots and the state of subscriptions.
-const LOGICAL_STATE_SINCE: u32 = 17;
 
 #[derive(Clone, Copy)]
 pub(super) struct Scope {
@@ -56,8 +53,10 @@ async fn find(tools: &Tools<'_>, from: u32, scope: Scope, findings: &mut Finding
     create_dir(server, &places.work, 0o700)?;
     of_member(server, &catalog, findings);
     if scope.is_leader {
-        of_primary(&catalog, from, scope, findings);
+        of_primary(&catalog, findings);
+        losses::of_cluster(&catalog, (from, to), findings);
     }
+    losses::of_replication(server, &catalog, from, scope, findings);
     findings.check(debian::require_compatible(server, to))?;
     layout::check(server, &places, catalog.bytes, findings)?;
     for version in [from, to] {
@@ -104,7 +103,7 @@ fn of_member(server: &Postgres, catalog: &Catalog, findings: &mut Findings) {
     );
 }
 
-fn of_primary(catalog: &Catalog, from: u32, scope: Scope, findings: &mut Findings) {
+fn of_primary(catalog: &Catalog, findings: &mut Findings) {
     let archives = catalog.setting("archive_mode") != "off";
     findings.refuse_if(
         catalog.prepared_transactions > 0,
@@ -117,19 +116,6 @@ fn of_primary(catalog: &Catalog, from: u32, scope: Scope, findings: &mut Finding
     for name in &catalog.closed_databases {
         findings.errors.push(format!("pg_upgrade requires that every database except template0 accepts connections; hint: alter or drop {name}"));
     }
-    let loses_state = from < LOGICAL_STATE_SINCE;
-    for name in catalog.subscriptions.iter().filter(|_| loses_state) {
-        findings.errors.push(format!("subscription {name} would lose its state; hint: drop it, and create it again after the upgrade"));
-    }
-    for slot in &catalog.logical_slots {
-        let name = &slot.name;
-        match (loses_state, scope.drop_slots) {
-            (true, true) => findings.notes.push(format!("logical slot {name} will be lost, and its consumer must be synchronized again")),
-            (true, false) => findings.errors.push(format!("logical slot {name} cannot be upgraded from PostgreSQL {from}; hint: drop it, or use --drop-slots")),
-            (false, _) => findings.refuse_if(!slot.active, format!("logical slot {name} has no consumer to read it to the end; hint: start the consumer, or drop the slot")),
-        }
-    }
-    findings.notes.extend(archives.then(|| "take a new base backup after the upgrade; older backups and WAL cannot restore the new version".to_owned()));
 }
 
 fn binaries(server: &Postgres, version: u32) -> Outcome<()> {

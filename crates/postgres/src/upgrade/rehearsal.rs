@@ -9,7 +9,7 @@ use super::findings::Findings;
 use super::places::{Places, create_dir};
 use super::record::Record;
 use super::tools::{PORT, Sandbox, Tools};
-use super::trial_start;
+use super::{losses, trial_start};
 use crate::data_dir::replaced_data::remove_plainly;
 use crate::process::error::{Outcome, Tried};
 use crate::process::kill::Killer;
@@ -21,6 +21,8 @@ use std::path::Path;
 
 /// Stopping, linking on the standbys, and starting.
 const OTHER_STEPS_MS: u64 = 2000;
+/// Separates two parts of the output of `psql`.
+const LOADED: &str = "libraries-loaded";
 
 /// A standby has no schema to upgrade.
 pub(super) fn run(
@@ -58,9 +60,14 @@ pub(super) fn run(
         .libraries
         .iter()
         .map(|it| format!("--command=LOAD {}", literal(it)));
-    let loads: Vec<_> = loads.chain(["--command=SELECT".to_owned()]).collect();
-    let output = run_psql(tools, &record, to, &tried, &loads)?;
-    findings.errors.extend(errors_in(&output).map(|it| {
+    let commands: Vec<_> = loads
+        .chain([format!("--command=\\echo {LOADED}")])
+        .chain(losses::collation_commands(&catalog.collations))
+        .collect();
+    let output = run_psql(tools, &record, to, &tried, &commands)?;
+    let (loading, versions) = output.split_once(LOADED).unwrap_or((&output, ""));
+    losses::of_collations(&catalog.collations, versions, findings);
+    findings.errors.extend(errors_in(loading).map(|it| {
         format!(
             "PostgreSQL {to} lacks a library: {it}; hint: install the extension for that version"
         )
@@ -92,7 +99,8 @@ pub(super) fn run(
     let upgraded = tools
         .pg_upgrade(&record, &old, &new)
         .map_err(|error| error.with_context("the rehearsal failed"));
-    if findings.check(upgraded)?.is_some() {
+    if let Some(warnings) = findings.check(upgraded)? {
+        findings.notes.extend(warnings);
         findings.estimate_ms = Some(millis(stopwatch.elapsed()) + OTHER_STEPS_MS);
     }
     if places.work.join("update_extensions.sql").exists() {

@@ -124,8 +124,9 @@ impl Tools<'_> {
         })
     }
 
-    /// Upgrades `old` to the empty cluster `new`, with hard links and without flushing.
-    pub fn pg_upgrade(&self, record: &Record, old: &Path, new: &Path) -> Outcome<()> {
+    /// Upgrades `old` to the empty cluster `new`, with hard links and without flushing. Returns the
+    /// checks that ended with a warning.
+    pub fn pg_upgrade(&self, record: &Record, old: &Path, new: &Path) -> Outcome<Vec<String>> {
         let (from, to) = (record.summary.from, record.summary.to);
         let sandbox = Sandbox::new(self.server, &record.parameters)?;
         let bin_dir = |version| {
@@ -164,7 +165,18 @@ impl Tools<'_> {
             ]);
         })?;
         if output.success {
-            return Ok(());
+            let checks = output
+                .stderr
+                .lines()
+                .filter_map(|it| it.strip_suffix(" warning"));
+            return Ok(checks
+                .map(|it| {
+                    format!(
+                        "pg_upgrade reports a warning for \"{}\"; hint: see the release notes",
+                        it.trim()
+                    )
+                })
+                .collect());
         }
         let mut details = Vec::new();
         collect_reports(&new.join("pg_upgrade_output.d"), &mut details);
