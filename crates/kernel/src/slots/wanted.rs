@@ -73,7 +73,7 @@ impl Finder<'_> {
             let used_here = self.streams_from_here(member);
             let named_us = member.doc.tags.replicatefrom.as_deref() == Some(me.name.as_str());
             let wanted = match self.keeps_for_later {
-                true => me.tags.allows_promotion() || named_us,
+                true => me.tags.allows_promotion() || named_us || used_here,
                 false => used_here,
             };
             let slot = member.slot_name();

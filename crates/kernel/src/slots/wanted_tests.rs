@@ -46,6 +46,10 @@ fn every_promotable_member_keeps_a_slot_for_each_other_member() {
     assert_eq!(names(primary()), "b c");
     assert_eq!(names(replica()), "b c");
     assert_eq!(
+        names(primary().with_view(|v| v.me.tags.nofailover = true)),
+        "b c"
+    );
+    assert_eq!(
         names(replica().with_view(|v| v.me.tags.nofailover = true)),
         ""
     );
