@@ -7,18 +7,27 @@ from pathlib import Path
 from harness.wait import wait_until
 
 OLD, NEW = 15, 18
+# The old version is built with PAM, and the new version is not.
+PAM_RULE = "host all nobody 127.0.0.1/32 pam"
 
 # Hangs for as long as the file `hold-POINT` exists.
-_HOLD = """hold() {{
-    [ -e "{home}/hold-$1" ] || return 0
-    : >"{home}/held-$1"
-    while [ -e "{home}/hold-$1" ]; do sleep 0.1; done
+_HOLD = """home="{home}"
+hold() {{
+    [ -e "$home/hold-$1" ] || return 0
+    : >"$home/held-$1"
+    while [ -e "$home/hold-$1" ]; do sleep 0.1; done
 }}"""
 _WRAPPERS = {
     "pg_upgrade": 'case "$*" in *rehearsal*) export HOLD_POINT=checking ;; *) export HOLD_POINT=converting ;; esac',
     # pg_upgrade has started a server in the new data directory when it runs pg_restore.
     "pg_restore": 'case "$1" in -V | --version) ;; *) hold "${HOLD_POINT:-}" ;; esac',
-    "postgres": 'case " $* " in *" -C "* | *" -V "* | *" --version "* | *" --describe-config "*) ;; *) hold switching ;; esac',
+    # The check also starts the new version, but before the data directory is switched.
+    "postgres": f"""case " $* " in *" -C "* | *" -V "* | *" --version "* | *" --describe-config "*) ;; *)
+    if grep -qsx {NEW} "$home/data/PG_VERSION"; then
+        hold switching
+        [ ! -e "$home/broken_hba.conf" ] || set -- "$@" -c "hba_file=$home/broken_hba.conf"
+    fi ;;
+esac""",
     "vacuumdb": '[ -n "${HOLD_POINT:-}" ] || hold finishing',
 }
 
@@ -62,3 +71,10 @@ class Binaries:
 
     def release(self, phase: str) -> None:
         (self.home / f"hold-{phase}").unlink(missing_ok=True)
+
+    def break_start(self) -> None:
+        """Makes the new version reject its pg_hba.conf, but only after the commit."""
+        (self.home / "broken_hba.conf").write_text(f"{PAM_RULE}\n")
+
+    def repair_start(self) -> None:
+        (self.home / "broken_hba.conf").unlink()

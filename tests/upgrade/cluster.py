@@ -4,6 +4,7 @@ import contextlib
 import hashlib
 import os
 import re
+import signal
 import subprocess
 import time
 from collections.abc import Iterator
@@ -22,8 +23,11 @@ from harness.wait import wait_until
 from .binaries import NEW, OLD, Binaries, installed
 
 DYNAMIC = {"ttl": 10, "loop_wait": 2, "retry_timeout": 3, "synchronous_mode": True, "postgresql": {"use_pg_rewind": True}}
+ASYNCHRONOUS = DYNAMIC | {"synchronous_mode": False}
 UPGRADE = ("upgrade", "--to", str(NEW), "--force")
 CHECK = ("upgrade", "--to", str(NEW), "--check")
+CONFIRM = ("upgrade", "--confirm", "--force")
+REVERT = ("upgrade", "--revert", "--force")
 # A serial number that is issued twice violates the unique constraint, and so fails a writer.
 SCHEMA = """
     CREATE EXTENSION amcheck;
@@ -42,6 +46,26 @@ def make_directory(path: Path) -> Path:
     return path
 
 
+def write_file(path: Path, text: str) -> Path:
+    """Creates the file and its missing parent directories for the user postgres."""
+    for parent in reversed(path.parents):
+        if not parent.exists():
+            make_directory(parent)
+    path.write_text(text)
+    path.chmod(0o600)
+    chown_to_postgres(path)
+    return path
+
+
+def merged(base: Config, overrides: Config) -> Config:
+    return base | {key: merged(base.get(key, {}), value) if isinstance(value, dict) else value for key, value in overrides.items()}
+
+
+def has_line(output: str, label: str, *words: object) -> bool:
+    """Whether a line of the command's output begins with the label and contains all words."""
+    return any(line.startswith(label) and all(str(word) in line for word in words) for line in output.splitlines())
+
+
 class UpgradeNode(Node):
     pgbouncer: Process | None = None
 
@@ -49,13 +73,23 @@ class UpgradeNode(Node):
         super().__init__(*arguments)
         self.pgbouncer_port = free_port()
         self.wal_dir, self.tablespace = self.home / "wal", make_directory(self.home / "tablespace")
+        # Replaces /etc/postgresql for the agent and for Debian's tools.
+        self.conf_root = self.home / "etc-postgresql"
+        # Merged into the configuration file.
+        self.overrides: Config = {}
+        self.first_hba_rules: list[str] = []
+        # Directories of the test that have the name of a leftover.
+        self.foreign_directories: list[Path] = []
         self.binaries = Binaries(self.home)
         for version in (self.cluster.old_version, NEW):
             self.binaries.install(version)
 
+    def agent_command(self) -> list[Argument]:
+        return ["env", f"PG_CLUSTER_CONF_ROOT={self.conf_root}", *super().agent_command()]
+
     def start(self) -> None:
         super().start()
-        if not self.pgbouncer:
+        if self.cluster.has_pgbouncer and not self.pgbouncer:
             self._start_pgbouncer()
 
     def _start_pgbouncer(self) -> None:
@@ -71,6 +105,38 @@ class UpgradeNode(Node):
         super().write_config()
         (self.home / "databases.ini").touch()
         chown_to_postgres(self.home / "databases.ini")
+
+    def reload(self) -> None:
+        self.write_config()
+        self.agent.send_signal(signal.SIGHUP)
+
+    def restart_agent(self) -> None:
+        self.terminate()
+        self.write_config()
+        self.start()
+
+    def set_tags(self, **tags: object) -> None:
+        self.tags = tags
+        self.reload()
+        wait_until(f"{self} publishes its tags", lambda: self.cluster.json_key(f"members/{self.name}").get("tags", {}) == tags, 30)
+
+    def set_first_hba_rules(self, *rules: str) -> None:
+        count = "SELECT count(*) FROM pg_hba_file_rules"
+        expected = self.scalar(count) - len(self.first_hba_rules) + len(rules)
+        self.first_hba_rules = list(rules)
+        self.reload()
+        wait_until(f"{self} has rewritten pg_hba.conf", lambda: self.scalar(count) == expected, 30)
+        self.query("SELECT pg_reload_conf()")
+
+    def pause_replay(self) -> None:
+        self.query("SELECT pg_wal_replay_pause()")
+        wait_until("replay is paused", lambda: self.scalar("SELECT pg_get_wal_replay_pause_state()") == "paused")
+
+    def log(self) -> str:
+        return self.log_file.read_text()
+
+    def data_version(self) -> int:
+        return int((self.data_dir / "PG_VERSION").read_text())
 
     def local_pids(self) -> set[int]:
         """Every process that works in the node's directory, including pg_upgrade and its servers."""
@@ -114,7 +180,7 @@ class UpgradeNode(Node):
         """The files of an upgrade, and the directories of another version."""
         version = (self.data_dir / "PG_VERSION").read_text().strip()
         state_dir = self.store_dir.parent
-        found = [path for path in self.home.glob(f"{self.data_dir.name}.*") if path.is_dir() and path != state_dir]
+        found = [path for path in self.data_dir.parent.glob(f"{self.data_dir.name}.*") if path.is_dir() and path not in (state_dir, *self.foreign_directories)]
         found += [path for path in self.tablespace.iterdir() if not path.name.startswith(f"PG_{version}_")]
         found += [*state_dir.glob("upgrade*"), *self.data_dir.glob(".pgherd.*"), *self.wal_dir.glob(".pgherd.*"), *self.home.glob("wal.*")]
         return [str(path) for path in [*found, *self.data_dir.glob("global/pg_control.old")]]
@@ -124,25 +190,30 @@ class UpgradeCluster(Cluster):
     node_type = UpgradeNode
     nodes: list[UpgradeNode]
     old_version = OLD
+    has_pgbouncer = True
+    has_wal_dir = True
 
-    def __init__(self, home: Path, pgherd: Product, dynamic: Config = DYNAMIC) -> None:
-        super().__init__(home, [pgherd] * 3, dynamic)
+    def __init__(self, home: Path, pgherd: Product, dynamic: Config = DYNAMIC, size: int = 3) -> None:
+        super().__init__(home, [pgherd] * size, dynamic)
 
     def node_config(self, node: UpgradeNode) -> Config:
         config = super().node_config(node)
-        config["bootstrap"]["initdb"].append({"waldir": str(node.wal_dir)})
+        wal_dir = [{"waldir": str(node.wal_dir)}] if self.has_wal_dir else []
+        config["bootstrap"]["initdb"] += wal_dir
         mappings = [{"tablespace-mapping": f"{other.tablespace}={node.tablespace}"} for other in self.others(node)]
         config["postgresql"] |= {
             "bin_dir": str(node.binaries.directory(self.old_version)),
             "bin_dir_template": node.binaries.template,
-            "basebackup": [{"checkpoint": "fast"}, {"waldir": str(node.wal_dir)}, *mappings],
+            "basebackup": [{"checkpoint": "fast"}, *wal_dir, *mappings],
+            "pg_hba": [*node.first_hba_rules, *config["postgresql"]["pg_hba"]],
         }
-        config["pgbouncer"] = {
-            "poolers": [f"host={node.address} port={node.pgbouncer_port} user=pgherd password=console"],
-            "databases": {"postgres": "postgres"},
-            "databases_file": str(node.home / "databases.ini"),
-        }
-        return config
+        if self.has_pgbouncer:
+            config["pgbouncer"] = {
+                "poolers": [f"host={node.address} port={node.pgbouncer_port} user=pgherd password=console"],
+                "databases": {"postgres": "postgres"},
+                "databases_file": str(node.home / "databases.ini"),
+            }
+        return merged(config, node.overrides)
 
     def bootstrap(self) -> UpgradeNode:
         """The tablespace must exist before the replicas are cloned, which maps it to their own directories."""
@@ -161,12 +232,32 @@ class UpgradeCluster(Cluster):
         node.start()
         return node
 
+    @contextlib.contextmanager
+    def without(self, node: UpgradeNode) -> Iterator[None]:
+        """Hides a stopped member from the methods that expect all members to run."""
+        nodes, self.nodes = self.nodes, self.others(node)
+        try:
+            yield
+        finally:
+            self.nodes = nodes
+
+    def asynchronous_standby(self) -> UpgradeNode:
+        (standby,) = self.others(self.leader(), *self.synchronous_standbys())
+        return standby
+
+    def stop_member(self, node: UpgradeNode) -> None:
+        node.terminate()
+        wait_until(f"the key of {node} is gone", lambda: not self.key(f"members/{node.name}"), 30)
+
+    def patch_config(self, patch: Config) -> None:
+        self.leader().rest.request("PATCH", "/config", patch).expect(200)
+
     def wait_settled(self, version: int, timeout: float = 120) -> UpgradeNode:
         """Waits until all members stream on this version, and their keys show it. Returns the primary."""
 
         def settled() -> UpgradeNode:
             primary = self.assert_healthy()
-            assert self.synchronous_standbys(), "no standby is synchronous"
+            assert self.synchronous_standbys() or not self.dynamic["synchronous_mode"], "no standby is synchronous"
             for node in self.nodes:
                 assert node.version() == version, f"{node} runs PostgreSQL {node.version()}"
                 member = self.json_key(f"members/{node.name}")
@@ -178,6 +269,15 @@ class UpgradeCluster(Cluster):
 
     def upgrade(self) -> Config:
         return self.json_key("operation").get("upgrade", {})
+
+    def kept(self) -> UpgradeNode | None:
+        name = self.upgrade().get("kept")
+        return next((node for node in self.nodes if node.name == name), None)
+
+    def stage(self, node: UpgradeNode) -> str | None:
+        """The member's progress in the current operation."""
+        report = self.json_key(f"members/{node.name}").get("pgherd_operation", {})
+        return report.get("stage") if report.get("id") == self.json_key("operation").get("id") else None
 
     def wait_for_phase(self, *phases: str, timeout: float = 120) -> str:
         def reached() -> str:
@@ -194,6 +294,10 @@ class UpgradeCluster(Cluster):
             log.write(output)
         assert result.returncode == exit_code, output
         return output
+
+    def output(self) -> str:
+        """The output of all commands so far, including one in the background."""
+        return (self.home / "cli.log").read_text()
 
     @contextlib.contextmanager
     def background(self, *arguments: str) -> Iterator[Process]:

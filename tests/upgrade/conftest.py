@@ -1,6 +1,7 @@
 """Fixtures of the suite for major upgrades and rolling restarts."""
 
 import contextlib
+import os
 import shutil
 import subprocess
 from collections.abc import Iterator
@@ -17,7 +18,8 @@ from .cluster import UpgradeCluster
 
 @pytest.fixture(scope="session", autouse=True)
 def _binaries_are_usable() -> None:
-    for version in (OLD, 17, NEW):
+    # The smoke test runs without PostgreSQL 17.
+    for version in (OLD, 17, NEW) if "PGHERD_TEST_POSTGRES_17" in os.environ else (OLD, NEW):
         binary = installed(version) / "postgres"
         if subprocess.run(unprivileged(["test", "-x", binary]), check=False).returncode:
             pytest.exit(f"the user postgres cannot run {binary}; hint: set CARGO_TARGET_DIR to a directory that it can read", pytest.ExitCode.USAGE_ERROR)

@@ -1,36 +1,16 @@
 """`pgherd upgrade --check` finds each obstacle, and changes nothing."""
 
 import shutil
-from pathlib import Path
+import subprocess
+
+import pytest
 
 from harness.host import LOOPBACK, Host
 from harness.wait import wait_until
 
-from .binaries import NEW, OLD, installed
-from .cluster import CHECK, UPGRADE, UpgradeCluster
-
-
-def check(cluster: UpgradeCluster, *obstacle: str, command: tuple[str, ...] = CHECK) -> str:
-    """Expects an error line that contains all words of `obstacle`, or success if there are none."""
-
-    def state() -> object:
-        files = {str(path): path.read_text() for node in cluster.nodes for path in node.data_dir.glob("*.conf")}
-        entries = [sorted(path.name for path in directory.iterdir()) for node in cluster.nodes for directory in (node.data_dir, node.tablespace)]
-        return cluster.postmasters(), cluster.key("leader"), cluster.key("initialize"), cluster.key("config"), files, entries
-
-    before = state()
-    with cluster.writers() as writers:
-        output = cluster.run(*command, exit_code=1 if obstacle else 0)
-        cluster.wait_for_writes(writers)
-        assert writers.failures() == []
-    errors = [line for line in output.splitlines() if line.startswith("error")]
-    assert any(all(word in line for word in obstacle) for line in errors) if obstacle else not errors, output
-    cluster.wait_for_cleanup()
-    assert state() == before
-    for node in cluster.nodes:
-        directories = {Path(f"/proc/{pid}/cwd").resolve() for pid in node.local_pids()}
-        assert not [path for path in directories if "upgrade" in str(path).removeprefix(str(node.home))]
-    return output
+from .binaries import NEW, OLD, PAM_RULE, installed
+from .checks import check
+from .cluster import CHECK, UPGRADE, UpgradeCluster, has_line, make_directory, write_file
 
 
 def configure(cluster: UpgradeCluster, **parameters: object) -> None:
@@ -113,3 +93,136 @@ def test_an_archive_without_after_upgrade(cluster: UpgradeCluster) -> None:
     configure(cluster, archive_mode="on", archive_command="true")
     check(cluster, "after_upgrade")
     configure(cluster, archive_mode="off", archive_command=None)
+
+
+def test_a_bind_mount_below_the_data_directory(cluster: UpgradeCluster) -> None:
+    """A bind mount has the same device number as the data directory."""
+    standby = cluster.asynchronous_standby()
+    volume, mount_point = make_directory(standby.home / "volume"), make_directory(make_directory(standby.data_dir / "exports") / "daily")
+    subprocess.run(["mount", "--bind", volume, mount_point], check=True)
+    try:
+        check(cluster, f"{standby.name}:", str(mount_point), "mount point")
+    finally:
+        subprocess.run(["umount", "--lazy", mount_point], check=True)
+    shutil.rmtree(mount_point.parent)
+
+
+def test_symbolic_links_among_the_directories_of_postgresql(cluster: UpgradeCluster) -> None:
+    primary, standby = cluster.leader(), cluster.asynchronous_standby()
+    inside, in_place = primary.data_dir / "base/pgsql_tmp", standby.data_dir / "pg_stat_tmp"
+    for node, link in ((primary, inside), (standby, in_place)):
+        if link.exists():
+            link.rmdir()
+        link.symlink_to(make_directory(node.home / "temporary"))
+    output = check(cluster, f"{primary.name}:", "pgsql_tmp", "symbolic link")
+    assert has_line(output, "error", f"{standby.name}:", "pg_stat_tmp", "symbolic link"), output
+    for link in (inside, in_place):
+        link.unlink()
+        make_directory(link)
+
+
+def test_an_existing_staging_directory(cluster: UpgradeCluster) -> None:
+    nodes = (cluster.leader(), cluster.asynchronous_standby())
+    files = [write_file(node.home / "data.upgrade/plan.txt", node.name) for node in nodes]
+    for node in nodes:
+        node.foreign_directories.append(node.home / "data.upgrade")
+    output = check(cluster, "already exists")
+    for node, file in zip(nodes, files, strict=True):
+        assert has_line(output, "error", f"{node.name}:", file.parent, "already exists"), output
+        assert list(file.parent.iterdir()) == [file]
+        assert file.read_text() == node.name
+        shutil.rmtree(node.foreign_directories.pop())
+
+
+@pytest.mark.parametrize("role", ["primary", "standby"])
+def test_an_authentication_method_that_the_new_version_lacks(cluster: UpgradeCluster, role: str) -> None:
+    node = cluster.leader() if role == "primary" else cluster.asynchronous_standby()
+    node.set_first_hba_rules(PAM_RULE)
+    output = check(cluster, f"{node.name}:", "pam", "not supported by this build")
+    assert not [other for other in cluster.others(node) if has_line(output, "error", f"{other.name}:")], output
+    node.set_first_hba_rules()
+
+
+def test_a_different_replication_password(cluster: UpgradeCluster) -> None:
+    """The standby streams, but could not authenticate the transfer of the new catalogs."""
+    primary, standby = cluster.leader(), cluster.asynchronous_standby()
+    primary.set_first_hba_rules("host replication replicator 127.0.0.1/32 trust")
+    standby.overrides = {"postgresql": {"authentication": {"replication": {"password": "different"}}}}
+    standby.restart_agent()
+    cluster.wait_settled(OLD)
+    check(cluster, standby.name, "password")
+    check(cluster, standby.name, "password", command=UPGRADE)
+    standby.overrides = {}
+    standby.restart_agent()
+    primary.set_first_hba_rules()
+
+
+def test_paused_replay(cluster: UpgradeCluster) -> None:
+    standby = cluster.asynchronous_standby()
+    standby.pause_replay()
+    check(cluster, standby.name, "replay")
+    standby.query("SELECT pg_wal_replay_resume()")
+
+
+def test_replay_is_paused_after_the_check_of_the_standby(cluster: UpgradeCluster) -> None:
+    primary, standby, postmasters = cluster.leader(), cluster.asynchronous_standby(), cluster.postmasters()
+    earlier_events = len(primary.events("upgrade.phase"))
+    with cluster.writers() as writers:
+        primary.binaries.hold("checking")
+        with cluster.background(*UPGRADE, "--keep", "none") as command:
+            primary.binaries.wait_until_held("checking")
+            wait_until(f"{standby} has passed its check", lambda: cluster.stage(standby) == "checked")
+            standby.pause_replay()
+            primary.binaries.release("checking")
+            wait_until("the check has ended", lambda: cluster.upgrade()["phase"] != "checking")
+            assert cluster.upgrade()["phase"] == "aborted"
+            assert command.wait(30) == 1
+        assert [error for error in cluster.upgrade()["errors"] if standby.name in error and "replay" in error], cluster.upgrade()
+        cluster.wait_for_writes(writers)
+        assert writers.failures() == []
+    assert "stopping" not in [event["phase"] for event in primary.events("upgrade.phase")[earlier_events:]]
+    assert cluster.postmasters() == postmasters
+    standby.query("SELECT pg_wal_replay_resume()")
+    cluster.wait_for_cleanup()
+
+
+def test_an_unknown_file_among_the_files_of_postgresql_is_noted(cluster: UpgradeCluster) -> None:
+    primary, standby = cluster.leader(), cluster.asynchronous_standby()
+    names = {primary: "global/notes.txt", standby: "base/1/readme.txt"}
+    files = [write_file(node.data_dir / name, "text") for node, name in names.items()]
+    output = check(cluster)
+    for node, name in names.items():
+        assert has_line(output, "note", node.name, name), output
+    for file in files:
+        file.unlink()
+
+
+def test_an_index_with_an_icu_collation_is_noted(cluster: UpgradeCluster) -> None:
+    """The two versions are built with different versions of ICU."""
+    primary = cluster.leader()
+    primary.query("""CREATE TABLE people (name text); CREATE INDEX sorted_names ON people (name COLLATE "en-x-icu")""")
+    primary.query("""CREATE INDEX bytewise_names ON people (name COLLATE "C")""")
+    output = check(cluster)
+    assert has_line(output, "note", "sorted_names", "REINDEX"), output
+    assert "bytewise_names" not in output
+    primary.query("DROP TABLE people")
+
+
+def test_an_unmanaged_slot_on_a_standby_is_noted(cluster: UpgradeCluster) -> None:
+    standby = cluster.asynchronous_standby()
+    cluster.patch_config({"ignore_slots": [{"name": "wal_receiver", "type": "physical"}]})
+    standby.wait_for_lease_renewals(1)
+    standby.query("SELECT pg_create_physical_replication_slot('wal_receiver', true)")
+    output = check(cluster)
+    standby.query("SELECT pg_drop_replication_slot('wal_receiver')")
+    assert has_line(output, "note", standby.name, "wal_receiver"), output
+    cluster.patch_config({"ignore_slots": None})
+
+
+def test_an_absent_member_is_noted(cluster: UpgradeCluster) -> None:
+    absent = cluster.asynchronous_standby()
+    cluster.stop_member(absent)
+    with cluster.without(absent):
+        output = check(cluster)
+    assert has_line(output, "note", absent.name, "will be reinitialized"), output
+    absent.start()

@@ -11,7 +11,7 @@ from harness.processes import signal_all
 from harness.wait import wait_until
 
 from .binaries import NEW, OLD
-from .cluster import UPGRADE, UpgradeCluster, UpgradeNode
+from .cluster import REVERT, UPGRADE, UpgradeCluster, UpgradeNode, has_line
 
 BEFORE_COMMIT = ("checking", "stopping", "converting", "linking")
 AFTER_COMMIT = ("switching", "finishing")
@@ -99,6 +99,32 @@ def test_frozen_primary(cluster: UpgradeCluster, phase: str) -> None:
         finally:
             primary.thaw()
         assert_outcome(cluster, writers, is_upgraded=phase in AFTER_COMMIT)
+    cluster.wait_for_cleanup()
+
+
+def test_a_failed_start_after_the_commit_is_reported_and_retried(cluster: UpgradeCluster) -> None:
+    with cluster.writers() as before:
+        pass
+    for node in cluster.nodes:
+        node.binaries.break_start()
+
+    def shows_error() -> bool:
+        output = cluster.output()
+        assert any(has_line(output, "warning", error) for error in ("not supported by this build", "could not load")), output
+        return True
+
+    with cluster.background(*UPGRADE, "--keep", "none") as command:
+        assert cluster.wait_for_phase("switching", "aborted") == "switching", cluster.upgrade()
+        wait_until("the command shows PostgreSQL's error", shows_error, 30)
+        abort, revert = cluster.run("upgrade", "--abort", exit_code=1), cluster.run(*REVERT, exit_code=1)
+        assert "continues" in abort and "--revert" not in abort, abort
+        assert "continues" in revert and "--abort" not in revert, revert
+        for node in cluster.nodes:
+            node.binaries.repair_start()
+        cluster.wait_for_phase("done")
+        assert command.wait(30) == 0
+    cluster.wait_settled(NEW)
+    cluster.assert_same_data(before)
     cluster.wait_for_cleanup()
 
 

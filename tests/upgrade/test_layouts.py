@@ -13,6 +13,7 @@ from harness.processes import Argument, chown_to_postgres, spawn, unprivileged
 from harness.products import Product
 from harness.wait import wait_until
 
+from .archive import wait_until_archived
 from .binaries import NEW, installed
 from .cluster import DYNAMIC, UPGRADE, UpgradeCluster, UpgradeNode, make_directory
 
@@ -141,11 +142,6 @@ class ArchivingCluster(UpgradeCluster):
         config["postgresql"] |= {"after_upgrade": str(script), "recovery_conf": {"restore_command": f'{pgbackrest} archive-get %f "%p"'}}
         config["postgresql"]["parameters"] |= {"archive_mode": "on", "archive_command": f"{pgbackrest} archive-push %p"}
         return config
-
-
-def wait_until_archived(primary: UpgradeNode) -> None:
-    segment = primary.scalar("SELECT pg_walfile_name(pg_switch_wal())")
-    wait_until(f"{segment} is archived", lambda: primary.scalar(f"SELECT last_archived_wal >= '{segment}' FROM pg_stat_archiver"))
 
 
 def test_a_restore_from_the_new_pgbackrest_archive(scratch_dir: Path, pgherd: Product) -> None:

@@ -1,9 +1,12 @@
 """An upgrade without faults, under writes through PgBouncer."""
 
+from pathlib import Path
+
+from harness.products import Product
 from harness.wait import wait_until
 
 from .binaries import NEW, OLD
-from .cluster import UPGRADE, UpgradeCluster, longest_wait
+from .cluster import UPGRADE, UpgradeCluster, has_line, longest_wait
 
 
 def test_upgrade_and_confirm_under_writes(cluster: UpgradeCluster) -> None:
@@ -67,31 +70,50 @@ def test_revert_promotes_the_kept_standby(cluster: UpgradeCluster) -> None:
         cluster.assert_same_data(writers)
 
 
-def test_a_lagging_replica_is_never_linked(cluster: UpgradeCluster) -> None:
+def test_a_lagging_replica_is_never_linked(scratch_dir: Path, pgherd: Product) -> None:
     """The replica misses an update that changes the size of no file."""
-    primary, inodes = cluster.leader(), cluster.inodes()
-    (lagging,) = cluster.others(primary, *cluster.synchronous_standbys())
-    size = "SELECT pg_relation_size('accounts')"
+    cluster, size = UpgradeCluster(scratch_dir, pgherd), "SELECT pg_relation_size('accounts')"
+    for node in cluster.nodes:
+        node.overrides = {"pgbouncer": {"pause_timeout": 60}}
+    with cluster:
+        primary = cluster.bootstrap()
+        lagging, inodes = cluster.asynchronous_standby(), cluster.inodes()
+        with cluster.writers() as writers, primary.connect(port=primary.pgbouncer_port) as session:
+            # The open transaction delays PgBouncer's PAUSE, and thus the shutdown, until after all checks.
+            session.execute("BEGIN")
+            with cluster.background(*UPGRADE, "--keep", "none"):
+                assert cluster.wait_for_phase("stopping", "aborted") == "stopping", cluster.upgrade()
+                lagging.pause_replay()
+                primary.query("UPDATE accounts SET balance = 1 WHERE id <= 50")
+                assert lagging.scalar(size) == primary.scalar(size)
+                assert lagging.scalar("SELECT sum(balance) FROM accounts") == 0
+                session.execute("COMMIT")
+                assert cluster.wait_for_phase("finishing", "done", "aborted") != "aborted", cluster.upgrade()
+                cluster.wait_for_writes(writers)
+                cluster.wait_settled(NEW, 180)
+                cluster.wait_for_phase("done")
+            assert lagging.scalar("SELECT sum(balance) FROM accounts") == 50
+            assert writers.failures() == []
+            cluster.assert_same_data(writers)
+        print(f"{lagging} {'replayed the update before it linked' if lagging.inode() == inodes[lagging.name] else 'was reinitialized'}")
 
-    def stage() -> str:
-        return cluster.json_key(f"members/{lagging.name}").get("pgherd_operation", {}).get("stage")
 
-    with cluster.writers() as writers:
-        primary.binaries.hold("checking")
-        with cluster.background(*UPGRADE, "--keep", "none"):
-            primary.binaries.wait_until_held("checking")
-            wait_until(f"{lagging} has passed its check", lambda: stage() == "checked")
-            lagging.query("SELECT pg_wal_replay_pause()")
-            wait_until("replay is paused", lambda: lagging.scalar("SELECT pg_get_wal_replay_pause_state()") == "paused")
-            primary.query("UPDATE accounts SET balance = 1 WHERE id <= 50")
-            assert lagging.scalar(size) == primary.scalar(size)
-            assert lagging.scalar("SELECT sum(balance) FROM accounts") == 0
-            primary.binaries.release("checking")
-            assert cluster.wait_for_phase("finishing", "done", "aborted") != "aborted", cluster.upgrade()
-            cluster.wait_for_writes(writers)
-            cluster.wait_settled(NEW, 180)
-            cluster.wait_for_phase("done")
-        assert lagging.scalar("SELECT sum(balance) FROM accounts") == 50
-        assert writers.failures() == []
-        cluster.assert_same_data(writers)
-    print(f"{lagging} {'replayed the update before it linked' if lagging.inode() == inodes[lagging.name] else 'was reinitialized'}")
+def test_a_table_that_cannot_be_analyzed_does_not_block_the_upgrade(cluster: UpgradeCluster) -> None:
+    """From version 17 on, ANALYZE evaluates index expressions with a restricted search_path."""
+    primary = cluster.leader()
+    primary.query("""
+        CREATE FUNCTION callee(n int) RETURNS int IMMUTABLE LANGUAGE plpgsql AS 'BEGIN RETURN n; END';
+        CREATE FUNCTION caller(n int) RETURNS int IMMUTABLE LANGUAGE plpgsql AS 'BEGIN RETURN callee(n); END';
+        CREATE TABLE fragile AS SELECT generate_series(1, 5000) AS id;
+        CREATE INDEX expression_index ON fragile (caller(id));
+    """)
+    primary.query("CREATE DATABASE reports")
+    primary.query("CREATE TABLE totals AS SELECT 1 AS id", dbname="reports")
+    with cluster.background(*UPGRADE) as command:
+        assert cluster.wait_for_phase("finishing", "unconfirmed", "aborted") != "aborted", cluster.upgrade()
+        cluster.wait_for_phase("unconfirmed", timeout=30)
+        assert command.wait(30) == 0
+    assert has_line(cluster.output(), "warning", "fragile"), cluster.output()
+    analyzed = "SELECT relname FROM pg_stat_user_tables WHERE last_analyze IS NOT NULL ORDER BY 1"
+    assert primary.query(analyzed) == [("accounts",), ("cache",), ("ledger",)]
+    assert primary.query(analyzed, dbname="reports") == [("totals",)]

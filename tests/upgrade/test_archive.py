@@ -1,0 +1,94 @@
+"""The two versions never share a WAL archive, in either direction and on any member."""
+
+from collections.abc import Iterator
+from pathlib import Path
+
+import pytest
+
+from harness.products import Product
+from harness.wait import wait_until
+
+from .archive import ArchiveCluster, ArchiveNode
+from .binaries import NEW, OLD
+from .cluster import REVERT, UPGRADE
+
+FOREIGN_WAL = "still contains WAL of"
+
+
+@pytest.fixture
+def cluster(scratch_dir: Path, pgherd: Product) -> Iterator[ArchiveCluster]:
+    with ArchiveCluster(scratch_dir, pgherd) as cluster:
+        cluster.bootstrap()
+        cluster.archive_wal()
+        yield cluster
+
+
+def upgrade(cluster: ArchiveCluster) -> ArchiveNode:
+    """Returns the kept standby, once the new version has archived WAL."""
+    cluster.run(*UPGRADE)
+    kept = cluster.kept()
+    with cluster.without(kept):
+        cluster.wait_settled(NEW)
+        for node in cluster.nodes:
+            node.wait_for_archive(NEW)
+        cluster.archive_wal()
+    return kept
+
+
+def test_revert_after_a_switchover_on_each_version(cluster: ArchiveCluster) -> None:
+    """Both archives have a file 00000002.history, with different contents."""
+    first_primary = cluster.switch_over()
+    cluster.archive_wal()
+    rows = first_primary.query("SELECT id FROM ledger ORDER BY id")
+    kept = upgrade(cluster)
+    with cluster.without(kept):
+        second_primary = cluster.switch_over()
+        cluster.archive_wal()
+    assert len({(kept.archives / f"{version}/00000002.history").read_text() for version in (OLD, NEW)}) == 2
+
+    cluster.run(*REVERT)
+    assert cluster.wait_settled(OLD, 60) is kept
+    for node in cluster.nodes:
+        assert node.query("SELECT id FROM ledger ORDER BY id") == rows
+        node.wait_for_archive(OLD)
+    assert kept.script_calls() == [f"primary {NEW} {OLD}"]
+    assert first_primary.script_calls() == [f"primary {OLD} {NEW}", f"replica {NEW} {OLD}"]
+    assert second_primary.script_calls() == [f"replica {OLD} {NEW}", f"replica {NEW} {OLD}"]
+    cluster.archive_wal()
+    cluster.assert_separate_archives()
+
+
+def assert_suspended_until_corrected(cluster: ArchiveCluster, primary: ArchiveNode, version: int) -> None:
+    """Corrects one script after another. The primary is first, because the standbys wait for it."""
+    for node in (primary, *cluster.others(primary)):
+
+        def has_probed() -> bool:
+            return node.version() == version and (FOREIGN_WAL in node.log() or not node.archive_is_suspended())
+
+        wait_until(f"{node} has probed the archive", has_probed)
+        assert node.archive_is_suspended(), f"{node} uses the archive of the other version"
+        wait_until("the primary is writable", lambda: primary.rest.healthy("/primary"), 30)
+        primary.query("UPDATE accounts SET balance = balance + 1 WHERE id = 1")
+        node.install_script()
+        node.wait_for_archive(version)
+    assert cluster.wait_settled(version) is primary
+    cluster.archive_wal()
+    cluster.assert_separate_archives()
+
+
+def test_a_script_that_does_nothing(cluster: ArchiveCluster) -> None:
+    primary = cluster.leader()
+    for node in cluster.nodes:
+        node.install_script(None)
+    with cluster.background(*UPGRADE, "--keep", "none"):
+        assert cluster.wait_for_phase("finishing", "done", "aborted") != "aborted", cluster.upgrade()
+        assert_suspended_until_corrected(cluster, primary, NEW)
+        cluster.wait_for_phase("done")
+
+
+def test_a_script_that_ignores_its_arguments_on_revert(cluster: ArchiveCluster) -> None:
+    for node in cluster.nodes:
+        node.install_script(str(NEW))
+    kept = upgrade(cluster)
+    cluster.run(*REVERT)
+    assert_suspended_until_corrected(cluster, kept, OLD)

@@ -1,0 +1,179 @@
+"""An upgrade, a reinitialization and a rewind delete nothing that pgherd does not recognize."""
+
+import contextlib
+import shutil
+import subprocess
+from collections.abc import Iterator
+from pathlib import Path
+
+import pytest
+
+from harness.disks import MemoryDisk
+from harness.processes import unprivileged
+from harness.products import Product
+from harness.wait import wait_until
+
+from .binaries import NEW, OLD
+from .checks import check
+from .cluster import ASYNCHRONOUS, CONFIRM, UPGRADE, UpgradeCluster, UpgradeNode, write_file
+from .tls import assert_own_certificate, enable_tls
+
+TLS_FILES = ("pg_ssl/server.crt", "pg_ssl/server.key")
+
+
+class PlainCluster(UpgradeCluster):
+    has_wal_dir = False
+
+
+@pytest.fixture
+def pair(scratch_dir: Path, pgherd: Product) -> Iterator[UpgradeCluster]:
+    """A primary and an asynchronous standby, with `pg_wal` in the data directory."""
+    with PlainCluster(scratch_dir, pgherd, ASYNCHRONOUS, size=2) as cluster:
+        cluster.bootstrap()
+        yield cluster
+
+
+def write_files(node: UpgradeNode, *names: str) -> None:
+    for name in names:
+        write_file(node.data_dir / name, f"{name} of {node.name}")
+
+
+def read_files(directory: Path, *names: str) -> dict[str, str | None]:
+    return {name: (directory / name).read_text() if (directory / name).exists() else None for name in names}
+
+
+def test_an_upgrade_preserves_the_files_of_each_member(cluster: UpgradeCluster) -> None:
+    enable_tls(cluster, "pg_ssl")
+    names = ("pg_tde/keys/principal", "postmaster.log")
+    links = {"pg_scripts": "../scripts", "dangling": "../missing"}
+    for node in cluster.nodes:
+        write_files(node, *names, "global/notes.txt")
+        write_file(node.home / "tools/backup.sh", node.name)
+        for name, target in links.items():
+            (node.data_dir / name).symlink_to(target)
+    before, inodes = {node: read_files(node.data_dir, *names, *TLS_FILES) for node in cluster.nodes}, cluster.inodes()
+
+    primary = cluster.leader()
+    with cluster.background(*UPGRADE):
+        assert cluster.wait_for_phase("switching", "finishing", "unconfirmed", "aborted") != "aborted", cluster.upgrade()
+        wait_until(f"{primary} has switched", lambda: primary.data_version() == NEW)
+        assert read_files(primary.data_dir, *before[primary]) == before[primary]
+        cluster.wait_for_phase("unconfirmed")
+    cluster.run(*CONFIRM)
+    cluster.wait_settled(NEW)
+
+    assert cluster.inodes() == inodes, "a member was cloned"
+    for node in cluster.nodes:
+        node.foreign_directories += node.home.glob("data.old.*")
+    cluster.wait_for_cleanup()
+    for node in cluster.nodes:
+        assert read_files(node.data_dir, *before[node]) == before[node]
+        assert_own_certificate(node)
+        assert {name: str((node.data_dir / name).readlink()) for name in links} == links
+        assert (node.home / "tools/backup.sh").read_text() == node.name
+        assert [path.read_text() for path in node.home.glob("data.old.*/global/notes.txt")] == [f"global/notes.txt of {node.name}"]
+
+
+@contextlib.contextmanager
+def volume_on_pg_wal(cluster: UpgradeCluster, standby: UpgradeNode) -> Iterator[Path]:
+    standby.terminate()
+    wal = standby.data_dir / "pg_wal"
+    moved = wal.rename(standby.home / "moved-wal")
+    MemoryDisk(wal, 1 << 30)
+    try:
+        subprocess.run(unprivileged(["cp", "-a", f"{moved}/.", wal]), check=True)
+        shutil.rmtree(moved)
+        standby.start()
+        cluster.wait_settled(OLD)
+        yield wal
+    finally:
+        standby.stop()
+        # The mount has moved if the data directory was renamed.
+        for path in standby.home.glob("*/pg_wal"):
+            if path.is_mount():
+                subprocess.run(["umount", "--lazy", path], check=True)
+
+
+def test_the_check_refuses_a_volume_on_pg_wal(pair: UpgradeCluster) -> None:
+    (standby,) = pair.others(pair.leader())
+    with volume_on_pg_wal(pair, standby) as wal:
+        check(pair, f"{standby.name}:", str(wal), "mount point")
+
+
+def assert_reinit_fails(cluster: UpgradeCluster, standby: UpgradeNode, *other_files: Path) -> None:
+    """The table files of the standby and `other_files` must stay in place."""
+    cluster.wait_for_replay()
+    tables = [standby.data_dir / standby.scalar(f"SELECT pg_relation_filepath('{name}')") for name in ("ledger", "accounts")]
+
+    def inodes() -> dict[Path, int | None]:
+        return {path: path.stat().st_ino if path.exists() else None for path in (*other_files, *tables)}
+
+    before = inodes()
+    result = cluster.cli("reinit", cluster.scope, standby.name, "--force", "--wait", "--timeout", "30")
+    # Ends any work that continues in the background.
+    standby.terminate()
+    assert inodes() == before
+    assert result.returncode != 0, result.stdout
+
+
+def test_reinit_refuses_a_volume_on_pg_wal(pair: UpgradeCluster) -> None:
+    primary = pair.leader()
+    (standby,) = pair.others(primary)
+    with volume_on_pg_wal(pair, standby) as wal:
+        segment = wal / primary.scalar("SELECT pg_walfile_name(pg_current_wal_lsn())")
+        assert_reinit_fails(pair, standby, segment, write_file(wal / "volume-label", "WAL"))
+        assert wal.is_mount()
+        assert "mount point" in standby.log()
+
+
+def test_reinit_refuses_a_foreign_clone_directory(pair: UpgradeCluster) -> None:
+    (standby,) = pair.others(pair.leader())
+    assert_reinit_fails(pair, standby, write_file(standby.home / "data.clone/plan.txt", "text"))
+
+
+@contextlib.contextmanager
+def own_files_survive(cluster: UpgradeCluster, node: UpgradeNode, saved_in: str) -> Iterator[None]:
+    """The body replaces the data of `node` with that of the other member. `saved_in` is a pattern below the node's home."""
+    (source,) = cluster.others(node)
+    enable_tls(cluster, "pg_ssl")
+    own = ("runbook.txt", "tools/backup.sh")
+    write_files(node, *own, "inventory.txt")
+    write_files(source, "inventory.txt")
+    before = read_files(node.data_dir, *own, *TLS_FILES)
+    yield
+    assert read_files(node.data_dir, *before) == before
+    assert_own_certificate(node)
+
+    def is_saved() -> bool:
+        saved = [path for path in node.home.glob(f"{saved_in}/**/inventory.txt") if path.read_text() == f"inventory.txt of {node.name}"]
+        assert saved, "the member's own inventory.txt is lost"
+        warnings = [line for line in node.log().splitlines() if "WARN" in line]
+        assert any(str(path.parent) in line for path in saved for line in warnings), f"no warning names the directory of {saved}: {warnings}"
+        return True
+
+    wait_until("the file that differs is saved", is_saved, 15)
+
+
+def test_reinit_preserves_the_files_of_the_member(pair: UpgradeCluster) -> None:
+    (standby,) = pair.others(pair.leader())
+    inode = standby.inode()
+    with own_files_survive(pair, standby, "data.old.*"):
+        pair.run("reinit", pair.scope, standby.name, "--force", "--wait")
+        pair.wait_settled(OLD)
+        assert standby.inode() != inode
+
+
+def test_a_rewind_preserves_the_files_of_the_member(pair: UpgradeCluster) -> None:
+    former = pair.leader()
+    (promoted,), inode = pair.others(former), former.inode()
+    with own_files_survive(pair, former, "data.pgherd"):
+        pair.wait_for_replay()
+        promoted.terminate()
+        former.query("CREATE TABLE diverged ()")
+        former.terminate()
+        promoted.start()
+        wait_until(f"{promoted} is the primary", lambda: promoted.rest.healthy("/primary"))
+        former.start()
+        assert pair.wait_settled(OLD) is promoted
+        assert former.scalar("SELECT to_regclass('diverged')") is None
+        assert former.inode() == inode, "the member was cloned instead of rewound"

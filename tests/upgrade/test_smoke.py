@@ -1,0 +1,35 @@
+"""One upgrade and one revert, for CI. Needs neither PgBouncer nor PostgreSQL 17."""
+
+from pathlib import Path
+
+from harness.products import Product
+
+from .archive import ArchiveCluster
+from .binaries import NEW, OLD
+from .cluster import REVERT, UPGRADE
+
+
+def test_upgrade_and_revert(scratch_dir: Path, pgherd: Product) -> None:
+    with ArchiveCluster(scratch_dir, pgherd) as cluster:
+        primary = cluster.bootstrap()
+        cluster.archive_wal()
+        inodes, rows = cluster.inodes(), primary.query("SELECT id FROM ledger")
+
+        cluster.run(*UPGRADE)
+        kept = cluster.kept()
+        assert kept.data_version() == OLD
+        with cluster.without(kept):
+            assert cluster.wait_settled(NEW) is primary
+            for node in cluster.nodes:
+                assert node.inode() == inodes[node.name], f"{node} was cloned"
+                assert node.query("SELECT id FROM ledger") == rows
+                node.wait_for_archive(NEW)
+            cluster.archive_wal()
+
+        cluster.run(*REVERT)
+        assert cluster.wait_settled(OLD) is kept
+        for node in cluster.nodes:
+            assert node.query("SELECT id FROM ledger") == rows
+            node.wait_for_archive(OLD)
+        cluster.archive_wal()
+        cluster.assert_separate_archives()
