@@ -9,7 +9,8 @@ from harness.wait import wait_until
 from .binaries import OLD, installed
 from .cluster import UpgradeCluster, UpgradeNode, make_directory
 
-_COMMANDS = "SELECT current_setting('archive_command') || current_setting('restore_command')"
+# Empty while the archive is suspended. A primary does not run its restore_command.
+_COMMANDS = "SELECT current_setting('archive_command') || CASE WHEN pg_is_in_recovery() THEN current_setting('restore_command') ELSE '' END"
 # The offset of xlp_sysid in the first page header of a segment.
 _SYSTEM_ID_OFFSET = 24
 
