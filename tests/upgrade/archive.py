@@ -1,4 +1,4 @@
-"""A WAL archive of plain directories, one per version. Each member reaches it through its own symbolic link."""
+"""A WAL archive of plain directories, one per version. The members reach it through a symbolic link."""
 
 import re
 from pathlib import Path
@@ -24,8 +24,10 @@ class ArchiveNode(UpgradeNode):
     def __init__(self, *arguments) -> None:
         super().__init__(*arguments)
         self.archives = make_directory(self.cluster.home / "archives")
-        self.archive, self.script = self.home / "archive", self.home / "after-upgrade"
-        self.archive.symlink_to(make_directory(self.archives / str(OLD)))
+        self.archive = (make_directory(self.cluster.home / "shared") if self.cluster.shares_link else self.home) / "archive"
+        if not self.archive.exists():
+            self.archive.symlink_to(make_directory(self.archives / str(OLD)))
+        self.script = self.home / "after-upgrade"
         self.install_script()
 
     def install_script(self, version: str | None = "$3") -> None:
@@ -53,7 +55,9 @@ class ArchiveNode(UpgradeNode):
         """Waits until the script has selected this version's archive, and PostgreSQL uses it."""
 
         def is_in_use() -> bool:
-            assert self.archive.resolve().name == str(version), f"the link points to {self.archive.resolve()}; calls: {self.script_calls()}"
+            calls = self.script_calls()
+            assert calls and calls[-1].endswith(str(version)), f"after_upgrade has not run for this version; calls: {calls}"
+            assert self.archive.resolve().name == str(version), f"the link points to {self.archive.resolve()}"
             assert self.version() == version
             assert self.scalar("SHOW archive_command"), "archive_command is empty"
             assert self.scalar("SHOW restore_command") or not self.scalar("SELECT pg_is_in_recovery()"), "restore_command is empty"
@@ -68,6 +72,8 @@ class ArchiveCluster(UpgradeCluster):
     node_type = ArchiveNode
     nodes: list[ArchiveNode]
     has_pgbouncer = False
+    # Whether one member's script redirects all members, as on a network file system.
+    shares_link = False
 
     def node_config(self, node: ArchiveNode) -> Config:
         config, file = super().node_config(node), f"{node.archive}/%f"

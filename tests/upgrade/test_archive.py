@@ -15,9 +15,13 @@ from .cluster import REVERT, UPGRADE
 FOREIGN_WAL = "still contains WAL of"
 
 
+class SharedLinkCluster(ArchiveCluster):
+    shares_link = True
+
+
 @pytest.fixture
-def cluster(scratch_dir: Path, pgherd: Product) -> Iterator[ArchiveCluster]:
-    with ArchiveCluster(scratch_dir, pgherd) as cluster:
+def cluster(scratch_dir: Path, pgherd: Product, request: pytest.FixtureRequest) -> Iterator[ArchiveCluster]:
+    with getattr(request, "param", ArchiveCluster)(scratch_dir, pgherd) as cluster:
         cluster.bootstrap()
         cluster.archive_wal()
         yield cluster
@@ -35,8 +39,9 @@ def upgrade(cluster: ArchiveCluster) -> ArchiveNode:
     return kept
 
 
+@pytest.mark.parametrize("cluster", [SharedLinkCluster], ids=["shared_link"], indirect=True)
 def test_revert_after_a_switchover_on_each_version(cluster: ArchiveCluster) -> None:
-    """Both archives have a file 00000002.history, with different contents."""
+    """Both archives have a file 00000002.history, with different contents, and the kept standby's link points to the new one."""
     first_primary = cluster.switch_over()
     cluster.archive_wal()
     rows = first_primary.query("SELECT id FROM ledger ORDER BY id")
