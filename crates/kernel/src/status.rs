@@ -27,6 +27,12 @@ pub(crate) fn of_running(view: &View, cluster: &Cluster, running: &RunningServer
             &cluster.status.abandoned_timelines,
             view.skipped_timelines.abandoned(),
         ),
+        // If this leader fails before its promotion, the next election is the first one again.
+        recovery: cluster
+            .status
+            .recovery
+            .clone()
+            .filter(|_| running.in_recovery && view.settings.standby_cluster.is_none()),
         ..StatusKey::default()
     }
 }

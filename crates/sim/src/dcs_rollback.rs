@@ -8,7 +8,7 @@ use crate::rng::Rng;
 use crate::scenario::{Setup, recovery_period};
 use crate::store::Store;
 use crate::world::{Ev, World};
-use pgherd_types::SyncMode;
+use pgherd_types::{StoreRecovery, SyncMode};
 
 impl Setup {
     /// A run in which leaders and synchronous standbys change between a backup of the DCS and its
@@ -59,9 +59,66 @@ impl Setup {
         settings.sync.strict = rng.permille(300);
         setup
     }
+
+    /// A run in which the managed store loses its quorum and is recovered from an outdated copy of
+    /// its keys. Machines may lose power meanwhile, and return before or after the recovery.
+    pub fn recovering_store(seed: u64) -> Self {
+        let mut rng = Rng::new(seed ^ 0x5704_E2EC);
+        let mut setup = Self::rolling_back(seed);
+        let ttl = setup.settings.ttl.as_millis() as u64;
+        let copy = setup
+            .faults
+            .iter_mut()
+            .find(|it| it.fault == Fault::DcsRolledBack);
+        let copy = copy.expect("the backup");
+        let (lost_at, outage) = (copy.at + copy.lasts.unwrap_or(0), 2 * ttl);
+        (copy.fault, copy.lasts) = (Fault::StoreRecovered, Some(lost_at + outage - copy.at));
+        let mut add = |at, fault, n, lasts| {
+            setup.faults.push(PlannedFault {
+                at,
+                fault,
+                target: FaultTarget::Node(n),
+                lasts: Some(lasts),
+            });
+        };
+        add(lost_at, Fault::EtcdFreeze, 0, outage + 1);
+        for n in 0..setup.nodes {
+            if rng.permille(500) {
+                let lasts = rng.range(1_000, outage + ttl);
+                add(lost_at + rng.below(1_000), Fault::NodeDeath, n, lasts);
+            }
+        }
+        setup.faults.sort_by_key(|planned| planned.at);
+        (setup.heal_at, setup.end_at) = (setup.heal_at + outage, setup.end_at + outage);
+        setup.store = Store::Etcd;
+        setup
+    }
 }
 
 impl World {
+    /// S12 then requires every commit of the database with the most WAL, even if it is down.
+    pub fn recover_store(&mut self) {
+        let Some(copy) = self.backup.take() else {
+            return;
+        };
+        let end = |n: &usize| {
+            self.nodes[*n]
+                .pg
+                .data
+                .as_ref()
+                .map(|it| (it.timeline, it.wal_end))
+        };
+        self.checks.last_primary_before_rollback = (0..self.nodes.len()).max_by_key(end);
+        self.checks.guarantee.key_is_restored = true;
+        let recovery = StoreRecovery {
+            databases: self.nodes.iter().map(|it| it.me.name.clone()).collect(),
+            lost: Vec::new(),
+        };
+        self.etcd.recover(copy, recovery, self.now);
+        self.etcd_changed();
+        self.trace.count("happened:store recovered");
+    }
+
     /// Restores the backup, provided that there is a primary whose agent will notice it.
     pub fn roll_back_dcs(&mut self) {
         let can_report = |n: &usize| {

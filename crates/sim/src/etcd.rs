@@ -171,6 +171,20 @@ impl Etcd {
         self.was_restored = was_restored;
         leases
     }
+    /// Creates a new store with the keys that the agents keep a copy of.
+    pub fn recover(&mut self, copy: Snapshot, recovery: pgherd_types::StoreRecovery, now: u64) {
+        let mut cluster = Cluster {
+            initialize: copy.cluster.initialize,
+            config: self.cluster.config.take(),
+            history: copy.cluster.history,
+            timeline_reserved: copy.cluster.timeline_reserved,
+            ..Cluster::default()
+        };
+        cluster.status.recovery = Some(Box::new(recovery));
+        let (was_restored, leases) = (self.was_restored, BTreeMap::new());
+        self.restore(Snapshot { cluster, leases }, now);
+        self.was_restored = was_restored;
+    }
     /// Deletes all keys and leases.
     pub fn forget_all(&mut self) {
         self.cluster = Cluster {

@@ -98,6 +98,9 @@ pub enum Fault {
     /// The keys are set back to their values at the start of the fault, while all leases survive
     /// (scenarios and dedicated runs only).
     DcsRolledBack,
+    /// `pgherd store recover` replaces the store, with a copy of the keys from the start of the fault
+    /// (dedicated runs only).
+    StoreRecovered,
     /// An operator restarts PostgreSQL with `pg_ctl`, bypassing the agent.
     HandRestart,
     /// A connection pooler hangs (scenarios only).
@@ -529,7 +532,7 @@ impl World {
                 self.nodes[n].peer_access = PeerAccess::Misaddressed(other);
                 self.push(over, end);
             }
-            Fault::EtcdRestored | Fault::DcsRolledBack => {
+            Fault::EtcdRestored | Fault::DcsRolledBack | Fault::StoreRecovered => {
                 if !matches!(self.etcd.cluster.initialize, Some(Initialize::Done(_))) {
                     // The backup would predate the bootstrap.
                     return false;
@@ -773,6 +776,7 @@ impl World {
             }
             Fault::EtcdRestored => self.restore_etcd(),
             Fault::DcsRolledBack => self.roll_back_dcs(),
+            Fault::StoreRecovered => self.recover_store(),
             Fault::DiskHang | Fault::DiskFull => self.disk_recovered(n),
             Fault::PostmasterCrashAfterLoad => self.pg_crash(n),
             Fault::BackendCrashAfterLoad => self.pg_crash_backend(n),

@@ -78,6 +78,17 @@ fn a_rollback_of_any_store_loses_no_commit() {
 }
 
 #[test]
+fn the_first_election_after_a_recovery_of_the_store_loses_no_commit() {
+    let summary = explore(1..301, 3, Setup::recovering_store);
+    assert!(summary.failures.is_empty(), "{:#?}", summary.failures);
+    let expected = ["happened:store recovered", "reason:DcsRolledBack"];
+    assert_eq!(
+        summary.missing(expected.into_iter().map(str::to_owned)),
+        [""; 0]
+    );
+}
+
+#[test]
 fn timelines_without_acknowledged_commits_are_rewound() {
     let summary = explore(1..151, 3, Setup::short_terms);
     assert!(summary.failures.is_empty(), "{:#?}", summary.failures);

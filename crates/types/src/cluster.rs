@@ -55,6 +55,17 @@ pub struct StatusKey {
     /// The most recent timelines that no leader continued and that have no acknowledged commit,
     /// oldest first.
     pub abandoned_timelines: Vec<Timeline>,
+    /// Written by `pgherd store recover`, and removed by the first primary.
+    pub recovery: Option<Box<StoreRecovery>>,
+}
+
+/// The keys are a copy of unknown age, so the next election needs the position of every database.
+#[derive(Clone, PartialEq, Eq, Debug, Default, serde::Serialize, serde::Deserialize)]
+#[serde(default)]
+pub struct StoreRecovery {
+    pub databases: Vec<MemberName>,
+    /// An operator has accepted the loss of the commits that only these databases have.
+    pub lost: Vec<MemberName>,
 }
 
 /// The `config` key.

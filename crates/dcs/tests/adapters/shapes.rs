@@ -47,6 +47,7 @@ const STATUS: DcsWrite = DcsWrite::Status(StatusKey {
     padding: None,
     early_failovers: Vec::new(),
     abandoned_timelines: Vec::new(),
+    recovery: None,
 });
 
 /// The leader key, on the lease.

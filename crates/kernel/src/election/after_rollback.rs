@@ -23,7 +23,7 @@ pub(super) fn rank(
     lost_at: Instant,
 ) -> Rank {
     let ours = (running.timeline, running.position().unwrap_or_default());
-    let mut missing = members(view, cluster, reports);
+    let mut missing = members(view, cluster, rollback, reports);
     for PeerReport { name, response } in reports {
         let PeerResponse::Status(status) = response else {
             continue;
@@ -41,7 +41,10 @@ pub(super) fn rank(
         }
     }
     let primary_on = view.leadership.last_primary_on();
-    let was_last_primary = primary_on >= Some(rollback.timeline) && primary_on == running.timeline;
+    // After a recovery, the members that know of a later timeline may all be unreachable.
+    let was_last_primary = rollback.recovery.is_none()
+        && primary_on >= Some(rollback.timeline)
+        && primary_on == running.timeline;
     if was_last_primary || missing.is_empty() {
         return Rank::First;
     }
@@ -51,12 +54,27 @@ pub(super) fn rank(
 }
 
 /// The other members: those that were probed, and those that the keys named before the rollback or
-/// name now.
-fn members(view: &View, cluster: &Cluster, reports: &[PeerReport]) -> BTreeSet<SyncName> {
-    let mut names: BTreeSet<SyncName> = reports.iter().map(|it| (&it.name).into()).collect();
-    let before = view.dcs_rollback.progress().map(|it| &it.members);
-    names.extend(before.into_iter().flatten().cloned());
-    names.extend(dcs_rollback::members(cluster));
+/// name now. A recovery lists them instead.
+fn members(
+    view: &View,
+    cluster: &Cluster,
+    rollback: &Rollback,
+    reports: &[PeerReport],
+) -> BTreeSet<SyncName> {
+    let mut names = dcs_rollback::members(cluster);
+    if let Some(recovery) = &rollback.recovery {
+        names.extend(recovery.databases.iter().map(SyncName::from));
+        names.retain(|name| {
+            !recovery
+                .lost
+                .iter()
+                .any(|lost| SyncName::from(lost) == *name)
+        });
+    } else {
+        let before = view.dcs_rollback.progress().map(|it| &it.members);
+        names.extend(before.into_iter().flatten().cloned());
+        names.extend(reports.iter().map(|it| SyncName::from(&it.name)));
+    }
     let own = [
         Some(SyncName::from(&view.me.name)),
         view.former_name(cluster),

@@ -58,6 +58,30 @@ fn read(view: &mut View, change: impl FnOnce(&mut Cluster)) {
 }
 
 #[test]
+fn the_first_election_after_a_recovery_needs_every_database_that_is_not_named_as_lost() {
+    let election = |lost: &[&str], c: PeerResponse| {
+        let recovery = pgherd_types::StoreRecovery {
+            databases: vec!["a".into(), "b".into(), "c".into()],
+            lost: lost.iter().map(|name| (*name).into()).collect(),
+        };
+        let case = replica()
+            .unlocked()
+            .with_cluster(|it| it.status.recovery = Some(recovery.into()));
+        case.peers(vec![("b", silent()), ("c", c)])
+    };
+    let at = |position| {
+        PeerResponse::Status(PeerStatus {
+            timeline: Some(Timeline(1)),
+            ..said(position)
+        })
+    };
+    check(election(&[], at(10)), "Hold", "DcsRolledBack");
+    check(election(&["b"], silent()), "Hold", "DcsRolledBack");
+    check(election(&["b"], at(10)), "Acquire", "Acquiring");
+    check(election(&["b", "c"], at(u64::MAX)), "Hold", "PeerAhead");
+}
+
+#[test]
 fn a_restored_leader_key_is_released_without_being_proven() {
     let case = || restored(replica().led_by("a", Some(LEASE)));
     for case in [case(), case().stopped()] {

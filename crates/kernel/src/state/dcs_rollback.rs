@@ -4,12 +4,16 @@
 //! values do. The reserved timeline, the leader's published position and the revision of the `sync`
 //! key only grow, so a read in which one of them has decreased is from the past. A member that
 //! notices this reports it in its member key, for the members that never saw the later values.
+//!
+//! A recovery of the managed store announces itself in the `status` key, because no surviving
+//! member may have seen the later values.
 
+use alloc::boxed::Box;
 use alloc::collections::BTreeSet;
 use core::time::Duration;
 use pgherd_types::{
-    Cluster, Initialize, Instant, Lsn, Member, MemberName, Revision, SyncKey, SyncName, SystemId,
-    Timeline,
+    Cluster, Initialize, Instant, Lsn, Member, MemberName, Revision, StoreRecovery, SyncKey,
+    SyncName, SystemId, Timeline,
 };
 
 /// How far the keys had advanced. It is persisted, and therefore omits the leader's position, which
@@ -57,6 +61,7 @@ pub struct Rollback {
     /// This node has seen the later values itself. Only such a node reports the rollback, so that
     /// members do not repeat each other's reports forever.
     pub is_witnessed: bool,
+    pub recovery: Option<Box<StoreRecovery>>,
     noticed_at: Instant,
     restored_position: Option<(Timeline, Lsn)>,
     restored_sync: Option<SyncKey>,
@@ -120,6 +125,15 @@ impl DcsRollback {
         if !is_same_system || self.is_repaired_by_another(cluster, me) {
             (self.current, self.progress) = (None, progress.clone());
         }
+        let recovery = &cluster.status.recovery;
+        let is_new = recovery.is_some() && before.is_none_or(|it| it.status.recovery != *recovery);
+        if let Some(known) = self.progress.as_mut().filter(|_| is_new) {
+            // The revisions of a new store begin at 1.
+            known.sync = None;
+            let timeline = known.timeline.max(reserved_timeline(cluster));
+            self.won_election = false;
+            self.notice(cluster, timeline, false, now);
+        }
         if let Some((known, read)) = self.progress.as_ref().zip(progress.as_ref()) {
             let positions = before.and_then(position).zip(position(cluster));
             let position_decreased =
@@ -143,7 +157,12 @@ impl DcsRollback {
             timeline: known
                 .as_ref()
                 .map_or(timeline, |it| it.timeline.max(timeline)),
-            is_witnessed: is_witnessed || known.is_some_and(|it| it.is_witnessed),
+            is_witnessed: is_witnessed || known.as_ref().is_some_and(|it| it.is_witnessed),
+            recovery: cluster
+                .status
+                .recovery
+                .clone()
+                .or(known.and_then(|it| it.recovery)),
             noticed_at: now,
             restored_position: position(cluster),
             restored_sync: cluster.sync.active().cloned(),

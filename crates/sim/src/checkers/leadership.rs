@@ -51,6 +51,11 @@ impl World {
         if !free || !ordinary || self.primary_is_alive() {
             return false;
         }
+        // After a recovery of the store, a member that cannot be probed may have the most WAL.
+        let is_recovered = self.etcd.cluster.status.recovery.is_some();
+        if is_recovered && !(0..self.nodes.len()).all(|n| self.can_be_probed(n)) {
+            return false;
+        }
         let most = (0..self.nodes.len())
             .filter(|n| self.can_be_probed(*n))
             .filter_map(|n| self.held(n))

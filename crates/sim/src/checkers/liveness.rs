@@ -231,7 +231,8 @@ impl World {
     /// A leader has declared the timeline abandoned, or the current one must have done so: it
     /// skipped the timeline, and no fault can have interfered with its election or its memory.
     fn is_provably_abandoned(&self, timeline: Timeline, leaders: Timeline) -> bool {
-        const INTERFERING: [Fault; 10] = [
+        const INTERFERING: [Fault; 11] = [
+            Fault::StoreRecovered,
             Fault::AgentDeath,
             Fault::AgentRestart,
             Fault::EtcdRestored,
