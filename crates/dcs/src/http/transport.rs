@@ -157,7 +157,7 @@ impl Transport {
                     }
                     Some((endpoint, Err(Failure::NoResponse { cause, maybe_done }))) => {
                         pending.failed(endpoint);
-                        failures.add(cause, maybe_done);
+                        failures.add(endpoint, cause, maybe_done);
                         if !all_tried {
                             break;
                         }
@@ -178,19 +178,22 @@ impl Transport {
 /// The failed attempts of one request.
 #[derive(Default)]
 struct Failures {
-    reasons: Vec<String>,
+    reasons: Vec<(Rc<Endpoint>, String)>,
     maybe_done: bool,
 }
 
 impl Failures {
-    fn add(&mut self, reason: String, maybe_done: bool) {
-        self.reasons.push(reason);
+    fn add(&mut self, endpoint: &Rc<Endpoint>, reason: String, maybe_done: bool) {
+        self.reasons.push((endpoint.clone(), reason));
         self.maybe_done |= maybe_done;
     }
     fn into_failure<E>(mut self) -> Failure<E> {
-        self.reasons.dedup();
+        let mut seen = std::collections::BTreeSet::new();
+        self.reasons
+            .retain(|(endpoint, _)| seen.insert(endpoint.clone()));
+        let first_reasons: Vec<_> = self.reasons.into_iter().map(|(_, it)| it).collect();
         Failure::NoResponse {
-            cause: self.reasons.join("; "),
+            cause: first_reasons.join("; "),
             maybe_done: self.maybe_done,
         }
     }
