@@ -36,7 +36,7 @@ pub use config_files::write_check::unwritable_reason;
 pub use data_dir::contents::observe_data_directory;
 pub use data_dir::segment_check::run_if_requested as check_restored_segment;
 pub use data_dir::tool::words as command_words;
-pub use data_dir::wal_end::wal_end;
+pub use data_dir::wal_end::{wal_end, wal_end_on_disk};
 pub use observe::accept::{probe_member, responds as server_responds};
 pub use observe::{Observation, Observer, find_wal_end, needs_wal_end};
 pub use operations::adopt::announce as announce_adoption;

@@ -5,6 +5,7 @@
 //! started close to the end. PostgreSQL flushes a segment before it writes to the next one, so
 //! after a crash only the last segment can be incomplete.
 
+use crate::data_dir::contents::observe_data_directory;
 use crate::data_dir::timeline_files;
 use crate::data_dir::wal_dump::WalDump;
 use crate::data_dir::wal_files::WalFiles;
@@ -12,7 +13,7 @@ use crate::data_dir::wal_reader::{WalReader, record_end};
 use crate::server::files;
 use crate::server::programs::ProgramOutput;
 use crate::settings::options::PostgresOptions;
-use pgherd_types::{ControlData, Lsn, Timeline};
+use pgherd_types::{ControlData, DataDirectory, Lsn, Timeline};
 
 /// The end of the WAL of a stopped primary, or the reason why it cannot be determined.
 pub fn wal_end(options: &PostgresOptions, control: &ControlData) -> Result<Lsn, String> {
@@ -76,6 +77,15 @@ pub(crate) fn standby_wal_end_without_position(
     control: &ControlData,
 ) -> Result<(Timeline, Lsn), String> {
     standby_wal_end(options, control.wal_timeline(), begin(options, control)?)
+}
+
+/// The end of the WAL in a data directory whose server is stopped or in crash recovery.
+pub fn wal_end_on_disk(options: &PostgresOptions) -> Result<(Timeline, Lsn), String> {
+    match observe_data_directory(options) {
+        DataDirectory::Present(control) => standby_wal_end_without_position(options, &control),
+        DataDirectory::Empty => Err("the data directory is empty".to_owned()),
+        DataDirectory::Unusable(cause) => Err(cause),
+    }
 }
 
 /// The newest timeline to which replay will continue, and the position at which its WAL begins.
