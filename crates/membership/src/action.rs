@@ -58,6 +58,8 @@ pub enum Wait {
     ListDiffers(String),
     /// A single voter gets company only when these agents have responded, too.
     ToGrow(Vec<String>),
+    /// A store is founded only after the agents of an existing one have had time to make contact.
+    Contact,
     /// The store cannot accept a member, because it has no quorum.
     Quorum,
     /// These members are unhealthy or have not applied a membership change yet.
@@ -66,6 +68,16 @@ pub enum Wait {
     OtherLearner,
     /// A running etcd member has this node's name or peer URL.
     Duplicate(MemberId),
+    /// These voters do not list this node, or have not reached it.
+    Consent(Vec<String>),
+    /// This node has another name or address than its member, and no other agent has reached it.
+    Unconfirmed,
+    /// The member of this data directory, or an agent with this node's name, runs elsewhere.
+    Original,
+    /// The data directory belongs to the member with this name.
+    ForeignData(String),
+    /// This agent is recovering the store.
+    RecoveryBy(String),
     /// Seconds until the leases of the lost store have expired.
     Leases(u64),
     /// The old store was abandoned, and no agent reports a new one.
@@ -83,7 +95,7 @@ pub enum Wait {
 impl Wait {
     /// True if the wait is part of normal operation and ends without an operator.
     pub const fn is_transient(&self) -> bool {
-        matches!(self, Self::InProgress | Self::OtherLearner)
+        matches!(self, Self::InProgress | Self::OtherLearner | Self::Contact)
     }
 }
 
@@ -109,6 +121,7 @@ impl fmt::Display for Wait {
                  for {}; hint: start pgherd there with the same store section",
                 names.join(", ")
             ),
+            Self::Contact => f.write_str("waiting for the agents of an existing store, if any"),
             Self::Quorum => f.write_str("cannot join the store while it has no quorum"),
             Self::Members(names) => write!(
                 f,
@@ -122,6 +135,29 @@ impl fmt::Display for Wait {
                 "cannot join the store, because the running member {id} has this node's name or \
                  address; hint: give each node a unique name and restapi.connect_address"
             ),
+            Self::Consent(names) => write!(
+                f,
+                "not joining the store, because {} did not confirm this node at its address; hint: \
+                 if it was removed, stop pgherd here; otherwise correct store.members there and reload",
+                names.join(", ")
+            ),
+            Self::Unconfirmed => f.write_str(
+                "not starting etcd, because this node's name or address has changed, and no other \
+                 agent has reached it; hint: correct store.members on the other nodes and reload them; \
+                 if this machine is a copy of a member, delete its store directory",
+            ),
+            Self::Original => f.write_str(
+                "not starting etcd, because this member is running at another address, so this \
+                 machine is probably a copy of it; hint: delete the store directory here, and give the \
+                 node its own name and address",
+            ),
+            Self::ForeignData(name) => write!(
+                f,
+                "etcd's data directory belongs to the member {name}, and is replaced only while the \
+                 store has a quorum; hint: start the other members; if all names and addresses have \
+                 changed, run pgherd store recover"
+            ),
+            Self::RecoveryBy(name) => write!(f, "waiting for {name} to recover the store"),
             Self::Leases(seconds) => write!(
                 f,
                 "recovering the store; waiting {seconds} s for the leases of the old store to expire"

@@ -115,6 +115,17 @@ pub struct Report {
     pub member: Option<MemberId>,
     pub client_url: String,
     pub peer_url: String,
+    /// The listed agents that this agent has reached at their listed addresses, and their peer URLs.
+    /// `None` from a release that does not report them.
+    pub reached: Option<BTreeMap<String, String>>,
+}
+
+impl Report {
+    /// Whether this agent's `store.members` leads to the node that has these facts.
+    pub(crate) fn vouches_for(&self, facts: &Facts) -> bool {
+        let has_reached = |it: &BTreeMap<_, String>| it.get(&facts.me) == Some(&facts.peer_url);
+        self.listed.contains(&facts.me) && self.reached.as_ref().is_none_or(has_reached)
+    }
 }
 
 /// An entry of etcd's member list.
@@ -178,6 +189,18 @@ pub struct Facts {
     pub binary: Option<Version>,
     /// The other listed agents that responded.
     pub peers: BTreeMap<String, Report>,
+    /// The agents that are not listed here, but have recently queried this one.
+    pub callers: BTreeMap<String, Report>,
+    /// Another agent responds at this node's listed address.
+    pub has_namesake: bool,
+    /// Other nodes may have the secret, and so may use a store that this node does not know.
+    pub shares_secret: bool,
+    /// The last member list that was read from a quorum of the recorded store.
+    pub known: Vec<EtcdMember>,
+    /// etcd keeps exiting with an error that points to its data directory.
+    pub is_damaged: bool,
+    /// The store that this node left for an external DCS.
+    pub retired: Option<StoreId>,
     /// The etcd members that responded.
     pub probes: Vec<Probe>,
 }
@@ -219,14 +242,35 @@ impl Facts {
         self.listed.contains(&self.me)
     }
 
-    /// The identity in the data directory, if this node may run etcd with it. A single node keeps
-    /// its data when it is renamed, because it could not join anywhere.
+    /// The identity in the data directory, if it belongs to this node. A node keeps its data when it
+    /// is renamed at the same address, or if it is the only member.
     pub fn identity(&self) -> Option<&Identity> {
-        let Data::Claimed(identity) = &self.data else {
-            return None;
+        let identity = self.claimed()?;
+        let is_renamed = |entry: &EtcdMember| {
+            let is_same_node = entry.peer_url == self.peer_url || self.known.len() == 1;
+            is_same_node && !self.listed.contains(&identity.name)
         };
-        let is_own = identity.name == self.me || self.listed == [self.me.as_str()];
-        (is_own && self.record.store == Some(identity.store)).then_some(identity)
+        let is_own = identity.name == self.me || self.known_entry().is_some_and(is_renamed);
+        is_own.then_some(identity)
+    }
+
+    /// The identity in the data directory, if it is that of any member of the recorded store.
+    pub(crate) fn claimed(&self) -> Option<&Identity> {
+        match &self.data {
+            Data::Claimed(identity) if self.record.store == Some(identity.store) => Some(identity),
+            _ => None,
+        }
+    }
+
+    /// The last known entry of the member that the data directory belongs to.
+    pub(crate) fn known_entry(&self) -> Option<&EtcdMember> {
+        let id = self.claimed()?.member;
+        self.known.iter().find(|entry| entry.id == id)
+    }
+
+    /// The other agents that are in contact with this one.
+    pub fn contacts(&self) -> impl Iterator<Item = (&String, &Report)> {
+        self.peers.iter().chain(&self.callers)
     }
 
     /// The other listed agents that did not respond.

@@ -5,7 +5,7 @@
 //! learns of the store before it is claimed, so an interrupted founding leaves nothing in use.
 
 use crate::action::{Action, Launch, Wait};
-use crate::facts::{Facts, Process, Record, Report, StoreId};
+use crate::facts::{Facts, Process, Record, Report, Role, StoreId};
 use crate::planner::claim;
 use alloc::string::String;
 use core::time::Duration;
@@ -29,7 +29,7 @@ impl Founding {
     pub fn first(facts: &Facts) -> Self {
         Self {
             store: StoreId {
-                generation: 1,
+                generation: facts.retired.map_or(0, |it| it.generation) + 1,
                 token: facts.random,
             },
             recovery: None,
@@ -121,8 +121,23 @@ pub(crate) fn obstacle(facts: &Facts) -> Option<Wait> {
     if let Some((name, _)) = peers.find(|(_, peer)| peer.listed != facts.listed) {
         return Some(Wait::ListDiffers(name.clone()));
     }
-    let founder = facts.listed.first().filter(|name| **name != facts.me)?;
+    let can_found = |name: &&String| {
+        facts
+            .peers
+            .get(*name)
+            .is_none_or(|it| it.record.generation == 0)
+    };
+    let founder = facts
+        .listed
+        .iter()
+        .find(can_found)
+        .filter(|name| **name != facts.me)?;
     Some(Wait::Founder(founder.clone()))
+}
+
+/// A witness keeps the store that the databases have left for an external DCS. Its keys are outdated.
+pub(crate) fn is_left_behind(facts: &Facts, agent: &Report) -> bool {
+    agent.role == Role::Witness && facts.retired.is_some() && agent.record.store == facts.retired
 }
 
 #[cfg(test)]
@@ -148,6 +163,28 @@ mod tests {
         assert_eq!(step(&facts), Action::Record(Record::of(STORE)));
         facts.record = Record::of(STORE);
         assert_eq!(step(&facts), Action::Wait(Wait::Quorum));
+    }
+
+    #[test]
+    fn an_unlisted_agent_of_an_existing_store_prevents_founding() {
+        let (mut facts, mut planner) = (new_node_of_three(), Planner::default());
+        facts.shares_secret = true;
+        assert_eq!(planner.step(&facts), Action::Wait(Wait::Contact));
+        facts.now = facts.now + Duration::from_secs(3);
+        assert_eq!(planner.clone().step(&facts), Action::Start(Launch::Found));
+        facts.callers = member_of_three().peers;
+        assert_eq!(planner.step(&facts), Action::Record(Record::of(STORE)));
+    }
+
+    #[test]
+    fn a_retired_store_is_used_again_only_if_a_database_still_has_it() {
+        let (mut facts, mut planner) = (new_node_of_three(), Planner::default());
+        facts.retired = Some(STORE);
+        facts.peers.get_mut("c").unwrap().record = Record::of(STORE);
+        assert_eq!(step(&facts), Action::Record(Record::of(STORE)));
+        facts.peers.get_mut("c").unwrap().role = Role::Witness;
+        assert_eq!(planner.step(&facts), Action::Start(Launch::Found));
+        assert_eq!(planner.store(facts.record).unwrap().generation, 2);
     }
 
     #[test]

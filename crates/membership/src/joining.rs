@@ -89,7 +89,7 @@ pub(crate) fn begin(facts: &Facts, other_learner: &mut LearnerWatch) -> Action {
     let Some(view) = facts.quorum() else {
         return Action::Wait(Wait::Quorum);
     };
-    if let Some(wait) = unusable_binary(facts) {
+    if let Some(wait) = unusable_binary(facts).or_else(|| lacks_consent(facts, view)) {
         return Action::Wait(wait);
     }
     let is_own = |entry: &&EtcdMember| entry.name == facts.me || entry.peer_url == facts.peer_url;
@@ -119,6 +119,25 @@ pub(crate) fn begin(facts: &Facts, other_learner: &mut LearnerWatch) -> Action {
         return Action::Wait(Wait::Members(unready));
     }
     obstacle_to_growth(facts, view).map_or(Action::AddLearner, Action::Wait)
+}
+
+/// This node's own list proves nothing, because it may predate the node's removal. The agents of a
+/// majority of the other voters must have reached this node, and none may omit it from its list.
+pub(crate) fn lacks_consent(facts: &Facts, view: &Probe) -> Option<Wait> {
+    let is_other = |it: &&EtcdMember| it.name != facts.me && it.peer_url != facts.peer_url;
+    let agent = |voter: &EtcdMember| {
+        let mut agents = facts.contacts().map(|(_, agent)| agent);
+        agents.find(|it| it.record == facts.record && it.member == Some(voter.id))
+    };
+    let (consenting, others): (Vec<_>, Vec<_>) = view
+        .voters()
+        .filter(is_other)
+        .partition(|voter| agent(voter).is_some_and(|it| it.vouches_for(facts)));
+    let objects =
+        |voter: &&EtcdMember| agent(voter).is_some_and(|it| !it.listed.contains(&facts.me));
+    let has_majority = others.is_empty() || consenting.len() > others.len();
+    let names = others.iter().map(|voter| voter.name.clone());
+    (!has_majority || others.iter().any(objects)).then(|| Wait::Consent(names.collect()))
 }
 
 /// Two voters are less available than one, so the second joins only if a third is ready to follow.
@@ -154,6 +173,21 @@ mod tests {
         assert_eq!(step(&facts), Action::Remove(MemberId(1)));
         facts.probes[1].id = MemberId(1);
         assert_eq!(step(&facts), Action::Wait(Wait::Duplicate(MemberId(1))));
+    }
+
+    #[test]
+    fn a_node_changes_the_membership_only_with_the_consent_of_the_voters() {
+        for mut facts in [wiped_member_of_three(), without_old_entry()] {
+            let refusal = Action::Wait(Wait::Consent(vec!["c".into()]));
+            facts.peers.get_mut("c").unwrap().listed[0] = "d".into();
+            assert_eq!(step(&facts), refusal, "it was removed");
+            let c = facts.peers.get_mut("c").unwrap();
+            c.listed[0] = "a".into();
+            c.reached = Some([("a".into(), entry(9, "successor").peer_url)].into());
+            assert_eq!(step(&facts), refusal, "another machine has its name");
+            facts.peers.get_mut("c").unwrap().reached = None;
+            assert!(!matches!(step(&facts), Action::Wait(_)), "an older release");
+        }
     }
 
     #[test]

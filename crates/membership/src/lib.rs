@@ -5,7 +5,7 @@
 //! and starts over. It may be killed at any point, so facts are always collected again.
 //! docs/inside/managed-store.md explains the invariants.
 //!
-//! Reading order: `facts`, `action`, `planner`, `founding`, `joining`, `maintenance`, `requests`
+//! Reading order: `facts`, `action`, `planner`, `identity`, `founding`, `joining`, `maintenance`, `requests`
 //! (operator commands), `status`.
 
 #![cfg_attr(not(test), no_std)]
@@ -16,6 +16,7 @@ extern crate alloc;
 mod action;
 mod facts;
 mod founding;
+mod identity;
 mod joining;
 mod maintenance;
 mod planner;

@@ -3,6 +3,7 @@
 use crate::action::{Action, Launch, Wait};
 use crate::facts::{Data, Facts, Identity, Process, Record, StoreId};
 use crate::founding::{self, Founding};
+use crate::identity;
 use crate::joining::{self, Joining, LearnerWatch};
 use crate::maintenance::Maintenance;
 use crate::{MemberId, Version};
@@ -12,6 +13,9 @@ use alloc::vec::Vec;
 use core::time::Duration;
 use pgherd_types::Instant;
 
+/// An agent queries a listed node at least once in this time, if that node is no healthy voter.
+const CONTACT_TIME: Duration = Duration::from_secs(3);
+
 /// The volatile state of an agent. A founding or join that a crash interrupts is not resumed: its
 /// data directory is unclaimed, so the next agent discards it and starts over.
 #[derive(Clone, Debug, Default)]
@@ -20,10 +24,12 @@ pub struct Planner {
     joining: Option<Joining>,
     other_learner: LearnerWatch,
     maintenance: Maintenance,
+    first_step_at: Option<Instant>,
 }
 
 impl Planner {
     pub fn step(&mut self, facts: &Facts) -> Action {
+        self.first_step_at.get_or_insert(facts.now);
         if let Some(record) = self.next_record(facts) {
             self.founding
                 .take_if(|founding| !founding.continues_with(record));
@@ -36,6 +42,10 @@ impl Planner {
         if let Some(identity) = facts.identity() {
             self.joining = None;
             return self.as_member(facts, identity);
+        }
+        // All members may have been renamed, and then no other copy of the store remains.
+        if let Some(other) = facts.claimed().filter(|_| facts.quorum().is_none()) {
+            return Action::Wait(Wait::ForeignData(other.name.clone()));
         }
         self.founding.take_if(|founding| !founding.is_viable(facts));
         self.joining.take_if(|joining| !joining.is_viable(facts));
@@ -77,7 +87,18 @@ impl Planner {
             Data::Claimed(identity) => Some(identity.store),
             _ => None,
         };
-        let reported = || facts.peers.values().map(|peer| peer.record);
+        // An unlisted agent may be outdated or abandoned, so its record only prevents a founding.
+        let callers = facts
+            .callers
+            .values()
+            .filter(|_| facts.record.generation == 0);
+        let reports: Vec<_> = facts.peers.values().chain(callers).collect();
+        let reported = || {
+            let in_use = reports
+                .iter()
+                .filter(|it| !founding::is_left_behind(facts, it));
+            in_use.map(|it| it.record)
+        };
         let recovery = self.founding.as_ref().filter(|it| it.is_recovery());
         let generation = reported()
             .map(|record| record.generation)
@@ -100,10 +121,20 @@ impl Planner {
         if view.is_some() && entry.is_none() {
             return Action::Discard;
         }
+        let is_started = facts.process == Process::Running;
+        if let Some(wait) = identity::obstacle(facts, identity).filter(|_| !is_started) {
+            return match facts.process {
+                Process::Outdated => Action::Stop,
+                Process::Stopped | Process::Running => Action::Wait(wait),
+            };
+        }
         if identity.name != facts.me {
             return claim(facts, identity.store, identity.member, false);
         }
         match facts.process {
+            Process::Stopped if facts.is_damaged && identity::can_be_replaced(facts, identity) => {
+                return Action::Discard;
+            }
             Process::Stopped => {
                 return unusable_binary(facts).map_or(Action::Start(Launch::Resume), Action::Wait);
             }
@@ -122,7 +153,8 @@ impl Planner {
             return Action::UpdatePeerUrl(entry.id);
         }
         if entry.is_learner && facts.is_listed() {
-            return match joining::obstacle_to_growth(facts, view) {
+            let obstacle = joining::lacks_consent(facts, view);
+            return match obstacle.or_else(|| joining::obstacle_to_growth(facts, view)) {
                 Some(wait) => Action::Wait(wait),
                 None if facts.local().is_none() => Action::Wait(Wait::InProgress),
                 None => Action::Promote(entry.id),
@@ -145,12 +177,19 @@ impl Planner {
         }
         if facts.record.generation > 0 {
             let founders = other_stores(facts);
-            return Action::Wait(match founders.is_empty() {
-                true => Wait::Recovery,
-                false => Wait::Conflict(founders),
+            let recovering = facts.peers.iter().find(|(_, peer)| peer.is_recovering);
+            return Action::Wait(match (recovering, founders.is_empty()) {
+                (_, false) => Wait::Conflict(founders),
+                (Some((name, _)), true) => Wait::RecoveryBy(name.clone()),
+                (None, true) => Wait::Recovery,
             });
         }
-        match founding::obstacle(facts).or_else(|| unusable_binary(facts)) {
+        let waited = facts.now.since(self.first_step_at.unwrap_or(facts.now));
+        let contact = (facts.shares_secret && waited < CONTACT_TIME).then_some(Wait::Contact);
+        match founding::obstacle(facts)
+            .or_else(|| unusable_binary(facts))
+            .or(contact)
+        {
             Some(wait) => Action::Wait(wait),
             None => self.founding.insert(Founding::first(facts)).step(facts),
         }
@@ -182,8 +221,8 @@ pub(crate) fn other_stores(facts: &Facts) -> Vec<String> {
     let is_other = |store: StoreId| {
         store.generation == facts.record.generation && Some(store) != facts.record.store
     };
-    let peers = facts.peers.iter();
-    peers
+    facts
+        .contacts()
         .filter(|(_, peer)| peer.record.store.is_some_and(is_other))
         .map(|(name, _)| name.clone())
         .collect()
@@ -192,7 +231,8 @@ pub(crate) fn other_stores(facts: &Facts) -> Vec<String> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::testing::{STORE, member_of_three, step};
+    use crate::Report;
+    use crate::testing::{STORE, entry, member_of_three, step};
 
     #[test]
     fn a_healthy_member_is_idle_and_a_dead_etcd_is_restarted() {
@@ -251,12 +291,31 @@ mod tests {
     }
 
     #[test]
-    fn data_of_another_name_is_discarded_unless_the_node_is_alone() {
+    fn data_of_another_member_is_discarded_only_beside_a_quorum() {
         let mut facts = member_of_three();
-        facts.me = "b".into();
+        (facts.me, facts.peer_url) = ("b".into(), entry(2, "b").peer_url);
         assert_eq!(step(&facts), Action::Discard);
+        facts.probes.clear();
+        assert_eq!(step(&facts), Action::Wait(Wait::ForeignData("a".into())));
         facts.listed = vec!["b".into()];
+        assert_eq!(step(&facts), Action::Wait(Wait::ForeignData("a".into())));
+        facts.known.truncate(1);
         assert_eq!(step(&facts), claim(&facts, STORE, MemberId(1), false));
+    }
+
+    #[test]
+    fn an_unlisted_agent_cannot_make_a_member_leave_its_store() {
+        let mut facts = member_of_three();
+        let record = Record::of(StoreId {
+            generation: 2,
+            token: 9,
+        });
+        let caller = Report {
+            record,
+            ..Report::default()
+        };
+        facts.callers.insert("x".into(), caller);
+        assert_eq!(step(&facts), Action::Idle);
     }
 
     #[test]

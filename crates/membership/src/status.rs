@@ -7,6 +7,10 @@ use alloc::string::{String, ToString};
 use alloc::vec::Vec;
 use serde::{Deserialize, Serialize};
 
+/// The other members may have a quorum on the far side of a network partition.
+const UNKNOWN_CAUSE: &str = "too few members respond; hint: check the network and start a majority \
+                             of the members; run pgherd store recover only if they are permanently lost";
+
 #[derive(Clone, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
 #[serde(default)]
 pub struct StoreStatus {
@@ -81,8 +85,14 @@ impl Problem {
 }
 
 impl StoreStatus {
-    /// `known` is the last member list that was read from a quorum.
-    pub fn new(facts: &Facts, known: &[EtcdMember], wait: Option<&Wait>) -> Self {
+    /// `known` is the last member list that was read from a quorum. `cause` explains a lack of quorum,
+    /// with a hint.
+    pub fn new(
+        facts: &Facts,
+        known: &[EtcdMember],
+        wait: Option<&Wait>,
+        cause: Option<&str>,
+    ) -> Self {
         let view = facts.quorum().filter(|_| facts.record.store.is_some());
         let leader = view.and_then(|view| view.member(view.leader?));
         let mut status = Self {
@@ -98,7 +108,7 @@ impl StoreStatus {
                 .healthy_voters()
                 .saturating_sub(majority(status.voters()));
         }
-        status.problems = status.find_problems(facts, wait);
+        status.problems = status.find_problems(facts, wait, cause);
         status
     }
 
@@ -135,7 +145,12 @@ impl StoreStatus {
         self.members.iter().filter(move |it| it.state == state)
     }
 
-    fn find_problems(&self, facts: &Facts, wait: Option<&Wait>) -> Vec<Problem> {
+    fn find_problems(
+        &self,
+        facts: &Facts,
+        wait: Option<&Wait>,
+        cause: Option<&str>,
+    ) -> Vec<Problem> {
         let mut problems = Vec::new();
         let others = other_stores(facts);
         if !others.is_empty() {
@@ -143,11 +158,10 @@ impl StoreStatus {
             problems.push(Problem::critical("store_conflict", text));
         }
         if self.id.is_some() && !self.quorum {
-            // The other members may have a quorum on the far side of a network partition.
+            let moved = moved_voters(facts);
+            let cause = moved.as_deref().or(cause).unwrap_or(UNKNOWN_CAUSE);
             let text = format!(
-                "{} cannot reach a quorum of the store, which the leader lock requires; hint: \
-                 check the network and start a majority of the members; run pgherd store recover \
-                 only if they are permanently lost",
+                "{} cannot reach a quorum of the store, which the leader lock requires: {cause}",
                 facts.me
             );
             problems.push(Problem::critical("store_no_quorum", text));
@@ -155,7 +169,7 @@ impl StoreStatus {
         let is_new = |wait: &&Wait| !matches!(wait, Wait::Conflict(_) | Wait::Quorum);
         if let Some(wait) = wait.filter(is_new).filter(|wait| !wait.is_transient()) {
             problems.push(Problem {
-                critical: !self.quorum,
+                critical: !self.quorum && !matches!(wait, Wait::Leases(_) | Wait::RecoveryBy(_)),
                 ..Problem::warning("store_waiting", wait.to_string())
             });
         }
@@ -179,6 +193,34 @@ impl StoreStatus {
         }
         problems
     }
+}
+
+/// etcd records a new address only while it has a quorum.
+fn moved_voters(facts: &Facts) -> Option<String> {
+    let own = facts.identity().map(|it| (it.member, &facts.peer_url));
+    let agents = facts.contacts().filter(|(_, it)| it.record == facts.record);
+    let addresses = agents
+        .filter_map(|(_, it)| Some((it.member?, &it.peer_url)))
+        .chain(own);
+    let addresses: Vec<_> = addresses.collect();
+    let has_moved = |voter: &&EtcdMember| {
+        addresses
+            .iter()
+            .any(|(id, url)| *id == voter.id && **url != voter.peer_url)
+    };
+    let voters = || facts.known.iter().filter(|it| !it.is_learner);
+    let moved: Vec<_> = voters()
+        .filter(has_moved)
+        .map(|it| it.name.as_str())
+        .collect();
+    let remaining = voters().count() - moved.len();
+    (moved.len() > 1 && remaining < majority(voters().count())).then(|| {
+        format!(
+            "the addresses of {} have changed at the same time; hint: change one member at a \
+             time, or run pgherd store recover with all agents running",
+            moved.join(", ")
+        )
+    })
 }
 
 fn member_problem(member: &MemberStatus, listed: &[String]) -> Option<Problem> {
@@ -264,7 +306,7 @@ mod tests {
     use crate::testing::{member_of_three, new_node_of_three};
 
     fn summary_and_problems(facts: &Facts) -> (String, Vec<String>) {
-        let status = StoreStatus::new(facts, &member_of_three().probes[0].members, None);
+        let status = StoreStatus::new(facts, &member_of_three().probes[0].members, None, None);
         let ids = status.problems.iter().map(|problem| problem.id.clone());
         (status.summary(), ids.collect())
     }
@@ -290,11 +332,30 @@ mod tests {
         let known = facts.probes[0].members.clone();
         let mut after_losing_one = || {
             facts.probes.pop();
-            StoreStatus::new(&facts, &known, None).is_consistent()
+            StoreStatus::new(&facts, &known, None, None).is_consistent()
         };
         assert!(after_losing_one());
         assert!(!after_losing_one());
         assert!(after_losing_one());
+    }
+
+    #[test]
+    fn a_lack_of_quorum_is_reported_with_its_cause() {
+        let mut facts = member_of_three();
+        facts.probes.clear();
+        let text = |facts: &Facts, cause| {
+            StoreStatus::new(facts, &facts.known, None, cause)
+                .problems
+                .remove(0)
+                .text
+        };
+        assert!(text(&facts, None).contains("check the network"));
+        assert!(text(&facts, Some("the disk is full")).ends_with(": the disk is full"));
+        facts
+            .peers
+            .values_mut()
+            .for_each(|it| it.peer_url = "https://new:2480".into());
+        assert!(text(&facts, None).contains("the addresses of b, c have changed"));
     }
 
     #[test]
@@ -308,7 +369,7 @@ mod tests {
     #[test]
     fn a_node_without_a_store_reports_what_it_waits_for() {
         let wait = Wait::ToFound(vec!["c".into()]);
-        let status = StoreStatus::new(&new_node_of_three(), &[], Some(&wait));
+        let status = StoreStatus::new(&new_node_of_three(), &[], Some(&wait), None);
         assert_eq!((status.id, status.quorum), (None, false));
         let expected = Problem::critical("store_waiting", wait.to_string());
         assert_eq!(status.problems, [expected]);

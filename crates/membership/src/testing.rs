@@ -28,6 +28,7 @@ pub fn new_node_of_three() -> Facts {
         let report = Report {
             listed: listed.clone(),
             peer_url: entry(0, name).peer_url,
+            reached: Some([("a".into(), entry(1, "a").peer_url)].into()),
             ..Report::default()
         };
         (name.into(), report)
@@ -63,6 +64,7 @@ pub fn member_of_three() -> Facts {
             name: "a".into(),
         }),
         process: Process::Running,
+        known: probe(1).members,
         probes: vec![probe(1), probe(2), probe(3)],
         ..facts
     }
