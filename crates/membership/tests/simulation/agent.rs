@@ -6,6 +6,8 @@ use pgherd_membership::{
     Action, EtcdMember, Facts, Launch, MemberId, Planner, Process, Record, Report,
 };
 
+use std::collections::BTreeMap;
+
 /// What is lost when an agent is killed.
 #[derive(Default)]
 pub struct Agent {
@@ -15,6 +17,9 @@ pub struct Agent {
     pub pending: Option<(Action, Vec<String>)>,
     /// A reload is reported only after the next step.
     pub reported_list: Vec<String>,
+    pub reached: BTreeMap<String, String>,
+    /// Consecutive starts that failed on a damaged data directory.
+    pub failed_starts: u32,
 }
 
 impl World {
@@ -27,8 +32,14 @@ impl World {
             is_recovering: agent.planner.is_recovering(),
             member: machine.identity.as_ref().map(|it| it.member),
             peer_url: machine.peer_url(),
+            reached: Some(agent.reached.clone()),
             ..Report::default()
         })
+    }
+
+    /// The machine that `store.members` leads to. A copy has the name, but not the address.
+    fn named(&self, name: &str) -> Option<usize> {
+        self.nodes.iter().position(|it| it.name == name)
     }
 
     pub fn facts(&mut self, node: usize) -> Option<Facts> {
@@ -50,6 +61,15 @@ impl World {
             Some((self.nodes[other].name.clone(), report.or(empty)?))
         };
         let nodes = || 0..self.nodes.len();
+        let listed = || machine.listed.iter().filter_map(|name| self.named(name));
+        let is_caller = |other: &usize| {
+            let caller = &self.nodes[*other];
+            let has_queried = |it: &Agent| it.reached.contains_key(&machine.name);
+            !machine.listed.contains(&caller.name) && caller.agent.as_ref().is_some_and(has_queried)
+        };
+        let is_namesake = |other: usize| {
+            other != node && self.nodes[other].name == machine.name && report(other).is_some()
+        };
         let store = agent.planner.store(agent.record);
         let probes: Vec<_> = nodes()
             .filter_map(|it| self.probe(node, it, store?))
@@ -68,10 +88,15 @@ impl World {
                 None => Process::Stopped,
             },
             binary: Some(VERSION),
-            peers: nodes()
-                .filter(|it| *it != node)
+            peers: listed()
+                .filter(|it| self.nodes[*it].name != machine.name)
                 .filter_map(report)
                 .collect(),
+            callers: nodes().filter(is_caller).filter_map(report).collect(),
+            has_namesake: listed().any(is_namesake) && machine.etcd.is_none(),
+            shares_secret: machine.listed.len() > 1,
+            known: machine.known.clone(),
+            is_damaged: agent.failed_starts >= 3,
             probes,
             ..Facts::default()
         })
@@ -86,6 +111,13 @@ impl World {
         let agent = machine.agent.as_mut().expect("an agent");
         // The record reaches the disk only after it has been reported.
         machine.record = agent.record;
+        let peers = facts.peers.iter();
+        agent.reached = peers
+            .map(|(name, it)| (name.clone(), it.peer_url.clone()))
+            .collect();
+        if let Some(view) = facts.quorum().filter(|_| agent.record.store.is_some()) {
+            machine.known.clone_from(&view.members);
+        }
         match agent.pending.take() {
             Some((action, list)) => {
                 agent.reported_list = list;
@@ -104,9 +136,19 @@ impl World {
         let url = machine.peer_url();
         match action {
             Action::Idle | Action::Wait(_) | Action::Defragment(_) | Action::ReclaimSpace => {}
-            Action::Record(record) => machine.agent.as_mut().expect("an agent").record = record,
+            Action::Record(record) => {
+                machine.agent.as_mut().expect("an agent").record = record;
+                machine.known.clear();
+            }
             Action::Discard => {
-                (machine.etcd, machine.replica, machine.identity) = (None, None, None)
+                (machine.etcd, machine.replica, machine.identity) = (None, None, None);
+                (
+                    machine.is_damaged,
+                    machine.agent.as_mut().expect("an agent").failed_starts,
+                ) = (false, 0);
+            }
+            Action::Start(_) if machine.is_damaged => {
+                machine.agent.as_mut().expect("an agent").failed_starts += 1;
             }
             Action::Stop => machine.etcd = None,
             Action::Start(launch) => self.start_etcd(node, &launch),

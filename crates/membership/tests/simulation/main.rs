@@ -8,6 +8,7 @@
 
 mod agent;
 mod etcd;
+mod machines;
 mod random;
 mod world;
 
@@ -43,6 +44,16 @@ fn random_faults_never_produce_two_stores_or_lose_a_write() {
     for event in expected.iter().filter(|_| traced.is_none()) {
         assert!(reached.contains(*event), "no run reached {event}");
     }
+}
+
+#[test]
+fn changed_machines_never_found_a_store_or_join_without_consent() {
+    let mut changes = BTreeSet::new();
+    for seed in 0..SEEDS / 3 {
+        let change = World::new(seed, None).run_with_changed_machines();
+        changes.insert(change.unwrap_or_else(|violation| panic!("seed {seed}: {violation}")));
+    }
+    assert_eq!(changes.len(), 4, "{changes:?}");
 }
 
 #[test]

@@ -3,7 +3,7 @@
 use crate::agent::Agent;
 use crate::etcd::{Change, Log, Replica};
 use crate::random::Random;
-use pgherd_membership::{Data, Identity, Record, StoreId, check_recovery};
+use pgherd_membership::{Data, EtcdMember, Identity, Record, StoreId, check_recovery};
 use pgherd_types::Instant;
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -25,6 +25,8 @@ pub enum Bug {
 #[derive(Default)]
 pub struct Node {
     pub name: String,
+    /// Differs from the name only on a copy of a machine.
+    pub address: String,
     pub listed: Vec<String>,
     pub agent: Option<Agent>,
     /// The peer URL with which etcd is running.
@@ -35,13 +37,17 @@ pub struct Node {
     pub partition: usize,
     /// Its etcd responds, but falls behind.
     pub is_slow: bool,
+    /// The member list that the agent has saved.
+    pub known: Vec<EtcdMember>,
+    /// etcd cannot start with its data directory.
+    pub is_damaged: bool,
 }
 
 impl Node {
     pub fn peer_url(&self) -> String {
         match self.listed.len() {
             1 => "loopback".to_owned(),
-            _ => self.name.clone(),
+            _ => self.address.clone(),
         }
     }
 
@@ -83,6 +89,7 @@ impl World {
         let names: Vec<_> = (1..=size).map(|n| format!("n{n}")).collect();
         let node = |name: &String| Node {
             name: name.clone(),
+            address: name.clone(),
             listed: match seed % 3 == 1 && Some(name) == names.last() {
                 true => vec![name.clone()],
                 false => names.clone(),
@@ -127,7 +134,7 @@ impl World {
 
     pub fn wipe(&mut self, node: usize) {
         self.lose_etcd_data(node);
-        self.nodes[node].record = Record::default();
+        (self.nodes[node].record, self.nodes[node].known) = Default::default();
     }
 
     fn lose_etcd_data(&mut self, node: usize) {
@@ -238,7 +245,7 @@ impl World {
         agent.planner.recover(&facts, LEASE_TIME);
     }
 
-    fn step(&mut self, node: usize) -> Result<(), String> {
+    pub fn step(&mut self, node: usize) -> Result<(), String> {
         (self.now, self.steps) = (self.now + STEP_TIME, self.steps + 1);
         self.step_agent(node);
         self.check()?;
@@ -268,6 +275,16 @@ impl World {
     /// while they cannot reach any agent that knows the new generation.
     fn check(&self) -> Result<(), String> {
         self.check_no_outdated_leader()?;
+        let running = || {
+            self.nodes
+                .iter()
+                .filter(|it| it.etcd.is_some())
+                .filter_map(|it| it.replica)
+        };
+        let ids: BTreeSet<_> = running().map(|it| (it.store, it.id)).collect();
+        if ids.len() < running().count() {
+            return Err("two etcd processes have the same member ID".to_owned());
+        }
         let usable = self.usable_stores();
         if usable.iter().filter(|store| store.generation == 1).count() > 1 {
             return Err(format!("two stores are in use: {usable:?}"));
