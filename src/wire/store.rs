@@ -12,14 +12,26 @@ pub fn open(
     dcs: &DcsOptions,
     status: PublishedStatus,
 ) -> Result<Option<(Supervisor, Link)>, String> {
-    let Backend::Etcd { server, .. } = &dcs.backend else {
+    let postgres = super::options::postgres(settings);
+    let (Backend::Etcd { server, .. }, Some(options)) = (&dcs.backend, settings.store_options())
+    else {
+        if let Err(cause) = pgherd_store::retire(&postgres.state_dir().join("store")) {
+            log::warn!("could not leave the former managed store: {cause}");
+        }
         return Ok(None);
     };
+    let published = status.clone();
     let role = move || match status.load().leader_until {
         Some(_) => Role::Primary,
         None => Role::Replica,
     };
-    let open = |options| Supervisor::open(options, server.clone(), role);
-    let opened = settings.store_options().map(open).transpose();
-    opened.map_err(|cause| format!("store: {cause}"))
+    let position = move || {
+        let observed = published.load().postgres.clone();
+        let is_serving = observed.is_some_and(|it| it.serving().is_some());
+        let end = (!is_serving).then(|| pgherd_postgres::wal_end_on_disk(&postgres))?;
+        Some(end.map(|(timeline, end)| (timeline.0, end.0)))
+    };
+    let opened = Supervisor::open(options, server.clone(), role);
+    let (supervisor, link) = opened.map_err(|cause| format!("store: {cause}"))?;
+    Ok(Some((supervisor, link.with_position(position))))
 }

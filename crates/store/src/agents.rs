@@ -6,6 +6,7 @@ use crate::message::{Command, Request, Response, Signed};
 use crate::options::{Access, Agent};
 use crate::secret::{Secret, random};
 use futures_util::future::join_all;
+use pgherd_membership::Report;
 use pgherd_tls::{ClientFiles, Unnamed};
 use serde_json::Value;
 use std::time::Duration;
@@ -65,7 +66,25 @@ impl Agents {
     }
 
     pub async fn query(&self, agent: &Agent) -> Result<Response, String> {
-        self.send(agent, None, self.query_timeout).await
+        self.send(agent, None, None, self.query_timeout).await
+    }
+
+    /// Also delivers the name and the report of the agent that sends the query.
+    pub(crate) async fn query_from(
+        &self,
+        agent: &Agent,
+        from: (String, Report),
+    ) -> Result<Response, String> {
+        self.send(agent, None, Some(from), self.query_timeout).await
+    }
+
+    /// For a command that expects dead machines.
+    #[must_use]
+    pub fn with_probe_timeout(self) -> Self {
+        Self {
+            query_timeout: PROBE_TIMEOUT,
+            ..self
+        }
     }
 
     /// Queries the agents in parallel.
@@ -80,7 +99,7 @@ impl Agents {
     /// An error is the agent's refusal, or the cause of a failure.
     pub async fn command(&self, agent: &Agent, command: Command) -> Result<Response, String> {
         let command = Some((self.query(agent).await?.challenge, command));
-        let response = self.send(agent, command, COMMAND_TIMEOUT).await?;
+        let response = self.send(agent, command, None, COMMAND_TIMEOUT).await?;
         response.error.clone().map_or(Ok(response), Err)
     }
 
@@ -106,6 +125,7 @@ impl Agents {
         &self,
         agent: &Agent,
         command: Option<(u64, Command)>,
+        from: Option<(String, Report)>,
         timeout: Duration,
     ) -> Result<Response, String> {
         let request = Request {
@@ -113,6 +133,7 @@ impl Agents {
             to: agent.name.clone(),
             nonce: random(),
             command,
+            from,
         };
         let url = format!("{}/store", self.access.rest_url(agent));
         let sent = self.http.post(url).send_json(&request.seal(&self.secret));

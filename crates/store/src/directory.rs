@@ -2,7 +2,7 @@
 
 use crate::keys::KeyCopy;
 use crate::secret::Secret;
-use pgherd_membership::{EtcdMember, Record};
+use pgherd_membership::{EtcdMember, Record, StoreId};
 use pgherd_state_file::StateFile;
 use rustix::fs::{FlockOperation, flock};
 use serde::de::DeserializeOwned;
@@ -26,6 +26,9 @@ pub(crate) struct Saved {
     pub record: Record,
     /// The last member list that was read from a quorum of the recorded store.
     pub members: Vec<EtcdMember>,
+    /// The store that this node has left for an external DCS, until it uses a store again.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub retired: Option<StoreId>,
 }
 
 impl Saved {
@@ -33,6 +36,7 @@ impl Saved {
         Self {
             record,
             members: Vec::new(),
+            retired: None,
         }
     }
 }

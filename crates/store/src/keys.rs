@@ -2,26 +2,35 @@
 //! etcd that starts without a quorum serves no requests at all.
 
 use pgherd_config::DynamicConfig;
-use pgherd_types::Settings;
+use pgherd_types::{Settings, StatusKey, StoreRecovery, WallTime, millis};
 use serde::{Deserialize, Serialize};
 use serde_json::{Map, Value};
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
+use std::time::Duration;
 
 /// Without `initialize`, a node with an empty disk would create a new database and become the
 /// leader.
 const RESTORED: [&str; 4] = ["initialize", "config", "history", "timeline"];
-/// Copied only for a warning. An outdated `sync` key could make a lagging standby look safe.
+/// Copied only for the names in it. An outdated `sync` key could make a lagging standby look safe.
 const SYNC: &str = "sync";
+const CONFIRMATION_INTERVAL: Duration = Duration::from_secs(60);
 const MEMBERS: &str = "members/";
 /// What a candidate needs in order to probe a member. These fields rarely change.
 const MEMBER_FIELDS: [&str; 2] = ["api_url", "pgherd_certificates"];
 
 #[derive(Clone, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
 pub struct KeyCopy {
-    /// The store's generation and revision when the values last changed. Higher is newer.
+    /// The store's generation and revision when the values were read. Higher is newer.
     pub version: (u64, u64),
     /// By name below the cluster's prefix.
     pub values: BTreeMap<String, String>,
+    /// When a quorum confirmed the values, in milliseconds since the epoch. An unchanged copy is
+    /// written only once in `CONFIRMATION_INTERVAL`.
+    #[serde(default)]
+    pub confirmed_at_ms: Option<i64>,
+    /// The agents that are known to run no database.
+    #[serde(default)]
+    pub witnesses: BTreeSet<String>,
 }
 
 impl KeyCopy {
@@ -39,7 +48,36 @@ impl KeyCopy {
         Self {
             version,
             values: all.into_iter().filter_map(select).collect(),
+            ..Self::default()
         }
+    }
+
+    pub(crate) fn confirmed(self, at: WallTime, witnesses: &BTreeSet<String>) -> Self {
+        Self {
+            confirmed_at_ms: Some(at.0),
+            witnesses: witnesses.clone(),
+            ..self
+        }
+    }
+
+    /// Whether this copy is worth writing to disk.
+    pub(crate) fn supersedes(&self, old: &Self) -> bool {
+        let times = self.confirmed_at_ms.zip(old.confirmed_at_ms);
+        (&self.values, &self.witnesses) != (&old.values, &old.witnesses)
+            || times.is_none_or(|(new, old)| new.abs_diff(old) >= millis(CONFIRMATION_INTERVAL))
+    }
+
+    /// Makes the first election in the new store wait for these databases.
+    pub fn announce(&mut self, recovery: StoreRecovery) {
+        for name in &recovery.lost {
+            self.values.remove(&format!("{MEMBERS}{name}"));
+        }
+        let status = pgherd_dcs::codec::encode_status(&StatusKey {
+            recovery: Some(Box::new(recovery)),
+            ..StatusKey::default()
+        });
+        let status = String::from_utf8_lossy(&status).into_owned();
+        self.values.insert("status".to_owned(), status);
     }
 
     /// The keys for a new store, each with whether it should expire. The member keys make the first
@@ -67,12 +105,19 @@ impl KeyCopy {
     }
 
     /// The primary according to the `sync` key, and its synchronous standbys.
-    pub fn synchronous(&self) -> Option<(String, Vec<String>)> {
-        let document: Value = serde_json::from_str(self.values.get(SYNC)?).ok()?;
-        let standbys = document["sync_standby"].as_str().unwrap_or_default();
-        let standbys = standbys.split(',').filter(|name| !name.is_empty());
-        let leader = document["leader"].as_str()?;
-        Some((leader.to_owned(), standbys.map(str::to_owned).collect()))
+    pub fn synchronous(&self) -> Vec<String> {
+        let document = self
+            .values
+            .get(SYNC)
+            .and_then(|it| serde_json::from_str(it).ok());
+        let document: Value = document.unwrap_or_default();
+        let lists =
+            ["leader", "sync_standby"].map(|key| document[key].as_str().unwrap_or_default());
+        let names = lists.iter().flat_map(|list| list.split(','));
+        names
+            .filter(|name| !name.is_empty())
+            .map(str::to_owned)
+            .collect()
     }
 }
 
@@ -103,7 +148,15 @@ mod tests {
             ("members/a", r#"{"api_url":"http://a"}"#, true),
         ];
         assert_eq!(copy.to_restore().collect::<Vec<_>>(), expected);
+        let mut announced = copy.clone();
+        announced.announce(StoreRecovery {
+            databases: vec!["b".into()],
+            lost: vec!["a".into()],
+        });
+        let restored: Vec<_> = announced.to_restore().skip(2).collect();
+        let status = r#"{"pgherd_recovery":{"databases":["b"],"lost":["a"]}}"#;
+        assert_eq!(restored, [("status", status, false)]);
         assert_eq!(copy.settings().ttl.as_secs(), 45);
-        assert_eq!(copy.synchronous().unwrap().1, ["b", "c"]);
+        assert_eq!(copy.synchronous(), ["a", "b", "c"]);
     }
 }

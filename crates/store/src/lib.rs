@@ -5,6 +5,7 @@
 //! loop), `link` (access from other threads), `client` (how the DCS client finds the store).
 
 mod agents;
+mod callers;
 mod client;
 mod client_files;
 mod directory;
@@ -14,6 +15,7 @@ mod keys;
 mod link;
 mod message;
 mod options;
+mod retirement;
 mod secret;
 mod supervisor;
 
@@ -23,8 +25,9 @@ pub use directory::is_in_use;
 pub use etcd::process::{binary_version, find_etcd};
 pub use keys::KeyCopy;
 pub use link::Link;
-pub use message::{Command, Response, WRONG_SECRET};
+pub use message::{Command, Position, Response, WRONG_SECRET};
 pub use options::{Access, Agent, DEFAULT_PORT, MemberOptions};
+pub use retirement::retire;
 pub use secret::Secret;
 pub use supervisor::Supervisor;
 

@@ -1,8 +1,9 @@
 //! Access to the supervisor from other threads. Reports come from what the supervisor last
 //! published, so they do not wait for it.
 
+use crate::callers::Callers;
 use crate::keys::KeyCopy;
-use crate::message::{Command, Request, Response, Signed};
+use crate::message::{Command, OTHER_AGENT, Position, Request, Response, Signed};
 use crate::options::MemberOptions;
 use crate::secret::{Secret, random};
 use arc_swap::ArcSwap;
@@ -21,6 +22,7 @@ const COMMAND_TIMEOUT: Duration = Duration::from_secs(50);
 const STOP_TIMEOUT: Duration = Duration::from_secs(20);
 const FIRST_START_TIMEOUT: Duration = Duration::from_secs(30);
 const FIRST_START_POLL_INTERVAL: Duration = Duration::from_millis(20);
+const POSITION_TIMEOUT: Duration = Duration::from_secs(10);
 const INPUTS_MAX: usize = 8;
 
 #[derive(Clone)]
@@ -48,6 +50,9 @@ pub struct Link {
     pub(crate) published: Arc<ArcSwap<Published>>,
     challenge: Arc<AtomicU64>,
     inputs: mpsc::Sender<Input>,
+    pub(crate) instance: u64,
+    pub(crate) callers: Callers,
+    read_position: Arc<dyn Fn() -> Option<Position> + Send + Sync>,
 }
 
 impl Link {
@@ -57,8 +62,23 @@ impl Link {
             published: Arc::new(ArcSwap::from_pointee(published)),
             challenge: Arc::new(random().into()),
             inputs,
+            instance: random(),
+            callers: Callers::default(),
+            read_position: Arc::new(|| None),
         };
         (link, receiver)
+    }
+
+    /// `read` provides [`Response::position`], and may block.
+    #[must_use]
+    pub fn with_position(
+        self,
+        read: impl Fn() -> Option<Position> + Send + Sync + 'static,
+    ) -> Self {
+        Self {
+            read_position: Arc::new(read),
+            ..self
+        }
     }
 
     pub fn status(&self) -> StoreStatus {
@@ -115,16 +135,28 @@ impl Link {
         let MemberOptions { scope, name, .. } = &received.options;
         if request.scope != *scope || request.to != *name {
             return Err(format!(
-                "this address belongs to {name} of cluster {scope}; hint: correct store.members"
+                "{OTHER_AGENT} {name} of cluster {scope}; hint: correct store.members"
             ));
+        }
+        if let Some((name, report)) = request.from {
+            self.callers.note(name, report);
         }
         let wants_keys = matches!(request.command, Some((_, Command::Keys)));
         let error = match request.command.filter(|_| !wants_keys) {
             Some((challenge, command)) => self.execute(challenge, command).await.err(),
             None => None,
         };
+        let read = self.read_position.clone();
+        let position = match wants_keys {
+            true => timeout(POSITION_TIMEOUT, crate::blocking(move || read())).await,
+            false => Ok(None),
+        };
         let published = self.published.load();
         let response = Response {
+            position: position
+                .unwrap_or_else(|_| Some(Err("reading the WAL has timed out".to_owned()))),
+            instance: Some(self.instance),
+            time_ms: Some(crate::message::system_time_ms()),
             nonce: request.nonce,
             challenge: self.challenge.load(Ordering::SeqCst),
             report: published.report.clone(),
@@ -199,6 +231,7 @@ mod tests {
             to: to.into(),
             nonce: 7,
             command,
+            from: None,
         }
     }
 

@@ -14,6 +14,12 @@ use serde_json::{Value, json};
 /// The error for an agent that is running with another secret.
 pub const WRONG_SECRET: &str = "invalid signature; hint: set the same store.secret on all nodes";
 
+/// Begins the error for a request that has reached another agent than intended.
+pub(crate) const OTHER_AGENT: &str = "this address belongs to";
+
+/// A timeline and a position on it.
+pub type Position = Result<(u32, u64), String>;
+
 #[derive(Debug, Serialize, Deserialize)]
 pub(crate) struct Request {
     pub scope: String,
@@ -22,12 +28,15 @@ pub(crate) struct Request {
     pub nonce: u64,
     /// With the challenge of an earlier response.
     pub command: Option<(u64, Command)>,
+    /// The name and the report of the agent that sends this; `None` from a command.
+    #[serde(default)]
+    pub from: Option<(String, Report)>,
 }
 
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum Command {
-    /// Fills `Response::keys`.
+    /// Fills `Response::keys` and `Response::position`.
     Keys,
     Restart,
     /// Holds a name or an ID.
@@ -45,6 +54,12 @@ pub struct Response {
     /// The last member list that the agent has read from a quorum.
     pub members: Vec<EtcdMember>,
     pub keys: Option<KeyCopy>,
+    /// The end of the WAL in the data directory while PostgreSQL is not serving, or why it is unknown.
+    pub position: Option<Position>,
+    /// Differs for each run of an agent.
+    pub(crate) instance: Option<u64>,
+    /// See [`system_time_ms`].
+    pub(crate) time_ms: Option<i64>,
     /// Why the command was not executed.
     pub(crate) error: Option<String>,
 }
@@ -75,4 +90,10 @@ impl Signed for Request {
 
 impl Signed for Response {
     const PURPOSE: &str = "response";
+}
+
+/// Milliseconds since the epoch, by the clock with which certificates are issued and verified.
+pub(crate) fn system_time_ms() -> i64 {
+    let elapsed = std::time::UNIX_EPOCH.elapsed().unwrap_or_default();
+    i64::try_from(elapsed.as_millis()).unwrap_or(i64::MAX)
 }

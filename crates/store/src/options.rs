@@ -1,6 +1,7 @@
 //! The configuration of the managed store.
 
 use crate::secret::Secret;
+use pgherd_membership::Data;
 use pgherd_tls::ClientFiles;
 use std::path::PathBuf;
 
@@ -133,6 +134,24 @@ impl MemberOptions {
             ctl: new.ctl.clone(),
             ..self.clone()
         })
+    }
+
+    /// A copy of a machine that was turned into a cluster of its own must not use the original store.
+    pub(crate) fn check_owner(&self, data: &Data, members: usize) -> Result<(), String> {
+        match data {
+            Data::Claimed(owner)
+                if owner.name != self.name && members > 1 && self.access.listed().len() == 1 =>
+            {
+                Err(format!(
+                    "{} belongs to {}, a member of a store with {members} members; hint: if this \
+                     machine is a copy, delete that directory and {}, and generate a new store.secret",
+                    self.etcd_data_dir().display(),
+                    owner.name,
+                    self.directory.display()
+                ))
+            }
+            _ => Ok(()),
+        }
     }
 
     /// Without a list, etcd would move to the loopback interface and lose its peers.

@@ -2,16 +2,20 @@
 
 mod commands;
 mod credentials;
+mod diagnosis;
 mod execute;
 mod local_etcd;
 mod observe;
 mod publish;
+mod unresponsive;
 
+use crate::callers::Callers;
 use crate::directory::{self, Saved};
 use crate::etcd::{data_dir, stall};
 use crate::keys::KeyCopy;
 use crate::link::{Input, Link, Published};
 use crate::options::MemberOptions;
+use crate::retirement;
 use crate::secret::Secret;
 use credentials::Credentials;
 use local_etcd::LocalEtcd;
@@ -20,11 +24,13 @@ use pgherd_dcs::etcd::SharedServer;
 use pgherd_log_once::LogOnce;
 use pgherd_membership::{Action, Planner, Record, Role, StoreStatus, Wait};
 use publish::Publisher;
+use std::collections::BTreeSet;
 use std::fs::File;
 use std::sync::Arc;
 use std::time::Duration;
 use tokio::sync::mpsc;
 use tokio::time::sleep;
+use unresponsive::Unresponsive;
 
 /// The time between steps while the store is healthy, while it is not, and during a change.
 const IDLE_INTERVAL: Duration = Duration::from_secs(5);
@@ -49,6 +55,10 @@ struct State {
     keys: Arc<KeyCopy>,
     /// The keys for the store that this node is recovering.
     recovered_keys: KeyCopy,
+    /// Includes those that have responded only to an earlier run of this agent.
+    witnesses: BTreeSet<String>,
+    callers: Callers,
+    instance: u64,
     etcd: LocalEtcd,
     publisher: Publisher,
     /// The last action failed with this error.
@@ -60,6 +70,7 @@ struct State {
 struct Running {
     state: State,
     credentials: Credentials,
+    unresponsive: Unresponsive,
 }
 
 impl Supervisor {
@@ -71,11 +82,14 @@ impl Supervisor {
         role: impl Fn() -> Role + Send + 'static,
     ) -> Result<(Self, Link), String> {
         let lock = directory::lock(&options.directory)?;
+        retirement::complete(&options)?;
         let mut saved = directory::read_saved(&options.directory)?;
-        let record = Record::at_startup(saved.record, &data_dir::inspect(&options.etcd_data_dir()));
+        let data = data_dir::inspect(&options.etcd_data_dir());
+        let record = Record::at_startup(saved.record, &data);
         if record != saved.record {
             saved = Saved::of(record);
         }
+        options.check_owner(&data, saved.members.len())?;
         options.check_size(saved.members.len())?;
         let secret = secret_of(&options)?;
         let keys = Arc::new(directory::read_keys(&options.directory));
@@ -90,6 +104,9 @@ impl Supervisor {
             secret: secret.clone(),
         });
         let mut state = State {
+            witnesses: keys.witnesses.clone(),
+            callers: link.callers.clone(),
+            instance: link.instance,
             etcd: LocalEtcd::find(&options),
             publisher: Publisher::new(&link, dcs),
             options,
@@ -114,6 +131,7 @@ impl Supervisor {
         let mut running = Running {
             state,
             credentials: Credentials::default(),
+            unresponsive: Unresponsive::default(),
         };
         let supervise = async {
             loop {
@@ -174,7 +192,7 @@ impl Running {
             _ if error.is_some() => WAIT_INTERVAL,
             _ if result.is_err() => BUSY_INTERVAL,
             (Action::Idle, _) if status.quorum && status.problems.is_empty() => IDLE_INTERVAL,
-            (_, Some(Wait::InProgress)) => BUSY_INTERVAL,
+            (_, Some(Wait::InProgress | Wait::Contact | Wait::Leases(..=2))) => BUSY_INTERVAL,
             (Action::Idle, _) | (_, Some(_)) => WAIT_INTERVAL,
             _ => PROGRESS_INTERVAL,
         }

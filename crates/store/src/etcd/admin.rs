@@ -24,10 +24,12 @@ impl Admin {
         Ok(Self(http::client(Some(tls))))
     }
 
-    /// `None` if the member does not respond.
-    pub async fn probe(&self, url: &str, is_local: bool) -> Option<Probe> {
+    /// An error is the reason why the member does not respond.
+    pub async fn probe(&self, url: &str, is_local: bool) -> Result<Probe, String> {
         let request = async |path, body| self.call(url, path, body, PROBE_TIMEOUT).await.ok();
-        let status = request("maintenance/status", json!({})).await?;
+        let status = self
+            .call(url, "maintenance/status", json!({}), PROBE_TIMEOUT)
+            .await?;
         let leader = Some(MemberId(number(&status["leader"]))).filter(|id| id.0 != 0);
         let read = json!({"key": BASE64.encode("pgherd"), "count_only": true});
         let has_quorum = leader.is_some() && request("kv/range", read).await.is_some();
@@ -36,10 +38,13 @@ impl Admin {
         let alarms = [("NOSPACE", Alarm::NoSpace), ("CORRUPT", Alarm::Corrupt)];
         let errors = status["errors"].to_string();
         let alarms = alarms.into_iter().filter(|(name, _)| errors.contains(name));
-        Some(Probe {
+        Ok(Probe {
             id: MemberId(number(&status["header"]["member_id"])),
             is_local,
-            version: Version::parse(status["version"].as_str()?)?,
+            version: status["version"]
+                .as_str()
+                .and_then(Version::parse)
+                .ok_or("the response has no version")?,
             leader,
             has_quorum: has_quorum && !members.is_empty(),
             members,

@@ -38,10 +38,58 @@ pub(crate) fn fatal_error(path: &Path, from: u64) -> Option<String> {
 
 fn fatal_line(line: &str) -> Option<String> {
     let Ok(entry) = serde_json::from_str::<Value>(line) else {
-        let is_fatal = line.starts_with("panic: ") || line.starts_with("flag provided but not");
+        let is_fatal = ["panic: ", "fatal error: ", "flag provided but not"]
+            .iter()
+            .any(|it| line.starts_with(it));
         return is_fatal.then(|| line.to_owned());
     };
     let message = entry["msg"].as_str();
     let message = message.filter(|_| entry["level"] == "fatal" || entry["level"] == "panic")?;
     Some(entry["error"].as_str().unwrap_or(message).to_owned())
+}
+
+/// Can a new data directory end this fatal error? etcd reports damage in too many ways to list, and
+/// a wrong guess costs only a needless join.
+pub(crate) fn points_to_data(error: &str) -> bool {
+    const OTHER_CAUSES: [&str; 14] = [
+        "address",
+        "allocate memory",
+        "certificate",
+        "downgrade",
+        "flag provided",
+        "input/output error",
+        "no space left",
+        "out of memory",
+        "permission denied",
+        "quota exceeded",
+        "read-only file system",
+        "temporarily unavailable",
+        "tls",
+        "too many open files",
+    ];
+    // An invalid page of etcd's database causes a panic about a memory address.
+    let error = error.replace("memory address", "");
+    !OTHER_CAUSES.iter().any(|cause| error.contains(cause))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::points_to_data;
+
+    #[test]
+    fn errors_of_the_machine_are_not_taken_for_damage() {
+        assert!(points_to_data("walpb: crc mismatch"));
+        assert!(points_to_data(
+            "tocommit(20) is out of range [lastIndex(9)]"
+        ));
+        assert!(points_to_data(
+            "panic: runtime error: invalid memory address or nil pointer dereference"
+        ));
+        assert!(!points_to_data(
+            "listen tcp 127.0.0.1:2480: bind: address already in use"
+        ));
+        assert!(!points_to_data(
+            "write member/wal/0.tmp: no space left on device"
+        ));
+    }
 }

@@ -37,15 +37,19 @@ pub(crate) struct Etcd {
 
 impl Etcd {
     pub fn find(data_dir: &Path, log: &Path) -> Option<Self> {
-        let pid = find_etcd(data_dir)?;
+        let log_offset = fs::metadata(log).map_or(0, |file| file.len());
+        Self::with_argument(&arguments::data_dir(data_dir), log_offset)
+    }
+
+    fn with_argument(argument: &str, log_offset: u64) -> Option<Self> {
+        let pid = find_with_argument(argument)?;
         let process = PidFd::open(pid).ok()?;
         // The pid may have been reused since the search.
-        let arguments =
-            arguments_of(pid).filter(|it| it.contains(&arguments::data_dir(data_dir)))?;
+        let arguments = arguments_of(pid).filter(|all| all.iter().any(|it| it == argument))?;
         Some(Self {
             pid,
             arguments,
-            log_offset: fs::metadata(log).map_or(0, |file| file.len()),
+            log_offset,
             process,
             was_killed: AtomicBool::new(false),
             child: Mutex::new(None),
@@ -109,13 +113,21 @@ impl Etcd {
 /// The pid of the etcd that uses this data directory. Containers can use the same path for
 /// different directories, so the process must also share this process's user and network.
 pub fn find_etcd(data_dir: &Path) -> Option<i32> {
-    let wanted = arguments::data_dir(data_dir);
+    find_with_argument(&arguments::data_dir(data_dir))
+}
+
+/// Stops the etcd that has this argument, if any.
+pub(crate) fn stop_with_argument(argument: &str) -> Result<(), String> {
+    Etcd::with_argument(argument, 0).map_or(Ok(()), |etcd| etcd.stop())
+}
+
+fn find_with_argument(wanted: &str) -> Option<i32> {
     let network = |pid: &str| fs::read_link(format!("/proc/{pid}/ns/net")).ok();
     let user = geteuid();
     let is_ours = |pid: &i32| {
         let owner = fs::metadata(format!("/proc/{pid}")).map(|it| it.uid());
         (user.is_root() || owner.is_ok_and(|owner| owner == user.as_raw()))
-            && arguments_of(*pid).is_some_and(|arguments| arguments.contains(&wanted))
+            && arguments_of(*pid).is_some_and(|arguments| arguments.iter().any(|it| it == wanted))
             && network(&pid.to_string()) == network("self")
     };
     let entries = fs::read_dir("/proc").ok()?.flatten();

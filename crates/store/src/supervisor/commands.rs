@@ -21,13 +21,17 @@ impl Running {
         responder: oneshot::Sender<Result<(), String>>,
     ) {
         self.state.etcd.forget_binary_version();
+        let is_recovery = matches!(command, Command::Recover(_));
         for attempt in 1.. {
+            if !is_recovery {
+                self.unresponsive.forget();
+            }
             let mut round = self.observe().await;
             // The operator has been told that the command failed.
             if responder.is_closed() {
                 return;
             }
-            if attempt >= HEALTH_CHECKS_MAX || self.is_healthy(&round) {
+            if is_recovery || attempt >= HEALTH_CHECKS_MAX || self.is_healthy(&round) {
                 let result = self.try_command(&command, &mut round).await;
                 if attempt >= POSTPONED_ATTEMPTS
                     || !result.as_ref().is_err_and(|it| is_postponed(it))
@@ -90,7 +94,7 @@ impl Running {
         let Some(round) = round.filter(|_| !is_paused) else {
             return log::info!("maintenance mode is on, so etcd is left running");
         };
-        let status = StoreStatus::new(&round.facts, &self.state.saved.members, None);
+        let status = StoreStatus::new(&round.facts, &self.state.saved.members, None, None);
         let is_needed = round.facts.local().is_some_and(|local| local.has_quorum);
         if is_needed && status.failures_tolerated == 0 && status.voters() > 1 {
             log::warn!("the store loses its quorum, because too few of its members remain");

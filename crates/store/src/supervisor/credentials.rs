@@ -10,12 +10,13 @@ use pgherd_log_once::LogOnce;
 use pgherd_membership::StoreId;
 use pgherd_tls::Issuer;
 use pgherd_types::{WallTime, millis};
+use std::rc::Rc;
 
 #[derive(Default)]
 pub(super) struct Credentials {
-    pub agents: Option<Agents>,
+    pub agents: Option<Rc<Agents>>,
     /// `None` without a store.
-    pub admin: Option<Admin>,
+    pub admin: Option<Rc<Admin>>,
     issued: Option<(Option<StoreId>, WallTime)>,
     has_files: bool,
     failure: LogOnce<String>,
@@ -43,9 +44,13 @@ impl Credentials {
         if self.issued.is_none_or(|(of, at)| of != store || is_due(at)) {
             (self.admin, self.has_files) = (None, false);
             let admin = issuer.clone().map(Admin::new).transpose();
-            self.admin = admin.map_err(|e| e.to_string())?;
+            self.admin = admin.map_err(|e| e.to_string())?.map(Rc::new);
             let secret = state.secret.clone();
-            self.agents = Some(Agents::new(&options.access, &options.scope, secret)?);
+            self.agents = Some(Rc::new(Agents::new(
+                &options.access,
+                &options.scope,
+                secret,
+            )?));
             self.issued = Some((store, pgherd_clock::wall()));
         }
         if let Some(issuer) = issuer.filter(|_| !self.has_files) {

@@ -17,6 +17,11 @@ impl Running {
             Action::Idle | Action::Wait(_) => {}
             Action::Record(record) => self.record(*record),
             Action::Discard => {
+                if round.facts.is_damaged {
+                    log::warn!(
+                        "etcd keeps failing on its data directory; rejoining the store as a new member"
+                    );
+                }
                 self.state.etcd.stop().await?;
                 let path = self.state.options.etcd_data_dir();
                 blocking(move || data_dir::discard(&path)).await?;
@@ -70,7 +75,7 @@ impl Running {
     }
 
     fn admin(&self) -> Result<&Admin, &'static str> {
-        let admin = self.credentials.admin.as_ref();
+        let admin = self.credentials.admin.as_deref();
         admin.ok_or("the certificates of the store could not be issued")
     }
 

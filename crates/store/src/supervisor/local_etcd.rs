@@ -7,7 +7,7 @@ use crate::etcd::process::{Etcd, binary_version};
 use crate::options::MemberOptions;
 use pgherd_clock::{boottime, left_until};
 use pgherd_membership::{Problem, Process, Version};
-use pgherd_postgres::PidFd;
+use pgherd_postgres::{PidFd, free_bytes};
 use pgherd_types::Instant;
 use std::sync::Arc;
 use std::time::Duration;
@@ -17,6 +17,8 @@ use tokio::sync::watch;
 const STABLE_AFTER: Duration = Duration::from_secs(30);
 const BACKOFF_MIN: Duration = Duration::from_millis(500);
 const BACKOFF_MAX: Duration = Duration::from_secs(8);
+const FULL_BELOW_BYTES: u64 = 1 << 20;
+const DATA_ERRORS_MAX: u32 = 3;
 const VERSION_MAX_AGE: Duration = Duration::from_secs(10);
 
 pub(super) struct LocalEtcd {
@@ -27,6 +29,8 @@ pub(super) struct LocalEtcd {
     start_after: Instant,
     /// Why etcd exited, until it responds again.
     exit: Option<String>,
+    /// The number of consecutive exits with an error that points to the data directory.
+    data_errors: u32,
     binary: Option<(Result<Version, String>, Instant)>,
     stall_target: watch::Sender<Option<Arc<Etcd>>>,
 }
@@ -44,6 +48,7 @@ impl LocalEtcd {
             next_backoff: Duration::ZERO,
             start_after: Instant::default(),
             exit: None,
+            data_errors: 0,
             binary: None,
             stall_target: watch::Sender::new(None),
         }
@@ -54,8 +59,13 @@ impl LocalEtcd {
         let path = options.directory.join(LOG);
         let exited = self.process.take_if(|etcd| etcd.has_exited());
         if let Some(etcd) = exited.filter(|etcd| !etcd.was_killed()) {
-            let path = path.clone();
-            let cause = blocking(move || log_file::fatal_error(&path, etcd.log_offset)).await;
+            let (path, volume) = (path.clone(), options.data_dir.clone());
+            // On a full disk, etcd may be unable to log its error, or may report it as damage.
+            let cause = blocking(move || match free_bytes(&volume) {
+                Ok(..FULL_BELOW_BYTES) => Some("no space left on device".to_owned()),
+                _ => log_file::fatal_error(&path, etcd.log_offset),
+            });
+            let cause = cause.await;
             self.exited(cause, options);
         }
         blocking(move || log_file::rotate_if_large(&path)).await;
@@ -69,12 +79,19 @@ impl LocalEtcd {
     fn exited(&mut self, cause: Option<String>, options: &MemberOptions) {
         let now = boottime();
         if now.since(self.started_at) >= STABLE_AFTER {
-            self.next_backoff = Duration::ZERO;
+            (self.next_backoff, self.data_errors) = (Duration::ZERO, 0);
         }
+        self.data_errors = match cause.as_deref().is_some_and(log_file::points_to_data) {
+            true => self.data_errors.saturating_add(1),
+            false => 0,
+        };
         self.start_after = now + self.next_backoff;
         self.next_backoff = (self.next_backoff * 2).clamp(BACKOFF_MIN, BACKOFF_MAX);
         let hint = match &cause {
             Some(cause) if cause.contains("address already in use") => "change store.port".into(),
+            Some(cause) if cause.contains("no space left") => {
+                format!("free space in {}", options.data_dir.display())
+            }
             _ => format!("see {}", options.directory.join(LOG).display()),
         };
         let cause = cause.map(|it| format!(": {it}")).unwrap_or_default();
@@ -83,6 +100,10 @@ impl LocalEtcd {
             log::warn!("{message}");
         }
         (self.exit, self.binary) = (Some(message), None);
+    }
+
+    pub const fn is_damaged(&self) -> bool {
+        self.data_errors >= DATA_ERRORS_MAX
     }
 
     pub fn responded(&mut self) {
@@ -126,7 +147,7 @@ impl LocalEtcd {
             blocking(move || etcd.stop()).await?;
             log::info!("stopped etcd");
         }
-        (self.process, self.exit) = (None, None);
+        (self.process, self.exit, self.data_errors) = (None, None, 0);
         Ok(())
     }
 

@@ -1,22 +1,31 @@
 //! Collects the facts for one step.
 
-use super::Running;
+use super::{Running, diagnosis};
 use crate::blocking;
 use crate::etcd::{arguments, data_dir};
+use crate::message::{OTHER_AGENT, Response};
+use crate::options::Agent;
 use crate::secret::random;
 use futures_util::future::{join, join_all};
 use pgherd_dcs::revokes_live_leases;
-use pgherd_membership::{Facts, MemberId, Probe, Process};
+use pgherd_membership::{Facts, MemberId, Probe, Process, Role};
 use std::collections::btree_map::Entry;
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
+#[derive(Default)]
 pub(super) struct Round {
     pub facts: Facts,
     /// The URL at which each member responded.
     pub urls: BTreeMap<MemberId, String>,
     /// Why each of the other agents did not respond.
     pub unreachable: BTreeMap<String, String>,
+    /// Why etcd did not respond, by URL.
+    pub probe_failures: BTreeMap<String, String>,
+    /// What is wrong with the agents that responded.
+    pub troubles: Vec<String>,
+    /// Another agent is in contact with a quorum.
+    pub has_quorum_elsewhere: bool,
 }
 
 impl Round {
@@ -30,12 +39,35 @@ impl Round {
             .ok_or_else(|| "the store has no quorum".to_owned())
     }
 
-    fn add(&mut self, responses: Vec<(String, Probe)>) {
-        for (url, probe) in responses {
-            if let Entry::Vacant(entry) = self.urls.entry(probe.id) {
-                entry.insert(url);
-                self.facts.probes.push(probe);
+    fn add(&mut self, responses: Vec<(String, Result<Probe, String>)>) {
+        for (url, response) in responses {
+            match response {
+                Ok(probe) => {
+                    if let Entry::Vacant(entry) = self.urls.entry(probe.id) {
+                        entry.insert(url);
+                        self.facts.probes.push(probe);
+                    }
+                }
+                Err(cause) => _ = self.probe_failures.insert(url, cause),
             }
+        }
+    }
+
+    /// `instance` identifies this agent.
+    fn add_agent(&mut self, name: String, response: Result<Response, String>, instance: u64) {
+        match response {
+            Ok(response) if name == self.facts.me => {
+                self.facts.has_namesake = response.instance != Some(instance);
+            }
+            Err(cause) if name == self.facts.me => {
+                self.facts.has_namesake = cause.starts_with(&format!("{OTHER_AGENT} {name} "));
+            }
+            Ok(response) => {
+                self.troubles.extend(diagnosis::of_agent(&name, &response));
+                self.has_quorum_elsewhere |= response.status.quorum;
+                self.facts.peers.insert(name, response.report);
+            }
+            Err(cause) => _ = self.unreachable.insert(name, cause),
         }
     }
 }
@@ -45,30 +77,44 @@ impl Running {
         self.credentials.refresh(&self.state).await;
         let mut round = self.observe_node().await;
         let state = &self.state;
-        let mut others = state.options.access.listed();
-        others.retain(|agent| agent.name != state.options.name);
-        let query = async {
-            match &self.credentials.agents {
-                Some(agents) => agents.query_all(others).await,
-                None => Vec::new(),
-            }
-        };
+        let is_running = round.facts.process != Process::Stopped;
+        // Before etcd starts, this node's own address shows whether it is a copy of another machine.
+        let may_be_copy = !is_running && state.saved.members.len() > 1;
+        let mut listed = state.options.access.listed();
+        listed.retain(|agent| may_be_copy || agent.name != state.options.name);
         let known = state.saved.members.iter().map(|it| it.client_url.clone());
         let known: BTreeSet<_> = known.collect();
-        let is_running = round.facts.process != Process::Stopped;
-        let (responses, probes) = join(query, self.probe(known.iter(), is_running)).await;
+        let (responses, probes) =
+            join(self.query(listed), self.probe(known.iter(), is_running)).await;
         round.add(probes);
-        for (agent, response) in responses {
-            match response {
-                Ok(response) => _ = round.facts.peers.insert(agent.name, response.report),
-                Err(cause) => _ = round.unreachable.insert(agent.name, cause),
-            }
+        for (name, response) in responses {
+            round.add_agent(name, response, state.instance);
         }
+        round.facts.callers = state.callers.except(&round.facts.listed);
         let more = new_urls(&round.facts, &known);
         round.add(self.probe(more.iter(), false).await);
         round.facts.now = pgherd_clock::boottime();
         self.remember(&round).await;
         round
+    }
+
+    async fn query(&self, listed: Vec<Agent>) -> Vec<(String, Result<Response, String>)> {
+        let Some(agents) = &self.credentials.agents else {
+            return Vec::new();
+        };
+        let from = (
+            self.state.options.name.clone(),
+            self.state.publisher.report(),
+        );
+        let query = async |agent: Agent| {
+            let (agents, from, target) = (agents.clone(), from.clone(), agent.clone());
+            let request = async move { agents.query_from(&target, from).await };
+            (
+                agent.name,
+                self.unresponsive.run(&agent.address, request).await,
+            )
+        };
+        join_all(listed.into_iter().map(query)).await
     }
 
     async fn observe_node(&mut self) -> Round {
@@ -87,6 +133,10 @@ impl Running {
             record: state.saved.record,
             process: state.etcd.observe(options, &required).await,
             data: blocking(move || data_dir::inspect(&path)).await,
+            shares_secret: !options.access.members.is_empty(),
+            known: state.saved.members.clone(),
+            is_damaged: state.etcd.is_damaged(),
+            retired: state.saved.retired,
             ..Facts::default()
         };
         // A node that is only a client needs no etcd binary.
@@ -95,8 +145,7 @@ impl Running {
         }
         Round {
             facts,
-            urls: BTreeMap::new(),
-            unreachable: BTreeMap::new(),
+            ..Round::default()
         }
     }
 
@@ -106,7 +155,7 @@ impl Running {
         &self,
         urls: impl Iterator<Item = &String>,
         with_local: bool,
-    ) -> Vec<(String, Probe)> {
+    ) -> Vec<(String, Result<Probe, String>)> {
         let Some(admin) = &self.credentials.admin else {
             return Vec::new();
         };
@@ -119,11 +168,12 @@ impl Running {
             .into_iter()
             .chain(others.map(|url| (url.clone(), false)));
         let probe = async |(url, is_local): (String, bool)| {
-            let probe = admin.probe(&url, is_local).await?;
-            Some((url, probe))
+            let (admin, target) = (admin.clone(), url.clone());
+            let request = async move { admin.probe(&target, is_local).await };
+            let response = self.unresponsive.run(&url, request).await;
+            (url, response)
         };
-        let responses = join_all(targets.map(probe)).await;
-        responses.into_iter().flatten().collect()
+        join_all(targets.map(probe)).await
     }
 
     async fn remember(&mut self, round: &Round) {
@@ -136,6 +186,18 @@ impl Running {
                 .etcd
                 .kill_on_stall(is_affected && local.voters().count() > 1);
         }
+        let own = (&facts.me, facts.role);
+        for (name, role) in facts
+            .peers
+            .iter()
+            .map(|(name, it)| (name, it.role))
+            .chain([own])
+        {
+            match role {
+                Role::Witness => state.witnesses.insert(name.clone()),
+                Role::Primary | Role::Replica => state.witnesses.remove(name),
+            };
+        }
         let (Some(store), Some(view)) = (facts.record.store, facts.quorum()) else {
             return;
         };
@@ -144,16 +206,18 @@ impl Running {
             && let Some(keys) = admin
                 .copy_keys(url, &state.layout(), store.generation)
                 .await
-            && keys.values != state.keys.values
         {
-            state.keys = Arc::new(keys);
+            let keys = keys.confirmed(pgherd_clock::wall(), &state.witnesses);
+            if keys.supersedes(&state.keys) {
+                state.keys = Arc::new(keys);
+            }
         }
     }
 }
 
 /// The members that this round has learned of.
 fn new_urls(facts: &Facts, known: &BTreeSet<String>) -> BTreeSet<String> {
-    let peers = facts.peers.values();
+    let peers = facts.contacts().map(|(_, agent)| agent);
     let reported = peers.filter(|peer| peer.record == facts.record && peer.member.is_some());
     let listed = facts.probes.iter().flat_map(|probe| &probe.members);
     let listed = listed.filter(|member| facts.probe(member.id).is_none());

@@ -2,7 +2,7 @@
 
 use super::credentials::is_due;
 use super::observe::Round;
-use super::{Running, State};
+use super::{Running, State, diagnosis};
 use crate::client_files::write_tool_files;
 use crate::directory::{self, Saved};
 use crate::keys::KeyCopy;
@@ -16,7 +16,7 @@ use pgherd_dcs::etcd::{EtcdServer, SharedServer};
 use pgherd_log_once::LogOnce;
 use pgherd_membership::{Action, Problem, Record, Report, Role, StoreId, StoreStatus, Wait};
 use pgherd_types::{Instant, WallTime};
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -29,7 +29,6 @@ pub(super) struct Publisher {
     published: Arc<ArcSwap<Published>>,
     dcs: SharedServer,
     dcs_tls: Option<(StoreId, Secret, WallTime, ClientTls)>,
-    witnesses: BTreeSet<String>,
     written: Option<(MemberOptions, Saved, Arc<KeyCopy>)>,
     write_failure: LogOnce<String>,
     summary: LogOnce<String>,
@@ -43,12 +42,16 @@ impl Publisher {
             published: link.published.clone(),
             dcs,
             dcs_tls: None,
-            witnesses: BTreeSet::new(),
             written: None,
             write_failure: LogOnce::default(),
             summary: LogOnce::default(),
             problems: BTreeMap::new(),
         }
+    }
+
+    /// What this agent has last published.
+    pub fn report(&self) -> Report {
+        self.published.load().report.clone()
     }
 
     fn log(&mut self, status: &StoreStatus, now: Instant) {
@@ -86,6 +89,7 @@ pub(super) fn report(options: &MemberOptions, role: Role, record: Record) -> Rep
         record,
         client_url: options.client_url(),
         peer_url: options.peer_url(),
+        reached: Some(BTreeMap::new()),
         ..Report::default()
     }
 }
@@ -103,8 +107,10 @@ impl Running {
             Some(Action::Wait(wait)) => Some(wait),
             _ => None,
         };
-        let mut status = StoreStatus::new(facts, &state.saved.members, wait);
-        status.problems.extend(state.etcd.problem());
+        let local = state.etcd.problem();
+        let cause = diagnosis::of_store(round, local.as_ref());
+        let mut status = StoreStatus::new(facts, &state.saved.members, wait, cause.as_deref());
+        status.problems.extend(local);
         let failure = error.map(|error| Problem::warning("store_action_failed", error.clone()));
         status.problems.extend(failure);
         if !status.quorum || matches!(wait, Some(Wait::ToGrow(_))) {
@@ -118,19 +124,14 @@ impl Running {
                 .problems
                 .extend(round.unreachable.iter().map(problem));
         }
-        for (name, peer) in &facts.peers {
-            match peer.role {
-                Role::Witness => state.publisher.witnesses.insert(name.clone()),
-                _ => state.publisher.witnesses.remove(name),
-            };
-        }
         if let Err(cause) = state.configure_dcs_client() {
             status
                 .problems
                 .push(Problem::critical("store_action_failed", cause));
         }
-        let is_progressing =
-            action.is_some() && error.is_none() && wait.is_none_or(Wait::is_transient);
+        // The REST API must serve while this node waits for the contact of other agents.
+        let is_brief = |wait: &Wait| wait.is_transient() && *wait != Wait::Contact;
+        let is_progressing = action.is_some() && error.is_none() && wait.is_none_or(is_brief);
         let was_starting = state.publisher.published.load().is_starting;
         let is_same_store = state.saved.record == facts.record;
         state.publisher.published.store(Arc::new(Published {
@@ -139,6 +140,13 @@ impl Running {
             secret: state.secret.clone(),
             report: Report {
                 is_recovering: state.planner.is_recovering(),
+                reached: Some(
+                    facts
+                        .peers
+                        .iter()
+                        .map(|(name, it)| (name.clone(), it.peer_url.clone()))
+                        .collect(),
+                ),
                 member: facts
                     .identity()
                     .filter(|_| is_same_store)
@@ -188,7 +196,7 @@ impl State {
     fn client_urls(&self) -> Vec<String> {
         let me = &self.options.name;
         let mut voters: Vec<_> = client::voters(&self.saved.members).collect();
-        voters.sort_by_key(|it| (it.name != *me, self.publisher.witnesses.contains(&it.name)));
+        voters.sort_by_key(|it| (it.name != *me, self.witnesses.contains(&it.name)));
         let urls = voters.iter().map(|voter| match voter.name == *me {
             true => self.options.local_url(),
             false => voter.client_url.clone(),
