@@ -1,6 +1,7 @@
 //! `store`: operates the managed store. The commands reach the agents through signed requests, so
 //! they work without a quorum.
 
+mod databases;
 mod recover;
 mod restart;
 mod status;
@@ -56,7 +57,11 @@ impl StoreCommand {
             Self::Secret => print_secret(session.console),
             Self::Remove(arguments) => remove(&store()?, &arguments.own).await,
             Self::Restart(arguments) => restart::restart(&store()?, &arguments.own).await,
-            Self::Recover(arguments) => recover::recover(&store()?, &arguments.own).await,
+            Self::Recover(arguments) => {
+                let store = store()?;
+                let agents = store.agents.with_probe_timeout();
+                recover::recover(&Store { agents, ..store }, &arguments.own).await
+            }
         }
     }
 }
@@ -99,12 +104,17 @@ impl<'a> Store<'a> {
 
     async fn survey(&self) -> Result<Survey, Stop> {
         let mut listed = self.access.listed();
-        let own = self.access.own.as_ref().map(|(own, _)| &own.name);
+        let own = self.access.own.as_ref().map(|(own, _)| own);
+        // An agent that has been taken off the list may use another store than the listed ones.
+        let unlisted = own.filter(|own| listed.iter().all(|agent| agent.name != own.name));
+        listed.extend(unlisted.cloned());
+        let own = own.map(|own| &own.name);
         listed.sort_by_key(|agent| Some(&agent.name) != own);
         let (mut responding, mut unreachable) = (Vec::new(), Vec::new());
         for (agent, response) in self.agents.query_all(listed).await {
             match response {
                 Ok(response) => responding.push((agent, response)),
+                Err(_) if Some(&agent) == unlisted => {}
                 Err(cause) => unreachable.push((agent, cause)),
             }
         }

@@ -1,15 +1,14 @@
 //! `store recover`: replaces a store that has lost its majority by a new one.
 
+use super::databases::{self, Databases};
 use super::{Store, Survey, status};
 use crate::cli::console::{Outcome, Stop, Verdict};
 use crate::cli::rest::printable;
 use clap::Args;
-use futures_util::future::join_all;
 use pgherd_protocol::store_manager::Role;
 use pgherd_store::{Agent, Command, KeyCopy, Response, WRONG_SECRET};
-use pgherd_types::Lsn;
-use serde_json::Value;
-use std::collections::{BTreeMap, BTreeSet};
+use pgherd_types::StoreRecovery;
+use std::collections::BTreeSet;
 use std::time::Duration;
 
 /// Time allowed after the old leases have expired.
@@ -20,10 +19,10 @@ pub struct RecoverArguments {
     /// Do not prompt. This confirms that the unreachable machines are powered off.
     #[arg(long)]
     force: bool,
+    /// Elect a leader without this database, and lose the commits that only it has. Can be repeated.
+    #[arg(long, value_name = "MEMBER")]
+    accept_loss: Vec<String>,
 }
-
-/// The status document of each database; `None` if it does not respond.
-type Databases = BTreeMap<String, Option<Value>>;
 
 pub(super) async fn recover(store: &Store<'_>, arguments: &RecoverArguments) -> Outcome {
     let (survey, console) = (store.survey().await?, store.console);
@@ -39,59 +38,100 @@ pub(super) async fn recover(store: &Store<'_>, arguments: &RecoverArguments) -> 
             "{name} is running and may be using the store, but rejected the request: {cause}"
         )));
     }
-    let mut keys = newest_keys(store, &survey).await?;
-    let databases = databases(store, &survey, &keys).await;
+    let (mut keys, databases) = databases::find(store, &survey).await?;
+    let accepted = &arguments.accept_loss;
+    if let Some(name) = accepted.iter().find(|name| !databases.contains_key(*name)) {
+        return Err(Stop::Error(format!(
+            "{} is not a database of this cluster; hint: name one of {}",
+            printable(name),
+            list(databases.keys())
+        )));
+    }
     let lost: BTreeSet<_> = (survey.unreachable.iter().map(|(agent, _)| &agent.name))
         .chain(databases.iter().filter(|it| it.1.is_none()).map(|it| it.0))
         .map(String::as_str)
         .collect();
     complete_system_identifier(&mut keys, &databases, lost.is_empty())?;
     console.print("The store has no quorum. Databases:")?;
-    for (name, document) in &databases {
-        console.print(format!(
-            "  {}: {}",
-            printable(name),
-            position(document.as_ref())
-        ))?;
+    for (name, database) in &databases {
+        let position = databases::describe(database.as_ref());
+        console.print(printable(&format!("  {name}: {position}")))?;
     }
-    if let Some(warning) = data_loss_warning(&keys, &databases) {
+    console.print(age(&keys))?;
+    let awaited = unknown(&databases).filter(|name| !accepted.contains(name));
+    let awaited: Vec<_> = awaited.collect();
+    for warning in warnings(&survey, &databases, &awaited) {
         console.warn(&warning);
     }
     if !arguments.force && !console.confirm(&question(&lost)).await? {
         return Err(Stop::Aborted);
     }
-    let response = found(store, founder(&survey), keys).await?;
+    keys.announce(StoreRecovery {
+        databases: databases.keys().map(|name| name.as_str().into()).collect(),
+        lost: accepted.iter().map(|name| name.as_str().into()).collect(),
+    });
+    let response = found(store, founder(&survey, store)?, keys).await?;
     console.print(status::text(&response.status))?;
-    console.print(
-        "The databases now elect a leader; see pgherd list. If none is eligible, pgherd explain \
-         shows why, and pgherd failover promotes one anyway.",
-    )?;
+    console.print(match awaited.is_empty() {
+        true => "The database with the most WAL is now promoted; see pgherd list and pgherd explain.".to_owned(),
+        false => format!(
+            "No leader is elected until the WAL position of {} is known. To accept the loss instead, \
+             run pgherd failover --candidate with the most advanced database.",
+            list(awaited)
+        ),
+    })?;
     Ok(Verdict::Done)
 }
 
-async fn newest_keys(store: &Store<'_>, survey: &Survey) -> Result<KeyCopy, Stop> {
-    let mut copies = Vec::new();
-    for (agent, _) in &survey.responding {
-        let response = store.agents.command(agent, Command::Keys).await;
-        let failed = |cause| Stop::Error(format!("could not query {}: {cause}", agent.name));
-        copies.extend(response.map_err(failed)?.keys);
-    }
-    let newest = copies.into_iter().max_by_key(|copy| copy.version);
-    Ok(newest.unwrap_or_default())
+fn list<'a>(names: impl IntoIterator<Item = &'a String>) -> String {
+    printable(&Vec::from_iter(names.into_iter().map(String::as_str)).join(", "))
 }
 
-async fn databases(store: &Store<'_>, survey: &Survey, keys: &KeyCopy) -> Databases {
-    let mut urls = keys.databases();
-    for (agent, response) in &survey.responding {
-        if response.report.role != Role::Witness {
-            urls.insert(agent.name.clone(), store.agents.api_url(agent));
-        }
-    }
-    let query = async |(name, url): (String, String)| (name, store.agents.get(&url).await.ok());
-    join_all(urls.into_iter().map(query))
-        .await
-        .into_iter()
-        .collect()
+/// The databases whose WAL position is unknown.
+fn unknown(databases: &Databases) -> impl Iterator<Item = &String> {
+    let unknown = databases
+        .iter()
+        .filter(|(_, it)| it.as_ref().is_none_or(|it| it.position.is_err()));
+    unknown.map(|(name, _)| name)
+}
+
+fn age(keys: &KeyCopy) -> String {
+    let time = keys
+        .confirmed_at_ms
+        .and_then(|it| jiff::Timestamp::from_millisecond(it).ok());
+    let when = time.map_or("at an unknown time".to_owned(), |it| {
+        format!(
+            "at {}, or up to a minute later",
+            it.strftime("%Y-%m-%d %H:%M:%S UTC")
+        )
+    });
+    format!(
+        "A quorum last confirmed the copy of the keys {when}. Later changes of the dynamic \
+         configuration are lost."
+    )
+}
+
+/// The copy of the `sync` key proves nothing, because the survivors may have been away for long.
+fn warnings(survey: &Survey, databases: &Databases, awaited: &[&String]) -> Vec<String> {
+    let loss = unknown(databases).map(|name| {
+        let consequence = match awaited.contains(&name) {
+            true => {
+                format!("No leader is elected without it, unless you add --accept-loss {name}.")
+            }
+            false => "They will be lost.".to_owned(),
+        };
+        printable(&format!(
+            "{name} may have commits that the other databases lack. {consequence}"
+        ))
+    });
+    let older = survey
+        .responding
+        .iter()
+        .filter(|(_, it)| it.report.reached.is_none() && it.report.role != Role::Witness);
+    let older = older.map(|(agent, _)| {
+        format!("{} runs an older release of pgherd, which does not wait for the other databases in the election. Upgrade it first.", agent.name)
+    });
+    loss.chain(older).collect()
 }
 
 /// Without the key `initialize`, a node with an empty disk would create a new database and become
@@ -102,9 +142,9 @@ fn complete_system_identifier(
     all_responded: bool,
 ) -> Result<(), Stop> {
     const KEY: &str = "initialize";
-    let documents = databases.values().flatten();
-    let identifiers: BTreeSet<_> = documents
-        .filter_map(|document| document["database_system_identifier"].as_str())
+    let responding = databases.values().flatten();
+    let identifiers: BTreeSet<_> = responding
+        .filter_map(|it| it.system_id.as_deref())
         .collect();
     match (identifiers.first(), identifiers.len()) {
         _ if keys.values.contains_key(KEY) => Ok(()),
@@ -121,40 +161,6 @@ fn complete_system_identifier(
     }
 }
 
-fn position(document: Option<&Value>) -> String {
-    let Some(document) = document else {
-        return "unreachable".to_owned();
-    };
-    let locations = ["location", "received_location", "replayed_location"];
-    let end = locations
-        .iter()
-        .filter_map(|key| document["xlog"][key].as_u64())
-        .max();
-    match (document["timeline"].as_u64(), end) {
-        (Some(timeline), Some(end)) => format!("timeline {timeline}, WAL position {}", Lsn(end)),
-        (None, Some(end)) => format!("WAL position {}", Lsn(end)),
-        (_, None) => "WAL position unknown, because PostgreSQL is not running".to_owned(),
-    }
-}
-
-/// The copy of the `sync` key can be a few seconds older than the loss of the quorum, so even a
-/// surviving synchronous standby is no guarantee.
-fn data_loss_warning(keys: &KeyCopy, databases: &Databases) -> Option<String> {
-    let responds = |name: &String| databases.get(name).is_some_and(Option::is_some);
-    if databases.keys().all(responds) {
-        return None;
-    }
-    let warning = match keys.synchronous() {
-        Some((primary, _)) if responds(&primary) => return None,
-        Some((_, standbys)) if !standbys.is_empty() && standbys.iter().all(responds) => {
-            "The last known synchronous standbys have survived. Acknowledged commits are lost only \
-             if that list changed in the last seconds before the failure."
-        }
-        _ => "The remaining databases may lack commits that only an unreachable one has.",
-    };
-    Some(warning.to_owned())
-}
-
 fn question(lost: &BTreeSet<&str>) -> String {
     if lost.is_empty() {
         return "Replace the store?".to_owned();
@@ -167,10 +173,17 @@ fn question(lost: &BTreeSet<&str>) -> String {
 }
 
 /// The new store has one voter until the lost members are replaced, so it runs beside a database.
-fn founder(survey: &Survey) -> &Agent {
-    let mut responding = survey.responding.iter();
-    let database = responding.find(|(_, response)| response.report.role != Role::Witness);
-    &database.unwrap_or(&survey.responding[0]).0
+fn founder<'a>(survey: &'a Survey, store: &Store<'_>) -> Result<&'a Agent, Stop> {
+    let members = store.access.listed();
+    let listed = survey
+        .responding
+        .iter()
+        .filter(|(agent, _)| members.contains(agent));
+    let founder = listed.min_by_key(|(_, response)| response.report.role == Role::Witness);
+    let founder = founder.map(|(agent, _)| agent);
+    founder.ok_or_else(|| {
+        Stop::error("no agent in store.members responds; hint: list a surviving node")
+    })
 }
 
 async fn found(store: &Store<'_>, founder: &Agent, keys: KeyCopy) -> Result<Response, Stop> {
@@ -190,11 +203,14 @@ async fn found(store: &Store<'_>, founder: &Agent, keys: KeyCopy) -> Result<Resp
 #[cfg(test)]
 mod tests {
     use super::*;
-    use serde_json::json;
+    use crate::cli::store::databases::Database;
 
     fn databases(identifiers: &[(&str, Option<&str>)]) -> Databases {
-        let document = |id: &str| json!({"database_system_identifier": id});
-        let entry = |(name, id): &(&str, Option<&str>)| ((*name).to_owned(), id.map(document));
+        let database = |id: &str| Database {
+            system_id: Some(id.to_owned()),
+            position: Ok((1, 100)),
+        };
+        let entry = |(name, id): &(&str, Option<&str>)| ((*name).to_owned(), id.map(database));
         identifiers.iter().map(entry).collect()
     }
 
@@ -216,14 +232,19 @@ mod tests {
     }
 
     #[test]
-    fn data_loss_is_announced_unless_the_primary_has_survived() {
-        let mut keys = KeyCopy::default();
+    fn every_database_that_does_not_respond_causes_a_warning() {
+        let survey = Survey {
+            responding: Vec::new(),
+            unreachable: Vec::new(),
+        };
         let only_a = databases(&[("a", Some("7")), ("b", None)]);
-        assert!(data_loss_warning(&keys, &only_a).is_some());
-        let sync = json!({"leader": "a", "sync_standby": "b"});
-        keys.values.insert("sync".into(), sync.to_string());
-        assert_eq!(data_loss_warning(&keys, &only_a), None);
-        let only_b = databases(&[("a", None), ("b", Some("7"))]);
-        assert!(data_loss_warning(&keys, &only_b).is_some());
+        let b = "b".to_owned();
+        assert!(
+            matches!(&warnings(&survey, &only_a, &[&b])[..], [it] if it.contains("--accept-loss b"))
+        );
+        assert!(
+            matches!(&warnings(&survey, &only_a, &[])[..], [it] if it.ends_with("They will be lost."))
+        );
+        assert!(warnings(&survey, &databases(&[("a", Some("7"))]), &[]).is_empty());
     }
 }

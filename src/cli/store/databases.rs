@@ -1,0 +1,115 @@
+//! Finds the databases of a cluster whose store has no quorum, and their WAL positions.
+
+use super::{Store, Survey};
+use crate::cli::console::Stop;
+use futures_util::future::join_all;
+use pgherd_protocol::store_manager::Role;
+use pgherd_store::{Agent, Command, KeyCopy, Position};
+use pgherd_types::Lsn;
+use serde_json::Value;
+use std::collections::BTreeMap;
+
+/// By name; `None` for a database that does not respond.
+pub(super) type Databases = BTreeMap<String, Option<Database>>;
+
+pub(super) struct Database {
+    pub system_id: Option<String>,
+    pub position: Position,
+}
+
+/// The newest copy of the keys, and every database that it or `store.members` names. A listed agent
+/// that does not respond counts as a database unless it is known to be a witness.
+pub(super) async fn find(store: &Store<'_>, survey: &Survey) -> Result<(KeyCopy, Databases), Stop> {
+    let (mut copies, mut positions) = (Vec::new(), BTreeMap::new());
+    for (agent, _) in &survey.responding {
+        let response = store.agents.command(agent, Command::Keys).await;
+        let failed = |cause| Stop::Error(format!("could not query {}: {cause}", agent.name));
+        let response = response.map_err(failed)?;
+        copies.extend(response.keys);
+        positions.insert(agent.name.clone(), response.position);
+    }
+    let keys = copies
+        .into_iter()
+        .max_by_key(|copy| copy.version)
+        .unwrap_or_default();
+    let mut urls: BTreeMap<_, _> = keys
+        .databases()
+        .into_iter()
+        .map(|(name, url)| (name, Some(url)))
+        .collect();
+    for (agent, response) in &survey.responding {
+        if response.report.role != Role::Witness {
+            urls.insert(agent.name.clone(), Some(store.agents.api_url(agent)));
+        }
+    }
+    for (agent, _) in &survey.unreachable {
+        if !keys.witnesses.contains(&agent.name) {
+            urls.insert(agent.name.clone(), None);
+        }
+    }
+    // The `sync` key may have a name in lower case.
+    for name in keys.synchronous() {
+        if !urls.keys().any(|known| known.eq_ignore_ascii_case(&name)) {
+            urls.insert(name, None);
+        }
+    }
+    let query = async |(name, url): (String, Option<String>)| {
+        let database = match url {
+            Some(url) => query(store, &name, &url, positions.get(&name)).await,
+            None => None,
+        };
+        (name, database)
+    };
+    let databases = join_all(urls.into_iter().map(query)).await;
+    Ok((keys, databases.into_iter().collect()))
+}
+
+/// `on_disk` is `None` for a node that is not in `store.members`, and has not been queried yet.
+async fn query(
+    store: &Store<'_>,
+    name: &str,
+    url: &str,
+    on_disk: Option<&Option<Position>>,
+) -> Option<Database> {
+    let document = store.agents.get(url).await.ok()?;
+    let on_disk = match on_disk {
+        Some(position) => position.clone(),
+        None => {
+            let address = url.split('/').nth(2).unwrap_or_default().to_owned();
+            let name = name.to_owned();
+            let response = store
+                .agents
+                .command(&Agent { name, address }, Command::Keys)
+                .await;
+            response.ok().and_then(|it| it.position)
+        }
+    };
+    Some(Database {
+        system_id: document["database_system_identifier"]
+            .as_str()
+            .map(str::to_owned),
+        position: on_disk.unwrap_or_else(|| running_position(&document)),
+    })
+}
+
+fn running_position(document: &Value) -> Position {
+    let locations = ["location", "received_location", "replayed_location"];
+    let end = locations
+        .iter()
+        .filter_map(|key| document["xlog"][key].as_u64())
+        .max();
+    let timeline = document["timeline"]
+        .as_u64()
+        .and_then(|it| it.try_into().ok());
+    timeline
+        .zip(end)
+        .ok_or_else(|| "PostgreSQL has not reported it".to_owned())
+}
+
+pub(super) fn describe(database: Option<&Database>) -> String {
+    match database.map(|it| &it.position) {
+        None => "unreachable".to_owned(),
+        Some(Ok((timeline, end))) => format!("timeline {timeline}, WAL position {}", Lsn(*end)),
+        Some(Err(cause)) => format!("WAL position unknown: {cause}"),
+    }
+}
