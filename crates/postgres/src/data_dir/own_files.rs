@@ -6,7 +6,7 @@
 //! - Any other file stays in the replaced directory, and a warning names it. The source's version
 //!   is used, because the files of an extension must match the data.
 
-use crate::config_files::config_paths::is_generated;
+use crate::config_files::config_paths::{ConfigPaths, is_generated};
 use crate::data_dir::moving::is_for_wal;
 use crate::data_dir::replaced_data::{flush_parent, free_name, remove_plainly};
 use crate::process::error::{Outcome, Tried};
@@ -115,7 +115,7 @@ fn merge(server: &Postgres, old: &Path, new: &Path) -> Outcome<Vec<PathBuf>> {
     let has_successor = files::exists(&new.join("PG_VERSION"))?;
     let mut missing = Vec::new();
     for name in files::entries(old)?.iter().map(|it| it.file_name()) {
-        let is_own = Entry::of(&name) == Entry::Other;
+        let is_own = Entry::of(&name) == Entry::Other && !is_signal(&old.join(&name));
         // After a rewind, the saved files may be on another volume, and are then copied below.
         if has_successor
             && is_own
@@ -146,6 +146,14 @@ fn merge(server: &Postgres, old: &Path, new: &Path) -> Outcome<Vec<PathBuf>> {
     })
 }
 
+/// `promote` or `logrotate`, which may also be the name of a user's directory.
+pub(crate) fn is_signal(path: &Path) -> bool {
+    path.is_file()
+        && path
+            .file_name()
+            .is_some_and(|it| is_server_file(it.as_ref()))
+}
+
 /// Is this one of PostgreSQL's files, a server log, or a file that pgherd generates?
 fn is_replaceable(server: &Postgres, dir: &Path, path: &Path) -> bool {
     let is_log = || {
@@ -156,11 +164,19 @@ fn is_replaceable(server: &Postgres, dir: &Path, path: &Path) -> bool {
         ["log", "csv", "json"].iter().any(|it| extension == *it)
             && directories.any(|it| path.parent() == Some(Path::new(it)))
     };
-    let is_copy = || {
-        let name = path.to_string_lossy();
-        name == "patroni.dynamic.json" || (name.ends_with(".conf.backup") && !name.contains('/'))
+    // An operator's copy of a generated file has the same header.
+    let is_written_by_pgherd = |file: &PathBuf| {
+        let name = Path::new(file.file_name().unwrap_or_default());
+        path == name.with_extension("conf.backup")
+            || (path == name && is_generated(&head(&dir.join(path))))
     };
-    is_server_file(path) || is_log() || is_copy() || is_generated(&head(&dir.join(path)))
+    is_server_file(path)
+        || is_log()
+        || path == Path::new("patroni.dynamic.json")
+        || ConfigPaths::of(server)
+            .files()
+            .iter()
+            .any(is_written_by_pgherd)
 }
 
 /// A certificate or a private key in PEM format.

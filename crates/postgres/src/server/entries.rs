@@ -26,18 +26,17 @@ const DATA: [&str; 18] = [
     "pg_wal",
     "pg_xact",
 ];
-const RUNTIME: [&str; 18] = [
+const UPGRADE_LOGS: &str = "pg_upgrade_output.d";
+const RUNTIME: [&str; 16] = [
     "backup_label",
     "backup_label.old",
     "backup_manifest",
     "current_logfiles",
-    "logrotate",
     "lost+found",
-    "pg_upgrade_output.d",
+    UPGRADE_LOGS,
     "postmaster.opts",
     "postmaster.pid",
     "postmaster.pid.pgherd",
-    "promote",
     "recovery.conf",
     "recovery.done",
     "recovery.signal",
@@ -95,14 +94,48 @@ impl Entry {
 pub(crate) fn is_server_file(path: &Path) -> bool {
     let names: Vec<_> = path.iter().map(|it| it.to_str().unwrap_or("?")).collect();
     match names.as_slice() {
+        ["pg_tblspc", _, name] => is_runtime(name),
         ["base", inner @ ..] | ["pg_tblspc", _, _, inner @ ..] => is_in_tablespace(inner),
         ["pg_tblspc", link] => is_number(link),
-        ["global", inner @ ..] => matches!(inner, [name] if is_database_file(name)),
-        ["pg_wal", name, ..] if WAL_CACHES.contains(name) => true,
-        ["pg_wal", name, ..] => is_wal(name.as_ref()) || Entry::of(name.as_ref()) == Entry::Runtime,
-        [first, ..] => Entry::of(first.as_ref()) != Entry::Other,
+        ["global", name] => is_database_file(name),
+        ["pg_wal", name, ..] if WAL_CACHES.contains(name) || is_runtime(name) => true,
+        ["pg_wal", "archive_status", name] => has_extension(name, &["ready", "done"]),
+        ["pg_wal", "summaries", name] => has_extension(name, &["summary"]),
+        ["pg_wal", name] => is_wal(name.as_ref()),
+        ["pg_multixact", "members" | "offsets", name]
+        | [
+            "pg_commit_ts" | "pg_notify" | "pg_serial" | "pg_snapshots" | "pg_subtrans"
+            | "pg_twophase" | "pg_xact",
+            name,
+        ] => {
+            let name = name.strip_suffix(".tmp").unwrap_or(name);
+            name.bytes()
+                .all(|byte| byte.is_ascii_hexdigit() || byte == b'-')
+        }
+        ["pg_dynshmem", name] => name.starts_with("mmap."),
+        ["pg_logical", "mappings", name] => name.starts_with("map-"),
+        ["pg_logical", "snapshots", name] => has_extension(name, &["snap", "tmp"]),
+        [
+            "pg_logical",
+            "replorigin_checkpoint" | "replorigin_checkpoint.tmp",
+        ] => true,
+        ["pg_replslot", _, name] => name.starts_with("state") || has_extension(name, &["spill"]),
+        ["pg_stat" | "pg_stat_tmp", name] => has_extension(name, &["stat", "tmp"]),
+        ["logrotate" | "promote"] => true,
+        [name] => Entry::of(name.as_ref()) != Entry::Other,
+        // Any other runtime name on a directory is a coincidence.
+        [first, ..] => is_runtime(first) && (*first == UPGRADE_LOGS || first.starts_with(INSIDE)),
         [] => false,
     }
+}
+
+fn is_runtime(name: &str) -> bool {
+    Entry::of(name.as_ref()) == Entry::Runtime
+}
+
+fn has_extension(name: &str, extensions: &[&str]) -> bool {
+    name.rsplit_once('.')
+        .is_some_and(|(_, it)| extensions.contains(&it))
 }
 
 fn is_in_tablespace(names: &[&str]) -> bool {
@@ -209,6 +242,13 @@ mod tests {
             "pg_wal/archive_status/000000010000000000000001.done",
             "pg_wal/pgsql_tmp.pgherd",
             "pg_replslot/n2/state",
+            "pg_xact/000A",
+            "pg_multixact/members/0000",
+            "pg_snapshots/00000003-0000001B-1",
+            "pg_logical/snapshots/0-3000028.snap",
+            "pg_logical/replorigin_checkpoint",
+            "pg_stat/pg_stat_statements.stat",
+            "logrotate",
         ] {
             assert!(is_server_file(Path::new(path)), "{path}");
         }
@@ -223,6 +263,11 @@ mod tests {
             "global/keys/1",
             "pg_tblspc/README",
             "pg_wal/dump.sql",
+            "pg_wal/archive_status/notes",
+            "pg_xact/0000.before_repair",
+            "pg_logical/notes.txt",
+            "pg_stat/export.csv",
+            "logrotate/pg.conf",
             "pg_ssl/server.key",
         ] {
             assert!(!is_server_file(Path::new(path)), "{path}");

@@ -2,6 +2,7 @@
 //! configuration files, certificates, logs and the files of extensions. Each member keeps its own.
 
 use super::places::{Places, create_dir};
+use crate::data_dir::own_files::is_signal;
 use crate::process::error::{Outcome, Tried};
 use crate::server::control_data::is_data;
 use crate::server::entries::Entry;
@@ -14,7 +15,7 @@ use std::path::Path;
 /// The entries of a data directory that are neither data nor runtime files.
 pub(super) fn entries(dir: &Path) -> Outcome<Vec<DirEntry>> {
     let mut entries = files::entries(dir)?;
-    entries.retain(|it| Entry::of(&it.file_name()) == Entry::Other);
+    entries.retain(|it| Entry::of(&it.file_name()) == Entry::Other && !is_signal(&it.path()));
     Ok(entries)
 }
 
