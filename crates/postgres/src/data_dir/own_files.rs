@@ -8,15 +8,17 @@
 
 use crate::config_files::config_paths::{ConfigPaths, is_generated};
 use crate::data_dir::moving::is_for_wal;
+use crate::data_dir::outside::links;
 use crate::data_dir::replaced_data::{flush_parent, free_name, remove_plainly};
-use crate::process::error::{Outcome, Tried};
+use crate::process::error::{OperationError, Outcome, Tried};
+use crate::server::control_data::major_version;
 use crate::server::entries::{Entry, is_server_file};
 use crate::server::state_dir::{make_parents, set_owner};
 use crate::server::{Postgres, files};
 use crate::settings::paths::{INSIDE, mounts_within};
-use std::fs::{self, File, FileType};
+use std::fs::{self, DirBuilder, File, FileType};
 use std::io::{self, BufRead, BufReader, ErrorKind, Read};
-use std::os::unix::fs::{MetadataExt, symlink};
+use std::os::unix::fs::{DirBuilderExt, MetadataExt, symlink};
 use std::path::{Path, PathBuf};
 
 /// Larger files are moved out of the way of `pg_rewind` instead of being copied. Smaller ones may be
@@ -76,24 +78,73 @@ fn saved_dir(server: &Postgres) -> PathBuf {
     server.state.path().join("own_files")
 }
 
-/// Saves the files in the state directory, because `pg_rewind` overwrites or removes them.
+/// Saves the files in the state directory before `pg_rewind` or a delta restore, which overwrite or
+/// remove them, also in an external WAL directory and in the tablespaces.
 pub(crate) fn save(server: &Postgres) -> Outcome<()> {
     restore(server)?;
     let (dir, saved) = (server.real_data_dir(), saved_dir(server));
     let tree = Tree::read(&dir, |it| Entry::of(it.as_os_str()) != Entry::Runtime)?;
-    for (path, kind) in tree.files {
+    // This preserves empty directories, and the modes of the others.
+    let is_own = |path: &&PathBuf| path.iter().next().map(Entry::of) == Some(Entry::Other);
+    for path in tree.directories.iter().filter(is_own) {
+        let (mode, copy) = (
+            files::metadata(&dir.join(path))?.map_or(0, |it| it.mode()),
+            saved.join(path),
+        );
+        let created = DirBuilder::new()
+            .recursive(true)
+            .mode(mode | 0o700)
+            .create(&copy);
+        created.tried(|| format!("create {}", copy.display()))?;
+        set_owner(&copy, server.options.run_as)?;
+    }
+    let mut found = tree.files;
+    for (link, target) in links(&dir)? {
+        let is_other_cluster = |name: &Path| is_other_version(&dir, name);
+        let external = Tree::read(&target, |it| !is_other_cluster(it))?.files;
+        found.extend(
+            external
+                .into_iter()
+                .map(|(path, kind)| (link.join(path), kind)),
+        );
+    }
+    for (path, kind) in found {
         let (from, to) = (dir.join(&path), saved.join(&path));
         if !(kind.is_file() || kind.is_symlink()) || is_replaceable(server, &dir, &path) {
             continue;
         }
         make_parents(&to, server.options.run_as)?;
-        let is_large = from
+        // A copy would have another owner, and may be impossible.
+        let owner = files::metadata(&dir)?.map(|it| it.uid());
+        let is_moved = from
             .symlink_metadata()
-            .is_ok_and(|it| it.len() > COPIED_BYTES_MAX);
-        let transfer = if is_large { move_file } else { copy_file };
-        transfer(server, &from, &to).map_err(|e| {
-            e.with_context("a file that pg_rewind could destroy must be saved first")
-        })?;
+            .is_ok_and(|it| it.len() > COPIED_BYTES_MAX || Some(it.uid()) != owner);
+        let transfer = if is_moved { move_file } else { copy_file };
+        transfer(server, &from, &to)
+            .map_err(|e| e.with_context("a file that would be destroyed must be saved first"))?;
+    }
+    Ok(())
+}
+
+/// Is this the name of another version's directory in a tablespace of the data directory `dir`?
+fn is_other_version(dir: &Path, name: &Path) -> bool {
+    let own = format!("PG_{}_", major_version(dir).unwrap_or(0));
+    let name = name.to_string_lossy();
+    name.starts_with("PG_") && !name.starts_with(&own)
+}
+
+/// Fails if `pg_rewind` would delete the data of another cluster, which may be running.
+pub(crate) fn require_unshared_tablespaces(server: &Postgres) -> Outcome<()> {
+    let dir = server.real_data_dir();
+    for (_, target) in links(&dir)? {
+        let mut entries = files::entries(&target)?.into_iter();
+        if let Some(other) = entries.find(|it| is_other_version(&dir, it.file_name().as_ref())) {
+            return Err(OperationError::failed(format!(
+                "pg_rewind would delete {}, which belongs to another cluster; hint: remove it if no \
+                 cluster uses it, or run pgherd reinit",
+                other.path().display()
+            )));
+        }
     }
     Ok(())
 }
@@ -113,7 +164,7 @@ pub(crate) fn restore(server: &Postgres) -> Outcome<()> {
 /// Applies the rules to the former contents of a data directory. Returns the files that remain.
 fn merge(server: &Postgres, old: &Path, new: &Path) -> Outcome<Vec<PathBuf>> {
     let has_successor = files::exists(&new.join("PG_VERSION"))?;
-    let mut missing = Vec::new();
+    let (externals, mut missing) = (links(new)?, Vec::new());
     for name in files::entries(old)?.iter().map(|it| it.file_name()) {
         let is_own = Entry::of(&name) == Entry::Other && !is_signal(&old.join(&name));
         // After a rewind, the saved files may be on another volume, and are then copied below.
@@ -132,12 +183,21 @@ fn merge(server: &Postgres, old: &Path, new: &Path) -> Outcome<Vec<PathBuf>> {
         }
         let top = path.iter().next().unwrap_or_default();
         let is_configuration = path.extension().is_some_and(|it| it == "conf");
+        let is_missing = !files::entry_exists(&to)?;
         let is_carried_over = has_successor
-            && Entry::of(top) == Entry::Other
-            && !is_behind_link(new, path)
-            && (missing.iter().any(|name| name == top)
-                || is_credential(&from)
-                || (is_configuration && !files::entry_exists(&to)?));
+            && match Entry::of(top) {
+                Entry::Other => {
+                    let is_wanted = missing.iter().any(|name| name == top)
+                        || is_credential(&from)
+                        || (is_configuration && is_missing);
+                    is_wanted && !is_behind_link(new, path)
+                }
+                // It was saved from an external WAL directory or a tablespace.
+                Entry::Data => {
+                    is_missing && externals.iter().any(|(link, _)| path.starts_with(link))
+                }
+                Entry::Runtime => false,
+            };
         if is_carried_over {
             make_parents(&to, server.options.run_as)?;
             move_file(server, &from, &to)?;

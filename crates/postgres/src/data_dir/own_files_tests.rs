@@ -89,6 +89,7 @@ fn a_rewind_loses_no_unrecognized_file() {
     let home = TestDir::new();
     let (server, data) = server(&home);
     write(&data, &OWN);
+    fs::create_dir(data.join("spool")).unwrap();
     save(&server).unwrap();
     fs::remove_dir_all(&data).unwrap();
     write(&data, &SOURCE);
@@ -98,7 +99,32 @@ fn a_rewind_loses_no_unrecognized_file() {
     let mut paths = entries.iter().map(fs::DirEntry::path);
     let kept = paths.find(|it| it.to_string_lossy().contains("own_files.old."));
     assert_contents(&kept.unwrap(), &KEPT);
-    assert!(!saved_dir(&server).exists());
+    assert!(data.join("spool").is_dir() && !saved_dir(&server).exists());
+}
+
+#[test]
+fn a_rewind_loses_nothing_in_the_wal_directory_or_a_tablespace() {
+    let home = TestDir::new();
+    let (server, data) = server(&home);
+    let (wal, space) = (home.path().join("wal"), home.path().join("space"));
+    let own = [("PG_15_1/notes.txt", "notes"), ("README", "readme")];
+    write(&data, &[("PG_VERSION", "15"), ("pg_tblspc/.keep", "")]);
+    for (link, target) in [("pg_wal", &wal), ("pg_tblspc/16400", &space)] {
+        write(target, &own);
+        symlink(target, data.join(link)).unwrap();
+    }
+    write(&space, &[("PG_15_1/5/16401", "rows")]);
+    save(&server).unwrap();
+    for target in [&wal, &space] {
+        fs::remove_dir_all(target).unwrap();
+        fs::create_dir(target).unwrap();
+    }
+    restore(&server).unwrap();
+    assert_contents(&wal, &own);
+    assert_contents(&space, &own);
+    require_unshared_tablespaces(&server).unwrap();
+    write(&space, &[("PG_14_1/5/16401", "rows")]);
+    require_unshared_tablespaces(&server).unwrap_err();
 }
 
 #[test]

@@ -91,7 +91,7 @@ async fn create(
     interrupted::begin(server, "clone")?;
     let created = try_in_order(server, from, &methods, control).await;
     interrupted::finish(server)?;
-    // A rewind that failed may have saved files.
+    // A delta restore, or a rewind that failed, may have saved files.
     created.and_then(|()| own_files::restore(server))
 }
 
@@ -165,7 +165,9 @@ async fn by_tool(
     from: Option<&Upstream>,
     control: &OperationControl,
 ) -> Outcome<()> {
-    if !method.keep_data {
+    if method.keep_data {
+        own_files::save(server)?;
+    } else {
         mounts::require_none(server)?;
         if let Some(from) = from {
             free_space::ensure(server, from).await?;

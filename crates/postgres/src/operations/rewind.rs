@@ -151,6 +151,7 @@ fn rewind_intact(
     if let Some(checkpoint) = checkpoint {
         saved_wal::save(server, checkpoint, segment_bytes(server)?, control)?;
     }
+    own_files::require_unshared_tablespaces(server)?;
     own_files::save(server)?;
     // The preceding steps took a while, and the leader may have changed.
     let source_state = source.prepare(system_id(server)?, control)?;
