@@ -158,6 +158,8 @@ pub struct UpgradeRecord {
     /// The obstacles that the check has found.
     pub errors: Vec<String>,
     pub notes: Vec<String>,
+    /// The check has found a WAL archive in use.
+    pub uses_archive: bool,
     /// What the task `Finish` could not do.
     pub warnings: Vec<String>,
     /// Leader only.

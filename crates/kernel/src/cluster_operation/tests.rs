@@ -92,6 +92,7 @@ fn reporting(case: Case, name: &str, stage: Stage, errors: &[&str]) -> Case {
         id: ID,
         stage,
         errors,
+        is_ready: Some(true),
         ..MemberProgress::default()
     };
     case.with_cluster(|c| c.members.get_mut(&name.into()).unwrap().doc.operation = Some(report))
@@ -452,6 +453,19 @@ fn clients_are_paused_only_after_every_standby_has_proved_that_it_replays() {
         own_progress(case).is_ready.unwrap()
     };
     assert!(is_ready(500, false) && !is_ready(499, false) && !is_ready(500, true));
+}
+
+#[test]
+fn an_older_release_is_an_obstacle_only_with_a_wal_archive() {
+    let result = |uses_archive| {
+        let case = checked(|it| it.position = Some(Lsn(1))).with_cluster(|c| {
+            let member = c.members.get_mut(&"c".into()).unwrap();
+            member.doc.operation.as_mut().unwrap().is_ready = None;
+        });
+        written_upgrade(case.with_view(|v| v.me.upgrade.uses_archive = uses_archive)).unwrap()
+    };
+    assert!(result(true).errors[0].starts_with("c runs an older release"));
+    assert_eq!(result(false).phase, UpgradePhase::Stopping);
 }
 
 #[test]

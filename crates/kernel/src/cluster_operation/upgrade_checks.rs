@@ -2,7 +2,7 @@
 //! found on its host.
 
 use super::upgrade_keep;
-use super::upgrade_state::{foreign_standbys, record, report};
+use super::upgrade_state::{foreign_standbys, older_release, record, report};
 use crate::View;
 use alloc::borrow::ToOwned;
 use alloc::string::String;
@@ -60,6 +60,14 @@ pub(super) fn results(
     }
     let mut notes = merged(&member_notes);
     notes.extend(foreign_standbys(cluster, running));
+    for name in upgrade.standbys.iter().chain(&upgrade.kept) {
+        let list = if own.uses_archive {
+            &mut errors
+        } else {
+            &mut notes
+        };
+        list.extend(older_release(cluster, id, name));
+    }
     notes.extend(absent_members(cluster));
     notes.extend(revert_note(view, upgrade));
     notes.extend(own.estimate_ms.and_then(|it| pooler_note(view, it)));

@@ -150,6 +150,14 @@ pub(super) fn foreign_standbys<'a>(
     })
 }
 
+/// A finding if this member's agent reports no readiness during the check. It is an obstacle if a WAL
+/// archive is in use.
+pub(super) fn older_release(cluster: &Cluster, id: u64, name: &MemberName) -> Option<String> {
+    report(cluster, id, name)?.is_ready.is_none().then(|| {
+        format!("{name} runs an older release of pgherd, which deletes directories named pg_* and can mix WAL archives; hint: upgrade its agent first")
+    })
+}
+
 pub(super) fn progress(
     view: &View,
     id: u64,
@@ -188,6 +196,12 @@ pub(super) fn progress(
     let standby = standby.filter(|it| it.in_recovery && upgrade.phase == UpgradePhase::Checking);
     if let Some((standby, cluster)) = standby.zip(view.cluster.get()) {
         notes.extend(foreign_standbys(cluster, standby).take(FOREIGN_STANDBYS_MAX));
+        let list = if record.uses_archive {
+            &mut errors
+        } else {
+            &mut notes
+        };
+        list.extend(older_release(cluster, id, &upgrade.leader));
     }
     Some(MemberProgress {
         id,

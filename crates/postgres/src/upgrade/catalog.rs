@@ -182,6 +182,10 @@ impl Catalog {
         }
     }
 
+    pub fn uses_archive(&self) -> bool {
+        self.setting("archive_mode") != "off" || !self.setting("restore_command").is_empty()
+    }
+
     pub fn setting(&self, name: &str) -> &str {
         self.parameters
             .get(name)

@@ -51,6 +51,9 @@ async fn find(tools: &Tools<'_>, from: u32, scope: Scope, findings: &mut Finding
     }
     let (places, catalog) = (Places::of(server)?, Catalog::read(server).await?);
     create_dir(server, &places.work, 0o700)?;
+    Record::update(server, |it| {
+        it.summary.uses_archive = catalog.uses_archive()
+    })?;
     of_member(server, &catalog, findings);
     if scope.is_leader {
         of_primary(&catalog, findings);
@@ -85,8 +88,7 @@ fn of_member(server: &Postgres, catalog: &Catalog, findings: &mut Findings) {
         bundle::key(&options).is_none(),
         "postgresql.authentication.replication.password is not set; hint: set the same value on every member, because it protects the transfer of the new catalog",
     );
-    let has_archive =
-        catalog.setting("archive_mode") != "off" || !catalog.setting("restore_command").is_empty();
+    let has_archive = catalog.uses_archive();
     findings.refuse_if(
         has_archive && options.after_upgrade.is_empty(),
         "a WAL archive is in use, but postgresql.after_upgrade is not set; hint: set it to a script that prepares the archive for the new cluster, for example with pgbackrest stanza-upgrade",

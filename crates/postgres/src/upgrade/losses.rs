@@ -67,6 +67,11 @@ pub(super) fn of_cluster(catalog: &Catalog, (from, to): (u32, u32), findings: &m
         "the cumulative statistics, including those of pg_stat_statements, will be reset"
             .to_owned(),
     );
+    if catalog.setting("track_commit_timestamp") == "on" {
+        findings
+            .notes
+            .push("the commit timestamps of earlier transactions will be lost".to_owned());
+    }
     let indexes = &catalog.text_search_indexes;
     if (from + 1..=to).contains(&TEXT_SEARCH_PROVIDER_SINCE) && !indexes.is_empty() {
         findings.notes.push(format!(

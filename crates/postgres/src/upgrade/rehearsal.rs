@@ -15,6 +15,7 @@ use crate::process::error::{Outcome, Tried};
 use crate::process::kill::Killer;
 use crate::server::KILL_TIMEOUT;
 use crate::server::session::literal;
+use crate::server::session_defaults::{as_options, of_tools};
 use pgherd_clock::Stopwatch;
 use pgherd_types::millis;
 use std::path::Path;
@@ -145,6 +146,8 @@ fn run_psql(
             "--username",
             &record.install_user,
         ]);
+        // The schema's own defaults for databases and roles could make its restore fail.
+        command.env("PGOPTIONS", as_options(of_tools(Some(version))));
         command.arg("--host").arg(&sandbox.0).args(arguments);
     })?;
     pg_ctl(&["stop"])?;
