@@ -6,7 +6,7 @@ NAME = failover
 FORMAT = deb
 
 SUITES = default all explore long walk versions packages image \
-	alerts api backups chaos compat disks manual net smoke stores ui upgrade watchdog
+	alerts api backups chaos compat disks managed manual net smoke stores ui upgrade watchdog
 BENCHMARKS = failover handover early idle api etcd outage pgbouncer
 FORMATS = deb rpm archive image
 
@@ -108,7 +108,7 @@ test-image: dist
 	sh scripts/install-deps buildah debootstrap dpkg-dev
 	sh tests/packages/image $(packaged)
 
-test-alerts test-disks test-smoke: test-%: debug
+test-alerts test-disks test-managed test-smoke: test-%: debug
 	$(test_env) sh scripts/test-system $* --program $(TARGET)/debug/pgherd
 
 test-backups test-manual test-net: test-%: debug

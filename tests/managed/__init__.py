@@ -1,0 +1,1 @@
+"""Recovery, membership changes and diagnostics of the managed store."""
