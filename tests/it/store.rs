@@ -173,7 +173,8 @@ fn one_survivor_recovers_the_store_and_the_old_members_follow_when_they_return()
     let node = &cluster.nodes[survivor];
     let mut recover = node.command();
     let recover = recover
-        .args(["store", "recover", "--force", "-c"])
+        .args(["store", "recover", "--force", "--accept-loss"])
+        .args([&cluster.nodes[primary].name, "-c"])
         .arg(node.config());
     let output = recover.output().unwrap();
     assert!(output.status.success(), "{output:?}");

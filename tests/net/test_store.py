@@ -99,7 +99,7 @@ def test_the_standby_recovers_the_store_alone(cluster, primary, standby, writers
             standby.start()
         wait_until("the standby has no quorum", lambda: (store := standby.rest.get("/store").json())["id"] and not store["quorum"])
         start = time.monotonic()
-        result = cluster.cli("store", "recover", "--force", node=standby)
+        result = cluster.cli("store", "recover", "--force", "--accept-loss", primary.name, node=standby)
         assert result.returncode == 0, result
         first = wait_for_writes(writers, standby, start)
         print(f"\nthe first write followed {first.at - start:.1f} s after the start of the command")
