@@ -9,6 +9,9 @@ from .cluster import TOOL_PAIRS, from_now, start_time, status, timeline
 
 pytestmark = pytest.mark.scenario
 
+# A file that a reinitialization removes. pgherd preserves files that PostgreSQL has not created.
+OLD_RELATION = "base/1/999999"
+
 
 def test_pgherd_joins_a_patroni_cluster(cluster):
     leader, _, ours = cluster.nodes
@@ -55,7 +58,7 @@ def test_reinitialize(cluster, ledger):
     )
     for leader, replica, tool, *options in cases:
         cluster.make_leader(leader)
-        marker = replica.data_dir / "compat.marker"
+        marker = replica.data_dir / OLD_RELATION
         marker.touch()
         output = cluster.run(tool, "reinit", cluster.scope, replica.name, "--force", "--wait", *options, prints=patronictl.REINIT_STARTED.format(replica.name))
         assert patronictl.REINIT_COMPLETED.format(replica.name) in output
@@ -125,7 +128,7 @@ def test_minimum_ttl_of_patroni_applies(cluster):
 def migrate(cluster, node, product):
     """Replaces the agent of a replica, keeping its configuration file and data directory."""
     leader = cluster.leader()
-    marker = node.data_dir / "compat.marker"
+    marker = node.data_dir / OLD_RELATION
     marker.touch()
     node.terminate()
     node.product = product

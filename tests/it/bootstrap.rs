@@ -374,7 +374,8 @@ fn a_data_directory_that_cannot_be_moved_is_initialized_and_replaced_in_place() 
         "{states:?}"
     );
 
-    std::fs::write(cluster.nodes[follower].data_dir().join("precious"), "").expect("write a file");
+    let old_relation = cluster.nodes[follower].data_dir().join("base/1/999999");
+    std::fs::write(&old_relation, "").expect("write a file");
     await_idle(&cluster.nodes[follower]);
     let (code, text) = send(
         &cluster.nodes[follower],
@@ -384,7 +385,7 @@ fn a_data_directory_that_cannot_be_moved_is_initialized_and_replaced_in_place() 
     );
     assert_eq!(code, 200, "{text}");
     eventually(PATIENCE, "the old data directory is replaced", || {
-        (!cluster.nodes[follower].data_dir().join("precious").exists()).then_some(())
+        (!old_relation.exists()).then_some(())
     });
     cluster.await_complete();
     for node in &cluster.nodes {

@@ -82,12 +82,12 @@ fn a_clone_keeps_wal_and_tablespaces_on_their_volumes_after_a_reinitialize_and_a
     cluster.nodes[1].start();
     cluster.await_complete();
 
-    let precious = cluster.nodes[1].data_dir().join("precious");
-    fs::write(&precious, "").expect("write a file");
+    let old_relation = cluster.nodes[1].data_dir().join("base/1/999999");
+    fs::write(&old_relation, "").expect("write a file");
     let (status, text) = send_when_free(&cluster.nodes[1], "POST", "/reinitialize", &json!({}));
     assert_eq!(status, 200, "{text}");
     eventually(PATIENCE, "the old data directory is replaced", || {
-        (!precious.exists()).then_some(())
+        (!old_relation.exists()).then_some(())
     });
     cluster.await_complete();
     assert_in_place(&cluster, &wal, &space);

@@ -65,7 +65,8 @@ def test_restart(cluster, page):
 def test_reinitialize(cluster, page):
     leader = cluster.wait_healthy()
     before = page.node.scalar(START_TIME)
-    marker = page.node.data_dir / "ui.marker"
+    # Only a file of PostgreSQL is removed with the old data.
+    marker = page.node.data_dir / "base/1/999999"
     marker.touch()
     assert page.submit("reinit", cluster.credentials), page.text("#outcome")
     assert not marker.exists()

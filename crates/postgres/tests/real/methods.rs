@@ -1,6 +1,7 @@
 //! Custom replica creation methods: their arguments, and what happens when they fail, hang or are
 //! interrupted.
 
+use crate::replace::OLD_RELATION;
 use crate::servers::{PATIENCE, free, primary, script};
 use pgherd_postgres::{
     OperationError, PostgresOptions, ReplicaMethod, clone_by_basebackup, clone_from, restore,
@@ -259,7 +260,7 @@ async fn the_old_data_directory_is_restored_on_failure_and_removed_on_success() 
     clone_from(&b.server, &a.upstream(), false, &free())
         .await
         .unwrap();
-    fs::write(own.data_dir.join("precious"), "old").unwrap();
+    fs::write(own.data_dir.join(OLD_RELATION), "old").unwrap();
     drop(b);
     let fails = method(
         "fails",
@@ -272,7 +273,7 @@ async fn the_old_data_directory_is_restored_on_failure_and_removed_on_success() 
             .is_err()
     );
     assert_eq!(
-        fs::read_to_string(own.data_dir.join("precious")).unwrap(),
+        fs::read_to_string(own.data_dir.join(OLD_RELATION)).unwrap(),
         "old"
     );
     streams(&b, &a).await;
@@ -286,7 +287,7 @@ async fn the_old_data_directory_is_restored_on_failure_and_removed_on_success() 
     clone_from(&b.server, &a.upstream(), true, &free())
         .await
         .unwrap();
-    assert!(!own.data_dir.join("precious").exists());
+    assert!(!own.data_dir.join(OLD_RELATION).exists());
     let aside = fs::read_dir(dir.path())
         .unwrap()
         .flatten()

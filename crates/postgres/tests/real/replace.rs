@@ -20,11 +20,14 @@ use std::sync::atomic::{AtomicU64, Ordering};
 /// Makes this binary act as the agent that is killed in the middle of a clone.
 const REPLACER: &str = "TEST_REPLACER";
 
-/// A stopped standby with a file that a fresh clone does not have.
+/// A file of PostgreSQL that a fresh clone does not have.
+pub const OLD_RELATION: &str = "base/1/999999";
+
+/// A stopped standby with [`OLD_RELATION`].
 async fn stopped_standby(options: PostgresOptions, of: &TestPostgres) -> TestPostgres {
     let it = standby_with(options, of).await;
     stop_fast(&it.server, &free()).await.unwrap();
-    fs::write(it.server.options().data_dir.join("precious"), "old").unwrap();
+    fs::write(it.server.options().data_dir.join(OLD_RELATION), "old").unwrap();
     it
 }
 
@@ -59,7 +62,7 @@ fn leftovers(dir: &TestDir, names: &[&str]) -> Vec<String> {
 }
 
 fn is_old(it: &TestPostgres) -> bool {
-    it.server.options().data_dir.join("precious").exists()
+    it.server.options().data_dir.join(OLD_RELATION).exists()
 }
 
 async fn streams(it: &TestPostgres) {
@@ -393,9 +396,10 @@ fn old_files(dir: &TestDir) -> [PathBuf; 2] {
         .into_iter()
         .find(own)
         .expect("the directory of this version");
+    let database = fs::read_dir(version).unwrap().flatten().next().unwrap();
     [
         dir.path().join("b_wal/000000090000000000000001"),
-        version.join("old"),
+        database.path().join("999999"),
     ]
 }
 
