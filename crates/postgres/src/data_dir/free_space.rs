@@ -5,6 +5,7 @@
 
 use crate::data_dir::copy_layout::{removal, removal_of};
 use crate::data_dir::outside::known_externals;
+use crate::data_dir::own_files;
 use crate::data_dir::staging::is_vacant;
 use crate::data_dir::swap::{self, Swap};
 use crate::process::error::{OperationError, Outcome, Tried};
@@ -80,6 +81,10 @@ pub(crate) async fn ensure(server: &Postgres, from: &Upstream) -> Outcome<()> {
         place.display(),
         from.member
     );
+    // Files that cannot be saved for the clone stay in the replaced directory.
+    if let Err(e) = own_files::save(server) {
+        log::warn!("the clone will lack some of this member's own files: {e}");
+    }
     swap::execute(server, &removal(server, &place)?)
 }
 

@@ -78,8 +78,8 @@ fn saved_dir(server: &Postgres) -> PathBuf {
     server.state.path().join("own_files")
 }
 
-/// Saves the files in the state directory before `pg_rewind` or a delta restore, which overwrite or
-/// remove them, also in an external WAL directory and in the tablespaces.
+/// Saves the files in the state directory before `pg_rewind`, a delta restore or the removal of the
+/// data directory, also those in an external WAL directory and in the tablespaces.
 pub(crate) fn save(server: &Postgres) -> Outcome<()> {
     restore(server)?;
     let (dir, saved) = (server.real_data_dir(), saved_dir(server));
@@ -176,9 +176,11 @@ fn merge(server: &Postgres, old: &Path, new: &Path) -> Outcome<Vec<PathBuf>> {
             missing.push(name);
         }
     }
+    let saved = saved_dir(server);
     remove_if(old, |path| {
         let (from, to) = (old.join(path), new.join(path));
-        if is_replaceable(server, old, path) || is_duplicate(&from, &to) {
+        let is_saved = || old != saved && is_duplicate(&from, &saved.join(path));
+        if is_replaceable(server, old, path) || is_duplicate(&from, &to) || is_saved() {
             return Ok(true);
         }
         let top = path.iter().next().unwrap_or_default();

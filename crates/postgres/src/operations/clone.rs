@@ -91,7 +91,7 @@ async fn create(
     interrupted::begin(server, "clone")?;
     let created = try_in_order(server, from, &methods, control).await;
     interrupted::finish(server)?;
-    // A delta restore, or a rewind that failed, may have saved files.
+    // A delta restore, a lack of disk space or a rewind that failed may have left saved files.
     created.and_then(|()| own_files::restore(server))
 }
 

@@ -180,6 +180,8 @@ async fn without_space_for_both_the_old_data_directory_is_removed_once_the_sourc
         Ok(50 << 20)
     };
     drop(stopped_standby(own.clone(), &a).await);
+    let own_file = own.data_dir.join("notes");
+    fs::write(&own_file, "own").unwrap();
     // The base backup does not finish until the test has observed it.
     let (real, hold) = (own.bin_dir.take().unwrap(), dir.path().join("hold"));
     fs::write(&hold, "").unwrap();
@@ -210,6 +212,8 @@ async fn without_space_for_both_the_old_data_directory_is_removed_once_the_sourc
     cloning.join().unwrap().unwrap();
     assert_eq!(b.server.progress(), None);
     assert!(FREE_SPACE_QUERIES.load(Ordering::SeqCst) >= 1 && !is_old(&b));
+    assert_eq!(fs::read_to_string(own_file).unwrap(), "own");
+    assert_eq!(leftovers(&dir, &["a1", "b1", "bin"]), [""; 0]);
     start_replica(&b.server, Some(&a.upstream()), &free()).unwrap();
     streams(&b).await;
 }
