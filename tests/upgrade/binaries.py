@@ -8,7 +8,7 @@ from harness.wait import wait_until
 
 OLD, NEW = 15, 18
 # The old version is built with PAM, and the new version is not.
-PAM_RULE = "host all nobody 127.0.0.1/32 pam"
+PAM_RULE = "host all pam_user 127.0.0.1/32 pam"
 
 # Hangs for as long as the file `hold-POINT` exists.
 _HOLD = """home="{home}"

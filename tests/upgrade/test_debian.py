@@ -1,4 +1,4 @@
-"""Debian's tools must not mistake the upgraded data directory for a cluster of the old version."""
+"""Debian's tools must not treat the upgraded data directory as a cluster of the old version."""
 
 import subprocess
 from pathlib import Path
