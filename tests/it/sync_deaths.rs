@@ -25,6 +25,26 @@ fn synchronous(cluster: &Cluster, leader: usize, wanted: usize) -> Vec<usize> {
     )
 }
 
+/// A standby that has only heard of a rollback trusts the keys again once the leader has published
+/// a later position. Needs a writer.
+fn await_rollback_repaired(cluster: &Cluster) {
+    // A change of the configuration returns when every agent has read it, and all earlier writes.
+    configure(cluster, json!({"retry_timeout": 6}));
+    eventually(PATIENCE, "no member reports the rollback", || {
+        let is_repaired = |node: &Node| {
+            let key = cluster.keys().get(&format!("members/{}", node.name));
+            key.is_some_and(|it| it.json()["pgherd_dcs_rollback"].is_null())
+        };
+        cluster.nodes.iter().all(is_repaired).then_some(())
+    });
+    configure(cluster, json!({"retry_timeout": 7}));
+    let position = || cluster.keys().get("status")?.json()["optime"].as_u64();
+    let before = position();
+    eventually(PATIENCE, "the leader publishes a later position", || {
+        (position() > before).then_some(())
+    });
+}
+
 /// Kills the primary `rounds` times. `make test-long` repeats the whole test.
 fn deaths(mode: Value, standbys_wanted: usize, rounds: usize) {
     let mut cluster = cluster(3);
@@ -182,6 +202,7 @@ fn a_restored_etcd_names_the_right_standby_before_the_primary_dies() {
     eventually(PATIENCE, "the key is corrected", || {
         (synchronous(&cluster, primary, 1) == [now]).then_some(())
     });
+    await_rollback_repaired(&cluster);
     cluster.nodes[primary].kill_node();
     eventually(PATIENCE, "the synchronous standby accepts writes", || {
         (cluster.nodes[now]
