@@ -13,6 +13,9 @@ use pgherd_types::{
     Cluster, DcsWrite, Initialize, Instant, Now, Operation, RunningServer, StopMode, Timeline,
 };
 
+/// More promotions than a survivor is likely to have missed. PostgreSQL may run `restore_command` once
+/// for each.
+const TIMELINES_SKIPPED_AFTER_RECOVERY: u32 = 32;
 /// Failed promotions after which the lock is released to another member.
 const PROMOTIONS_MAX: u32 = 3;
 
@@ -87,6 +90,16 @@ fn failsafe_active(view: &View, now: Instant) -> Reason {
     }
 }
 
+/// A recovered store may lack the reservations of the databases that were lost with the old one. If
+/// one of them returned on the same timeline, its divergence would go unnoticed.
+fn unused_timeline(view: &View, cluster: &Cluster, mine: Timeline) -> Timeline {
+    let highest = view.history.highest_timeline().unwrap_or(mine).max(mine);
+    match cluster.status.recovery {
+        Some(_) => Timeline(highest.0.saturating_add(TIMELINES_SKIPPED_AFTER_RECOVERY)).next(),
+        None => highest.next(),
+    }
+}
+
 /// A standby that holds the lock. It runs `pre_promote`, reserves a timeline so that no number is
 /// used twice, prepares synchronous replication, and is promoted.
 ///
@@ -112,11 +125,7 @@ pub fn elected(view: &View, cluster: &Cluster, running: &RunningServer, now: Ins
         .reservation()
         .filter(|reserved| *reserved > mine)
     else {
-        let timeline = view
-            .history
-            .highest_timeline()
-            .map_or(mine, |latest| latest.max(mine))
-            .next();
+        let timeline = unused_timeline(view, cluster, mine);
         let write = DcsWrite::ReserveTimeline {
             timeline,
             seen: cluster.timeline_reserved,
@@ -439,6 +448,15 @@ mod tests {
             seen: Some(Timeline(6)),
         };
         assert_eq!(decision.role, Action::Write(wanted));
+    }
+
+    #[test]
+    fn timelines_that_lost_databases_may_have_used_are_skipped_after_a_recovery() {
+        let (view, _) = replica().build();
+        let mut cluster = pgherd_types::Cluster::default();
+        cluster.status.recovery = Some(Default::default());
+        let timeline = super::unused_timeline(&view, &cluster, Timeline(1));
+        assert_eq!(timeline, Timeline(34));
     }
 
     #[test]
