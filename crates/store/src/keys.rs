@@ -14,6 +14,8 @@ const RESTORED: [&str; 4] = ["initialize", "config", "history", "timeline"];
 /// Copied only for the names in it. An outdated `sync` key could make a lagging standby look safe.
 const SYNC: &str = "sync";
 const CONFIRMATION_INTERVAL: Duration = Duration::from_secs(60);
+/// An unlisted database that has been absent for this long is considered retired.
+const UNLISTED_RETENTION: Duration = Duration::from_secs(30 * 24 * 3600);
 const MEMBERS: &str = "members/";
 /// What a candidate needs in order to probe a member. These fields rarely change.
 const MEMBER_FIELDS: [&str; 2] = ["api_url", "pgherd_certificates"];
@@ -31,6 +33,10 @@ pub struct KeyCopy {
     /// The agents that are known to run no database.
     #[serde(default)]
     pub witnesses: BTreeSet<String>,
+    /// The databases outside `store.members`, with the time at which each last had a member key. One
+    /// that was down at the time of the copy may have become the primary since.
+    #[serde(default)]
+    pub unlisted: BTreeMap<String, i64>,
 }
 
 impl KeyCopy {
@@ -58,6 +64,21 @@ impl KeyCopy {
             witnesses: witnesses.clone(),
             ..self
         }
+    }
+
+    /// Updates the unlisted databases of the previous copy. A database that is removed from the list
+    /// while it runs is being retired, and is not added.
+    pub(crate) fn after(mut self, previous: &Self, is_listed: impl Fn(&str) -> bool) -> Self {
+        let (now, before) = (self.confirmed_at_ms.unwrap_or(0), previous.databases());
+        let is_tracked =
+            |name: &String| previous.unlisted.contains_key(name) || !before.contains_key(name);
+        let present = self.databases().into_keys().filter(is_tracked);
+        self.unlisted.clone_from(&previous.unlisted);
+        self.unlisted.extend(present.map(|name| (name, now)));
+        self.unlisted.retain(|name, seen_at| {
+            !is_listed(name) && now.abs_diff(*seen_at) < millis(UNLISTED_RETENTION)
+        });
+        self
     }
 
     /// Whether this copy is worth writing to disk.
@@ -130,6 +151,21 @@ fn member_fields(text: &str) -> Option<String> {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn an_unlisted_database_is_remembered_for_thirty_days() {
+        let copy = |previous: &KeyCopy, day: i64, present: &[&str], listed: &[&str]| {
+            let key = |name| (format!("{MEMBERS}{name}"), r#"{"api_url":"u"}"#.to_owned());
+            KeyCopy::new((1, 1), present.iter().map(key).collect())
+                .confirmed(WallTime(day * 86_400_000), &BTreeSet::new())
+                .after(previous, |name| listed.contains(&name))
+        };
+        let first = copy(&KeyCopy::default(), 0, &["a", "b", "c"], &["a", "b"]);
+        let b_is_retired = copy(&first, 1, &["a", "b", "c"], &["a"]);
+        let later = copy(&b_is_retired, 30, &["a"], &["a"]);
+        assert_eq!(Vec::from_iter(later.unlisted.keys()), ["c"]);
+        assert!(copy(&later, 31, &["a"], &["a"]).unlisted.is_empty());
+    }
 
     #[test]
     fn neither_the_leader_lock_nor_the_sync_key_is_restored() {

@@ -28,15 +28,17 @@ pub(super) async fn find(store: &Store<'_>, survey: &Survey) -> Result<(KeyCopy,
         copies.extend(response.keys);
         positions.insert(agent.name.clone(), response.position);
     }
+    let unlisted = copies.iter().flat_map(|copy| copy.unlisted.keys());
+    let mut urls: BTreeMap<_, _> = unlisted.map(|name| (name.clone(), None)).collect();
     let keys = copies
         .into_iter()
         .max_by_key(|copy| copy.version)
         .unwrap_or_default();
-    let mut urls: BTreeMap<_, _> = keys
-        .databases()
-        .into_iter()
-        .map(|(name, url)| (name, Some(url)))
-        .collect();
+    urls.extend(
+        keys.databases()
+            .into_iter()
+            .map(|(name, url)| (name, Some(url))),
+    );
     for (agent, response) in &survey.responding {
         if response.report.role != Role::Witness {
             urls.insert(agent.name.clone(), Some(store.agents.api_url(agent)));

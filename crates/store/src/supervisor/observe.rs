@@ -208,6 +208,7 @@ impl Running {
                 .await
         {
             let keys = keys.confirmed(pgherd_clock::wall(), &state.witnesses);
+            let keys = keys.after(&state.keys, |name| facts.listed.iter().any(|it| it == name));
             if keys.supersedes(&state.keys) {
                 state.keys = Arc::new(keys);
             }
