@@ -40,7 +40,10 @@ pub(super) async fn recover(store: &Store<'_>, arguments: &RecoverArguments) -> 
     }
     let (mut keys, databases) = databases::find(store, &survey).await?;
     let accepted = &arguments.accept_loss;
-    if let Some(name) = accepted.iter().find(|name| !databases.contains_key(*name)) {
+    let absent = survey.unreachable.iter().map(|(agent, _)| &agent.name);
+    let witnesses: Vec<_> = absent.filter(|it| !databases.contains_key(*it)).collect();
+    let is_known = |name: &&String| databases.contains_key(*name) || witnesses.contains(name);
+    if let Some(name) = accepted.iter().find(|name| !is_known(name)) {
         return Err(Stop::Error(format!(
             "{} is not a database of this cluster; hint: name one of {}",
             printable(name),
@@ -62,6 +65,20 @@ pub(super) async fn recover(store: &Store<'_>, arguments: &RecoverArguments) -> 
     let awaited: Vec<_> = awaited.collect();
     for warning in warnings(&survey, &databases, &awaited) {
         console.warn(&warning);
+    }
+    for name in witnesses.iter().filter(|name| !accepted.contains(name)) {
+        let doubt = printable(&format!(
+            "{name} was a witness at that time. If it has become a database since, the commits \
+             that only it has will be lost"
+        ));
+        // Otherwise the operator has been warned of a loss already.
+        if unknown(&databases).next().is_none() {
+            let name = printable(name);
+            return Err(Stop::Error(format!(
+                "{doubt}; hint: start it, or add --accept-loss {name}"
+            )));
+        }
+        console.warn(&format!("{doubt}."));
     }
     if !arguments.force && !console.confirm(&question(&lost)).await? {
         return Err(Stop::Aborted);
