@@ -90,7 +90,8 @@ pub(super) async fn recover(store: &Store<'_>, arguments: &RecoverArguments) -> 
     let response = found(store, founder(&survey, store)?, keys).await?;
     console.print(status::text(&response.status))?;
     console.print(match awaited.is_empty() {
-        true => "The database with the most WAL is now promoted; see pgherd list and pgherd explain.".to_owned(),
+        true => "The database with the most WAL is promoted next, unless its tags or maintenance mode \
+                 prevent that; see pgherd list and pgherd explain.".to_owned(),
         false => format!(
             "No leader is elected until the WAL position of {} is known. To accept the loss instead, \
              run pgherd failover --candidate with the most advanced database.",
