@@ -155,6 +155,7 @@ impl Newcomer<'_> {
                     .names()
                     .into_iter()
                     .find(|name| *name != self.me.name);
+                predecessor.replace(self.me, &slot, former_name.as_ref());
                 Ok(Admitted {
                     slot,
                     predecessor: None,
