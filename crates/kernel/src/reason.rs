@@ -229,6 +229,8 @@ pub enum Reason {
     },
     /// This node cannot become the leader because the required watchdog device is not usable.
     WatchdogUnusable,
+    /// This node is not promoted until `after_upgrade` has resumed its WAL archive.
+    ArchiveSuspended,
     /// The leader is demoting itself because the required watchdog device has failed.
     WatchdogLostWhileLeading,
     /// The `pre_promote` script failed, and this node is releasing the leader lock.

@@ -3,7 +3,7 @@
 //! in time.
 
 use crate::{Reason, View};
-use pgherd_types::{Cluster, Instant, SyncMode};
+use pgherd_types::{Cluster, Instant, Stage, SyncMode};
 
 /// The pending step of a standby that cannot be promoted while it rejects the agent's connections.
 pub(crate) const AWAITING_CONNECTION: &str =
@@ -44,6 +44,22 @@ pub(crate) fn backoff(view: &View, now: Instant) -> Option<Ineligible> {
     })
 }
 
+/// A backup of an upgraded cluster is restored with a suspended `restore_command`, and a promotion
+/// would discard the archived WAL. If `after_upgrade` keeps failing, only a standby that is known to
+/// lack WAL waits for it. A manual failover overrides this.
+pub(crate) fn suspended_archive(view: &View) -> Option<Ineligible> {
+    let (record, cluster) = (&view.me.upgrade, view.cluster.get()?);
+    let is_copy =
+        record.stage < Stage::Switched && record.archive_pending == Some(view.system_id()?);
+    let is_about_to_resume = view.cluster_operation.failure.is_none()
+        && !cluster.operation.as_ref().is_some_and(|it| it.is_active());
+    let lacks_wal = view.postgres.get()?.serving()?.position() < Some(cluster.status.optime);
+    (is_copy && (is_about_to_resume || lacks_wal)).then_some(Ineligible {
+        reason: Reason::ArchiveSuspended,
+        until: None,
+    })
+}
+
 /// What the member key reports. The tags are not included, because they are published anyway.
 pub(crate) fn published(view: &View, now: Instant) -> Option<Reason> {
     let cluster = view.cluster.get().filter(|_| !view.leads(now))?;
@@ -74,6 +90,20 @@ mod tests {
     fn alone(case: Case) -> Case {
         case.unlocked()
             .peers(vec![("b", silent()), ("c", silent())])
+    }
+
+    #[test]
+    fn a_restored_backup_is_not_promoted_before_its_archive_is_resumed() {
+        let restored = |stage| {
+            alone(replica()).with_view(move |view| {
+                view.me.upgrade.stage = stage;
+                view.cluster_operation.task =
+                    Some(pgherd_types::UpgradeTask::Finish { is_primary: false });
+                view.me.upgrade.archive_pending = Some(crate::testing::SYSTEM);
+            })
+        };
+        check(restored(super::Stage::Checked), "Hold", "ArchiveSuspended");
+        check(restored(super::Stage::Switched), "Acquire", "Acquiring");
     }
 
     #[test]

@@ -81,6 +81,7 @@ impl Reason {
             Self::DeferringToPeer { .. } => "GivesWay",
             Self::WalStillArrives { .. } => "WalStillArrives",
             Self::TimelineBehind { .. } => "TimelineBehind",
+            Self::ArchiveSuspended => "ArchiveSuspended",
             Self::WatchdogUnusable => "WatchdogUnusable",
             Self::WatchdogLostWhileLeading => "WatchdogLostWhileLeading",
             Self::PromotionRefused => "PromotionRefused",

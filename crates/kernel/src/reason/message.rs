@@ -374,6 +374,10 @@ impl Reason {
                  member that has this WAL, or accept the data loss with pgherd failover \
                  --candidate"
             ),
+            Self::ArchiveSuspended => f.write_str(
+                "the archive may have more WAL, but is suspended until after_upgrade has succeeded; \
+                 hint: see the agent's log, or accept the data loss with pgherd failover --candidate",
+            ),
             Self::WatchdogUnusable => f.write_str("Watchdog device is not usable"),
             Self::FailsafeAcknowledged { to } => {
                 write!(
