@@ -5,7 +5,7 @@ use super::findings::{ERROR_BYTES_MAX, Findings, NOTE_BYTES_MAX, shortened};
 use super::places::{Places, create_dir};
 use super::record::Record;
 use super::tools::Tools;
-use super::{bundle, layout, losses, rehearsal};
+use super::{bundle, cleanup, layout, losses, rehearsal};
 use crate::config_files::{debian, is_in_auto_conf};
 use crate::process::control::OperationControl;
 use crate::process::error::{OperationError, Outcome};
@@ -138,6 +138,7 @@ fn binaries(server: &Postgres, version: u32) -> Outcome<()> {
 
 /// Creates the new cluster now, so that clients do not wait for `initdb`.
 fn initialize(tools: &Tools<'_>, places: &Places, catalog: &Catalog, to: u32) -> Outcome<()> {
+    cleanup::claim_staging(tools.server, places)?;
     let allows_group = places.mode()? & 0o050 != 0;
     let initialized = tools.require(to, "initdb", |command| {
         command

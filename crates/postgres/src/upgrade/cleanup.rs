@@ -74,6 +74,26 @@ pub(super) fn claim_tablespaces(server: &Postgres, places: &Places, to: u32) -> 
     }
 }
 
+/// Is another directory at the path of the staged one? Inside the data directory, the name has
+/// pgherd's prefix.
+pub(super) fn is_occupied(server: &Postgres, places: &Places) -> Outcome<bool> {
+    let may_be_foreign =
+        Record::read(server)?.is_staging_released && !places.new.starts_with(&places.old);
+    Ok(may_be_foreign && files::entry_exists(&places.new)?)
+}
+
+/// Must be called before the staged data directory is created.
+pub(super) fn claim_staging(server: &Postgres, places: &Places) -> Outcome<()> {
+    match is_occupied(server, places)? {
+        true => Err(layout::already_exists(&places.new)),
+        false => Record::update(server, |record| record.is_staging_released = false),
+    }
+}
+
+pub(super) fn release_staging(server: &Postgres) -> Outcome<()> {
+    Record::update(server, |record| record.is_staging_released = true)
+}
+
 pub(super) fn remove_staged(server: &Postgres, places: &Places) -> Outcome<()> {
     let record = Record::read(server)?;
     let is_in_use = major_version(&places.old) == Some(record.summary.to);
@@ -83,7 +103,7 @@ pub(super) fn remove_staged(server: &Postgres, places: &Places) -> Outcome<()> {
         Vec::new()
     };
     // A record without a version was created only to suspend the archive.
-    let has_staged = record.summary.to != 0 && !record.is_occupied;
+    let has_staged = record.summary.to != 0 && !is_occupied(server, places)?;
     let staged = tablespaces
         .into_iter()
         .chain(places.new_wal())

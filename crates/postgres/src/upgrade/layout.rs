@@ -3,7 +3,7 @@
 use super::findings::{Findings, listed};
 use super::places::{Places, create_dir};
 use super::record::Record;
-use super::users_files;
+use super::{cleanup, users_files};
 use crate::data_dir::replaced_data::remove_plainly;
 use crate::data_dir::{mounts, own_files};
 use crate::process::error::{OperationError, Outcome, Tried};
@@ -25,7 +25,7 @@ pub(super) fn check(
     let (record, known) = (Record::read(server)?, findings.errors.len());
     let (from, to) = (record.summary.from, record.summary.to);
     let occupied = places.version_dirs(to)?.into_iter();
-    for dir in occupied.chain(record.is_occupied.then(|| places.new.clone())) {
+    for dir in occupied.chain(cleanup::is_occupied(server, places)?.then(|| places.new.clone())) {
         findings.errors.push(already_exists(&dir).to_string());
     }
     findings.check(mounts::require_none(server))?;
@@ -129,6 +129,7 @@ fn names_version(path: &Path, version: u32) -> bool {
 
 /// Tries the hard links that the upgrade will need.
 fn try_links(server: &Postgres, places: &Places) -> Outcome<()> {
+    cleanup::claim_staging(server, places)?;
     create_dir(server, &places.new, 0o700)?;
     let probe = || {
         let databases = files::entries(&places.old.join("base"))?
@@ -151,7 +152,7 @@ fn try_links(server: &Postgres, places: &Places) -> Outcome<()> {
     };
     let probed = probe();
     remove_plainly(&places.new)?;
-    probed
+    cleanup::release_staging(server).and(probed)
 }
 
 #[cfg(test)]

@@ -3,7 +3,7 @@
 use super::bundle::{self, Linked, MANIFEST};
 use super::places::{Places, create_dir};
 use super::record::Record;
-use super::{archive, cleanup, layout, switch, users_files};
+use super::{archive, cleanup, switch, users_files};
 use crate::config_files::{debian, set_standby_signal};
 use crate::data_dir::{flush, mounts};
 use crate::process::control::OperationControl;
@@ -39,9 +39,7 @@ pub(super) fn run(
     if (known.id, known.to) != (id, to) {
         Record::begin(server, id, to)?;
     }
-    if Record::read(server)?.is_occupied {
-        return Err(layout::already_exists(&places.new));
-    }
+    cleanup::claim_staging(server, &places)?;
     mounts::require_none(server)?;
     debian::require_compatible(server, to)?;
     cleanup::remove_staged(server, &places)?;

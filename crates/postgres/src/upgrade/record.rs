@@ -20,8 +20,8 @@ pub(super) struct Record {
     pub parameters: BTreeMap<String, String>,
     /// The directories of the new version in the tablespaces were created by this upgrade.
     pub owns_tablespaces: bool,
-    /// The path of the staged data directory was in use when this upgrade began.
-    pub is_occupied: bool,
+    /// Whatever is at the path of the staged data directory was not created by this upgrade.
+    pub is_staging_released: bool,
     /// The state of the old data directory from which the new one was built.
     pub built_from: Option<ShutdownCheckpoint>,
     /// The process that was started last, and its start time.
@@ -61,8 +61,7 @@ impl Record {
         };
         let record = Self {
             summary,
-            // Inside the data directory, the name has pgherd's prefix.
-            is_occupied: !places.new.starts_with(&places.old) && files::entry_exists(&places.new)?,
+            is_staging_released: true,
             ..Self::default()
         };
         record.write(server).map(|()| record)

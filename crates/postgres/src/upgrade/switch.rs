@@ -45,7 +45,9 @@ pub(super) fn run(server: &Postgres) -> Outcome<()> {
     archive::suspend_if_unprepared(server)?;
     outside::save(&server.options);
     server.findings.wal_end.forget();
-    Record::update(server, |record| record.summary.stage = Stage::Switched)?;
+    Record::update(server, |record| {
+        (record.summary.stage, record.is_staging_released) = (Stage::Switched, true)
+    })?;
     log::info!(
         "the data directory now has PostgreSQL {}",
         record.summary.to
