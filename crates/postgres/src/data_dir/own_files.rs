@@ -16,9 +16,9 @@ use crate::server::entries::{Entry, is_server_file};
 use crate::server::state_dir::{make_parents, set_owner};
 use crate::server::{Postgres, files};
 use crate::settings::paths::{INSIDE, mounts_within};
-use std::fs::{self, DirBuilder, File, FileType};
+use std::fs::{self, DirBuilder, File, FileType, Permissions};
 use std::io::{self, BufRead, BufReader, ErrorKind, Read};
-use std::os::unix::fs::{DirBuilderExt, MetadataExt, symlink};
+use std::os::unix::fs::{DirBuilderExt, MetadataExt, PermissionsExt, symlink};
 use std::path::{Path, PathBuf};
 
 /// Larger files are moved out of the way of `pg_rewind` instead of being copied. Smaller ones may be
@@ -303,8 +303,9 @@ fn move_file(server: &Postgres, from: &Path, to: &Path) -> Outcome<()> {
     }
 }
 
-/// Atomic and durable. A symbolic link is copied as a link.
-fn copy_file(server: &Postgres, from: &Path, to: &Path) -> Outcome<()> {
+/// Atomic and durable. A symbolic link is copied as a link. The copy of another user's file is
+/// private, because PostgreSQL rejects a key of its own that the group can read.
+pub(crate) fn copy_file(server: &Postgres, from: &Path, to: &Path) -> Outcome<()> {
     let what = || format!("copy {} to {}", from.display(), to.display());
     let temporary = to.with_file_name(format!("{INSIDE}copy"));
     let _ = fs::remove_file(&temporary);
@@ -316,6 +317,14 @@ fn copy_file(server: &Postgres, from: &Path, to: &Path) -> Outcome<()> {
             .inspect_err(|_| _ = fs::remove_file(&temporary))
             .tried(what)?;
         set_owner(&temporary, server.options.run_as)?;
+        let (original, copy) = (
+            from.metadata().tried(what)?,
+            temporary.metadata().tried(what)?,
+        );
+        if original.uid() != copy.uid() {
+            let mode = 0o600 | (original.mode() & 0o100);
+            fs::set_permissions(&temporary, Permissions::from_mode(mode)).tried(what)?;
+        }
     }
     fs::rename(&temporary, to).tried(what)?;
     flush_parent(to)

@@ -2,11 +2,10 @@
 //! configuration files, certificates, logs and the files of extensions. Each member keeps its own.
 
 use super::places::{Places, create_dir};
-use crate::data_dir::own_files::is_signal;
+use crate::data_dir::own_files::{self, is_signal};
 use crate::process::error::{Outcome, Tried};
 use crate::server::control_data::is_data;
 use crate::server::entries::Entry;
-use crate::server::state_dir::set_owner;
 use crate::server::{Postgres, files};
 use std::fs::{self, DirEntry};
 use std::os::unix::fs::{PermissionsExt, symlink};
@@ -59,9 +58,7 @@ fn duplicate(server: &Postgres, from: &Path, to: &Path) -> Outcome<()> {
         // Linux refuses a link to a file of another user, such as a key that belongs to root.
         match fs::hard_link(from, to) {
             Err(error) if error.kind() == std::io::ErrorKind::PermissionDenied => {
-                fs::copy(from, to).tried(what)?;
-                fs::set_permissions(to, fs::Permissions::from_mode(0o600)).tried(what)?;
-                set_owner(to, server.options.run_as)
+                own_files::copy_file(server, from, to)
             }
             linked => linked.tried(what),
         }
