@@ -16,6 +16,7 @@ use crate::server::entries::{Entry, is_server_file};
 use crate::server::state_dir::{make_parents, set_owner};
 use crate::server::{Postgres, files};
 use crate::settings::paths::{INSIDE, mounts_within};
+use std::collections::BTreeSet;
 use std::fs::{self, DirBuilder, File, FileType, Permissions};
 use std::io::{self, BufRead, BufReader, ErrorKind, Read};
 use std::os::unix::fs::{DirBuilderExt, MetadataExt, PermissionsExt, symlink};
@@ -43,7 +44,7 @@ pub(crate) fn retire(server: &Postgres, replaced: &Path, place: &Path) {
     match kept {
         Ok(kept) => report(replaced, &kept),
         Err(e) => log::warn!(
-            "could not remove the replaced directory {}: {e}; hint: remove it manually",
+            "could not remove the replaced directory {}: {e}; hint: move your own files out of it, and remove it",
             replaced.display()
         ),
     }
@@ -116,12 +117,18 @@ pub(crate) fn save(server: &Postgres) -> Outcome<()> {
         make_parents(&to, server.options.run_as)?;
         // A copy would have another owner, and may be impossible.
         let owner = files::metadata(&dir)?.map(|it| it.uid());
-        let is_moved = from
-            .symlink_metadata()
-            .is_ok_and(|it| it.len() > COPIED_BYTES_MAX || Some(it.uid()) != owner);
+        let metadata = from.symlink_metadata().ok();
+        let is_large = metadata
+            .as_ref()
+            .is_some_and(|it| it.len() > COPIED_BYTES_MAX);
+        let is_moved = is_large || metadata.is_some_and(|it| Some(it.uid()) != owner);
         let transfer = if is_moved { move_file } else { copy_file };
         transfer(server, &from, &to)
             .map_err(|e| e.with_context("a file that would be destroyed must be saved first"))?;
+        if is_moved && !is_large {
+            // The connection of `pg_rewind` may need it. An unreadable file is not needed.
+            let _ = copy_file(server, &to, &from);
+        }
     }
     Ok(())
 }
@@ -177,6 +184,10 @@ fn merge(server: &Postgres, old: &Path, new: &Path) -> Outcome<Vec<PathBuf>> {
         }
     }
     let saved = saved_dir(server);
+    // Links are resolved before their targets are moved.
+    let own = Tree::read(old, |it| Entry::of(it.as_os_str()) == Entry::Other)?.files;
+    let own = own.into_iter().map(|(path, _)| path);
+    let credentials: BTreeSet<_> = own.filter(|it| is_credential(&old.join(it))).collect();
     remove_if(old, |path| {
         let (from, to) = (old.join(path), new.join(path));
         let is_saved = || old != saved && is_duplicate(&from, &saved.join(path));
@@ -190,7 +201,7 @@ fn merge(server: &Postgres, old: &Path, new: &Path) -> Outcome<Vec<PathBuf>> {
             && match Entry::of(top) {
                 Entry::Other => {
                     let is_wanted = missing.iter().any(|name| name == top)
-                        || is_credential(&from)
+                        || credentials.contains(path)
                         || (is_configuration && is_missing);
                     is_wanted && !is_behind_link(new, path)
                 }
@@ -200,11 +211,12 @@ fn merge(server: &Postgres, old: &Path, new: &Path) -> Outcome<Vec<PathBuf>> {
                 }
                 Entry::Runtime => false,
             };
-        if is_carried_over {
-            make_parents(&to, server.options.run_as)?;
-            move_file(server, &from, &to)?;
-        }
-        Ok(is_carried_over)
+        let carry_over = || {
+            make_parents(&to, server.options.run_as)
+                .and_then(|()| move_file(server, &from, &to))
+                .inspect_err(|e| log::warn!("{e}; hint: copy the file manually"))
+        };
+        Ok(is_carried_over && carry_over().is_ok())
     })
 }
 
@@ -296,7 +308,14 @@ fn has_same_content(one: &Path, other: &Path) -> io::Result<bool> {
 
 fn move_file(server: &Postgres, from: &Path, to: &Path) -> Outcome<()> {
     match fs::rename(from, to) {
-        Err(e) if e.kind() == ErrorKind::CrossesDevices => copy_file(server, from, to),
+        Err(e)
+            if matches!(
+                e.kind(),
+                ErrorKind::CrossesDevices | ErrorKind::PermissionDenied
+            ) =>
+        {
+            copy_file(server, from, to)
+        }
         renamed => renamed
             .tried(|| format!("move {} to {}", from.display(), to.display()))
             .and_then(|()| flush_parent(to)),
