@@ -235,7 +235,13 @@ fn is_replaceable(server: &Postgres, dir: &Path, path: &Path) -> bool {
         let configured = config.parameters.get("log_directory").map(String::as_str);
         let mut directories = ["log", "pg_log"].into_iter().chain(configured);
         let extension = path.extension().unwrap_or_default();
+        let pattern = config.parameters.get("log_filename").map(String::as_str);
+        let prefix = pattern
+            .and_then(|it| it.split('%').next())
+            .unwrap_or("postgresql");
+        let name = path.file_name().unwrap_or_default().to_string_lossy();
         ["log", "csv", "json"].iter().any(|it| extension == *it)
+            && name.starts_with(prefix)
             && directories.any(|it| path.parent() == Some(Path::new(it)))
     };
     // An operator's copy of a generated file has the same header.

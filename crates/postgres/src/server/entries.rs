@@ -79,7 +79,9 @@ impl Entry {
         let is_staged = name
             .strip_prefix(INSIDE)
             .is_some_and(|word| !word.starts_with("old"));
-        let is_temporary = name.starts_with(TEMPORARY_PREFIX) || name.starts_with(".s.PGSQL.");
+        let after_prefix = name.strip_prefix(TEMPORARY_PREFIX);
+        let is_temporary = after_prefix.is_some_and(|it| !it.starts_with(['_', '-']))
+            || name.starts_with(".s.PGSQL.");
         if DATA.contains(&name) {
             Self::Data
         } else if RUNTIME.contains(&name) || is_staged || is_temporary {
