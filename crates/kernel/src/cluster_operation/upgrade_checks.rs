@@ -169,7 +169,7 @@ fn merged(member_notes: &[(&MemberName, &Vec<String>)]) -> Vec<String> {
 fn absent_members(cluster: &Cluster) -> impl Iterator<Item = String> + '_ {
     let is_absent = |slot: &&String| cluster.members.values().all(|it| it.slot_name() != **slot);
     let slots = cluster.status.retain_slots.iter().filter(is_absent);
-    slots.map(|slot| format!("the member with the replication slot {slot} is down, and will be reinitialized when it returns"))
+    slots.map(|slot| format!("the member with the replication slot {slot} is down, and will be reinitialized when it returns; its agent must run this release of pgherd by then"))
 }
 
 fn revert_note(view: &View, upgrade: &Upgrade) -> Option<String> {
