@@ -85,6 +85,35 @@ fn a_replacement_loses_no_unrecognized_file() {
 }
 
 #[test]
+fn links_to_a_private_key_are_carried_over_with_it() {
+    let home = TestDir::new();
+    let ((server, data), old) = (server(&home), home.path().join("data.old.1"));
+    write(&old, &[("pg_ssl/m.key", OWN_KEY)]);
+    let links = ["pg_ssl/a.key", "pg_ssl/server.key", "pg_ssl/z.key"];
+    for link in links {
+        symlink("m.key", old.join(link)).unwrap();
+    }
+    write(&data, &SOURCE);
+    retire(&server, &old, &data);
+    for link in links {
+        assert_eq!(fs::read_to_string(data.join(link)).unwrap(), OWN_KEY);
+    }
+    assert!(!old.exists());
+}
+
+#[test]
+fn names_that_resemble_those_of_postgres_are_not_deleted() {
+    let home = TestDir::new();
+    let ((server, data), old) = (server(&home), home.path().join("data.old.1"));
+    let own = [("log/backup-job.log", "log"), ("pgsql_tmp_cleanup.sh", "")];
+    write(&old, &own);
+    write(&data, &SOURCE);
+    retire(&server, &old, &data);
+    assert!(data.join(own[1].0).exists());
+    assert_contents(&old, &own[..1]);
+}
+
+#[test]
 fn a_rewind_loses_no_unrecognized_file() {
     let home = TestDir::new();
     let (server, data) = server(&home);
