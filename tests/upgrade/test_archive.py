@@ -1,5 +1,7 @@
 """The two versions never share a WAL archive, in either direction and on any member."""
 
+import shutil
+import subprocess
 from collections.abc import Iterator
 from pathlib import Path
 
@@ -10,7 +12,7 @@ from harness.wait import wait_until
 
 from .archive import ArchiveCluster, ArchiveNode
 from .binaries import NEW, OLD
-from .cluster import REVERT, UPGRADE
+from .cluster import ASYNCHRONOUS, REVERT, UPGRADE, write_file
 
 FOREIGN_WAL = "still contains WAL of"
 
@@ -97,3 +99,35 @@ def test_a_script_that_ignores_its_arguments_on_revert(cluster: ArchiveCluster) 
     kept = upgrade(cluster)
     cluster.run(*REVERT)
     assert_suspended_until_corrected(cluster, kept, OLD)
+
+
+def test_a_restored_backup_replays_the_archive_before_its_promotion(scratch_dir: Path, pgherd: Product) -> None:
+    with SharedLinkCluster(scratch_dir, pgherd, ASYNCHRONOUS, size=2) as cluster:
+        cluster.bootstrap()
+        cluster.run(*UPGRADE)
+        primary = cluster.wait_settled(NEW)
+        (restored,), backup = cluster.others(primary), cluster.home / "backup"
+        for node in cluster.nodes:
+            node.wait_for_archive(NEW)
+        primary.query("DROP TABLE accounts")
+        primary.query("DROP TABLESPACE fast")
+        primary.client("pg_basebackup", "-d", primary.conninfo(user="replicator"), "-D", backup, "-c", "fast")
+        primary.query("CREATE TABLE only_in_the_archive ()")
+        cluster.archive_wal()
+        restored.kill()
+        primary.kill()
+        for directory in (restored.data_dir, restored.home / "data.pgherd", restored.wal_dir):
+            shutil.rmtree(directory)
+
+        script = write_file(restored.home / "restore", f"#!/bin/sh\ncp -rT {backup} {restored.data_dir} && chmod 700 {restored.data_dir}\n")
+        script.chmod(0o755)
+        subprocess.run(["chmod", "-R", "a+rX", backup], check=True)
+        method = {"command": str(script), "no_leader": True, "no_params": True}
+        # The latency is that of an object store.
+        recovery = {"restore_command": f"sleep 1; cp {restored.archive}/%f %p"}
+        restored.overrides = {"postgresql": {"create_replica_methods": ["backup"], "backup": method, "recovery_conf": recovery}}
+        restored.write_config()
+        wait_until("the leader lock expires", lambda: not cluster.key("leader"))
+        restored.start()
+        wait_until(f"{restored} is promoted", lambda: not restored.scalar("SELECT pg_is_in_recovery()"), 90)
+        assert restored.scalar("SELECT to_regclass('only_in_the_archive')")

@@ -51,6 +51,8 @@ def test_an_upgrade_preserves_the_files_of_each_member(cluster: UpgradeCluster) 
         write_file(node.home / "tools/backup.sh", node.name)
         for name, target in links.items():
             (node.data_dir / name).symlink_to(target)
+        # This file belongs to root.
+        (node.data_dir / "passphrase.sh").touch(0o755)
     before, inodes = {node: read_files(node.data_dir, *names, *TLS_FILES) for node in cluster.nodes}, cluster.inodes()
 
     primary = cluster.leader()
@@ -59,15 +61,19 @@ def test_an_upgrade_preserves_the_files_of_each_member(cluster: UpgradeCluster) 
         wait_until(f"{primary} has switched", lambda: primary.data_version() == NEW)
         assert read_files(primary.data_dir, *before[primary]) == before[primary]
         cluster.wait_for_phase("unconfirmed")
+    later_file = write_file(primary.home / "data.upgrade/notes.txt", "notes")
     cluster.run(*CONFIRM)
     cluster.wait_settled(NEW)
 
     assert cluster.inodes() == inodes, "a member was cloned"
+    primary.foreign_directories.append(later_file.parent)
     for node in cluster.nodes:
         node.foreign_directories += node.home.glob("data.old.*")
     cluster.wait_for_cleanup()
+    assert later_file.exists()
     for node in cluster.nodes:
         assert read_files(node.data_dir, *before[node]) == before[node]
+        subprocess.run(unprivileged(["test", "-x", node.data_dir / "passphrase.sh"]), check=True)
         assert_own_certificate(node)
         assert {name: str((node.data_dir / name).readlink()) for name in links} == links
         assert (node.home / "tools/backup.sh").read_text() == node.name
