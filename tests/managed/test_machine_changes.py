@@ -1,13 +1,15 @@
-"""A new port, address or name on one member, and on all at once. Every machine is a witness."""
+"""A new port, address or name on one member, and on all at once. Most tests use only witnesses."""
 
 import json
 from collections.abc import Sequence
+from pathlib import Path
 
 import pytest
 
+from harness.products import Product, witness_of
 from harness.wait import wait_until
 
-from .cluster import DYNAMIC, TTL, Machine, StoreCluster
+from .cluster import DYNAMIC, TTL, Machine, StoreCluster, running_cluster
 
 
 def change(cluster: StoreCluster, machines: Sequence[Machine], attribute: str) -> None:
@@ -61,3 +63,10 @@ def test_a_change_of_all_members_needs_a_recovery(cluster: StoreCluster, attribu
     first.run("store", "recover", "--force")
     cluster.wait_store_healthy()
     assert_members_match_configuration(cluster)
+
+
+def test_renamed_databases_elect_a_leader(scratch_dir: Path, pgherd: Product) -> None:
+    with running_cluster(scratch_dir, [pgherd, pgherd, witness_of(pgherd)]) as cluster:
+        databases = cluster.wait_for_synchronous_standby()
+        change(cluster, cluster.listed, "name")
+        wait_until("a primary is elected", lambda: any(node.rest.healthy("/primary") for node in databases), 60)

@@ -11,6 +11,7 @@ from pathlib import Path
 import pytest
 
 from harness.clients import create_ledger, query
+from harness.network import Network
 from harness.products import Product, postgres_bin_dir, witness_of
 from harness.wait import wait_until
 
@@ -192,3 +193,63 @@ def test_the_survivor_is_elected_if_the_loss_is_accepted(scratch_dir: Path, pghe
         recover(cluster, survivor, lost, "--accept-loss", lost.name)
         wait_for_promotion(survivor)
         query(survivor.conninfo(), "INSERT INTO ledger (id) VALUES (0)", timeout=60)
+
+
+def test_a_lost_primary_that_returns_has_diverged(scratch_dir: Path, pgherd: Product) -> None:
+    """The survivor has never seen the timeline of the lost primary, and must not use the same ID."""
+    with running_cluster(scratch_dir, [pgherd, pgherd, witness_of(pgherd)]) as cluster:
+        survivor, lost = cluster.wait_for_synchronous_standby()
+        create_ledger(survivor.conninfo())
+        survivor.kill()
+        commit_alone(lost)
+        cluster.stop()
+        survivor.start()
+        recover(cluster, survivor, lost, "--accept-loss", lost.name)
+        wait_for_promotion(survivor)
+        survivor.query("CREATE TABLE after_recovery ()")
+        cluster.start()
+        wait_until(f"{lost} has diverged", lambda: "is not in the history of the leader" in lost.log_file.read_text())
+        cluster.wait_store_healthy()
+        cluster.patch_config({"synchronous_mode": False, "maximum_lag_on_failover": 1 << 30})
+        wait_until("synchronous mode is off", lambda: not survivor.copied_key("sync"))
+        survivor.terminate()
+        wait_until(f"{lost} is not elected", lambda: lost.rest.get("/explain").json()["decision"]["reason"]["id"] == "TimelineBehind")
+        survivor.start()
+        wait_for_promotion(survivor)
+        survivor.run("reinit", cluster.scope, lost.name, "--force")
+        assert cluster.wait_healthy() is survivor
+        wait_until(f"{lost} has the new table", lambda: lost.scalar("SELECT to_regclass('after_recovery')"))
+        assert lost.scalar("SELECT count(*) FROM ledger") == 0
+
+
+def test_an_unreachable_witness_must_be_named_if_no_other_loss_is_possible(scratch_dir: Path, pgherd: Product) -> None:
+    with running_cluster(scratch_dir, [pgherd, pgherd, witness_of(pgherd)]) as cluster:
+        primary, standby = cluster.wait_for_synchronous_standby()
+        (witness,) = cluster.witnesses
+        cluster.stop()
+        shutil.rmtree(standby.etcd_dir)
+        for node in (primary, standby):
+            node.start()
+        for node in (primary, standby):
+            node.wait_for_problem("store_no_quorum", timeout=60)
+        refusal = primary.cli("store", "recover", "--force")
+        assert refusal.returncode == 1 and f"--accept-loss {witness.name}" in refusal.stdout, refusal.stdout
+        recover(cluster, primary, standby, "--accept-loss", witness.name)
+        wait_until("a primary is elected", lambda: any(node.rest.healthy("/primary") for node in cluster.nodes))
+
+
+def test_an_unlisted_database_that_was_down_is_awaited(scratch_dir: Path, pgherd: Product) -> None:
+    with Network() as network, StoreCluster(scratch_dir, [pgherd, pgherd, witness_of(pgherd), witness_of(pgherd)], network) as cluster:
+        survivor, unlisted = cluster.nodes
+        cluster.set_members([survivor, *cluster.witnesses])
+        cluster.start()
+        cluster.wait_store_healthy()
+        wait_for_promotion(survivor)
+        unlisted.start()
+        wait_until(f"{survivor} copies the key of {unlisted}", lambda: survivor.copied_key(f"members/{unlisted.name}"))
+        unlisted.terminate()
+        wait_until(f"the key of {unlisted} is gone", lambda: not survivor.copied_key(f"members/{unlisted.name}"))
+        for witness in cluster.witnesses:
+            witness.kill()
+        assert f"--accept-loss {unlisted.name}" in recover(cluster, survivor, unlisted).output
+        assert wait_for_election(survivor, "DcsRolledBack") is None
