@@ -221,8 +221,8 @@ pub enum Reason {
     /// This node is still receiving WAL, so it delays the leader election for up to
     /// `primary_race_backoff`.
     WalStillArrives { me: MemberName },
-    /// `check_timeline` excludes this node from the leader election because its timeline is
-    /// outdated or unknown.
+    /// This node is excluded from the leader election because a recovery of the store has abandoned
+    /// its WAL or, with `check_timeline`, because its timeline is outdated or unknown.
     TimelineBehind {
         ours: Option<Timeline>,
         latest: Timeline,

@@ -3,6 +3,7 @@
 //! itself before an election. All use this module, so that none rejects a member that another has
 //! approved.
 
+use super::after_rollback::abandoned_for;
 use alloc::collections::BTreeSet;
 use alloc::{borrow::ToOwned, string::String, vec::Vec};
 use core::fmt;
@@ -57,7 +58,8 @@ pub enum Obstacle {
     FailsafeAckActive { seconds: u64 },
     /// The member has received too little WAL.
     Lag { bytes: u64 },
-    /// With `check_timeline`: the member is not on the cluster's latest timeline.
+    /// The member has WAL that a recovery of the store abandoned or, with `check_timeline`, is not
+    /// on the cluster's latest timeline.
     OldTimeline { latest: Timeline },
     /// The consumers of these logical slots could not resume.
     LacksSlots(Vec<String>),
@@ -181,6 +183,7 @@ impl Requirements<'_> {
         if let Some(latest) = self
             .required_timeline()
             .filter(|latest| member.timeline < Some(*latest))
+            .or_else(|| abandoned_for(self.cluster, member.timeline?, member.position))
         {
             return Some(Obstacle::OldTimeline { latest });
         }

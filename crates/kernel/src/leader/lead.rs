@@ -1,5 +1,6 @@
 //! This node holds the leader lock and PostgreSQL is running.
 
+use crate::election::after_rollback::TIMELINES_SKIPPED_AFTER_RECOVERY;
 use crate::election::ineligibility::{AWAITING_CONNECTION, cannot_set_sync_standbys};
 use crate::leader::{disk, stale_data, switchover};
 use crate::replica::blocked_replay;
@@ -13,9 +14,6 @@ use pgherd_types::{
     Cluster, DcsWrite, Initialize, Instant, Now, Operation, RunningServer, StopMode, Timeline,
 };
 
-/// More promotions than a survivor is likely to have missed. PostgreSQL may run `restore_command` once
-/// for each.
-const TIMELINES_SKIPPED_AFTER_RECOVERY: u32 = 32;
 /// Failed promotions after which the lock is released to another member.
 const PROMOTIONS_MAX: u32 = 3;
 

@@ -284,8 +284,8 @@ impl Reason {
                 write!(
                     f,
                     "My timeline {ours} is behind last known cluster timeline {latest}; hint: \
-                 start a member that is on the latest timeline, or disable check_timeline to \
-                 accept the data loss"
+                 start a member that is on the latest timeline, or accept the data loss with \
+                 pgherd failover --candidate"
                 )
             }
             Self::TimelineBehind { ours: None, .. } => {
