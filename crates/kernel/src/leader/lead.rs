@@ -11,7 +11,8 @@ use crate::verdict::Verdict;
 use crate::{LeaderLock, Reason, View, standby_cluster};
 use core::time::Duration;
 use pgherd_types::{
-    Cluster, DcsWrite, Initialize, Instant, Now, Operation, RunningServer, StopMode, Timeline,
+    Cluster, DcsWrite, Initialize, Instant, Now, Operation, RunningServer, StopMode, StoreRecovery,
+    Timeline,
 };
 
 /// Failed promotions after which the lock is released to another member.
@@ -92,7 +93,8 @@ fn failsafe_active(view: &View, now: Instant) -> Reason {
 /// one of them returned on the same timeline, its divergence would go unnoticed.
 fn unused_timeline(view: &View, cluster: &Cluster, mine: Timeline) -> Timeline {
     let highest = view.history.highest_timeline().unwrap_or(mine).max(mine);
-    match cluster.status.recovery {
+    let accepts_loss = |it: &&StoreRecovery| !it.lost.is_empty() || cluster.manual().is_some();
+    match cluster.status.recovery.as_deref().filter(accepts_loss) {
         Some(_) => Timeline(highest.0.saturating_add(TIMELINES_SKIPPED_AFTER_RECOVERY)).next(),
         None => highest.next(),
     }
@@ -453,8 +455,15 @@ mod tests {
         let (view, _) = replica().build();
         let mut cluster = pgherd_types::Cluster::default();
         cluster.status.recovery = Some(Default::default());
-        let timeline = super::unused_timeline(&view, &cluster, Timeline(1));
-        assert_eq!(timeline, Timeline(34));
+        assert_eq!(
+            super::unused_timeline(&view, &cluster, Timeline(1)),
+            Timeline(2)
+        );
+        cluster.status.recovery.as_mut().unwrap().lost = vec!["b".into()];
+        assert_eq!(
+            super::unused_timeline(&view, &cluster, Timeline(1)),
+            Timeline(34)
+        );
     }
 
     #[test]
