@@ -3,9 +3,14 @@
 
 use crate::action::Wait;
 use crate::facts::{Facts, Identity, majority};
+use alloc::{string::String, vec::Vec};
 
 /// Why etcd must not be started.
 pub(crate) fn obstacle(facts: &Facts, identity: &Identity) -> Option<Wait> {
+    let rivals = rival_recoveries(facts);
+    if !rivals.is_empty() {
+        return Some(Wait::Conflict(rivals));
+    }
     let entry = facts.known_entry().filter(|_| facts.known.len() > 1)?;
     let runs_elsewhere = facts.probe(identity.member).is_some_and(|it| !it.is_local);
     if facts.has_namesake || runs_elsewhere {
@@ -16,6 +21,18 @@ pub(crate) fn obstacle(facts: &Facts, identity: &Identity) -> Option<Wait> {
         .contacts()
         .any(|(_, agent)| agent.record == facts.record && agent.vouches_for(facts));
     (has_changed && !is_confirmed).then_some(Wait::Unconfirmed)
+}
+
+/// The members of another recovery of the same store. A recovered store with one member has a quorum
+/// as soon as it starts, and would elect a second primary.
+fn rival_recoveries(facts: &Facts) -> Vec<String> {
+    let own = facts.record;
+    let is_alone = own.generation > 1 && facts.known.len() <= 1;
+    let rivals = facts.contacts().filter(|(_, it)| {
+        let is_other = it.record.generation == own.generation && it.record.store != own.store;
+        is_alone && is_other && it.member.is_some()
+    });
+    rivals.map(|(name, _)| name.clone()).collect()
 }
 
 /// Whether the store does not need this member's data, and can accept it as a new member at once.
@@ -55,6 +72,22 @@ mod tests {
         assert_eq!(step(&facts), Action::Start(Launch::Resume));
         facts.probes[0].id = MemberId(1);
         assert_eq!(step(&facts), Action::Wait(Wait::Original));
+    }
+
+    #[test]
+    fn the_only_member_of_a_recovered_store_does_not_start_beside_another_recovery() {
+        let mut facts = stopped();
+        facts.record.generation = 2;
+        facts.known.truncate(1);
+        let agent = facts.peers.get_mut("b").unwrap();
+        (agent.record, agent.member) = (facts.record, Some(MemberId(9)));
+        assert!(super::rival_recoveries(&facts).is_empty());
+        let agent = facts.peers.get_mut("b").unwrap();
+        agent.record.store = Some(crate::StoreId {
+            token: STORE.token + 1,
+            ..STORE
+        });
+        assert_eq!(super::rival_recoveries(&facts), ["b"]);
     }
 
     #[test]
