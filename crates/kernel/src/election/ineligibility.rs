@@ -46,7 +46,7 @@ pub(crate) fn backoff(view: &View, now: Instant) -> Option<Ineligible> {
 
 /// A backup of an upgraded cluster is restored with a suspended `restore_command`, and a promotion
 /// would discard the archived WAL. If `after_upgrade` keeps failing, only a standby that is known to
-/// lack WAL waits for it. A manual failover overrides this.
+/// lack WAL waits for it. A standby that has streamed never waits. A manual failover overrides this.
 pub(crate) fn suspended_archive(view: &View) -> Option<Ineligible> {
     let (record, cluster) = (&view.me.upgrade, view.cluster.get()?);
     let is_copy =
@@ -54,10 +54,11 @@ pub(crate) fn suspended_archive(view: &View) -> Option<Ineligible> {
     let is_about_to_resume = view.cluster_operation.failure.is_none()
         && !cluster.operation.as_ref().is_some_and(|it| it.is_active());
     let lacks_wal = view.postgres.get()?.serving()?.position() < Some(cluster.status.optime);
-    (is_copy && (is_about_to_resume || lacks_wal)).then_some(Ineligible {
-        reason: Reason::ArchiveSuspended,
-        until: None,
-    })
+    (is_copy && !view.cluster_operation.has_streamed && (is_about_to_resume || lacks_wal))
+        .then_some(Ineligible {
+            reason: Reason::ArchiveSuspended,
+            until: None,
+        })
 }
 
 /// What the member key reports. The tags are not included, because they are published anyway.
@@ -94,16 +95,16 @@ mod tests {
 
     #[test]
     fn a_restored_backup_is_not_promoted_before_its_archive_is_resumed() {
-        let restored = |stage| {
-            alone(replica()).with_view(move |view| {
-                view.me.upgrade.stage = stage;
-                view.cluster_operation.task =
-                    Some(pgherd_types::UpgradeTask::Finish { is_primary: false });
-                view.me.upgrade.archive_pending = Some(crate::testing::SYSTEM);
-            })
+        let is_delayed = |stage, has_streamed| {
+            let (mut view, _) = replica().build();
+            view.me.upgrade.stage = stage;
+            view.me.upgrade.archive_pending = Some(crate::testing::SYSTEM);
+            view.cluster_operation.has_streamed = has_streamed;
+            super::suspended_archive(&view).is_some()
         };
-        check(restored(super::Stage::Checked), "Hold", "ArchiveSuspended");
-        check(restored(super::Stage::Switched), "Acquire", "Acquiring");
+        assert!(is_delayed(super::Stage::Checked, false));
+        assert!(!is_delayed(super::Stage::Checked, true));
+        assert!(!is_delayed(super::Stage::Switched, false));
     }
 
     #[test]

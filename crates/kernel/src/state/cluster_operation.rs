@@ -19,6 +19,8 @@ pub struct OperationMemory {
     pub paused_at: Option<Instant>,
     /// This standby was started once to replay the shutdown checkpoint.
     pub has_restarted_replay: bool,
+    /// The running server has streamed WAL, so it is not a backup that has just been restored.
+    pub has_streamed: bool,
 }
 
 #[derive(Copy, Clone, PartialEq, Eq, Debug)]

@@ -26,6 +26,10 @@ impl View {
         }
         self.server.observed(&state, self.operation.is_some());
         self.crash_recovery.observed(&state);
+        match state.serving() {
+            Some(running) => self.cluster_operation.has_streamed |= running.streaming,
+            None => self.cluster_operation.has_streamed &= state.server != Server::Stopped,
+        }
         let primary = state.serving().filter(|running| !running.in_recovery);
         self.disks
             .wal_observed(primary.map(|running| running.flushed), at);
