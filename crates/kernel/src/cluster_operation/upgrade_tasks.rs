@@ -3,7 +3,7 @@
 use super::upgrade_state::{is_in_force, report};
 use crate::View;
 use core::time::Duration;
-use pgherd_types::{Cluster, Instant, Server, Stage, UpgradePhase, UpgradeTask};
+use pgherd_types::{Cluster, Instant, Server, Stage, SystemId, UpgradePhase, UpgradeTask};
 
 const RETRY_INTERVAL: Duration = Duration::from_secs(10);
 
@@ -31,7 +31,7 @@ pub(super) fn due(view: &View, cluster: &Cluster, now: Instant) -> Option<Upgrad
         .is_some_and(|it| is_in_force(cluster, it.system_id));
     let awaits_archive = record
         .archive_pending
-        .is_some_and(|it| is_in_force(cluster, it));
+        .is_some_and(|it| is_in_force(cluster, it) || is_restored(view, cluster, it));
     let running = view.postgres.get()?.running();
     match record.stage {
         Stage::Linked if is_committed => None,
@@ -67,6 +67,12 @@ pub(super) fn due(view: &View, cluster: &Cluster, now: Instant) -> Option<Upgrad
     }
 }
 
+/// A copy of an upgraded cluster in a DCS without keys must prepare its archive too.
+fn is_restored(view: &View, cluster: &Cluster, system_id: SystemId) -> bool {
+    let is_copy = view.me.upgrade.to == 0 && view.system_id() == Some(system_id);
+    is_copy && cluster.initialize.is_none()
+}
+
 /// The primary goes first, because its `after_upgrade` prepares the archive for the standbys. A
 /// standby may need the archive to complete its start.
 fn finish(
@@ -76,9 +82,9 @@ fn finish(
     now: Instant,
 ) -> Option<UpgradeTask> {
     let postgres = view.postgres.get()?;
-    let control = postgres
-        .control()
-        .filter(|it| is_in_force(cluster, it.system_id))?;
+    let control = postgres.control().filter(|it| {
+        is_in_force(cluster, it.system_id) || is_restored(view, cluster, it.system_id)
+    })?;
     let is_primary = match &postgres.server {
         Server::Running(running) => !running.in_recovery,
         Server::Starting if control.standby_signal => false,
