@@ -105,9 +105,11 @@ fn temporary_superuser(server: &Postgres, dir: &Path) -> Outcome<FirstLogin> {
         ]);
         command.stdin(Stdio::from(input));
     };
-    let output = server
-        .options
-        .run_short("postgres", arguments, SINGLE_USER_TIMEOUT);
+    let output =
+        server
+            .options
+            .for_directory(dir)
+            .run_short("postgres", arguments, SINGLE_USER_TIMEOUT);
     let _ = fs::remove_file(&file);
     let output = output?;
     if !output.success {
