@@ -210,7 +210,7 @@ def test_a_lost_primary_that_returns_has_diverged(scratch_dir: Path, pgherd: Pro
         cluster.start()
         wait_until(f"{lost} has diverged", lambda: "is not in the history of the leader" in lost.log_file.read_text())
         cluster.wait_store_healthy()
-        cluster.patch_config({"synchronous_mode": False, "maximum_lag_on_failover": 1 << 30})
+        survivor.run("edit-config", "--force", "-s", "synchronous_mode=false", "-s", f"maximum_lag_on_failover={1 << 30}")
         wait_until("synchronous mode is off", lambda: not survivor.copied_key("sync"))
         survivor.terminate()
         wait_until(f"{lost} is not elected", lambda: lost.rest.get("/explain").json()["decision"]["reason"]["id"] == "TimelineBehind")
