@@ -213,13 +213,59 @@ def test_a_lost_primary_that_returns_has_diverged(scratch_dir: Path, pgherd: Pro
         survivor.run("edit-config", "--force", "-s", "synchronous_mode=false", "-s", f"maximum_lag_on_failover={1 << 30}")
         wait_until("synchronous mode is off", lambda: not survivor.copied_key("sync"))
         survivor.terminate()
-        wait_until(f"{lost} is not elected", lambda: lost.rest.get("/explain").json()["decision"]["reason"]["id"] == "TimelineBehind")
+        wait_until(f"{lost} is not elected", lambda: lost.rest.get("/explain").json()["decision"]["reason"]["id"] == "LostInRecovery")
         survivor.start()
         wait_for_promotion(survivor)
         survivor.run("reinit", cluster.scope, lost.name, "--force")
         assert cluster.wait_healthy() is survivor
         wait_until(f"{lost} has the new table", lambda: lost.scalar("SELECT to_regclass('after_recovery')"))
         assert lost.scalar("SELECT count(*) FROM ledger") == 0
+
+
+def test_a_lost_database_is_not_elected_after_a_primary_has_run_through_the_recovery(scratch_dir: Path, pgherd: Product) -> None:
+    """The isolated primary is in maintenance mode, and stays on a lower timeline than the lost database."""
+    with running_cluster(scratch_dir, [pgherd, pgherd, witness_of(pgherd)]) as cluster:
+        survivor, lost = cluster.wait_for_synchronous_standby()
+        survivor.run("edit-config", "--force", "-s", "synchronous_mode=false", "-s", f"maximum_lag_on_failover={1 << 30}")
+        wait_until("synchronous mode is off", lambda: not survivor.copied_key("sync"))
+        survivor.run("pause", "--wait")
+        wait_until(f"{survivor} copies the pause", lambda: survivor.copied_key("config").get("pause"))
+        cluster.network.disconnect(survivor.name)
+        wait_until("the leader lock expires", lambda: "Leader" not in lost.run("list"))
+        lost.run("failover", "--candidate", lost.name, "--force")
+        wait_for_promotion(lost)
+        for machine in (lost, *cluster.witnesses):
+            machine.kill()
+        cluster.network.reconnect(survivor.name)
+        recover(cluster, survivor, lost, "--accept-loss", lost.name)
+        wait_until(f"{survivor} holds the lock", lambda: "Leader" in survivor.run("list"))
+        survivor.query("CREATE TABLE after_recovery ()")
+        survivor.run("resume")
+        cluster.start()
+        wait_until(f"{lost} has diverged", lambda: "diverged" in lost.log_file.read_text())
+        cluster.wait_store_healthy()
+        survivor.terminate()
+        assert wait_for_election(lost, "LostInRecovery") is None
+        survivor.start()
+        wait_for_promotion(survivor)
+        assert survivor.scalar("SELECT to_regclass('after_recovery')")
+        assert survivor.rest.get("/patroni").json()["timeline"] > 33
+
+
+def test_two_survivors_that_were_each_recovered_use_different_timelines(scratch_dir: Path, pgherd: Product) -> None:
+    with running_cluster(scratch_dir, [pgherd, pgherd, witness_of(pgherd)]) as cluster:
+        first, second = cluster.wait_for_synchronous_standby()
+        timelines = set()
+        for survivor, lost in ((first, second), (second, first)):
+            cluster.stop()
+            survivor.start()
+            recover(cluster, survivor, lost, "--accept-loss", lost.name)
+            wait_for_promotion(survivor)
+            timelines.add(survivor.scalar("SELECT left(pg_walfile_name(pg_current_wal_lsn()), 8)"))
+        assert len(timelines) == 2
+        first.start()
+        first.wait_for_problem("store_conflict", second.name)
+        assert not first.rest.healthy("/primary") and second.rest.healthy("/primary")
 
 
 def test_an_unreachable_witness_must_be_named_if_no_other_loss_is_possible(scratch_dir: Path, pgherd: Product) -> None:

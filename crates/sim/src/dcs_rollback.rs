@@ -96,7 +96,8 @@ impl Setup {
 }
 
 impl World {
-    /// S12 then requires every commit of the database with the most WAL, even if it is down.
+    /// S12 then requires every commit of the database with the most WAL, even if it is down. In
+    /// half of the asynchronous runs, the operator accepts the loss of the databases that are down.
     pub fn recover_store(&mut self) {
         let Some(copy) = self.backup.take() else {
             return;
@@ -108,15 +109,26 @@ impl World {
                 .as_ref()
                 .map(|it| (it.timeline, it.wal_end))
         };
-        self.checks.last_primary_before_rollback = (0..self.nodes.len()).max_by_key(end);
+        let accepts_loss = self.setup.seed.is_multiple_of(2)
+            && self.setup.settings.sync_mode() == SyncMode::Off
+            && self.nodes.iter().any(|it| it.up && it.pg.data.is_some());
+        let (lost, kept): (Vec<_>, Vec<_>) =
+            (0..self.nodes.len()).partition(|n| accepts_loss && !self.nodes[*n].up);
+        self.checks.last_primary_before_rollback = kept.into_iter().max_by_key(end);
         self.checks.guarantee.key_is_restored = true;
         let recovery = StoreRecovery {
             databases: self.nodes.iter().map(|it| it.me.name.clone()).collect(),
-            lost: Vec::new(),
+            lost: lost
+                .iter()
+                .map(|n| self.nodes[*n].me.name.clone())
+                .collect(),
         };
         self.etcd.recover(copy, recovery, self.now);
         self.etcd_changed();
         self.trace.count("happened:store recovered");
+        if !lost.is_empty() {
+            self.trace.count("happened:loss accepted");
+        }
     }
 
     /// Restores the backup, provided that there is a primary whose agent will notice it.

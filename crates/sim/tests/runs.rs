@@ -81,7 +81,11 @@ fn a_rollback_of_any_store_loses_no_commit() {
 fn the_first_election_after_a_recovery_of_the_store_loses_no_commit() {
     let summary = explore(1..301, 3, Setup::recovering_store);
     assert!(summary.failures.is_empty(), "{:#?}", summary.failures);
-    let expected = ["happened:store recovered", "reason:DcsRolledBack"];
+    let expected = [
+        "happened:store recovered",
+        "happened:loss accepted",
+        "reason:DcsRolledBack",
+    ];
     assert_eq!(
         summary.missing(expected.into_iter().map(str::to_owned)),
         [""; 0]

@@ -6,35 +6,11 @@ use crate::state::dcs_rollback::{self, Rollback};
 use crate::{Reason, View};
 use alloc::collections::BTreeSet;
 use core::time::Duration;
-use pgherd_types::{
-    Cluster, Instant, Lsn, PeerReport, PeerResponse, RunningServer, SyncName, Timeline,
-};
+use pgherd_types::{Cluster, Instant, PeerReport, PeerResponse, RunningServer, SyncName, Timeline};
 
 /// A member that regains the DCS may write its key before it has read the others and noticed a
 /// rollback. Its report follows within this time.
 const REPORT_TIME: Duration = Duration::from_secs(2);
-
-/// More promotions than a survivor is likely to have missed. PostgreSQL may run `restore_command` once
-/// for each.
-pub(crate) const TIMELINES_SKIPPED_AFTER_RECOVERY: u32 = 32;
-
-/// If this WAL position was abandoned by a recovery of the store, the timeline that the cluster
-/// continued on. Such a member lacks every later commit, however far ahead its position is. The gap
-/// in the timeline IDs identifies a recovery.
-pub(super) fn abandoned_for(
-    cluster: &Cluster,
-    timeline: Timeline,
-    position: Lsn,
-) -> Option<Timeline> {
-    let rows = cluster.history.as_ref()?;
-    let current = cluster.status.published_by.as_ref().map(|(_, it)| *it);
-    let successors = rows.iter().skip(1).map(|row| row.timeline).chain(current);
-    rows.iter().zip(successors).find_map(|(row, next)| {
-        let is_recovery = next.0.saturating_sub(row.timeline.0) > TIMELINES_SKIPPED_AFTER_RECOVERY;
-        let has_diverged = (timeline, position) > (row.timeline, row.switch_lsn) && timeline < next;
-        (is_recovery && has_diverged).then_some(next)
-    })
-}
 
 /// No member may be ahead, whether it can be promoted or not. Every member must have reported its
 /// position, unless this node was the last primary and therefore has all WAL.

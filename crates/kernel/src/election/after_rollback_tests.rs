@@ -248,25 +248,3 @@ fn a_leader_that_cannot_detect_a_rollback_does_not_end_it() {
     };
     assert!(lasts(false) && !lasts(true));
 }
-
-#[test]
-fn only_wal_that_a_recovery_has_abandoned_bars_a_member() {
-    use pgherd_types::{HistoryRow, Lsn, Timeline};
-    let is_barred = |current, timeline, position| {
-        let mut cluster = Cluster {
-            history: Some(vec![HistoryRow {
-                timeline: Timeline(1),
-                switch_lsn: Lsn(100),
-                reason: "no recovery target specified".into(),
-                at: None,
-                new_leader: None,
-            }]),
-            ..Cluster::default()
-        };
-        cluster.status.published_by = Some(("a".into(), Timeline(current)));
-        super::after_rollback::abandoned_for(&cluster, Timeline(timeline), Lsn(position)).is_some()
-    };
-    assert!(is_barred(34, 2, 50) && is_barred(34, 1, 101));
-    assert!(!is_barred(34, 1, 100) && !is_barred(34, 34, 200));
-    assert!(!is_barred(2, 1, 101));
-}

@@ -12,6 +12,9 @@ pub mod backoff;
 pub mod ballot;
 pub mod former_primary;
 pub mod ineligibility;
+pub mod lost_databases;
+#[cfg(test)]
+mod lost_databases_tests;
 pub mod lost_wal;
 pub mod race;
 pub mod ranking;

@@ -1,7 +1,7 @@
 //! This node holds the leader lock and PostgreSQL is running.
 
-use crate::election::after_rollback::TIMELINES_SKIPPED_AFTER_RECOVERY;
 use crate::election::ineligibility::{AWAITING_CONNECTION, cannot_set_sync_standbys};
+use crate::election::lost_databases::unused_timeline;
 use crate::leader::{disk, stale_data, switchover};
 use crate::replica::blocked_replay;
 use crate::state::update::ViewUpdate;
@@ -11,8 +11,7 @@ use crate::verdict::Verdict;
 use crate::{LeaderLock, Reason, View, standby_cluster};
 use core::time::Duration;
 use pgherd_types::{
-    Cluster, DcsWrite, Initialize, Instant, Now, Operation, RunningServer, StopMode, StoreRecovery,
-    Timeline,
+    Cluster, DcsWrite, Initialize, Instant, Now, Operation, RunningServer, StopMode, Timeline,
 };
 
 /// Failed promotions after which the lock is released to another member.
@@ -86,17 +85,6 @@ fn failsafe_active(view: &View, now: Instant) -> Reason {
     Reason::FailsafeActive {
         refused_by: view.failsafe.refused_by().to_vec(),
         left_s: left.as_secs(),
-    }
-}
-
-/// A recovered store may lack the reservations of the databases that were lost with the old one. If
-/// one of them returned on the same timeline, its divergence would go unnoticed.
-fn unused_timeline(view: &View, cluster: &Cluster, mine: Timeline) -> Timeline {
-    let highest = view.history.highest_timeline().unwrap_or(mine).max(mine);
-    let accepts_loss = |it: &&StoreRecovery| !it.lost.is_empty() || cluster.manual().is_some();
-    match cluster.status.recovery.as_deref().filter(accepts_loss) {
-        Some(_) => Timeline(highest.0.saturating_add(TIMELINES_SKIPPED_AFTER_RECOVERY)).next(),
-        None => highest.next(),
     }
 }
 
@@ -448,22 +436,6 @@ mod tests {
             seen: Some(Timeline(6)),
         };
         assert_eq!(decision.role, Action::Write(wanted));
-    }
-
-    #[test]
-    fn timelines_that_lost_databases_may_have_used_are_skipped_after_a_recovery() {
-        let (view, _) = replica().build();
-        let mut cluster = pgherd_types::Cluster::default();
-        cluster.status.recovery = Some(Default::default());
-        assert_eq!(
-            super::unused_timeline(&view, &cluster, Timeline(1)),
-            Timeline(2)
-        );
-        cluster.status.recovery.as_mut().unwrap().lost = vec!["b".into()];
-        assert_eq!(
-            super::unused_timeline(&view, &cluster, Timeline(1)),
-            Timeline(34)
-        );
     }
 
     #[test]
