@@ -4,7 +4,9 @@
 use crate::walsender_watch::{Change, WalsenderWatch};
 use actix::prelude::*;
 use pgherd_clock::{Cadence, boottime, sleep_until};
-use pgherd_postgres::{Observation, Observer, PidFd, Postmaster, find_wal_end, needs_wal_end};
+use pgherd_postgres::{
+    GapArchiver, Observation, Observer, PidFd, Postmaster, find_wal_end, needs_wal_end,
+};
 use pgherd_protocol::coordinator::PostgresObserved;
 use pgherd_protocol::postgres_monitor::MonitorCommand;
 use pgherd_types::{DataDirectory, PostgresState, RunningServer, Server};
@@ -30,6 +32,7 @@ pub struct PostgresMonitor {
     next_observation: Option<SpawnHandle>,
     watched: Option<Watched>,
     walsenders: WalsenderWatch,
+    gap_archiver: GapArchiver,
     finding_wal_end: bool,
     hung: Option<SpawnHandle>,
     last_data: Option<DataDirectory>,
@@ -58,6 +61,7 @@ impl PostgresMonitor {
             next_observation: None,
             watched: None,
             walsenders: WalsenderWatch::default(),
+            gap_archiver: GapArchiver::default(),
             finding_wal_end,
             hung: None,
             last_data: None,
@@ -123,6 +127,9 @@ impl PostgresMonitor {
         self.watch(postmaster, ctx);
         self.watch_walsenders(&state, ctx);
         self.find_wal_end(&state, ctx);
+        if let Server::Running(running) = &state.server {
+            self.gap_archiver.observed(self.observer.server(), running);
+        }
         self.schedule(&state, ctx);
         crate::mailbox::send(&self.observed, PostgresObserved(Arc::new(state)));
         if std::mem::take(&mut self.observe_again) {

@@ -208,7 +208,49 @@ fn an_unreachable_backup_host_does_not_delay_a_promotion() {
 
 #[test]
 #[ignore = "long: part of make test-all"]
-fn standbys_do_not_archive_placeholders_for_skipped_timelines() {
+fn a_restore_reaches_the_latest_timeline_across_skipped_ids() {
+    let mut old = Archived::new();
+    let archive = old.archive();
+    old.cluster.nodes[0].terminate();
+    let config = fs::read_to_string(old.node().config()).expect("read the configuration");
+    let commands = "\npostgresql:\n  recovery_conf: {restore_command: 'cp ../archive/%f %p'}";
+    fs::write(
+        old.node().config(),
+        config.replace("\npostgresql:", commands),
+    )
+    .expect("write the configuration");
+    // The history file of a primary that the cluster has no record of.
+    let foreign = "1\t0/F000000\tno recovery target specified\n";
+    fs::write(archive.join("00000003.history"), foreign).expect("write a file");
+    old.cluster.keys().put("timeline", b"5", 0);
+    old.cluster.nodes[0].start();
+    old.cluster.await_primary();
+    assert_eq!(timeline(old.node()), 6);
+    old.node().sql("INSERT INTO t VALUES (3)");
+    await_archived(old.node(), &archive);
+    eventually(PATIENCE, "the gap is archived", || {
+        archive.join("00000002.history").exists().then_some(())
+    });
+    let kept = fs::read_to_string(archive.join("00000003.history"));
+    assert_eq!(kept.expect("read a file"), foreign);
+
+    let mut cluster = Cluster::prepare(1, options());
+    let tool = old.tool_for(&cluster.nodes[0], "");
+    let bootstrap = format!(
+        "  method: tool\n  tool:\n    command: {}\n    no_params: true\n    \
+         recovery_conf: {{restore_command: 'cp {}/%f %p', recovery_target_timeline: latest}}",
+        tool.display(),
+        archive.display()
+    );
+    configure(&cluster.nodes[0], "bootstrap", &bootstrap);
+    cluster.nodes[0].start();
+    cluster.await_primary();
+    assert_eq!(cluster.nodes[0].sql("SELECT max(id) FROM t"), ["3"]);
+}
+
+#[test]
+#[ignore = "long: part of make test-all"]
+fn a_placeholder_that_the_archive_refuses_does_not_block_the_archiver() {
     let mut cluster = Cluster::prepare(2, options());
     for node in &mut cluster.nodes {
         archive_with(node, "always");

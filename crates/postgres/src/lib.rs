@@ -49,6 +49,7 @@ pub use operations::rewind::rewind;
 pub use operations::roles::RoleCheck;
 pub use operations::start::{start_primary, start_replica};
 pub use operations::stop::{StopPreparation, stop_fast, stop_fast_after, stop_immediately};
+pub use operations::timeline_gaps::GapArchiver;
 pub use process::control::{GuardedUntil, OperationControl, WatchdogGate};
 pub use process::error::{OperationError, Outcome};
 pub use process::exit_watch::{PidFd, unwatchable_reason};

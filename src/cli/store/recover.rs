@@ -91,12 +91,6 @@ pub(super) async fn recover(store: &Store<'_>, arguments: &RecoverArguments) -> 
             .map(|name| name.as_str().into())
             .collect(),
     });
-    if unknown(&databases).next().is_some() {
-        console.warn(
-            "If a loss is accepted, take a base backup after the promotion. Older backups reach \
-             later commits only if recovery_target_timeline names the new timeline.",
-        );
-    }
     let response = found(store, founder(&survey, store)?, keys).await?;
     console.print(status::text(&response.status))?;
     console.print(match awaited.is_empty() {

@@ -13,7 +13,7 @@ use std::fs;
 use std::path::{Path, PathBuf};
 
 /// The text of a placeholder.
-const UNUSED: &str = "# unused timeline number, skipped by pgherd\n";
+pub(crate) const UNUSED: &str = "# unused timeline number, skipped by pgherd\n";
 /// Maximum number of timeline IDs skipped at once; a larger gap means that the requested ID is
 /// wrong.
 const SKIPPED_MAX: u32 = 10_000;
@@ -151,9 +151,9 @@ pub(crate) fn forget_unused(data_dir: &Path) -> Outcome<()> {
     Ok(())
 }
 
-/// Keeps placeholders out of the archive. Standbys with `archive_mode = always` archive every
-/// history file that they get from their upstream. If the archive already has a real file of that
-/// number, the archiver would fail on the placeholder forever.
+/// Leaves the archiving of placeholders to the primary. Standbys with `archive_mode = always`
+/// archive every history file that they get from their upstream. If the archive already has a file
+/// of that number, the archiver would fail on the placeholder forever.
 pub(crate) fn leave_out_of_archive(data_dir: &Path) -> std::io::Result<()> {
     let wal = data_dir.join("pg_wal");
     for entry in fs::read_dir(wal.join("archive_status"))? {

@@ -35,7 +35,7 @@ use crate::observe::wal_timeline::timeline_of;
 use crate::observe::without_login::WalEndSearch;
 use crate::process::{Alive, PidFileStatus, Postmaster, alive};
 use crate::server::Postgres;
-use crate::server::control_data::major_version;
+use crate::server::control_data::{major_version, starts_in_recovery};
 use crate::server::known_wal_end::{WAL_END_RETRY_INTERVAL, WalEnd};
 use crate::server::session::{Session, SqlError};
 use crate::server::standby_names::Moment;
@@ -454,12 +454,15 @@ async fn data_directory(server: &Arc<Postgres>) -> DataDirectory {
     or_unusable(spawn_blocking(move || read_data_directory(&server)).await)
 }
 
-/// The same for a running server, where a placeholder history file may have been queued for
+/// The same for a running server, where a standby may have queued a placeholder history file for
 /// archiving in the meantime.
 async fn running_data_directory(server: &Arc<Postgres>) -> DataDirectory {
     let server = server.clone();
     let read = move || {
-        if let Err(e) = timeline_files::leave_out_of_archive(&server.options.data_dir) {
+        let data_dir = &server.options.data_dir;
+        if starts_in_recovery(data_dir)
+            && let Err(e) = timeline_files::leave_out_of_archive(data_dir)
+        {
             log::debug!("could not exclude placeholder history files from archiving: {e}");
         }
         read_data_directory(&server)

@@ -26,4 +26,5 @@ pub(crate) mod special_files;
 pub(crate) mod start;
 pub(crate) mod stop;
 pub(crate) mod stop_receiving;
+pub(crate) mod timeline_gaps;
 pub(crate) mod wal_receivers;

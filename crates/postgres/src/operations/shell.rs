@@ -1,4 +1,4 @@
-//! Runs `archive_command` and `restore_command` while PostgreSQL is stopped, and reads their
+//! Runs `archive_command` and `restore_command` outside PostgreSQL, and reads their
 //! values. As under PostgreSQL, they run in a shell, with the data directory as working directory
 //! and with relative paths.
 
