@@ -26,18 +26,7 @@ pub struct RecoverArguments {
 
 pub(super) async fn recover(store: &Store<'_>, arguments: &RecoverArguments) -> Outcome {
     let (survey, console) = (store.survey().await?, store.console);
-    if survey.best().1.status.quorum {
-        return Err(Stop::error(
-            "the store has a quorum, so it needs no recovery; hint: see pgherd store status",
-        ));
-    }
-    let mut unreachable = survey.unreachable.iter();
-    if let Some((agent, cause)) = unreachable.find(|(_, cause)| cause == WRONG_SECRET) {
-        let name = &agent.name;
-        return Err(Stop::Error(format!(
-            "{name} is running and may be using the store, but rejected the request: {cause}"
-        )));
-    }
+    require_lost_quorum(&survey)?;
     let (mut keys, databases) = databases::find(store, &survey).await?;
     let accepted = &arguments.accept_loss;
     let absent = survey.unreachable.iter().map(|(agent, _)| &agent.name);
@@ -50,17 +39,11 @@ pub(super) async fn recover(store: &Store<'_>, arguments: &RecoverArguments) -> 
             list(databases.keys())
         )));
     }
-    let lost: BTreeSet<_> = (survey.unreachable.iter().map(|(agent, _)| &agent.name))
-        .chain(databases.iter().filter(|it| it.1.is_none()).map(|it| it.0))
-        .map(String::as_str)
-        .collect();
-    complete_system_identifier(&mut keys, &databases, lost.is_empty())?;
-    console.print("The store has no quorum. Databases:")?;
-    for (name, database) in &databases {
-        let position = databases::describe(database.as_ref());
-        console.print(printable(&format!("  {name}: {position}")))?;
-    }
-    console.print(age(&keys))?;
+    let silent = databases.iter().filter(|it| it.1.is_none()).map(|it| it.0);
+    let absent = survey.unreachable.iter().map(|(agent, _)| &agent.name);
+    let unreachable: BTreeSet<_> = absent.chain(silent).collect();
+    complete_system_identifier(&mut keys, &databases, unreachable.is_empty())?;
+    print_positions(store, &databases, &keys)?;
     let awaited = unknown(&databases).filter(|name| !accepted.contains(name));
     let awaited: Vec<_> = awaited.collect();
     for warning in warnings(&survey, &databases, &awaited) {
@@ -80,7 +63,7 @@ pub(super) async fn recover(store: &Store<'_>, arguments: &RecoverArguments) -> 
         }
         console.warn(&format!("{doubt}."));
     }
-    if !arguments.force && !console.confirm(&question(&lost)).await? {
+    if !arguments.force && !console.confirm(&question(&unreachable)).await? {
         return Err(Stop::Aborted);
     }
     keys.announce(StoreRecovery {
@@ -93,16 +76,49 @@ pub(super) async fn recover(store: &Store<'_>, arguments: &RecoverArguments) -> 
     });
     let response = found(store, founder(&survey, store)?, keys).await?;
     console.print(status::text(&response.status))?;
-    console.print(match awaited.is_empty() {
-        true => "The database with the most WAL is promoted next, unless its tags or maintenance mode \
-                 prevent that; see pgherd list and pgherd explain.".to_owned(),
-        false => format!(
+    console.print(next_step(&awaited))?;
+    Ok(Verdict::Done)
+}
+
+fn require_lost_quorum(survey: &Survey) -> Result<(), Stop> {
+    if survey.best().1.status.quorum {
+        return Err(Stop::error(
+            "the store has a quorum, so it needs no recovery; hint: see pgherd store status",
+        ));
+    }
+    let mut unreachable = survey.unreachable.iter();
+    match unreachable.find(|(_, cause)| cause == WRONG_SECRET) {
+        Some((Agent { name, .. }, cause)) => Err(Stop::Error(format!(
+            "{name} is running and may be using the store, but rejected the request: {cause}"
+        ))),
+        None => Ok(()),
+    }
+}
+
+fn print_positions(store: &Store<'_>, databases: &Databases, keys: &KeyCopy) -> Result<(), Stop> {
+    let console = store.console;
+    console.print("The store has no quorum. Databases:")?;
+    for (name, database) in databases {
+        let position = databases::describe(database.as_ref());
+        console.print(printable(&format!("  {name}: {position}")))?;
+    }
+    console.print(age(keys))?;
+    Ok(())
+}
+
+fn next_step(awaited: &[&String]) -> String {
+    match awaited {
+        [] => {
+            "The database with the most WAL is promoted next, unless its tags or maintenance mode \
+               prevent that; see pgherd list and pgherd explain."
+                .to_owned()
+        }
+        _ => format!(
             "No leader is elected until the WAL position of {} is known. To accept the loss instead, \
              run pgherd failover --candidate with the most advanced database.",
-            list(awaited)
+            list(awaited.iter().copied())
         ),
-    })?;
-    Ok(Verdict::Done)
+    }
 }
 
 fn list<'a>(names: impl IntoIterator<Item = &'a String>) -> String {
@@ -183,11 +199,11 @@ fn complete_system_identifier(
     }
 }
 
-fn question(lost: &BTreeSet<&str>) -> String {
-    if lost.is_empty() {
+fn question(unreachable: &BTreeSet<&String>) -> String {
+    if unreachable.is_empty() {
         return "Replace the store?".to_owned();
     }
-    let names = printable(&Vec::from_iter(lost.iter().copied()).join(", "));
+    let names = list(unreachable.iter().copied());
     format!(
         "Unreachable: {names}. If they are only partitioned from this node, the cluster will have \
          two primaries.\nAre they powered off, and should the store be replaced?"
