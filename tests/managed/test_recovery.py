@@ -154,7 +154,11 @@ class StaleSurvivor:
     @classmethod
     def recovery(cls, class_dir: Path, pgherd: Product) -> Iterator[Recovery]:
         with stale_survivor(class_dir, pgherd, cls.role) as (cluster, survivor, lost):
-            yield recover(cluster, survivor, lost)
+            (witness,) = cluster.witnesses
+            survivor.wait_for_problem("store_no_quorum", timeout=60)
+            refusal = survivor.cli("store", "recover", "--force")
+            assert refusal.returncode == 1 and f"--accept-loss {witness.name}" in refusal.stdout, refusal.stdout
+            yield recover(cluster, survivor, lost, "--accept-loss", witness.name)
 
     def test_the_command_warns_of_data_loss(self, recovery: Recovery) -> None:
         assert "have survived" not in recovery.output
@@ -297,5 +301,6 @@ def test_an_unlisted_database_that_was_down_is_awaited(scratch_dir: Path, pgherd
         wait_until(f"the key of {unlisted} is gone", lambda: not survivor.copied_key(f"members/{unlisted.name}"))
         for witness in cluster.witnesses:
             witness.kill()
-        assert f"--accept-loss {unlisted.name}" in recover(cluster, survivor, unlisted).output
+        named = ("--accept-loss", cluster.witnesses[0].name)
+        assert f"--accept-loss {unlisted.name}" in recover(cluster, survivor, unlisted, *named).output
         assert wait_for_election(survivor, "DcsRolledBack") is None

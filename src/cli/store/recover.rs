@@ -54,8 +54,7 @@ pub(super) async fn recover(store: &Store<'_>, arguments: &RecoverArguments) -> 
             "{name} was a witness at that time. If it has become a database since, the commits \
              that only it has will be lost"
         ));
-        // Otherwise the operator has been warned of a loss already.
-        if unknown(&databases).next().is_none() {
+        if accepted.is_empty() {
             let name = printable(name);
             return Err(Stop::Error(format!(
                 "{doubt}; hint: start it, or add --accept-loss {name}"
@@ -68,11 +67,7 @@ pub(super) async fn recover(store: &Store<'_>, arguments: &RecoverArguments) -> 
     }
     keys.announce(StoreRecovery {
         databases: databases.keys().map(|name| name.as_str().into()).collect(),
-        lost: accepted
-            .iter()
-            .filter(|name| databases.contains_key(*name))
-            .map(|name| name.as_str().into())
-            .collect(),
+        lost: accepted.iter().map(|name| name.as_str().into()).collect(),
     });
     let response = found(store, founder(&survey, store)?, keys).await?;
     console.print(status::text(&response.status))?;
