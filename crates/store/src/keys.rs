@@ -37,6 +37,9 @@ pub struct KeyCopy {
     /// that was down at the time of the copy may have become the primary since.
     #[serde(default)]
     pub unlisted: BTreeMap<String, i64>,
+    /// The last `api_url` of each of them.
+    #[serde(default)]
+    pub unlisted_urls: BTreeMap<String, String>,
 }
 
 impl KeyCopy {
@@ -78,6 +81,14 @@ impl KeyCopy {
         self.unlisted.retain(|name, seen_at| {
             !is_listed(name) && now.abs_diff(*seen_at) < millis(UNLISTED_RETENTION)
         });
+        let urls = previous
+            .unlisted_urls
+            .clone()
+            .into_iter()
+            .chain(self.databases());
+        self.unlisted_urls = urls
+            .filter(|(name, _)| self.unlisted.contains_key(name))
+            .collect();
         self
     }
 
@@ -164,6 +175,7 @@ mod tests {
         let b_is_retired = copy(&first, 1, &["a", "b", "c"], &["a"]);
         let later = copy(&b_is_retired, 30, &["a"], &["a"]);
         assert_eq!(Vec::from_iter(later.unlisted.keys()), ["c"]);
+        assert_eq!(later.unlisted_urls, [("c".into(), "u".into())].into());
         assert!(copy(&later, 31, &["a"], &["a"]).unlisted.is_empty());
     }
 

@@ -28,12 +28,13 @@ pub(super) async fn find(store: &Store<'_>, survey: &Survey) -> Result<(KeyCopy,
         copies.extend(response.keys);
         positions.insert(agent.name.clone(), response.position);
     }
-    let unlisted = copies.iter().flat_map(|copy| copy.unlisted.keys());
-    let mut urls: BTreeMap<_, _> = unlisted.map(|name| (name.clone(), None)).collect();
-    let keys = copies
-        .into_iter()
-        .max_by_key(|copy| copy.version)
-        .unwrap_or_default();
+    copies.sort_by_key(|copy| copy.version);
+    let mut urls = BTreeMap::new();
+    for copy in &copies {
+        let url = |name: &String| (name.clone(), copy.unlisted_urls.get(name).cloned());
+        urls.extend(copy.unlisted.keys().map(url));
+    }
+    let keys = copies.pop().unwrap_or_default();
     urls.extend(
         keys.databases()
             .into_iter()
