@@ -273,6 +273,14 @@ impl Facts {
         self.peers.iter().chain(&self.callers)
     }
 
+    /// The agents that use another store of the recorded generation.
+    pub(crate) fn other_stores(&self) -> impl Iterator<Item = (&String, &Report)> {
+        let own = self.record;
+        let is_other = move |it: StoreId| it.generation == own.generation && Some(it) != own.store;
+        self.contacts()
+            .filter(move |(_, agent)| agent.record.store.is_some_and(is_other))
+    }
+
     /// The other listed agents that did not respond.
     pub fn unreachable(&self) -> Vec<String> {
         let others = self.listed.iter().filter(|name| **name != self.me);

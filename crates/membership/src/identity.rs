@@ -26,12 +26,10 @@ pub(crate) fn obstacle(facts: &Facts, identity: &Identity) -> Option<Wait> {
 /// The members of another recovery of the same store. A recovered store with one member has a quorum
 /// as soon as it starts, and would elect a second primary.
 fn rival_recoveries(facts: &Facts) -> Vec<String> {
-    let own = facts.record;
-    let is_alone = own.generation > 1 && facts.known.len() <= 1;
-    let rivals = facts.contacts().filter(|(_, it)| {
-        let is_other = it.record.generation == own.generation && it.record.store != own.store;
-        is_alone && is_other && it.member.is_some()
-    });
+    let is_alone = facts.record.generation > 1 && facts.known.len() <= 1;
+    let rivals = facts
+        .other_stores()
+        .filter(|(_, it)| is_alone && it.member.is_some());
     rivals.map(|(name, _)| name.clone()).collect()
 }
 
@@ -77,7 +75,11 @@ mod tests {
     #[test]
     fn the_only_member_of_a_recovered_store_does_not_start_beside_another_recovery() {
         let mut facts = stopped();
-        facts.record.generation = 2;
+        let own = crate::StoreId {
+            generation: 2,
+            ..STORE
+        };
+        facts.record = crate::Record::of(own);
         facts.known.truncate(1);
         let agent = facts.peers.get_mut("b").unwrap();
         (agent.record, agent.member) = (facts.record, Some(MemberId(9)));
@@ -85,7 +87,7 @@ mod tests {
         let agent = facts.peers.get_mut("b").unwrap();
         agent.record.store = Some(crate::StoreId {
             token: STORE.token + 1,
-            ..STORE
+            ..own
         });
         assert_eq!(super::rival_recoveries(&facts), ["b"]);
     }

@@ -121,11 +121,12 @@ impl Planner {
         if view.is_some() && entry.is_none() {
             return Action::Discard;
         }
-        let is_started = facts.process == Process::Running;
-        if let Some(wait) = identity::obstacle(facts, identity).filter(|_| !is_started) {
-            return match facts.process {
-                Process::Outdated => Action::Stop,
-                Process::Stopped | Process::Running => Action::Wait(wait),
+        if facts.process != Process::Running
+            && let Some(wait) = identity::obstacle(facts, identity)
+        {
+            return match facts.process == Process::Outdated {
+                true => Action::Stop,
+                false => Action::Wait(wait),
             };
         }
         if identity.name != facts.me {
@@ -216,16 +217,9 @@ pub(crate) fn unusable_binary(facts: &Facts) -> Option<Wait> {
     (!binary.can_run_beside(store)).then_some(Wait::Version { binary, store })
 }
 
-/// The agents that use another store of the recorded generation.
+/// The names of [`Facts::other_stores`].
 pub(crate) fn other_stores(facts: &Facts) -> Vec<String> {
-    let is_other = |store: StoreId| {
-        store.generation == facts.record.generation && Some(store) != facts.record.store
-    };
-    facts
-        .contacts()
-        .filter(|(_, peer)| peer.record.store.is_some_and(is_other))
-        .map(|(name, _)| name.clone())
-        .collect()
+    facts.other_stores().map(|(name, _)| name.clone()).collect()
 }
 
 #[cfg(test)]
