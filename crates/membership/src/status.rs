@@ -188,7 +188,7 @@ impl StoreStatus {
             ));
         }
         if self.quorum {
-            let of_member = |member| member_problem(member, &facts.listed);
+            let of_member = |member| member_problem(member, facts);
             problems.extend(self.members.iter().filter_map(of_member));
         }
         problems
@@ -223,10 +223,15 @@ fn moved_voters(facts: &Facts) -> Option<String> {
     })
 }
 
-fn member_problem(member: &MemberStatus, listed: &[String]) -> Option<Problem> {
+fn member_problem(member: &MemberStatus, facts: &Facts) -> Option<Problem> {
     let name = &member.name;
-    let (id, text) = if !listed.contains(name) {
-        let hint = format!("run pgherd store remove {name}");
+    let (id, text) = if !facts.listed.contains(name) {
+        // This node's own list may be the outdated one.
+        let mut others = facts.contacts().filter(|(other, _)| *other != name);
+        let hint = match others.find(|(_, agent)| agent.listed.contains(name)) {
+            Some((other, _)) => format!("{other} lists it, so set the same list on every node"),
+            None => format!("run pgherd store remove {name}"),
+        };
         let text = format!("store member {name} is not in store.members; hint: {hint}");
         ("store_member_unlisted", text)
     } else if member.state != MemberState::Voter {
