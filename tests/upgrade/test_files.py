@@ -169,17 +169,44 @@ def test_reinit_preserves_the_files_of_the_member(pair: UpgradeCluster) -> None:
         assert standby.inode() != inode
 
 
+def rewind(pair: UpgradeCluster, former: UpgradeNode) -> None:
+    """Lets the primary diverge, and waits until it follows the other member."""
+    (promoted,), inode = pair.others(former), former.inode()
+    pair.wait_for_replay()
+    promoted.terminate()
+    former.query("CREATE TABLE diverged ()")
+    former.terminate()
+    promoted.start()
+    wait_until(f"{promoted} is the primary", lambda: promoted.rest.healthy("/primary"))
+    former.start()
+    assert pair.wait_settled(OLD) is promoted
+    assert former.scalar("SELECT to_regclass('diverged')") is None
+    assert former.inode() == inode, "the member was cloned instead of rewound"
+
+
 def test_a_rewind_preserves_the_files_of_the_member(pair: UpgradeCluster) -> None:
     former = pair.leader()
-    (promoted,), inode = pair.others(former), former.inode()
     with own_files_survive(pair, former, "data.pgherd"):
-        pair.wait_for_replay()
-        promoted.terminate()
-        former.query("CREATE TABLE diverged ()")
-        former.terminate()
-        promoted.start()
-        wait_until(f"{promoted} is the primary", lambda: promoted.rest.healthy("/primary"))
-        former.start()
-        assert pair.wait_settled(OLD) is promoted
-        assert former.scalar("SELECT to_regclass('diverged')") is None
-        assert former.inode() == inode, "the member was cloned instead of rewound"
+        rewind(pair, former)
+
+
+def test_files_that_resemble_those_of_postgresql_are_never_deleted(scratch_dir: Path, pgherd: Product) -> None:
+    names = ["data/lost+found/#12", "data/pgsql_tmp.txt", "data/pg_upgrade_output.d/notes.txt", "data/log/postgresql-audit.csv"]
+    names += ["data/my.conf.backup", "wal/archive_status/migration.done", "wal/summaries/notes.txt", "wal/lost+found/#13"]
+
+    @contextlib.contextmanager
+    def preserved(step: str) -> Iterator[None]:
+        expected = {write_file(node.home / name, f"{name} before the {step}").read_text() for name in names}
+        yield
+        assert not expected - {path.read_text() for name in names for path in node.home.rglob(Path(name).name)}
+
+    with UpgradeCluster(scratch_dir, pgherd, ASYNCHRONOUS, size=2) as cluster:
+        node = cluster.bootstrap()
+        with preserved("rewind"):
+            rewind(cluster, node)
+        with preserved("reinitialization"):
+            cluster.run("reinit", cluster.scope, node.name, "--force", "--wait")
+            cluster.wait_settled(OLD)
+        with preserved("upgrade"):
+            cluster.run(*UPGRADE, "--keep", "none")
+            cluster.wait_settled(NEW)

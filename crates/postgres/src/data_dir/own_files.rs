@@ -9,10 +9,11 @@
 use crate::config_files::config_paths::{ConfigPaths, is_generated};
 use crate::data_dir::moving::is_for_wal;
 use crate::data_dir::outside::links;
-use crate::data_dir::replaced_data::{flush_parent, free_name, remove_plainly};
+use crate::data_dir::replaced_data::{flush_parent, free_name};
 use crate::process::error::{OperationError, Outcome, Tried};
 use crate::server::control_data::major_version;
 use crate::server::entries::{Entry, is_server_file};
+use crate::server::log_files::is_server_log;
 use crate::server::state_dir::{make_parents, set_owner};
 use crate::server::{Postgres, files};
 use crate::settings::paths::{INSIDE, mounts_within};
@@ -33,11 +34,15 @@ const HEAD_BYTES: u64 = 16 << 10;
 pub(crate) fn retire(server: &Postgres, replaced: &Path, place: &Path) {
     let name = replaced.file_name().unwrap_or_default().to_string_lossy();
     let is_tablespace = name.starts_with(INSIDE) && replaced.parent() == place.parent();
+    let remove_as = |part: &str| {
+        remove_if(replaced, |path| {
+            Ok(is_server_file(&Path::new(part).join(path)))
+        })
+    };
     let kept = if is_for_wal(replaced) {
-        remove_plainly(replaced).map(|()| Vec::new())
+        remove_as("pg_wal")
     } else if is_tablespace {
-        let is_known = |path: &Path| Ok(is_server_file(&Path::new("base").join(path)));
-        remove_if(replaced, is_known)
+        remove_as("base")
     } else {
         merge(server, replaced, place)
     };
@@ -84,7 +89,7 @@ fn saved_dir(server: &Postgres) -> PathBuf {
 pub(crate) fn save(server: &Postgres) -> Outcome<()> {
     restore(server)?;
     let (dir, saved) = (server.real_data_dir(), saved_dir(server));
-    let tree = Tree::read(&dir, |it| Entry::of(it.as_os_str()) != Entry::Runtime)?;
+    let tree = Tree::read(&dir, |_| true)?;
     // This preserves empty directories, and the modes of the others.
     let is_own = |path: &&PathBuf| path.iter().next().map(Entry::of) == Some(Entry::Other);
     for path in tree.directories.iter().filter(is_own) {
@@ -230,28 +235,14 @@ pub(crate) fn is_signal(path: &Path) -> bool {
 
 /// Is this one of PostgreSQL's files, a server log, or a file that pgherd generates?
 fn is_replaceable(server: &Postgres, dir: &Path, path: &Path) -> bool {
-    let is_log = || {
-        let config = server.config();
-        let configured = config.parameters.get("log_directory").map(String::as_str);
-        let mut directories = ["log", "pg_log"].into_iter().chain(configured);
-        let extension = path.extension().unwrap_or_default();
-        let pattern = config.parameters.get("log_filename").map(String::as_str);
-        let prefix = pattern
-            .and_then(|it| it.split('%').next())
-            .unwrap_or("postgresql");
-        let name = path.file_name().unwrap_or_default().to_string_lossy();
-        ["log", "csv", "json"].iter().any(|it| extension == *it)
-            && name.starts_with(prefix)
-            && directories.any(|it| path.parent() == Some(Path::new(it)))
-    };
     // An operator's copy of a generated file has the same header.
     let is_written_by_pgherd = |file: &PathBuf| {
-        let name = Path::new(file.file_name().unwrap_or_default());
-        path == name.with_extension("conf.backup")
-            || (path == name && is_generated(&head(&dir.join(path))))
+        let name = file.file_name().unwrap_or_default().to_string_lossy();
+        path == Path::new(&format!("{name}.backup"))
+            || (path == Path::new(&*name) && is_generated(&head(&dir.join(path))))
     };
     is_server_file(path)
-        || is_log()
+        || is_server_log(&server.config().parameters, path)
         || path == Path::new("patroni.dynamic.json")
         || ConfigPaths::of(server)
             .files()

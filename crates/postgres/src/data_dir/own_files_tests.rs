@@ -186,6 +186,50 @@ fn a_tablespace_keeps_only_unrecognized_files() {
 }
 
 #[test]
+fn a_replaced_wal_directory_keeps_unrecognized_files_even_through_a_rewind() {
+    let home = TestDir::new();
+    let ((server, data), wal) = (server(&home), home.path().join("wal"));
+    let old = wal.join(".pgherd.wal.old.1");
+    let own = [("archive_status/notes", "a"), ("summaries/notes", "b")];
+    write(&old, &own);
+    write(
+        &old,
+        &[
+            ("00000002.history", ""),
+            ("archive_status/00000002.history.done", ""),
+        ],
+    );
+    retire(&server, &old, &wal);
+    assert_contents(&old, &own);
+
+    write(&data, &[("PG_VERSION", "15")]);
+    symlink(&wal, data.join("pg_wal")).unwrap();
+    save(&server).unwrap();
+    fs::remove_dir_all(&old).unwrap();
+    restore(&server).unwrap();
+    assert_contents(&old, &own);
+}
+
+#[test]
+fn a_rewind_saves_unrecognized_files_below_runtime_names() {
+    let home = TestDir::new();
+    let (server, data) = server(&home);
+    let own = [
+        ("lost+found/#12", "recovered"),
+        ("my.conf.backup", "copy"),
+        ("pg_upgrade_output.d/notes", "notes"),
+        ("pgsql_tmp.txt", "notes"),
+    ];
+    write(&data, &own);
+    write(
+        &data,
+        &[("postmaster.opts", ""), ("pg_hba.conf.backup", "")],
+    );
+    save(&server).unwrap();
+    assert_contents(&saved_dir(&server), &own);
+}
+
+#[test]
 fn a_key_is_not_written_through_a_link() {
     let home = TestDir::new();
     let ((server, data), old) = (server(&home), home.path().join("data.old.1"));

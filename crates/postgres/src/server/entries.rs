@@ -1,7 +1,7 @@
 //! Recognizes the files that PostgreSQL and pgherd create in a data directory. Every other file may
 //! be the only copy of a key or a certificate, and is never removed.
 
-use crate::settings::paths::INSIDE;
+use crate::settings::paths::{INSIDE, WAL_INSIDE};
 use std::ffi::OsStr;
 use std::path::Path;
 
@@ -27,13 +27,16 @@ const DATA: [&str; 18] = [
     "pg_xact",
 ];
 const UPGRADE_LOGS: &str = "pg_upgrade_output.d";
-const RUNTIME: [&str; 16] = [
+/// The probe of the disk checks.
+const PROBE: &str = "pgsql_tmp.pgherd";
+const RUNTIME: [&str; 17] = [
     "backup_label",
     "backup_label.old",
     "backup_manifest",
     "current_logfiles",
     "lost+found",
     UPGRADE_LOGS,
+    PROBE,
     "postmaster.opts",
     "postmaster.pid",
     "postmaster.pid.pgherd",
@@ -75,16 +78,11 @@ pub(crate) enum Entry {
 impl Entry {
     pub fn of(name: &OsStr) -> Self {
         let name = name.to_str().unwrap_or_default();
-        // A replaced directory remains only if it contains unrecognized files.
-        let is_staged = name
-            .strip_prefix(INSIDE)
-            .is_some_and(|word| !word.starts_with("old"));
-        let after_prefix = name.strip_prefix(TEMPORARY_PREFIX);
-        let is_temporary = after_prefix.is_some_and(|it| !it.starts_with(['_', '-']))
-            || name.starts_with(".s.PGSQL.");
+        let port = name.strip_prefix(".s.PGSQL.");
+        let is_socket = port.is_some_and(|it| is_number(it.trim_end_matches(".lock")));
         if DATA.contains(&name) {
             Self::Data
-        } else if RUNTIME.contains(&name) || is_staged || is_temporary {
+        } else if RUNTIME.contains(&name) || is_staged(name) || is_socket {
             Self::Runtime
         } else {
             Self::Other
@@ -96,13 +94,21 @@ impl Entry {
 pub(crate) fn is_server_file(path: &Path) -> bool {
     let names: Vec<_> = path.iter().map(|it| it.to_str().unwrap_or("?")).collect();
     match names.as_slice() {
-        ["pg_tblspc", _, name] => is_runtime(name),
-        ["base", inner @ ..] | ["pg_tblspc", _, _, inner @ ..] => is_in_tablespace(inner),
+        ["pg_wal", PROBE] | ["pg_tblspc", _, PROBE] => true,
+        ["pg_tblspc", _, name] => is_staged(name),
+        ["base", inner @ ..] => is_in_tablespace(inner),
+        ["pg_tblspc", _, version, inner @ ..] => {
+            (version.starts_with("PG_") || version.starts_with(INSIDE)) && is_in_tablespace(inner)
+        }
         ["pg_tblspc", link] => is_number(link),
         ["global", name] => is_database_file(name),
-        ["pg_wal", name, ..] if WAL_CACHES.contains(name) || is_runtime(name) => true,
-        ["pg_wal", "archive_status", name] => has_extension(name, &["ready", "done"]),
-        ["pg_wal", "summaries", name] => has_extension(name, &["summary"]),
+        ["pg_wal", name, ..] if WAL_CACHES.contains(name) || is_staged(name) => true,
+        ["pg_wal", "archive_status", name] => {
+            stem(name, &["ready", "done"]).is_some_and(|it| is_wal(it.as_ref()))
+        }
+        ["pg_wal", "summaries", name] => {
+            stem(name, &["summary"]).is_some_and(|it| it == "temp" || is_hex(it, 40))
+        }
         ["pg_wal", name] => is_wal(name.as_ref()),
         ["pg_multixact", "members" | "offsets", name]
         | [
@@ -111,8 +117,7 @@ pub(crate) fn is_server_file(path: &Path) -> bool {
             name,
         ] => {
             let name = name.strip_suffix(".tmp").unwrap_or(name);
-            name.bytes()
-                .all(|byte| byte.is_ascii_hexdigit() || byte == b'-')
+            name.split('-').all(|part| is_hex(part, part.len()))
         }
         ["pg_dynshmem", name] => name.starts_with("mmap."),
         ["pg_logical", "mappings", name] => name.starts_with("map-"),
@@ -121,23 +126,42 @@ pub(crate) fn is_server_file(path: &Path) -> bool {
             "pg_logical",
             "replorigin_checkpoint" | "replorigin_checkpoint.tmp",
         ] => true,
-        ["pg_replslot", _, name] => name.starts_with("state") || has_extension(name, &["spill"]),
+        ["pg_replslot", _, name] => {
+            ["state", "state.tmp"].contains(name) || has_extension(name, &["spill"])
+        }
         ["pg_stat" | "pg_stat_tmp", name] => has_extension(name, &["stat", "tmp"]),
         ["logrotate" | "promote"] => true,
         [name] => Entry::of(name.as_ref()) != Entry::Other,
-        // Any other runtime name on a directory is a coincidence.
-        [first, ..] => is_runtime(first) && (*first == UPGRADE_LOGS || first.starts_with(INSIDE)),
+        // pg_upgrade creates one directory per run, such as `20260101T120000.123`.
+        [UPGRADE_LOGS, run, _, ..] => run.len() == 19 && run.split(['T', '.']).all(is_number),
+        [first, ..] => is_staged(first),
         [] => false,
     }
 }
 
-fn is_runtime(name: &str) -> bool {
-    Entry::of(name.as_ref()) == Entry::Runtime
+/// Is this pgherd's work in progress? A replaced directory is not: it remains only if it contains
+/// unrecognized files.
+fn is_staged(name: &str) -> bool {
+    let word = name.strip_prefix(WAL_INSIDE).or(name.strip_prefix(INSIDE));
+    word.is_some_and(|it| !it.starts_with("old"))
+}
+
+/// The name without its extension, if that is one of `extensions`.
+fn stem<'a>(name: &'a str, extensions: &[&str]) -> Option<&'a str> {
+    let (stem, extension) = name.rsplit_once('.')?;
+    extensions.contains(&extension).then_some(stem)
 }
 
 fn has_extension(name: &str, extensions: &[&str]) -> bool {
-    name.rsplit_once('.')
-        .is_some_and(|(_, it)| extensions.contains(&it))
+    stem(name, extensions).is_some()
+}
+
+/// PostgreSQL writes hexadecimal numbers in upper case.
+fn is_hex(text: &str, digits: usize) -> bool {
+    text.len() == digits
+        && text
+            .bytes()
+            .all(|it| matches!(it, b'0'..=b'9' | b'A'..=b'F'))
 }
 
 fn is_in_tablespace(names: &[&str]) -> bool {
@@ -171,20 +195,19 @@ fn is_number(text: &str) -> bool {
 /// Is this the name of a file or directory that PostgreSQL creates in `pg_wal`?
 pub(crate) fn is_wal(name: &OsStr) -> bool {
     let name = name.to_string_lossy();
-    let begins_with_number = |digits: usize| {
-        name.get(..digits)
-            .is_some_and(|number| number.bytes().all(|b| b.is_ascii_hexdigit()))
+    let is_segment_or_history = match name.split('.').collect::<Vec<_>>()[..] {
+        [segment] | [segment, "partial"] => is_hex(segment, 24),
+        [segment, offset, "backup"] => is_hex(segment, 24) && is_hex(offset, 8),
+        [timeline, "history"] => is_hex(timeline, 8),
+        _ => false,
     };
-    let is_segment = begins_with_number(24)
-        && (name.len() == 24 || name.ends_with(".partial") || name.ends_with(".backup"));
-    let is_history = begins_with_number(8) && name.len() == 16 && name.ends_with(".history");
     let known = [
         "archive_status",
         "summaries",
         "RECOVERYXLOG",
         "RECOVERYHISTORY",
     ];
-    is_segment || is_history || known.contains(&&*name) || name.starts_with("xlogtemp.")
+    is_segment_or_history || known.contains(&&*name) || name.starts_with("xlogtemp.")
 }
 
 #[cfg(test)]
@@ -220,6 +243,8 @@ mod tests {
             "server.key",
             ".pgpass",
             ".pgherd.old.20260101T000000Z",
+            "pgsql_tmp.txt",
+            ".s.PGSQL.notes",
         ] {
             assert_eq!(entry(name), Entry::Other, "{name}");
         }
@@ -242,7 +267,11 @@ mod tests {
             "pg_tblspc/16400/PG_15_202209061/5/16401",
             "pg_wal",
             "pg_wal/archive_status/000000010000000000000001.done",
+            "pg_wal/archive_status/00000002.history.ready",
+            "pg_wal/summaries/0000000100000000010000280000000001000100.summary",
             "pg_wal/pgsql_tmp.pgherd",
+            "pg_wal/.pgherd.wal.clone/000000010000000000000001",
+            "pg_upgrade_output.d/20260101T120000.123/log/pg_upgrade_server.log",
             "pg_replslot/n2/state",
             "pg_xact/000A",
             "pg_multixact/members/0000",
@@ -266,6 +295,19 @@ mod tests {
             "pg_tblspc/README",
             "pg_wal/dump.sql",
             "pg_wal/archive_status/notes",
+            "pg_wal/archive_status/migration.done",
+            "pg_wal/summaries/audit.summary",
+            "pg_wal/000000010000000000000001.before_repair.backup",
+            "pg_wal/lost+found/#12",
+            "pg_wal/backup_label",
+            "pg_wal/.pgherd.wal.old.20260101T000000Z/archive_status/notes",
+            "pg_tblspc/16400/saved/5/16401",
+            "pg_tblspc/16400/backup_manifest",
+            "pg_replslot/n2/state.saved",
+            "pg_xact/bad",
+            "lost+found/#12",
+            "pg_upgrade_output.d/notes.txt",
+            "pg_upgrade_output.d/saved/notes.txt",
             "pg_xact/0000.before_repair",
             "pg_logical/notes.txt",
             "pg_stat/export.csv",
