@@ -1,6 +1,7 @@
 """A WAL archive of plain directories, one per version. The members reach it through a symbolic link."""
 
 import re
+import shutil
 from pathlib import Path
 
 from harness.config import Config
@@ -43,6 +44,11 @@ class ArchiveNode(UpgradeNode):
         staged.write_text("\n".join(lines) + "\n")
         staged.chmod(0o755)
         staged.replace(self.script)
+
+    def remove_data(self) -> None:
+        """Leaves what a newly provisioned machine has."""
+        for directory in (self.data_dir, self.home / "data.pgherd", self.wal_dir, *self.tablespace.iterdir()):
+            shutil.rmtree(directory)
 
     def script_calls(self) -> list[str]:
         log = self.home / "after-upgrade.log"

@@ -1,7 +1,5 @@
 """The two versions never share a WAL archive, in either direction and on any member."""
 
-import shutil
-import subprocess
 from collections.abc import Iterator
 from pathlib import Path
 
@@ -12,7 +10,7 @@ from harness.wait import wait_until
 
 from .archive import ArchiveCluster, ArchiveNode
 from .binaries import NEW, OLD
-from .cluster import ASYNCHRONOUS, REVERT, UPGRADE, write_file
+from .cluster import REVERT, UPGRADE
 
 FOREIGN_WAL = "still contains WAL of"
 
@@ -101,33 +99,22 @@ def test_a_script_that_ignores_its_arguments_on_revert(cluster: ArchiveCluster) 
     assert_suspended_until_corrected(cluster, kept, OLD)
 
 
-def test_a_restored_backup_replays_the_archive_before_its_promotion(scratch_dir: Path, pgherd: Product) -> None:
-    with SharedLinkCluster(scratch_dir, pgherd, ASYNCHRONOUS, size=2) as cluster:
-        cluster.bootstrap()
-        cluster.run(*UPGRADE)
-        primary = cluster.wait_settled(NEW)
-        (restored,), backup = cluster.others(primary), cluster.home / "backup"
-        for node in cluster.nodes:
-            node.wait_for_archive(NEW)
-        primary.query("DROP TABLE accounts")
-        primary.query("DROP TABLESPACE fast")
-        primary.client("pg_basebackup", "-d", primary.conninfo(user="replicator"), "-D", backup, "-c", "fast")
-        primary.query("CREATE TABLE only_in_the_archive ()")
-        cluster.archive_wal()
-        restored.kill()
-        primary.kill()
-        for directory in (restored.data_dir, restored.home / "data.pgherd", restored.wal_dir):
-            shutil.rmtree(directory)
+def test_a_standby_that_has_streamed_takes_over_while_its_script_hangs(scratch_dir: Path, pgherd: Product) -> None:
+    with ArchiveCluster(scratch_dir, pgherd, size=2) as cluster:
+        primary = cluster.bootstrap()
+        (standby,) = cluster.others(primary)
+        cluster.run(*UPGRADE, "--keep", "none")
+        standby.wait_for_archive(NEW)
+        standby.terminate()
+        standby.remove_data()
+        standby.script.write_text(f'#!/bin/sh\necho "$@" >{standby.home}/hangs\nexec sleep 600\n')
+        standby.start()
+        cluster.wait_settled(NEW)
+        wait_until("the script has begun", (standby.home / "hangs").exists)
+        primary.query("INSERT INTO ledger VALUES (1)")
+        cluster.wait_until_eligible(standby)
 
-        script = write_file(restored.home / "restore", f"#!/bin/sh\ncp -rT {backup} {restored.data_dir} && chmod 700 {restored.data_dir}\n")
-        script.chmod(0o755)
-        subprocess.run(["chmod", "-R", "a+rX", backup], check=True)
-        method = {"command": str(script), "no_leader": True, "no_params": True}
-        # The latency is that of an object store.
-        recovery = {"restore_command": f"sleep 1; cp {restored.archive}/%f %p"}
-        restored.overrides = {"postgresql": {"create_replica_methods": ["backup"], "backup": method, "recovery_conf": recovery}}
-        restored.write_config()
-        wait_until("the leader lock expires", lambda: not cluster.key("leader"))
-        restored.start()
-        wait_until(f"{restored} is promoted", lambda: not restored.scalar("SELECT pg_is_in_recovery()"), 90)
-        assert restored.scalar("SELECT to_regclass('only_in_the_archive')")
+        primary.kill()
+        wait_until(f"{standby} is promoted", lambda: not standby.scalar("SELECT pg_is_in_recovery()"), 45)
+        assert standby.query("SELECT id FROM ledger") == [(1,)]
+        assert standby.archive_is_suspended()

@@ -530,6 +530,26 @@ fn a_suspended_archive_is_prepared_after_a_revert_or_a_clone() {
     assert_eq!(task(replica().stopped()), None);
 }
 
+/// The task of a member that has restored a backup of an upgraded cluster.
+fn task_after_restore(case: Case) -> Option<UpgradeTask> {
+    let (mut view, now) = case.build();
+    view.me.upgrade = UpgradeRecord {
+        id: ID,
+        stage: Stage::Checked,
+        archive_pending: Some(control().system_id),
+        ..UpgradeRecord::default()
+    };
+    super::due(&view, now.mono).task
+}
+
+#[test]
+fn a_restored_backup_prepares_its_archive_without_the_dcs_keys() {
+    let unregistered = || replica().unlocked().with_cluster(|c| c.initialize = None);
+    let finish = UpgradeTask::Finish { is_primary: false };
+    assert_eq!(task_after_restore(unregistered()), Some(finish));
+    assert_eq!(task_after_restore(unregistered().stopped()), None);
+}
+
 /// The steps of a rolling restart while these parameters are pending on the leader `b`.
 fn steps(pending: &[(&str, &str, &str)]) -> Vec<String> {
     let mut cluster = replica().cluster;

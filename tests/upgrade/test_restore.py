@@ -1,0 +1,81 @@
+"""A backup of an upgraded cluster is restored on a new machine, which must run `after_upgrade`."""
+
+import subprocess
+from collections.abc import Iterator
+from pathlib import Path
+
+import pytest
+
+from harness.products import Product
+from harness.wait import wait_until
+
+from .archive import ArchiveCluster, ArchiveNode
+from .binaries import NEW, OLD
+from .cluster import ASYNCHRONOUS, UPGRADE, write_file
+
+
+@pytest.fixture
+def node(scratch_dir: Path, pgherd: Product) -> Iterator[ArchiveNode]:
+    """The only member, without data. It has a backup, and later WAL in the archive."""
+    with ArchiveCluster(scratch_dir, pgherd, ASYNCHRONOUS, size=1) as cluster:
+        node = cluster.bootstrap()
+        cluster.archive_wal()
+        cluster.run(*UPGRADE, "--keep", "none")
+        node.wait_for_archive(NEW)
+        node.query("DROP TABLE accounts")
+        node.query("DROP TABLESPACE fast")
+        node.client("pg_basebackup", "-d", node.conninfo(user="replicator"), "-D", node.home / "backup", "-c", "fast")
+        subprocess.run(["chmod", "-R", "a+rX", node.home / "backup"], check=True)
+        node.query("CREATE TABLE only_in_the_archive ()")
+        cluster.archive_wal()
+        node.kill()
+        node.remove_data()
+        (node.home / "after-upgrade.log").unlink()
+        # A new machine is provisioned with the original link.
+        node.archive.unlink()
+        node.archive.symlink_to(node.archives / str(OLD))
+        wait_until("the leader lock expires", lambda: not cluster.key("leader"))
+        yield node
+
+
+def restore_script(node: ArchiveNode, then: str = "true") -> str:
+    script = write_file(node.home / "restore", f"#!/bin/sh -e\ncp -rT {node.home}/backup {node.data_dir}\ncd {node.data_dir}\nchmod 700 .\n{then}\n")
+    script.chmod(0o755)
+    return str(script)
+
+
+def use_replica_method(node: ArchiveNode, then: str = "true") -> None:
+    method = {"command": restore_script(node, then), "no_leader": True, "no_params": True}
+    # The latency is that of an object store.
+    recovery = {"restore_command": f"sleep 1; cp {node.archive}/%f %p"}
+    node.overrides = {"postgresql": {"create_replica_methods": ["backup"], "backup": method, "recovery_conf": recovery, "pg_ctl_timeout": 600}}
+
+
+def remove_keys(node: ArchiveNode) -> None:
+    scope = node.cluster.scope
+    result = node.cluster.cli("remove", scope, stdin=f"{scope}\nYes I am aware\n")
+    assert not node.cluster.key("initialize"), result
+
+
+def assert_recovers(node: ArchiveNode, role: str) -> None:
+    if not node.running:
+        node.write_config()
+        node.start()
+    wait_until(f"{node} is the primary", lambda: node.rest.healthy("/primary") and not node.scalar("SELECT pg_is_in_recovery()"), 90)
+    assert node.scalar("SELECT to_regclass('only_in_the_archive')")
+    wait_until("the archive is resumed", lambda: not node.archive_is_suspended())
+    assert node.script_calls() == [f"{role} {OLD} {NEW}"]
+    node.cluster.archive_wal()
+    node.cluster.assert_separate_archives()
+
+
+def test_a_restored_backup_replays_the_archive_before_its_promotion(node: ArchiveNode) -> None:
+    use_replica_method(node)
+    assert_recovers(node, "replica")
+
+
+def test_a_backup_is_restored_without_the_dcs_keys(node: ArchiveNode) -> None:
+    remove_keys(node)
+    use_replica_method(node)
+    node.overrides["bootstrap"] = None
+    assert_recovers(node, "replica")
