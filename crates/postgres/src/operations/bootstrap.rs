@@ -19,7 +19,7 @@ use crate::operations::roles::{self, Password};
 use crate::process::control::OperationControl;
 use crate::process::error::{OperationError, Outcome, Tried};
 use crate::server::Postgres;
-use crate::server::control_data::is_incomplete;
+use crate::server::control_data::{is_incomplete, major_version};
 use crate::server::file_modes::write_server_file;
 use crate::server::session::{STATEMENT_TIMEOUT, Session};
 use crate::settings::options::Credentials;
@@ -68,6 +68,8 @@ async fn create(server: &Postgres, staging: &Path, control: &OperationControl) -
         Some(tool) => custom_bootstrap::run(server, tool, staging, control)?,
         None => by_initdb(server, staging, control)?,
     };
+    // After a major upgrade, a restored backup has another version than `bin_dir`.
+    let _binaries = major_version(staging).map(|it| server.options.clone_version(it));
     config_files::write_at(server, staging, &server.config(), Recovery::Primary)?;
     append_bootstrap_hba(server, staging)?;
     control.check_cancelled()?;
