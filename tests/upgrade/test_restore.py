@@ -79,3 +79,11 @@ def test_a_backup_is_restored_without_the_dcs_keys(node: ArchiveNode) -> None:
     use_replica_method(node)
     node.overrides["bootstrap"] = None
     assert_recovers(node, "replica")
+
+
+def test_a_custom_bootstrap_does_not_write_to_the_old_archive(node: ArchiveNode) -> None:
+    remove_keys(node)
+    method = {"command": restore_script(node), "no_params": True, "recovery_conf": {"restore_command": f"cp {node.archives}/{NEW}/%f %p"}}
+    node.overrides = {"bootstrap": {"method": "backup", "backup": method}}
+    assert_recovers(node, "primary")
+    assert (node.archives / f"{NEW}/00000002.history").exists()

@@ -17,7 +17,7 @@ pub(super) async fn perform(
     control: &OperationControl,
 ) -> OperationEnd {
     let work = async {
-        if matches!(operation, Operation::Clone { .. } | Operation::Restore) {
+        if copies_data(operation) && !matches!(operation, Operation::Rewind { .. }) {
             discard_staged_upgrade(server)?;
         }
         let result = run(server, operation, preparation, control).await;
@@ -36,7 +36,10 @@ pub(super) async fn perform(
 pub(super) const fn copies_data(operation: &Operation) -> bool {
     matches!(
         operation,
-        Operation::Clone { .. } | Operation::Restore | Operation::Rewind { .. }
+        Operation::Bootstrap
+            | Operation::Clone { .. }
+            | Operation::Restore
+            | Operation::Rewind { .. }
     )
 }
 

@@ -550,6 +550,15 @@ fn a_restored_backup_prepares_its_archive_without_the_dcs_keys() {
     assert_eq!(task_after_restore(unregistered().stopped()), None);
 }
 
+#[test]
+fn the_archive_stays_suspended_while_a_bootstrap_is_registered() {
+    let claimed = Initialize::InProgress { lease: Some(LEASE) };
+    let case = primary()
+        .stopped()
+        .with_cluster(|c| c.initialize = Some(claimed));
+    assert_eq!(task_after_restore(case), None);
+}
+
 /// The steps of a rolling restart while these parameters are pending on the leader `b`.
 fn steps(pending: &[(&str, &str, &str)]) -> Vec<String> {
     let mut cluster = replica().cluster;

@@ -3,7 +3,9 @@
 use super::upgrade_state::{is_in_force, report};
 use crate::View;
 use core::time::Duration;
-use pgherd_types::{Cluster, Instant, Server, Stage, SystemId, UpgradePhase, UpgradeTask};
+use pgherd_types::{
+    Cluster, Initialize, Instant, Server, Stage, SystemId, UpgradePhase, UpgradeTask,
+};
 
 const RETRY_INTERVAL: Duration = Duration::from_secs(10);
 
@@ -67,10 +69,10 @@ pub(super) fn due(view: &View, cluster: &Cluster, now: Instant) -> Option<Upgrad
     }
 }
 
-/// A copy of an upgraded cluster in a DCS without keys must prepare its archive too.
+/// A copy of an upgraded cluster must prepare its archive even if the DCS has no system ID yet.
 fn is_restored(view: &View, cluster: &Cluster, system_id: SystemId) -> bool {
     let is_copy = view.me.upgrade.to == 0 && view.system_id() == Some(system_id);
-    is_copy && cluster.initialize.is_none()
+    is_copy && !matches!(cluster.initialize, Some(Initialize::Done(_)))
 }
 
 /// The primary goes first, because its `after_upgrade` prepares the archive for the standbys. A
