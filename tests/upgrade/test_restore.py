@@ -87,3 +87,8 @@ def test_a_custom_bootstrap_does_not_write_to_the_old_archive(node: ArchiveNode)
     node.overrides = {"bootstrap": {"method": "backup", "backup": method}}
     assert_recovers(node, "primary")
     assert (node.archives / f"{NEW}/00000002.history").exists()
+
+
+def test_a_backup_without_wal_does_not_wait_for_the_start_timeout(node: ArchiveNode) -> None:
+    use_replica_method(node, then="rm pg_wal/0*")
+    assert_recovers(node, "replica")

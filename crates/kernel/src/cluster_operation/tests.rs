@@ -559,6 +559,26 @@ fn the_archive_stays_suspended_while_a_bootstrap_is_registered() {
     assert_eq!(task_after_restore(case), None);
 }
 
+#[test]
+fn the_archive_is_prepared_while_a_standby_waits_for_its_wal() {
+    let during = |operation, server| {
+        let case = replica().unlocked().server(server).with_view(|v| {
+            v.operation = Some(crate::state::view::RunningOperation {
+                id: OperationId(1),
+                operation,
+                since: v.began,
+                cancelled: false,
+            })
+        });
+        task_after_restore(case)
+    };
+    let start = || Operation::StartReplica { upstream: None };
+    let finish = UpgradeTask::Finish { is_primary: false };
+    assert_eq!(during(start(), Server::Starting), Some(finish));
+    assert_eq!(during(start(), Server::Stopped), None);
+    assert_eq!(during(Operation::Restore, Server::Starting), None);
+}
+
 /// The steps of a rolling restart while these parameters are pending on the leader `b`.
 fn steps(pending: &[(&str, &str, &str)]) -> Vec<String> {
     let mut cluster = replica().cluster;

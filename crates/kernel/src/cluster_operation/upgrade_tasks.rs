@@ -4,7 +4,7 @@ use super::upgrade_state::{is_in_force, report};
 use crate::View;
 use core::time::Duration;
 use pgherd_types::{
-    Cluster, Initialize, Instant, Server, Stage, SystemId, UpgradePhase, UpgradeTask,
+    Cluster, Initialize, Instant, Operation, Server, Stage, SystemId, UpgradePhase, UpgradeTask,
 };
 
 const RETRY_INTERVAL: Duration = Duration::from_secs(10);
@@ -15,11 +15,7 @@ pub(super) fn due(view: &View, cluster: &Cluster, now: Instant) -> Option<Upgrad
         .failure
         .as_ref()
         .is_some_and(|it| now < it.at + RETRY_INTERVAL);
-    if memory.task.is_some()
-        || view.operation.is_some()
-        || view.shutdown.is_some()
-        || has_just_failed
-    {
+    if memory.task.is_some() || view.shutdown.is_some() || has_just_failed {
         return None;
     }
     let active = cluster.operation.as_ref().filter(|it| it.is_active());
@@ -35,11 +31,15 @@ pub(super) fn due(view: &View, cluster: &Cluster, now: Instant) -> Option<Upgrad
         .archive_pending
         .is_some_and(|it| is_in_force(cluster, it) || is_restored(view, cluster, it));
     let running = view.postgres.get()?.running();
+    let operation = view.operation.as_ref().map(|it| &it.operation);
+    // The start of a standby may be waiting for WAL from the suspended archive.
+    let may_finish = matches!(operation, None | Some(Operation::StartReplica { .. }));
     match record.stage {
         Stage::Linked if is_committed => None,
         stage if awaits_archive || (stage == Stage::Switched && is_committed) => {
-            finish(view, cluster, phase, now)
+            finish(view, cluster, phase, now).filter(|_| may_finish)
         }
+        _ if operation.is_some() => None,
         _ if record.id != 0 => phase.is_none().then_some(UpgradeTask::Discard),
         _ => {
             let (id, upgrade) = active.filter(|(_, it)| it.phase == UpgradePhase::Checking)?;
