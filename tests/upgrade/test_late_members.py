@@ -6,10 +6,11 @@ from pathlib import Path
 import pytest
 
 from harness.products import Product
+from harness.wait import wait_until
 
 from .archive import ArchiveCluster, ArchiveNode
 from .binaries import NEW, OLD
-from .cluster import UPGRADE
+from .cluster import UPGRADE, has_line
 from .tls import assert_own_certificate, enable_tls
 
 
@@ -23,6 +24,10 @@ def upgraded(module_dir: Path, pgherd: Product) -> Iterator[tuple[ArchiveCluster
         absent = cluster.asynchronous_standby()
         cluster.stop_member(absent)
         with cluster.without(absent):
+            refusal = cluster.run(*UPGRADE, "--keep", "none", exit_code=1)
+            assert has_line(refusal, "error", absent.name, "is down", "member_slots_ttl"), refusal
+            cluster.run("edit-config", "--set", "member_slots_ttl=0", "--force")
+            wait_until("the slot is released", lambda: not cluster.json_key("status").get("retain_slots"))
             cluster.run(*UPGRADE, "--keep", "none")
             cluster.wait_settled(NEW)
             for node in cluster.nodes:

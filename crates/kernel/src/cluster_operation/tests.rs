@@ -469,6 +469,17 @@ fn an_older_release_is_an_obstacle_only_with_a_wal_archive() {
 }
 
 #[test]
+fn a_member_that_is_down_is_an_obstacle_only_with_a_wal_archive() {
+    let result = |uses_archive| {
+        let case = checked(|it| it.position = Some(Lsn(1)))
+            .with_cluster(|c| c.status.retain_slots = vec!["d".into()]);
+        written_upgrade(case.with_view(|v| v.me.upgrade.uses_archive = uses_archive)).unwrap()
+    };
+    assert!(result(true).errors[0].contains("slot d is down"));
+    assert_eq!(result(false).phase, UpgradePhase::Stopping);
+}
+
+#[test]
 fn the_check_names_the_members_of_each_note_and_those_that_are_down() {
     let note = || vec!["indexes must be rebuilt".to_owned()];
     let case = checked(|it| it.position = Some(Lsn(1)))

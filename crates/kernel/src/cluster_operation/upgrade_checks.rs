@@ -68,7 +68,14 @@ pub(super) fn results(
         };
         list.extend(older_release(cluster, id, name));
     }
-    notes.extend(absent_members(cluster));
+    for slot in absent_members(cluster) {
+        let member = format!("the member with the replication slot {slot} is down");
+        // Its release is unknown, and only its own agent can suspend its archive.
+        match own.uses_archive {
+            true => errors.push(format!("{member}, and can mix the WAL archives if it returns with an older agent; hint: start it, or install this release of pgherd there and set member_slots_ttl to 0 for the upgrade")),
+            false => notes.push(format!("{member}, and will be reinitialized when it returns; its agent must run this release of pgherd by then")),
+        }
+    }
     notes.extend(revert_note(view, upgrade));
     notes.extend(own.estimate_ms.and_then(|it| pooler_note(view, it)));
     Some(Upgrade {
@@ -166,10 +173,9 @@ fn merged(member_notes: &[(&MemberName, &Vec<String>)]) -> Vec<String> {
 }
 
 /// A member whose key has expired is known only by its retained slot.
-fn absent_members(cluster: &Cluster) -> impl Iterator<Item = String> + '_ {
+fn absent_members(cluster: &Cluster) -> impl Iterator<Item = &String> {
     let is_absent = |slot: &&String| cluster.members.values().all(|it| it.slot_name() != **slot);
-    let slots = cluster.status.retain_slots.iter().filter(is_absent);
-    slots.map(|slot| format!("the member with the replication slot {slot} is down, and will be reinitialized when it returns; its agent must run this release of pgherd by then"))
+    cluster.status.retain_slots.iter().filter(is_absent)
 }
 
 fn revert_note(view: &View, upgrade: &Upgrade) -> Option<String> {
