@@ -6,11 +6,12 @@ from pathlib import Path
 
 import pytest
 
+from harness.processes import unprivileged
 from harness.products import Product
 from harness.wait import wait_until
 
 from .archive import ArchiveCluster, ArchiveNode
-from .binaries import NEW, OLD
+from .binaries import NEW, OLD, installed
 from .cluster import ASYNCHRONOUS, UPGRADE, write_file
 
 
@@ -91,4 +92,15 @@ def test_a_custom_bootstrap_does_not_write_to_the_old_archive(node: ArchiveNode)
 
 def test_a_backup_without_wal_does_not_wait_for_the_start_timeout(node: ArchiveNode) -> None:
     use_replica_method(node, then="rm pg_wal/0*")
+    assert_recovers(node, "replica")
+
+
+def test_a_standby_that_was_restored_manually_waits_for_the_operator(node: ArchiveNode) -> None:
+    remove_keys(node)
+    subprocess.run(unprivileged([restore_script(node, then="touch standby.signal")]), check=True, cwd="/")
+    node.start()
+    wait_until("the log has the remedy", lambda: "start this standby with pg_ctl" in node.log())
+    assert not node.cluster.key("initialize")
+    start = [installed(NEW) / "pg_ctl", "start", "-D", node.data_dir, "-l", node.home / "manual.log"]
+    subprocess.run(unprivileged(start), check=True, cwd="/")
     assert_recovers(node, "replica")

@@ -59,6 +59,7 @@ fn severity(reason: &Reason) -> log::Level {
         | Reason::DcsNotAccessible
         | Reason::ServingUnmanaged
         | Reason::PrimaryHasNoAgent
+        | Reason::UnregisteredStandby
         | Reason::LeaderHoldsWithoutDcs { .. }
         | Reason::ReacquiringDeletedLock
         | Reason::ReacquiringExpiredLock

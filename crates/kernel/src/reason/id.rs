@@ -126,6 +126,7 @@ impl Reason {
             Self::AwaitingCheckpoint { .. } => "AwaitingCheckpoint",
             Self::Rewinding { .. } => "Rewinding",
             Self::ReplacingDiverged { .. } => "ReplacingDiverged",
+            Self::UnregisteredStandby => "UnregisteredStandby",
             Self::WaitingForLeaderToBootstrap => "WaitingForLeaderToBootstrap",
             Self::BootstrapRace => "BootstrapRace",
             Self::Bootstrapping => "Bootstrapping",

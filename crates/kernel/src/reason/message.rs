@@ -733,6 +733,11 @@ impl Reason {
             Self::DivergenceUnknown { cause } => {
                 write!(f, "not starting the former primary yet: {cause}")
             }
+            Self::UnregisteredStandby => f.write_str(
+                "not starting this standby: the DCS has no initialize key, and another member may \
+                 have newer data; hint: start pgherd on the primary or, if no member has newer \
+                 data, start this standby with pg_ctl so that it can be promoted",
+            ),
             Self::WaitingForLeaderToBootstrap => f.write_str(
                 "waiting for leader to bootstrap; hint: if this persists, start a member that \
                  has data or, for a new cluster, add a bootstrap section on one node",

@@ -130,12 +130,17 @@ pub fn unregistered(
         None if view.unmanaged.is_some() && control.standby_signal => {
             Verdict::hold(Reason::PrimaryHasNoAgent)
         }
-        None => {
-            let stopped_or_primary = view
+        None if control.standby_signal
+            && view
                 .postgres
                 .get()
-                .is_some_and(|p| p.server == Server::Stopped && !control.standby_signal);
-            if stopped_or_primary || view.postgres.get().is_some_and(|p| p.serving().is_some()) {
+                .is_some_and(|p| p.server == Server::Stopped) =>
+        {
+            Verdict::hold(Reason::UnregisteredStandby)
+        }
+        None => {
+            let postgres = view.postgres.get();
+            if postgres.is_some_and(|p| p.server == Server::Stopped || p.serving().is_some()) {
                 write_once(
                     view,
                     now,
@@ -305,6 +310,13 @@ mod tests {
             .with_view(|v| v.lease.leader = None)
             .with_cluster(|c| c.initialize = None);
         check(case, "Write AdoptInitialize", "AdoptingData");
+    }
+
+    #[test]
+    fn a_standby_is_registered_only_once_it_is_running() {
+        let standby = || replica().unlocked().with_cluster(|c| c.initialize = None);
+        check(standby().stopped(), "Hold", "UnregisteredStandby");
+        check(standby(), "Write AdoptInitialize", "AdoptingData");
     }
 
     #[test]
