@@ -77,8 +77,7 @@ def test_a_restored_backup_replays_the_archive_before_its_promotion(node: Archiv
 
 def test_a_backup_is_restored_without_the_dcs_keys(node: ArchiveNode) -> None:
     remove_keys(node)
-    use_replica_method(node)
-    node.overrides["bootstrap"] = None
+    subprocess.run(unprivileged([restore_script(node)]), check=True, cwd="/")
     assert_recovers(node, "replica")
 
 
