@@ -89,6 +89,20 @@ def test_a_custom_bootstrap_does_not_write_to_the_old_archive(node: ArchiveNode)
     assert (node.archives / f"{NEW}/00000002.history").exists()
 
 
+def test_a_custom_bootstrap_does_not_recover_from_the_old_archive(node: ArchiveNode) -> None:
+    remove_keys(node)
+    # A restore tool writes its own recovery settings.
+    script = restore_script(node, then=f"touch recovery.signal; echo \"restore_command = 'cp {node.archive}/%f %p'\" >>postgresql.auto.conf")
+    node.overrides = {"bootstrap": {"method": "backup", "backup": {"command": script, "no_params": True, "keep_existing_recovery_conf": True}}}
+    node.write_config()
+    node.start()
+    wait_until("the bootstrap fails", lambda: "reads the archive of another major version" in node.log())
+    corrected = node.home / "corrected"
+    corrected.symlink_to(node.archives / str(NEW))
+    corrected.replace(node.archive)
+    assert_recovers(node, "primary")
+
+
 def test_a_backup_without_wal_does_not_wait_for_the_start_timeout(node: ArchiveNode) -> None:
     use_replica_method(node, then="rm pg_wal/0*")
     assert_recovers(node, "replica")

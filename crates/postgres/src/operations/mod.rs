@@ -27,4 +27,5 @@ pub(crate) mod start;
 pub(crate) mod stop;
 pub(crate) mod stop_receiving;
 pub(crate) mod timeline_gaps;
+pub(crate) mod upgrade_marker;
 pub(crate) mod wal_receivers;

@@ -8,6 +8,7 @@ use crate::config_files::recovery_target;
 use crate::config_files::{self, Recovery};
 use crate::data_dir::leftovers;
 use crate::operations::private_server::PrivateServer;
+use crate::operations::upgrade_marker;
 use crate::process::control::OperationControl;
 use crate::process::error::{OperationError, Outcome, Tried};
 use crate::server::Postgres;
@@ -74,6 +75,10 @@ fn recover_in_place(
         write_server_file(dir, &dir.join("recovery.signal"), "", server.options.run_as)?;
     }
     config_files::write_at(server, dir, &config, Recovery::Primary)?;
+    if uses_archive {
+        upgrade_marker::require_own_for_recovery(server, control)
+            .map_err(|e| e.with_context("custom bootstrap failed before any WAL was replayed"))?;
+    }
     PrivateServer::recover(server, dir, control).map_err(|e| {
         e.with_context("custom bootstrap failed: the restored cluster did not recover")
     })?;

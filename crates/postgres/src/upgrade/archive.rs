@@ -9,66 +9,19 @@ use super::places::{create_dir, work_dir};
 use super::record::Record;
 use crate::config_files::recovery_section::RESTORE_COMMAND;
 use crate::config_files::reload::reload_config;
-use crate::data_dir::wal_files::{WalFiles, system_id_in};
+use crate::data_dir::wal_files::WalFiles;
 use crate::operations::rewind::system_id;
-use crate::operations::shell;
+use crate::operations::upgrade_marker::{Marker, foreign_segment};
 use crate::process::control::OperationControl;
-use crate::process::error::{OperationError, Outcome, Tried};
-use crate::server::entries::UPGRADE_MARKER;
-use crate::server::file_modes::write_server_file;
+use crate::process::error::{OperationError, Outcome};
 use crate::server::scripts::{ScriptEnd, run_script};
 use crate::server::{Postgres, files};
 use pgherd_types::{Converted, ShutdownCheckpoint, Stage, SystemId, Timeline};
-use serde::{Deserialize, Serialize};
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Duration;
 
 const SCRIPT_TIMEOUT: Duration = Duration::from_secs(600);
-const PROBE_TIMEOUT: Duration = Duration::from_secs(60);
-const PROBE_FILE: &str = "pg_wal/.pgherd.probe";
-const PROBES_MAX: usize = 4;
-
-#[derive(Debug, Serialize, Deserialize)]
-struct Marker {
-    /// The ID of the operation.
-    id: u64,
-    /// The arguments of `after_upgrade`.
-    from: u32,
-    to: u32,
-    /// The system of this data directory. The marker of any other is ignored.
-    system_id: SystemId,
-    /// Segments that the replaced systems have archived, newest first.
-    foreign_segments: Vec<String>,
-}
-
-impl Marker {
-    fn read(dir: &Path) -> Outcome<Option<Self>> {
-        let text = files::read(&dir.join(UPGRADE_MARKER))?;
-        Ok(text.and_then(|text| serde_json::from_slice(&text).ok()))
-    }
-
-    fn of_data_dir(server: &Postgres) -> Outcome<Option<Self>> {
-        match Self::read(&server.options.data_dir)? {
-            Some(marker) if marker.system_id == system_id(server)? => Ok(Some(marker)),
-            Some(_) | None => Ok(None),
-        }
-    }
-
-    /// An archive may also have belonged to an earlier attempt that was reverted.
-    fn write(mut self, server: &Postgres, dir: &Path) -> Outcome<()> {
-        let previous = Self::read(&server.options.data_dir)?.filter(|it| it.id != self.id);
-        self.foreign_segments
-            .extend(previous.into_iter().flat_map(|it| it.foreign_segments));
-        self.foreign_segments.truncate(PROBES_MAX);
-        let text = serde_json::to_string(&self).tried(|| "serialize the marker".to_owned())?;
-        write_server_file(dir, &dir.join(UPGRADE_MARKER), &text, server.options.run_as)
-    }
-
-    fn identity(&self) -> String {
-        format!("{} {}", self.id, self.system_id)
-    }
-}
 
 /// Contains the identity of the marker for which this member has prepared its archive.
 fn prepared_file(server: &Postgres) -> PathBuf {
@@ -193,26 +146,14 @@ fn require_separate(server: &Postgres, marker: &Marker, control: &OperationContr
         return Ok(());
     };
     create_dir(server, &work_dir(server), 0o700)?;
-    let (probe, log) = (
-        server.options.data_dir.join(PROBE_FILE),
-        work_dir(server).join("restore_command.log"),
-    );
-    for segment in &marker.foreign_segments {
-        let shell = shell::command(server, command, PROBE_FILE, segment);
-        let ran = server
-            .options
-            .run_within(PROBE_TIMEOUT, "sh", shell, &log, control, |_| Ok(()));
-        let found = ran.and_then(|_| system_id_in(&probe));
-        let _ = std::fs::remove_file(&probe);
-        let found = found.map_err(|e| e.with_context("could not test restore_command"))?;
-        if found.is_some_and(|it| SystemId(it) != marker.system_id) {
-            return Err(OperationError::failed(format!(
-                "the archive still contains WAL of another major version or upgrade attempt \
-                 (restore_command returns {segment}), so it stays suspended; hint: make \
-                 postgresql.after_upgrade select a separate location for PostgreSQL {}; it is retried",
-                marker.to
-            )));
-        }
+    let log = work_dir(server).join("restore_command.log");
+    match foreign_segment(server, marker, command, &log, control)? {
+        Some(segment) => Err(OperationError::failed(format!(
+            "the archive still contains WAL of another major version or upgrade attempt \
+             (restore_command returns {segment}), so it stays suspended; hint: make \
+             postgresql.after_upgrade select a separate location for PostgreSQL {}; it is retried",
+            marker.to
+        ))),
+        None => Ok(()),
     }
-    Ok(())
 }

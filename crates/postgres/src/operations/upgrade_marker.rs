@@ -1,0 +1,106 @@
+//! The file that describes the last major upgrade of a data directory (`upgrade/archive.rs`), and
+//! the test whether an archive belongs to a system that the upgrade has replaced.
+
+use crate::config_files::recovery_section::RESTORE_COMMAND;
+use crate::data_dir::wal_files::system_id_in;
+use crate::operations::rewind::system_id;
+use crate::operations::shell;
+use crate::process::control::OperationControl;
+use crate::process::error::{OperationError, Outcome, Tried};
+use crate::server::entries::UPGRADE_MARKER;
+use crate::server::file_modes::write_server_file;
+use crate::server::{Postgres, files};
+use pgherd_types::SystemId;
+use serde::{Deserialize, Serialize};
+use std::path::Path;
+use std::time::Duration;
+
+const PROBE_TIMEOUT: Duration = Duration::from_secs(60);
+const PROBE_FILE: &str = "pg_wal/.pgherd.probe";
+const PROBES_MAX: usize = 4;
+
+#[derive(Debug, Serialize, Deserialize)]
+pub(crate) struct Marker {
+    /// The ID of the operation.
+    pub id: u64,
+    /// The arguments of `after_upgrade`.
+    pub from: u32,
+    pub to: u32,
+    /// The system of this data directory. The marker of any other is ignored.
+    pub system_id: SystemId,
+    /// Segments that the replaced systems have archived, newest first.
+    pub foreign_segments: Vec<String>,
+}
+
+impl Marker {
+    pub fn read(dir: &Path) -> Outcome<Option<Self>> {
+        let text = files::read(&dir.join(UPGRADE_MARKER))?;
+        Ok(text.and_then(|text| serde_json::from_slice(&text).ok()))
+    }
+
+    pub fn of_data_dir(server: &Postgres) -> Outcome<Option<Self>> {
+        match Self::read(&server.options.data_dir)? {
+            Some(marker) if marker.system_id == system_id(server)? => Ok(Some(marker)),
+            Some(_) | None => Ok(None),
+        }
+    }
+
+    /// An archive may also have belonged to an earlier attempt that was reverted.
+    pub fn write(mut self, server: &Postgres, dir: &Path) -> Outcome<()> {
+        let previous = Self::read(&server.options.data_dir)?.filter(|it| it.id != self.id);
+        self.foreign_segments
+            .extend(previous.into_iter().flat_map(|it| it.foreign_segments));
+        self.foreign_segments.truncate(PROBES_MAX);
+        let text = serde_json::to_string(&self).tried(|| "serialize the marker".to_owned())?;
+        write_server_file(dir, &dir.join(UPGRADE_MARKER), &text, server.options.run_as)
+    }
+
+    pub fn identity(&self) -> String {
+        format!("{} {}", self.id, self.system_id)
+    }
+}
+
+/// A custom bootstrap recovers before `after_upgrade` can run. With the archive of another version
+/// it would find no WAL, and end its recovery early. The configuration files must have been written.
+pub(crate) fn require_own_for_recovery(
+    server: &Postgres,
+    control: &OperationControl,
+) -> Outcome<()> {
+    let Some(marker) = Marker::of_data_dir(server)? else {
+        return Ok(());
+    };
+    let command = shell::setting(server, RESTORE_COMMAND)?;
+    let log = server.state.path().join("bootstrap.restore_command.log");
+    match foreign_segment(server, &marker, &command, &log, control)? {
+        Some(segment) => Err(OperationError::failed(format!(
+            "restore_command reads the archive of another major version or upgrade attempt \
+             (it returns {segment}); hint: point it at the archive of PostgreSQL {}",
+            marker.to
+        ))),
+        None => Ok(()),
+    }
+}
+
+/// A segment of a replaced system that this `restore_command` returns.
+pub(crate) fn foreign_segment<'a>(
+    server: &Postgres,
+    marker: &'a Marker,
+    command: &str,
+    log: &Path,
+    control: &OperationControl,
+) -> Outcome<Option<&'a str>> {
+    let probe = server.options.data_dir.join(PROBE_FILE);
+    for segment in &marker.foreign_segments {
+        let shell = shell::command(server, command, PROBE_FILE, segment);
+        let ran = server
+            .options
+            .run_within(PROBE_TIMEOUT, "sh", shell, log, control, |_| Ok(()));
+        let found = ran.and_then(|_| system_id_in(&probe));
+        let _ = std::fs::remove_file(&probe);
+        let found = found.map_err(|e| e.with_context("could not test restore_command"))?;
+        if found.is_some_and(|it| SystemId(it) != marker.system_id) {
+            return Ok(Some(segment));
+        }
+    }
+    Ok(None)
+}
