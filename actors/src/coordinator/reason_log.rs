@@ -56,6 +56,8 @@ fn severity(reason: &Reason) -> log::Level {
         | Reason::ReleasingOutdatedLock
         | Reason::UnrecordedTimeline { .. }
         | Reason::DcsRolledBack { .. }
+        | Reason::AcquireRefused { cause: Some(_) }
+        | Reason::WriteRefused { .. }
         | Reason::DcsNotAccessible
         | Reason::ServingUnmanaged
         | Reason::PrimaryHasNoAgent

@@ -297,7 +297,12 @@ pub enum Reason {
     Acquiring,
     /// This node could not acquire the leader lock, usually because another member acquired it
     /// first.
-    AcquireRefused,
+    AcquireRefused {
+        /// The error of the DCS, unless another member was faster.
+        cause: Option<String>,
+    },
+    /// The DCS has refused a write on which the next step depends.
+    WriteRefused { key: &'static str, cause: String },
 
     // Replica
     /// This node is a replica and follows the leader.

@@ -1,6 +1,7 @@
 //! Building blocks of the rules. Each one requests a step unless it is pending or backing off.
 
 use crate::View;
+use crate::state::requests::{LEASE, LOCK};
 use crate::verdict::Verdict;
 use crate::{Action, Reason};
 use alloc::{borrow::ToOwned, vec::Vec};
@@ -65,7 +66,14 @@ pub fn write_once(view: &View, now: Instant, write: DcsWrite, reason: Reason) ->
     if let Some(until) =
         request.and_then(|request| request.blocked_until(now, view.settings.retry_timeout))
     {
-        return Verdict::hold_until(reason, until);
+        let refused = view
+            .requests
+            .refusal(write.key(), now)
+            .map(|cause| Reason::WriteRefused {
+                key: write.key(),
+                cause: cause.to_owned(),
+            });
+        return Verdict::hold_until(refused.unwrap_or(reason), until);
     }
     if let Some(granted_at) = request.and_then(|request| request.granted(&write))
         && view
@@ -81,8 +89,14 @@ pub fn write_once(view: &View, now: Instant, write: DcsWrite, reason: Reason) ->
 /// Acquires the leader lock, unless a lock request is pending or was recently refused.
 pub fn acquire_once(view: &View, now: Instant, reason: Reason) -> Verdict {
     let timeout = view.settings.retry_timeout;
+    let cause = [LOCK, LEASE]
+        .into_iter()
+        .find_map(|key| view.requests.refusal(key, now));
+    let refused = Reason::AcquireRefused {
+        cause: cause.map(ToOwned::to_owned),
+    };
     if view.lease.current.is_none() || view.requests.lock_request_pending(now, timeout) {
-        return Verdict::hold(reason);
+        return Verdict::hold(if cause.is_some() { refused } else { reason });
     }
     match view
         .requests
@@ -90,7 +104,7 @@ pub fn acquire_once(view: &View, now: Instant, reason: Reason) -> Verdict {
         .as_ref()
         .and_then(|request| request.blocked_until(now, timeout))
     {
-        Some(until) => Verdict::hold_until(Reason::AcquireRefused, until),
+        Some(until) => Verdict::hold_until(refused, until),
         None => Verdict::act(Action::Acquire, reason),
     }
 }

@@ -439,6 +439,35 @@ mod tests {
     }
 
     #[test]
+    fn the_cause_of_a_refused_acquisition_is_reported() {
+        let (mut view, now) = primary().unlocked().build();
+        let acquire = decide(&view, now);
+        view.dispatched(&acquire, now);
+        let denied = DcsError::Denied("quota exceeded".into());
+        view.apply(Observation::AcquireRefused(denied), now);
+        let decision = decide(&view, now);
+        let cause = Some("quota exceeded".to_owned());
+        assert_eq!(decision.reason, crate::Reason::AcquireRefused { cause });
+        let reports_it = |write: &DcsWrite| matches!(write, DcsWrite::Member(doc) if doc.trouble.as_ref().is_some_and(|it| it.ends_with("quota exceeded")));
+        let (mut idle, _) = primary().unlocked().build();
+        idle.requests.refusals = view.requests.refusals.clone();
+        assert!(decide(&idle, now).upkeep.writes.iter().any(reports_it));
+    }
+
+    #[test]
+    fn a_refused_reservation_is_reported() {
+        let (mut view, now) = replica().locked().build();
+        let reserve = decide(&view, now);
+        view.dispatched(&reserve, now);
+        let Action::Write(write) = reserve.role else {
+            panic!("{reserve:?}");
+        };
+        let denied = DcsError::Denied("permission denied".into());
+        view.apply(Observation::WriteRefused(write, denied), now);
+        assert_eq!(decide(&view, now).reason.id(), "WriteRefused");
+    }
+
+    #[test]
     fn a_deleted_key_is_reacquired_and_a_foreign_key_fences() {
         check(primary().unlocked(), "Acquire", "TakingVanishedKeyAgain");
         check(

@@ -610,7 +610,11 @@ impl Reason {
             Self::Acquiring => {
                 f.write_str("leader race: I am the healthiest node, acquiring the lock")
             }
-            Self::AcquireRefused => {
+            Self::AcquireRefused { cause: Some(cause) } => {
+                write!(f, "could not acquire the leader lock in {store}; retrying: {cause}")
+            }
+            Self::WriteRefused { key, cause } => write!(f, "could not write the key {key} to {store}, and cannot continue without it; retrying: {cause}"),
+            Self::AcquireRefused { cause: None } => {
                 f.write_str("following new leader after trying and failing to obtain lock")
             }
             Self::ScheduledRestartWouldFail { cause } => {

@@ -3,6 +3,7 @@
 use crate::election::ineligibility;
 use crate::report::{history, progress, slow_network};
 use crate::state::operator_requests::PendingRequest;
+use crate::state::requests::{LEASE, LOCK};
 use crate::sync::duty;
 use crate::verdict::Verdict;
 use crate::{Action, LeaderLock, Reason, View, early};
@@ -73,6 +74,7 @@ pub(crate) fn member_doc(view: &View, verdict: &Verdict, now: Instant) -> Option
         trouble: trouble(view, &verdict.reason)
             .or_else(|| server_trouble(postgres))
             .or_else(|| disk_trouble(view))
+            .or_else(|| dcs_trouble(view, now))
             .or_else(|| slow_network::warning(view, now).map(SlowNetwork::to_string))
             .map(shortened),
         ineligible: ineligibility::published(view, now)
@@ -221,6 +223,21 @@ fn disk_trouble(view: &View) -> Option<String> {
     let running = view.postgres.get().and_then(|postgres| postgres.running());
     let stuck_write = running.and_then(|running| running.stuck_write.clone());
     stuck_write.or_else(|| troubles.next().map(|(_, text)| text))
+}
+
+/// A request that the DCS has refused. A failed acquisition no longer matters once there is a leader.
+fn dcs_trouble(view: &View, now: Instant) -> Option<String> {
+    let has_leader = view.cluster.get()?.leader.is_some();
+    let store = &view.me.store;
+    view.requests
+        .refusals(now)
+        .find_map(|(key, cause)| match key {
+            LOCK if has_leader => None,
+            LOCK => Some(format!("could not acquire the leader lock: {cause}")),
+            // The member key could report these only after they have ended.
+            LEASE | "members" => None,
+            _ => Some(format!("{store} refuses the key {key}: {cause}")),
+        })
 }
 
 /// Every member reads every member key, so the text is truncated. The log and `/patroni` have the

@@ -1,13 +1,20 @@
 //! Outstanding requests and their responses. This state keeps decisions from repeating a request.
 
 use alloc::collections::{BTreeMap, VecDeque};
+use alloc::string::String;
 use core::time::Duration;
-use pgherd_types::{DcsWrite, Instant, MemberDoc, SlotTarget, SyncApply};
+use pgherd_types::{DcsError, DcsWrite, Instant, MemberDoc, SlotTarget, SyncApply};
 
 /// The delay before a failed request is retried.
 pub const REQUEST_RETRY_INTERVAL: Duration = Duration::from_secs(1);
 /// A response that is this much later than the request's timeout is considered lost.
 pub const RESPONSE_GRACE: Duration = Duration::from_secs(2);
+
+/// A refusal is no longer reported if the request has not been repeated for this long.
+const REFUSAL_MAX_AGE: Duration = Duration::from_secs(30);
+/// The names under which refusals of the leader lock and of the lease are recorded.
+pub const LOCK: &str = "leader";
+pub const LEASE: &str = "lease";
 
 /// The limit on writes of the member key within [`MEMBER_WRITE_WINDOW`]: 2.5 per second on average.
 const MEMBER_WRITES_MAX: usize = 25;
@@ -91,6 +98,8 @@ pub struct TrackedRequests {
     pub release: Option<TrackedRequest<()>>,
     /// Writes by key.
     pub writes: BTreeMap<&'static str, TrackedRequest<DcsWrite>>,
+    /// By key, when and why the DCS refused the last request. A conflict is not a refusal.
+    pub refusals: BTreeMap<&'static str, (Instant, String)>,
     /// The last writes of the member key.
     pub member_writes: MemberWrites,
     /// The repair of `config`.
@@ -140,6 +149,29 @@ impl TrackedRequests {
             (DcsWrite::Member(doc), Some((_, true))) => Some(doc),
             _ => None,
         }
+    }
+    /// Records the outcome of a request for this key. The lock also counts as refused without a
+    /// response, because a rejecting proxy or webhook looks the same.
+    pub fn note_outcome(&mut self, key: &'static str, error: Option<&DcsError>, at: Instant) {
+        match error {
+            Some(DcsError::Denied(cause)) => self.refusals.insert(key, (at, cause.clone())),
+            Some(DcsError::OutcomeUnknown(cause)) if key == LOCK => {
+                self.refusals.insert(key, (at, cause.clone()))
+            }
+            _ => self.refusals.remove(key),
+        };
+    }
+    /// The keys whose last request was refused, with the causes.
+    pub fn refusals(&self, now: Instant) -> impl Iterator<Item = (&'static str, &str)> {
+        let current = self
+            .refusals
+            .iter()
+            .filter(move |(_, (at, _))| now < *at + REFUSAL_MAX_AGE);
+        current.map(|(key, (_, cause))| (*key, cause.as_str()))
+    }
+    pub fn refusal(&self, key: &str, now: Instant) -> Option<&str> {
+        let mut refusals = self.refusals(now);
+        refusals.find(|(it, _)| *it == key).map(|(_, cause)| cause)
     }
     pub fn round_begins(&mut self, round: u64) {
         self.last_round = self.last_round.max(round);

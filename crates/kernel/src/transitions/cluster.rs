@@ -194,6 +194,7 @@ impl View {
 
     pub(super) fn written(&mut self, write: &DcsWrite, now: Instant) {
         self.requests.write_completed(write, now, true);
+        self.requests.note_outcome(write.key(), None, now);
         match write {
             DcsWrite::Member(_) => self.requests.has_written_member_key = true,
             DcsWrite::Sync(_) | DcsWrite::DropSync { .. } => {
@@ -223,6 +224,7 @@ impl View {
     /// present revision, both values have to hold.
     pub(super) fn write_refused(&mut self, write: &DcsWrite, cause: &DcsError, now: Instant) {
         self.requests.write_completed(write, now, false);
+        self.requests.note_outcome(write.key(), Some(cause), now);
         let compared = match write {
             DcsWrite::Sync(SyncWrite { seen, .. }) => Some(*seen),
             DcsWrite::DropSync { seen } => Some(Some(*seen)),

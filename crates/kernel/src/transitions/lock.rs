@@ -2,7 +2,7 @@
 
 use crate::LeaderLock;
 use crate::state::lease::AcknowledgedRound;
-use crate::state::requests::TrackedRequest;
+use crate::state::requests::{LEASE, LOCK, TrackedRequest};
 use crate::state::view::{Seen, View};
 use alloc::sync::Arc;
 use alloc::vec::Vec;
@@ -15,6 +15,7 @@ impl View {
     /// Begins a term of leadership, and discards the state left from earlier terms.
     pub(super) fn leader_acquired(&mut self, grant: LeaseGrant, now: Instant) {
         response(&mut self.requests.acquire, now, true);
+        self.requests.note_outcome(LOCK, None, now);
         self.dcs_lost_since = None;
         self.leadership.acquired();
         self.leader_lease.clear();
@@ -84,6 +85,7 @@ impl View {
 
     pub(super) fn acquire_refused(&mut self, cause: &DcsError, now: Instant) {
         response(&mut self.requests.acquire, now, false);
+        self.requests.note_outcome(LOCK, Some(cause), now);
         self.leadership
             .acquire_failed(matches!(cause, DcsError::OutcomeUnknown(_)));
         match cause {
@@ -116,6 +118,7 @@ impl View {
 
     pub(super) fn lease_renewed(&mut self, grant: LeaseGrant, leader_proven: bool, now: Instant) {
         response(&mut self.requests.renew, now, true);
+        self.requests.note_outcome(LEASE, None, now);
         self.move_completed(now, true);
         self.dcs_lost_since = None;
         if self
@@ -163,6 +166,7 @@ impl View {
             .as_ref()
             .is_some_and(|request| request.what);
         response(&mut self.requests.renew, now, false);
+        self.requests.note_outcome(LEASE, Some(cause), now);
         self.move_completed(now, false);
         match cause {
             DcsError::LeaseExpired => {
