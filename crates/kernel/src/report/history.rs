@@ -4,6 +4,9 @@ use crate::View;
 use alloc::{string::ToString, vec::Vec};
 use pgherd_types::{Cluster, HistoryRow, RunningServer, Timeline};
 
+/// The DCS may have refused the key for its size. A former primary cannot rejoin until it is written.
+const ROWS_AFTER_REFUSAL: usize = 100;
+
 /// The rows to write, if the key is out of date. The writer fills in the time of the newest row.
 pub fn owed(view: &View, cluster: &Cluster, running: &RunningServer) -> Option<Vec<HistoryRow>> {
     if running.timeline? <= Timeline(1) {
@@ -19,6 +22,10 @@ pub fn owed(view: &View, cluster: &Cluster, running: &RunningServer) -> Option<V
     let keep = match view.settings.max_timelines_history {
         0 => running.history.len(),
         n => n.min(running.history.len()),
+    };
+    let keep = match view.requests.history_was_refused {
+        true => keep.min(ROWS_AFTER_REFUSAL),
+        false => keep,
     };
     let wanted = &running.history[running.history.len() - keep..];
     let known = cluster.history.as_deref().unwrap_or_default();
@@ -49,5 +56,39 @@ fn with_known(
     HistoryRow {
         new_leader: newest.then(|| view.me.name.to_string()),
         ..row.clone()
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_refused_history_is_shortened() {
+        use pgherd_types::{DcsError, DcsWrite, Lsn};
+        let (mut view, now) = crate::testing::primary().build();
+        let row = |n| HistoryRow {
+            timeline: Timeline(n),
+            switch_lsn: Lsn(n.into()),
+            reason: Default::default(),
+            at: None,
+            new_leader: None,
+        };
+        let running = RunningServer {
+            timeline: Some(Timeline(301)),
+            history: (1..=300).map(row).collect(),
+            ..crate::testing::server(false)
+        };
+        let all = owed(&view, &Cluster::default(), &running).unwrap();
+        assert_eq!(all.len(), 300);
+        let refusal = DcsError::Denied("too large".into());
+        view.apply(
+            crate::Observation::WriteRefused(DcsWrite::History(all.clone()), refusal),
+            now,
+        );
+        assert_eq!(
+            owed(&view, &Cluster::default(), &running).unwrap(),
+            all[200..]
+        );
     }
 }

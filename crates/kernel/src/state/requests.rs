@@ -120,6 +120,8 @@ pub struct TrackedRequests {
     pub slots: Option<(u64, TrackedRequest<SlotTarget>)>,
     /// This process has written its member key at least once.
     pub has_written_member_key: bool,
+    /// The DCS has refused a write of the `history` key.
+    pub history_was_refused: bool,
     /// The last operation ID assigned.
     pub last_operation: u64,
     /// The last round number assigned.

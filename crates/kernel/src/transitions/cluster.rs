@@ -225,6 +225,8 @@ impl View {
     pub(super) fn write_refused(&mut self, write: &DcsWrite, cause: &DcsError, now: Instant) {
         self.requests.write_completed(write, now, false);
         self.requests.note_outcome(write.key(), Some(cause), now);
+        self.requests.history_was_refused |=
+            matches!((write, cause), (DcsWrite::History(_), DcsError::Denied(_)));
         let compared = match write {
             DcsWrite::Sync(SyncWrite { seen, .. }) => Some(*seen),
             DcsWrite::DropSync { seen } => Some(Some(*seen)),
