@@ -117,6 +117,7 @@ pub fn down_with_lock(
     if was_primary
         && cluster.status.optime != control.checkpoint_lsn
         && view.dcs_lost_since.is_none()
+        && view.requests.refusal("status", now).is_none()
     {
         let status = status::of_stopped(view, &cluster.status, control);
         return write_once(
