@@ -9,11 +9,13 @@
 //! 3. Renew the lock without the mark.
 //!
 //! A pending lock proves nothing. If the second step fails, or if a renewal finds the mark, the
-//! lock is released.
+//! lock is released. Only the creation of the object may fail, for example on a quota: a synchronous
+//! leader must create the key itself before its promotion, and an asynchronous one deletes it.
 
 use super::Kubernetes;
 use super::error::{CONFLICT, Failure, INVALID, NOT_FOUND};
 use super::keys::Patch;
+use super::lease::halfway_to;
 use super::object::{Id, Kind};
 use super::record::{ACQUIRE_TIME, LEADER, LEASE, Lock, RENEW_TIME, TRANSITIONS};
 use crate::conditional::{Commit, compared};
@@ -55,14 +57,18 @@ impl Kubernetes {
         let ttl_s = self.ttl_s(lease, deadline).await?;
         let acquire_time = self.timestamps.next();
         self.list(Kind::State, deadline).await?;
-        let mut contention = Contention::default();
+        let (mut contention, mut creation_failed) = (Contention::default(), false);
         loop {
             let own = self.lock_on(&[lease]);
             let is_held = self.key("leader").is_some();
             let sync = self.key("sync").map_or(0, |key| key.mod_revision);
             let sync_is_judged = compared(guard).is_none_or(|judged| judged == sync);
-            let is_fenced = (self.object(&Id::Sync))
-                .is_some_and(|sync| sync.annotation(FENCE) == Some(&acquire_time));
+            let sync_object = self.object(&Id::Sync);
+            let is_fenced = sync_object
+                .as_ref()
+                .map_or(creation_failed && sync_is_judged, |sync| {
+                    sync.annotation(FENCE) == Some(&acquire_time)
+                });
             let is_taken = own.as_ref().map(|lock| &lock.acquire_time) == Some(&acquire_time);
             let commit = match &own {
                 Some(lock) if (is_taken && is_fenced) || (is_held && !lock.pending) => {
@@ -82,7 +88,22 @@ impl Kubernetes {
                 }
                 _ if is_taken => {
                     let fence = Patch::from_iter([(FENCE.into(), json!(acquire_time))]);
-                    let fenced = self.update(&Id::Sync, fence, None, deadline).await;
+                    let creates = sync_object.is_none();
+                    let until = if creates {
+                        halfway_to(deadline)
+                    } else {
+                        deadline
+                    };
+                    let fenced = self.update(&Id::Sync, fence, None, until).await;
+                    if creates && fenced.is_err() {
+                        self.warn_once(
+                            "create the sync object",
+                            fenced.map(drop).map_err(DcsError::from),
+                        );
+                        creation_failed = true;
+                        self.list(Kind::State, deadline).await?;
+                        continue;
+                    }
                     if matches!(fenced, Err(Failure::Refused(_))) {
                         self.release_where(lease, |it| it.pending, deadline).await?;
                     }
