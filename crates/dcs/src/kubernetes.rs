@@ -7,7 +7,7 @@
 //! - `object` names and parses the objects. `keys` and `record` interpret their annotations.
 //! - `cache` holds the objects and times their records on `clock`. `reading` and `watch` feed it.
 //! - `key_store` executes conditional writes, `lock` acquires and renews the leader lock, and
-//!   `lease` renews everything else.
+//!   `lease` renews everything else. `member` stores the member key.
 //! - `labels` and `routing` lead clients to the primary.
 
 mod api;
@@ -21,6 +21,7 @@ mod keys;
 mod labels;
 mod lease;
 mod lock;
+mod member;
 mod object;
 mod options;
 mod reading;
@@ -81,6 +82,8 @@ pub(crate) fn open(
         revoked: RefCell::default(),
         timestamps: record::Timestamps::default(),
         labeling: tokio::sync::Mutex::new(()),
+        member_writes: tokio::sync::Mutex::new(()),
+        pod_is_rejected: Cell::new(false),
         has_services: Cell::new(false),
         warnings: RefCell::default(),
     }))
@@ -99,6 +102,10 @@ struct Kubernetes {
     timestamps: record::Timestamps,
     /// Held while the labels of this member's Pod are being changed.
     labeling: tokio::sync::Mutex<()>,
+    /// Held while the member key is being written.
+    member_writes: tokio::sync::Mutex<()>,
+    /// The API server rejects patches of this member's Pod, but not those of the `config` object.
+    pod_is_rejected: Cell<bool>,
     has_services: Cell<bool>,
     /// The subjects of the warnings that were logged.
     warnings: RefCell<BTreeSet<&'static str>>,
@@ -201,7 +208,9 @@ impl Dcs for Rc<Kubernetes> {
             let writer = Writer::new(&**self);
             writer.release_leader(lease, status, deadline).await?;
             // The agent may exit next, which would cancel a background task.
-            self.update_labels(lease::halfway_to(deadline)).await;
+            if !self.pod_is_rejected.get() {
+                self.update_labels(lease::halfway_to(deadline)).await;
+            }
             Ok(())
         })
     }

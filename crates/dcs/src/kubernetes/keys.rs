@@ -3,6 +3,7 @@
 
 use super::object::{Id, Object};
 use super::record::{self, ACQUIRE_TIME, Lock, Record};
+use crate::codec::parse_timestamp;
 use pgherd_types::{LeaseId, WallTime};
 use serde_json::{Map, Value, json};
 
@@ -40,6 +41,13 @@ pub(super) struct Key {
     pub renewed_at: Option<WallTime>,
     /// The revision that the writer recorded, if pgherd wrote this value.
     pub written_as: Option<i64>,
+}
+
+impl Key {
+    /// Orders the copies of a member key by the time of their last renewal.
+    pub fn renewal(&self) -> Option<&str> {
+        self.record.as_ref().map(|record| record.text.as_str())
+    }
 }
 
 /// The object that stores a key other than a member key.
@@ -89,7 +97,21 @@ pub(super) fn decode(id: &Id, object: &Object) -> Vec<Key> {
             written_as,
         })
     };
-    verbatim.chain(composed).filter_map(key).collect()
+    let spares = record::spare_members(object).filter(|_| *id == Id::Config);
+    let keys = verbatim.chain(composed).filter_map(key);
+    keys.chain(spares.filter_map(spare_member_key)).collect()
+}
+
+fn spare_member_key([member, value, time]: [String; 3]) -> Option<Key> {
+    let record = record::heartbeat(&value, &time)?;
+    Some(Key {
+        name: format!("members/{member}"),
+        value,
+        lease: Some(record.lease),
+        record: Some(record),
+        renewed_at: parse_timestamp(&time),
+        written_as: None,
+    })
 }
 
 /// The patch that sets these keys of one object, or deletes them. `revision` must exceed every

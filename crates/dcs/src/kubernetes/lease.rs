@@ -1,4 +1,4 @@
-//! Emulated leases, and the member key and the bootstrap claim that are attached to them.
+//! Emulated leases, and the renewal of the keys that are attached to them.
 //!
 //! The API server expires nothing, so a lease exists until this agent revokes it. Other members
 //! treat its keys as expired while their records do not change.
@@ -7,14 +7,13 @@ use super::Kubernetes;
 use super::keys::Patch;
 use super::lock::Contention;
 use super::object::{Id, Kind};
-use super::record::{self, CLAIM, HEARTBEAT, MEMBER};
-use crate::codec;
+use super::record::{self, CLAIM};
 use crate::conditional::Commit;
 use crate::emulated_lease::state::LeaseState;
 use crate::http::backoff::Backoff;
 use pgherd_clock::{boottime, left_until};
-use pgherd_types::{DcsError, Instant, LeaseGrant, LeaseId, MemberDoc, millis};
-use serde_json::{Value, json};
+use pgherd_types::{DcsError, Instant, LeaseGrant, LeaseId, millis};
+use serde_json::Value;
 use std::rc::Rc;
 use std::time::Duration;
 
@@ -78,6 +77,7 @@ impl Kubernetes {
             reachable.map(drop).map_err(DcsError::from)
         };
         self.route_clients_soon(prove_leader && result.is_ok());
+        self.probe_pod_soon();
         result.map(|()| LeaseGrant {
             lease,
             sent_at,
@@ -104,13 +104,6 @@ impl Kubernetes {
         }
     }
 
-    fn own_heartbeat(&self) -> Option<record::Record> {
-        let cache = self.cache.borrow();
-        cache.object(&self.own_pod()).and_then(record::heartbeat_of)
-    }
-    fn has_member_key(&self, lease: LeaseId) -> bool {
-        self.own_heartbeat().is_some_and(|it| it.lease == lease)
-    }
     fn has_claim(&self, lease: LeaseId) -> bool {
         let cache = self.cache.borrow();
         let claim = cache.object(&Id::Config).and_then(record::claim_of);
@@ -132,8 +125,7 @@ impl Kubernetes {
         };
         self.change_claim(lease, claim, deadline).await?;
         if self.has_member_key(lease) {
-            let metadata = json!({"annotations": {HEARTBEAT: self.timestamps.next()}});
-            self.patch_pod(self.me(), metadata, deadline).await?;
+            self.renew_member(lease, deadline).await?;
         }
         Ok(())
     }
@@ -156,43 +148,6 @@ impl Kubernetes {
         Ok(())
     }
 
-    pub(super) async fn write_member(
-        self: &Rc<Self>,
-        lease: LeaseId,
-        doc: &MemberDoc,
-        deadline: Instant,
-    ) -> Result<(), DcsError> {
-        self.ttl_s(lease, deadline).await?;
-        let document = codec::encode_member(doc);
-        self.put_member(lease, &String::from_utf8_lossy(&document), deadline)
-            .await?;
-        self.update_labels_soon();
-        Ok(())
-    }
-
-    /// Needs no condition, because only this agent writes these fields of its Pod.
-    async fn put_member(
-        &self,
-        lease: LeaseId,
-        document: &str,
-        deadline: Instant,
-    ) -> Result<(), DcsError> {
-        let tag = self.leases.tag(lease).ok_or(DcsError::LeaseExpired)?;
-        let metadata = json!({
-            "annotations": {MEMBER: tag.add_to(document), HEARTBEAT: self.timestamps.next()},
-            "labels": self.wanted_labels(document),
-        });
-        Ok(self.patch_pod(self.me(), metadata, deadline).await?)
-    }
-
-    pub(super) async fn remove_member(&self, pod: &str, deadline: Instant) -> Result<(), DcsError> {
-        let metadata = json!({
-            "annotations": {MEMBER: null, HEARTBEAT: null},
-            "labels": self.no_labels(),
-        });
-        Ok(self.patch_pod(pod, metadata, deadline).await?)
-    }
-
     /// Moves the lock first. Every call writes a new record, even if the lock has already moved, so
     /// that any earlier grant of the new lease covers the lock.
     pub(super) async fn move_to_lease(
@@ -207,10 +162,9 @@ impl Kubernetes {
             Err(DcsError::Conflict | DcsError::KeyMissing) if !prove_leader => {}
             result => result?,
         }
-        let pod = self.object(&self.own_pod()).unwrap_or_default();
-        if let Some(document) = pod.annotation(MEMBER).filter(|_| self.has_member_key(from)) {
+        if let Some(document) = self.member_document(from) {
             // The kernel rewrites a member key that is on the wrong lease.
-            let moved = self.put_member(to, document, halfway_to(deadline)).await;
+            let moved = self.put_member(to, &document, halfway_to(deadline)).await;
             self.warn_once("renew the member key", moved);
         }
         Ok(())
@@ -228,7 +182,7 @@ impl Kubernetes {
             self.release_where(lease, |_| true, deadline).await?;
             self.change_claim(lease, unclaimed, deadline).await?;
             match self.has_member_key(lease) {
-                true => self.remove_member(self.me(), deadline).await,
+                true => self.remove_own_member(deadline).await,
                 false => Ok(()),
             }
         };

@@ -91,7 +91,7 @@ impl Kubernetes {
         (!is_void && !cached.has_expired(now)).then(|| now.until(expires_at))
     }
 
-    fn is_own_member_key(&self, name: &str) -> bool {
+    pub(super) fn is_own_member_key(&self, name: &str) -> bool {
         name.strip_prefix("members/") == Some(self.me())
     }
 
@@ -99,12 +99,17 @@ impl Kubernetes {
     fn keys_at(&self, now: Instant) -> (Vec<KeyValue>, Option<Duration>) {
         let cache = self.cache.borrow();
         let (mut keys, mut first_expiry) = (Vec::new(), Duration::MAX);
-        for cached in cache.keys() {
-            let Some(remaining) = self.remaining(&cache, cached, now) else {
-                continue;
-            };
-            first_expiry = first_expiry.min(remaining);
+        let live = |cached| Some((cached, self.remaining(&cache, cached, now)?));
+        let live: Vec<(&CachedKey, _)> = cache.keys().filter_map(live).collect();
+        for (cached, remaining) in &live {
+            first_expiry = first_expiry.min(*remaining);
             let key = &cached.key;
+            // A member key has two copies while its Pod cannot be patched.
+            let is_newer =
+                |other: &keys::Key| other.name == key.name && other.renewal() > key.renewal();
+            if live.iter().any(|(other, _)| is_newer(&other.key)) {
+                continue;
+            }
             // What Patroni left on this Pod never expires, and must not block the member's name.
             let is_abandoned = key.record.is_none() && self.is_own_member_key(&key.name);
             keys.push(KeyValue {

@@ -21,6 +21,7 @@ pub(super) const CLAIM: &str = "pgherdClaim";
 pub(super) const HEARTBEAT: &str = "pgherdRenewTime";
 /// The member's document, on its Pod.
 pub(super) const MEMBER: &str = "status";
+const SPARE_MEMBER: &str = "pgherdMember-";
 
 /// Patroni's default, for a lock without a valid `ttl`.
 const DEFAULT_TTL_S: u64 = 30;
@@ -118,12 +119,36 @@ pub(super) fn claim(lease: LeaseId, ttl_s: u64, time: &str) -> String {
 
 /// `None` if no pgherd agent wrote the member's document.
 pub(super) fn heartbeat_of(pod: &Object) -> Option<Record> {
-    let tag = Tag::parse(pod.annotation(MEMBER)?)?;
+    heartbeat(
+        pod.annotation(MEMBER)?,
+        pod.annotation(HEARTBEAT).unwrap_or_default(),
+    )
+}
+
+pub(super) fn heartbeat(document: &str, time: &str) -> Option<Record> {
+    let tag = Tag::parse(document)?;
     Some(Record {
         lease: tag.lease,
         ttl_s: tag.ttl_s,
-        text: pod.annotation(HEARTBEAT).unwrap_or_default().to_owned(),
+        text: time.to_owned(),
     })
+}
+
+/// The annotation of the `config` object that stands in for a member's Pod. The name of a Pod may
+/// be too long for that of an annotation.
+pub(super) fn spare_name(member: &str) -> String {
+    format!("{SPARE_MEMBER}{:x}", digest(member))
+}
+
+pub(super) fn spare_member(member: &str, document: &str, time: &str) -> String {
+    json!([member, document, time]).to_string()
+}
+
+/// The arguments of each [`spare_member`] on the `config` object.
+pub(super) fn spare_members(config: &Object) -> impl Iterator<Item = [String; 3]> {
+    let annotations = config.annotations.iter();
+    let spares = annotations.filter(|(name, _)| name.starts_with(SPARE_MEMBER));
+    spares.filter_map(|(_, value)| serde_json::from_str(value).ok())
 }
 
 /// When the record in this annotation was written: the later of the times according to the API
