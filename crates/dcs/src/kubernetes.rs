@@ -43,7 +43,7 @@ use pgherd_types::{
     RevisionGuard, StatusKey, StoreDescription,
 };
 use std::cell::{Cell, RefCell};
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::rc::Rc;
 use std::time::Duration;
 
@@ -84,7 +84,7 @@ pub(crate) fn open(
         labeling: tokio::sync::Mutex::new(()),
         member_writes: tokio::sync::Mutex::new(()),
         pod_is_rejected: Cell::new(false),
-        has_services: Cell::new(false),
+        services: RefCell::default(),
         warnings: RefCell::default(),
     }))
 }
@@ -106,7 +106,8 @@ struct Kubernetes {
     member_writes: tokio::sync::Mutex<()>,
     /// The API server rejects patches of this member's Pod, but not those of the `config` object.
     pod_is_rejected: Cell<bool>,
-    has_services: Cell<bool>,
+    /// The Services that have been requested, each with the UID of its owner.
+    services: RefCell<BTreeMap<Id, Option<String>>>,
     /// The subjects of the warnings that were logged.
     warnings: RefCell<BTreeSet<&'static str>>,
 }

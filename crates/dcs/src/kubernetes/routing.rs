@@ -15,13 +15,31 @@ impl Kubernetes {
         if lock_is_proven {
             self.remove_stale_leader_labels_soon();
         }
-        if self.objects.endpoints.is_some() && !self.has_services.replace(true) {
-            self.in_background(async |this, deadline| {
-                let result = this.create_services(deadline).await;
-                this.has_services.set(result.is_ok());
-                this.warn_once("create the Services of the cluster's Endpoints", result);
-            });
+        if self.objects.endpoints.is_some() {
+            for id in [Id::Config, Id::Sync, Id::Failover] {
+                self.protect_soon(id);
+            }
         }
+    }
+
+    /// When the endpoints controller starts, it deletes all Endpoints that have no Service. The
+    /// operators remove only the Service of `config`, so the others are owned by their Endpoints.
+    fn protect_soon(self: &Rc<Self>, id: Id) {
+        let owner = match (&id, self.cache.borrow().object(&id)) {
+            (Id::Config, _) => None,
+            (_, Some(object)) => Some(object.uid.clone()),
+            (_, None) => return,
+        };
+        if self.services.borrow_mut().insert(id.clone(), owner.clone()) == Some(owner.clone()) {
+            return;
+        }
+        self.in_background(async move |this, deadline| {
+            let result = this.create_service(&id, owner, deadline).await;
+            if result.is_err() {
+                this.services.borrow_mut().remove(&id);
+            }
+            this.warn_once("create the Services of the cluster's Endpoints", result);
+        });
     }
 
     /// The `subsets` of the leader's Endpoints. `None` with ConfigMaps or without an address.
@@ -58,30 +76,34 @@ impl Kubernetes {
         Some(json!([{"addresses": [without_nulls(address)], "ports": ports}]))
     }
 
-    /// When the endpoints controller starts, it deletes all Endpoints that have no Service.
-    async fn create_services(&self, deadline: Instant) -> Result<(), DcsError> {
+    async fn create_service(
+        &self,
+        id: &Id,
+        owner: Option<String>,
+        deadline: Instant,
+    ) -> Result<(), DcsError> {
         let services = Collection {
             namespace: &self.names.namespace,
             resource: "services",
         };
-        for id in [Id::Config, Id::Sync, Id::Failover] {
-            let name = self.names.name(&id);
-            let service = json!({
-                "metadata": {"name": name, "labels": self.names.labels},
-                "spec": {"clusterIP": "None"},
-            });
-            match self.api.send(&services.create(&service), deadline).await {
-                Ok(_) => {}
-                Err(Failure::Refused(error)) if error.code == CONFLICT => {}
-                Err(Failure::Refused(error)) if matches!(error.code, FORBIDDEN | INVALID) => {
-                    log::warn!(
-                        "Kubernetes may delete the Endpoints {name} unless a Service of that name \
-                         exists: {}",
-                        error.message
-                    );
-                }
-                Err(failure) => return Err(failure.into()),
+        let name = self.names.name(id);
+        let owner = owner
+            .map(|uid| json!({"apiVersion": "v1", "kind": "Endpoints", "name": name, "uid": uid}));
+        let service = json!({
+            "metadata": {"name": name, "labels": self.names.labels, "ownerReferences": owner.as_slice()},
+            "spec": {"clusterIP": "None"},
+        });
+        match self.api.send(&services.create(&service), deadline).await {
+            Ok(_) => {}
+            Err(Failure::Refused(error)) if error.code == CONFLICT => {}
+            Err(Failure::Refused(error)) if matches!(error.code, FORBIDDEN | INVALID) => {
+                log::warn!(
+                    "Kubernetes may delete the Endpoints {name} unless a Service of that name \
+                     exists: {}",
+                    error.message
+                );
             }
+            Err(failure) => return Err(failure.into()),
         }
         Ok(())
     }

@@ -198,12 +198,14 @@ async fn endpoints_and_labels_follow_the_lock() {
         "ports": [{"name": "postgresql", "port": 5432, "protocol": "TCP"}],
     }]);
     assert_eq!(store.read("endpoints/main")["subsets"], subsets);
-    for name in ["config", "sync", "failover"] {
-        eventually(PATIENCE, "a headless Service", async || {
-            let service = store.read(&format!("services/main-{name}"));
-            (service["spec"]["clusterIP"] == "None").then_some(())
+    let sync = store.read("endpoints/main-sync")["metadata"]["uid"].clone();
+    for (name, owner) in [("config", Value::Null), ("sync", sync)] {
+        let service = eventually(PATIENCE, "a headless Service", async || {
+            Some(store.read(&format!("services/main-{name}")))
+                .filter(|it| it["spec"]["clusterIP"] == "None")
         })
         .await;
+        assert_eq!(service["metadata"]["ownerReferences"][0]["uid"], owner);
     }
     a.release(lease, None, soon()).await.unwrap();
     assert_eq!(store.read("endpoints/main")["subsets"], Value::Null);
