@@ -5,6 +5,7 @@ use super::client::{Client, Request};
 use super::failure::Failure;
 use super::heartbeat::Heartbeat;
 use super::options::Service;
+use crate::http::token::Token;
 use pgherd_clock::{boottime, left_until};
 use pgherd_types::{DcsError, Instant, MemberDoc, MemberName, Role, ServerPhase};
 use serde_json::{Value, json};
@@ -42,6 +43,8 @@ struct Described {
 struct Registered {
     /// The last registration that was sent, even if it failed.
     definition: Option<Value>,
+    /// The Consul agent keeps the token of a registration, and updates the catalog with it.
+    token: Option<Token>,
     /// `None` if the outcome of the last request is unknown.
     verified_at: Option<Instant>,
 }
@@ -110,6 +113,9 @@ impl Registrar {
         let (options, member) = (self.client.options(), self.member.borrow().clone());
         let described = options.service.as_ref().zip(member.as_ref());
         let wanted = described.and_then(|(service, member)| self.definition(service, member));
+        if registered.token != options.token {
+            (registered.token, registered.verified_at) = (options.token.clone(), None);
+        }
         let is_recent = |at: Instant| boottime() < at + VERIFY_INTERVAL;
         if wanted == registered.definition
             && (wanted.is_none() || registered.verified_at.is_some_and(is_recent))
