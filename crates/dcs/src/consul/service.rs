@@ -5,6 +5,7 @@ use super::client::{Client, Request};
 use super::failure::Failure;
 use super::heartbeat::Heartbeat;
 use super::options::Service;
+use crate::http::failure::excerpt;
 use crate::http::token::Token;
 use pgherd_clock::{boottime, left_until};
 use pgherd_types::{DcsError, Instant, MemberDoc, MemberName, Role, ServerPhase};
@@ -30,6 +31,8 @@ pub(super) struct Registrar {
     /// Locked during requests, so that they take effect in order.
     registered: tokio::sync::Mutex<Registered>,
     problem: RefCell<Option<String>>,
+    /// Why the health check fails.
+    check_failure: RefCell<Option<String>>,
 }
 
 /// This member, as of its last member key.
@@ -59,6 +62,7 @@ impl Registrar {
             replaced: RefCell::default(),
             registered: tokio::sync::Mutex::default(),
             problem: RefCell::default(),
+            check_failure: RefCell::default(),
         }
     }
 
@@ -76,7 +80,8 @@ impl Registrar {
     }
 
     pub fn problem(&self) -> Option<String> {
-        self.problem.borrow().clone()
+        let problem = self.problem.borrow().clone();
+        problem.or_else(|| self.check_failure.borrow().clone())
     }
 
     pub fn reconcile_in_background(self: &Rc<Self>) {
@@ -154,7 +159,39 @@ impl Registrar {
             self.deregister_replaced_leader(deadline).await?;
         }
         registered.verified_at = Some(boottime());
+        match (is_current, &registered.definition) {
+            (true, _) => self.inspect_check(&id, deadline).await,
+            (false, None) => drop(self.check_failure.take()),
+            (false, Some(_)) => {}
+        }
         Ok(())
+    }
+
+    /// Called at least `VERIFY_INTERVAL` after the registration. A check that has not run yet has
+    /// no output. A standby that the agent itself reports as unavailable is not a fault of the check.
+    async fn inspect_check(&self, id: &str, deadline: Instant) {
+        let response = self
+            .client
+            .send_once(&Request::get("agent/checks"), deadline)
+            .await;
+        let Ok(checks) = response.and_then(|it| it.json::<Value>()) else {
+            return;
+        };
+        let check = &checks[format!("service:{id}")];
+        let output = check["Output"].as_str().unwrap_or_default();
+        let fails =
+            check["Status"] == "critical" && !output.is_empty() && !output.contains(": 503 ");
+        let failure = fails.then(|| {
+            format!(
+                "the health check of service {} fails, so DNS does not return this member: {}; \
+                 hint: make sure that the Consul agent can reach and trust the REST API",
+                service_name(&self.scope),
+                excerpt(output.as_bytes())
+            )
+        });
+        if let (None, Some(failure)) = (self.check_failure.replace(failure.clone()), failure) {
+            log::warn!("{failure}");
+        }
     }
 
     /// The check of a failed node passes until Consul detects the failure, so DNS would return both
