@@ -4,10 +4,12 @@ use pgherd_tls::{ClientConfig, ClientFiles, ClientMaterial, TlsError};
 use std::fmt;
 use std::sync::Arc;
 
-/// Two values are equal if their files had the same content.
+/// Two values are equal if their files had the same content. The system trust store is not compared,
+/// so a value that uses it is equal to no other.
 #[derive(Clone)]
 pub struct ClientTls {
     material: ClientMaterial,
+    uses_system_store: bool,
     pub(super) config: Arc<ClientConfig>,
 }
 
@@ -16,21 +18,28 @@ impl ClientTls {
     pub fn read(files: &ClientFiles) -> Result<Self, TlsError> {
         let material = files.read()?;
         let config = material.config()?;
-        Ok(Self { material, config })
+        let uses_system_store =
+            files.authorities.is_none() && files.issuer.is_none() && !files.insecure;
+        Ok(Self {
+            material,
+            uses_system_store,
+            config,
+        })
     }
 
     /// Verifies the CA but not the host name.
     pub(crate) fn for_any_name(&self) -> Result<Self, TlsError> {
         Ok(Self {
             config: self.material.config_for_any_name()?,
-            material: self.material.clone(),
+            ..self.clone()
         })
     }
 }
 
 impl PartialEq for ClientTls {
     fn eq(&self, other: &Self) -> bool {
-        self.material == other.material
+        Arc::ptr_eq(&self.config, &other.config)
+            || (self.material == other.material && !self.uses_system_store)
     }
 }
 
