@@ -2,6 +2,7 @@
 //!
 //! The order matters: PostgreSQL must never accept writes on this node without a fence.
 
+mod credential_files;
 mod options;
 mod prepared;
 mod rehearsal;

@@ -19,6 +19,8 @@ pub struct Consul {
     pub endpoint: Endpoint,
     pub tls: ClientFiles,
     pub token: Option<Secret>,
+    /// The file that `token` was read from, and that has the current token.
+    pub token_file: Option<PathBuf>,
     pub datacenter: Option<String>,
     pub consistency: Consistency,
     pub checks: Vec<String>,
@@ -26,10 +28,14 @@ pub struct Consul {
 }
 
 impl Consul {
-    /// Blocks briefly to read the TLS files; an error names the file.
+    /// Blocks briefly to read the TLS and token files; an error names the file.
     pub fn backend(&self) -> Result<Backend, String> {
         let tls = self.endpoint.is_tls().then(|| ClientTls::read(&self.tls));
-        let token = self.token.as_ref().map(|token| Token::new(token.expose()));
+        let token = match &self.token_file {
+            Some(path) => Some(read_token(path)?),
+            None => self.token.clone(),
+        };
+        let token = token.map(|token| Token::new(token.expose()));
         let server = ConsulServer {
             endpoint: self.endpoint.clone(),
             tls: tls.transpose().map_err(|e| {
@@ -47,10 +53,12 @@ impl Consul {
 
 pub fn read(section: Section) -> Result<Consul, SettingsError> {
     let endpoint = endpoint(&section)?;
+    let (token, token_file) = token(&section)?;
     let consul = Consul {
         tls: tls(&section, endpoint.is_tls())?,
         endpoint,
-        token: token(&section)?,
+        token,
+        token_file,
         datacenter: section.text("dc")?,
         consistency: consistency(&section)?,
         checks: section.texts("checks")?.unwrap_or_default(),
@@ -130,10 +138,11 @@ fn flag_variable(section: &Section, name: &str) -> Result<Option<bool>, Settings
     section.variable(name).map(parse).transpose()
 }
 
-fn token(section: &Section) -> Result<Option<Secret>, SettingsError> {
+/// The token, and the file that it comes from.
+fn token(section: &Section) -> Result<(Option<Secret>, Option<PathBuf>), SettingsError> {
     const TOKEN: &str = "CONSUL_HTTP_TOKEN";
     const TOKEN_FILE: &str = "CONSUL_HTTP_TOKEN_FILE";
-    let valid = |text: &str| Token::new(text).map(|_| Some(Secret::new(text.trim())));
+    let valid = |text: &str| Token::new(text).map(|_| (Some(Secret::new(text.trim())), None));
     if let Some(text) = section.text("token")? {
         return valid(&text).map_err(|e| section.error("token", e));
     }
@@ -141,11 +150,15 @@ fn token(section: &Section) -> Result<Option<Secret>, SettingsError> {
         return valid(text).map_err(|e| SettingsError::at(TOKEN, e));
     }
     let Some(path) = section.variable(TOKEN_FILE) else {
-        return Ok(None);
+        return Ok((None, None));
     };
-    let text = files::read_text(Path::new(path)).map_err(|e| e.to_string());
-    text.and_then(|text| valid(&text))
-        .map_err(|e| SettingsError::at(TOKEN_FILE, e))
+    let token = read_token(Path::new(path)).map_err(|e| SettingsError::at(TOKEN_FILE, e))?;
+    Ok((Some(token), Some(path.into())))
+}
+
+fn read_token(path: &Path) -> Result<Secret, String> {
+    let text = files::read_text(path).map_err(|e| e.to_string())?;
+    Token::new(&text).map(|_| Secret::new(text.trim()))
 }
 
 fn tls(section: &Section, is_used: bool) -> Result<ClientFiles, SettingsError> {

@@ -10,6 +10,7 @@ use pgherd_dcs::etcd::{EtcdApi, EtcdServer};
 use pgherd_dcs::{Backend, Capabilities, Endpoint, consul, kubernetes};
 use pgherd_tls::ClientFiles;
 use serde_json::{Map, Value, json};
+use std::path::PathBuf;
 
 /// Sections of DCS types that pgherd does not support.
 const UNSUPPORTED: [&str; 3] = ["zookeeper", "exhibitor", "raft"];
@@ -90,6 +91,23 @@ impl Dcs {
                 Some((single(&access.endpoint), &access.tls))
             }
         }
+    }
+
+    /// The files that [`Self::backend`] reads, and that a platform may renew at any time.
+    pub fn credential_files(&self) -> Vec<PathBuf> {
+        let Some((_, tls)) = self.connection() else {
+            return Vec::new();
+        };
+        let identity = tls
+            .identity
+            .iter()
+            .flat_map(|it| [Some(&it.certificate), it.key.as_ref()]);
+        let token = match self {
+            Self::Consul(consul) => consul.token_file.as_ref(),
+            _ => None,
+        };
+        let files = identity.chain([tls.authorities.as_ref(), token]);
+        files.flatten().cloned().collect()
     }
 
     /// True if a reload may pass the endpoints and credentials of `new` to the running clients.

@@ -115,7 +115,7 @@ classify! {
     fn consul(Consul) {
         restart: {}
         mixed: {}
-        reloadable: { endpoint, tls, token, datacenter, consistency, checks, service, }
+        reloadable: { endpoint, tls, token, token_file, datacenter, consistency, checks, service, }
     }
 }
 

@@ -2,6 +2,7 @@
 //! time and logs those that require a restart. If the file has an error, the current configuration
 //! stays in effect.
 
+use super::credential_files::{self, Versions};
 use super::stand_in::StandInSettings;
 use super::tls::{self, Certificates};
 use super::{options, restart_keys};
@@ -35,6 +36,8 @@ pub struct SettingsOwner {
     stand_in: StandInSettings,
     peers: Option<SharedPeers>,
     dcs: Option<DcsOptions>,
+    /// The files with the credentials of the DCS, as last read. `None` during a check.
+    credential_files: Option<Versions>,
     store: Option<Link>,
     /// The recipients of the `pgbouncer` section, and the options last sent to them.
     pgbouncer: Option<(PgbouncerRecipients, PgbouncerOptions)>,
@@ -120,6 +123,7 @@ impl SettingsOwner {
             stand_in,
             peers: None,
             dcs: None,
+            credential_files: Some(Versions::default()),
             store: None,
             pgbouncer: None,
             published: None,
@@ -233,6 +237,49 @@ impl SettingsOwner {
         Ok(read)
     }
 
+    /// Applies renewed files for the DCS. The rest of the configuration still needs a reload.
+    fn renew_dcs_credentials(&mut self, ctx: &mut Context<Self>) {
+        let settings = &self.current.dcs;
+        if settings.credential_files().is_empty() || !self.at_start.dcs.can_reload(settings) {
+            return;
+        }
+        let Some(known) = self.credential_files.take() else {
+            return;
+        };
+        let settings = settings.clone();
+        let read = tokio::task::spawn_blocking(move || {
+            let changed = credential_files::read_if_changed(&settings, &known);
+            (settings, known, changed)
+        });
+        ctx.spawn(read.into_actor(self).map(|read, owner, _| {
+            owner.credential_files = Some(match read {
+                Ok((_, known, None)) => known,
+                Ok((settings, _, Some((versions, backend)))) if settings == owner.current.dcs => {
+                    owner.apply_dcs_credentials(backend);
+                    versions
+                }
+                // A reload has intervened, so the files are read again.
+                _ => Versions::default(),
+            });
+        }));
+    }
+
+    fn apply_dcs_credentials(&self, backend: Result<Backend, String>) {
+        let Some(dcs) = &self.dcs else { return };
+        match backend {
+            Ok(backend) if dcs.reload(&backend) => {
+                log::info!(
+                    "now using the renewed credentials for {}",
+                    dcs.description()
+                );
+            }
+            Ok(_) => {}
+            Err(cause) => {
+                log::warn!("{cause}; using the previous credentials until the files change again")
+            }
+        }
+    }
+
     /// Replaces the certificates that `store.secure_restapi` derives. No file is read.
     fn renew_certificates(&mut self, ctx: &mut Context<Self>) {
         let current = self.current.clone();
@@ -314,6 +361,10 @@ impl Actor for SettingsOwner {
     type Context = Context<Self>;
     fn started(&mut self, ctx: &mut Self::Context) {
         ctx.run_interval(Issuer::RENEWAL_INTERVAL, Self::renew_certificates);
+        ctx.run_interval(
+            credential_files::CHECK_INTERVAL,
+            Self::renew_dcs_credentials,
+        );
     }
 }
 

@@ -5,7 +5,6 @@ use crate::support::*;
 use pgherd_testkit::authority::{Authority, Usage, write};
 use pgherd_testkit::etcd::{Etcd, EtcdSetup, EtcdTls};
 use pgherd_testkit::node::Node;
-use rustix::process::Signal;
 use std::path::{Path, PathBuf};
 
 fn files(directory: &Path, name: &str, (certificate, key): (String, String)) -> (PathBuf, PathBuf) {
@@ -36,10 +35,11 @@ fn over_tls(node: &Node, etcd: &Etcd) {
         .expect("write the configuration");
 }
 
-fn reread(node: &Node) {
+/// The agent notices the new files without a reload.
+fn renew(node: &Node, write_files: impl FnOnce()) {
     let mark = node.log_mark();
-    node.signal_agent(Signal::HUP);
-    node.await_log(mark, log_messages::ETCD_SETTINGS_APPLIED);
+    write_files();
+    node.await_log(mark, log_messages::DCS_CREDENTIALS_RENEWED);
     await_renewal(node);
 }
 
@@ -67,15 +67,17 @@ fn server_and_client_certificates_are_rotated_under_a_running_primary() {
 
     // Both sides trust a second CA, then etcd gets a certificate from it.
     let both = first.pem() + &second.pem();
-    cluster.nodes[0].write_file("etcd-ca.pem", &both);
-    reread(&cluster.nodes[0]);
+    renew(&cluster.nodes[0], || {
+        drop(cluster.nodes[0].write_file("etcd-ca.pem", &both))
+    });
     write(&place, "ca.pem", &both);
     files(&place, "server", second.sign(Usage::Both, None));
     cluster.etcd[0].restart();
     await_renewal(&cluster.nodes[0]);
     // Then the agent gets one, and stops trusting the first CA.
-    agents_files(&cluster.nodes[0], &second, &second.pem());
-    reread(&cluster.nodes[0]);
+    renew(&cluster.nodes[0], || {
+        agents_files(&cluster.nodes[0], &second, &second.pem())
+    });
     cluster.await_acks(&writer, 10);
     assert_undisturbed(&writer.stop());
 }

@@ -9,6 +9,7 @@ pub const FENCED_AT_STARTUP: &str = "without a valid lease: stopping it before a
 pub const AGENT_RESTART_REQUIRED: &str = "restart pgherd to apply it";
 /// A reload has replaced the endpoints, credentials or certificates for etcd.
 pub const ETCD_SETTINGS_APPLIED: &str = "now using etcd at";
+pub const DCS_CREDENTIALS_RENEWED: &str = "now using the renewed credentials";
 /// The agent has written PostgreSQL's configuration files and reloaded them.
 pub const CONFIG_FILES_WRITTEN: &str = "configuration files were written";
 /// The guard process has acknowledged its first order.
