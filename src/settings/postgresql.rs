@@ -142,7 +142,11 @@ pub fn read(section: Section) -> Result<Postgresql, SettingsError> {
     let (listen_addresses, first) = listen(&section)?;
     let data_dir = paths::data_dir(&section)?;
     let logins = section.section("authentication")?;
-    let superuser = login(&logins, "superuser")?.ok_or_else(|| logins.missing("superuser"))?;
+    let superuser = login(&logins, "superuser")?.unwrap_or_else(|| DatabaseCredentials {
+        username: pgherd_postgres::os_user(),
+        password: None,
+        extra: Vec::new(),
+    });
     let create_replica_methods = match section.texts("create_replica_methods")? {
         None => section.texts("create_replica_method")?,
         methods => methods,
@@ -322,7 +326,13 @@ fn login(logins: &Section, role: &str) -> Result<Option<DatabaseCredentials>, Se
     if !login.exists() {
         return Ok(None);
     }
-    let username = login.required_text("username")?;
+    let username = match role {
+        // As in libpq, and as needed for peer authentication.
+        "superuser" => login
+            .text("username")?
+            .unwrap_or_else(pgherd_postgres::os_user),
+        _ => login.required_text("username")?,
+    };
     let password = login.text("password")?.map(Secret::new);
     let mut extra = Vec::new();
     for keyword in CONNECTION_KEYWORDS {

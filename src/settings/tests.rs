@@ -271,10 +271,6 @@ fn missing_required_keys_are_named() {
         ),
         ("postgresql.data_dir", "  data_dir: /data\n"),
         (
-            "postgresql.authentication.superuser",
-            "    superuser: {username: postgres, password: secret2}\n",
-        ),
-        (
             "postgresql.authentication.replication",
             "    replication: {username: repl, password: 0123}\n",
         ),
