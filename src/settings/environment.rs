@@ -73,6 +73,7 @@ pub fn read(
         .into_iter()
         .filter(|(name, text)| name.starts_with("PATRONI_") && !text.is_empty())
         .collect();
+    remove_service_links(&mut settings);
     settings.sort();
     for (name, text) in settings {
         match target(&name) {
@@ -89,6 +90,29 @@ pub fn read(
         }
     }
     Ok(environment)
+}
+
+/// Kubernetes describes each Service in variables that begin with its name. For a Service named
+/// `patroni-consul`, they look like the section `consul`.
+fn remove_service_links(variables: &mut Vec<(String, String)>) {
+    let is_link = |text: &str| {
+        ["tcp://", "udp://", "sctp://"]
+            .iter()
+            .any(|it| text.starts_with(it))
+    };
+    let links = variables.iter().filter(|(_, text)| is_link(text));
+    let services: Vec<_> = links
+        .filter_map(|(name, _)| Some(name.strip_suffix("_PORT")?.to_owned()))
+        .collect();
+    let describes = |name: &str, service: &String| {
+        name.strip_prefix(service).is_some_and(|rest| {
+            let is_numbered = |it: &str| it.starts_with(|c: char| c.is_ascii_digit());
+            matches!(rest, "_PORT" | "_SERVICE_HOST")
+                || rest.starts_with("_SERVICE_PORT")
+                || rest.strip_prefix("_PORT_").is_some_and(is_numbered)
+        })
+    };
+    variables.retain(|(name, _)| !services.iter().any(|service| describes(name, service)));
 }
 
 fn target(name: &str) -> Option<(Vec<String>, Kind)> {
@@ -261,5 +285,22 @@ mod tests {
             tree,
             r#"{"etcd3":{"hosts":["a:1","b:2"]},"log":{"loggers":{"a":"INFO","b":"DEBUG"}}}"#
         );
+    }
+
+    #[test]
+    fn the_variables_of_a_kubernetes_service_are_ignored() {
+        let (tree, warnings) = json(&[
+            ("PATRONI_CONSUL_PORT", "tcp://192.0.2.1:8500"),
+            ("PATRONI_CONSUL_PORT_8500_TCP", "tcp://192.0.2.1:8500"),
+            ("PATRONI_CONSUL_PORT_8500_TCP_PORT", "8500"),
+            ("PATRONI_CONSUL_SERVICE_HOST", "192.0.2.1"),
+            ("PATRONI_CONSUL_SERVICE_PORT_HTTP", "8500"),
+            ("PATRONI_CONSUL_HOST", "consul"),
+            ("PATRONI_ETCD_PORT", "tcp://192.0.2.2:2379"),
+            ("PATRONI_PORT", "tcp://192.0.2.3:5432"),
+            ("PATRONI_SERVICE_HOST", "192.0.2.3"),
+        ]);
+        assert_eq!(tree, r#"{"consul":{"host":"consul"}}"#);
+        assert_eq!(warnings, [""; 0]);
     }
 }
