@@ -17,6 +17,7 @@ use crate::operations::ready_wal;
 use crate::process::control::OperationControl;
 use crate::process::error::{OperationError, Outcome, Tried};
 use crate::process::exit_watch::PidFd;
+use crate::process::orphan;
 use crate::process::{PidFileStatus, Postmaster, belongs_to, find_postmaster};
 use crate::server::Postgres;
 use crate::server::control_data::{self, ControlFile};
@@ -302,10 +303,20 @@ pub(crate) fn spawn(
         }
     }
     ignore_stale_lock_file(&mut command, dir);
+    command.stdout(log).stderr(copy).current_dir(dir);
+    let (pid, exit) = match orphan::is_needed() {
+        true => orphan::spawn(command, dir)?,
+        false => spawn_child(command)?,
+    };
+    Ok(Spawned {
+        pid,
+        exit,
+        log_from,
+    })
+}
+
+fn spawn_child(mut command: Command) -> Outcome<(i32, PidFd)> {
     let mut child = command
-        .stdout(log)
-        .stderr(copy)
-        .current_dir(dir)
         .spawn()
         .tried(|| "spawn postgres through setsid (util-linux)".to_owned())?;
     let pid = i32::try_from(child.id()).unwrap_or(-1);
@@ -317,11 +328,7 @@ pub(crate) fn spawn(
     reaper
         .spawn(move || drop(child.wait()))
         .tried(|| "start a thread".to_owned())?;
-    Ok(Spawned {
-        pid,
-        exit: exit?,
-        log_from,
-    })
+    Ok((pid, exit?))
 }
 
 /// Creates the socket directories, because PostgreSQL does not. Also removes the socket locks of a

@@ -10,6 +10,7 @@ pub(crate) mod exit_watch;
 pub(crate) mod fast_shutdown;
 pub(crate) mod fencer;
 pub(crate) mod kill;
+pub(crate) mod orphan;
 mod proc_files;
 
 use crate::process::exit_watch::PidFd;
