@@ -1,6 +1,7 @@
 """A Consul server with ACLs, its client agents, and a cluster that uses them."""
 
 import base64
+import dataclasses
 import json
 import os
 import signal
@@ -106,6 +107,10 @@ class Consul(ConsulAgent):
         rules = f'key_prefix "service/{scope}" {{ policy = "{keys}" }} session_prefix "" {{ policy = "write" }} service_prefix "{scope}" {{ policy = "write" }}'
         return self.put("acl/token", self._policy(rules))["SecretID"]
 
+    def revoke_token(self, secret: str) -> None:
+        accessor = dataclasses.replace(self.rest, headers={"X-Consul-Token": secret}).get("/v1/acl/token/self").expect(200).json()["AccessorID"]
+        self.rest.request("DELETE", f"/v1/acl/token/{accessor}").expect(200)
+
     def resolve(self, name: str) -> set[int]:
         """The ports in the SRV records of a name. All members have the same address."""
         response = dns.query.udp(dns.message.make_query(name, "SRV"), "127.0.0.1", port=self.ports["dns"], timeout=5)
@@ -116,6 +121,9 @@ class Consul(ConsulAgent):
 
 
 class ConsulCluster(StoreCluster):
+    # If set, the members publish this address instead of that of their REST API.
+    unreachable_api: str | None = None
+
     def __init__(self, home: Path, server: Consul, pgherd: Product, patroni: Product, client_agents: bool = False, **options: Any) -> None:
         """Without `client_agents`, all members connect to the server."""
         super().__init__(home, server, pgherd, patroni, **options)
@@ -125,6 +133,12 @@ class ConsulCluster(StoreCluster):
 
     def dcs_config(self, node: Node) -> Config:
         return {"consul": {"url": self.agents[node].rest.url, "token": self.tokens[node], "register_service": True}}
+
+    def node_config(self, node: Node) -> Config:
+        config = super().node_config(node)
+        if self.unreachable_api:
+            config["restapi"]["connect_address"] = self.unreachable_api
+        return config
 
     def entry(self, name: str) -> Config:
         return (self.server.get(f"kv{self.key_path(name)}?consistent") or [{}])[0]

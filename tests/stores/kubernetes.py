@@ -51,8 +51,8 @@ class ApiServer:
     def __init__(self, home: Path) -> None:
         self.home, self.etcd, self.ca_file = home, Etcd(home), home / "ca.crt"
         self._create_certificate("ca")
-        extensions = ["-addext", "subjectAltName=IP:127.0.0.1", "-addext", "basicConstraints=critical,CA:FALSE"]
-        self._create_certificate("apiserver", "-CA", "ca.crt", "-CAkey", "ca.key", *extensions)
+        self._create_server_certificate("ca")
+        self._create_certificate("tokens")
         token = secrets.token_hex()
         (home / "tokens.csv").write_text(f"{token},root,1,system:masters\n")
         rules = [{"level": "Metadata", "userGroups": ["system:serviceaccounts"]}]
@@ -63,8 +63,7 @@ class ApiServer:
     def __enter__(self) -> Self:
         try:
             self.etcd.start()
-            self.process = spawn(self._command(), self.home / "apiserver.log")
-            wait_until("the API server is ready", lambda: self.rest.healthy("/readyz"), 180, 0.5)
+            self._start()
         except BaseException:
             self.__exit__()
             raise
@@ -82,6 +81,17 @@ class ApiServer:
     def thaw(self) -> None:
         self.process.send_signal(signal.SIGCONT)
 
+    def add_ca(self, name: str) -> None:
+        self._create_certificate(name)
+        self.ca_file.write_text(self.ca_file.read_text() + (self.home / f"{name}.crt").read_text())
+        self.rest.tls = ssl.create_default_context(cafile=self.ca_file)
+
+    def restart_with_ca(self, name: str) -> None:
+        self._create_server_certificate(name)
+        self.process.kill()
+        self.process.wait()
+        self._start()
+
     def client(self, headers: dict[str, str]) -> RestClient:
         return dataclasses.replace(self.rest, headers=self.rest.headers | headers)
 
@@ -90,6 +100,14 @@ class ApiServer:
         events = map(json.loads, (self.home / "audit.log").read_text().split("\n")[:-1])
         return {f"{event['verb']} {event['requestURI']}" for event in events if event.get("responseStatus", {}).get("code") == 403}
 
+    def _start(self) -> None:
+        self.process = spawn(self._command(), self.home / "apiserver.log")
+        wait_until("the API server is ready", lambda: self.rest.healthy("/readyz"), 180, 0.5)
+
+    def _create_server_certificate(self, ca: str) -> None:
+        extensions = ["-addext", "subjectAltName=IP:127.0.0.1", "-addext", "basicConstraints=critical,CA:FALSE"]
+        self._create_certificate("apiserver", "-CA", f"{ca}.crt", "-CAkey", f"{ca}.key", *extensions)
+
     def _command(self) -> list[Argument]:
         home = self.home
         return [
@@ -97,8 +115,8 @@ class ApiServer:
             "--bind-address=127.0.0.1", "--advertise-address=127.0.0.1", f"--secure-port={self.rest.port}",
             "--endpoint-reconciler-type=none", "--service-cluster-ip-range=198.51.100.0/24", "--authorization-mode=RBAC",
             f"--tls-cert-file={home}/apiserver.crt", f"--tls-private-key-file={home}/apiserver.key", f"--token-auth-file={home}/tokens.csv",
-            f"--service-account-issuer={self.rest.url}", f"--service-account-key-file={home}/apiserver.crt",
-            f"--service-account-signing-key-file={home}/apiserver.key",
+            f"--service-account-issuer={self.rest.url}", f"--service-account-key-file={home}/tokens.crt",
+            f"--service-account-signing-key-file={home}/tokens.key",
             f"--audit-policy-file={home}/audit.json", f"--audit-log-path={home}/audit.log",
         ]
 

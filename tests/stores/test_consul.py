@@ -1,6 +1,7 @@
 """pgherd on Consul, with a client agent on each member's node and ACLs."""
 
 import contextlib
+import re
 import signal
 import threading
 import time
@@ -8,6 +9,7 @@ import time
 import pytest
 
 from harness.clients import missing_rows
+from harness.host import free_port
 from harness.wait import wait_until
 
 from .cluster import wait_for_commit
@@ -136,3 +138,31 @@ class TestAcl:
             second.agent.send_signal(signal.SIGHUP)
             cluster.wait_settled(first)
             assert cluster.key("initialize") == system_id
+
+
+class TestServiceUpkeep:
+    store = "consul"
+
+    def test_the_catalog_follows_the_check_after_the_token_was_replaced(self, new_cluster, pgherd):
+        with new_cluster("token", products=[pgherd] * 2) as cluster:
+            cluster.bootstrap()
+            old, standby = cluster.tokens[cluster.nodes[0]], cluster.nodes[1]
+            cluster.tokens = dict.fromkeys(cluster.nodes, cluster.server.create_token(cluster.scope))
+            for node in cluster.nodes:
+                node.write_config()
+                node.agent.send_signal(signal.SIGHUP)
+                wait_until(f"{node} has reloaded", lambda: "configuration reloaded" in node.log_file.read_text())
+            cluster.server.revoke_token(old)
+            for _ in range(2):
+                cluster.wait_for_renewal()
+            standby.kill()
+            wait_until(f"DNS omits {standby}", lambda: not cluster.resolve("replica"), 30)
+
+    def test_a_failing_check_is_reported(self, new_cluster, pgherd):
+        with new_cluster("check", products=[pgherd]) as cluster:
+            (node,) = cluster.nodes
+            cluster.unreachable_api = f"127.0.0.1:{free_port()}"
+            node.write_config()
+            node.start()
+            wait_until("a warning", lambda: "the health check of service check fails" in node.log_file.read_text(), 120)
+            wait_until("the metric", lambda: re.search(r"^pgherd_dcs_troubles\S* 1$", node.rest.get("/metrics").text, re.MULTILINE), 120)
