@@ -1,8 +1,10 @@
 """`pgherd store recover` with two databases and a witness in synchronous mode."""
 
 import contextlib
+import os
 import re
 import shutil
+import signal
 import time
 from collections.abc import Iterator
 from dataclasses import dataclass
@@ -217,7 +219,7 @@ def test_a_lost_primary_that_returns_has_diverged(scratch_dir: Path, pgherd: Pro
         survivor.run("edit-config", "--force", "-s", "synchronous_mode=false", "-s", f"maximum_lag_on_failover={1 << 30}")
         wait_until("synchronous mode is off", lambda: not survivor.copied_key("sync"))
         survivor.terminate()
-        wait_until(f"{lost} is not elected", lambda: lost.rest.get("/explain").json()["decision"]["reason"]["id"] == "LostInRecovery")
+        wait_until(f"{lost} is not elected", lambda: lost.rest.get("/explain").json()["decision"]["reason"]["id"] == "TimelineBehind")
         survivor.start()
         wait_for_promotion(survivor)
         survivor.run("reinit", cluster.scope, lost.name, "--force")
@@ -226,8 +228,8 @@ def test_a_lost_primary_that_returns_has_diverged(scratch_dir: Path, pgherd: Pro
         assert lost.scalar("SELECT count(*) FROM ledger") == 0
 
 
-def test_a_lost_database_is_not_elected_after_a_primary_has_run_through_the_recovery(scratch_dir: Path, pgherd: Product) -> None:
-    """The isolated primary is in maintenance mode, and stays on a lower timeline than the lost database."""
+def test_a_primary_in_maintenance_mode_continues_only_through_a_promotion(scratch_dir: Path, pgherd: Product) -> None:
+    """The isolated primary would otherwise stay on a lower timeline than the lost database."""
     with running_cluster(scratch_dir, [pgherd, pgherd, witness_of(pgherd)]) as cluster:
         survivor, lost = cluster.wait_for_synchronous_standby()
         survivor.run("edit-config", "--force", "-s", "synchronous_mode=false", "-s", f"maximum_lag_on_failover={1 << 30}")
@@ -241,19 +243,18 @@ def test_a_lost_database_is_not_elected_after_a_primary_has_run_through_the_reco
         for machine in (lost, *cluster.witnesses):
             machine.kill()
         cluster.network.reconnect(survivor.name)
+        survivor.wait_for_problem("store_no_quorum", timeout=60)
+        refusal = survivor.cli("store", "recover", "--force", "--accept-loss", lost.name)
+        assert refusal.returncode == 1 and f"stop PostgreSQL on {survivor.name}" in refusal.stdout, refusal.stdout
+        os.kill(survivor.postmaster_pid(), signal.SIGINT)
+        wait_until("PostgreSQL has stopped", lambda: not survivor.postgres_pids())
         recover(cluster, survivor, lost, "--accept-loss", lost.name)
-        wait_until(f"{survivor} holds the lock", lambda: "Leader" in survivor.run("list"))
-        survivor.query("CREATE TABLE after_recovery ()")
+        wait_until(f"{survivor} uses the new store", lambda: "stopped" in survivor.run("list"))
         survivor.run("resume")
-        cluster.start()
-        wait_until(f"{lost} has diverged", lambda: "diverged" in lost.log_file.read_text())
-        cluster.wait_store_healthy()
-        survivor.terminate()
-        assert wait_for_election(lost, "LostInRecovery") is None
-        survivor.start()
         wait_for_promotion(survivor)
-        assert survivor.scalar("SELECT to_regclass('after_recovery')")
         assert survivor.rest.get("/patroni").json()["timeline"] > 33
+        cluster.start()
+        wait_until(f"{lost} has diverged", lambda: "is not in the history of the leader" in lost.log_file.read_text())
 
 
 def test_two_survivors_that_were_each_recovered_use_different_timelines(scratch_dir: Path, pgherd: Product) -> None:

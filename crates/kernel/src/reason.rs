@@ -227,9 +227,6 @@ pub enum Reason {
         ours: Option<Timeline>,
         latest: Timeline,
     },
-    /// This node is excluded from the leader election because the cluster has continued without it
-    /// after a recovery of the store, and it has not streamed since.
-    LostInRecovery,
     /// This node cannot become the leader because the required watchdog device is not usable.
     WatchdogUnusable,
     /// This node is not promoted until `after_upgrade` has resumed its WAL archive.

@@ -1,7 +1,6 @@
 //! The parts of the `status` key that describe the leader's WAL.
 
 use crate::View;
-use crate::election::lost_databases;
 use alloc::vec::Vec;
 use pgherd_types::{Cluster, ControlData, RunningServer, StatusKey, Timeline};
 
@@ -33,11 +32,7 @@ pub(crate) fn of_running(view: &View, cluster: &Cluster, running: &RunningServer
             .status
             .recovery
             .clone()
-            .filter(|_| timeline.is_none() && view.settings.standby_cluster.is_none()),
-        lost: match timeline {
-            Some(timeline) => lost_databases::of_primary(view, cluster, timeline),
-            None => cluster.status.lost.clone(),
-        },
+            .filter(|_| running.in_recovery && view.settings.standby_cluster.is_none()),
         ..StatusKey::default()
     }
 }

@@ -57,18 +57,6 @@ pub struct StatusKey {
     pub abandoned_timelines: Vec<Timeline>,
     /// Written by `pgherd store recover`, and removed by the first primary.
     pub recovery: Option<Box<StoreRecovery>>,
-    /// Takes the place of `recovery` if the first primary has continued without some databases.
-    pub lost: Option<Box<LostDatabases>>,
-}
-
-/// The databases that a recovery of the store has left behind.
-#[derive(Clone, PartialEq, Eq, Debug, Default, serde::Serialize, serde::Deserialize)]
-#[serde(default)]
-pub struct LostDatabases {
-    /// Those that have not streamed from a leader since.
-    pub members: Vec<MemberName>,
-    /// The highest timeline ID that they may have used.
-    pub timeline: Timeline,
 }
 
 /// The keys are a copy of unknown age, so the next election needs the position of every database.
@@ -171,13 +159,6 @@ impl Cluster {
             .as_ref()
             .map(|rows| rows.last().map_or(Timeline(1), |r| r.timeline.next()));
         from_history.max(self.timeline_reserved)
-    }
-    /// Whether this member may lack every commit since a recovery of the store, however far ahead
-    /// its WAL position is.
-    pub fn is_lost(&self, name: &MemberName) -> bool {
-        let is_listed = (self.status.lost.as_ref()).is_some_and(|it| it.members.contains(name));
-        // A standby can become synchronous before the leader has updated the list.
-        is_listed && !(self.sync.active()).is_some_and(|key| key.has_member(&name.into()))
     }
     /// Whether no member runs Patroni, so that pgherd's lower minimum timeouts may apply. Patroni
     /// always publishes its version; a member key without one is invalid and is ignored.

@@ -44,6 +44,7 @@ pub(super) async fn recover(store: &Store<'_>, arguments: &RecoverArguments) -> 
     let unreachable: BTreeSet<_> = absent.chain(silent).collect();
     complete_system_identifier(&mut keys, &databases, unreachable.is_empty())?;
     print_positions(store, &databases, &keys)?;
+    require_no_writes(&databases)?;
     let awaited = unknown(&databases).filter(|name| !accepted.contains(name));
     let awaited: Vec<_> = awaited.collect();
     for warning in warnings(&survey, &databases, &awaited) {
@@ -87,6 +88,20 @@ fn require_lost_quorum(survey: &Survey) -> Result<(), Stop> {
             "{name} is running and may be using the store, but rejected the request: {cause}"
         ))),
         None => Ok(()),
+    }
+}
+
+/// A database that returns before the election may win it, and the commits in between would be lost.
+fn require_no_writes(databases: &Databases) -> Result<(), Stop> {
+    let mut all = databases.iter();
+    let primary = all.find(|(_, it)| it.as_ref().is_some_and(|it| it.is_paused_primary));
+    match (primary, unknown(databases).next()) {
+        (Some((primary, _)), Some(absent)) => Err(Stop::Error(printable(&format!(
+            "{primary} is accepting writes in maintenance mode, but {absent} may have been promoted \
+             meanwhile; hint: stop PostgreSQL on {primary} with pg_ctl, and run pgherd resume after \
+             the recovery"
+        )))),
+        _ => Ok(()),
     }
 }
 
@@ -242,6 +257,7 @@ mod tests {
         let database = |id: &str| Database {
             system_id: Some(id.to_owned()),
             position: Ok((1, 100)),
+            is_paused_primary: false,
         };
         let entry = |(name, id): &(&str, Option<&str>)| ((*name).to_owned(), id.map(database));
         identifiers.iter().map(entry).collect()

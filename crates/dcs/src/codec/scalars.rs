@@ -18,7 +18,6 @@ const PUBLISHED_BY: &str = "pgherd_published_by";
 const PADDING: &str = "pgherd_padding";
 const EARLY_FAILOVERS: &str = "pgherd_early_failovers";
 const RECOVERY: &str = "pgherd_recovery";
-const LOST: &str = "pgherd_lost";
 const ABANDONED_TIMELINES: &str = "pgherd_abandoned_timelines";
 
 pub(super) fn initialize(value: &[u8], lease: Option<LeaseId>, faults: &mut Faults) -> Initialize {
@@ -75,7 +74,6 @@ pub(super) fn status(value: &[u8], faults: &mut Faults) -> StatusKey {
         early_failovers: timelines(&document, EARLY_FAILOVERS),
         abandoned_timelines: timelines(&document, ABANDONED_TIMELINES),
         recovery: own_field(&document, RECOVERY),
-        lost: own_field(&document, LOST),
     }
 }
 
@@ -172,9 +170,6 @@ pub fn encode_status(status: &StatusKey) -> Vec<u8> {
     }
     if let Some(recovery) = &status.recovery {
         document.insert(RECOVERY.into(), serde_json::json!(recovery));
-    }
-    if let Some(lost) = &status.lost {
-        document.insert(LOST.into(), serde_json::json!(lost));
     }
     for (name, timelines) in [
         (EARLY_FAILOVERS, &status.early_failovers),

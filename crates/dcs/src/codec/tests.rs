@@ -206,13 +206,9 @@ fn status_describes_the_leaders_wal_and_ignores_unknown_forms() {
         }),
         early_failovers: vec![Timeline(1), Timeline(2)],
         abandoned_timelines: vec![Timeline(4)],
-        lost: Some(Box::new(pgherd_types::LostDatabases {
-            members: vec!["b".into()],
-            timeline: Timeline(33),
-        })),
         ..StatusKey::default()
     };
-    let expected = r#"{"optime":16777256,"pgherd_published_by":["a",3],"pgherd_padding":[8192,16777216],"pgherd_lost":{"members":["b"],"timeline":33},"pgherd_early_failovers":[1,2],"pgherd_abandoned_timelines":[4]}"#;
+    let expected = r#"{"optime":16777256,"pgherd_published_by":["a",3],"pgherd_padding":[8192,16777216],"pgherd_early_failovers":[1,2],"pgherd_abandoned_timelines":[4]}"#;
     assert_eq!(text(encode_status(&status)), expected);
     assert_eq!(clean("status", expected).status, status);
     let unknown = r#"{"pgherd_published_by":"a","pgherd_padding":[1],"pgherd_early_failovers":{}}"#;

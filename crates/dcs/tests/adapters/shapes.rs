@@ -48,7 +48,6 @@ const STATUS: DcsWrite = DcsWrite::Status(StatusKey {
     early_failovers: Vec::new(),
     abandoned_timelines: Vec::new(),
     recovery: None,
-    lost: None,
 });
 
 /// The leader key, on the lease.

@@ -61,21 +61,10 @@ pub(crate) fn suspended_archive(view: &View) -> Option<Ineligible> {
         })
 }
 
-/// See [`super::lost_databases`]. A manual failover overrides this.
-pub(crate) fn lost_in_recovery(view: &View) -> Option<Ineligible> {
-    let is_lost = view.cluster.get()?.is_lost(&view.me.name);
-    (is_lost && view.settings.standby_cluster.is_none()).then_some(Ineligible {
-        reason: Reason::LostInRecovery,
-        until: None,
-    })
-}
-
 /// What the member key reports. The tags are not included, because they are published anyway.
 pub(crate) fn published(view: &View, now: Instant) -> Option<Reason> {
     let cluster = view.cluster.get().filter(|_| !view.leads(now))?;
-    let ineligible = always(view, cluster, now)
-        .or_else(|| backoff(view, now))
-        .or_else(|| lost_in_recovery(view));
+    let ineligible = always(view, cluster, now).or_else(|| backoff(view, now));
     let disk_failed = view.disks.is_unfit(&view.settings, now);
     ineligible
         .map(|ineligible| ineligible.reason)

@@ -1,5 +1,4 @@
 use super::lost_databases::{abandoned_for, unused_timeline};
-use crate::status;
 use crate::testing::*;
 use pgherd_types::*;
 
@@ -14,98 +13,36 @@ fn recovery(databases: &[&str], lost: &[&str]) -> Option<Box<StoreRecovery>> {
     }))
 }
 
-fn lost(members: &[&str], timeline: u32) -> Option<Box<LostDatabases>> {
-    Some(Box::new(LostDatabases {
-        members: names(members),
-        timeline: Timeline(timeline),
-    }))
-}
-
-/// What a primary on this timeline publishes, while `b` streams on timeline 1.
-fn published(timeline: u32, is_promoted: bool, status: StatusKey) -> Option<Box<LostDatabases>> {
-    let (mut view, _) = primary().build();
-    view.leadership
-        .reserve(is_promoted.then_some(Timeline(timeline)));
-    let mut cluster = Cluster::clone(view.cluster.get().unwrap());
-    cluster.status = status;
-    cluster.members.retain(|name, _| name.as_str() == "b");
-    for member in cluster.members.values_mut() {
-        (member.doc.role, member.doc.timeline) = (Some(Role::Replica), Some(Timeline(1)));
-        member.doc.replication_state = Some("streaming".into());
-    }
-    let running = RunningServer {
-        timeline: Some(Timeline(timeline)),
-        ..server(false)
-    };
-    status::of_running(&view, &cluster, &running).lost
-}
-
-#[test]
-fn the_first_primary_records_the_databases_that_it_has_left_behind() {
-    let after = |databases, named| StatusKey {
-        recovery: recovery(databases, named),
-        ..StatusKey::default()
-    };
-    let (all, present) = (&["a", "b", "c"][..], &["a", "b"][..]);
-    assert_eq!(published(1, false, after(all, &["c"])), lost(&["c"], 33));
-    assert_eq!(published(1, false, after(all, &[])), lost(&["c"], 33));
-    assert_eq!(published(34, true, after(all, &[])), lost(&["c"], 34));
-    assert_eq!(published(1, false, after(present, &[])), None);
-    assert_eq!(published(2, true, after(present, &[])), None);
-}
-
-#[test]
-fn the_record_lasts_until_the_databases_stream_and_their_timelines_are_skipped() {
-    let before = |members| StatusKey {
-        lost: lost(members, 33),
-        ..StatusKey::default()
-    };
-    assert_eq!(published(1, false, before(&["b", "c"])), lost(&["c"], 33));
-    assert_eq!(published(34, true, before(&["b"])), lost(&["b"], 33));
-    assert_eq!(published(1, false, before(&["b"])), lost(&[], 33));
-    assert_eq!(published(34, true, before(&["a"])), None);
-}
-
 #[test]
 fn timelines_that_lost_databases_may_have_used_are_skipped() {
     let (view, _) = replica().build();
-    let next = |recovery, lost| {
+    let next = |recovery| {
         let mut cluster = Cluster::default();
-        (cluster.status.recovery, cluster.status.lost) = (recovery, lost);
+        cluster.status.recovery = recovery;
         unused_timeline(&view, &cluster, Timeline(1)).0
     };
-    assert_eq!(next(recovery(&["a", "b"], &[]), None), 2);
-    assert_eq!(next(recovery(&["a", "b"], &["b"]), None), 34);
-    assert_eq!(next(recovery(&["0", "a"], &["0"]), None), 66);
-    assert_eq!(next(None, lost(&[], 33)), 34);
+    assert_eq!(next(recovery(&["a", "b"], &[])), 2);
+    assert_eq!(next(recovery(&["a", "b"], &["b"])), 34);
+    assert_eq!(next(recovery(&["0", "a"], &["0"])), 66);
 }
 
 #[test]
-fn a_lost_database_is_promoted_only_on_request() {
-    let case = || {
-        let case = replica().unlocked();
-        case.with_cluster(|it| it.status.lost = lost(&["a"], 33))
-    };
-    check(case(), "Hold", "LostInRecovery");
-    let requested = case().with_cluster(|it| {
-        it.failover = Some(FailoverKey {
-            candidate: Some("a".into()),
-            ..FailoverKey::default()
+fn a_paused_primary_takes_the_lock_after_a_recovery_only_if_no_database_can_be_ahead() {
+    let case = |databases: &[&str], timeline_of_b| {
+        let case = primary().unlocked().with_view(|view| {
+            view.lease.leader = None;
+            view.settings.pause = true;
         });
-    });
-    check(requested, "Acquire", "Acquiring");
-}
-
-#[test]
-fn a_synchronous_standby_is_not_lost() {
-    let mut cluster = Cluster::default();
-    cluster.status.lost = lost(&["b", "c"], 33);
-    cluster.sync = SyncSeen::Valid(SyncKey {
-        leader: Some("a".into()),
-        standbys: ["b".into()].into(),
-        ..SyncKey::default()
-    });
-    assert!(!cluster.is_lost(&"b".into()) && cluster.is_lost(&"c".into()));
+        case.with_cluster(|cluster| {
+            cluster.status.recovery = recovery(databases, &[]);
+            for member in cluster.members.values_mut() {
+                member.doc.timeline = Some(Timeline(timeline_of_b));
+            }
+        })
+    };
+    check(case(&["a", "b"], 1), "Acquire", "Acquiring");
+    check(case(&["a", "b"], 2), "Hold", "Paused");
+    check(case(&["a", "b", "absent"], 1), "Hold", "Paused");
 }
 
 #[test]

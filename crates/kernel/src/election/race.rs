@@ -398,9 +398,8 @@ fn backoff(view: &View, request: Option<&FailoverKey>, now: Instant) -> Option<I
     let requested_at = view.history.request_seen_at();
     let is_first_attempt = is_failover_to_this_node(view, request)
         && requested_at.is_some_and(|at| !view.promotion.has_failed_since(at));
-    let delay = ineligibility::backoff(view, now)
-        .or_else(|| ineligibility::suspended_archive(view))
-        .or_else(|| ineligibility::lost_in_recovery(view));
+    let delay =
+        ineligibility::backoff(view, now).or_else(|| ineligibility::suspended_archive(view));
     delay.filter(|_| !is_first_attempt)
 }
 

@@ -6,6 +6,7 @@
 //! Meanwhile the fence is armed with a deadline that is shorter than the time for which candidates
 //! wait for a response.
 
+use crate::election::lost_databases::requires_election;
 use crate::steps::acquire_once;
 use crate::verdict::Verdict;
 use crate::{LeaderLock, Reason, View};
@@ -66,6 +67,7 @@ fn no_other_leader_since(view: &View) -> bool {
     let registered = cluster.initialize == Some(Initialize::Done(control.system_id));
     no_other_leader
         && registered
+        && !requires_election(view, cluster, ours)
         && cluster
             .latest_timeline()
             .is_none_or(|latest| latest <= ours)

@@ -15,6 +15,7 @@
 //! primary in exactly the situations for which the mode exists, such as restoring the DCS from a
 //! backup.
 
+use crate::election::lost_databases::requires_election;
 use crate::election::race;
 use crate::leader::lead;
 use crate::lifecycle::recover;
@@ -122,7 +123,10 @@ fn start_again(view: &View, cluster: &Cluster, control: &ControlData, now: Insta
         if view.dcs_lost_since.is_some() {
             return Verdict::hold(Reason::DcsNotAccessible);
         }
-        if is_registered(cluster, control) && cluster.leader.is_none() {
+        if is_registered(cluster, control)
+            && cluster.leader.is_none()
+            && !requires_election(view, cluster, control.wal_timeline())
+        {
             return acquire_once(view, now, Reason::Acquiring);
         }
     }
@@ -152,6 +156,19 @@ fn primary(
             hold(view, "DCS is not accessible; continuing to run as primary")
         }
         LeaderLock::NotHeld if view.key_is_ours() => Verdict::hold(Reason::AwaitingProof),
+        LeaderLock::NotHeld
+            if requires_election(
+                view,
+                cluster,
+                running.timeline.unwrap_or(control.wal_timeline()),
+            ) =>
+        {
+            hold(
+                view,
+                "running as primary without the lock, because another database may be ahead after the \
+             recovery of the store; hint: pgherd resume stops this server and holds an election",
+            )
+        }
         LeaderLock::NotHeld
             if ours
                 && (cluster.leader.is_none() || cluster.has_unleased_leader_key(&view.me.name)) =>

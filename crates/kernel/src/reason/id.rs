@@ -81,7 +81,6 @@ impl Reason {
             Self::DeferringToPeer { .. } => "GivesWay",
             Self::WalStillArrives { .. } => "WalStillArrives",
             Self::TimelineBehind { .. } => "TimelineBehind",
-            Self::LostInRecovery => "LostInRecovery",
             Self::ArchiveSuspended => "ArchiveSuspended",
             Self::WatchdogUnusable => "WatchdogUnusable",
             Self::WatchdogLostWhileLeading => "WatchdogLostWhileLeading",

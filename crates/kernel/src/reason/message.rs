@@ -374,11 +374,6 @@ impl Reason {
                  member that has this WAL, or accept the data loss with pgherd failover \
                  --candidate"
             ),
-            Self::LostInRecovery => f.write_str(
-                "this node has not streamed since the recovery of the store, and may lack every \
-                 later commit; hint: reinitialize it if it has diverged, or accept the data loss \
-                 with pgherd failover --candidate",
-            ),
             Self::ArchiveSuspended => f.write_str(
                 "the archive may have more WAL, but is suspended until after_upgrade has succeeded; \
                  hint: see the agent's log, or accept the data loss with pgherd failover --candidate",

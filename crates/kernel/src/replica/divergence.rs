@@ -120,9 +120,7 @@ fn known_divergence(
 /// and this data directory may hold the only copy of later commits. It must not be rewound or
 /// reinitialized automatically.
 fn is_missing_from_dcs(view: &View, cluster: &Cluster, ours: Timeline) -> bool {
-    view.history.highest_timeline() >= Some(ours)
-        && cluster.latest_timeline() < Some(ours)
-        && !cluster.is_lost(&view.me.name)
+    view.history.highest_timeline() >= Some(ours) && cluster.latest_timeline() < Some(ours)
 }
 
 fn compare_history(

@@ -120,11 +120,6 @@ impl DcsRollback {
         now: Instant,
     ) {
         let progress = DcsProgress::of(cluster);
-        if cluster.is_lost(me) {
-            // The later values that this node has seen are those of the old store.
-            (self.current, self.progress) = (None, progress);
-            return;
-        }
         let both = self.progress.as_ref().zip(progress.as_ref());
         let is_same_system = both.is_some_and(|(known, read)| known.system == read.system);
         if !is_same_system || self.is_repaired_by_another(cluster, me) {
