@@ -257,6 +257,31 @@ def test_a_primary_in_maintenance_mode_continues_only_through_a_promotion(scratc
         wait_until(f"{lost} has diverged", lambda: "is not in the history of the leader" in lost.log_file.read_text())
 
 
+def test_a_survivor_that_has_diverged_from_the_archive_is_elected(scratch_dir: Path, pgherd: Product) -> None:
+    archive = scratch_dir / "archive"
+    archive.mkdir()
+    shutil.chown(archive, "postgres")
+    with Network() as network, StoreCluster(scratch_dir, [pgherd, pgherd, witness_of(pgherd)], network) as cluster:
+        for node in cluster.nodes:
+            parameters = {"archive_mode": "on", "archive_command": f"test ! -f {archive}/%f && cp %p {archive}/%f"}
+            node.postgresql["parameters"] = cluster.node_config(node)["postgresql"]["parameters"] | parameters
+            node.postgresql["recovery_conf"] = {"restore_command": f"cp {archive}/%f %p"}
+        cluster.start()
+        cluster.wait_store_healthy()
+        survivor, lost = cluster.wait_for_synchronous_standby()
+        with network.partitioned([survivor.name], [machine.name for machine in (lost, *cluster.witnesses)]):
+            survivor.query("CREATE TABLE diverged ()", options="-c synchronous_commit=local")
+            survivor.query("CHECKPOINT")
+            wait_until("the new timeline is archived", (archive / "00000002.history").exists)
+            cluster.stop()
+        survivor.start()
+        recover(cluster, survivor, lost, "--accept-loss", lost.name)
+        wait_for_promotion(survivor)
+        assert survivor.scalar("SELECT to_regclass('diverged')")
+        wait_until("the gap is archived", (archive / "00000003.history").exists)
+        assert (archive / "00000002.history").read_text().startswith("1\t")
+
+
 def test_two_survivors_that_were_each_recovered_use_different_timelines(scratch_dir: Path, pgherd: Product) -> None:
     with running_cluster(scratch_dir, [pgherd, pgherd, witness_of(pgherd)]) as cluster:
         first, second = cluster.wait_for_synchronous_standby()

@@ -14,6 +14,7 @@ use std::mem::replace;
 pub(super) struct Sent {
     forbids_primary: bool,
     leads_standby_cluster: bool,
+    must_start: bool,
     standby_feedback: Option<StandbyFeedback>,
     synchronized_standby_slots: Option<BTreeSet<String>>,
     poolers: PoolerOrder,
@@ -25,6 +26,7 @@ impl Coordinator {
             addresses,
             forbids_primary,
             leads_standby_cluster,
+            must_start,
             standby_feedback,
             native_slot_sync,
             synchronized_standby_slots,
@@ -40,6 +42,9 @@ impl Coordinator {
             != leads_standby_cluster
         {
             self.operate(OperatorCommand::LeadStandbyCluster(leads_standby_cluster));
+        }
+        if replace(&mut self.sent.must_start, must_start) != must_start {
+            self.operate(OperatorCommand::AllowDivergedStart(must_start));
         }
         if let Some(rows) = standby_feedback {
             let before = self.sent.standby_feedback;

@@ -71,6 +71,11 @@ fn quote(text: &str) -> String {
     shlex::try_quote(text).unwrap_or_default().into_owned()
 }
 
+/// Makes the command report every file as missing, until [`allow_archive`].
+pub(crate) fn ignore_archive(server: &Postgres) -> Outcome<()> {
+    server.state.write(&mark(server), "")
+}
+
 /// Removes the mark, so that the command runs again.
 pub(crate) fn allow_archive(server: &Postgres) -> Outcome<()> {
     let mark = mark(server);
@@ -114,7 +119,7 @@ impl<'a> HangingCommand<'a> {
         if !hangs {
             return;
         }
-        if let Err(e) = self.server.state.write(&mark(self.server), "") {
+        if let Err(e) = ignore_archive(self.server) {
             log::error!(
                 "could not terminate a hung restore_command that blocks the promotion: {e}"
             );

@@ -7,7 +7,7 @@
 use crate::process::error::{OperationError, Outcome};
 use crate::server::Postgres;
 use crate::server::file_modes::write_server_file;
-use pgherd_types::{HistoryRow, Lsn, Timeline};
+use pgherd_types::{ControlData, HistoryRow, Lsn, Timeline};
 use std::collections::BTreeSet;
 use std::fs;
 use std::path::{Path, PathBuf};
@@ -149,6 +149,23 @@ pub(crate) fn forget_unused(data_dir: &Path) -> Outcome<()> {
         }
     }
     Ok(())
+}
+
+/// Removes the history files of the newer timelines that do not contain this server's WAL, and
+/// returns whether there were any. PostgreSQL refuses to start with one of them as its target.
+pub(crate) fn forget_diverged(data_dir: &Path, control: &ControlData) -> Outcome<bool> {
+    let ours = control.wal_timeline().max(control.min_recovery_timeline);
+    let contains_ours = |row: &HistoryRow| {
+        row.timeline == ours
+            && row.switch_lsn > control.checkpoint_lsn
+            && row.switch_lsn >= control.min_recovery_lsn
+    };
+    let diverged = newer(data_dir, ours)
+        .filter(|(_, rows)| !rows.is_empty() && !rows.iter().any(contains_ours));
+    let diverged: Vec<_> = diverged.map(|(timeline, _)| timeline).collect();
+    diverged.iter().try_for_each(|it| remove(data_dir, it.0))?;
+    forget_unused(data_dir)?;
+    Ok(!diverged.is_empty())
 }
 
 /// Leaves the archiving of placeholders to the primary. Standbys with `archive_mode = always`

@@ -4,9 +4,11 @@ use crate::config_files::config_backup;
 use crate::config_files::config_paths::ConfigPaths;
 use crate::config_files::first_commits;
 use crate::config_files::hot_standby;
+use crate::config_files::restore_command;
 use crate::config_files::settings_that_worked;
 use crate::config_files::users_data;
 use crate::config_files::{self, Recovery};
+use crate::data_dir::contents::observe_data_directory;
 use crate::data_dir::flush;
 use crate::data_dir::leftovers;
 use crate::data_dir::rewind_marker;
@@ -26,7 +28,7 @@ use crate::server::session::default_socket_directory;
 use crate::server::state_dir::set_owner;
 use crate::slots;
 use pgherd_config::RoleClass;
-use pgherd_types::Upstream;
+use pgherd_types::{DataDirectory, Upstream};
 use std::collections::BTreeMap;
 use std::fs;
 use std::os::unix::fs::FileExt;
@@ -209,9 +211,34 @@ fn start_own_replica(
             || control.check_cancelled(),
         )
     };
-    let ready = settings_that_worked::start(server, start);
+    let mut ready = settings_that_worked::start(server, start);
+    if matches!(ready, Err(OperationError::Failed(_)))
+        && upstream.is_none()
+        && leaves_archived_timeline(server)?
+    {
+        log::warn!(
+            "the WAL of this server has diverged from the latest timeline in the archive; starting on its own timeline for the election"
+        );
+        restore_command::ignore_archive(server)?;
+        ready = settings_that_worked::start(server, start);
+        restore_command::allow_archive(server)?;
+    }
     after_start(server, &ready);
     ready
+}
+
+/// Called after a failed start, which has left the archive's history files in `pg_wal`. PostgreSQL
+/// chooses its target timeline when it starts, and later switches only to one that contains its WAL.
+fn leaves_archived_timeline(server: &Postgres) -> Outcome<bool> {
+    if !server.allows_diverged_start() {
+        return Ok(false);
+    }
+    match observe_data_directory(&server.options) {
+        DataDirectory::Present(control) => {
+            timeline_files::forget_diverged(&server.options.data_dir, &control)
+        }
+        DataDirectory::Empty | DataDirectory::Unusable(_) => Ok(false),
+    }
 }
 
 /// Does this server begin to follow the primary of another cluster, after it was a primary and was

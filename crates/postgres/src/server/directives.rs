@@ -16,6 +16,7 @@ pub(crate) struct Directives {
     /// files.
     left_alone: AtomicBool,
     leads_standby_cluster: AtomicBool,
+    allows_diverged_start: AtomicBool,
     /// `None` until the coordinator has decided.
     standby_feedback: Mutex<Option<StandbyFeedback>>,
     pub waited_slots: WaitedSlots,
@@ -96,6 +97,18 @@ impl Postgres {
     pub(crate) fn leads_standby_cluster(&self) -> bool {
         self.directives
             .leads_standby_cluster
+            .load(Ordering::Relaxed)
+    }
+
+    /// Sets whether a standby is started although it has diverged from the latest timeline in the
+    /// archive.
+    pub fn allow_diverged_start(&self, allow: bool) {
+        (self.directives.allows_diverged_start).store(allow, Ordering::Relaxed);
+    }
+
+    pub(crate) fn allows_diverged_start(&self) -> bool {
+        self.directives
+            .allows_diverged_start
             .load(Ordering::Relaxed)
     }
 
