@@ -258,14 +258,13 @@ fn a_placeholder_that_the_archive_refuses_does_not_block_the_archiver() {
     }
     let old = cluster.await_complete();
     let new = 1 - old;
-    let archive = cluster.nodes[old].directory().join("archive");
-    await_archived(&cluster.nodes[old], &archive);
-    // The history file of a primary that the cluster has no record of.
-    fs::write(
-        archive.join("00000003.history"),
-        "2\t0/3000000\tno recovery target specified\n",
-    )
-    .expect("write a file");
+    let archives = [old, new].map(|it| cluster.nodes[it].directory().join("archive"));
+    for archive in &archives {
+        await_archived(&cluster.nodes[old], archive);
+        // The history file of a primary that the cluster has no record of.
+        let foreign = "2\t0/3000000\tno recovery target specified\n";
+        fs::write(archive.join("00000003.history"), foreign).expect("write a file");
+    }
     cluster.keys().put("timeline", b"5", 0);
     let request = serde_json::json!({"leader": cluster.nodes[old].name});
     let (code, text) = switch_over(&cluster, new, &request);
@@ -274,5 +273,34 @@ fn a_placeholder_that_the_archive_refuses_does_not_block_the_archiver() {
         (cluster.await_complete(), timeline(&cluster.nodes[new])),
         (new, 6)
     );
-    await_archived(&cluster.nodes[new], &archive);
+    eventually(PATIENCE, "the rest of the gap is archived", || {
+        archives[1].join("00000002.history").exists().then_some(())
+    });
+    for archive in &archives {
+        await_archived(&cluster.nodes[new], archive);
+    }
+}
+
+#[test]
+#[ignore = "long: part of make test-all"]
+fn the_next_primary_fills_a_gap_that_its_predecessor_could_not_archive() {
+    let mut cluster = Cluster::prepare(2, options());
+    for node in &mut cluster.nodes {
+        archive_with(node, "on");
+        node.start();
+    }
+    let first = cluster.await_complete();
+    let second = 1 - first;
+    // Each node has its own archive, so that of `first` lacks everything that `second` archives.
+    cluster.keys().put("timeline", b"3", 0);
+    for (old, new) in [(first, second), (second, first)] {
+        let request = serde_json::json!({"leader": cluster.nodes[old].name});
+        let (code, text) = switch_over(&cluster, new, &request);
+        assert_eq!((code, cluster.await_complete()), (200, new), "{text}");
+    }
+    let archive = cluster.nodes[first].directory().join("archive");
+    eventually(PATIENCE, "every history file is archived", || {
+        let exists = |timeline| archive.join(format!("{timeline:08X}.history")).exists();
+        (2..=5).all(exists).then_some(())
+    });
 }

@@ -29,9 +29,11 @@ use std::time::{Duration, Instant};
 /// How long `restore_command` or the archiver may take for one history file.
 const FILE_TIMEOUT: Duration = Duration::from_secs(30);
 const POLL_INTERVAL: Duration = Duration::from_millis(10);
-/// The delay doubles after each failure. An archive that has a file may refuse it forever.
-const FIRST_RETRY_DELAY: Duration = Duration::from_secs(30);
-const ATTEMPTS_MAX: u32 = 8;
+/// The delay doubles after each failure.
+const FIRST_RETRY_DELAY: Duration = Duration::from_secs(5);
+const RETRY_DELAY_MAX: Duration = Duration::from_secs(600);
+/// The content of a status file that pgherd has written. The archiver only renames the file.
+const OFFERED: &str = "pgherd\n";
 /// The destination of `restore_command`. Only a server in recovery uses this name.
 const PROBE_FILE: &str = "pg_wal/RECOVERYHISTORY";
 
@@ -69,7 +71,8 @@ impl GapArchiver {
         if gaps.is_empty() {
             return;
         }
-        let work = move || gaps.into_iter().try_for_each(|gap| fill(&server, gap));
+        let parent = running.history.last().map_or(timeline, |row| row.timeline);
+        let work = move || fill(&server, (parent, timeline), gaps);
         match thread::Builder::new().name("archive".into()).spawn(work) {
             Ok(attempt) => self.attempt = Some(attempt),
             Err(e) => self.failed(&OperationError::failed(e.to_string())),
@@ -80,13 +83,13 @@ impl GapArchiver {
         if self.failures == 0 && !matches!(error, OperationError::Cancelled) {
             log::warn!(
                 "could not archive the history files of skipped timeline IDs: {error}; a restore \
-                 of an older backup may stop at the gap; hint: check the archiver, and set \
-                 restore_command so that pgherd can skip the files that the archive has"
+                 of an older backup may stop at the gap; hint: check archive_command and \
+                 restore_command; retrying"
             );
         }
-        self.due_at = Some(Instant::now() + FIRST_RETRY_DELAY * 2_u32.pow(self.failures));
+        let delay = FIRST_RETRY_DELAY.saturating_mul(2_u32.saturating_pow(self.failures));
+        self.due_at = Some(Instant::now() + delay.min(RETRY_DELAY_MAX));
         self.failures += 1;
-        self.due_at.take_if(|_| self.failures >= ATTEMPTS_MAX);
     }
 }
 
@@ -97,26 +100,81 @@ fn gaps(timelines: impl Iterator<Item = Timeline>) -> Vec<Range<u32>> {
     gaps.filter(|gap| !gap.is_empty()).rev().collect()
 }
 
-/// Some archives overwrite a file, and the ID may be that of a timeline which only the archive has.
-/// `restore_command` shows what is there, provided that it reads this server's archive. Otherwise
-/// the archiver's status files apply.
-fn fill(server: &Postgres, gap: Range<u32>) -> Outcome<()> {
-    let above = History::new(server, gap.end);
-    above.wait_for_archiver()?;
-    let can_probe = above.is_restorable()?;
-    if !above.status("done").exists() && !can_probe {
+/// An earlier primary may have left a gap unfinished, and may not even have archived the timeline
+/// above it.
+fn fill(
+    server: &Postgres,
+    (parent, timeline): (Timeline, Timeline),
+    gaps: Vec<Range<u32>>,
+) -> Outcome<()> {
+    let newest = History::new(server, timeline.0);
+    if server.archive_is_suspended() || shell::setting(server, "archive_mode")? == "off" {
         return Ok(());
     }
-    if shell::setting(server, "archive_mode")? == "off" {
+    if !newest.wait_for_archiver()? {
+        return Err(OperationError::failed(format!(
+            "the archive refuses {}",
+            newest.name
+        )));
+    }
+    // Archiving was enabled after the promotion, so no base backup is older.
+    if !newest.status("done").exists() {
         return Ok(());
     }
-    for file in gap.rev().map(|number| History::new(server, number)) {
-        let is_archived = match can_probe {
-            true => file.is_restorable()?,
-            false => file.status("done").exists() || !file.path().exists(),
-        };
-        if !is_archived {
-            file.archive()?;
+    let config = server.config();
+    let command = config.recovery.get(RESTORE_COMMAND);
+    let command = command.or(config.parameters.get(RESTORE_COMMAND));
+    for gap in gaps {
+        let files = (gap.start..=gap.end).rev().filter(|it| *it != timeline.0);
+        let files: Vec<_> = files.map(|it| History::new(server, it)).collect();
+        match command.filter(|it| !it.trim().is_empty()) {
+            // A clone lacks the history files of its ancestors.
+            _ if !History::new(server, gap.end).path().exists() => {}
+            Some(command) => archive_missing(&files, &newest, command)?,
+            None if gap.end >= parent.0 => archive_blindly(&files, gap.end == timeline.0)?,
+            None => {}
+        }
+    }
+    Ok(())
+}
+
+/// Some archives overwrite a file, and an ID may be that of a timeline which only the archive has.
+/// `restore_command` fails in the same way for a missing file and during an outage, so a file counts
+/// as missing only if it fails before and after `present` has been restored.
+fn archive_missing(files: &[History], present: &History, command: &str) -> Outcome<()> {
+    for file in files {
+        if file.is_restorable(command)? {
+            continue;
+        }
+        if !present.is_restorable(command)? {
+            let cause = format!("restore_command does not return {}", present.name);
+            return Err(OperationError::failed(cause));
+        }
+        if !file.is_restorable(command)? && !file.archive()? {
+            return Err(OperationError::failed(format!(
+                "the archive refuses {}",
+                file.name
+            )));
+        }
+    }
+    Ok(())
+}
+
+/// Without `restore_command`, the archive is assumed to have a file that it refuses. If it does not,
+/// a restore fails instead of stopping early. A later primary tests the lowest ID, which its
+/// predecessor has archived last.
+fn archive_blindly(files: &[History], is_own_gap: bool) -> Outcome<()> {
+    let Some(lowest) = files.last().filter(|it| !it.was_offered()) else {
+        return Ok(());
+    };
+    if is_own_gap || lowest.archive()? {
+        for file in files.iter().filter(|it| !it.was_offered()) {
+            if !file.archive()? {
+                log::info!(
+                    "the archive refuses {}, and is assumed to have it",
+                    file.name
+                );
+            }
         }
     }
     Ok(())
@@ -143,14 +201,14 @@ impl<'a> History<'a> {
         self.server.options.data_dir.join(name)
     }
 
-    /// Whether `restore_command` returns the file.
-    fn is_restorable(&self) -> Outcome<bool> {
-        let (server, config) = (self.server, self.server.config());
-        let command = config.recovery.get(RESTORE_COMMAND);
-        let command = command.or(config.parameters.get(RESTORE_COMMAND));
-        let Some(command) = command.filter(|_| !server.archive_is_suspended()) else {
-            return Ok(false);
-        };
+    /// A standby marks every history file as archived, so only pgherd's own mark is evidence.
+    fn was_offered(&self) -> bool {
+        fs::read_to_string(self.status("done")).is_ok_and(|text| text == OFFERED)
+    }
+
+    /// Whether this `restore_command` returns the file.
+    fn is_restorable(&self, command: &str) -> Outcome<bool> {
+        let server = self.server;
         self.require_primary()?;
         let shell = shell::command(server, command, PROBE_FILE, &self.name);
         let log = server.state.path().join("timeline-probe.log");
@@ -161,8 +219,9 @@ impl<'a> History<'a> {
         Ok(ran?.success && was_restored)
     }
 
-    /// A file that the archive refuses is withdrawn, because it would block all WAL behind it.
-    fn archive(&self) -> Outcome<()> {
+    /// Returns whether the archive has accepted the file. Otherwise the file is withdrawn, because it
+    /// would block all WAL behind it.
+    fn archive(&self) -> Outcome<bool> {
         let options = &self.server.options;
         let write = |path, text| write_server_file(&options.data_dir, path, text, options.run_as);
         let (path, ready) = (self.path(), self.status("ready"));
@@ -171,16 +230,20 @@ impl<'a> History<'a> {
             write(&path, timeline_files::UNUSED)?;
         }
         let _ = fs::remove_file(self.status("done"));
-        write(&ready, "")?;
-        self.wait_for_archiver().inspect_err(|_| {
-            let _ = fs::remove_file(&ready);
-        })
+        write(&ready, OFFERED)?;
+        let accepted = self.wait_for_archiver();
+        let _ = match accepted {
+            Ok(_) => fs::rename(&ready, self.status("done")),
+            Err(_) => fs::remove_file(&ready),
+        };
+        accepted
     }
 
-    fn wait_for_archiver(&self) -> Outcome<()> {
+    /// Returns false if the archive refuses the file.
+    fn wait_for_archiver(&self) -> Outcome<bool> {
         let is_pending = || self.status("ready").exists();
         if !is_pending() {
-            return Ok(());
+            return Ok(true);
         }
         let mut processes = server_processes(&self.server.options.data_dir).into_iter();
         let archiver =
@@ -197,13 +260,16 @@ impl<'a> History<'a> {
         }
         let deadline = Instant::now() + FILE_TIMEOUT;
         while is_pending() {
-            if Instant::now() >= deadline || (is_refused() && !was_refused) {
+            if is_refused() && !was_refused {
+                return Ok(false);
+            }
+            if Instant::now() >= deadline {
                 let cause = format!("the archiver has not archived {}", self.name);
                 return Err(OperationError::failed(cause));
             }
             thread::sleep(POLL_INTERVAL);
         }
-        Ok(())
+        Ok(true)
     }
 
     /// The server may have been demoted since the attempt began, and may be being rewound.
