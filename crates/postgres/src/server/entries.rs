@@ -57,6 +57,16 @@ const BESIDE_RELATIONS: [&str; 6] = [
     "pg_filenode.map.tmp",
     "pg_internal.init",
 ];
+/// The files of the statistics system and of `pg_stat_statements`, without their last extension.
+const STATISTICS: [&str; 5] = [
+    "global",
+    "pgss_query_texts",
+    "pgstat",
+    "pg_stat_statements",
+    "pg_stat_statements.stat",
+];
+/// A relation has at most 32768 segments, and a process ID has at most seven digits. A date is longer.
+const SUFFIX_DIGITS_MAX: usize = 7;
 /// Backup tools keep prefetched segments and their archiving status in these directories.
 const WAL_CACHES: [&str; 4] = [".wal-e", ".wal-g", "pbk_prefetch", "walg_data"];
 const TEMPORARY_PREFIX: &str = "pgsql_tmp";
@@ -112,24 +122,35 @@ pub(crate) fn is_server_file(path: &Path) -> bool {
         ["pg_wal", name] => is_wal(name.as_ref()),
         ["pg_multixact", "members" | "offsets", name]
         | [
-            "pg_commit_ts" | "pg_notify" | "pg_serial" | "pg_snapshots" | "pg_subtrans"
-            | "pg_twophase" | "pg_xact",
+            "pg_commit_ts" | "pg_notify" | "pg_serial" | "pg_subtrans" | "pg_xact",
             name,
-        ] => {
-            let name = name.strip_suffix(".tmp").unwrap_or(name);
-            name.split('-').all(|part| is_hex(part, part.len()))
+        ] => has_hex_parts(name, &[&[4], &[5], &[6], &[15]]),
+        ["pg_twophase", name] => has_hex_parts(name, &[&[8], &[16]]),
+        ["pg_snapshots", name] => {
+            let parts = name.strip_suffix(".tmp").unwrap_or(name).rsplit_once('-');
+            parts.is_some_and(|(id, count)| has_hex_parts(id, &[&[8, 8]]) && is_number(count))
         }
-        ["pg_dynshmem", name] => name.starts_with("mmap."),
-        ["pg_logical", "mappings", name] => name.starts_with("map-"),
-        ["pg_logical", "snapshots", name] => has_extension(name, &["snap", "tmp"]),
+        ["pg_dynshmem", name] => name.strip_prefix("mmap.").is_some_and(is_number),
+        ["pg_logical", "mappings", name] => name.strip_prefix("map-").is_some_and(|rest| {
+            rest.bytes()
+                .all(|it| it.is_ascii_hexdigit() || b"-_".contains(&it))
+        }),
+        ["pg_logical", "snapshots", name] => name.split_once(".snap").is_some_and(|(lsn, rest)| {
+            lsn.split('-').all(|part| is_hex(part, part.len()))
+                && (rest.is_empty() || rest.ends_with(".tmp"))
+        }),
         [
             "pg_logical",
             "replorigin_checkpoint" | "replorigin_checkpoint.tmp",
         ] => true,
         ["pg_replslot", _, name] => {
-            ["state", "state.tmp"].contains(name) || has_extension(name, &["spill"])
+            ["state", "state.tmp"].contains(name)
+                || (name.starts_with("xid-") && has_extension(name, &["spill"]))
         }
-        ["pg_stat" | "pg_stat_tmp", name] => has_extension(name, &["stat", "tmp"]),
+        ["pg_stat" | "pg_stat_tmp", name] => {
+            let stem = stem(name, &["stat", "tmp"]).unwrap_or_default();
+            STATISTICS.contains(&stem) || stem.strip_prefix("db_").is_some_and(is_number)
+        }
         ["logrotate" | "promote"] => true,
         [name] => Entry::of(name.as_ref()) != Entry::Other,
         // pg_upgrade creates one directory per run, such as `20260101T120000.123`.
@@ -164,6 +185,13 @@ fn is_hex(text: &str, digits: usize) -> bool {
             .all(|it| matches!(it, b'0'..=b'9' | b'A'..=b'F'))
 }
 
+/// Whether the name consists of hexadecimal numbers, separated by hyphens, with one of these lists
+/// of lengths.
+fn has_hex_parts(name: &str, forms: &[&[usize]]) -> bool {
+    let lengths: Vec<_> = name.split('-').map(str::len).collect();
+    forms.contains(&lengths.as_slice()) && name.split('-').all(|part| is_hex(part, part.len()))
+}
+
 fn is_in_tablespace(names: &[&str]) -> bool {
     match names {
         [TEMPORARY_PREFIX, name, ..] => name.starts_with(TEMPORARY_PREFIX),
@@ -176,7 +204,7 @@ fn is_in_tablespace(names: &[&str]) -> bool {
 fn is_database_file(name: &str) -> bool {
     let without_segment = name
         .rsplit_once('.')
-        .filter(|(_, number)| is_number(number))
+        .filter(|(_, number)| is_number(number) && number.len() <= SUFFIX_DIGITS_MAX)
         .map_or(name, |(name, _)| name);
     let node = ["_fsm", "_vm", "_init"]
         .iter()
@@ -185,7 +213,8 @@ fn is_database_file(name: &str) -> bool {
     let temporary = node.strip_prefix('t').and_then(|it| it.split_once('_'));
     is_number(node)
         || temporary.is_some_and(|(backend, node)| is_number(backend) && is_number(node))
-        || BESIDE_RELATIONS.contains(&without_segment)
+        || BESIDE_RELATIONS.contains(&name)
+        || without_segment == "pg_internal.init"
 }
 
 fn is_number(text: &str) -> bool {
@@ -207,7 +236,9 @@ pub(crate) fn is_wal(name: &OsStr) -> bool {
         "RECOVERYXLOG",
         "RECOVERYHISTORY",
     ];
-    is_segment_or_history || known.contains(&&*name) || name.starts_with("xlogtemp.")
+    is_segment_or_history
+        || known.contains(&&*name)
+        || name.strip_prefix("xlogtemp.").is_some_and(is_number)
 }
 
 #[cfg(test)]
@@ -279,6 +310,11 @@ mod tests {
             "pg_logical/snapshots/0-3000028.snap",
             "pg_logical/replorigin_checkpoint",
             "pg_stat/pg_stat_statements.stat",
+            "pg_stat/pgstat.stat",
+            "pg_stat_tmp/db_5.stat",
+            "pg_twophase/000002E5",
+            "pg_logical/mappings/map-5-4eb-0_3000028-2e5-2e6",
+            "pg_replslot/cdc/xid-741-lsn-0-3000000.spill",
             "logrotate",
         ] {
             assert!(is_server_file(Path::new(path)), "{path}");
@@ -305,6 +341,17 @@ mod tests {
             "pg_tblspc/16400/backup_manifest",
             "pg_replslot/n2/state.saved",
             "pg_xact/bad",
+            "pg_xact/0000-20261227",
+            "pg_multixact/members/0000-1",
+            "pg_snapshots/20261227",
+            "global/pg_control.20261227",
+            "global/pg_control.1",
+            "base/5/1259.20261227",
+            "pg_stat/before_tuning.stat",
+            "pg_stat_tmp/report.tmp",
+            "pg_wal/xlogtemp.notes",
+            "pg_logical/mappings/map-notes",
+            "pg_logical/snapshots/saved.snap",
             "lost+found/#12",
             "pg_upgrade_output.d/notes.txt",
             "pg_upgrade_output.d/saved/notes.txt",
