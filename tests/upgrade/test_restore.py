@@ -103,6 +103,18 @@ def test_a_custom_bootstrap_does_not_recover_from_the_old_archive(node: ArchiveN
     assert_recovers(node, "primary")
 
 
+def test_a_custom_bootstrap_does_not_recover_from_an_expired_old_archive(node: ArchiveNode) -> None:
+    remove_keys(node)
+    for file in (node.archives / str(OLD)).iterdir():
+        file.unlink()
+    method = {"command": restore_script(node), "no_params": True, "recovery_conf": {"restore_command": f"cp {node.archive}/%f %p"}}
+    node.overrides = {"bootstrap": {"method": "backup", "backup": method}}
+    node.write_config()
+    node.start()
+    wait_until("the bootstrap fails", lambda: "does not return this backup's first WAL segment" in node.log())
+    assert not node.rest.healthy("/primary")
+
+
 def test_a_backup_without_wal_does_not_wait_for_the_start_timeout(node: ArchiveNode) -> None:
     use_replica_method(node, then="rm pg_wal/0*")
     assert_recovers(node, "replica")

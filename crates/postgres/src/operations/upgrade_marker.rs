@@ -7,7 +7,8 @@ use crate::operations::rewind::system_id;
 use crate::operations::shell;
 use crate::process::control::OperationControl;
 use crate::process::error::{OperationError, Outcome, Tried};
-use crate::server::entries::UPGRADE_MARKER;
+use crate::server::control_data::major_version;
+use crate::server::entries::{UPGRADE_MARKER, is_wal};
 use crate::server::file_modes::write_server_file;
 use crate::server::{Postgres, files};
 use pgherd_types::SystemId;
@@ -66,19 +67,43 @@ pub(crate) fn require_own_for_recovery(
     server: &Postgres,
     control: &OperationControl,
 ) -> Outcome<()> {
-    let Some(marker) = Marker::of_data_dir(server)? else {
+    let marker = Marker::of_data_dir(server)?;
+    // A backup from before the upgrade has no marker.
+    if marker.is_none() && server.current().after_upgrade.is_empty() {
         return Ok(());
-    };
+    }
+    let (dir, own) = (&server.options.data_dir, system_id(server)?);
     let command = shell::setting(server, RESTORE_COMMAND)?;
     let log = server.state.path().join("bootstrap.restore_command.log");
-    match foreign_segment(server, &marker, &command, &log, control)? {
-        Some(segment) => Err(OperationError::failed(format!(
+    let version = major_version(dir).unwrap_or_default();
+    if let Some(marker) = &marker
+        && let Some(segment) = foreign_segment(server, marker, &command, &log, control)?
+    {
+        return Err(OperationError::failed(format!(
             "restore_command reads the archive of another major version or upgrade attempt \
-             (it returns {segment}); hint: point it at the archive of PostgreSQL {}",
-            marker.to
-        ))),
-        None => Ok(()),
+             (it returns {segment}); hint: point it at the archive of PostgreSQL {version}"
+        )));
     }
+    // The segments in the marker may have expired, but not those of the backup itself.
+    let label = files::read(&dir.join("backup_label"))?.unwrap_or_default();
+    if let Some(segment) = first_segment(&String::from_utf8_lossy(&label))
+        && !command.is_empty()
+        && shell::setting(server, "recovery_target")? != "immediate"
+        && system_in_archive(server, &command, segment, &log, control)? != Some(own)
+    {
+        return Err(OperationError::failed(format!(
+            "restore_command does not return this backup's first WAL segment {segment}, so later \
+             commits would be missing; hint: point it at the archive of PostgreSQL {version}, or set \
+             recovery_target to immediate to restore only the backup"
+        )));
+    }
+    Ok(())
+}
+
+/// From the line `START WAL LOCATION: 0/2000028 (file 000000010000000000000002)`.
+fn first_segment(backup_label: &str) -> Option<&str> {
+    let (_, rest) = backup_label.lines().next()?.split_once("(file ")?;
+    rest.strip_suffix(')').filter(|it| is_wal(it.as_ref()))
 }
 
 /// A segment of a replaced system that this `restore_command` returns.
@@ -89,18 +114,30 @@ pub(crate) fn foreign_segment<'a>(
     log: &Path,
     control: &OperationControl,
 ) -> Outcome<Option<&'a str>> {
-    let probe = server.options.data_dir.join(PROBE_FILE);
     for segment in &marker.foreign_segments {
-        let shell = shell::command(server, command, PROBE_FILE, segment);
-        let ran = server
-            .options
-            .run_within(PROBE_TIMEOUT, "sh", shell, log, control, |_| Ok(()));
-        let found = ran.and_then(|_| system_id_in(&probe));
-        let _ = std::fs::remove_file(&probe);
-        let found = found.map_err(|e| e.with_context("could not test restore_command"))?;
-        if found.is_some_and(|it| SystemId(it) != marker.system_id) {
+        let found = system_in_archive(server, command, segment, log, control)?;
+        if found.is_some_and(|it| it != marker.system_id) {
             return Ok(Some(segment));
         }
     }
     Ok(None)
+}
+
+/// The system that has written this segment, if `restore_command` returns it.
+fn system_in_archive(
+    server: &Postgres,
+    command: &str,
+    segment: &str,
+    log: &Path,
+    control: &OperationControl,
+) -> Outcome<Option<SystemId>> {
+    let probe = server.options.data_dir.join(PROBE_FILE);
+    let shell = shell::command(server, command, PROBE_FILE, segment);
+    let ran = server
+        .options
+        .run_within(PROBE_TIMEOUT, "sh", shell, log, control, |_| Ok(()));
+    let found = ran.and_then(|_| system_id_in(&probe));
+    let _ = std::fs::remove_file(&probe);
+    let found = found.map_err(|e| e.with_context("could not test restore_command"))?;
+    Ok(found.map(SystemId))
 }
