@@ -1,5 +1,6 @@
 """A backup of an upgraded cluster is restored on a new machine, which must run `after_upgrade`."""
 
+import shutil
 import subprocess
 from collections.abc import Iterator
 from pathlib import Path
@@ -15,6 +16,15 @@ from .binaries import NEW, OLD, installed
 from .cluster import ASYNCHRONOUS, UPGRADE, write_file
 
 
+def take_backup(node: ArchiveNode) -> None:
+    node.query("DROP TABLE accounts")
+    node.query("DROP TABLESPACE fast")
+    node.client("pg_basebackup", "-d", node.conninfo(user="replicator"), "-D", node.home / "backup", "-c", "fast")
+    subprocess.run(["chmod", "-R", "a+rX", node.home / "backup"], check=True)
+    node.query("CREATE TABLE only_in_the_archive ()")
+    node.cluster.archive_wal()
+
+
 @pytest.fixture
 def node(scratch_dir: Path, pgherd: Product) -> Iterator[ArchiveNode]:
     """The only member, without data. It has a backup, and later WAL in the archive."""
@@ -23,12 +33,7 @@ def node(scratch_dir: Path, pgherd: Product) -> Iterator[ArchiveNode]:
         cluster.archive_wal()
         cluster.run(*UPGRADE, "--keep", "none")
         node.wait_for_archive(NEW)
-        node.query("DROP TABLE accounts")
-        node.query("DROP TABLESPACE fast")
-        node.client("pg_basebackup", "-d", node.conninfo(user="replicator"), "-D", node.home / "backup", "-c", "fast")
-        subprocess.run(["chmod", "-R", "a+rX", node.home / "backup"], check=True)
-        node.query("CREATE TABLE only_in_the_archive ()")
-        cluster.archive_wal()
+        take_backup(node)
         node.kill()
         node.remove_data()
         (node.home / "after-upgrade.log").unlink()
@@ -129,3 +134,23 @@ def test_a_standby_that_was_restored_manually_waits_for_the_operator(node: Archi
     start = [installed(NEW) / "pg_ctl", "start", "-D", node.data_dir, "-l", node.home / "manual.log"]
     subprocess.run(unprivileged(start), check=True, cwd="/")
     assert_recovers(node, "replica")
+
+
+def test_a_backup_from_before_the_upgrade_returns_to_the_old_archive(scratch_dir: Path, pgherd: Product) -> None:
+    with ArchiveCluster(scratch_dir, pgherd, ASYNCHRONOUS, size=1) as cluster:
+        node = cluster.bootstrap()
+        take_backup(node)
+        cluster.run(*UPGRADE, "--keep", "none")
+        node.wait_for_archive(NEW)
+        node.terminate()
+        for directory in (node.data_dir, node.wal_dir):
+            shutil.rmtree(directory)
+        remove_keys(node)
+        method = {"command": restore_script(node), "no_params": True, "recovery_conf": {"restore_command": f"cp {node.archives}/{OLD}/%f %p"}}
+        node.overrides = {"bootstrap": {"method": "backup", "backup": method}}
+        node.write_config()
+        node.start()
+        node.wait_for_archive(OLD)
+        assert node.scalar("SELECT to_regclass('only_in_the_archive')")
+        cluster.archive_wal()
+        assert [path.parent.name for path in node.archives.glob("*/*.history")] == [str(OLD)]

@@ -14,6 +14,7 @@ use crate::operations::rewind::system_id;
 use crate::operations::upgrade_marker::{Marker, foreign_segment};
 use crate::process::control::OperationControl;
 use crate::process::error::{OperationError, Outcome};
+use crate::server::control_data::major_version;
 use crate::server::scripts::{ScriptEnd, run_script};
 use crate::server::{Postgres, files};
 use pgherd_types::{Converted, ShutdownCheckpoint, Stage, SystemId, Timeline};
@@ -26,6 +27,37 @@ const SCRIPT_TIMEOUT: Duration = Duration::from_secs(600);
 /// Contains the identity of the marker for which this member has prepared its archive.
 fn prepared_file(server: &Postgres) -> PathBuf {
     server.state.path().join("archive_prepared")
+}
+
+/// Contains the major version for which this member has prepared its archive.
+fn prepared_version_file(server: &Postgres) -> PathBuf {
+    server.state.path().join("archive_version")
+}
+
+/// A backup from before the upgrade has no marker, but this member's archive has moved on.
+fn mark_older_backup(server: &Postgres) -> Outcome<()> {
+    let dir = &server.options.data_dir;
+    let text = files::read(&prepared_version_file(server))?.unwrap_or_default();
+    let prepared = String::from_utf8_lossy(&text).parse::<u32>().ok();
+    let Some((from, to)) = prepared
+        .zip(major_version(dir))
+        .filter(|(from, to)| from != to)
+    else {
+        return Ok(());
+    };
+    let (None, Ok(system_id)) = (Marker::read(dir)?, system_id(server)) else {
+        return Ok(());
+    };
+    let id = pgherd_clock::wall().0.unsigned_abs();
+    let foreign_segments = Vec::new();
+    Marker {
+        id,
+        from,
+        to,
+        system_id,
+        foreign_segments,
+    }
+    .write(server, dir)
 }
 
 fn wal_files(server: &Postgres) -> Outcome<WalFiles> {
@@ -75,13 +107,17 @@ pub(super) fn suspend_old(
 
 /// Must be called whenever the data directory may have been replaced, before PostgreSQL starts.
 pub fn suspend_if_unprepared(server: &Postgres) -> Outcome<()> {
+    mark_older_backup(server)?;
     let Some(marker) = Marker::read(&server.options.data_dir)? else {
         return Ok(());
     };
     let prepared = files::read(&prepared_file(server))?;
     // A directory without a readable control file cannot be started, and may be replaced.
     let is_foreign = || system_id(server).is_ok_and(|it| it != marker.system_id);
-    if prepared.is_some_and(|it| it == marker.identity().as_bytes()) || is_foreign() {
+    // The archive may have been suspended for a data directory that has been replaced since.
+    let is_prepared = prepared.is_some_and(|it| it == marker.identity().as_bytes())
+        && !server.archive_is_suspended();
+    if is_prepared || is_foreign() {
         return Ok(());
     }
     server.suspend_archive()?;
@@ -106,6 +142,9 @@ pub(super) async fn prepare(
         run_after_upgrade(server, is_primary, versions, control)?;
         if let Some(marker) = marker {
             require_separate(server, &marker, control)?;
+            server
+                .state
+                .write(&prepared_version_file(server), &marker.to.to_string())?;
             server
                 .state
                 .write(&prepared_file(server), &marker.identity())?;
