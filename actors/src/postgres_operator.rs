@@ -11,7 +11,7 @@ mod upgrade;
 use crate::peer_client::SharedPeers;
 use actix::prelude::*;
 use config_lane::ConfigLane;
-use perform::{copies_data, perform};
+use perform::{copies_data, perform, starts};
 use pgherd_postgres::{
     GuardedUntil, Observer, OperationControl, Postgres, RoleCheck, StopPreparation, WatchdogGate,
 };
@@ -182,10 +182,11 @@ impl PostgresOperator {
             self.finished.clone(),
             self.promoted.clone(),
         );
-        let upgrade = self
-            .upgrade
-            .clone()
-            .filter(|_| matches!(operation, Operation::Upgrade(_)) || copies_data(&operation));
+        let upgrade = self.upgrade.clone().filter(|_| {
+            matches!(operation, Operation::Upgrade(_))
+                || copies_data(&operation)
+                || starts(&operation)
+        });
         let work = async move {
             let server = observer.server();
             closing::open(server).await;

@@ -1,6 +1,7 @@
 """A backup of an upgraded cluster is restored on a new machine, which must run `after_upgrade`."""
 
 import shutil
+import signal
 import subprocess
 from collections.abc import Iterator
 from pathlib import Path
@@ -83,6 +84,15 @@ def test_a_restored_backup_replays_the_archive_before_its_promotion(node: Archiv
 def test_a_backup_is_restored_without_the_dcs_keys(node: ArchiveNode) -> None:
     remove_keys(node)
     subprocess.run(unprivileged([restore_script(node)]), check=True, cwd="/")
+    assert_recovers(node, "replica")
+
+
+def test_a_backup_is_restored_manually_while_the_agent_runs(node: ArchiveNode) -> None:
+    node.start()
+    wait_until("the agent waits", lambda: "waiting for leader to bootstrap" in node.log())
+    node.agent.send_signal(signal.SIGSTOP)
+    subprocess.run(unprivileged([restore_script(node, then="touch standby.signal")]), check=True, cwd="/")
+    node.thaw()
     assert_recovers(node, "replica")
 
 

@@ -20,6 +20,10 @@ pub(super) async fn perform(
         if copies_data(operation) && !matches!(operation, Operation::Rewind { .. }) {
             discard_staged_upgrade(server)?;
         }
+        // An operator may have restored the data directory while the agent was running.
+        if starts(operation) && !server.archive_is_suspended() {
+            suspend_unprepared_archive(server)?;
+        }
         let result = run(server, operation, preparation, control).await;
         match copies_data(operation) {
             true => suspend_unprepared_archive(server).and(result),
@@ -30,6 +34,13 @@ pub(super) async fn perform(
         Ok(()) => OperationEnd::Done,
         Err(e) => e.end(),
     }
+}
+
+pub(super) const fn starts(operation: &Operation) -> bool {
+    matches!(
+        operation,
+        Operation::StartPrimary | Operation::StartReplica { .. }
+    )
 }
 
 /// The data may come from a major upgrade that this member has missed.

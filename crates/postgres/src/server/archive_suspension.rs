@@ -10,7 +10,8 @@ impl Postgres {
         self.state.path().join("archive_suspended")
     }
 
-    pub(crate) fn archive_is_suspended(&self) -> bool {
+    /// Whether archiving and `restore_command` wait for `after_upgrade`.
+    pub fn archive_is_suspended(&self) -> bool {
         self.suspension_marker().exists()
     }
 
