@@ -164,3 +164,23 @@ def test_a_backup_from_before_the_upgrade_returns_to_the_old_archive(scratch_dir
         assert node.scalar("SELECT to_regclass('only_in_the_archive')")
         cluster.archive_wal()
         assert [path.parent.name for path in node.archives.glob("*/*.history")] == [str(OLD)]
+
+
+def test_a_replica_method_that_restores_the_old_version_is_skipped(scratch_dir: Path, pgherd: Product) -> None:
+    with ArchiveCluster(scratch_dir, pgherd, ASYNCHRONOUS, size=1) as cluster:
+        primary = cluster.bootstrap()
+        take_backup(primary)
+        cluster.run(*UPGRADE, "--keep", "none")
+        primary.wait_for_archive(NEW)
+        node = cluster.add_node()
+        cluster.wait_settled(NEW, 60)
+        shutil.copytree(primary.home / "backup", node.home / "backup")
+        method = {"command": restore_script(node), "no_params": True}
+        node.overrides = {"postgresql": {"create_replica_methods": ["backup", "basebackup"], "backup": method}}
+        node.terminate()
+        node.write_config()
+        node.start()
+        cluster.wait_settled(NEW, 60)
+        cluster.run("reinit", cluster.scope, node.name, "--force")
+        wait_until("the backup is rejected", lambda: "but the source has" in node.log())
+        cluster.wait_settled(NEW, 60)

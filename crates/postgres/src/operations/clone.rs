@@ -18,7 +18,7 @@ use crate::data_dir::wal_gap;
 use crate::operations::basebackup;
 use crate::process::control::OperationControl;
 use crate::process::error::{OperationError, Outcome};
-use crate::server::{Postgres, control_data};
+use crate::server::{Postgres, control_data, files};
 use crate::settings::methods::{CloneMethod, ReplicaMethod};
 use crate::sql::conninfo::pair;
 use pgherd_types::Upstream;
@@ -103,6 +103,29 @@ async fn source_version(server: &Postgres, from: &Upstream) -> Option<u32> {
         .ok()
 }
 
+async fn source_system(server: &Postgres, from: &Upstream) -> Option<u64> {
+    const SYSTEM: &str = "SELECT system_identifier FROM pg_catalog.pg_control_system()";
+    let text = free_space::query_source(server, from, &[SYSTEM]).await?;
+    text.parse().ok().map(i64::cast_unsigned)
+}
+
+/// The latest backup may predate a major upgrade or a revert. The identifier is the first field of
+/// the control file in every version.
+fn require_system(server: &Postgres, source: Option<u64>) -> Outcome<()> {
+    let file = files::read(&server.options.data_dir.join("global/pg_control"))?;
+    let restored = file.and_then(|it| it.first_chunk().copied().map(u64::from_ne_bytes));
+    match restored
+        .zip(source)
+        .filter(|(restored, source)| restored != source)
+    {
+        Some((restored, source)) => Err(OperationError::failed(format!(
+            "the backup has the system identifier {restored}, but the source has {source}; hint: \
+             after a major upgrade or a revert, take a new backup"
+        ))),
+        None => Ok(()),
+    }
+}
+
 async fn try_in_order(
     server: &Postgres,
     from: Option<&Upstream>,
@@ -173,9 +196,14 @@ async fn by_tool(
             free_space::ensure(server, from).await?;
         }
     }
+    let source = match from {
+        Some(from) => source_system(server, from).await,
+        None => None,
+    };
     let work = in_place::begin(server, method.keep_data, false)?;
     let created = run(server, method, from, control)
         .and_then(|()| in_place::require_data(&server.options.data_dir, &method.name))
+        .and_then(|()| require_system(server, source))
         .and_then(|()| set_up(server, &server.options.data_dir, from));
     if let (Ok(()), Some(from)) = (&created, from) {
         wal_gap::warn(server, &server.options.data_dir, from).await;
