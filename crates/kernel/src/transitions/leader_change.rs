@@ -198,7 +198,8 @@ fn summary(
     let wal_end = outage.and_then(|outage| outage.wal_end);
     // Restored keys do not show which WAL the last primary had, or who had acknowledged it.
     let is_restored = view.dcs_rollback.won_election();
-    let (wal_loss, lost_bytes) = if view.system_id_changed(cluster) || is_restored {
+    let is_reverted = view.system_id_changed(cluster);
+    let (wal_loss, lost_bytes) = if is_reverted || is_restored {
         (WalLoss::Possible, None)
     } else {
         wal_loss(cluster, former, wal_end, server, timeline)
@@ -221,7 +222,7 @@ fn summary(
         promotion_ms: Some(millis(now.mono.since(elected_at))),
         wal_loss,
         lost_bytes,
-        synchronous: has_sync_mode && !is_restored && !is_forced && commits_waited,
+        synchronous: has_sync_mode && !is_restored && !is_reverted && !is_forced && commits_waited,
     })
 }
 
