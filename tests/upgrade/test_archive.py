@@ -10,7 +10,7 @@ from harness.wait import wait_until
 
 from .archive import ArchiveCluster, ArchiveNode
 from .binaries import NEW, OLD
-from .cluster import REVERT, UPGRADE
+from .cluster import ASYNCHRONOUS, REVERT, UPGRADE
 
 FOREIGN_WAL = "still contains WAL of"
 
@@ -118,3 +118,10 @@ def test_a_standby_that_has_streamed_takes_over_while_its_script_hangs(scratch_d
         wait_until(f"{standby} is promoted", lambda: not standby.scalar("SELECT pg_is_in_recovery()"), 45)
         assert standby.query("SELECT id FROM ledger") == [(1,)]
         assert standby.archive_is_suspended()
+
+
+def test_the_check_refuses_a_script_that_cannot_be_run(scratch_dir: Path, pgherd: Product) -> None:
+    with ArchiveCluster(scratch_dir, pgherd, ASYNCHRONOUS, size=1) as cluster:
+        cluster.bootstrap().script.chmod(0o644)
+        result = cluster.cli(*UPGRADE, "--keep", "none", "--check")
+        assert result.returncode != 0 and "cannot be run" in result.stdout + result.stderr, result

@@ -93,6 +93,17 @@ fn of_member(server: &Postgres, catalog: &Catalog, findings: &mut Findings) {
         has_archive && options.after_upgrade.is_empty(),
         "a WAL archive is in use, but postgresql.after_upgrade is not set; hint: set it to a script that prepares the archive for the new cluster, for example with pgbackrest stanza-upgrade",
     );
+    // A name without a directory is looked up when the script runs.
+    if let Some(script) = options
+        .after_upgrade
+        .first()
+        .filter(|it| it.starts_with('/'))
+    {
+        findings.refuse_if(
+            rustix::fs::access(script.as_str(), rustix::fs::Access::EXEC_OK).is_err(),
+            format!("the after_upgrade script {script} cannot be run; hint: install it, and make it executable"),
+        );
+    }
     for name in ["archive_command", "archive_library"] {
         findings.refuse_if(
             has_archive && is_in_auto_conf(&options.data_dir, name),
