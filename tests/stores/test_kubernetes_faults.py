@@ -13,18 +13,20 @@ WEBHOOKS = "/apis/admissionregistration.k8s.io/v1/validatingwebhookconfiguration
 
 
 @contextlib.contextmanager
-def broken_pod_webhook(cluster):
-    """A webhook for changes of Pods, at a port on which nothing listens."""
+def broken_webhook(cluster, resource):
+    """A webhook for changes of this object and, for a Pod, of all Pods. Nothing listens on its port."""
+    kind, _, object_name = resource.partition("/")
     name, rest = cluster.namespace.name, cluster.server.rest
     webhook = {
         "name": "pods.example.com", "failurePolicy": "Fail", "sideEffects": "None", "admissionReviewVersions": ["v1"],
         "clientConfig": {"url": f"https://127.0.0.1:{free_port()}/"},
         "namespaceSelector": {"matchLabels": {"kubernetes.io/metadata.name": name}},
-        "rules": [{"apiGroups": [""], "apiVersions": ["v1"], "operations": ["UPDATE"], "resources": ["pods"]}],
+        "rules": [{"apiGroups": [""], "apiVersions": ["v1"], "operations": ["UPDATE"], "resources": [kind]}],
+        "matchConditions": [] if kind == "pods" else [{"name": "name", "expression": f"object.metadata.name == '{object_name}'"}],
     }
     rest.post(WEBHOOKS, {"metadata": {"name": name}, "webhooks": [webhook]}).expect(201)
     patcher = cluster.server.client({"Content-Type": "application/merge-patch+json"})
-    wait_until("patches are rejected", lambda: patcher.request("PATCH", cluster.namespace.path(f"pods/{cluster.nodes[0].name}"), {}).status == 500)
+    wait_until("patches are rejected", lambda: patcher.request("PATCH", cluster.namespace.path(resource), {}).status == 500)
     yield
     rest.request("DELETE", f"{WEBHOOKS}/{name}").expect(200)
 
@@ -49,7 +51,7 @@ class TestRefusedWrites:
         with new_cluster("webhook", products=[pgherd] * 3, dynamic=DYNAMIC | {"synchronous_mode": True}) as cluster:
             cluster.bootstrap()
             old, standby = cluster.leader(), cluster.wait_for_synchronous_standby()
-            with broken_pod_webhook(cluster):
+            with broken_webhook(cluster, f"pods/{old.name}"):
                 with cluster.writing_everywhere() as writers:
                     old.kill()
                     wait_for_commit(writers, standby)
@@ -67,6 +69,14 @@ class TestRefusedWrites:
             cluster.namespace.delete(cluster.resource("sync"))
             old, standby = cluster.nodes
             with cluster.writing_everywhere() as writers:
+                old.kill()
+                wait_for_commit(writers, standby)
+
+    def test_failover_although_the_empty_sync_object_cannot_be_changed(self, new_cluster, pgherd):
+        with new_cluster("policy", products=[pgherd] * 2) as cluster:
+            cluster.bootstrap()
+            old, standby = cluster.nodes
+            with broken_webhook(cluster, cluster.resource("sync")), cluster.writing_everywhere() as writers:
                 old.kill()
                 wait_for_commit(writers, standby)
 

@@ -9,8 +9,8 @@
 //! 3. Renew the lock without the mark.
 //!
 //! A pending lock proves nothing. If the second step fails, or if a renewal finds the mark, the
-//! lock is released. Only the creation of the object may fail, for example on a quota: a synchronous
-//! leader must create the key itself before its promotion, and an asynchronous one deletes it.
+//! lock is released. The second step may fail only if the key is absent: a synchronous leader must
+//! then create the key itself before its promotion, and an asynchronous one deletes it.
 
 use super::Kubernetes;
 use super::error::{CONFLICT, Failure, INVALID, NOT_FOUND};
@@ -57,18 +57,15 @@ impl Kubernetes {
         let ttl_s = self.ttl_s(lease, deadline).await?;
         let acquire_time = self.timestamps.next();
         self.list(Kind::State, deadline).await?;
-        let (mut contention, mut creation_failed) = (Contention::default(), false);
+        let (mut contention, mut fence_failed) = (Contention::default(), false);
         loop {
             let own = self.lock_on(&[lease]);
             let is_held = self.key("leader").is_some();
             let sync = self.key("sync").map_or(0, |key| key.mod_revision);
             let sync_is_judged = compared(guard).is_none_or(|judged| judged == sync);
-            let sync_object = self.object(&Id::Sync);
-            let is_fenced = sync_object
-                .as_ref()
-                .map_or(creation_failed && sync_is_judged, |sync| {
-                    sync.annotation(FENCE) == Some(&acquire_time)
-                });
+            let has_fence = (self.object(&Id::Sync))
+                .is_some_and(|sync| sync.annotation(FENCE) == Some(&acquire_time));
+            let is_fenced = has_fence || (fence_failed && sync == 0 && sync_is_judged);
             let is_taken = own.as_ref().map(|lock| &lock.acquire_time) == Some(&acquire_time);
             let commit = match &own {
                 Some(lock) if (is_taken && is_fenced) || (is_held && !lock.pending) => {
@@ -88,19 +85,19 @@ impl Kubernetes {
                 }
                 _ if is_taken => {
                     let fence = Patch::from_iter([(FENCE.into(), json!(acquire_time))]);
-                    let creates = sync_object.is_none();
-                    let until = if creates {
+                    let is_optional = sync == 0;
+                    let until = if is_optional {
                         halfway_to(deadline)
                     } else {
                         deadline
                     };
                     let fenced = self.update(&Id::Sync, fence, None, until).await;
-                    if creates && fenced.is_err() {
+                    if is_optional && fenced.is_err() {
                         self.warn_once(
-                            "create the sync object",
+                            "write the sync object",
                             fenced.map(drop).map_err(DcsError::from),
                         );
-                        creation_failed = true;
+                        fence_failed = true;
                         self.list(Kind::State, deadline).await?;
                         continue;
                     }

@@ -113,8 +113,8 @@ impl World {
             Request::FenceSync(lease, _) => {
                 let reply = self.serve_keys(n, request);
                 if matches!(reply, Reply::Yes) {
-                    // In half of the runs, the request that would create the object fails.
-                    let is_missing = self.store.kubernetes.versions.sync == 0;
+                    // In half of the runs, the write fails if the adapter tolerates that.
+                    let is_missing = self.etcd.cluster.sync.revision().is_none();
                     let is_refused = is_missing && self.setup.seed.is_multiple_of(2);
                     self.store.kubernetes.versions.sync += u64::from(!is_refused);
                     self.store.kubernetes.is_confirmed |= self.etcd.leader_on(*lease);
