@@ -8,7 +8,7 @@
 use crate::election::requirements::Received;
 use crate::leader::candidates::{CandidateCriteria, CandidateSearch, find};
 use crate::leader::disk;
-use crate::leader::switchover::{SUCCESSOR_PROBE_INTERVAL, clear};
+use crate::leader::switchover::{SUCCESSOR_PROBE_INTERVAL, clear, release_obstacle};
 use crate::state::leadership::Handover;
 use crate::state::server_history::Condition;
 use crate::state::update::ViewUpdate;
@@ -110,6 +110,9 @@ fn await_successor(
 ) -> Verdict {
     let kind = handover.kind();
     let reason = Reason::HandingOver { kind };
+    if let Some(cause) = release_obstacle(view, now).filter(|_| handover.request().is_some()) {
+        return abandon(view, cluster, handover, cause, now);
+    }
     let search = Search {
         only: handover.request().and_then(|key| key.candidate.as_ref()),
         allow_asynchronous: kind == HandoverKind::ManualFailover,
@@ -227,7 +230,7 @@ fn final_status(view: &View, cluster: &Cluster, control: &ControlData) -> Status
     }
 }
 
-/// Abandons the handover because no member is known to have all WAL. Keeping the current leader is
+/// Abandons the handover, usually because no member is known to have all WAL. Keeping the current leader is
 /// preferable to losing the last commits.
 fn abandon(
     view: &View,

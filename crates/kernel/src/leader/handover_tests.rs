@@ -445,3 +445,23 @@ fn wal_written_since_the_probe_does_not_disqualify_a_candidate() {
     assert_ne!(expected.id(), "ManualRequestCleared");
     assert_eq!(decide(&view, now).reason, expected);
 }
+
+#[test]
+fn a_switchover_is_refused_or_abandoned_if_the_lock_cannot_be_released() {
+    let denied = DcsError::Denied("permission denied".into());
+    let (_, now) = primary().build();
+    let requested = || with_candidate(with_request(primary(), Some("a"), None, None));
+    let before = requested().with_view(|view| {
+        view.requests
+            .note_outcome("status", Some(&denied), now.mono)
+    });
+    let decision = check(before, "Write ClearFailover", "ManualRequestCleared");
+    assert!(decision.reason.to_string().contains("permission denied"));
+
+    let (mut view, _) = requested().stopped().build();
+    view.apply(crate::Observation::ReleaseRefused(denied), now);
+    let cluster = view.cluster.get().unwrap();
+    let handover = Handover::Requested(cluster.manual().unwrap().clone());
+    let verdict = await_successor(&view, cluster, &control(), &handover, now.mono);
+    assert_eq!(verdict.reason.id(), "ManualRequestCleared");
+}

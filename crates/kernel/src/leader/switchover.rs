@@ -21,6 +21,7 @@ use crate::leader::candidates::{CandidateCriteria, CandidateSearch, find};
 use crate::leader::step_down::begin_handover;
 use crate::poolers::pause::{Pausing, pause_first};
 use crate::state::leadership::Handover;
+use crate::state::requests::RELEASE;
 use crate::state::update::ViewUpdate;
 use crate::steps::{release_once, write_once};
 use crate::verdict::Verdict;
@@ -62,7 +63,7 @@ pub fn requested(
         }
         Due::NotInPause => return None,
     }
-    if let Some(cause) = validation_error(view, key) {
+    if let Some(cause) = validation_error(view, key).or_else(|| release_obstacle(view, at)) {
         return Some(clear(view, key, cause, at));
     }
     // Responses that predate the request cannot be compared with this node's current position.
@@ -240,6 +241,15 @@ fn validation_error(view: &View, key: &FailoverKey) -> Option<String> {
         }
         _ => None,
     }
+}
+
+/// The lock is released in one write with the `status` key. If the DCS refuses that, a handover
+/// would leave the cluster without a primary.
+pub(super) fn release_obstacle(view: &View, now: Instant) -> Option<String> {
+    let cause = [RELEASE, "status"]
+        .into_iter()
+        .find_map(|key| view.requests.refusal(key, now))?;
+    Some(format!("the leader lock cannot be released: {cause}"))
 }
 
 /// Removes a request that has succeeded or cannot succeed.

@@ -3,7 +3,7 @@
 use crate::election::ineligibility;
 use crate::report::{history, progress, slow_network};
 use crate::state::operator_requests::PendingRequest;
-use crate::state::requests::{LEASE, LOCK};
+use crate::state::requests::{LEASE, LOCK, RELEASE};
 use crate::sync::duty;
 use crate::verdict::Verdict;
 use crate::{Action, LeaderLock, Reason, View, early};
@@ -234,6 +234,7 @@ fn dcs_trouble(view: &View, now: Instant) -> Option<String> {
         .find_map(|(key, cause)| match key {
             LOCK if has_leader => None,
             LOCK => Some(format!("could not acquire the leader lock: {cause}")),
+            RELEASE => Some(format!("could not release the leader lock: {cause}")),
             // The member key could report these only after they have ended.
             LEASE | "members" => None,
             _ => Some(format!("{store} refuses the key {key}: {cause}")),

@@ -12,8 +12,9 @@ pub const RESPONSE_GRACE: Duration = Duration::from_secs(2);
 
 /// A refusal is no longer reported if the request has not been repeated for this long.
 const REFUSAL_MAX_AGE: Duration = Duration::from_secs(30);
-/// The names under which refusals of the leader lock and of the lease are recorded.
+/// The names under which refusals of the leader lock, of its release and of the lease are recorded.
 pub const LOCK: &str = "leader";
+pub const RELEASE: &str = "release";
 pub const LEASE: &str = "lease";
 
 /// The limit on writes of the member key within [`MEMBER_WRITE_WINDOW`]: 2.5 per second on average.

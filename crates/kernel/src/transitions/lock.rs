@@ -2,7 +2,7 @@
 
 use crate::LeaderLock;
 use crate::state::lease::AcknowledgedRound;
-use crate::state::requests::{LEASE, LOCK, TrackedRequest};
+use crate::state::requests::{LEASE, LOCK, RELEASE, TrackedRequest};
 use crate::state::view::{Seen, View};
 use alloc::sync::Arc;
 use alloc::vec::Vec;
@@ -104,11 +104,13 @@ impl View {
 
     pub(super) fn leader_released(&mut self, now: Instant) {
         response(&mut self.requests.release, now, true);
+        self.requests.note_outcome(RELEASE, None, now);
         self.lock_released(now);
     }
 
     pub(super) fn release_refused(&mut self, cause: &DcsError, now: Instant) {
         response(&mut self.requests.release, now, false);
+        self.requests.note_outcome(RELEASE, Some(cause), now);
         match cause {
             DcsError::Denied(_) => self.leadership.release_denied(),
             DcsError::Conflict | DcsError::LeaseExpired => self.lock_released(now),
