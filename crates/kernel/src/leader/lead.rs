@@ -188,8 +188,15 @@ fn prepare_sync_replication(view: &View, now: Instant) -> Option<Verdict> {
         }
         Some(SyncStep::Wait(_)) | None => "waiting for the previous change to take effect",
     };
+    let refused = view
+        .requests
+        .refusal("sync", now)
+        .map(|cause| Reason::WriteRefused {
+            key: "sync",
+            cause: cause.into(),
+        });
     Some(Verdict::hold_until(
-        Reason::PreparingSynchronous { step },
+        refused.unwrap_or(Reason::PreparingSynchronous { step }),
         now + Duration::from_secs(1),
     ))
 }

@@ -72,9 +72,9 @@ pub(crate) fn member_doc(view: &View, verdict: &Verdict, now: Instant) -> Option
         pause: view.settings.pause,
         checkpoint_pending: checkpoint_pending(view, now),
         trouble: trouble(view, &verdict.reason)
+            .or_else(|| dcs_trouble(view, now))
             .or_else(|| server_trouble(postgres))
             .or_else(|| disk_trouble(view))
-            .or_else(|| dcs_trouble(view, now))
             .or_else(|| slow_network::warning(view, now).map(SlowNetwork::to_string))
             .map(shortened),
         ineligible: ineligibility::published(view, now)
