@@ -252,7 +252,12 @@ impl Dcs for Rc<Kubernetes> {
             if !self.api.has_accepted_credentials() {
                 self.list(Kind::State, deadline).await?;
             }
-            Ok(DcsSurvey::default())
+            let failures = Vec::from_iter(self.pod_failure());
+            Ok(DcsSurvey {
+                troubles: failures.clone(),
+                failures,
+                ..DcsSurvey::default()
+            })
         })
     }
     fn login_refused(&self) -> Option<String> {

@@ -11,6 +11,8 @@ pub struct DcsSurvey {
     pub moved_to: Option<String>,
     /// Problems of the DCS, each with a hint.
     pub troubles: Vec<String>,
+    /// Those troubles that make requests fail until an operator acts.
+    pub failures: Vec<String>,
     /// Known bugs of the server's version that pgherd works around. They raise no alert.
     pub advisories: Vec<String>,
 }

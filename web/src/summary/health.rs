@@ -32,6 +32,8 @@ pub fn problems(observed: &Observed, departed: &Departures) -> Vec<Problem> {
         ];
         problems.extend(found.into_iter().flatten().map(|it| it.of(member.name())));
     }
+    let failures = observed.status.dcs_survey.failures.iter();
+    problems.extend(failures.map(|text| Problem::new("dcs_failure", Warning, text.as_str())));
     problems.extend(blocked_commits(observed));
     problems.extend(cluster_operation::problems(observed));
     problems.extend(departed.keys().map(|name| {

@@ -89,6 +89,7 @@ impl Consul {
         Ok(DcsSurvey {
             members: u32::try_from(servers.len()).unwrap_or(u32::MAX),
             troubles: self.registrar.problem().into_iter().collect(),
+            failures: self.registrar.problem().into_iter().collect(),
             ..DcsSurvey::default()
         })
     }

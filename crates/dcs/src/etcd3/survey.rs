@@ -123,7 +123,11 @@ impl Etcd3 {
             .if_permitted::<StatusReply>(&STATUS, deadline)
             .await?
             .unwrap_or_default();
-        let troubles = status.errors.into_iter().take(TEXTS_MAX).map(with_advice);
+        let errors = status.errors.into_iter().take(TEXTS_MAX);
+        // The other errors, such as a missing leader, may be over long before the next survey.
+        let alarms = errors.clone().filter(|text| text.contains("alarm:"));
+        survey.failures = alarms.map(with_advice).collect();
+        let troubles = errors.map(with_advice);
         survey.troubles = troubles.chain(known_fault(&status.version)).collect();
         survey.advisories = advisory(&status.version).into_iter().collect();
         if !leading || members.len() < 2 {

@@ -17,6 +17,8 @@ const BOOTSTRAP_STATES: [&str; 4] = [
     "starting after custom bootstrap",
     "creating replica",
 ];
+/// The subject of the warning while the labels cannot be changed.
+const OWN_LABEL: &str = "update the role label of this Pod";
 /// A mutating webhook could undo every change.
 const ROUNDS_MAX: usize = 3;
 
@@ -83,6 +85,15 @@ impl Kubernetes {
         (!labels.is_empty()).then_some(labels)
     }
 
+    /// Describes a lasting refusal to change this member's Pod.
+    pub(super) fn pod_failure(&self) -> Option<String> {
+        let has_wrong_labels =
+            self.warnings.borrow().contains(OWN_LABEL) && self.label_changes().is_some();
+        (has_wrong_labels || self.pod_is_rejected.get()).then(|| {
+            format!("the API server rejects changes of Pod {}, so its role label cannot follow its role; hint: the agent's log has the cause", self.me())
+        })
+    }
+
     pub(super) fn update_labels_soon(self: &Rc<Self>) {
         if self.label_changes().is_some() {
             self.in_background(async |this, deadline| this.update_labels(deadline).await);
@@ -100,7 +111,7 @@ impl Kubernetes {
             let patched = self.patch_pod(self.me(), json!({"labels": labels}), deadline);
             let result = patched.await.map_err(DcsError::from);
             let has_failed = result.is_err();
-            self.warn_once("update the role label of this Pod", result);
+            self.warn_once(OWN_LABEL, result);
             if has_failed {
                 return;
             }

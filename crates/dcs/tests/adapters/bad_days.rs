@@ -40,7 +40,9 @@ async fn leases_are_renewed_and_the_cause_is_reported_when_etcd_is_full() {
     );
     let renewed = a.renew(lease, true, soon()).await.map(drop);
     assert_eq!(renewed, Ok(()), "the leader keeps its lock");
-    let troubles = a.survey(true, soon()).await.unwrap().troubles;
+    let survey = a.survey(true, soon()).await.unwrap();
+    assert!(!survey.failures.is_empty(), "{survey:?}");
+    let troubles = survey.troubles;
     assert!(
         troubles.iter().any(|trouble| trouble.contains("NOSPACE")),
         "{troubles:?}"
