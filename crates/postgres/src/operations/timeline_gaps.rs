@@ -28,10 +28,14 @@ use std::time::{Duration, Instant};
 
 /// How long `restore_command` or the archiver may take for one history file.
 const FILE_TIMEOUT: Duration = Duration::from_secs(30);
+/// The archiver pauses for a second after a failure.
+const ARCHIVER_RETRY_TIME: Duration = Duration::from_secs(3);
 const POLL_INTERVAL: Duration = Duration::from_millis(10);
 /// The delay doubles after each failure.
 const FIRST_RETRY_DELAY: Duration = Duration::from_secs(5);
 const RETRY_DELAY_MAX: Duration = Duration::from_secs(600);
+/// After this many attempts, about half an hour, the archive is assumed to have a file that it refuses.
+const REFUSALS_MAX: u32 = 10;
 /// The content of a status file that pgherd has written. The archiver only renames the file.
 const OFFERED: &str = "pgherd\n";
 /// The destination of `restore_command`. Only a server in recovery uses this name.
@@ -90,6 +94,9 @@ impl GapArchiver {
         let delay = FIRST_RETRY_DELAY.saturating_mul(2_u32.saturating_pow(self.failures));
         self.due_at = Some(Instant::now() + delay.min(RETRY_DELAY_MAX));
         self.failures += 1;
+        if matches!(error, OperationError::Refused(_)) && self.failures >= REFUSALS_MAX {
+            self.due_at = None;
+        }
     }
 }
 
@@ -160,24 +167,27 @@ fn archive_missing(files: &[History], present: &History, command: &str) -> Outco
     Ok(())
 }
 
-/// Without `restore_command`, the archive is assumed to have a file that it refuses. If it does not,
-/// a restore fails instead of stopping early. A later primary tests the lowest ID, which its
-/// predecessor has archived last.
+/// Without `restore_command`, a refusal may mean that the archive has the file, so the lower IDs do
+/// not wait for it. A later primary tests the lowest ID, which its predecessor has archived last.
 fn archive_blindly(files: &[History], is_own_gap: bool) -> Outcome<()> {
-    let Some(lowest) = files.last().filter(|it| !it.was_offered()) else {
+    if let Some(lowest) = files.last().filter(|it| !is_own_gap && !it.was_offered())
+        && !lowest.archive()?
+    {
         return Ok(());
-    };
-    if is_own_gap || lowest.archive()? {
-        for file in files.iter().filter(|it| !it.was_offered()) {
-            if !file.archive()? {
-                log::info!(
-                    "the archive refuses {}, and is assumed to have it",
-                    file.name
-                );
-            }
+    }
+    let mut refused = Vec::new();
+    for file in files.iter().filter(|it| !it.was_offered()) {
+        if !file.archive()? {
+            refused.push(file.name.as_str());
         }
     }
-    Ok(())
+    match refused.is_empty() {
+        true => Ok(()),
+        false => Err(OperationError::Refused(format!(
+            "the archive refuses {}, which is harmless if it has these files",
+            refused.join(", ")
+        ))),
+    }
 }
 
 /// The history file of one timeline ID.
@@ -232,10 +242,7 @@ impl<'a> History<'a> {
         let _ = fs::remove_file(self.status("done"));
         write(&ready, OFFERED)?;
         let accepted = self.wait_for_archiver();
-        let _ = match accepted {
-            Ok(_) => fs::rename(&ready, self.status("done")),
-            Err(_) => fs::remove_file(&ready),
-        };
+        let _ = fs::remove_file(&ready);
         accepted
     }
 
@@ -253,14 +260,19 @@ impl<'a> History<'a> {
         };
         let refusal = format!("failed on {}", self.name);
         let is_refused = || title(archiver).is_some_and(|it| it.contains(&refusal));
-        // The title may be left from the previous attempt.
-        let was_refused = is_refused();
+        // The title may be left from an earlier attempt until the archiver has tried again.
+        let title_is_current_at = Instant::now()
+            + if is_refused() {
+                ARCHIVER_RETRY_TIME
+            } else {
+                Duration::ZERO
+            };
         if let Ok(process) = PidFd::open(archiver) {
             let _ = process.signal(Signal::USR1);
         }
         let deadline = Instant::now() + FILE_TIMEOUT;
         while is_pending() {
-            if is_refused() && !was_refused {
+            if is_refused() && Instant::now() >= title_is_current_at {
                 return Ok(false);
             }
             if Instant::now() >= deadline {
