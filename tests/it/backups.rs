@@ -250,7 +250,7 @@ fn a_restore_reaches_the_latest_timeline_across_skipped_ids() {
 
 #[test]
 #[ignore = "long: part of make test-all"]
-fn a_placeholder_that_the_archive_refuses_does_not_block_the_archiver() {
+fn the_files_of_an_abandoned_timeline_do_not_block_the_archiver() {
     let mut cluster = Cluster::prepare(2, options());
     for node in &mut cluster.nodes {
         archive_with(node, "always");
@@ -264,6 +264,10 @@ fn a_placeholder_that_the_archive_refuses_does_not_block_the_archiver() {
         // The history file of a primary that the cluster has no record of.
         let foreign = "2\t0/3000000\tno recovery target specified\n";
         fs::write(archive.join("00000003.history"), foreign).expect("write a file");
+        for segment in 1..=32 {
+            let partial = archive.join(format!("00000001{segment:016X}.partial"));
+            fs::write(partial, "").expect("write a file");
+        }
     }
     cluster.keys().put("timeline", b"5", 0);
     let request = serde_json::json!({"leader": cluster.nodes[old].name});

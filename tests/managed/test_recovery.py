@@ -272,13 +272,15 @@ def test_a_survivor_that_has_diverged_from_the_archive_is_elected(scratch_dir: P
         with network.partitioned([survivor.name], [machine.name for machine in (lost, *cluster.witnesses)]):
             survivor.query("CREATE TABLE diverged ()", options="-c synchronous_commit=local")
             survivor.query("CHECKPOINT")
-            wait_until("the new timeline is archived", (archive / "00000002.history").exists)
+            wait_until("the new timeline is archived", lambda: (archive / "00000002.history").exists() and any(archive.glob("*.partial")))
             cluster.stop()
         survivor.start()
         recover(cluster, survivor, lost, "--accept-loss", lost.name)
         wait_for_promotion(survivor)
         assert survivor.scalar("SELECT to_regclass('diverged')")
         wait_until("the gap is archived", (archive / "00000003.history").exists)
+        segment = survivor.scalar("SELECT pg_walfile_name(pg_switch_wal())")
+        wait_until("the .partial file of the lost timeline does not block the archiver", (archive / segment).exists)
         assert (archive / "00000002.history").read_text().startswith("1\t")
 
 

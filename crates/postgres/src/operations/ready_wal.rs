@@ -213,7 +213,7 @@ fn log_report(report: &Report) {
 }
 
 /// The sorted names of the existing files with the status `.ready`.
-fn ready(data_dir: &Path) -> Vec<String> {
+pub(crate) fn ready(data_dir: &Path) -> Vec<String> {
     let wal = data_dir.join("pg_wal");
     let entries = fs::read_dir(wal.join("archive_status"))
         .into_iter()

@@ -8,9 +8,9 @@
 
 use crate::config_files::recovery_section::RESTORE_COMMAND;
 use crate::data_dir::timeline_files;
-use crate::operations::shell;
+use crate::operations::{ready_wal, shell};
 use crate::process::control::OperationControl;
-use crate::process::error::{OperationError, Outcome};
+use crate::process::error::{OperationError, Outcome, Tried};
 use crate::process::exit_watch::PidFd;
 use crate::process::{find_postmaster, server_processes, title};
 use crate::server::Postgres;
@@ -114,7 +114,7 @@ fn fill(
     (parent, timeline): (Timeline, Timeline),
     gaps: Vec<Range<u32>>,
 ) -> Outcome<()> {
-    let newest = History::new(server, timeline.0);
+    let newest = WalFile::history(server, timeline.0);
     if server.archive_is_suspended() || shell::setting(server, "archive_mode")? == "off" {
         return Ok(());
     }
@@ -128,18 +128,38 @@ fn fill(
     if !newest.status("done").exists() {
         return Ok(());
     }
+    let partial = withdraw_refused_partial(server);
     let config = server.config();
     let command = config.recovery.get(RESTORE_COMMAND);
     let command = command.or(config.parameters.get(RESTORE_COMMAND));
     for gap in gaps {
         let files = (gap.start..=gap.end).rev().filter(|it| *it != timeline.0);
-        let files: Vec<_> = files.map(|it| History::new(server, it)).collect();
+        let files: Vec<_> = files.map(|it| WalFile::history(server, it)).collect();
         match command.filter(|it| !it.trim().is_empty()) {
             // A clone lacks the history files of its ancestors.
-            _ if !History::new(server, gap.end).path().exists() => {}
+            _ if !WalFile::history(server, gap.end).path().exists() => {}
             Some(command) => archive_missing(&files, &newest, command)?,
             None if gap.end >= parent.0 => archive_blindly(&files, gap.end == timeline.0)?,
             None => {}
+        }
+    }
+    partial
+}
+
+/// A promotion archives the last segment of the old timeline as `.partial`. If a skipped timeline
+/// began in the same segment, the archive has another file of that name, and would block all later
+/// WAL forever. No recovery reads the file, because the new timeline's first segment has its records.
+fn withdraw_refused_partial(server: &Postgres) -> Outcome<()> {
+    let ready = ready_wal::ready(&server.options.data_dir).into_iter();
+    for name in ready.filter(|name| name.ends_with(".partial")) {
+        let file = WalFile { server, name };
+        if !file.wait_for_archiver()? {
+            log::warn!(
+                "the archive refuses {}, probably because an abandoned timeline has archived a file of that name; skipping it, because no recovery needs it",
+                file.name
+            );
+            fs::rename(file.status("ready"), file.status("done"))
+                .tried(|| format!("skip {}", file.name))?;
         }
     }
     Ok(())
@@ -148,7 +168,7 @@ fn fill(
 /// Some archives overwrite a file, and an ID may be that of a timeline which only the archive has.
 /// `restore_command` fails in the same way for a missing file and during an outage, so a file counts
 /// as missing only if it fails before and after `present` has been restored.
-fn archive_missing(files: &[History], present: &History, command: &str) -> Outcome<()> {
+fn archive_missing(files: &[WalFile], present: &WalFile, command: &str) -> Outcome<()> {
     for file in files {
         if file.is_restorable(command)? {
             continue;
@@ -169,7 +189,7 @@ fn archive_missing(files: &[History], present: &History, command: &str) -> Outco
 
 /// Without `restore_command`, a refusal may mean that the archive has the file, so the lower IDs do
 /// not wait for it. A later primary tests the lowest ID, which its predecessor has archived last.
-fn archive_blindly(files: &[History], is_own_gap: bool) -> Outcome<()> {
+fn archive_blindly(files: &[WalFile], is_own_gap: bool) -> Outcome<()> {
     if let Some(lowest) = files.last().filter(|it| !is_own_gap && !it.was_offered())
         && !lowest.archive()?
     {
@@ -190,14 +210,14 @@ fn archive_blindly(files: &[History], is_own_gap: bool) -> Outcome<()> {
     }
 }
 
-/// The history file of one timeline ID.
-struct History<'a> {
+/// A file in `pg_wal`.
+struct WalFile<'a> {
     server: &'a Postgres,
     name: String,
 }
 
-impl<'a> History<'a> {
-    fn new(server: &'a Postgres, timeline: u32) -> Self {
+impl<'a> WalFile<'a> {
+    fn history(server: &'a Postgres, timeline: u32) -> Self {
         let name = format!("{timeline:08X}.history");
         Self { server, name }
     }
