@@ -235,7 +235,6 @@ def test_a_primary_in_maintenance_mode_continues_only_through_a_promotion(scratc
         survivor.run("edit-config", "--force", "-s", "synchronous_mode=false", "-s", f"maximum_lag_on_failover={1 << 30}")
         wait_until("synchronous mode is off", lambda: not survivor.copied_key("sync"))
         survivor.run("pause", "--wait")
-        wait_until(f"{survivor} copies the pause", lambda: survivor.copied_key("config").get("pause"))
         cluster.network.disconnect(survivor.name)
         wait_until("the leader lock expires", lambda: "Leader" not in lost.run("list"))
         lost.run("failover", "--candidate", lost.name, "--force")

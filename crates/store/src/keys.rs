@@ -112,6 +112,16 @@ impl KeyCopy {
         self.values.insert("status".to_owned(), status);
     }
 
+    /// Starts the new store in maintenance mode.
+    pub fn pause(&mut self) {
+        if let Some(text) = self.values.get_mut("config")
+            && let Ok(mut config) = serde_json::from_str::<Map<String, Value>>(text)
+        {
+            config.insert("pause".to_owned(), true.into());
+            *text = Value::Object(config).to_string();
+        }
+    }
+
     /// The keys for a new store, each with whether it should expire. The member keys make the first
     /// candidate compare its WAL position with the members that have not registered yet.
     pub(crate) fn to_restore(&self) -> impl Iterator<Item = (&str, &str, bool)> {

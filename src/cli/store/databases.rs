@@ -15,8 +15,8 @@ pub(super) type Databases = BTreeMap<String, Option<Database>>;
 pub(super) struct Database {
     pub system_id: Option<String>,
     pub position: Position,
-    /// It accepts writes in maintenance mode, and so needs no leader lock.
-    pub is_paused_primary: bool,
+    pub is_paused: bool,
+    pub is_primary: bool,
 }
 
 /// The newest copy of the keys, and every database that it or `store.members` names. A listed agent
@@ -93,9 +93,8 @@ async fn query(
         system_id: document["database_system_identifier"]
             .as_str()
             .map(str::to_owned),
-        is_paused_primary: document["pause"] == true
-            && document["state"] == "running"
-            && document["xlog"]["location"].is_u64(),
+        is_paused: document["pause"] == true,
+        is_primary: document["state"] == "running" && document["xlog"]["location"].is_u64(),
         position: on_disk.unwrap_or_else(|| running_position(&document)),
     })
 }

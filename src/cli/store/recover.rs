@@ -66,6 +66,10 @@ pub(super) async fn recover(store: &Store<'_>, arguments: &RecoverArguments) -> 
     if !arguments.force && !console.confirm(&question(&unreachable)).await? {
         return Err(Stop::Aborted);
     }
+    // The copy may be a few seconds older than the agents' configuration.
+    if databases.values().flatten().any(|it| it.is_paused) {
+        keys.pause();
+    }
     keys.announce(StoreRecovery {
         databases: databases.keys().map(|name| name.as_str().into()).collect(),
         lost: accepted.iter().map(|name| name.as_str().into()).collect(),
@@ -94,7 +98,7 @@ fn require_lost_quorum(survey: &Survey) -> Result<(), Stop> {
 /// A database that returns before the election may win it, and the commits in between would be lost.
 fn require_no_writes(databases: &Databases) -> Result<(), Stop> {
     let mut all = databases.iter();
-    let primary = all.find(|(_, it)| it.as_ref().is_some_and(|it| it.is_paused_primary));
+    let primary = all.find(|(_, it)| it.as_ref().is_some_and(|it| it.is_paused && it.is_primary));
     match (primary, unknown(databases).next()) {
         (Some((primary, _)), Some(absent)) => Err(Stop::Error(printable(&format!(
             "{primary} is accepting writes in maintenance mode, but {absent} may have been promoted \
@@ -257,7 +261,8 @@ mod tests {
         let database = |id: &str| Database {
             system_id: Some(id.to_owned()),
             position: Ok((1, 100)),
-            is_paused_primary: false,
+            is_paused: false,
+            is_primary: false,
         };
         let entry = |(name, id): &(&str, Option<&str>)| ((*name).to_owned(), id.map(database));
         identifiers.iter().map(entry).collect()
