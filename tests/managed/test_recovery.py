@@ -256,7 +256,9 @@ def test_a_primary_in_maintenance_mode_continues_only_through_a_promotion(scratc
         wait_until(f"{lost} has diverged", lambda: "is not in the history of the leader" in lost.log_file.read_text())
 
 
-def test_a_survivor_that_has_diverged_from_the_archive_is_elected(scratch_dir: Path, pgherd: Product) -> None:
+@pytest.mark.parametrize("last_statement", ["CHECKPOINT", "SELECT 1"], ids=["checkpoint", "no_checkpoint"])
+def test_a_survivor_that_has_diverged_from_the_archive_is_elected(scratch_dir: Path, pgherd: Product, last_statement: str) -> None:
+    """Without a checkpoint after the fork, PostgreSQL starts with the lost timeline as its target."""
     archive = scratch_dir / "archive"
     archive.mkdir()
     shutil.chown(archive, "postgres")
@@ -270,13 +272,14 @@ def test_a_survivor_that_has_diverged_from_the_archive_is_elected(scratch_dir: P
         survivor, lost = cluster.wait_for_synchronous_standby()
         with network.partitioned([survivor.name], [machine.name for machine in (lost, *cluster.witnesses)]):
             survivor.query("CREATE TABLE diverged ()", options="-c synchronous_commit=local")
-            survivor.query("CHECKPOINT")
+            survivor.query(last_statement)
             wait_until("the new timeline is archived", lambda: (archive / "00000002.history").exists() and any(archive.glob("*.partial")))
             cluster.stop()
         survivor.start()
         recover(cluster, survivor, lost, "--accept-loss", lost.name)
         wait_for_promotion(survivor)
         assert survivor.scalar("SELECT to_regclass('diverged')")
+        assert [row[0] for row in wait_until("the history", lambda: survivor.rest.get("/history").json())] == [1]
         wait_until("the gap is archived", (archive / "00000003.history").exists)
         segment = survivor.scalar("SELECT pg_walfile_name(pg_switch_wal())")
         wait_until("the .partial file of the lost timeline does not block the archiver", (archive / segment).exists)

@@ -163,9 +163,36 @@ pub(crate) fn forget_diverged(data_dir: &Path, control: &ControlData) -> Outcome
     let diverged = newer(data_dir, ours)
         .filter(|(_, rows)| !rows.is_empty() && !rows.iter().any(contains_ours));
     let diverged: Vec<_> = diverged.map(|(timeline, _)| timeline).collect();
-    diverged.iter().try_for_each(|it| remove(data_dir, it.0))?;
-    forget_unused(data_dir)?;
+    forget(data_dir, &diverged)?;
     Ok(!diverged.is_empty())
+}
+
+/// The newer timelines of which this standby has the history file, but no WAL.
+pub(crate) fn without_wal(data_dir: &Path, control: &ControlData) -> Vec<Timeline> {
+    let entries = fs::read_dir(data_dir.join("pg_wal"))
+        .into_iter()
+        .flatten()
+        .flatten();
+    let names: Vec<_> = entries
+        .map(|it| it.file_name().to_string_lossy().into_owned())
+        .collect();
+    let has_wal = |timeline: Timeline| {
+        let prefix = format!("{:08X}", timeline.0);
+        names
+            .iter()
+            .any(|name| name.len() == 24 && name.starts_with(&prefix))
+    };
+    let ours = control.wal_timeline().max(control.min_recovery_timeline);
+    let real = newer(data_dir, ours).filter(|(_, rows)| !rows.is_empty());
+    real.map(|(timeline, _)| timeline)
+        .take_while(|it| !has_wal(*it))
+        .collect()
+}
+
+/// Removes these history files, and the placeholders below them.
+pub(crate) fn forget(data_dir: &Path, timelines: &[Timeline]) -> Outcome<()> {
+    timelines.iter().try_for_each(|it| remove(data_dir, it.0))?;
+    forget_unused(data_dir)
 }
 
 /// Leaves the archiving of placeholders to the primary. Standbys with `archive_mode = always`

@@ -8,6 +8,8 @@ use crate::config_files::restore_command::{self, HangingCommand};
 use crate::data_dir::contents::observe_data_directory;
 use crate::data_dir::promotion_floor;
 use crate::data_dir::timeline_files;
+use crate::operations::start::start_replica;
+use crate::operations::stop::stop_fast;
 use crate::process::control::OperationControl;
 use crate::process::error::{OperationError, Outcome, Tried};
 use crate::process::exit_watch::PidFd;
@@ -58,6 +60,7 @@ pub async fn promote(
     control: &OperationControl,
 ) -> Outcome<()> {
     let options = &server.options;
+    leave_unreplayed_timelines(server, control).await?;
     let postmaster = find_postmaster(&options.data_dir).filter(Postmaster::accepts_clients);
     let startup_pid = postmaster.as_ref().and_then(startup_process);
     let startup = startup_pid.and_then(|pid| PidFd::open(pid).ok());
@@ -97,6 +100,29 @@ pub async fn promote(
     reload::rewrite(server, Recovery::Standby(None), Reload::Always).await?;
     checkpoint_in_background(server);
     Ok(())
+}
+
+/// The archive may have the history file of a lost timeline, but none of its WAL. PostgreSQL targets
+/// that timeline and would record it as the parent, so the lost database would not be recognized as
+/// diverged. Only a restart changes the target. The archive is ignored until the promotion has ended.
+async fn leave_unreplayed_timelines(server: &Postgres, control: &OperationControl) -> Outcome<()> {
+    if !server.allows_diverged_start() {
+        return Ok(());
+    }
+    let DataDirectory::Present(data) = observe_data_directory(&server.options) else {
+        return Ok(());
+    };
+    let data_dir = &server.options.data_dir;
+    if timeline_files::without_wal(data_dir, &data).is_empty() {
+        return Ok(());
+    }
+    log::info!(
+        "restarting PostgreSQL before the promotion, because it targets a timeline of which it has no WAL"
+    );
+    stop_fast(server, control).await?;
+    timeline_files::forget(data_dir, &timeline_files::without_wal(data_dir, &data))?;
+    restore_command::ignore_archive(server)?;
+    start_replica(server, None, control).inspect_err(|_| forget_promotion(server))
 }
 
 /// Before PostgreSQL 13 a promotion waits for as long as replay is paused.
