@@ -33,6 +33,27 @@ pub(crate) fn move_to_new(from: &Path, to: &Path) -> Outcome<()> {
     flush_parent(to)
 }
 
+/// Like `move_to_new`, but hidden files and `lost+found` stay where they are.
+pub(crate) fn move_data_to_new(from: &Path, to: &Path) -> Outcome<()> {
+    let has_only_data = files::entries(from)?
+        .iter()
+        .all(|it| is_data(&it.file_name()));
+    if has_only_data || to.starts_with(from) || from.starts_with(to) {
+        return move_to_new(from, to);
+    }
+    let created = DirBuilder::new().mode(0o700).create(to);
+    created
+        .and_then(|()| move_data(from, to, is_data))
+        .tried(|| {
+            format!(
+                "move the contents of {} to {}",
+                from.display(),
+                to.display()
+            )
+        })?;
+    flush_parent(to)
+}
+
 /// Moves the content of a directory into a new directory inside it. The new directory gets its
 /// final name when it is complete.
 fn move_out(dir: &Path, to: &Path) -> Outcome<()> {

@@ -2,7 +2,7 @@
 //! The files of a failed bootstrap are kept under a timestamped name for inspection. pgherd removes
 //! the oldest of these directories, and never one that it did not put there.
 
-use crate::data_dir::moving::{self, move_to_new, remove_wal};
+use crate::data_dir::moving::{self, move_data_to_new, remove_wal};
 use crate::data_dir::outside::{externals, inside};
 use crate::process::error::{Outcome, Tried};
 use crate::server::Postgres;
@@ -190,7 +190,7 @@ pub(crate) fn keep_failed(server: &Postgres, dir: &Path) -> Outcome<Option<PathB
             continue;
         }
         let to = free_name(&external.target, "failed");
-        let moved = move_to_new(&external.target, &to)
+        let moved = move_data_to_new(&external.target, &to)
             .and_then(|()| relink(&dir.join(&external.link), &to));
         match moved {
             Ok(()) => more.push(to),
@@ -199,7 +199,7 @@ pub(crate) fn keep_failed(server: &Postgres, dir: &Path) -> Outcome<Option<PathB
             ),
         }
     }
-    move_to_new(dir, &path)?;
+    move_data_to_new(dir, &path)?;
     let inode = fs::symlink_metadata(&path).map_or(0, |m| m.ino());
     let mut kept = kept_copies(server);
     kept.push(Kept {
@@ -275,6 +275,25 @@ mod tests {
         std::os::unix::fs::symlink(dir.join("wal"), dir.join("x/pg_wal")).unwrap();
         keep_failed(&server, &dir.join("x")).unwrap().unwrap();
         assert!(dir.join("wal/notes").exists());
+        fs::remove_dir_all(&dir).unwrap();
+    }
+
+    #[test]
+    fn a_failed_bootstrap_leaves_hidden_files_in_place() {
+        let dir = temporary("hidden");
+        let data = dir.join("data");
+        let server = Postgres::open(PostgresOptions::new("a".into(), "s", &data)).unwrap();
+        let own = ["data/.walg.json", "wal/.keys/key", "wal/lost+found/#12"];
+        let created = ["data/PG_VERSION", "wal/000000010000000000000001"];
+        for file in own.iter().chain(&created).map(|it| dir.join(it)) {
+            fs::create_dir_all(file.parent().unwrap()).unwrap();
+            fs::write(file, "15").unwrap();
+        }
+        std::os::unix::fs::symlink(dir.join("wal"), data.join("pg_wal")).unwrap();
+        let kept = keep_failed(&server, &data).unwrap().unwrap();
+        assert_eq!(own.map(|it| dir.join(it).exists()), [true; 3]);
+        assert_eq!(created.map(|it| dir.join(it).exists()), [false; 2]);
+        assert!(kept.join("pg_wal/000000010000000000000001").exists());
         fs::remove_dir_all(&dir).unwrap();
     }
 
