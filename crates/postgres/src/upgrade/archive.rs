@@ -29,7 +29,7 @@ fn prepared_file(server: &Postgres) -> PathBuf {
     server.state.path().join("archive_prepared")
 }
 
-/// Contains the major version for which this member has prepared its archive.
+/// Contains the major version to which the archive belongs, or may belong while it is suspended.
 fn prepared_version_file(server: &Postgres) -> PathBuf {
     server.state.path().join("archive_version")
 }
@@ -120,6 +120,10 @@ pub fn suspend_if_unprepared(server: &Postgres) -> Outcome<()> {
     if is_prepared || is_foreign() {
         return Ok(());
     }
+    // From now on the archive may be that of the newer version, whichever data is restored here.
+    let newer = marker.from.max(marker.to).to_string();
+    server.state.write(&prepared_version_file(server), &newer)?;
+    server.state.write(&prepared_file(server), "")?;
     server.suspend_archive()?;
     Record::update(server, |Record { summary, .. }| {
         (summary.id, summary.stage) = (marker.id, summary.stage.max(Stage::Checked));
