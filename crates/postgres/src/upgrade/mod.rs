@@ -32,6 +32,7 @@ mod tools;
 mod trial_start;
 mod users_files;
 
+use crate::config_files::reload::reload_config;
 use crate::process::control::OperationControl;
 use crate::process::error::Outcome;
 use crate::server::Postgres;
@@ -88,6 +89,13 @@ pub async fn run_task(
             .await
         }
         UpgradeTask::Finish { is_primary } => finish::run(server, is_primary, control).await,
-        UpgradeTask::Discard => cleanup::discard(server),
+        UpgradeTask::Discard => {
+            let was_suspended = server.archive_is_suspended();
+            cleanup::discard(server)?;
+            if was_suspended {
+                reload_config(server).await?;
+            }
+            Ok(())
+        }
     }
 }
