@@ -6,7 +6,7 @@ use crate::state::view::View;
 use pgherd_types::{
     Cluster, FailoverCause, FailoverKey, FailoverSummary, HandoverKind, Instant, LeaderKey,
     LeaderLoss, Lsn, Member, MemberName, Now, Role, RunningServer, Schedule, ServerPhase, SyncMode,
-    Timeline, WalLoss, millis,
+    Timeline, UpgradePhase, WalLoss, millis,
 };
 
 /// What the probes of an early failover have shown about the leader.
@@ -53,6 +53,13 @@ impl View {
             }
             Some(_) => _ = change.leader_down_since.get_or_insert(now.mono),
             None => {}
+        }
+        let upgrade = cluster.operation.as_ref().and_then(|it| it.upgrade());
+        if upgrade.is_some_and(|it| it.phase == UpgradePhase::Reverting)
+            && let Some(outage) = &mut change.outage
+        {
+            // The kept standby has no commit of the new version.
+            (outage.had_sync_standbys, outage.wal_end) = (false, None);
         }
         self.note_promotion(&cluster, now);
     }
@@ -198,8 +205,7 @@ fn summary(
     let wal_end = outage.and_then(|outage| outage.wal_end);
     // Restored keys do not show which WAL the last primary had, or who had acknowledged it.
     let is_restored = view.dcs_rollback.won_election();
-    let is_reverted = view.system_id_changed(cluster);
-    let (wal_loss, lost_bytes) = if is_reverted || is_restored {
+    let (wal_loss, lost_bytes) = if view.system_id_changed(cluster) || is_restored {
         (WalLoss::Possible, None)
     } else {
         wal_loss(cluster, former, wal_end, server, timeline)
@@ -222,7 +228,7 @@ fn summary(
         promotion_ms: Some(millis(now.mono.since(elected_at))),
         wal_loss,
         lost_bytes,
-        synchronous: has_sync_mode && !is_restored && !is_reverted && !is_forced && commits_waited,
+        synchronous: has_sync_mode && !is_restored && !is_forced && commits_waited,
     })
 }
 

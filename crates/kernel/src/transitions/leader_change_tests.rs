@@ -161,6 +161,28 @@ fn no_loss_is_claimed_only_if_the_new_timeline_directly_continues_the_final_posi
 }
 
 #[test]
+fn a_revert_may_lose_any_commit() {
+    let mut standby = handed_over();
+    standby.reads(10, |cluster| {
+        let upgrade = Upgrade {
+            phase: UpgradePhase::Reverting,
+            ..Upgrade::default()
+        };
+        cluster.operation = Some(ClusterOperation {
+            lineage: None,
+            id: 1,
+            plan: Plan::Upgrade(upgrade),
+            revision: None,
+        });
+    });
+    let summary = standby.is_promoted(PUBLISHED, 2);
+    assert_eq!(
+        (summary.wal_loss, summary.synchronous),
+        (WalLoss::Possible, false)
+    );
+}
+
+#[test]
 fn a_member_that_held_the_lock_without_a_promotion_is_not_the_former_primary() {
     let mut standby = Standby::with_lease_left(1);
     standby.reads(1000, lease_ends).reads(100, |cluster| {
