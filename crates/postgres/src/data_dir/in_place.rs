@@ -5,10 +5,10 @@
 //! aside, and moves them back if the method fails.
 
 use crate::data_dir::copy_layout::removal;
-use crate::data_dir::moving::{is_for_wal, move_to_new};
+use crate::data_dir::moving::{is_for_wal, move_to_new, remove_data};
 use crate::data_dir::outside::{self, externals, known_externals};
 use crate::data_dir::replaced_data::{
-    free_name, free_name_inside, keep_failed, remove_stray_files, remove_tree,
+    free_name, free_name_inside, keep_failed, remove_externals, remove_stray_files, remove_tree,
 };
 use crate::data_dir::{own_files, rewind_marker, swap};
 use crate::process::error::{OperationError, Outcome, Tried};
@@ -31,6 +31,9 @@ pub(crate) struct InPlace {
     /// The replaced directories, as pairs of original and current path.
     #[serde(rename = "aside")]
     pub replaced: Vec<(PathBuf, PathBuf)>,
+    /// The data directory had only hidden files, which were not moved aside.
+    #[serde(default)]
+    pub has_hidden_files: bool,
 }
 
 /// Called before the method is started. Removes the files of an earlier attempt and moves the
@@ -40,7 +43,7 @@ pub(crate) fn begin(server: &Postgres, keep_data: bool, bootstrap: bool) -> Outc
     let mut work = InPlace {
         keep_data,
         bootstrap,
-        replaced: Vec::new(),
+        ..InPlace::default()
     };
     if is_incomplete(&server.options)? && !keep_data {
         // A method with `keep_data` has worked in the member's own data directory.
@@ -62,6 +65,8 @@ pub(crate) fn begin(server: &Postgres, keep_data: bool, bootstrap: bool) -> Outc
         if !is_empty(&place).tried(|| format!("read {}", place.display()))? {
             work.replaced
                 .push((place.clone(), free_name(&place, "old")));
+        } else {
+            work.has_hidden_files = !files::entries(&place)?.is_empty();
         }
     }
     let text =
@@ -114,7 +119,10 @@ impl InPlace {
                 Some((_, replaced)) => files::exists(replaced)?,
                 None => true,
             };
-            if has_only_new_files {
+            if self.has_hidden_files {
+                remove_externals(&place, None)?;
+                remove_data(&place).tried(|| format!("empty {}", place.display()))?;
+            } else if has_only_new_files {
                 remove_tree(&place, None)?;
             }
         }
@@ -184,5 +192,25 @@ pub(crate) fn require_data(dir: &Path, program: &str) -> Outcome<()> {
             "{program} succeeded, but {} is not a PostgreSQL data directory: {file} is missing",
             dir.display()
         ))),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::settings::options::PostgresOptions;
+
+    #[test]
+    fn a_failed_method_leaves_the_hidden_files_of_an_empty_data_directory() {
+        let dir = std::env::temp_dir().join(format!("pgherd-in-place-{}", std::process::id()));
+        let data = dir.join("data");
+        fs::create_dir_all(&data).unwrap();
+        fs::write(data.join(".walg.json"), "{}").unwrap();
+        let server = Postgres::open(PostgresOptions::new("a".into(), "s", &data)).unwrap();
+        let work = begin(&server, false, false).unwrap();
+        fs::write(data.join("PG_VERSION"), "15").unwrap();
+        work.failed(&server).unwrap();
+        assert!(data.join(".walg.json").exists() && !data.join("PG_VERSION").exists());
+        fs::remove_dir_all(&dir).unwrap();
     }
 }

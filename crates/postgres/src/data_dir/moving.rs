@@ -153,6 +153,14 @@ pub(crate) fn remove_wal(dir: &Path) -> io::Result<()> {
     remove_entries(entries(dir, is_wal)?)
 }
 
+/// Removes the content of a directory, except hidden files and `lost+found`.
+pub(crate) fn remove_data(dir: &Path) -> io::Result<()> {
+    match entries(dir, is_data) {
+        Err(e) if e.kind() == ErrorKind::NotFound => Ok(()),
+        found => remove_entries(found?),
+    }
+}
+
 fn remove_entries(entries: Vec<DirEntry>) -> io::Result<()> {
     for entry in entries {
         if entry.file_type()?.is_dir() {
@@ -172,7 +180,7 @@ pub(crate) fn remove(dir: &Path) -> io::Result<()> {
         return Err(io::Error::other(cause));
     }
     let removed = if is_fixed(dir) {
-        entries(dir, is_data).and_then(remove_entries)
+        remove_data(dir)
     } else {
         fs::remove_dir_all(dir)
     };

@@ -39,6 +39,12 @@ fn holds_only_wal(dir: &Path) -> Outcome<bool> {
 /// Removes a data directory and its external parts, except those that the data directory `other`
 /// uses.
 pub(crate) fn remove_tree(dir: &Path, other: Option<&Path>) -> Outcome<()> {
+    remove_externals(dir, other)?;
+    remove_plainly(dir)
+}
+
+/// Removes the external parts of a data directory, except those that `other` uses.
+pub(crate) fn remove_externals(dir: &Path, other: Option<&Path>) -> Outcome<()> {
     let removable = externals(dir)?;
     let in_use = match other {
         Some(other) if !removable.is_empty() => externals(other)?,
@@ -63,7 +69,7 @@ pub(crate) fn remove_tree(dir: &Path, other: Option<&Path>) -> Outcome<()> {
         };
         removed.tried(|| format!("remove the contents of {}", external.place.display()))?;
     }
-    remove_plainly(dir)
+    Ok(())
 }
 
 /// Removes a directory without following its links. The links of a replaced data directory point to
