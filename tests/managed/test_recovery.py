@@ -270,6 +270,8 @@ def test_a_survivor_that_has_diverged_from_the_archive_is_elected(scratch_dir: P
         cluster.start()
         cluster.wait_store_healthy()
         survivor, lost = cluster.wait_for_synchronous_standby()
+        # A promotion at a segment boundary archives no .partial file.
+        survivor.query("CREATE TABLE replicated ()")
         with network.partitioned([survivor.name], [machine.name for machine in (lost, *cluster.witnesses)]):
             survivor.query("CREATE TABLE diverged ()", options="-c synchronous_commit=local")
             survivor.query(last_statement)
