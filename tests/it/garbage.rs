@@ -185,8 +185,12 @@ fn an_unknown_name_in_the_leader_key_stops_writes_until_it_is_deleted() {
     ];
     for (round, (value, lease, reason)) in (1..).zip(cases) {
         let (primary, marks) = overwrite_leader_key(&cluster, |_| value.to_vec(), lease);
+        let remedy = match lease {
+            0 => "etcdctl del /service/test/leader",
+            _ => "or the lock expires",
+        };
         for (node, mark) in cluster.nodes.iter().zip(&marks) {
-            node.await_log(*mark, "etcdctl del /service/test/leader");
+            node.await_log(*mark, remedy);
         }
         let (replica, mark) = (&cluster.nodes[1 - primary], marks[1 - primary]);
         match reason {

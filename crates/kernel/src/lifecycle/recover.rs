@@ -264,8 +264,10 @@ fn rejoin(
     now: Instant,
 ) -> Verdict {
     let Some(member) = cluster.members.get(&leader.name) else {
-        return Verdict::hold(Reason::LeaderKeyWithoutMember {
-            leader: leader.name.clone(),
+        let (expires, leader) = (leader.lease.is_some(), leader.name.clone());
+        return Verdict::hold(match expires {
+            true => Reason::LeaderKeyWithoutMember { leader },
+            false => Reason::LeaderKeyWithoutLease { leader },
         });
     };
     match of_stopped(view, cluster, member, control) {
@@ -319,6 +321,14 @@ mod tests {
         let crashed = primary().stopped().with_view(crash);
         check(crashed, "Start StartPrimary", "StartingPrimaryAfterFailure");
         check(primary().stopped(), "Start StartPrimary", "StartingPrimary");
+    }
+
+    #[test]
+    fn only_a_leader_key_that_never_expires_needs_an_operator() {
+        let led_by_ghost = |lease| replica().stopped().led_by("ghost", lease);
+        let expiring = led_by_ghost(Some(LeaseId::new(5)));
+        check(expiring, "Hold", "LeaderKeyWithoutMember");
+        check(led_by_ghost(None), "Hold", "LeaderKeyWithoutLease");
     }
 
     #[test]

@@ -693,9 +693,8 @@ impl Reason {
             Self::RestartingToReplay { cause } => write!(f, "{cause}; restarting PostgreSQL"),
             Self::LeaderKeyWithoutMember { leader } => write!(
                 f,
-                "the leader key names {leader}, but no such member exists; hint: if {leader} \
-                 is not running and the lock does not expire, remove the key: {command}",
-                command = store.delete_command("leader")
+                "the leader key names {leader}, which has no member key; waiting until {leader} \
+                 publishes one or the lock expires"
             ),
             Self::LeaderKeyWithoutLease { leader } => write!(
                 f,
