@@ -162,7 +162,15 @@ fn no_loss_is_claimed_only_if_the_new_timeline_directly_continues_the_final_posi
 
 #[test]
 fn a_revert_may_lose_any_commit() {
-    let mut standby = handed_over();
+    let synchronous = || {
+        let mut standby = handed_over();
+        standby.view.settings.sync.mode = SyncMode::On;
+        let outage = standby.view.leader_change.outage.as_mut().unwrap();
+        (outage.had_sync_standbys, outage.had_local_commits) = (true, false);
+        standby
+    };
+    assert!(synchronous().is_promoted(PUBLISHED, 2).synchronous);
+    let mut standby = synchronous();
     standby.reads(10, |cluster| {
         let upgrade = Upgrade {
             phase: UpgradePhase::Reverting,
