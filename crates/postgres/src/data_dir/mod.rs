@@ -22,6 +22,7 @@ pub(crate) mod staging;
 pub(crate) mod swap;
 pub(crate) mod timeline_files;
 pub(crate) mod tool;
+pub(crate) mod tree;
 pub(crate) mod wal_dump;
 pub(crate) mod wal_end;
 pub(crate) mod wal_files;

@@ -10,13 +10,14 @@ use crate::config_files::config_paths::{ConfigPaths, is_generated};
 use crate::data_dir::moving::is_for_wal;
 use crate::data_dir::outside::links;
 use crate::data_dir::replaced_data::{flush_parent, free_name};
+use crate::data_dir::tree::{Tree, remove_if};
 use crate::process::error::{OperationError, Outcome, Tried};
 use crate::server::control_data::major_version;
 use crate::server::entries::{Entry, is_server_file};
 use crate::server::log_files::is_server_log;
 use crate::server::state_dir::{make_parents, set_owner};
 use crate::server::{Postgres, files};
-use crate::settings::paths::{INSIDE, mounts_within};
+use crate::settings::paths::INSIDE;
 use std::collections::BTreeSet;
 use std::fs::{self, DirBuilder, File, FileType, Permissions};
 use std::io::{self, BufRead, BufReader, ErrorKind, Read};
@@ -344,63 +345,6 @@ pub(crate) fn copy_file(server: &Postgres, from: &Path, to: &Path) -> Outcome<()
     }
     fs::rename(&temporary, to).tried(what)?;
     flush_parent(to)
-}
-
-/// Removes the selected files, and all directories that are empty then. Returns the other files and
-/// the mount points.
-fn remove_if(dir: &Path, is_selected: impl Fn(&Path) -> Outcome<bool>) -> Outcome<Vec<PathBuf>> {
-    let mut kept = mounts_within(dir);
-    if !kept.is_empty() {
-        return Ok(kept);
-    }
-    let tree = Tree::read(dir, |_| true)?;
-    for (path, kind) in tree.files {
-        let file = dir.join(&path);
-        let is_special = !(kind.is_file() || kind.is_symlink() || kind.is_dir());
-        let is_removed = (is_special || is_selected(&path)?)
-            && files::if_present(&file, fs::remove_file(&file)).is_ok();
-        if !is_removed {
-            kept.push(path);
-        }
-    }
-    for path in tree.directories.iter().rev() {
-        let _ = fs::remove_dir(dir.join(path));
-    }
-    let _ = fs::remove_dir(dir);
-    Ok(kept)
-}
-
-/// The contents of a directory, with relative paths. Links are not followed.
-#[derive(Default)]
-struct Tree {
-    /// Each directory precedes its subdirectories.
-    directories: Vec<PathBuf>,
-    /// Includes the directories that cannot be read.
-    files: Vec<(PathBuf, FileType)>,
-}
-
-impl Tree {
-    /// `includes` selects top-level entries. Entries may disappear while a server is running.
-    fn read(dir: &Path, includes: impl Fn(&Path) -> bool) -> Outcome<Self> {
-        let (mut tree, mut pending) = (Self::default(), vec![PathBuf::new()]);
-        while let Some(parent) = pending.pop() {
-            for entry in files::entries(&dir.join(&parent))? {
-                let path = parent.join(entry.file_name());
-                let is_included = !parent.as_os_str().is_empty() || includes(&path);
-                match files::if_present(&entry.path(), entry.file_type())? {
-                    Some(kind)
-                        if is_included && kind.is_dir() && fs::read_dir(entry.path()).is_ok() =>
-                    {
-                        tree.directories.push(path.clone());
-                        pending.push(path);
-                    }
-                    Some(kind) if is_included => tree.files.push((path, kind)),
-                    Some(_) | None => {}
-                }
-            }
-        }
-        Ok(tree)
-    }
 }
 
 #[cfg(test)]
