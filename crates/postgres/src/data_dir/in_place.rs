@@ -8,7 +8,7 @@ use crate::data_dir::copy_layout::removal;
 use crate::data_dir::moving::{is_for_wal, move_to_new, remove_data};
 use crate::data_dir::outside::{self, externals, known_externals};
 use crate::data_dir::replaced_data::{
-    free_name, free_name_inside, keep_failed, remove_externals, remove_stray_files, remove_tree,
+    free_name, free_name_inside, keep_failed, remove_externals, remove_plainly, remove_stray_files,
 };
 use crate::data_dir::{own_files, rewind_marker, swap};
 use crate::process::error::{OperationError, Outcome, Tried};
@@ -119,11 +119,13 @@ impl InPlace {
                 Some((_, replaced)) => files::exists(replaced)?,
                 None => true,
             };
-            if self.has_hidden_files {
-                remove_externals(&place, None)?;
-                remove_data(&place).tried(|| format!("empty {}", place.display()))?;
-            } else if has_only_new_files {
-                remove_tree(&place, None)?;
+            if has_only_new_files {
+                let emptied: Vec<_> = self.replaced.iter().map(|(it, _)| it.as_path()).collect();
+                remove_externals(&place, None, &emptied)?;
+                match self.has_hidden_files {
+                    true => remove_data(&place).tried(|| format!("empty {}", place.display()))?,
+                    false => remove_plainly(&place)?,
+                }
             }
         }
         restore_previous(self);

@@ -10,7 +10,7 @@ use crate::config_files::config_paths::{ConfigPaths, is_generated};
 use crate::data_dir::moving::is_for_wal;
 use crate::data_dir::outside::links;
 use crate::data_dir::replaced_data::{flush_parent, free_name};
-use crate::data_dir::tree::{Tree, remove_if};
+use crate::data_dir::tree::{Tree, remove_if, remove_server_files};
 use crate::process::error::{OperationError, Outcome, Tried};
 use crate::server::control_data::major_version;
 use crate::server::entries::{Entry, is_server_file};
@@ -35,15 +35,10 @@ const HEAD_BYTES: u64 = 16 << 10;
 pub(crate) fn retire(server: &Postgres, replaced: &Path, place: &Path) {
     let name = replaced.file_name().unwrap_or_default().to_string_lossy();
     let is_tablespace = name.starts_with(INSIDE) && replaced.parent() == place.parent();
-    let remove_as = |part: &str| {
-        remove_if(replaced, |path| {
-            Ok(is_server_file(&Path::new(part).join(path)))
-        })
-    };
     let kept = if is_for_wal(replaced) {
-        remove_as("pg_wal")
+        remove_server_files(replaced, Path::new("pg_wal"))
     } else if is_tablespace {
-        remove_as("base")
+        remove_server_files(replaced, Path::new("base"))
     } else {
         merge(server, replaced, place)
     };

@@ -4,10 +4,11 @@
 
 use crate::data_dir::moving::{self, move_data_to_new, remove_wal};
 use crate::data_dir::outside::{externals, inside};
+use crate::data_dir::tree::remove_server_files;
 use crate::process::error::{Outcome, Tried};
 use crate::server::Postgres;
 use crate::server::control_data::{is_data, is_empty, read_major_version};
-use crate::server::entries::is_wal;
+use crate::server::entries::{is_staged, is_wal, is_wal_cache};
 use crate::server::files;
 use crate::settings::paths::name_for_copy;
 use serde::{Deserialize, Serialize};
@@ -39,12 +40,13 @@ fn holds_only_wal(dir: &Path) -> Outcome<bool> {
 /// Removes a data directory and its external parts, except those that the data directory `other`
 /// uses.
 pub(crate) fn remove_tree(dir: &Path, other: Option<&Path>) -> Outcome<()> {
-    remove_externals(dir, other)?;
+    remove_externals(dir, other, &[])?;
     remove_plainly(dir)
 }
 
-/// Removes the external parts of a data directory, except those that `other` uses.
-pub(crate) fn remove_externals(dir: &Path, other: Option<&Path>) -> Outcome<()> {
+/// Removes the external parts of a data directory, except those that `other` uses. A part may have
+/// existed before, so unrecognized files stay, unless it was `emptied` or is a staging directory.
+pub(crate) fn remove_externals(dir: &Path, other: Option<&Path>, emptied: &[&Path]) -> Outcome<()> {
     let removable = externals(dir)?;
     let in_use = match other {
         Some(other) if !removable.is_empty() => externals(other)?,
@@ -62,12 +64,43 @@ pub(crate) fn remove_externals(dir: &Path, other: Option<&Path>) -> Outcome<()> 
             );
             continue;
         }
-        let removed = if external.is_wal() {
-            remove_wal(&external.place)
+        let (place, name) = (&external.place, external.target.file_name());
+        let was_empty = emptied.contains(&place.as_path())
+            || name.is_some_and(|it| is_staged(&it.to_string_lossy()));
+        let what = || format!("remove the contents of {}", place.display());
+        match (was_empty, external.is_wal()) {
+            (true, true) => remove_wal(place).tried(what)?,
+            (true, false) => fs::remove_dir_all(place).tried(what)?,
+            (false, true) => remove_recognized_wal(place)?,
+            (false, false) => remove_recognized(place, Path::new("base"))?,
+        }
+    }
+    Ok(())
+}
+
+/// The directory itself stays, and so do the user's directories in it.
+fn remove_recognized_wal(dir: &Path) -> Outcome<()> {
+    for entry in files::entries(dir)? {
+        let (name, path) = (entry.file_name(), entry.path());
+        if !is_wal(&name) && !is_wal_cache(&name) {
+            continue;
+        }
+        if entry.file_type().is_ok_and(|it| it.is_dir()) {
+            remove_recognized(&path, &Path::new("pg_wal").join(name))?;
         } else {
-            fs::remove_dir_all(&external.place)
-        };
-        removed.tried(|| format!("remove the contents of {}", external.place.display()))?;
+            fs::remove_file(&path).tried(|| format!("remove {}", path.display()))?;
+        }
+    }
+    Ok(())
+}
+
+fn remove_recognized(dir: &Path, part: &Path) -> Outcome<()> {
+    if let Some(first) = remove_server_files(dir, part)?.first() {
+        log::warn!(
+            "kept files that pgherd does not recognize in {}, for example {}; hint: move or remove them",
+            dir.display(),
+            first.display()
+        );
     }
     Ok(())
 }
@@ -134,6 +167,19 @@ struct Kept {
 impl Kept {
     fn is_there(&self) -> bool {
         fs::symlink_metadata(&self.path).is_ok_and(|m| m.is_dir() && m.ino() == self.inode)
+    }
+
+    /// The data directory was empty before the bootstrap, but its external parts may have had files.
+    fn remove(&self) -> Outcome<()> {
+        let wal = fs::read_link(self.path.join("pg_wal")).ok();
+        for dir in &self.more {
+            let is_wal = wal.as_ref() == Some(dir);
+            remove_recognized(
+                dir,
+                Path::new(if is_wal { "pg_wal" } else { "pg_tblspc/0" }),
+            )?;
+        }
+        remove_plainly(&self.path)
     }
 }
 
@@ -214,10 +260,7 @@ pub(crate) fn keep_failed(server: &Postgres, dir: &Path) -> Outcome<Option<PathB
         more,
     });
     while kept.len() > FAILED_MAX {
-        let oldest = kept.remove(0);
-        for path in oldest.more.iter().chain([&oldest.path]) {
-            remove_plainly(path)?;
-        }
+        kept.remove(0).remove()?;
     }
     let text = serde_json::to_string(&kept)
         .tried(|| "serialize the list of failed bootstraps".to_owned())?;
@@ -234,6 +277,7 @@ pub(crate) fn keep_failed(server: &Postgres, dir: &Path) -> Outcome<Option<PathB
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::data_dir::tree::Tree;
     use crate::settings::options::PostgresOptions;
 
     fn temporary(name: &str) -> PathBuf {
@@ -281,6 +325,55 @@ mod tests {
         std::os::unix::fs::symlink(dir.join("wal"), dir.join("x/pg_wal")).unwrap();
         keep_failed(&server, &dir.join("x")).unwrap().unwrap();
         assert!(dir.join("wal/notes").exists());
+        fs::remove_dir_all(&dir).unwrap();
+    }
+
+    /// Creates a data directory with an external WAL directory and a tablespace. Returns the paths
+    /// of PostgreSQL's files in them.
+    fn with_externals(dir: &Path, own: &[&str]) -> [PathBuf; 3] {
+        let created = [
+            "wal/archive_status/000000010000000000000001.done",
+            "wal/000000010000000000000001",
+            "space/PG_15_1/5/16384",
+        ];
+        let files = created.iter().chain(own).chain(&["data/PG_VERSION"]);
+        for file in files.map(|it| dir.join(it)) {
+            fs::create_dir_all(file.parent().unwrap()).unwrap();
+            fs::write(file, "15").unwrap();
+        }
+        fs::create_dir(dir.join("data/pg_tblspc")).unwrap();
+        std::os::unix::fs::symlink(dir.join("wal"), dir.join("data/pg_wal")).unwrap();
+        std::os::unix::fs::symlink(dir.join("space"), dir.join("data/pg_tblspc/16400")).unwrap();
+        created.map(|it| dir.join(it))
+    }
+
+    const NESTED: [&str; 2] = ["wal/archive_status/notes", "space/PG_15_1/5/notes"];
+
+    #[test]
+    fn unrecognized_files_in_external_parts_stay_unless_the_part_was_emptied() {
+        let dir = temporary("nested");
+        let created = with_externals(&dir, &NESTED);
+        remove_externals(&dir.join("data"), None, &[]).unwrap();
+        assert_eq!(created.map(|it| it.exists()), [false; 3]);
+        assert_eq!(NESTED.map(|it| dir.join(it).exists()), [true; 2]);
+        let emptied: [&Path; 2] = [&dir.join("wal"), &dir.join("space/PG_15_1")];
+        remove_externals(&dir.join("data"), None, &emptied).unwrap();
+        assert_eq!(NESTED.map(|it| dir.join(it).exists()), [false; 2]);
+        fs::remove_dir_all(&dir).unwrap();
+    }
+
+    #[test]
+    fn unrecognized_files_in_external_parts_outlive_their_failed_bootstrap() {
+        let (dir, data) = (temporary("pruned"), temporary("pruned").join("data"));
+        let server = Postgres::open(PostgresOptions::new("a".into(), "s", &data)).unwrap();
+        for attempt in 0..FAILED_MAX + 2 {
+            with_externals(&dir, if attempt == 0 { &NESTED } else { &[] });
+            keep_failed(&server, &data).unwrap().unwrap();
+        }
+        let files = Tree::read(&dir, |_| true).unwrap().files;
+        let count = |name: &str| files.iter().filter(|(it, _)| it.ends_with(name)).count();
+        assert_eq!((count("notes"), count("16384")), (2, FAILED_MAX));
+        assert_eq!(count("000000010000000000000001"), FAILED_MAX);
         fs::remove_dir_all(&dir).unwrap();
     }
 

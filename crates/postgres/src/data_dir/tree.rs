@@ -1,6 +1,7 @@
 //! Lists a directory recursively, and removes selected files from it.
 
 use crate::process::error::Outcome;
+use crate::server::entries::is_server_file;
 use crate::server::files;
 use crate::settings::paths::mounts_within;
 use std::fs::{self, FileType};
@@ -31,6 +32,12 @@ pub(crate) fn remove_if(
     }
     let _ = fs::remove_dir(dir);
     Ok(kept)
+}
+
+/// Removes PostgreSQL's files from a directory that corresponds to `part` of a data directory, such
+/// as `pg_wal`. Returns the other files.
+pub(crate) fn remove_server_files(dir: &Path, part: &Path) -> Outcome<Vec<PathBuf>> {
+    remove_if(dir, |path| Ok(is_server_file(&part.join(path))))
 }
 
 /// The contents of a directory, with relative paths. Links are not followed.

@@ -162,7 +162,7 @@ pub(crate) fn is_server_file(path: &Path) -> bool {
 
 /// Is this pgherd's work in progress? A replaced directory is not: it remains only if it contains
 /// unrecognized files.
-fn is_staged(name: &str) -> bool {
+pub(crate) fn is_staged(name: &str) -> bool {
     let word = name.strip_prefix(WAL_INSIDE).or(name.strip_prefix(INSIDE));
     word.is_some_and(|it| !it.starts_with("old"))
 }
@@ -219,6 +219,11 @@ fn is_database_file(name: &str) -> bool {
 
 fn is_number(text: &str) -> bool {
     !text.is_empty() && text.bytes().all(|byte| byte.is_ascii_digit())
+}
+
+/// Is this the name of a backup tool's cache in `pg_wal`?
+pub(crate) fn is_wal_cache(name: &OsStr) -> bool {
+    WAL_CACHES.iter().any(|it| name == *it)
 }
 
 /// Is this the name of a file or directory that PostgreSQL creates in `pg_wal`?
