@@ -5,18 +5,19 @@
 //! aside, and moves them back if the method fails.
 
 use crate::data_dir::copy_layout::removal;
-use crate::data_dir::moving::{is_for_wal, move_to_new, remove_data};
+use crate::data_dir::moving::{is_for_wal, move_to_new, remove_selected};
 use crate::data_dir::outside::{self, externals, known_externals};
 use crate::data_dir::replaced_data::{
-    free_name, free_name_inside, keep_failed, remove_externals, remove_plainly, remove_stray_files,
+    free_name, free_name_inside, keep_failed, remove_externals, remove_stray_files,
 };
 use crate::data_dir::{own_files, rewind_marker, swap};
 use crate::process::error::{OperationError, Outcome, Tried};
 use crate::server::Postgres;
-use crate::server::control_data::{in_place_record, is_empty, is_incomplete};
+use crate::server::control_data::{in_place_record, is_data, is_empty, is_incomplete};
 use crate::server::files;
-use crate::settings::paths::is_fixed;
+use crate::settings::paths::{INSIDE, is_fixed};
 use serde::{Deserialize, Serialize};
+use std::ffi::OsStr;
 use std::fs;
 use std::io::ErrorKind;
 use std::path::{Path, PathBuf};
@@ -31,9 +32,10 @@ pub(crate) struct InPlace {
     /// The replaced directories, as pairs of original and current path.
     #[serde(rename = "aside")]
     pub replaced: Vec<(PathBuf, PathBuf)>,
-    /// The data directory had only hidden files, which were not moved aside.
+    /// The entries that were not moved aside: hidden files and `lost+found`. `None` in the record
+    /// of an older release.
     #[serde(default)]
-    pub has_hidden_files: bool,
+    pub remaining: Option<Vec<String>>,
 }
 
 /// Called before the method is started. Removes the files of an earlier attempt and moves the
@@ -62,11 +64,12 @@ pub(crate) fn begin(server: &Postgres, keep_data: bool, bootstrap: bool) -> Outc
             (old.place, replaced)
         };
         work.replaced = old.into_iter().map(to_replace).collect();
+        let names = files::entries(&place)?.into_iter().map(|it| it.file_name());
+        let remaining = names.filter(|it| !is_data(it));
+        work.remaining = Some(remaining.map(|it| it.to_string_lossy().into()).collect());
         if !is_empty(&place).tried(|| format!("read {}", place.display()))? {
             work.replaced
                 .push((place.clone(), free_name(&place, "old")));
-        } else {
-            work.has_hidden_files = !files::entries(&place)?.is_empty();
         }
     }
     let text =
@@ -108,7 +111,7 @@ impl InPlace {
     pub fn failed(&self, server: &Postgres) -> Outcome<()> {
         let place = server.real_data_dir();
         if self.bootstrap {
-            keep_failed(server, &place)?;
+            keep_failed(server, &place, &|name| self.has_created(name))?;
         } else if self.keep_data {
             return Ok(());
         } else {
@@ -122,14 +125,20 @@ impl InPlace {
             if has_only_new_files {
                 let emptied: Vec<_> = self.replaced.iter().map(|(it, _)| it.as_path()).collect();
                 remove_externals(&place, None, &emptied)?;
-                match self.has_hidden_files {
-                    true => remove_data(&place).tried(|| format!("empty {}", place.display()))?,
-                    false => remove_plainly(&place)?,
-                }
+                remove_selected(&place, &|name| self.has_created(name))
+                    .tried(|| format!("empty {}", place.display()))?;
             }
         }
         restore_previous(self);
         forget(server)
+    }
+
+    /// Has the method created this entry of the data directory? A hidden file that stayed would
+    /// make a restore tool refuse the next attempt.
+    fn has_created(&self, name: &OsStr) -> bool {
+        let text = name.to_string_lossy();
+        let is_new = |names: &Vec<String>| names.iter().all(|it| *it != text);
+        is_data(name) || (!text.starts_with(INSIDE) && self.remaining.as_ref().is_some_and(is_new))
     }
 }
 
@@ -203,16 +212,21 @@ mod tests {
     use crate::settings::options::PostgresOptions;
 
     #[test]
-    fn a_failed_method_leaves_the_hidden_files_of_an_empty_data_directory() {
+    fn a_failed_method_leaves_only_the_hidden_files_that_were_there_before() {
         let dir = std::env::temp_dir().join(format!("pgherd-in-place-{}", std::process::id()));
         let data = dir.join("data");
         fs::create_dir_all(&data).unwrap();
         fs::write(data.join(".walg.json"), "{}").unwrap();
         let server = Postgres::open(PostgresOptions::new("a".into(), "s", &data)).unwrap();
-        let work = begin(&server, false, false).unwrap();
-        fs::write(data.join("PG_VERSION"), "15").unwrap();
-        work.failed(&server).unwrap();
-        assert!(data.join(".walg.json").exists() && !data.join("PG_VERSION").exists());
+        for bootstrap in [false, true] {
+            let work = begin(&server, false, bootstrap).unwrap();
+            fs::write(data.join("PG_VERSION"), "15").unwrap();
+            fs::write(data.join(".barman-recover.info"), "").unwrap();
+            work.failed(&server).unwrap();
+            let entries = files::entries(&data).unwrap();
+            let names: Vec<_> = entries.iter().map(|it| it.file_name()).collect();
+            assert_eq!(names, [".walg.json"], "bootstrap: {bootstrap}");
+        }
         fs::remove_dir_all(&dir).unwrap();
     }
 }

@@ -5,7 +5,7 @@
 use crate::data_dir::replaced_data::flush_parent;
 use crate::process::error::{OperationError, Outcome, Tried};
 use crate::server::control_data::is_data;
-use crate::server::entries::is_wal;
+use crate::server::entries::{is_wal, is_wal_cache};
 use crate::server::files;
 use crate::settings::paths::{WAL_INSIDE, is_fixed, mounts_within};
 use std::ffi::OsStr;
@@ -13,6 +13,9 @@ use std::fs::{self, DirBuilder, DirEntry};
 use std::io::{self, ErrorKind};
 use std::os::unix::fs::DirBuilderExt;
 use std::path::{Path, PathBuf};
+
+/// Selects entries of a directory by name.
+pub(crate) type Selection<'a> = &'a dyn Fn(&OsStr) -> bool;
 
 /// Moves a directory, or its content, to a path that does not exist. After an interruption it can
 /// be called again.
@@ -27,23 +30,26 @@ pub(crate) fn move_to_new(from: &Path, to: &Path) -> Outcome<()> {
         )));
     }
     if to.starts_with(from) {
-        return move_out(from, to);
+        return move_out(from, to, moves_with(to));
     }
     fs::rename(from, to).tried(|| format!("rename {} to {}", from.display(), to.display()))?;
     flush_parent(to)
 }
 
-/// Like `move_to_new`, but hidden files and `lost+found` stay where they are.
-pub(crate) fn move_data_to_new(from: &Path, to: &Path) -> Outcome<()> {
-    let has_only_data = files::entries(from)?
+/// Like `move_to_new`, but the entries that are not selected stay where they are.
+pub(crate) fn move_selected(from: &Path, to: &Path, selects: Selection<'_>) -> Outcome<()> {
+    if to.starts_with(from) && !is_for_wal(to) {
+        return move_out(from, to, selects);
+    }
+    let moves_all = files::entries(from)?
         .iter()
-        .all(|it| is_data(&it.file_name()));
-    if has_only_data || to.starts_with(from) || from.starts_with(to) {
+        .all(|it| selects(&it.file_name()));
+    if moves_all || to.starts_with(from) || from.starts_with(to) {
         return move_to_new(from, to);
     }
     let created = DirBuilder::new().mode(0o700).create(to);
     created
-        .and_then(|()| move_data(from, to, is_data))
+        .and_then(|()| move_data(from, to, selects))
         .tried(|| {
             format!(
                 "move the contents of {} to {}",
@@ -56,7 +62,7 @@ pub(crate) fn move_data_to_new(from: &Path, to: &Path) -> Outcome<()> {
 
 /// Moves the content of a directory into a new directory inside it. The new directory gets its
 /// final name when it is complete.
-fn move_out(dir: &Path, to: &Path) -> Outcome<()> {
+fn move_out(dir: &Path, to: &Path, selects: Selection<'_>) -> Outcome<()> {
     let mut part = to.as_os_str().to_owned();
     part.push(".part");
     let part = PathBuf::from(part);
@@ -65,7 +71,7 @@ fn move_out(dir: &Path, to: &Path) -> Outcome<()> {
             Err(e) if e.kind() != ErrorKind::AlreadyExists => return Err(e),
             _ => {}
         }
-        move_data(dir, &part, moves_with(to))?;
+        move_data(dir, &part, selects)?;
         fs::rename(&part, to)
     };
     move_all().tried(|| format!("move the contents of {} to {}", dir.display(), to.display()))?;
@@ -101,12 +107,16 @@ pub(crate) fn is_for_wal(inside: &Path) -> bool {
 }
 
 /// Selects the files that are moved between this directory and its parent.
-fn moves_with(inside: &Path) -> fn(&OsStr) -> bool {
-    if is_for_wal(inside) { is_wal } else { is_data }
+fn moves_with(inside: &Path) -> Selection<'static> {
+    if is_for_wal(inside) {
+        &is_wal
+    } else {
+        &is_data
+    }
 }
 
 /// Moves all files or, after an error, none.
-fn move_data(from: &Path, to: &Path, moves: fn(&OsStr) -> bool) -> io::Result<()> {
+fn move_data(from: &Path, to: &Path, moves: Selection<'_>) -> io::Result<()> {
     let mut moved: Vec<(PathBuf, PathBuf)> = Vec::new();
     for entry in entries(from, moves)? {
         let (old, new) = (entry.path(), to.join(entry.file_name()));
@@ -140,7 +150,7 @@ fn put_back(moved: &[(PathBuf, PathBuf)]) {
     }
 }
 
-fn entries(dir: &Path, wanted: fn(&OsStr) -> bool) -> io::Result<Vec<DirEntry>> {
+fn entries(dir: &Path, wanted: Selection<'_>) -> io::Result<Vec<DirEntry>> {
     let entries: Vec<DirEntry> = fs::read_dir(dir)?.collect::<io::Result<_>>()?;
     Ok(entries
         .into_iter()
@@ -150,18 +160,16 @@ fn entries(dir: &Path, wanted: fn(&OsStr) -> bool) -> io::Result<Vec<DirEntry>> 
 
 /// Removes the WAL from a directory that may contain other files.
 pub(crate) fn remove_wal(dir: &Path) -> io::Result<()> {
-    remove_entries(entries(dir, is_wal)?)
+    remove_selected(dir, &|name| is_wal(name) || is_wal_cache(name))
 }
 
-/// Removes the content of a directory, except hidden files and `lost+found`.
-pub(crate) fn remove_data(dir: &Path) -> io::Result<()> {
-    match entries(dir, is_data) {
-        Err(e) if e.kind() == ErrorKind::NotFound => Ok(()),
-        found => remove_entries(found?),
-    }
-}
-
-fn remove_entries(entries: Vec<DirEntry>) -> io::Result<()> {
+/// Removes the selected entries of a directory. Does not follow links.
+pub(crate) fn remove_selected(dir: &Path, selects: Selection<'_>) -> io::Result<()> {
+    require_no_mounts(dir)?;
+    let entries = match entries(dir, selects) {
+        Err(e) if e.kind() == ErrorKind::NotFound => return Ok(()),
+        found => found?,
+    };
     for entry in entries {
         if entry.file_type()?.is_dir() {
             fs::remove_dir_all(entry.path())?;
@@ -172,15 +180,22 @@ fn remove_entries(entries: Vec<DirEntry>) -> io::Result<()> {
     Ok(())
 }
 
-/// Removes a directory, or its content if it cannot be removed itself. Does not follow links, and
-/// never empties a volume that is mounted inside.
-pub(crate) fn remove(dir: &Path) -> io::Result<()> {
-    if let Some(mount) = mounts_within(dir).iter().find(|mount| *mount != dir) {
-        let cause = format!("{} is a mount point", mount.display());
-        return Err(io::Error::other(cause));
+/// A volume that is mounted inside a directory is never emptied.
+fn require_no_mounts(dir: &Path) -> io::Result<()> {
+    match mounts_within(dir).iter().find(|mount| *mount != dir) {
+        Some(mount) => Err(io::Error::other(format!(
+            "{} is a mount point",
+            mount.display()
+        ))),
+        None => Ok(()),
     }
+}
+
+/// Removes a directory, or its content if it cannot be removed itself. Does not follow links.
+pub(crate) fn remove(dir: &Path) -> io::Result<()> {
+    require_no_mounts(dir)?;
     let removed = if is_fixed(dir) {
-        remove_data(dir)
+        remove_selected(dir, &is_data)
     } else {
         fs::remove_dir_all(dir)
     };

@@ -2,12 +2,12 @@
 //! The files of a failed bootstrap are kept under a timestamped name for inspection. pgherd removes
 //! the oldest of these directories, and never one that it did not put there.
 
-use crate::data_dir::moving::{self, move_data_to_new, remove_wal};
+use crate::data_dir::moving::{self, Selection, move_selected, remove_wal};
 use crate::data_dir::outside::{externals, inside};
 use crate::data_dir::tree::remove_server_files;
 use crate::process::error::{Outcome, Tried};
 use crate::server::Postgres;
-use crate::server::control_data::{is_data, is_empty, read_major_version};
+use crate::server::control_data::{is_data, read_major_version};
 use crate::server::entries::{is_staged, is_wal, is_wal_cache};
 use crate::server::files;
 use crate::settings::paths::name_for_copy;
@@ -223,9 +223,17 @@ pub(crate) fn remove_stray_files(server: &Postgres) {
 }
 
 /// Keeps the files of a failed bootstrap as `<data directory>.failed.<time>` and returns this path,
-/// or `None` if there are no files. Removes the oldest directories beyond the limit.
-pub(crate) fn keep_failed(server: &Postgres, dir: &Path) -> Outcome<Option<PathBuf>> {
-    if is_empty(dir).tried(|| format!("read {}", dir.display()))? {
+/// or `None` if there are no files. Removes the oldest directories beyond the limit. `created`
+/// selects the entries of `dir` that the bootstrap has created.
+pub(crate) fn keep_failed(
+    server: &Postgres,
+    dir: &Path,
+    created: Selection<'_>,
+) -> Outcome<Option<PathBuf>> {
+    if !files::entries(dir)?
+        .iter()
+        .any(|it| created(&it.file_name()))
+    {
         return Ok(None);
     }
     let path = free_name(&server.real_data_dir(), "failed");
@@ -242,7 +250,7 @@ pub(crate) fn keep_failed(server: &Postgres, dir: &Path) -> Outcome<Option<PathB
             continue;
         }
         let to = free_name(&external.target, "failed");
-        let moved = move_data_to_new(&external.target, &to)
+        let moved = move_selected(&external.target, &to, &|it| is_data(it) || is_wal_cache(it))
             .and_then(|()| relink(&dir.join(&external.link), &to));
         match moved {
             Ok(()) => more.push(to),
@@ -251,7 +259,7 @@ pub(crate) fn keep_failed(server: &Postgres, dir: &Path) -> Outcome<Option<PathB
             ),
         }
     }
-    move_data_to_new(dir, &path)?;
+    move_selected(dir, &path, created)?;
     let inode = fs::symlink_metadata(&path).map_or(0, |m| m.ino());
     let mut kept = kept_copies(server);
     kept.push(Kept {
@@ -298,7 +306,11 @@ mod tests {
         for n in 0..5 {
             fs::create_dir(dir.join("x")).unwrap();
             fs::write(dir.join("x/PG_VERSION"), n.to_string()).unwrap();
-            made.push(keep_failed(&server, &dir.join("x")).unwrap().unwrap());
+            made.push(
+                keep_failed(&server, &dir.join("x"), &is_data)
+                    .unwrap()
+                    .unwrap(),
+            );
         }
         let names = fs::read_dir(&dir).unwrap().map(|e| e.unwrap().path());
         let mut numbers: Vec<_> = names
@@ -309,7 +321,10 @@ mod tests {
         assert_eq!(fs::read_to_string(made[4].join("PG_VERSION")).unwrap(), "4");
         assert!(stranger.exists());
         fs::create_dir(dir.join("x")).unwrap();
-        assert_eq!(keep_failed(&server, &dir.join("x")).unwrap(), None);
+        assert_eq!(
+            keep_failed(&server, &dir.join("x"), &is_data).unwrap(),
+            None
+        );
         fs::remove_dir_all(&dir).unwrap();
     }
 
@@ -323,7 +338,9 @@ mod tests {
         }
         fs::write(dir.join("wal/notes"), "x").unwrap();
         std::os::unix::fs::symlink(dir.join("wal"), dir.join("x/pg_wal")).unwrap();
-        keep_failed(&server, &dir.join("x")).unwrap().unwrap();
+        keep_failed(&server, &dir.join("x"), &is_data)
+            .unwrap()
+            .unwrap();
         assert!(dir.join("wal/notes").exists());
         fs::remove_dir_all(&dir).unwrap();
     }
@@ -368,7 +385,7 @@ mod tests {
         let server = Postgres::open(PostgresOptions::new("a".into(), "s", &data)).unwrap();
         for attempt in 0..FAILED_MAX + 2 {
             with_externals(&dir, if attempt == 0 { &NESTED } else { &[] });
-            keep_failed(&server, &data).unwrap().unwrap();
+            keep_failed(&server, &data, &is_data).unwrap().unwrap();
         }
         let files = Tree::read(&dir, |_| true).unwrap().files;
         let count = |name: &str| files.iter().filter(|(it, _)| it.ends_with(name)).count();
@@ -389,7 +406,7 @@ mod tests {
             fs::write(file, "15").unwrap();
         }
         std::os::unix::fs::symlink(dir.join("wal"), data.join("pg_wal")).unwrap();
-        let kept = keep_failed(&server, &data).unwrap().unwrap();
+        let kept = keep_failed(&server, &data, &is_data).unwrap().unwrap();
         assert_eq!(own.map(|it| dir.join(it).exists()), [true; 3]);
         assert_eq!(created.map(|it| dir.join(it).exists()), [false; 2]);
         assert!(kept.join("pg_wal/000000010000000000000001").exists());

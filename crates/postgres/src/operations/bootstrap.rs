@@ -19,7 +19,7 @@ use crate::operations::roles::{self, Password};
 use crate::process::control::OperationControl;
 use crate::process::error::{OperationError, Outcome, Tried};
 use crate::server::Postgres;
-use crate::server::control_data::{is_incomplete, major_version};
+use crate::server::control_data::{is_data, is_incomplete, major_version};
 use crate::server::file_modes::write_server_file;
 use crate::server::session::{STATEMENT_TIMEOUT, Session};
 use crate::settings::options::Credentials;
@@ -42,7 +42,7 @@ pub async fn bootstrap(server: &Postgres, control: &OperationControl) -> Outcome
     require_replaceable(server, false)?;
     interrupted::clear_staging(server)?;
     if is_incomplete(&server.options)? {
-        keep_failed(server, &server.real_data_dir())?;
+        keep_failed(server, &server.real_data_dir(), &is_data)?;
         in_place::forget(server)?;
     }
     interrupted::begin(server, "bootstrap")?;
@@ -55,7 +55,7 @@ pub async fn bootstrap(server: &Postgres, control: &OperationControl) -> Outcome
     };
     if let Err(e) = &created {
         if matches!(e, OperationError::Failed(_)) && staging.exists() {
-            keep_failed(server, &staging)?;
+            keep_failed(server, &staging, &|_| true)?;
         }
         interrupted::discard_staging(server)?;
     }
