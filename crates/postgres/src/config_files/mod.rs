@@ -5,6 +5,7 @@
 //! reads a partial file.
 
 pub(crate) mod access_files;
+pub(crate) mod auto_conf;
 pub(crate) mod cache_file;
 pub(crate) mod check_link;
 pub(crate) mod config_backup;
@@ -302,8 +303,7 @@ pub(crate) fn set_standby_signal(server: &Postgres, dir: &Path, wanted: bool) ->
     remove(dir.join("recovery.signal"))
 }
 
-/// Removes the parameters that pgherd sets from `postgresql.auto.conf`. PostgreSQL reads that file
-/// last, so its values would override those of pgherd.
+/// Removes the parameters that pgherd sets from `postgresql.auto.conf`.
 pub(crate) fn clean_auto_conf(server: &Postgres, dir: &Path) -> Outcome<()> {
     let owns_names = server.standby_names.set_by_agent().is_some();
     let owns_waited = server.config().consumers_wait;
@@ -312,47 +312,7 @@ pub(crate) fn clean_auto_conf(server: &Postgres, dir: &Path) -> Outcome<()> {
             || (owns_names && name == STANDBY_NAMES)
             || (owns_waited && name == waited_slots::PARAMETER)
     };
-    remove_from_auto_conf(server, dir, is_ours)
-}
-
-/// Removes the parameters for which `unwanted` returns true from `postgresql.auto.conf`.
-pub(crate) fn remove_from_auto_conf(
-    server: &Postgres,
-    dir: &Path,
-    unwanted: impl Fn(&str) -> bool,
-) -> Outcome<()> {
-    let path = dir.join("postgresql.auto.conf");
-    let Some(text) = files::read(&path)? else {
-        return Ok(());
-    };
-    let lines = || text.split_inclusive(|byte| *byte == b'\n');
-    let is_unwanted = |line: &&[u8]| unwanted(&parameter_in(line));
-    if !lines().any(|line| is_unwanted(&line)) {
-        return Ok(());
-    }
-    let kept: Vec<u8> = lines()
-        .filter(|line| !is_unwanted(line))
-        .flatten()
-        .copied()
-        .collect();
-    write_server_file(dir, &path, &kept, server.options.run_as)
-}
-
-/// Does `postgresql.auto.conf` set this parameter?
-pub(crate) fn is_in_auto_conf(dir: &Path, name: &str) -> bool {
-    let text = fs::read(dir.join("postgresql.auto.conf")).unwrap_or_default();
-    text.split(|byte| *byte == b'\n')
-        .any(|line| parameter_in(line) == name)
-}
-
-/// The parameter that a line sets. The values may have any encoding, so the lines are bytes.
-fn parameter_in(line: &[u8]) -> String {
-    let line = String::from_utf8_lossy(line);
-    line.trim_start()
-        .split(['=', ' '])
-        .next()
-        .unwrap_or_default()
-        .to_lowercase()
+    auto_conf::remove(server, dir, is_ours)
 }
 
 impl Postgres {

@@ -65,7 +65,7 @@ fn recover_in_place(
     if method.keep_existing_recovery_conf {
         let is_ours =
             |name: &str| recovery_target::is_target(name) || config.recovery.contains_key(name);
-        config_files::remove_from_auto_conf(server, dir, is_ours)?;
+        config_files::auto_conf::remove(server, dir, is_ours)?;
     } else {
         config_files::clean_auto_conf(server, dir)?;
     }

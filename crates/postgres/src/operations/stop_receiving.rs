@@ -34,7 +34,7 @@ const RECEIVER_POLL_INTERVAL: Duration = Duration::from_millis(2);
 /// Succeeds only if no WAL receiver runs and none can be started any more.
 pub(crate) async fn stop_receiving(server: &Postgres, control: &OperationControl) -> Outcome<()> {
     let dir = &server.options.data_dir;
-    if config_files::is_in_auto_conf(dir, PARAMETER) {
+    if config_files::auto_conf::sets(dir, PARAMETER) {
         return Err(unproven(
             "ALTER SYSTEM has set application_name, by which PostgreSQL shows that it has read its settings; run \
              ALTER SYSTEM RESET application_name",

@@ -6,7 +6,7 @@ use super::places::{Places, create_dir};
 use super::record::Record;
 use super::tools::Tools;
 use super::{bundle, cleanup, layout, losses, rehearsal};
-use crate::config_files::{debian, is_in_auto_conf};
+use crate::config_files::{auto_conf, debian};
 use crate::process::control::OperationControl;
 use crate::process::error::{OperationError, Outcome};
 use crate::server::Postgres;
@@ -106,7 +106,7 @@ fn of_member(server: &Postgres, catalog: &Catalog, findings: &mut Findings) {
     }
     for name in ["archive_command", "archive_library"] {
         findings.refuse_if(
-            has_archive && is_in_auto_conf(&options.data_dir, name),
+            has_archive && auto_conf::sets(&options.data_dir, name),
             format!("{name} was set with ALTER SYSTEM, so archiving cannot be suspended; hint: move it to postgresql.parameters"),
         );
     }
