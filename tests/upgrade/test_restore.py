@@ -81,6 +81,15 @@ def test_a_restored_backup_replays_the_archive_before_its_promotion(node: Archiv
     assert_recovers(node, "replica")
 
 
+def test_an_archive_command_from_alter_system_is_suspended_too(node: ArchiveNode) -> None:
+    command = node.cluster.node_config(node)["postgresql"]["parameters"]["archive_command"] + " # from ALTER SYSTEM"
+    write_file(node.home / "altered", f"archive_command = '{command}'\n")
+    use_replica_method(node, then=f"cat {node.home}/altered >>postgresql.auto.conf")
+    assert_recovers(node, "replica")
+    node.wait_for_archive(NEW)
+    assert node.scalar("SHOW archive_command") == command
+
+
 def test_a_backup_is_restored_without_the_dcs_keys(node: ArchiveNode) -> None:
     remove_keys(node)
     subprocess.run(unprivileged([restore_script(node)]), check=True, cwd="/")

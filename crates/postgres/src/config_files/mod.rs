@@ -150,6 +150,7 @@ fn write_files(
         render(&all)
     );
     let mut changed = paths.write_if_changed(server, &paths.main(), &text)?;
+    changed |= auto_conf::apply_archive_suspension(server, dir)?;
     let replaced = access_files::write(server, &paths, config)?;
     changed |= !replaced.is_empty();
     Ok(Written { changed, replaced })

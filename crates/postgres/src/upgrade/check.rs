@@ -107,7 +107,7 @@ fn of_member(server: &Postgres, catalog: &Catalog, findings: &mut Findings) {
     for name in ["archive_command", "archive_library"] {
         findings.refuse_if(
             has_archive && auto_conf::sets(&options.data_dir, name),
-            format!("{name} was set with ALTER SYSTEM, so archiving cannot be suspended; hint: move it to postgresql.parameters"),
+            format!("{name} was set with ALTER SYSTEM, so it would override a new value for the new version; hint: move it to postgresql.parameters"),
         );
     }
     findings.refuse_if(
