@@ -64,13 +64,18 @@ pub(crate) fn begin(server: &Postgres, keep_data: bool, bootstrap: bool) -> Outc
             (old.place, replaced)
         };
         work.replaced = old.into_iter().map(to_replace).collect();
-        let names = files::entries(&place)?.into_iter().map(|it| it.file_name());
-        let remaining = names.filter(|it| !is_data(it));
-        work.remaining = Some(remaining.map(|it| it.to_string_lossy().into()).collect());
+        let mut remaining = files::entries(&place)?;
+        remaining.retain(|it| !is_data(&it.file_name()));
         if !is_empty(&place).tried(|| format!("read {}", place.display()))? {
-            work.replaced
-                .push((place.clone(), free_name(&place, "old")));
+            let replaced = free_name(&place, "old");
+            // A directory that is renamed takes its hidden files along.
+            if !replaced.starts_with(&place) {
+                remaining.clear();
+            }
+            work.replaced.push((place.clone(), replaced));
         }
+        let name = |it: &fs::DirEntry| it.file_name().to_string_lossy().into_owned();
+        work.remaining = Some(remaining.iter().map(name).collect());
     }
     let text =
         serde_json::to_string(&work).tried(|| "serialize the in-progress record".to_owned())?;
@@ -127,6 +132,9 @@ impl InPlace {
                 remove_externals(&place, None, &emptied)?;
                 remove_selected(&place, &|name| self.has_created(name))
                     .tried(|| format!("empty {}", place.display()))?;
+                if !is_fixed(&place) {
+                    let _ = fs::remove_dir(&place);
+                }
             }
         }
         restore_previous(self);
@@ -227,6 +235,13 @@ mod tests {
             let names: Vec<_> = entries.iter().map(|it| it.file_name()).collect();
             assert_eq!(names, [".walg.json"], "bootstrap: {bootstrap}");
         }
+        // The backup has a hidden file of the same name as the data directory that it replaces.
+        fs::write(data.join("PG_VERSION"), "15").unwrap();
+        let work = begin(&server, false, false).unwrap();
+        fs::create_dir(&data).unwrap();
+        fs::write(data.join(".walg.json"), "restored").unwrap();
+        work.failed(&server).unwrap();
+        assert_eq!(fs::read_to_string(data.join(".walg.json")).unwrap(), "{}");
         fs::remove_dir_all(&dir).unwrap();
     }
 }
