@@ -86,7 +86,7 @@ pub(crate) fn section(
     let users = users_file::recovery_parameters(server, &ConfigPaths::within(server, dir));
     let mut parameters = match upstream {
         Some(upstream) => standby_parameters(server, config, upstream.as_ref(), major_version),
-        None => config.recovery.clone(),
+        None => users_parameters(server, config),
     };
     let command = parameters.get(RESTORE_COMMAND);
     if let Some(command) = command.or(users.get(RESTORE_COMMAND)) {
@@ -119,6 +119,18 @@ pub(crate) fn value_in(line: &str, name: &str) -> Option<String> {
     Some(quoted.replace("''", "'").replace("\\\\", "\\"))
 }
 
+/// The user's parameters for a standby. While the archive is suspended, empty commands override
+/// those of the base configuration too.
+fn users_parameters(server: &Postgres, config: &ServerConfig) -> BTreeMap<String, String> {
+    let mut parameters = config.recovery.clone();
+    if server.archive_is_suspended() {
+        for name in [RESTORE_COMMAND, "archive_cleanup_command"] {
+            parameters.insert(name.to_owned(), String::new());
+        }
+    }
+    parameters
+}
+
 /// The parameters of a standby, with the user's plain `restore_command`. Writes no file.
 pub(crate) fn standby_parameters(
     server: &Postgres,
@@ -126,10 +138,7 @@ pub(crate) fn standby_parameters(
     upstream: Option<&Upstream>,
     major_version: u32,
 ) -> BTreeMap<String, String> {
-    let mut section = config.recovery.clone();
-    if server.archive_is_suspended() {
-        section.remove(RESTORE_COMMAND);
-    }
+    let mut section = users_parameters(server, config);
     let mut set = |name: &str, value: String| drop(section.insert(name.to_owned(), value));
     set("recovery_target_timeline", "latest".to_owned());
     for name in TARGETS {
