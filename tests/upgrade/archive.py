@@ -104,6 +104,10 @@ class ArchiveCluster(UpgradeCluster):
         assert len(set.union(*found.values())) == len(found), f"WAL of one cluster is in several archives: {found}"
 
 
+class SharedLinkCluster(ArchiveCluster):
+    shares_link = True
+
+
 def _system_ids(directory: Path) -> set[bytes]:
     ids = set()
     for path in directory.iterdir():

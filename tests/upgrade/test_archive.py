@@ -8,15 +8,11 @@ import pytest
 from harness.products import Product
 from harness.wait import wait_until
 
-from .archive import ArchiveCluster, ArchiveNode
+from .archive import ArchiveCluster, ArchiveNode, SharedLinkCluster
 from .binaries import NEW, OLD
 from .cluster import ASYNCHRONOUS, REVERT, UPGRADE
 
 FOREIGN_WAL = "still contains WAL of"
-
-
-class SharedLinkCluster(ArchiveCluster):
-    shares_link = True
 
 
 @pytest.fixture

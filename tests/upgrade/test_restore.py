@@ -12,9 +12,9 @@ from harness.processes import unprivileged
 from harness.products import Product
 from harness.wait import wait_until
 
-from .archive import ArchiveCluster, ArchiveNode
+from .archive import ArchiveCluster, ArchiveNode, SharedLinkCluster
 from .binaries import NEW, OLD, installed
-from .cluster import ASYNCHRONOUS, UPGRADE, write_file
+from .cluster import ASYNCHRONOUS, REVERT, UPGRADE, write_file
 
 
 def take_backup(node: ArchiveNode) -> None:
@@ -162,24 +162,58 @@ def test_a_standby_that_was_restored_manually_waits_for_the_operator(node: Archi
     assert_recovers(node, "replica")
 
 
+def assert_restores_the_old_version(node: ArchiveNode) -> None:
+    node.terminate()
+    for directory in (node.data_dir, node.wal_dir):
+        shutil.rmtree(directory)
+    remove_keys(node)
+    method = {"command": restore_script(node), "no_params": True, "recovery_conf": {"restore_command": f"cp {node.archives}/{OLD}/%f %p"}}
+    node.overrides = {"bootstrap": {"method": "backup", "backup": method}}
+    node.write_config()
+    node.start()
+    node.wait_for_archive(OLD)
+    assert node.scalar("SELECT to_regclass('only_in_the_archive')")
+    node.cluster.archive_wal()
+    assert [path.parent.name for path in node.archives.glob("*/*.history")] == [str(OLD)]
+
+
 def test_a_backup_from_before_the_upgrade_returns_to_the_old_archive(scratch_dir: Path, pgherd: Product) -> None:
     with ArchiveCluster(scratch_dir, pgherd, ASYNCHRONOUS, size=1) as cluster:
         node = cluster.bootstrap()
         take_backup(node)
         cluster.run(*UPGRADE, "--keep", "none")
         node.wait_for_archive(NEW)
-        node.terminate()
-        for directory in (node.data_dir, node.wal_dir):
-            shutil.rmtree(directory)
-        remove_keys(node)
-        method = {"command": restore_script(node), "no_params": True, "recovery_conf": {"restore_command": f"cp {node.archives}/{OLD}/%f %p"}}
-        node.overrides = {"bootstrap": {"method": "backup", "backup": method}}
+        assert_restores_the_old_version(node)
+
+
+def test_a_backup_from_before_the_upgrade_is_restored_on_the_kept_standby(scratch_dir: Path, pgherd: Product) -> None:
+    with SharedLinkCluster(scratch_dir, pgherd, ASYNCHRONOUS, size=2) as cluster:
+        primary = cluster.bootstrap()
+        (kept,) = cluster.others(primary)
+        take_backup(primary)
+        shutil.copytree(primary.home / "backup", kept.home / "backup")
+        cluster.run(*UPGRADE, "--keep", kept.name)
+        primary.wait_for_archive(NEW)
+        primary.terminate()
+        with cluster.without(primary):
+            assert_restores_the_old_version(kept)
+
+
+def test_the_archive_resumes_on_a_member_that_a_revert_restores_from_a_backup(scratch_dir: Path, pgherd: Product) -> None:
+    with ArchiveCluster(scratch_dir, pgherd, ASYNCHRONOUS, size=2) as cluster:
+        node = cluster.bootstrap()
+        (kept,) = cluster.others(node)
+        take_backup(node)
+        method = {"command": restore_script(node), "no_params": True}
+        node.overrides = {"postgresql": {"create_replica_methods": ["backup", "basebackup"], "backup": method}}
         node.write_config()
-        node.start()
+        node.agent.send_signal(signal.SIGHUP)
+        cluster.run(*UPGRADE, "--keep", kept.name)
+        node.wait_for_archive(NEW)
+        cluster.run(*REVERT)
+        assert cluster.wait_settled(OLD, 60) is kept
         node.wait_for_archive(OLD)
-        assert node.scalar("SELECT to_regclass('only_in_the_archive')")
-        cluster.archive_wal()
-        assert [path.parent.name for path in node.archives.glob("*/*.history")] == [str(OLD)]
+        assert "replica has been created using backup" in node.log()
 
 
 def test_a_replica_method_that_restores_the_old_version_is_skipped(scratch_dir: Path, pgherd: Product) -> None:
