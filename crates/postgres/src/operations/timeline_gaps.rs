@@ -6,7 +6,6 @@
 //! filled from the top, after the timeline above it has been archived. The files go through
 //! PostgreSQL's archiver, which `archive_library` and asynchronous archive commands require.
 
-use crate::config_files::recovery_section::RESTORE_COMMAND;
 use crate::data_dir::timeline_files;
 use crate::operations::{ready_wal, shell};
 use crate::process::control::OperationControl;
@@ -130,12 +129,10 @@ fn fill(
     }
     let partial = withdraw_refused_partial(server);
     let config = server.config();
-    let command = config.recovery.get(RESTORE_COMMAND);
-    let command = command.or(config.parameters.get(RESTORE_COMMAND));
     for gap in gaps {
         let files = (gap.start..=gap.end).rev().filter(|it| *it != timeline.0);
         let files: Vec<_> = files.map(|it| WalFile::history(server, it)).collect();
-        match command.filter(|it| !it.trim().is_empty()) {
+        match config.restore_command() {
             // A clone lacks the history files of its ancestors.
             _ if !WalFile::history(server, gap.end).path().exists() => {}
             Some(command) => archive_missing(&files, &newest, command)?,

@@ -42,6 +42,13 @@ pub struct ServerConfig {
 }
 
 impl ServerConfig {
+    /// The `restore_command` in pgherd's configuration, unless it is empty.
+    pub(crate) fn restore_command(&self) -> Option<&str> {
+        let name = "restore_command";
+        let command = self.recovery.get(name).or(self.parameters.get(name))?;
+        Some(command.as_str()).filter(|it| !it.trim().is_empty())
+    }
+
     /// The configured directories of the Unix sockets, without abstract names.
     pub(crate) fn socket_directories(&self, data_dir: &Path) -> impl Iterator<Item = PathBuf> {
         let directories = self.parameters.get("unix_socket_directories");

@@ -7,7 +7,6 @@
 
 use super::places::{create_dir, work_dir};
 use super::record::Record;
-use crate::config_files::recovery_section::RESTORE_COMMAND;
 use crate::config_files::reload::reload_config;
 use crate::data_dir::wal_files::WalFiles;
 use crate::operations::rewind::system_id;
@@ -184,8 +183,7 @@ fn run_after_upgrade(
 /// Only a `restore_command` in pgherd's configuration is known while the archive is suspended.
 fn require_separate(server: &Postgres, marker: &Marker, control: &OperationControl) -> Outcome<()> {
     let config = server.config();
-    let command = config.recovery.get(RESTORE_COMMAND);
-    let Some(command) = command.or(config.parameters.get(RESTORE_COMMAND)) else {
+    let Some(command) = config.restore_command() else {
         return Ok(());
     };
     create_dir(server, &work_dir(server), 0o700)?;
