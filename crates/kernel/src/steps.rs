@@ -66,13 +66,7 @@ pub fn write_once(view: &View, now: Instant, write: DcsWrite, reason: Reason) ->
     if let Some(until) =
         request.and_then(|request| request.blocked_until(now, view.settings.retry_timeout))
     {
-        let refused = view
-            .requests
-            .refusal(write.key(), now)
-            .map(|cause| Reason::WriteRefused {
-                key: write.key(),
-                cause: cause.to_owned(),
-            });
+        let refused = refusal(view, write.key(), now);
         return Verdict::hold_until(refused.unwrap_or(reason), until);
     }
     if let Some(granted_at) = request.and_then(|request| request.granted(&write))
@@ -84,6 +78,12 @@ pub fn write_once(view: &View, now: Instant, write: DcsWrite, reason: Reason) ->
         return Verdict::hold_until(reason, now + Duration::from_secs(1));
     }
     Verdict::act(Action::Write(write), reason)
+}
+
+/// The reason to report if the DCS has recently refused a write to this key.
+pub fn refusal(view: &View, key: &'static str, now: Instant) -> Option<Reason> {
+    let cause = view.requests.refusal(key, now)?.to_owned();
+    Some(Reason::WriteRefused { key, cause })
 }
 
 /// Acquires the leader lock, unless a lock request is pending or was recently refused.

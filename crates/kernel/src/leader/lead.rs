@@ -5,7 +5,7 @@ use crate::election::lost_databases::unused_timeline;
 use crate::leader::{disk, stale_data, switchover};
 use crate::replica::blocked_replay;
 use crate::state::update::ViewUpdate;
-use crate::steps::{reacquire, release_once, start_unless_failing, write_once};
+use crate::steps::{reacquire, refusal, release_once, start_unless_failing, write_once};
 use crate::sync::{SyncStep, duty};
 use crate::verdict::Verdict;
 use crate::{LeaderLock, Reason, View, standby_cluster};
@@ -188,13 +188,7 @@ fn prepare_sync_replication(view: &View, now: Instant) -> Option<Verdict> {
         }
         Some(SyncStep::Wait(_)) | None => "waiting for the previous change to take effect",
     };
-    let refused = view
-        .requests
-        .refusal("sync", now)
-        .map(|cause| Reason::WriteRefused {
-            key: "sync",
-            cause: cause.into(),
-        });
+    let refused = refusal(view, "sync", now);
     Some(Verdict::hold_until(
         refused.unwrap_or(Reason::PreparingSynchronous { step }),
         now + Duration::from_secs(1),
