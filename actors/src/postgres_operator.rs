@@ -326,7 +326,7 @@ impl Handler<OperatorCommand> for PostgresOperator {
             OperatorCommand::CloseDirectory(responder) => self.close(responder, ctx),
             OperatorCommand::ConfigChanged(dynamic) => self.change_config(dynamic, ctx),
             OperatorCommand::ManageServer => self.manage_server(ctx),
-            OperatorCommand::AllowDivergedStart(allow) => self.server.allow_diverged_start(allow),
+            OperatorCommand::InStoreRecovery(value) => self.server.set_in_store_recovery(value),
             OperatorCommand::LeadStandbyCluster(leads) => {
                 self.server.set_leads_standby_cluster(leads);
                 self.rewrite_config(ctx);

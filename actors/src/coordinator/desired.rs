@@ -14,7 +14,7 @@ use std::mem::replace;
 pub(super) struct Sent {
     forbids_primary: bool,
     leads_standby_cluster: bool,
-    must_start: bool,
+    in_store_recovery: bool,
     standby_feedback: Option<StandbyFeedback>,
     synchronized_standby_slots: Option<BTreeSet<String>>,
     poolers: PoolerOrder,
@@ -26,7 +26,7 @@ impl Coordinator {
             addresses,
             forbids_primary,
             leads_standby_cluster,
-            must_start,
+            in_store_recovery,
             standby_feedback,
             native_slot_sync,
             synchronized_standby_slots,
@@ -43,8 +43,8 @@ impl Coordinator {
         {
             self.operate(OperatorCommand::LeadStandbyCluster(leads_standby_cluster));
         }
-        if replace(&mut self.sent.must_start, must_start) != must_start {
-            self.operate(OperatorCommand::AllowDivergedStart(must_start));
+        if replace(&mut self.sent.in_store_recovery, in_store_recovery) != in_store_recovery {
+            self.operate(OperatorCommand::InStoreRecovery(in_store_recovery));
         }
         if let Some(rows) = standby_feedback {
             let before = self.sent.standby_feedback;

@@ -37,8 +37,8 @@ pub enum OperatorCommand {
     /// parameters for that role are applied or removed.
     LeadStandbyCluster(bool),
 
-    /// Whether a standby is started although it has diverged from the latest timeline in the archive.
-    AllowDivergedStart(bool),
+    /// Whether the first election after a recovery of the store is pending.
+    InStoreRecovery(bool),
 
     /// Sets `hot_standby_feedback`. Logical slots on this standby, or on standbys that stream from
     /// it, need rows that the upstream would remove otherwise.

@@ -37,7 +37,7 @@ pub struct Desired {
     pub leads_standby_cluster: bool,
     /// The election after a recovery of the store needs this server, even if it has diverged from
     /// the latest timeline in the archive.
-    pub must_start: bool,
+    pub in_store_recovery: bool,
     /// Whether logical slots need `hot_standby_feedback`; `None` if that is unknown.
     pub standby_feedback: Option<bool>,
     /// Whether PostgreSQL may synchronize logical slots itself; `None` if that is unknown.
@@ -74,7 +74,8 @@ impl Ready {
                 addresses: view.address_claims(now),
                 forbids_primary: view.forbids_primary(now),
                 leads_standby_cluster: member::role(view, now) == Role::StandbyLeader,
-                must_start: (view.cluster.get()).is_some_and(|it| it.status.recovery.is_some()),
+                in_store_recovery: (view.cluster.get())
+                    .is_some_and(|it| it.status.recovery.is_some()),
                 standby_feedback: slots::feedback(view),
                 native_slot_sync: slots::can_sync_natively(view),
                 synchronized_standby_slots: slots::waited_for(view, now),

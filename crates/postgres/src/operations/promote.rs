@@ -106,7 +106,7 @@ pub async fn promote(
 /// that timeline and would record it as the parent, so the lost database would not be recognized as
 /// diverged. Only a restart changes the target. The archive is ignored until the promotion has ended.
 async fn leave_unreplayed_timelines(server: &Postgres, control: &OperationControl) -> Outcome<()> {
-    if !server.allows_diverged_start() {
+    if !server.in_store_recovery() {
         return Ok(());
     }
     let DataDirectory::Present(data) = observe_data_directory(&server.options) else {

@@ -230,7 +230,7 @@ fn start_own_replica(
 /// Called after a failed start, which has left the archive's history files in `pg_wal`. PostgreSQL
 /// chooses its target timeline when it starts, and later switches only to one that contains its WAL.
 fn leaves_archived_timeline(server: &Postgres) -> Outcome<bool> {
-    if !server.allows_diverged_start() {
+    if !server.in_store_recovery() {
         return Ok(false);
     }
     match observe_data_directory(&server.options) {

@@ -16,7 +16,7 @@ pub(crate) struct Directives {
     /// files.
     left_alone: AtomicBool,
     leads_standby_cluster: AtomicBool,
-    allows_diverged_start: AtomicBool,
+    in_store_recovery: AtomicBool,
     /// `None` until the coordinator has decided.
     standby_feedback: Mutex<Option<StandbyFeedback>>,
     pub waited_slots: WaitedSlots,
@@ -100,16 +100,14 @@ impl Postgres {
             .load(Ordering::Relaxed)
     }
 
-    /// Sets whether a standby is started although it has diverged from the latest timeline in the
-    /// archive.
-    pub fn allow_diverged_start(&self, allow: bool) {
-        (self.directives.allows_diverged_start).store(allow, Ordering::Relaxed);
+    /// Sets whether the first election after a recovery of the store is pending. A standby is then
+    /// started although it has diverged from the latest timeline in the archive.
+    pub fn set_in_store_recovery(&self, value: bool) {
+        (self.directives.in_store_recovery).store(value, Ordering::Relaxed);
     }
 
-    pub(crate) fn allows_diverged_start(&self) -> bool {
-        self.directives
-            .allows_diverged_start
-            .load(Ordering::Relaxed)
+    pub(crate) fn in_store_recovery(&self) -> bool {
+        self.directives.in_store_recovery.load(Ordering::Relaxed)
     }
 
     /// Sets whether this standby must send `hot_standby_feedback`. Logical slots on it, or on
