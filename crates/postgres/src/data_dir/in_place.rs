@@ -4,6 +4,7 @@
 //! directory as empty and does not start PostgreSQL from it. pgherd moves the previous contents
 //! aside, and moves them back if the method fails.
 
+use crate::data_dir::attempt::Attempt;
 use crate::data_dir::copy_layout::removal;
 use crate::data_dir::moving::{is_for_wal, move_to_new, remove_selected};
 use crate::data_dir::outside::{self, externals, known_externals};
@@ -129,7 +130,7 @@ impl InPlace {
             };
             if has_only_new_files {
                 let emptied: Vec<_> = self.replaced.iter().map(|(it, _)| it.as_path()).collect();
-                remove_externals(&place, None, &emptied)?;
+                remove_externals(&place, None, &emptied, Attempt::latest(server)?)?;
                 remove_selected(&place, &|name| self.has_created(name))
                     .tried(|| format!("empty {}", place.display()))?;
                 if !is_fixed(&place) {

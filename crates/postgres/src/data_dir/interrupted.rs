@@ -2,6 +2,7 @@
 //! pgherd finds the marker at startup, the staging directory is incomplete. The marker also
 //! identifies the process that may still be writing to it.
 
+use crate::data_dir::attempt::Attempt;
 use crate::data_dir::in_place;
 use crate::data_dir::replaced_data::remove_tree;
 use crate::data_dir::rewind_marker;
@@ -25,6 +26,7 @@ fn marker(server: &Postgres) -> PathBuf {
 
 /// Writes the marker. Called before any file is created.
 pub(crate) fn begin(server: &Postgres, operation: &str) -> Outcome<()> {
+    Attempt::begin(server)?;
     note(server, operation, None)
 }
 
@@ -129,5 +131,9 @@ pub(crate) fn discard_staging(server: &Postgres) -> Outcome<()> {
     Killer::new(&staging)
         .kill_all(KILL_TIMEOUT)
         .tried(|| "terminate the server of an interrupted operation".to_owned())?;
-    remove_tree(&staging, Some(&server.real_data_dir()))
+    remove_tree(
+        &staging,
+        Some(&server.real_data_dir()),
+        Attempt::latest(server)?,
+    )
 }

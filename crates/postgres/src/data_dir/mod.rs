@@ -1,5 +1,6 @@
 //! Creates, swaps and cleans up data directories, and reads their files.
 
+pub(crate) mod attempt;
 pub(crate) mod contents;
 pub(crate) mod copy_layout;
 pub(crate) mod diverged_wal;

@@ -2,6 +2,7 @@
 //! The files of a failed bootstrap are kept under a timestamped name for inspection. pgherd removes
 //! the oldest of these directories, and never one that it did not put there.
 
+use crate::data_dir::attempt::Attempt;
 use crate::data_dir::moving::{self, Selection, move_selected, remove_wal};
 use crate::data_dir::outside::{externals, inside};
 use crate::data_dir::tree::remove_server_files;
@@ -39,14 +40,20 @@ fn holds_only_wal(dir: &Path) -> Outcome<bool> {
 
 /// Removes a data directory and its external parts, except those that the data directory `other`
 /// uses.
-pub(crate) fn remove_tree(dir: &Path, other: Option<&Path>) -> Outcome<()> {
-    remove_externals(dir, other, &[])?;
+pub(crate) fn remove_tree(dir: &Path, other: Option<&Path>, attempt: Attempt) -> Outcome<()> {
+    remove_externals(dir, other, &[], attempt)?;
     remove_plainly(dir)
 }
 
 /// Removes the external parts of a data directory, except those that `other` uses. A part may have
-/// existed before, so unrecognized files stay, unless it was `emptied` or is a staging directory.
-pub(crate) fn remove_externals(dir: &Path, other: Option<&Path>, emptied: &[&Path]) -> Outcome<()> {
+/// existed before, unless it was `emptied` or is a staging directory. It is then cleared only if
+/// the attempt has filled it, and unrecognized files stay.
+pub(crate) fn remove_externals(
+    dir: &Path,
+    other: Option<&Path>,
+    emptied: &[&Path],
+    attempt: Attempt,
+) -> Outcome<()> {
     let removable = externals(dir)?;
     let in_use = match other {
         Some(other) if !removable.is_empty() => externals(other)?,
@@ -71,6 +78,7 @@ pub(crate) fn remove_externals(dir: &Path, other: Option<&Path>, emptied: &[&Pat
         match (was_empty, external.is_wal()) {
             (true, true) => remove_wal(place).tried(what)?,
             (true, false) => fs::remove_dir_all(place).tried(what)?,
+            (false, _) if !attempt.owns(&external)? => {}
             (false, true) => remove_recognized_wal(place)?,
             (false, false) => remove_recognized(place, Path::new("base"))?,
         }
@@ -246,7 +254,7 @@ pub(crate) fn keep_failed(
             true => holds_only_wal(&external.target)?,
             false => is_only_ours(dir, &external.target)?,
         };
-        if !is_only_ours {
+        if !is_only_ours || !Attempt::latest(server)?.owns(&external)? {
             continue;
         }
         let to = free_name(&external.target, "failed");
@@ -287,6 +295,11 @@ mod tests {
     use super::*;
     use crate::data_dir::tree::Tree;
     use crate::settings::options::PostgresOptions;
+
+    /// Precedes every file.
+    const FIRST: Attempt = Attempt {
+        began: Some(std::time::UNIX_EPOCH),
+    };
 
     fn temporary(name: &str) -> PathBuf {
         let dir =
@@ -370,11 +383,11 @@ mod tests {
     fn unrecognized_files_in_external_parts_stay_unless_the_part_was_emptied() {
         let dir = temporary("nested");
         let created = with_externals(&dir, &NESTED);
-        remove_externals(&dir.join("data"), None, &[]).unwrap();
+        remove_externals(&dir.join("data"), None, &[], FIRST).unwrap();
         assert_eq!(created.map(|it| it.exists()), [false; 3]);
         assert_eq!(NESTED.map(|it| dir.join(it).exists()), [true; 2]);
         let emptied: [&Path; 2] = [&dir.join("wal"), &dir.join("space/PG_15_1")];
-        remove_externals(&dir.join("data"), None, &emptied).unwrap();
+        remove_externals(&dir.join("data"), None, &emptied, FIRST).unwrap();
         assert_eq!(NESTED.map(|it| dir.join(it).exists()), [false; 2]);
         fs::remove_dir_all(&dir).unwrap();
     }
@@ -384,6 +397,7 @@ mod tests {
         let (dir, data) = (temporary("pruned"), temporary("pruned").join("data"));
         let server = Postgres::open(PostgresOptions::new("a".into(), "s", &data)).unwrap();
         for attempt in 0..FAILED_MAX + 2 {
+            Attempt::begin(&server).unwrap();
             with_externals(&dir, if attempt == 0 { &NESTED } else { &[] });
             keep_failed(&server, &data, &is_data).unwrap().unwrap();
         }
@@ -395,10 +409,30 @@ mod tests {
     }
 
     #[test]
+    fn external_parts_from_before_the_attempt_are_neither_cleared_nor_moved() {
+        let (dir, data) = (temporary("older"), temporary("older").join("data"));
+        let server = Postgres::open(PostgresOptions::new("a".into(), "s", &data)).unwrap();
+        let older = with_externals(&dir, &[]);
+        let unknown = Attempt::latest(&server).unwrap();
+        Attempt::begin(&server).unwrap();
+        let stamp = File::open(crate::data_dir::attempt::stamp(&server)).unwrap();
+        let later =
+            stamp.metadata().unwrap().modified().unwrap() + std::time::Duration::from_secs(1);
+        stamp.set_modified(later).unwrap();
+        for attempt in [unknown, Attempt::latest(&server).unwrap()] {
+            remove_externals(&data, None, &[], attempt).unwrap();
+        }
+        keep_failed(&server, &data, &is_data).unwrap().unwrap();
+        assert_eq!(older.map(|it| it.exists()), [true; 3]);
+        fs::remove_dir_all(&dir).unwrap();
+    }
+
+    #[test]
     fn a_failed_bootstrap_leaves_hidden_files_in_place() {
         let dir = temporary("hidden");
         let data = dir.join("data");
         let server = Postgres::open(PostgresOptions::new("a".into(), "s", &data)).unwrap();
+        Attempt::begin(&server).unwrap();
         let own = ["data/.walg.json", "wal/.keys/key", "wal/lost+found/#12"];
         let created = ["data/PG_VERSION", "wal/000000010000000000000001"];
         for file in own.iter().chain(&created).map(|it| dir.join(it)) {
@@ -445,12 +479,12 @@ mod tests {
         // After an I/O error it is unknown which parts the other data directory uses.
         let version_file = dir.join("other/PG_VERSION");
         files::make_unreadable(&version_file);
-        remove_tree(&dir.join("data"), Some(&dir.join("other"))).unwrap_err();
+        remove_tree(&dir.join("data"), Some(&dir.join("other")), FIRST).unwrap_err();
         assert!(is_there("used/PG_15_1"));
         fs::remove_file(&version_file).unwrap();
         fs::write(&version_file, "15\n").unwrap();
 
-        remove_tree(&dir.join("data"), Some(&dir.join("other"))).unwrap();
+        remove_tree(&dir.join("data"), Some(&dir.join("other")), FIRST).unwrap();
         for gone in ["data", "wal/000000010000000000000001", "space/PG_15_1"] {
             assert!(!is_there(gone), "{gone}");
         }
