@@ -13,7 +13,8 @@ from .cluster import UpgradeCluster, UpgradeNode, make_directory
 # Empty while the archive is suspended. A primary does not run its restore_command.
 _COMMANDS = (
     "SELECT current_setting('archive_command') || CASE WHEN pg_is_in_recovery() "
-    "THEN current_setting('restore_command') || current_setting('archive_cleanup_command') ELSE '' END"
+    "THEN current_setting('restore_command') || current_setting('archive_cleanup_command') "
+    "|| current_setting('recovery_end_command') ELSE '' END"
 )
 # The offset of xlp_sysid in the first page header of a segment.
 _SYSTEM_ID_OFFSET = 24

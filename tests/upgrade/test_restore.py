@@ -91,7 +91,7 @@ def test_an_archive_command_from_alter_system_is_suspended_too(node: ArchiveNode
 
 
 def test_the_recovery_commands_of_the_base_configuration_are_suspended_too(node: ArchiveNode) -> None:
-    write_file(node.home / "base", f"restore_command = 'cp {node.archive}/%f %p'\narchive_cleanup_command = 'true'\n")
+    write_file(node.home / "base", f"restore_command = 'cp {node.archive}/%f %p'\narchive_cleanup_command = 'true'\nrecovery_end_command = 'true'\n")
     use_replica_method(node, then=f"cat {node.home}/base >>postgresql.base.conf")
     assert_recovers(node, "replica")
     node.wait_for_archive(NEW)

@@ -78,7 +78,7 @@ pub(crate) fn section(
     // The file of a standby that pgherd has just adopted has no upstream to keep.
     let is_adopted_standby = matches!(recovery, Recovery::Keep) && starts_in_recovery(dir);
     if upstream.is_none() && !is_adopted_standby {
-        return Ok(render(&config.recovery));
+        return Ok(render(&without_cleanup(server, config.recovery.clone())));
     }
     if let Some(Some(upstream)) = &upstream {
         passfile::for_replication(server, &upstream.host, upstream.port)?;
@@ -124,7 +124,18 @@ pub(crate) fn value_in(line: &str, name: &str) -> Option<String> {
 fn users_parameters(server: &Postgres, config: &ServerConfig) -> BTreeMap<String, String> {
     let mut parameters = config.recovery.clone();
     if server.archive_is_suspended() {
-        for name in [RESTORE_COMMAND, "archive_cleanup_command"] {
+        parameters.insert(RESTORE_COMMAND.to_owned(), String::new());
+    }
+    without_cleanup(server, parameters)
+}
+
+/// Disables the commands that remove WAL from the archive, while it is suspended.
+fn without_cleanup(
+    server: &Postgres,
+    mut parameters: BTreeMap<String, String>,
+) -> BTreeMap<String, String> {
+    if server.archive_is_suspended() {
+        for name in ["archive_cleanup_command", "recovery_end_command"] {
             parameters.insert(name.to_owned(), String::new());
         }
     }
