@@ -7,7 +7,7 @@
 
 use super::places::{create_dir, work_dir};
 use super::record::Record;
-use crate::config_files::reload::reload_config;
+use crate::config_files::reload::{Reload, reload_config, rewrite_in_background};
 use crate::data_dir::wal_files::WalFiles;
 use crate::operations::rewind::system_id;
 use crate::operations::upgrade_marker::{Marker, foreign_segment};
@@ -137,6 +137,8 @@ pub(super) async fn prepare(
     control: &OperationControl,
 ) -> Outcome<()> {
     if server.archive_is_suspended() {
+        // `ALTER SYSTEM` may have enabled archiving since the last attempt.
+        rewrite_in_background(server, Reload::IfChanged).await?;
         // Release 40f61330 wrote no marker.
         let (marker, record) = (Marker::of_data_dir(server)?, Record::read(server)?.summary);
         let versions = marker
