@@ -121,3 +121,11 @@ def test_the_check_refuses_a_script_that_cannot_be_run(scratch_dir: Path, pgherd
         cluster.bootstrap().script.chmod(0o644)
         result = cluster.cli(*UPGRADE, "--keep", "none", "--check")
         assert result.returncode != 0 and "cannot be run" in result.stdout + result.stderr, result
+
+
+def test_the_check_refuses_an_archive_command_beside_an_archive_library(scratch_dir: Path, pgherd: Product) -> None:
+    with ArchiveCluster(scratch_dir, pgherd, ASYNCHRONOUS, size=1) as cluster:
+        node = cluster.bootstrap()
+        cluster.patch_config({"postgresql": {"parameters": {"archive_library": "basic_archive"}}})
+        wait_until("the library is set", lambda: node.scalar("SHOW archive_library"))
+        assert "both archive_command and archive_library" in cluster.run(*UPGRADE, "--keep", "none", "--check", exit_code=1)

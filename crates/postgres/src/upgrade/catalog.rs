@@ -32,7 +32,7 @@ const SERVER: &str = "SELECT pg_catalog.json_build_object(
         WHERE pg_catalog.starts_with(entry, 'session_preload_libraries=')),
     'others', (SELECT pg_catalog.json_object_agg(name, setting) FROM pg_catalog.pg_settings WHERE name IN (
         'data_checksums', 'wal_segment_size', 'restore_command', 'recovery_min_apply_delay',
-        'session_preload_libraries', 'archive_library')))";
+        'session_preload_libraries', 'archive_command', 'archive_library')))";
 
 pub(super) const DATABASES: &str = "SELECT pg_catalog.to_json(ARRAY(SELECT datname
     FROM pg_catalog.pg_database WHERE datallowconn AND datconnlimit <> -2))";

@@ -104,7 +104,12 @@ fn of_member(server: &Postgres, catalog: &Catalog, findings: &mut Findings) {
             format!("the after_upgrade script {script} cannot be run; hint: install it, and make it executable"),
         );
     }
-    for name in ["archive_command", "archive_library"] {
+    let archiving = ["archive_command", "archive_library"];
+    findings.refuse_if(
+        archiving.iter().all(|it| !matches!(catalog.setting(it), "" | "(disabled)")),
+        "both archive_command and archive_library are set, and PostgreSQL 16 and later then archive nothing; hint: remove archive_command, which has no effect",
+    );
+    for name in archiving {
         findings.refuse_if(
             has_archive && auto_conf::sets(&options.data_dir, name),
             format!("{name} was set with ALTER SYSTEM, so it would override a new value for the new version; hint: move it to postgresql.parameters"),
