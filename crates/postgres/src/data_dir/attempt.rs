@@ -1,12 +1,12 @@
 //! Tells the files of a failed clone or bootstrap from older ones. A restored symbolic link can
 //! point to the WAL or a tablespace of another cluster, whose files have the same names.
 
-use crate::data_dir::outside::External;
+use crate::data_dir::outside::{External, externals};
 use crate::data_dir::tree::Tree;
-use crate::process::error::Outcome;
+use crate::process::error::{Outcome, Tried};
 use crate::server::entries::is_server_file;
 use crate::server::{Postgres, files};
-use std::fs::Metadata;
+use std::fs::{self, Metadata};
 use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
 use std::time::{Duration, SystemTime};
@@ -36,20 +36,10 @@ impl Attempt {
     /// Did the part have no file of PostgreSQL before the attempt? Logs a warning otherwise.
     pub fn owns(self, external: &External) -> Outcome<bool> {
         let part = Path::new(if external.is_wal() { "pg_wal" } else { "base" });
-        let is_older = |path: &Path| {
-            let created = external
-                .place
-                .join(path)
-                .symlink_metadata()
-                .map(|it| created(&it));
-            self.began
-                .zip(created.ok())
-                .is_none_or(|(began, created)| created < began)
-        };
         let found = Tree::read(&external.place, |_| true)?.files;
-        let has_older_files = found
-            .iter()
-            .any(|(path, _)| is_server_file(&part.join(path)) && is_older(path));
+        let has_older_files = found.iter().any(|(path, _)| {
+            is_server_file(&part.join(path)) && self.is_older(&external.place.join(path))
+        });
         if has_older_files {
             log::warn!(
                 "not clearing {}: it has files from before the failed attempt, which may belong to \
@@ -58,6 +48,23 @@ impl Attempt {
             );
         }
         Ok(!has_older_files)
+    }
+
+    /// Removes the links that the attempt has created to older parts. A later clone would take
+    /// these parts for the member's own, and replace them.
+    pub fn unlink_older_parts(self, dir: &Path) -> Outcome<()> {
+        for external in externals(dir)? {
+            let link = dir.join(&external.link);
+            if !self.is_older(&link) && !self.owns(&external)? {
+                fs::remove_file(&link).tried(|| format!("remove the link {}", link.display()))?;
+            }
+        }
+        Ok(())
+    }
+
+    fn is_older(self, path: &Path) -> bool {
+        let times = self.began.zip(path.symlink_metadata().ok());
+        times.is_none_or(|(began, file)| created(&file) < began)
     }
 }
 

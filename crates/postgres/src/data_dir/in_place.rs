@@ -119,7 +119,7 @@ impl InPlace {
         if self.bootstrap {
             keep_failed(server, &place, &|name| self.has_created(name))?;
         } else if self.keep_data {
-            return Ok(());
+            return Attempt::latest(server)?.unlink_older_parts(&place);
         } else {
             // If pgherd was interrupted before it moved the previous contents, they are still in
             // the directory.
@@ -219,6 +219,29 @@ pub(crate) fn require_data(dir: &Path, program: &str) -> Outcome<()> {
 mod tests {
     use super::*;
     use crate::settings::options::PostgresOptions;
+
+    #[test]
+    fn a_failed_delta_restore_leaves_no_new_link_to_the_wal_of_another_cluster() {
+        let dir = std::env::temp_dir().join(format!("pgherd-delta-{}", std::process::id()));
+        let (data, segment) = (dir.join("data"), dir.join("wal/000000010000000000000001"));
+        for part in ["data", "wal"] {
+            fs::create_dir_all(dir.join(part)).unwrap();
+        }
+        fs::write(&segment, "").unwrap();
+        let written = segment.metadata().unwrap().modified().ok();
+        let server = Postgres::open(PostgresOptions::new("a".into(), "s", &data)).unwrap();
+        // File times advance in steps of some milliseconds.
+        let has_begun_later = (0..100_000).any(|_| {
+            Attempt::begin(&server).unwrap();
+            Attempt::latest(&server).unwrap().began > written
+        });
+        assert!(has_begun_later);
+        let work = begin(&server, true, false).unwrap();
+        std::os::unix::fs::symlink(dir.join("wal"), data.join("pg_wal")).unwrap();
+        work.failed(&server).unwrap();
+        assert!(segment.exists() && !data.join("pg_wal").is_symlink());
+        fs::remove_dir_all(&dir).unwrap();
+    }
 
     #[test]
     fn a_failed_method_leaves_only_the_hidden_files_that_were_there_before() {
