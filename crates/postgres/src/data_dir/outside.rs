@@ -338,7 +338,7 @@ pub(crate) fn save(options: &PostgresOptions) {
 }
 
 /// The system identifier, which is the first field of the control file.
-pub(crate) fn system_id_of(dir: &Path) -> Option<u64> {
+fn system_id_of(dir: &Path) -> Option<u64> {
     let mut field = [0; 8];
     File::open(dir.join("global/pg_control"))
         .ok()?

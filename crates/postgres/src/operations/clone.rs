@@ -11,7 +11,6 @@ use crate::data_dir::free_space;
 use crate::data_dir::in_place;
 use crate::data_dir::interrupted;
 use crate::data_dir::mounts;
-use crate::data_dir::outside::system_id_of;
 use crate::data_dir::own_files;
 use crate::data_dir::staging::{install, require_replaceable};
 use crate::data_dir::tool::{Tool, file_name};
@@ -19,7 +18,7 @@ use crate::data_dir::wal_gap;
 use crate::operations::basebackup;
 use crate::process::control::OperationControl;
 use crate::process::error::{OperationError, Outcome};
-use crate::server::{Postgres, control_data};
+use crate::server::{Postgres, control_data, files};
 use crate::settings::methods::{CloneMethod, ReplicaMethod};
 use crate::sql::conninfo::pair;
 use pgherd_types::Upstream;
@@ -113,7 +112,9 @@ async fn source_system(server: &Postgres, from: &Upstream) -> Option<u64> {
 /// The latest backup may predate a major upgrade or a revert. The identifier is the first field of
 /// the control file in every version.
 fn require_system(server: &Postgres, source: Option<u64>) -> Outcome<()> {
-    match system_id_of(&server.options.data_dir)
+    let file = files::read(&server.options.data_dir.join("global/pg_control"))?;
+    let restored = file.and_then(|it| it.first_chunk().copied().map(u64::from_ne_bytes));
+    match restored
         .zip(source)
         .filter(|(restored, source)| restored != source)
     {
