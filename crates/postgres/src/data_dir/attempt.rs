@@ -4,7 +4,7 @@
 use crate::data_dir::outside::{External, externals};
 use crate::data_dir::tree::Tree;
 use crate::process::error::{Outcome, Tried};
-use crate::server::entries::is_server_file;
+use crate::server::entries::{is_server_file, is_wal};
 use crate::server::{Postgres, files};
 use std::fs::{self, Metadata};
 use std::os::unix::fs::MetadataExt;
@@ -36,7 +36,8 @@ impl Attempt {
     /// Did the part have no file of PostgreSQL before the attempt? Logs a warning otherwise.
     pub fn owns(self, external: &External) -> Outcome<bool> {
         let part = Path::new(if external.is_wal() { "pg_wal" } else { "base" });
-        let found = Tree::read(&external.place, |_| true)?.files;
+        let is_included = |it: &Path| !external.is_wal() || is_wal(it.as_os_str());
+        let found = Tree::read(&external.place, is_included)?.files;
         let has_older_files = found.iter().any(|(path, _)| {
             is_server_file(&part.join(path)) && self.is_older(&external.place.join(path))
         });

@@ -47,6 +47,11 @@ pub(crate) fn move_selected(from: &Path, to: &Path, selects: Selection<'_>) -> O
     if moves_all || to.starts_with(from) || from.starts_with(to) {
         return move_to_new(from, to);
     }
+    move_entries(from, to, selects)
+}
+
+/// Moves the selected entries to a new directory. The directory `from` itself stays.
+pub(crate) fn move_entries(from: &Path, to: &Path, selects: Selection<'_>) -> Outcome<()> {
     let created = DirBuilder::new().mode(0o700).create(to);
     created
         .and_then(|()| move_data(from, to, selects))

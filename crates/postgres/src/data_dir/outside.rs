@@ -13,12 +13,13 @@ use crate::process::error::{OperationError, Outcome, Tried};
 use crate::server::Postgres;
 use crate::server::control_data::is_incomplete;
 use crate::server::control_data::read_major_version;
-use crate::server::entries::is_wal;
+use crate::server::entries::{is_wal, is_wal_cache};
 use crate::server::files;
 use crate::server::state_dir::write_private;
 use crate::settings::options::PostgresOptions;
 use crate::settings::paths::{INSIDE, WAL_INSIDE};
 use serde::{Deserialize, Serialize};
+use std::ffi::OsStr;
 use std::fs::{self, File};
 use std::io::{ErrorKind, Read};
 use std::os::unix::fs::MetadataExt;
@@ -53,6 +54,15 @@ pub(crate) struct External {
 impl External {
     pub fn is_wal(&self) -> bool {
         self.link == Path::new(WAL)
+    }
+
+    /// Does this entry of the link's target belong to the part?
+    pub fn includes(&self, name: &OsStr) -> bool {
+        if self.is_wal() {
+            is_wal(name) || is_wal_cache(name)
+        } else {
+            self.place.file_name() == Some(name)
+        }
     }
 
     /// Does it contain files? A tablespace always does.

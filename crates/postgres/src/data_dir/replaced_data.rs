@@ -3,12 +3,11 @@
 //! the oldest of these directories, and never one that it did not put there.
 
 use crate::data_dir::attempt::Attempt;
-use crate::data_dir::moving::{self, Selection, move_selected, remove_wal};
+use crate::data_dir::moving::{self, Selection, move_entries, move_selected, remove_wal};
 use crate::data_dir::outside::{externals, inside};
 use crate::data_dir::tree::remove_server_files;
 use crate::process::error::{Outcome, Tried};
 use crate::server::Postgres;
-use crate::server::control_data::{is_data, read_major_version};
 use crate::server::entries::{is_staged, is_wal, is_wal_cache};
 use crate::server::files;
 use crate::settings::paths::name_for_copy;
@@ -22,21 +21,6 @@ use std::path::{Path, PathBuf};
 const FAILED_MAX: usize = 3;
 /// The file that lists the kept directories.
 const LIST_OF_FAILED: &str = "failed_copies";
-
-/// Does the tablespace contain only files of the server of this data directory?
-pub(crate) fn is_only_ours(dir: &Path, tablespace: &Path) -> Outcome<bool> {
-    let prefix =
-        read_major_version(dir)?.map_or("PG_".to_owned(), |version| format!("PG_{version}_"));
-    Ok(files::entries(tablespace)?.iter().all(|entry| {
-        let name = entry.file_name();
-        !is_data(&name) || name.to_string_lossy().starts_with(&prefix)
-    }))
-}
-
-fn holds_only_wal(dir: &Path) -> Outcome<bool> {
-    let mut names = files::entries(dir)?.into_iter().map(|it| it.file_name());
-    Ok(names.all(|name| !is_data(&name) || is_wal(&name)))
-}
 
 /// Removes a data directory and its external parts, except those that the data directory `other`
 /// uses.
@@ -250,15 +234,12 @@ pub(crate) fn keep_failed(
         if !external.target.is_dir() || dir.starts_with(&external.target) {
             continue;
         }
-        let is_only_ours = match external.is_wal() {
-            true => holds_only_wal(&external.target)?,
-            false => is_only_ours(dir, &external.target)?,
-        };
-        if !is_only_ours || !Attempt::latest(server)?.owns(&external)? {
+        if !Attempt::latest(server)?.owns(&external)? {
             continue;
         }
-        let to = free_name(&external.target, "failed");
-        let moved = move_selected(&external.target, &to, &|it| is_data(it) || is_wal_cache(it))
+        let from = fs::canonicalize(&external.target).unwrap_or(external.target.clone());
+        let to = free_name(&from, "failed");
+        let moved = move_entries(&from, &to, &|name| external.includes(name))
             .and_then(|()| relink(&dir.join(&external.link), &to));
         match moved {
             Ok(()) => more.push(to),
@@ -294,6 +275,7 @@ pub(crate) fn keep_failed(
 mod tests {
     use super::*;
     use crate::data_dir::tree::Tree;
+    use crate::server::control_data::is_data;
     use crate::settings::options::PostgresOptions;
 
     /// Precedes every file.
@@ -473,7 +455,6 @@ mod tests {
             .unwrap();
         }
         assert_eq!(externals(&dir.join("data")).unwrap().len(), 3);
-        assert!(!is_only_ours(&dir.join("data"), &dir.join("space")).unwrap());
         let is_there = |name: &str| dir.join(name).exists();
 
         // After an I/O error it is unknown which parts the other data directory uses.

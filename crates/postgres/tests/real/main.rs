@@ -5,6 +5,7 @@ mod by_hand;
 mod config;
 mod diverged_wal;
 mod encryption;
+mod failed_attempts;
 mod faults;
 mod files;
 mod libpq;

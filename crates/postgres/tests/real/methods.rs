@@ -19,11 +19,11 @@ use std::sync::{Arc, Mutex};
 const MAKER: &str = "TEST_MAKER";
 
 /// The section of a method.
-fn method(name: &str, section: serde_json::Value) -> ReplicaMethod {
+pub fn method(name: &str, section: serde_json::Value) -> ReplicaMethod {
     ReplicaMethod::from_section(name, section.as_object().unwrap()).unwrap()
 }
 
-fn with(
+pub fn with(
     mut options: PostgresOptions,
     methods: Vec<ReplicaMethod>,
     more: &[&str],
@@ -37,7 +37,7 @@ fn with(
 }
 
 /// The body of a script that clones the source with pg_basebackup.
-fn copies(options: &PostgresOptions) -> String {
+pub fn copies(options: &PostgresOptions) -> String {
     let program = options.program("pg_basebackup");
     format!(
         "exec {} -D \"$datadir\" -X stream --checkpoint=fast --no-password -d \"$conn\"",
@@ -45,7 +45,7 @@ fn copies(options: &PostgresOptions) -> String {
     )
 }
 
-async fn streams(it: &TestPostgres, of: &TestPostgres) {
+pub async fn streams(it: &TestPostgres, of: &TestPostgres) {
     let name = it.server.options().name.clone();
     let _ = of
         .sql(&format!(
@@ -237,7 +237,7 @@ async fn without_a_source_only_no_leader_methods_are_run() {
 }
 
 /// Runs a command as the servers' user, who may connect as superuser.
-fn run_as_server(command: &str, port: u16) {
+pub fn run_as_server(command: &str, port: u16) {
     use std::os::unix::process::CommandExt;
     let mut it = Command::new("sh");
     it.args(["-c", command])
