@@ -202,7 +202,7 @@ pub(crate) fn remove_stray_files(server: &Postgres) {
         if !copy.path.starts_with(&place) {
             continue;
         }
-        match remove_plainly(&copy.path) {
+        match copy.remove() {
             Ok(()) => log::info!(
                 "removed {} because the data directory is now in use",
                 copy.path.display()
@@ -387,6 +387,26 @@ mod tests {
         let count = |name: &str| files.iter().filter(|(it, _)| it.ends_with(name)).count();
         assert_eq!((count("notes"), count("16384")), (2, FAILED_MAX));
         assert_eq!(count("000000010000000000000001"), FAILED_MAX);
+        fs::remove_dir_all(&dir).unwrap();
+    }
+
+    #[test]
+    fn a_failed_bootstrap_inside_the_data_directory_is_removed_with_its_external_parts() {
+        let (dir, data) = (temporary("inside"), temporary("inside").join("data"));
+        let server = Postgres::open(PostgresOptions::new("a".into(), "s", &data)).unwrap();
+        Attempt::begin(&server).unwrap();
+        with_externals(&dir, &[]);
+        let beside = keep_failed(&server, &data, &is_data).unwrap().unwrap();
+        // This is its location if the data directory is a mount point.
+        let mut kept = kept_copies(&server);
+        kept[0].path = data.join(".pgherd.failed.1");
+        fs::create_dir(&data).unwrap();
+        fs::rename(beside, &kept[0].path).unwrap();
+        let list = serde_json::to_string(&kept).unwrap();
+        fs::write(server.state.path().join(LIST_OF_FAILED), list).unwrap();
+        remove_stray_files(&server);
+        let remaining: Vec<_> = kept[0].more.iter().map(|it| it.exists()).collect();
+        assert_eq!(remaining, [false; 2]);
         fs::remove_dir_all(&dir).unwrap();
     }
 

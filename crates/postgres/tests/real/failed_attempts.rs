@@ -10,16 +10,21 @@ use pgherd_testkit::postgres::{TestDir, TestPostgres, options};
 use serde_json::json;
 use std::fs;
 
-/// Runs shell code in the test directory, as the servers' user.
+/// Runs shell code in the test directory, as the servers' user. The code connects to no server.
 fn shell(dir: &TestDir, code: &str) {
-    run_as_server(&format!("set -e; cd {}; {code}", dir.path().display()), 0);
+    run_as_server(
+        &format!("set -e; cd {}; {code}", dir.path().display()),
+        5432,
+    );
 }
 
 /// The number of files in the test directory with this name.
 fn count(dir: &TestDir, name: &str) -> usize {
-    shell(dir, &format!("find . -name '{name}' > found"));
-    fs::read_to_string(dir.path().join("found"))
-        .unwrap()
+    let found = std::process::Command::new("find")
+        .arg(dir.path())
+        .args(["-name", name])
+        .output();
+    String::from_utf8_lossy(&found.unwrap().stdout)
         .lines()
         .count()
 }
