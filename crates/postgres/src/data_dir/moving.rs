@@ -5,7 +5,7 @@
 use crate::data_dir::replaced_data::flush_parent;
 use crate::process::error::{OperationError, Outcome, Tried};
 use crate::server::control_data::is_data;
-use crate::server::entries::{is_wal, is_wal_cache};
+use crate::server::entries::is_wal;
 use crate::server::files;
 use crate::settings::paths::{WAL_INSIDE, is_fixed, mounts_within};
 use std::ffi::OsStr;
@@ -161,11 +161,6 @@ fn entries(dir: &Path, wanted: Selection<'_>) -> io::Result<Vec<DirEntry>> {
         .into_iter()
         .filter(|entry| wanted(&entry.file_name()))
         .collect())
-}
-
-/// Removes the WAL from a directory that may contain other files.
-pub(crate) fn remove_wal(dir: &Path) -> io::Result<()> {
-    remove_selected(dir, &|name| is_wal(name) || is_wal_cache(name))
 }
 
 /// Removes the selected entries of a directory. Does not follow links.

@@ -3,12 +3,12 @@
 //! the oldest of these directories, and never one that it did not put there.
 
 use crate::data_dir::attempt::Attempt;
-use crate::data_dir::moving::{self, Selection, move_entries, move_selected, remove_wal};
-use crate::data_dir::outside::{externals, inside};
+use crate::data_dir::moving::{self, Selection, move_entries, move_selected, move_to_new};
+use crate::data_dir::outside::{External, externals, inside};
 use crate::data_dir::tree::remove_server_files;
 use crate::process::error::{Outcome, Tried};
 use crate::server::Postgres;
-use crate::server::entries::{is_staged, is_wal, is_wal_cache};
+use crate::server::entries::is_staged;
 use crate::server::files;
 use crate::settings::paths::name_for_copy;
 use serde::{Deserialize, Serialize};
@@ -31,7 +31,7 @@ pub(crate) fn remove_tree(dir: &Path, other: Option<&Path>, attempt: Attempt) ->
 
 /// Removes the external parts of a data directory, except those that `other` uses. A part may have
 /// existed before, unless it was `emptied` or is a staging directory. It is then cleared only if
-/// the attempt has filled it, and unrecognized files stay.
+/// the attempt has filled it.
 pub(crate) fn remove_externals(
     dir: &Path,
     other: Option<&Path>,
@@ -58,30 +58,37 @@ pub(crate) fn remove_externals(
         let (place, name) = (&external.place, external.target.file_name());
         let was_empty = emptied.contains(&place.as_path())
             || name.is_some_and(|it| is_staged(&it.to_string_lossy()));
-        let what = || format!("remove the contents of {}", place.display());
-        match (was_empty, external.is_wal()) {
-            (true, true) => remove_wal(place).tried(what)?,
-            (true, false) => fs::remove_dir_all(place).tried(what)?,
-            (false, _) if !attempt.owns(&external)? => {}
-            (false, true) => remove_recognized_wal(place)?,
-            (false, false) => remove_recognized(place, Path::new("base"))?,
+        if was_empty || attempt.owns(&external)? {
+            clear(&external)?;
         }
     }
     Ok(())
 }
 
-/// The directory itself stays, and so do the user's directories in it.
-fn remove_recognized_wal(dir: &Path) -> Outcome<()> {
-    for entry in files::entries(dir)? {
+/// Removes PostgreSQL's files from an external part. Unrecognized files in PostgreSQL's directories
+/// are moved aside, because those directories would block the next attempt. That comes last, since
+/// the volume may be full.
+fn clear(external: &External) -> Outcome<()> {
+    let mut has_unrecognized = false;
+    for entry in files::entries(&external.target)? {
         let (name, path) = (entry.file_name(), entry.path());
-        if !is_wal(&name) && !is_wal_cache(&name) {
+        if !external.includes(&name) {
             continue;
         }
         if entry.file_type().is_ok_and(|it| it.is_dir()) {
-            remove_recognized(&path, &Path::new("pg_wal").join(name))?;
+            has_unrecognized |= !remove_server_files(&path, &external.link.join(name))?.is_empty();
         } else {
             fs::remove_file(&path).tried(|| format!("remove {}", path.display()))?;
         }
+    }
+    if has_unrecognized {
+        let aside = free_name_inside(&external.target, external.is_wal(), "old");
+        move_to_new(&external.place, &aside)?;
+        log::warn!(
+            "moved files that pgherd does not recognize to {}; hint: remove the directory if they \
+             are not needed",
+            aside.display()
+        );
     }
     Ok(())
 }
@@ -362,15 +369,17 @@ mod tests {
     const NESTED: [&str; 2] = ["wal/archive_status/notes", "space/PG_15_1/5/notes"];
 
     #[test]
-    fn unrecognized_files_in_external_parts_stay_unless_the_part_was_emptied() {
+    fn unrecognized_files_in_external_parts_are_moved_out_of_the_way() {
         let dir = temporary("nested");
-        let created = with_externals(&dir, &NESTED);
+        with_externals(&dir, &NESTED);
         remove_externals(&dir.join("data"), None, &[], FIRST).unwrap();
-        assert_eq!(created.map(|it| it.exists()), [false; 3]);
-        assert_eq!(NESTED.map(|it| dir.join(it).exists()), [true; 2]);
-        let emptied: [&Path; 2] = [&dir.join("wal"), &dir.join("space/PG_15_1")];
-        remove_externals(&dir.join("data"), None, &emptied, FIRST).unwrap();
-        assert_eq!(NESTED.map(|it| dir.join(it).exists()), [false; 2]);
+        for part in ["wal", "space"] {
+            let files = Tree::read(&dir.join(part), |_| true).unwrap().files;
+            let [(path, _)] = &files[..] else {
+                panic!("{files:?}")
+            };
+            assert!(path.ends_with("notes") && path.to_string_lossy().starts_with(".pgherd."));
+        }
         fs::remove_dir_all(&dir).unwrap();
     }
 
