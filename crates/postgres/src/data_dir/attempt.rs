@@ -4,6 +4,7 @@
 use crate::data_dir::outside::{External, externals};
 use crate::data_dir::tree::Tree;
 use crate::process::error::{Outcome, Tried};
+use crate::process::running_data_directories;
 use crate::server::entries::{is_server_file, is_wal};
 use crate::server::{Postgres, files};
 use std::fs::{self, Metadata};
@@ -33,22 +34,26 @@ impl Attempt {
         Ok(Self { began })
     }
 
-    /// Did the part have no file of PostgreSQL before the attempt? Logs a warning otherwise.
-    pub fn owns(self, external: &External) -> Outcome<bool> {
+    /// Has the attempt created this part of the data directory `dir`? Logs a warning otherwise.
+    pub fn owns(self, dir: &Path, external: &External) -> Outcome<bool> {
         let part = Path::new(if external.is_wal() { "pg_wal" } else { "base" });
         let is_included = |it: &Path| !external.is_wal() || is_wal(it.as_os_str());
         let found = Tree::read(&external.place, is_included)?.files;
         let has_older_files = found.iter().any(|(path, _)| {
             is_server_file(&part.join(path)) && self.is_older(&external.place.join(path))
         });
-        if has_older_files {
+        // A tablespace without tables has only its version-specific directory.
+        let is_foreign = has_older_files
+            || (!external.is_wal() && self.is_older(&external.place))
+            || is_used_by_another_server(dir, external);
+        if is_foreign {
             log::warn!(
-                "not clearing {}: it has files from before the failed attempt, which may belong to \
-                 another cluster; hint: empty it if no cluster needs them",
+                "not clearing {}: it predates the failed attempt or is in use, so it may belong to \
+                 another cluster; hint: remove it if no cluster needs it",
                 external.place.display()
             );
         }
-        Ok(!has_older_files)
+        Ok(!is_foreign)
     }
 
     /// Removes the links that the attempt has created to older parts. A later clone would take
@@ -56,7 +61,7 @@ impl Attempt {
     pub fn unlink_older_parts(self, dir: &Path) -> Outcome<()> {
         for external in externals(dir)? {
             let link = dir.join(&external.link);
-            if !self.is_older(&link) && !self.owns(&external)? {
+            if !self.is_older(&link) && !self.owns(dir, &external)? {
                 fs::remove_file(&link).tried(|| format!("remove the link {}", link.display()))?;
             }
         }
@@ -67,6 +72,17 @@ impl Attempt {
         let times = self.began.zip(path.symlink_metadata().ok());
         times.is_none_or(|(began, file)| created(&file) < began)
     }
+}
+
+/// File times do not reveal a part that another cluster has created during the attempt.
+fn is_used_by_another_server(dir: &Path, external: &External) -> bool {
+    let real = |path: &Path| fs::canonicalize(path).ok();
+    let (own, place) = (real(dir), real(&external.place));
+    running_data_directories()
+        .iter()
+        .filter(|it| real(it) != own)
+        .flat_map(|it| externals(it).unwrap_or_default())
+        .any(|it| real(&it.place) == place)
 }
 
 /// A restore tool sets the modification time, but cannot set these. Not every file system records

@@ -58,7 +58,7 @@ pub(crate) fn remove_externals(
         let (place, name) = (&external.place, external.target.file_name());
         let was_empty = emptied.contains(&place.as_path())
             || name.is_some_and(|it| is_staged(&it.to_string_lossy()));
-        if was_empty || attempt.owns(&external)? {
+        if was_empty || attempt.owns(dir, &external)? {
             clear(&external)?;
         }
     }
@@ -241,7 +241,7 @@ pub(crate) fn keep_failed(
         if !external.target.is_dir() || dir.starts_with(&external.target) {
             continue;
         }
-        if !Attempt::latest(server)?.owns(&external)? {
+        if !Attempt::latest(server)?.owns(dir, &external)? {
             continue;
         }
         let from = fs::canonicalize(&external.target).unwrap_or(external.target.clone());

@@ -16,6 +16,7 @@ mod proc_files;
 use crate::process::exit_watch::PidFd;
 use crate::process::proc_files::all_pids;
 use rustix::fs::{AtFlags, CWD, StatxFlags, statx};
+use std::collections::BTreeSet;
 use std::ffi::OsStr;
 use std::fs;
 use std::io::{self, ErrorKind};
@@ -159,6 +160,14 @@ pub fn find_postmaster(data_dir: &Path) -> Option<Postmaster> {
 /// Every live process of the data directory, including the postmaster.
 pub fn server_processes(data_dir: &Path) -> Vec<i32> {
     Directory::of(data_dir).server_processes()
+}
+
+/// The data directories of all PostgreSQL servers that this user can inspect.
+pub(crate) fn running_data_directories() -> BTreeSet<PathBuf> {
+    proc_files::all_pids()
+        .filter(|pid| is_server_program(*pid).unwrap_or(false))
+        .filter_map(|pid| fs::read_link(format!("/proc/{pid}/cwd")).ok())
+        .collect()
 }
 
 /// Is this currently a live server process of the data directory?

@@ -50,3 +50,58 @@ async fn a_bootstrap_is_retried_although_its_wal_directory_has_a_users_file() {
     assert!(dir.path().join("wal/notes").exists());
     assert_eq!(count(&dir, "archive_status"), 2, "the failed WAL is kept");
 }
+
+/// A member whose only method runs this code in its data directory, and then fails.
+fn failing(dir: &TestDir, keep_data: bool, code: &str) -> PostgresOptions {
+    let body = format!("mkdir -p $datadir/pg_tblspc; cd $datadir\n{code}\nexit 1");
+    let section = json!({"command": script(dir.path(), "fails", &body), "keep_data": keep_data});
+    with(
+        options("b1", dir.path()),
+        vec![method("fails", section)],
+        &[],
+    )
+}
+
+async fn create_tablespace(dir: &TestDir, server: &TestPostgres) {
+    shell(dir, "mkdir space");
+    let text = format!(
+        "CREATE TABLESPACE s LOCATION '{}/space'",
+        dir.path().display()
+    );
+    server.sql(&text).await.unwrap();
+}
+
+const RESTORE_VERSION: &str = "cp $dir/a1/PG_VERSION .";
+const RESTORE_LINK: &str = "ln -sfn $dir/space pg_tblspc/16400";
+
+#[tokio::test]
+async fn the_empty_tablespace_of_a_stopped_cluster_survives() {
+    let dir = TestDir::new();
+    let a = primary(&dir, "a1").await;
+    create_tablespace(&dir, &a).await;
+    stop_fast(&a.server, &free()).await.unwrap();
+    let code = format!("{RESTORE_VERSION}; {RESTORE_LINK}");
+    let b = TestPostgres::open(failing(&dir, false, &code)).unwrap();
+    clone_from(&b.server, &a.upstream(), false, &free())
+        .await
+        .unwrap_err();
+    start_primary(&a.server, &free()).unwrap();
+    a.sql("CREATE TABLE t () TABLESPACE s").await.unwrap();
+}
+
+#[tokio::test]
+async fn a_tablespace_that_a_running_cluster_creates_during_the_attempt_survives() {
+    let dir = TestDir::new();
+    let a = primary(&dir, "a1").await;
+    a.sql("ALTER ROLE replicator SUPERUSER").await.unwrap();
+    let code = format!(
+        r#"{RESTORE_VERSION}; {RESTORE_LINK}; mkdir $dir/space
+        {} "$conn" -c "CREATE TABLESPACE s LOCATION '$dir/space'" -c 'CREATE TABLE t TABLESPACE s AS SELECT 7'"#,
+        a.server.options().program("psql").display()
+    );
+    let b = TestPostgres::open(failing(&dir, false, &code)).unwrap();
+    clone_from(&b.server, &a.upstream(), false, &free())
+        .await
+        .unwrap_err();
+    assert_eq!(a.sql("TABLE t").await.unwrap(), ["7"]);
+}
