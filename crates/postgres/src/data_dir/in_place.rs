@@ -37,6 +37,10 @@ pub(crate) struct InPlace {
     /// of an older release.
     #[serde(default)]
     pub remaining: Option<Vec<String>>,
+    /// With `keep_data`: the member's WAL and tablespace locations before the method. `None` in the
+    /// record of an older release.
+    #[serde(default)]
+    pub own_targets: Option<Vec<PathBuf>>,
 }
 
 /// Called before the method is started. Removes the files of an earlier attempt and moves the
@@ -52,7 +56,15 @@ pub(crate) fn begin(server: &Postgres, keep_data: bool, bootstrap: bool) -> Outc
         // A method with `keep_data` has worked in the member's own data directory.
         swap::execute(server, &removal(server, &place)?)?;
     }
-    if !keep_data {
+    if keep_data {
+        let linked = outside::links(&place)?
+            .into_iter()
+            .map(|(_, target)| target);
+        let recorded = known_externals(server, &place)?
+            .into_iter()
+            .map(|it| it.target);
+        work.own_targets = Some(linked.chain(recorded).collect());
+    } else {
         // A bootstrap does not replace the external parts of a data directory that an operator has
         // removed.
         let old = if bootstrap {
@@ -119,7 +131,10 @@ impl InPlace {
         if self.bootstrap {
             keep_failed(server, &place, &|name| self.has_created(name))?;
         } else if self.keep_data {
-            return Attempt::latest(server)?.unlink_older_parts(&place);
+            return match &self.own_targets {
+                Some(known) => Attempt::latest(server)?.unlink_foreign_parts(&place, known),
+                None => Ok(()),
+            };
         } else {
             // If pgherd was interrupted before it moved the previous contents, they are still in
             // the directory.

@@ -105,3 +105,41 @@ async fn a_tablespace_that_a_running_cluster_creates_during_the_attempt_survives
         .unwrap_err();
     assert_eq!(a.sql("TABLE t").await.unwrap(), ["7"]);
 }
+
+#[tokio::test]
+async fn a_delta_restore_that_fails_early_does_not_adopt_a_foreign_tablespace() {
+    let dir = TestDir::new();
+    let a = primary(&dir, "a1").await;
+    create_tablespace(&dir, &a).await;
+    a.sql("CREATE TABLE t TABLESPACE s AS SELECT 7")
+        .await
+        .unwrap();
+    for (keep_data, code) in [(true, RESTORE_LINK), (true, RESTORE_VERSION), (false, "")] {
+        let b = TestPostgres::open(failing(&dir, keep_data, code)).unwrap();
+        clone_from(&b.server, &a.upstream(), false, &free())
+            .await
+            .unwrap_err();
+    }
+    assert_eq!(a.sql("TABLE t").await.unwrap(), ["7"]);
+}
+
+#[tokio::test]
+async fn a_failed_delta_restore_keeps_the_members_own_wal_directory() {
+    let dir = TestDir::new();
+    let a = primary(&dir, "a1").await;
+    let mut own = failing(&dir, true, "test -L pg_wal && ln -sfn $dir/wal pg_wal");
+    own.create_replica_methods.push("basebackup".to_owned());
+    let b = TestPostgres::open(own).unwrap();
+    clone_from(&b.server, &a.upstream(), false, &free())
+        .await
+        .unwrap();
+    shell(&dir, "mv b1/pg_wal wal; ln -s $PWD/wal b1/pg_wal");
+    clone_from(&b.server, &a.upstream(), true, &free())
+        .await
+        .unwrap();
+    assert_eq!(
+        fs::read_link(dir.path().join("b1/pg_wal")).unwrap(),
+        dir.path().join("wal")
+    );
+    streams(&b, &a).await;
+}
