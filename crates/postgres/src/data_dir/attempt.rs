@@ -8,7 +8,7 @@ use crate::process::running_data_directories;
 use crate::server::entries::{is_server_file, is_wal};
 use crate::server::{Postgres, files};
 use std::fs::{self, Metadata};
-use std::os::unix::fs::MetadataExt;
+use std::os::unix::fs::{MetadataExt, symlink};
 use std::path::{Path, PathBuf};
 use std::time::{Duration, SystemTime};
 
@@ -54,6 +54,21 @@ impl Attempt {
             );
         }
         Ok(!is_foreign)
+    }
+
+    /// Creates the links that PostgreSQL would create from a restored `tablespace_map`, so that the
+    /// cleanup finds these tablespaces. Without a link, a tablespace is left alone.
+    pub fn link_mapped_tablespaces(dir: &Path) {
+        let map = fs::read_to_string(dir.join("tablespace_map")).unwrap_or_default();
+        for (oid, location) in map.lines().filter_map(|it| it.split_once(' ')) {
+            if oid.parse::<u32>().is_ok() && location.starts_with('/') {
+                let _ = fs::create_dir(dir.join("pg_tblspc"));
+                let _ = symlink(
+                    location.replace(r"\\", r"\"),
+                    dir.join("pg_tblspc").join(oid),
+                );
+            }
+        }
     }
 
     /// Removes the links to parts that the member neither had before (`known`) nor has created. A

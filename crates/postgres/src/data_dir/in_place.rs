@@ -129,10 +129,14 @@ impl InPlace {
     pub fn failed(&self, server: &Postgres) -> Outcome<()> {
         let place = server.real_data_dir();
         if self.bootstrap {
+            Attempt::link_mapped_tablespaces(&place);
             keep_failed(server, &place, &|name| self.has_created(name))?;
         } else if self.keep_data {
             return match &self.own_targets {
-                Some(known) => Attempt::latest(server)?.unlink_foreign_parts(&place, known),
+                Some(known) => {
+                    Attempt::link_mapped_tablespaces(&place);
+                    Attempt::latest(server)?.unlink_foreign_parts(&place, known)
+                }
                 None => Ok(()),
             };
         } else {
@@ -144,6 +148,7 @@ impl InPlace {
                 None => true,
             };
             if has_only_new_files {
+                Attempt::link_mapped_tablespaces(&place);
                 let emptied: Vec<_> = self.replaced.iter().map(|(it, _)| it.as_path()).collect();
                 remove_externals(&place, None, &emptied, Attempt::latest(server)?)?;
                 remove_selected(&place, &|name| self.has_created(name))

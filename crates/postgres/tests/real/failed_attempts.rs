@@ -143,3 +143,32 @@ async fn a_failed_delta_restore_keeps_the_members_own_wal_directory() {
     );
     streams(&b, &a).await;
 }
+
+#[tokio::test]
+async fn a_tablespace_that_only_the_tablespace_map_names_does_not_block_the_next_method() {
+    for keep_data in [false, true] {
+        let dir = TestDir::new();
+        let a = primary(&dir, "a1").await;
+        create_tablespace(&dir, &a).await;
+        a.sql("CREATE TABLE t TABLESPACE s AS SELECT 7")
+            .await
+            .unwrap();
+        let code = format!(
+            "{RESTORE_VERSION}; cp -a $dir/space $dir/copy
+             printf '16400 %s\\n16401 %s\\n' $dir/copy $dir/space > tablespace_map"
+        );
+        let mut own = failing(&dir, keep_data, &code);
+        own.create_replica_methods.push("basebackup".to_owned());
+        let mapping = format!("{0}/space={0}/copy", dir.path().display());
+        own.basebackup
+            .push(("tablespace-mapping".to_owned(), Some(mapping)));
+        let b = TestPostgres::open(own).unwrap();
+        clone_from(&b.server, &a.upstream(), false, &free())
+            .await
+            .unwrap();
+        streams(&b, &a).await;
+        for server in [&a, &b] {
+            assert_eq!(server.sql("TABLE t").await.unwrap(), ["7"]);
+        }
+    }
+}
