@@ -12,7 +12,7 @@ use crate::data_dir::outside::links;
 use crate::data_dir::replaced_data::{flush_parent, free_name};
 use crate::data_dir::tree::{Tree, remove_if, remove_server_files};
 use crate::process::error::{OperationError, Outcome, Tried};
-use crate::server::control_data::major_version;
+use crate::server::control_data::{is_empty, major_version};
 use crate::server::entries::{Entry, is_server_file};
 use crate::server::log_files::is_server_log;
 use crate::server::state_dir::{make_parents, set_owner};
@@ -83,8 +83,11 @@ fn saved_dir(server: &Postgres) -> PathBuf {
 /// Saves the files in the state directory before `pg_rewind`, a delta restore or the removal of the
 /// data directory, also those in an external WAL directory and in the tablespaces.
 pub(crate) fn save(server: &Postgres) -> Outcome<()> {
-    restore(server)?;
     let (dir, saved) = (server.real_data_dir(), saved_dir(server));
+    if files::exists(&saved)? && is_empty(&dir).tried(|| format!("read {}", dir.display()))? {
+        return Ok(());
+    }
+    restore(server)?;
     let tree = Tree::read(&dir, |_| true)?;
     // This preserves empty directories, and the modes of the others.
     let is_own = |path: &&PathBuf| path.iter().next().map(Entry::of) == Some(Entry::Other);
@@ -171,7 +174,8 @@ pub(crate) fn restore(server: &Postgres) -> Outcome<()> {
 
 /// Applies the rules to the former contents of a data directory. Returns the files that remain.
 fn merge(server: &Postgres, old: &Path, new: &Path) -> Outcome<Vec<PathBuf>> {
-    let has_successor = files::exists(&new.join("PG_VERSION"))?;
+    // A failed delta restore may have left a data directory without `PG_VERSION`.
+    let has_successor = !is_empty(new).tried(|| format!("read {}", new.display()))?;
     let (externals, mut missing) = (links(new)?, Vec::new());
     for name in files::entries(old)?.iter().map(|it| it.file_name()) {
         let is_own = Entry::of(&name) == Entry::Other && !is_signal(&old.join(&name));

@@ -172,3 +172,27 @@ async fn a_tablespace_that_only_the_tablespace_map_names_does_not_block_the_next
         }
     }
 }
+
+#[tokio::test]
+async fn own_files_return_to_the_data_directory_after_repeated_failures() {
+    let dir = TestDir::new();
+    let a = primary(&dir, "a1").await;
+    let own = options("b1", dir.path());
+    let copy = method(
+        "copy",
+        json!({"command": script(dir.path(), "copy", &copies(&own))}),
+    );
+    let works = with(own, vec![copy], &[]);
+    let clone = async |options| {
+        let b = TestPostgres::open(options).unwrap();
+        clone_from(&b.server, &a.upstream(), true, &free()).await
+    };
+    clone(works.clone()).await.unwrap();
+    shell(&dir, "echo mine > b1/notes");
+    for code in ["rm -r ./*; mkdir base", "rm -r ./*", ""] {
+        clone(failing(&dir, true, code)).await.unwrap_err();
+    }
+    clone(works).await.unwrap();
+    assert!(dir.path().join("b1/notes").exists());
+    assert_eq!(count(&dir, "notes"), 1);
+}
