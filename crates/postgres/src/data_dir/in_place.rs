@@ -139,27 +139,27 @@ impl InPlace {
                 }
                 None => Ok(()),
             };
-        } else {
-            // If pgherd was interrupted before it moved the previous contents, they are still in
-            // the directory.
-            let former_data = self.replaced.iter().find(|(old, _)| *old == place);
-            let has_only_new_files = match former_data {
-                Some((_, replaced)) => files::exists(replaced)?,
-                None => true,
-            };
-            if has_only_new_files {
-                Attempt::link_mapped_tablespaces(&place);
-                let emptied: Vec<_> = self.replaced.iter().map(|(it, _)| it.as_path()).collect();
-                remove_externals(&place, None, &emptied, Attempt::latest(server)?)?;
-                remove_selected(&place, &|name| self.has_created(name))
-                    .tried(|| format!("empty {}", place.display()))?;
-                if !is_fixed(&place) {
-                    let _ = fs::remove_dir(&place);
-                }
+        } else if self.has_only_new_files(&place)? {
+            Attempt::link_mapped_tablespaces(&place);
+            let emptied: Vec<_> = self.replaced.iter().map(|(it, _)| it.as_path()).collect();
+            remove_externals(&place, None, &emptied, Attempt::latest(server)?)?;
+            remove_selected(&place, &|name| self.has_created(name))
+                .tried(|| format!("empty {}", place.display()))?;
+            if !is_fixed(&place) {
+                let _ = fs::remove_dir(&place);
             }
         }
         restore_previous(self);
         forget(server)
+    }
+
+    /// If pgherd was interrupted before it moved the previous contents, they are still in the
+    /// directory.
+    fn has_only_new_files(&self, place: &Path) -> Outcome<bool> {
+        match self.replaced.iter().find(|(old, _)| old == place) {
+            Some((_, replaced)) => files::exists(replaced),
+            None => Ok(true),
+        }
     }
 
     /// Has the method created this entry of the data directory? A hidden file that stayed would
@@ -200,6 +200,7 @@ pub(crate) fn clean_up(server: &Postgres) -> Outcome<()> {
     };
     let work: InPlace =
         serde_json::from_slice(&text).tried(|| format!("read {}", path.display()))?;
+    require_never_started(server)?;
     if !work.keep_data {
         log::warn!(
             "a command that was creating the data directory was interrupted; PostgreSQL will not \
@@ -207,7 +208,38 @@ pub(crate) fn clean_up(server: &Postgres) -> Outcome<()> {
         );
     }
     server.kill_all()?;
+    // An operator may have added files while the agent was down.
+    if !work.keep_data && !work.bootstrap && work.has_only_new_files(&server.real_data_dir())? {
+        own_files::set_aside(server, &|name| work.has_created(name))?;
+    }
     work.failed(server)
+}
+
+/// Fails if an operator has completed the restore and started PostgreSQL, which may have accepted
+/// commits since. The private server of a bootstrap has files in the state directory among its
+/// options.
+pub(crate) fn require_never_started(server: &Postgres) -> Outcome<()> {
+    let (dir, record) = (&server.options.data_dir, in_place_record(&server.options));
+    let file = dir.join("postmaster.opts");
+    let modified = |path| Ok(files::metadata(path)?.and_then(|it| it.modified().ok()));
+    let times = modified(&record)?.zip(modified(&file)?);
+    let is_newer = times.is_some_and(|(began, started)| started > began);
+    // A method may copy the file from its source. The first start renames `backup_label`.
+    if !is_newer || files::exists(&dir.join("backup_label"))? {
+        return Ok(());
+    }
+    let options = files::read(&file)?.unwrap_or_default();
+    if String::from_utf8_lossy(&options).contains(&*server.state.path().to_string_lossy()) {
+        return Ok(());
+    }
+    Err(OperationError::failed(format!(
+        "PostgreSQL was started in {} after an incomplete attempt to create that directory; \
+         nothing was removed; hint: to keep the data, remove {}; to discard it, stop PostgreSQL and \
+         remove {}",
+        dir.display(),
+        record.display(),
+        file.display()
+    )))
 }
 
 /// Removes the record, because the data directory is complete or empty now.

@@ -7,7 +7,7 @@
 //!   is used, because the files of an extension must match the data.
 
 use crate::config_files::config_paths::{ConfigPaths, is_generated};
-use crate::data_dir::moving::is_for_wal;
+use crate::data_dir::moving::{Selection, is_for_wal};
 use crate::data_dir::outside::links;
 use crate::data_dir::replaced_data::{flush_parent, free_name};
 use crate::data_dir::tree::{Tree, remove_if, remove_server_files};
@@ -134,6 +134,22 @@ pub(crate) fn save(server: &Postgres) -> Outcome<()> {
             let _ = copy_file(server, &to, &from);
         }
     }
+    Ok(())
+}
+
+/// Preserves the unrecognized files among the selected entries of the data directory, which are
+/// about to be removed. They do not return.
+pub(crate) fn set_aside(server: &Postgres, selects: Selection<'_>) -> Outcome<()> {
+    let (dir, aside) = (server.real_data_dir(), free_name(&saved_dir(server), "old"));
+    let mut kept = Vec::new();
+    for (path, kind) in Tree::read(&dir, |it| selects(it.as_os_str()))?.files {
+        if (kind.is_file() || kind.is_symlink()) && !is_replaceable(server, &dir, &path) {
+            make_parents(&aside.join(&path), server.options.run_as)?;
+            move_file(server, &dir.join(&path), &aside.join(&path))?;
+            kept.push(path);
+        }
+    }
+    report(&aside, &kept);
     Ok(())
 }
 

@@ -48,6 +48,7 @@ pub(crate) fn is_vacant(server: &Postgres) -> Outcome<bool> {
 /// one. A non-empty directory is an error unless it is to be replaced.
 pub(crate) fn require_replaceable(server: &Postgres, replace: bool) -> Outcome<()> {
     server.require_stopped()?;
+    in_place::require_never_started(server)?;
     let (dir, place) = (&server.options.data_dir, server.real_data_dir());
     if !replace && !is_vacant(server)? {
         return Err(OperationError::failed(format!(

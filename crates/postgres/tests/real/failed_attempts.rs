@@ -196,3 +196,38 @@ async fn own_files_return_to_the_data_directory_after_repeated_failures() {
     assert!(dir.path().join("b1/notes").exists());
     assert_eq!(count(&dir, "notes"), 1);
 }
+
+/// Leaves the state directory as an agent does that is killed during a method.
+async fn interrupted(dir: &TestDir, source: &TestPostgres) -> PostgresOptions {
+    let own = failing(dir, false, "cp -p $datadir.pgherd/in_place $dir");
+    let b = TestPostgres::open(own.clone()).unwrap();
+    clone_from(&b.server, &source.upstream(), false, &free())
+        .await
+        .unwrap_err();
+    shell(dir, "mv in_place b1.pgherd");
+    own
+}
+
+#[tokio::test]
+async fn what_an_operator_does_after_an_interrupted_method_survives_the_next_agent() {
+    let dir = TestDir::new();
+    let a = primary(&dir, "a1").await;
+    let own = interrupted(&dir, &a).await;
+    shell(&dir, "mkdir b1; cp a1/PG_VERSION b1; echo mine > b1/notes");
+    drop(TestPostgres::open(own).unwrap());
+    assert!(!dir.path().join("b1").exists());
+    assert_eq!(count(&dir, "notes"), 1);
+
+    let own = interrupted(&dir, &a).await;
+    let by_hand = format!(
+        r#"{0} init -o -N -D b1; {0} start -l log -D b1 -o "-h '' -k $PWD"; {0} stop -D b1"#,
+        own.program("pg_ctl").display()
+    );
+    shell(&dir, &by_hand);
+    let record = state_dir(&own.data_dir).join("in_place");
+    let cause = TestPostgres::open(own.clone()).err().unwrap().to_string();
+    assert!(cause.contains(record.to_str().unwrap()), "{cause}");
+    fs::remove_file(record).unwrap();
+    let b = TestPostgres::open(own).unwrap();
+    assert!(b.observer.observe().await.state.control().is_some());
+}
