@@ -58,15 +58,15 @@ const FOLDERS: &[(&str, &[&str])] = &[
     ),
 ];
 
-/// The code of each file below a directory, keyed by module path. `lib.rs` and `mod.rs` have the
-/// path of their directory.
+/// The code of each file below a directory, keyed by module path. `lib.rs` has the path of its
+/// directory.
 fn files(directory: &Path, module: &str) -> BTreeMap<String, String> {
     let tests = Regex::new(r"(?s)\n#\[cfg\(test\)\]\n(mod tests|#\[path).*|//[^\n]*").unwrap();
     let mut files = BTreeMap::new();
     for entry in fs::read_dir(directory).unwrap().flatten() {
         let file_name = entry.file_name().into_string().unwrap();
         let name = file_name.strip_suffix(".rs").unwrap_or(&file_name);
-        let path = if ["lib", "mod"].contains(&name) {
+        let path = if name == "lib" {
             module.to_owned()
         } else {
             format!("{module}::{name}")

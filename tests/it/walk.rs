@@ -23,7 +23,7 @@ mod operation;
 mod pace;
 mod plan;
 mod rest;
-#[path = "../../../crates/sim/src/rng.rs"]
+#[path = "../../crates/sim/src/rng.rs"]
 mod rng;
 mod servers;
 mod settings;
