@@ -61,7 +61,7 @@ const FOLDERS: &[(&str, &[&str])] = &[
 /// The code of each file below a directory, keyed by module path. `lib.rs` has the path of its
 /// directory.
 fn files(directory: &Path, module: &str) -> BTreeMap<String, String> {
-    let tests = Regex::new(r"(?s)\n#\[cfg\(test\)\]\n(mod tests|#\[path).*|//[^\n]*").unwrap();
+    let tests = Regex::new(r"(?s)\n#\[cfg\(test\)\]\nmod tests.*|//[^\n]*").unwrap();
     let mut files = BTreeMap::new();
     for entry in fs::read_dir(directory).unwrap().flatten() {
         let file_name = entry.file_name().into_string().unwrap();

@@ -159,5 +159,4 @@ fn read(line: &str) -> Option<Event> {
 }
 
 #[cfg(test)]
-#[path = "events_tests.rs"]
 mod tests;

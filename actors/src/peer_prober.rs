@@ -430,5 +430,4 @@ mod tests {
 }
 
 #[cfg(test)]
-#[path = "peer_prober/response_tests.rs"]
 mod response_tests;

@@ -574,5 +574,4 @@ fn plain(value: &Value) -> String {
 }
 
 #[cfg(test)]
-#[path = "members_tests.rs"]
 mod tests;

@@ -266,5 +266,4 @@ fn binary(section: &Section) -> Result<PathBuf, SettingsError> {
 }
 
 #[cfg(test)]
-#[path = "store_tests.rs"]
 mod tests;

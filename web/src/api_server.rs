@@ -343,5 +343,4 @@ fn list(addresses: &[SocketAddr]) -> String {
 }
 
 #[cfg(test)]
-#[path = "api_server_tests.rs"]
 mod tests;

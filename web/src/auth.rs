@@ -274,5 +274,4 @@ fn host(url: &str) -> Option<String> {
 }
 
 #[cfg(test)]
-#[path = "auth_tests.rs"]
 mod tests;

@@ -261,5 +261,4 @@ pub fn history(cluster: &Cluster) -> Value {
 }
 
 #[cfg(test)]
-#[path = "cluster_tests.rs"]
 mod tests;

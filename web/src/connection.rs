@@ -212,5 +212,4 @@ impl AsyncWrite for Connection {
 }
 
 #[cfg(test)]
-#[path = "connection_tests.rs"]
 mod tests;

@@ -93,5 +93,4 @@ fn document(feed: &EventFeed, query: &Query) -> String {
 }
 
 #[cfg(test)]
-#[path = "events_tests.rs"]
 mod tests;

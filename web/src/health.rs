@@ -288,5 +288,4 @@ fn has_tags(tags: &[(String, String)], parameters: &Parameters) -> bool {
 }
 
 #[cfg(test)]
-#[path = "health_tests.rs"]
 mod tests;

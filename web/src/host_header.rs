@@ -169,5 +169,4 @@ fn body_of(length: &[u8]) -> Part {
 }
 
 #[cfg(test)]
-#[path = "host_header_tests.rs"]
 mod tests;

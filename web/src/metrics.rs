@@ -54,5 +54,4 @@ fn put_certificate(page: &mut Page, ends: Option<Duration>) {
 }
 
 #[cfg(test)]
-#[path = "metrics_tests.rs"]
 mod tests;

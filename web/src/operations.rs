@@ -461,17 +461,13 @@ fn failsafe_response(outcome: FailsafeResponse) -> Response {
 }
 
 #[cfg(test)]
-#[path = "operations_tests.rs"]
 mod tests;
 
 #[cfg(test)]
-#[path = "bad_input_tests.rs"]
 mod bad_input_tests;
 
 #[cfg(test)]
-#[path = "damaged_bodies_tests.rs"]
 mod damaged_bodies_tests;
 
 #[cfg(test)]
-#[path = "raw_requests_tests.rs"]
 mod raw_requests_tests;

@@ -314,5 +314,4 @@ fn dynamic_fields(status: &NodeStatus, now: Instant) -> impl Iterator<Item = (&'
 }
 
 #[cfg(test)]
-#[path = "status_tests.rs"]
 pub(crate) mod tests;

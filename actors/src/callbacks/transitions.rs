@@ -228,5 +228,4 @@ pub fn transitions(before: &Seen, after: &Seen) -> Vec<Event> {
 }
 
 #[cfg(test)]
-#[path = "transitions_tests.rs"]
 mod tests;

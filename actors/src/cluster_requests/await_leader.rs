@@ -194,5 +194,4 @@ pub(super) async fn outcome(
 }
 
 #[cfg(test)]
-#[path = "await_leader_tests.rs"]
 mod tests;

@@ -73,5 +73,4 @@ fn ms(since: Option<Instant>, status: &NodeStatus) -> Option<u64> {
 }
 
 #[cfg(test)]
-#[path = "changes_tests.rs"]
 mod tests;

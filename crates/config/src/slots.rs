@@ -222,5 +222,4 @@ fn matcher(value: &Value) -> Option<SlotMatcher> {
 }
 
 #[cfg(test)]
-#[path = "slots_tests.rs"]
 mod tests;

@@ -344,5 +344,4 @@ fn server(member: &Member) -> Server {
 }
 
 #[cfg(test)]
-#[path = "explain_tests.rs"]
 mod tests;

@@ -215,5 +215,4 @@ fn forked(running: &RunningServer) -> Option<Diverged> {
 }
 
 #[cfg(test)]
-#[path = "standby_cluster_tests.rs"]
 mod tests;

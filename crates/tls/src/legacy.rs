@@ -188,5 +188,4 @@ fn refusal(error: webpki::Error) -> Error {
 }
 
 #[cfg(test)]
-#[path = "legacy_tests.rs"]
 mod tests;

@@ -93,5 +93,4 @@ impl MemberTls {
 }
 
 #[cfg(test)]
-#[path = "members_tests.rs"]
 mod tests;

@@ -310,5 +310,4 @@ impl Watchdog {
 }
 
 #[cfg(test)]
-#[path = "watchdog_tests.rs"]
 mod tests;

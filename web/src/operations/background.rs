@@ -183,5 +183,4 @@ async fn await_reinitialization(
 }
 
 #[cfg(test)]
-#[path = "background/background_tests.rs"]
 mod tests;

@@ -241,5 +241,4 @@ fn unexpected_result() -> Response {
 }
 
 #[cfg(test)]
-#[path = "node_requests_tests.rs"]
 mod tests;

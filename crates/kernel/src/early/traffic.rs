@@ -65,5 +65,4 @@ impl View {
 }
 
 #[cfg(test)]
-#[path = "traffic_tests.rs"]
 mod tests;

@@ -268,5 +268,4 @@ fn missing(
 }
 
 #[cfg(test)]
-#[path = "ballot_tests.rs"]
 mod tests;

@@ -105,5 +105,4 @@ fn streams_from_primary(cluster: &Cluster, standby: &RunningServer) -> bool {
 }
 
 #[cfg(test)]
-#[path = "former_primary_tests.rs"]
 mod tests;

@@ -255,5 +255,4 @@ fn abandon(
 }
 
 #[cfg(test)]
-#[path = "handover_tests.rs"]
 mod tests;

@@ -120,5 +120,4 @@ fn standbys(view: &View, cluster: &Cluster) -> Vec<PeerTarget> {
 }
 
 #[cfg(test)]
-#[path = "stale_data_tests.rs"]
 mod tests;

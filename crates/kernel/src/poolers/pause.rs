@@ -69,5 +69,4 @@ fn awaits_checkpoint(until: Instant) -> Verdict {
 }
 
 #[cfg(test)]
-#[path = "pause_tests.rs"]
 mod tests;

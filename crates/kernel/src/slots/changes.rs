@@ -249,5 +249,4 @@ impl Planner<'_> {
 }
 
 #[cfg(test)]
-#[path = "changes_tests.rs"]
 mod tests;

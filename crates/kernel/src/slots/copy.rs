@@ -287,5 +287,4 @@ fn wal_is_gone(view: &View, slot: &str) -> bool {
 }
 
 #[cfg(test)]
-#[path = "copy_tests.rs"]
 mod tests;

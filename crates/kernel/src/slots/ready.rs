@@ -235,5 +235,4 @@ impl View {
 }
 
 #[cfg(test)]
-#[path = "ready_tests.rs"]
 mod tests;

@@ -145,5 +145,4 @@ fn synchronous(view: &View, cluster: &Cluster, running: &RunningServer) -> SyncN
 }
 
 #[cfg(test)]
-#[path = "waited_for_tests.rs"]
 mod tests;

@@ -278,5 +278,4 @@ impl Finder<'_> {
 }
 
 #[cfg(test)]
-#[path = "wanted_tests.rs"]
 mod tests;

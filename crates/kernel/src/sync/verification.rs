@@ -130,5 +130,4 @@ fn agent_report(view: &View, report: &PeerReport, now: Instant) -> AgentReport {
 }
 
 #[cfg(test)]
-#[path = "verification_tests.rs"]
 mod tests;

@@ -275,5 +275,4 @@ fn wal_loss(
 }
 
 #[cfg(test)]
-#[path = "leader_change_tests.rs"]
 mod tests;

@@ -363,5 +363,4 @@ pub(crate) fn copy_file(server: &Postgres, from: &Path, to: &Path) -> Outcome<()
 }
 
 #[cfg(test)]
-#[path = "own_files_tests.rs"]
 mod tests;

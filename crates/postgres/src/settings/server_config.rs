@@ -242,5 +242,4 @@ fn lower_case(map: &Parameters) -> Parameters {
 }
 
 #[cfg(test)]
-#[path = "server_config_tests.rs"]
 mod tests;
