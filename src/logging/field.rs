@@ -60,12 +60,7 @@ impl Field {
             Self::Time => time(now, date_format),
             Self::Level => super::levels::Level::of(record).name().to_owned(),
             Self::Message => record.args().to_string(),
-            Self::Logger => record
-                .target()
-                .split("::")
-                .next()
-                .unwrap_or_default()
-                .to_owned(),
+            Self::Logger => super::levels::logger_name(record).to_owned(),
             Self::Module => record
                 .module_path()
                 .and_then(|path| path.rsplit("::").next())

@@ -70,6 +70,16 @@ const PATRONI_MODULES: [(&str, &str); 8] = [
     ("patroni", "pgherd"),
 ];
 
+/// The name that `%(name)s` shows and `log.loggers` selects. These names are stable, so some differ
+/// from the name of their crate.
+pub fn logger_name<'a>(record: &Record<'a>) -> &'a str {
+    match record.target().split("::").next().unwrap_or_default() {
+        "pgherd_agent" | "pgherd_node_config" => "pgherd",
+        "pgherd_managed_store" => "pgherd_store",
+        package => package,
+    }
+}
+
 impl Levels {
     /// Resolves a name in `loggers` to a package.
     pub fn package(name: &str) -> String {
@@ -83,8 +93,7 @@ impl Levels {
 
     /// True if the record is to be written.
     pub fn allow(&self, record: &Record) -> bool {
-        let package = record.target().split("::").next().unwrap_or_default();
-        Level::of(record) >= self.level_of_package(package)
+        Level::of(record) >= self.level_of_package(logger_name(record))
     }
 
     fn level_of_package(&self, package: &str) -> Level {
@@ -125,6 +134,20 @@ mod tests {
 
     fn written(levels: &Levels, target: &str, level: log::Level) -> bool {
         levels.allow(&Record::builder().target(target).level(level).build())
+    }
+
+    #[test]
+    fn a_logger_name_does_not_depend_on_the_name_of_the_crate() {
+        let levels = Levels {
+            level: Level::Info,
+            packages: vec![("pgherd_store".to_owned(), Level::Debug)],
+        };
+        assert!(written(
+            &levels,
+            "pgherd_managed_store::x",
+            log::Level::Debug
+        ));
+        assert!(!written(&levels, "pgherd_agent::x", log::Level::Debug));
     }
 
     #[test]
