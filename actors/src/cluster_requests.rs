@@ -15,7 +15,7 @@ use crate::peer_client::{PeerClient, SharedPeers};
 use actix::prelude::*;
 use arc_swap::ArcSwap;
 use pgherd_clock::boottime;
-use pgherd_config::DynamicConfig;
+use pgherd_dynamic_config::DynamicConfig;
 use pgherd_postgres::{Postgres, PostgresOptions, open_bundle};
 use pgherd_protocol::cluster_requests::{
     OpenBundle, QueryPaused, Reply, RequestCancelSwitchover, RequestClusterOperation,
@@ -198,7 +198,7 @@ impl Access {
         };
         let config = cluster.config.as_ref().filter(|key| key.valid);
         let read = config.and_then(|key| {
-            pgherd_config::read(&key.text, &before, cluster.all_members_run_pgherd()).ok()
+            pgherd_dynamic_config::read(&key.text, &before, cluster.all_members_run_pgherd()).ok()
         });
         let settings = read.map_or(before, |checked| checked.config).settings;
         Ok(Now {

@@ -6,7 +6,7 @@ use crate::address_keeper::{self, AddressHandle};
 use crate::dcs_watcher::Adopted;
 use crate::fence_keeper::{self, FenceHandle, Watch};
 use crate::vote_record::VoteRecord;
-use pgherd_config::DynamicConfig;
+use pgherd_dynamic_config::DynamicConfig;
 use pgherd_guard::{GuardProgram, Post};
 use pgherd_kernel::{LeaseView, RecordedVote, Unmanaged};
 use pgherd_postgres::{

@@ -8,7 +8,7 @@ use super::{editor, pager, yaml_text};
 use crate::settings::encoding::read_text;
 use crate::wire;
 use clap::Args;
-use pgherd_config::{new_errors, new_warnings, null_slot_warnings};
+use pgherd_dynamic_config::{new_errors, new_warnings, null_slot_warnings};
 use pgherd_postgres::validate_changed_parameters;
 use pgherd_types::{Cluster, DcsError, DcsWrite};
 use serde_json::{Map, Value};

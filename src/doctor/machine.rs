@@ -107,7 +107,7 @@ fn port(node: &Node) -> Option<Problem> {
 fn watchdog(node: &Node) -> Option<Problem> {
     let options = &node.settings.watchdog;
     let mut watchdog = Watchdog::new(options.clone());
-    let settings = pgherd_config::DynamicConfig::first(&node.settings.bootstrap.dcs)
+    let settings = pgherd_dynamic_config::DynamicConfig::first(&node.settings.bootstrap.dcs)
         .unwrap_or_default()
         .settings;
     watchdog.check(&Wish {

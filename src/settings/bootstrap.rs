@@ -3,7 +3,7 @@
 use super::error::SettingsError;
 use super::secret::Secret;
 use super::section::Section;
-use pgherd_config::{DynamicConfig, oversized_section, read as read_config};
+use pgherd_dynamic_config::{DynamicConfig, oversized_section, read as read_config};
 use pgherd_postgres::{BootstrapMethod, command_words};
 use serde_json::Value;
 

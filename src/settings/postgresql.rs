@@ -9,7 +9,7 @@ use super::section::Section;
 use super::server_files::{self, ServerFiles};
 use super::{identity, paths};
 use pgherd_actors::wiring::LocalPolicy;
-use pgherd_config::{CallbackCommands, LocalScripts, Overlay, RoleClass, socket_warning};
+use pgherd_dynamic_config::{CallbackCommands, LocalScripts, Overlay, RoleClass, socket_warning};
 use pgherd_postgres::{ReplicaMethod, VERSION_PLACEHOLDER, command_words};
 use pgherd_types::CallbackAction;
 use std::collections::BTreeMap;

@@ -2,7 +2,7 @@
 //! `finish` warns about the remaining keys, which are probably misspelt.
 
 use super::error::SettingsError;
-use pgherd_config::{nearest, too_many_parameters, unknown_key};
+use pgherd_dynamic_config::{nearest, too_many_parameters, unknown_key};
 use serde_json::{Map, Value};
 use std::cell::RefCell;
 use std::collections::{BTreeSet, HashMap};

@@ -2,7 +2,7 @@
 
 use super::error::SettingsError;
 use super::section::{Section, boolean};
-use pgherd_config::{flag, nearest};
+use pgherd_dynamic_config::{flag, nearest};
 use pgherd_types::Tags;
 use serde_json::Value;
 

@@ -6,7 +6,7 @@ use super::tls;
 use crate::logging::file::FileOptions;
 use crate::settings::restapi::RestApi;
 use crate::settings::{NodeSettings, WitnessSettings};
-use pgherd_config::{DynamicConfig, socket_warning};
+use pgherd_dynamic_config::{DynamicConfig, socket_warning};
 use pgherd_membership::Version;
 use pgherd_postgres::{agent_runs, cached_dynamic, state_dir_for, uncreatable_reason};
 use pgherd_store::{MemberOptions, binary_version};

@@ -2,7 +2,7 @@
 //! the last valid configuration stays in effect: wiping the DCS must not change the cluster's
 //! behavior.
 
-use pgherd_config::DynamicConfig;
+use pgherd_dynamic_config::DynamicConfig;
 use pgherd_types::{Cluster, Revision, RewindPolicy, Settings, StoreDescription};
 use std::sync::Arc;
 
@@ -100,7 +100,7 @@ impl ConfigTree {
     }
 
     fn read(&mut self, text: &str, all_ours: bool) {
-        match pgherd_config::read(text, &self.config, all_ours) {
+        match pgherd_dynamic_config::read(text, &self.config, all_ours) {
             Ok(checked) => {
                 checked
                     .warnings

@@ -5,7 +5,7 @@ use super::{Coordinator, sync_log};
 use crate::callbacks::Announce;
 use actix::fut::wrap_future;
 use actix::prelude::*;
-use pgherd_config::DynamicConfig;
+use pgherd_dynamic_config::DynamicConfig;
 use pgherd_kernel::{CHECKPOINT_TIMEOUT, Command, Observation, ProbePurpose, Reason};
 use pgherd_protocol::dcs_watcher::{ChangeTimes, DcsCommand};
 use pgherd_protocol::events::EventSink;

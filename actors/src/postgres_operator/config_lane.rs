@@ -4,7 +4,7 @@
 
 use super::PostgresOperator;
 use actix::prelude::*;
-use pgherd_config::DynamicConfig;
+use pgherd_dynamic_config::DynamicConfig;
 use pgherd_postgres::{Postgres, announce_adoption, apply_dynamic, reload_config};
 use pgherd_protocol::callbacks::Reloaded;
 use pgherd_protocol::coordinator::PostgresObserved;

@@ -6,7 +6,7 @@ use pgherd_actors::postgres_monitor::PostgresMonitor;
 use pgherd_actors::postgres_operator::PostgresOperator;
 use pgherd_actors::slot_manager::SlotManager;
 use pgherd_actors::sync_manager::SyncManager;
-use pgherd_config::DynamicConfig;
+use pgherd_dynamic_config::DynamicConfig;
 use pgherd_postgres::{
     OperationControl, clone_from, find_postmaster, start_primary, start_replica,
 };

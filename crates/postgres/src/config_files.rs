@@ -45,7 +45,7 @@ use crate::server::standby_names::PARAMETER as STANDBY_NAMES;
 use crate::settings::access_file::AccessFile;
 use crate::settings::controlled::wal_keep_segments;
 use crate::settings::server_config::{ServerConfig, is_recovery_parameter};
-use pgherd_config::RoleClass;
+use pgherd_dynamic_config::RoleClass;
 use std::collections::BTreeMap;
 use std::fmt::Write;
 use std::fs;

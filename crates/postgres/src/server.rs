@@ -51,7 +51,7 @@ use crate::server::next_start::NextStart;
 use crate::server::standby_names::StandbyNamesOwner;
 use crate::server::state_dir::{StateDir, make_parents};
 use crate::settings::options::PostgresOptions;
-use pgherd_config::DynamicConfig;
+use pgherd_dynamic_config::DynamicConfig;
 use rustix::process::Signal;
 use std::sync::atomic::AtomicBool;
 use std::time::Duration;

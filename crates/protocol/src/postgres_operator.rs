@@ -3,7 +3,7 @@
 
 use crate::responder::Responder;
 use actix::Message;
-use pgherd_config::DynamicConfig;
+use pgherd_dynamic_config::DynamicConfig;
 use pgherd_types::{Instant, Operation, OperationId, PostgresState};
 use std::collections::BTreeSet;
 use std::sync::Arc;

@@ -1,7 +1,7 @@
 //! A copy of the keys that `pgherd store recover` needs. Each agent keeps one on disk, because an
 //! etcd that starts without a quorum serves no requests at all.
 
-use pgherd_config::DynamicConfig;
+use pgherd_dynamic_config::DynamicConfig;
 use pgherd_types::{Settings, StatusKey, StoreRecovery, WallTime, millis};
 use serde::{Deserialize, Serialize};
 use serde_json::{Map, Value};

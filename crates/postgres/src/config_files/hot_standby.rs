@@ -3,7 +3,7 @@
 
 use crate::process::error::{OperationError, Outcome};
 use crate::server::Postgres;
-use pgherd_config::RoleClass;
+use pgherd_dynamic_config::RoleClass;
 use pgherd_types::RunningServer;
 use serde_json::Value;
 use std::collections::BTreeMap;

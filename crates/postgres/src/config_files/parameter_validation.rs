@@ -11,7 +11,7 @@ use crate::server::programs::ProgramOutput;
 use crate::settings::controlled::{is_controlled, unmet_requirement};
 use crate::settings::options::PostgresOptions;
 use crate::settings::server_config::{is_recovery_parameter, is_user_recovery_parameter};
-use pgherd_config::{DynamicConfig, Overlay, Parameters, RoleClass, nearest};
+use pgherd_dynamic_config::{DynamicConfig, Overlay, Parameters, RoleClass, nearest};
 use rustix::fs::{MemfdFlags, memfd_create};
 use std::collections::BTreeMap;
 use std::fs::File;

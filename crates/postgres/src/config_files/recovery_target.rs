@@ -3,7 +3,7 @@
 //! replay later commits, so both must agree before any WAL is replayed.
 
 use crate::settings::units;
-use pgherd_config::Parameters;
+use pgherd_dynamic_config::Parameters;
 use std::fs;
 use std::path::Path;
 

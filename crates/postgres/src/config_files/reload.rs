@@ -10,7 +10,7 @@ use crate::server::control_data;
 use crate::server::control_data::is_incomplete;
 use crate::server::session::{Session, SqlError};
 use crate::sql::queries;
-use pgherd_config::DynamicConfig;
+use pgherd_dynamic_config::DynamicConfig;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 use tokio::runtime::Handle;

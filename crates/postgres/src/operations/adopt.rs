@@ -7,7 +7,7 @@ use crate::server::Postgres;
 use crate::server::session::{STATEMENT_TIMEOUT, literal};
 use crate::sql::pending_restart::shown;
 use crate::sql::queries;
-use pgherd_config::DynamicConfig;
+use pgherd_dynamic_config::DynamicConfig;
 use std::collections::BTreeMap;
 use std::sync::Arc;
 use tokio::task::spawn_blocking;

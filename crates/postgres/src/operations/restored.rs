@@ -16,7 +16,7 @@ use crate::server::control_data::has_signal_file;
 use crate::server::file_modes::write_server_file;
 use crate::settings::bootstrap_method::BootstrapMethod;
 use crate::settings::server_config::ServerConfig;
-use pgherd_config::Parameters;
+use pgherd_dynamic_config::Parameters;
 use std::fs;
 use std::path::Path;
 use std::sync::atomic::Ordering;

@@ -27,7 +27,7 @@ use crate::server::programs::tail;
 use crate::server::session::default_socket_directory;
 use crate::server::state_dir::set_owner;
 use crate::slots;
-use pgherd_config::RoleClass;
+use pgherd_dynamic_config::RoleClass;
 use pgherd_types::{DataDirectory, Upstream};
 use std::collections::BTreeMap;
 use std::fs;

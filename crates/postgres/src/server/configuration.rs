@@ -11,7 +11,7 @@ use crate::settings::methods::{self, CloneMethod};
 use crate::settings::options::PostgresOptions;
 use crate::settings::server_config::ServerConfig;
 use arc_swap::ArcSwap;
-use pgherd_config::{DynamicConfig, RoleClass, Scripts};
+use pgherd_dynamic_config::{DynamicConfig, RoleClass, Scripts};
 use std::sync::{Arc, PoisonError, RwLock, RwLockReadGuard, RwLockWriteGuard};
 
 #[derive(Debug)]

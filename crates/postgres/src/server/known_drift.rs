@@ -3,7 +3,7 @@
 
 use crate::server::Postgres;
 use crate::settings::options::PostgresOptions;
-use pgherd_config::DynamicConfig;
+use pgherd_dynamic_config::DynamicConfig;
 use std::sync::{Arc, Mutex, PoisonError};
 
 /// The inputs of a comparison.

@@ -1,6 +1,6 @@
 //! Recognizes the files that PostgreSQL's logging collector writes in a data directory.
 
-use pgherd_config::Parameters;
+use pgherd_dynamic_config::Parameters;
 use std::path::Path;
 
 const DEFAULT_DIRECTORIES: [&str; 2] = ["log", "pg_log"];

@@ -3,7 +3,7 @@
 //! from the section `standby_cluster`.
 
 use crate::settings::options::PostgresOptions;
-use pgherd_config::DynamicConfig;
+use pgherd_dynamic_config::DynamicConfig;
 use serde_json::{Map, Value};
 
 /// This name in the list means pg_basebackup.

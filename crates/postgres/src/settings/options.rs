@@ -5,7 +5,7 @@ use crate::settings::bootstrap_method::BootstrapMethod;
 use crate::settings::libpq_defaults::{PasswordKey, PasswordSources, keywords_of_environment};
 use crate::settings::methods::ReplicaMethod;
 use crate::settings::paths::{free_bytes, state_dir};
-use pgherd_config::{LocalScripts, Overlay, RoleClass};
+use pgherd_dynamic_config::{LocalScripts, Overlay, RoleClass};
 use pgherd_types::MemberName;
 use std::collections::BTreeMap;
 use std::fmt;

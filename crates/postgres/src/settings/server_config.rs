@@ -2,7 +2,9 @@
 
 use crate::settings::controlled::{controlled, is_controlled, wal_keep_size};
 use crate::settings::options::PostgresOptions;
-use pgherd_config::{DynamicConfig, Overlay, Parameters, RoleClass, Scripts, StandbySection};
+use pgherd_dynamic_config::{
+    DynamicConfig, Overlay, Parameters, RoleClass, Scripts, StandbySection,
+};
 use pgherd_types::{Settings, SyncMode};
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};

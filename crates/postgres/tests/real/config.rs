@@ -2,7 +2,7 @@
 //! rolled back.
 
 use crate::servers::{self, PATIENCE, free, in_force, primary, primary_with, running};
-use pgherd_config::{Overlay, RoleClass, read as read_config};
+use pgherd_dynamic_config::{Overlay, RoleClass, read as read_config};
 use pgherd_postgres::{
     apply_dynamic, cached_dynamic, clone_from, promote, reload_config, start_primary,
     start_replica, stop_fast,

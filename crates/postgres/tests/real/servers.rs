@@ -1,6 +1,6 @@
 //! Server fixtures that most tests start with.
 
-use pgherd_config::DynamicConfig;
+use pgherd_dynamic_config::DynamicConfig;
 use pgherd_postgres::{
     OperationControl, PidFd, PostgresOptions, clone_from, start_primary, start_replica,
 };

@@ -2,7 +2,7 @@
 //! restarts, and what an observation reports.
 
 use crate::servers::{self, PATIENCE, free, in_force, primary, primary_with, running};
-use pgherd_config::{Overlay, RoleClass};
+use pgherd_dynamic_config::{Overlay, RoleClass};
 use pgherd_postgres::{
     Observer, Postgres, PostgresOptions, apply_dynamic, apply_sync, promote, reload_config,
     start_primary, stop_fast,
