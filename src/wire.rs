@@ -30,15 +30,15 @@ use pgherd_actors::wiring::{
     self, NodeParts, NodeRequests, Peers, Refusal, RunningNode, SharedPeers, Unmanaged,
 };
 use pgherd_actors::{start_up, store_manager};
+use pgherd_messages::callbacks::FinishCallbacks;
+use pgherd_messages::coordinator::ShutdownRequested;
+use pgherd_messages::events::{EventFeed, EventSink};
+use pgherd_messages::node::ReloadRequested;
+use pgherd_messages::pooler_keeper::FinishPoolers;
+use pgherd_messages::store_manager::ManagedStore;
 use pgherd_postgres::{
     Postgres, PostgresOptions, cached_dynamic, find_postmaster, open_directory_at_exit,
 };
-use pgherd_protocol::callbacks::FinishCallbacks;
-use pgherd_protocol::coordinator::ShutdownRequested;
-use pgherd_protocol::events::{EventFeed, EventSink};
-use pgherd_protocol::node::ReloadRequested;
-use pgherd_protocol::pooler_keeper::FinishPoolers;
-use pgherd_protocol::store_manager::ManagedStore;
 use pgherd_store::{Link, Supervisor};
 use pgherd_types::{NodeStatus, StoreDescription};
 use pgherd_watchdog::Watchdog;

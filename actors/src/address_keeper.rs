@@ -36,7 +36,7 @@ use crate::shared::Shared;
 use actix::prelude::Recipient;
 use pgherd_clock::Alarm;
 use pgherd_log_once::LogOnce;
-use pgherd_protocol::coordinator::VirtualIpsChanged;
+use pgherd_messages::coordinator::VirtualIpsChanged;
 use pgherd_types::{AddressClaim, AddressClaims, AddressRole, Instant, VirtualIp};
 use pgherd_virtual_ip::ADDRESS_REMOVAL_DELAY;
 use std::io::{Error, ErrorKind};

@@ -15,8 +15,8 @@ pub use transitions::{Event, Seen, transitions};
 
 use actix::prelude::*;
 use lane::Lane;
+use pgherd_messages::callbacks::{FinishCallbacks, Reloaded, StatusPublished};
 use pgherd_postgres::{Postgres, ScriptEnd, run_script};
-use pgherd_protocol::callbacks::{FinishCallbacks, Reloaded, StatusPublished};
 use pgherd_types::{CallbackAction, Role};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};

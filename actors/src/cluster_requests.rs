@@ -16,12 +16,12 @@ use actix::prelude::*;
 use arc_swap::ArcSwap;
 use pgherd_clock::boottime;
 use pgherd_dynamic_config::DynamicConfig;
-use pgherd_postgres::{Postgres, PostgresOptions, open_bundle};
-use pgherd_protocol::cluster_requests::{
+use pgherd_messages::cluster_requests::{
     OpenBundle, QueryPaused, Reply, RequestCancelSwitchover, RequestClusterOperation,
     RequestConfig, RequestFailover,
 };
-use pgherd_protocol::dcs_watcher::{DcsCommand, FreshCluster};
+use pgherd_messages::dcs_watcher::{DcsCommand, FreshCluster};
+use pgherd_postgres::{Postgres, PostgresOptions, open_bundle};
 use pgherd_types::{Cluster, DcsError, DcsWrite, Instant, NodeStatus, Settings};
 use std::future::Future;
 use std::rc::Rc;

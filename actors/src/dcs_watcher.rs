@@ -15,8 +15,8 @@ use lease_manager::{LeaseManager, OwnMember};
 use pgherd_clock::Cadence;
 use pgherd_dcs::{Dcs, DcsOptions};
 use pgherd_kernel::Me;
-use pgherd_protocol::coordinator::{ClusterObserved, DcsLost, DcsSurveyed};
-use pgherd_protocol::dcs_watcher::{
+use pgherd_messages::coordinator::{ClusterObserved, DcsLost, DcsSurveyed};
+use pgherd_messages::dcs_watcher::{
     ChangeTimes, DcsCommand, FreshCluster, KeysChanged, LinkLost, News,
 };
 use pgherd_types::LeaseId;

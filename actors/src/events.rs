@@ -20,7 +20,7 @@ mod webhooks;
 pub use webhooks::{Webhook, run as run_webhook};
 
 use changes::{Changes, Happening};
-use pgherd_protocol::events::{Event, EventFeed, EventId, EventInput, EventSink};
+use pgherd_messages::events::{Event, EventFeed, EventId, EventInput, EventSink};
 use pgherd_types::{NodeStatus, WallTime};
 use serde_json::{Value, json};
 use std::io;

@@ -1,5 +1,5 @@
 //! The actors of the agent. Each owns one piece of state, and they communicate only through the
-//! messages in `pgherd_protocol`. Only `wiring` refers to all of them.
+//! messages in `pgherd_messages`. Only `wiring` refers to all of them.
 //!
 //! - `coordinator` owns the view: it applies observations, calls the kernel, publishes the status
 //!   and dispatches commands. It is the only caller of `decide`.

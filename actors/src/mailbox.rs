@@ -2,7 +2,7 @@
 //! message if the mailbox is full, and count and log the failure. `request` waits for a result.
 
 use actix::prelude::*;
-use pgherd_protocol::responder::Responder;
+use pgherd_messages::responder::Responder;
 use std::sync::atomic::{AtomicU64, Ordering};
 
 /// Actors exchange few messages. A full mailbox means that an actor hangs.

@@ -9,7 +9,7 @@ use crate::peer_prober::fetch;
 use actix::{Actor, Context, Handler, ResponseFuture};
 use futures_util::future::{FutureExt, LocalBoxFuture, Shared, join_all, ready};
 use pgherd_clock::boottime;
-use pgherd_protocol::member_survey::{PROBE_TIMEOUT, Probe, Survey, SurveyMembers};
+use pgherd_messages::member_survey::{PROBE_TIMEOUT, Probe, Survey, SurveyMembers};
 use pgherd_types::{Instant, MemberName, PeerResponse};
 use std::collections::BTreeMap;
 use std::rc::Rc;

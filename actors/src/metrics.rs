@@ -3,7 +3,7 @@
 mod sync_waits;
 
 use pgherd_kernel::{EarlyFact, Node, Observation};
-use pgherd_protocol::operation_progress::{is_reverting, kept_standby};
+use pgherd_messages::operation_progress::{is_reverting, kept_standby};
 use pgherd_types::{Counts, MemberName, Now, Operation, OperationEnd};
 use std::time::Duration;
 use sync_waits::SyncWaits;

@@ -10,9 +10,9 @@ use actix::fut::wrap_future;
 use actix::prelude::*;
 use awc::http::{Method, StatusCode};
 use futures_util::future::join_all;
-use pgherd_protocol::coordinator::{EarlyResponse, FailsafeAcksReceived, PeersProbed};
-use pgherd_protocol::node::STAND_IN_HEADER;
-use pgherd_protocol::peer_prober::{ProbePeers, ProberCommand};
+use pgherd_messages::coordinator::{EarlyResponse, FailsafeAcksReceived, PeersProbed};
+use pgherd_messages::node::STAND_IN_HEADER;
+use pgherd_messages::peer_prober::{ProbePeers, ProberCommand};
 use pgherd_types::{
     Candidacy, Instant, Lsn, MemberName, PeerReport, PeerResponse, PeerStatus, PeerTarget,
     RefusedRequest, Revision, StoreDescription, Tags, Timeline, addressee,

@@ -4,11 +4,11 @@
 use crate::walsender_watch::{Change, WalsenderWatch};
 use actix::prelude::*;
 use pgherd_clock::{Cadence, boottime, sleep_until};
+use pgherd_messages::coordinator::PostgresObserved;
+use pgherd_messages::postgres_monitor::MonitorCommand;
 use pgherd_postgres::{
     GapArchiver, Observation, Observer, PidFd, Postmaster, find_wal_end, needs_wal_end,
 };
-use pgherd_protocol::coordinator::PostgresObserved;
-use pgherd_protocol::postgres_monitor::MonitorCommand;
 use pgherd_types::{DataDirectory, PostgresState, RunningServer, Server};
 use std::sync::Arc;
 use std::time::Duration;

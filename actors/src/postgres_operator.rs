@@ -12,15 +12,15 @@ use crate::peer_client::SharedPeers;
 use actix::prelude::*;
 use config_lane::ConfigLane;
 use perform::{copies_data, perform, starts};
+use pgherd_messages::callbacks::Reloaded;
+use pgherd_messages::coordinator::{
+    OperationFinished, PostgresObserved, PostgresPromoted, UpgradeRecorded,
+};
+use pgherd_messages::postgres_operator::{Busy, OperatorCommand, StartOperation};
+use pgherd_messages::responder::Responder;
 use pgherd_postgres::{
     GuardedUntil, Observer, OperationControl, Postgres, RoleCheck, StopPreparation, WatchdogGate,
 };
-use pgherd_protocol::callbacks::Reloaded;
-use pgherd_protocol::coordinator::{
-    OperationFinished, PostgresObserved, PostgresPromoted, UpgradeRecorded,
-};
-use pgherd_protocol::postgres_operator::{Busy, OperatorCommand, StartOperation};
-use pgherd_protocol::responder::Responder;
 use pgherd_types::{Operation, OperationEnd, OperationId, StopMode, UpgradeStep};
 use std::sync::Arc;
 use upgrade::UpgradeLinks;

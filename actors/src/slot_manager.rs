@@ -1,9 +1,9 @@
 //! Creates, advances and drops replication slots as the kernel orders, one order after the other.
 
 use actix::prelude::*;
+use pgherd_messages::coordinator::SlotsAligned;
+use pgherd_messages::slot_manager::AlignSlots;
 use pgherd_postgres::{Postgres, align_slots};
-use pgherd_protocol::coordinator::SlotsAligned;
-use pgherd_protocol::slot_manager::AlignSlots;
 use pgherd_types::Instant;
 use std::sync::Arc;
 

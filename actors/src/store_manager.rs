@@ -2,7 +2,7 @@
 //! agents and of `pgherd store`. Neither fencing nor lease renewal waits for this actor.
 
 use actix::prelude::*;
-use pgherd_protocol::store_manager::{ManagedStore, RequestStore};
+use pgherd_messages::store_manager::{ManagedStore, RequestStore};
 use pgherd_store::{Link, Supervisor};
 use serde_json::Value;
 use std::sync::Arc;

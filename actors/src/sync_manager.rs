@@ -5,9 +5,9 @@
 use crate::slot_manager::in_time;
 use actix::fut::wrap_future;
 use actix::prelude::*;
+use pgherd_messages::coordinator::SyncAligned;
+use pgherd_messages::sync_manager::AlignSync;
 use pgherd_postgres::{Postgres, apply_sync};
-use pgherd_protocol::coordinator::SyncAligned;
-use pgherd_protocol::sync_manager::AlignSync;
 use std::collections::VecDeque;
 use std::sync::Arc;
 

@@ -47,23 +47,23 @@ use pgherd_clock::Cadence;
 use pgherd_dcs::DcsOptions;
 pub use pgherd_kernel::{Me, Unmanaged};
 use pgherd_kernel::{Node, RecordedVote, Records, Startup};
-use pgherd_pgbouncer::PgbouncerOptions;
-use pgherd_postgres::{Observer, Postgres};
-use pgherd_protocol::callbacks::FinishCallbacks;
-use pgherd_protocol::cluster_requests::{
+use pgherd_messages::callbacks::FinishCallbacks;
+use pgherd_messages::cluster_requests::{
     OpenBundle, QueryPaused, RequestCancelSwitchover, RequestClusterOperation, RequestConfig,
     RequestFailover,
 };
-use pgherd_protocol::coordinator::{
+use pgherd_messages::coordinator::{
     CertificatesChanged, LocalChanged, ObserveNow, PoolersChanged, RequestFailsafe,
     RequestFencingVote, RequestNodeOperation, RequestReach, ShutdownRequested,
 };
-use pgherd_protocol::dcs_watcher::ChangeTimes;
-use pgherd_protocol::events::EventSink;
-use pgherd_protocol::explain::RequestExplanation;
-use pgherd_protocol::member_survey::SurveyMembers;
-use pgherd_protocol::pooler_keeper::{FinishPoolers, TendPoolers};
-use pgherd_protocol::postgres_operator::OperatorCommand;
+use pgherd_messages::dcs_watcher::ChangeTimes;
+use pgherd_messages::events::EventSink;
+use pgherd_messages::explain::RequestExplanation;
+use pgherd_messages::member_survey::SurveyMembers;
+use pgherd_messages::pooler_keeper::{FinishPoolers, TendPoolers};
+use pgherd_messages::postgres_operator::OperatorCommand;
+use pgherd_pgbouncer::PgbouncerOptions;
+use pgherd_postgres::{Observer, Postgres};
 use pgherd_types::{LeaseId, NodeStatus, Settings};
 use std::path::PathBuf;
 use std::sync::{Arc, OnceLock};

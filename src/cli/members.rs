@@ -4,7 +4,7 @@ use super::colour::Colour;
 use super::session::{paused, sync_mode};
 use super::table::{Align, Column, Table};
 use super::{python_json, yaml_text};
-use pgherd_protocol::operation_progress::{describe, is_reverting, upgrade_errors};
+use pgherd_messages::operation_progress::{describe, is_reverting, upgrade_errors};
 use pgherd_types::{Cluster, Initialize, Member, MemberDoc, MemberName, Schedule, WallTime};
 use pgherd_web::cluster::{Behind, MemberView, Position, members};
 use pgherd_web::synchronous::{awaited, could_lead};

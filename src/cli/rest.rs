@@ -8,7 +8,7 @@ use crate::settings::restapi::BasicCredentials;
 use awc::error::{ConnectError, SendRequestError};
 use awc::http::header::HeaderValue;
 use awc::http::{Method, StatusCode, Uri};
-use pgherd_protocol::node::STAND_IN_HEADER;
+use pgherd_messages::node::STAND_IN_HEADER;
 use pgherd_tls::{ClientConfig, ClientFiles, MemberTls, Unnamed};
 use pgherd_types::{MEMBER_HEADER, Member, addressee};
 use serde_json::Value;

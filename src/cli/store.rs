@@ -10,7 +10,7 @@ use super::client::ClusterArguments;
 use super::console::{Console, Outcome, Stop, Verdict};
 use super::session::{Connection, Session};
 use clap::{Args, Subcommand};
-use pgherd_protocol::store_manager::StoreStatus;
+use pgherd_messages::store_manager::StoreStatus;
 use pgherd_store::{Access, Agent, Agents, Command, Response, Secret};
 use std::time::Duration;
 

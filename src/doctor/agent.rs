@@ -3,8 +3,8 @@
 
 use super::members::Api;
 use super::{Node, Problem, Report};
+use pgherd_messages::operation_progress::is_planned_stop;
 use pgherd_postgres::{agent_runs, state_dir_for};
-use pgherd_protocol::operation_progress::is_planned_stop;
 use pgherd_types::{Cluster, Member, MemberDoc};
 use serde_json::Value;
 

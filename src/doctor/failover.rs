@@ -5,7 +5,7 @@ use super::members::Api;
 use super::{Problem, Report};
 use crate::cli::rest::printable;
 use crate::settings::NodeSettings;
-use pgherd_protocol::operation_progress::is_reverting;
+use pgherd_messages::operation_progress::is_reverting;
 use pgherd_types::{Cluster, Member};
 use pgherd_web::summary::{Answer, Summary};
 

@@ -5,7 +5,7 @@ use crate::cli::rest::{Request, Response, Rest};
 use crate::settings::NodeSettings;
 use awc::http::Method;
 use futures_util::future::join_all;
-use pgherd_protocol::operation_progress::is_planned_stop;
+use pgherd_messages::operation_progress::is_planned_stop;
 use pgherd_types::{Cluster, Member};
 use serde_json::{Value, json};
 use std::time::Duration;

@@ -3,8 +3,8 @@
 
 use super::{Node, Problem, Report, wal};
 use crate::settings::DatabaseCredentials;
+use pgherd_messages::operation_progress::pausing_upgrade;
 use pgherd_postgres::{ClientConnection, ClientLogin, SqlError};
-use pgherd_protocol::operation_progress::pausing_upgrade;
 use pgherd_types::Cluster;
 use tokio_postgres::error::SqlState;
 

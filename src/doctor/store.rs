@@ -2,7 +2,7 @@
 
 use super::{Problem, Report, clock, store_host};
 use futures_util::future::join_all;
-use pgherd_protocol::store_manager::StoreStatus;
+use pgherd_messages::store_manager::StoreStatus;
 use pgherd_store::{Agent, Agents, MemberOptions};
 
 const NOT_CREATED: &str = "the store has not been created yet";
@@ -161,7 +161,7 @@ fn is_rejection(cause: &str) -> bool {
 #[cfg(test)]
 pub(super) mod tests {
     use super::*;
-    use pgherd_protocol::store_manager::Problem as Reported;
+    use pgherd_messages::store_manager::Problem as Reported;
     use pgherd_store::{Access, Secret};
 
     /// The options of the first of these members.

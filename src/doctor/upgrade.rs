@@ -3,7 +3,7 @@
 
 use super::{Problem, Report};
 use crate::cli::rest::printable;
-use pgherd_protocol::operation_progress::{describe, upgrade_errors};
+use pgherd_messages::operation_progress::{describe, upgrade_errors};
 use pgherd_types::Cluster;
 
 pub fn check(cluster: &Cluster, report: &mut Report) {

@@ -1,8 +1,8 @@
 //! Checks for WAL that a server cannot remove: failing archiving and inactive replication slots.
 
 use super::{Problem, Report};
+use pgherd_messages::operation_progress::{self, kept_standby};
 use pgherd_postgres::ClientConnection;
-use pgherd_protocol::operation_progress::{self, kept_standby};
 use pgherd_types::{Cluster, MemberName, Stage};
 use std::time::Duration;
 

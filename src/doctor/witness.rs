@@ -3,7 +3,7 @@
 use super::store::Survey;
 use super::{Problem, Report, addresses, certificates, file};
 use crate::settings::WitnessSettings;
-use pgherd_protocol::store_manager::Role;
+use pgherd_messages::store_manager::Role;
 use pgherd_store::Agents;
 use std::path::Path;
 

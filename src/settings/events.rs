@@ -4,7 +4,7 @@ use super::error::SettingsError;
 use super::paths;
 use super::section::{Section, items};
 use pgherd_actors::events::Webhook;
-use pgherd_protocol::events::Kinds;
+use pgherd_messages::events::Kinds;
 
 const WEBHOOKS_MAX: usize = 16;
 

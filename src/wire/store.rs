@@ -2,7 +2,7 @@
 
 use crate::settings::NodeSettings;
 use pgherd_dcs::{Backend, DcsOptions};
-use pgherd_protocol::store_manager::Role;
+use pgherd_messages::store_manager::Role;
 use pgherd_store::{Link, Supervisor};
 use pgherd_web::PublishedStatus;
 

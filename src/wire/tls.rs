@@ -9,7 +9,7 @@ use crate::settings::NodeSettings;
 use crate::settings::ctl::Ctl;
 use crate::settings::restapi::RestApi;
 use pgherd_actors::wiring::{PeerAccess, PeerLogin};
-use pgherd_protocol::events::{EventInput, EventSink};
+use pgherd_messages::events::{EventInput, EventSink};
 use pgherd_tls::{ClientMaterial, MemberTls, ServerMaterial, TlsError, Unnamed, VerifyClient};
 use pgherd_web::ListenerTls;
 use serde_json::json;

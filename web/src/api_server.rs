@@ -24,8 +24,8 @@ use actix_service::{IntoServiceFactory, ServiceFactoryExt, fn_service, map_confi
 use actix_web::dev::AppConfig;
 use actix_web::{App, web};
 use arc_swap::{ArcSwap, ArcSwapOption};
-use pgherd_protocol::events::EventFeed;
-use pgherd_protocol::store_manager::ManagedStore;
+use pgherd_messages::events::EventFeed;
+use pgherd_messages::store_manager::ManagedStore;
 use std::io;
 use std::net::{SocketAddr, TcpListener};
 use std::sync::Arc;

@@ -6,7 +6,7 @@ use crate::operations::{self, Operation, State};
 use crate::response::Response;
 use actix_web::http::{StatusCode, header};
 use actix_web::{HttpRequest, HttpResponse, web};
-use pgherd_protocol::cluster_requests::{BUNDLE_PROOF_HEADER, OpenBundle};
+use pgherd_messages::cluster_requests::{BUNDLE_PROOF_HEADER, OpenBundle};
 use pgherd_types::{Cluster, ClusterOperation, Keep, MemberName, OperationRequest, Upgrade};
 use serde_json::{Map, Value, json};
 use std::fs::File;

@@ -14,7 +14,7 @@ use crate::response::Response;
 use actix_web::http::{Method, StatusCode, header};
 use actix_web::{HttpRequest, HttpResponse, web};
 use follower::Follower;
-use pgherd_protocol::events::{Event, EventFeed};
+use pgherd_messages::events::{Event, EventFeed};
 use query::Query;
 use std::sync::Arc;
 
@@ -74,7 +74,7 @@ fn document(feed: &EventFeed, query: &Query) -> String {
             (wanted.collect(), found.missed)
         }
     };
-    let id = |id: Option<pgherd_protocol::events::EventId>| {
+    let id = |id: Option<pgherd_messages::events::EventId>| {
         id.map_or("null".to_owned(), |id| format!("\"{id}\""))
     };
     let (first, last) = feed

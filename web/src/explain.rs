@@ -6,7 +6,7 @@ use crate::requests::{SharedRequests, ask};
 use crate::response::Response;
 use crate::summary::election_obstacle;
 use actix_web::http::StatusCode;
-use pgherd_protocol::explain::{Explanation, RequestExplanation};
+use pgherd_messages::explain::{Explanation, RequestExplanation};
 use pgherd_types::MemberName;
 use std::time::Duration;
 use tokio::sync::Semaphore;

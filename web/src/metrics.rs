@@ -8,7 +8,7 @@ mod store;
 mod upgrade;
 
 use page::Page;
-use pgherd_protocol::store_manager::StoreStatus;
+use pgherd_messages::store_manager::StoreStatus;
 use pgherd_types::{Instant, NodeStatus, PRODUCT_VERSION};
 use std::time::Duration;
 

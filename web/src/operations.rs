@@ -20,12 +20,12 @@ use actix_web::http::{Method, StatusCode, header};
 use actix_web::{HttpRequest, web};
 use background::Background;
 use body::Body;
-use pgherd_protocol::cluster_requests::{
+use pgherd_messages::cluster_requests::{
     QueryPaused, RequestCancelSwitchover, RequestClusterOperation, RequestConfig,
 };
-use pgherd_protocol::coordinator::{FailsafeResponse, RequestFailsafe, RequestNodeOperation};
-use pgherd_protocol::events::{EventFeed, EventInput};
-use pgherd_protocol::node::ReloadRequested;
+use pgherd_messages::coordinator::{FailsafeResponse, RequestFailsafe, RequestNodeOperation};
+use pgherd_messages::events::{EventFeed, EventInput};
+use pgherd_messages::node::ReloadRequested;
 use pgherd_types::{Lsn, NodeRequest, NodeRequestResult, NodeStatus, OperationRequest};
 use serde_json::{Value, json};
 use std::collections::BTreeMap;

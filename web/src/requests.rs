@@ -4,19 +4,19 @@
 use crate::response::Response;
 use actix::{Message, Recipient};
 use actix_web::http::StatusCode;
-use pgherd_protocol::cluster_requests::{
+use pgherd_messages::cluster_requests::{
     OpenBundle, QueryPaused, RequestCancelSwitchover, RequestClusterOperation, RequestConfig,
     RequestFailover,
 };
-use pgherd_protocol::coordinator::ObserveNow;
-use pgherd_protocol::coordinator::{
+use pgherd_messages::coordinator::ObserveNow;
+use pgherd_messages::coordinator::{
     RequestFailsafe, RequestFencingVote, RequestNodeOperation, RequestReach,
 };
-use pgherd_protocol::events::EventSink;
-use pgherd_protocol::explain::RequestExplanation;
-use pgherd_protocol::member_survey::SurveyMembers;
-use pgherd_protocol::node::ReloadRequested;
-use pgherd_protocol::store_manager::ManagedStore;
+use pgherd_messages::events::EventSink;
+use pgherd_messages::explain::RequestExplanation;
+use pgherd_messages::member_survey::SurveyMembers;
+use pgherd_messages::node::ReloadRequested;
+use pgherd_messages::store_manager::ManagedStore;
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 

@@ -3,7 +3,7 @@
 
 use actix_web::http::{Method, StatusCode, header};
 use actix_web::{HttpRequest, HttpResponse};
-use pgherd_protocol::cluster_requests::Reply;
+use pgherd_messages::cluster_requests::Reply;
 use serde_json::{Value, json};
 
 const JSON: &str = "application/json";

@@ -14,7 +14,7 @@ use crate::{
 };
 use actix_web::http::{Method, StatusCode};
 use actix_web::{HttpRequest, HttpResponse, web};
-use pgherd_protocol::coordinator::ObserveNow;
+use pgherd_messages::coordinator::ObserveNow;
 use pgherd_types::Instant;
 use pgherd_types::RESIGNATION_HEADER;
 use pgherd_types::node_status::NodeStatus;

@@ -14,7 +14,7 @@ use crate::response::Response;
 use crate::routes::{first_segment, is_reading};
 use actix_web::http::{StatusCode, header};
 use actix_web::{HttpRequest, HttpResponse, web};
-use pgherd_protocol::node::STAND_IN_HEADER;
+use pgherd_messages::node::STAND_IN_HEADER;
 use pgherd_types::MEMBER_HEADER;
 use serde_json::json;
 use std::sync::Arc;

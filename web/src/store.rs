@@ -4,7 +4,7 @@ use crate::operations::body::Body;
 use crate::requests::SharedRequests;
 use crate::response::Response;
 use actix_web::http::StatusCode;
-use pgherd_protocol::store_manager::{ManagedStore, RequestStore, StoreStatus};
+use pgherd_messages::store_manager::{ManagedStore, RequestStore, StoreStatus};
 use serde_json::{Value, json};
 use std::time::Duration;
 
@@ -44,7 +44,7 @@ pub(crate) async fn receive(store: &ManagedStore, body: &Body) -> Result<Respons
 
 #[cfg(test)]
 pub(crate) mod tests {
-    use pgherd_protocol::store_manager::{MemberState, MemberStatus, Problem, StoreStatus};
+    use pgherd_messages::store_manager::{MemberState, MemberStatus, Problem, StoreStatus};
 
     /// A store of these voters, of which `down` are unhealthy.
     pub fn store(voters: &[&str], down: &[&str]) -> StoreStatus {

@@ -9,7 +9,7 @@ use crate::routes::{first_segment, is_reading};
 use crate::{metrics, store};
 use actix_web::http::{Method, StatusCode};
 use actix_web::{HttpRequest, HttpResponse, web};
-use pgherd_protocol::store_manager::ManagedStore;
+use pgherd_messages::store_manager::ManagedStore;
 
 #[derive(Clone)]
 pub(crate) struct Witness {

@@ -1,7 +1,7 @@
 //! Forwards a published status to the callbacks actor if a field relevant to callbacks changed.
 
 use actix::prelude::*;
-use pgherd_protocol::callbacks::{ServerReport, StatusPublished};
+use pgherd_messages::callbacks::{ServerReport, StatusPublished};
 use pgherd_types::NodeStatus;
 use std::cell::RefCell;
 

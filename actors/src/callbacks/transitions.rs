@@ -15,7 +15,7 @@
 //! The last row includes a crash of the server or the agent. No callback runs while the data
 //! directory is being created (initdb, a bootstrap script, a clone).
 
-use pgherd_protocol::callbacks::{ServerReport, ServerSeen};
+use pgherd_messages::callbacks::{ServerReport, ServerSeen};
 use pgherd_types::{CallbackAction, Role, ServerPhase, Timeline};
 
 #[derive(Clone, PartialEq, Eq, Debug)]

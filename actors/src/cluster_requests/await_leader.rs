@@ -3,7 +3,7 @@
 
 use super::STATUS_POLL_INTERVAL;
 use arc_swap::ArcSwap;
-use pgherd_protocol::cluster_requests::{Reply, RequestFailover};
+use pgherd_messages::cluster_requests::{Reply, RequestFailover};
 use pgherd_types::{
     Cluster, FailoverKey, Instant, MemberName, NodeStatus, RefusedRequest, Revision, Role,
 };

@@ -4,8 +4,8 @@
 use super::merge::merged;
 use super::{Access, Now, STATUS_POLL_INTERVAL};
 use pgherd_dynamic_config::{DynamicConfig, new_errors, null_slot_warnings, read};
+use pgherd_messages::cluster_requests::{Reply, RequestConfig};
 use pgherd_postgres::{PostgresOptions, validate_changed_parameters};
-use pgherd_protocol::cluster_requests::{Reply, RequestConfig};
 use pgherd_types::{Cluster, ConfigKey, DcsError, DcsWrite, Revision};
 use serde_json::{Map, Value};
 use std::sync::Arc;

@@ -11,7 +11,7 @@ use pgherd_clock::boottime;
 use pgherd_kernel::{
     NoCandidate, Obstacle, Received, Requirements, is_synchronous, required_slots,
 };
-use pgherd_protocol::cluster_requests::{Reply, RequestFailover};
+use pgherd_messages::cluster_requests::{Reply, RequestFailover};
 use pgherd_types::{
     Cluster, DcsError, DcsWrite, FailoverKey, Member, MemberName, PeerReport, PeerResponse,
     PeerTarget, RefusedRequest, Revision, RevisionGuard, Schedule, Settings,

@@ -1,7 +1,7 @@
 //! Begins or ends a cluster operation. The members then act on the `operation` key.
 
 use super::{Access, Now};
-use pgherd_protocol::cluster_requests::Reply;
+use pgherd_messages::cluster_requests::Reply;
 use pgherd_types::{DcsError, DcsWrite, OperationRequest};
 use serde_json::json;
 

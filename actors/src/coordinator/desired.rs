@@ -2,9 +2,9 @@
 
 use super::Coordinator;
 use pgherd_kernel::Desired;
-use pgherd_protocol::pooler_keeper::TendPoolers;
-use pgherd_protocol::postgres_operator::{OperatorCommand, StandbyFeedback};
-use pgherd_protocol::responder::Responder;
+use pgherd_messages::pooler_keeper::TendPoolers;
+use pgherd_messages::postgres_operator::{OperatorCommand, StandbyFeedback};
+use pgherd_messages::responder::Responder;
 use pgherd_types::PoolerOrder;
 use std::collections::BTreeSet;
 use std::mem::replace;

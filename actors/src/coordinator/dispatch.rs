@@ -7,17 +7,17 @@ use actix::fut::wrap_future;
 use actix::prelude::*;
 use pgherd_dynamic_config::DynamicConfig;
 use pgherd_kernel::{CHECKPOINT_TIMEOUT, Command, Observation, ProbePurpose, Reason};
-use pgherd_protocol::dcs_watcher::{ChangeTimes, DcsCommand};
-use pgherd_protocol::events::EventSink;
-use pgherd_protocol::peer_prober::{
+use pgherd_messages::dcs_watcher::{ChangeTimes, DcsCommand};
+use pgherd_messages::events::EventSink;
+use pgherd_messages::peer_prober::{
     ContactMember, PollMembers, ProbePeers, ProberCommand, RequestFailsafeAcks, RequestFencingVotes,
 };
-use pgherd_protocol::pooler_keeper::TendPoolers;
-use pgherd_protocol::postgres_monitor::MonitorCommand;
-use pgherd_protocol::postgres_operator::{OperatorCommand, StartOperation};
-use pgherd_protocol::responder::Responder;
-use pgherd_protocol::slot_manager::AlignSlots;
-use pgherd_protocol::sync_manager::AlignSync;
+use pgherd_messages::pooler_keeper::TendPoolers;
+use pgherd_messages::postgres_monitor::MonitorCommand;
+use pgherd_messages::postgres_operator::{OperatorCommand, StartOperation};
+use pgherd_messages::responder::Responder;
+use pgherd_messages::slot_manager::AlignSlots;
+use pgherd_messages::sync_manager::AlignSync;
 use pgherd_types::{DcsError, DcsWrite, Instant, MemberName, Now, OperationEnd, Settings};
 use std::sync::Arc;
 use std::time::Duration;

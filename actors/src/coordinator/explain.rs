@@ -4,7 +4,7 @@
 use super::Coordinator;
 use actix::prelude::*;
 use pgherd_kernel::{Candidate, LeaderLock, Node, Prediction};
-use pgherd_protocol::explain::{
+use pgherd_messages::explain::{
     Explained, ExplainedMember, Explanation, Fact, LeaseWait, RequestExplanation,
 };
 use pgherd_types::node_status::ReasonText;

@@ -7,7 +7,7 @@ use super::Coordinator;
 use actix::prelude::*;
 use log::Level;
 use pgherd_kernel::Reason;
-use pgherd_protocol::dcs_watcher::DcsCommand;
+use pgherd_messages::dcs_watcher::DcsCommand;
 use pgherd_types::{
     DcsWrite, FAILOVERS_MAX, FailoverSummary, Instant, LeaderLoss, NodeStatus, Timeline, WalLoss,
 };

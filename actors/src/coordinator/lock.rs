@@ -6,8 +6,8 @@ use super::dispatch::{ACTOR_RESPONSE_GRACE, RECORD_TIMEOUT};
 use actix::fut::wrap_future;
 use actix::prelude::*;
 use pgherd_kernel::Observation;
-use pgherd_protocol::dcs_watcher::DcsCommand;
-use pgherd_protocol::postgres_operator::OperatorCommand;
+use pgherd_messages::dcs_watcher::DcsCommand;
+use pgherd_messages::postgres_operator::OperatorCommand;
 use pgherd_types::{DcsError, Instant, LeaseId, RevisionGuard, StatusKey};
 use std::time::Duration;
 

@@ -2,7 +2,7 @@
 
 use super::Coordinator;
 use pgherd_kernel::{Change, PauseFailures};
-use pgherd_protocol::events::EventInput;
+use pgherd_messages::events::EventInput;
 use pgherd_types::{Instant, millis};
 use serde_json::json;
 

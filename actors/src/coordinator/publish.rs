@@ -2,7 +2,7 @@
 
 use super::Coordinator;
 use pgherd_kernel::{Breach, Status};
-use pgherd_protocol::events::EventInput;
+use pgherd_messages::events::EventInput;
 use pgherd_types::{NodeStatus, Now};
 use std::sync::Arc;
 

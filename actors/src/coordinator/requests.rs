@@ -4,9 +4,9 @@
 use super::Coordinator;
 use actix::prelude::*;
 use pgherd_kernel::{Node, Observation};
-use pgherd_protocol::coordinator::{FailsafeResponse, RequestFailsafe, RequestNodeOperation};
-use pgherd_protocol::dcs_watcher::{DcsCommand, FreshCluster};
-use pgherd_protocol::postgres_operator::{OperatorCommand, PrepareRestart};
+use pgherd_messages::coordinator::{FailsafeResponse, RequestFailsafe, RequestNodeOperation};
+use pgherd_messages::dcs_watcher::{DcsCommand, FreshCluster};
+use pgherd_messages::postgres_operator::{OperatorCommand, PrepareRestart};
 use pgherd_types::{NodeRequest, NodeRequestResult, PostgresState, RequestId};
 use std::collections::BTreeMap;
 use std::future::{Future, ready};

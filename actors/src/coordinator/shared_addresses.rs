@@ -1,7 +1,7 @@
 //! Reports members that share an address, typically because of a copied configuration file. Only
 //! one of them is reachable.
 
-use pgherd_protocol::events::{EventInput, EventSink};
+use pgherd_messages::events::{EventInput, EventSink};
 use pgherd_types::{Cluster, MemberName};
 use serde_json::json;
 

@@ -1,6 +1,6 @@
 //! Reports once when the leader's network becomes slow and once when it recovers.
 
-use pgherd_protocol::events::{EventInput, EventSink};
+use pgherd_messages::events::{EventInput, EventSink};
 use pgherd_types::SlowNetwork;
 use serde_json::json;
 

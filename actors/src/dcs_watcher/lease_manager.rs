@@ -5,7 +5,7 @@ use super::reader::Reader;
 use super::{Adopted, ExitNotice, Refusal};
 use pgherd_clock::left_until;
 use pgherd_dcs::Dcs;
-use pgherd_protocol::dcs_watcher::{Renewed, TookOver};
+use pgherd_messages::dcs_watcher::{Renewed, TookOver};
 use pgherd_types::{
     Cluster, DcsError, DcsWrite, Instant, LeaseGrant, LeaseId, MemberName, RevisionGuard,
     StatusKey, SyncWrite, TakeOver,

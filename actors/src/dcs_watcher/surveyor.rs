@@ -7,7 +7,7 @@ use crate::mailbox::send;
 use actix::prelude::*;
 use pgherd_clock::boottime;
 use pgherd_dcs::Dcs;
-use pgherd_protocol::coordinator::DcsSurveyed;
+use pgherd_messages::coordinator::DcsSurveyed;
 use pgherd_types::DcsSurvey;
 use std::collections::BTreeSet;
 use std::rc::Rc;

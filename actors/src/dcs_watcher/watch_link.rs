@@ -5,7 +5,7 @@ use crate::mailbox::send;
 use actix::prelude::*;
 use pgherd_clock::boottime;
 use pgherd_dcs::{Dcs, Watch};
-use pgherd_protocol::dcs_watcher::{KeysChanged, LinkLost, News};
+use pgherd_messages::dcs_watcher::{KeysChanged, LinkLost, News};
 use pgherd_types::ChangeIndex;
 use std::rc::Rc;
 use std::time::Duration;

@@ -3,7 +3,7 @@
 
 use super::read;
 use pgherd_log_once::LogOnce;
-use pgherd_protocol::events::{EVENTS_KEPT, Event};
+use pgherd_messages::events::{EVENTS_KEPT, Event};
 use std::fs::{self, File, OpenOptions};
 use std::io::{self, ErrorKind, Read, Write};
 use std::os::unix::fs::OpenOptionsExt;

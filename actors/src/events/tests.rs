@@ -1,7 +1,7 @@
 //! End-to-end tests of the event log.
 
 use super::*;
-use pgherd_protocol::events::Events;
+use pgherd_messages::events::Events;
 use pgherd_testkit::eventually::eventually_blocking;
 use pgherd_testkit::postgres::TestDir;
 use pgherd_types::{Role, Timeline};

@@ -4,7 +4,7 @@
 
 use super::position::Position;
 use hmac::{Hmac, KeyInit, Mac};
-use pgherd_protocol::events::{Event, EventFeed, Events, Kinds};
+use pgherd_messages::events::{Event, EventFeed, Events, Kinds};
 use pgherd_tls::{ClientConfig, ClientFiles, TlsError};
 use sha2::Sha256;
 use std::fmt;
@@ -194,7 +194,7 @@ fn signature(secret: &str, body: &str) -> String {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use pgherd_protocol::events::EventId;
+    use pgherd_messages::events::EventId;
     use std::io::{Read, Write};
     use std::net::TcpListener;
 

@@ -3,8 +3,8 @@
 
 use actix::prelude::*;
 use arc_swap::ArcSwap;
+use pgherd_messages::coordinator::WatchdogChecked;
 use pgherd_postgres::WatchdogGate;
-use pgherd_protocol::coordinator::WatchdogChecked;
 use pgherd_types::{FenceOrder, Instant, NodeStatus};
 use pgherd_watchdog::{Watchdog, Wish};
 use std::sync::{Arc, Mutex, PoisonError};

@@ -16,9 +16,9 @@ use actix::prelude::*;
 use awc::http::{Method, StatusCode};
 use futures_util::future::{Either, join_all, select};
 use pgherd_log_once::LogOnce;
-use pgherd_protocol::coordinator::EarlyResponse;
-use pgherd_protocol::node::STAND_IN_HEADER;
-use pgherd_protocol::peer_prober::{ContactMember, PollMembers, RequestFencingVotes};
+use pgherd_messages::coordinator::EarlyResponse;
+use pgherd_messages::node::STAND_IN_HEADER;
+use pgherd_messages::peer_prober::{ContactMember, PollMembers, RequestFencingVotes};
 use pgherd_types::{
     Contact, FencingVote, Lsn, MemberName, PeerTarget, RESIGNATION_HEADER, Reach, Revision,
     SyncName, Timeline,

@@ -4,8 +4,8 @@
 use super::PostgresOperator;
 use crate::mailbox::spawn_response;
 use actix::prelude::*;
+use pgherd_messages::responder::Responder;
 use pgherd_postgres::{Postgres, close_directory, hold_back_successor, open_directory};
-use pgherd_protocol::responder::Responder;
 use std::sync::Arc;
 use std::time::Duration;
 use tokio::task::spawn_blocking;

@@ -5,11 +5,11 @@
 use super::PostgresOperator;
 use actix::prelude::*;
 use pgherd_dynamic_config::DynamicConfig;
+use pgherd_messages::callbacks::Reloaded;
+use pgherd_messages::coordinator::PostgresObserved;
+use pgherd_messages::postgres_operator::PrepareRestart;
+use pgherd_messages::responder::Responder;
 use pgherd_postgres::{Postgres, announce_adoption, apply_dynamic, reload_config};
-use pgherd_protocol::callbacks::Reloaded;
-use pgherd_protocol::coordinator::PostgresObserved;
-use pgherd_protocol::postgres_operator::PrepareRestart;
-use pgherd_protocol::responder::Responder;
 use pgherd_types::PostgresState;
 use std::sync::Arc;
 use std::time::Duration;

@@ -7,13 +7,13 @@ use actix::prelude::*;
 use awc::error::PayloadError;
 use awc::http::Method;
 use futures_util::StreamExt;
+use pgherd_messages::cluster_requests::BUNDLE_PROOF_HEADER;
+use pgherd_messages::coordinator::UpgradeRecorded;
+use pgherd_messages::responder::Responder;
 use pgherd_postgres::{
     OperationControl, Postgres, TEST_BUNDLE, bundle_proof, create_bundle, run_upgrade_task,
     upgrade_record,
 };
-use pgherd_protocol::cluster_requests::BUNDLE_PROOF_HEADER;
-use pgherd_protocol::coordinator::UpgradeRecorded;
-use pgherd_protocol::responder::Responder;
 use pgherd_types::{Converted, MemberName, OperationEnd, UpgradeTask};
 use std::io::Write;
 use std::ops::Deref;

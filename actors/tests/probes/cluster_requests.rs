@@ -5,10 +5,10 @@ use arc_swap::ArcSwap;
 use pgherd_actors::cluster_requests::{ClusterRequests, SharedDcs};
 use pgherd_actors::peer_client::SharedPeers;
 use pgherd_clock::boottime;
-use pgherd_protocol::cluster_requests::{
+use pgherd_messages::cluster_requests::{
     Moment, QueryPaused, Reply, RequestCancelSwitchover, RequestConfig, RequestFailover,
 };
-use pgherd_protocol::dcs_watcher::{DcsCommand, FreshCluster};
+use pgherd_messages::dcs_watcher::{DcsCommand, FreshCluster};
 use pgherd_testkit::eventually::{PATIENCE, eventually};
 use pgherd_testkit::patroni_strings;
 use pgherd_types::{

@@ -15,13 +15,13 @@ use pgherd_actors::vote_record::VoteRecord;
 use pgherd_clock::boottime;
 use pgherd_kernel::simulation::{RunningOperation, Seen};
 use pgherd_kernel::{Me, Node, Records, Startup};
-use pgherd_postgres::Fencer;
-use pgherd_protocol::coordinator::{
+use pgherd_messages::coordinator::{
     ClusterObserved, OperationFinished, PostgresObserved, RequestNodeOperation,
 };
-use pgherd_protocol::dcs_watcher::DcsCommand;
-use pgherd_protocol::events::EventSink;
-use pgherd_protocol::postgres_operator::{OperatorCommand, StartOperation};
+use pgherd_messages::dcs_watcher::DcsCommand;
+use pgherd_messages::events::EventSink;
+use pgherd_messages::postgres_operator::{OperatorCommand, StartOperation};
+use pgherd_postgres::Fencer;
 use pgherd_testkit::eventually::PATIENCE;
 use pgherd_types::Instant;
 use pgherd_types::{

@@ -9,9 +9,9 @@ use pgherd_dcs::etcd::{self, EtcdApi, EtcdServer};
 use pgherd_dcs::{
     Backend, Capabilities, Dcs, DcsFuture, DcsOptions, Reading, Watch, WatchEnded, WatchEvent,
 };
-use pgherd_protocol::coordinator::{ClusterObserved, DcsLost};
-use pgherd_protocol::dcs_watcher::{ChangeTimes, DcsCommand, Renewed};
-use pgherd_protocol::responder::Responder;
+use pgherd_messages::coordinator::{ClusterObserved, DcsLost};
+use pgherd_messages::dcs_watcher::{ChangeTimes, DcsCommand, Renewed};
+use pgherd_messages::responder::Responder;
 use pgherd_testkit::etcd::Etcd;
 use pgherd_testkit::eventually::{PATIENCE, eventually};
 use pgherd_testkit::proxy::Proxy;

@@ -7,16 +7,16 @@ use pgherd_actors::postgres_operator::PostgresOperator;
 use pgherd_actors::slot_manager::SlotManager;
 use pgherd_actors::sync_manager::SyncManager;
 use pgherd_dynamic_config::DynamicConfig;
+use pgherd_messages::coordinator::{
+    OperationFinished, PostgresObserved, PostgresPromoted, SlotsAligned, SyncAligned,
+};
+use pgherd_messages::postgres_monitor::MonitorCommand;
+use pgherd_messages::postgres_operator::{Busy, OperatorCommand, StartOperation};
+use pgherd_messages::slot_manager::AlignSlots;
+use pgherd_messages::sync_manager::AlignSync;
 use pgherd_postgres::{
     OperationControl, clone_from, find_postmaster, start_primary, start_replica,
 };
-use pgherd_protocol::coordinator::{
-    OperationFinished, PostgresObserved, PostgresPromoted, SlotsAligned, SyncAligned,
-};
-use pgherd_protocol::postgres_monitor::MonitorCommand;
-use pgherd_protocol::postgres_operator::{Busy, OperatorCommand, StartOperation};
-use pgherd_protocol::slot_manager::AlignSlots;
-use pgherd_protocol::sync_manager::AlignSync;
 use pgherd_testkit::eventually::{PATIENCE, eventually};
 use pgherd_testkit::postgres::{TestDir, TestPostgres, options, server_programs};
 use pgherd_types::{

@@ -5,7 +5,7 @@ use super::{Store, Survey, status};
 use crate::cli::console::{Outcome, Stop, Verdict};
 use crate::cli::rest::printable;
 use clap::Args;
-use pgherd_protocol::store_manager::Role;
+use pgherd_messages::store_manager::Role;
 use pgherd_store::{Agent, Command, KeyCopy, Response, WRONG_SECRET};
 use pgherd_types::StoreRecovery;
 use std::collections::BTreeSet;

@@ -3,7 +3,7 @@
 use super::Store;
 use crate::cli::console::{Outcome, Stop, Verdict};
 use clap::Args;
-use pgherd_protocol::store_manager::MemberStatus;
+use pgherd_messages::store_manager::MemberStatus;
 use pgherd_store::{Agent, Command, Response};
 use std::time::Duration;
 

@@ -3,7 +3,7 @@
 use super::Store;
 use crate::cli::console::{Outcome, Verdict};
 use clap::{Args, ValueEnum};
-use pgherd_protocol::store_manager::{MemberState, MemberStatus, Role, StoreStatus};
+use pgherd_messages::store_manager::{MemberState, MemberStatus, Role, StoreStatus};
 
 #[derive(Args)]
 pub struct StatusArguments {

@@ -9,7 +9,7 @@ use crate::requests::SharedRequests;
 use crate::status::tests::primary;
 use actix::Actor;
 use arc_swap::ArcSwap;
-use pgherd_protocol::events::EventFeed;
+use pgherd_messages::events::EventFeed;
 use pgherd_tls::{ClientFiles, IdentityFiles, ServerFiles, VerifyClient};
 use rcgen::{BasicConstraints, CertificateParams, CertifiedIssuer, DnType, IsCa, KeyPair};
 use std::net::SocketAddr;

@@ -1,7 +1,7 @@
 //! A client that follows the event stream at its own pace.
 
 use super::query::Query;
-use pgherd_protocol::events::{Event, EventFeed, Events};
+use pgherd_messages::events::{Event, EventFeed, Events};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::Duration;

@@ -1,7 +1,7 @@
 //! Query parameters of `GET /events`.
 
 use crate::query::Parameters;
-use pgherd_protocol::events::{Event, EventId, Kinds};
+use pgherd_messages::events::{Event, EventId, Kinds};
 
 /// The default and the maximum of `limit`.
 const LIMIT: usize = 100;

@@ -5,7 +5,7 @@ use actix_web::http::header;
 use actix_web::web::Bytes;
 use actix_web::{Error, HttpResponse};
 use futures_util::stream::unfold;
-use pgherd_protocol::events::Event;
+use pgherd_messages::events::Event;
 
 /// A response that ends with the connection, or when the node stops.
 pub fn serve(follower: Follower) -> HttpResponse {
@@ -40,7 +40,7 @@ fn frame(event: &Event) -> String {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use pgherd_protocol::events::EventId;
+    use pgherd_messages::events::EventId;
 
     #[test]
     fn a_frame_has_id_kind_and_document() {

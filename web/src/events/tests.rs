@@ -2,7 +2,7 @@
 
 use super::follower::Next;
 use super::*;
-use pgherd_protocol::events::{EVENTS_KEPT, EventId};
+use pgherd_messages::events::{EVENTS_KEPT, EventId};
 use serde_json::{Value, json};
 
 fn push(feed: &EventFeed, seq: u64, kind: &str) {

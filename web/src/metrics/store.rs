@@ -1,7 +1,7 @@
 //! The health of the managed store, as this agent sees it.
 
 use super::page::Page;
-use pgherd_protocol::store_manager::StoreStatus;
+use pgherd_messages::store_manager::StoreStatus;
 use std::collections::BTreeMap;
 
 pub fn put(page: &mut Page, store: &StoreStatus) {

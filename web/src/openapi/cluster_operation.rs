@@ -5,7 +5,7 @@ use super::parts::{
     text_or_null,
 };
 use super::reading::NEVER_READ;
-use pgherd_protocol::cluster_requests::BUNDLE_PROOF_HEADER;
+use pgherd_messages::cluster_requests::BUNDLE_PROOF_HEADER;
 use utoipa::openapi::path::ParameterIn;
 
 const UPGRADE_PHASES: [&str; 13] = [

@@ -14,7 +14,7 @@ use crate::PublishedStatus;
 use crate::response::Response;
 use actix_web::HttpRequest;
 use actix_web::http::StatusCode;
-use pgherd_protocol::events::{EventFeed, EventInput, EventSink};
+use pgherd_messages::events::{EventFeed, EventInput, EventSink};
 use pgherd_types::{NodeStatus, ServerPhase};
 use record::Record;
 use serde_json::json;

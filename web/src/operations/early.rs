@@ -5,7 +5,7 @@ use super::body::{self, Body};
 use crate::requests::{SharedRequests, ask};
 use crate::response::Response;
 use actix_web::http::StatusCode;
-use pgherd_protocol::coordinator::{RequestFencingVote, RequestReach, VoteRefusal};
+use pgherd_messages::coordinator::{RequestFencingVote, RequestReach, VoteRefusal};
 use pgherd_types::{FencingVote, MemberName, NodeStatus, Reach, Revision};
 use serde_json::{Map, Value, json};
 use std::time::Duration;

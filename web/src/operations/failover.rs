@@ -3,7 +3,7 @@
 
 use super::{body, moment};
 use crate::response::Response;
-use pgherd_protocol::cluster_requests::RequestFailover;
+use pgherd_messages::cluster_requests::RequestFailover;
 use pgherd_types::{MemberName, Settings, WallTime};
 use serde_json::{Map, Value};
 use std::time::Duration;
@@ -86,7 +86,7 @@ fn name(fields: &Map<String, Value>, key: &str) -> Result<Option<MemberName>, Re
 #[cfg(test)]
 mod tests {
     use super::*;
-    use pgherd_protocol::cluster_requests::Moment;
+    use pgherd_messages::cluster_requests::Moment;
     use pgherd_testkit::patroni_strings;
     use serde_json::json;
 

@@ -3,7 +3,7 @@
 
 use crate::response::Response;
 use actix_web::http::StatusCode;
-use pgherd_protocol::cluster_requests::Moment;
+use pgherd_messages::cluster_requests::Moment;
 use pgherd_types::WallTime;
 use serde_json::Value;
 

@@ -3,8 +3,8 @@
 use super::document::{Level, OperationSummary, Problem};
 use super::observed::Observed;
 use crate::cluster_operation::upgrade_document;
-use pgherd_protocol::events::EventFeed;
-use pgherd_protocol::operation_progress::{
+use pgherd_messages::events::EventFeed;
+use pgherd_messages::operation_progress::{
     active_upgrade, describe, pausing_upgrade, upgrade_errors,
 };
 use pgherd_types::{Cluster, UpgradePhase, WallTime};

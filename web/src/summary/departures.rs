@@ -1,7 +1,7 @@
 //! Members that left the cluster recently. The DCS keeps no trace of an expired member key, so they
 //! are taken from the event log, which survives a restart of the agent.
 
-use pgherd_protocol::events::{Event, EventFeed};
+use pgherd_messages::events::{Event, EventFeed};
 use pgherd_types::WallTime;
 use serde_json::Value;
 use std::collections::BTreeMap;

@@ -1,6 +1,6 @@
 //! The body of `GET /summary`.
 
-use pgherd_protocol::store_manager::StoreStatus;
+use pgherd_messages::store_manager::StoreStatus;
 use pgherd_types::LocalCommits;
 use serde::{Deserialize, Serialize};
 use serde_json::Value;

@@ -4,7 +4,7 @@
 use super::document::{Answer, Level, Verdict};
 use super::observed::{Observed, ObservedMember, names};
 use super::store;
-use pgherd_protocol::explain::{ExplainedMember, Explanation};
+use pgherd_messages::explain::{ExplainedMember, Explanation};
 use pgherd_types::{Upgrade, UpgradePhase};
 
 /// The reasons of members that are eligible but rank behind another member.

@@ -7,8 +7,8 @@ use super::document::Level::{Critical, Warning};
 use super::document::{Answer, Level, Problem, Verdict};
 use super::observed::{Observed, ObservedMember, names, size};
 use crate::synchronous::awaited;
-use pgherd_protocol::member_survey::Probe;
-use pgherd_protocol::operation_progress::describe;
+use pgherd_messages::member_survey::Probe;
+use pgherd_messages::operation_progress::describe;
 use pgherd_types::SyncMode;
 use std::cmp::Reverse;
 

@@ -1,8 +1,8 @@
 //! The cluster as the DCS and the probes show it together.
 
-use pgherd_protocol::member_survey::Probe;
-use pgherd_protocol::operation_progress::{is_planned_stop, pausing_upgrade};
-use pgherd_protocol::store_manager::StoreStatus;
+use pgherd_messages::member_survey::Probe;
+use pgherd_messages::operation_progress::{is_planned_stop, pausing_upgrade};
+use pgherd_messages::store_manager::StoreStatus;
 use pgherd_types::{Cluster, Member, NodeStatus, SyncKey, SyncName, Upgrade, UpgradePhase};
 use serde_json::Value;
 use std::time::Duration;

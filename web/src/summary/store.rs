@@ -1,7 +1,7 @@
 //! The managed store in the summary. Its health comes from `StoreStatus` and is not judged again.
 
 use super::document::{Answer, Level, Problem, StoreSummary, Verdict};
-use pgherd_protocol::store_manager::{self, MemberState, StoreStatus};
+use pgherd_messages::store_manager::{self, MemberState, StoreStatus};
 
 /// Critical problems with which the store has a quorum, but cannot write the leader lock.
 const REJECTS_WRITES: [&str; 2] = ["store_full", "store_corrupt"];

@@ -5,10 +5,10 @@ use super::departures::{self, Departures};
 use super::{Answer, Level, Summary, Verdict};
 use crate::status::tests::{NOW, replica};
 use crate::store::tests::store;
-use pgherd_protocol::events::{Event, EventFeed, EventId};
-use pgherd_protocol::explain::{ExplainedMember, Explanation};
-use pgherd_protocol::member_survey::{Probe, Survey};
-use pgherd_protocol::store_manager::{self, StoreStatus};
+use pgherd_messages::events::{Event, EventFeed, EventId};
+use pgherd_messages::explain::{ExplainedMember, Explanation};
+use pgherd_messages::member_survey::{Probe, Survey};
+use pgherd_messages::store_manager::{self, StoreStatus};
 use pgherd_types::node_status::ReasonText;
 use pgherd_types::{
     Cluster, ConfigKey, NodeStatus, Revision, SyncKey, SyncMode, SyncSeen, WallTime,

@@ -1,7 +1,7 @@
 //! Cluster events, derived from the keys in the DCS.
 
 use super::{Happening, Phases, cluster_operation, ms};
-use pgherd_protocol::operation_progress::is_reverting;
+use pgherd_messages::operation_progress::is_reverting;
 use pgherd_types::{Cluster, MemberName, NodeStatus, SyncSeen};
 use serde_json::{Map, Value, json};
 use std::sync::Arc;

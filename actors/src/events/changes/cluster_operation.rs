@@ -2,7 +2,7 @@
 //! members' acknowledgements.
 
 use super::Happening;
-use pgherd_protocol::operation_progress::report;
+use pgherd_messages::operation_progress::report;
 use pgherd_types::{Cluster, ClusterOperation, Plan, RollingRestart, Stage, Upgrade};
 use serde_json::json;
 

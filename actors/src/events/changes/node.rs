@@ -1,7 +1,7 @@
 //! Events of this node.
 
 use super::{Happening, Phases, ms, slots};
-use pgherd_protocol::operation_progress::{is_reverting, pausing_upgrade};
+use pgherd_messages::operation_progress::{is_reverting, pausing_upgrade};
 use pgherd_types::{DcsSurvey, DiskTrouble, DiskUse, NodeStatus, Role, RunningServer, millis};
 use serde_json::{Value, json};
 use std::net::IpAddr;

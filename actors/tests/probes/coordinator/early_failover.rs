@@ -3,8 +3,8 @@
 
 use super::*;
 use pgherd_kernel::RecordedVote;
-use pgherd_protocol::coordinator::{EarlyResponse, RequestFencingVote, RequestReach, VoteRefusal};
-use pgherd_protocol::peer_prober::{ProberCommand, RequestFencingVotes};
+use pgherd_messages::coordinator::{EarlyResponse, RequestFencingVote, RequestReach, VoteRefusal};
+use pgherd_messages::peer_prober::{ProberCommand, RequestFencingVotes};
 use pgherd_testkit::eventually::eventually;
 use pgherd_testkit::postgres::TestDir;
 use pgherd_types::postgres::{ControlState, SyncReport};

@@ -2,7 +2,7 @@
 
 use super::*;
 use pgherd_kernel::Observation;
-use pgherd_protocol::explain::RequestExplanation;
+use pgherd_messages::explain::RequestExplanation;
 use pgherd_testkit::eventually::eventually;
 use pgherd_types::postgres::WalSender;
 use pgherd_types::{LeaseGrant, Lsn, Now};

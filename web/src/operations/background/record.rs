@@ -3,7 +3,7 @@
 use super::super::Operation;
 use super::remembered::ENDED;
 use crate::response::Response;
-use pgherd_protocol::events::{Event, EventFeed, Kinds};
+use pgherd_messages::events::{Event, EventFeed, Kinds};
 use pgherd_types::{NodeStatus, Now, WallTime, millis};
 use serde_json::{Value, json};
 use std::sync::Arc;

@@ -1,7 +1,7 @@
 //! Operations from before an agent restart, reconstructed from their start and end events. A start
 //! without an end means that the agent stopped during the operation.
 
-use pgherd_protocol::events::EventFeed;
+use pgherd_messages::events::EventFeed;
 use serde_json::{Value, json};
 
 /// Types of the events about operations in the background.
@@ -51,7 +51,7 @@ pub fn document(id: &str, feed: &EventFeed) -> Option<Value> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use pgherd_protocol::events::{Event, EventId};
+    use pgherd_messages::events::{Event, EventId};
 
     #[test]
     fn a_finished_operation_is_found_and_an_unfinished_one_is_lost() {

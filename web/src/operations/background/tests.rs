@@ -3,7 +3,7 @@
 use super::*;
 use crate::status::tests::{primary, replica};
 use arc_swap::ArcSwap;
-use pgherd_protocol::events::{Event, EventId};
+use pgherd_messages::events::{Event, EventId};
 use pgherd_testkit::patroni_strings;
 use pgherd_types::{DataDirectory, PostgresState, Progress, Server, WallTime};
 use serde_json::Value;
