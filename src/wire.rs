@@ -30,6 +30,7 @@ use pgherd_actors::wiring::{
     self, NodeParts, NodeRequests, Peers, Refusal, RunningNode, SharedPeers, Unmanaged,
 };
 use pgherd_actors::{start_up, store_manager};
+use pgherd_managed_store::{Link, Supervisor};
 use pgherd_messages::callbacks::FinishCallbacks;
 use pgherd_messages::coordinator::ShutdownRequested;
 use pgherd_messages::events::{EventFeed, EventSink};
@@ -39,7 +40,6 @@ use pgherd_messages::store_manager::ManagedStore;
 use pgherd_postgres::{
     Postgres, PostgresOptions, cached_dynamic, find_postmaster, open_directory_at_exit,
 };
-use pgherd_store::{Link, Supervisor};
 use pgherd_types::{NodeStatus, StoreDescription};
 use pgherd_watchdog::Watchdog;
 use pgherd_web::{ApiServer, Requests, SharedRequests, StopServing};

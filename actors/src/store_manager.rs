@@ -2,8 +2,8 @@
 //! agents and of `pgherd store`. Neither fencing nor lease renewal waits for this actor.
 
 use actix::prelude::*;
+use pgherd_managed_store::{Link, Supervisor};
 use pgherd_messages::store_manager::{ManagedStore, RequestStore};
-use pgherd_store::{Link, Supervisor};
 use serde_json::Value;
 use std::sync::Arc;
 

@@ -10,8 +10,8 @@ use super::client::ClusterArguments;
 use super::console::{Console, Outcome, Stop, Verdict};
 use super::session::{Connection, Session};
 use clap::{Args, Subcommand};
+use pgherd_managed_store::{Access, Agent, Agents, Command, Response, Secret};
 use pgherd_messages::store_manager::StoreStatus;
-use pgherd_store::{Access, Agent, Agents, Command, Response, Secret};
 use std::time::Duration;
 
 const POLL_INTERVAL: Duration = Duration::from_millis(250);

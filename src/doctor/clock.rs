@@ -6,7 +6,7 @@ use super::Problem;
 use super::dcs_api::DcsApi;
 use crate::settings::{Dcs, NodeSettings};
 use jiff::Timestamp;
-use pgherd_store::{Agent, Agents};
+use pgherd_managed_store::{Agent, Agents};
 
 const DIFFERENCE_MAX_S: i64 = 10;
 

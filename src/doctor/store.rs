@@ -2,8 +2,8 @@
 
 use super::{Problem, Report, clock, store_host};
 use futures_util::future::join_all;
+use pgherd_managed_store::{Agent, Agents, MemberOptions};
 use pgherd_messages::store_manager::StoreStatus;
-use pgherd_store::{Agent, Agents, MemberOptions};
 
 const NOT_CREATED: &str = "the store has not been created yet";
 
@@ -161,8 +161,8 @@ fn is_rejection(cause: &str) -> bool {
 #[cfg(test)]
 pub(super) mod tests {
     use super::*;
+    use pgherd_managed_store::{Access, Secret};
     use pgherd_messages::store_manager::Problem as Reported;
-    use pgherd_store::{Access, Secret};
 
     /// The options of the first of these members.
     pub fn options(hosts: &[&str]) -> MemberOptions {

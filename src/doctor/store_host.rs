@@ -6,7 +6,7 @@ use super::{Problem, Report};
 use crate::settings::address::host_port;
 use futures_util::future::join_all;
 use pgherd_dcs::{is_loopback, revokes_live_leases};
-use pgherd_store::{Agent, MemberOptions, binary_version, find_etcd};
+use pgherd_managed_store::{Agent, MemberOptions, binary_version, find_etcd};
 use std::io::ErrorKind;
 use std::net::TcpListener;
 

@@ -3,8 +3,8 @@
 use super::store::Survey;
 use super::{Problem, Report, addresses, certificates, file};
 use crate::settings::WitnessSettings;
+use pgherd_managed_store::Agents;
 use pgherd_messages::store_manager::Role;
-use pgherd_store::Agents;
 use std::path::Path;
 
 /// Whether the agent of this configuration is running as a witness.

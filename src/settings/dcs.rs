@@ -133,7 +133,9 @@ impl Dcs {
     /// For a command, which has to query the agents of a managed store.
     pub async fn locate(&self, scope: &str) -> Result<Backend, String> {
         match self {
-            Self::Managed(store) => pgherd_store::locate(&store.access, scope).await.map(v3),
+            Self::Managed(store) => pgherd_managed_store::locate(&store.access, scope)
+                .await
+                .map(v3),
             _ => self.backend(),
         }
     }

@@ -15,8 +15,8 @@ use super::{consul, etcd3, events, kubernetes, paths, pgbouncer, tags, virtual_i
 use pgherd_actors::events::Webhook;
 use pgherd_dcs::etcd::EtcdApi;
 use pgherd_dcs::{Backend, DcsOptions};
+use pgherd_managed_store::MemberOptions;
 use pgherd_pgbouncer::PgbouncerOptions;
-use pgherd_store::MemberOptions;
 use pgherd_types::{MemberName, Tags, VirtualIp};
 use pgherd_watchdog::WatchdogOptions;
 use serde_json::{Map, Value};

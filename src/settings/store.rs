@@ -6,7 +6,7 @@ use super::error::SettingsError;
 use super::paths;
 use super::restapi::RestApi;
 use super::section::Section;
-use pgherd_store::{Access, Agent, DEFAULT_PORT, MemberOptions, Secret};
+use pgherd_managed_store::{Access, Agent, DEFAULT_PORT, MemberOptions, Secret};
 use pgherd_tls::{ClientFiles, Issuer};
 use pgherd_types::MemberName;
 use serde_json::{Value, json};

@@ -831,7 +831,7 @@ fn sample_configuration_is_valid() {
         .collect();
     assert_ne!(uncommented.join("\n"), body.trim_end(), "{head}");
     // The sections store and etcd3 exclude each other.
-    let secret = pgherd_store::Secret::generate();
+    let secret = pgherd_managed_store::Secret::generate();
     let uncommented = uncommented
         .join("\n")
         .replace("change-me-6", secret.expose());

@@ -10,7 +10,7 @@ use super::node;
 use super::restapi::RestApi;
 use super::section::{Diagnostics, Section};
 use super::store::{self, Node, Store};
-use pgherd_store::MemberOptions;
+use pgherd_managed_store::MemberOptions;
 use serde_json::{Map, Value};
 
 const DATABASE_SECTIONS: [&str; 7] = [

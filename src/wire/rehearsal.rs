@@ -7,9 +7,9 @@ use crate::logging::file::FileOptions;
 use crate::settings::restapi::RestApi;
 use crate::settings::{NodeSettings, WitnessSettings};
 use pgherd_dynamic_config::{DynamicConfig, socket_warning};
+use pgherd_managed_store::{MemberOptions, binary_version};
 use pgherd_membership::Version;
 use pgherd_postgres::{agent_runs, cached_dynamic, state_dir_for, uncreatable_reason};
-use pgherd_store::{MemberOptions, binary_version};
 use std::path::Path;
 
 /// Runs the checks in the same order as startup. A valid but questionable configuration logs
@@ -72,7 +72,7 @@ pub fn dry_run_witness(settings: &WitnessSettings, with_ports: bool) -> Result<(
     }
     tls::Certificates::of(&settings.restapi, &settings.ctl)?;
     check_store(&settings.member)?;
-    if with_ports && !pgherd_store::is_in_use(&settings.member.directory) {
+    if with_ports && !pgherd_managed_store::is_in_use(&settings.member.directory) {
         try_to_listen(&settings.restapi, false)?;
     }
     Ok(())

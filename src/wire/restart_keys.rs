@@ -16,8 +16,8 @@ use crate::settings::store::Store;
 use crate::settings::{Dcs, NodeSettings, WitnessSettings};
 use pgherd_actors::wiring::LocalPolicy;
 use pgherd_dcs::kubernetes::{LeaderAddress, Objects, RoleLabels};
+use pgherd_managed_store::MemberOptions;
 use pgherd_postgres::{BootstrapMethod, ReplicaMethod};
-use pgherd_store::MemberOptions;
 use pgherd_tls::{ServerFiles as TlsFiles, ServerIdentity};
 use std::collections::BTreeSet;
 

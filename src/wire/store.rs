@@ -2,8 +2,8 @@
 
 use crate::settings::NodeSettings;
 use pgherd_dcs::{Backend, DcsOptions};
+use pgherd_managed_store::{Link, Supervisor};
 use pgherd_messages::store_manager::Role;
-use pgherd_store::{Link, Supervisor};
 use pgherd_web::PublishedStatus;
 
 /// `None` with an external DCS. The supervisor keeps the endpoints of `dcs` up to date.
@@ -15,7 +15,7 @@ pub fn open(
     let postgres = super::options::postgres(settings);
     let (Backend::Etcd { server, .. }, Some(options)) = (&dcs.backend, settings.store_options())
     else {
-        if let Err(cause) = pgherd_store::retire(&postgres.state_dir().join("store")) {
+        if let Err(cause) = pgherd_managed_store::retire(&postgres.state_dir().join("store")) {
             log::warn!("could not leave the former managed store: {cause}");
         }
         return Ok(None);

@@ -7,8 +7,8 @@ use crate::{logging, reaper, service_manager};
 use actix::{Actor, Addr};
 use pgherd_actors::store_manager;
 use pgherd_dcs::etcd::EtcdServer;
+use pgherd_managed_store::{Link, Supervisor};
 use pgherd_messages::store_manager::Role;
-use pgherd_store::{Link, Supervisor};
 use pgherd_tls::Issuer;
 use pgherd_web::{ApiServer, ChangeHeaders, ChangeTls, StopServing};
 

@@ -1,5 +1,5 @@
 //! Every decision about the managed store, as a pure state machine. Like the kernel, this crate is
-//! `no_std`. The supervisor in `crates/store` and the simulator in `tests` are its two drivers.
+//! `no_std`. The supervisor in `crates/managed-store` and the simulator in `tests` are its two drivers.
 //!
 //! A driver collects [`Facts`], passes them to [`Planner::step`], executes the returned [`Action`]
 //! and starts over. It may be killed at any point, so facts are always collected again.

@@ -37,7 +37,7 @@ impl Node {
 
     /// The PID of the node's own etcd.
     pub fn etcd_pid(&self) -> Option<i32> {
-        pgherd_store::find_etcd(&self.store_directory().join("pgherd-etcd"))
+        pgherd_managed_store::find_etcd(&self.store_directory().join("pgherd-etcd"))
     }
 
     /// Sends SIGKILL to the node's own etcd, and waits until it has exited.

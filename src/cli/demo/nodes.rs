@@ -2,8 +2,8 @@
 
 use crate::cli::installed_postgres;
 use crate::wire;
+use pgherd_managed_store::{Secret, find_etcd};
 use pgherd_postgres::{Killer, PidFd, find_postmaster, state_dir};
-use pgherd_store::{Secret, find_etcd};
 use rustix::process::Signal;
 use serde_json::Value;
 use std::fs::{self, File};

@@ -6,7 +6,7 @@ use crate::settings::address::{HostPort, host_port, is_wildcard};
 use base64::Engine;
 use base64::engine::general_purpose::URL_SAFE_NO_PAD as BASE64;
 use pgherd_dcs::is_loopback;
-use pgherd_store::Secret;
+use pgherd_managed_store::Secret;
 use serde::{Deserialize, Serialize};
 
 const REST_PORT: u16 = 8008;

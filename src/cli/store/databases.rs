@@ -3,8 +3,8 @@
 use super::{Store, Survey};
 use crate::cli::console::Stop;
 use futures_util::future::join_all;
+use pgherd_managed_store::{Agent, Command, KeyCopy, Position};
 use pgherd_messages::store_manager::Role;
-use pgherd_store::{Agent, Command, KeyCopy, Position};
 use pgherd_types::Lsn;
 use serde_json::Value;
 use std::collections::BTreeMap;

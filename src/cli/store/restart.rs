@@ -3,8 +3,8 @@
 use super::Store;
 use crate::cli::console::{Outcome, Stop, Verdict};
 use clap::Args;
+use pgherd_managed_store::{Agent, Command, Response};
 use pgherd_messages::store_manager::MemberStatus;
-use pgherd_store::{Agent, Command, Response};
 use std::time::Duration;
 
 const START_TIMEOUT: Duration = Duration::from_secs(120);

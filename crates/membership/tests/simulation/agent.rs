@@ -1,4 +1,4 @@
-//! The simulator's driver of the planner. It corresponds to the supervisor in `crates/store`.
+//! The simulator's driver of the planner. It corresponds to the supervisor in `crates/managed-store`.
 
 use crate::etcd::{Change, Replica, VERSION};
 use crate::world::{Bug, World};
