@@ -290,14 +290,7 @@ fn client(
         .connector(open)
         .conn_keep_alive(keep_alive)
         .conn_lifetime(Duration::MAX);
-    let connector = match tls {
-        Some(config) => connector.rustls_0_23(config),
-        None => connector,
-    };
-    awc::Client::builder()
-        .connector(connector)
-        .disable_redirects()
-        .finish()
+    pgherd_http_client::builder(connector, tls).finish()
 }
 
 #[cfg(test)]

@@ -275,15 +275,10 @@ fn client(tls: Option<Arc<ClientConfig>>) -> awc::Client {
     let connector = awc::Connector::new()
         .timeout(CONNECT_TIMEOUT)
         .handshake_timeout(CONNECT_TIMEOUT);
-    let connector = match tls {
-        Some(config) => connector.rustls_0_23(config),
-        None => connector,
-    };
-    let builder = awc::Client::builder()
+    pgherd_http_client::builder(connector, tls)
         .disable_timeout()
-        .disable_redirects()
-        .add_default_header(agent);
-    builder.connector(connector).finish()
+        .add_default_header(agent)
+        .finish()
 }
 
 /// Joins the host and port of the member's API with a path.

@@ -29,11 +29,13 @@ impl DcsApi {
         let Some(([endpoint, ..], tls)) = dcs.connection() else {
             return Err("no endpoint is configured".to_owned());
         };
-        let mut connector = awc::Connector::new().timeout(REQUEST_TIMEOUT);
-        if endpoint.is_tls() {
-            let config = tls.read().and_then(|material| material.config());
-            connector = connector.rustls_0_23(config.map_err(|e| e.to_string())?);
-        }
+        let connector = awc::Connector::new().timeout(REQUEST_TIMEOUT);
+        let read_tls = || tls.read().and_then(|material| material.config());
+        let tls = endpoint
+            .is_tls()
+            .then(read_tls)
+            .transpose()
+            .map_err(|e| e.to_string())?;
         let credentials = match dcs {
             Dcs::Consul(consul) => consul.token.clone().map(|it| ("X-Consul-Token", it)),
             Dcs::Kubernetes(kubernetes) => {
@@ -42,10 +44,9 @@ impl DcsApi {
             }
             Dcs::Etcd(_) | Dcs::Managed(_) => None,
         };
-        let builder = awc::Client::builder().disable_redirects();
         Ok(Self {
             endpoint: endpoint.clone(),
-            client: builder.connector(connector).finish(),
+            client: pgherd_http_client::builder(connector, tls).finish(),
             credentials,
         })
     }

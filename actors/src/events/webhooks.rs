@@ -86,14 +86,8 @@ pub async fn run(
     feed: EventFeed,
     directory: PathBuf,
 ) {
-    let connector = match tls {
-        Some(config) => awc::Connector::new().rustls_0_23(config),
-        None => awc::Connector::new(),
-    };
-    let client = awc::Client::builder()
-        .connector(connector)
+    let client = pgherd_http_client::builder(awc::Connector::new(), tls)
         .timeout(DELIVERY_TIMEOUT)
-        .disable_redirects()
         .finish();
     let mut newest = feed.watch();
     let last = newest.borrow_and_update().unwrap_or_default();

@@ -15,13 +15,7 @@ const CONNECTION_LIFETIME: Duration = Duration::from_secs(3600);
 
 pub(crate) fn client(tls: Option<Arc<ClientConfig>>) -> awc::Client {
     let connector = awc::Connector::new().conn_lifetime(CONNECTION_LIFETIME);
-    let connector = match tls {
-        Some(config) => connector.rustls_0_23(config),
-        None => connector,
-    };
-    awc::Client::builder()
-        .connector(connector)
-        .disable_redirects()
+    pgherd_http_client::builder(connector, tls)
         .disable_timeout()
         .finish()
 }

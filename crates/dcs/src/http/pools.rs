@@ -15,20 +15,12 @@ impl Pools {
     /// The number of connections is unlimited, because a renewal must not queue behind connections
     /// to an unresponsive endpoint. Request deadlines bound it in practice.
     pub fn new(tls: Option<&ClientTls>) -> Self {
-        let connector = || {
-            let connector = awc::Connector::new().timeout(CONNECT_TIMEOUT).limit(0);
-            match tls {
-                Some(tls) => connector.rustls_0_23(tls.config.clone()),
-                None => connector,
-            }
-        };
         let client = || {
-            awc::Client::builder()
+            let connector = awc::Connector::new().timeout(CONNECT_TIMEOUT).limit(0);
+            pgherd_http_client::builder(connector, tls.map(|it| it.config.clone()))
                 .disable_timeout()
-                .disable_redirects()
                 .add_default_header(("User-Agent", format!("pgherd/{PRODUCT_VERSION}")))
                 .add_default_header(("Content-Type", "application/json"))
-                .connector(connector())
                 .finish()
         };
         Self {
