@@ -1,7 +1,6 @@
 //! Reads server-sent events.
 
-use super::events::FollowError;
-use super::rest::RequestError;
+use super::rest::{FollowError, RequestError};
 use futures_util::{Stream, StreamExt};
 use serde_json::Value;
 use std::time::Duration;
@@ -12,10 +11,10 @@ const STREAM_IDLE_TIMEOUT: Duration = Duration::from_secs(45);
 const FRAME_BYTES_MAX: usize = 1 << 20;
 
 /// Calls `on_event` for each event, until the stream ends or the connection is lost.
-pub async fn read<B: AsRef<[u8]>, E: std::fmt::Display>(
+pub async fn read<B: AsRef<[u8]>, E: std::fmt::Display, S>(
     mut chunks: impl Stream<Item = Result<B, E>> + Unpin,
-    mut on_event: impl FnMut(&Value) -> Result<(), super::console::Stop>,
-) -> Result<(), FollowError> {
+    mut on_event: impl FnMut(&Value) -> Result<(), S>,
+) -> Result<(), FollowError<S>> {
     let lost = |cause: String| FollowError::ConnectionLost(RequestError::OutcomeUnknown(cause));
     let mut frames = Frames::default();
     loop {

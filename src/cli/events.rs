@@ -3,7 +3,7 @@
 
 use super::console::{Outcome, Stop, Verdict};
 use super::diagnosed_members;
-use super::rest::{RESPONSE_TIMEOUT, Request, RequestError, printable};
+use super::rest::{FollowError, RESPONSE_TIMEOUT, Request, printable};
 use super::session::Session;
 use awc::http::Method;
 use clap::{Args, ValueEnum};
@@ -147,13 +147,6 @@ async fn follow(
         }
         tokio::time::sleep(RECONNECT_INTERVAL).await;
     }
-}
-
-/// The reason an event stream was interrupted.
-pub enum FollowError {
-    /// The command must terminate.
-    Stop(Stop),
-    ConnectionLost(RequestError),
 }
 
 fn event_line(event: &Value, format: Format) -> String {

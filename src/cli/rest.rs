@@ -1,10 +1,6 @@
 //! A client for the members' REST APIs. Each request has a deadline for the complete response.
 
-use super::console::Stop;
 use super::event_stream;
-use super::events::FollowError;
-use crate::settings::ctl::Ctl;
-use crate::settings::restapi::BasicCredentials;
 use awc::error::{ConnectError, SendRequestError};
 use awc::http::header::HeaderValue;
 use awc::http::{Method, StatusCode, Uri};
@@ -61,6 +57,19 @@ impl RequestError {
     }
 }
 
+/// The reason an event stream was interrupted.
+pub enum FollowError<S> {
+    /// The consumer of the events has returned this error.
+    Stop(S),
+    ConnectionLost(RequestError),
+}
+
+/// Credentials for basic authentication. Has no `Debug`, so it cannot be logged.
+pub struct Login {
+    pub username: String,
+    pub password: String,
+}
+
 #[derive(Clone)]
 pub struct Request<'a> {
     pub method: Method,
@@ -80,18 +89,18 @@ pub struct Rest {
     files: ClientFiles,
     /// The cluster whose members get the requests.
     scope: RefCell<String>,
-    login: Option<BasicCredentials>,
+    login: Option<Login>,
 }
 
 impl Rest {
-    pub fn new(ctl: Ctl) -> Self {
+    pub fn new(files: ClientFiles, login: Option<Login>) -> Self {
         let (http, https) = (client(None), OnceCell::new());
         Self {
             http,
             https,
-            files: ctl.tls.unwrap_or_default(),
+            files,
             scope: RefCell::default(),
-            login: ctl.login,
+            login,
         }
     }
 
@@ -118,7 +127,7 @@ impl Rest {
             request = request.insert_header((MEMBER_HEADER, name));
         }
         Ok(match &self.login {
-            Some(login) => request.basic_auth(&login.username, login.password.expose()),
+            Some(login) => request.basic_auth(&login.username, &login.password),
             None => request,
         })
     }
@@ -190,12 +199,12 @@ impl Rest {
 
     /// Calls `on_event` for each event of a member, until the stream ends or the connection is
     /// lost.
-    pub async fn follow(
+    pub async fn follow<S>(
         &self,
         member: &Member,
         path: &str,
-        on_event: impl FnMut(&Value) -> Result<(), Stop>,
-    ) -> Result<(), FollowError> {
+        on_event: impl FnMut(&Value) -> Result<(), S>,
+    ) -> Result<(), FollowError<S>> {
         let lost = |cause: String| FollowError::ConnectionLost(RequestError::OutcomeUnknown(cause));
         let url = url(member, path).map_err(lost)?;
         let sent = self

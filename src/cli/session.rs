@@ -134,7 +134,7 @@ impl<'a> Session<'a> {
         if connection.insecure {
             ctl.tls.get_or_insert_default().insecure = true;
         }
-        let rest = Rest::new(ctl);
+        let rest = ctl.client();
         Ok(Self {
             console,
             variables,

@@ -17,7 +17,7 @@ pub struct Api(Rest);
 
 impl Api {
     pub fn new(settings: &NodeSettings) -> Self {
-        let rest = Rest::new(settings.ctl.clone());
+        let rest = settings.ctl.client();
         rest.set_cluster(&settings.scope);
         Self(rest)
     }

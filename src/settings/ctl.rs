@@ -6,6 +6,7 @@ use super::paths;
 use super::restapi::{BasicCredentials, authentication};
 use super::section::Section;
 use super::tls;
+use crate::cli::rest::{Login, Rest};
 use pgherd_tls::{ClientFiles, Issuer};
 
 #[derive(Clone, PartialEq, Debug)]
@@ -18,6 +19,14 @@ pub struct Ctl {
 }
 
 impl Ctl {
+    pub fn client(&self) -> Rest {
+        let login = self.login.as_ref().map(|it| Login {
+            username: it.username.clone(),
+            password: it.password.expose().to_owned(),
+        });
+        Rest::new(self.tls.clone().unwrap_or_default(), login)
+    }
+
     /// The TLS configuration for the agents of the managed store, if they use HTTPS.
     pub fn https(&self, is_used: bool) -> Option<ClientFiles> {
         is_used.then(|| self.tls.clone().unwrap_or_default())
