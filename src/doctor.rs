@@ -28,8 +28,8 @@ mod witness;
 
 pub use witness::{diagnose_witness, is_running_as_witness};
 
-use crate::cli::rest::printable;
 use crate::settings::NodeSettings;
+use pgherd_api_client::printable;
 use pgherd_postgres::{PostgresOptions, find_postmaster};
 use pgherd_types::Cluster;
 use serde::Serialize;

@@ -1,9 +1,9 @@
 //! Requests a cluster operation and watches it. The operation continues if the command exits.
 
 use super::console::Stop;
-use super::rest::{Request, printable};
 use super::session::{Session, leader_first};
 use awc::http::Method;
+use pgherd_api_client::{Request, printable};
 use pgherd_clock::boottime;
 use pgherd_types::{Cluster, ClusterOperation};
 use serde_json::Value;
@@ -45,7 +45,7 @@ pub async fn request(
                         ))
                     });
             }
-            Err(super::rest::RequestError::NotSent(error)) => cause = error,
+            Err(pgherd_api_client::RequestError::NotSent(error)) => cause = error,
             Err(error) => {
                 return Err(Stop::Error(format!(
                     "{} did not respond, but may have accepted the request: {}",

@@ -2,10 +2,10 @@
 //! DCS is down, so they fall back to the agent that the configuration file belongs to.
 
 use super::console::Stop;
-use super::rest::{RESPONSE_TIMEOUT, Request};
 use super::session::{Session, named_or_leader_first};
 use crate::settings::LocalAgent;
 use awc::http::Method;
+use pgherd_api_client::{RESPONSE_TIMEOUT, Request};
 use pgherd_types::{Member, MemberDoc, MemberName};
 use serde_json::Value;
 

@@ -1,12 +1,12 @@
 //! `events`: prints the events of a member, oldest first. With `--follow` it also prints new events
 //! as they occur, and resumes at the next event after a lost connection.
 
-use super::console::{Outcome, Stop, Verdict};
+use super::console::{Outcome, Verdict};
 use super::diagnosed_members;
-use super::rest::{FollowError, RESPONSE_TIMEOUT, Request, printable};
 use super::session::Session;
 use awc::http::Method;
 use clap::{Args, ValueEnum};
+use pgherd_api_client::{FollowError, RESPONSE_TIMEOUT, Request, printable};
 use pgherd_types::Member;
 use serde_json::Value;
 use std::time::Duration;

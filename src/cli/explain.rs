@@ -3,10 +3,10 @@
 use super::console::{Outcome, Verdict};
 use super::diagnosed_members;
 use super::python_json;
-use super::rest::{RESPONSE_TIMEOUT, Request};
 use super::session::Session;
 use awc::http::Method;
 use clap::{Args, ValueEnum};
+use pgherd_api_client::{RESPONSE_TIMEOUT, Request};
 use serde_json::Value;
 
 /// The line width if the output is not a terminal.
@@ -229,14 +229,14 @@ fn inner(value: &Value) -> String {
             "[{}]",
             items.iter().map(inner).collect::<Vec<_>>().join(" ")
         ),
-        Value::Object(_) => super::rest::printable(&python_json::line(value)),
+        Value::Object(_) => pgherd_api_client::printable(&python_json::line(value)),
         other => plain(other),
     }
 }
 
 /// The value on one line, without control characters.
 fn plain(value: &Value) -> String {
-    super::rest::printable(value.as_str().unwrap_or(&value.to_string()))
+    pgherd_api_client::printable(value.as_str().unwrap_or(&value.to_string()))
 }
 
 #[cfg(test)]

@@ -1,11 +1,11 @@
 //! `flush`: cancels a scheduled restart or switchover.
 
 use super::console::{Outcome, Stop, Verdict};
-use super::rest::{RESPONSE_TIMEOUT, Request};
 use super::selection::{RoleFilter, confirm, select};
 use super::session::{Session, deadline, leader_first};
 use awc::http::Method;
 use clap::{Args, ValueEnum};
+use pgherd_api_client::{RESPONSE_TIMEOUT, Request};
 use pgherd_types::{Cluster, DcsError, DcsWrite, Member};
 
 #[derive(Args)]

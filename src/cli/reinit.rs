@@ -1,11 +1,11 @@
 //! `reinit`: reinitializes replicas.
 
 use super::console::{Outcome, Stop, Verdict};
-use super::rest::{RESPONSE_TIMEOUT, Request, Response};
 use super::selection::{RoleFilter, confirm, names, select};
 use super::session::Session;
 use awc::http::Method;
 use clap::Args;
+use pgherd_api_client::{RESPONSE_TIMEOUT, Request, Response};
 use pgherd_types::{Cluster, CopyProgress, Member};
 use serde_json::{Value, json};
 use std::collections::BTreeMap;

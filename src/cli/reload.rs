@@ -1,11 +1,11 @@
 //! `reload`: makes members reload their configuration.
 
 use super::console::{Outcome, Stop, Verdict};
-use super::rest::{RESPONSE_TIMEOUT, Request};
 use super::selection::{RoleFilter, confirm, select};
 use super::session::{Session, loop_wait_s};
 use awc::http::Method;
 use clap::Args;
+use pgherd_api_client::{RESPONSE_TIMEOUT, Request};
 use pgherd_types::Member;
 
 #[derive(Args)]

@@ -3,7 +3,6 @@
 
 use super::console::{Outcome, Stop, Verdict};
 use super::flush::flush_restart;
-use super::rest::{Request, RequestError};
 use super::rolling_restart;
 use super::schedule::{self, Moment};
 use super::selection::{RoleFilter, confirm, names, select};
@@ -11,6 +10,7 @@ use super::session::{Session, paused, settings_of};
 use awc::http::Method;
 use clap::Args;
 use jiff::tz::TimeZone;
+use pgherd_api_client::{Request, RequestError};
 use pgherd_types::{Cluster, Member};
 use serde_json::{Map, Value, json};
 use std::hash::{BuildHasher, RandomState};

@@ -2,9 +2,9 @@
 
 use super::cluster_operation::{request, watch};
 use super::console::{Outcome, Stop, Verdict};
-use super::rest::printable;
 use super::session::Session;
 use awc::http::Method;
+use pgherd_api_client::printable;
 use pgherd_types::{Cluster, RestartPhase};
 use serde_json::json;
 

@@ -4,7 +4,6 @@
 use super::colour::{Colour, Palette};
 use super::console::{Console, Outcome, Stop, Verdict};
 use super::diagnosed_members::configured;
-use super::rest::{Request, printable};
 use super::session::{Session, leader_first};
 use super::store::query_status;
 use awc::http::Method;
@@ -12,6 +11,7 @@ use clap::{Args, ValueEnum};
 use futures_util::StreamExt;
 use futures_util::future::join;
 use futures_util::stream::FuturesUnordered;
+use pgherd_api_client::{Request, printable};
 use pgherd_types::Member;
 use pgherd_web::summary::{self, Answer, Level, Problem, Summary};
 use serde_json::{Value, json};

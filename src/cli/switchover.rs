@@ -3,12 +3,12 @@
 
 use super::console::{Outcome, Stop, Verdict};
 use super::members::pooler_problems;
-use super::rest::{RESPONSE_TIMEOUT, Request, RequestError, Response, printable};
 use super::schedule::{self, Moment};
 use super::session::{Session, deadline, loop_wait_s, paused, sync_mode};
 use awc::http::Method;
 use clap::Args;
 use jiff::tz::TimeZone;
+use pgherd_api_client::{RESPONSE_TIMEOUT, Request, RequestError, Response, printable};
 use pgherd_types::{
     Cluster, DcsError, DcsWrite, FailoverKey, Member, MemberName, Revision, RevisionGuard, Role,
     SyncName,

@@ -2,10 +2,10 @@
 
 use super::cluster_operation::{request, watch};
 use super::console::{Outcome, Stop, Verdict};
-use super::rest::printable;
 use super::session::Session;
 use awc::http::Method;
 use clap::Args;
+use pgherd_api_client::printable;
 use pgherd_types::{Cluster, Upgrade, UpgradePhase};
 use serde_json::{Value, json};
 use std::collections::BTreeSet;

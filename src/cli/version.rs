@@ -1,11 +1,11 @@
 //! `version`: prints the version of this binary and of cluster members.
 
 use super::console::{Outcome, Stop, Verdict};
-use super::rest::{RESPONSE_TIMEOUT, Request, printable};
 use super::selection::{RoleFilter, select};
 use super::session::Session;
 use awc::http::Method;
 use clap::Args;
+use pgherd_api_client::{RESPONSE_TIMEOUT, Request, printable};
 use pgherd_types::{COMPATIBLE_VERSION, Member, PRODUCT_VERSION};
 use serde_json::Value;
 

@@ -2,7 +2,7 @@
 //! complete an upgrade.
 
 use super::{Problem, Report};
-use crate::cli::rest::printable;
+use pgherd_api_client::printable;
 use pgherd_messages::operation_progress::{describe, upgrade_errors};
 use pgherd_types::Cluster;
 

@@ -6,7 +6,7 @@ use super::paths;
 use super::restapi::{BasicCredentials, authentication};
 use super::section::Section;
 use super::tls;
-use crate::cli::rest::{Login, Rest};
+use pgherd_api_client::{Login, Rest};
 use pgherd_tls::{ClientFiles, Issuer};
 
 #[derive(Clone, PartialEq, Debug)]

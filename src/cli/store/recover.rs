@@ -3,8 +3,8 @@
 use super::databases::{self, Databases};
 use super::{Store, Survey, status};
 use crate::cli::console::{Outcome, Stop, Verdict};
-use crate::cli::rest::printable;
 use clap::Args;
+use pgherd_api_client::printable;
 use pgherd_managed_store::{Agent, Command, KeyCopy, Response, WRONG_SECRET};
 use pgherd_messages::store_manager::Role;
 use pgherd_types::StoreRecovery;

@@ -1,6 +1,6 @@
 //! Reads server-sent events.
 
-use super::rest::{FollowError, RequestError};
+use crate::{FollowError, RequestError};
 use futures_util::{Stream, StreamExt};
 use serde_json::Value;
 use std::time::Duration;
@@ -92,23 +92,17 @@ mod tests {
         assert!(
             read(whole, |_| {
                 seen += 1;
-                Ok(())
+                Ok::<_, ()>(())
             })
             .await
             .is_ok()
         );
         assert_eq!(seen, 2);
-        let broken = read(of(vec![Err("reset")]), |_| Ok(())).await;
+        let broken = read(of(vec![Err("reset")]), |_| Ok::<_, ()>(())).await;
         assert!(
             matches!(broken, Err(FollowError::ConnectionLost(cause)) if cause.text().contains("reset"))
         );
-        let stopped = read(of(vec![Ok("data: {}\n\n")]), |_| {
-            Err(super::super::console::Stop::OutputClosed)
-        })
-        .await;
-        assert!(matches!(
-            stopped,
-            Err(FollowError::Stop(super::super::console::Stop::OutputClosed))
-        ));
+        let stopped = read(of(vec![Ok("data: {}\n\n")]), |_| Err("stop")).await;
+        assert!(matches!(stopped, Err(FollowError::Stop("stop"))));
     }
 }

@@ -1,6 +1,7 @@
 //! A client for the members' REST APIs. Each request has a deadline for the complete response.
 
-use super::event_stream;
+mod event_stream;
+
 use awc::error::{ConnectError, SendRequestError};
 use awc::http::header::HeaderValue;
 use awc::http::{Method, StatusCode, Uri};
