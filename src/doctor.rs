@@ -28,8 +28,8 @@ mod witness;
 
 pub use witness::{diagnose_witness, is_running_as_witness};
 
-use crate::settings::NodeSettings;
 use pgherd_api_client::printable;
+use pgherd_node_config::NodeSettings;
 use pgherd_postgres::{PostgresOptions, find_postmaster};
 use pgherd_types::Cluster;
 use serde::Serialize;
@@ -132,7 +132,7 @@ pub async fn diagnose(path: &Path, settings: &NodeSettings, report: &mut Report)
         options,
     };
     report.add("user", wrong_user);
-    let exposures = crate::exposure::warnings(settings);
+    let exposures = pgherd_node_config::exposure::warnings(settings);
     report.add("security", file::check(path));
     report.add(
         "security",

@@ -4,25 +4,22 @@
 //! tools expect it. `log.format` overrides it.
 
 pub mod collected;
-pub mod field;
-pub mod file;
-pub mod levels;
-pub mod line;
+mod file;
 mod queue;
 
-use crate::settings::log::Log;
 use arc_swap::ArcSwap;
 use env_logger::{Builder, Target};
 use file::LogFile;
 use jiff::tz::TimeZone;
 use jiff::{Timestamp, Zoned};
-use levels::Levels;
 use log::{LevelFilter, Record};
+use pgherd_node_config::log::Log;
+use pgherd_node_config::log::levels::Levels;
 use queue::Queue;
 use std::io::{self, Write};
 use std::sync::{Arc, LazyLock, Mutex};
 
-pub use levels::CRITICAL;
+pub use pgherd_node_config::log::levels::CRITICAL;
 
 /// The current log levels. A configuration reload may change them.
 static LEVELS: LazyLock<ArcSwap<Levels>> = LazyLock::new(ArcSwap::default);

@@ -4,12 +4,10 @@ use std::process::ExitCode;
 
 mod cli;
 mod doctor;
-mod exposure;
 mod logging;
 mod panics;
 mod reaper;
 mod service_manager;
-mod settings;
 mod stand_in;
 mod wire;
 

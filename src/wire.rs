@@ -19,7 +19,6 @@ pub use rehearsal::{check_etcd_binary, dry_run, dry_run_witness};
 pub use tls::api_fingerprint;
 pub use witness::run as run_witness;
 
-use crate::settings::{NodeSettings, Source};
 use crate::{reaper, service_manager};
 use actix::{Actor, Recipient};
 use arc_swap::ArcSwap;
@@ -37,6 +36,7 @@ use pgherd_messages::events::{EventFeed, EventSink};
 use pgherd_messages::node::ReloadRequested;
 use pgherd_messages::pooler_keeper::FinishPoolers;
 use pgherd_messages::store_manager::ManagedStore;
+use pgherd_node_config::{NodeSettings, Source};
 use pgherd_postgres::{
     Postgres, PostgresOptions, cached_dynamic, find_postmaster, open_directory_at_exit,
 };
@@ -93,7 +93,7 @@ fn prepare_and_serve(source: Source, settings: NodeSettings) -> Result<(), Strin
         certificates,
         webhooks,
     } = Prepared::read(&settings)?;
-    crate::exposure::log_warnings(&settings);
+    pgherd_node_config::exposure::log_warnings(&settings);
     let store = dcs.description();
     let postgres = with_cached_dynamic_config(options::postgres(&settings));
     let bootstrap_dcs = postgres.bootstrap_dcs.clone();

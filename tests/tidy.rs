@@ -87,7 +87,7 @@ fn configuration_keys() {
     let pages: String = pages
         .map(|page| read(&format!("docs/reference/{page}.md")))
         .concat();
-    let local = "src/settings/(bootstrap|consul|ctl|etcd3|events|kubernetes|log|node|pgbouncer|postgresql|restapi|server_files|store|tags|tls|virtual_ip|watchdog)";
+    let local = "crates/node-config/src/(bootstrap|consul|ctl|etcd3|events|kubernetes|log|node|pgbouncer|postgresql|restapi|server_files|store|tags|tls|virtual_ip|watchdog)";
     let dynamic =
         "crates/dynamic-config/src/(settings|scripts|slots|standby_cluster|postgresql|roles)";
     let word = r#""([a-z][a-z0-9_]*)""#;
@@ -102,7 +102,7 @@ fn configuration_keys() {
     );
     let known = find(
         word,
-        &code("(src/settings|crates/(dynamic-config|types|postgres)/src)/.*"),
+        &code("crates/(node-config|dynamic-config|types|postgres)/src/.*"),
     );
     let role_suffix = Regex::new("_(primary|replica|standby_leader)$").unwrap();
     let leaf = |key: &str| key.rsplit('.').next().unwrap().to_owned();

@@ -4,10 +4,10 @@ use super::colour::{Colour, Palette};
 use super::run::is_for_witness;
 use super::{fail, node_file, variables, yaml_text};
 use crate::logging::collected;
-use crate::settings::{self, NodeSettings, Source};
 use crate::wire;
 use clap::{Args, ValueEnum};
 use pgherd_dcs::is_loopback;
+use pgherd_node_config::{NodeSettings, Source};
 use pgherd_postgres::{ParameterReport, validate_changed_parameters, validate_local_parameters};
 use serde_json::{Value, json};
 use std::path::{Path, PathBuf};
@@ -150,7 +150,7 @@ pub struct Validation {
 }
 
 impl Validation {
-    fn failed(error: &settings::SettingsError) -> Self {
+    fn failed(error: &pgherd_node_config::SettingsError) -> Self {
         Self {
             warnings: Vec::new(),
             verdict: Err(error.to_string()),
@@ -213,7 +213,7 @@ fn parameter_warnings(settings: &NodeSettings) -> Vec<String> {
 }
 
 fn print(file: Option<&Path>) -> Result<(), String> {
-    let mut merged = settings::merged(file, variables()).map_err(|e| e.to_string())?;
+    let mut merged = pgherd_node_config::merged(file, variables()).map_err(|e| e.to_string())?;
     if let Some(token) = merged
         .pointer_mut("/consul/token")
         .filter(|it| !it.is_null())
@@ -236,7 +236,7 @@ fn loopback_addresses(settings: &NodeSettings) -> Vec<String> {
     let loopback = addresses
         .into_iter()
         .filter(|(_, address)| is_loopback(&address.host));
-    let warning = |(key, address): (&str, &settings::address::HostPort)| {
+    let warning = |(key, address): (&str, &pgherd_node_config::address::HostPort)| {
         format!(
             "{key}: {address} is a loopback address; hint: use an address that the other members can reach"
         )

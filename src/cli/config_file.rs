@@ -1,6 +1,5 @@
 //! Finds the configuration file. All commands search the same places in the same order.
 
-use crate::settings;
 use clap::Args;
 use std::collections::HashMap;
 use std::io::ErrorKind;
@@ -36,7 +35,7 @@ pub fn for_cluster(variables: &HashMap<String, String>) -> Result<PathBuf, Strin
 pub fn for_node(variables: &HashMap<String, String>) -> Result<PathBuf, String> {
     let is_for_node = |file: &Path| {
         file == Path::new(OF_AGENT)
-            || settings::merged(Some(file), [])
+            || pgherd_node_config::merged(Some(file), [])
                 .map_or(true, |tree| tree.get("postgresql").is_some())
     };
     match from_variable(variables).filter(|file| is_for_node(file)) {

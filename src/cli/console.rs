@@ -1,7 +1,7 @@
 //! The standard streams and prompts of a command, and its possible outcomes.
 
 use super::colour::{Colour, Palette};
-use crate::settings::encoding::text_of;
+use pgherd_node_config::encoding::text_of;
 use rustix::termios::{LocalModes, OptionalActions, Termios, tcgetattr, tcsetattr};
 use std::cell::RefCell;
 use std::io::{BufRead, BufReader, IsTerminal, Read, Write};

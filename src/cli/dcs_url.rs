@@ -1,8 +1,8 @@
 //! `--dcs-url`: `[scheme://][host][:port][/namespace]`.
 
-use crate::settings::OtherDcs;
-use crate::settings::dcs::Kind;
 use pgherd_dcs::etcd::EtcdApi;
+use pgherd_node_config::OtherDcs;
+use pgherd_node_config::dcs::Kind;
 
 /// The default ports of other stores than etcd, which identify a URL that has no scheme.
 const PORTS: [(&str, &str); 3] = [

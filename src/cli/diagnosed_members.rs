@@ -3,9 +3,9 @@
 
 use super::console::Stop;
 use super::session::{Session, named_or_leader_first};
-use crate::settings::LocalAgent;
 use awc::http::Method;
 use pgherd_api_client::{RESPONSE_TIMEOUT, Request};
+use pgherd_node_config::LocalAgent;
 use pgherd_types::{Member, MemberDoc, MemberName};
 use serde_json::Value;
 

@@ -2,7 +2,7 @@
 //! only by its owner.
 
 use super::console::Stop;
-use crate::settings::encoding::read_text;
+use pgherd_node_config::encoding::read_text;
 use std::collections::HashMap;
 use std::fs::OpenOptions;
 use std::io::Write;

@@ -9,10 +9,9 @@ mod template;
 
 use super::config_change::merge;
 use super::{fail, variables, yaml_text};
-use crate::settings;
-use crate::settings::address::{HostPort, is_wildcard};
 use clap::Args;
 use pgherd_dcs::is_loopback;
+use pgherd_node_config::address::{HostPort, is_wildcard};
 use pgherd_postgres::{ClientConnection, ClientLogin, os_user};
 use rustix::fs::{FileType, Mode};
 use serde_json::{Map, Value, json};
@@ -287,7 +286,7 @@ async fn settings_of_server(dsn: Option<&str>) -> Result<(Value, bool), String> 
     };
     let found: BTreeMap<String, String> = found.rows.into_iter().filter_map(pair).collect();
     let mut settings = settings_tree(&server, &found)?;
-    let variables = settings::merged_variables(variables()).map_err(|e| e.to_string())?;
+    let variables = pgherd_node_config::merged_variables(variables()).map_err(|e| e.to_string())?;
     if ["consul", "kubernetes"]
         .iter()
         .any(|it| variables.contains_key(*it))
@@ -448,7 +447,7 @@ fn host_name() -> String {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::settings::{NodeSettings, Source, environment};
+    use pgherd_node_config::{NodeSettings, Source, environment};
 
     /// The configuration generated from a server with Debian's defaults, as the agent reads it.
     fn generated(listen_addresses: &str) -> NodeSettings {
@@ -475,7 +474,10 @@ mod tests {
     fn the_rest_api_gets_a_random_password() {
         let password = || generated("*").restapi.authentication.unwrap().password;
         assert_ne!(password(), password());
-        assert_eq!(crate::exposure::warnings(&generated("*")), [""; 0]);
+        assert_eq!(
+            pgherd_node_config::exposure::warnings(&generated("*")),
+            [""; 0]
+        );
     }
 
     #[test]
@@ -488,7 +490,7 @@ mod tests {
             )],
         };
         let settings = source.load().unwrap().settings;
-        assert_eq!(crate::exposure::warnings(&settings), [""; 0]);
+        assert_eq!(pgherd_node_config::exposure::warnings(&settings), [""; 0]);
         let postgresql = settings.postgresql;
         assert_ne!(
             postgresql.superuser.password,

@@ -3,8 +3,8 @@
 
 use super::check::{self, CheckOptions};
 use super::{fail, init, run, variables};
-use crate::settings::Source;
 use clap::Parser;
+use pgherd_node_config::Source;
 use pgherd_types::COMPATIBLE_VERSION;
 use std::path::PathBuf;
 use std::process::ExitCode;

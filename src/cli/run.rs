@@ -1,9 +1,9 @@
 //! `run`: loads and validates the configuration, then runs the agent.
 
 use super::{fail, node_file, variables};
-use crate::settings::{self, NodeSettings, Source};
 use crate::{logging, panics, wire};
 use clap::Args;
+use pgherd_node_config::{NodeSettings, Source};
 use std::path::PathBuf;
 use std::process::ExitCode;
 
@@ -29,7 +29,7 @@ pub fn find_source(config: Option<PathBuf>) -> Result<Source, String> {
 
 /// True for a configuration with the section `store` and without the section `postgresql`.
 pub fn is_for_witness(source: &Source) -> bool {
-    let tree = settings::merged(source.path.as_deref(), source.variables.iter().cloned());
+    let tree = pgherd_node_config::merged(source.path.as_deref(), source.variables.iter().cloned());
     tree.is_ok_and(|tree| tree.get("store").is_some() && tree.get("postgresql").is_none())
 }
 

@@ -7,13 +7,13 @@ use super::dcs_url;
 use super::members;
 use super::selection::{RoleFilter, select};
 use super::table::Table;
-use crate::settings::store::Store;
-use crate::settings::{self, ClientSettings, NodeSettings, Source};
 use awc::http::Method;
 use clap::Args;
 use pgherd_api_client::{RESPONSE_TIMEOUT, Request, RequestError, Response, Rest};
 use pgherd_dcs::{Backend, Dcs, DcsOptions};
 use pgherd_dynamic_config::DynamicConfig;
+use pgherd_node_config::store::Store;
+use pgherd_node_config::{ClientSettings, NodeSettings, Source};
 use pgherd_types::{Cluster, DcsError, Member, MemberName, Settings, SyncMode};
 use serde_json::Value;
 use std::collections::HashMap;
@@ -128,7 +128,8 @@ impl<'a> Session<'a> {
             .map(|url| dcs_url::parse(url))
             .transpose()
             .map_err(Stop::Error)?;
-        let settings = settings::load_client(file.as_deref().ok(), variables.clone(), url);
+        let settings =
+            pgherd_node_config::load_client(file.as_deref().ok(), variables.clone(), url);
         let settings = settings.map_err(|e| Stop::Error(e.to_string()))?;
         let mut ctl = settings.ctl.clone();
         if connection.insecure {
@@ -183,7 +184,7 @@ impl<'a> Session<'a> {
     }
 
     /// The agent that the configuration file belongs to, if it is a member of this cluster.
-    pub fn local_agent(&self, scope: &str) -> Option<&settings::LocalAgent> {
+    pub fn local_agent(&self, scope: &str) -> Option<&pgherd_node_config::LocalAgent> {
         let is_member = self.settings.scope.as_deref() == Some(scope);
         self.settings.local_agent.as_ref().filter(|_| is_member)
     }
@@ -194,7 +195,11 @@ impl<'a> Session<'a> {
     }
 
     pub fn managed_store(&self) -> Result<&Store, Stop> {
-        let store = self.settings.dcs.as_ref().and_then(settings::Dcs::managed);
+        let store = self
+            .settings
+            .dcs
+            .as_ref()
+            .and_then(pgherd_node_config::Dcs::managed);
         store.ok_or_else(|| match &self.file {
             Ok(file) => Stop::Error(format!(
                 "{} has no store section; hint: an external DCS is operated with its own tools, such as etcdctl",
@@ -225,9 +230,9 @@ impl<'a> Session<'a> {
                 "{text}\nAvailable implementations: consul, etcd, etcd3, kubernetes\nCause: {cause}"
             )));
         };
-        if matches!(dcs, settings::Dcs::Kubernetes(_)) {
+        if matches!(dcs, pgherd_node_config::Dcs::Kubernetes(_)) {
             let invalid = |cause| Stop::Error(format!("invalid cluster name: {cause}"));
-            settings::kubernetes::names::scope(scope).map_err(invalid)?;
+            pgherd_node_config::kubernetes::names::scope(scope).map_err(invalid)?;
         }
         // One managed store can hold several clusters, but its agents know only their own.
         let locate = || dcs.locate(self.settings.scope.as_deref().unwrap_or(scope));
@@ -296,7 +301,9 @@ impl<'a> Session<'a> {
             }
         };
         let place = match &self.settings.dcs {
-            Some(dcs @ (settings::Dcs::Consul(_) | settings::Dcs::Kubernetes(_))) => {
+            Some(
+                dcs @ (pgherd_node_config::Dcs::Consul(_) | pgherd_node_config::Dcs::Kubernetes(_)),
+            ) => {
                 format!("in {} at {}", dcs.product(), dcs.names())
             }
             Some(dcs) => format!("at {}", dcs.names()),
@@ -308,7 +315,7 @@ impl<'a> Session<'a> {
     /// The name of the configured DCS product, for messages.
     pub fn dcs_name(&self) -> &'static str {
         let dcs = self.settings.dcs.as_ref();
-        dcs.map_or("the DCS", settings::Dcs::product)
+        dcs.map_or("the DCS", pgherd_node_config::Dcs::product)
     }
 
     /// Patches the dynamic configuration through the leader's REST API, falling back to the other

@@ -1,10 +1,10 @@
 //! Checks that the advertised addresses are reachable by other members.
 
 use super::{Problem, other_members};
-use crate::settings::address::{HostPort, host_port};
-use crate::settings::store::Store;
-use crate::settings::{NodeSettings, WitnessSettings};
 use pgherd_dcs::is_loopback;
+use pgherd_node_config::address::{HostPort, host_port};
+use pgherd_node_config::store::Store;
+use pgherd_node_config::{NodeSettings, WitnessSettings};
 use pgherd_types::Cluster;
 use std::time::Duration;
 use tokio::net::lookup_host;

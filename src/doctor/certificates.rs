@@ -2,9 +2,9 @@
 //! problems.
 
 use super::Problem;
-use crate::settings::ctl::Ctl;
-use crate::settings::restapi::RestApi;
-use crate::settings::{Dcs, NodeSettings};
+use pgherd_node_config::ctl::Ctl;
+use pgherd_node_config::restapi::RestApi;
+use pgherd_node_config::{Dcs, NodeSettings};
 use pgherd_tls::{ClientFiles, ServerIdentity};
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
@@ -100,7 +100,7 @@ mod tests {
                  replication: {{username: b}}\n",
                 certificate.display()
             );
-            let loaded = crate::settings::load(&write(directory.path(), "pg.yml", &text), []);
+            let loaded = pgherd_node_config::load(&write(directory.path(), "pg.yml", &text), []);
             let found = problems(&loaded.unwrap().settings, Duration::MAX);
             let messages: Vec<_> = found.into_iter().map(|problem| problem.message).collect();
             assert_eq!(

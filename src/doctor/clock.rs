@@ -4,9 +4,9 @@
 
 use super::Problem;
 use super::dcs_api::DcsApi;
-use crate::settings::{Dcs, NodeSettings};
 use jiff::Timestamp;
 use pgherd_managed_store::{Agent, Agents};
+use pgherd_node_config::{Dcs, NodeSettings};
 
 const DIFFERENCE_MAX_S: i64 = 10;
 

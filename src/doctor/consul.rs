@@ -3,10 +3,10 @@
 use super::dcs::Remedies;
 use super::dcs_api::DcsApi;
 use super::{Problem, Report};
-use crate::settings::NodeSettings;
-use crate::settings::consul::Consul;
 use awc::http::{Method, StatusCode};
 use pgherd_dcs::Layout;
+use pgherd_node_config::NodeSettings;
+use pgherd_node_config::consul::Consul;
 use pgherd_types::Cluster;
 use serde_json::json;
 

@@ -2,9 +2,9 @@
 //! and that no other node uses its name.
 
 use super::{Problem, Report, consul, kubernetes};
-use crate::settings::store::Store;
-use crate::settings::{self, NodeSettings};
 use pgherd_dcs::Dcs;
+use pgherd_node_config::NodeSettings;
+use pgherd_node_config::store::Store;
 use pgherd_types::{Cluster, DcsError, DcsWrite, Instant, Revision};
 use std::time::Duration;
 
@@ -24,10 +24,10 @@ pub struct Remedies {
 /// Returns the cluster, if it could be read.
 pub async fn check(settings: &NodeSettings, report: &mut Report) -> Option<Cluster> {
     let (check, remedies) = match &settings.dcs {
-        settings::Dcs::Etcd(_) => ("etcd", etcd_remedies(settings.dcs.section())),
-        settings::Dcs::Managed(store) => ("etcd", store_remedies(store)),
-        settings::Dcs::Consul(_) => ("consul", consul::remedies(settings)),
-        settings::Dcs::Kubernetes(it) => ("kubernetes", kubernetes::remedies(it)),
+        pgherd_node_config::Dcs::Etcd(_) => ("etcd", etcd_remedies(settings.dcs.section())),
+        pgherd_node_config::Dcs::Managed(store) => ("etcd", store_remedies(store)),
+        pgherd_node_config::Dcs::Consul(_) => ("consul", consul::remedies(settings)),
+        pgherd_node_config::Dcs::Kubernetes(it) => ("kubernetes", kubernetes::remedies(it)),
     };
     let dcs = match settings.dcs.locate(&settings.scope).await {
         Ok(backend) => settings.dcs_options(backend).open(),
@@ -44,10 +44,10 @@ pub async fn check(settings: &NodeSettings, report: &mut Report) -> Option<Clust
         }
     };
     match (&settings.dcs, &cluster) {
-        (settings::Dcs::Kubernetes(it), Ok(_) | Err(DcsError::Denied(_))) => {
+        (pgherd_node_config::Dcs::Kubernetes(it), Ok(_) | Err(DcsError::Denied(_))) => {
             kubernetes::check(settings, it, report).await;
         }
-        (settings::Dcs::Consul(it), Ok(cluster)) => {
+        (pgherd_node_config::Dcs::Consul(it), Ok(cluster)) => {
             consul::check(settings, it, cluster, report).await;
         }
         (_, Ok(_)) => report.add(check, missing_write_permission(&*dcs, &remedies).await),
@@ -96,7 +96,7 @@ fn store_remedies(store: &Store) -> Remedies {
     }
 }
 
-fn read_error(error: &DcsError, dcs: &settings::Dcs, remedies: &Remedies) -> Problem {
+fn read_error(error: &DcsError, dcs: &pgherd_node_config::Dcs, remedies: &Remedies) -> Problem {
     let (store, names) = (dcs.product(), dcs.names());
     match error {
         _ if dcs.managed().is_some() => Problem::new(

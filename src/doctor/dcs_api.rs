@@ -1,9 +1,9 @@
 //! Requests to an external DCS that only `doctor` needs, with the credentials of the agent.
 
-use crate::settings::Dcs;
-use crate::settings::secret::Secret;
 use awc::http::{Method, StatusCode};
 use pgherd_dcs::Endpoint;
+use pgherd_node_config::Dcs;
+use pgherd_node_config::secret::Secret;
 use serde_json::Value;
 use std::time::Duration;
 

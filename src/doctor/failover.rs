@@ -3,9 +3,9 @@
 
 use super::members::Api;
 use super::{Problem, Report};
-use crate::settings::NodeSettings;
 use pgherd_api_client::printable;
 use pgherd_messages::operation_progress::is_reverting;
+use pgherd_node_config::NodeSettings;
 use pgherd_types::{Cluster, Member};
 use pgherd_web::summary::{Answer, Summary};
 

@@ -3,11 +3,11 @@
 use super::dcs::Remedies;
 use super::dcs_api::DcsApi;
 use super::{Problem, Report};
-use crate::settings::NodeSettings;
-use crate::settings::kubernetes::Kubernetes;
 use awc::http::{Method, StatusCode};
 use futures_util::future::try_join_all;
 use pgherd_dcs::kubernetes::Objects;
+use pgherd_node_config::NodeSettings;
+use pgherd_node_config::kubernetes::Kubernetes;
 use serde_json::{Value, json};
 
 const CHECK: &str = "kubernetes";

@@ -1,11 +1,11 @@
 //! Checks that the other members are healthy, respond to this node and accept its credentials.
 
 use super::{Problem, other_members};
-use crate::settings::NodeSettings;
 use awc::http::Method;
 use futures_util::future::join_all;
 use pgherd_api_client::{Request, Response, Rest};
 use pgherd_messages::operation_progress::is_planned_stop;
+use pgherd_node_config::NodeSettings;
 use pgherd_types::{Cluster, Member};
 use serde_json::{Value, json};
 use std::time::Duration;

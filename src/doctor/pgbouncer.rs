@@ -1,7 +1,7 @@
 //! Checks that every member can pause its PgBouncers and point them at the leader.
 
 use super::Problem;
-use crate::settings::NodeSettings;
+use pgherd_node_config::NodeSettings;
 use pgherd_pgbouncer::{Console, Pooler, has_ended, why_unusable};
 use pgherd_types::{Cluster, Member};
 

@@ -2,8 +2,8 @@
 //! the WAL checks on this server and on the leader.
 
 use super::{Node, Problem, Report, wal};
-use crate::settings::DatabaseCredentials;
 use pgherd_messages::operation_progress::pausing_upgrade;
+use pgherd_node_config::DatabaseCredentials;
 use pgherd_postgres::{ClientConnection, ClientLogin, SqlError};
 use pgherd_types::Cluster;
 use tokio_postgres::error::SqlState;

@@ -3,10 +3,10 @@
 
 use super::addresses::resolves_to_loopback;
 use super::{Problem, Report};
-use crate::settings::address::host_port;
 use futures_util::future::join_all;
 use pgherd_dcs::{is_loopback, revokes_live_leases};
 use pgherd_managed_store::{Agent, MemberOptions, binary_version, find_etcd};
+use pgherd_node_config::address::host_port;
 use std::io::ErrorKind;
 use std::net::TcpListener;
 

@@ -2,9 +2,9 @@
 
 use super::store::Survey;
 use super::{Problem, Report, addresses, certificates, file};
-use crate::settings::WitnessSettings;
 use pgherd_managed_store::Agents;
 use pgherd_messages::store_manager::Role;
+use pgherd_node_config::WitnessSettings;
 use std::path::Path;
 
 /// Whether the agent of this configuration is running as a witness.

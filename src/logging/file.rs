@@ -3,25 +3,11 @@
 //! A full file is renamed to `patroni.log.1`, older files are renumbered, and the oldest is
 //! deleted.
 
-use rustix::fs::{Access, access};
+use pgherd_node_config::log::file::{FileOptions, NAME};
 use std::fs::{self, File, OpenOptions};
 use std::io::{self, Write};
 use std::os::unix::fs::OpenOptionsExt;
-use std::path::{Path, PathBuf};
-
-/// Patroni's file name, which log processing tools expect.
-const NAME: &str = "patroni.log";
-
-#[derive(Clone, PartialEq, Eq, Debug)]
-pub struct FileOptions {
-    pub directory: PathBuf,
-    /// The file size that triggers rotation. 0 disables rotation.
-    pub bytes: u64,
-    /// The number of rotated files to keep.
-    pub kept: usize,
-    /// The permissions of new files. With `None`, the process's umask applies.
-    pub mode: Option<u32>,
-}
+use std::path::Path;
 
 /// Expects a whole line in each write.
 pub struct LogFile {
@@ -57,18 +43,6 @@ impl LogFile {
         self.file = open(&self.options)?;
         self.length = 0;
         Ok(())
-    }
-}
-
-impl FileOptions {
-    /// Returns an error message if the file exists but is not writable.
-    pub fn unwritable_reason(&self) -> Option<String> {
-        let path = self.directory.join(NAME);
-        if !path.exists() {
-            return None;
-        }
-        let error = access(&path, Access::WRITE_OK).err()?;
-        Some(format!("{} is not writable: {error}", path.display()))
     }
 }
 

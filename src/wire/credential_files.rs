@@ -1,8 +1,8 @@
 //! Notices when the certificates or the token of the DCS are renewed on disk. A kubelet or a
 //! certificate manager replaces them without sending a signal.
 
-use crate::settings::Dcs;
 use pgherd_dcs::Backend;
+use pgherd_node_config::Dcs;
 use std::fs;
 use std::os::unix::fs::MetadataExt;
 use std::path::PathBuf;

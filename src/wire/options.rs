@@ -1,8 +1,8 @@
 //! Converts a node's configuration to the options of each package.
 
-use crate::settings::restapi::RestApi;
-use crate::settings::{DatabaseCredentials, NodeSettings};
 use pgherd_actors::wiring::Me;
+use pgherd_node_config::restapi::RestApi;
+use pgherd_node_config::{DatabaseCredentials, NodeSettings};
 use pgherd_postgres::{Credentials, PostgresOptions};
 use pgherd_tls::VerifyClient;
 use pgherd_types::{AddressRole, StoreDescription, UpgradeRecord};

@@ -2,9 +2,9 @@
 //! modifies anything.
 
 use super::tls::{self, Certificates};
-use crate::settings::NodeSettings;
 use pgherd_actors::events::Webhook;
 use pgherd_dcs::DcsOptions;
+use pgherd_node_config::NodeSettings;
 use pgherd_tls::ClientConfig;
 use std::sync::Arc;
 

@@ -3,12 +3,12 @@
 use super::options;
 use super::prepared::Prepared;
 use super::tls;
-use crate::logging::file::FileOptions;
-use crate::settings::restapi::RestApi;
-use crate::settings::{NodeSettings, WitnessSettings};
 use pgherd_dynamic_config::{DynamicConfig, socket_warning};
 use pgherd_managed_store::{MemberOptions, binary_version};
 use pgherd_membership::Version;
+use pgherd_node_config::log::file::FileOptions;
+use pgherd_node_config::restapi::RestApi;
+use pgherd_node_config::{NodeSettings, WitnessSettings};
 use pgherd_postgres::{agent_runs, cached_dynamic, state_dir_for, uncreatable_reason};
 use std::path::Path;
 

@@ -3,20 +3,20 @@
 //! Every field of the configuration types is classified here, and an unclassified field is a
 //! compile error. `settings_owner` must apply every field that is listed as reloadable.
 
-use crate::settings::bootstrap::Bootstrap;
-use crate::settings::consul::Consul;
-use crate::settings::etcd3::Etcd3;
-use crate::settings::kubernetes::Kubernetes;
-use crate::settings::kubernetes::access::Access;
-use crate::settings::log::Log;
-use crate::settings::postgresql::Postgresql;
-use crate::settings::restapi::RestApi;
-use crate::settings::server_files::ServerFiles;
-use crate::settings::store::Store;
-use crate::settings::{Dcs, NodeSettings, WitnessSettings};
 use pgherd_actors::wiring::LocalPolicy;
 use pgherd_dcs::kubernetes::{LeaderAddress, Objects, RoleLabels};
 use pgherd_managed_store::MemberOptions;
+use pgherd_node_config::bootstrap::Bootstrap;
+use pgherd_node_config::consul::Consul;
+use pgherd_node_config::etcd3::Etcd3;
+use pgherd_node_config::kubernetes::Kubernetes;
+use pgherd_node_config::kubernetes::access::Access;
+use pgherd_node_config::log::Log;
+use pgherd_node_config::postgresql::Postgresql;
+use pgherd_node_config::restapi::RestApi;
+use pgherd_node_config::server_files::ServerFiles;
+use pgherd_node_config::store::Store;
+use pgherd_node_config::{Dcs, NodeSettings, WitnessSettings};
 use pgherd_postgres::{BootstrapMethod, ReplicaMethod};
 use pgherd_tls::{ServerFiles as TlsFiles, ServerIdentity};
 use std::collections::BTreeSet;

@@ -7,7 +7,6 @@ use super::stand_in::StandInSettings;
 use super::tls::{self, Certificates};
 use super::{options, restart_keys};
 use crate::logging;
-use crate::settings::{self, NodeSettings, Source};
 use actix::prelude::*;
 use pgherd_actors::wiring::{ChangePoolers, PgbouncerRecipients, SharedPeers};
 use pgherd_dcs::{Backend, DcsOptions};
@@ -16,6 +15,7 @@ use pgherd_messages::coordinator::{CertificatesChanged, LocalChanged, PoolersCha
 use pgherd_messages::events::EventSink;
 use pgherd_messages::node::ReloadRequested;
 use pgherd_messages::postgres_operator::OperatorCommand;
+use pgherd_node_config::{NodeSettings, Source};
 use pgherd_pgbouncer::PgbouncerOptions;
 use pgherd_postgres::Postgres;
 use pgherd_tls::Issuer;
@@ -97,7 +97,7 @@ impl ApiRecipients {
     }
 }
 
-type ReadSettings = (settings::Loaded, Certificates, Backend);
+type ReadSettings = (pgherd_node_config::Loaded, Certificates, Backend);
 
 impl SettingsOwner {
     /// `reload_config` receives requests to reload PostgreSQL's configuration, and `coordinator`
@@ -195,7 +195,7 @@ impl SettingsOwner {
             .iter()
             .for_each(|warning| log::warn!("{warning}"));
         let new = loaded.settings;
-        crate::exposure::log_warnings(&new);
+        pgherd_node_config::exposure::log_warnings(&new);
         self.postgres.take_local(options::postgres(&new));
         restart_keys::warn(restart_keys::changed(&self.at_start, &new));
         logging::set_levels(&new.log.levels);

@@ -2,11 +2,11 @@
 //! the previous one without failing a health check.
 
 use super::tls::Certificates;
-use crate::settings::NodeSettings;
 use crate::stand_in::{Config, bind_when_free};
 use pgherd_actors::fence_keeper::FenceHandle;
 use pgherd_actors::start_up::Inherited;
 use pgherd_clock::boottime;
+use pgherd_node_config::NodeSettings;
 use pgherd_web::{ApiServer, PublishedStatus};
 use std::io;
 use std::time::Duration;

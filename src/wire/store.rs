@@ -1,9 +1,9 @@
 //! Opens the managed store for a node with a database.
 
-use crate::settings::NodeSettings;
 use pgherd_dcs::{Backend, DcsOptions};
 use pgherd_managed_store::{Link, Supervisor};
 use pgherd_messages::store_manager::Role;
+use pgherd_node_config::NodeSettings;
 use pgherd_web::PublishedStatus;
 
 /// `None` with an external DCS. The supervisor keeps the endpoints of `dcs` up to date.

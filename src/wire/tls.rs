@@ -5,11 +5,11 @@
 //! during a DCS outage. Open connections are not affected. If any file is invalid, the whole reload
 //! is rejected, because a partial change is harder to diagnose than none.
 
-use crate::settings::NodeSettings;
-use crate::settings::ctl::Ctl;
-use crate::settings::restapi::RestApi;
 use pgherd_actors::wiring::{PeerAccess, PeerLogin};
 use pgherd_messages::events::{EventInput, EventSink};
+use pgherd_node_config::NodeSettings;
+use pgherd_node_config::ctl::Ctl;
+use pgherd_node_config::restapi::RestApi;
 use pgherd_tls::{ClientMaterial, MemberTls, ServerMaterial, TlsError, Unnamed, VerifyClient};
 use pgherd_web::ListenerTls;
 use serde_json::json;
@@ -214,7 +214,7 @@ mod tests {
                  superuser: {{username: a}}\n    replication: {{username: b}}\n"
             );
             let loaded =
-                crate::settings::load(&write(directory.path(), "pg.yml", &text), []).unwrap();
+                pgherd_node_config::load(&write(directory.path(), "pg.yml", &text), []).unwrap();
             let refusals = Certificates::read(&loaded.settings)
                 .unwrap()
                 .refusals(&loaded.settings);

@@ -2,13 +2,13 @@
 
 use super::tls::Certificates;
 use super::{Signals, options, restart_keys};
-use crate::settings::{Source, WitnessSettings};
 use crate::{logging, reaper, service_manager};
 use actix::{Actor, Addr};
 use pgherd_actors::store_manager;
 use pgherd_dcs::etcd::EtcdServer;
 use pgherd_managed_store::{Link, Supervisor};
 use pgherd_messages::store_manager::Role;
+use pgherd_node_config::{Source, WitnessSettings};
 use pgherd_tls::Issuer;
 use pgherd_web::{ApiServer, ChangeHeaders, ChangeTls, StopServing};
 

@@ -1,6 +1,6 @@
 //! Random passwords for a generated configuration.
 
-use crate::exposure::SAMPLE_PASSWORD;
+use pgherd_node_config::exposure::SAMPLE_PASSWORD;
 use std::io::Read;
 
 /// 128 random bits. The leading letter keeps YAML from reading the digits as a number.

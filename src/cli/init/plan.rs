@@ -2,11 +2,11 @@
 //! carries it to the other machines.
 
 use super::passwords;
-use crate::settings::address::{HostPort, host_port, is_wildcard};
 use base64::Engine;
 use base64::engine::general_purpose::URL_SAFE_NO_PAD as BASE64;
 use pgherd_dcs::is_loopback;
 use pgherd_managed_store::Secret;
+use pgherd_node_config::address::{HostPort, host_port, is_wildcard};
 use serde::{Deserialize, Serialize};
 
 const REST_PORT: u16 = 8008;

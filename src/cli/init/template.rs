@@ -118,7 +118,10 @@ mod tests {
             assert_eq!(text.contains("\nbootstrap:\n"), index == 0);
             let loaded = source(&text).load().unwrap();
             assert_eq!(loaded.warnings, [""; 0]);
-            assert_eq!(crate::exposure::warnings(&loaded.settings), [""; 0]);
+            assert_eq!(
+                pgherd_node_config::exposure::warnings(&loaded.settings),
+                [""; 0]
+            );
             loaded.settings
         });
         assert_eq!((&*second.scope, second.name.as_str()), ("a: #b", "007"));

@@ -1,9 +1,9 @@
 //! Changes every documented key in turn, and checks that a reload applies or reports the change.
 
 use super::changed;
-use crate::settings::{NodeSettings, Source, environment};
 use crate::wire::options;
 use pgherd_actors::wiring::Me;
+use pgherd_node_config::{NodeSettings, Source, environment};
 use pgherd_postgres::{Postgres, PostgresOptions};
 use pgherd_testkit::managed_store::SECRET;
 use pgherd_testkit::postgres::{self as testkit, TestDir};

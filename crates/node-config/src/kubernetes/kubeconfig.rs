@@ -2,8 +2,8 @@
 //! Messages never quote a credential.
 
 use super::access::{Access, Login};
-use crate::settings::secret::Secret;
-use crate::settings::{files, yaml};
+use crate::secret::Secret;
+use crate::{files, yaml};
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
 use pgherd_dcs::{Endpoint, kubernetes};

@@ -17,6 +17,7 @@ pub mod environment_table;
 pub mod error;
 pub mod etcd3;
 pub mod events;
+pub mod exposure;
 pub mod files;
 pub mod identity;
 pub mod invisible;
@@ -107,7 +108,6 @@ impl Source {
 }
 
 /// Reads the file or directory at `path`. The environment variables override it.
-#[cfg(test)]
 pub fn load(
     path: &Path,
     variables: impl IntoIterator<Item = (String, String)>,

@@ -1,12 +1,17 @@
 //! `log`: what is logged, where, and in which format.
 
+pub mod field;
+pub mod file;
+pub mod levels;
+pub mod line;
+
 use super::error::SettingsError;
 use super::paths;
 use super::section::Section;
-use crate::logging::field::Field;
-use crate::logging::file::FileOptions;
-use crate::logging::levels::{Level, Levels};
-use crate::logging::line::LineFormat;
+use field::Field;
+use file::FileOptions;
+use levels::{Level, Levels};
+use line::LineFormat;
 use serde_json::{Map, Value};
 
 #[derive(Clone, PartialEq, Eq, Debug)]

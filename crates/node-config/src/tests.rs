@@ -804,7 +804,7 @@ fn a_directory_is_merged_in_the_order_of_names() {
 
 #[test]
 fn sample_configuration_is_valid() {
-    let sample = Path::new(env!("CARGO_MANIFEST_DIR")).join("config/pgherd.yml");
+    let sample = Path::new(env!("CARGO_MANIFEST_DIR")).join("../../config/pgherd.yml");
     let loaded = load(&sample, []).unwrap();
     assert!(loaded.warnings.is_empty(), "{:?}", loaded.warnings);
     assert_eq!(

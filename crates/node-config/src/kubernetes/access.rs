@@ -1,11 +1,11 @@
 //! Finds the API server and the credentials: the Pod's service account, or else a kubeconfig file.
 
 use super::kubeconfig;
-use crate::settings::address::HostPort;
-use crate::settings::error::SettingsError;
-use crate::settings::secret::Secret;
-use crate::settings::section::Section;
-use crate::settings::{files, paths};
+use crate::address::HostPort;
+use crate::error::SettingsError;
+use crate::secret::Secret;
+use crate::section::Section;
+use crate::{files, paths};
 use pgherd_dcs::kubernetes::{self, Credentials};
 use pgherd_dcs::{Endpoint, Token};
 use pgherd_tls::ClientFiles;

@@ -1,9 +1,9 @@
 //! Finds valid configurations that give control of the node to anyone who can reach it. The agent
 //! logs them, and `doctor` reports them.
 
-use crate::settings::NodeSettings;
-use crate::settings::restapi::RestApi;
-use crate::settings::secret::Secret;
+use crate::NodeSettings;
+use crate::restapi::RestApi;
+use crate::secret::Secret;
 use pgherd_dcs::is_loopback;
 use pgherd_tls::VerifyClient;
 
@@ -89,7 +89,7 @@ fn sample_passwords(settings: &NodeSettings) -> Option<String> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::settings::{Source, environment};
+    use crate::{Source, environment};
 
     fn warnings_of(text: &str) -> Vec<String> {
         let source = Source {
@@ -134,7 +134,7 @@ mod tests {
     fn sample_passwords_are_reported_by_key_and_not_quoted() {
         let pooler = "pgbouncer: {poolers: ['host=pg1 user=a password=change-me-3'], \
                       databases: {app: app}, databases_file: /databases.ini}";
-        let sample = include_str!("../config/pgherd.yml");
+        let sample = include_str!("../../../config/pgherd.yml");
         let [warning] = &warnings_of(&format!("{sample}{pooler}\n"))[..] else {
             panic!("the sample requires authentication, so only its passwords are reported");
         };

@@ -1,6 +1,6 @@
 //! The section `store`, on a node with a database and on a witness.
 
-use crate::settings::{NodeSettings, Source, environment};
+use crate::{NodeSettings, Source, environment};
 use pgherd_testkit::managed_store::SECRET;
 
 const WITNESS: &str = "scope: demo
