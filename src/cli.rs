@@ -100,7 +100,7 @@ pub fn main() -> ExitCode {
         return pgherd_guard::run(&post).map_or_else(fail, |()| ExitCode::SUCCESS);
     }
     if let Some(stand_in) = pgherd_guard::StandIn::wanted(std::env::args_os()) {
-        crate::stand_in::run(&stand_in);
+        pgherd_agent::stand_in::run(&stand_in);
         return ExitCode::SUCCESS;
     }
     if pgherd_pgbouncer::is_wanted(std::env::args_os()) {

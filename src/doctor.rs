@@ -123,7 +123,7 @@ struct Node<'a> {
 
 /// Adds all problems to the report, grouped by subject.
 pub async fn diagnose(path: &Path, settings: &NodeSettings, report: &mut Report) {
-    let options = crate::wire::postgres_options(settings);
+    let options = pgherd_agent::wire::postgres_options(settings);
     let wrong_user = user::check(&options.data_dir);
     let node = Node {
         settings,

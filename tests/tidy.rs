@@ -178,7 +178,7 @@ fn events() {
     );
     let reported = find(
         r#"(?:Happened\(\s*|"type":\s*)"(?:pgherd\.)?([a-z._]+)""#,
-        &code("(actors|web|src)/.*"),
+        &code("(actors|web|crates/agent)/.*"),
     );
     let types = &derived | &reported;
     assert_eq!(types, rows(&read("docs/reference/events.md"), "type"));

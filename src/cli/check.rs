@@ -3,9 +3,9 @@
 use super::colour::{Colour, Palette};
 use super::run::is_for_witness;
 use super::{fail, node_file, variables, yaml_text};
-use crate::logging::collected;
-use crate::wire;
 use clap::{Args, ValueEnum};
+use pgherd_agent::logging::collected;
+use pgherd_agent::wire;
 use pgherd_dcs::is_loopback;
 use pgherd_node_config::{NodeSettings, Source};
 use pgherd_postgres::{ParameterReport, validate_changed_parameters, validate_local_parameters};

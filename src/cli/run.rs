@@ -1,8 +1,8 @@
 //! `run`: loads and validates the configuration, then runs the agent.
 
 use super::{fail, node_file, variables};
-use crate::{logging, panics, wire};
 use clap::Args;
+use pgherd_agent::{logging, panics, wire};
 use pgherd_node_config::{NodeSettings, Source};
 use std::path::PathBuf;
 use std::process::ExitCode;

@@ -1,7 +1,7 @@
 //! `witness`: runs a member of the managed store on a machine without PostgreSQL.
 
 use super::{fail, run};
-use crate::{logging, panics, wire};
+use pgherd_agent::{logging, panics, wire};
 use std::path::PathBuf;
 use std::process::ExitCode;
 

@@ -18,7 +18,7 @@ pub async fn check(node: &Node<'_>, api: &Api, cluster: Option<&Cluster>, report
         lease: None,
         doc: MemberDoc {
             api_url: Some(settings.restapi.api_url()),
-            certificates: Vec::from_iter(crate::wire::api_fingerprint(settings)),
+            certificates: Vec::from_iter(pgherd_agent::wire::api_fingerprint(settings)),
             ..MemberDoc::default()
         },
     };

@@ -1,7 +1,7 @@
 //! The processes of the demo: three agents, each of which starts PostgreSQL and etcd.
 
 use crate::cli::installed_postgres;
-use crate::wire;
+use pgherd_agent::wire;
 use pgherd_managed_store::{Secret, find_etcd};
 use pgherd_postgres::{Killer, PidFd, find_postmaster, state_dir};
 use rustix::process::Signal;

@@ -379,7 +379,9 @@ fn adding_or_removing_these_keys_is_reported() {
 /// The keys in the tables of a reference page, each with whether it is marked as requiring a
 /// restart. `section_of` maps a heading to the path of its keys.
 fn documented(page: &str, section_of: impl Fn(&str) -> String) -> Vec<(String, bool)> {
-    let path = Path::new(env!("CARGO_MANIFEST_DIR")).join(page);
+    let path = Path::new(env!("CARGO_MANIFEST_DIR"))
+        .join("../..")
+        .join(page);
     let (mut section, mut table, mut keys) = (String::new(), None, Vec::new());
     for line in std::fs::read_to_string(path).unwrap().lines() {
         if let Some(heading) = line.strip_prefix("## ") {
