@@ -2,7 +2,7 @@
 //! noticed at once and not at the next observation. On a standby it watches the walreceiver.
 
 use actix::SpawnHandle;
-use pgherd_postgres::PidFd;
+use pgherd_process::PidFd;
 use pgherd_types::{RunningServer, StandbyNames, SyncName, WalSender};
 use std::collections::{BTreeMap, BTreeSet};
 

@@ -58,7 +58,7 @@ pub fn run(config: Option<PathBuf>) -> ExitCode {
             "must not run as root, because PostgreSQL does not allow it; hint: run pgherd as the user that owns the data directory, such as postgres",
         );
     }
-    if let Some(cause) = pgherd_postgres::unwatchable_reason() {
+    if let Some(cause) = pgherd_process::unwatchable_reason() {
         return fail(cause);
     }
     if let Err(error) = logging::start(&loaded.settings.log) {

@@ -14,7 +14,7 @@ pub fn witness(config: Option<PathBuf>) -> ExitCode {
         Ok(loaded) => loaded,
         Err(error) => return fail(error),
     };
-    if let Some(cause) = pgherd_postgres::unwatchable_reason() {
+    if let Some(cause) = pgherd_process::unwatchable_reason() {
         return fail(cause);
     }
     if let Err(error) = logging::start(&loaded.settings.log) {

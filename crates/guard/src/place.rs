@@ -3,7 +3,7 @@
 //! paths are often longer.
 
 use crate::message::{Request, VERSION, request};
-use pgherd_postgres::PidFd;
+use pgherd_process::PidFd;
 use rustix::fs::{FlockOperation, Mode, OFlags, flock};
 use rustix::io::Errno;
 use rustix::net::{

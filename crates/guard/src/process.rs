@@ -293,7 +293,7 @@ impl<'a> Guard<'a> {
 mod tests {
     use super::*;
     use crate::message::{StandInOrder, read_response, request};
-    use pgherd_postgres::PidFd;
+    use pgherd_process::PidFd;
     use rustix::fs::{CWD, FileType, Mode, mknodat};
     use rustix::net::{RecvFlags, recv};
     use std::path::Path;

@@ -52,12 +52,11 @@ pub use operations::stop::{StopPreparation, stop_fast, stop_fast_after, stop_imm
 pub use operations::timeline_gaps::GapArchiver;
 pub use process::control::{GuardedUntil, OperationControl, WatchdogGate};
 pub use process::error::{OperationError, Outcome};
-pub use process::exit_watch::{PidFd, unwatchable_reason};
 pub use process::fast_shutdown::resume_shutdown;
 pub use process::fencer::Fencer;
 pub use process::kill::{Killer, StillAlive};
 pub use process::{
-    Alive, PidFileStatus, Postmaster, age, alive, find_postmaster, is_server_name, server_processes,
+    Alive, PidFileStatus, Postmaster, alive, find_postmaster, is_server_name, server_processes,
 };
 pub use server::Postgres;
 pub use server::archiving::only_archives;

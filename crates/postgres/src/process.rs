@@ -6,15 +6,13 @@
 pub(crate) mod control;
 pub(crate) mod environment;
 pub(crate) mod error;
-pub(crate) mod exit_watch;
 pub(crate) mod fast_shutdown;
 pub(crate) mod fencer;
 pub(crate) mod kill;
 pub(crate) mod orphan;
-mod proc_files;
 
-use crate::process::exit_watch::PidFd;
-use crate::process::proc_files::all_pids;
+use pgherd_process::proc_files::{self, all_pids};
+use pgherd_process::{PidFd, Stat, arguments, descendants};
 use rustix::fs::{AtFlags, CWD, StatxFlags, statx};
 use std::collections::BTreeSet;
 use std::ffi::OsStr;
@@ -24,11 +22,6 @@ use std::os::unix::ffi::OsStrExt;
 use std::path::{Component, Path, PathBuf};
 use std::time::Duration;
 
-/// Clock ticks per second in `/proc/<pid>/stat`; fixed on Linux.
-const TICKS_PER_SECOND: u64 = 100;
-/// The start time in `postmaster.pid` may differ from the kernel's by this much. It is compared
-/// only if the links in `/proc` cannot be read.
-const START_TIME_TOLERANCE_S: u64 = 3;
 /// A process that has released its memory exits within this time, unless it is blocked on storage
 /// I/O.
 const EXIT_TIMEOUT: Duration = Duration::from_millis(500);
@@ -327,60 +320,11 @@ fn names_directory(pid: i32, data_dir: &Path) -> bool {
     values.chain(variables).any(is_data_dir)
 }
 
-fn arguments(pid: i32) -> Vec<Vec<u8>> {
-    let line = proc_files::read(format!("/proc/{pid}/cmdline")).unwrap_or_default();
-    line.split(|byte| *byte == 0).map(<[u8]>::to_vec).collect()
-}
-
 /// The server accepts `--single` only as its first argument.
 fn is_single_user(pid: i32) -> bool {
     arguments(pid)
         .get(1)
         .is_some_and(|first| first == b"--single")
-}
-
-/// All live descendants of a process.
-pub fn descendants(root: i32) -> Vec<i32> {
-    let parents: Vec<(i32, i32)> = all_pids()
-        .filter_map(|pid| Some((pid, Stat::read(pid)?.parent)))
-        .collect();
-    let mut found = vec![root];
-    let mut next = 0;
-    while let Some(current) = found.get(next).copied() {
-        for (pid, parent) in &parents {
-            if *parent == current {
-                found.push(*pid);
-            }
-        }
-        next += 1;
-    }
-    found.split_off(1)
-}
-
-/// The parent of a live process.
-pub(crate) fn parent(pid: i32) -> Option<i32> {
-    Stat::read(pid).map(|stat| stat.parent)
-}
-
-/// The start time of a live process, in clock ticks since boot; `None` once it is dead or a zombie.
-pub fn start_ticks(pid: i32) -> Option<u64> {
-    Stat::read(pid).map(|s| s.start_ticks)
-}
-
-/// Identifies the interruptible sleep that a process is in; `None` if it is in another state. Two
-/// equal results show that the process did not run in between.
-pub(crate) fn sleep_number(pid: i32) -> Option<u64> {
-    let status = proc_files::read_text(format!("/proc/{pid}/status"))?;
-    let field = |name| status.lines().find_map(|line| line.strip_prefix(name));
-    let sleeps = field("State:")?.trim().starts_with('S');
-    let switches = field("voluntary_ctxt_switches:")?.trim().parse().ok();
-    switches.filter(|_| sleeps)
-}
-
-/// How long a live process has been running.
-pub fn age(pid: i32) -> Option<Duration> {
-    let started = Duration::from_millis(start_ticks(pid)? * 1000 / TICKS_PER_SECOND);
-    Some(Duration::from_millis(pgherd_clock::boottime().as_millis()).saturating_sub(started))
 }
 
 /// Is this the name of a server executable: `postgres`, `postmaster`, or a packager's name
@@ -484,39 +428,6 @@ fn is_wal_receiver(title: &str) -> bool {
     matches!(activity, "" | "idle") || position.is_some_and(is_position)
 }
 
-struct Stat {
-    parent: i32,
-    start_ticks: u64,
-    sleeps: bool,
-}
-
-impl Stat {
-    /// `None` for a process that does not exist or is a zombie.
-    fn read(pid: i32) -> Option<Self> {
-        let text = proc_files::read_text(format!("/proc/{pid}/stat"))?;
-        // The command name is in parentheses and may itself contain parentheses.
-        let fields: Vec<&str> = text.rsplit_once(')')?.1.split_whitespace().collect();
-        let state = *fields.first()?;
-        if matches!(state, "Z" | "X" | "x") {
-            return None;
-        }
-        Some(Self {
-            sleeps: state == "S",
-            parent: fields.get(1)?.parse().ok()?,
-            start_ticks: fields.get(19)?.parse().ok()?,
-        })
-    }
-
-    fn started_near(&self, epoch_s: u64) -> bool {
-        let boot = proc_files::read_text("/proc/stat").unwrap_or_default();
-        let boot_s = boot
-            .lines()
-            .find_map(|l| l.strip_prefix("btime ")?.trim().parse::<u64>().ok())
-            .unwrap_or(0);
-        (boot_s + self.start_ticks / TICKS_PER_SECOND).abs_diff(epoch_s) <= START_TIME_TOLERANCE_S
-    }
-}
-
 struct PidFile {
     pid: i32,
     started_epoch_s: u64,
@@ -551,7 +462,7 @@ mod tests {
     #[test]
     fn our_own_process_is_alive_and_not_a_server() {
         let me = i32::try_from(std::process::id()).unwrap();
-        assert!(start_ticks(me).is_some());
+        assert!(pgherd_process::start_ticks(me).is_some());
         let here = std::env::current_dir().unwrap();
         assert_eq!(
             Directory::of(&here).has_as_working_directory(me),
@@ -638,45 +549,6 @@ mod tests {
         ] {
             assert!(!is_wal_receiver(title), "{title}");
         }
-    }
-
-    #[test]
-    fn a_child_is_a_descendant_and_a_zombie_is_dead() {
-        let mut child = std::process::Command::new("sleep")
-            .arg("100")
-            .spawn()
-            .unwrap();
-        let pid = i32::try_from(child.id()).unwrap();
-        assert!(descendants(i32::try_from(std::process::id()).unwrap()).contains(&pid));
-        let exit = crate::process::exit_watch::PidFd::open(pid).unwrap();
-        child.kill().unwrap();
-        assert!(exit.wait(std::time::Duration::from_secs(30)));
-        assert_eq!(start_ticks(pid), None);
-        child.wait().unwrap();
-    }
-
-    #[test]
-    fn a_process_that_has_run_is_in_another_sleep() {
-        let mut child = std::process::Command::new("sleep")
-            .arg("1000")
-            .spawn()
-            .unwrap();
-        let pid = i32::try_from(child.id()).unwrap();
-        let process = PidFd::open(pid).unwrap();
-        let asleep = || {
-            let patience = Duration::from_secs(180);
-            pgherd_testkit::eventually::eventually_blocking(patience, "it sleeps", || {
-                sleep_number(pid)
-            })
-        };
-        let first = asleep();
-        process.signal(rustix::process::Signal::STOP).unwrap();
-        pgherd_testkit::process::await_stopped(child.id());
-        assert_eq!(sleep_number(pid), None);
-        process.signal(rustix::process::Signal::CONT).unwrap();
-        assert_ne!(asleep(), first);
-        child.kill().unwrap();
-        child.wait().unwrap();
     }
 
     #[test]

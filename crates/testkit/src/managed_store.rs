@@ -2,7 +2,8 @@
 
 use crate::eventually::{PATIENCE, eventually_blocking};
 use crate::node::Node;
-use pgherd_postgres::{PidFd, state_dir};
+use pgherd_postgres::state_dir;
+use pgherd_process::PidFd;
 use rustix::process::Signal;
 use serde_json::Value;
 use std::fs;

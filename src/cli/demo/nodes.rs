@@ -3,7 +3,8 @@
 use crate::cli::installed_postgres;
 use pgherd_agent::wire;
 use pgherd_managed_store::{Secret, find_etcd};
-use pgherd_postgres::{Killer, PidFd, find_postmaster, state_dir};
+use pgherd_postgres::{Killer, find_postmaster, state_dir};
+use pgherd_process::PidFd;
 use rustix::process::Signal;
 use serde_json::Value;
 use std::fs::{self, File};

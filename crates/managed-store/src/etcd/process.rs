@@ -4,7 +4,7 @@
 
 use super::{arguments, log_file};
 use pgherd_membership::Version;
-use pgherd_postgres::PidFd;
+use pgherd_process::PidFd;
 use rustix::process::{Signal, geteuid};
 use std::fs;
 use std::io::Read;

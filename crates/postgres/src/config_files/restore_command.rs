@@ -11,9 +11,9 @@
 
 use crate::config_files::check_link;
 use crate::process::error::{Outcome, Tried};
-use crate::process::exit_watch::PidFd;
-use crate::process::{age, descendants, title};
+use crate::process::title;
 use crate::server::Postgres;
+use pgherd_process::{PidFd, age, descendants};
 use rustix::process::Signal;
 use std::fs;
 use std::io::ErrorKind;

@@ -13,11 +13,11 @@
 use crate::config_files;
 use crate::config_files::config_paths::ConfigPaths;
 use crate::config_files::reload::{Reload, reload_config, rewrite_in_background};
-use crate::process::sleep_number;
 use crate::server::Postgres;
 use crate::server::control_data::has_signal_file;
 use crate::server::session::Session;
 use crate::sql::queries;
+use pgherd_process::sleep_number;
 use pgherd_types::{StandbyNames, SyncApply};
 use std::path::Path;
 use std::sync::Arc;

@@ -9,11 +9,11 @@
 use crate::data_dir::interrupted::end;
 use crate::data_dir::saved_wal;
 use crate::process::error::{OperationError, Outcome, Tried};
-use crate::process::exit_watch::PidFd;
-use crate::process::{programs_on, start_ticks};
+use crate::process::programs_on;
 use crate::server::Postgres;
 use crate::server::files;
 use crate::settings::options::PostgresOptions;
+use pgherd_process::{PidFd, start_ticks};
 use serde::{Deserialize, Serialize};
 use std::fs::{self, Metadata};
 use std::hash::{DefaultHasher, Hash, Hasher};

@@ -18,12 +18,12 @@ use crate::config_files::{self, Recovery};
 use crate::observe::accept;
 use crate::process::control::OperationControl;
 use crate::process::error::{OperationError, Outcome, Tried};
-use crate::process::exit_watch::PidFd;
-use crate::process::{ChildKind, Postmaster, child_kind, descendants, find_postmaster};
+use crate::process::{ChildKind, Postmaster, child_kind, find_postmaster};
 use crate::server::Postgres;
 use crate::server::session::Session;
 use crate::server::settings_mark::PARAMETER;
 use crate::sql::queries;
+use pgherd_process::{PidFd, descendants};
 use rustix::process::Signal;
 use std::time::{Duration, Instant};
 

@@ -4,7 +4,6 @@
 //! progress is terminated after 3 s for a logical consumer or `pg_receivewal`, which resume from
 //! their slots, and after half of `pg_ctl_timeout` for a standby.
 
-use crate::process::exit_watch::PidFd;
 use crate::process::{server_processes, title};
 use crate::server::Postgres;
 use crate::server::archiving::is_process;
@@ -12,6 +11,7 @@ use crate::server::session::SqlError;
 use crate::sql::queries;
 use crate::sql::queries::WalConnection;
 use pgherd_log_once::LogOnce;
+use pgherd_process::PidFd;
 use rustix::process::Signal;
 use std::collections::BTreeMap;
 use std::path::Path;

@@ -5,11 +5,8 @@
 //! client. For a repeated `INSERT ... ON CONFLICT DO NOTHING`, that is an acknowledgement of a row
 //! that no standby has. The backends are therefore suspended until all of them have the signal.
 
-use crate::process::exit_watch::PidFd;
-use crate::process::{
-    PidFileStatus, Postmaster, descendants, find_postmaster, parent, proc_files, sleep_number,
-    title,
-};
+use crate::process::{PidFileStatus, Postmaster, find_postmaster, title};
+use pgherd_process::{PidFd, descendants, parent, proc_files, sleep_number};
 use rustix::process::Signal;
 use std::path::Path;
 use std::time::{Duration, Instant};

@@ -2,8 +2,8 @@
 //! identify it by that parent, for example to signal it after a certificate has changed.
 
 use crate::process::error::{OperationError, Outcome, Tried};
-use crate::process::exit_watch::PidFd;
-use crate::process::{descendants, server_processes, start_ticks};
+use crate::process::server_processes;
+use pgherd_process::{PidFd, descendants, start_ticks};
 use std::os::unix::process::CommandExt;
 use std::path::Path;
 use std::process::Command;

@@ -1,11 +1,10 @@
 //! Runs PostgreSQL's binaries as the server's user, with a deadline.
 
 use crate::process::control::OperationControl;
-use crate::process::descendants;
 use crate::process::environment;
 use crate::process::error::{OperationError, Outcome, Tried};
-use crate::process::exit_watch::PidFd;
 use crate::settings::options::PostgresOptions;
+use pgherd_process::{PidFd, descendants};
 use rustix::process::{Pid, Signal, kill_process_group};
 use std::ffi::OsString;
 use std::fs::{self, File};

@@ -3,11 +3,10 @@
 //! started.
 
 use crate::process::control::OperationControl;
-use crate::process::descendants;
 use crate::process::environment::remove_agent_variables;
 use crate::process::error::{OperationError, Outcome};
-use crate::process::exit_watch::PidFd;
 use crate::settings::options::PostgresOptions;
+use pgherd_process::{PidFd, descendants};
 use rustix::process::{Pid, Signal, kill_process_group};
 use std::collections::BTreeMap;
 use std::fmt;
@@ -284,7 +283,7 @@ mod tests {
                 .parse()
                 .unwrap();
             let gone = Instant::now() + Duration::from_secs(30);
-            while crate::process::start_ticks(grandchild).is_some() {
+            while pgherd_process::start_ticks(grandchild).is_some() {
                 assert!(Instant::now() < gone, "the grandchild is still alive");
                 std::thread::yield_now();
             }

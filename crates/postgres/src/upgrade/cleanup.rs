@@ -7,9 +7,9 @@ use crate::data_dir::interrupted;
 use crate::data_dir::replaced_data::{flush_parent, remove_plainly};
 use crate::process::error::{Outcome, Tried};
 use crate::process::kill::Killer;
-use crate::process::start_ticks;
 use crate::server::control_data::major_version;
 use crate::server::{KILL_TIMEOUT, Postgres, files};
+use pgherd_process::start_ticks;
 use pgherd_types::{Stage, UpgradeRecord};
 use std::fs;
 

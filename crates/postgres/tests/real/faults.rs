@@ -4,10 +4,11 @@
 
 use crate::servers::{PATIENCE, free, primary, primary_with, running, standby, standby_with};
 use pgherd_postgres::{
-    Alive, Killer, OperationControl, OperationError, PidFd, Postgres, PostgresOptions, alive,
-    clone_from, find_postmaster, find_wal_end, needs_wal_end, promote, promotion_is_unfinished,
+    Alive, Killer, OperationControl, OperationError, Postgres, PostgresOptions, alive, clone_from,
+    find_postmaster, find_wal_end, needs_wal_end, promote, promotion_is_unfinished,
     server_processes, staging_dir, start_primary, start_replica, state_dir, stop_fast, wal_end,
 };
+use pgherd_process::PidFd;
 use pgherd_testkit::eventually::{eventually, eventually_blocking};
 use pgherd_testkit::postgres::{TestDir, TestPostgres, options, sql};
 use pgherd_testkit::process::await_stopped;
@@ -318,7 +319,7 @@ async fn the_server_outlives_its_starter_and_is_adopted() {
     })
     .await;
     let postmaster = found.postmaster.unwrap();
-    let ended = pgherd_postgres::PidFd::of(postmaster.pid, postmaster.start_ticks)
+    let ended = pgherd_process::PidFd::of(postmaster.pid, postmaster.start_ticks)
         .unwrap()
         .exited();
     signal(postmaster.pid, Signal::QUIT);

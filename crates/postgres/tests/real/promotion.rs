@@ -1,7 +1,8 @@
 //! The steps around a promotion that only matter if a failure follows.
 
 use crate::servers::{PATIENCE, free, primary, running, standby, standby_with};
-use pgherd_postgres::{PidFd, promote, promotion_is_unfinished};
+use pgherd_postgres::{promote, promotion_is_unfinished};
+use pgherd_process::PidFd;
 use pgherd_testkit::eventually::{eventually, eventually_blocking};
 use pgherd_testkit::postgres::{TestDir, options};
 use pgherd_testkit::process::await_stopped;

@@ -3,9 +3,10 @@
 use crate::scene::{End, Scene, upstream_at};
 use crate::servers::{PATIENCE, free};
 use pgherd_postgres::{
-    Alive, Credentials, OperationControl, PidFd, PostgresOptions, alive, find_postmaster, promote,
-    rewind, server_processes, start_replica, stop_fast,
+    Alive, Credentials, OperationControl, PostgresOptions, alive, find_postmaster, promote, rewind,
+    server_processes, start_replica, stop_fast,
 };
+use pgherd_process::PidFd;
 use pgherd_testkit::eventually::{eventually, eventually_blocking};
 use pgherd_testkit::postgres::{PASSWORD, TestDir, TestPostgres, options, run_as};
 use pgherd_testkit::process::await_stopped;

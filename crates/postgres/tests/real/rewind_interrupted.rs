@@ -4,9 +4,9 @@
 use crate::scene::{self, End, SOURCE_TIMEOUT, Scene, upstream_at};
 use crate::servers::{PATIENCE, free};
 use pgherd_postgres::{
-    OperationControl, OperationError, PidFd, Postgres, PostgresOptions, age, clone_from, rewind,
-    state_dir,
+    OperationControl, OperationError, Postgres, PostgresOptions, clone_from, rewind, state_dir,
 };
+use pgherd_process::{PidFd, age};
 use pgherd_testkit::eventually::{eventually, eventually_blocking};
 use pgherd_testkit::postgres::TestPostgres;
 use pgherd_testkit::proxy::Proxy;

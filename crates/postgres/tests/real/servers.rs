@@ -2,8 +2,9 @@
 
 use pgherd_dynamic_config::DynamicConfig;
 use pgherd_postgres::{
-    OperationControl, PidFd, PostgresOptions, clone_from, start_primary, start_replica,
+    OperationControl, PostgresOptions, clone_from, start_primary, start_replica,
 };
+use pgherd_process::PidFd;
 pub use pgherd_testkit::eventually::PATIENCE;
 use pgherd_testkit::eventually::eventually;
 use pgherd_testkit::postgres::{TestDir, TestPostgres, options};

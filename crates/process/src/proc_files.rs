@@ -14,16 +14,16 @@ const SHORTAGE_TIMEOUT: Duration = Duration::from_secs(5);
 const RETRY_INTERVAL: Duration = Duration::from_millis(10);
 
 /// `None` if the file is missing or inaccessible.
-pub(super) fn read(path: impl AsRef<Path>) -> Option<Vec<u8>> {
+pub fn read(path: impl AsRef<Path>) -> Option<Vec<u8>> {
     outlast_shortage(SHORTAGE_TIMEOUT, || fs::read(&path)).ok()
 }
 
 /// Like [`read`]. Bytes that are not UTF-8 are replaced.
-pub(super) fn read_text(path: impl AsRef<Path>) -> Option<String> {
+pub fn read_text(path: impl AsRef<Path>) -> Option<String> {
     read(path).map(|bytes| String::from_utf8_lossy(&bytes).into_owned())
 }
 
-pub(super) fn all_pids() -> impl Iterator<Item = i32> {
+pub fn all_pids() -> impl Iterator<Item = i32> {
     let entries = outlast_shortage(SHORTAGE_TIMEOUT, || fs::read_dir("/proc"));
     let entries = entries.into_iter().flatten().flatten();
     entries.filter_map(|entry| entry.file_name().to_str()?.parse().ok())

@@ -33,7 +33,7 @@ impl PidFd {
     /// The process with this pid and start time, if it is still alive.
     pub fn of(pid: i32, start_ticks: u64) -> Option<Self> {
         let process = Self::open(pid).ok()?;
-        let is_the_same = crate::process::start_ticks(pid) == Some(start_ticks);
+        let is_the_same = crate::status::start_ticks(pid) == Some(start_ticks);
         is_the_same.then_some(process)
     }
     /// Sends a signal; an error means that the process is gone.
@@ -99,7 +99,7 @@ mod tests {
     #[test]
     fn a_reused_pid_is_not_mistaken_for_the_original_process() {
         let me = i32::try_from(std::process::id()).unwrap();
-        let ticks = crate::process::start_ticks(me).unwrap();
+        let ticks = crate::status::start_ticks(me).unwrap();
         assert!(!PidFd::of(me, ticks).unwrap().ended());
         assert!(PidFd::of(me, ticks + 1).is_none());
     }

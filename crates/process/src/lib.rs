@@ -1,0 +1,8 @@
+//! Inspects, signals and waits for processes that need not be children of this one.
+
+mod pid_fd;
+pub mod proc_files;
+mod status;
+
+pub use pid_fd::{PidFd, unwatchable_reason};
+pub use status::{Stat, age, arguments, descendants, parent, sleep_number, start_ticks};
