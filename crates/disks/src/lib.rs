@@ -10,10 +10,12 @@
 //! (classification of errors), `judge` (evaluation of the thread's state).
 
 mod fault;
+mod free_space;
 mod judge;
 mod place;
 mod writer;
 
+pub use free_space::free_bytes;
 use judge::DiskMonitor;
 use pgherd_clock::{Cadence, boottime, sleep_until};
 use pgherd_types::{Disk, DiskUse, Instant};

@@ -72,7 +72,7 @@ pub use settings::bootstrap_method::BootstrapMethod;
 pub use settings::libpq_defaults::PasswordSources;
 pub use settings::methods::ReplicaMethod;
 pub use settings::options::{Credentials, PostgresOptions, os_user, user_name};
-pub use settings::paths::{free_bytes, staging_dir, state_dir, uncreatable_reason};
+pub use settings::paths::{staging_dir, state_dir, uncreatable_reason};
 pub use settings::server_config::ServerConfig;
 pub use slots::align::align as align_slots;
 pub use sql::conninfo::parse as parse_conninfo;

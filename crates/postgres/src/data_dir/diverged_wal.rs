@@ -8,7 +8,7 @@ use crate::process::control::OperationControl;
 use crate::process::error::{OperationError, Outcome, Tried};
 use crate::server::Postgres;
 use crate::server::state_dir::set_owner;
-use crate::settings::paths::free_bytes;
+use pgherd_disks::free_bytes;
 use pgherd_types::{Lsn, SystemId, Timeline};
 use std::fs::{self, DirBuilder, DirEntry, File};
 use std::io::ErrorKind;

@@ -3,7 +3,6 @@
 
 use rustix::fs::{Access, access};
 use std::fs;
-use std::io;
 use std::path::{Path, PathBuf};
 
 /// The name of the state directory is that of the data directory with this suffix.
@@ -102,12 +101,6 @@ pub(crate) fn name_for_copy(dir: &Path, word: &str) -> PathBuf {
     name.push(".");
     name.push(word);
     PathBuf::from(name)
-}
-
-/// The free bytes of the file system of this path.
-pub fn free_bytes(path: &Path) -> io::Result<u64> {
-    let file_system = rustix::fs::statvfs(path)?;
-    Ok(file_system.f_bavail.saturating_mul(file_system.f_frsize))
 }
 
 #[cfg(test)]
