@@ -7,7 +7,7 @@
 
 use crate::log_file::Log;
 use crate::place;
-use crate::process::Post;
+use crate::post::Post;
 use pgherd_postgres::{Alive, alive};
 use pgherd_types::VirtualIp;
 use std::io::ErrorKind;

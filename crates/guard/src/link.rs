@@ -3,7 +3,7 @@
 //! non-blocking, and a short-lived thread finds or starts the guard, which may require disk access.
 
 use crate::message::{LEN, Request, Response, StandInOrder, read_response, request};
-use crate::process::Post;
+use crate::post::Post;
 use crate::stand_in::StandInConfigFile;
 use crate::{log_file, place, socket};
 use pgherd_clock::{Waker, boottime};

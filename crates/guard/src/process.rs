@@ -6,6 +6,7 @@
 use crate::addresses::{self, Addresses};
 use crate::log_file::Log;
 use crate::message::{LEN, Request, Response, read_request, response};
+use crate::post::Post;
 use crate::stand_in::Supervisor;
 use crate::watch::{Step, Watch};
 use crate::{place, socket};
@@ -15,59 +16,16 @@ use pgherd_types::FenceOrder;
 use pgherd_virtual_ip::ADDRESS_REMOVAL_DELAY;
 use rustix::io::Errno;
 use rustix::net::{SendFlags, SocketFlags, accept_with, send};
-use std::ffi::{OsStr, OsString};
 use std::fs::File;
 use std::os::fd::{AsFd, OwnedFd};
 use std::path::PathBuf;
 use std::time::Duration;
 
-/// The command line. Each word except the first is followed by a directory.
-const COMMAND: [&str; 3] = ["guard", "--data-dir", "--state-dir"];
 const KILL_TIMEOUT: Duration = Duration::from_millis(200);
 /// The polling interval if the timer fails.
 const CLOCK_POLL_INTERVAL: Duration = Duration::from_millis(20);
 /// Only one agent is connected at a time. Others are old connections that are not closed yet.
 const CONNECTIONS_MAX: usize = 8;
-
-#[derive(Clone, PartialEq, Eq, Debug)]
-pub struct Post {
-    /// The data directory.
-    pub data_dir: PathBuf,
-    /// The agent's state directory.
-    pub state_dir: PathBuf,
-}
-
-impl Post {
-    /// Parses the command line of a guard. Called before the regular argument parser, to save
-    /// memory.
-    pub fn wanted(arguments: impl Iterator<Item = OsString>) -> Option<Self> {
-        let arguments: Vec<OsString> = arguments.skip(1).take(2 * COMMAND.len()).collect();
-        let [guard, data_dir, state_dir] = COMMAND;
-        match arguments.as_slice() {
-            [first, second, data, third, state]
-                if first == guard && second == data_dir && third == state_dir =>
-            {
-                Some(Self {
-                    data_dir: data.into(),
-                    state_dir: state.into(),
-                })
-            }
-            _ => None,
-        }
-    }
-
-    /// The arguments that follow the binary name.
-    pub(crate) fn arguments(&self) -> [&OsStr; 5] {
-        let [guard, data_dir, state_dir] = COMMAND.map(OsStr::new);
-        [
-            guard,
-            data_dir,
-            self.data_dir.as_os_str(),
-            state_dir,
-            self.state_dir.as_os_str(),
-        ]
-    }
-}
 
 /// Runs until the agent requests an exit, or until the idle timeout expires with no deadline set
 /// and no agent connected.
@@ -296,6 +254,7 @@ mod tests {
     use pgherd_process::PidFd;
     use rustix::fs::{CWD, FileType, Mode, mknodat};
     use rustix::net::{RecvFlags, recv};
+    use std::ffi::{OsStr, OsString};
     use std::path::Path;
     use std::process::{Child, Command};
     use std::sync::{Mutex, PoisonError};

@@ -9,7 +9,7 @@
 use crate::log_file::Log;
 use crate::message::StandInOrder;
 use crate::place;
-use crate::process::Post;
+use crate::post::Post;
 use pgherd_types::{FenceOrder, Instant};
 use rustix::fs::{MemfdFlags, memfd_create};
 use rustix::process::{Pid, Signal, getppid, set_parent_process_death_signal};
