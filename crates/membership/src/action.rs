@@ -1,6 +1,6 @@
 //! What the planner requests from its driver.
 
-use crate::facts::{EtcdMember, Identity, MemberId, Record};
+use crate::facts::{EtcdMember, Facts, Identity, MemberId, Record, StoreId};
 use crate::version::Version;
 use alloc::string::String;
 use alloc::vec::Vec;
@@ -190,4 +190,24 @@ impl fmt::Display for Wait {
             ),
         }
     }
+}
+
+pub(crate) fn claim(facts: &Facts, store: StoreId, member: MemberId, restore_keys: bool) -> Action {
+    Action::Claim {
+        identity: Identity {
+            store,
+            member,
+            name: facts.me.clone(),
+        },
+        restore_keys,
+    }
+}
+
+/// Why the local binary cannot be a member of the store, if it cannot.
+pub(crate) fn unusable_binary(facts: &Facts) -> Option<Wait> {
+    let Some(binary) = facts.binary.filter(|binary| *binary >= Version::OLDEST) else {
+        return Some(Wait::Binary);
+    };
+    let store = facts.oldest_version()?;
+    (!binary.can_run_beside(store)).then_some(Wait::Version { binary, store })
 }

@@ -4,9 +4,8 @@
 //! disk can form a quorum with an outdated member, and acknowledged writes disappear. No other agent
 //! learns of the store before it is claimed, so an interrupted founding leaves nothing in use.
 
-use crate::action::{Action, Launch, Wait};
+use crate::action::{Action, Launch, Wait, claim};
 use crate::facts::{Facts, Process, Record, Report, Role, StoreId};
-use crate::planner::claim;
 use alloc::string::String;
 use core::time::Duration;
 use pgherd_types::Instant;

@@ -45,7 +45,7 @@ pub(crate) fn can_be_replaced(facts: &Facts, identity: &Identity) -> bool {
 #[cfg(test)]
 mod tests {
     use crate::testing::{STORE, entry, member_of_three, step};
-    use crate::{Action, Facts, Launch, MemberId, Process, Wait, planner::claim};
+    use crate::{Action, Facts, Launch, MemberId, Process, Wait, action::claim};
 
     fn stopped() -> Facts {
         let mut facts = member_of_three();

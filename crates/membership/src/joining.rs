@@ -5,9 +5,8 @@
 //! were the ID of a voter whose disk was lost, it could elect an outdated member. etcd is therefore
 //! started only when every member lists the new learner, and only this node promotes it.
 
-use crate::action::{Action, Launch, Wait};
+use crate::action::{Action, Launch, Wait, claim, unusable_binary};
 use crate::facts::{EtcdMember, Facts, MemberId, Probe, Process, StoreId};
-use crate::planner::{claim, unusable_binary};
 use alloc::string::String;
 use alloc::vec::Vec;
 use core::time::Duration;

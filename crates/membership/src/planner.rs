@@ -1,12 +1,12 @@
 //! The order of the rules, and the rules for a member that has its data directory.
 
-use crate::action::{Action, Launch, Wait};
+use crate::MemberId;
+use crate::action::{Action, Launch, Wait, claim, unusable_binary};
 use crate::facts::{Data, Facts, Identity, Process, Record, StoreId};
 use crate::founding::{self, Founding};
 use crate::identity;
 use crate::joining::{self, Joining, LearnerWatch};
 use crate::maintenance::Maintenance;
-use crate::{MemberId, Version};
 use alloc::collections::BTreeSet;
 use alloc::string::String;
 use alloc::vec::Vec;
@@ -195,26 +195,6 @@ impl Planner {
             None => self.founding.insert(Founding::first(facts)).step(facts),
         }
     }
-}
-
-pub(crate) fn claim(facts: &Facts, store: StoreId, member: MemberId, restore_keys: bool) -> Action {
-    Action::Claim {
-        identity: Identity {
-            store,
-            member,
-            name: facts.me.clone(),
-        },
-        restore_keys,
-    }
-}
-
-/// Why the local binary cannot be a member of the store, if it cannot.
-pub(crate) fn unusable_binary(facts: &Facts) -> Option<Wait> {
-    let Some(binary) = facts.binary.filter(|binary| *binary >= Version::OLDEST) else {
-        return Some(Wait::Binary);
-    };
-    let store = facts.oldest_version()?;
-    (!binary.can_run_beside(store)).then_some(Wait::Version { binary, store })
 }
 
 /// The names of [`Facts::other_stores`].

@@ -1,7 +1,7 @@
 //! Decides whether an operator's command is safe. Each error is a message with a hint.
 
+use crate::action::unusable_binary;
 use crate::facts::{EtcdMember, Facts, MemberId, Probe, majority};
-use crate::planner::unusable_binary;
 use alloc::string::{String, ToString};
 
 /// `pgherd store restart`, for the local member. A single voter may be restarted: etcd extends all
