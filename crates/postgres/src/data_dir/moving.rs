@@ -2,14 +2,13 @@
 //! parent is not writable. pgherd moves their content instead. Staged and replaced versions of such
 //! a directory are kept inside it, under hidden names, and are not treated as database files.
 
-use crate::data_dir::replaced_data::flush_parent;
 use crate::process::error::{OperationError, Outcome, Tried};
 use crate::server::control_data::is_data;
 use crate::server::entries::is_wal;
 use crate::server::files;
 use crate::settings::paths::{WAL_INSIDE, is_fixed, mounts_within};
 use std::ffi::OsStr;
-use std::fs::{self, DirBuilder, DirEntry};
+use std::fs::{self, DirBuilder, DirEntry, File};
 use std::io::{self, ErrorKind};
 use std::os::unix::fs::DirBuilderExt;
 use std::path::{Path, PathBuf};
@@ -203,6 +202,28 @@ pub(crate) fn remove(dir: &Path) -> io::Result<()> {
         Err(e) if e.kind() == ErrorKind::NotFound => Ok(()),
         other => other,
     }
+}
+
+/// Flushes the directory that contains this path.
+pub(crate) fn flush_parent(path: &Path) -> Outcome<()> {
+    let Some(parent) = path.parent() else {
+        return Ok(());
+    };
+    File::open(parent)
+        .and_then(|dir| dir.sync_all())
+        .tried(|| format!("flush {}", parent.display()))
+}
+
+/// Changes the target of a link atomically.
+pub(crate) fn relink(link: &Path, target: &Path) -> Outcome<()> {
+    let mut temporary = link.as_os_str().to_owned();
+    temporary.push(".new");
+    let temporary = PathBuf::from(temporary);
+    let _ = fs::remove_file(&temporary);
+    let linked =
+        std::os::unix::fs::symlink(target, &temporary).and_then(|()| fs::rename(&temporary, link));
+    linked.tried(|| format!("point the link {} to {}", link.display(), target.display()))?;
+    flush_parent(link)
 }
 
 #[cfg(test)]

@@ -6,7 +6,7 @@
 //! may contain other files, and every volume has `lost+found`.
 
 use crate::data_dir::interrupted;
-use crate::data_dir::replaced_data::relink;
+use crate::data_dir::moving::relink;
 use crate::data_dir::wal_files::system_id_in;
 use crate::process::control::OperationControl;
 use crate::process::error::{OperationError, Outcome, Tried};

@@ -3,7 +3,7 @@
 //! the oldest of these directories, and never one that it did not put there.
 
 use crate::data_dir::attempt::Attempt;
-use crate::data_dir::moving::{self, Selection, move_entries, move_selected, move_to_new};
+use crate::data_dir::moving::{self, Selection, move_entries, move_selected, move_to_new, relink};
 use crate::data_dir::outside::{External, externals, inside};
 use crate::data_dir::tree::remove_server_files;
 use crate::process::error::{Outcome, Tried};
@@ -12,7 +12,7 @@ use crate::server::entries::is_staged;
 use crate::server::files;
 use crate::settings::paths::name_for_copy;
 use serde::{Deserialize, Serialize};
-use std::fs::{self, File};
+use std::fs;
 use std::io::ErrorKind;
 use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
@@ -130,28 +130,6 @@ fn free(word: &str, name: impl Fn(&str) -> PathBuf) -> PathBuf {
         .chain(others)
         .find(|path| path.symlink_metadata().is_err())
         .unwrap_or_else(|| with_suffix("-x"))
-}
-
-/// Flushes the directory that contains this path.
-pub(crate) fn flush_parent(path: &Path) -> Outcome<()> {
-    let Some(parent) = path.parent() else {
-        return Ok(());
-    };
-    File::open(parent)
-        .and_then(|dir| dir.sync_all())
-        .tried(|| format!("flush {}", parent.display()))
-}
-
-/// Changes the target of a link atomically.
-pub(crate) fn relink(link: &Path, target: &Path) -> Outcome<()> {
-    let mut temporary = link.as_os_str().to_owned();
-    temporary.push(".new");
-    let temporary = PathBuf::from(temporary);
-    let _ = fs::remove_file(&temporary);
-    let linked =
-        std::os::unix::fs::symlink(target, &temporary).and_then(|()| fs::rename(&temporary, link));
-    linked.tried(|| format!("point the link {} to {}", link.display(), target.display()))?;
-    flush_parent(link)
 }
 
 /// A failed bootstrap that was kept: the paths of its data directory and external parts. It is
@@ -426,7 +404,7 @@ mod tests {
         let older = with_externals(&dir, &[]);
         let unknown = Attempt::latest(&server).unwrap();
         Attempt::begin(&server).unwrap();
-        let stamp = File::open(crate::data_dir::attempt::stamp(&server)).unwrap();
+        let stamp = fs::File::open(crate::data_dir::attempt::stamp(&server)).unwrap();
         let later =
             stamp.metadata().unwrap().modified().unwrap() + std::time::Duration::from_secs(1);
         stamp.set_modified(later).unwrap();

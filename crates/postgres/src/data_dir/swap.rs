@@ -2,9 +2,8 @@
 //! and tablespaces. The steps are recorded before the first one runs. If pgherd or the machine
 //! crashes, pgherd completes them at its next start.
 
-use crate::data_dir::moving::move_to_new;
+use crate::data_dir::moving::{move_to_new, relink};
 use crate::data_dir::own_files;
-use crate::data_dir::replaced_data::relink;
 use crate::data_dir::rewind_marker;
 use crate::process::error::{OperationError, Outcome, Tried};
 use crate::process::{Alive, alive};
