@@ -19,6 +19,7 @@ pub(crate) mod rewind_marker;
 pub(crate) mod saved_wal;
 pub(crate) mod segment_check;
 pub(crate) mod segment_copies;
+pub(crate) mod source_query;
 pub(crate) mod staging;
 pub(crate) mod swap;
 pub(crate) mod timeline_files;

@@ -4,9 +4,9 @@
 //! subdirectory of each. The parts are moved to their final locations once the whole base backup is
 //! complete.
 
-use crate::data_dir::free_space::query_source;
 use crate::data_dir::outside::{External, inside, known_externals, links};
 use crate::data_dir::replaced_data::{free_name, free_name_inside, remove_plainly};
+use crate::data_dir::source_query::query_source;
 use crate::data_dir::swap::{Part, Swap};
 use crate::process::error::{OperationError, Outcome, Tried};
 use crate::server::Postgres;

@@ -6,24 +6,20 @@
 use crate::data_dir::copy_layout::{removal, removal_of};
 use crate::data_dir::outside::known_externals;
 use crate::data_dir::own_files;
+use crate::data_dir::source_query::query_source;
 use crate::data_dir::staging::is_vacant;
 use crate::data_dir::swap::{self, Swap};
 use crate::process::error::{OperationError, Outcome, Tried};
 use crate::server::Postgres;
-use crate::server::connection::Address;
 use crate::server::control_data::is_empty;
-use crate::server::session::{Session, SqlError};
 use crate::sql::replication;
 use pgherd_types::Upstream;
 use std::fs;
 use std::os::unix::fs::MetadataExt;
 use std::path::Path;
-use std::time::Duration;
 
 /// Every base backup includes a few WAL segments.
 const WAL_BYTES: u64 = 32 << 20;
-/// PostgreSQL reads the size of each file, which takes long for many relations.
-const SOURCE_TIMEOUT: Duration = Duration::from_secs(60);
 /// The size of the two tablespaces inside the data directory. This query needs the role
 /// pg_read_all_stats.
 const IN_DATA_DIRECTORY: &str =
@@ -145,42 +141,6 @@ async fn source_bytes(server: &Postgres, from: &Upstream) -> Option<u64> {
         .await?
         .parse()
         .ok()
-}
-
-/// Runs these queries on the source with each of this node's roles, and returns the first value.
-pub(crate) async fn query_source(
-    server: &Postgres,
-    from: &Upstream,
-    texts: &[&str],
-) -> Option<String> {
-    let options = server.current();
-    let address = Address::Tcp(from.host.clone(), from.port);
-    let roles = [
-        Some(&options.superuser),
-        options.rewind.as_ref(),
-        Some(&options.replication),
-    ];
-    for credentials in roles.into_iter().flatten() {
-        let is_superuser = credentials == &options.superuser;
-        let opened = if is_superuser {
-            Session::open(&options, &address, SOURCE_TIMEOUT).await
-        } else {
-            Session::open_as(&options, credentials, &address, SOURCE_TIMEOUT).await
-        };
-        let session = match opened {
-            Ok(session) => session,
-            // The server may accept another role. If it is unreachable, other roles do not help.
-            Err(SqlError::Server { .. }) => continue,
-            Err(SqlError::Timeout(_) | SqlError::Unreachable(_)) => return None,
-        };
-        for text in texts {
-            let rows = session.rows(text, SOURCE_TIMEOUT).await.unwrap_or_default();
-            if let Some(value) = rows.first().and_then(|row| row.get(0)) {
-                return Some(value.to_owned());
-            }
-        }
-    }
-    None
 }
 
 /// The disk space of the files in a directory. Does not follow links.

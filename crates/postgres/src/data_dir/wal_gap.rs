@@ -2,7 +2,7 @@
 //! retains WAL only since its creation. An older backup needs an archive, and without one the
 //! replica would wait forever, so pgherd logs a warning.
 
-use crate::data_dir::free_space::query_source;
+use crate::data_dir::source_query::query_source;
 use crate::server::Postgres;
 use crate::server::session::literal;
 use pgherd_types::{Lsn, Upstream};

@@ -12,6 +12,7 @@ use crate::data_dir::in_place;
 use crate::data_dir::interrupted;
 use crate::data_dir::mounts;
 use crate::data_dir::own_files;
+use crate::data_dir::source_query::query_source;
 use crate::data_dir::staging::{install, require_replaceable};
 use crate::data_dir::tool::{Tool, file_name};
 use crate::data_dir::wal_gap;
@@ -97,15 +98,12 @@ async fn create(
 
 async fn source_version(server: &Postgres, from: &Upstream) -> Option<u32> {
     const VERSION: &str = "SELECT pg_catalog.current_setting('server_version_num')::int / 10000";
-    free_space::query_source(server, from, &[VERSION])
-        .await?
-        .parse()
-        .ok()
+    query_source(server, from, &[VERSION]).await?.parse().ok()
 }
 
 async fn source_system(server: &Postgres, from: &Upstream) -> Option<u64> {
     const SYSTEM: &str = "SELECT system_identifier FROM pg_catalog.pg_control_system()";
-    let text = free_space::query_source(server, from, &[SYSTEM]).await?;
+    let text = query_source(server, from, &[SYSTEM]).await?;
     text.parse().ok().map(i64::cast_unsigned)
 }
 
