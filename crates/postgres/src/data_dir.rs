@@ -11,6 +11,7 @@ pub(crate) mod interrupted;
 pub(crate) mod leftovers;
 pub(crate) mod mounts;
 pub(crate) mod moving;
+pub(crate) mod operation_marker;
 pub(crate) mod outside;
 pub(crate) mod own_files;
 pub(crate) mod promotion_floor;

@@ -1,9 +1,8 @@
-//! Writes a marker before an operation creates a data directory, and removes it afterwards. If
-//! pgherd finds the marker at startup, the staging directory is incomplete. The marker also
-//! identifies the process that may still be writing to it.
+//! Cleans up after a clone or a bootstrap that was interrupted, when the next agent starts.
 
 use crate::data_dir::attempt::Attempt;
 use crate::data_dir::in_place;
+use crate::data_dir::operation_marker::{end, finish, marker, note};
 use crate::data_dir::replaced_data::remove_tree;
 use crate::data_dir::rewind_marker;
 use crate::data_dir::swap;
@@ -12,41 +11,12 @@ use crate::process::kill::Killer;
 use crate::server::files;
 use crate::server::{KILL_TIMEOUT, Postgres};
 use crate::settings::options::PostgresOptions;
-use pgherd_process::{PidFd, descendants, start_ticks};
-use rustix::process::{Pid, Signal, kill_process_group};
-use std::fs;
-use std::io::ErrorKind;
-use std::path::PathBuf;
-use std::time::Duration;
-
-fn marker(server: &Postgres) -> PathBuf {
-    server.state.path().join("operation")
-}
+use pgherd_process::start_ticks;
 
 /// Writes the marker. Called before any file is created.
 pub(crate) fn begin(server: &Postgres, operation: &str) -> Outcome<()> {
     Attempt::begin(server)?;
     note(server, operation, None)
-}
-
-/// Records the running process in the marker.
-pub(crate) fn note(server: &Postgres, operation: &str, pid: Option<u32>) -> Outcome<()> {
-    let pid = pid.and_then(|p| i32::try_from(p).ok());
-    let ticks = pid.and_then(start_ticks);
-    let text =
-        serde_json::json!({ "operation": operation, "pid": pid, "start_ticks": ticks }).to_string();
-    server.state.write(&marker(server), &text)
-}
-
-/// Removes the marker. Called after the staging directory has replaced the data directory.
-pub(crate) fn finish(server: &Postgres) -> Outcome<()> {
-    let path = marker(server);
-    match fs::remove_file(&path) {
-        Err(e) if e.kind() != ErrorKind::NotFound => {
-            Err(e).tried(|| format!("remove {}", path.display()))
-        }
-        _ => Ok(()),
-    }
 }
 
 impl Postgres {
@@ -91,21 +61,6 @@ fn clean_up_staging(server: &Postgres) -> Outcome<()> {
     in_place::clean_up(server)?;
     discard_staging(server)?;
     finish(server)
-}
-
-/// Kills a process and all its descendants.
-pub(crate) fn end(pid: i32) {
-    let pids = descendants(pid).into_iter().chain([pid]);
-    let processes: Vec<PidFd> = pids.filter_map(|pid| PidFd::open(pid).ok()).collect();
-    for process in &processes {
-        let _ = process.signal(Signal::KILL);
-    }
-    if let Some(group) = Pid::from_raw(pid) {
-        let _ = kill_process_group(group, Signal::KILL);
-    }
-    for process in &processes {
-        process.wait(Duration::from_secs(10));
-    }
 }
 
 /// Called before an operation creates the staging directory. Without the marker, an existing one is

@@ -5,8 +5,8 @@
 //! pgherd replaces only files that are known to belong to this data directory. The same directories
 //! may contain other files, and every volume has `lost+found`.
 
-use crate::data_dir::interrupted;
 use crate::data_dir::moving::relink;
+use crate::data_dir::operation_marker;
 use crate::data_dir::wal_files::system_id_in;
 use crate::process::control::OperationControl;
 use crate::process::error::{OperationError, Outcome, Tried};
@@ -232,7 +232,7 @@ pub(crate) fn move_wal_to(server: &Postgres, place: &Path) {
         let output = server
             .options
             .run_long("cp", command, &log, &control, |pid| {
-                interrupted::note(server, "clone", Some(pid))
+                operation_marker::note(server, "clone", Some(pid))
             })?;
         if !output.success {
             return Err(OperationError::failed(output.quote()));

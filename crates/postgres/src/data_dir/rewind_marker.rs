@@ -6,7 +6,7 @@
 //! usable again. pgherd compares file times and sizes to find out whether pg_rewind has changed
 //! anything, because its messages do not show this.
 
-use crate::data_dir::interrupted::end;
+use crate::data_dir::operation_marker::end;
 use crate::data_dir::saved_wal;
 use crate::process::error::{OperationError, Outcome, Tried};
 use crate::process::programs_on;

@@ -1,7 +1,7 @@
 //! Runs user-supplied commands that create data directories or prepare a new cluster. The command
 //! line is split as in a shell, but no shell runs it. Each command has its own process group.
 
-use crate::data_dir::interrupted;
+use crate::data_dir::operation_marker;
 use crate::process::control::OperationControl;
 use crate::process::environment::{prefer_password_file, remove_agent_variables};
 use crate::process::error::{OperationError, Outcome, Tried};
@@ -49,7 +49,7 @@ impl Tool<'_> {
             command.uid(uid).gid(gid);
         }
         let log = server.state.path().join(self.log);
-        let note = |pid| interrupted::note(server, self.operation, Some(pid));
+        let note = |pid| operation_marker::note(server, self.operation, Some(pid));
         let output = server
             .options
             .run_long(program, command, &log, control, note)?;

@@ -1,7 +1,7 @@
 //! Clones another member with `pg_basebackup` and reports the progress.
 
 use crate::data_dir::flush;
-use crate::data_dir::interrupted;
+use crate::data_dir::operation_marker;
 use crate::observe::source_watch::unless_source_hangs;
 use crate::operations::replication_login::ReplicationLogin;
 use crate::process::control::OperationControl;
@@ -110,7 +110,7 @@ pub(crate) fn copy(
     }
     let log = server.state.path().join("basebackup.log");
     server.set_copying(Some(log.clone()));
-    let note = |pid| interrupted::note(server, "clone", Some(pid));
+    let note = |pid| operation_marker::note(server, "clone", Some(pid));
     let output = unless_source_hangs(server, from, control, |control| {
         settings.run_long("pg_basebackup", command, &log, control, note)
     });

@@ -8,10 +8,10 @@ use crate::config_files::{self, Recovery};
 use crate::data_dir::copy_layout::CopyLayout;
 use crate::data_dir::flush;
 use crate::data_dir::in_place;
-use crate::data_dir::interrupted;
 use crate::data_dir::replaced_data::keep_failed;
 use crate::data_dir::staging::{install, require_replaceable};
 use crate::data_dir::tool::{Tool, one_time_password};
+use crate::data_dir::{interrupted, operation_marker};
 use crate::operations::custom_bootstrap;
 use crate::operations::initdb;
 use crate::operations::private_server::PrivateServer;
@@ -59,7 +59,7 @@ pub async fn bootstrap(server: &Postgres, control: &OperationControl) -> Outcome
         }
         interrupted::discard_staging(server)?;
     }
-    interrupted::finish(server)?;
+    operation_marker::finish(server)?;
     created
 }
 

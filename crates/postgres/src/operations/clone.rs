@@ -9,13 +9,13 @@ use crate::config_files::{self, Recovery};
 use crate::data_dir::copy_layout;
 use crate::data_dir::free_space;
 use crate::data_dir::in_place;
-use crate::data_dir::interrupted;
 use crate::data_dir::mounts;
 use crate::data_dir::own_files;
 use crate::data_dir::source_query::query_source;
 use crate::data_dir::staging::{install, require_replaceable};
 use crate::data_dir::tool::{Tool, file_name};
 use crate::data_dir::wal_gap;
+use crate::data_dir::{interrupted, operation_marker};
 use crate::operations::basebackup;
 use crate::process::control::OperationControl;
 use crate::process::error::{OperationError, Outcome};
@@ -91,7 +91,7 @@ async fn create(
     let _binaries = version.map(|it| server.options.clone_version(it));
     interrupted::begin(server, "clone")?;
     let created = try_in_order(server, from, &methods, control).await;
-    interrupted::finish(server)?;
+    operation_marker::finish(server)?;
     // A delta restore, a lack of disk space or a rewind that failed may have left saved files.
     created.and_then(|()| own_files::restore(server))
 }

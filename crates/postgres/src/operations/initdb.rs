@@ -1,7 +1,7 @@
 //! Runs `initdb`.
 
 use crate::data_dir::flush;
-use crate::data_dir::interrupted;
+use crate::data_dir::operation_marker;
 use crate::process::control::OperationControl;
 use crate::process::error::{OperationError, Outcome};
 use crate::server::Postgres;
@@ -60,7 +60,7 @@ pub(crate) fn run(
         .arg("--pgdata")
         .arg(staging);
     let log = server.state.path().join("initdb.log");
-    let note = |pid| interrupted::note(server, "bootstrap", Some(pid));
+    let note = |pid| operation_marker::note(server, "bootstrap", Some(pid));
     let output = options.run_long("initdb", command, &log, control, note);
     let _ = fs::remove_file(&secret);
     let output = output?;

@@ -3,8 +3,8 @@
 use super::places::Places;
 use super::record::Record;
 use super::{archive, layout, rehearsal};
-use crate::data_dir::interrupted;
 use crate::data_dir::moving::flush_parent;
+use crate::data_dir::operation_marker;
 use crate::data_dir::replaced_data::remove_plainly;
 use crate::process::error::{Outcome, Tried};
 use crate::process::kill::Killer;
@@ -22,7 +22,7 @@ pub fn recover(server: &Postgres) -> Outcome<UpgradeRecord> {
         .process
         .filter(|(pid, ticks)| start_ticks(*pid) == Some(*ticks))
     {
-        interrupted::end(pid);
+        operation_marker::end(pid);
     }
     if record.is_converting {
         log::warn!(
