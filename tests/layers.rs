@@ -1,10 +1,18 @@
-//! Enforces the layering: the kernel's files have no dependency cycle, and each directory of a
-//! crate imports only from lower ones.
+//! Enforces the layering: the files of some modules have no dependency cycle, and each directory
+//! of a crate imports only from lower ones.
 
 use regex_lite::Regex;
 use std::collections::{BTreeMap, BTreeSet};
 use std::fs;
 use std::path::Path;
+
+/// The modules without dependency cycles.
+const ACYCLIC: &[(&str, &str)] = &[
+    ("crates/kernel/src", "crate"),
+    ("crates/guard/src", "crate"),
+    ("crates/membership/src", "crate"),
+    ("crates/postgres/src", "crate::data_dir"),
+];
 
 /// The directories of a crate, lowest layer first.
 const FOLDERS: &[(&str, &[&str])] = &[
@@ -167,8 +175,15 @@ fn needs(directory: &str) -> BTreeMap<String, BTreeSet<String>> {
 }
 
 #[test]
-fn the_kernel_has_no_dependency_cycle() {
-    let mut left = needs("crates/kernel/src");
+fn files_have_no_dependency_cycle() {
+    for (directory, module) in ACYCLIC {
+        assert_acyclic(directory, module);
+    }
+}
+
+fn assert_acyclic(directory: &str, module: &str) {
+    let mut left = needs(directory);
+    left.retain(|file, _| file.starts_with(module));
     while let Some(file) = left
         .iter()
         .find(|(_, needs)| !needs.iter().any(|it| left.contains_key(it)))
@@ -178,7 +193,7 @@ fn the_kernel_has_no_dependency_cycle() {
     }
     assert!(
         left.is_empty(),
-        "these files have a dependency cycle: {left:#?}"
+        "{directory}: these files have a dependency cycle: {left:#?}"
     );
 }
 
