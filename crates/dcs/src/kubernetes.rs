@@ -9,6 +9,11 @@
 //! - `key_store` executes conditional writes, `lock` acquires and renews the leader lock, and
 //!   `lease` renews everything else. `member` stores the member key.
 //! - `labels` and `routing` lead clients to the primary.
+//!
+//! In each `loop_wait`, an idle member sends two lists and one patch of its Pod, and the leader one
+//! more patch. Other members send another list shortly before the lock would expire. Two watches
+//! deliver the changes. Renewals cause no reads, and new WAL positions wait for the next regular
+//! read. A watch that lags 5 s behind the lists and the agent's own writes is reopened.
 
 mod api;
 mod bypass;

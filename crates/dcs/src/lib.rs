@@ -6,6 +6,19 @@
 //! what the adapters `etcd3` and `etcd2` share.
 //!
 //! This crate neither decides when to write nor renews leases automatically. The caller does both.
+//!
+//! The simulator's results for Consul and Kubernetes hold for an adapter that follows these rules:
+//!
+//! - An acquire is conditional on the version of the record that the member has timed. No member
+//!   deletes an expired record, because a member whose timer ends later would wait for another
+//!   `ttl`.
+//! - A lease grant proves leadership only if the same call wrote the record.
+//! - The remaining time of the lock comes from a new read of the record.
+//! - On Consul, an ended session is replaced under the same lease ID.
+//! - On Kubernetes, every write of the leader object by its holder changes the record.
+//! - On Kubernetes, every acquire gives the `sync` object a new version, even if the key is absent.
+//!   Any agent can read whether that step was applied. Without it, the lock is released and never
+//!   renewed.
 
 pub mod codec;
 mod conditional;

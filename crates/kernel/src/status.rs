@@ -1,4 +1,9 @@
 //! The parts of the `status` key that describe the leader's WAL.
+//!
+//! In a manual major upgrade, `pg_upgrade` assigns a new system identifier, and the operator
+//! deletes the `initialize` key. The other keys still describe the old cluster. Because `status`
+//! records the system identifier that its position belongs to, obsolete timelines, positions and
+//! synchronous standbys do not block the first election.
 
 use crate::View;
 use alloc::vec::Vec;

@@ -1,4 +1,16 @@
 //! The order of the rules, and the rules for a member that has its data directory.
+//!
+//! | This node has | The others report | Action |
+//! | --- | --- | --- |
+//! | anything | a later generation | leave the store, and set the data directory aside |
+//! | a member's data | a quorum whose member list lacks it | set the data directory aside |
+//! | a member's data, on which etcd keeps failing | all other voters are healthy | set the data directory aside |
+//! | a member's data, but another name or address | no agent has reached this node, or the member responds elsewhere | wait |
+//! | a member's data | anything else | start or adopt etcd; promote it if it is a learner |
+//! | no data | a quorum, whose agents list and have reached this node | remove its old entry, and join as a learner |
+//! | no data | a store without a quorum | wait |
+//! | no data, and no record of a store | all respond with the same list, and no agent in contact has had a store | the first listed node founds the store, 3 s after its start at the earliest |
+//! | no data, and no record of a store | an agent is unreachable | wait |
 
 use crate::MemberId;
 use crate::action::{Action, Launch, Wait, claim, unusable_binary};

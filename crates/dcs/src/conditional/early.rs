@@ -1,5 +1,10 @@
 //! The two transactions of an early failover (docs/inside/early-failover.md): a voter takes over
 //! from an unresponsive leader, or withdraws its fencing vote.
+//!
+//! Because the takeover overwrites the leader key, a leadership term begins at the key's
+//! modification revision, not its creation revision. No takeover is attempted while a change of
+//! `ttl` is moving the keys to a new lease, because revoking the old lease would delete the lock
+//! that was just acquired.
 
 use super::settle::{CurrentKeys, NextStep};
 use super::{KeyStore, Txn, Writer, mod_revision};

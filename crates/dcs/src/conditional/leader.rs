@@ -1,4 +1,10 @@
 //! Acquires, moves and releases the leader key.
+//!
+//! etcd cannot change the TTL of a lease. When `ttl` changes, the agent obtains a new lease, moves
+//! the leader key and its member key to it in one transaction, and revokes the old lease. Until the
+//! transaction is confirmed, the lock may be attached to either lease, so the fence, the guard
+//! process and the recorded lease grant use the earlier expiry. The next renewal resolves an
+//! unknown outcome before it does anything else.
 
 use super::settle::{CurrentKeys, NextStep};
 use super::{KeyStore, Txn, Writer, compared};

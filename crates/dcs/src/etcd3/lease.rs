@@ -1,4 +1,9 @@
 //! Grants, renews and revokes leases, and proves that this member holds the leader key.
+//!
+//! A corrupted response can still parse, and a proxy can respond in etcd's place. The client
+//! therefore accepts a different leader, a missing key or an expired lease only if two consecutive
+//! reads return identical keys. Agreeing on the conclusion is not enough: any two corruptions of a
+//! lease ID both suggest another leader. The lowest TTL ever reported for a lease applies.
 
 use super::Etcd3;
 use super::renewal::Keepalive;

@@ -8,6 +8,9 @@
 //! values, while the revision may be higher than before (`snapshot restore --bump-revision`). All
 //! keys are therefore also read after a failed request or watch, after an etcd leader election, and
 //! periodically.
+//!
+//! Reads do not use transactions, because etcd 3.5.0 to 3.5.6 can crash when the client of a
+//! read-only transaction disconnects.
 
 use super::Etcd3;
 use super::wire::{RangeReply, key_body, parse, range_body, range_since_body};

@@ -8,6 +8,10 @@
 //! DCS leader stalls a request for seconds, but responds to a new request immediately.
 //!
 //! The DCS may therefore receive duplicates of a request. The adapter must make them harmless.
+//!
+//! The hedging delay is 150 to 300 ms. Without any response, the request is resent every 500 ms and
+//! later every second. Endpoints that failed within the last 10 s are tried last. A uniformly slow
+//! three-member cluster receives up to three copies of a request in the first second.
 
 use super::endpoint::Endpoint;
 use super::endpoints::Endpoints;

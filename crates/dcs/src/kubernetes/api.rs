@@ -1,5 +1,9 @@
 //! Sends a request to the API server, and repeats it until it has a final response or the deadline
 //! passes. A repeated write is harmless, because it is conditional or idempotent.
+//!
+//! Status 429, every 5xx status, `retriable_http_codes` and any response with `Retry-After` are
+//! retried until the deadline. A request without a response is duplicated after about 1 s. The
+//! token file is read every minute and after status 401.
 
 use super::credentials::Authorization;
 use super::error::{ApiError, Failure, TOO_MANY_REQUESTS, UNAUTHORIZED, refused};

@@ -1,5 +1,8 @@
 //! Executes a conditional write as one request. Its conditions are evaluated on the cache, and the
 //! request is conditional on the cached version of the object that it changes.
+//!
+//! After a conflict the client lists the objects and evaluates the conditions again. A write of
+//! `sync`, `history` or `config` that requires the lock checks it with a new list.
 
 use super::api::Request;
 use super::error::{self, CONFLICT, Failure, NOT_FOUND, rejection};

@@ -1,4 +1,8 @@
 //! Lists the objects, and presents the keys that have not expired.
+//!
+//! A command cannot time anything. It treats a key as expired if the last renewal is older than the
+//! `ttl` according to the API server's `Date` header. An agent uses this rule only for the member
+//! key that its predecessor left on its Pod.
 
 use super::api::Collection;
 use super::cache::{Cache, CachedKey};

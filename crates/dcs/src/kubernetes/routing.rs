@@ -1,4 +1,10 @@
 //! Leads clients to the primary: through labels, and through the address in the leader's Endpoints.
+//!
+//! An agent corrects the labels of its Pod after every read, renewal and change of the lock. After
+//! each proof of the lock, the leader removes the leader's label from other Pods, conditional on
+//! their version. With Endpoints, every write of the lock sets or clears `subsets`, and agents
+//! create headless Services for `-config`, `-sync` and `-failover`, because the endpoints
+//! controller deletes Endpoints that have no Service. The last two are owned by their Endpoints.
 
 use super::Kubernetes;
 use super::api::Collection;

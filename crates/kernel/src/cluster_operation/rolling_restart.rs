@@ -1,4 +1,12 @@
 //! Restarts one member after the other, and stops at the first failure.
+//!
+//! The list of members is fixed when the operation begins. A member acknowledges when a new
+//! postmaster is streaming and has replayed the leader's position at the beginning of the step. On
+//! its own turn, the leader requests an ordinary switchover. It repeats a refused request for
+//! `loop_wait` plus 5 s, because the standby that was restarted last may not be a candidate yet.
+//!
+//! If one limit, such as `max_connections`, is lowered and another is raised, the standbys are
+//! restarted both before and after the primary.
 
 use crate::View;
 use crate::state::cluster_operation::OwnRestart;

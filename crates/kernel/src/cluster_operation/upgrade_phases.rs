@@ -1,4 +1,16 @@
 //! Advances a major upgrade from phase to phase.
+//!
+//! The primary's rehearsal can take hours. After it, the leader records its WAL position, and
+//! pauses the clients only once every standby reports that it has replayed that far.
+//!
+//! Before the commit, any member aborts the upgrade when the leader key no longer names the
+//! primary. The primary aborts after an error, and after a restart of its agent in any phase after
+//! `checking`. After the commit, the ordinary rules elect a leader among the members that have
+//! switched.
+//!
+//! For a revert, the members of the new version stop and release the lock. The kept standby
+//! acquires it, which proves that no primary is running, and reverses the commit with the same
+//! transaction.
 
 use super::upgrade_state::{abort, acknowledgements_needed, record, report, stopped_at, write};
 use super::{upgrade_checks, upgrade_keep};

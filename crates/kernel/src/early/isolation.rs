@@ -12,6 +12,12 @@
 //! - Terminating a session that waits for a standby makes its commit visible to other sessions.
 //! - A smart shutdown leaves sessions, apply workers and other background workers running.
 //! - The checkpoint of a fast shutdown may remove WAL that `pg_rewind` needs.
+//!
+//! Unless enough members are in contact to rule out a takeover, the primary fails `/primary` and
+//! removes its virtual IP address after 1 s, and stops PostgreSQL after 1 s or
+//! `early_failover_timeout`. In failsafe mode it waits for at least half of `ttl` if every commit
+//! waits for a standby, because it could not start again without the DCS. If its agent is dead or
+//! frozen, the normal fence deadline applies.
 
 use super::available::{available, has_older_agent};
 use super::memory::EarlyStep;

@@ -3,6 +3,18 @@
 //!
 //! Only traffic between two observations that both began after a probe had failed overrules that
 //! probe. The last data from a dead node arrives earlier, so it does not delay a failover.
+//!
+//! These rules apply to the voters' probes of the leader, and to the leader's probes of its voters:
+//!
+//! - WAL or an acknowledgement that arrives after a probe has failed cancels the failures so far.
+//!   Only a resignation stands.
+//! - While the WAL receiver is connected to the leader, a refused connection counts as a timeout.
+//! - Probes keep one connection open for as long as it works. On an idle primary it is the only
+//!   sign of life.
+//! - If a host name stops resolving, the agent uses its last known address, and counts a refusal
+//!   there as a timeout.
+//! - A probe that cannot be sent, for lack of an address, a file descriptor or a TLS configuration,
+//!   is no evidence for or against the member.
 
 use super::memory::EarlyFact;
 use crate::View;

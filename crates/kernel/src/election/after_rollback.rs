@@ -1,5 +1,11 @@
 //! The election after the DCS has gone back in time ([`crate::state::dcs_rollback`]). Its keys no
 //! longer show who has every commit, so only the members' own timelines and positions apply.
+//!
+//! Two rules protect a member that has not noticed the rollback. It deletes a leader key that
+//! reappears on its lease after it has released the lock or seen another leader. And once a member
+//! has responded from a timeline that neither the cluster's keys nor that member's own key show, it
+//! postpones its promotion until they do. A member that finds the lock on its lease after an
+//! interruption probes the others first, and releases the lock in that case.
 
 use crate::election::ranking::Rank;
 use crate::state::dcs_rollback::{self, Rollback};

@@ -3,6 +3,17 @@
 //!
 //! The cluster therefore continues only through a promotion, to a timeline above any that such a
 //! database may have used. That also makes it the latest timeline in a WAL archive.
+//!
+//! If such a database returns, it has diverged, and is not elected automatically while `history`
+//! records the skipped timeline IDs.
+//!
+//! A survivor may have diverged from a lost timeline that is in the WAL archive. PostgreSQL would
+//! refuse to start, so for this election the agent starts it on its own timeline. If the archive
+//! has only the history file of the lost timeline, the agent restarts PostgreSQL without the
+//! archive before the promotion, because that timeline would otherwise be recorded as the parent.
+//!
+//! A primary in maintenance mode cannot avoid this promotion: it acquires the lock only if every
+//! database reports a timeline that is not higher than its own.
 
 use crate::View;
 use pgherd_types::{Cluster, Lsn, MemberName, StoreRecovery, Timeline};

@@ -1,4 +1,20 @@
 //! PostgreSQL is stopped, and its data directory belongs to this cluster.
+//!
+//! The agent starts PostgreSQL as follows:
+//!
+//! - As a primary, only if it holds the lock and no newer timeline has been reserved or recorded,
+//!   which proves that no other member was promoted. An agent that has not seen this primary
+//!   running first checks that the directory has not lost WAL, as it would after a restore from a
+//!   disk snapshot.
+//! - Not at all, if another member is the leader and the directory may have diverged.
+//! - As a standby otherwise. If it holds the lock, it then promotes the server to a new timeline.
+//!
+//! A standby has no upstream server while the cluster has no leader, and keeps following the last
+//! known leader while etcd is unreachable. A member that has just handed over waits 1 s for its
+//! successor before it starts.
+//!
+//! A requested restart is a stop followed by these rules, so an agent that dies between the two
+//! needs no special recovery.
 
 use crate::leader::step_down::{Cause, step_down};
 use crate::leader::{disk, handover, slow_recovery, stale_data};

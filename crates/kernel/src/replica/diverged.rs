@@ -17,6 +17,11 @@
 //! the meantime, since files whose contents were lost could look intact. Such a directory has
 //! nothing left to protect. Unless `use_pg_rewind` is `false`, it is reinitialized regardless of
 //! the other two settings: after three failures, or immediately if the rewind cannot be repeated.
+//!
+//! A former primary stays stopped until the leader has finished its promotion and `history` is
+//! complete. A running standby is judged by the timeline of its newest WAL, because its control
+//! file can show an older one. The keys in etcd are not all updated together, so a standby is
+//! stopped only if information that is at least 1 s newer confirms the divergence.
 
 use crate::replica::source::Source;
 use crate::state::local_wal::Diverged;

@@ -3,6 +3,10 @@
 //! Steps are serialized. Nothing is planned while a write of the `sync` key or a change of
 //! `synchronous_standby_names` is pending, or until a read of the DCS and a poll of PostgreSQL
 //! reflect the previous step.
+//!
+//! Before a planned stop, a standby requests its removal, and the leader selects a replacement if
+//! there is one. The standby stops when it is in neither the key nor the parameter, or after twice
+//! `loop_wait` (at least 10 s).
 
 use super::{KeyWrite, SyncStep, before_promotion, next_step};
 use crate::View;

@@ -11,6 +11,10 @@
 //! An agent that does not respond neither confirms nor denies. The member's PostgreSQL is then
 //! queried every second instead, and must have all WAL that the connection has acknowledged. The
 //! member key is the weakest evidence, and never overrules the agent or PostgreSQL.
+//!
+//! A foreign WAL receiver that connects under a member's name may have acknowledged commits in
+//! place of any listed standby. The leader reduces the key to itself, removes the name from the
+//! parameter, and requires new proofs from the other standbys.
 
 use alloc::collections::BTreeMap;
 use alloc::vec::Vec;

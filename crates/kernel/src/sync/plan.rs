@@ -1,4 +1,15 @@
 //! Computes the next step from the view, and translates it for the driver.
+//!
+//! A key write with an unknown outcome could be applied later, after the parameter has changed. The
+//! leader first rewrites the key with its current value, which advances the revision and makes the
+//! delayed write fail. A conflict is handled the same way, because the write may have succeeded
+//! before another member changed the key.
+//!
+//! While `ANY 1 (pg2)` changes to `ANY 2 (pg2, pg3)`, a walsender can combine the old count with
+//! the new membership and release a commit that only pg3 has. During a change, the planner
+//! therefore assumes the smaller count and the union of both lists. In quorum mode it first raises
+//! `quorum` in the key, which delays no commit. Otherwise it changes the count and the list in
+//! separate steps, and commits wait briefly.
 
 use super::eligible::{Eligible, eligible};
 use super::state::{Awaited, QuorumGuarantee, State, Step, Waits};

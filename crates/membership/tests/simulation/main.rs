@@ -5,6 +5,13 @@
 //! responses are lost. After the faults have ended, the store must return to full strength.
 //!
 //! `SEED=N cargo test --test simulation -- --nocapture random_faults` traces one run.
+//!
+//! The simulation kills an agent, a machine or a disk at every step of founding and joining, and
+//! injects random partitions, delayed requests and recoveries. It checks that no outdated member
+//! can be elected, that at most one store is in use without a recovery, and that the store returns
+//! to full strength. Other runs replace members, bring back removed ones, copy machines and damage
+//! data directories. Leases, disk space and keys are not modelled; the kernel's simulator covers
+//! the election after a recovery from an outdated copy of the keys.
 
 mod agent;
 mod etcd;
