@@ -12,6 +12,9 @@ use std::os::unix::fs::{MetadataExt, symlink};
 use std::path::{Path, PathBuf};
 use std::time::{Duration, SystemTime};
 
+/// Only the private server of a bootstrap has this file among its options.
+pub(crate) const PRIVATE_HBA_FILE: &str = "bootstrap_hba.conf";
+
 /// The latest attempt to create a data directory.
 #[derive(Clone, Copy)]
 pub(crate) struct Attempt {
@@ -93,10 +96,20 @@ impl Attempt {
         Ok(())
     }
 
-    fn is_older(self, path: &Path) -> bool {
+    pub fn is_older(self, path: &Path) -> bool {
         let times = self.began.zip(path.symlink_metadata().ok());
         times.is_none_or(|(began, file)| created(&file) < began)
     }
+}
+
+/// Has a server that accepts clients run in this data directory? Backup tools omit
+/// `postmaster.opts`, and the first start renames `backup_label`.
+pub(crate) fn has_served_clients(dir: &Path) -> Outcome<bool> {
+    let options = files::read(&dir.join("postmaster.opts"))?;
+    Ok(
+        options.is_some_and(|it| !String::from_utf8_lossy(&it).contains(PRIVATE_HBA_FILE))
+            && !files::exists(&dir.join("backup_label"))?,
+    )
 }
 
 /// File times do not reveal a part that another cluster has created during the attempt.

@@ -4,7 +4,7 @@
 //! directory as empty and does not start PostgreSQL from it. pgherd moves the previous contents
 //! aside, and moves them back if the method fails.
 
-use crate::data_dir::attempt::Attempt;
+use crate::data_dir::attempt::{Attempt, has_served_clients};
 use crate::data_dir::copy_layout::removal;
 use crate::data_dir::moving::{is_for_wal, move_to_new, remove_selected};
 use crate::data_dir::outside::{self, externals, known_externals};
@@ -21,7 +21,10 @@ use serde::{Deserialize, Serialize};
 use std::ffi::OsStr;
 use std::fs;
 use std::io::ErrorKind;
+use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
+
+const CONTROL_FILE: &str = "global/pg_control";
 
 /// The record of a running method.
 #[derive(Clone, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
@@ -41,6 +44,9 @@ pub(crate) struct InPlace {
     /// record of an older release.
     #[serde(default)]
     pub own_targets: Option<Vec<PathBuf>>,
+    /// With `keep_data`: the inode of the control file before the method.
+    #[serde(default)]
+    pub control_file: Option<u64>,
 }
 
 /// Called before the method is started. Removes the files of an earlier attempt and moves the
@@ -64,6 +70,8 @@ pub(crate) fn begin(server: &Postgres, keep_data: bool, bootstrap: bool) -> Outc
             .into_iter()
             .map(|it| it.target);
         work.own_targets = Some(linked.chain(recorded).collect());
+        work.control_file = files::metadata(&place.join(CONTROL_FILE))?.map(|it| it.ino());
+        remove_start_options(&place)?;
     } else {
         // A bootstrap does not replace the external parts of a data directory that an operator has
         // removed.
@@ -106,6 +114,14 @@ pub(crate) fn begin(server: &Postgres, keep_data: bool, bootstrap: bool) -> Outc
 }
 
 impl InPlace {
+    fn read(server: &Postgres) -> Outcome<Option<Self>> {
+        let path = in_place_record(&server.options);
+        let parsed = files::read(&path)?.map(|text| serde_json::from_slice(&text));
+        parsed
+            .transpose()
+            .tried(|| format!("read {}", path.display()))
+    }
+
     /// Called after the method has succeeded. Removes the previous contents.
     pub fn succeeded(&self, server: &Postgres) -> Outcome<()> {
         rewind_marker::remove(server)?;
@@ -128,9 +144,18 @@ impl InPlace {
     /// Called after the method has failed or was interrupted. Restores the previous contents.
     pub fn failed(&self, server: &Postgres) -> Outcome<()> {
         let place = server.real_data_dir();
+        if self.is_verifiable(&place)? {
+            if self.has_older_cluster(server)? {
+                return Err(foreign_contents(server));
+            }
+            remove_start_options(&place)?;
+        }
+        let is_empty = is_empty(&place).tried(|| format!("read {}", place.display()))?;
         if self.bootstrap {
             Attempt::link_mapped_tablespaces(&place);
             keep_failed(server, &place, &|name| self.has_created(name))?;
+        } else if self.keep_data && is_empty {
+            return forget(server);
         } else if self.keep_data {
             return match &self.own_targets {
                 Some(known) => {
@@ -151,6 +176,21 @@ impl InPlace {
         }
         restore_previous(self);
         forget(server)
+    }
+
+    /// False if the member's previous contents cannot be distinguished from foreign ones.
+    fn is_verifiable(&self, place: &Path) -> Outcome<bool> {
+        Ok(self.has_only_new_files(place)? && (!self.keep_data || self.own_targets.is_some()))
+    }
+
+    /// Has a cluster that predates the method been moved or mounted here?
+    fn has_older_cluster(&self, server: &Postgres) -> Outcome<bool> {
+        let record = files::metadata(&in_place_record(&server.options))?;
+        let began = record.and_then(|it| it.modified().ok());
+        let file = server.options.data_dir.join(CONTROL_FILE);
+        let is_other =
+            files::metadata(&file)?.is_some_and(|it| Some(it.ino()) != self.control_file);
+        Ok(is_other && Attempt { began }.is_older(&file))
     }
 
     /// If pgherd was interrupted before it moved the previous contents, they are still in the
@@ -194,13 +234,10 @@ fn restore_previous(work: &InPlace) {
 
 /// Called at pgherd startup. Treats an interrupted method as failed.
 pub(crate) fn clean_up(server: &Postgres) -> Outcome<()> {
-    let path = in_place_record(&server.options);
-    let Some(text) = files::read(&path)? else {
+    let Some(work) = InPlace::read(server)? else {
         return Ok(());
     };
-    let work: InPlace =
-        serde_json::from_slice(&text).tried(|| format!("read {}", path.display()))?;
-    require_never_started(server)?;
+    require_own_contents(server)?;
     if !work.keep_data {
         log::warn!(
             "a command that was creating the data directory was interrupted; PostgreSQL will not \
@@ -215,31 +252,33 @@ pub(crate) fn clean_up(server: &Postgres) -> Outcome<()> {
     work.failed(server)
 }
 
-/// Fails if an operator has completed the restore and started PostgreSQL, which may have accepted
-/// commits since. The private server of a bootstrap has files in the state directory among its
-/// options.
-pub(crate) fn require_never_started(server: &Postgres) -> Outcome<()> {
-    let (dir, record) = (&server.options.data_dir, in_place_record(&server.options));
+/// Fails if the record no longer describes the data directory, because an operator has put another
+/// cluster there, or has completed the restore and started PostgreSQL.
+pub(crate) fn require_own_contents(server: &Postgres) -> Outcome<()> {
+    let place = server.real_data_dir();
+    if let Some(work) = InPlace::read(server)?
+        && work.is_verifiable(&place)?
+        && (work.has_older_cluster(server)? || has_served_clients(&place)?)
+    {
+        return Err(foreign_contents(server));
+    }
+    Ok(())
+}
+
+fn foreign_contents(server: &Postgres) -> OperationError {
+    OperationError::failed(format!(
+        "an attempt to create {} did not finish, but the directory now contains a cluster that is \
+         older or has been started; nothing was removed; hint: to use that cluster, remove {}; \
+         otherwise empty the directory",
+        server.options.data_dir.display(),
+        in_place_record(&server.options).display()
+    ))
+}
+
+/// Afterwards the file proves that a server has been started since the attempt.
+fn remove_start_options(dir: &Path) -> Outcome<()> {
     let file = dir.join("postmaster.opts");
-    let modified = |path| Ok(files::metadata(path)?.and_then(|it| it.modified().ok()));
-    let times = modified(&record)?.zip(modified(&file)?);
-    let is_newer = times.is_some_and(|(began, started)| started > began);
-    // A method may copy the file from its source. The first start renames `backup_label`.
-    if !is_newer || files::exists(&dir.join("backup_label"))? {
-        return Ok(());
-    }
-    let options = files::read(&file)?.unwrap_or_default();
-    if String::from_utf8_lossy(&options).contains(&*server.state.path().to_string_lossy()) {
-        return Ok(());
-    }
-    Err(OperationError::failed(format!(
-        "PostgreSQL was started in {} after an incomplete attempt to create that directory; \
-         nothing was removed; hint: to keep the data, remove {}; to discard it, stop PostgreSQL and \
-         remove {}",
-        dir.display(),
-        record.display(),
-        file.display()
-    )))
+    files::if_present(&file, fs::remove_file(&file)).map(drop)
 }
 
 /// Removes the record, because the data directory is complete or empty now.
@@ -255,7 +294,7 @@ pub(crate) fn forget(server: &Postgres) -> Outcome<()> {
 
 /// Fails if the directory lacks the files of a PostgreSQL cluster although the method succeeded.
 pub(crate) fn require_data(dir: &Path, program: &str) -> Outcome<()> {
-    let missing = ["PG_VERSION", "global/pg_control"]
+    let missing = ["PG_VERSION", CONTROL_FILE]
         .into_iter()
         .find(|file| !dir.join(file).is_file());
     match missing {

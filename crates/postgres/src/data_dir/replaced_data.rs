@@ -2,7 +2,7 @@
 //! The files of a failed bootstrap are kept under a timestamped name for inspection. pgherd removes
 //! the oldest of these directories, and never one that it did not put there.
 
-use crate::data_dir::attempt::Attempt;
+use crate::data_dir::attempt::{Attempt, has_served_clients};
 use crate::data_dir::moving::{self, Selection, move_entries, move_selected, move_to_new, relink};
 use crate::data_dir::outside::{External, externals, inside};
 use crate::data_dir::tree::remove_server_files;
@@ -163,7 +163,8 @@ impl Kept {
 fn kept_copies(server: &Postgres) -> Vec<Kept> {
     let text = fs::read_to_string(server.state.path().join(LIST_OF_FAILED)).unwrap_or_default();
     let mut kept: Vec<Kept> = serde_json::from_str(&text).unwrap_or_default();
-    kept.retain(Kept::is_there);
+    // A copy that an operator has started is no longer pgherd's to remove.
+    kept.retain(|it| it.is_there() && has_served_clients(&it.path) == Ok(false));
     kept
 }
 
@@ -242,7 +243,12 @@ pub(crate) fn keep_failed(
         more,
     });
     while kept.len() > FAILED_MAX {
-        kept.remove(0).remove()?;
+        let oldest = kept.remove(0);
+        log::info!(
+            "removing {}, the oldest failed bootstrap",
+            oldest.path.display()
+        );
+        oldest.remove()?;
     }
     let text = serde_json::to_string(&kept)
         .tried(|| "serialize the list of failed bootstraps".to_owned())?;

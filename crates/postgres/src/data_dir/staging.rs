@@ -8,9 +8,9 @@ use crate::data_dir::outside;
 use crate::data_dir::replaced_data::remove_stray_files;
 use crate::data_dir::swap;
 use crate::process::error::{OperationError, Outcome, Tried};
-use crate::server::Postgres;
 use crate::server::control_data::is_empty;
 use crate::server::control_data::is_incomplete;
+use crate::server::{Postgres, files};
 use crate::settings::paths::{is_fixed, staging_dir};
 use std::fs;
 use std::io::ErrorKind;
@@ -48,7 +48,7 @@ pub(crate) fn is_vacant(server: &Postgres) -> Outcome<bool> {
 /// one. A non-empty directory is an error unless it is to be replaced.
 pub(crate) fn require_replaceable(server: &Postgres, replace: bool) -> Outcome<()> {
     server.require_stopped()?;
-    in_place::require_never_started(server)?;
+    in_place::require_own_contents(server)?;
     let (dir, place) = (&server.options.data_dir, server.real_data_dir());
     if !replace && !is_vacant(server)? {
         return Err(OperationError::failed(format!(
@@ -91,9 +91,13 @@ fn require_owner(server: &Postgres, place: &Path) -> Outcome<()> {
 }
 
 /// Replaces the data directory with the complete staging directory and removes the previous
-/// contents.
-pub(crate) fn install(server: &Postgres, layout: &CopyLayout) -> Outcome<()> {
+/// contents. A cluster may have been moved or mounted there since the operation began.
+pub(crate) fn install(server: &Postgres, layout: &CopyLayout, replace: bool) -> Outcome<()> {
     server.require_stopped()?;
+    in_place::require_own_contents(server)?;
+    if !replace && files::exists(&server.options.data_dir.join("PG_VERSION"))? {
+        require_replaceable(server, false)?;
+    }
     let place = server.real_data_dir();
     match fs::remove_dir(&place) {
         Err(e)

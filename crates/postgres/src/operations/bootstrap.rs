@@ -50,7 +50,7 @@ pub async fn bootstrap(server: &Postgres, control: &OperationControl) -> Outcome
     let created = match create(server, &staging, control).await {
         Ok(()) => control
             .check_cancelled()
-            .and_then(|()| install(server, &CopyLayout::default())),
+            .and_then(|()| install(server, &CopyLayout::default(), false)),
         Err(e) => Err(e),
     };
     if let Err(e) = &created {

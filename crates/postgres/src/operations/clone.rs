@@ -90,7 +90,7 @@ async fn create(
     }
     let _binaries = version.map(|it| server.options.clone_version(it));
     interrupted::begin(server, "clone")?;
-    let created = try_in_order(server, from, &methods, control).await;
+    let created = try_in_order(server, from, &methods, replace, control).await;
     operation_marker::finish(server)?;
     // A delta restore, a lack of disk space or a rewind that failed may have left saved files.
     created.and_then(|()| own_files::restore(server))
@@ -128,13 +128,18 @@ async fn try_in_order(
     server: &Postgres,
     from: Option<&Upstream>,
     methods: &[CloneMethod],
+    replace: bool,
     control: &OperationControl,
 ) -> Outcome<()> {
     let mut failures = Vec::new();
     for method in methods {
         control.check_cancelled()?;
+        // An operator may have put a cluster there while the previous method ran.
+        require_replaceable(server, replace)?;
         let created = match (method, from) {
-            (CloneMethod::Basebackup, Some(from)) => by_basebackup(server, from, control).await,
+            (CloneMethod::Basebackup, Some(from)) => {
+                by_basebackup(server, from, replace, control).await
+            }
             (CloneMethod::Basebackup, None) => continue,
             (CloneMethod::Tool(tool), from) => by_tool(server, tool, from, control).await,
         };
@@ -160,6 +165,7 @@ async fn try_in_order(
 async fn by_basebackup(
     server: &Postgres,
     from: &Upstream,
+    replace: bool,
     control: &OperationControl,
 ) -> Outcome<()> {
     mounts::require_none(server)?;
@@ -171,7 +177,7 @@ async fn by_basebackup(
     let copied = basebackup::copy(server, from, &staging, &layout.options, control)
         .and_then(|()| set_up(server, &staging, Some(from)))
         .and_then(|()| control.check_cancelled())
-        .and_then(|()| install(server, &layout));
+        .and_then(|()| install(server, &layout, replace));
     if copied.is_err() {
         interrupted::discard_staging(server)?;
         layout.clear()?;

@@ -2,6 +2,7 @@
 //! network address. Its socket is in a directory that only its owner can enter, and only two roles
 //! can connect, with password authentication.
 
+use crate::data_dir::attempt::PRIVATE_HBA_FILE;
 use crate::operations::start::{READY_POLL_INTERVAL, Spawned, spawn, wait_for};
 use crate::process::control::OperationControl;
 use crate::process::error::{OperationError, Outcome, Tried};
@@ -83,8 +84,8 @@ impl<'a> PrivateServer<'a> {
         overrides: &[(&str, &str)],
     ) -> Outcome<(Self, Spawned)> {
         let sockets = PrivateDir::new(server)?;
-        let files = ["bootstrap_hba.conf", "bootstrap_ident.conf"]
-            .map(|name| server.state.path().join(name));
+        let files =
+            [PRIVATE_HBA_FILE, "bootstrap_ident.conf"].map(|name| server.state.path().join(name));
         write_private(&files[0], hba, server.options.run_as)?;
         write_private(&files[1], "", server.options.run_as)?;
         let text = |path: &Path| path.display().to_string();

@@ -231,3 +231,38 @@ async fn what_an_operator_does_after_an_interrupted_method_survives_the_next_age
     let b = TestPostgres::open(own).unwrap();
     assert!(b.observer.observe().await.state.control().is_some());
 }
+
+#[tokio::test]
+async fn a_cluster_that_returns_during_or_after_an_attempt_is_not_replaced() {
+    let dir = TestDir::new();
+    let a = primary(&dir, "a1").await;
+    let original = primary(&dir, "before").await;
+    original.sql("CREATE TABLE t AS SELECT 7").await.unwrap();
+    stop_fast(&original.server, &free()).await.unwrap();
+    let fails = async |mut own: PostgresOptions, next: &[&str]| {
+        own.create_replica_methods
+            .extend(next.iter().map(|it| (*it).to_owned()));
+        let b = TestPostgres::open(own).unwrap();
+        clone_from(&b.server, &a.upstream(), false, &free())
+            .await
+            .unwrap_err();
+    };
+    let is_refused = || TestPostgres::open(options("b1", dir.path())).is_err();
+    for keep_data in [false, true] {
+        let returns = "cd ..; rm -r b1; mv before b1";
+        fails(failing(&dir, keep_data, returns), &["basebackup"]).await;
+        assert!(is_refused());
+        shell(&dir, "mv b1 before");
+    }
+    interrupted(&dir, &a).await;
+    shell(&dir, "cp -a before b1");
+    assert!(is_refused());
+    shell(&dir, "rm -r b1");
+
+    // A method that has written nothing leaves no record.
+    fails(failing(&dir, true, "cd ..; rm -r b1"), &[]).await;
+    shell(&dir, "mv before b1");
+    let b = TestPostgres::open(options("b1", dir.path())).unwrap();
+    start_primary(&b.server, &free()).unwrap();
+    assert_eq!(b.sql("TABLE t").await.unwrap(), ["7"]);
+}
