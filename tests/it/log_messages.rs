@@ -30,3 +30,5 @@ pub const WAL_WRITTEN_FOR_WAITERS: &str = "writing a WAL record to trigger a rep
 pub const SHUTDOWN_COMPLETE: &str = "shutdown complete";
 /// The agent has found its lease expired and requests a new one.
 pub const LEASE_EXPIRED: &str = "has expired in etcd";
+/// A clone is refused because WAL or tablespaces remain of an emptied data directory.
+pub const UNLINKED_PARTS_REMAIN: &str = "run pgherd reinit to discard";

@@ -106,6 +106,15 @@ fn a_clone_keeps_wal_and_tablespaces_on_their_volumes_after_a_reinitialize_and_a
         removed.expect("remove data");
     }
     cluster.nodes[1].start();
+    eventually(PATIENCE, "the agent names the remaining parts", || {
+        cluster.nodes[1]
+            .log()
+            .iter()
+            .any(|line| line.contains(crate::log_messages::UNLINKED_PARTS_REMAIN))
+            .then_some(())
+    });
+    let (status, text) = send_when_free(&cluster.nodes[1], "POST", "/reinitialize", &json!({}));
+    assert_eq!(status, 200, "{text}");
     cluster.await_complete();
     assert_in_place(&cluster, &wal, &space);
     set_mode(&volumes, 0o755);

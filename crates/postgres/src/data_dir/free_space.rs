@@ -85,7 +85,7 @@ pub(crate) async fn ensure(server: &Postgres, from: &Upstream) -> Outcome<()> {
 }
 
 /// An operator may have emptied the data directory, but not the WAL and tablespaces outside it.
-/// These are useless, and their volume may not have space for new ones. pgherd removes them if the
+/// Their volume may not have space for new ones, so a reinitialization removes them first, if the
 /// source accepts a replication connection.
 pub(crate) async fn remove_leftovers(server: &Postgres, from: &Upstream) -> Outcome<()> {
     let place = server.real_data_dir();

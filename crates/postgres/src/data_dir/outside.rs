@@ -194,6 +194,24 @@ pub(crate) fn known_externals(server: &Postgres, dir: &Path) -> Outcome<Vec<Exte
     Ok(all)
 }
 
+/// Fails if external parts remain of contents that have left the data directory. An operator may
+/// have moved those contents elsewhere, where they still need these parts.
+pub(crate) fn require_no_unlinked_parts(server: &Postgres) -> Outcome<()> {
+    let dir = server.real_data_dir();
+    let parts = Record::read(&server.options)?.without_link(&dir)?;
+    let remaining = parts.iter().filter(|it| it.holds_files());
+    let places: Vec<_> = remaining.map(|it| it.place.display().to_string()).collect();
+    if places.is_empty() {
+        return Ok(());
+    }
+    Err(OperationError::failed(format!(
+        "{} is empty, but its former WAL or tablespaces remain in {}; nothing was removed; hint: \
+         move them if a saved data directory needs them, or run pgherd reinit to discard them",
+        dir.display(),
+        places.join(", ")
+    )))
+}
+
 /// Does all WAL in this directory belong to this cluster?
 fn holds_only_wal_of(dir: &Path, system_id: Option<u64>) -> Outcome<bool> {
     for entry in files::entries(dir)? {

@@ -10,6 +10,7 @@ use crate::data_dir::copy_layout;
 use crate::data_dir::free_space;
 use crate::data_dir::in_place;
 use crate::data_dir::mounts;
+use crate::data_dir::outside;
 use crate::data_dir::own_files;
 use crate::data_dir::source_query::query_source;
 use crate::data_dir::staging::{install, require_replaceable};
@@ -78,6 +79,9 @@ async fn create(
     control: &OperationControl,
 ) -> Outcome<()> {
     require_replaceable(server, replace)?;
+    if !replace && !control_data::is_incomplete(&server.options)? {
+        outside::require_no_unlinked_parts(server)?;
+    }
     interrupted::clear_staging(server)?;
     // After a major upgrade, the source has another version than `bin_dir` or the old data.
     let version = match from {

@@ -460,7 +460,11 @@ async fn known_external_leftovers_are_replaced_and_unknown_files_are_kept() {
     let (a, b) = with_parts_elsewhere(&dir).await;
     let data = b.server.options().data_dir.clone();
     empty(&data);
-    clone_from(&b.server, &a.upstream(), false, &free())
+    // The contents may have been moved, so only a reinitialization discards their external parts.
+    let refused = clone_from(&b.server, &a.upstream(), false, &free()).await;
+    assert!(refused.unwrap_err().to_string().contains("pgherd reinit"));
+    assert!(old_files(&dir).iter().all(|old| old.exists()));
+    clone_from(&b.server, &a.upstream(), true, &free())
         .await
         .unwrap();
     assert_cloned_in_same_locations(&dir, &a, &b).await;
