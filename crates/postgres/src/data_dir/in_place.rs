@@ -7,9 +7,9 @@
 use crate::data_dir::attempt::{Attempt, has_served_clients};
 use crate::data_dir::copy_layout::removal;
 use crate::data_dir::moving::{is_for_wal, move_to_new, remove_selected};
-use crate::data_dir::outside::{self, externals, known_externals};
+use crate::data_dir::outside::{self, External, externals, known_externals};
 use crate::data_dir::replaced_data::{
-    free_name, free_name_inside, keep_failed, remove_externals, remove_stray_files,
+    clear, free_name, free_name_inside, keep_failed, remove_externals, remove_stray_files,
 };
 use crate::data_dir::{own_files, rewind_marker, swap};
 use crate::process::error::{OperationError, Outcome, Tried};
@@ -47,6 +47,9 @@ pub(crate) struct InPlace {
     /// With `keep_data`: the inode of the control file before the method.
     #[serde(default)]
     pub control_file: Option<u64>,
+    /// With `keep_data`: the external WAL directory before the first attempt.
+    #[serde(default)]
+    pub wal: Option<External>,
 }
 
 /// Called before the method is started. Removes the files of an earlier attempt and moves the
@@ -70,6 +73,10 @@ pub(crate) fn begin(server: &Postgres, keep_data: bool, bootstrap: bool) -> Outc
             .into_iter()
             .map(|it| it.target);
         work.own_targets = Some(linked.chain(recorded).collect());
+        let wal = known_externals(server, &place)?
+            .into_iter()
+            .find(External::is_wal);
+        work.wal = wal.or(InPlace::read(server)?.and_then(|earlier| earlier.wal));
         work.control_file = files::metadata(&place.join(CONTROL_FILE))?.map(|it| it.ino());
         remove_start_options(&place)?;
     } else {
@@ -80,7 +87,7 @@ pub(crate) fn begin(server: &Postgres, keep_data: bool, bootstrap: bool) -> Outc
         } else {
             known_externals(server, &place)?
         };
-        let to_replace = |old: outside::External| {
+        let to_replace = |old: External| {
             let replaced = free_name_inside(&old.target, old.is_wal(), "old");
             (old.place, replaced)
         };
@@ -131,6 +138,13 @@ impl InPlace {
             .find(|(_, replaced)| is_for_wal(replaced));
         if let Some((wal, _)) = external_wal {
             outside::move_wal_to(server, wal);
+        }
+        // A delta restore may have replaced the link with a directory.
+        if let Some(wal) = &self.wal
+            && !server.options.data_dir.join(&wal.link).is_symlink()
+        {
+            clear(wal)?;
+            outside::move_wal_to(server, &wal.place);
         }
         forget(server)?;
         outside::save(&server.options);

@@ -68,7 +68,7 @@ pub(crate) fn remove_externals(
 /// Removes PostgreSQL's files from an external part. Unrecognized files in PostgreSQL's directories
 /// are moved aside, because those directories would block the next attempt. That comes last, since
 /// the volume may be full.
-fn clear(external: &External) -> Outcome<()> {
+pub(crate) fn clear(external: &External) -> Outcome<()> {
     let mut has_unrecognized = false;
     for entry in files::entries(&external.target)? {
         let (name, path) = (entry.file_name(), entry.path());

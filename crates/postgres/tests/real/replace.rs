@@ -524,18 +524,22 @@ async fn a_manually_created_wal_link_is_preserved_by_every_clone_method() {
         "exec {} -D \"$datadir\" -X stream -c fast --no-password -d \"$conn\"",
         program.display()
     );
-    let section = serde_json::json!({"command": script(dir.path(), "copy", &body)});
-    let mut own = own;
-    own.create_replica_methods = vec!["copy".to_owned()];
-    own.replica_methods =
-        vec![ReplicaMethod::from_section("copy", section.as_object().unwrap()).unwrap()];
-    let b = TestPostgres::open(own).unwrap();
-    clone_from(&b.server, &a.upstream(), true, &free())
-        .await
-        .unwrap();
-    assert_eq!(fs::read_link(&link).unwrap(), place);
-    start_replica(&b.server, Some(&a.upstream()), &free()).unwrap();
-    streams(&b).await;
+    let command = script(dir.path(), "copy", &format!("rm -rf \"$datadir\"; {body}"));
+    for keep_data in [false, true] {
+        let section = serde_json::json!({"command": command, "keep_data": keep_data});
+        let mut own = own.clone();
+        own.create_replica_methods = vec!["copy".to_owned()];
+        own.replica_methods =
+            vec![ReplicaMethod::from_section("copy", section.as_object().unwrap()).unwrap()];
+        let b = TestPostgres::open(own).unwrap();
+        clone_from(&b.server, &a.upstream(), true, &free())
+            .await
+            .unwrap();
+        assert_eq!(fs::read_link(&link).unwrap(), place);
+        start_replica(&b.server, Some(&a.upstream()), &free()).unwrap();
+        streams(&b).await;
+        stop_fast(&b.server, &free()).await.unwrap();
+    }
 }
 
 fn make_directory(path: &Path) {
