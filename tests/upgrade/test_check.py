@@ -34,6 +34,13 @@ def test_a_view_on_a_removed_column(cluster: UpgradeCluster) -> None:
     cluster.leader().query("DROP VIEW checkpoints")
 
 
+def test_an_inherited_column_without_not_null(cluster: UpgradeCluster) -> None:
+    """A dump and its restore hide the inconsistency."""
+    cluster.leader().query("CREATE TABLE parent (n int NOT NULL); CREATE TABLE child () INHERITS (parent); ALTER TABLE child ALTER n DROP NOT NULL")
+    check(cluster, "child.n")
+    cluster.leader().query("DROP TABLE parent CASCADE")
+
+
 def test_a_library_is_missing_on_one_replica(cluster: UpgradeCluster) -> None:
     replica = cluster.others(cluster.leader())[0]
     libraries, incomplete = installed(NEW).parent / "lib", replica.home / "without-hstore"

@@ -58,6 +58,10 @@ const DATABASE: &str = "WITH db AS (
         GROUP BY provider, locale, version),
     'text_search_indexes', ARRAY(SELECT DISTINCT name FROM db, indexes JOIN pg_catalog.pg_opclass o ON o.oid = ANY (indclass)
         WHERE opcname ~ 'tsvector_ops|trgm_ops' AND j->>'datlocprovider' <> 'c'),
+    'nullable_children', ARRAY(SELECT DISTINCT pg_catalog.current_database() || '.' || inhrelid::pg_catalog.regclass || '.' || c.attname
+        FROM pg_catalog.pg_inherits JOIN pg_catalog.pg_attribute p ON p.attrelid = inhparent
+        JOIN pg_catalog.pg_attribute c ON c.attrelid = inhrelid AND c.attname = p.attname
+        WHERE p.attnum > 0 AND p.attnotnull AND NOT c.attnotnull),
     'libraries', ARRAY(SELECT DISTINCT probin FROM pg_catalog.pg_proc
         WHERE prolang = 13 AND probin IS NOT NULL AND oid >= 16384),
     'bytes', (SELECT pg_catalog.sum(pg_catalog.pg_total_relation_size(oid))::bigint FROM pg_catalog.pg_class
@@ -69,6 +73,7 @@ struct Database {
     bytes: u64,
     collations: Vec<Collation>,
     text_search_indexes: Vec<String>,
+    nullable_children: Vec<String>,
 }
 
 /// A locale, and the indexes that were built with this version of it.
@@ -117,6 +122,10 @@ pub(super) struct Catalog {
     /// In databases whose collation provider is not libc.
     #[serde(skip)]
     pub text_search_indexes: Vec<String>,
+    /// Inherited columns without the `NOT NULL` of their parent. A restored dump has none, so the
+    /// rehearsal cannot find them.
+    #[serde(skip)]
+    pub nullable_children: Vec<String>,
 }
 
 /// The database `template0`.
@@ -153,6 +162,7 @@ impl Catalog {
             catalog
                 .text_search_indexes
                 .extend(found.text_search_indexes);
+            catalog.nullable_children.extend(found.nullable_children);
             found
                 .collations
                 .into_iter()

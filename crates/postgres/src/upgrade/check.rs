@@ -1,7 +1,7 @@
 //! Finds what would make the upgrade fail on this member, while PostgreSQL is running.
 
 use super::catalog::Catalog;
-use super::findings::{ERROR_BYTES_MAX, Findings, NOTE_BYTES_MAX, shortened};
+use super::findings::{ERROR_BYTES_MAX, Findings, NOTE_BYTES_MAX, listed, shortened};
 use super::places::{Places, create_dir};
 use super::record::Record;
 use super::tools::Tools;
@@ -56,7 +56,7 @@ async fn find(tools: &Tools<'_>, from: u32, scope: Scope, findings: &mut Finding
     })?;
     of_member(server, &catalog, findings);
     if scope.is_leader {
-        of_primary(&catalog, findings);
+        of_primary(&catalog, (from, to), findings);
         losses::of_cluster(&catalog, (from, to), findings);
     }
     losses::of_replication(server, &catalog, from, scope, findings);
@@ -121,7 +121,14 @@ fn of_member(server: &Postgres, catalog: &Catalog, findings: &mut Findings) {
     );
 }
 
-fn of_primary(catalog: &Catalog, findings: &mut Findings) {
+fn of_primary(catalog: &Catalog, (from, to): (u32, u32), findings: &mut Findings) {
+    findings.refuse_if(
+        from < 18 && to >= 18 && !catalog.nullable_children.is_empty(),
+        format!(
+            "inherited columns lack the NOT NULL of their parent, which PostgreSQL {to} requires: {}; hint: run ALTER TABLE ... SET NOT NULL",
+            listed(&catalog.nullable_children)
+        ),
+    );
     let archives = catalog.setting("archive_mode") != "off";
     findings.refuse_if(
         catalog.prepared_transactions > 0,
