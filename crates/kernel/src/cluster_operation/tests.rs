@@ -197,6 +197,31 @@ fn the_commit_needs_the_standbys_that_commits_wait_for() {
 }
 
 #[test]
+fn the_leader_does_not_commit_before_its_first_health_check() {
+    let ready = || {
+        let case = linked(upgrading(primary(), "a", UpgradePhase::Linking, |_| {}));
+        reporting(
+            reporting(case, "b", Stage::Linked, &[]),
+            "c",
+            Stage::Linked,
+            &[],
+        )
+    };
+    assert_eq!(
+        written_phase(ready().decide().1),
+        Some(UpgradePhase::Switching)
+    );
+    let (mut view, _) = ready().decide();
+    view.postgres = Default::default();
+    let case = ready();
+    let operation = case.cluster.operation.as_ref().unwrap();
+    let upgrade = operation.upgrade().unwrap();
+    let write =
+        super::upgrade_phases::advance(&view, &case.cluster, operation, upgrade, case.now.mono);
+    assert_eq!(write, None);
+}
+
+#[test]
 fn any_member_aborts_once_the_leader_is_gone_and_none_starts_before_that_is_read() {
     let standby = linked(upgrading(replica(), "b", UpgradePhase::Linking, |_| {}))
         .with_cluster(|c| c.leader = None);

@@ -46,7 +46,9 @@ pub(super) fn advance(
     if let Some(cause) = abort_cause(view, cluster, operation.id, upgrade, now) {
         return Some(abort(operation, upgrade, vec![cause]));
     }
-    if !view.leads(now) {
+    // Most causes for an abort are unknown until the first health check of PostgreSQL.
+    let may_have_to_abort = upgrade.phase.precedes_commit() && view.postgres.get().is_none();
+    if !view.leads(now) || may_have_to_abort {
         return None;
     }
     let next = |phase| Upgrade {
