@@ -51,6 +51,7 @@ def without_repair(action: Action) -> Fault:
 def request(primary: Node, path: str, body: object) -> None:
     """Status 503 means that the outcome is unknown. The clients still measure what happens."""
     response = primary.rest.post(path, body).expect(200, 503)
+    assert not response.is_from_stand_in, f"the agent of {primary} is not running"
     if response.status == 503:
         log(f"{primary}: {response.request} returned 503: {response.text}")
 

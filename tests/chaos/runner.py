@@ -143,9 +143,12 @@ class Run:
 
     def _has_abandoned_timeline(self, node: Node) -> bool:
         try:
-            reason = node.rest.get("/patroni").json()["pgherd"].get("reason") or {}
+            response = node.rest.get("/patroni")
         except OSError:
             return False
+        if response.is_from_stand_in:
+            return False
+        reason = response.expect(200).json()["pgherd"].get("reason") or {}
         if reason.get("id") != "Diverged":
             return False
         return data_directory_timeline(node) not in (0, *(entry[0] for entry in self.cluster.json_key("history")))

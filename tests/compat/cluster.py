@@ -23,7 +23,7 @@ TOOL_PAIRS = (("patronictl", "pgherd"), ("pgherd", "patronictl"))
 
 
 def status(node):
-    return node.rest.get("/patroni", timeout=3).json()
+    return node.rest.get("/patroni", timeout=3).expect(200).json()
 
 
 def timeline(node):

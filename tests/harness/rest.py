@@ -4,7 +4,6 @@ import base64
 import http.client
 import json
 import ssl
-import urllib.error
 import urllib.request
 from dataclasses import dataclass, field
 from typing import Any
@@ -18,7 +17,13 @@ class UnexpectedStatus(AssertionError):
 class Response:
     request: str
     status: int
+    headers: http.client.HTTPMessage
     text: str
+
+    @property
+    def is_from_stand_in(self) -> bool:
+        """Whether the stand-in of a dead agent has responded."""
+        return "X-Pgherd-Stand-In" in self.headers
 
     def json(self) -> Any:
         return json.loads(self.text)
@@ -45,24 +50,20 @@ class RestClient:
     def request(self, method: str, path: str, body: object = None, timeout: float = 120) -> Response:
         """Sends one request and returns the response, whatever its status.
 
-        Raises `OSError` if there is none. Like pgherd's own clients, it counts the stand-in of a
-        dead agent as no response, except for a health check that succeeds.
+        Raises `OSError` if the connection fails before the response is complete.
         """
         data = None if body is None else json.dumps(body).encode()
         request = urllib.request.Request(self.url + path, data, self.headers, method=method)
         if self.credentials:
             request.add_header("Authorization", f"Basic {base64.b64encode(':'.join(self.credentials).encode()).decode()}")
         description = f"{method} {request.full_url}"
+        # The default opener would follow redirects, use proxies and raise on error statuses.
+        opener = urllib.request.OpenerDirector()
+        opener.add_handler(urllib.request.HTTPSHandler(context=self.tls) if self.tls else urllib.request.HTTPHandler())
         try:
-            try:
-                response = urllib.request.urlopen(request, timeout=timeout, context=self.tls)
-            except urllib.error.HTTPError as error:
-                response = error
-            with response:
-                if response.status != 200 and "X-Pgherd-Stand-In" in response.headers:
-                    raise ConnectionError(f"{description}: the agent is not running")
-                return Response(description, response.status, response.read().decode())
-        except http.client.HTTPException as error:
+            with opener.open(request, timeout=timeout) as response:
+                return Response(description, response.status, response.headers, response.read().decode())
+        except http.client.IncompleteRead as error:
             raise ConnectionError(f"{description}: {error!r}") from error
 
     def get(self, path: str, timeout: float = 2) -> Response:

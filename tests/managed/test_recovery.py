@@ -219,7 +219,7 @@ def test_a_lost_primary_that_returns_has_diverged(scratch_dir: Path, pgherd: Pro
         survivor.run("edit-config", "--force", "-s", "synchronous_mode=false", "-s", f"maximum_lag_on_failover={1 << 30}")
         wait_until("synchronous mode is off", lambda: not survivor.copied_key("sync"))
         survivor.terminate()
-        wait_until(f"{lost} is not elected", lambda: lost.rest.get("/explain").json()["decision"]["reason"]["id"] == "TimelineBehind")
+        wait_until(f"{lost} is not elected", lambda: lost.rest.get("/explain").expect(200).json()["decision"]["reason"]["id"] == "TimelineBehind")
         survivor.start()
         wait_for_promotion(survivor)
         survivor.run("reinit", cluster.scope, lost.name, "--force")
@@ -251,7 +251,7 @@ def test_a_primary_in_maintenance_mode_continues_only_through_a_promotion(scratc
         wait_until(f"{survivor} uses the new store", lambda: "stopped" in survivor.run("list"))
         survivor.run("resume")
         wait_for_promotion(survivor)
-        assert survivor.rest.get("/patroni").json()["timeline"] > 33
+        assert survivor.rest.get("/patroni").expect(200).json()["timeline"] > 33
         cluster.start()
         wait_until(f"{lost} has diverged", lambda: "is not in the history of the leader" in lost.log_file.read_text())
 
@@ -281,7 +281,7 @@ def test_a_survivor_that_has_diverged_from_the_archive_is_elected(scratch_dir: P
         recover(cluster, survivor, lost, "--accept-loss", lost.name)
         wait_for_promotion(survivor)
         assert survivor.scalar("SELECT to_regclass('diverged')")
-        assert [row[0] for row in wait_until("the history", lambda: survivor.rest.get("/history").json())] == [1]
+        assert [row[0] for row in wait_until("the history", lambda: survivor.rest.get("/history").expect(200).json())] == [1]
         wait_until("the gap is archived", (archive / "00000003.history").exists)
         segment = survivor.scalar("SELECT pg_walfile_name(pg_switch_wal())")
         wait_until("the .partial file of the lost timeline does not block the archiver", (archive / segment).exists)

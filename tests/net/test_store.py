@@ -97,7 +97,7 @@ def test_the_standby_recovers_the_store_alone(cluster, primary, standby, writers
         if restart_agent:
             standby.terminate()
             standby.start()
-        wait_until("the standby has no quorum", lambda: (store := standby.rest.get("/store").json())["id"] and not store["quorum"])
+        wait_until("the standby has no quorum", lambda: (store := standby.rest.get("/store").expect(200).json())["id"] and not store["quorum"])
         start = time.monotonic()
         result = cluster.cli("store", "recover", "--force", "--accept-loss", primary.name, node=standby)
         assert result.returncode == 0, result

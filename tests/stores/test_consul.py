@@ -165,5 +165,5 @@ class TestServiceUpkeep:
             node.write_config()
             node.start()
             wait_until("a warning", lambda: "the health check of service check fails" in node.log_file.read_text(), 120)
-            wait_until("the metric", lambda: re.search(r"^pgherd_dcs_troubles\S* 1$", node.rest.get("/metrics").text, re.MULTILINE), 120)
-            assert "dcs_failure" in [problem["id"] for problem in node.rest.get("/summary", timeout=10).json()["problems"]]
+            wait_until("the metric", lambda: re.search(r"^pgherd_dcs_troubles\S* 1$", node.rest.get("/metrics").expect(200).text, re.MULTILINE), 120)
+            assert "dcs_failure" in [problem["id"] for problem in node.rest.get("/summary", timeout=10).expect(200).json()["problems"]]

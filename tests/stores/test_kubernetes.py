@@ -89,7 +89,7 @@ class Scenarios:
         standby = cluster.wait_for_synchronous_standby()
         with cluster.writing_everywhere() as writers:
             standby.kill()
-            wait_until(f"{standby} is no member", lambda: standby.name not in [member["name"] for member in leader.rest.get("/cluster").json()["members"]])
+            wait_until(f"{standby} is no member", lambda: standby.name not in [it["name"] for it in leader.rest.get("/cluster").expect(200).json()["members"]])
             wait_for_commit(writers, leader)
         standby.start()
         cluster.wait_settled(leader)

@@ -87,7 +87,7 @@ class TestRefusedWrites:
             forbid_new_objects(cluster)
             old.kill()
             cluster.namespace.delete(cluster.resource("leader"))
-            wait_until("explain names the cause", lambda: "exceeded quota" in json.dumps(standby.rest.get("/explain").json()["decision"]), 90)
+            wait_until("explain names the cause", lambda: "exceeded quota" in json.dumps(standby.rest.get("/explain").expect(200).json()["decision"]), 90)
             wait_until("status names the cause", lambda: "exceeded quota" in cluster.cli("status", node=standby).stdout)
             assert "exceeded quota" in standby.log_file.read_text()
             assert "following new leader" not in standby.log_file.read_text()

@@ -218,7 +218,7 @@ def test_an_index_with_an_icu_collation_is_noted(cluster: UpgradeCluster) -> Non
 def test_an_unmanaged_slot_on_a_standby_is_noted(cluster: UpgradeCluster) -> None:
     standby = cluster.asynchronous_standby()
     cluster.patch_config({"ignore_slots": [{"name": "wal_receiver", "type": "physical"}]})
-    wait_until(f"{standby} has the configuration", lambda: standby.rest.get("/config").json().get("ignore_slots"), 30)
+    wait_until(f"{standby} has the configuration", lambda: standby.rest.get("/config").expect(200).json().get("ignore_slots"), 30)
     standby.query("SELECT pg_create_physical_replication_slot('wal_receiver', true)")
     output = check(cluster)
     standby.query("SELECT pg_drop_replication_slot('wal_receiver')")

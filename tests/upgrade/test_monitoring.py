@@ -9,7 +9,7 @@ def test_an_upgrade_is_shown_as_planned_work(cluster: UpgradeCluster) -> None:
     leader, summaries = cluster.leader(), []
 
     def has_finished() -> bool:
-        summaries.append(leader.rest.get("/summary", timeout=10).json())
+        summaries.append(leader.rest.get("/summary", timeout=10).expect(200).json())
         return summaries[-1].get("operation", {}).get("upgrade", {}).get("phase") == "unconfirmed"
 
     with cluster.background(*UPGRADE):
@@ -24,7 +24,7 @@ def test_an_upgrade_is_shown_as_planned_work(cluster: UpgradeCluster) -> None:
     diagnosis = cluster.cli("doctor", node=kept).stdout
     assert "Note: major upgrade" in diagnosis and "not running" not in diagnosis
     for node in cluster.nodes:
-        (series,) = [line for line in node.rest.get("/metrics").text.splitlines() if line.startswith("pgherd_upgrade_planned_stop")]
+        (series,) = [line for line in node.rest.get("/metrics").expect(200).text.splitlines() if line.startswith("pgherd_upgrade_planned_stop")]
         assert series.endswith(" 1" if node is kept else " 0")
-    events = leader.rest.get("/events?type=upgrade.phase").json()["events"]
+    events = leader.rest.get("/events?type=upgrade.phase").expect(200).json()["events"]
     assert [event["data"]["phase"] for event in events][-3:] == ["switching", "finishing", "unconfirmed"]

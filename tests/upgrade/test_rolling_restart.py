@@ -36,7 +36,7 @@ def assert_applied(cluster: UpgradeCluster, value: str) -> None:
     cluster.wait_settled(OLD)
     assert [node.scalar("SHOW max_connections") for node in cluster.nodes] == [value] * 3
     for node in cluster.nodes:
-        wait_until(f"no restart is pending on {node}", lambda node=node: not node.rest.get("/patroni").json().get("pending_restart"), 15)
+        wait_until(f"no restart is pending on {node}", lambda node=node: not node.rest.get("/patroni").expect(200).json().get("pending_restart"), 15)
 
 
 @pytest.mark.parametrize("options", [(), ("--pending",)], ids=["all", "pending"])

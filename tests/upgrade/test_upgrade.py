@@ -19,12 +19,12 @@ def test_upgrade_and_confirm_under_writes(cluster: UpgradeCluster) -> None:
         for node in cluster.nodes:
             status = node.rest.get("/upgrade").expect(200).json()
             assert (status["from"], status["to"]) == (OLD, NEW)
-            wait_until(f"{node} reports the phase", lambda node=node: node.rest.get("/upgrade").json()["phase"] == "unconfirmed", 10)
+            wait_until(f"{node} reports the phase", lambda node=node: node.rest.get("/upgrade").expect(200).json()["phase"] == "unconfirmed", 10)
 
         kept = next(node for node in cluster.nodes if node.name == cluster.upgrade()["kept"])
         assert (kept.data_dir / "PG_VERSION").read_text() == f"{OLD}\n"
         assert not kept.postgres_pids()
-        kept.rest.get("/replica").expect(503)
+        assert not kept.rest.get("/replica").expect(503).is_from_stand_in
 
         cluster.run("upgrade", "--confirm", "--force")
         assert cluster.wait_settled(NEW) is primary

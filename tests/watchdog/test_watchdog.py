@@ -60,7 +60,7 @@ def test_no_promotion_without_a_required_device(node: GuestNode) -> None:
     node.start()
 
     def refuses_promotion() -> bool:
-        status = node.rest.get("/patroni", timeout=10).json()
+        status = node.rest.get("/patroni", timeout=10).expect(200).json()
         assert status.get("watchdog_failed") is True
         assert status["pgherd"]["reason"]["id"] == "WatchdogUnusable"
         return True
