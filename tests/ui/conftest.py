@@ -15,6 +15,12 @@ DYNAMIC = {
     "maximum_lag_on_failover": 1048576,
     "postgresql": {"use_pg_rewind": True, "use_slots": True, "parameters": {"wal_keep_size": "512MB"}},
 }
+BROWSER_ARGUMENTS = (
+    "--headless=new", "--disable-gpu", "--disable-dev-shm-usage", "--window-size=1280,1000",
+    # The browser's traffic must stay on loopback.
+    "--disable-background-networking", "--disable-component-update", "--disable-quic", "--disable-sync", "--no-first-run",
+    "--host-resolver-rules=MAP * ~NOTFOUND, EXCLUDE 127.0.0.1",
+)
 
 
 def pytest_addoption(parser):
@@ -33,7 +39,7 @@ def open_page(module_dir, pytestconfig):
     """Opens the page of a node in Debian's Chromium."""
     options = webdriver.ChromeOptions()
     options.binary_location = "/usr/bin/chromium"
-    for argument in ("--headless=new", "--disable-gpu", "--disable-dev-shm-usage", "--window-size=1280,1000", f"--user-data-dir={module_dir}/browser"):
+    for argument in (*BROWSER_ARGUMENTS, f"--user-data-dir={module_dir}/browser"):
         options.add_argument(argument)
     if os.geteuid() == 0:
         options.add_argument("--no-sandbox")
