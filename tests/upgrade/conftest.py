@@ -22,7 +22,7 @@ def _binaries_are_usable() -> None:
     for version in (OLD, 17, NEW) if "PGHERD_TEST_POSTGRES_17" in os.environ else (OLD, NEW):
         binary = installed(version) / "postgres"
         if subprocess.run(unprivileged(["test", "-x", binary]), check=False).returncode:
-            pytest.exit(f"the user postgres cannot run {binary}; hint: set CARGO_TARGET_DIR to a directory that it can read", pytest.ExitCode.USAGE_ERROR)
+            pytest.exit(f"the user postgres cannot run {binary}; hint: check the permissions of its directories", pytest.ExitCode.USAGE_ERROR)
 
 
 class SharedCluster:
