@@ -5,7 +5,7 @@ SUITE = default
 NAME = failover
 FORMAT = deb
 
-SUITES = default all explore long walk versions packages image \
+SUITES = default all contract explore long walk versions packages image \
 	alerts api backups chaos compat disks managed manual net smoke stores ui upgrade watchdog
 BENCHMARKS = failover handover early idle api etcd outage pgbouncer
 FORMATS = deb rpm archive image
@@ -108,7 +108,7 @@ test-image: dist
 	sh scripts/install-deps buildah debootstrap dpkg-dev
 	sh tests/packages/image $(packaged)
 
-test-alerts test-disks test-managed test-smoke: test-%: debug
+test-alerts test-disks test-managed: test-%: debug
 	$(test_env) sh scripts/test-system $* --program $(TARGET)/debug/pgherd
 
 test-backups test-manual test-net: test-%: debug
@@ -119,10 +119,18 @@ test-chaos: debug
 		$(if $(MINUTES),--minutes $(MINUTES)) $(if $(SEED),--seed $(SEED)) \
 		$(if $(MODE),--mode $(MODE)) $(if $(STORE),--store $(STORE)) $(if $(LOAD),--load $(LOAD))
 
-test-stores: deps build
+# These selections have the features of `cargo test --workspace`, so nothing is compiled twice.
+# Building the test `it` also builds the binary.
+test-contract: deps
 	consul=$$(sh scripts/fetch-store consul) && apiserver=$$(sh scripts/fetch-store kube-apiserver) && \
 		$(test_env) PGHERD_TEST_CONSUL="$$consul" PGHERD_TEST_KUBE_APISERVER="$$apiserver" \
-		$(CARGO) test --workspace --tests -- --ignored real_consul:: real_kubernetes::
+		$(CARGO) test --workspace --test adapters -- --ignored real_consul:: real_kubernetes::
+
+test-smoke: test-contract
+	$(CARGO) test --workspace --test it --no-run
+	$(test_env) sh scripts/test-system smoke --program $(TARGET)/debug/pgherd
+
+test-stores: test-contract build
 	$(test_env) sh scripts/test-system stores --program $(TARGET)/release/pgherd
 
 test-api test-compat test-ui test-upgrade test-watchdog: test-%: build

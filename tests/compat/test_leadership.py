@@ -12,6 +12,7 @@ from .cluster import DYNAMIC, TOOL_PAIRS, from_now, status, timeline
 pytestmark = pytest.mark.scenario
 
 
+@pytest.mark.smoke
 def test_switchover_in_all_directions(cluster, ledger):
     first, second, ours = cluster.nodes
     cluster.make_leader(first)
@@ -95,6 +96,7 @@ def crash_leader(cluster, ledger):
     return new
 
 
+@pytest.mark.smoke
 def test_failover_from_patroni_to_pgherd(cluster, ledger):
     first, second, ours = cluster.nodes
     cluster.make_leader(first)

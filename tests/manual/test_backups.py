@@ -21,7 +21,7 @@ def is_backup_of(tool: str, label: str, repositories: Path) -> bool:
     return "LABEL: pgBackRest" in label
 
 
-@pytest.mark.parametrize("tool", ["pgBackRest", "Barman"])
+@pytest.mark.parametrize("tool", [pytest.param("pgBackRest", marks=pytest.mark.smoke), "Barman"])
 def test_backup_and_point_in_time_recovery(reader: Reader, tool: str, scratch_dir: Path) -> None:
     reader.follow(QUICKSTART)
     reader.follow("docs/operate/backups.md", tool=tool)

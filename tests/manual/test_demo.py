@@ -2,6 +2,8 @@
 
 import re
 
+import pytest
+
 from harness.wait import wait_until
 
 from .reader import QUICKSTART, STATE_TIMEOUT, Reader
@@ -36,6 +38,7 @@ def test_the_suggested_failover_is_early_and_ctrl_c_leaves_nothing(reader: Reade
     assert_nothing_is_left(reader)
 
 
+@pytest.mark.smoke
 def test_a_single_run_loses_no_rows(reader: Reader) -> None:
     reader.follow(QUICKSTART, before="### 2. Configure")
     output = reader.run("pg1", f"cd /; {DEMO} --once")

@@ -2,6 +2,8 @@
 
 import re
 
+import pytest
+
 from harness.products import postgres_bin_dir
 from harness.wait import wait_until
 
@@ -27,11 +29,13 @@ def sql(statement: str) -> str:
     return f'(cd / && sudo -u postgres psql -XAtq -c "{statement}")'
 
 
+@pytest.mark.smoke
 def test_readme_has_only_commands_from_other_pages() -> None:
     known = {command for page in (QUICKSTART, "CONTRIBUTING.md") for command in pages.commands(page)}
     assert [command for command in pages.commands("README.md") if command not in known] == []
 
 
+@pytest.mark.smoke
 def test_quickstart_switchover_and_troubleshooting(reader: Reader) -> None:
     for page in (QUICKSTART, "docs/operate/switchover.md", "docs/operate/troubleshooting.md"):
         reader.follow(page)
@@ -40,6 +44,7 @@ def test_quickstart_switchover_and_troubleshooting(reader: Reader) -> None:
         assert "warning" not in reader.run(machine, f"{PGHERD} check")
 
 
+@pytest.mark.smoke
 def test_quickstart_needs_at_most_five_commands_per_machine(reader: Reader) -> None:
     counts = dict.fromkeys([BUILD_MACHINE, *reader.servers], 0)
     for block in pages.blocks(QUICKSTART, before="## Checking the cluster"):

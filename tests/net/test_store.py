@@ -77,7 +77,7 @@ def test_the_standby_vanishes_with_etcds_leader(cluster, primary, standby, write
     assert_no_commit_lost(writers, primary)
 
 
-@pytest.mark.parametrize("with_etcds_leader", [False, True])
+@pytest.mark.parametrize("with_etcds_leader", [pytest.param(False, marks=pytest.mark.smoke), True])
 def test_the_primary_vanishes(cluster, primary, standby, writers, with_etcds_leader) -> None:
     cluster.etcd.move_leader(cluster.etcd_of(primary if with_etcds_leader else standby))
     with primary.vanished():

@@ -14,6 +14,7 @@ pytestmark = pytest.mark.scenario
 START_TIME = "SELECT pg_postmaster_start_time()"
 
 
+@pytest.mark.smoke
 def test_topology(cluster, page):
     leader = cluster.wait_healthy()
     page.wait_streaming(leader)
@@ -24,6 +25,7 @@ def test_topology(cluster, page):
     assert page.values("#standbys li", "e.querySelector('h3').innerText !== e.dataset.member") == [name == page.node.name for name in page.standbys()]
 
 
+@pytest.mark.smoke
 def test_explanation_names_the_next_leader(cluster, page):
     page.wait("a row for every member", lambda: len(page.values("#candidates tr", "e.innerText")) == len(cluster.nodes))
     page.element("what-if").send_keys(Keys.SPACE)
@@ -39,6 +41,7 @@ def test_wrong_password_is_reported(cluster, page):
     assert cluster.leader() is leader
 
 
+@pytest.mark.smoke
 def test_switchover(cluster, page):
     (candidate,) = cluster.others(cluster.wait_healthy(), page.node)
     assert page.submit("switchover", cluster.credentials, candidate.name), page.text("#outcome")
@@ -187,5 +190,6 @@ def test_every_control_has_an_accessible_name(page):
     assert [control for control in controls if not control.get("name", {}).get("value")] == []
 
 
+@pytest.mark.smoke
 def test_no_script_or_content_security_policy_errors(page):
     assert page.script_errors() == []

@@ -2,6 +2,8 @@
 
 from pathlib import Path
 
+import pytest
+
 from harness.products import Product
 
 from .archive import ArchiveCluster
@@ -9,6 +11,7 @@ from .binaries import NEW, OLD
 from .cluster import REVERT, UPGRADE
 
 
+@pytest.mark.smoke
 def test_upgrade_and_revert(scratch_dir: Path, pgherd: Product) -> None:
     with ArchiveCluster(scratch_dir, pgherd) as cluster:
         primary = cluster.bootstrap()
