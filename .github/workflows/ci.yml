@@ -20,7 +20,8 @@ jobs:
       # The tests use Debian 12's PostgreSQL and etcd.
       image: rust:1-bookworm
       # An init process reaps the servers that tests kill; their data directories are in /dev/shm.
-      options: --init --tmpfs /dev/shm:rw,exec,size=8g
+      # The system tests need privileges to create namespaces and mounts.
+      options: --init --privileged --tmpfs /dev/shm:rw,exec,size=8g
     steps:
       - uses: actions/checkout@v4
         with:
@@ -32,3 +33,10 @@ jobs:
           micromamba-binary-path: /usr/local/bin/micromamba
           init-shell: none
       - run: bash .ci/run
+      - if: failure()
+        uses: actions/upload-artifact@v4
+        with:
+          name: test-logs
+          path: target/test-logs
+          if-no-files-found: ignore
+          retention-days: 14
