@@ -5,8 +5,10 @@ SUITE = default
 NAME = failover
 FORMAT = deb
 
-SUITES = default all contract explore long walk versions packages image \
+SUITES = default all contract explore nightly long walk versions packages image \
 	alerts api backups chaos compat disks managed manual net smoke stores ui upgrade watchdog
+# Every suite that .ci/run omits, or those in ONLY. `long` includes `explore`.
+NIGHTLY = $(or $(ONLY),$(filter-out default all contract smoke explore nightly,$(SUITES)))
 BENCHMARKS = failover handover early idle api etcd outage pgbouncer
 FORMATS = deb rpm archive image
 
@@ -85,6 +87,18 @@ image: dist
 
 test-default test-all: test-%: deps
 	$(test_env) SEEDS=$(SEEDS) sh scripts/test $*
+
+test-nightly:
+	@python3 scripts/test-nightly $(if $(DEADLINE),--deadline $(DEADLINE)) $(NIGHTLY)
+
+# For the hosted workflow, which runs each suite in its own job.
+.PHONY: nightly-list nightly-report
+
+nightly-list:
+	@echo $(NIGHTLY)
+
+nightly-report:
+	@python3 scripts/test-nightly --report $(NIGHTLY)
 
 test-explore:
 	$(CARGO) run -q -p pgherd-sim --bin explore -- --seeds $(SEEDS)
