@@ -35,7 +35,8 @@ def chown_to_postgres(path: Argument) -> None:
 def spawn(command: Sequence[Argument], log: Path, new_session: bool = False) -> Process:
     """Starts a server that appends its output to `log`. A new session shields it from Ctrl-C."""
     with log.open("a") as output:
-        return subprocess.Popen(command, stdin=subprocess.DEVNULL, stdout=output, stderr=output, start_new_session=new_session)
+        # Patroni cannot start PostgreSQL from a directory that the user postgres cannot enter.
+        return subprocess.Popen(command, cwd="/", stdin=subprocess.DEVNULL, stdout=output, stderr=output, start_new_session=new_session)
 
 
 def exit_on_sigterm() -> None:
