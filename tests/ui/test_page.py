@@ -44,6 +44,7 @@ def test_wrong_password_is_reported(cluster, page):
 @pytest.mark.smoke
 def test_switchover(cluster, page):
     (candidate,) = cluster.others(cluster.wait_healthy(), page.node)
+    cluster.wait_until_eligible(candidate)
     assert page.submit("switchover", cluster.credentials, candidate.name), page.text("#outcome")
     assert candidate.name in page.text("#outcome")
     assert cluster.leader() is candidate
