@@ -7,7 +7,7 @@ from compat.test_leadership import crash_leader
 
 pytestmark = pytest.mark.smoke
 
-# The failover waits for the lease. Without a Patroni member, ttl can be below 20.
+# The failover waits for the lease. Consul grants at least 20 s regardless of ttl.
 CONFIGURATION = DYNAMIC | {"ttl": 10, "loop_wait": 2, "retry_timeout": 4}
 
 
