@@ -76,6 +76,10 @@ def test_crash(cluster: UpgradeCluster, victim: str, phase: str) -> None:
     """The leader's agent is restarted at once, as by systemd. A node stays down until writes have resumed."""
     with cluster.writers() as writers:
         with held_in(cluster, phase) as (primary, standby):
+            if (victim, phase) == ("primary", "finishing"):
+                # The leader removes a standby from the sync key if it starts slowly.
+                is_synchronous = "SELECT count(*) FROM pg_stat_replication WHERE sync_state = 'sync' AND state = 'streaming'"
+                wait_until(f"{standby} can take over", lambda: primary.scalar(is_synchronous) and standby in cluster.synchronous_standbys())
             if victim == "agent":
                 primary.kill_agent()
                 primary.start()
