@@ -332,14 +332,14 @@ impl Node {
         self.etcd_links.iter().for_each(Proxy::heal);
     }
 
-    /// Sends a GET request to the node's REST API. Returns `None` immediately if the agent is
-    /// frozen.
+    /// Polls the agent itself. Returns `None` if it is frozen or down, even if the stand-in
+    /// responds; `request` shows what a client receives.
     pub fn get(&self, path: &str) -> Option<Response> {
         let responsive = !self.frozen.load(Ordering::Relaxed);
-        responsive.then(|| self.request("GET", path, "", PATIENCE))?
+        let response = responsive.then(|| self.request("GET", path, "", PATIENCE))?;
+        response.filter(|response| !response.is_from_stand_in())
     }
-    /// Sends a request to the node's agent. Returns `None` if the agent is down, even if the
-    /// stand-in responds.
+    /// Sends a request to the node's REST API, and returns the response unchanged.
     pub fn request(
         &self,
         method: &str,
@@ -355,7 +355,6 @@ impl Node {
             "",
             body,
         )
-        .filter(|response| !response.is_from_stand_in())
     }
     /// The status code of a health check, if the node responds.
     pub fn check(&self, path: &str) -> Option<u16> {
