@@ -8,14 +8,19 @@
 //! test binary at a time.
 
 use std::cell::RefCell;
+use std::fs::File;
+use std::io::Write;
 use std::num::NonZero;
 use std::sync::{Arc, Condvar, LazyLock, Mutex, MutexGuard, PoisonError, Weak};
-use std::time::Duration;
+use std::thread::Thread;
+use std::time::{Duration, Instant};
 
 /// A server with its agent mostly waits, so several share a core.
 const SERVERS_PER_CORE: usize = 4;
 /// Overrides [`SERVERS_PER_CORE`] on a slow or shared machine.
 const SERVERS_PER_CORE_VARIABLE: &str = "PGHERD_TEST_SERVERS_PER_CORE";
+/// Names a file that receives the seconds, the weight and the name of each test.
+const DURATIONS_VARIABLE: &str = "PGHERD_TEST_DURATIONS";
 /// Bounds memory, ports and shared memory segments on a large machine.
 const SERVERS_MAX: usize = 32;
 /// Longer than a queue of tests that all fail by a timeout.
@@ -50,12 +55,21 @@ pub fn reserve(servers: usize) -> Arc<Reservation> {
 pub struct Reservation {
     budget: Arc<Budget>,
     weight: usize,
+    test: Thread,
+    admitted_at: Instant,
 }
 
 impl Drop for Reservation {
     fn drop(&mut self) {
         self.budget.queue().used -= self.weight;
         self.budget.changed.notify_all();
+        if let Some(path) = std::env::var_os(DURATIONS_VARIABLE) {
+            let (seconds, name) = (self.admitted_at.elapsed().as_secs_f32(), self.test.name());
+            let line = format!("{seconds:.1} {} {}\n", self.weight, name.unwrap_or("-"));
+            let file = File::options().create(true).append(true).open(path);
+            file.and_then(|mut it| it.write_all(line.as_bytes()))
+                .expect(DURATIONS_VARIABLE);
+        }
     }
 }
 
@@ -105,6 +119,8 @@ impl Budget {
         Reservation {
             budget: self.clone(),
             weight,
+            test: std::thread::current(),
+            admitted_at: Instant::now(),
         }
     }
 }
