@@ -1,4 +1,4 @@
-//! The only code in pgherd that reads a clock.
+//! The clocks on which the kernel's decisions and the fence deadline rely.
 //!
 //! Deadlines use the boot-time clock, because the monotonic clock stops while the machine is
 //! suspended but a lease keeps expiring. The wall clock is used only for display and schedules.
