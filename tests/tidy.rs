@@ -289,3 +289,13 @@ fn word_budgets() {
         );
     }
 }
+
+#[test]
+fn module_files() {
+    let sources = files("").into_iter().filter(|path| path.ends_with(".rs"));
+    assert_all(
+        "see CONTRIBUTING.md for the names of module files",
+        &sources.collect(),
+        |path| !path.ends_with("/mod.rs") && !read(path).contains("tests.rs\"]"),
+    );
+}
