@@ -9,7 +9,7 @@ use crate::node::{Agent, Op, PeerAccess, Round};
 use crate::operations::workload::Moment;
 use crate::postgres::{Postgres, Proc};
 use crate::world::{Ev, World};
-use pgherd_kernel::simulation::{LOCK_ACQUIRE_TIMEOUT, margin_ms, slow_network};
+use pgherd_kernel::simulation::{margin_ms, slow_network};
 use pgherd_kernel::{
     Command, LeaseView, Observation, ProbePurpose, Quiescent, Ready, Reason, Records, Startup,
     Unmanaged,
@@ -118,6 +118,7 @@ impl World {
             watchdog_failed: node.watchdog_unusable_until > self.now,
             random,
         };
+        self.checks.evidence[n].agent_started(&startup.settings, local);
         let agent = Box::new(Agent::new(startup, local, mutant));
         node.agent = Some(agent);
         (node.disturbed_at, node.reachable_since) = (self.now, self.now);
@@ -135,10 +136,13 @@ impl World {
     pub fn turn(&mut self, n: usize, mut fact: Option<Observation>) {
         let now = self.clocks(n);
         if let Some(fact) = &fact {
-            self.note_lease_evidence(n, fact);
+            self.note_evidence(n, fact);
         }
         self.forget_sync_key(n, fact.as_mut());
         let settings = self.changed_settings(n, fact.as_ref());
+        if let Some(settings) = &settings {
+            self.checks.evidence[n].settings_changed(settings);
+        }
         let Some(agent) = self.nodes[n].agent.as_mut() else {
             return;
         };
@@ -185,13 +189,6 @@ impl World {
     }
 
     fn persist(&mut self, n: usize, records: Records) {
-        // When maintenance mode ends, a primary without the leader lock needs time to acquire the
-        // lock or to stop.
-        if self.nodes[n].recorded_pause && !records.paused && !self.holds_lock(n) {
-            let stopped_by =
-                self.now + self.ms(LOCK_ACQUIRE_TIMEOUT) + margin_ms(self.ttl_longest());
-            self.nodes[n].exempt_until = self.nodes[n].exempt_until.max(stopped_by);
-        }
         let node = &mut self.nodes[n];
         node.recorded = records.leader_grant;
         node.recorded_pause = records.paused;
@@ -201,10 +198,13 @@ impl World {
         node.recorded_dcs_progress = records.dcs_progress.clone();
     }
 
-    fn holds_lock(&self, n: usize) -> bool {
-        let agent = self.nodes[n].agent.as_ref();
-        self.etcd.leader() == Some(n)
-            && agent.is_some_and(|it| it.kernel.view().leads(self.local(n)))
+    /// The reason for the last decision of node `n`, for the message of a violation.
+    pub fn describe_decision(&self, n: usize) -> String {
+        let reason = self.nodes[n]
+            .agent
+            .as_ref()
+            .and_then(|it| it.reason.as_ref());
+        reason.map_or_else(|| "no agent".to_owned(), |it| format!("{it:?}"))
     }
 
     fn note_network(&mut self, n: usize, slow: Option<SlowNetwork>) {
@@ -430,6 +430,10 @@ impl World {
 
     /// Releases the leader lock, unless a manually started server could accept writes.
     fn release_key(&mut self, n: usize, status: Option<StatusKey>, block_start: Option<Quiescent>) {
+        if status.as_ref().is_none_or(|it| it.ended_on.is_none()) {
+            let local = self.local(n);
+            self.checks.evidence[n].term_failed(local);
+        }
         if block_start == Some(Quiescent::Stopped) && self.nodes[n].pg.alive() {
             self.trace
                 .count("happened:release refused after a manual start");

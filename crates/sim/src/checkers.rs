@@ -1,6 +1,11 @@
 //! The invariant checkers. They see the state of every node and of etcd, and are independent of the
 //! decision rules. `docs/inside/simulation.md` defines the invariants.
 //!
+//! An exemption follows from the simulated world, which includes the observations that an agent
+//! has received ([`evidence`]), and never from the kernel's state. The only exception is the
+//! warning about an unsafe slot, because that invariant is defined by the warning ([`slots`]).
+//! `tests/independence.rs` enforces this rule, and [`exemptions`] limits how often each applies.
+//!
 //! # Exemptions for operator actions
 //!
 //! - Deleting the leader key: S1 to S3 and S5, for `ttl`.
@@ -51,11 +56,14 @@
 
 pub mod durability;
 pub mod eligibility;
+pub mod evidence;
+pub mod exemptions;
 pub mod leadership;
 pub mod liveness;
 pub mod lock_loss;
 pub mod operations;
 pub mod promotion;
+pub mod rollback;
 pub mod safety;
 pub mod slots;
 pub mod sync;
@@ -67,6 +75,10 @@ use std::collections::{BTreeMap, BTreeSet};
 /// The state of the checkers. Times are simulation time.
 #[derive(Debug)]
 pub struct Checks {
+    /// What each node's agent can know.
+    pub evidence: Vec<evidence::Evidence>,
+    /// The exemptions that this run has used.
+    pub exemptions: BTreeSet<exemptions::Exemption>,
     /// For each timeline, the node that created it and its parent timeline.
     pub made: BTreeMap<Timeline, (usize, Timeline)>,
     /// When the leader lock last disappeared, and the data of every running standby at that time.
@@ -91,6 +103,8 @@ pub struct Checks {
     pub eligible_since: Option<u64>,
     /// The longest such period, in milliseconds.
     pub leaderless_max: u64,
+    /// Like `eligible_since`, but without the exemptions from L4.
+    pub candidate_since: Option<u64>,
     /// When a leader last requested a pause of the connection poolers.
     pub pause_wanted_at: u64,
     /// The padding of the last forced segment switch, which is not lag.
@@ -110,6 +124,8 @@ pub struct Checks {
 impl Checks {
     pub fn new(nodes: usize) -> Self {
         Self {
+            evidence: (0..nodes).map(|_| Default::default()).collect(),
+            exemptions: BTreeSet::new(),
             made: BTreeMap::new(),
             at_expiry: None,
             loss_tolerated_until: 0,
@@ -122,6 +138,7 @@ impl Checks {
             healed_after: None,
             eligible_since: None,
             leaderless_max: 0,
+            candidate_since: None,
             pause_wanted_at: 0,
             last_padding: None,
             early_lock_loss: None,

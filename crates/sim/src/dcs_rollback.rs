@@ -116,6 +116,7 @@ impl World {
             (0..self.nodes.len()).partition(|n| accepts_loss && !self.nodes[*n].up);
         self.checks.last_primary_before_rollback = kept.into_iter().max_by_key(end);
         self.checks.guarantee.key_is_restored = true;
+        self.note_rollback();
         let recovery = StoreRecovery {
             databases: self.nodes.iter().map(|it| it.me.name.clone()).collect(),
             lost: lost
@@ -144,6 +145,7 @@ impl World {
         };
         self.checks.last_primary_before_rollback = Some(primary);
         self.checks.guarantee.key_is_restored = true;
+        self.note_rollback();
         let leases = self.etcd.roll_back(backup, self.now);
         self.roll_back_store();
         for (lease, expires_at) in leases {

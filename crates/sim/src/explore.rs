@@ -1,16 +1,19 @@
 //! Runs many seeds and aggregates the results.
 
+use crate::checkers::exemptions::{Baseline, Exemption};
 use crate::scenario::Setup;
 use crate::store::Store;
 use crate::trace::Trace;
 use crate::world::World;
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 /// The aggregated results of many runs.
 #[derive(Debug, Default)]
 pub struct Summary {
     /// The counters, summed over all runs.
     pub counts: BTreeMap<String, u64>,
+    /// The seeds of the runs that used each exemption.
+    pub exemptions: BTreeMap<Exemption, BTreeSet<u64>>,
     /// Each failed seed and its violation.
     pub failures: Vec<(u64, String)>,
     pub runs: u64,
@@ -58,6 +61,9 @@ impl Summary {
         for (what, n) in world.trace.counts {
             *self.counts.entry(what).or_default() += n;
         }
+        for exemption in world.checks.exemptions {
+            self.exemptions.entry(exemption).or_default().insert(seed);
+        }
         if let Some(failure) = world.failure {
             self.failures.push((seed, failure));
         }
@@ -67,6 +73,19 @@ impl Summary {
     pub fn missing(&self, counters: impl IntoIterator<Item = String>) -> Vec<String> {
         let is_zero = |what: &String| self.counts.get(what).is_none_or(|n| *n == 0);
         counters.into_iter().filter(is_zero).collect()
+    }
+
+    /// Describes each exemption that more runs have used than its limit allows.
+    pub fn overused_exemptions(&self, baseline: Baseline) -> Vec<String> {
+        let describe = |(exemption, seeds): (&Exemption, &BTreeSet<u64>)| {
+            let (used, runs) = (seeds.len() as u64, self.runs);
+            let limit = exemption.limit(baseline, runs);
+            let first: Vec<_> = seeds.iter().take(5).collect();
+            (used > limit).then(|| {
+                format!("{exemption:?} in {used} of {runs} runs (limit {limit}), seeds {first:?}")
+            })
+        };
+        self.exemptions.iter().filter_map(describe).collect()
     }
 
     fn merge(&mut self, other: Self) {
@@ -80,6 +99,9 @@ impl Summary {
         self.leaderless_max = self.leaderless_max.max(other.leaderless_max);
         for (what, n) in other.counts {
             *self.counts.entry(what).or_default() += n;
+        }
+        for (exemption, seeds) in other.exemptions {
+            self.exemptions.entry(exemption).or_default().extend(seeds);
         }
         self.failures.extend(other.failures);
     }

@@ -1,5 +1,6 @@
 //! Fault injection. A fault is counted only if it had an effect.
 
+use crate::checkers::exemptions::Exemption;
 use crate::network::End;
 use crate::new_connections::{self, ConnectFailure};
 use crate::node::PeerAccess;
@@ -559,7 +560,8 @@ impl World {
                 let Some(leader) = self.etcd.leader() else {
                     return false;
                 };
-                self.nodes[leader].exempt_until = self.now + self.ttl_longest();
+                let until = self.now + self.ttl_longest();
+                self.nodes[leader].exempt(until, Exemption::LeaderKeyRemoved);
                 self.etcd.key_removed_at = Some(self.now);
                 self.etcd.drop_leader();
                 self.etcd_changed();
@@ -669,10 +671,11 @@ impl World {
         };
         let ttl = self.ttl_longest();
         if let Some(leader) = self.etcd.leader() {
-            self.nodes[leader].exempt_until = self.now + ttl;
+            self.nodes[leader].exempt(self.now + ttl, Exemption::LeaderKeyRemoved);
         }
         self.checks.loss_tolerated_until = self.now + 3 * ttl;
         self.suspend_guarantee();
+        self.note_rollback();
         let leases = self.etcd.restore(backup, self.now);
         self.etcd.key_removed_at = Some(self.now);
         for (lease, expires_at) in leases {
@@ -721,6 +724,7 @@ impl World {
         self.data_changed();
         if fault == Fault::Reboot {
             (self.nodes[n].recorded, self.nodes[n].recorded_failsafe_acks) = (None, None);
+            self.checks.evidence[n].host_stopped();
             self.nodes[n].clock.offset = self.rng.range(1_000_000, 9_000_000);
         }
         (self.nodes[n].fence, self.nodes[n].fence_at) = (FenceOrder::Disarmed, u64::MAX);

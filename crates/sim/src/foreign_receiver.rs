@@ -170,15 +170,11 @@ impl World {
         let Some(agent) = &node.agent else {
             return false;
         };
-        let known_key = agent
-            .kernel
-            .view()
-            .cluster
-            .get()
-            .map(|it| it.sync.revision());
+        let evidence = self.evidence(n);
         let reaches_etcd = self.etcd.frozen_until <= now
             && self.is_well_connected(n)
-            && known_key == Some(self.etcd.cluster.sync.revision());
+            && evidence.cluster.is_some()
+            && evidence.sync_revision == self.etcd.cluster.sync.revision();
         let reaches_postgres = node.pg.stalled_until.max(node.pg.refuses_until) <= now
             && node.sync_order_delayed_until <= now
             && agent.op.is_none();

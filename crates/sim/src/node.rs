@@ -2,6 +2,7 @@
 //! kernel and the state of the actors around it. Times of type `u64` are simulation time,
 //! and an `Instant` is a reading of the node's clock.
 
+use crate::checkers::exemptions::Exemption;
 use crate::dcs::Call;
 use crate::disk_restore::DiskSnapshot;
 use crate::operations::upgrade::UpgradeFiles;
@@ -113,13 +114,6 @@ pub struct Agent {
     pub reason: Option<Reason>,
     /// For S8: the position with which it last requested the leader lock as a standby.
     pub elected_with: Option<(Timeline, Lsn)>,
-    /// For S1: by its last reading, the lease of the current leader does not expire before this
-    /// time.
-    pub leader_lease_lasts_until: Option<Instant>,
-    /// For S1: the leader lock disappeared before that time.
-    pub saw_early_lock_loss: bool,
-    /// For L4: the agent had no recent reading of the lease when the leader lock disappeared.
-    pub missed_lease_expiry: bool,
     /// For L5: when its recent promotions crashed.
     pub crashed_promotions: Vec<u64>,
 }
@@ -152,9 +146,6 @@ impl Agent {
             native_slot_sync: false,
             reason: None,
             elected_with: None,
-            leader_lease_lasts_until: None,
-            saw_early_lock_loss: false,
-            missed_lease_expiry: false,
             crashed_promotions: Vec::new(),
         }
     }
@@ -210,9 +201,8 @@ pub struct Node {
     pub address: AddressClaim,
     /// The fence order for which PostgreSQL has already been stopped.
     pub fence_stopped: Option<FenceOrder>,
-    /// The node is exempt from S1 until this time, for example after an operator deleted its leader
-    /// key.
-    pub exempt_until: u64,
+    /// The node is exempt from S1 until this time, for this cause.
+    pub exempt_until: Option<(u64, Exemption)>,
     /// When the node last started or was affected by a fault.
     pub disturbed_at: u64,
     /// The agent waits until this time for a lost etcd request or response.
@@ -250,6 +240,11 @@ pub struct Node {
 }
 
 impl Node {
+    /// Exempts the node from S1, unless an earlier exemption lasts longer.
+    pub fn exempt(&mut self, until: u64, cause: Exemption) {
+        self.exempt_until = self.exempt_until.max(Some((until, cause)));
+    }
+
     /// Does the node have the leader's virtual IP address?
     pub fn has_address(&self, local: Instant) -> bool {
         match self.address {
@@ -303,7 +298,7 @@ impl Node {
             fence_at: u64::MAX,
             address: AddressClaim::Absent,
             fence_stopped: None,
-            exempt_until: 0,
+            exempt_until: None,
             disturbed_at: 0,
             etcd_retry_at: 0,
             disk_hangs_until: 0,

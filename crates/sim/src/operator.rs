@@ -1,6 +1,7 @@
 //! The operator actor, which runs one PostgreSQL operation at a time and handles its completion or
 //! cancellation.
 
+use crate::checkers::exemptions::Exemption;
 use crate::configuration::USER_SLOT;
 use crate::network::End;
 use crate::node::Op;
@@ -12,7 +13,6 @@ use crate::world::{Ev, World};
 use pgherd_kernel::Observation;
 use pgherd_kernel::simulation::EarlyFault;
 use pgherd_kernel::simulation::Mutant;
-use pgherd_kernel::simulation::PendingRequest;
 use pgherd_types::Instant;
 use pgherd_types::postgres::ControlState;
 use pgherd_types::{
@@ -444,14 +444,12 @@ impl World {
         let Some(copy) = backup.or_else(|| Some(self.data_of(from, n)?.1)) else {
             return OperationEnd::Failed("the source is unreachable".to_owned());
         };
+        let is_requested = std::mem::take(&mut self.checks.evidence[n].reinitialization_requested);
         if replace {
             self.check_replacement(n);
             self.operation.reinitializations += u32::from(self.operation.moment.is_some());
-            let pending = self.nodes[n]
-                .agent
-                .as_ref()
-                .and_then(|agent| agent.kernel.view().operator.pending());
-            if matches!(pending, Some(PendingRequest::Reinitialize { .. })) {
+            if is_requested {
+                self.note_exemption(Exemption::ManualReinitialization);
                 // A manual reinitialization may clone a member that is behind.
                 self.checks.timelines[n] = None;
             } else if let Some(leader) = self.etcd.leader().filter(|it| self.nodes[*it].pg.writable)

@@ -154,8 +154,9 @@ impl World {
         }
         let now = self.now;
         let is_requested = self.nodes.iter().any(|node| {
-            let agent = node.agent.as_ref().filter(|_| node.paused_until <= now);
-            agent.is_some_and(|agent| agent.kernel.view().poolers.change.is_some())
+            let member = self.etcd.cluster.members.get(&node.me.name);
+            let request = member.and_then(|it| it.doc.poolers.as_ref()?.pause);
+            request.is_some() && node.agent.is_some() && node.paused_until <= now
         });
         if is_requested {
             self.checks.pause_wanted_at = now;

@@ -39,6 +39,11 @@ pub struct OperatorsConfig {
     pub slots: bool,
 }
 
+/// Does this text of the `config` key enable maintenance mode?
+pub fn is_paused(config: &str) -> bool {
+    config.contains("\"pause\":true")
+}
+
 impl World {
     /// Writes the `failover` key. With `with_leader`, the request is a switchover.
     pub fn request_failover(&mut self, with_leader: bool) -> bool {
@@ -142,7 +147,7 @@ impl World {
             _ => kernel.cluster()?,
         };
         let text = &cluster.config.as_ref().filter(|config| config.valid)?.text;
-        let pause = text.contains("\"pause\":true");
+        let pause = is_paused(text);
         let standby_cluster = text
             .contains("\"standby_cluster\":true")
             .then(remote::section);

@@ -3,6 +3,7 @@
 //! checkpointer has reloaded. When its standby acknowledges WAL, a walsender releases commits
 //! according to the `synchronous_standby_names` that it has read itself.
 
+use crate::checkers::exemptions::Exemption;
 use crate::network::End;
 use crate::postgres::{Proc, Receiver};
 use crate::remote::REMOTE;
@@ -193,6 +194,7 @@ impl World {
         let waiting = &mut self.nodes[n].pg.sync.waiting;
         if waiting.iter().any(|it| it.end <= released) {
             waiting.retain(|it| it.end > released);
+            self.note_exemption(Exemption::ForeignReceiver);
             self.trace
                 .count("happened:commit acknowledged by a foreign receiver");
         }

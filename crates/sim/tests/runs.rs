@@ -1,6 +1,8 @@
 //! Random runs, regression seeds, scenarios and injected bugs.
 
+use pgherd_sim::checkers::exemptions::Baseline;
 use pgherd_sim::explore::{explore, run};
+use pgherd_sim::faults::Fault;
 use pgherd_sim::operations::workload;
 use pgherd_sim::scenario::Setup;
 use pgherd_sim::store::Store;
@@ -127,6 +129,25 @@ fn regression_seeds_pass() {
         count += 1;
     }
     assert!(count > 0);
+}
+
+#[test]
+fn an_exemption_that_applies_too_often_is_reported() {
+    let usual = explore(1..21, 1, Setup::draw);
+    assert_eq!(usual.overused_exemptions(Baseline::Etcd), [""; 0]);
+
+    let unusual = explore(1..21, 1, |seed| {
+        Setup::focused(seed, None, &[Fault::Reinitialize])
+    });
+    assert_eq!(unusual.failures, []);
+    let overused = unusual.overused_exemptions(Baseline::Etcd);
+    assert!(
+        overused
+            .iter()
+            .any(|it| it.starts_with("ManualReinitialization")),
+        "{:?}",
+        unusual.exemptions
+    );
 }
 
 #[test]

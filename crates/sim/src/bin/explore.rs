@@ -1,12 +1,13 @@
 //! Command-line driver of the simulator.
 //!
 //! `explore --seeds N [--from S] [--mutant NAME]` runs many seeds and prints the counters. It fails
-//! if an invariant is violated or a required event never occurred.
+//! if an invariant is violated, a required event never occurred, or an exemption applied too often.
 //! `explore --seed X [--mutant NAME]` traces one run. `--like NAME` runs the correct kernel under
 //! the faults chosen for that injected bug. `explore --scenario FILE` prints the transcript of a
 //! scenario. `--store consul` or `--store kubernetes` runs the seeds on that store. `--operations`
 //! runs rolling restarts and major upgrades.
 
+use pgherd_sim::checkers::exemptions::Baseline;
 use pgherd_sim::explore::{Summary, explore_on_all_cores, never_happened, run};
 use pgherd_sim::mutants::{self, InjectedBug};
 use pgherd_sim::operations::workload;
@@ -93,8 +94,16 @@ fn main() {
     for what in &missing {
         println!("NEVER HAPPENED: {what}");
     }
+    let overused = match injected.or(like) {
+        Some(_) => Vec::new(),
+        None if operations => summary.overused_exemptions(Baseline::Operations),
+        None => summary.overused_exemptions(store.into()),
+    };
+    for what in &overused {
+        println!("EXEMPTION TOO FREQUENT: {what}; see crates/sim/src/checkers/exemptions.rs");
+    }
     std::process::exit(i32::from(
-        !summary.failures.is_empty() || !missing.is_empty(),
+        !summary.failures.is_empty() || !missing.is_empty() || !overused.is_empty(),
     ));
 }
 
@@ -114,6 +123,9 @@ fn injected(name: &str) -> InjectedBug {
 }
 
 fn print(summary: &Summary, took: std::time::Duration) {
+    for (exemption, seeds) in &summary.exemptions {
+        println!("{:>10}  exemption:{exemption:?}", seeds.len());
+    }
     for (what, n) in &summary.counts {
         println!("{n:>10}  {what}");
     }

@@ -2,6 +2,7 @@
 //! be lost, and such losses are counted. A commit that a healthy, reachable candidate received must
 //! survive, because the election has to choose the most advanced member.
 
+use crate::checkers::exemptions::Exemption;
 use crate::network::End;
 use crate::node::PeerAccess;
 use crate::postgres::Proc;
@@ -29,7 +30,7 @@ impl World {
         let (expired_at, mut candidates) = self.checks.at_expiry.take().unwrap_or_default();
         // In a synchronous mode the winner need not be the most advanced member. It must have every
         // acknowledged commit, which S3 checks.
-        if self.now < self.checks.loss_tolerated_until || self.sync.mode != SyncMode::Off {
+        if self.sync.mode != SyncMode::Off {
             candidates.clear();
         }
         for (c, held) in candidates.iter().enumerate().filter(|(c, _)| *c != n) {
@@ -40,6 +41,10 @@ impl World {
                 continue;
             };
             if let Some((timeline, here, there)) = self.ledger.missing(held, &new) {
+                if self.now < self.checks.loss_tolerated_until {
+                    self.note_exemption(Exemption::AcceptedDataLoss);
+                    break;
+                }
                 return self.fail(format!(
                     "durability: n{} was a candidate with commits up to {there:#x} on timeline {timeline}, but n{} became primary with {here:#x}",
                     c + 1,

@@ -5,8 +5,8 @@ use crate::network::End;
 use crate::node::PeerAccess;
 use crate::postgres::{Data, Proc};
 use crate::world::World;
-use pgherd_kernel::Reason;
 use pgherd_types::{SyncName, Timeline};
+use std::time::Duration;
 
 impl World {
     pub fn is_ineligible(&self, n: usize) -> bool {
@@ -16,13 +16,21 @@ impl World {
     /// Node `n` has an unusable watchdog, or backs off after a failed promotion. L1 limits the
     /// backoff.
     pub fn is_temporarily_ineligible(&self, n: usize) -> bool {
-        let node = &self.nodes[n];
-        let backs_off = node.agent.as_ref().is_some_and(|agent| {
-            let refused_at = agent.kernel.view().leadership.promotion_vetoed_at();
-            refused_at.is_some_and(|at| self.local(n) < at + agent.kernel.view().settings.ttl)
-                || matches!(agent.reason, Some(Reason::PromotionBackoff { .. }))
+        self.nodes[n].watchdog_unusable_until > self.now || self.backs_off(n)
+    }
+
+    /// A member stays out of elections for `ttl` after a veto of `pre_promote`, and for 1, 2, 4 … s,
+    /// at most `ttl`, after each term that it ended without a handover.
+    pub(super) fn backs_off(&self, n: usize) -> bool {
+        let (evidence, local) = (self.evidence(n), self.local(n));
+        let was_vetoed = evidence
+            .vetoed_at
+            .is_some_and(|at| local < at + evidence.ttl);
+        let has_failed = evidence.failed_terms.is_some_and(|(count, at)| {
+            let delay = Duration::from_secs(2u64.saturating_pow(count - 1));
+            evidence.shows_no_leader() && local < at + delay.min(evidence.ttl)
         });
-        node.watchdog_unusable_until > self.now || backs_off
+        self.nodes[n].agent.is_some() && (was_vetoed || has_failed)
     }
 
     /// Do `maximum_lag_on_failover` and `check_timeline` allow the promotion of this data

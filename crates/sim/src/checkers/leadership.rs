@@ -4,6 +4,7 @@
 //! Eligibility is judged from the true state of the cluster: a healthy standby that can reach all
 //! nodes and has at least as much WAL as any other member that can be probed.
 
+use crate::checkers::exemptions::Exemption;
 use crate::network::End;
 use crate::node::PeerAccess;
 use crate::postgres::Proc;
@@ -18,24 +19,16 @@ const LEADERLESS_MAX_MS: u64 = 6_000;
 impl World {
     /// Runs after every event.
     pub fn check_leader_exists(&mut self) {
-        if !self.has_eligible_member() {
+        self.count_election_exemptions();
+        let is_ready = |n| self.is_candidate(n) && self.election_exemption(n).is_none();
+        if self.checks.candidate_since.is_none() || !self.has_eligible_member(is_ready) {
             self.checks.eligible_since = None;
             return;
         }
         let since = *self.checks.eligible_since.get_or_insert(self.now);
         self.checks.leaderless_max = self.checks.leaderless_max.max(self.now - since);
         if self.now > since + LEADERLESS_MAX_MS {
-            let cause = |n: usize| {
-                let reason = self.nodes[n]
-                    .agent
-                    .as_ref()
-                    .and_then(|agent| agent.reason.as_ref());
-                format!(
-                    "n{}: {}",
-                    n + 1,
-                    reason.map_or_else(|| "no agent".to_owned(), |it| format!("{it:?}"))
-                )
-            };
+            let cause = |n: usize| format!("n{}: {}", n + 1, self.describe_decision(n));
             let reasons: Vec<String> = (0..self.nodes.len()).map(cause).collect();
             self.fail(format!(
                 "L4: no leader since {} ms although a member is eligible: {}",
@@ -45,7 +38,25 @@ impl World {
         }
     }
 
-    fn has_eligible_member(&self) -> bool {
+    /// Notes the candidates' exemptions once L4 would be violated without them.
+    fn count_election_exemptions(&mut self) {
+        if !self.has_eligible_member(|n| self.is_candidate(n)) {
+            self.checks.candidate_since = None;
+            return;
+        }
+        if self.now <= *self.checks.candidate_since.get_or_insert(self.now) + LEADERLESS_MAX_MS {
+            return;
+        }
+        for n in 0..self.nodes.len() {
+            if self.is_candidate(n)
+                && let Some(exemption) = self.election_exemption(n)
+            {
+                self.note_exemption(exemption);
+            }
+        }
+    }
+
+    fn has_eligible_member(&self, is_ready: impl Fn(usize) -> bool) -> bool {
         let free = self.lock_is_free() && self.etcd.frozen_until <= self.now;
         let ordinary = !self.config.pause && !self.config.standby_cluster;
         if !free || !ordinary || self.primary_is_alive() {
@@ -61,7 +72,7 @@ impl World {
             .filter_map(|n| self.held(n))
             .max();
         (0..self.nodes.len())
-            .any(|n| self.held(n) == most && self.is_ready_candidate(n) && self.may_win(n))
+            .any(|n| self.held(n) == most && is_ready(n) && self.may_win(n, &is_ready))
     }
 
     fn primary_is_alive(&self) -> bool {
@@ -83,71 +94,96 @@ impl World {
             .map(|data| (data.timeline, data.wal_end))
     }
 
-    /// Is node `n` a healthy, eligible standby whose agent is free to act, knows that the cluster
-    /// has no leader, and has seen its server running?
-    fn is_ready_candidate(&self, n: usize) -> bool {
+    /// Is node `n` a healthy, eligible standby whose agent is free to act?
+    fn is_candidate(&self, n: usize) -> bool {
         let (node, now) = (&self.nodes[n], self.now);
         let Some(agent) = node.agent.as_ref() else {
             return false;
         };
-        let (view, settings) = (agent.kernel.view(), &agent.kernel.view().settings);
         let runs =
             node.pg.proc == Proc::Running && node.pg.in_recovery && node.pg.stalled_until <= now;
         let runs = runs && node.pg.refuses_until <= now;
         let acts =
             node.up && node.paused_until <= now && node.operator_slow == 0 && agent.op.is_none();
-        // The simulator polls a server that was unresponsive only once per `loop_wait`.
-        let sees_it = view
-            .postgres
-            .get()
-            .is_some_and(|postgres| postgres.running().is_some());
-        let knows = view.history.leaderless_since().is_some()
-            && view.dcs_lost_since.is_none()
-            && view.shutdown.is_none();
         let registered = node.pg.data.as_ref().is_some_and(|data| {
             self.etcd.cluster.initialize == Some(Initialize::Done(data.system))
                 && self.is_current_enough(data)
         });
-        // A failsafe acknowledgement keeps a member out of elections until it expires.
-        let bound_by_failsafe = view.failsafe.acks().last.is_some()
-            || settings.failsafe_mode
-                && self.local(n) < view.failsafe.acks().known_since + settings.ttl
-            || settings.failsafe_mode
-                && self
-                    .etcd
-                    .cluster
-                    .failsafe
-                    .as_ref()
-                    .is_some_and(|members| !members.contains_key(&node.me.name));
-        let backoff_ends_at = view
-            .history
-            .leaderless_since()
-            .map(|it| it + settings.primary_race_backoff);
-        let backs_off = node.pg.receiver.is_some() && Some(self.local(n)) < backoff_ends_at;
-        let was_last_primary = |timeline| view.leadership.last_primary_on() >= Some(timeline);
-        let lacks_positions = view
-            .rollback()
-            .is_some_and(|it| !was_last_primary(it.timeline))
-            && !(0..self.nodes.len()).all(|m| m == n || self.responds_to_probe(m, n));
         runs && acts
-            && !lacks_positions
-            && knows
-            && sees_it
             && registered
-            && !bound_by_failsafe
-            && !backs_off
-            && !self.must_await_fence(n)
-            && !self.sees_unverifiable_holder(n)
-            && !self.is_ineligible(n)
+            && !self.evidence(n).shutdown_requested
+            && node.me.tags.allows_promotion()
+            && node.watchdog_unusable_until <= now
             && self.is_well_connected(n)
+    }
+
+    /// Why candidate `n` may stay out of the election for now.
+    fn election_exemption(&self, n: usize) -> Option<Exemption> {
+        let failsafe_key = self.etcd.cluster.failsafe.as_ref();
+        let is_unlisted = self.setup.settings.failsafe_mode
+            && failsafe_key.is_some_and(|it| !it.contains_key(&self.nodes[n].me.name));
+        let exemptions = [
+            (!self.is_informed(n), Exemption::UninformedAgent),
+            (is_unlisted, Exemption::NotInFailsafeKey),
+            (self.is_bound_by_failsafe(n), Exemption::FailsafeAck),
+            (self.backs_off(n), Exemption::PromotionBackoff),
+            (self.wal_still_arrives(n), Exemption::RaceBackoff),
+            (
+                self.sees_unverifiable_holder(n),
+                Exemption::UnverifiableHolder,
+            ),
+            (
+                self.lacks_positions_after_rollback(n),
+                Exemption::PositionsAfterRollback,
+            ),
+        ];
+        exemptions
+            .into_iter()
+            .find_map(|(applies, exemption)| applies.then_some(exemption))
+            .or_else(|| self.fence_exemption(n))
+    }
+
+    /// Has the agent observed the free lock, the current synchronous mode and its running server?
+    fn is_informed(&self, n: usize) -> bool {
+        let evidence = self.evidence(n);
+        // The simulator polls a server that was unresponsive only once per `loop_wait`.
+        let server = evidence.postgres.as_ref().and_then(|it| it.running());
+        server.is_some()
+            && evidence.shows_no_leader()
+            && !evidence.dcs_is_lost
+            && evidence.sync_mode == self.sync.mode
+    }
+
+    /// A failsafe acknowledgement keeps a member out of elections until it expires. After a reboot
+    /// the member must assume that it has just given one.
+    fn is_bound_by_failsafe(&self, n: usize) -> bool {
+        let evidence = self.evidence(n);
+        let given = evidence
+            .durable
+            .failsafe_ack
+            .as_ref()
+            .map(|(_, until)| *until);
+        let assumed = evidence
+            .durable
+            .first_started_at
+            .filter(|_| self.setup.settings.failsafe_mode)
+            .map(|at| at + evidence.ttl);
+        Some(self.local(n)) < given.max(assumed)
+    }
+
+    /// New WAL suggests a live primary until the next health check, or `primary_race_backoff` ends.
+    fn wal_still_arrives(&self, n: usize) -> bool {
+        let settings = &self.setup.settings;
+        let lasts = settings.primary_race_backoff.min(settings.loop_wait);
+        let ends_at = self.evidence(n).wal_arrived_at.map(|at| at + lasts);
+        self.nodes[n].pg.receiver.is_some() && Some(self.local(n)) < ends_at
     }
 
     /// On Kubernetes a member key can outlast the leader lock. If the holder's responses are
     /// unusable, node `n` has to believe a key that shows a primary until it expires.
     fn sees_unverifiable_holder(&self, n: usize) -> bool {
         let holder = self.etcd.leader().map(|holder| &self.nodes[holder]);
-        let agent = self.nodes[n].agent.as_ref();
-        let cluster = agent.and_then(|agent| agent.kernel.view().cluster.get());
+        let cluster = self.evidence(n).cluster.as_ref();
         holder.zip(cluster).is_some_and(|(holder, cluster)| {
             self.setup.store == Store::Kubernetes
                 && holder.peer_access != PeerAccess::Normal
@@ -176,15 +212,7 @@ impl World {
     }
 
     /// In a synchronous mode the `sync` key determines who may win, and whose votes are required.
-    fn may_win(&self, n: usize) -> bool {
-        let agents_mode = self.nodes[n]
-            .agent
-            .as_ref()
-            .map(|agent| agent.kernel.view().settings.sync.mode);
-        if agents_mode != Some(self.sync.mode) {
-            // The agent has not seen the configuration change yet.
-            return false;
-        }
+    fn may_win(&self, n: usize, is_ready: impl Fn(usize) -> bool) -> bool {
         let Some(key) = self.etcd.cluster.sync.active() else {
             return self.sync.mode == SyncMode::Off;
         };
@@ -194,11 +222,7 @@ impl World {
         };
         let responds = |m: usize| self.nodes[m].peer_access == PeerAccess::Normal;
         let votes = |m: &usize| {
-            *m != n
-                && member(*m)
-                && responds(*m)
-                && self.is_ready_candidate(*m)
-                && self.held(*m) <= self.held(n)
+            *m != n && member(*m) && responds(*m) && is_ready(*m) && self.held(*m) <= self.held(n)
         };
         let enough = (0..self.nodes.len()).filter(votes).count() >= key.quorum as usize;
         // With a quorum of 0 every member of the key has every commit, and so has any standby with

@@ -1,9 +1,10 @@
 //! L1 to L3: recovery after all faults have been healed.
 
+use crate::checkers::exemptions::Exemption;
 use crate::faults::Fault;
 use crate::postgres::Proc;
 use crate::world::World;
-use pgherd_types::{SyncKey, SyncMode, SyncSeen, Timeline};
+use pgherd_types::{Initialize, SyncKey, SyncMode, SyncSeen, Timeline};
 
 /// Allowance beyond `ttl + 2 x loop_wait`: etcd revokes a lease up to 0.5 s late, crash recovery
 /// takes up to 2.5 s, and promotion up to 1.5 s.
@@ -42,6 +43,7 @@ impl World {
         if serving.is_none() && self.now > due {
             if self.needs_manual_failover() {
                 self.incomparable = true;
+                self.note_exemption(Exemption::ManualFailoverNeeded);
                 return self.trace.count("happened:no member is eligible");
             }
             let what = if self.checks.healed_after.is_some() {
@@ -98,6 +100,11 @@ impl World {
             }
             if is_comparable && self.has_unknown_timeline(n, leader) {
                 self.trace.count("happened:unknown timeline kept");
+            }
+            if !self.is_in_place(n, leader)
+                && let Some(exemption) = self.recovery_exemption(n, leader)
+            {
+                self.note_exemption(exemption);
             }
             if let Some(what) = self.recovery_problem(n, leader) {
                 return self.fail(format!(
@@ -214,10 +221,8 @@ impl World {
         let ours = timeline_of(n);
         let led_by_older = self.etcd.was_restored && timeline_of(leader) < ours;
         let forgotten = led_by_older || self.etcd.cluster.latest_timeline() < ours;
-        let is_known = self.nodes[n]
-            .agent
-            .as_ref()
-            .is_some_and(|agent| agent.kernel.view().history.highest_timeline() >= ours);
+        let is_known =
+            self.nodes[n].agent.is_some() && self.evidence(n).durable.highest_timeline >= ours;
         forgotten && is_known && !self.nodes[n].pg.may_be_writable()
     }
 
@@ -280,37 +285,54 @@ impl World {
         matches!((data(n), data(leader)), (Some(here), Some(there)) if !here.is_within(there))
     }
 
+    fn is_in_place(&self, n: usize, leader: usize) -> bool {
+        n == leader || self.kept_behind() == Some(n) || self.replicates(n, leader)
+    }
+
+    /// A bootstrap that was not registered in time leaves a data directory that belongs to no
+    /// cluster. The agent reports it and does not remove it.
+    fn has_foreign_data(&self, n: usize) -> bool {
+        let (node, evidence) = (&self.nodes[n], self.evidence(n));
+        let (Some(agent), Some(data), Some(cluster)) =
+            (&node.agent, &node.pg.data, &evidence.cluster)
+        else {
+            return false;
+        };
+        let is_foreign =
+            matches!(cluster.initialize, Some(Initialize::Done(it)) if it != data.system);
+        // A major upgrade also changes the system identifier, but every member must follow it.
+        is_foreign
+            && cluster.upgrade().is_none()
+            && evidence.postgres.is_some()
+            && agent.op.is_none()
+    }
+
+    /// Why node `n` need not replicate from the leader.
+    fn recovery_exemption(&self, n: usize, leader: usize) -> Option<Exemption> {
+        let is_read_only = !self.nodes[n].pg.may_be_writable();
+        if self.needs_operator_decision(n, leader) {
+            Some(Exemption::ForgottenTimeline)
+        } else if is_read_only && self.has_foreign_data(n) {
+            Some(Exemption::ForeignData)
+        } else if is_read_only && self.has_unknown_timeline(n, leader) {
+            Some(Exemption::UnknownTimeline)
+        } else if self.has_diverged(n, leader) && self.stays_diverged(n) {
+            Some(Exemption::PermanentDivergence)
+        } else {
+            None
+        }
+    }
+
     fn recovery_problem(&self, n: usize, leader: usize) -> Option<String> {
         let node = &self.nodes[n];
-        let cause = || {
-            let cause = node.agent.as_ref().and_then(|a| a.reason.as_ref());
-            cause.map_or_else(|| "no agent".to_owned(), |it| format!("{it:?}"))
-        };
+        let cause = || self.describe_decision(n);
         if !self.etcd.cluster.members.contains_key(&node.me.name) {
             return Some(format!("it has no member key ({})", cause()));
         }
         if let Some(what) = self.operation_problem(n) {
             return Some(format!("O1: {what} ({})", cause()));
         }
-        if self.kept_behind() == Some(n) || self.needs_operator_decision(n, leader) {
-            return None;
-        }
-        // A bootstrap that was not registered in time leaves a data directory that belongs to no
-        // cluster. The agent reports it and does not remove it.
-        let foreign = |agent: &crate::node::Agent| {
-            matches!(
-                agent.reason,
-                Some(pgherd_kernel::Reason::ForeignData { .. })
-            )
-        };
-        if node.agent.as_deref().is_some_and(foreign) && !node.pg.may_be_writable() {
-            return None;
-        }
-        if self.has_unknown_timeline(n, leader) && !node.pg.may_be_writable() {
-            return None;
-        }
-        let streams = self.replicates(n, leader);
-        if n == leader || streams || (self.has_diverged(n, leader) && self.stays_diverged(n)) {
+        if self.is_in_place(n, leader) || self.recovery_exemption(n, leader).is_some() {
             return None;
         }
         Some(format!("it does not stream from the leader ({})", cause()))

@@ -1,9 +1,10 @@
 //! What members can know when the leader lock disappears without expiring.
 
+use crate::checkers::exemptions::Exemption;
 use crate::network::End;
 use crate::node::PeerAccess;
 use crate::world::World;
-use pgherd_kernel::Observation;
+use pgherd_types::{Cluster, Instant, MemberName, Role, ServerPhase};
 use std::time::Duration;
 
 /// A reading of a lease proves nothing about its last moments, because clocks drift.
@@ -19,47 +20,83 @@ pub struct EarlyLockLoss {
     pub holder: Option<usize>,
 }
 
-impl World {
-    /// Records whether the observations of node `n` show that the leader lock disappeared before
-    /// its lease could expire.
-    pub fn note_lease_evidence(&mut self, n: usize, fact: &Observation) {
-        let local = self.local(n);
-        let Some(agent) = self.nodes[n].agent.as_mut() else {
-            return;
-        };
-        match fact {
-            Observation::LeaderLeaseRead {
-                requested_at,
-                remaining: Some(remaining),
-                ..
-            } => agent.leader_lease_lasts_until = Some(*requested_at + *remaining),
-            Observation::Cluster { cluster, .. } => {
-                let before = agent
-                    .kernel
-                    .view()
-                    .cluster
-                    .get()
-                    .and_then(|it| it.leader.as_ref());
-                let Some(before) = before else { return };
-                let holder = cluster.leader.as_ref().map(|key| &key.name);
-                if holder != Some(&before.name) {
-                    let lasts_until = agent.leader_lease_lasts_until.take();
-                    agent.saw_early_lock_loss =
-                        holder.is_none() && Some(local + CLOCK_TOLERANCE) < lasts_until;
-                    agent.missed_lease_expiry = holder.is_none()
-                        && lasts_until.is_some_and(|at| at + READING_LASTS < local);
-                }
-            }
-            _ => {}
+/// What the observations of an agent show about another member's leader lock.
+#[derive(Debug, Default)]
+pub struct LockEvidence {
+    /// The last holder that the agent has seen, unless that was the node itself.
+    holder: Option<MemberName>,
+    /// By the last reading, the holder's lease does not expire before this time.
+    lasts_until: Option<Instant>,
+    /// When the agent found the lock free.
+    vanished_at: Option<Instant>,
+    /// The keys have since shown that the holder accepts no writes.
+    stop_was_published: bool,
+}
+
+impl LockEvidence {
+    pub fn lease_read(&mut self, lasts_until: Instant) {
+        if self.holder.is_some() && self.vanished_at.is_none() {
+            self.lasts_until = Some(lasts_until);
         }
     }
 
+    pub fn cluster_read(
+        &mut self,
+        cluster: &Cluster,
+        is_first: bool,
+        me: &MemberName,
+        now: Instant,
+    ) {
+        if let Some(key) = cluster.leader.as_ref().filter(|key| key.lease.is_some()) {
+            let holder = Some(&key.name).filter(|name| *name != me);
+            if self.vanished_at.is_some() || self.holder.as_ref() != holder {
+                *self = Self {
+                    holder: holder.cloned(),
+                    ..Self::default()
+                };
+            }
+        } else if is_first || self.holder.is_some() || self.vanished_at.is_some() {
+            self.vanished_at.get_or_insert(now);
+            self.stop_was_published |= self.shows_stop(cluster);
+        }
+    }
+
+    fn shows_stop(&self, cluster: &Cluster) -> bool {
+        let ended_on = cluster.status.ended_on;
+        let was_handed_over = ended_on.is_some() && cluster.latest_timeline() <= ended_on;
+        let down = [
+            ServerPhase::Stopped,
+            ServerPhase::StartFailed,
+            ServerPhase::Crashed,
+        ];
+        let member = self.holder.as_ref().and_then(|it| cluster.members.get(it));
+        was_handed_over
+            || member.is_some_and(|it| {
+                it.doc.role == Some(Role::Replica)
+                    || down.iter().any(|phase| it.doc.state == phase.as_str())
+            })
+    }
+
+    /// The lock disappeared before its lease could expire.
+    fn shows_early_loss(&self) -> bool {
+        let times = self.vanished_at.zip(self.lasts_until);
+        times.is_some_and(|(at, until)| at + CLOCK_TOLERANCE < until)
+    }
+
+    /// The last reading of the lease was outdated when the lock disappeared.
+    fn missed_expiry(&self) -> bool {
+        let times = self.vanished_at.zip(self.lasts_until);
+        times.is_some_and(|(at, until)| until + READING_LASTS < at)
+    }
+}
+
+impl World {
     /// Node `n` requests the leader lock. Without a recent reading of the lease and without a
     /// replication connection it cannot tell a revocation from an expiry, so S1 does not count the
     /// former primary until its fence deadline.
     pub fn exempt_undetectable_revocation(&mut self, n: usize) {
         let node = &self.nodes[n];
-        if node.agent.as_ref().is_some_and(|it| it.saw_early_lock_loss) {
+        if self.evidence(n).lock.shows_early_loss() {
             return;
         }
         let receiver = node.pg.receiver;
@@ -69,7 +106,10 @@ impl World {
             });
             let shows_primary = stayed_connected && !former.pg.in_recovery;
             if m != n && !shows_primary && former.revoked_lease_until > self.now {
-                former.exempt_until = former.exempt_until.max(former.revoked_lease_until);
+                former.exempt(
+                    former.revoked_lease_until,
+                    Exemption::UndetectableRevocation,
+                );
                 self.trace.count("happened:undetectable revocation");
             }
         }
@@ -78,24 +118,30 @@ impl World {
     /// Must node `n` wait for the fence deadline of the last lock holder? Not if it can verify that
     /// the holder has stopped. After an ordinary expiry it must wait only if it could not observe
     /// the expiry and still has a replication connection.
-    pub fn must_await_fence(&self, n: usize) -> bool {
-        let Some(agent) = self.nodes[n].agent.as_ref() else {
-            return false;
-        };
-        let deadline = agent.kernel.view().former_fence_deadline();
-        let noticed_recently = deadline.is_some_and(|deadline| self.local(n) < deadline);
-        let is_unknown = agent.missed_lease_expiry && self.nodes[n].pg.receiver.is_some();
-        // Node `n` may have missed a brief term, and then waits for the holder before that.
-        let lock = agent.kernel.view().leader_lease.vanished();
-        let known_holder = lock.and_then(|lock| {
-            let (name, _) = lock.holder.as_ref()?;
-            self.nodes.iter().position(|node| node.me.name == *name)
-        });
+    pub(super) fn fence_exemption(&self, n: usize) -> Option<Exemption> {
+        let evidence = self.evidence(n);
+        let lock = &evidence.lock;
+        if lock.stop_was_published || lock.vanished_at? + evidence.longest_ttl <= self.local(n) {
+            return None;
+        }
+        if lock.missed_expiry() && self.nodes[n].pg.receiver.is_some() {
+            return Some(Exemption::MissedExpiry);
+        }
+        let loss = self.checks.early_lock_loss?;
+        let server = evidence.postgres.as_ref().and_then(|it| it.serving());
+        let has_no_reading = lock.holder.is_some() && lock.lasts_until.is_none();
+        if !lock.shows_early_loss() && !has_no_reading && !server.is_some_and(|it| it.streaming) {
+            // To node `n` this is an ordinary expiry.
+            return None;
+        }
         let has_stopped = |holder: usize| self.is_verifiably_stopped(holder, n);
-        let may_be_writable = self.checks.early_lock_loss.is_some_and(|loss| {
-            !(loss.holder.is_some_and(has_stopped) && known_holder.is_none_or(has_stopped))
-        });
-        noticed_recently && (may_be_writable || is_unknown)
+        if !loss.holder.is_some_and(has_stopped) {
+            return Some(Exemption::AwaitedFence);
+        }
+        // Node `n` may have missed a brief term, and then waits for the holder before that.
+        let name = lock.holder.as_ref()?;
+        let known_holder = self.nodes.iter().position(|it| it.me.name == *name)?;
+        (!has_stopped(known_holder)).then_some(Exemption::MissedTerm)
     }
 
     fn is_verifiably_stopped(&self, holder: usize, n: usize) -> bool {

@@ -1,5 +1,6 @@
 //! S7 to S9 and L5: whom a standby follows, and how a member becomes the primary.
 
+use crate::checkers::exemptions::Exemption;
 use crate::world::World;
 use pgherd_types::{Lsn, Operation};
 
@@ -19,9 +20,7 @@ impl World {
         let (Some(upstream), Some(leader)) = (upstream, self.etcd.leader()) else {
             return;
         };
-        let agent = self.nodes[n].agent.as_ref();
-        let cluster = agent.and_then(|agent| agent.kernel.view().cluster.get());
-        let knows_leader = cluster.is_some_and(|it| it.leader == self.etcd.cluster.leader);
+        let knows_leader = self.evidence(n).leader == self.etcd.cluster.leader;
         let is_deposed =
             self.nodes.iter().enumerate().any(|(m, node)| {
                 m != leader && node.me.name == upstream.member && node.pg.writable
@@ -39,14 +38,7 @@ impl World {
     /// Remembers the position with which a standby requests the leader lock.
     pub fn note_election_position(&mut self, n: usize) {
         if let Some(agent) = self.nodes[n].agent.as_mut() {
-            let server = agent
-                .kernel
-                .view()
-                .postgres
-                .get()
-                .and_then(|it| it.serving());
-            let standby = server.filter(|it| it.in_recovery);
-            agent.elected_with = standby.and_then(|it| it.timeline.zip(it.position()));
+            agent.elected_with = self.checks.evidence[n].standby_position;
         }
     }
 
@@ -85,6 +77,7 @@ impl World {
         }
         // The timeline now has two contents, which positions cannot tell apart.
         self.incomparable = true;
+        self.note_exemption(Exemption::UndetectableDiskRestore);
         self.trace.count("happened:undetectable disk restore");
     }
 

@@ -1,11 +1,14 @@
 //! S1, S2, S4 and S6: split-brain, promotion without the leader lock, timelines, and protection of
 //! data directories.
 
+use crate::checkers::exemptions::Exemption;
 use crate::postgres::Data;
 use crate::remote::REMOTE;
 use crate::sync_rep::Sender;
 use crate::world::World;
+use pgherd_kernel::simulation::{LOCK_ACQUIRE_TIMEOUT, margin_ms};
 use pgherd_types::{HistoryRow, Initialize, Operation, SyncName, Timeline};
+use std::time::Duration;
 
 impl World {
     /// Runs the checkers. Called after every event.
@@ -23,47 +26,60 @@ impl World {
 
     /// S1: at most one server can acknowledge a commit.
     fn check_one_writable(&mut self) {
-        let mut first = None;
-        for (n, node) in self.nodes.iter().enumerate() {
-            // In maintenance mode a primary keeps running without the leader lock, and the operator
-            // is responsible for the consequences.
-            let by_operator = node.recorded_pause && self.etcd.leader() != Some(n);
-            if !node.pg.writable
-                || self.commits_are_blocked(n)
-                || node.exempt_until > self.now
-                || by_operator
-            {
-                continue;
-            }
-            if let Some(other) = first {
-                return self.fail(format!(
-                    "S1: n{} and n{} can both acknowledge commits",
-                    other + 1usize,
-                    n + 1
-                ));
-            }
-            first = Some(n);
-        }
+        self.check_at_most_one("can both acknowledge commits", |world, n| {
+            world.nodes[n].pg.writable
+        });
     }
 
     /// S1: at most one node has the leader's virtual IP address.
     fn check_one_address(&mut self) {
+        self.check_at_most_one(
+            "both have the virtual IP address of the leader",
+            |world, n| world.nodes[n].has_address(world.local(n)),
+        );
+    }
+
+    fn check_at_most_one(
+        &mut self,
+        violation: &str,
+        acts_as_primary: impl Fn(&Self, usize) -> bool,
+    ) {
+        let primaries = (0..self.nodes.len())
+            .filter(|n| acts_as_primary(self, *n) && !self.commits_are_blocked(*n));
+        if primaries.clone().count() < 2 {
+            return;
+        }
         let mut first = None;
-        for (n, node) in self.nodes.iter().enumerate() {
-            let has_it = node.has_address(self.local(n));
-            let by_operator = node.recorded_pause && self.etcd.leader() != Some(n);
-            if !has_it || self.commits_are_blocked(n) || node.exempt_until > self.now || by_operator
-            {
-                continue;
+        for n in primaries.collect::<Vec<_>>() {
+            if let Some(exemption) = self.split_brain_exemption(n) {
+                self.note_exemption(exemption);
+            } else if let Some(other) = first.replace(n) {
+                return self.fail(format!("S1: n{} and n{} {violation}", other + 1, n + 1));
             }
-            if let Some(other) = first {
-                return self.fail(format!(
-                    "S1: n{} and n{} both have the virtual IP address of the leader",
-                    other + 1usize,
-                    n + 1
-                ));
-            }
-            first = Some(n);
+        }
+    }
+
+    /// Why node `n` may be a primary beside another one.
+    pub(super) fn split_brain_exemption(&self, n: usize) -> Option<Exemption> {
+        // In maintenance mode a primary keeps running without the leader lock, and the operator
+        // is responsible for the consequences.
+        if self.evidence(n).durable.paused && self.etcd.leader() != Some(n) {
+            return Some(Exemption::MaintenanceMode);
+        }
+        let (until, cause) = self.nodes[n].exempt_until?;
+        (self.now < until).then_some(cause)
+    }
+
+    /// When maintenance mode ends, a primary without a valid leader lock needs time to acquire the
+    /// lock or to stop.
+    pub(super) fn exempt_after_maintenance(&mut self, n: usize) {
+        let holds_lock = self.evidence(n).durable.leader_grant.is_some_and(|grant| {
+            let lasts = Duration::from_millis(grant.ttl_ms - margin_ms(grant.ttl_ms));
+            self.etcd.leader_on(grant.lease) && self.local(n) < grant.sent_at + lasts
+        });
+        if !holds_lock {
+            let until = self.now + self.ms(LOCK_ACQUIRE_TIMEOUT) + margin_ms(self.ttl_longest());
+            self.nodes[n].exempt(until, Exemption::MaintenanceMode);
         }
     }
 
@@ -135,16 +151,14 @@ impl World {
             .into_iter()
             .chain(moving)
             .any(|lease| self.etcd.leader_on(lease));
+        if held {
+            return;
+        }
         let ttl = self.ttl_longest();
         let removed_recently = self
             .etcd
             .key_removed_at
             .is_some_and(|at| self.now < at + ttl);
-        let local = self.local(n);
-        let agreed = self.nodes[n]
-            .agent
-            .as_ref()
-            .is_some_and(|agent| agent.kernel.view().lease.agreed(local));
         // A command that runs late after an early failover creates a primary whose commits are
         // never acknowledged.
         let names = self.nodes[n]
@@ -153,14 +167,21 @@ impl World {
             .as_ref()
             .and_then(|data| data.names.as_ref());
         let waits = names.is_some_and(|names| !names.is_none());
-        if !held && waits && self.etcd.replaced_early.contains(&n) {
+        if waits && self.etcd.replaced_early.contains(&n) {
+            self.note_exemption(Exemption::LateCommand);
+
             return self
                 .trace
                 .count("happened:late command after an early failover");
         }
-        // No agent can know that etcd has just revoked its lease. S1 and S3 still apply.
-        let was_revoked = self.now < self.nodes[n].revoked_lease_until;
-        if !held && !removed_recently && !agreed && !was_revoked {
+        if removed_recently {
+            self.note_exemption(Exemption::LeaderKeyRemoved);
+        } else if Some(self.local(n)) < self.evidence(n).failsafe_until {
+            self.note_exemption(Exemption::FailsafePrimary);
+        } else if self.now < self.nodes[n].revoked_lease_until {
+            // No agent can know that etcd has just revoked its lease. S1 and S3 still apply.
+            self.note_exemption(Exemption::LeaseJustRevoked);
+        } else {
             self.fail(format!(
                 "S2: n{} begins {} without holding the leader lock",
                 n + 1,
@@ -185,6 +206,7 @@ impl World {
             if self.etcd.was_restored {
                 // The restore erased the ID from etcd, and no remaining agent knows it.
                 self.incomparable = true;
+                self.note_exemption(Exemption::TimelineReused);
                 return self
                     .trace
                     .count("happened:timeline ID reused after an etcd restore");
@@ -308,6 +330,7 @@ impl World {
             if abandoned.contains(&ours.timeline)
                 && !self.checks.guaranteed_timelines.contains(&ours.timeline)
             {
+                self.note_exemption(Exemption::AbandonedTimeline);
                 return self.trace.count("happened:abandoned timeline discarded");
             }
             self.fail(format!(

@@ -5,6 +5,7 @@
 //! A standby is restarted only once to copy several slots, so it must not restart while the leader
 //! may be about to publish another slot that it lacks.
 
+use crate::checkers::exemptions::Exemption;
 use crate::postgres::Data;
 use crate::slots::SLOTS;
 use crate::world::World;
@@ -189,6 +190,7 @@ impl World {
             ));
         }
         if missed.is_some() || lacks_catalog_rows {
+            self.note_exemption(Exemption::UnsafeSlotWarning);
             self.trace
                 .count("happened:consumer lost its position after a warning");
         }

@@ -5,6 +5,7 @@
 //! acknowledged before that. It is suspended when an operator disables the mode, converts the
 //! cluster to a standby cluster or tampers with the key, until a primary writes the key again.
 
+use crate::checkers::exemptions::Exemption;
 use crate::world::World;
 use pgherd_types::{SyncKey, SyncMode, SyncName, SyncSeen, Timeline};
 use std::collections::BTreeMap;
@@ -30,12 +31,13 @@ impl World {
             return;
         };
         let counts = self.ledger.acknowledge(timeline, end);
-        let guarantee = &mut self.checks.guarantee;
-        let node = &self.nodes[n];
         // The guarantee excludes a primary that an operator has left running without the leader
         // lock.
-        let by_operator =
-            node.exempt_until > self.now || (node.recorded_pause && self.etcd.leader() != Some(n));
+        let by_operator = self.split_brain_exemption(n).is_some();
+        if by_operator && self.checks.guarantee.holds {
+            self.note_exemption(Exemption::UnguaranteedCommit);
+        }
+        let guarantee = &mut self.checks.guarantee;
         if counts && guarantee.holds && !by_operator {
             let last = guarantee.covered.entry(timeline).or_default();
             *last = end.max(*last);
@@ -174,10 +176,17 @@ impl World {
     /// S3: a new primary has every commit that the guarantee covers.
     pub fn check_quorum_guarantee(&mut self, n: usize) {
         if !self.checks.guarantee.holds {
+            if self.uncovered(n).is_some() {
+                self.note_exemption(Exemption::GuaranteeSuspended);
+            }
             return;
         }
         if let Some((timeline, here, end)) = self.uncovered(n) {
-            if !self.operator_override() && !self.restore_is_undetectable(n) {
+            if self.operator_override() {
+                self.note_exemption(Exemption::AcceptedDataLoss);
+            } else if self.restore_is_undetectable(n) {
+                self.note_exemption(Exemption::UndetectableDiskRestore);
+            } else {
                 return self.fail(format!(
                     "S3: n{} became primary with {here:#x} of timeline {timeline}, but {end:#x} was acknowledged in a synchronous mode",
                     n + 1
@@ -208,8 +217,13 @@ impl World {
         if !std::mem::take(&mut guarantee.changed) || !guarantee.holds || self.operator_override() {
             return;
         }
-        let key = self.etcd.cluster.sync.active();
-        let Some(key) = key.filter(|_| !self.checks.guarantee.key_is_restored) else {
+        if self.checks.guarantee.key_is_restored {
+            return self.note_exemption(Exemption::RestoredSyncKey);
+        }
+        if self.nodes.iter().any(|it| it.lost_by_restore.is_some()) {
+            self.note_exemption(Exemption::RestoredVoter);
+        }
+        let Some(key) = self.etcd.cluster.sync.active() else {
             return;
         };
         let member = |n: usize| key.has_member(&SyncName::from(&self.nodes[n].me.name));

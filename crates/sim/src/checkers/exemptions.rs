@@ -1,0 +1,170 @@
+//! How often each exemption applies. A regression that hides behind an exemption violates no
+//! invariant, so the number of runs that use each one is limited.
+//!
+//! After an intended change, run `explore` with the seeds of [`Baseline::runs`], and copy its
+//! `exemption:` counters into [`Exemption::measured`].
+
+use crate::store::Store;
+use crate::world::World;
+
+/// A cause for suspending an invariant. An exemption from L4 is counted only once the cluster has
+/// had no leader for longer than L4 allows.
+#[derive(Copy, Clone, PartialEq, Eq, PartialOrd, Ord, Debug)]
+pub enum Exemption {
+    /// S1, S2: an operator has deleted the leader key or restored etcd.
+    LeaderKeyRemoved,
+    /// S1: a primary runs without the leader lock in maintenance mode, or shortly afterwards.
+    MaintenanceMode,
+    /// S1: the next leader could not distinguish a revocation from an expiry.
+    UndetectableRevocation,
+    /// S2: etcd has just revoked the lease.
+    LeaseJustRevoked,
+    /// S2: all members have given a failsafe acknowledgement.
+    FailsafePrimary,
+    /// S2: a command runs after an early failover has replaced the node.
+    LateCommand,
+    /// S3, S5: a primary that is exempt from S1 acknowledges a commit.
+    UnguaranteedCommit,
+    /// S3, durability: commits are lost after an operator's override.
+    AcceptedDataLoss,
+    /// S3: commits are lost while the quorum guarantee is suspended.
+    GuaranteeSuspended,
+    /// S3, S5: only a foreign WAL receiver has acknowledged a commit.
+    ForeignReceiver,
+    /// S3, S9: nothing shows that a restored disk has lost WAL.
+    UndetectableDiskRestore,
+    /// S4: a restore of etcd has erased a timeline ID.
+    TimelineReused,
+    /// S5: the `sync` key has been rolled back.
+    RestoredSyncKey,
+    /// S5: a node with a restored disk has not caught up yet.
+    RestoredVoter,
+    /// S4, S6: an operator has requested the reinitialization.
+    ManualReinitialization,
+    /// S6: the discarded timeline has no guaranteed commit.
+    AbandonedTimeline,
+    /// L1: only an operator may accept the data loss.
+    ManualFailoverNeeded,
+    /// L2: a restore of the DCS has lost the member's timeline.
+    ForgottenTimeline,
+    /// L2: the data directory belongs to no registered cluster.
+    ForeignData,
+    /// L2: the member's timeline is not in the leader's history.
+    UnknownTimeline,
+    /// L2: the member has diverged and may not be repaired.
+    PermanentDivergence,
+    /// L4: the agent has not yet observed the free lock, the synchronous mode or its server.
+    UninformedAgent,
+    /// L4: the member has given a failsafe acknowledgement, or may have before a reboot.
+    FailsafeAck,
+    /// L4: the `failsafe` key does not list the member.
+    NotInFailsafeKey,
+    /// L4: `pre_promote` or the member's last term has failed recently.
+    PromotionBackoff,
+    /// L4: the holder of a lock that disappeared early may still accept writes.
+    AwaitedFence,
+    /// L4: the same, for the holder before a term that the member has missed.
+    MissedTerm,
+    /// L4: the member could not observe the expiry, and still has a replication connection.
+    MissedExpiry,
+    /// L4: WAL has arrived within `primary_race_backoff`.
+    RaceBackoff,
+    /// L4: on Kubernetes, a member key shows a primary whose responses are unusable.
+    UnverifiableHolder,
+    /// L4: a member cannot report its position after a rollback of the DCS.
+    PositionsAfterRollback,
+    /// Slots: a consumer loses its position after a warning.
+    UnsafeSlotWarning,
+}
+
+/// A kind of run for which the exemptions have been measured.
+#[derive(Copy, Clone, Debug)]
+pub enum Baseline {
+    Etcd,
+    Kubernetes,
+    Consul,
+    Operations,
+}
+
+impl Baseline {
+    /// The measurement covers the seeds from 1 to this number.
+    pub fn runs(self) -> u64 {
+        match self {
+            Self::Etcd => 5000,
+            Self::Kubernetes | Self::Consul => 2000,
+            Self::Operations => 1500,
+        }
+    }
+}
+
+impl From<Store> for Baseline {
+    fn from(store: Store) -> Self {
+        match store {
+            Store::Etcd => Self::Etcd,
+            Store::Kubernetes => Self::Kubernetes,
+            Store::Consul => Self::Consul,
+        }
+    }
+}
+
+/// An exemption may apply this many times as often as measured.
+const GROWTH_MAX: u64 = 2;
+/// Added to the measurement, which may have missed a rare exemption.
+const MEASUREMENT_ERROR: u64 = 2;
+/// Added to the limit, because a few seeds may use an exemption by chance.
+const SAMPLING_ERROR: u64 = 5;
+
+impl Exemption {
+    /// The number of runs that used the exemption, in the order of [`Baseline`].
+    pub fn measured(self) -> [u64; 4] {
+        match self {
+            Self::LeaderKeyRemoved => [9, 4, 0, 0],
+            Self::MaintenanceMode => [20, 11, 14, 0],
+            Self::UndetectableRevocation => [5, 0, 0, 0],
+            Self::LeaseJustRevoked => [1, 0, 0, 0],
+            Self::FailsafePrimary => [3, 0, 0, 0],
+            Self::LateCommand => [0, 0, 0, 0],
+            Self::UnguaranteedCommit => [386, 122, 34, 0],
+            Self::AcceptedDataLoss => [2, 0, 3, 0],
+            Self::GuaranteeSuspended => [5, 1, 3, 0],
+            Self::ForeignReceiver => [84, 32, 31, 0],
+            Self::UndetectableDiskRestore => [3, 0, 0, 0],
+            Self::TimelineReused => [0, 0, 0, 0],
+            Self::RestoredSyncKey => [0, 0, 0, 0],
+            Self::RestoredVoter => [107, 44, 40, 0],
+            Self::ManualReinitialization => [200, 85, 73, 0],
+            Self::AbandonedTimeline => [3, 2, 5, 0],
+            Self::ManualFailoverNeeded => [11, 2, 3, 0],
+            Self::ForgottenTimeline => [0, 0, 0, 0],
+            Self::ForeignData => [3, 2, 7, 0],
+            Self::UnknownTimeline => [77, 23, 44, 0],
+            Self::PermanentDivergence => [234, 79, 197, 21],
+            Self::UninformedAgent => [15, 31, 60, 0],
+            Self::FailsafeAck => [28, 7, 11, 1],
+            Self::NotInFailsafeKey => [0, 0, 3, 0],
+            Self::PromotionBackoff => [7, 1, 2, 0],
+            Self::AwaitedFence => [37, 10, 0, 0],
+            Self::MissedTerm => [0, 0, 0, 0],
+            Self::MissedExpiry => [0, 0, 0, 0],
+            Self::RaceBackoff => [0, 0, 1, 0],
+            Self::UnverifiableHolder => [0, 1, 0, 0],
+            Self::PositionsAfterRollback => [6, 0, 0, 0],
+            Self::UnsafeSlotWarning => [13, 7, 10, 0],
+        }
+    }
+
+    /// How many of `runs` runs may use the exemption.
+    pub fn limit(self, baseline: Baseline, runs: u64) -> u64 {
+        let measured = self.measured()[baseline as usize] + MEASUREMENT_ERROR;
+        GROWTH_MAX * measured * runs / baseline.runs() + SAMPLING_ERROR
+    }
+}
+
+impl World {
+    pub fn note_exemption(&mut self, exemption: Exemption) {
+        if self.checks.exemptions.insert(exemption) {
+            self.trace
+                .detail(self.now, || format!("exemption:{exemption:?}"));
+        }
+    }
+}
