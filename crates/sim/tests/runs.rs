@@ -13,39 +13,44 @@ fn scenarios() -> PathBuf {
     Path::new(env!("CARGO_MANIFEST_DIR")).join("scenarios")
 }
 
-#[test]
-fn three_hundred_seeds_violate_no_invariant() {
-    let summary = explore(1..301, 3, Setup::draw);
-    assert!(summary.failures.is_empty(), "{:#?}", summary.failures);
-    assert!(
-        summary.counts["happened:promotion"] > 75,
-        "too few promotions: {:#?}",
-        summary.counts
-    );
-}
+/// The first seeds of the four `explore` runs. A suite that includes those runs can skip this module.
+mod explore_sample {
+    use super::*;
 
-#[test]
-fn a_hundred_seeds_on_each_other_store_violate_no_invariant() {
-    for store in [Store::Consul, Store::Kubernetes] {
-        let summary = explore(1..101, 3, |seed| Setup::draw(seed).on(store));
+    #[test]
+    fn three_hundred_seeds_violate_no_invariant() {
+        let summary = explore(1..301, 3, Setup::draw);
+        assert!(summary.failures.is_empty(), "{:#?}", summary.failures);
         assert!(
-            summary.failures.is_empty(),
-            "{store:?}: {:#?}",
-            summary.failures
-        );
-        assert!(
-            summary.counts["happened:record expired"] > 25,
-            "{store:?}: {:#?}",
+            summary.counts["happened:promotion"] > 75,
+            "too few promotions: {:#?}",
             summary.counts
         );
     }
-}
 
-#[test]
-fn cluster_operations_survive_a_fault_at_every_step() {
-    let summary = explore(1..401, 3, Setup::with_operation);
-    assert!(summary.failures.is_empty(), "{:#?}", summary.failures);
-    assert_eq!(summary.missing(workload::must_happen()), [""; 0]);
+    #[test]
+    fn a_hundred_seeds_on_each_other_store_violate_no_invariant() {
+        for store in [Store::Consul, Store::Kubernetes] {
+            let summary = explore(1..101, 3, |seed| Setup::draw(seed).on(store));
+            assert!(
+                summary.failures.is_empty(),
+                "{store:?}: {:#?}",
+                summary.failures
+            );
+            assert!(
+                summary.counts["happened:record expired"] > 25,
+                "{store:?}: {:#?}",
+                summary.counts
+            );
+        }
+    }
+
+    #[test]
+    fn cluster_operations_survive_a_fault_at_every_step() {
+        let summary = explore(1..401, 3, Setup::with_operation);
+        assert!(summary.failures.is_empty(), "{:#?}", summary.failures);
+        assert_eq!(summary.missing(workload::must_happen()), [""; 0]);
+    }
 }
 
 #[test]
