@@ -1,0 +1,121 @@
+//! The schemas of types that documents embed from `pgherd-types` and `pgherd-membership`. Those
+//! crates hold the decision logic's data and do not depend on utoipa.
+//!
+//! `serde(remote)` ties each definition to its original: it does not compile if their fields or
+//! variants differ.
+
+use pgherd_membership as membership;
+use pgherd_types as types;
+use serde::{Deserialize, Serialize};
+use utoipa::ToSchema;
+
+/// The progress of a clone or rewind.
+#[derive(Deserialize, ToSchema)]
+#[serde(remote = "types::CopyProgress")]
+pub struct CopyProgress {
+    #[schema(value_type = String)]
+    pub operation: types::CopyKind,
+    pub done_bytes: u64,
+    pub total_bytes: Option<u64>,
+    pub eta_s: Option<u64>,
+}
+
+/// A setting of `synchronous_commit` with which commits do not wait for standbys.
+#[derive(Serialize, ToSchema)]
+#[serde(
+    remote = "types::LocalCommits",
+    tag = "scope",
+    rename_all = "snake_case"
+)]
+pub enum LocalCommits {
+    Server {
+        level: String,
+    },
+    Sessions {
+        role: Option<String>,
+        database: Option<String>,
+        level: String,
+    },
+    Subscription {
+        name: String,
+        database: String,
+        level: String,
+    },
+    Unknown,
+}
+
+#[derive(Serialize, ToSchema)]
+#[serde(remote = "types::UpgradePhase", rename_all = "snake_case")]
+pub enum UpgradePhase {
+    Checking,
+    Stopping,
+    Converting,
+    Linking,
+    Switching,
+    Finishing,
+    Unconfirmed,
+    Confirming,
+    Reverting,
+    Checked,
+    Done,
+    Aborted,
+    Reverted,
+}
+
+#[derive(Serialize, ToSchema)]
+#[serde(remote = "types::RestartPhase", rename_all = "snake_case")]
+pub enum RestartPhase {
+    Restarting,
+    Done,
+    Failed,
+    Aborted,
+}
+
+/// The health of the managed store.
+#[derive(Deserialize, ToSchema)]
+#[serde(remote = "membership::StoreStatus")]
+pub struct StoreStatus {
+    /// Null until a store has been created.
+    pub id: Option<String>,
+    pub generation: u64,
+    pub quorum: bool,
+    /// The name of etcd's leader.
+    pub leader: Option<String>,
+    /// How many more voters can fail without the loss of the quorum.
+    #[schema(value_type = u64)]
+    pub failures_tolerated: usize,
+    #[schema(value_type = Vec<StoreMember>)]
+    pub members: Vec<membership::MemberStatus>,
+    #[schema(value_type = Vec<StoreProblem>)]
+    pub problems: Vec<membership::Problem>,
+}
+
+#[derive(Deserialize, ToSchema)]
+#[serde(remote = "membership::MemberStatus")]
+pub struct StoreMember {
+    pub name: String,
+    pub id: Option<String>,
+    #[schema(value_type = StoreMemberState)]
+    pub state: membership::MemberState,
+    pub healthy: bool,
+    pub version: Option<String>,
+    /// Null if the member's agent does not respond.
+    #[schema(value_type = Option<String>)]
+    pub role: Option<membership::Role>,
+}
+
+#[derive(Serialize, ToSchema)]
+#[serde(remote = "membership::MemberState", rename_all = "snake_case")]
+pub enum StoreMemberState {
+    Voter,
+    Learner,
+    Absent,
+}
+
+#[derive(Deserialize, ToSchema)]
+#[serde(remote = "membership::Problem")]
+pub struct StoreProblem {
+    pub id: String,
+    pub critical: bool,
+    pub text: String,
+}

@@ -1,0 +1,107 @@
+//! The `pgherd` object of the status document.
+
+use crate::{Field, schemas};
+use indexmap::IndexMap;
+use pgherd_types::{CopyProgress, LocalCommits, Lsn, MemberName, Revision};
+use std::net::IpAddr;
+
+document! {
+    /// The part of the status that Patroni does not report.
+    pub struct StatusExtension {
+        #[schema(value_type = String)]
+        version: Option<String>,
+        reason: Reason,
+        /// The running operation on PostgreSQL.
+        operation?: Option<String>,
+        /// A reinitialization was requested and has not completed.
+        awaits_reinitialization = "awaits_new_copy"?: bool,
+        #[schema(value_type = schemas::CopyProgress)]
+        progress?: Option<CopyProgress>,
+        /// Reported by a standby; null if it has no upstream.
+        #[serde(skip_serializing_if = "Field::is_absent")]
+        #[schema(value_type = Option<Upstream>)]
+        upstream: Field<Upstream>,
+        /// The recovery parameters of this standby differ from pgherd's.
+        recovery_parameters_outdated?: bool,
+        /// In a synchronous mode, the settings with which commits do not wait for standbys.
+        #[schema(value_type = Vec<schemas::LocalCommits>)]
+        local_commits?: Field<Vec<LocalCommits>>,
+        /// `stepped_down`, `last_resort` or `barred`; absent for an ordinary candidate.
+        candidacy?: Option<String>,
+        refused_request?: Option<Refusal>,
+        #[schema(value_type = Vec<String>)]
+        virtual_ips?: Vec<IpAddr>,
+        early_failover?: Option<EarlyFailover>,
+        /// The logical slots that are safe to use after this member is promoted.
+        safe_slots?: Option<Vec<String>>,
+        #[schema(value_type = std::collections::BTreeMap<String, Slot>)]
+        slots?: IndexMap<String, Slot>,
+        ..timing: Timing,
+    }
+
+    /// Ages and remaining times at the time of the response.
+    pub struct Timing {
+        /// The age of the observation of PostgreSQL, and therefore of the WAL positions.
+        observation_age_ms = "looked_ms_ago"?: Option<u64>,
+        /// How much longer this member may act as the leader without renewing its lease.
+        leader_for_ms?: Option<u64>,
+        /// How long the DCS has been unreachable.
+        #[schema(value_type = u64)]
+        dcs_lost_ms?: Field<u64>,
+        /// How much longer a failsafe acknowledgement keeps this member out of elections.
+        failsafe_ack_ms = "promised_ms"?: Option<u64>,
+    }
+
+    /// The reason for the current decision.
+    pub struct Reason {
+        id: String,
+        #[schema(value_type = String)]
+        text: Option<String>,
+    }
+
+    /// The server in `primary_conninfo`.
+    pub struct Upstream {
+        #[schema(value_type = String)]
+        host: Option<String>,
+        #[schema(value_type = u16)]
+        port: Option<u16>,
+    }
+
+    /// The last switchover or failover request that this member rejected.
+    pub struct Refusal {
+        /// The revision of the `failover` key that contained the request.
+        #[schema(value_type = i64)]
+        revision: Option<Revision>,
+        #[schema(value_type = String)]
+        cause = "why": Option<String>,
+    }
+
+    pub struct EarlyFailover {
+        /// The leader that does not respond to this member.
+        #[schema(value_type = String)]
+        suspects?: Option<MemberName>,
+        /// The leader against which this member has cast a fencing vote.
+        #[schema(value_type = String)]
+        voted_against = "pledged_against"?: Option<MemberName>,
+        /// Why a failover would have to wait for the lease to expire.
+        #[schema(value_type = String)]
+        obstacle = "lease_decides"?: Field<String>,
+    }
+
+    /// A replication slot. A missing slot has only `notes`.
+    pub struct Slot {
+        /// `physical` or `logical`.
+        kind = "type"?: Option<String>,
+        database?: Option<String>,
+        plugin?: Option<String>,
+        active?: Option<bool>,
+        managed?: Option<bool>,
+        #[schema(value_type = u64)]
+        position?: Option<Lsn>,
+        /// The amount of WAL that the slot retains.
+        held_bytes?: Option<u64>,
+        /// Warnings, by state.
+        #[schema(value_type = std::collections::BTreeMap<String, String>)]
+        notes?: IndexMap<String, String>,
+    }
+}

@@ -1,0 +1,168 @@
+//! The body of `GET /summary`. Unlike other documents it is parsed strictly, because a default
+//! must not pass as a verdict on the health of the cluster.
+
+use crate::cluster::{ClusterMember, Failover};
+use crate::cluster_operation::UpgradeStatus;
+use crate::{Field, Verbatim, schemas};
+use pgherd_membership::StoreStatus;
+use pgherd_types::LocalCommits;
+use serde::{Deserialize, Serialize};
+use utoipa::ToSchema;
+
+/// The `state` of a [`DepartedMember`].
+pub const DEPARTED: &str = "departed";
+
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug, Serialize, Deserialize, ToSchema)]
+#[serde(rename_all = "lowercase")]
+pub enum Level {
+    Ok,
+    Warning,
+    Critical,
+}
+
+#[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize, ToSchema)]
+#[serde(rename_all = "lowercase")]
+pub enum Answer {
+    Yes,
+    No,
+    Unknown,
+}
+
+/// The answer to one of the three questions. The level is separate from the answer: asynchronous
+/// replication can lose data, but is no reason to alert if it is what the operator configured.
+#[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize, ToSchema)]
+pub struct Verdict {
+    pub level: Level,
+    pub answer: Answer,
+    pub text: String,
+}
+
+impl Verdict {
+    pub fn new(level: Level, answer: Answer, text: impl Into<String>) -> Self {
+        Self {
+            level,
+            answer,
+            text: text.into(),
+        }
+    }
+}
+
+#[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize, ToSchema)]
+pub struct Problem {
+    pub id: String,
+    pub level: Level,
+    pub text: String,
+    /// The affected member, unless the problem concerns the whole cluster.
+    pub member: Option<String>,
+}
+
+impl Problem {
+    pub fn new(id: &str, level: Level, text: impl Into<String>) -> Self {
+        Self {
+            id: id.to_owned(),
+            level,
+            text: text.into(),
+            member: None,
+        }
+    }
+
+    pub fn of(self, member: &str) -> Self {
+        Self {
+            member: Some(member.to_owned()),
+            ..self
+        }
+    }
+}
+
+#[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize, ToSchema)]
+pub struct StoreSummary {
+    /// Can the store survive a failure? A single node cannot, which is no reason to alert.
+    #[serde(flatten)]
+    pub verdict: Verdict,
+    #[serde(flatten)]
+    #[schema(value_type = schemas::StoreStatus)]
+    pub status: StoreStatus,
+}
+
+/// A rolling restart or a major upgrade that is in progress.
+#[derive(Clone, PartialEq, Debug, Serialize, Deserialize, ToSchema)]
+pub struct OperationSummary {
+    pub text: String,
+    /// The body of `GET /upgrade`.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    #[schema(value_type = UpgradeStatus)]
+    pub upgrade: Option<Verbatim<UpgradeStatus>>,
+}
+
+#[derive(Clone, PartialEq, Debug, Serialize, Deserialize, ToSchema)]
+pub struct Summary {
+    /// The responding member.
+    pub name: String,
+    pub scope: String,
+    /// The highest level of the three verdicts and the store.
+    pub level: Level,
+    /// Is the cluster healthy?
+    pub health: Verdict,
+    /// Can it fail over right now?
+    pub failover: Verdict,
+    /// Could a failover lose acknowledged commits?
+    pub data_loss: Verdict,
+    /// In a synchronous mode, the settings with which commits do not wait for standbys.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    #[schema(value_type = Vec<schemas::LocalCommits>)]
+    pub local_commits: Vec<LocalCommits>,
+    /// Absent with an external DCS.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    #[schema(nullable = false)]
+    pub store: Option<StoreSummary>,
+    /// The most severe first.
+    pub problems: Vec<Problem>,
+    pub pause: bool,
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    #[schema(nullable = false)]
+    pub operation: Option<OperationSummary>,
+    /// The members of `/cluster` with additional fields, followed by recently departed members.
+    #[schema(value_type = Vec<SummaryMember>)]
+    pub members: Vec<Verbatim<SummaryMember>>,
+    /// `pgherd.failovers` of `/cluster`.
+    #[schema(value_type = Vec<Failover>)]
+    pub failovers: Vec<Verbatim<Failover>>,
+}
+
+#[derive(Clone, PartialEq, Debug, Serialize, ToSchema)]
+#[serde(untagged)]
+pub enum SummaryMember {
+    Present(Box<PresentMember>),
+    Departed(DepartedMember),
+}
+
+#[derive(Clone, PartialEq, Debug, Serialize, ToSchema)]
+pub struct PresentMember {
+    #[serde(flatten)]
+    pub entry: ClusterMember,
+    /// The level of the member's most severe problem.
+    pub level: Level,
+    /// Null if the member was not probed.
+    pub reachable: Option<bool>,
+    /// The member from which a standby replicates; null if it is not known.
+    #[serde(skip_serializing_if = "Field::is_absent")]
+    #[schema(value_type = Option<String>)]
+    pub upstream: Field<String>,
+}
+
+/// A member that has recently left the cluster.
+#[derive(Clone, PartialEq, Debug, Serialize, ToSchema)]
+pub struct DepartedMember {
+    pub name: String,
+    pub state: String,
+    pub level: Level,
+    pub reachable: bool,
+    pub departed_at: String,
+}
+
+impl Verbatim<SummaryMember> {
+    /// The fields that `/cluster` also has. A departed member has only `name` and `state`.
+    pub fn entry(&self) -> ClusterMember {
+        self.json().into()
+    }
+}
