@@ -20,6 +20,7 @@ mod webhooks;
 pub use webhooks::{Webhook, run as run_webhook};
 
 use changes::{Changes, Happening};
+use pgherd_api::events::CloudEvent;
 use pgherd_messages::events::{Event, EventFeed, EventId, EventInput, EventSink};
 use pgherd_types::{NodeStatus, WallTime};
 use serde_json::{Value, json};
@@ -113,19 +114,19 @@ impl Recorder {
         } else {
             data
         };
-        let document = json!({
-            "specversion": "1.0",
-            "id": self.last.to_string(),
-            "source": self.source,
-            "type": kind,
-            "time": time(at),
-            "datacontenttype": "application/json",
-            "data": data,
-        });
+        let document = CloudEvent {
+            specversion: "1.0".to_owned(),
+            id: Some(self.last.to_string()),
+            source: self.source.clone(),
+            kind: kind.clone(),
+            time: time(at),
+            datacontenttype: "application/json".to_owned(),
+            data,
+        };
         Event {
             id: self.last,
             kind,
-            text: document.to_string(),
+            text: json!(document).to_string(),
         }
     }
 }

@@ -10,11 +10,11 @@
 
 use crate::peer_client::{PeerClient, SharedPeers};
 use awc::http::{Method, StatusCode};
+use pgherd_api::status::Status;
 use pgherd_clock::boottime;
 use pgherd_dcs::{Dcs, Reading};
 use pgherd_kernel::Me;
 use pgherd_types::{Cluster, LeaseId, Member, MemberDoc, MemberName, SyncName};
-use serde_json::Value;
 use std::io::ErrorKind;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
@@ -280,7 +280,7 @@ impl Newcomer<'_> {
                 return found;
             }
             match ask(&self.me.name, api_url, self.peers).await {
-                Ok(status) => self.identify(&status["patroni"]),
+                Ok(status) => self.identify(&status),
                 Err(cause) => Found::Unclear(cause),
             }
         };
@@ -290,8 +290,8 @@ impl Newcomer<'_> {
     }
 
     /// Old versions do not report their name.
-    fn identify(&self, who: &Value) -> Found {
-        let (scope, name) = (who["scope"].as_str(), who["name"].as_str());
+    fn identify(&self, status: &Status) -> Found {
+        let (scope, name) = (status.scope(), status.name());
         if scope == Some(self.scope) && name.is_none_or(|name| name == self.me.name.as_str()) {
             return Found::SameName;
         }
@@ -342,7 +342,7 @@ async fn connect(address: &str) -> Result<(), Found> {
 }
 
 /// The request names the intended member. Any other member rejects it and identifies itself.
-async fn ask(name: &MemberName, api_url: &str, peers: &SharedPeers) -> Result<Value, String> {
+async fn ask(name: &MemberName, api_url: &str, peers: &SharedPeers) -> Result<Status, String> {
     let request = PeerClient::new(peers.clone()).request(Method::GET, name, api_url)?;
     let mut response = request
         .timeout(MEMBER_TIMEOUT)

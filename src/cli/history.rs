@@ -30,16 +30,18 @@ const COLUMNS: [(&str, Align); 5] = [
     ("New Leader", Align::Left),
 ];
 
+type Cell = fn(&FailoverSummary) -> Value;
+
 /// The columns that `--extended` adds, each with its field of the failover summary.
-const EXTENDED: [(&str, Align, &str); 8] = [
-    ("Old Leader", Align::Left, "former"),
-    ("Cause", Align::Left, "cause"),
-    ("Detection ms", Align::Right, "detection_ms"),
-    ("Election ms", Align::Right, "election_ms"),
-    ("Promotion ms", Align::Right, "promotion_ms"),
-    ("Total ms", Align::Right, "total_ms"),
-    ("WAL Loss", Align::Left, "wal_loss"),
-    ("Lost Bytes", Align::Right, "lost_bytes"),
+const EXTENDED: [(&str, Align, Cell); 8] = [
+    ("Old Leader", Align::Left, |it| json!(it.former)),
+    ("Cause", Align::Left, |it| json!(it.cause)),
+    ("Detection ms", Align::Right, |it| json!(it.detection_ms)),
+    ("Election ms", Align::Right, |it| json!(it.election_ms)),
+    ("Promotion ms", Align::Right, |it| json!(it.promotion_ms)),
+    ("Total ms", Align::Right, |it| json!(it.total_ms())),
+    ("WAL Loss", Align::Left, |it| json!(it.wal_loss)),
+    ("Lost Bytes", Align::Right, |it| json!(it.lost_bytes)),
 ];
 
 pub async fn history(session: &Session<'_>, arguments: &HistoryArguments) -> Outcome {
@@ -61,8 +63,7 @@ fn text(history: &[HistoryRow], summaries: Option<&[FailoverSummary]>, format: F
         columns.extend(EXTENDED.map(|(header, align, _)| (header, align)));
         for (index, row) in rows.iter_mut().enumerate() {
             let summary = summary_of(&history[index], history.get(index + 1), summaries);
-            let summary = summary.map_or(Value::Null, FailoverSummary::document);
-            row.extend(EXTENDED.map(|(_, _, field)| summary[field].clone()));
+            row.extend(EXTENDED.map(|(_, _, cell)| summary.map_or(Value::Null, cell)));
         }
     }
     let headers: Vec<_> = columns.iter().map(|(header, _)| *header).collect();

@@ -11,9 +11,12 @@ use clap::{Args, ValueEnum};
 use futures_util::StreamExt;
 use futures_util::future::join;
 use futures_util::stream::FuturesUnordered;
+use pgherd_api::cluster::ClusterMember;
+use pgherd_api::status::Status;
+use pgherd_api::summary::{self, Answer, Level, Problem, Summary};
 use pgherd_api_client::{Request, printable};
 use pgherd_types::Member;
-use pgherd_web::summary::{self, Answer, Level, Problem, Summary};
+use pgherd_web::summary::without_cluster;
 use serde_json::{Value, json};
 use std::time::Duration;
 
@@ -113,11 +116,7 @@ async fn summary_without_dcs(
             } else {
                 "no database node responds".to_owned()
             };
-            Ok(summary::without_cluster(
-                (scope, &name),
-                &cause,
-                Some(&store),
-            ))
+            Ok(without_cluster((scope, &name), &cause, Some(&store)))
         }
         (Err(error), None) => Err(Stop::Error(format!("{cause}; {error}"))),
     }
@@ -184,7 +183,7 @@ async fn fetch(session: &Session<'_>, member: &Member) -> Result<Summary, String
     let response = response.map_err(|error| error.text().to_owned())?;
     let document: Value = serde_json::from_str(&response.body).unwrap_or_default();
     // An agent treats an unknown path as a health check.
-    if document.get("patroni").is_some() {
+    if Status::from(&document).patroni.is_present() {
         return Err("runs Patroni or an older pgherd, without GET /summary".to_owned());
     }
     serde_json::from_value(document).map_err(|_| response.summary())
@@ -243,16 +242,20 @@ fn text(summary: &Summary) -> String {
     let problems = summary.problems.iter();
     let others = problems.filter(|problem| problem.text != summary.health.text);
     lines.extend(others.map(|problem| row("Problem", &problem.text)));
-    let members: Vec<_> = summary.members.iter().map(member_text).collect();
+    let members: Vec<_> = summary
+        .members
+        .iter()
+        .map(|it| member_text(&it.entry()))
+        .collect();
     lines.push(row("Members", &members.join(", ")));
     lines.push(row("Reported by", &summary.name));
     lines.join("\n")
 }
 
-fn member_text(member: &Value) -> String {
-    let details = ["role", "state"].map(|key| member[key].as_str());
+fn member_text(member: &ClusterMember) -> String {
+    let details = [member.role.as_deref(), member.state.as_deref()];
     let details: Vec<_> = details.into_iter().flatten().collect();
-    let name = member["name"].as_str().unwrap_or("?");
+    let name = member.name.as_deref().unwrap_or("?");
     format!("{name} ({})", details.join(", ").replace('_', " "))
 }
 

@@ -3,11 +3,11 @@
 
 use super::members::Api;
 use super::{Problem, Report};
+use pgherd_api::summary::{Answer, DEPARTED, Summary};
 use pgherd_api_client::printable;
 use pgherd_messages::operation_progress::is_reverting;
 use pgherd_node_config::NodeSettings;
 use pgherd_types::{Cluster, Member};
-use pgherd_web::summary::{Answer, Summary};
 
 /// `responsive` are the other members that responded to this node.
 pub async fn check(
@@ -68,7 +68,7 @@ fn obstacle(summary: &Summary) -> Option<Problem> {
     let has_replica = summary
         .members
         .iter()
-        .filter(|it| it["state"] != "departed")
+        .filter(|it| it.entry().state.as_deref() != Some(DEPARTED))
         .count()
         > 1;
     let is_store_fragile = summary

@@ -1,13 +1,16 @@
 //! The members of a cluster as `/cluster` and `pgherd list` show them.
 
-use crate::status::{self, reasons, tags};
+use crate::status::{self, pending_parameters, tags};
 use crate::synchronous::{awaited, standing};
+use pgherd_api::cluster::{
+    ClusterExtension, ClusterMember, ClusterStatus, Failover, History, Lag, MemberExtension,
+    ScheduledSwitchover, UNKNOWN,
+};
 use pgherd_types::node_status::NodeStatus;
 use pgherd_types::{
     Cluster, CopyProgress, FailoverSummary, Instant, Lsn, Member, Role, Schedule, ScheduledRestart,
     StandbyLag, SyncMode, Timeline, WallTime, millis,
 };
-use serde_json::{Map, Value, json};
 
 /// A member as `/cluster` and `pgherd list` show it.
 #[derive(Clone, PartialEq, Debug)]
@@ -130,134 +133,89 @@ fn view<'a>(
 }
 
 /// The body of `/cluster`; `None` if the cluster was never read.
-pub fn document(status: &NodeStatus, now: Instant) -> Option<Value> {
+pub fn document(status: &NodeStatus, now: Instant) -> Option<ClusterStatus> {
     let (cluster, read_at) = status.cluster.as_ref()?;
-    let (mut doc, mode) = (Map::new(), status.settings.sync_mode());
-    doc.insert(
-        "members".to_owned(),
-        members(cluster, mode)
+    let mode = status.settings.sync_mode();
+    Some(ClusterStatus {
+        members: members(cluster, mode)
             .iter()
-            .map(|member| member_json(member, status.dcs_last_seen))
+            .map(|member| entry(member, status.dcs_last_seen))
             .collect(),
-    );
-    if status.settings.pause {
-        doc.insert("pause".to_owned(), true.into());
-    }
-    if let Some(switchover) = scheduled_switchover(cluster) {
-        doc.insert("scheduled_switchover".to_owned(), switchover);
-    }
-    doc.insert("scope".to_owned(), status.scope.as_str().into());
-    let age_ms = millis(now.since(*read_at));
-    let mut own = Map::from_iter([("age_ms".to_owned(), age_ms.into())]);
-    if let Some(awaited) = awaited(cluster, mode) {
-        own.insert("waiting_for".to_owned(), json!(awaited.names()));
-    }
-    let failovers: Vec<_> = status.failovers().map(failover_json).collect();
-    if !failovers.is_empty() {
-        own.insert("failovers".to_owned(), failovers.into());
-    }
-    doc.insert("pgherd".to_owned(), own.into());
-    Some(Value::Object(doc))
+        pause: status.settings.pause,
+        scheduled_switchover: scheduled_switchover(cluster),
+        scope: status.scope.clone(),
+        pgherd: ClusterExtension {
+            age_ms: millis(now.since(*read_at)),
+            waiting_for: awaited(cluster, mode)
+                .map(|awaited| awaited.names().into_iter().map(str::to_owned).collect()),
+            failovers: status.failovers().map(|it| failover(it).into()).collect(),
+        },
+    })
 }
 
-fn failover_json(summary: &FailoverSummary) -> Value {
+fn failover(summary: &FailoverSummary) -> Failover {
     let at = jiff::Timestamp::from_millisecond(summary.at.0).unwrap_or_default();
-    let mut document = summary.document();
-    document["at"] = at.strftime("%Y-%m-%dT%H:%M:%S.%3fZ").to_string().into();
-    document
+    let at = at.strftime("%Y-%m-%dT%H:%M:%S.%3fZ").to_string();
+    Failover::new(summary, Some(at))
 }
 
-fn scheduled_switchover(cluster: &Cluster) -> Option<Value> {
+fn scheduled_switchover(cluster: &Cluster) -> Option<ScheduledSwitchover> {
     let key = cluster.manual()?;
     let Some(Schedule::At { text, .. }) = &key.schedule else {
         return None;
     };
-    let mut shown = Map::new();
-    shown.insert("at".to_owned(), text.as_str().into());
-    for (word, name) in [("from", &key.leader), ("to", &key.candidate)] {
-        if let Some(name) = name {
-            shown.insert(word.to_owned(), name.as_str().into());
-        }
-    }
-    Some(Value::Object(shown))
+    Some(ScheduledSwitchover {
+        at: text.clone(),
+        from: key.leader.clone(),
+        to: key.candidate.clone(),
+    })
 }
 
-fn member_json(member: &MemberView, read_at: WallTime) -> Value {
-    let mut doc = Map::new();
-    let mut put = |key: &str, value: Value| {
-        doc.insert(key.to_owned(), value);
+fn entry(member: &MemberView, read_at: WallTime) -> ClusterMember {
+    let (host, port) = member.endpoint.clone().unzip();
+    let shown = |Position { lsn, lag_bytes }| {
+        let lsn = lsn.map_or_else(|| UNKNOWN.to_owned(), |lsn| lsn.to_string());
+        (lsn, Lag::new(lag_bytes))
     };
-    put("name", member.name.into());
-    put("role", member.role.into());
-    put("state", member.state.into());
-    put("api_url", member.api_url.into());
-    if let Some((host, port)) = &member.endpoint {
-        put("host", host.as_str().into());
-        put("port", (*port).into());
+    let (receive_lsn, receive_lag) = member.behind.map(|it| shown(it.receive)).unzip();
+    let (replay_lsn, replay_lag) = member.behind.map(|it| shown(it.replay)).unzip();
+    let (lsn, lag) = member.behind.map(|it| shown(it.both)).unzip();
+    ClusterMember {
+        name: Some(member.name.to_owned()),
+        role: Some(member.role.to_owned()),
+        state: Some(member.state.to_owned()),
+        api_url: member.api_url.map(str::to_owned),
+        host,
+        port,
+        timeline: member.timeline,
+        pending_restart: member.pending_restart,
+        pending_restart_reason: pending_parameters(
+            member.pending_restart,
+            member.pending_restart_reason,
+        ),
+        scheduled_restart: member.scheduled_restart.map(|restart| {
+            let mut shown = status::scheduled_restart(restart);
+            let started = restart.postmaster_start_time.as_str();
+            shown.insert("postmaster_start_time".to_owned(), started.into());
+            shown
+        }),
+        tags: tags(member.tags),
+        receive_lsn,
+        receive_lag,
+        replay_lsn,
+        replay_lag,
+        lsn,
+        lag,
+        pgherd: MemberExtension {
+            lag_ms: member.behind.and_then(|it| it.lag_ms(read_at)),
+            progress: member.progress,
+        },
     }
-    if let Some(timeline) = member.timeline {
-        put("timeline", timeline.0.into());
-    }
-    if member.pending_restart {
-        put("pending_restart", true.into());
-        if !member.pending_restart_reason.is_empty() {
-            put(
-                "pending_restart_reason",
-                reasons(member.pending_restart_reason),
-            );
-        }
-    }
-    if let Some(restart) = member.scheduled_restart {
-        let mut shown = status::scheduled_restart(restart);
-        shown.insert(
-            "postmaster_start_time".to_owned(),
-            restart.postmaster_start_time.as_str().into(),
-        );
-        put("scheduled_restart", Value::Object(shown));
-    }
-    if !member.tags.is_empty() {
-        put("tags", tags(member.tags));
-    }
-    if let Some(behind) = &member.behind {
-        let known = |value: Option<Value>| value.unwrap_or_else(|| "unknown".into());
-        let positions = [
-            ("receive_lsn", "receive_lag", behind.receive),
-            ("replay_lsn", "replay_lag", behind.replay),
-            ("lsn", "lag", behind.both),
-        ];
-        for (lsn_key, lag_key, position) in positions {
-            put(
-                lsn_key,
-                known(position.lsn.map(|lsn| lsn.to_string().into())),
-            );
-            put(lag_key, known(position.lag_bytes.map(Value::from)));
-        }
-        if let Some(lag_ms) = behind.lag_ms(read_at) {
-            put("pgherd", json!({"lag_ms": lag_ms}));
-        }
-    }
-    let mut doc = Value::Object(doc);
-    if let Some(progress) = member.progress {
-        doc["pgherd"]["progress"] = json!(progress);
-    }
-    doc
 }
 
 /// The body of `/history`.
-pub fn history(cluster: &Cluster) -> Value {
-    let row = |row: &pgherd_types::HistoryRow| {
-        let mut items = vec![
-            json!(row.timeline),
-            json!(row.switch_lsn),
-            json!(row.reason),
-        ];
-        if let Some(at) = &row.at {
-            items.push(json!(at));
-            items.extend(row.new_leader.as_ref().map(|name| json!(name)));
-        }
-        Value::Array(items)
-    };
-    cluster.history.iter().flatten().map(row).collect()
+pub fn history(cluster: &Cluster) -> History {
+    History::new(cluster.history.as_deref().unwrap_or_default())
 }
 
 #[cfg(test)]

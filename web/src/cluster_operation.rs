@@ -6,9 +6,11 @@ use crate::operations::{self, Operation, State};
 use crate::response::Response;
 use actix_web::http::{StatusCode, header};
 use actix_web::{HttpRequest, HttpResponse, web};
+use pgherd_api::cluster_operation::{RollingRestartStatus, UpgradeMember, UpgradeStatus};
 use pgherd_messages::cluster_requests::{BUNDLE_PROOF_HEADER, OpenBundle};
 use pgherd_types::{Cluster, ClusterOperation, Keep, MemberName, OperationRequest, Upgrade};
-use serde_json::{Map, Value, json};
+use serde::Serialize;
+use serde_json::{Map, Value};
 use std::fs::File;
 use std::io::Read;
 use std::time::Duration;
@@ -19,35 +21,43 @@ const OPEN_TIMEOUT: Duration = Duration::from_secs(5);
 const CHUNK_BYTES: u64 = 1 << 20;
 
 /// `None` unless the last operation is an upgrade.
-pub fn upgrade_document(cluster: &Cluster) -> Option<Value> {
+pub fn upgrade_document(cluster: &Cluster) -> Option<UpgradeStatus> {
     let operation = cluster.operation.as_ref()?;
     let upgrade = operation.upgrade()?;
-    Some(json!({
-        "id": operation.id,
-        "phase": upgrade.phase,
-        "from": Some(upgrade.from).filter(|it| *it > 0),
-        "to": upgrade.to,
-        "check": upgrade.check_only,
-        "leader": upgrade.leader,
-        "kept": upgrade.kept,
-        "estimate_ms": upgrade.estimate_ms,
-        "paused_ms": upgrade.paused_ms,
-        "errors": upgrade.errors,
-        "notes": upgrade.notes,
-        "warnings": upgrade.warnings,
-        "members": members(cluster, operation, upgrade),
-    }))
+    Some(UpgradeStatus {
+        id: operation.id,
+        phase: upgrade.phase,
+        from: Some(upgrade.from).filter(|it| *it > 0),
+        to: upgrade.to,
+        check: upgrade.check_only,
+        leader: upgrade.leader.clone(),
+        kept: upgrade.kept.clone(),
+        estimate_ms: upgrade.estimate_ms,
+        paused_ms: upgrade.paused_ms,
+        errors: upgrade.errors.clone(),
+        notes: upgrade.notes.clone(),
+        warnings: upgrade.warnings.clone(),
+        members: members(cluster, operation, upgrade),
+    })
 }
 
 /// Members report nothing once the upgrade has ended.
-fn members(cluster: &Cluster, operation: &ClusterOperation, upgrade: &Upgrade) -> Value {
+fn members(
+    cluster: &Cluster,
+    operation: &ClusterOperation,
+    upgrade: &Upgrade,
+) -> Vec<UpgradeMember> {
     let describe = |name: &MemberName| {
         let report = cluster
             .members
             .get(name)
             .and_then(|it| it.doc.operation.as_ref())
             .filter(|it| it.id == operation.id);
-        json!({"name": name, "stage": report.map(|it| it.stage), "errors": report.map_or(&[][..], |it| &it.errors)})
+        UpgradeMember {
+            name: name.clone(),
+            stage: report.map(|it| it.stage),
+            errors: report.map(|it| it.errors.clone()).unwrap_or_default(),
+        }
     };
     [&upgrade.leader]
         .into_iter()
@@ -58,16 +68,19 @@ fn members(cluster: &Cluster, operation: &ClusterOperation, upgrade: &Upgrade) -
 }
 
 /// `None` unless the last operation is a rolling restart.
-pub fn restart_document(cluster: &Cluster) -> Option<Value> {
+pub fn restart_document(cluster: &Cluster) -> Option<RollingRestartStatus> {
     let operation = cluster.operation.as_ref()?;
     let restart = operation.restart()?;
-    let members: Vec<_> = restart.steps.iter().map(|step| &step.member).collect();
-    Some(
-        json!({"id": operation.id, "phase": restart.phase, "members": members, "completed": restart.step, "error": restart.error}),
-    )
+    Some(RollingRestartStatus {
+        id: operation.id,
+        phase: restart.phase,
+        members: restart.steps.iter().map(|it| it.member.clone()).collect(),
+        completed: restart.step,
+        error: restart.error.clone(),
+    })
 }
 
-pub(crate) fn document_response(document: Option<Value>, kind: &str) -> Response {
+pub(crate) fn document_response(document: Option<impl Serialize>, kind: &str) -> Response {
     match document {
         Some(document) => Response::json(StatusCode::OK, &document),
         None => Response::error(
@@ -185,6 +198,7 @@ async fn next_chunk(file: File) -> std::io::Result<Option<(web::Bytes, File)>> {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use serde_json::json;
 
     fn request(body: Value) -> Option<OperationRequest> {
         upgrade_request(body.as_object().unwrap()).ok()

@@ -14,6 +14,7 @@ use crate::response::Response;
 use actix_web::http::{Method, StatusCode, header};
 use actix_web::{HttpRequest, HttpResponse, web};
 use follower::Follower;
+use pgherd_api::events::EventList;
 use pgherd_messages::events::{Event, EventFeed};
 use query::Query;
 use std::sync::Arc;
@@ -74,22 +75,14 @@ fn document(feed: &EventFeed, query: &Query) -> String {
             (wanted.collect(), found.missed)
         }
     };
-    let id = |id: Option<pgherd_messages::events::EventId>| {
-        id.map_or("null".to_owned(), |id| format!("\"{id}\""))
-    };
-    let (first, last) = feed
+    let ends = feed
         .ends()
-        .map_or((None, None), |(first, last)| (Some(first), Some(last)));
+        .map(|(first, last)| (first.to_string(), last.to_string()));
     let texts: Vec<&str> = events
         .iter()
         .map(|event: &Arc<Event>| event.text.as_str())
         .collect();
-    format!(
-        r#"{{"events": [{}], "first": {}, "last": {}, "missed": {missed}}}"#,
-        texts.join(", "),
-        id(first),
-        id(last)
-    )
+    EventList::text(&texts, ends, missed)
 }
 
 #[cfg(test)]

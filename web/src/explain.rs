@@ -6,7 +6,9 @@ use crate::requests::{SharedRequests, ask};
 use crate::response::Response;
 use crate::summary::election_obstacle;
 use actix_web::http::StatusCode;
-use pgherd_messages::explain::{Explanation, RequestExplanation};
+use pgherd_api::Field;
+use pgherd_api::explain::Explanation;
+use pgherd_messages::explain::RequestExplanation;
 use pgherd_types::MemberName;
 use std::time::Duration;
 use tokio::sync::Semaphore;
@@ -27,25 +29,19 @@ pub async fn response(
     let store = crate::store::status(requests);
     let obstacle = store.and_then(|store| election_obstacle(&store, leader?.as_str()));
     match explanation(request, requests).await {
-        Ok(explanation) => match serde_json::to_value(with_obstacle(explanation, obstacle)) {
-            Ok(document) => Response::json(StatusCode::OK, &document),
-            Err(e) => Response::error(
-                StatusCode::INTERNAL_SERVER_ERROR,
-                &format!("could not serialize the explanation: {e}"),
-            ),
-        },
+        Ok(explanation) => Response::json(StatusCode::OK, &with_obstacle(explanation, obstacle)),
         Err(response) => response,
     }
 }
 
 /// The kernel assumes that the DCS survives the leader. Without the store, no takeover is possible.
 fn with_obstacle(mut explanation: Explanation, obstacle: Option<String>) -> Explanation {
-    if let (Some(lease), Some(_)) = (&mut explanation.lease, &obstacle) {
-        lease.must_expire = true;
-        lease.cause.clone_from(&obstacle);
+    if let (Some(lease), Some(cause)) = (&mut explanation.lease, &obstacle) {
+        lease.must_expire = Some(true);
+        lease.cause = Some(cause.into());
     }
     Explanation {
-        obstacle,
+        obstacle: Field::or_absent(obstacle),
         ..explanation
     }
 }

@@ -36,7 +36,7 @@ pub mod routes;
 pub mod server_time;
 mod slots;
 mod stand_in;
-mod status;
+pub mod status;
 mod store;
 pub mod summary;
 pub mod synchronous;

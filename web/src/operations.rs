@@ -20,13 +20,15 @@ use actix_web::http::{Method, StatusCode, header};
 use actix_web::{HttpRequest, web};
 use background::Background;
 use body::Body;
+use pgherd_api::Field;
+use pgherd_api::requests::FailsafeRequest;
 use pgherd_messages::cluster_requests::{
     QueryPaused, RequestCancelSwitchover, RequestClusterOperation, RequestConfig,
 };
 use pgherd_messages::coordinator::{FailsafeResponse, RequestFailsafe, RequestNodeOperation};
 use pgherd_messages::events::{EventFeed, EventInput};
 use pgherd_messages::node::ReloadRequested;
-use pgherd_types::{Lsn, NodeRequest, NodeRequestResult, NodeStatus, OperationRequest};
+use pgherd_types::{MemberName, NodeRequest, NodeRequestResult, NodeStatus, OperationRequest};
 use serde_json::{Value, json};
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -402,37 +404,24 @@ async fn ask_node(
 }
 
 fn parse_failsafe_request(body: &Body) -> Result<RequestFailsafe, Response> {
-    let fields = body.needed()?;
-    let text = |key: &str| {
-        let text = fields
-            .get(key)
-            .and_then(|value| value.as_str())
-            .filter(|text| !text.is_empty());
-        text.map(str::to_owned)
-            .ok_or_else(|| body::bad(&format!("{key}: must be text")))
+    let request = FailsafeRequest::from(&Value::Object(body.needed()?));
+    let required = |key: &str, text: String| match text.is_empty() {
+        true => Err(body::bad(&format!("{key}: must be text"))),
+        false => Ok(text),
     };
-    let slots = match fields.get("slots") {
-        None | Some(Value::Null) => BTreeMap::new(),
-        Some(Value::Object(slots)) => {
-            let position = |(slot, at): (&String, &Value)| Some((slot.clone(), Lsn(at.as_u64()?)));
-            let read: Option<BTreeMap<_, _>> = slots.iter().map(position).collect();
-            read.ok_or_else(|| body::bad("slots: must map slot names to positions in bytes"))?
-        }
-        Some(_) => {
+    let slots = match request.slots {
+        Field::Absent | Field::Null => BTreeMap::new(),
+        Field::Valid(slots) => slots,
+        Field::Invalid => {
             return Err(body::bad(
                 "slots: must map slot names to positions in bytes",
             ));
         }
     };
-    let (name, conn_url, api_url) = (
-        text("name")?.as_str().into(),
-        text("conn_url")?,
-        text("api_url")?,
-    );
     Ok(RequestFailsafe {
-        name,
-        conn_url,
-        api_url,
+        name: MemberName(required("name", request.name)?),
+        conn_url: required("conn_url", request.conn_url)?,
+        api_url: required("api_url", request.api_url)?,
         slots,
     })
 }

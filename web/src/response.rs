@@ -3,8 +3,9 @@
 
 use actix_web::http::{Method, StatusCode, header};
 use actix_web::{HttpRequest, HttpResponse};
+use pgherd_api::operations::TextResponse;
 use pgherd_messages::cluster_requests::Reply;
-use serde_json::{Value, json};
+use serde::Serialize;
 
 const JSON: &str = "application/json";
 const TEXT: &str = "text/plain; charset=utf-8";
@@ -36,8 +37,14 @@ impl Response {
             headers: Vec::new(),
         }
     }
-    pub fn json(code: StatusCode, body: &Value) -> Self {
-        Self::raw_json(code, body.to_string())
+    pub fn json(code: StatusCode, body: &impl Serialize) -> Self {
+        match serde_json::to_string(body) {
+            Ok(text) => Self::raw_json(code, text),
+            Err(e) => Self::error(
+                StatusCode::INTERNAL_SERVER_ERROR,
+                &format!("could not serialize the response: {e}"),
+            ),
+        }
     }
     pub fn raw_json(code: StatusCode, body: String) -> Self {
         Self {
@@ -127,12 +134,11 @@ impl Response {
 
 /// `{"message": …}` or `{"error": …}`.
 fn wrapped(code: StatusCode, text: &str) -> String {
-    let key = if code.is_success() {
-        "message"
-    } else {
-        "error"
+    let response = match code.is_success() {
+        true => TextResponse::Message(text.to_owned()),
+        false => TextResponse::Error(text.to_owned()),
     };
-    json!({key: text}).to_string()
+    serde_json::json!(response).to_string()
 }
 
 /// True if the client explicitly accepts JSON.

@@ -14,11 +14,12 @@ use crate::{
 };
 use actix_web::http::{Method, StatusCode};
 use actix_web::{HttpRequest, HttpResponse, web};
+use pgherd_api::cluster::FailsafeMembers;
 use pgherd_messages::coordinator::ObserveNow;
 use pgherd_types::Instant;
 use pgherd_types::RESIGNATION_HEADER;
 use pgherd_types::node_status::NodeStatus;
-use serde_json::Value;
+use serde::Serialize;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -53,10 +54,10 @@ fn respond_to_read(
         Reading::Status => Response::raw_json(StatusCode::OK, status::text(status, now)),
         Reading::Cluster => cluster::document(status, now).map_or_else(
             || never_read(status),
-            |doc| json_response(StatusCode::OK, &doc),
+            |doc| Response::json(StatusCode::OK, &doc),
         ),
         Reading::History => match &status.cluster {
-            Some((cluster, _)) => json_response(StatusCode::OK, &cluster::history(cluster)),
+            Some((cluster, _)) => Response::json(StatusCode::OK, &cluster::history(cluster)),
             None => never_read(status),
         },
         Reading::Upgrade => operation(status, cluster_operation::upgrade_document, "major upgrade"),
@@ -106,9 +107,9 @@ fn health_check(
     Response::raw_json(code, status::text(status, now))
 }
 
-fn operation(
+fn operation<T: Serialize>(
     status: &NodeStatus,
-    document: fn(&pgherd_types::Cluster) -> Option<Value>,
+    document: fn(&pgherd_types::Cluster) -> Option<T>,
     kind: &str,
 ) -> Response {
     match &status.cluster {
@@ -138,13 +139,7 @@ fn failsafe(status: &NodeStatus) -> Response {
         .as_ref()
         .and_then(|(cluster, _)| cluster.failsafe.as_ref());
     match members.filter(|_| status.settings.failsafe_mode) {
-        Some(members) => {
-            let members = members
-                .iter()
-                .map(|(name, api)| (name.0.clone(), api.clone().into()))
-                .collect();
-            json_response(StatusCode::OK, &Value::Object(members))
-        }
+        Some(members) => Response::json(StatusCode::OK, &FailsafeMembers(members.clone())),
         None => error(
             StatusCode::BAD_GATEWAY,
             "failsafe_mode is not enabled, or its members are not known",
@@ -178,10 +173,6 @@ fn never_read(status: &NodeStatus) -> Response {
 
 fn error(code: StatusCode, what: &str) -> Response {
     Response::error(code, what)
-}
-
-fn json_response(code: StatusCode, body: &Value) -> Response {
-    Response::json(code, body)
 }
 
 fn metrics(state: &State) -> Response {
@@ -303,7 +294,7 @@ mod tests {
     use crate::status::tests::{NOW, cluster, primary, replica};
     use pgherd_testkit::patroni_strings;
     use pgherd_types::{ConfigKey, Revision};
-    use serde_json::json;
+    use serde_json::{Value, json};
 
     fn get(path: &str, status: &NodeStatus) -> (u16, Value) {
         let (path, query) = path.split_once('?').unwrap_or((path, ""));

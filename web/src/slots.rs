@@ -1,65 +1,48 @@
 //! Replication slots in the status document, under `pgherd`: the WAL that each slot retains, and
 //! which logical slots are safe to use after this node is promoted.
 
+use indexmap::IndexMap;
+use pgherd_api::status::Slot;
 use pgherd_types::node_status::NodeStatus;
 use pgherd_types::{SeenSlot, SlotNote};
-use serde_json::{Map, Value, json};
 
-/// The fields `slots` and `safe_slots`. Empty while the server is unresponsive.
-pub fn shown(status: &NodeStatus) -> Vec<(String, Value)> {
-    let Some(running) = status
-        .postgres
-        .as_ref()
-        .and_then(|postgres| postgres.running())
-    else {
-        return Vec::new();
+/// `None` without permanent logical slots, and while the server is unresponsive.
+pub fn safe(status: &NodeStatus) -> Option<Vec<String>> {
+    status.postgres.as_ref()?.running()?;
+    status.settings.slots.logical().next()?;
+    Some(status.safe_slots.iter().cloned().collect())
+}
+
+/// Empty while the server is unresponsive.
+pub fn shown(status: &NodeStatus) -> IndexMap<String, Slot> {
+    let Some(running) = status.postgres.as_ref().and_then(|it| it.running()) else {
+        return IndexMap::new();
     };
-    let mut slots: Map<String, Value> = running
+    let mut slots: IndexMap<_, _> = running
         .slots
         .iter()
-        .map(|slot| (slot.name.clone(), Value::Object(of(slot))))
+        .map(|slot| (slot.name.clone(), of(slot)))
         .collect();
     for SlotNote { slot, state, text } in &status.slot_notes {
         // A missing slot can have notes too.
-        if let Some(shown) = slots
-            .entry(slot.clone())
-            .or_insert_with(|| json!({}))
-            .as_object_mut()
-        {
-            let notes = shown.entry("notes").or_insert_with(|| json!({}));
-            notes[*state] = text.as_str().into();
-        }
+        let notes = &mut slots.entry(slot.clone()).or_default().notes;
+        notes.insert((*state).to_owned(), text.clone());
     }
-    let mut parts = Vec::new();
-    if status.settings.slots.logical().next().is_some() {
-        parts.push(("safe_slots".to_owned(), json!(status.safe_slots)));
-    }
-    if !slots.is_empty() {
-        parts.push(("slots".to_owned(), Value::Object(slots)));
-    }
-    parts
+    slots
 }
 
-fn of(slot: &SeenSlot) -> Map<String, Value> {
-    let mut shown = Map::new();
-    let mut put = |key: &str, value: Value| drop(shown.insert(key.to_owned(), value));
-    put(
-        "type",
-        if slot.physical { "physical" } else { "logical" }.into(),
-    );
-    if let (Some(database), Some(plugin)) = (&slot.database, &slot.plugin) {
-        put("database", database.as_str().into());
-        put("plugin", plugin.as_str().into());
+fn of(slot: &SeenSlot) -> Slot {
+    let (database, plugin) = slot.database.clone().zip(slot.plugin.clone()).unzip();
+    Slot {
+        kind: Some(if slot.physical { "physical" } else { "logical" }.to_owned()),
+        database,
+        plugin,
+        active: Some(slot.active),
+        managed: Some(slot.managed),
+        position: slot.position(),
+        held_bytes: slot.held_bytes,
+        notes: IndexMap::new(),
     }
-    put("active", slot.active.into());
-    put("managed", slot.managed.into());
-    if let Some(position) = slot.position() {
-        put("position", position.0.into());
-    }
-    if let Some(held) = slot.held_bytes {
-        put("held_bytes", held.into());
-    }
-    shown
 }
 
 #[cfg(test)]
@@ -67,6 +50,7 @@ mod tests {
     use super::*;
     use crate::status::tests::{primary, server_of};
     use pgherd_types::{Decoding, Lsn, PermanentSlot, SlotKind};
+    use serde_json::json;
 
     #[test]
     fn slots_are_shown_with_retained_wal_and_notes() {
@@ -86,12 +70,7 @@ mod tests {
             text: text.into(),
         };
         status.slot_notes = vec![note("b", "whose?"), note("gone", "not here")];
-        assert!(
-            !super::shown(&status)
-                .iter()
-                .any(|(name, _)| name == "safe_slots"),
-            "omitted without logical slots"
-        );
+        assert_eq!(safe(&status), None, "omitted without logical slots");
         let decoding = Decoding {
             database: "db".into(),
             plugin: "pgoutput".into(),
@@ -102,13 +81,12 @@ mod tests {
         };
         status.settings.slots.permanent.insert("cdc".into(), cdc);
         status.safe_slots = ["cdc".to_owned()].into();
-        let shown: Map<String, Value> = super::shown(&status).into_iter().collect();
         let b = json!({"type": "physical", "active": false, "managed": false, "position": 900, "held_bytes": 100,
             "notes": {"unknown": "whose?"}});
         assert_eq!(
-            shown["slots"],
+            json!(shown(&status)),
             json!({"b": b, "gone": {"notes": {"unknown": "not here"}}})
         );
-        assert_eq!(shown["safe_slots"], json!(["cdc"]));
+        assert_eq!(safe(&status).unwrap(), ["cdc"]);
     }
 }

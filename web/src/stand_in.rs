@@ -14,9 +14,9 @@ use crate::response::Response;
 use crate::routes::{first_segment, is_reading};
 use actix_web::http::{StatusCode, header};
 use actix_web::{HttpRequest, HttpResponse, web};
+use pgherd_api::status::StandInStatus;
 use pgherd_messages::node::STAND_IN_HEADER;
 use pgherd_types::MEMBER_HEADER;
-use serde_json::json;
 use std::sync::Arc;
 
 const AGENT_DOWN: &str = "the pgherd agent is not running, and only the primary's health checks \
@@ -48,7 +48,10 @@ async fn serve(
     let response = if is_healthy(&request, &state) {
         Response::json(
             StatusCode::OK,
-            &json!({"state": "running", "role": "primary"}),
+            &StandInStatus {
+                state: "running",
+                role: "primary",
+            },
         )
     } else {
         Response::error(StatusCode::SERVICE_UNAVAILABLE, AGENT_DOWN)

@@ -1,5 +1,4 @@
-//! The status document: the body of every health check and of `/patroni`. The keys and their order
-//! match Patroni's; pgherd's additions are under `pgherd`.
+//! Builds the status document: the body of every health check and of `/patroni`.
 //!
 //! Serializing the document dominates the cost of a health check, so the text is cached for each
 //! published status. Three values are formatted for every request: the age of the last PostgreSQL
@@ -10,14 +9,18 @@
 use crate::health::{dcs_unavailable, server, standing};
 use crate::server_time::isoformat;
 use crate::slots;
+use pgherd_api::Field;
+use pgherd_api::status::{
+    EarlyFailover, Identity, ParameterChange, PendingParameters, Reason, Refusal,
+    ReplicationConnection, Status, StatusExtension, Timing, Upstream, Xlog,
+};
 use pgherd_types::node_status::NodeStatus;
 use pgherd_types::{
-    COMPATIBLE_VERSION, Candidacy, EarlyReport, Instant, Lsn, MemberName, PRODUCT_VERSION, Role,
-    RunningServer, ScheduledRestart, ServerPhase, SyncMode, millis,
+    COMPATIBLE_VERSION, Candidacy, EarlyReport, Instant, Lsn, PRODUCT_VERSION, Role, RunningServer,
+    ScheduledRestart, ServerPhase, SyncMode, WalSender, millis,
 };
-use serde_json::{Map, Value, json};
+use serde_json::{Map, Value};
 use std::cell::RefCell;
-use std::fmt::Write;
 use std::sync::Arc;
 
 thread_local! {
@@ -44,8 +47,11 @@ pub fn text(status: &Arc<NodeStatus>, now: Instant) -> String {
         let cached = cached.insert(usable.unwrap_or_else(|| Cached::new(status, now, seen)));
         let mut text = String::with_capacity(cached.text.len() + DYNAMIC_BYTES);
         text.push_str(&cached.text);
-        for (key, ms) in dynamic_fields(status, now) {
-            let _ = write!(text, ",\"{key}\":{ms}");
+        let timing = serde_json::to_string(&timing(status, now)).unwrap_or_default();
+        let fields = timing.trim_matches(['{', '}']);
+        if !fields.is_empty() {
+            text.push(',');
+            text.push_str(fields);
         }
         text.push_str(CLOSING_BRACES);
         text
@@ -59,8 +65,8 @@ const CLOSING_BRACES: &str = "}}";
 
 impl Cached {
     fn new(status: &Arc<NodeStatus>, now: Instant, seen: bool) -> Self {
-        let mut text = static_fields(status, now).to_string();
-        text.truncate(text.len() - CLOSING_BRACES.len());
+        let mut text = serde_json::to_string(&static_fields(status, now)).unwrap_or_default();
+        text.truncate(text.len().saturating_sub(CLOSING_BRACES.len()));
         Self {
             status: status.clone(),
             seen,
@@ -71,53 +77,35 @@ impl Cached {
 
 /// The document without the time-dependent fields. `now` only determines whether the observation of
 /// PostgreSQL is recent.
-fn static_fields(status: &NodeStatus, now: Instant) -> Value {
-    let mut doc = Map::new();
+fn static_fields(status: &NodeStatus, now: Instant) -> Status {
     let server = server(status, now);
-    let mut put = |key: &str, value: Value| {
-        doc.insert(key.to_owned(), value);
-    };
-    put("state", state(status, server).into());
-    if let Some(server) = server.filter(|server| !server.postmaster_start_time.is_empty()) {
-        put(
-            "postmaster_start_time",
-            isoformat(&server.postmaster_start_time).into(),
-        );
+    let has_leader = status
+        .cluster
+        .as_ref()
+        .is_some_and(|(cluster, _)| cluster.leader.is_some());
+    Status {
+        state: Field::Valid(state(status, server).to_owned()),
+        role: Field::Valid(role(status, server).as_str().to_owned()),
+        pause: status.settings.pause,
+        cluster_unlocked: dcs_unavailable(status) || !has_leader,
+        failsafe_mode_is_active: Field::or_absent(status.failsafe_active.then_some(true)),
+        dcs_last_seen: status.dcs_last_seen.0 / 1000,
+        tags: tags(&status.tags.shown),
+        database_system_identifier: status.system_id.map(|id| id.to_string()),
+        patroni: Field::Valid(Identity {
+            version: Some(COMPATIBLE_VERSION.to_owned()),
+            scope: Some(status.scope.clone()),
+            name: Some(status.name.to_string()),
+        }),
+        scheduled_restart: status.scheduled_restart.as_ref().map(scheduled_restart),
+        watchdog_failed: status.watchdog_failed,
+        pgherd: Field::Valid(extension(status)),
+        ..server.map_or_else(Status::default, |server| server_fields(status, server))
     }
-    put("role", role(status, server).as_str().into());
-    if let Some(server) = server {
-        put_server(&mut put, status, server);
-    }
-    put_cluster(&mut put, status);
-    if let Some(server) = server.filter(|s| s.pending_restart) {
-        put("pending_restart", true.into());
-        if !server.pending_restart_reason.is_empty() {
-            put(
-                "pending_restart_reason",
-                reasons(&server.pending_restart_reason),
-            );
-        }
-    }
-    let name = status.name.as_str();
-    put(
-        "patroni",
-        json!({"version": COMPATIBLE_VERSION, "scope": status.scope, "name": name}),
-    );
-    if let Some(restart) = &status.scheduled_restart {
-        put(
-            "scheduled_restart",
-            Value::Object(scheduled_restart(restart)),
-        );
-    }
-    if status.watchdog_failed {
-        put("watchdog_failed", true.into());
-    }
-    put("pgherd", own_part(status));
-    Value::Object(doc)
 }
 
 /// `unknown` if the server should be running but has not responded recently.
-pub fn state(status: &NodeStatus, server: Option<&RunningServer>) -> &'static str {
+pub(crate) fn state(status: &NodeStatus, server: Option<&RunningServer>) -> &'static str {
     if status.phase == ServerPhase::Running && server.is_none() {
         "unknown"
     } else {
@@ -126,7 +114,7 @@ pub fn state(status: &NodeStatus, server: Option<&RunningServer>) -> &'static st
 }
 
 /// The role that the server reports, or else the one the agent last knew.
-pub fn role(status: &NodeStatus, server: Option<&RunningServer>) -> Role {
+pub(crate) fn role(status: &NodeStatus, server: Option<&RunningServer>) -> Role {
     match server {
         Some(server) if !server.in_recovery => Role::Primary,
         Some(_) if status.role == Role::StandbyLeader => Role::StandbyLeader,
@@ -135,86 +123,85 @@ pub fn role(status: &NodeStatus, server: Option<&RunningServer>) -> Role {
     }
 }
 
-fn put_server(put: &mut impl FnMut(&str, Value), status: &NodeStatus, server: &RunningServer) {
-    put("server_version", server.server_version.into());
-    put("xlog", xlog(server));
-    if let Some(word) = standing(status).filter(|_| server.in_recovery) {
-        put(word, true.into());
-    }
-    put(
-        "timeline",
-        server
-            .timeline
-            .or(status.timeline)
-            .map_or(Value::Null, |t| t.0.into()),
-    );
-    if let Some(state) = server.replication_state() {
-        put("replication_state", state.into());
-    }
-    if !server.walsenders.is_empty() {
-        put("replication", json!(server.walsenders));
+fn server_fields(status: &NodeStatus, server: &RunningServer) -> Status {
+    let standing = standing(status).filter(|_| server.in_recovery);
+    let started = &server.postmaster_start_time;
+    Status {
+        postmaster_start_time: (!started.is_empty()).then(|| isoformat(started)),
+        server_version: Some(server.server_version.into()),
+        xlog: Field::Valid(xlog(server)),
+        sync_standby: standing == Some("sync_standby"),
+        quorum_standby: standing == Some("quorum_standby"),
+        timeline: Field::or_null(server.timeline.or(status.timeline)),
+        replication_state: Field::or_absent(server.replication_state().map(str::to_owned)),
+        replication: server.walsenders.iter().map(connection).collect(),
+        pending_restart: server.pending_restart,
+        pending_restart_reason: pending_parameters(
+            server.pending_restart,
+            &server.pending_restart_reason,
+        ),
+        ..Status::default()
     }
 }
 
-fn xlog(server: &RunningServer) -> Value {
+fn xlog(server: &RunningServer) -> Xlog {
     if !server.in_recovery {
-        return json!({"location": server.flushed});
+        return Xlog {
+            location: Some(server.flushed),
+            ..Xlog::default()
+        };
     }
     // Report zero while the end of WAL is unknown, or other members would take the replayed
     // position for it.
     let position = |lsn: Lsn| server.position().map_or(Lsn(0), |_| lsn);
-    json!({
-        "received_location": position(server.received),
-        "replayed_location": position(server.replayed),
-        "replayed_timestamp": server.replayed_timestamp.as_deref().map(isoformat),
-        "paused": server.replay_paused,
-    })
-}
-
-fn put_cluster(put: &mut impl FnMut(&str, Value), status: &NodeStatus) {
-    if status.settings.pause {
-        put("pause", true.into());
-    }
-    if dcs_unavailable(status)
-        || status
-            .cluster
-            .as_ref()
-            .is_none_or(|(cluster, _)| cluster.leader.is_none())
-    {
-        put("cluster_unlocked", true.into());
-    }
-    if status.failsafe_active {
-        put("failsafe_mode_is_active", true.into());
-    }
-    put("dcs_last_seen", (status.dcs_last_seen.0 / 1000).into());
-    if !status.tags.shown.is_empty() {
-        put("tags", tags(&status.tags.shown));
-    }
-    if let Some(system_id) = status.system_id {
-        put("database_system_identifier", system_id.to_string().into());
+    Xlog {
+        location: None,
+        received_location: Some(position(server.received)),
+        replayed_location: Some(position(server.replayed)),
+        replayed_timestamp: Field::or_null(server.replayed_timestamp.as_deref().map(isoformat)),
+        paused: Some(server.replay_paused),
     }
 }
 
-/// Parameters pending a restart: `{name: {old_value, new_value}}`.
-pub fn reasons(reasons: &[(String, String, String)]) -> Value {
-    let change = |(name, old, new): &(String, String, String)| {
-        (name.clone(), json!({"old_value": old, "new_value": new}))
+fn connection(sender: &WalSender) -> ReplicationConnection {
+    ReplicationConnection {
+        usename: sender.usename.clone(),
+        application_name: Some(sender.application_name.clone()),
+        client_addr: sender.client_addr.clone(),
+        state: sender.state.clone(),
+        sync_state: sender.sync_state.clone(),
+        sync_priority: sender.sync_priority,
+    }
+}
+
+/// `changes` holds the name, the current value and the new value of each parameter.
+pub(crate) fn pending_parameters(
+    is_pending: bool,
+    changes: &[(String, String, String)],
+) -> PendingParameters {
+    let entry = |(name, old_value, new_value)| {
+        (
+            name,
+            ParameterChange {
+                old_value,
+                new_value,
+            },
+        )
     };
-    Value::Object(reasons.iter().map(change).collect())
+    let pending = changes.iter().filter(|_| is_pending);
+    pending.cloned().map(entry).collect()
 }
 
 /// Tags are kept as JSON texts.
-pub fn tags(shown: &[(String, String)]) -> Value {
-    Value::Object(
-        shown
-            .iter()
-            .map(|(name, json)| (name.clone(), value_of(json)))
-            .collect(),
-    )
+pub(crate) fn tags(shown: &[(String, String)]) -> Map<String, Value> {
+    shown
+        .iter()
+        .map(|(name, json)| (name.clone(), value_of(json)))
+        .collect()
 }
 
 /// The schedule and the conditions, as requested.
-pub fn scheduled_restart(restart: &ScheduledRestart) -> Map<String, Value> {
+pub(crate) fn scheduled_restart(restart: &ScheduledRestart) -> Map<String, Value> {
     let mut shown = Map::new();
     shown.insert("schedule".to_owned(), restart.text.as_str().into());
     let condition = |(name, json): &(String, String)| (name.clone(), value_of(json));
@@ -228,89 +215,61 @@ fn value_of(json: &str) -> Value {
 }
 
 /// The `pgherd` object, without the time-dependent fields.
-fn own_part(status: &NodeStatus) -> Value {
-    let mut own = Map::new();
-    own.insert("version".to_owned(), PRODUCT_VERSION.into());
-    own.insert(
-        "reason".to_owned(),
-        json!({"id": status.reason.id, "text": status.reason.text}),
-    );
-    if let Some(operation) = status.operation {
-        own.insert("operation".to_owned(), operation.into());
-    }
-    if status.awaits_reinitialization {
-        own.insert("awaits_new_copy".to_owned(), true.into());
-    }
-    if let Some(progress) = status.progress {
-        own.insert("progress".to_owned(), json!(progress));
-    }
+fn extension(status: &NodeStatus) -> StatusExtension {
     let server = status.postgres.as_ref().and_then(|state| state.serving());
     let standby = server.filter(|server| server.in_recovery);
-    if let Some(standby) = standby {
-        let upstream = standby.upstream.as_ref();
-        let upstream = upstream.map(|(host, port)| json!({"host": host, "port": port}));
-        own.insert("upstream".to_owned(), json!(upstream));
-        if standby.recovery_parameters_outdated {
-            own.insert("recovery_parameters_outdated".to_owned(), true.into());
-        }
+    let upstream = |(host, port)| Upstream {
+        host: Some(host),
+        port: Some(port),
+    };
+    let local_commits = server
+        .map(|server| server.sync.local_commits.clone())
+        .filter(|found| !found.is_empty() && status.settings.sync_mode() != SyncMode::Off);
+    StatusExtension {
+        version: Some(PRODUCT_VERSION.to_owned()),
+        reason: Reason {
+            id: status.reason.id.clone(),
+            text: Some(status.reason.text.clone()),
+        },
+        operation: status.operation.map(str::to_owned),
+        awaits_reinitialization: status.awaits_reinitialization,
+        progress: status.progress,
+        upstream: standby.map_or(Field::Absent, |standby| {
+            Field::or_null(standby.upstream.clone().map(upstream))
+        }),
+        recovery_parameters_outdated: standby.is_some_and(|it| it.recovery_parameters_outdated),
+        local_commits: Field::or_absent(local_commits),
+        candidacy: (status.candidacy != Candidacy::Runs)
+            .then(|| status.candidacy.as_str().to_owned()),
+        refused_request: status.refused_request.as_ref().map(|refused| Refusal {
+            revision: Some(refused.mod_revision),
+            cause: Some(refused.cause.clone()),
+        }),
+        virtual_ips: status.virtual_ips.clone(),
+        early_failover: status.early.as_ref().map(early_failover),
+        safe_slots: slots::safe(status),
+        slots: slots::shown(status),
+        timing: Timing::default(),
     }
-    if let Some(server) = server.filter(|it| !it.sync.local_commits.is_empty())
-        && status.settings.sync_mode() != SyncMode::Off
-    {
-        own.insert("local_commits".to_owned(), json!(server.sync.local_commits));
-    }
-    if status.candidacy != Candidacy::Runs {
-        own.insert("candidacy".to_owned(), status.candidacy.as_str().into());
-    }
-    if let Some(refused) = &status.refused_request {
-        own.insert("refused_request".to_owned(), json!(refused));
-    }
-    if !status.virtual_ips.is_empty() {
-        own.insert("virtual_ips".to_owned(), json!(status.virtual_ips));
-    }
-    if let Some(early) = &status.early {
-        own.insert("early_failover".to_owned(), early_failover(early));
-    }
-    own.extend(slots::shown(status));
-    Value::Object(own)
 }
 
-/// The suspected leader, this node's fencing vote, and why early failover is unavailable.
-fn early_failover(early: &EarlyReport) -> Value {
-    let shown = [
-        ("suspects", early.suspects.as_ref().map(MemberName::as_str)),
-        (
-            "pledged_against",
-            early.voted.as_ref().map(MemberName::as_str),
-        ),
-        ("lease_decides", early.lease_decides.as_deref()),
-    ];
-    let present = shown
-        .into_iter()
-        .filter_map(|(field, text)| Some((field.to_owned(), text?.into())));
-    Value::Object(present.collect())
+fn early_failover(early: &EarlyReport) -> EarlyFailover {
+    EarlyFailover {
+        suspects: early.suspects.clone(),
+        voted_against: early.voted.clone(),
+        obstacle: Field::or_absent(early.lease_decides.clone()),
+    }
 }
 
-/// Ages and remaining times in milliseconds. Peers use `looked_ms_ago` to determine the age of the
-/// WAL positions.
-fn dynamic_fields(status: &NodeStatus, now: Instant) -> impl Iterator<Item = (&'static str, u64)> {
-    let observed = status
-        .postgres
-        .as_ref()
-        .map(|observed| ("looked_ms_ago", millis(now.since(observed.observed_at))));
-    let until = status.leader_until.filter(|until| now < *until);
-    let lost = status
-        .dcs_lost_since
-        .map(|since| ("dcs_lost_ms", millis(now.since(since))));
-    let ack_until = status.failsafe_ack_until.filter(|until| now < *until);
-    [
-        observed,
-        until.map(|until| ("leader_for_ms", millis(now.until(until)))),
-        lost,
-        ack_until.map(|until| ("promised_ms", millis(now.until(until)))),
-    ]
-    .into_iter()
-    .flatten()
+fn timing(status: &NodeStatus, now: Instant) -> Timing {
+    let age = |since| millis(now.since(since));
+    let remaining = |until| (now < until).then(|| millis(now.until(until)));
+    Timing {
+        observation_age_ms: status.postgres.as_ref().map(|it| age(it.observed_at)),
+        leader_for_ms: status.leader_until.and_then(remaining),
+        dcs_lost_ms: Field::or_absent(status.dcs_lost_since.map(age)),
+        failsafe_ack_ms: status.failsafe_ack_until.and_then(remaining),
+    }
 }
 
 #[cfg(test)]

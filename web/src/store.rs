@@ -5,7 +5,7 @@ use crate::requests::SharedRequests;
 use crate::response::Response;
 use actix_web::http::StatusCode;
 use pgherd_messages::store_manager::{ManagedStore, RequestStore, StoreStatus};
-use serde_json::{Value, json};
+use serde_json::Value;
 use std::time::Duration;
 
 /// Longer than the store manager waits for a command.
@@ -24,7 +24,7 @@ pub(crate) fn status(requests: &SharedRequests) -> Option<StoreStatus> {
 }
 
 pub(crate) fn document(store: &ManagedStore) -> Response {
-    Response::json(StatusCode::OK, &json!((store.status)()))
+    Response::json(StatusCode::OK, &(store.status)())
 }
 
 /// The body is signed with the store's secret, which replaces the API's access rules.

@@ -7,7 +7,6 @@ mod assess;
 mod cluster_operation;
 mod data_loss;
 mod departures;
-mod document;
 mod failover;
 mod health;
 mod local_commits;
@@ -17,7 +16,6 @@ mod store;
 mod tests;
 
 pub use assess::without_cluster;
-pub use document::{Answer, Level, OperationSummary, Problem, StoreSummary, Summary, Verdict};
 pub(crate) use store::election_obstacle;
 
 use crate::operations::State;
@@ -27,7 +25,6 @@ use actix_web::http::StatusCode;
 use pgherd_messages::explain::RequestExplanation;
 use pgherd_messages::member_survey::{PROBE_TIMEOUT, Probe, SurveyMembers};
 use pgherd_types::NodeStatus;
-use serde_json::json;
 use std::sync::Arc;
 use std::time::Duration;
 use tokio::sync::Semaphore;
@@ -65,7 +62,7 @@ pub async fn response(state: &State) -> Response {
         phase_age: cluster.and_then(|(it, _)| cluster_operation::phase_age(&state.feed, it, wall)),
         now,
     });
-    Response::json(StatusCode::OK, &json!(summary))
+    Response::json(StatusCode::OK, &summary)
 }
 
 fn other_members(status: &NodeStatus) -> SurveyMembers {

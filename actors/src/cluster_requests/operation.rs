@@ -1,6 +1,7 @@
 //! Begins or ends a cluster operation. The members then act on the `operation` key.
 
 use super::{Access, Now};
+use pgherd_api::cluster_operation::ClusterOperationAccepted;
 use pgherd_messages::cluster_requests::Reply;
 use pgherd_types::{DcsError, DcsWrite, OperationRequest};
 use serde_json::json;
@@ -17,9 +18,11 @@ pub(super) async fn perform(access: &Access, request: OperationRequest) -> Resul
         let planned =
             pgherd_kernel::plan_operation(&cluster, &settings, &request, pgherd_clock::wall());
         let operation = planned.map_err(|cause| Reply::new(409, cause))?;
-        let id = operation.id;
+        let accepted = ClusterOperationAccepted {
+            id: Some(operation.id),
+        };
         match access.write(DcsWrite::Operation(Box::new(operation))).await {
-            Ok(()) => return Ok(Reply::new(202, json!({"id": id}).to_string())),
+            Ok(()) => return Ok(Reply::new(202, json!(accepted).to_string())),
             Err(DcsError::Conflict) => {}
             Err(cause) => {
                 let text = format!(

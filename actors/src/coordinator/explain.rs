@@ -3,11 +3,12 @@
 
 use super::Coordinator;
 use actix::prelude::*;
-use pgherd_kernel::{Candidate, LeaderLock, Node, Prediction};
-use pgherd_messages::explain::{
-    Explained, ExplainedMember, Explanation, Fact, LeaseWait, RequestExplanation,
+use pgherd_api::Field;
+use pgherd_api::explain::{
+    Explained, ExplainedMember, ExplainedReason, Explanation, Fact, LeaseWait,
 };
-use pgherd_types::node_status::ReasonText;
+use pgherd_kernel::{Candidate, LeaderLock, Node, Prediction};
+use pgherd_messages::explain::RequestExplanation;
 use pgherd_types::{Instant, NodeStatus, Now, PeerResponse, SyncSeen, millis};
 use serde_json::{Value, json};
 
@@ -34,22 +35,22 @@ impl Coordinator {
             .map(|member| member.name.clone())
             .collect();
         Explanation {
-            name: status.name.clone(),
+            name: status.name.as_str().into(),
             scope: self.scope.clone(),
-            condition: leader_lost.then_some("leader-lost"),
+            condition: leader_lost.then(|| "leader-lost".to_owned()),
             decision: decision.map(|decision| self.explained(&decision, now.mono)),
             facts: facts(kernel, &status, now.mono),
             members: members
                 .into_iter()
                 .map(|member| self.explained_member(member))
                 .collect(),
-            obstacle: None,
+            obstacle: Field::Absent,
             next_leader: leader_lost.then_some(next),
             lease: leader_lost.then(|| {
                 let cause = kernel.early_failover_obstacle();
                 LeaseWait {
-                    must_expire: cause.is_some(),
-                    cause,
+                    must_expire: Some(cause.is_some()),
+                    cause: cause.map(Into::into),
                 }
             }),
         }
@@ -58,7 +59,7 @@ impl Coordinator {
     fn explained(&self, decision: &Prediction, now: Instant) -> Explained {
         let again_in_ms = millis(now.until(decision.step_again_at));
         Explained {
-            action: decision.action.to_owned(),
+            action: decision.action.into(),
             reason: self.reason_text(&decision.reason),
             again_in_ms,
         }
@@ -72,17 +73,17 @@ impl Coordinator {
             reason,
         } = candidate;
         ExplainedMember {
-            name,
+            name: name.0.into(),
             leads,
             could_lead,
             reason: self.reason_text(&reason),
         }
     }
 
-    fn reason_text(&self, reason: &pgherd_kernel::Reason) -> ReasonText {
-        ReasonText {
-            id: reason.id().to_owned(),
-            text: self.kernel.message(reason),
+    fn reason_text(&self, reason: &pgherd_kernel::Reason) -> ExplainedReason {
+        ExplainedReason {
+            id: reason.id().into(),
+            text: self.kernel.message(reason).into(),
         }
     }
 }
@@ -91,22 +92,14 @@ fn facts(kernel: &Node, status: &NodeStatus, now: Instant) -> Vec<Fact> {
     let evidence = kernel.evidence(now);
     let read_at = status.cluster.as_ref().map(|(_, at)| *at);
     let age = |at: Option<Instant>| at.map(|at| millis(now.since(at)));
-    let fact = |name, value, age_ms| Fact {
-        name,
+    let fact = |name: &str, value, age_ms| Fact {
+        name: name.into(),
         value,
         age_ms,
     };
     let mut facts = vec![
         fact("cluster", cluster(kernel), age(read_at)),
-        fact(
-            "dcs",
-            json!(if status.dcs_lost_since.is_some() {
-                "unreachable"
-            } else {
-                "reachable"
-            }),
-            age(status.dcs_lost_since),
-        ),
+        Fact::dcs(age(status.dcs_lost_since)),
         fact(
             "lease",
             lease(evidence.lock, now),

@@ -1,6 +1,7 @@
 //! Reports each cluster-wide PgBouncer pause that this node requested as the leader.
 
 use super::Coordinator;
+use pgherd_api::events::{PgBouncerPaused, PgBouncerResumed};
 use pgherd_kernel::{Change, PauseFailures};
 use pgherd_messages::events::EventInput;
 use pgherd_types::{Instant, millis};
@@ -30,7 +31,10 @@ impl Coordinator {
                 log::info!("PgBouncer clients resumed after {} ms", waited.as_millis());
                 self.links.events.send(EventInput::Happened(
                     "pgbouncer.resumed",
-                    json!({"waited_ms": millis(waited), "stopped": before.stops}),
+                    json!(PgBouncerResumed {
+                        waited_ms: Some(millis(waited)),
+                        stopped: before.stops
+                    }),
                 ));
             }
             _ => {}
@@ -65,7 +69,12 @@ impl Coordinator {
         let took_ms = millis(now.since(change.since));
         self.links.events.send(EventInput::Happened(
             "pgbouncer.paused",
-            json!({"took_ms": took_ms, "failed": failed, "busy": busy, "problems": problems}),
+            json!(PgBouncerPaused {
+                took_ms,
+                failed,
+                busy,
+                problems
+            }),
         ));
     }
 }

@@ -15,14 +15,12 @@ use actix::fut::wrap_future;
 use actix::prelude::*;
 use awc::http::{Method, StatusCode};
 use futures_util::future::{Either, join_all, select};
+use pgherd_api::early::{ReachRequest, ReachResponse, VoteRequest, VoteResponse};
 use pgherd_log_once::LogOnce;
 use pgherd_messages::coordinator::EarlyResponse;
 use pgherd_messages::node::STAND_IN_HEADER;
 use pgherd_messages::peer_prober::{ContactMember, PollMembers, RequestFencingVotes};
-use pgherd_types::{
-    Contact, FencingVote, Lsn, MemberName, PeerTarget, RESIGNATION_HEADER, Reach, Revision,
-    SyncName, Timeline,
-};
+use pgherd_types::{Contact, FencingVote, MemberName, PeerTarget, RESIGNATION_HEADER, Reach};
 use serde_json::{Value, json};
 use std::cell::RefCell;
 use std::collections::BTreeMap;
@@ -158,13 +156,13 @@ impl PeerProber {
             leader,
             members,
         } = query;
-        let body = json!({"leader": leader}).to_string();
+        let body = json!(ReachRequest { leader }).to_string();
         let requests = members.into_iter().map(|member| {
             let (client, body) = (self.client.clone(), body.clone());
             let failures = self.failures.clone();
             async move {
                 let payload = ask(&client, &member, "reach", body).await;
-                let reach = payload.and_then(|payload| read_reach(&payload));
+                let reach = payload.and_then(|payload| read_reach(&payload, &member.name));
                 failures.note(&member.name, "could not query leader reachability", &reach);
                 Some((member.name, reach.ok()?))
             }
@@ -189,7 +187,8 @@ impl PeerProber {
             leader,
             voters,
         } = query;
-        let body = json!({"leader": leader, "revision": revision}).to_string();
+        let revision = Some(revision);
+        let body = json!(VoteRequest { leader, revision }).to_string();
         let requests = voters.into_iter().map(|voter| {
             let (client, body) = (self.client.clone(), body.clone());
             let failures = self.failures.clone();
@@ -276,38 +275,17 @@ async fn post(
         let status = response.status();
         return Err(format!("{status}: {}", String::from_utf8_lossy(&payload)));
     }
-    let document: Value = serde_json::from_slice(&payload).map_err(|e| e.to_string())?;
-    match document["member"].as_str() {
-        Some(name) if name == member.name.as_str() => Ok(document),
-        _ => Err("a different member responded".to_owned()),
-    }
+    serde_json::from_slice(&payload).map_err(|e| e.to_string())
 }
 
-fn read_reach(payload: &Value) -> Result<Reach, String> {
-    match &payload["reaches_leader"] {
-        Value::Bool(true) => Ok(Reach::Yes),
-        Value::Bool(false) => Ok(Reach::No),
-        Value::Null if payload["not_leader"] == true => Ok(Reach::NotLeader),
-        Value::Null => Ok(Reach::Unknown),
-        _ => Err("invalid response".to_owned()),
-    }
+fn read_reach(payload: &Value, member: &MemberName) -> Result<Reach, String> {
+    let reach = ReachResponse::from(payload).reach_of(member);
+    reach.map_err(|e| e.to_string())
 }
 
 fn read_fencing_vote(payload: &Value, voter: &MemberName) -> Result<FencingVote, String> {
-    let timeline = payload["timeline"].as_u64().map(u32::try_from);
-    match (
-        payload["revision"].as_i64().map(Revision::new),
-        timeline,
-        payload["position"].as_u64(),
-    ) {
-        (Some(revision), Some(Ok(timeline)), Some(position)) => Ok(FencingVote {
-            voter: SyncName::from(voter),
-            revision,
-            timeline: Some(Timeline(timeline)),
-            position: Lsn(position),
-        }),
-        _ => Err("invalid response".to_owned()),
-    }
+    let vote = VoteResponse::from(payload).vote_of(voter);
+    vote.map_err(|e| e.to_string())
 }
 
 #[cfg(test)]
@@ -316,6 +294,7 @@ mod tests {
     use super::*;
     use crate::peer_client::{Peers, resolver::Resolver};
     use pgherd_testkit::ports::lasting_port;
+    use pgherd_types::{Lsn, Revision, Timeline};
     use std::sync::atomic::{AtomicBool, Ordering};
 
     /// Probes a leader with this agent URL and PostgreSQL port.

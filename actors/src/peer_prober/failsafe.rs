@@ -7,6 +7,8 @@ use actix::fut::wrap_future;
 use actix::prelude::*;
 use awc::http::{Method, StatusCode};
 use futures_util::future::join_all;
+use pgherd_api::Field;
+use pgherd_api::requests::FailsafeRequest;
 use pgherd_messages::coordinator::FailsafeAcksReceived;
 use pgherd_messages::peer_prober::RequestFailsafeAcks;
 use pgherd_types::{Lsn, MEMBER_HEADER, MemberName, authority};
@@ -30,10 +32,13 @@ impl PeerProber {
             timeout,
         } = asked;
         let requested_at = pgherd_clock::boottime();
-        let slots: BTreeMap<String, u64> =
-            slots.into_iter().map(|(slot, at)| (slot, at.0)).collect();
-        let body =
-            serde_json::json!({"name": me, "conn_url": conn_url, "api_url": api_url, "slots": slots}).to_string();
+        let request = FailsafeRequest {
+            name: me.to_string(),
+            conn_url,
+            api_url,
+            slots: Field::Valid(slots),
+        };
+        let body = serde_json::json!(request).to_string();
         let others = members.iter().filter(|(name, _)| **name != me);
         let requests: Vec<_> = others
             .map(|(name, api)| {

@@ -6,7 +6,7 @@ use pgherd_testkit::authority::{self_signed, write};
 use pgherd_testkit::ports::lasting_port;
 use pgherd_testkit::postgres::TestDir;
 use pgherd_tls::{ClientFiles, IdentityFiles, ServerFiles, Unnamed, VerifyClient};
-use pgherd_types::{Cluster, Member, MemberDoc};
+use pgherd_types::{Cluster, Lsn, Member, MemberDoc, PeerStatus};
 use serde_json::json;
 use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt};
 use tokio::net::TcpListener;

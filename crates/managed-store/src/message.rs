@@ -6,6 +6,7 @@
 
 use crate::keys::KeyCopy;
 use crate::secret::Secret;
+use pgherd_api::requests::SignedMessage;
 use pgherd_membership::{EtcdMember, Report, StoreStatus};
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
@@ -70,16 +71,19 @@ pub(crate) trait Signed: Serialize + DeserializeOwned {
 
     fn seal(&self, secret: &Secret) -> Value {
         let message = serde_json::to_string(self).unwrap_or_default();
-        json!({"signature": secret.sign(Self::PURPOSE, &message), "message": message})
+        json!(SignedMessage {
+            signature: Some(secret.sign(Self::PURPOSE, &message)),
+            message: Some(message)
+        })
     }
 
     fn open(envelope: &Value, secret: &Secret) -> Result<Self, String> {
-        let text = |key| envelope.get(key).and_then(Value::as_str);
-        let signed = text("message").zip(text("signature"));
+        let envelope = SignedMessage::from(envelope);
+        let signed = envelope.message.zip(envelope.signature);
         let (message, _) = signed
             .filter(|(message, signature)| secret.verify(Self::PURPOSE, message, signature))
             .ok_or(WRONG_SECRET)?;
-        serde_json::from_str(message)
+        serde_json::from_str(&message)
             .map_err(|e| format!("invalid message: {e}; hint: upgrade pgherd on all nodes"))
     }
 }

@@ -1,8 +1,8 @@
 //! The reachability of the other members, for display. No decision depends on it.
 
 use actix::Message;
+use pgherd_api::status::Status;
 use pgherd_types::MemberName;
-use serde_json::Value;
 use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
@@ -20,7 +20,7 @@ pub type Survey = BTreeMap<MemberName, Probe>;
 #[derive(Clone, PartialEq, Debug)]
 pub enum Probe {
     /// The member's status document.
-    Responded(Arc<Value>),
+    Responded(Arc<Status>),
     /// No response. Holds the cause.
     Unreachable(String),
     /// A response without a status document of this member, or a TLS error. Holds the cause.

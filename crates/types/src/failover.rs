@@ -2,7 +2,6 @@
 
 use crate::{Instant, MemberName, Timeline, WallTime};
 use serde::{Deserialize, Serialize};
-use serde_json::{Value, json};
 use std::fmt;
 
 /// How many summaries the DCS stores. Every member reads all of them with every read.
@@ -98,25 +97,6 @@ impl FailoverSummary {
         phases
             .into_iter()
             .try_fold(0_u64, |total, phase| total.checked_add(phase?))
-    }
-
-    /// The data of the event `failover.completed`.
-    pub fn document(&self) -> Value {
-        json!({
-            "former": self.former,
-            "leader": self.leader,
-            "timeline": self.timeline,
-            "cause": self.cause,
-            "cause_text": self.cause.text(),
-            "detection_ms": self.detection_ms,
-            "election_ms": self.election_ms,
-            "promotion_ms": self.promotion_ms,
-            "total_ms": self.total_ms(),
-            "wal_loss": self.wal_loss,
-            "lost_bytes": self.lost_bytes,
-            "synchronous": self.synchronous,
-            "text": self.to_string(),
-        })
     }
 }
 

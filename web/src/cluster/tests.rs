@@ -5,7 +5,16 @@ use crate::status::tests::{NOW, cluster, measure_lag, replica};
 use pgherd_types::{
     FailoverKey, HistoryRow, MemberDoc, RestartRequest, SyncKey, SyncSeen, WallTime,
 };
+use serde_json::{Value, json};
 use std::sync::Arc;
+
+fn document(status: &NodeStatus, now: Instant) -> Option<Value> {
+    super::document(status, now).map(|document| json!(document))
+}
+
+fn member_json(member: &MemberView, read_at: WallTime) -> Value {
+    json!(entry(member, read_at))
+}
 
 #[test]
 fn the_document_lists_members_by_name() {
@@ -193,10 +202,10 @@ fn history_rows_have_three_to_five_items() {
         new_leader: new_leader.map(str::to_owned),
     };
     let history_of = |rows| {
-        history(&Cluster {
+        json!(history(&Cluster {
             history: rows,
             ..Cluster::default()
-        })
+        }))
         .to_string()
     };
     assert_eq!(history_of(None), "[]");

@@ -14,6 +14,7 @@ use crate::PublishedStatus;
 use crate::response::Response;
 use actix_web::HttpRequest;
 use actix_web::http::StatusCode;
+use pgherd_api::operations::{OperationAccepted, OperationList};
 use pgherd_messages::events::{EventFeed, EventInput, EventSink};
 use pgherd_types::{NodeStatus, ServerPhase};
 use record::Record;
@@ -116,8 +117,9 @@ impl Background {
             ended.map(|ending| report(remembered::ENDED, ending));
         });
         let href = format!("/operations/{id}");
-        Response::json(StatusCode::ACCEPTED, &json!({"id": id, "href": href}))
-            .with_header("Location", href)
+        let accepted = OperationAccepted { id, href };
+        Response::json(StatusCode::ACCEPTED, &accepted)
+            .with_header("Location", accepted.href)
             .with_header("Preference-Applied", "respond-async".to_owned())
     }
 
@@ -126,8 +128,8 @@ impl Background {
         let mut parts = path.split('/').filter(|part| !part.is_empty()).skip(1);
         self.all(|records| match parts.next() {
             None => {
-                let all: Vec<_> = records.iter().map(Record::brief).collect();
-                Response::json(StatusCode::OK, &json!({"operations": all}))
+                let operations = records.iter().map(Record::brief).collect();
+                Response::json(StatusCode::OK, &OperationList { operations })
             }
             Some(id) => {
                 let known = records

@@ -5,9 +5,10 @@ use super::body::{self, Body};
 use crate::requests::{SharedRequests, ask};
 use crate::response::Response;
 use actix_web::http::StatusCode;
+use pgherd_api::early::{ReachRequest, ReachResponse, VoteRequest, VoteResponse};
 use pgherd_messages::coordinator::{RequestFencingVote, RequestReach, VoteRefusal};
-use pgherd_types::{FencingVote, MemberName, NodeStatus, Reach, Revision};
-use serde_json::{Map, Value, json};
+use pgherd_types::{MemberName, NodeStatus};
+use serde_json::Value;
 use std::time::Duration;
 
 /// The requesting member times out by then.
@@ -18,7 +19,8 @@ pub async fn reach(
     status: &NodeStatus,
     requests: &SharedRequests,
 ) -> Result<Response, Response> {
-    let leader = leader(&body.needed()?)?;
+    let fields = ReachRequest::from(&Value::Object(body.needed()?));
+    let leader = leader(fields.leader)?;
     let reach = ask(
         requests,
         |r| &r.reach,
@@ -26,16 +28,7 @@ pub async fn reach(
         VOTE_RESPONSE_TIMEOUT,
     )
     .await?;
-    let reaches_leader = match reach {
-        Reach::Yes => Some(true),
-        Reach::No => Some(false),
-        Reach::Unknown | Reach::NotLeader => None,
-    };
-    let document = json!({
-        "member": status.name,
-        "reaches_leader": reaches_leader,
-        "not_leader": reach == Reach::NotLeader,
-    });
+    let document = ReachResponse::new(status.name.clone(), reach);
     Ok(Response::json(StatusCode::OK, &document))
 }
 
@@ -44,14 +37,12 @@ pub async fn fencing_vote(
     status: &NodeStatus,
     requests: &SharedRequests,
 ) -> Result<Response, Response> {
-    let fields = body.needed()?;
-    let revision = fields
-        .get("revision")
-        .and_then(Value::as_i64)
-        .map(Revision::new);
+    let fields = VoteRequest::from(&Value::Object(body.needed()?));
     let request = RequestFencingVote {
-        revision: revision.ok_or_else(|| body::bad("revision: must be a number"))?,
-        leader: leader(&fields)?,
+        revision: fields
+            .revision
+            .ok_or_else(|| body::bad("revision: must be a number"))?,
+        leader: leader(fields.leader)?,
     };
     match ask(
         requests,
@@ -61,18 +52,8 @@ pub async fn fencing_vote(
     )
     .await?
     {
-        Ok(FencingVote {
-            revision,
-            timeline,
-            position,
-            ..
-        }) => {
-            let document = json!({
-                "member": status.name,
-                "revision": revision,
-                "timeline": timeline,
-                "position": position.0,
-            });
+        Ok(vote) => {
+            let document = VoteResponse::new(status.name.clone(), &vote);
             Ok(Response::json(StatusCode::OK, &document))
         }
         Err(VoteRefusal::Refused) => Err(Response::error(
@@ -87,10 +68,8 @@ pub async fn fencing_vote(
     }
 }
 
-fn leader(fields: &Map<String, Value>) -> Result<MemberName, Response> {
-    let leader = fields.get("leader").and_then(Value::as_str);
-    let leader = leader.filter(|name| !name.is_empty());
-    leader
-        .map(MemberName::from)
+fn leader(name: MemberName) -> Result<MemberName, Response> {
+    Some(name)
+        .filter(|name| !name.as_str().is_empty())
         .ok_or_else(|| body::bad("leader: must be the name of a member"))
 }

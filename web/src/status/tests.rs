@@ -5,6 +5,7 @@ use pgherd_types::Revision;
 use pgherd_types::node_status::ReasonText;
 use pgherd_types::postgres::WalSender;
 use pgherd_types::*;
+use serde_json::json;
 use std::time::Duration;
 
 /// The time of the tests.

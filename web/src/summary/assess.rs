@@ -1,14 +1,18 @@
 //! Computes the summary from the observations.
 
 use super::departures::Departures;
-use super::document::{Answer, Level, Problem, Summary, Verdict};
 use super::observed::{Observed, ObservedMember};
 use super::{cluster_operation, data_loss, failover, health, local_commits, store};
-use pgherd_messages::explain::Explanation;
+use pgherd_api::Field;
+use pgherd_api::cluster::ClusterMember;
+use pgherd_api::explain::Explanation;
+use pgherd_api::summary::{
+    Answer, DEPARTED, DepartedMember, Level, PresentMember, Problem, Summary, SummaryMember,
+    Verdict,
+};
 use pgherd_messages::member_survey::Survey;
 use pgherd_messages::store_manager::StoreStatus;
 use pgherd_types::{Instant, NodeStatus};
-use serde_json::{Value, json};
 use std::time::Duration;
 
 pub struct Inputs<'a> {
@@ -38,9 +42,8 @@ pub fn summary(inputs: &Inputs) -> Summary {
         };
     };
     let leader = cluster.leader.as_ref().map(|leader| &leader.name);
-    let listed = document["members"].as_array().into_iter().flatten();
     // Both lists are ordered by name.
-    let members = cluster.members.values().zip(listed);
+    let members = cluster.members.values().zip(&document.members);
     let members = members.map(|(key, listed)| ObservedMember {
         key,
         is_leader: leader == Some(&key.name),
@@ -68,12 +71,16 @@ pub fn summary(inputs: &Inputs) -> Summary {
     let levels = [&health, &failover, &data_loss].map(|verdict| verdict.level);
     let store_level = store.as_ref().map_or(Level::Ok, |it| it.verdict.level);
     let present = observed.members.iter();
-    let present = present.map(|member| member_json(&observed, member, &problems));
+    let present = present.map(|member| present_member(&observed, member, &problems));
     let departed = departed.iter().map(|(name, at)| {
-        json!({"name": name, "state": "departed", "level": Level::Warning, "reachable": false,
-               "departed_at": at})
+        SummaryMember::Departed(DepartedMember {
+            name: name.clone(),
+            state: DEPARTED.to_owned(),
+            level: Level::Warning,
+            reachable: false,
+            departed_at: at.clone(),
+        })
     });
-    let failovers = document["pgherd"]["failovers"].as_array();
     Summary {
         name: status.name.to_string(),
         scope: status.scope.clone(),
@@ -83,29 +90,38 @@ pub fn summary(inputs: &Inputs) -> Summary {
         data_loss,
         local_commits,
         store,
-        members: present.chain(departed).collect(),
+        members: present.chain(departed).map(Into::into).collect(),
         problems,
         pause: status.settings.pause,
         operation: cluster_operation::summary(cluster),
-        failovers: failovers.cloned().unwrap_or_default(),
+        failovers: document.pgherd.failovers,
     }
 }
 
-fn member_json(observed: &Observed, member: &ObservedMember, problems: &[Problem]) -> Value {
+fn present_member(
+    observed: &Observed,
+    member: &ObservedMember,
+    problems: &[Problem],
+) -> SummaryMember {
     let own = problems
         .iter()
         .filter(|problem| problem.member.as_deref() == Some(member.name()));
-    let mut shown = member.listed.clone();
-    shown["level"] = json!(own.map(|it| it.level).max().unwrap_or(Level::Ok));
-    shown["reachable"] = json!(member.probe.map(|_| !member.is_unreachable()));
-    shown["state"] = json!(match member.is_unreachable() {
+    let state = match member.is_unreachable() {
         true => "unreachable",
         false => member.replication_state().unwrap_or(member.state()),
-    });
-    if !member.is_leader {
-        shown["upstream"] = json!(observed.upstream(member));
-    }
-    shown
+    };
+    SummaryMember::Present(Box::new(PresentMember {
+        entry: ClusterMember {
+            state: Some(state.to_owned()),
+            ..member.listed.clone()
+        },
+        level: own.map(|it| it.level).max().unwrap_or(Level::Ok),
+        reachable: member.probe.map(|_| !member.is_unreachable()),
+        upstream: match member.is_leader {
+            true => Field::Absent,
+            false => Field::or_null(observed.upstream(member).map(str::to_owned)),
+        },
+    }))
 }
 
 /// The summary if nothing is known about the databases. `name` is the reporting agent.

@@ -1,14 +1,14 @@
 //! The part of the summary that concerns a rolling restart or a major upgrade.
 
-use super::document::{Level, OperationSummary, Problem};
 use super::observed::Observed;
 use crate::cluster_operation::upgrade_document;
+use pgherd_api::events::CloudEvent;
+use pgherd_api::summary::{Level, OperationSummary, Problem};
 use pgherd_messages::events::EventFeed;
 use pgherd_messages::operation_progress::{
     active_upgrade, describe, pausing_upgrade, upgrade_errors,
 };
 use pgherd_types::{Cluster, UpgradePhase, WallTime};
-use serde_json::Value;
 use std::time::Duration;
 
 /// No phase of the pause takes this long, apart from `pg_upgrade` itself.
@@ -25,17 +25,17 @@ pub fn phase_age(feed: &EventFeed, cluster: &Cluster, now: WallTime) -> Option<D
         active_upgrade(cluster)?.phase,
     );
     let newest = feed.newest(1, |event| event.kind == "pgherd.upgrade.phase");
-    let event: Value = serde_json::from_str(&newest.first()?.text).ok()?;
-    let began = event["time"].as_str()?.parse::<jiff::Timestamp>().ok()?;
+    let event: CloudEvent = serde_json::from_str(&newest.first()?.text).ok()?;
+    let began = event.time.parse::<jiff::Timestamp>().ok()?;
     let age = u64::try_from(now.0 - began.as_millisecond()).ok()?;
-    (event["data"]["id"] == id && event["data"]["phase"] == phase.as_str())
+    (event.data["id"] == id && event.data["phase"] == phase.as_str())
         .then(|| Duration::from_millis(age))
 }
 
 pub fn summary(cluster: &Cluster) -> Option<OperationSummary> {
     Some(OperationSummary {
         text: describe(cluster)?,
-        upgrade: upgrade_document(cluster),
+        upgrade: upgrade_document(cluster).map(Into::into),
     })
 }
 

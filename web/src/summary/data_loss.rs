@@ -1,7 +1,7 @@
 //! Could the loss of the primary lose acknowledged commits?
 
-use super::document::{Answer, Level, Verdict};
 use super::observed::{Observed, ObservedMember, names, size};
+use pgherd_api::summary::{Answer, Level, Verdict};
 use pgherd_types::{LocalCommits, SyncMode, UpgradePhase};
 
 pub fn verdict(observed: &Observed, local_commits: &[LocalCommits]) -> Verdict {

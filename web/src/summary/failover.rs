@@ -1,10 +1,10 @@
 //! Can the cluster fail over right now? The kernel's prediction is based on the member keys, so it
 //! is corrected here for members that have failed but whose keys have not expired yet.
 
-use super::document::{Answer, Level, Verdict};
 use super::observed::{Observed, ObservedMember, names};
 use super::store;
-use pgherd_messages::explain::{ExplainedMember, Explanation};
+use pgherd_api::explain::{ExplainedMember, Explanation};
+use pgherd_api::summary::{Answer, Level, Verdict};
 use pgherd_types::{Upgrade, UpgradePhase};
 
 /// The reasons of members that are eligible but rank behind another member.
@@ -50,7 +50,10 @@ pub fn verdict(observed: &Observed, prediction: Option<&Explanation>) -> Verdict
         );
         return Verdict::new(level, Answer::No, text);
     }
-    let must_expire = prediction.lease.as_ref().is_none_or(|it| it.must_expire);
+    let must_expire = prediction
+        .lease
+        .as_ref()
+        .is_none_or(|it| it.must_expire != Some(false));
     let ttl = observed.status.settings.ttl.as_secs();
     let text = match (&observed.cluster.leader, must_expire) {
         (None, _) => format!("{successors} can take over; an election is in progress"),
@@ -146,7 +149,7 @@ fn no_successor(observed: &Observed, prediction: &Explanation) -> String {
             _ if observed.sync_key().is_some() && member.is_some_and(is_asynchronous) => {
                 "not a synchronous standby".to_owned()
             }
-            _ => predicted.reason.text.clone(),
+            _ => predicted.reason.text.to_string(),
         });
         format!("{}: {cause}", predicted.name)
     };
@@ -155,5 +158,5 @@ fn no_successor(observed: &Observed, prediction: &Explanation) -> String {
 }
 
 fn is_asynchronous(member: &ObservedMember) -> bool {
-    member.listed["role"] == "replica"
+    member.listed.role.as_deref() == Some("replica")
 }

@@ -3,10 +3,10 @@
 
 use super::cluster_operation;
 use super::departures::Departures;
-use super::document::Level::{Critical, Warning};
-use super::document::{Answer, Level, Problem, Verdict};
 use super::observed::{Observed, ObservedMember, names, size};
 use crate::synchronous::awaited;
+use pgherd_api::summary::Level::{Critical, Warning};
+use pgherd_api::summary::{Answer, Level, Problem, Verdict};
 use pgherd_messages::member_survey::Probe;
 use pgherd_messages::operation_progress::describe;
 use pgherd_types::SyncMode;
@@ -155,7 +155,9 @@ fn dcs(observed: &Observed, member: &ObservedMember) -> Option<Problem> {
     if !member.has_lost_dcs() {
         return None;
     }
-    let in_failsafe_mode = member.reported("/failsafe_mode_is_active").is_some();
+    let in_failsafe_mode = member
+        .reported()
+        .is_some_and(|it| it.failsafe_mode_is_active.is_present());
     let (level, consequence) = match (member.is_leader, in_failsafe_mode) {
         (true, true) => (Warning, "; failsafe mode keeps it running"),
         (true, false) if !observed.status.settings.pause => {

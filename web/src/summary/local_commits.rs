@@ -1,9 +1,9 @@
 //! The settings of `synchronous_commit` that bypass the standbys in a synchronous mode.
 
-use super::document::{Level, Problem};
 use super::observed::{Observed, ObservedMember};
+use pgherd_api::Field;
+use pgherd_api::summary::{Level, Problem};
 use pgherd_types::{LocalCommits, SyncMode};
-use serde::Deserialize;
 use serde_json::Value;
 
 /// As the leader reports them. Otherwise the replicated catalogs of the standbys and the dynamic
@@ -14,7 +14,7 @@ pub fn find(observed: &Observed) -> Vec<LocalCommits> {
     }
     if let Some(leader) = observed.serving_leader() {
         let found = reported(leader);
-        let has_responded = leader.reported("/pgherd").is_some();
+        let has_responded = leader.reported().is_some_and(|it| it.pgherd.is_present());
         if !found.is_empty() || (has_responded && leader.key.doc.commits_wait) {
             return found;
         }
@@ -40,9 +40,11 @@ pub fn problems(found: &[LocalCommits]) -> impl Iterator<Item = Problem> {
 }
 
 fn reported(member: &ObservedMember) -> Vec<LocalCommits> {
-    let list = member.reported("/pgherd/local_commits");
-    let read = |list| Vec::deserialize(list).unwrap_or_else(|_| vec![LocalCommits::Unknown]);
-    list.map(read).unwrap_or_default()
+    match member.extension().map(|own| &own.local_commits) {
+        None | Some(Field::Absent) => Vec::new(),
+        Some(Field::Null | Field::Invalid) => vec![LocalCommits::Unknown],
+        Some(Field::Valid(found)) => found.clone(),
+    }
 }
 
 fn configured(observed: &Observed) -> Option<LocalCommits> {

@@ -1,10 +1,11 @@
 //! The cluster as the DCS and the probes show it together.
 
+use pgherd_api::cluster::ClusterMember;
+use pgherd_api::status::{Status, StatusExtension};
 use pgherd_messages::member_survey::Probe;
 use pgherd_messages::operation_progress::{is_planned_stop, pausing_upgrade};
 use pgherd_messages::store_manager::StoreStatus;
 use pgherd_types::{Cluster, Member, NodeStatus, SyncKey, SyncName, Upgrade, UpgradePhase};
-use serde_json::Value;
 use std::time::Duration;
 
 pub struct Observed<'a> {
@@ -21,7 +22,7 @@ pub struct ObservedMember<'a> {
     pub key: &'a Member,
     pub is_leader: bool,
     /// The member's entry in `/cluster`.
-    pub listed: &'a Value,
+    pub listed: &'a ClusterMember,
     /// `None` if the member has just joined or has no `api_url`.
     pub probe: Option<&'a Probe>,
 }
@@ -88,15 +89,15 @@ impl<'a> Observed<'a> {
     pub fn upstream(&self, standby: &ObservedMember) -> Option<&'a str> {
         let name = standby.key.name.application_name();
         let sends_wal = |member: &&ObservedMember| {
-            let senders = member.reported("/replication").and_then(Value::as_array);
-            let mut senders = senders.into_iter().flatten();
-            senders.any(|sender| sender["application_name"] == *name)
+            let mut senders = member.reported().into_iter().flat_map(|it| &it.replication);
+            senders.any(|sender| sender.application_name.as_deref() == Some(&*name))
         };
         let is_configured = |member: &&ObservedMember| {
-            let upstream = standby.reported("/pgherd/upstream");
+            let upstream = standby
+                .extension()
+                .and_then(|own| own.upstream.if_present());
             upstream.is_some_and(|upstream| {
-                upstream["host"] == member.listed["host"]
-                    && upstream["port"] == member.listed["port"]
+                upstream.host == member.listed.host && upstream.port == member.listed.port
             })
         };
         let others = || self.members.iter().filter(|it| it.name() != standby.name());
@@ -110,12 +111,16 @@ impl<'a> ObservedMember<'a> {
         self.key.name.as_str()
     }
 
-    /// A field of the member's status document, by JSON pointer.
-    pub fn reported(&self, pointer: &str) -> Option<&'a Value> {
+    pub fn reported(&self) -> Option<&'a Status> {
         match self.probe? {
-            Probe::Responded(document) => document.pointer(pointer),
+            Probe::Responded(document) => Some(document),
             Probe::Unreachable(_) | Probe::Invalid(_) => None,
         }
+    }
+
+    /// The part of the member's status that only pgherd reports.
+    pub fn extension(&self) -> Option<&'a StatusExtension> {
+        self.reported()?.pgherd.get()
     }
 
     pub fn is_unreachable(&self) -> bool {
@@ -124,7 +129,7 @@ impl<'a> ObservedMember<'a> {
 
     /// The state of PostgreSQL. The member's response is more recent than its key.
     pub fn state(&self) -> &'a str {
-        let reported = self.reported("/state").and_then(Value::as_str);
+        let reported = self.reported().and_then(|it| it.state.as_str());
         reported.unwrap_or(&self.key.doc.state)
     }
 
@@ -134,8 +139,8 @@ impl<'a> ObservedMember<'a> {
 
     /// `streaming` or `in archive recovery`.
     pub fn replication_state(&self) -> Option<&'a str> {
-        let state = match self.reported("") {
-            Some(document) => document["replication_state"].as_str(),
+        let state = match self.reported() {
+            Some(document) => document.replication_state.as_str(),
             None => self.key.doc.replication_state.as_deref(),
         };
         state.filter(|state| self.is_running() && !state.is_empty())
@@ -143,16 +148,17 @@ impl<'a> ObservedMember<'a> {
 
     /// Whether PostgreSQL is out of recovery; `None` without a response.
     pub fn is_primary(&self) -> Option<bool> {
-        let role = self.reported("/role")?;
-        Some(self.is_running() && (role == "primary" || role == "master"))
+        let status = self.reported().filter(|it| it.role.is_present())?;
+        Some(self.is_running() && status.has_primary_role())
     }
 
     pub fn has_lost_dcs(&self) -> bool {
-        self.reported("/pgherd/dcs_lost_ms").is_some()
+        self.extension()
+            .is_some_and(|own| own.timing.dcs_lost_ms.is_present())
     }
 
     pub fn lag_bytes(&self) -> Option<u64> {
-        self.listed["lag"].as_u64()
+        self.listed.lag.as_ref()?.bytes()
     }
 }
 

@@ -1,6 +1,6 @@
 //! The managed store in the summary. Its health comes from `StoreStatus` and is not judged again.
 
-use super::document::{Answer, Level, Problem, StoreSummary, Verdict};
+use pgherd_api::summary::{Answer, Level, Problem, StoreSummary, Verdict};
 use pgherd_messages::store_manager::{self, MemberState, StoreStatus};
 
 /// Critical problems with which the store has a quorum, but cannot write the leader lock.

@@ -1,15 +1,14 @@
-use super::Answer::{No, Unknown, Yes};
-use super::Level::{Critical, Warning};
 use super::assess::{Inputs, summary};
 use super::departures::{self, Departures};
-use super::{Answer, Level, Summary, Verdict};
 use crate::status::tests::{NOW, replica};
 use crate::store::tests::store;
+use pgherd_api::explain::{ExplainedMember, ExplainedReason, Explanation};
+use pgherd_api::summary::Answer::{No, Unknown, Yes};
+use pgherd_api::summary::Level::{Critical, Warning};
+use pgherd_api::summary::{Answer, Level, Summary, Verdict};
 use pgherd_messages::events::{Event, EventFeed, EventId};
-use pgherd_messages::explain::{ExplainedMember, Explanation};
 use pgherd_messages::member_survey::{Probe, Survey};
 use pgherd_messages::store_manager::{self, StoreStatus};
-use pgherd_types::node_status::ReasonText;
 use pgherd_types::{
     Cluster, ConfigKey, NodeStatus, Revision, SyncKey, SyncMode, SyncSeen, WallTime,
 };
@@ -58,7 +57,7 @@ impl Case {
             json!({"state": "running", "role": "replica", "replication_state": "streaming"});
         let fields = fields.as_object().unwrap().clone();
         document.as_object_mut().unwrap().extend(fields);
-        let probe = Probe::Responded(Arc::new(document));
+        let probe = Probe::Responded(Arc::new((&document).into()));
         self.survey.insert(name.into(), probe);
         self
     }
@@ -90,7 +89,7 @@ impl Case {
             name: name.into(),
             leads: false,
             could_lead: id == "Acquiring",
-            reason: ReasonText {
+            reason: ExplainedReason {
                 id: id.into(),
                 text: id.into(),
             },
@@ -102,7 +101,7 @@ impl Case {
             decision: None,
             facts: Vec::new(),
             members: self.reasons.map(member).into(),
-            obstacle: None,
+            obstacle: Default::default(),
             next_leader: None,
             lease: None,
         };
@@ -144,8 +143,8 @@ fn an_unreachable_primary_is_critical_while_its_key_still_exists() {
     );
     assert_eq!(of(&summary.failover), (Level::Ok, Yes));
     assert_eq!(of(&summary.data_loss), (Warning, Yes));
-    assert_eq!(summary.members[0]["state"], "unreachable");
-    assert_eq!(summary.members[0]["level"], "critical");
+    assert_eq!(summary.members[0].json()["state"], "unreachable");
+    assert_eq!(summary.members[0].json()["level"], "critical");
 }
 
 #[test]
@@ -246,8 +245,8 @@ fn the_upstream_is_reported_by_the_standby_or_by_its_source() {
     let follows = json!({"pgherd": {"upstream": {"host": "10.0.0.2", "port": 5432}}});
     let case = Case::new().reports("pg1", sends).reports("pg3", follows);
     let members = case.summary().members;
-    assert_eq!(members[1]["upstream"], "pg1");
-    assert_eq!(members[2]["upstream"], "pg2");
+    assert_eq!(members[1].json()["upstream"], "pg1");
+    assert_eq!(members[2].json()["upstream"], "pg2");
 }
 
 #[test]
@@ -266,7 +265,7 @@ fn a_departed_member_is_reported_until_it_rejoins_or_for_half_an_hour() {
     let summary = case.summary();
     assert_eq!(ids(&summary), ["member_departed"]);
     assert_eq!((summary.level, summary.members.len()), (Warning, 4));
-    assert_eq!(summary.members[3]["name"], "pg4");
+    assert_eq!(summary.members[3].json()["name"], "pg4");
 }
 
 const VOTERS: &[&str] = &["pg1", "pg2", "w1"];

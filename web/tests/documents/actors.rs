@@ -1,11 +1,11 @@
 //! A mock of the actors behind the API, with fixed replies.
 
 use actix::{Actor, Context, Handler, MessageResult};
+use pgherd_api::explain::*;
 use pgherd_messages::coordinator::*;
-use pgherd_messages::explain::*;
+use pgherd_messages::explain::RequestExplanation;
 use pgherd_messages::member_survey::{Probe, Survey, SurveyMembers};
 use pgherd_messages::store_manager::*;
-use pgherd_types::node_status::ReasonText;
 use pgherd_types::{FencingVote, Lsn, NodeRequestResult, Reach, Timeline};
 use pgherd_web::{Requests, SharedRequests};
 use serde_json::json;
@@ -82,14 +82,14 @@ fn fencing_vote(request: RequestFencingVote) -> Result<FencingVote, VoteRefusal>
 }
 
 fn explanation(RequestExplanation { leader_lost }: RequestExplanation) -> Explanation {
-    let reason = || ReasonText {
+    let reason = || ExplainedReason {
         id: "Acquiring".into(),
         text: "acquiring the leader lock".into(),
     };
     Explanation {
         name: "pg2".into(),
         scope: "demo".into(),
-        condition: leader_lost.then_some("leader-lost"),
+        condition: leader_lost.then(|| "leader-lost".into()),
         decision: (!leader_lost).then(|| Explained {
             action: "nothing".into(),
             reason: reason(),
@@ -97,15 +97,11 @@ fn explanation(RequestExplanation { leader_lost }: RequestExplanation) -> Explan
         }),
         facts: vec![
             Fact {
-                name: "cluster",
+                name: "cluster".into(),
                 value: json!({"leader": "pg1", "switchover": null}),
                 age_ms: Some(12),
             },
-            Fact {
-                name: "dcs",
-                value: json!("reachable"),
-                age_ms: None,
-            },
+            Fact::dcs(None),
         ],
         members: vec![ExplainedMember {
             name: "pg2".into(),
@@ -115,11 +111,11 @@ fn explanation(RequestExplanation { leader_lost }: RequestExplanation) -> Explan
         }],
         next_leader: leader_lost.then(|| vec!["pg2".into()]),
         lease: Some(LeaseWait {
-            must_expire: false,
+            must_expire: Some(false),
             cause: None,
         })
         .filter(|_| leader_lost),
-        obstacle: None,
+        obstacle: Default::default(),
     }
 }
 

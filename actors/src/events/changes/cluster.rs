@@ -1,6 +1,7 @@
 //! Cluster events, derived from the keys in the DCS.
 
 use super::{Happening, Phases, cluster_operation, ms};
+use pgherd_api::cluster::Failover;
 use pgherd_messages::operation_progress::is_reverting;
 use pgherd_types::{Cluster, MemberName, NodeStatus, SyncSeen};
 use serde_json::{Map, Value, json};
@@ -30,7 +31,10 @@ pub fn changes(
 
 pub fn failovers(last: &NodeStatus, status: &NodeStatus, happened: &mut Vec<Happening>) {
     for summary in status.failovers_since(last) {
-        happened.push(Happening::new("failover.completed", summary.document()));
+        happened.push(Happening::new(
+            "failover.completed",
+            json!(Failover::new(summary, None)),
+        ));
     }
 }
 

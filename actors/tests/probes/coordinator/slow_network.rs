@@ -85,9 +85,9 @@ async fn a_leader_with_a_slow_network_suggests_a_candidate_and_continues() {
     let explained = async || {
         let question = RequestExplanation { leader_lost: false };
         let explanation = coordinator.send(question).await.expect("a coordinator");
-        let action = explanation.decision.expect("a decision").action;
+        let action = explanation.decision.expect("a decision").action.to_string();
         let mut facts = explanation.facts.into_iter();
-        let slow = facts.find(|fact| fact.name == "slow_network");
+        let slow = facts.find(|fact| fact.name.as_str() == "slow_network");
         (action, slow.map(|fact| fact.value.to_string()))
     };
     assert_eq!(explained().await, ("nothing".to_owned(), None));

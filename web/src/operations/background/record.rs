@@ -3,6 +3,10 @@
 use super::super::Operation;
 use super::remembered::ENDED;
 use crate::response::Response;
+use pgherd_api::events::CloudEvent;
+use pgherd_api::operations::{
+    OperationDetails, OperationPhase, OperationProgress, OperationState, OperationStatus,
+};
 use pgherd_messages::events::{Event, EventFeed, Kinds};
 use pgherd_types::{NodeStatus, Now, WallTime, millis};
 use serde_json::{Value, json};
@@ -71,49 +75,44 @@ impl Record {
     /// The data of the event `request.ended`.
     pub fn ending(&self) -> Value {
         let brief = self.brief();
-        let text: String = brief["text"]
-            .as_str()
-            .unwrap_or_default()
-            .chars()
-            .take(500)
-            .collect();
+        let text: String = brief.text.unwrap_or_default().chars().take(500).collect();
         json!({
             "id": self.id,
-            "operation": brief["operation"],
-            "state": brief["state"],
-            "status": brief["status"],
+            "operation": brief.operation,
+            "state": brief.state,
+            "status": brief.status,
             "text": text,
-            "took_ms": brief["took_ms"],
+            "took_ms": brief.took_ms,
         })
     }
 
     /// The summary for `/operations`.
-    pub fn brief(&self) -> Value {
+    pub fn brief(&self) -> OperationStatus {
         let state = match &self.ended {
-            None => "running",
-            Some(ended) if ended.response.code.is_success() => "done",
-            Some(_) => "failed",
+            None => OperationState::Running,
+            Some(ended) if ended.response.code.is_success() => OperationState::Done,
+            Some(_) => OperationState::Failed,
         };
         let until = self
             .ended
             .as_ref()
             .map_or_else(pgherd_clock::boottime, |ended| ended.at.mono);
-        json!({
-            "id": self.id,
-            "operation": self.operation.as_str(),
-            "from": self.client,
-            "state": state,
-            "begun": time(self.begun.wall),
-            "ended": self.ended.as_ref().map(|ended| time(ended.at.wall)),
-            "took_ms": millis(until.since(self.begun.mono)),
-            "status": self.ended.as_ref().map(|ended| ended.response.code.as_u16()),
-            "text": self.ended.as_ref().and_then(|ended| ended.response.body.clone()),
-        })
+        let ended = self.ended.as_ref();
+        OperationStatus {
+            id: self.id.clone(),
+            operation: Some(self.operation.as_str().to_owned()),
+            from: Some(self.client.clone()),
+            state: Some(state),
+            begun: time(self.begun.wall),
+            ended: ended.map(|ended| time(ended.at.wall)),
+            took_ms: Some(millis(until.since(self.begun.mono))),
+            status: ended.map(|ended| ended.response.code.as_u16()),
+            text: ended.and_then(|ended| ended.response.body.clone()),
+        }
     }
 
     /// The summary, with the events since the start and the progress of a clone.
-    pub fn document(&self, status: &NodeStatus, feed: &EventFeed) -> Value {
-        let mut document = self.brief();
+    pub fn document(&self, status: &NodeStatus, feed: &EventFeed) -> OperationDetails {
         let kinds = Kinds::read(KINDS.iter().copied()).unwrap_or_default();
         let happened = feed.after(self.since, usize::MAX).events;
         // The end is an event too. Earlier events may be recorded only after the client has its
@@ -124,7 +123,7 @@ impl Record {
             .iter()
             .chain(late_resume_event(meanwhile, later))
             .filter(|event| kinds.include(&event.kind));
-        document["phases"] = phases
+        let phases = phases
             .take(PHASES_MAX)
             .filter_map(|event| self.phase(event))
             .collect();
@@ -138,23 +137,30 @@ impl Record {
             .is_none()
             .then(|| progress(status, begun))
             .flatten();
-        document["progress"] = progress.unwrap_or(Value::Null);
-        document
+        OperationDetails {
+            status: self.brief(),
+            phases,
+            progress,
+        }
     }
 
     fn is_end(&self, event: &Event) -> bool {
         let has_this_id = |text: &str| {
-            serde_json::from_str::<Value>(text).is_ok_and(|event| event["data"]["id"] == *self.id)
+            serde_json::from_str::<CloudEvent>(text)
+                .is_ok_and(|event| OperationStatus::from(&event.data).id == self.id)
         };
         event.kind.strip_prefix("pgherd.") == Some(ENDED) && has_this_id(&event.text)
     }
 
-    fn phase(&self, event: &Arc<Event>) -> Option<Value> {
-        let document: Value = serde_json::from_str(&event.text).ok()?;
+    fn phase(&self, event: &Arc<Event>) -> Option<OperationPhase> {
+        let document: CloudEvent = serde_json::from_str(&event.text).ok()?;
         let after_ms = time_of(event)?.saturating_sub(self.begun.wall.0).max(0);
-        Some(
-            json!({"id": document["id"], "type": event.kind, "after_ms": after_ms, "data": document["data"]}),
-        )
+        Some(OperationPhase {
+            id: document.id,
+            kind: event.kind.clone(),
+            after_ms,
+            data: document.data,
+        })
     }
 }
 
@@ -172,13 +178,13 @@ fn late_resume_event<'e>(
 
 /// Milliseconds since 1970.
 fn time_of(event: &Event) -> Option<i64> {
-    let document: Value = serde_json::from_str(&event.text).ok()?;
-    let at: jiff::Timestamp = document["time"].as_str()?.parse().ok()?;
+    let document: CloudEvent = serde_json::from_str(&event.text).ok()?;
+    let at: jiff::Timestamp = document.time.parse().ok()?;
     Some(at.as_millisecond())
 }
 
 /// The progress of a clone and the estimated time remaining.
-fn progress(status: &NodeStatus, begun: Option<i64>) -> Option<Value> {
+fn progress(status: &NodeStatus, begun: Option<i64>) -> Option<OperationProgress> {
     let progress = status.postgres.as_ref()?.progress?;
     let (done, total) = (progress.done_bytes, progress.total_bytes);
     let took_ms = begun.map(|begun| {
@@ -195,9 +201,12 @@ fn progress(status: &NodeStatus, begun: Option<i64>) -> Option<Value> {
             .checked_div(done.into())
     });
     let eta_s = eta_ms.and_then(|ms| u64::try_from(ms / 1000).ok());
-    Some(
-        json!({"operation": status.operation, "done_bytes": done, "total_bytes": total, "eta_s": eta_s}),
-    )
+    Some(OperationProgress {
+        operation: status.operation.map(str::to_owned),
+        done_bytes: done,
+        total_bytes: total,
+        eta_s,
+    })
 }
 
 fn time(at: WallTime) -> String {

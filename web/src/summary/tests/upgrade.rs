@@ -50,7 +50,10 @@ fn the_pause_and_the_kept_standby_are_no_problems() {
             (Level::Ok, vec![]),
             "{summary:?}"
         );
-        assert_eq!(summary.operation.unwrap().upgrade.unwrap()["kept"], "pg2");
+        assert_eq!(
+            summary.operation.unwrap().upgrade.unwrap().json()["kept"],
+            "pg2"
+        );
     }
     assert_eq!(
         paused(Converting).summary().health.text,
