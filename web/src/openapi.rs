@@ -1,5 +1,6 @@
 //! `GET /openapi.json`: the OpenAPI description, generated from the server's routing tables.
-//! `reading` and `changes` describe every entry; an undescribed route does not compile.
+//! `reading` and `changes` describe every entry; an undescribed route does not compile. The
+//! schemas of the bodies are derived from the types in `pgherd-api`.
 
 mod changes;
 mod cluster_operation;
@@ -15,9 +16,7 @@ use parts::{Described, READERS, basic_login, operation};
 use pgherd_types::StoreDescription;
 use std::sync::LazyLock;
 use utoipa::openapi::path::{PathItem, Paths};
-use utoipa::openapi::{
-    ComponentsBuilder, HttpMethod, InfoBuilder, License, OpenApi, OpenApiBuilder,
-};
+use utoipa::openapi::{ComponentsBuilder, HttpMethod, Info, InfoBuilder, License, OpenApi};
 
 static DOCUMENT: LazyLock<String> = LazyLock::new(|| document().to_json().unwrap_or_default());
 
@@ -27,25 +26,31 @@ pub fn response(store: &StoreDescription) -> Response {
 }
 
 fn document() -> OpenApi {
-    let mut paths = Paths::new();
+    let mut api = OpenApi::new(info(), Paths::new());
+    let components = ComponentsBuilder::new().security_scheme("login", basic_login());
+    api.components = Some(components.build());
     for path in health::PATHS {
-        add_reader(&mut paths, path, reading::described(Reading::Health));
+        add_reader(&mut api, path, reading::described(Reading::Health));
     }
     for (segment, reading) in READINGS {
-        add_reader(&mut paths, segment, reading::described(*reading));
+        add_reader(&mut api, segment, reading::described(*reading));
     }
-    add_reader(&mut paths, "operations/{id}", reading::operation_by_id());
-    add_reader(&mut paths, "upgrade/bundle", cluster_operation::bundle());
+    add_reader(&mut api, "operations/{id}", reading::operation_by_id());
+    add_reader(&mut api, "upgrade/bundle", cluster_operation::bundle());
     for (method, segment, change) in ROUTES {
         add(
-            &mut paths,
+            &mut api,
             segment,
             http_method(method),
             change_id(*change),
             changes::described(*change),
         );
     }
-    let info = InfoBuilder::new()
+    api
+}
+
+fn info() -> Info {
+    InfoBuilder::new()
         .title("pgherd")
         .version(pgherd_types::PRODUCT_VERSION)
         .description(Some(
@@ -53,12 +58,7 @@ fn document() -> OpenApi {
              X-Pgherd-Member header names the intended member as `scope/name`; other members \
              reject the request.",
         ))
-        .license(Some(License::new("MIT OR Apache-2.0")));
-    let components = ComponentsBuilder::new().security_scheme("login", basic_login());
-    OpenApiBuilder::new()
-        .info(info)
-        .paths(paths)
-        .components(Some(components.build()))
+        .license(Some(License::new("MIT OR Apache-2.0")))
         .build()
 }
 
@@ -67,7 +67,7 @@ fn change_id(change: Operation) -> String {
 }
 
 /// Adds GET, plus HEAD and OPTIONS, which return the same status without a body.
-fn add_reader(paths: &mut Paths, path: &str, described: Described) {
+fn add_reader(api: &mut OpenApi, path: &str, described: Described) {
     for method in READERS {
         let name = if path.is_empty() { "root" } else { path };
         let id = format!(
@@ -80,13 +80,14 @@ fn add_reader(paths: &mut Paths, path: &str, described: Described) {
         } else {
             described.clone().bare()
         };
-        add(paths, path, method, id, described);
+        add(api, path, method, id, described);
     }
 }
 
-fn add(paths: &mut Paths, path: &str, method: HttpMethod, id: String, described: Described) {
+fn add(api: &mut OpenApi, path: &str, method: HttpMethod, id: String, described: Described) {
     let path = format!("/{path}");
-    let item = PathItem::new(method, operation(&id, described));
+    let (paths, components) = (&mut api.paths, api.components.get_or_insert_default());
+    let item = PathItem::new(method, operation(&id, described, components));
     match paths.paths.get_mut(&path) {
         Some(known) => known.merge_operations(item),
         None => drop(paths.paths.insert(path, item)),
@@ -160,6 +161,15 @@ mod tests {
                 }
                 _ => assert!(change.is_some(), "{method} {path}"),
             }
+        }
+    }
+
+    #[test]
+    fn every_reference_resolves() {
+        let schemas = document().components.unwrap().schemas;
+        for reference in DOCUMENT.split("#/components/schemas/").skip(1) {
+            let (name, _) = reference.split_once('"').unwrap();
+            assert!(schemas.contains_key(name), "{name}");
         }
     }
 

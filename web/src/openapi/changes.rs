@@ -1,7 +1,13 @@
 //! Descriptions of the requests that change state, and the error responses they share.
 
-use super::parts::{Described, Node, Payload, flag, map, number, object, one_of, parameter, text};
+use super::parts::{Body, Described, Payload, one_of, parameter};
 use crate::operations::Operation;
+use pgherd_api::cluster_operation::ClusterOperationAccepted;
+use pgherd_api::early::{ReachRequest, ReachResponse, VoteRequest, VoteResponse};
+use pgherd_api::requests::{
+    FailsafeRequest, LeaderChangeRequest, ReinitializeRequest, RestartRequest,
+    RollingRestartRequest, SignedMessage, UpgradeRequest,
+};
 use utoipa::openapi::path::{Parameter, ParameterIn};
 
 type Responses = Vec<(u16, &'static str, Payload)>;
@@ -10,13 +16,13 @@ pub fn described(change: Operation) -> Described {
     match change {
         Operation::Switchover => Described {
             parameters: vec![prefer()],
-            ..leader_change("Switch over to another member", &["leader"])
+            ..leader_change("Switch over to another member", "leader")
         },
         Operation::Failover => Described {
             parameters: vec![prefer()],
             ..leader_change(
                 "Fail over to a member, whether or not the cluster has a leader",
-                &["candidate"],
+                "candidate",
             )
         },
         Operation::CancelSwitchover => changing(
@@ -30,22 +36,15 @@ pub fn described(change: Operation) -> Described {
         ),
         Operation::PatchConfig => changing(
             "Change the dynamic configuration",
-            Some((map(), true)),
+            Some((Body::any_object(), true)),
             config(),
         ),
         Operation::ReplaceConfig => changing(
             "Replace the dynamic configuration",
-            Some((map(), true)),
+            Some((Body::any_object(), true)),
             config(),
         ),
         Operation::Restart => {
-            let keys = vec![
-                ("schedule", text()),
-                ("role", one_of(&["primary", "standby_leader", "replica"])),
-                ("postgres_version", text()),
-                ("restart_pending", flag()),
-                ("timeout", text()),
-            ];
             let responses = vec![
                 text_response(200, "PostgreSQL was restarted"),
                 accepted(),
@@ -55,7 +54,7 @@ pub fn described(change: Operation) -> Described {
             ];
             let restart = changing(
                 "Restart PostgreSQL, now or later",
-                Some((object(keys, &[]), false)),
+                Some((Body::of::<RestartRequest>(), false)),
                 responses,
             );
             Described {
@@ -72,7 +71,7 @@ pub fn described(change: Operation) -> Described {
             ],
         ),
         Operation::Reinitialize => {
-            let body = object(vec![("force", flag()), ("from_leader", flag())], &[]);
+            let body = Body::of::<ReinitializeRequest>();
             let responses = vec![
                 text_response(200, "reinitialization has started"),
                 accepted(),
@@ -86,34 +85,24 @@ pub fn described(change: Operation) -> Described {
         }
         Operation::RollingRestart => changing(
             "Begin a rolling restart",
-            Some((object(vec![("restart_pending", flag())], &[]), false)),
+            Some((Body::of::<RollingRestartRequest>(), false)),
             cluster_operation(),
         ),
         Operation::AbortRollingRestart => {
             changing("Abort the rolling restart", None, cluster_operation())
         }
-        Operation::Upgrade => {
-            let keys = vec![
-                ("to", number(0, isize::MAX)),
-                ("keep", text()),
-                ("check", flag()),
-                ("drop_slots", flag()),
-                ("action", one_of(&["abort", "confirm", "revert"])),
-            ];
-            changing(
-                "Check, begin or end a major upgrade",
-                Some((object(keys, &[]), true)),
-                cluster_operation(),
-            )
-        }
+        Operation::Upgrade => changing(
+            "Check, begin or end a major upgrade",
+            Some((Body::of::<UpgradeRequest>(), true)),
+            cluster_operation(),
+        ),
         Operation::Reload => changing(
             "Reload the configuration file",
             None,
             vec![text_response(202, "the reload was started")],
         ),
         Operation::Failsafe => {
-            let keys = ["name", "conn_url", "api_url"];
-            let body = object(keys.iter().map(|key| (*key, text())).collect(), &keys);
+            let body = Body::of::<FailsafeRequest>();
             let responses = vec![
                 text_response(
                     200,
@@ -130,21 +119,20 @@ pub fn described(change: Operation) -> Described {
         }
         Operation::Reach => changing(
             "Query whether this node can reach the leader",
-            Some((object(vec![("leader", text())], &["leader"]), true)),
+            Some((Body::of::<ReachRequest>(), true)),
             vec![(
                 200,
                 "`member`; `reaches_leader`, null if it is not known; and `not_leader`, true if this \
                  node knows another leader or none",
-                Payload::Json(map()),
+                Payload::json::<ReachResponse>(),
             )],
         ),
         Operation::FencingVote => {
-            let keys = vec![("leader", text()), ("revision", number(1, isize::MAX))];
             let responses = vec![
                 (
                     200,
                     "the vote was cast; this node has suspended replication from the leader",
-                    Payload::Json(map()),
+                    Payload::json::<VoteResponse>(),
                 ),
                 text_response(
                     412,
@@ -153,13 +141,12 @@ pub fn described(change: Operation) -> Described {
             ];
             changing(
                 "Request a fencing vote against an unresponsive leader",
-                Some((object(keys, &["leader", "revision"]), true)),
+                Some((Body::of::<VoteRequest>(), true)),
                 responses,
             )
         }
         Operation::Store => {
-            let keys = ["message", "signature"];
-            let signed = || object(keys.iter().map(|key| (*key, text())).collect(), &keys);
+            let signed = Body::of::<SignedMessage>;
             let responses = vec![
                 (200, "the signed response", Payload::Json(signed())),
                 text_response(404, "this node uses an external DCS"),
@@ -178,9 +165,8 @@ pub fn described(change: Operation) -> Described {
     }
 }
 
-fn leader_change(what: &'static str, needed: &[&str]) -> Described {
-    let keys = ["leader", "candidate", "member", "scheduled_at"];
-    let body = object(keys.iter().map(|key| (*key, text())).collect(), needed);
+fn leader_change(what: &'static str, needed: &str) -> Described {
+    let body = Body::of::<LeaderChangeRequest>().requiring(needed);
     let responses = vec![
         text_response(200, "another member is the leader now"),
         accepted(),
@@ -192,13 +178,17 @@ fn leader_change(what: &'static str, needed: &[&str]) -> Described {
 
 fn config() -> Responses {
     vec![
-        (200, "the new configuration", Payload::Json(map())),
+        (
+            200,
+            "the new configuration",
+            Payload::Json(Body::any_object()),
+        ),
         text_response(409, "the configuration was changed concurrently"),
         text_response(502, "$DCS refused the write"),
     ]
 }
 
-fn changing(what: &'static str, body: Option<(Node, bool)>, own: Responses) -> Described {
+fn changing(what: &'static str, body: Option<(Body, bool)>, own: Responses) -> Described {
     let needed = body.as_ref().is_some_and(|(_, needed)| *needed);
     let mut responses = own;
     responses.extend([
@@ -233,9 +223,10 @@ fn text_response(code: u16, what: &'static str) -> (u16, &'static str, Payload) 
 
 /// Scheduled, or running in the background.
 fn accepted() -> (u16, &'static str, Payload) {
-    text_response(
+    (
         202,
         "scheduled, or running in the background; `id` and `href` identify the operation",
+        Payload::Accepted,
     )
 }
 
@@ -250,7 +241,7 @@ fn prefer() -> Parameter {
 }
 
 fn cluster_operation() -> Vec<(u16, &'static str, Payload)> {
-    let accepted = Payload::Json(object(vec![("id", number(0, isize::MAX))], &["id"]));
+    let accepted = Payload::json::<ClusterOperationAccepted>();
     vec![
         (202, "the cluster has accepted the request", accepted),
         text_response(409, "the state of the cluster does not allow it"),

@@ -1,52 +1,22 @@
 //! Descriptions of the read-only endpoints of a major upgrade and a rolling restart.
 
-use super::parts::{
-    Described, Node, Payload, flag, list, number, number_or_null, object, one_of, parameter, text,
-    text_or_null,
-};
+use super::parts::{Body, Described, Payload, parameter, text};
 use super::reading::NEVER_READ;
+use pgherd_api::cluster_operation::{RollingRestartStatus, UpgradeStatus};
 use pgherd_messages::cluster_requests::BUNDLE_PROOF_HEADER;
 use utoipa::openapi::path::ParameterIn;
 
-const UPGRADE_PHASES: [&str; 13] = [
-    "checking",
-    "stopping",
-    "converting",
-    "linking",
-    "switching",
-    "finishing",
-    "unconfirmed",
-    "confirming",
-    "reverting",
-    "checked",
-    "done",
-    "aborted",
-    "reverted",
-];
-
 pub fn upgrade() -> Described {
-    state("The state of the major upgrade", upgrade_schema())
+    state(
+        "The state of the major upgrade",
+        Body::of::<UpgradeStatus>(),
+    )
 }
 
 pub fn rolling_restart() -> Described {
-    let schema = all_required(vec![
-        ("id", number(0, isize::MAX)),
-        (
-            "phase",
-            one_of(&["restarting", "done", "failed", "aborted"]),
-        ),
-        ("members", list(text())),
-        ("completed", number(0, isize::MAX)),
-        ("error", text_or_null()),
-    ]);
-    state("The state of the rolling restart", schema)
-}
-
-/// The field `operation` of the summary.
-pub fn in_summary() -> Node {
-    object(
-        vec![("text", text()), ("upgrade", upgrade_schema())],
-        &["text"],
+    state(
+        "The state of the rolling restart",
+        Body::of::<RollingRestartStatus>(),
     )
 }
 
@@ -82,35 +52,7 @@ pub fn bundle() -> Described {
     }
 }
 
-fn upgrade_schema() -> Node {
-    let member = all_required(vec![
-        ("name", text()),
-        ("stage", text_or_null()),
-        ("errors", list(text())),
-    ]);
-    all_required(vec![
-        ("id", number(0, isize::MAX)),
-        ("phase", one_of(&UPGRADE_PHASES)),
-        ("from", number_or_null()),
-        ("to", number(0, isize::MAX)),
-        ("check", flag()),
-        ("leader", text()),
-        ("kept", text_or_null()),
-        ("estimate_ms", number_or_null()),
-        ("paused_ms", number_or_null()),
-        ("errors", list(text())),
-        ("notes", list(text())),
-        ("warnings", list(text())),
-        ("members", list(member)),
-    ])
-}
-
-fn all_required(fields: Vec<(&str, Node)>) -> Node {
-    let required: Vec<_> = fields.iter().map(|(name, _)| *name).collect();
-    object(fields, &required)
-}
-
-fn state(summary: &'static str, schema: Node) -> Described {
+fn state(summary: &'static str, schema: Body) -> Described {
     let responses = vec![
         (
             200,

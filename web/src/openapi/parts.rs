@@ -1,16 +1,69 @@
 //! Building blocks of the OpenAPI document.
 
+use pgherd_api::operations::{OperationAccepted, TextResponse};
+use utoipa::ToSchema;
 use utoipa::openapi::path::{
     Operation, OperationBuilder, Parameter, ParameterBuilder, ParameterIn,
 };
 use utoipa::openapi::request_body::{RequestBody, RequestBodyBuilder};
-use utoipa::openapi::schema::{ArrayBuilder, ObjectBuilder, Schema, SchemaType, Type};
-
-pub type Node = Schema;
+use utoipa::openapi::schema::{
+    AllOfBuilder, AnyOfBuilder, ObjectBuilder, Ref, Schema, SchemaType, Type,
+};
 use utoipa::openapi::security::{HttpAuthScheme, HttpBuilder, SecurityRequirement, SecurityScheme};
-use utoipa::openapi::{Content, HttpMethod, RefOr, Required, Response, ResponseBuilder};
+use utoipa::openapi::{
+    Components, Content, HttpMethod, RefOr, Required, Response, ResponseBuilder,
+};
 
 pub const READERS: [HttpMethod; 3] = [HttpMethod::Get, HttpMethod::Head, HttpMethod::Options];
+
+/// The schema of a JSON body.
+#[derive(Clone)]
+pub struct Body {
+    schema: RefOr<Schema>,
+    /// The named schemas that `schema` refers to.
+    components: Vec<(String, RefOr<Schema>)>,
+}
+
+impl Body {
+    pub fn of<T: ToSchema>() -> Self {
+        let mut components = vec![(T::name().into_owned(), T::schema())];
+        T::schemas(&mut components);
+        Self {
+            schema: Ref::from_schema_name(T::name()).into(),
+            components,
+        }
+    }
+
+    /// For the dynamic configuration and the OpenAPI document, which have no fixed keys.
+    pub fn any_object() -> Self {
+        Self {
+            schema: of(Type::Object).into(),
+            components: Vec::new(),
+        }
+    }
+
+    /// Makes an optional field of the type mandatory.
+    pub fn requiring(mut self, key: &str) -> Self {
+        let all = AllOfBuilder::new()
+            .item(self.schema)
+            .item(of(Type::Object).required(key));
+        self.schema = Schema::AllOf(all.build()).into();
+        self
+    }
+
+    fn or(mut self, other: Self) -> Self {
+        let any = AnyOfBuilder::new().item(self.schema).item(other.schema);
+        self.schema = Schema::AnyOf(any.build()).into();
+        self.components.extend(other.components);
+        self
+    }
+
+    /// Also adds the named schemas to the document's components.
+    fn into_content(self, components: &mut Components) -> Content {
+        components.schemas.extend(self.components);
+        Content::new(Some(self.schema))
+    }
+}
 
 /// The request and responses of one method on one path.
 #[derive(Clone)]
@@ -18,7 +71,7 @@ pub struct Described {
     pub what: &'static str,
     pub parameters: Vec<Parameter>,
     /// The schema of the request's body, and whether it is required.
-    pub body: Option<(Node, bool)>,
+    pub body: Option<(Body, bool)>,
     /// Status, meaning and body of each response.
     pub responses: Vec<(u16, &'static str, Payload)>,
     /// Requires authentication, if configured.
@@ -31,10 +84,18 @@ pub enum Payload {
     Nothing,
     /// Text, or JSON if the client accepts it.
     Text,
-    Json(Node),
+    /// Like `Text`, or the reference to an operation that runs in the background.
+    Accepted,
+    Json(Body),
     Other(&'static str),
     /// JSON, or this type if the client accepts it.
-    Either(Node, &'static str),
+    Either(Body, &'static str),
+}
+
+impl Payload {
+    pub fn json<T: ToSchema>() -> Self {
+        Self::Json(Body::of::<T>())
+    }
 }
 
 impl Described {
@@ -65,7 +126,7 @@ impl Described {
     }
 }
 
-pub fn operation(id: &str, described: Described) -> Operation {
+pub fn operation(id: &str, described: Described, components: &mut Components) -> Operation {
     let mut operation = OperationBuilder::new()
         .operation_id(Some(id))
         .summary(Some(described.what));
@@ -73,16 +134,17 @@ pub fn operation(id: &str, described: Described) -> Operation {
         operation = operation.parameter(parameter);
     }
     if let Some((schema, required)) = described.body {
-        operation = operation.request_body(Some(body(schema, required)));
+        operation = operation.request_body(Some(body(schema.into_content(components), required)));
     }
     for (code, what, payload) in described.responses {
-        operation = operation.response(code.to_string(), response(what, payload));
+        operation = operation.response(code.to_string(), response(what, payload, components));
     }
     operation = operation.response(
         "421",
         response(
             "the request is for another member; nothing was done",
             Payload::Nothing,
+            components,
         ),
     );
     if described.guarded {
@@ -91,37 +153,39 @@ pub fn operation(id: &str, described: Described) -> Operation {
     operation.build()
 }
 
-fn body(schema: Node, required: bool) -> RequestBody {
+fn body(content: Content, required: bool) -> RequestBody {
     let required = if required {
         Required::True
     } else {
         Required::False
     };
     RequestBodyBuilder::new()
-        .content("application/json", Content::new(Some(schema)))
+        .content("application/json", content)
         .required(Some(required))
         .build()
 }
 
-fn response(what: &str, payload: Payload) -> Response {
-    let response = ResponseBuilder::new().description(what);
-    let with = |response: ResponseBuilder, kind: &str, schema| {
-        response.content(kind, Content::new(Some(schema)))
-    };
-    match payload {
-        Payload::Nothing => response,
-        Payload::Text => with(
-            with(response, "text/plain", text()),
-            "application/json",
-            map(),
+fn response(what: &str, payload: Payload, components: &mut Components) -> Response {
+    let message = Body::of::<TextResponse>;
+    let (json, other) = match payload {
+        Payload::Nothing => (None, None),
+        Payload::Text => (Some(message()), Some("text/plain")),
+        Payload::Accepted => (
+            Some(message().or(Body::of::<OperationAccepted>())),
+            Some("text/plain"),
         ),
-        Payload::Json(schema) => with(response, "application/json", schema),
-        Payload::Other(kind) => with(response, kind, text()),
-        Payload::Either(schema, kind) => {
-            with(with(response, "application/json", schema), kind, text())
-        }
+        Payload::Json(body) => (Some(body), None),
+        Payload::Other(kind) => (None, Some(kind)),
+        Payload::Either(body, kind) => (Some(body), Some(kind)),
+    };
+    let mut response = ResponseBuilder::new().description(what);
+    if let Some(body) = json {
+        response = response.content("application/json", body.into_content(components));
     }
-    .build()
+    if let Some(kind) = other {
+        response = response.content(kind, Content::new(Some(text())));
+    }
+    response.build()
 }
 
 /// The method name for an operation ID, such as `get`.
@@ -143,11 +207,11 @@ pub fn basic_login() -> SecurityScheme {
     )
 }
 
-pub fn query(name: &str, what: &str, schema: Node) -> Parameter {
+pub fn query(name: &str, what: &str, schema: Schema) -> Parameter {
     parameter(name, what, schema, ParameterIn::Query)
 }
 
-pub fn parameter(name: &str, what: &str, schema: Node, place: ParameterIn) -> Parameter {
+pub fn parameter(name: &str, what: &str, schema: Schema, place: ParameterIn) -> Parameter {
     let required = if matches!(place, ParameterIn::Path) {
         Required::True
     } else {
@@ -163,58 +227,21 @@ pub fn parameter(name: &str, what: &str, schema: Node, place: ParameterIn) -> Pa
 fn of(kind: Type) -> ObjectBuilder {
     ObjectBuilder::new().schema_type(SchemaType::new(kind))
 }
-pub fn text() -> Node {
+pub fn text() -> Schema {
     of(Type::String).into()
 }
-pub fn one_of(words: &[&str]) -> Node {
+pub fn one_of(words: &[&str]) -> Schema {
     of(Type::String)
         .enum_values(Some(words.iter().copied()))
         .into()
 }
-pub fn text_like(pattern: &str) -> Node {
+pub fn text_like(pattern: &str) -> Schema {
     of(Type::String).pattern(Some(pattern)).into()
 }
-pub fn flag() -> Node {
-    of(Type::Boolean).into()
-}
-pub fn number(min: isize, max: isize) -> Node {
+pub fn number(min: isize, max: isize) -> Schema {
     let limit = |n| Some(utoipa::Number::Int(n));
     of(Type::Integer)
         .minimum(limit(min))
         .maximum(limit(max))
-        .into()
-}
-pub fn text_or_null() -> Node {
-    or_null(Type::String)
-}
-pub fn number_or_null() -> Node {
-    or_null(Type::Integer)
-}
-fn or_null(kind: Type) -> Node {
-    ObjectBuilder::new()
-        .schema_type(SchemaType::from_iter([kind, Type::Null]))
-        .into()
-}
-pub fn map() -> Node {
-    of(Type::Object).into()
-}
-pub fn list(items: Node) -> Node {
-    ArrayBuilder::new().items(RefOr::T(items)).into()
-}
-pub fn anything() -> Node {
-    ObjectBuilder::new()
-        .schema_type(SchemaType::AnyValue)
-        .into()
-}
-/// An object with these keys. Those of the second list are required.
-pub fn object(keys: Vec<(&str, Node)>, needed: &[&str]) -> Node {
-    let object = keys
-        .into_iter()
-        .fold(of(Type::Object), |object, (key, schema)| {
-            object.property(key, schema)
-        });
-    needed
-        .iter()
-        .fold(object, |object, key| object.required(*key))
         .into()
 }

@@ -1,10 +1,15 @@
 //! Descriptions of the read-only endpoints.
 
 use super::cluster_operation;
-use super::parts::{
-    Described, Payload, flag, list, map, number, object, one_of, parameter, query, text, text_like,
-};
+use super::parts::{Body, Described, Payload, number, one_of, parameter, query, text, text_like};
 use crate::reading::Reading;
+use pgherd_api::cluster::{ClusterStatus, FailsafeMembers, History};
+use pgherd_api::events::EventList;
+use pgherd_api::explain::Explanation;
+use pgherd_api::operations::{OperationDetails, OperationList};
+use pgherd_api::schemas::StoreStatus;
+use pgherd_api::status::Status;
+use pgherd_api::summary::Summary;
 use utoipa::openapi::path::{Parameter, ParameterIn};
 
 pub const NEVER_READ: (u16, &str, Payload) = (
@@ -18,8 +23,8 @@ pub fn described(reading: Reading) -> Described {
         Reading::Health => Described::reading(
             "Health check for the role or state named by the path",
             vec![
-                (200, "the check passed", Payload::Json(status())),
-                (503, "the check failed", Payload::Json(status())),
+                (200, "the check passed", Payload::json::<Status>()),
+                (503, "the check failed", Payload::json::<Status>()),
             ],
         )
         .with(vec![
@@ -48,40 +53,35 @@ pub fn described(reading: Reading) -> Described {
             ]),
         Reading::Status => Described::reading(
             "The status of the node",
-            vec![(200, "always", Payload::Json(status()))],
+            vec![(200, "always", Payload::json::<Status>())],
         )
         .with(vec![query(
             "look",
             "check PostgreSQL before responding",
             one_of(&["now"]),
         )]),
-        Reading::Cluster => {
-            let members = object(
-                vec![("members", list(map())), ("scope", text())],
-                &["members", "scope"],
-            );
-            Described::reading(
-                "The cluster members",
-                vec![
-                    (200, "as last read from $DCS", Payload::Json(members)),
-                    NEVER_READ,
-                ],
-            )
-        }
-        Reading::History => {
-            let rows = list(list(super::parts::anything()));
-            Described::reading(
-                "The history of leader changes",
-                vec![
-                    (200, "as last read from $DCS", Payload::Json(rows)),
-                    NEVER_READ,
-                ],
-            )
-        }
+        Reading::Cluster => Described::reading(
+            "The cluster members",
+            vec![
+                (
+                    200,
+                    "as last read from $DCS",
+                    Payload::json::<ClusterStatus>(),
+                ),
+                NEVER_READ,
+            ],
+        ),
+        Reading::History => Described::reading(
+            "The history of leader changes",
+            vec![
+                (200, "as last read from $DCS", Payload::json::<History>()),
+                NEVER_READ,
+            ],
+        ),
         Reading::Config => Described::reading(
             "The dynamic configuration",
             vec![
-                (200, "as stored", Payload::Json(map())),
+                (200, "as stored", Payload::Json(Body::any_object())),
                 (502, "the cluster has no valid configuration", Payload::Text),
                 NEVER_READ,
             ],
@@ -89,7 +89,7 @@ pub fn described(reading: Reading) -> Described {
         Reading::Failsafe => Described::reading(
             "The failsafe topology: members that a primary contacts when it cannot reach $DCS",
             vec![
-                (200, "`api_url` by name", Payload::Json(map())),
+                (200, "`api_url` by name", Payload::json::<FailsafeMembers>()),
                 (
                     502,
                     "failsafe mode is off, or its members are not known",
@@ -101,46 +101,35 @@ pub fn described(reading: Reading) -> Described {
             "Metrics for Prometheus",
             vec![(200, "always", Payload::Other("text/plain"))],
         ),
-        Reading::Explain => {
-            let keys = vec![
-                ("name", text()),
-                ("scope", text()),
-                ("facts", list(map())),
-                ("members", list(map())),
-            ];
-            let explanation = object(keys, &["name", "scope", "facts", "members"]);
-            Described::reading(
-                "The reason for the current decision, and the failover candidates",
-                vec![
-                    (200, "the current decision", Payload::Json(explanation)),
-                    (503, "the agent is not responding", Payload::Text),
-                ],
-            )
-            .with(vec![query(
-                "if",
-                "explain what would happen in this case",
-                one_of(&["leader-lost"]),
-            )])
-        }
+        Reading::Explain => Described::reading(
+            "The reason for the current decision, and the failover candidates",
+            vec![
+                (200, "the current decision", Payload::json::<Explanation>()),
+                (503, "the agent is not responding", Payload::Text),
+            ],
+        )
+        .with(vec![query(
+            "if",
+            "explain what would happen in this case",
+            one_of(&["leader-lost"]),
+        )]),
         Reading::Summary => summary(),
         Reading::Store => store(),
         Reading::Upgrade => cluster_operation::upgrade(),
         Reading::RollingRestart => cluster_operation::rolling_restart(),
         Reading::Events => events(),
-        Reading::Operations => {
-            let all = object(vec![("operations", list(map()))], &["operations"]);
-            Described::reading(
-                "Asynchronous operations",
-                vec![(
-                    200,
-                    "running operations, and recent ones",
-                    Payload::Json(all),
-                )],
-            )
-        }
-        Reading::OpenApi => {
-            Described::reading("This document", vec![(200, "always", Payload::Json(map()))])
-        }
+        Reading::Operations => Described::reading(
+            "Asynchronous operations",
+            vec![(
+                200,
+                "running operations, and recent ones",
+                Payload::json::<OperationList>(),
+            )],
+        ),
+        Reading::OpenApi => Described::reading(
+            "This document",
+            vec![(200, "always", Payload::Json(Body::any_object()))],
+        ),
         Reading::Page => Described::reading(
             "The web UI",
             vec![(200, "always", Payload::Other("text/html"))],
@@ -150,16 +139,10 @@ pub fn described(reading: Reading) -> Described {
 
 /// `/operations/{id}`.
 pub fn operation_by_id() -> Described {
-    let keys = vec![
-        ("id", text()),
-        ("operation", text()),
-        ("state", one_of(&["running", "done", "failed", "lost"])),
-    ];
-    let document = object(keys, &["id", "operation", "state"]);
     Described::reading(
         "The result of an operation",
         vec![
-            (200, "the operation", Payload::Json(document)),
+            (200, "the operation", Payload::json::<OperationDetails>()),
             (404, "no operation has this id", Payload::Text),
         ],
     )
@@ -172,33 +155,13 @@ pub fn operation_by_id() -> Described {
 }
 
 fn store() -> Described {
-    let member = vec![
-        ("name", text()),
-        ("state", one_of(&["voter", "learner", "absent"])),
-        ("healthy", flag()),
-    ];
-    let problem = vec![("id", text()), ("critical", flag()), ("text", text())];
-    let fields = vec![
-        ("generation", number(0, isize::MAX)),
-        ("quorum", flag()),
-        ("failures_tolerated", number(0, isize::MAX)),
-        (
-            "members",
-            list(object(member, &["name", "state", "healthy"])),
-        ),
-        (
-            "problems",
-            list(object(problem, &["id", "critical", "text"])),
-        ),
-    ];
-    let required: Vec<_> = fields.iter().map(|(name, _)| *name).collect();
     Described::reading(
         "The health of the managed store",
         vec![
             (
                 200,
                 "with or without a quorum",
-                Payload::Json(object(fields, &required)),
+                Payload::json::<StoreStatus>(),
             ),
             (404, "this node uses an external DCS", Payload::Text),
             (503, "the node is still starting", Payload::Text),
@@ -207,52 +170,20 @@ fn store() -> Described {
 }
 
 fn summary() -> Described {
-    let level = || ("level", one_of(&["ok", "warning", "critical"]));
-    let verdict = || {
-        let answer = ("answer", one_of(&["yes", "no", "unknown"]));
-        object(
-            vec![level(), answer, ("text", text())],
-            &["level", "answer", "text"],
-        )
-    };
-    let keys = vec![
-        level(),
-        ("health", verdict()),
-        ("failover", verdict()),
-        ("data_loss", verdict()),
-        ("local_commits", list(map())),
-        ("store", verdict()),
-        ("operation", cluster_operation::in_summary()),
-        ("problems", list(map())),
-        ("members", list(map())),
-    ];
-    let document = object(
-        keys,
-        &[
-            "level",
-            "health",
-            "failover",
-            "data_loss",
-            "problems",
-            "members",
-        ],
-    );
     Described::reading(
         "Whether the cluster is healthy, can fail over, and could lose data",
         vec![
-            (200, "at every level", Payload::Json(document)),
+            (200, "at every level", Payload::json::<Summary>()),
             (503, "the agent is starting or overloaded", Payload::Text),
         ],
     )
 }
 
 fn events() -> Described {
-    let keys = vec![("events", list(map())), ("missed", number(0, isize::MAX))];
-    let document = object(keys, &["events", "missed"]);
     Described::reading(
         "Events; with `Accept: text/event-stream` or as a WebSocket, new ones follow as they happen",
         vec![
-            (200, "recent events, or a stream of new ones", Payload::Either(document, "text/event-stream")),
+            (200, "recent events, or a stream of new ones", Payload::Either(Body::of::<EventList>(), "text/event-stream")),
             (403, "the origin of a WebSocket is not allowed", Payload::Text),
             (503, "too many clients are following the events", Payload::Text),
         ],
@@ -277,20 +208,4 @@ fn lag() -> Parameter {
         "the maximum replication lag",
         text_like("^[0-9]{1,9}(B|kB|MB|GB)?$"),
     )
-}
-
-fn status() -> super::parts::Node {
-    let patroni = object(
-        vec![("version", text()), ("scope", text()), ("name", text())],
-        &["version", "scope", "name"],
-    );
-    let keys = vec![
-        ("state", text()),
-        ("role", text()),
-        ("dcs_last_seen", number(0, isize::MAX)),
-        ("patroni", patroni),
-        ("pause", flag()),
-        ("cluster_unlocked", flag()),
-    ];
-    object(keys, &["state", "role", "dcs_last_seen", "patroni"])
 }
