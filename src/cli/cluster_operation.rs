@@ -3,6 +3,7 @@
 use super::console::Stop;
 use super::session::{Session, leader_first};
 use awc::http::Method;
+use pgherd_api::cluster_operation::ClusterOperationAccepted;
 use pgherd_api_client::{Request, printable};
 use pgherd_clock::boottime;
 use pgherd_types::{Cluster, ClusterOperation};
@@ -33,9 +34,10 @@ pub async fn request(
     for member in leader_first(cluster) {
         match session.rest.call_verified(member, request.clone()).await {
             Ok(response) => {
-                let document: Value = serde_json::from_str(&response.body).unwrap_or_default();
-                return document["id"]
-                    .as_u64()
+                let document: ClusterOperationAccepted =
+                    serde_json::from_str(&response.body).unwrap_or_default();
+                return document
+                    .id
                     .filter(|_| response.status == 202)
                     .ok_or_else(|| {
                         Stop::Error(format!(

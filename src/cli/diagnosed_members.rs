@@ -4,10 +4,10 @@
 use super::console::Stop;
 use super::session::{Session, named_or_leader_first};
 use awc::http::Method;
+use pgherd_api::cluster::ClusterStatus;
 use pgherd_api_client::{RESPONSE_TIMEOUT, Request};
 use pgherd_node_config::LocalAgent;
 use pgherd_types::{Member, MemberDoc, MemberName};
-use serde_json::Value;
 
 /// The named member or, without a name, the members to try in turn.
 pub async fn find(
@@ -82,10 +82,10 @@ async fn known_to(session: &Session<'_>, local: &Member, name: &str) -> Result<M
     let (_, response) = session
         .call_first_available(&[local], &request, &failure)
         .await?;
-    let document: Value = serde_json::from_str(&response.body).unwrap_or_default();
-    let mut members = document["members"].as_array().into_iter().flatten();
-    let found = members.find(|member| member["name"] == name);
-    match found.and_then(|member| member["api_url"].as_str()) {
+    let document: ClusterStatus = serde_json::from_str(&response.body).unwrap_or_default();
+    let mut members = document.members.iter();
+    let found = members.find(|member| member.name.as_deref() == Some(name));
+    match found.and_then(|member| member.api_url.as_deref()) {
         Some(api_url) => Ok(member(name.into(), api_url)),
         None => Err(Stop::Error(format!(
             "{failure}: {} knows no such member; hint: run the command on the host of {name}",

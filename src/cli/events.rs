@@ -6,6 +6,8 @@ use super::diagnosed_members;
 use super::session::Session;
 use awc::http::Method;
 use clap::{Args, ValueEnum};
+use pgherd_api::Verbatim;
+use pgherd_api::events::{CloudEvent, EventList};
 use pgherd_api_client::{FollowError, RESPONSE_TIMEOUT, Request, printable};
 use pgherd_types::Member;
 use serde_json::Value;
@@ -60,7 +62,7 @@ pub async fn events(session: &Session<'_>, arguments: &EventsArguments) -> Outco
     let (member, response) = session
         .call_first_available(&members, &request, "could not fetch events from any member")
         .await?;
-    let document: Option<Value> = serde_json::from_str(&response.body)
+    let document: Option<EventList> = serde_json::from_str(&response.body)
         .ok()
         .filter(|_| response.status == 200);
     let Some(document) = document else {
@@ -71,25 +73,25 @@ pub async fn events(session: &Session<'_>, arguments: &EventsArguments) -> Outco
         ))?;
         return Ok(Verdict::Refused);
     };
-    if let Some(missed) = document["missed"].as_u64().filter(|missed| *missed > 0) {
+    let EventList {
+        events,
+        last,
+        missed,
+        ..
+    } = document;
+    if missed > 0 {
         session
             .console
             .print_error(format!("events no longer retained by the member: {missed}"));
     }
-    let events = document["events"]
-        .as_array()
-        .map(Vec::as_slice)
-        .unwrap_or_default();
-    for event in events {
+    for event in &events {
         session.console.print(event_line(event, arguments.format))?;
     }
     if !arguments.follow {
         return Ok(Verdict::Done);
     }
-    let last = events
-        .last()
-        .map_or(&document["last"], |event| &event["id"]);
-    let last = last.as_str().unwrap_or("0.0").to_owned();
+    let last = events.last().map_or(last, |event| event.parsed().id);
+    let last = last.unwrap_or_else(|| "0.0".to_owned());
     follow(session, member, arguments, last).await
 }
 
@@ -129,9 +131,10 @@ async fn follow(
         let result = session
             .rest
             .follow(member, &path, |event| {
-                let is_stored = event["type"] != "pgherd.events.missed";
-                if is_stored && let Some(id) = event["id"].as_str() {
-                    last = id.to_owned();
+                let CloudEvent { id, kind, .. } = event.parsed();
+                let is_stored = kind != "pgherd.events.missed";
+                if is_stored && let Some(id) = id {
+                    last = id;
                 }
                 session.console.print(event_line(event, arguments.format))
             })
@@ -149,18 +152,18 @@ async fn follow(
     }
 }
 
-fn event_line(event: &Value, format: Format) -> String {
+fn event_line(event: &Verbatim<CloudEvent>, format: Format) -> String {
     match format {
-        Format::Json => event.to_string(),
+        Format::Json => event.json().to_string(),
         Format::Pretty => {
-            let text = |key: &str| printable(event[key].as_str().unwrap_or_default());
-            let kind = text("type");
+            let event = event.parsed();
+            let kind = printable(&event.kind);
             format!(
                 "{} {} {} {}",
-                text("time"),
-                text("id"),
+                printable(&event.time),
+                printable(&event.id.unwrap_or_default()),
                 kind.trim_start_matches("pgherd."),
-                data_text(&event["data"])
+                data_text(&event.data)
             )
         }
     }
@@ -190,11 +193,12 @@ mod tests {
             "id": "2.7", "type": "pgherd.leader.elected", "time": "2026-11-25T10:00:00.000Z",
             "data": {"leader": "b", "former": "a", "leaderless_ms": 80, "x": null, "y": ["a\nb"]},
         });
-        let line = event_line(&event, Format::Pretty);
+        let received = serde_json::from_value(event.clone()).unwrap();
+        let line = event_line(&received, Format::Pretty);
         let expected = r#"2026-11-25T10:00:00.000Z 2.7 leader.elected leader=b former=a leaderless_ms=80 y=["a\nb"]"#;
         assert_eq!(line, expected);
         assert_eq!(
-            serde_json::from_str::<Value>(&event_line(&event, Format::Json)).unwrap(),
+            serde_json::from_str::<Value>(&event_line(&received, Format::Json)).unwrap(),
             event
         );
         assert_eq!(encoded("a.b,c &d"), "a.b,c%20%26d");

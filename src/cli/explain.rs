@@ -6,6 +6,8 @@ use super::python_json;
 use super::session::Session;
 use awc::http::Method;
 use clap::{Args, ValueEnum};
+use pgherd_api::explain::{ExplainedMember, Explanation, Fact, LeaseWait};
+use pgherd_api::{Text, Verbatim};
 use pgherd_api_client::{RESPONSE_TIMEOUT, Request};
 use serde_json::Value;
 
@@ -64,7 +66,7 @@ pub async fn explain(session: &Session<'_>, arguments: &ExplainArguments) -> Out
             "could not fetch an explanation from any member",
         )
         .await?;
-    let document: Option<Value> = serde_json::from_str(&response.body)
+    let document: Option<Verbatim<Explanation>> = serde_json::from_str(&response.body)
         .ok()
         .filter(|_| response.status == 200);
     let Some(document) = document else {
@@ -74,8 +76,8 @@ pub async fn explain(session: &Session<'_>, arguments: &ExplainArguments) -> Out
         return Ok(Verdict::Refused);
     };
     let text = match arguments.format {
-        Format::Pretty => text(&document, width(session)),
-        Format::Json => python_json::line(&document),
+        Format::Pretty => text(&document.parsed(), width(session)),
+        Format::Json => python_json::line(document.json()),
     };
     session.console.print(text)?;
     Ok(Verdict::Done)
@@ -96,35 +98,35 @@ fn width(session: &Session<'_>) -> usize {
 }
 
 /// The conclusion, then the members, then the facts.
-fn text(document: &Value, width: usize) -> String {
-    let list = |key: &str| document[key].as_array().into_iter().flatten();
+fn text(document: &Explanation, width: usize) -> String {
     let decision = decision(document);
-    let conclusion = match document["if"].is_string() {
+    let conclusion = match document.condition.is_some() {
         true => [
             Some(failover(document)),
-            lease(&document["lease"]).filter(|_| document["obstacle"].is_null()),
+            document
+                .lease
+                .as_ref()
+                .and_then(lease)
+                .filter(|_| document.obstacle.is_unset()),
             decision,
         ],
         false => [decision, Some(failover(document)), None],
     };
     let mut lines: Vec<String> = conclusion.into_iter().flatten().collect();
     lines.extend([String::new(), "Members:".to_owned()]);
-    lines.extend(list("members").map(member));
-    let heading = format!("Facts known to {}:", plain(&document["name"]));
+    lines.extend(document.members.iter().map(member));
+    let heading = format!("Facts known to {}:", plain(&document.name));
     lines.extend([String::new(), heading]);
-    lines.extend(list("facts").map(fact));
+    lines.extend(document.facts.iter().map(fact));
     let lines: Vec<_> = lines.iter().map(|line| wrapped(line, width)).collect();
     lines.join("\n")
 }
 
-fn decision(document: &Value) -> Option<String> {
-    let decision = document.get("decision").filter(|it| !it.is_null())?;
-    let (name, action) = (plain(&document["name"]), plain(&decision["action"]));
-    let (text, id) = (
-        plain(&decision["reason"]["text"]),
-        plain(&decision["reason"]["id"]),
-    );
-    Some(match (document["if"].is_string(), action.as_str()) {
+fn decision(document: &Explanation) -> Option<String> {
+    let decision = document.decision.as_ref()?;
+    let (name, action) = (plain(&document.name), plain(&decision.action));
+    let (text, id) = (plain(&decision.reason.text), plain(&decision.reason.id));
+    Some(match (document.condition.is_some(), action.as_str()) {
         (true, "nothing") => format!("Predicted decision of {name}: {text} ({id})"),
         (true, _) => format!("Predicted decision of {name}: {action} ({id})"),
         (false, "nothing") => format!("{name}: {text} ({id})"),
@@ -133,22 +135,23 @@ fn decision(document: &Value) -> Option<String> {
 }
 
 /// Whether a member would take over.
-fn failover(document: &Value) -> String {
-    let members = document["members"].as_array().into_iter().flatten();
-    let successors = members.filter(|it| it["could_lead"] == true && it["leads"] != true);
-    let names: Vec<_> = successors.map(|member| plain(&member["name"])).collect();
-    let mut facts = document["facts"].as_array().into_iter().flatten();
+fn failover(document: &Explanation) -> String {
+    let members = document.members.iter();
+    let successors = members.filter(|it| it.could_lead && !it.leads);
+    let names: Vec<_> = successors.map(|member| plain(&member.name)).collect();
     // The members are evaluated as if they could reach the DCS.
-    if facts.any(|fact| fact["name"] == "dcs" && fact["value"] == "unreachable") {
+    if document.is_dcs_unreachable() {
         return format!(
             "Failover is not possible unless other members can reach the DCS: {} cannot, and its view of them may be outdated.",
-            plain(&document["name"])
+            plain(&document.name)
         );
     }
-    if document["obstacle"].is_string() && !names.is_empty() {
+    if let Some(obstacle) = document.obstacle.get()
+        && !names.is_empty()
+    {
         return format!(
             "Failover is not possible if the leader's machine fails: {}.",
-            plain(&document["obstacle"])
+            plain(&obstacle.into())
         );
     }
     match names.as_slice() {
@@ -162,25 +165,25 @@ fn failover(document: &Value) -> String {
 }
 
 /// Returns `None` for members of older versions, which do not report this field.
-fn lease(lease: &Value) -> Option<String> {
-    match lease["must_expire"].as_bool()? {
+fn lease(lease: &LeaseWait) -> Option<String> {
+    match lease.must_expire? {
         true => Some(format!(
             "The leader's lease would have to expire first: {}.",
-            plain(&lease["why"])
+            plain(&lease.cause.clone().unwrap_or_default())
         )),
         false => Some("The leader's lease would not have to expire first.".to_owned()),
     }
 }
 
-fn member(member: &Value) -> String {
-    let (name, reason) = (plain(&member["name"]), &member["reason"]);
-    match (member["leads"] == true, member["could_lead"] == true) {
+fn member(member: &ExplainedMember) -> String {
+    let (name, reason) = (plain(&member.name), &member.reason);
+    match (member.leads, member.could_lead) {
         (true, _) => format!("  {name}: leader"),
         (false, true) => format!("  {name}: can take over"),
         (false, false) => format!(
             "  {name}: would not take over ({}): {}",
-            plain(&reason["id"]),
-            plain(&reason["text"])
+            plain(&reason.id),
+            plain(&reason.text)
         ),
     }
 }
@@ -206,20 +209,20 @@ fn wrapped(line: &str, width: usize) -> String {
     text
 }
 
-fn fact(fact: &Value) -> String {
-    let age = fact["age_ms"]
-        .as_u64()
+fn fact(fact: &Fact) -> String {
+    let age = fact
+        .age_ms
         .map(|ms| format!(" ({} ms old)", ms))
         .unwrap_or_default();
-    let value = match &fact["value"] {
+    let value = match &fact.value {
         Value::Object(map) => map
             .iter()
             .map(|(key, value)| format!("{key} {}", inner(value)))
             .collect::<Vec<_>>()
             .join(", "),
-        other => plain(other),
+        other => plain(&Text::of(other)),
     };
-    format!("  {}: {value}{age}", plain(&fact["name"]))
+    format!("  {}: {value}{age}", plain(&fact.name))
 }
 
 fn inner(value: &Value) -> String {
@@ -230,13 +233,13 @@ fn inner(value: &Value) -> String {
             items.iter().map(inner).collect::<Vec<_>>().join(" ")
         ),
         Value::Object(_) => pgherd_api_client::printable(&python_json::line(value)),
-        other => plain(other),
+        other => plain(&Text::of(other)),
     }
 }
 
-/// The value on one line, without control characters.
-fn plain(value: &Value) -> String {
-    pgherd_api_client::printable(value.as_str().unwrap_or(&value.to_string()))
+/// The text on one line, without control characters.
+fn plain(text: &Text) -> String {
+    pgherd_api_client::printable(text.as_str())
 }
 
 #[cfg(test)]
@@ -277,17 +280,19 @@ Facts known to b:
   cluster: leader a, members [a b], switchover
     none (12 ms old)
   dcs: reachable";
-        assert_eq!(text(&document, 50), expected);
+        assert_eq!(text(&Explanation::from(&document), 50), expected);
 
         document["members"][1]["could_lead"] = true.into();
         assert_eq!(
-            failover(&document),
+            failover(&Explanation::from(&document)),
             "Failover is possible: one of b, c would become the leader."
         );
         document["facts"][1]["value"] = "unreachable".into();
-        assert!(failover(&document).starts_with("Failover is not possible unless"));
+        assert!(
+            failover(&Explanation::from(&document)).starts_with("Failover is not possible unless")
+        );
         (document["if"], document["members"], document["facts"]) = Default::default();
-        assert!(text(&document, 80).starts_with(
+        assert!(text(&Explanation::from(&document), 80).starts_with(
             "b: acquiring (Acquiring); next step: take the leader key\nFailover is not possible: no member"
         ));
     }

@@ -5,9 +5,11 @@ use super::selection::{RoleFilter, confirm, names, select};
 use super::session::Session;
 use awc::http::Method;
 use clap::Args;
+use pgherd_api::requests::ReinitializeRequest;
+use pgherd_api::status::Status;
 use pgherd_api_client::{RESPONSE_TIMEOUT, Request, Response};
 use pgherd_types::{Cluster, CopyProgress, Member};
-use serde_json::{Value, json};
+use serde_json::json;
 use std::collections::BTreeMap;
 use std::time::Duration;
 
@@ -98,7 +100,10 @@ async fn reinit_member(
     let action = format!("reinitialize for member {}", member.name);
     let mut force = arguments.force;
     loop {
-        let body = json!({"force": force, "from_leader": arguments.from_leader});
+        let body = json!(ReinitializeRequest {
+            force,
+            from_leader: arguments.from_leader
+        });
         let request = Request {
             method: Method::POST,
             path: "/reinitialize",
@@ -177,7 +182,7 @@ async fn wait(
 }
 
 /// `None` if the member is unresponsive.
-async fn status(session: &Session<'_>, member: &Member) -> Option<Value> {
+async fn status(session: &Session<'_>, member: &Member) -> Option<Status> {
     let request = Request {
         method: Method::GET,
         path: "/patroni",
@@ -189,10 +194,14 @@ async fn status(session: &Session<'_>, member: &Member) -> Option<Value> {
 }
 
 /// pgherd members report a pending reinitialization even before they stop the old server.
-fn is_reinitializing(status: &Value) -> bool {
-    status["state"] == "creating replica" || status["pgherd"]["awaits_new_copy"] == true
+fn is_reinitializing(status: &Status) -> bool {
+    status.state.as_str() == Some("creating replica")
+        || status
+            .pgherd
+            .get()
+            .is_some_and(|own| own.awaits_reinitialization)
 }
 
-fn progress(status: &Value) -> Option<CopyProgress> {
-    serde_json::from_value(status["pgherd"]["progress"].clone()).ok()
+fn progress(status: &Status) -> Option<CopyProgress> {
+    status.pgherd.get()?.progress
 }

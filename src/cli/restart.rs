@@ -10,9 +10,10 @@ use super::session::{Session, paused, settings_of};
 use awc::http::Method;
 use clap::Args;
 use jiff::tz::TimeZone;
+use pgherd_api::requests::RestartRequest;
 use pgherd_api_client::{Request, RequestError};
 use pgherd_types::{Cluster, Member};
-use serde_json::{Map, Value, json};
+use serde_json::{Value, json};
 use std::hash::{BuildHasher, RandomState};
 use std::time::Duration;
 
@@ -178,25 +179,17 @@ fn body(
     member: &Member,
     at: Option<&Moment>,
     version: &str,
-) -> Value {
-    let mut body = Map::new();
-    if !version.is_empty() {
-        body.insert("postgres_version".to_owned(), version.into());
+) -> RestartRequest {
+    RestartRequest {
+        postgres_version: (!version.is_empty()).then(|| version.to_owned()),
+        schedule: at.map(|at| at.text.clone()),
+        role: None,
+        restart_pending: arguments.pending && (at.is_some() || member.doc.pgherd.is_some()),
+        timeout: arguments.timeout.as_ref().map(|timeout| {
+            let number = timeout.parse::<u64>().map(Value::from);
+            number.unwrap_or_else(|_| json!(timeout))
+        }),
     }
-    if let Some(at) = at {
-        body.insert("schedule".to_owned(), at.text.as_str().into());
-    }
-    if arguments.pending && (at.is_some() || member.doc.pgherd.is_some()) {
-        body.insert("restart_pending".to_owned(), true.into());
-    }
-    if let Some(timeout) = &arguments.timeout {
-        let number = timeout.parse::<u64>().map(Value::from);
-        body.insert(
-            "timeout".to_owned(),
-            number.unwrap_or_else(|_| json!(timeout)),
-        );
-    }
-    body.into()
 }
 
 /// Must exceed the member's own timeout.
@@ -218,15 +211,15 @@ fn seconds(text: &str) -> Option<u64> {
 async fn restart_member(
     session: &Session<'_>,
     member: &Member,
-    body: Value,
+    body: RestartRequest,
     timeout: Duration,
 ) -> Result<RestartResult, Stop> {
     let name = &member.name;
-    let pending = body.get("restart_pending").is_some() && body.get("postgres_version").is_none();
+    let pending = body.restart_pending && body.postgres_version.is_none();
     let request = Request {
         method: Method::POST,
         path: "/restart",
-        body: Some(body),
+        body: Some(json!(body)),
         timeout,
     };
     let response = match session.rest.call_verified(member, request).await {

@@ -4,6 +4,7 @@ use super::cluster_operation::{request, watch};
 use super::console::{Outcome, Stop, Verdict};
 use super::session::Session;
 use awc::http::Method;
+use pgherd_api::requests::RollingRestartRequest;
 use pgherd_api_client::printable;
 use pgherd_types::{Cluster, RestartPhase};
 use serde_json::json;
@@ -50,7 +51,9 @@ pub async fn run(
                 session,
                 cluster,
                 (Method::POST, PATH),
-                Some(json!({"restart_pending": pending_only})),
+                Some(json!(RollingRestartRequest {
+                    restart_pending: pending_only
+                })),
             )
             .await?
         }

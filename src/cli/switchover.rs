@@ -8,12 +8,14 @@ use super::session::{Session, deadline, loop_wait_s, paused, sync_mode};
 use awc::http::Method;
 use clap::Args;
 use jiff::tz::TimeZone;
+use pgherd_api::events::{EventList, PgBouncerPaused, PgBouncerResumed};
+use pgherd_api::requests::LeaderChangeRequest;
 use pgherd_api_client::{RESPONSE_TIMEOUT, Request, RequestError, Response, printable};
 use pgherd_types::{
     Cluster, DcsError, DcsWrite, FailoverKey, Member, MemberName, Revision, RevisionGuard, Role,
     SyncName,
 };
-use serde_json::{Map, Value};
+use serde_json::json;
 use std::time::Duration;
 
 #[derive(Args)]
@@ -312,20 +314,15 @@ impl Plan<'_> {
     }
 
     async fn send_to(&self, member: &Member) -> Result<Response, RequestError> {
-        let mut body = Map::new();
-        let named = [("leader", &self.leader), ("candidate", &self.candidate)];
-        for (key, name) in named
-            .into_iter()
-            .filter_map(|(key, name)| Some((key, name.as_ref()?)))
-        {
-            body.insert(key.to_owned(), name.as_str().into());
-        }
-        if let Some(at) = &self.at {
-            body.insert("scheduled_at".to_owned(), at.text.as_str().into());
-        }
+        let body = LeaderChangeRequest {
+            leader: self.leader.as_ref().map(ToString::to_string),
+            candidate: self.candidate.as_ref().map(ToString::to_string),
+            member: None,
+            scheduled_at: self.at.as_ref().map(|at| at.text.clone()),
+        };
         let wait = Duration::from_secs(2 * loop_wait_s(&self.cluster).clamp(10, 3600));
         let path = format!("/{}", self.action);
-        let (body, timeout) = (Some(Value::Object(body)), wait + RESPONSE_GRACE);
+        let (body, timeout) = (Some(json!(body)), wait + RESPONSE_GRACE);
         self.session
             .rest
             .call(
@@ -372,11 +369,10 @@ impl Plan<'_> {
         if !has_poolers || self.at.is_some() || !self.session.is_pgherd() {
             return None;
         }
-        let document = self.events("limit=1").await?;
-        document["last"].as_str().map(str::to_owned)
+        self.events("limit=1").await?.last
     }
 
-    async fn events(&self, query: &str) -> Option<Value> {
+    async fn events(&self, query: &str) -> Option<EventList> {
         let request = Request {
             method: Method::GET,
             path: &format!("/events?{query}"),
@@ -397,36 +393,33 @@ impl Plan<'_> {
                 return Ok(());
             };
             let data = |kind: &str| {
-                let events = document["events"].as_array().into_iter().flatten();
-                let of_kind = |event: &&Value| event["type"] == kind;
-                events.rev().find(of_kind).map(|event| &event["data"])
+                let mut events = document.events.iter().map(|event| event.parsed());
+                events.rfind(|event| event.kind == kind).map(|it| it.data)
             };
             let Some(paused) = data("pgherd.pgbouncer.paused") else {
                 return Ok(());
             };
             if let Some(resumed) = data("pgherd.pgbouncer.resumed") {
-                return self.print_waits(paused, resumed);
+                return self.print_waits((&paused).into(), (&resumed).into());
             }
             tokio::time::sleep(PAUSE_CHECK_INTERVAL).await;
         }
         Ok(())
     }
 
-    fn print_waits(&self, paused: &Value, resumed: &Value) -> Result<(), Stop> {
+    fn print_waits(&self, paused: PgBouncerPaused, resumed: PgBouncerResumed) -> Result<(), Stop> {
         let console = self.session.console;
         console.print(format!(
             "PgBouncer clients waited for {} ms",
-            resumed["waited_ms"]
+            json!(resumed.waited_ms)
         ))?;
-        for (key, text) in [
-            ("failed", "Could not pause PgBouncer at"),
+        for (names, text) in [
+            (paused.failed, "Could not pause PgBouncer at"),
             (
-                "busy",
+                paused.busy,
                 "Transactions exceeded pause_timeout and were terminated at",
             ),
         ] {
-            let names = paused[key].as_array().into_iter().flatten();
-            let names: Vec<_> = names.filter_map(Value::as_str).collect();
             if !names.is_empty() {
                 console.print(format!("{text}: {}", names.join(", ")))?;
             }

@@ -5,6 +5,7 @@ use super::console::{Outcome, Stop, Verdict};
 use super::session::Session;
 use awc::http::Method;
 use clap::Args;
+use pgherd_api::requests::{UpgradeAction, UpgradeRequest};
 use pgherd_api_client::printable;
 use pgherd_types::{Cluster, Upgrade, UpgradePhase};
 use serde_json::{Value, json};
@@ -44,30 +45,36 @@ pub struct UpgradeArguments {
 impl UpgradeArguments {
     /// The body of the request, and the question to ask first.
     fn request(&self) -> Option<(Value, Option<String>)> {
-        let action = |name: &str, question: Option<&str>| {
-            Some((json!({"action": name}), question.map(str::to_owned)))
+        let action = |action, question: Option<&str>| {
+            let body = UpgradeRequest {
+                action: Some(action),
+                ..UpgradeRequest::default()
+            };
+            Some((json!(body), question.map(str::to_owned)))
         };
         match self.to {
             Some(to) => {
-                let mut body =
-                    json!({"to": to, "check": self.check, "drop_slots": self.drop_slots});
-                if let Some(keep) = &self.keep {
-                    body["keep"] = keep.as_str().into();
-                }
+                let body = UpgradeRequest {
+                    to: Some(to.into()),
+                    check: Some(self.check),
+                    drop_slots: Some(self.drop_slots),
+                    keep: self.keep.clone(),
+                    action: None,
+                };
                 Some((
-                    body,
+                    json!(body),
                     (!self.check).then(|| {
                         format!("Upgrade the cluster to PostgreSQL {to}? Writes will be paused.")
                     }),
                 ))
             }
-            None if self.abort => action("abort", None),
+            None if self.abort => action(UpgradeAction::Abort, None),
             None if self.confirm => action(
-                "confirm",
+                UpgradeAction::Confirm,
                 Some("Confirm the upgrade? It cannot be reverted afterwards."),
             ),
             None if self.revert => action(
-                "revert",
+                UpgradeAction::Revert,
                 Some("Revert the upgrade? All writes since the upgrade will be lost."),
             ),
             None => None,

@@ -5,9 +5,9 @@ use super::selection::{RoleFilter, select};
 use super::session::Session;
 use awc::http::Method;
 use clap::Args;
+use pgherd_api::status::Status;
 use pgherd_api_client::{RESPONSE_TIMEOUT, Request, printable};
 use pgherd_types::{COMPATIBLE_VERSION, Member, PRODUCT_VERSION};
-use serde_json::Value;
 
 #[derive(Args)]
 pub struct VersionArguments {
@@ -52,7 +52,7 @@ async fn print_member(session: &Session<'_>, member: &Member) -> Result<Verdict,
     let response = session.rest.call(member, request).await;
     let document = match &response {
         Ok(response) => {
-            serde_json::from_str::<Value>(&response.body).map_err(|_| response.summary())
+            serde_json::from_str::<Status>(&response.body).map_err(|_| response.summary())
         }
         Err(cause) => Err(cause.text().to_owned()),
     };
@@ -74,13 +74,13 @@ async fn print_member(session: &Session<'_>, member: &Member) -> Result<Verdict,
 /// The versions of the agent and of PostgreSQL. The latter is missing while PostgreSQL is stopped.
 /// Without `name_pgherd`, a pgherd member is shown as the Patroni release that it is compatible
 /// with, as `patronictl` shows it.
-fn versions(document: &Value, name_pgherd: bool) -> Option<String> {
-    let agent = match document["pgherd"]["version"].as_str() {
+fn versions(document: &Status, name_pgherd: bool) -> Option<String> {
+    let agent = match document.pgherd.get().and_then(|own| own.version.as_ref()) {
         Some(version) if name_pgherd => format!("pgherd {version}"),
-        _ => format!("Patroni {}", document["patroni"]["version"].as_str()?),
+        _ => format!("Patroni {}", document.patroni.get()?.version.as_ref()?),
     };
-    let server = document["server_version"]
-        .as_u64()
+    let server = document
+        .server_version
         .map(|number| format!(" PostgreSQL {}", dotted(number)));
     Some(printable(&(agent + &server.unwrap_or_default())))
 }
@@ -101,11 +101,11 @@ fn dotted(number: u64) -> String {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use serde_json::json;
+    use serde_json::{Value, json};
 
     #[test]
     fn versions_are_dotted() {
-        let of = |document: Value| versions(&document, true);
+        let of = |document: Value| versions(&Status::from(&document), true);
         let patroni = json!({"version": "4.1.4"});
         assert_eq!(
             of(json!({"patroni": patroni, "server_version": 150_004})).unwrap(),

@@ -3,10 +3,10 @@
 
 use super::members::Api;
 use super::{Node, Problem, Report};
+use pgherd_api::status::Status;
 use pgherd_messages::operation_progress::is_planned_stop;
 use pgherd_postgres::{agent_runs, state_dir_for};
 use pgherd_types::{Cluster, Member, MemberDoc};
-use serde_json::Value;
 
 const SEE_LOG: &str = "see `pgherd explain` for this member, the agent's log, and PostgreSQL's log";
 
@@ -28,7 +28,7 @@ pub async fn check(node: &Node<'_>, api: &Api, cluster: Option<&Cluster>, report
     this.doc.certificates.extend(served);
     let state_dir = state_dir_for(&node.options.data_dir, node.options.state_dir.as_deref());
     let trouble = published.and_then(|doc| doc.trouble.as_deref());
-    let problem = match api.get(&this, "/patroni").await {
+    let problem = match api.get::<Status>(&this, "/patroni").await {
         Ok(_) if cluster.is_some_and(|it| is_planned_stop(it, &settings.name)) => {
             trouble.map(|trouble| Problem::from_hinted(trouble, SEE_LOG))
         }
@@ -58,17 +58,21 @@ pub async fn check(node: &Node<'_>, api: &Api, cluster: Option<&Cluster>, report
 }
 
 /// `status` is the response to `GET /patroni`, and `trouble` comes from the member key.
-fn server_problem(status: &Value, trouble: Option<&str>) -> Option<Problem> {
-    let state = status["state"].as_str().unwrap_or("unknown");
-    let has_leader = status["cluster_unlocked"] != true;
+fn server_problem(status: &Status, trouble: Option<&str>) -> Option<Problem> {
+    let state = status.state.as_str().unwrap_or("unknown");
+    let has_leader = !status.cluster_unlocked;
     let problem = if state != "running" {
         format!("PostgreSQL is not running normally on this node (state: {state})")
-    } else if status["role"] == "replica" && has_leader && status["replication_state"].is_null() {
+    } else if status.role.as_str() == Some("replica")
+        && has_leader
+        && status.replication_state.is_unset()
+    {
         "this replica is not receiving WAL".to_owned()
     } else {
         return trouble.map(|trouble| Problem::from_hinted(trouble, SEE_LOG));
     };
-    let text = match trouble.or(status["pgherd"]["reason"]["text"].as_str()) {
+    let reason = status.pgherd.get().and_then(|it| it.reason.text.as_deref());
+    let text = match trouble.or(reason) {
         Some(cause) => format!("{problem}: {cause}"),
         None => problem,
     };
@@ -78,7 +82,11 @@ fn server_problem(status: &Value, trouble: Option<&str>) -> Option<Problem> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use serde_json::json;
+    use serde_json::{Value, json};
+
+    fn server_problem(status: &Value, trouble: Option<&str>) -> Option<Problem> {
+        super::server_problem(&status.into(), trouble)
+    }
 
     #[test]
     fn a_stopped_server_is_reported_with_the_agents_reason_and_hint() {

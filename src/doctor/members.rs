@@ -7,6 +7,7 @@ use pgherd_api_client::{Request, Response, Rest};
 use pgherd_messages::operation_progress::is_planned_stop;
 use pgherd_node_config::NodeSettings;
 use pgherd_types::{Cluster, Member};
+use serde::de::DeserializeOwned;
 use serde_json::{Value, json};
 use std::time::Duration;
 
@@ -22,7 +23,7 @@ impl Api {
         Self(rest)
     }
 
-    pub async fn get(&self, member: &Member, path: &str) -> Result<Value, String> {
+    pub async fn get<T: DeserializeOwned>(&self, member: &Member, path: &str) -> Result<T, String> {
         let response = self.call(member, Method::GET, path, None).await?;
         let document = serde_json::from_str(&response.body).ok();
         let invalid = || format!("GET {path} returned status {}", response.status);

@@ -2,7 +2,8 @@
 
 use crate::{FollowError, RequestError};
 use futures_util::{Stream, StreamExt};
-use serde_json::Value;
+use pgherd_api::Verbatim;
+use pgherd_api::events::CloudEvent;
 use std::time::Duration;
 
 /// Members send a keepalive every 15 seconds, so a connection that is idle this long is broken.
@@ -13,7 +14,7 @@ const FRAME_BYTES_MAX: usize = 1 << 20;
 /// Calls `on_event` for each event, until the stream ends or the connection is lost.
 pub async fn read<B: AsRef<[u8]>, E: std::fmt::Display, S>(
     mut chunks: impl Stream<Item = Result<B, E>> + Unpin,
-    mut on_event: impl FnMut(&Value) -> Result<(), S>,
+    mut on_event: impl FnMut(&Verbatim<CloudEvent>) -> Result<(), S>,
 ) -> Result<(), FollowError<S>> {
     let lost = |cause: String| FollowError::ConnectionLost(RequestError::OutcomeUnknown(cause));
     let mut frames = Frames::default();
@@ -41,7 +42,7 @@ struct Frames(Vec<u8>);
 
 impl Frames {
     /// Adds bytes. Returns the documents of all frames that are now complete.
-    fn push(&mut self, bytes: &[u8]) -> Result<Vec<Value>, String> {
+    fn push(&mut self, bytes: &[u8]) -> Result<Vec<Verbatim<CloudEvent>>, String> {
         self.0.extend_from_slice(bytes);
         let mut found = Vec::new();
         while let Some(end) = self.0.windows(2).position(|pair| pair == b"\n\n") {
@@ -69,10 +70,11 @@ mod tests {
         let text = ": hello\n\nid: 1.1\nevent: pgherd.x\ndata: {\"n\":1}\n\nid: 1.2\ndata: {\"n\":2}\n\ndata: {\"n";
         for size in [1, 7, 200] {
             let mut frames = Frames::default();
-            let found: Vec<Value> = text
+            let found: Vec<_> = text
                 .as_bytes()
                 .chunks(size)
                 .flat_map(|piece| frames.push(piece).unwrap())
+                .map(|event| json!(event))
                 .collect();
             assert_eq!(found, [json!({"n": 1}), json!({"n": 2})], "{size}");
         }

@@ -5,6 +5,9 @@ mod event_stream;
 use awc::error::{ConnectError, SendRequestError};
 use awc::http::header::HeaderValue;
 use awc::http::{Method, StatusCode, Uri};
+use pgherd_api::Verbatim;
+use pgherd_api::events::CloudEvent;
+use pgherd_api::status::Status;
 use pgherd_messages::node::STAND_IN_HEADER;
 use pgherd_tls::{ClientConfig, ClientFiles, MemberTls, Unnamed};
 use pgherd_types::{MEMBER_HEADER, Member, addressee};
@@ -184,11 +187,8 @@ impl Rest {
             .call(member, identity)
             .await
             .map_err(|cause| RequestError::NotSent(cause.text().to_owned()))?;
-        let document: Value = serde_json::from_str(&response.body).unwrap_or_default();
-        let (name, scope) = (
-            document["patroni"]["name"].as_str(),
-            document["patroni"]["scope"].as_str(),
-        );
+        let document: Status = serde_json::from_str(&response.body).unwrap_or_default();
+        let (name, scope) = (document.name(), document.scope());
         let has_other_name = name.is_some_and(|name| name != member.name.as_str());
         let has_other_scope = scope.is_some_and(|scope| scope != *self.scope.borrow());
         if has_other_name || has_other_scope {
@@ -204,7 +204,7 @@ impl Rest {
         &self,
         member: &Member,
         path: &str,
-        on_event: impl FnMut(&Value) -> Result<(), S>,
+        on_event: impl FnMut(&Verbatim<CloudEvent>) -> Result<(), S>,
     ) -> Result<(), FollowError<S>> {
         let lost = |cause: String| FollowError::ConnectionLost(RequestError::OutcomeUnknown(cause));
         let url = url(member, path).map_err(lost)?;

@@ -6,9 +6,9 @@ use crate::message::{Command, Request, Response, Signed};
 use crate::options::{Access, Agent};
 use crate::secret::{Secret, random};
 use futures_util::future::join_all;
+use pgherd_api::status::Status;
 use pgherd_membership::Report;
 use pgherd_tls::{ClientFiles, Unnamed};
-use serde_json::Value;
 use std::time::Duration;
 
 /// An operator can wait longer than a health check, and a command fails if an agent is missed.
@@ -108,9 +108,10 @@ impl Agents {
         format!("{}/patroni", self.access.rest_url(agent))
     }
 
-    /// Reads a document that is not signed.
-    pub async fn get(&self, url: &str) -> Result<Value, String> {
-        http::fetch(self.http.get(url).send(), self.query_timeout).await
+    /// Reads the status document, which is not signed.
+    pub async fn status(&self, url: &str) -> Result<Status, String> {
+        let document = http::fetch(self.http.get(url).send(), self.query_timeout).await?;
+        Ok(Status::from(&document))
     }
 
     /// The `Date` header of an agent's REST API.

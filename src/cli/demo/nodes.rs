@@ -2,11 +2,13 @@
 
 use crate::cli::installed_postgres;
 use pgherd_agent::wire;
+use pgherd_api::status::Status;
 use pgherd_managed_store::{Secret, find_etcd};
+use pgherd_messages::store_manager::StoreStatus;
 use pgherd_postgres::{Killer, find_postmaster, state_dir};
 use pgherd_process::PidFd;
 use rustix::process::Signal;
-use serde_json::Value;
+use serde::de::DeserializeOwned;
 use std::fs::{self, File};
 use std::net::TcpListener;
 use std::path::{Path, PathBuf};
@@ -52,9 +54,11 @@ impl Node {
         Some(super::writer::get(self.rest_port, path).await?.0)
     }
     /// `Null` if the node does not respond.
-    async fn document(&self, path: &str) -> Value {
+    async fn document<T: DeserializeOwned + Default>(&self, path: &str) -> T {
         let response = super::writer::get(self.rest_port, path).await;
-        response.map(|(_, body)| body).unwrap_or_default()
+        response
+            .and_then(|(_, body)| serde_json::from_value(body).ok())
+            .unwrap_or_default()
     }
     /// Simulates a host failure by sending SIGKILL to the agent, its guard process, etcd and all
     /// PostgreSQL processes.
@@ -178,10 +182,18 @@ impl Cluster {
             let streams = "/replica?replication_state=streaming";
             let is_up =
                 node.check("/primary").await == Some(200) || node.check(streams).await == Some(200);
-            let status = node.document("/patroni").await;
+            let status: Status = node.document("/patroni").await;
+            let early = status
+                .pgherd
+                .get()
+                .and_then(|it| it.early_failover.as_ref());
             if !is_up
-                || !status["pgherd"]["early_failover"]["lease_decides"].is_null()
-                || node.document("/store").await["failures_tolerated"] != 1
+                || early.is_some_and(|it| !it.obstacle.is_unset())
+                || node
+                    .document::<StoreStatus>("/store")
+                    .await
+                    .failures_tolerated
+                    != 1
             {
                 return false;
             }

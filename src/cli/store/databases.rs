@@ -3,10 +3,10 @@
 use super::{Store, Survey};
 use crate::cli::console::Stop;
 use futures_util::future::join_all;
+use pgherd_api::status::Status;
 use pgherd_managed_store::{Agent, Command, KeyCopy, Position};
 use pgherd_messages::store_manager::Role;
 use pgherd_types::Lsn;
-use serde_json::Value;
 use std::collections::BTreeMap;
 
 /// By name; `None` for a database that does not respond.
@@ -76,7 +76,7 @@ async fn query(
     url: &str,
     on_disk: Option<&Option<Position>>,
 ) -> Option<Database> {
-    let document = store.agents.get(url).await.ok()?;
+    let document = store.agents.status(url).await.ok()?;
     let on_disk = match on_disk {
         Some(position) => position.clone(),
         None => {
@@ -90,26 +90,25 @@ async fn query(
         }
     };
     Some(Database {
-        system_id: document["database_system_identifier"]
-            .as_str()
-            .map(str::to_owned),
-        is_paused: document["pause"] == true,
-        is_primary: document["state"] == "running" && document["xlog"]["location"].is_u64(),
+        system_id: document.database_system_identifier.clone(),
+        is_paused: document.pause,
+        is_primary: document.state.as_str() == Some("running")
+            && document.xlog.get().is_some_and(|it| it.location.is_some()),
         position: on_disk.unwrap_or_else(|| running_position(&document)),
     })
 }
 
-fn running_position(document: &Value) -> Position {
-    let locations = ["location", "received_location", "replayed_location"];
-    let end = locations
-        .iter()
-        .filter_map(|key| document["xlog"][key].as_u64())
-        .max();
-    let timeline = document["timeline"]
-        .as_u64()
-        .and_then(|it| it.try_into().ok());
-    timeline
+fn running_position(document: &Status) -> Position {
+    let xlog = document.xlog.if_present().unwrap_or_default();
+    let end = xlog
+        .location
+        .max(xlog.received_location)
+        .max(xlog.replayed_location);
+    document
+        .timeline
+        .get()
         .zip(end)
+        .map(|(timeline, end)| (timeline.0, end.0))
         .ok_or_else(|| "PostgreSQL has not reported it".to_owned())
 }
 
