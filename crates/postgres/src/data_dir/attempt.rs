@@ -1,7 +1,7 @@
 //! Tells the files of a failed clone or bootstrap from older ones. A restored symbolic link can
 //! point to the WAL or a tablespace of another cluster, whose files have the same names.
 
-use crate::data_dir::outside::{External, externals, links};
+use crate::data_dir::outside::{External, externals, possible_externals};
 use crate::data_dir::tree::Tree;
 use crate::process::error::{Outcome, Tried};
 use crate::process::running_data_directories;
@@ -77,19 +77,9 @@ impl Attempt {
     /// Removes the links to parts that the member neither had before (`known`) nor has created. A
     /// later clone would take these parts for the member's own, and replace them.
     pub fn unlink_foreign_parts(self, dir: &Path, known: &[PathBuf]) -> Outcome<()> {
-        let parts = externals(dir)?;
-        for (name, target) in links(dir)? {
-            let link = dir.join(&name);
-            let is_own = known.contains(&target)
-                || match parts.iter().find(|it| it.link == name) {
-                    Some(part) => self.owns(dir, part)?,
-                    // `PG_VERSION` was not restored, so any version's directory may be meant.
-                    None => files::entries(&target)?.iter().all(|it| {
-                        !it.file_name().to_string_lossy().starts_with("PG_")
-                            || !self.is_older(&it.path())
-                    }),
-                };
-            if !is_own {
+        for part in possible_externals(dir)? {
+            let link = dir.join(&part.link);
+            if link.is_symlink() && !known.contains(&part.target) && !self.owns(dir, &part)? {
                 fs::remove_file(&link).tried(|| format!("remove the link {}", link.display()))?;
             }
         }

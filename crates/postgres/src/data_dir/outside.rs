@@ -52,6 +52,18 @@ pub(crate) struct External {
 }
 
 impl External {
+    /// `None` if `place` is not a directory.
+    fn at(link: &Path, target: &Path, place: PathBuf) -> Outcome<Option<Self>> {
+        let found = files::metadata(&place)?.filter(fs::Metadata::is_dir);
+        Ok(found.map(|found| Self {
+            link: link.to_owned(),
+            target: target.to_owned(),
+            place,
+            inode: found.ino(),
+            system_id: None,
+        }))
+    }
+
     pub fn is_wal(&self) -> bool {
         self.link == Path::new(WAL)
     }
@@ -117,19 +129,31 @@ pub(crate) fn externals(dir: &Path) -> Outcome<Vec<External>> {
         } else {
             version_directory(dir, &target)?
         };
-        if let Some(place) = place
-            && let Some(found) = files::metadata(&place)?.filter(fs::Metadata::is_dir)
-        {
-            externals.push(External {
-                link,
-                target,
-                place,
-                inode: found.ino(),
-                system_id: None,
-            });
+        if let Some(place) = place {
+            externals.extend(External::at(&link, &target, place)?);
         }
     }
     Ok(externals)
+}
+
+/// Like `externals`, for an incomplete data directory. Without `PG_VERSION`, the directory of any
+/// version in a tablespace may belong to it.
+pub(crate) fn possible_externals(dir: &Path) -> Outcome<Vec<External>> {
+    let mut parts = externals(dir)?;
+    if read_major_version(dir)?.is_some() {
+        return Ok(parts);
+    }
+    for (link, target) in links(dir)?
+        .iter()
+        .filter(|(link, _)| link != Path::new(WAL))
+    {
+        for entry in files::entries(target)? {
+            if entry.file_name().to_string_lossy().starts_with("PG_") {
+                parts.extend(External::at(link, target, entry.path())?);
+            }
+        }
+    }
+    Ok(parts)
 }
 
 /// The directory of this PostgreSQL version in a tablespace. Each version has its own.

@@ -4,7 +4,7 @@
 
 use crate::data_dir::attempt::{Attempt, has_served_clients};
 use crate::data_dir::moving::{self, Selection, move_entries, move_selected, move_to_new, relink};
-use crate::data_dir::outside::{External, externals, inside};
+use crate::data_dir::outside::{External, externals, inside, possible_externals};
 use crate::data_dir::tree::remove_server_files;
 use crate::process::error::{Outcome, Tried};
 use crate::server::Postgres;
@@ -38,7 +38,7 @@ pub(crate) fn remove_externals(
     emptied: &[&Path],
     attempt: Attempt,
 ) -> Outcome<()> {
-    let removable = externals(dir)?;
+    let removable = possible_externals(dir)?;
     let in_use = match other {
         Some(other) if !removable.is_empty() => externals(other)?,
         _ => Vec::new(),
@@ -216,7 +216,7 @@ pub(crate) fn keep_failed(
     }
     let path = free_name(&server.real_data_dir(), "failed");
     let mut more = Vec::new();
-    for external in externals(dir)? {
+    for external in possible_externals(dir)? {
         if !external.target.is_dir() || dir.starts_with(&external.target) {
             continue;
         }

@@ -266,3 +266,16 @@ async fn a_cluster_that_returns_during_or_after_an_attempt_is_not_replaced() {
     start_primary(&b.server, &free()).unwrap();
     assert_eq!(b.sql("TABLE t").await.unwrap(), ["7"]);
 }
+
+#[tokio::test]
+async fn a_tablespace_that_was_restored_before_the_version_file_is_cleared() {
+    let dir = TestDir::new();
+    let a = primary(&dir, "a1").await;
+    create_tablespace(&dir, &a).await;
+    let code = "cp -a $dir/space $dir/copy; ln -s $dir/copy pg_tblspc/16400";
+    let b = TestPostgres::open(failing(&dir, false, code)).unwrap();
+    clone_from(&b.server, &a.upstream(), false, &free())
+        .await
+        .unwrap_err();
+    assert_eq!(fs::read_dir(dir.path().join("copy")).unwrap().count(), 0);
+}
