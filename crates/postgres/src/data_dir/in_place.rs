@@ -6,7 +6,7 @@
 
 use crate::data_dir::attempt::{Attempt, has_served_clients};
 use crate::data_dir::copy_layout::removal;
-use crate::data_dir::moving::{is_for_wal, move_to_new, remove_selected};
+use crate::data_dir::moving::{is_for_wal, move_to_new, partial_name, remove_selected};
 use crate::data_dir::outside::{self, External, externals, known_externals};
 use crate::data_dir::replaced_data::{
     clear, free_name, free_name_inside, keep_failed, remove_externals, remove_stray_files,
@@ -36,6 +36,10 @@ pub(crate) struct InPlace {
     /// The replaced directories, as pairs of original and current path.
     #[serde(rename = "aside")]
     pub replaced: Vec<(PathBuf, PathBuf)>,
+    /// True while all replaced directories are aside, so that their places have only the method's
+    /// files. `None` in the record of an older release.
+    #[serde(default)]
+    pub is_vacated: Option<bool>,
     /// The entries that were not moved aside: hidden files and `lost+found`. `None` in the record
     /// of an older release.
     #[serde(default)]
@@ -105,22 +109,28 @@ pub(crate) fn begin(server: &Postgres, keep_data: bool, bootstrap: bool) -> Outc
         let name = |it: &fs::DirEntry| it.file_name().to_string_lossy().into_owned();
         work.remaining = Some(remaining.iter().map(name).collect());
     }
-    let text =
-        serde_json::to_string(&work).tried(|| "serialize the in-progress record".to_owned())?;
-    server
-        .state
-        .write(&in_place_record(&server.options), &text)?;
-    for (place, replaced) in &work.replaced {
-        if let Err(e) = move_to_new(place, replaced) {
-            restore_previous(&work);
-            forget(server)?;
-            return Err(e);
-        }
+    work.is_vacated = Some(work.replaced.is_empty());
+    work.write(server)?;
+    work.is_vacated = Some(true);
+    let moved = work
+        .replaced
+        .iter()
+        .try_for_each(|(place, replaced)| move_to_new(place, replaced));
+    if let Err(e) = moved.and_then(|()| work.write(server)) {
+        work.move_back()?;
+        forget(server)?;
+        return Err(e);
     }
     Ok(work)
 }
 
 impl InPlace {
+    fn write(&self, server: &Postgres) -> Outcome<()> {
+        let text =
+            serde_json::to_string(self).tried(|| "serialize the in-progress record".to_owned())?;
+        server.state.write(&in_place_record(&server.options), &text)
+    }
+
     fn read(server: &Postgres) -> Outcome<Option<Self>> {
         let path = in_place_record(&server.options);
         let parsed = files::read(&path)?.map(|text| serde_json::from_slice(&text));
@@ -143,7 +153,7 @@ impl InPlace {
         if let Some(wal) = &self.wal
             && !server.options.data_dir.join(&wal.link).is_symlink()
         {
-            clear(wal)?;
+            clear(&wal.place, true)?;
             outside::move_wal_to(server, &wal.place);
         }
         forget(server)?;
@@ -164,32 +174,94 @@ impl InPlace {
             }
             remove_start_options(&place)?;
         }
-        let is_empty = is_empty(&place).tried(|| format!("read {}", place.display()))?;
-        if self.bootstrap {
-            Attempt::link_mapped_tablespaces(&place);
-            keep_failed(server, &place, &|name| self.has_created(name))?;
-        } else if self.keep_data && is_empty {
+        if self.keep_data {
+            return self.keep_files(server, &place);
+        }
+        if self.has_only_new_files(&place)? {
+            self.clear_files(server, &place)?;
+            if !self.has_all_previous_parts()? {
+                return forget(server);
+            }
+            Self {
+                is_vacated: Some(self.replaced.is_empty()),
+                ..self.clone()
+            }
+            .write(server)?;
+        }
+        self.move_back()?;
+        forget(server)
+    }
+
+    /// Prepares the files of a failed method with `keep_data` for the next method.
+    fn keep_files(&self, server: &Postgres, place: &Path) -> Outcome<()> {
+        if is_empty(place).tried(|| format!("read {}", place.display()))? {
             return forget(server);
-        } else if self.keep_data {
-            return match &self.own_targets {
-                Some(known) => {
-                    Attempt::link_mapped_tablespaces(&place);
-                    Attempt::latest(server)?.unlink_foreign_parts(&place, known)
-                }
-                None => Ok(()),
-            };
-        } else if self.has_only_new_files(&place)? {
-            Attempt::link_mapped_tablespaces(&place);
-            let emptied: Vec<_> = self.replaced.iter().map(|(it, _)| it.as_path()).collect();
-            remove_externals(&place, None, &emptied, Attempt::latest(server)?)?;
-            remove_selected(&place, &|name| self.has_created(name))
-                .tried(|| format!("empty {}", place.display()))?;
-            if !is_fixed(&place) {
-                let _ = fs::remove_dir(&place);
+        }
+        let Some(known) = &self.own_targets else {
+            return Ok(());
+        };
+        Attempt::link_mapped_tablespaces(place);
+        Attempt::latest(server)?.unlink_foreign_parts(place, known)
+    }
+
+    fn clear_files(&self, server: &Postgres, place: &Path) -> Outcome<()> {
+        Attempt::link_mapped_tablespaces(place);
+        if self.bootstrap {
+            return keep_failed(server, place, &|name| self.has_created(name)).map(drop);
+        }
+        // The method may have written to these parts without creating their links.
+        for (part, replaced) in &self.replaced {
+            if part != place && files::exists(replaced)? {
+                clear(part, is_for_wal(replaced))?;
             }
         }
-        restore_previous(self);
-        forget(server)
+        remove_externals(place, None, Attempt::latest(server)?)?;
+        remove_selected(place, &|name| self.has_created(name))
+            .tried(|| format!("empty {}", place.display()))?;
+        if !is_fixed(place) {
+            let _ = fs::remove_dir(place);
+        }
+        Ok(())
+    }
+
+    /// An operator or the method may have removed one. The others are then no usable cluster.
+    fn has_all_previous_parts(&self) -> Outcome<bool> {
+        for (_, replaced) in &self.replaced {
+            if !files::exists(replaced)? {
+                log::warn!(
+                    "not restoring the previous data directory because {} is missing; hint: remove \
+                     what remains of {} if it is not needed",
+                    replaced.display(),
+                    self.replaced_paths()
+                );
+                return Ok(false);
+            }
+        }
+        Ok(true)
+    }
+
+    fn replaced_paths(&self) -> String {
+        let paths = self.replaced.iter().map(|(_, it)| it.display().to_string());
+        paths.collect::<Vec<_>>().join(", ")
+    }
+
+    /// Moves the previous contents back. The data directory is last, and after an error the record
+    /// must stay, so that PostgreSQL is never started without one of its parts.
+    fn move_back(&self) -> Outcome<()> {
+        for (place, replaced) in &self.replaced {
+            for aside in [replaced.clone(), partial_name(replaced)] {
+                if !files::exists(&aside)? {
+                    continue;
+                }
+                // The failed attempt may have left an empty directory there.
+                if !is_fixed(place) {
+                    let _ = fs::remove_dir(place);
+                }
+                move_to_new(&aside, place)
+                    .map_err(|e| e.with_context("could not restore the previous data directory"))?;
+            }
+        }
+        Ok(())
     }
 
     /// False if the member's previous contents cannot be distinguished from foreign ones.
@@ -210,6 +282,9 @@ impl InPlace {
     /// If pgherd was interrupted before it moved the previous contents, they are still in the
     /// directory.
     fn has_only_new_files(&self, place: &Path) -> Outcome<bool> {
+        if let Some(is_vacated) = self.is_vacated {
+            return Ok(is_vacated);
+        }
         match self.replaced.iter().find(|(old, _)| old == place) {
             Some((_, replaced)) => files::exists(replaced),
             None => Ok(true),
@@ -222,27 +297,6 @@ impl InPlace {
         let text = name.to_string_lossy();
         let is_new = |names: &Vec<String>| names.iter().all(|it| *it != text);
         is_data(name) || (!text.starts_with(INSIDE) && self.remaining.as_ref().is_some_and(is_new))
-    }
-}
-
-/// Moves the previous contents back.
-fn restore_previous(work: &InPlace) {
-    for (place, replaced) in &work.replaced {
-        // After an error the move is attempted, and its failure is reported.
-        if files::exists(replaced) == Ok(false) {
-            continue;
-        }
-        // The failed attempt may have left an empty directory there.
-        if !is_fixed(place) {
-            let _ = fs::remove_dir(place);
-        }
-        if let Err(e) = move_to_new(replaced, place) {
-            log::error!(
-                "could not move {} back to {}: {e}; hint: stop pgherd and move it manually",
-                replaced.display(),
-                place.display()
-            );
-        }
     }
 }
 

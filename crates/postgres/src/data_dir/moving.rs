@@ -64,12 +64,17 @@ pub(crate) fn move_entries(from: &Path, to: &Path, selects: Selection<'_>) -> Ou
     flush_parent(to)
 }
 
+/// The name of a directory while entries are being moved into it.
+pub(crate) fn partial_name(dir: &Path) -> PathBuf {
+    let mut name = dir.as_os_str().to_owned();
+    name.push(".part");
+    name.into()
+}
+
 /// Moves the content of a directory into a new directory inside it. The new directory gets its
 /// final name when it is complete.
 fn move_out(dir: &Path, to: &Path, selects: Selection<'_>) -> Outcome<()> {
-    let mut part = to.as_os_str().to_owned();
-    part.push(".part");
-    let part = PathBuf::from(part);
+    let part = partial_name(to);
     let move_all = || {
         match DirBuilder::new().mode(0o700).create(&part) {
             Err(e) if e.kind() != ErrorKind::AlreadyExists => return Err(e),

@@ -4,11 +4,11 @@
 
 use crate::data_dir::attempt::{Attempt, has_served_clients};
 use crate::data_dir::moving::{self, Selection, move_entries, move_selected, move_to_new, relink};
-use crate::data_dir::outside::{External, externals, inside, possible_externals};
+use crate::data_dir::outside::{externals, inside, possible_externals};
 use crate::data_dir::tree::remove_server_files;
 use crate::process::error::{Outcome, Tried};
 use crate::server::Postgres;
-use crate::server::entries::is_staged;
+use crate::server::entries::{is_staged, is_wal, is_wal_cache};
 use crate::server::files;
 use crate::settings::paths::name_for_copy;
 use serde::{Deserialize, Serialize};
@@ -25,19 +25,14 @@ const LIST_OF_FAILED: &str = "failed_copies";
 /// Removes a data directory and its external parts, except those that the data directory `other`
 /// uses.
 pub(crate) fn remove_tree(dir: &Path, other: Option<&Path>, attempt: Attempt) -> Outcome<()> {
-    remove_externals(dir, other, &[], attempt)?;
+    remove_externals(dir, other, attempt)?;
     remove_plainly(dir)
 }
 
 /// Removes the external parts of a data directory, except those that `other` uses. A part may have
-/// existed before, unless it was `emptied` or is a staging directory. It is then cleared only if
+/// existed before, unless it is a staging directory. It is then cleared only if
 /// the attempt has filled it.
-pub(crate) fn remove_externals(
-    dir: &Path,
-    other: Option<&Path>,
-    emptied: &[&Path],
-    attempt: Attempt,
-) -> Outcome<()> {
+pub(crate) fn remove_externals(dir: &Path, other: Option<&Path>, attempt: Attempt) -> Outcome<()> {
     let removable = possible_externals(dir)?;
     let in_use = match other {
         Some(other) if !removable.is_empty() => externals(other)?,
@@ -55,11 +50,9 @@ pub(crate) fn remove_externals(
             );
             continue;
         }
-        let (place, name) = (&external.place, external.target.file_name());
-        let was_empty = emptied.contains(&place.as_path())
-            || name.is_some_and(|it| is_staged(&it.to_string_lossy()));
-        if was_empty || attempt.owns(dir, &external)? {
-            clear(&external)?;
+        let name = external.target.file_name().unwrap_or_default();
+        if is_staged(&name.to_string_lossy()) || attempt.owns(dir, &external)? {
+            clear(&external.place, external.is_wal())?;
         }
     }
     Ok(())
@@ -68,22 +61,27 @@ pub(crate) fn remove_externals(
 /// Removes PostgreSQL's files from an external part. Unrecognized files in PostgreSQL's directories
 /// are moved aside, because those directories would block the next attempt. That comes last, since
 /// the volume may be full.
-pub(crate) fn clear(external: &External) -> Outcome<()> {
-    let mut has_unrecognized = false;
-    for entry in files::entries(&external.target)? {
-        let (name, path) = (entry.file_name(), entry.path());
-        if !external.includes(&name) {
-            continue;
+pub(crate) fn clear(place: &Path, is_wal_dir: bool) -> Outcome<()> {
+    let mut unrecognized = Vec::new();
+    if is_wal_dir {
+        for entry in files::entries(place)? {
+            let (name, path) = (entry.file_name(), entry.path());
+            if !is_wal(&name) && !is_wal_cache(&name) {
+                continue;
+            }
+            if entry.file_type().is_ok_and(|it| it.is_dir()) {
+                unrecognized.extend(remove_server_files(&path, &Path::new("pg_wal").join(name))?);
+            } else {
+                fs::remove_file(&path).tried(|| format!("remove {}", path.display()))?;
+            }
         }
-        if entry.file_type().is_ok_and(|it| it.is_dir()) {
-            has_unrecognized |= !remove_server_files(&path, &external.link.join(name))?.is_empty();
-        } else {
-            fs::remove_file(&path).tried(|| format!("remove {}", path.display()))?;
-        }
+    } else {
+        unrecognized = remove_server_files(place, Path::new("base"))?;
     }
-    if has_unrecognized {
-        let aside = free_name_inside(&external.target, external.is_wal(), "old");
-        move_to_new(&external.place, &aside)?;
+    if !unrecognized.is_empty() {
+        let target = place.parent().filter(|_| !is_wal_dir).unwrap_or(place);
+        let aside = free_name_inside(target, is_wal_dir, "old");
+        move_to_new(place, &aside)?;
         log::warn!(
             "moved files that pgherd does not recognize to {}; hint: remove the directory if they \
              are not needed",
@@ -356,7 +354,7 @@ mod tests {
     fn unrecognized_files_in_external_parts_are_moved_out_of_the_way() {
         let dir = temporary("nested");
         with_externals(&dir, &NESTED);
-        remove_externals(&dir.join("data"), None, &[], FIRST).unwrap();
+        remove_externals(&dir.join("data"), None, FIRST).unwrap();
         for part in ["wal", "space"] {
             let files = Tree::read(&dir.join(part), |_| true).unwrap().files;
             let [(path, _)] = &files[..] else {
@@ -415,7 +413,7 @@ mod tests {
             stamp.metadata().unwrap().modified().unwrap() + std::time::Duration::from_secs(1);
         stamp.set_modified(later).unwrap();
         for attempt in [unknown, Attempt::latest(&server).unwrap()] {
-            remove_externals(&data, None, &[], attempt).unwrap();
+            remove_externals(&data, None, attempt).unwrap();
         }
         keep_failed(&server, &data, &is_data).unwrap().unwrap();
         assert_eq!(older.map(|it| it.exists()), [true; 3]);

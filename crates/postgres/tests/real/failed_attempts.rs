@@ -4,7 +4,8 @@
 use crate::methods::{copies, method, run_as_server, streams, with};
 use crate::servers::{free, primary, script};
 use pgherd_postgres::{
-    BootstrapMethod, PostgresOptions, bootstrap, clone_from, start_primary, state_dir, stop_fast,
+    BootstrapMethod, PostgresOptions, bootstrap, clone_by_basebackup, clone_from, start_primary,
+    state_dir, stop_fast,
 };
 use pgherd_testkit::postgres::{TestDir, TestPostgres, options};
 use serde_json::json;
@@ -69,6 +70,11 @@ async fn create_tablespace(dir: &TestDir, server: &TestPostgres) {
         dir.path().display()
     );
     server.sql(&text).await.unwrap();
+}
+
+fn tablespace_mapping(dir: &TestDir) -> (String, Option<String>) {
+    let mapping = format!("{0}/space={0}/copy", dir.path().display());
+    ("tablespace-mapping".to_owned(), Some(mapping))
 }
 
 const RESTORE_VERSION: &str = "cp $dir/a1/PG_VERSION .";
@@ -159,9 +165,7 @@ async fn a_tablespace_that_only_the_tablespace_map_names_does_not_block_the_next
         );
         let mut own = failing(&dir, keep_data, &code);
         own.create_replica_methods.push("basebackup".to_owned());
-        let mapping = format!("{0}/space={0}/copy", dir.path().display());
-        own.basebackup
-            .push(("tablespace-mapping".to_owned(), Some(mapping)));
+        own.basebackup.push(tablespace_mapping(&dir));
         let b = TestPostgres::open(own).unwrap();
         clone_from(&b.server, &a.upstream(), false, &free())
             .await
@@ -278,4 +282,41 @@ async fn a_tablespace_that_was_restored_before_the_version_file_is_cleared() {
         .await
         .unwrap_err();
     assert_eq!(fs::read_dir(dir.path().join("copy")).unwrap().count(), 0);
+}
+
+#[tokio::test]
+async fn the_previous_data_directory_returns_with_all_its_parts_or_not_at_all() {
+    let dir = TestDir::new();
+    let a = primary(&dir, "a1").await;
+    create_tablespace(&dir, &a).await;
+    a.sql("CREATE TABLE t TABLESPACE s AS SELECT 7")
+        .await
+        .unwrap();
+    for (code, returns) in [
+        (
+            "mkdir $dir/copy/$(ls $dir/space); cd $dir/copy/PG_*; mkdir 5; touch 5/1",
+            true,
+        ),
+        ("rm -r $dir/copy/.pgherd.old.*", false),
+        (
+            "rm -r $dir/b1.old.*; cp -r $dir/a1/PG_VERSION $dir/a1/global .",
+            false,
+        ),
+    ] {
+        let mut own = failing(&dir, false, code);
+        own.basebackup.push(tablespace_mapping(&dir));
+        let b = TestPostgres::open(own).unwrap();
+        clone_by_basebackup(&b.server, &a.upstream(), true, &free())
+            .await
+            .unwrap();
+        clone_from(&b.server, &a.upstream(), true, &free())
+            .await
+            .unwrap_err();
+        assert_eq!(dir.path().join("b1").exists(), returns, "{code}");
+        if returns {
+            streams(&b, &a).await;
+            assert_eq!(b.sql("TABLE t").await.unwrap(), ["7"]);
+            stop_fast(&b.server, &free()).await.unwrap();
+        }
+    }
 }
