@@ -86,20 +86,30 @@ impl Attempt {
         Ok(())
     }
 
-    pub fn is_older(self, path: &Path) -> bool {
+    fn is_older(self, path: &Path) -> bool {
         let times = self.began.zip(path.symlink_metadata().ok());
         times.is_none_or(|(began, file)| created(&file) < began)
     }
 }
 
-/// Has a server that accepts clients run in this data directory? Backup tools omit
-/// `postmaster.opts`, and the first start renames `backup_label`.
-pub(crate) fn has_served_clients(dir: &Path) -> Outcome<bool> {
-    let options = files::read(&dir.join("postmaster.opts"))?;
-    Ok(
-        options.is_some_and(|it| !String::from_utf8_lossy(&it).contains(PRIVATE_HBA_FILE))
-            && !files::exists(&dir.join("backup_label"))?,
-    )
+/// The last server that has run in a data directory.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub(crate) enum LastServer {
+    None,
+    /// That of a bootstrap, which accepts no clients.
+    Private,
+    Other,
+}
+
+impl LastServer {
+    /// Backup tools omit `postmaster.opts`, and the first start renames `backup_label`.
+    pub fn of(dir: &Path) -> Outcome<Self> {
+        Ok(match files::read(&dir.join("postmaster.opts"))? {
+            Some(it) if String::from_utf8_lossy(&it).contains(PRIVATE_HBA_FILE) => Self::Private,
+            Some(_) if !files::exists(&dir.join("backup_label"))? => Self::Other,
+            Some(_) | None => Self::None,
+        })
+    }
 }
 
 /// File times do not reveal a part that another cluster has created during the attempt.
@@ -115,7 +125,7 @@ fn is_used_by_another_server(dir: &Path, external: &External) -> bool {
 
 /// A restore tool sets the modification time, but cannot set these. Not every file system records
 /// the time of birth.
-fn created(file: &Metadata) -> SystemTime {
+pub(crate) fn created(file: &Metadata) -> SystemTime {
     let seconds = file.ctime().try_into().unwrap_or(0);
     let changed = Duration::new(seconds, file.ctime_nsec().try_into().unwrap_or(0));
     file.created().unwrap_or(SystemTime::UNIX_EPOCH + changed)

@@ -4,7 +4,7 @@
 //! directory as empty and does not start PostgreSQL from it. pgherd moves the previous contents
 //! aside, and moves them back if the method fails.
 
-use crate::data_dir::attempt::{Attempt, has_served_clients};
+use crate::data_dir::attempt::{Attempt, LastServer, created};
 use crate::data_dir::copy_layout::removal;
 use crate::data_dir::moving::{is_for_wal, move_to_new, partial_name, remove_selected};
 use crate::data_dir::outside::{self, External, externals, known_externals};
@@ -21,8 +21,8 @@ use serde::{Deserialize, Serialize};
 use std::ffi::OsStr;
 use std::fs;
 use std::io::ErrorKind;
-use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
+use std::time::SystemTime;
 
 const CONTROL_FILE: &str = "global/pg_control";
 
@@ -48,9 +48,9 @@ pub(crate) struct InPlace {
     /// record of an older release.
     #[serde(default)]
     pub own_targets: Option<Vec<PathBuf>>,
-    /// With `keep_data`: the inode of the control file before the method.
+    /// With `keep_data`: when the control file was created that the method has found or left.
     #[serde(default)]
-    pub control_file: Option<u64>,
+    pub control_file: Option<SystemTime>,
     /// With `keep_data`: the external WAL directory before the first attempt.
     #[serde(default)]
     pub wal: Option<External>,
@@ -81,7 +81,7 @@ pub(crate) fn begin(server: &Postgres, keep_data: bool, bootstrap: bool) -> Outc
             .into_iter()
             .find(External::is_wal);
         work.wal = wal.or(InPlace::read(server)?.and_then(|earlier| earlier.wal));
-        work.control_file = files::metadata(&place.join(CONTROL_FILE))?.map(|it| it.ino());
+        work.control_file = control_file_in(&place)?;
         remove_start_options(&place)?;
     } else {
         // A bootstrap does not replace the external parts of a data directory that an operator has
@@ -170,7 +170,7 @@ impl InPlace {
         let place = server.real_data_dir();
         if self.is_verifiable(&place)? {
             if self.has_older_cluster(server)? {
-                return Err(foreign_contents(server));
+                return Err(self.unknown_cluster(server));
             }
             remove_start_options(&place)?;
         }
@@ -201,7 +201,16 @@ impl InPlace {
             return Ok(());
         };
         Attempt::link_mapped_tablespaces(place);
-        Attempt::latest(server)?.unlink_foreign_parts(place, known)
+        Attempt::latest(server)?.unlink_foreign_parts(place, known)?;
+        let control_file = control_file_in(place)?;
+        if control_file == self.control_file {
+            return Ok(());
+        }
+        Self {
+            control_file,
+            ..self.clone()
+        }
+        .write(server)
     }
 
     fn clear_files(&self, server: &Postgres, place: &Path) -> Outcome<()> {
@@ -273,10 +282,25 @@ impl InPlace {
     fn has_older_cluster(&self, server: &Postgres) -> Outcome<bool> {
         let record = files::metadata(&in_place_record(&server.options))?;
         let began = record.and_then(|it| it.modified().ok());
-        let file = server.options.data_dir.join(CONTROL_FILE);
-        let is_other =
-            files::metadata(&file)?.is_some_and(|it| Some(it.ino()) != self.control_file);
-        Ok(is_other && Attempt { began }.is_older(&file))
+        let found = control_file_in(&server.options.data_dir)?;
+        Ok(found.is_some() && found != self.control_file && found < began)
+    }
+
+    fn unknown_cluster(&self, server: &Postgres) -> OperationError {
+        let previous = match self.replaced.is_empty() {
+            true => String::new(),
+            false => format!(
+                ", and the previous contents were moved to {}",
+                self.replaced_paths()
+            ),
+        };
+        OperationError::failed(format!(
+            "an attempt to create {} did not finish, and the cluster in that directory may be either \
+             its incomplete result or an operator's; nothing was removed{previous}; hint: empty the \
+             directory or, only if you have put a complete cluster there, remove {}",
+            server.options.data_dir.display(),
+            in_place_record(&server.options).display()
+        ))
     }
 
     /// If pgherd was interrupted before it moved the previous contents, they are still in the
@@ -314,33 +338,37 @@ pub(crate) fn clean_up(server: &Postgres) -> Outcome<()> {
     }
     server.kill_all()?;
     // An operator may have added files while the agent was down.
-    if !work.keep_data && !work.bootstrap && work.has_only_new_files(&server.real_data_dir())? {
+    if !work.keep_data && work.has_only_new_files(&server.real_data_dir())? {
         own_files::set_aside(server, &|name| work.has_created(name))?;
     }
     work.failed(server)
 }
 
-/// Fails if the record no longer describes the data directory, because an operator has put another
-/// cluster there, or has completed the restore and started PostgreSQL.
+/// Fails if the data directory has a cluster that the record does not account for. An operator may
+/// have restored it, moved it there or started it. Backup tools write the control file last, so an
+/// interrupted one rarely leaves that file.
 pub(crate) fn require_own_contents(server: &Postgres) -> Outcome<()> {
     let place = server.real_data_dir();
-    if let Some(work) = InPlace::read(server)?
-        && work.is_verifiable(&place)?
-        && (work.has_older_cluster(server)? || has_served_clients(&place)?)
-    {
-        return Err(foreign_contents(server));
+    let Some(work) = InPlace::read(server)? else {
+        return Ok(());
+    };
+    let found = control_file_in(&place)?;
+    let is_own = match LastServer::of(&place)? {
+        LastServer::None => found == work.control_file,
+        LastServer::Private => work.bootstrap,
+        LastServer::Other => false,
+    };
+    if found.is_some() && !is_own && work.is_verifiable(&place)? {
+        return Err(work.unknown_cluster(server));
     }
     Ok(())
 }
 
-fn foreign_contents(server: &Postgres) -> OperationError {
-    OperationError::failed(format!(
-        "an attempt to create {} did not finish, but the directory now contains a cluster that is \
-         older or has been started; nothing was removed; hint: to use that cluster, remove {}; \
-         otherwise empty the directory",
-        server.options.data_dir.display(),
-        in_place_record(&server.options).display()
-    ))
+/// Identifies the control file by its time of creation, because inode numbers are reused.
+fn control_file_in(dir: &Path) -> Outcome<Option<SystemTime>> {
+    Ok(files::metadata(&dir.join(CONTROL_FILE))?
+        .as_ref()
+        .map(created))
 }
 
 /// Afterwards the file proves that a server has been started since the attempt.

@@ -2,7 +2,7 @@
 //! The files of a failed bootstrap are kept under a timestamped name for inspection. pgherd removes
 //! the oldest of these directories, and never one that it did not put there.
 
-use crate::data_dir::attempt::{Attempt, has_served_clients};
+use crate::data_dir::attempt::{Attempt, LastServer};
 use crate::data_dir::moving::{self, Selection, move_entries, move_selected, move_to_new, relink};
 use crate::data_dir::outside::{externals, inside, possible_externals};
 use crate::data_dir::tree::remove_server_files;
@@ -162,7 +162,9 @@ fn kept_copies(server: &Postgres) -> Vec<Kept> {
     let text = fs::read_to_string(server.state.path().join(LIST_OF_FAILED)).unwrap_or_default();
     let mut kept: Vec<Kept> = serde_json::from_str(&text).unwrap_or_default();
     // A copy that an operator has started is no longer pgherd's to remove.
-    kept.retain(|it| it.is_there() && has_served_clients(&it.path) == Ok(false));
+    kept.retain(|it| {
+        it.is_there() && LastServer::of(&it.path).is_ok_and(|last| last != LastServer::Other)
+    });
     kept
 }
 

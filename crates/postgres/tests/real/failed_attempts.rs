@@ -261,6 +261,9 @@ async fn a_cluster_that_returns_during_or_after_an_attempt_is_not_replaced() {
     interrupted(&dir, &a).await;
     shell(&dir, "cp -a before b1");
     assert!(is_refused());
+    // A restored backup shows no sign of a server.
+    shell(&dir, "rm b1/postmaster.opts");
+    assert!(is_refused());
     shell(&dir, "rm -r b1");
 
     // A method that has written nothing leaves no record.
