@@ -6,11 +6,12 @@
 
 use crate::data_dir::attempt::{Attempt, LastServer, created};
 use crate::data_dir::copy_layout::removal;
-use crate::data_dir::moving::{is_for_wal, move_to_new, partial_name, remove_selected};
+use crate::data_dir::moving::{is_for_wal, move_to_new, partial_name, relink, remove_selected};
 use crate::data_dir::outside::{self, External, externals, known_externals};
 use crate::data_dir::replaced_data::{
     clear, free_name, free_name_inside, keep_failed, remove_externals, remove_stray_files,
 };
+use crate::data_dir::tree::remove_server_files;
 use crate::data_dir::{own_files, rewind_marker, swap};
 use crate::process::error::{OperationError, Outcome, Tried};
 use crate::server::Postgres;
@@ -202,6 +203,13 @@ impl InPlace {
         };
         Attempt::link_mapped_tablespaces(place);
         Attempt::latest(server)?.unlink_foreign_parts(place, known)?;
+        // Otherwise the next method would abandon the WAL directory, or refuse it as foreign.
+        if let Some(wal) = &self.wal
+            && !place.join(&wal.link).is_symlink()
+            && remove_server_files(&place.join(&wal.link), &wal.link)?.is_empty()
+        {
+            relink(&place.join(&wal.link), &wal.target)?;
+        }
         let control_file = control_file_in(place)?;
         if control_file == self.control_file {
             return Ok(());

@@ -131,9 +131,14 @@ async fn a_delta_restore_that_fails_early_does_not_adopt_a_foreign_tablespace() 
 
 #[tokio::test]
 async fn a_failed_delta_restore_keeps_the_members_own_wal_directory() {
+    keeps_wal_directory("test -L pg_wal && ln -sfn $dir/wal pg_wal").await;
+    keeps_wal_directory("rm pg_wal; mkdir -p pg_wal/archive_status").await;
+}
+
+async fn keeps_wal_directory(code: &str) {
     let dir = TestDir::new();
     let a = primary(&dir, "a1").await;
-    let mut own = failing(&dir, true, "test -L pg_wal && ln -sfn $dir/wal pg_wal");
+    let mut own = failing(&dir, true, code);
     own.create_replica_methods.push("basebackup".to_owned());
     let b = TestPostgres::open(own).unwrap();
     clone_from(&b.server, &a.upstream(), false, &free())
