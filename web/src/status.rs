@@ -132,7 +132,8 @@ fn server_fields(status: &NodeStatus, server: &RunningServer) -> Status {
         xlog: Field::Valid(xlog(server)),
         sync_standby: standing == Some("sync_standby"),
         quorum_standby: standing == Some("quorum_standby"),
-        timeline: Field::or_null(server.timeline.or(status.timeline)),
+        // The checkpoint's timeline is no substitute: an election would rank this member too low.
+        timeline: Field::or_null(server.timeline),
         replication_state: Field::or_absent(server.replication_state().map(str::to_owned)),
         replication: server.walsenders.iter().map(connection).collect(),
         pending_restart: server.pending_restart,

@@ -15,7 +15,6 @@ use std::sync::Arc;
 use std::time::Duration;
 
 const SYSTEM: SystemId = SystemId(7);
-const CHECKPOINT_TIMELINE: Timeline = Timeline(1);
 
 /// The kernel of a member, and its clock.
 struct Peer {
@@ -124,7 +123,7 @@ fn observed(server: Server, now: Now) -> Observation {
         },
         checkpoint_lsn: Lsn(1),
         redo_lsn: Lsn(1),
-        checkpoint_timeline: CHECKPOINT_TIMELINE,
+        checkpoint_timeline: Timeline(1),
         min_recovery_lsn: Lsn(0),
         min_recovery_timeline: Timeline(0),
         standby_signal: !is_primary,
@@ -202,7 +201,7 @@ prop_compose! {
     fn any_server()(
         [in_recovery, streaming, restore_command, outdated, lost] in any::<[bool; 5]>(),
         [flushed, received, replayed] in [any_lsn(), any_lsn(), any_lsn()],
-        timeline in 1..=u32::MAX,
+        timeline in option::of(1..=u32::MAX),
         upstream in option::of((".{1,8}", any::<u16>())),
     ) -> RunningServer {
         let slot = SeenSlot {
@@ -220,7 +219,7 @@ prop_compose! {
             flushed,
             received,
             replayed,
-            timeline: Some(Timeline(timeline)),
+            timeline: timeline.map(Timeline),
             upstream: upstream.filter(|_| in_recovery),
             slots: vec![slot],
             server_version: 170_000,
@@ -362,15 +361,6 @@ mod exceptions {
         assert_ne!(parsed, simulated);
         adjust(&mut simulated);
         assert_eq!(parsed, simulated);
-    }
-
-    #[test]
-    fn the_api_replaces_an_unknown_timeline_with_that_of_the_checkpoint() {
-        let server = Server::Running(RunningServer {
-            timeline: None,
-            ..standby()
-        });
-        assert_differs(server, |it| it.timeline = Some(CHECKPOINT_TIMELINE));
     }
 
     #[test]
