@@ -10,6 +10,8 @@ import time
 from collections.abc import Iterator
 from pathlib import Path
 
+import psycopg
+
 from harness.clients import Pacing, Target, Writers, missing_rows
 from harness.cluster import Cluster
 from harness.config import PASSWORD, Config
@@ -131,6 +133,12 @@ class UpgradeNode(Node):
     def pause_replay(self) -> None:
         self.query("SELECT pg_wal_replay_pause()")
         wait_until("replay is paused", lambda: self.scalar("SELECT pg_get_wal_replay_pause_state()") == "paused")
+
+    def resume_replay(self) -> None:
+        # The WAL that is replayed next can conflict with the snapshot of this very statement.
+        with contextlib.suppress(psycopg.errors.SerializationFailure):
+            self.query("SELECT pg_wal_replay_resume()")
+        wait_until("replay has resumed", lambda: self.scalar("SELECT pg_get_wal_replay_pause_state()") == "not paused")
 
     def log(self) -> str:
         return self.log_file.read_text()

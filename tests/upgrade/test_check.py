@@ -168,7 +168,7 @@ def test_paused_replay(cluster: UpgradeCluster) -> None:
     standby = cluster.asynchronous_standby()
     standby.pause_replay()
     check(cluster, standby.name, "replay")
-    standby.query("SELECT pg_wal_replay_resume()")
+    standby.resume_replay()
 
 
 def test_replay_is_paused_after_the_check_of_the_standby(cluster: UpgradeCluster) -> None:
@@ -189,7 +189,7 @@ def test_replay_is_paused_after_the_check_of_the_standby(cluster: UpgradeCluster
         assert writers.failures() == []
     assert "stopping" not in [event["phase"] for event in primary.events("upgrade.phase")[earlier_events:]]
     assert cluster.postmasters() == postmasters
-    standby.query("SELECT pg_wal_replay_resume()")
+    standby.resume_replay()
     cluster.wait_for_cleanup()
 
 
