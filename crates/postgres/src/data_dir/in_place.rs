@@ -52,7 +52,7 @@ pub(crate) struct InPlace {
     /// With `keep_data`: when the control file was created that the method has found or left.
     #[serde(default)]
     pub control_file: Option<SystemTime>,
-    /// With `keep_data`: the external WAL directory before the first attempt.
+    /// With `keep_data`: the external WAL directory before the method.
     #[serde(default)]
     pub wal: Option<External>,
 }
@@ -78,10 +78,9 @@ pub(crate) fn begin(server: &Postgres, keep_data: bool, bootstrap: bool) -> Outc
             .into_iter()
             .map(|it| it.target);
         work.own_targets = Some(linked.chain(recorded).collect());
-        let wal = known_externals(server, &place)?
+        work.wal = known_externals(server, &place)?
             .into_iter()
             .find(External::is_wal);
-        work.wal = wal.or(InPlace::read(server)?.and_then(|earlier| earlier.wal));
         work.control_file = control_file_in(&place)?;
         remove_start_options(&place)?;
     } else {

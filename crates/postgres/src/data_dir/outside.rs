@@ -11,8 +11,8 @@ use crate::data_dir::wal_files::system_id_in;
 use crate::process::control::OperationControl;
 use crate::process::error::{OperationError, Outcome, Tried};
 use crate::server::Postgres;
-use crate::server::control_data::is_incomplete;
 use crate::server::control_data::read_major_version;
+use crate::server::control_data::{is_empty, is_incomplete};
 use crate::server::entries::{is_wal, is_wal_cache};
 use crate::server::files;
 use crate::server::state_dir::write_private;
@@ -225,7 +225,7 @@ pub(crate) fn require_no_unlinked_parts(server: &Postgres) -> Outcome<()> {
     let parts = Record::read(&server.options)?.without_link(&dir)?;
     let remaining = parts.iter().filter(|it| it.holds_files());
     let places: Vec<_> = remaining.map(|it| it.place.display().to_string()).collect();
-    if places.is_empty() {
+    if places.is_empty() || !is_empty(&dir).tried(|| format!("read {}", dir.display()))? {
         return Ok(());
     }
     Err(OperationError::failed(format!(

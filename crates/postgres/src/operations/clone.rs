@@ -79,9 +79,6 @@ async fn create(
     control: &OperationControl,
 ) -> Outcome<()> {
     require_replaceable(server, replace)?;
-    if !replace && !control_data::is_incomplete(&server.options)? {
-        outside::require_no_unlinked_parts(server)?;
-    }
     interrupted::clear_staging(server)?;
     // After a major upgrade, the source has another version than `bin_dir` or the old data.
     let version = match from {
@@ -138,8 +135,11 @@ async fn try_in_order(
     let mut failures = Vec::new();
     for method in methods {
         control.check_cancelled()?;
-        // An operator may have put a cluster there while the previous method ran.
+        // An operator may have moved a cluster in or out while the previous method ran.
         require_replaceable(server, replace)?;
+        if !replace {
+            outside::require_no_unlinked_parts(server)?;
+        }
         let created = match (method, from) {
             (CloneMethod::Basebackup, Some(from)) => {
                 by_basebackup(server, from, replace, control).await

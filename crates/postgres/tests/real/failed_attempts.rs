@@ -328,3 +328,22 @@ async fn the_previous_data_directory_returns_with_all_its_parts_or_not_at_all() 
         }
     }
 }
+
+#[tokio::test]
+async fn a_data_directory_that_is_moved_after_a_failed_delta_restore_keeps_its_tablespace() {
+    let dir = TestDir::new();
+    let a = primary(&dir, "a1").await;
+    create_tablespace(&dir, &a).await;
+    let mut own = failing(&dir, true, "");
+    own.basebackup.push(tablespace_mapping(&dir));
+    let (b, from) = (TestPostgres::open(own).unwrap(), a.upstream());
+    clone_by_basebackup(&b.server, &from, false, &free())
+        .await
+        .unwrap();
+    clone_from(&b.server, &from, true, &free())
+        .await
+        .unwrap_err();
+    shell(&dir, "mv b1 saved");
+    let refused = clone_by_basebackup(&b.server, &from, false, &free()).await;
+    assert!(refused.unwrap_err().to_string().contains("pgherd reinit"));
+}
