@@ -15,7 +15,10 @@ use crate::data_dir::tree::remove_server_files;
 use crate::data_dir::{own_files, rewind_marker, swap};
 use crate::process::error::{OperationError, Outcome, Tried};
 use crate::server::Postgres;
-use crate::server::control_data::{in_place_record, is_data, is_empty, is_incomplete};
+use crate::server::control_data::{
+    in_place_record, is_data, is_empty, is_incomplete, read_major_version,
+};
+use crate::server::file_modes::write_server_file;
 use crate::server::files;
 use crate::settings::paths::{INSIDE, is_fixed};
 use serde::{Deserialize, Serialize};
@@ -202,6 +205,15 @@ impl InPlace {
         };
         Attempt::link_mapped_tablespaces(place);
         Attempt::latest(server)?.unlink_foreign_parts(place, known)?;
+        // Without `PG_VERSION`, the next method would refuse the new tablespaces as foreign.
+        if read_major_version(place)?.is_none() {
+            let parts = outside::possible_externals(place)?;
+            let mut created = parts.iter().filter(|it| !known.contains(&it.target));
+            if let Some(version) = created.find_map(External::version) {
+                let (file, text) = (place.join("PG_VERSION"), format!("{version}\n"));
+                write_server_file(place, &file, &text, server.options.run_as)?;
+            }
+        }
         // Otherwise the next method would abandon the WAL directory, or refuse it as foreign.
         if let Some(wal) = &self.wal
             && !place.join(&wal.link).is_symlink()

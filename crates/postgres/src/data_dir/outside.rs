@@ -77,6 +77,16 @@ impl External {
         }
     }
 
+    /// The major version in the name of a tablespace's directory.
+    pub fn version(&self) -> Option<u32> {
+        let name = self
+            .place
+            .file_name()?
+            .to_str()
+            .filter(|_| !self.is_wal())?;
+        name.strip_prefix("PG_")?.split_once('_')?.0.parse().ok()
+    }
+
     /// Does it contain files? A tablespace always does.
     pub fn holds_files(&self) -> bool {
         let mut entries = fs::read_dir(&self.place).into_iter().flatten().flatten();

@@ -157,7 +157,11 @@ async fn keeps_wal_directory(code: &str) {
 
 #[tokio::test]
 async fn a_tablespace_that_only_the_tablespace_map_names_does_not_block_the_next_method() {
-    for keep_data in [false, true] {
+    for (keep_data, version) in [
+        (false, RESTORE_VERSION),
+        (true, RESTORE_VERSION),
+        (true, ":"),
+    ] {
         let dir = TestDir::new();
         let a = primary(&dir, "a1").await;
         create_tablespace(&dir, &a).await;
@@ -165,7 +169,7 @@ async fn a_tablespace_that_only_the_tablespace_map_names_does_not_block_the_next
             .await
             .unwrap();
         let code = format!(
-            "{RESTORE_VERSION}; cp -a $dir/space $dir/copy
+            "{version}; cp -a $dir/space $dir/copy
              printf '16400 %s\\n16401 %s\\n' $dir/copy $dir/space > tablespace_map"
         );
         let mut own = failing(&dir, keep_data, &code);
