@@ -3,6 +3,7 @@
 
 use crate::config_files::{self, Recovery};
 use crate::data_dir::diverged_wal;
+use crate::data_dir::outside::links;
 use crate::data_dir::own_files;
 use crate::data_dir::rewind_marker::{self, Found};
 use crate::data_dir::saved_wal;
@@ -134,6 +135,10 @@ fn rewind_intact(
     )?;
     if !single_user::was_shut_down_cleanly(control_state(server)?) {
         single_user::recover(server, control)?;
+    }
+    for (_, target) in links(&server.real_data_dir())? {
+        // pg_rewind fails on one that belongs to root. Only an empty one can be removed here.
+        let _ = std::fs::remove_dir(target.join("lost+found"));
     }
     let program = PgRewind::new(server, source)?;
     let Plan::Rewind {

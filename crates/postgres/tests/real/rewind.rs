@@ -458,3 +458,18 @@ async fn a_rewind_requires_a_data_directory() {
     assert!(rewind(&empty.server, &upstream_at(1), &control).is_err());
     assert!(!empty.server.options().data_dir.exists());
 }
+
+#[tokio::test]
+async fn an_unreadable_lost_and_found_on_the_wal_volume_does_not_prevent_a_rewind() {
+    use std::os::unix::fs::{DirBuilderExt, symlink};
+    let scene = Scene::new(End::InOrder, |_| {}).await;
+    let volume = scene.dir.path().join("volume");
+    fs::rename(scene.data("pg_wal"), &volume).unwrap();
+    symlink(&volume, scene.data("pg_wal")).unwrap();
+    fs::DirBuilder::new()
+        .mode(0o000)
+        .create(volume.join("lost+found"))
+        .unwrap();
+    scene.rewind().unwrap();
+    scene.is_a_standby_of_the_leader().await;
+}
