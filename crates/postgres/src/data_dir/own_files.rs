@@ -228,7 +228,10 @@ fn merge(server: &Postgres, old: &Path, new: &Path) -> Outcome<Vec<PathBuf>> {
                 }
                 // It was saved from an external WAL directory or a tablespace.
                 Entry::Data => {
-                    is_missing && externals.iter().any(|(link, _)| path.starts_with(link))
+                    let version = path.iter().nth(2).unwrap_or_default();
+                    is_missing
+                        && !is_other_version(new, version.as_ref())
+                        && externals.iter().any(|(link, _)| path.starts_with(link))
                 }
                 Entry::Runtime => false,
             };
