@@ -43,7 +43,7 @@ fn clean_up_staging(server: &Postgres) -> Outcome<()> {
     };
     let marker: serde_json::Value = serde_json::from_slice(&text).unwrap_or_default();
     log::warn!(
-        "pgherd was interrupted during an operation ({}); removing the incomplete files before \
+        "pgherd was interrupted during an operation ({}); checking its files before \
          retrying",
         marker["operation"].as_str().unwrap_or("?")
     );
