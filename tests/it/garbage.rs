@@ -171,6 +171,7 @@ fn an_invalid_key_is_reported_and_changes_nothing() {
 }
 
 #[test]
+#[ignore = "long: part of make test-all"]
 fn an_unknown_name_in_the_leader_key_stops_writes_until_it_is_deleted() {
     let cluster = cluster(2);
     enable_rewind(&cluster);

@@ -32,6 +32,7 @@ fn put(node: &Node, key: &str, value: &str) {
 }
 
 #[test]
+#[ignore = "long: part of make test-all"]
 fn a_wiped_member_makes_no_quorum_with_an_outdated_one_and_rejoins_under_a_new_id() {
     let mut cluster = three_members();
     let before = cluster.nodes[1].await_voters(3);
@@ -131,6 +132,7 @@ fn writes_resume_after_etcd_has_reached_its_quota() {
 }
 
 #[test]
+#[ignore = "long: part of make test-all"]
 fn a_wrong_secret_a_busy_port_and_a_missing_binary_are_named() {
     let mut cluster = prepare(0, 3);
     let lines = listing(&cluster.nodes);
