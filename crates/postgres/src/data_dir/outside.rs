@@ -229,8 +229,9 @@ pub(crate) fn known_externals(server: &Postgres, dir: &Path) -> Outcome<Vec<Exte
 }
 
 /// Fails if external parts remain of contents that have left the data directory. An operator may
-/// have moved those contents elsewhere, where they still need these parts.
-pub(crate) fn require_no_unlinked_parts(server: &Postgres) -> Outcome<()> {
+/// have moved those contents elsewhere, where they still need these parts. A reinitialization
+/// (`replace`) may have been requested before the move, so it spares those of a renamed directory.
+pub(crate) fn require_no_unlinked_parts(server: &Postgres, replace: bool) -> Outcome<()> {
     let dir = server.real_data_dir();
     let parts = Record::read(&server.options)?.without_link(&dir)?;
     let remaining = parts.iter().filter(|it| it.holds_files());
@@ -238,9 +239,25 @@ pub(crate) fn require_no_unlinked_parts(server: &Postgres) -> Outcome<()> {
     if places.is_empty() || !is_empty(&dir).tried(|| format!("read {}", dir.display()))? {
         return Ok(());
     }
+    let uses_a_part = |other: &PathBuf| {
+        let used = externals(other).unwrap_or_default();
+        used.iter()
+            .any(|it| parts.iter().any(|part| part.place == it.place))
+    };
+    let siblings = dir
+        .parent()
+        .and_then(|it| files::entries(it).ok())
+        .unwrap_or_default();
+    let hint = match siblings.iter().map(|it| it.path()).find(uses_a_part) {
+        Some(saved) => format!("move or remove them together with {}", saved.display()),
+        None if replace => return Ok(()),
+        None => {
+            "move them if a saved data directory needs them, or run pgherd reinit to discard them"
+                .to_owned()
+        }
+    };
     Err(OperationError::failed(format!(
-        "{} is empty, but its former WAL or tablespaces remain in {}; nothing was removed; hint: \
-         move them if a saved data directory needs them, or run pgherd reinit to discard them",
+        "{} is empty, but its former WAL or tablespaces remain in {}; nothing was removed; hint: {hint}",
         dir.display(),
         places.join(", ")
     )))

@@ -137,9 +137,7 @@ async fn try_in_order(
         control.check_cancelled()?;
         // An operator may have moved a cluster in or out while the previous method ran.
         require_replaceable(server, replace)?;
-        if !replace {
-            outside::require_no_unlinked_parts(server)?;
-        }
+        outside::require_no_unlinked_parts(server, replace)?;
         let created = match (method, from) {
             (CloneMethod::Basebackup, Some(from)) => {
                 by_basebackup(server, from, replace, control).await

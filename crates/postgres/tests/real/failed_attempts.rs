@@ -348,6 +348,8 @@ async fn a_data_directory_that_is_moved_after_a_failed_delta_restore_keeps_its_t
         .await
         .unwrap_err();
     shell(&dir, "mv b1 saved");
-    let refused = clone_by_basebackup(&b.server, &from, false, &free()).await;
-    assert!(refused.unwrap_err().to_string().contains("pgherd reinit"));
+    for replace in [false, true] {
+        let refused = clone_by_basebackup(&b.server, &from, replace, &free()).await;
+        assert!(refused.unwrap_err().to_string().ends_with("/saved"));
+    }
 }
