@@ -233,7 +233,14 @@ fn wait_or_kill(
             timeout
         };
         if process.wait(step) {
-            return child.wait().tried(|| "wait for a child process".to_owned());
+            let status = child
+                .wait()
+                .tried(|| "wait for a child process".to_owned())?;
+            // The workers of a failed restore would write into the next data directory.
+            if !status.success() {
+                let _ = kill_process_group(Pid::from_child(child), Signal::KILL);
+            }
+            return Ok(status);
         }
         let is_cancelled = control.is_some_and(|control| control.check_cancelled().is_err());
         if is_cancelled {

@@ -2,7 +2,8 @@
 //! files of users and of other clusters survive.
 
 use crate::methods::{copies, method, run_as_server, streams, with};
-use crate::servers::{free, primary, script};
+use crate::scene::upstream_at;
+use crate::servers::{ended, free, primary, script};
 use pgherd_postgres::{
     BootstrapMethod, PostgresOptions, bootstrap, clone_by_basebackup, clone_from, start_primary,
     state_dir, stop_fast,
@@ -352,4 +353,20 @@ async fn a_data_directory_that_is_moved_after_a_failed_delta_restore_keeps_its_t
         let refused = clone_by_basebackup(&b.server, &from, replace, &free()).await;
         assert!(refused.unwrap_err().to_string().ends_with("/saved"));
     }
+}
+
+#[tokio::test]
+async fn the_workers_of_a_failed_method_are_killed() {
+    let dir = TestDir::new();
+    let b = TestPostgres::open(failing(&dir, false, "sleep 1000 & echo $! > $dir/pid")).unwrap();
+    clone_from(&b.server, &upstream_at(1), false, &free())
+        .await
+        .unwrap_err();
+    ended(
+        fs::read_to_string(dir.path().join("pid"))
+            .unwrap()
+            .trim()
+            .parse()
+            .unwrap(),
+    );
 }
