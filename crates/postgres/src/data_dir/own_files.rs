@@ -87,6 +87,7 @@ pub(crate) fn save(server: &Postgres) -> Outcome<()> {
     if files::exists(&saved)? && is_empty(&dir).tried(|| format!("read {}", dir.display()))? {
         return Ok(());
     }
+    keep_changed_credentials(server)?;
     restore(server)?;
     let tree = Tree::read(&dir, |_| true)?;
     // This preserves empty directories, and the modes of the others.
@@ -173,6 +174,30 @@ pub(crate) fn require_unshared_tablespaces(server: &Postgres) -> Outcome<()> {
             )));
         }
     }
+    Ok(())
+}
+
+/// Called before another attempt. An operator may have replaced a certificate or a key since an
+/// earlier attempt saved it. That cannot be distinguished from a restored one, so it is set aside
+/// before the saved file returns.
+pub(crate) fn keep_changed_credentials(server: &Postgres) -> Outcome<()> {
+    let (dir, saved) = (server.real_data_dir(), saved_dir(server));
+    let (aside, mut kept) = (free_name(&saved, "old"), Vec::new());
+    let earlier = files::entries(server.state.path())?;
+    for (path, _) in Tree::read(&saved, |_| true)?.files {
+        let current = dir.join(&path);
+        let has_copy = || {
+            earlier
+                .iter()
+                .any(|it| is_duplicate(&current, &it.path().join(&path)))
+        };
+        if is_credential(&current) && !has_copy() {
+            make_parents(&aside.join(&path), server.options.run_as)?;
+            copy_file(server, &current, &aside.join(&path))?;
+            kept.push(path);
+        }
+    }
+    report(&aside, &kept);
     Ok(())
 }
 

@@ -79,6 +79,7 @@ async fn create(
     control: &OperationControl,
 ) -> Outcome<()> {
     require_replaceable(server, replace)?;
+    own_files::keep_changed_credentials(server)?;
     interrupted::clear_staging(server)?;
     // After a major upgrade, the source has another version than `bin_dir` or the old data.
     let version = match from {

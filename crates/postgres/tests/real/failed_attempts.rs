@@ -370,3 +370,22 @@ async fn the_workers_of_a_failed_method_are_killed() {
             .unwrap(),
     );
 }
+
+#[tokio::test]
+async fn a_key_that_is_replaced_between_two_attempts_is_kept() {
+    let dir = TestDir::new();
+    let b = TestPostgres::open(failing(&dir, true, "")).unwrap();
+    for key in ["first", "second", "second"] {
+        shell(
+            &dir,
+            &format!("mkdir -p b1; echo '-----BEGIN PRIVATE KEY {key}' > b1/server.key"),
+        );
+        clone_from(&b.server, &upstream_at(1), true, &free())
+            .await
+            .unwrap_err();
+    }
+    shell(
+        &dir,
+        "test $(cat b1.pgherd/own_files.old.*/server.key | grep -c second) = 1",
+    );
+}
