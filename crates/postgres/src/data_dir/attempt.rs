@@ -86,6 +86,12 @@ impl Attempt {
         Ok(())
     }
 
+    /// Has a method moved an existing cluster to this directory? It may be the only copy.
+    pub fn has_moved_cluster_to(self, dir: &Path) -> bool {
+        let control_file = dir.join("global/pg_control");
+        self.began.is_some() && control_file.exists() && self.is_older(&control_file)
+    }
+
     fn is_older(self, path: &Path) -> bool {
         let times = self.began.zip(path.symlink_metadata().ok());
         times.is_none_or(|(began, file)| created(&file) < began)

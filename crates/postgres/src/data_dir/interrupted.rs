@@ -3,7 +3,7 @@
 use crate::data_dir::attempt::Attempt;
 use crate::data_dir::in_place;
 use crate::data_dir::operation_marker::{end, finish, marker, note};
-use crate::data_dir::replaced_data::remove_tree;
+use crate::data_dir::replaced_data::{keep_failed, remove_tree};
 use crate::data_dir::rewind_marker;
 use crate::data_dir::swap;
 use crate::process::error::{OperationError, Outcome, Tried};
@@ -85,9 +85,9 @@ pub(crate) fn discard_staging(server: &Postgres) -> Outcome<()> {
     Killer::new(&staging)
         .kill_all(KILL_TIMEOUT)
         .tried(|| "terminate the server of an interrupted operation".to_owned())?;
-    remove_tree(
-        &staging,
-        Some(&server.real_data_dir()),
-        Attempt::latest(server)?,
-    )
+    let attempt = Attempt::latest(server)?;
+    if attempt.has_moved_cluster_to(&staging) {
+        return keep_failed(server, &staging, &|_| true).map(drop);
+    }
+    remove_tree(&staging, Some(&server.real_data_dir()), attempt)
 }

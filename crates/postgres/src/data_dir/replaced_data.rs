@@ -237,11 +237,13 @@ pub(crate) fn keep_failed(
     move_selected(dir, &path, created)?;
     let inode = fs::symlink_metadata(&path).map_or(0, |m| m.ino());
     let mut kept = kept_copies(server);
-    kept.push(Kept {
-        path: path.clone(),
-        inode,
-        more,
-    });
+    if !Attempt::latest(server)?.has_moved_cluster_to(&path) {
+        kept.push(Kept {
+            path: path.clone(),
+            inode,
+            more,
+        });
+    }
     while kept.len() > FAILED_MAX {
         let oldest = kept.remove(0);
         log::info!(
@@ -350,6 +352,15 @@ mod tests {
         created.map(|it| dir.join(it))
     }
 
+    /// Begins an attempt that is younger than all existing files.
+    fn begin_later(server: &Postgres) {
+        Attempt::begin(server).unwrap();
+        let stamp = fs::File::open(crate::data_dir::attempt::stamp(server)).unwrap();
+        let later =
+            stamp.metadata().unwrap().modified().unwrap() + std::time::Duration::from_secs(1);
+        stamp.set_modified(later).unwrap();
+    }
+
     const NESTED: [&str; 2] = ["wal/archive_status/notes", "space/PG_15_1/5/notes"];
 
     #[test]
@@ -409,16 +420,26 @@ mod tests {
         let server = Postgres::open(PostgresOptions::new("a".into(), "s", &data)).unwrap();
         let older = with_externals(&dir, &[]);
         let unknown = Attempt::latest(&server).unwrap();
-        Attempt::begin(&server).unwrap();
-        let stamp = fs::File::open(crate::data_dir::attempt::stamp(&server)).unwrap();
-        let later =
-            stamp.metadata().unwrap().modified().unwrap() + std::time::Duration::from_secs(1);
-        stamp.set_modified(later).unwrap();
+        begin_later(&server);
         for attempt in [unknown, Attempt::latest(&server).unwrap()] {
             remove_externals(&data, None, attempt).unwrap();
         }
         keep_failed(&server, &data, &is_data).unwrap().unwrap();
         assert_eq!(older.map(|it| it.exists()), [true; 3]);
+        fs::remove_dir_all(&dir).unwrap();
+    }
+
+    #[test]
+    fn a_cluster_that_a_method_has_moved_into_place_is_never_removed() {
+        let (dir, data) = (temporary("moved"), temporary("moved").join("data"));
+        let server = Postgres::open(PostgresOptions::new("a".into(), "s", &data)).unwrap();
+        fs::create_dir_all(server.staging().join("global")).unwrap();
+        fs::write(server.staging().join("global/pg_control"), "").unwrap();
+        begin_later(&server);
+        crate::data_dir::interrupted::discard_staging(&server).unwrap();
+        let files = Tree::read(&dir, |_| true).unwrap().files;
+        assert!(files.iter().any(|(it, _)| it.ends_with("pg_control")));
+        assert!(!server.staging().exists() && kept_copies(&server).is_empty());
         fs::remove_dir_all(&dir).unwrap();
     }
 
