@@ -20,11 +20,13 @@ use crate::server::control_data::{
 };
 use crate::server::file_modes::write_server_file;
 use crate::server::files;
+use crate::server::state_dir::set_owner;
 use crate::settings::paths::{INSIDE, is_fixed};
 use serde::{Deserialize, Serialize};
 use std::ffi::OsStr;
 use std::fs;
 use std::io::ErrorKind;
+use std::os::unix::fs::DirBuilderExt;
 use std::path::{Path, PathBuf};
 use std::time::SystemTime;
 
@@ -119,12 +121,23 @@ pub(crate) fn begin(server: &Postgres, keep_data: bool, bootstrap: bool) -> Outc
         .replaced
         .iter()
         .try_for_each(|(place, replaced)| move_to_new(place, replaced));
-    if let Err(e) = moved.and_then(|()| work.write(server)) {
+    let prepared = moved.and_then(|()| create_link_target(server, &place));
+    if let Err(e) = prepared.and_then(|()| work.write(server)) {
         work.move_back()?;
         forget(server)?;
         return Err(e);
     }
     Ok(work)
+}
+
+/// A tool cannot create its directory through a dangling symbolic link.
+fn create_link_target(server: &Postgres, place: &Path) -> Outcome<()> {
+    if !server.options.data_dir.is_symlink() || files::exists(place)? {
+        return Ok(());
+    }
+    let created = fs::DirBuilder::new().mode(0o700).create(place);
+    created.tried(|| format!("create {}", place.display()))?;
+    set_owner(place, server.options.run_as)
 }
 
 impl InPlace {

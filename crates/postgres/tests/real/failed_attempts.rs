@@ -389,3 +389,20 @@ async fn a_key_that_is_replaced_between_two_attempts_is_kept() {
         "test $(cat b1.pgherd/own_files.old.*/server.key | grep -c second) = 1",
     );
 }
+
+#[tokio::test]
+async fn a_method_can_be_repeated_in_a_data_directory_that_is_a_symbolic_link() {
+    let dir = TestDir::new();
+    let a = primary(&dir, "a1").await;
+    shell(&dir, "mkdir -m 700 real; ln -s $PWD/real b1");
+    let own = failing(&dir, false, "");
+    let copy = json!({"command": script(dir.path(), "copy", &copies(&own))});
+    let methods = vec![own.replica_methods[0].clone(), method("copy", copy)];
+    let b = TestPostgres::open(with(own, methods, &[])).unwrap();
+    for replace in [false, true] {
+        clone_from(&b.server, &a.upstream(), replace, &free())
+            .await
+            .unwrap();
+    }
+    assert!(dir.path().join("real/PG_VERSION").exists());
+}
