@@ -41,6 +41,13 @@ def test_an_inherited_column_without_not_null(cluster: UpgradeCluster) -> None:
     cluster.leader().query("DROP TABLE parent CASCADE")
 
 
+def test_a_user_defined_function_in_pg_catalog(cluster: UpgradeCluster) -> None:
+    cluster.leader().query("CREATE FUNCTION pg_catalog.nvl(a int, b int) RETURNS int RETURN coalesce(a, b)")
+    check(cluster, "pg_catalog.nvl")
+    cluster.leader().query("ALTER FUNCTION nvl SET SCHEMA public")
+    check(cluster)
+
+
 def test_a_library_is_missing_on_one_replica(cluster: UpgradeCluster) -> None:
     replica = cluster.others(cluster.leader())[0]
     libraries, incomplete = installed(NEW).parent / "lib", replica.home / "without-hstore"

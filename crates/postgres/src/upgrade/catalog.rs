@@ -62,6 +62,9 @@ const DATABASE: &str = "WITH db AS (
         FROM pg_catalog.pg_inherits JOIN pg_catalog.pg_attribute p ON p.attrelid = inhparent
         JOIN pg_catalog.pg_attribute c ON c.attrelid = inhrelid AND c.attname = p.attname
         WHERE p.attnum > 0 AND p.attnotnull AND NOT c.attnotnull),
+    'catalog_functions', ARRAY(SELECT DISTINCT pg_catalog.current_database() || '.pg_catalog.' || proname
+        FROM pg_catalog.pg_proc p WHERE pronamespace = 11 AND oid >= 16384 AND NOT EXISTS (SELECT FROM pg_catalog.pg_depend
+            WHERE classid = p.tableoid AND objid = p.oid AND deptype IN ('e', 'i'))),
     'libraries', ARRAY(SELECT DISTINCT probin FROM pg_catalog.pg_proc
         WHERE prolang = 13 AND probin IS NOT NULL AND oid >= 16384),
     'bytes', (SELECT pg_catalog.sum(pg_catalog.pg_total_relation_size(oid))::bigint FROM pg_catalog.pg_class
@@ -74,6 +77,7 @@ struct Database {
     collations: Vec<Collation>,
     text_search_indexes: Vec<String>,
     nullable_children: Vec<String>,
+    catalog_functions: Vec<String>,
 }
 
 /// A locale, and the indexes that were built with this version of it.
@@ -126,6 +130,9 @@ pub(super) struct Catalog {
     /// rehearsal cannot find them.
     #[serde(skip)]
     pub nullable_children: Vec<String>,
+    /// Functions that a user has created in `pg_catalog`, outside any extension.
+    #[serde(skip)]
+    pub catalog_functions: Vec<String>,
 }
 
 /// The database `template0`.
@@ -163,6 +170,7 @@ impl Catalog {
                 .text_search_indexes
                 .extend(found.text_search_indexes);
             catalog.nullable_children.extend(found.nullable_children);
+            catalog.catalog_functions.extend(found.catalog_functions);
             found
                 .collations
                 .into_iter()

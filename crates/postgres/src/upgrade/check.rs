@@ -129,6 +129,13 @@ fn of_primary(catalog: &Catalog, (from, to): (u32, u32), findings: &mut Findings
             listed(&catalog.nullable_children)
         ),
     );
+    findings.refuse_if(
+        !catalog.catalog_functions.is_empty(),
+        format!(
+            "pg_upgrade would omit user-defined functions in pg_catalog: {}; hint: run ALTER FUNCTION ... SET SCHEMA",
+            listed(&catalog.catalog_functions)
+        ),
+    );
     let archives = catalog.setting("archive_mode") != "off";
     findings.refuse_if(
         catalog.prepared_transactions > 0,
