@@ -13,6 +13,7 @@ use std::time::{Duration, Instant};
 
 /// The postmaster flushes `postmaster.pid` before it signals its children.
 const SIGNAL_TIMEOUT: Duration = Duration::from_secs(10);
+const SUSPENSION_TIMEOUT: Duration = Duration::from_secs(1);
 const SIGNAL_POLL_INTERVAL: Duration = Duration::from_millis(1);
 
 /// Sends SIGINT to the postmaster, and resumes its children once it has signaled them. Returns
@@ -24,6 +25,7 @@ pub(crate) fn request(postmaster: &Postmaster, gives_up: impl Fn() -> bool) -> b
     };
     let children = children(postmaster);
     signal(postmaster, &children, Signal::STOP);
+    await_suspension(&children);
     let _ = process.signal(Signal::INT);
     let started_at = Instant::now();
     while !has_signaled(postmaster, &children) {
@@ -60,6 +62,20 @@ fn signal(postmaster: &Postmaster, children: &[i32], signal: Signal) {
         if let Some(process) = process.filter(|_| parent(*pid) == Some(postmaster.pid)) {
             let _ = process.signal(signal);
         }
+    }
+}
+
+/// A process stops only when it is next scheduled. If SIGTERM has arrived by then, it takes that
+/// signal first, and `has_signaled` would never see it pending. Processes that are blocked on I/O
+/// are not awaited.
+fn await_suspension(children: &[i32]) {
+    let is_runnable = |pid: &i32| {
+        let status = proc_files::read_text(format!("/proc/{pid}/status"));
+        status.is_some_and(|it| it.contains("\nState:\tR"))
+    };
+    let started_at = Instant::now();
+    while children.iter().any(is_runnable) && started_at.elapsed() < SUSPENSION_TIMEOUT {
+        std::thread::sleep(SIGNAL_POLL_INTERVAL);
     }
 }
 
