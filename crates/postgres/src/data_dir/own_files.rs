@@ -158,7 +158,10 @@ pub(crate) fn set_aside(server: &Postgres, selects: Selection<'_>) -> Outcome<()
 fn is_other_version(dir: &Path, name: &Path) -> bool {
     let own = format!("PG_{}_", major_version(dir).unwrap_or(0));
     let name = name.to_string_lossy();
-    name.starts_with("PG_") && !name.starts_with(&own)
+    let versions = name.strip_prefix("PG_").and_then(|it| it.split_once('_'));
+    let is_number = |text: &str| text.split('.').all(|it| it.parse::<u32>().is_ok());
+    versions.is_some_and(|(major, catalog)| is_number(major) && is_number(catalog))
+        && !name.starts_with(&own)
 }
 
 /// Fails if `pg_rewind` would delete the data of another cluster, which may be running.

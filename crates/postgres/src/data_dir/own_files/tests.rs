@@ -136,7 +136,11 @@ fn a_rewind_loses_nothing_in_the_wal_directory_or_a_tablespace() {
     let home = TestDir::new();
     let (server, data) = server(&home);
     let (wal, space) = (home.path().join("wal"), home.path().join("space"));
-    let own = [("PG_15_1/notes.txt", "notes"), ("README", "readme")];
+    let own = [
+        ("PG_15_1/notes.txt", "notes"),
+        ("PG_BACKUP/dump.sql", "dump"),
+        ("README", "readme"),
+    ];
     write(&data, &[("PG_VERSION", "15"), ("pg_tblspc/.keep", "")]);
     for (link, target) in [("pg_wal", &wal), ("pg_tblspc/16400", &space)] {
         write(target, &own);
