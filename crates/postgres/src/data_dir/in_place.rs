@@ -4,21 +4,19 @@
 //! directory as empty and does not start PostgreSQL from it. pgherd moves the previous contents
 //! aside, and moves them back if the method fails.
 
+mod delta;
+
 use crate::data_dir::attempt::{Attempt, LastServer, created};
 use crate::data_dir::copy_layout::removal;
-use crate::data_dir::moving::{is_for_wal, move_to_new, partial_name, relink, remove_selected};
+use crate::data_dir::moving::{is_for_wal, move_to_new, partial_name, remove_selected};
 use crate::data_dir::outside::{self, External, externals, known_externals};
 use crate::data_dir::replaced_data::{
     clear, free_name, free_name_inside, keep_failed, remove_externals, remove_stray_files,
 };
-use crate::data_dir::tree::remove_server_files;
 use crate::data_dir::{own_files, rewind_marker, swap};
 use crate::process::error::{OperationError, Outcome, Tried};
 use crate::server::Postgres;
-use crate::server::control_data::{
-    in_place_record, is_data, is_empty, is_incomplete, read_major_version,
-};
-use crate::server::file_modes::write_server_file;
+use crate::server::control_data::{in_place_record, is_data, is_empty, is_incomplete};
 use crate::server::files;
 use crate::server::state_dir::set_owner;
 use crate::settings::paths::{INSIDE, is_fixed};
@@ -206,43 +204,6 @@ impl InPlace {
         }
         self.move_back()?;
         forget(server)
-    }
-
-    /// Prepares the files of a failed method with `keep_data` for the next method.
-    fn keep_files(&self, server: &Postgres, place: &Path) -> Outcome<()> {
-        if is_empty(place).tried(|| format!("read {}", place.display()))? {
-            return forget(server);
-        }
-        let Some(known) = &self.own_targets else {
-            return Ok(());
-        };
-        Attempt::link_mapped_tablespaces(place);
-        Attempt::latest(server)?.unlink_foreign_parts(place, known)?;
-        // Without `PG_VERSION`, the next method would refuse the new tablespaces as foreign.
-        if read_major_version(place)?.is_none() {
-            let parts = outside::possible_externals(place)?;
-            let mut created = parts.iter().filter(|it| !known.contains(&it.target));
-            if let Some(version) = created.find_map(External::version) {
-                let (file, text) = (place.join("PG_VERSION"), format!("{version}\n"));
-                write_server_file(place, &file, &text, server.options.run_as)?;
-            }
-        }
-        // Otherwise the next method would abandon the WAL directory, or refuse it as foreign.
-        if let Some(wal) = &self.wal
-            && !place.join(&wal.link).is_symlink()
-            && remove_server_files(&place.join(&wal.link), &wal.link)?.is_empty()
-        {
-            relink(&place.join(&wal.link), &wal.target)?;
-        }
-        let control_file = control_file_in(place)?;
-        if control_file == self.control_file {
-            return Ok(());
-        }
-        Self {
-            control_file,
-            ..self.clone()
-        }
-        .write(server)
     }
 
     fn clear_files(&self, server: &Postgres, place: &Path) -> Outcome<()> {
@@ -435,56 +396,4 @@ pub(crate) fn require_data(dir: &Path, program: &str) -> Outcome<()> {
 }
 
 #[cfg(test)]
-mod tests {
-    use super::*;
-    use crate::settings::options::PostgresOptions;
-
-    #[test]
-    fn a_failed_delta_restore_leaves_no_new_link_to_the_wal_of_another_cluster() {
-        let dir = std::env::temp_dir().join(format!("pgherd-delta-{}", std::process::id()));
-        let (data, segment) = (dir.join("data"), dir.join("wal/000000010000000000000001"));
-        for part in ["data", "wal"] {
-            fs::create_dir_all(dir.join(part)).unwrap();
-        }
-        fs::write(&segment, "").unwrap();
-        let written = segment.metadata().unwrap().modified().ok();
-        let server = Postgres::open(PostgresOptions::new("a".into(), "s", &data)).unwrap();
-        // File times advance in steps of some milliseconds.
-        let has_begun_later = (0..100_000).any(|_| {
-            Attempt::begin(&server).unwrap();
-            Attempt::latest(&server).unwrap().began > written
-        });
-        assert!(has_begun_later);
-        let work = begin(&server, true, false).unwrap();
-        std::os::unix::fs::symlink(dir.join("wal"), data.join("pg_wal")).unwrap();
-        work.failed(&server).unwrap();
-        assert!(segment.exists() && !data.join("pg_wal").is_symlink());
-        fs::remove_dir_all(&dir).unwrap();
-    }
-
-    #[test]
-    fn a_failed_method_leaves_only_the_hidden_files_that_were_there_before() {
-        let dir = std::env::temp_dir().join(format!("pgherd-in-place-{}", std::process::id()));
-        let data = dir.join("data");
-        fs::create_dir_all(&data).unwrap();
-        fs::write(data.join(".walg.json"), "{}").unwrap();
-        let server = Postgres::open(PostgresOptions::new("a".into(), "s", &data)).unwrap();
-        for bootstrap in [false, true] {
-            let work = begin(&server, false, bootstrap).unwrap();
-            fs::write(data.join("PG_VERSION"), "15").unwrap();
-            fs::write(data.join(".barman-recover.info"), "").unwrap();
-            work.failed(&server).unwrap();
-            let entries = files::entries(&data).unwrap();
-            let names: Vec<_> = entries.iter().map(|it| it.file_name()).collect();
-            assert_eq!(names, [".walg.json"], "bootstrap: {bootstrap}");
-        }
-        // The backup has a hidden file of the same name as the data directory that it replaces.
-        fs::write(data.join("PG_VERSION"), "15").unwrap();
-        let work = begin(&server, false, false).unwrap();
-        fs::create_dir(&data).unwrap();
-        fs::write(data.join(".walg.json"), "restored").unwrap();
-        work.failed(&server).unwrap();
-        assert_eq!(fs::read_to_string(data.join(".walg.json")).unwrap(), "{}");
-        fs::remove_dir_all(&dir).unwrap();
-    }
-}
+mod tests;
