@@ -11,7 +11,7 @@ use crate::data_dir::copy_layout::removal;
 use crate::data_dir::moving::{is_for_wal, move_to_new, partial_name, remove_selected};
 use crate::data_dir::outside::{self, External, externals, known_externals};
 use crate::data_dir::replaced_data::{
-    clear, free_name, free_name_inside, keep_failed, remove_externals, remove_stray_files,
+    clear, free_name, free_name_for_part, keep_failed, remove_externals, remove_stray_files,
 };
 use crate::data_dir::{own_files, rewind_marker, swap};
 use crate::process::error::{OperationError, Outcome, Tried};
@@ -95,7 +95,7 @@ pub(crate) fn begin(server: &Postgres, keep_data: bool, bootstrap: bool) -> Outc
             known_externals(server, &place)?
         };
         let to_replace = |old: External| {
-            let replaced = free_name_inside(&old.target, old.is_wal(), "old");
+            let replaced = free_name_for_part(&old, &place);
             (old.place, replaced)
         };
         work.replaced = old.into_iter().map(to_replace).collect();
@@ -256,7 +256,7 @@ impl InPlace {
                     continue;
                 }
                 // The failed attempt may have left an empty directory there.
-                if !is_fixed(place) {
+                if !is_fixed(place) && !is_for_wal(replaced) {
                     let _ = fs::remove_dir(place);
                 }
                 move_to_new(&aside, place)

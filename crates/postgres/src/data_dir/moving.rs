@@ -19,7 +19,7 @@ pub(crate) type Selection<'a> = &'a dyn Fn(&OsStr) -> bool;
 /// Moves a directory, or its content, to a path that does not exist. After an interruption it can
 /// be called again.
 pub(crate) fn move_to_new(from: &Path, to: &Path) -> Outcome<()> {
-    if from.starts_with(to) {
+    if from.starts_with(to) || is_for_wal(from) {
         return move_in(from, to);
     }
     if files::entry_exists(to)? {
@@ -28,7 +28,7 @@ pub(crate) fn move_to_new(from: &Path, to: &Path) -> Outcome<()> {
             to.display()
         )));
     }
-    if to.starts_with(from) {
+    if to.starts_with(from) || is_for_wal(to) {
         return move_out(from, to, moves_with(to));
     }
     fs::rename(from, to).tried(|| format!("rename {} to {}", from.display(), to.display()))?;
@@ -71,8 +71,8 @@ pub(crate) fn partial_name(dir: &Path) -> PathBuf {
     name.into()
 }
 
-/// Moves the content of a directory into a new directory inside it. The new directory gets its
-/// final name when it is complete.
+/// Moves the content of a directory into a new directory, which gets its final name when it is
+/// complete.
 fn move_out(dir: &Path, to: &Path, selects: Selection<'_>) -> Outcome<()> {
     let part = partial_name(to);
     let move_all = || {
@@ -87,11 +87,14 @@ fn move_out(dir: &Path, to: &Path, selects: Selection<'_>) -> Outcome<()> {
     flush_parent(to)
 }
 
-/// Moves the content of a directory into its parent directory. If it is a data directory, the
-/// parent gets its permissions.
+/// Moves the content of a directory into another one. If it is a data directory, the other one
+/// gets its permissions.
 fn move_in(from: &Path, dir: &Path) -> Outcome<()> {
     let move_all = || {
-        if !is_for_wal(from) {
+        if is_for_wal(from) {
+            // A failed method may have removed the WAL directory.
+            DirBuilder::new().recursive(true).mode(0o700).create(dir)?;
+        } else {
             fs::set_permissions(dir, fs::metadata(from)?.permissions())?;
         }
         move_data(from, dir, moves_with(from))
@@ -108,7 +111,7 @@ fn move_in(from: &Path, dir: &Path) -> Outcome<()> {
     flush_parent(from)
 }
 
-/// Is this a directory for WAL inside another WAL directory?
+/// Is this a directory for staged or replaced WAL?
 pub(crate) fn is_for_wal(inside: &Path) -> bool {
     inside
         .file_name()

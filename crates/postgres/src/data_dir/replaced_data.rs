@@ -4,13 +4,14 @@
 
 use crate::data_dir::attempt::{Attempt, LastServer};
 use crate::data_dir::moving::{self, Selection, move_entries, move_selected, move_to_new, relink};
-use crate::data_dir::outside::{externals, inside, possible_externals};
-use crate::data_dir::tree::remove_server_files;
+use crate::data_dir::outside::{External, externals, inside, possible_externals};
+use crate::data_dir::tree::{Tree, remove_server_files};
 use crate::process::error::{Outcome, Tried};
 use crate::server::Postgres;
 use crate::server::entries::{is_staged, is_wal, is_wal_cache};
 use crate::server::files;
-use crate::settings::paths::name_for_copy;
+use crate::server::state_dir::{make_parents, set_owner};
+use crate::settings::paths::{is_fixed, name_for_copy};
 use serde::{Deserialize, Serialize};
 use std::fs;
 use std::io::ErrorKind;
@@ -118,6 +119,20 @@ pub(crate) fn free_name_inside(dir: &Path, is_wal: bool, word: &str) -> PathBuf 
     free(word, |word| inside(dir, is_wal, word))
 }
 
+/// An unused path for an external part of `data_dir` while a custom method runs. pgBackRest requires
+/// an empty WAL directory, so WAL is kept next to it if the files can be renamed to there.
+pub(crate) fn free_name_for_part(part: &External, data_dir: &Path) -> PathBuf {
+    let dir = fs::canonicalize(&part.target).unwrap_or(part.target.clone());
+    let device = |path: &Path| fs::metadata(path).ok().map(|it| it.dev());
+    let can_leave = part.is_wal() && !is_fixed(&dir) && !dir.starts_with(data_dir);
+    match dir.parent().zip(dir.file_name()) {
+        Some((parent, name)) if can_leave && device(parent) == device(&dir) => {
+            free_name_inside(parent, true, &format!("old.{}", name.display()))
+        }
+        _ => free_name_inside(&part.target, part.is_wal(), "old"),
+    }
+}
+
 fn free(word: &str, name: impl Fn(&str) -> PathBuf) -> PathBuf {
     let time = jiff::Timestamp::from_millisecond(pgherd_clock::wall().0).unwrap_or_default();
     let stamp = time.strftime("%Y%m%dT%H%M%SZ").to_string();
@@ -200,6 +215,29 @@ pub(crate) fn remove_stray_files(server: &Postgres) {
     }
 }
 
+/// Replaces the link to a WAL directory with its contents. They cannot be kept next to that
+/// directory, and inside it they would make pgBackRest refuse the next attempt.
+fn take_in_wal(server: &Postgres, dir: &Path, wal: &External) -> Outcome<()> {
+    let (link, owner) = (dir.join(&wal.link), server.options.run_as);
+    let copy = link.with_extension("copied");
+    let copy_files = || {
+        make_parents(&copy.join("archive_status"), owner)?;
+        let found = Tree::read(&wal.place, |it| is_wal(it.as_os_str()))?.files;
+        for (path, _) in found.iter().filter(|(_, kind)| kind.is_file()) {
+            let (from, to) = (wal.place.join(path), copy.join(path));
+            make_parents(&to, owner)?;
+            let copied = fs::copy(&from, &to).and_then(|_| fs::File::open(&to)?.sync_all());
+            copied.tried(|| format!("copy {} to {}", from.display(), to.display()))?;
+            set_owner(&to, owner)?;
+        }
+        Ok(())
+    };
+    copy_files().or_else(|e| remove_plainly(&copy).and(Err(e)))?;
+    let replaced = fs::remove_file(&link).and_then(|()| fs::rename(&copy, &link));
+    replaced.tried(|| format!("replace the link {}", link.display()))?;
+    clear(&wal.place, true)
+}
+
 /// Keeps the files of a failed bootstrap as `<data directory>.failed.<time>` and returns this path,
 /// or `None` if there are no files. Removes the oldest directories beyond the limit. `created`
 /// selects the entries of `dir` that the bootstrap has created.
@@ -224,6 +262,12 @@ pub(crate) fn keep_failed(
             continue;
         }
         let from = fs::canonicalize(&external.target).unwrap_or(external.target.clone());
+        if external.is_wal() && is_fixed(&from) {
+            match take_in_wal(server, dir, &external) {
+                Ok(()) => continue,
+                Err(e) => log::warn!("{e}; the WAL of the failed bootstrap stays on its volume"),
+            }
+        }
         let to = free_name(&from, "failed");
         let moved = move_entries(&from, &to, &|name| external.includes(name))
             .and_then(|()| relink(&dir.join(&external.link), &to));

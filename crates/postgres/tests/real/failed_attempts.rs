@@ -406,3 +406,24 @@ async fn a_method_can_be_repeated_in_a_data_directory_that_is_a_symbolic_link() 
     }
     assert!(dir.path().join("real/PG_VERSION").exists());
 }
+
+#[tokio::test]
+async fn a_method_finds_an_empty_wal_directory_and_the_old_wal_returns_after_its_failure() {
+    let dir = TestDir::new();
+    let a = primary(&dir, "a1").await;
+    let own = failing(&dir, false, "rmdir $dir/wal && touch $dir/was_empty");
+    let (b, from) = (TestPostgres::open(own).unwrap(), a.upstream());
+    clone_by_basebackup(&b.server, &from, false, &free())
+        .await
+        .unwrap();
+    shell(
+        &dir,
+        "mv b1/pg_wal wal; ln -s $PWD/wal b1/pg_wal; ls wal > before",
+    );
+    clone_from(&b.server, &from, true, &free())
+        .await
+        .unwrap_err();
+    shell(&dir, "test -e was_empty; ls wal | cmp before");
+    assert_eq!(count(&dir, ".pgherd.wal.*"), 0);
+    streams(&b, &a).await;
+}
