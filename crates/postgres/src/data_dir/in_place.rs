@@ -58,6 +58,9 @@ pub(crate) struct InPlace {
     /// With `keep_data`: the external WAL directory before the method.
     #[serde(default)]
     pub wal: Option<External>,
+    /// With `keep_data`: the tablespaces before the method.
+    #[serde(default)]
+    pub tablespaces: Vec<External>,
 }
 
 /// Called before the method is started. Removes the files of an earlier attempt and moves the
@@ -77,13 +80,11 @@ pub(crate) fn begin(server: &Postgres, keep_data: bool, bootstrap: bool) -> Outc
         let linked = outside::links(&place)?
             .into_iter()
             .map(|(_, target)| target);
-        let recorded = known_externals(server, &place)?
-            .into_iter()
-            .map(|it| it.target);
+        let mut parts = known_externals(server, &place)?;
+        let recorded = parts.iter().map(|it| it.target.clone());
         work.own_targets = Some(linked.chain(recorded).collect());
-        work.wal = known_externals(server, &place)?
-            .into_iter()
-            .find(External::is_wal);
+        work.wal = parts.extract_if(.., |it| it.is_wal()).next();
+        work.tablespaces = parts;
         work.control_file = control_file_in(&place)?;
         remove_start_options(&place)?;
     } else {

@@ -427,3 +427,25 @@ async fn a_method_finds_an_empty_wal_directory_and_the_old_wal_returns_after_its
     assert_eq!(count(&dir, ".pgherd.wal.*"), 0);
     streams(&b, &a).await;
 }
+
+#[tokio::test]
+async fn a_failed_delta_restore_that_relocates_a_tablespace_does_not_block_the_next_method() {
+    let dir = TestDir::new();
+    let a = primary(&dir, "a1").await;
+    create_tablespace(&dir, &a).await;
+    a.sql("CREATE TABLE t TABLESPACE s AS SELECT 7")
+        .await
+        .unwrap();
+    let code = "cp -a $dir/space $dir/other; ln -sfn $dir/other pg_tblspc/*";
+    let mut own = failing(&dir, true, code);
+    own.create_replica_methods.push("basebackup".to_owned());
+    own.basebackup.push(tablespace_mapping(&dir));
+    let (b, from) = (TestPostgres::open(own).unwrap(), a.upstream());
+    clone_by_basebackup(&b.server, &from, false, &free())
+        .await
+        .unwrap();
+    clone_from(&b.server, &from, true, &free()).await.unwrap();
+    streams(&b, &a).await;
+    assert_eq!(b.sql("TABLE t").await.unwrap(), ["7"]);
+    assert_eq!(fs::read_dir(dir.path().join("other")).unwrap().count(), 0);
+}

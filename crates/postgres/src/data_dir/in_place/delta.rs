@@ -4,12 +4,13 @@ use super::{InPlace, control_file_in, forget};
 use crate::data_dir::attempt::Attempt;
 use crate::data_dir::moving::relink;
 use crate::data_dir::outside::{self, External};
+use crate::data_dir::replaced_data::clear;
 use crate::data_dir::tree::remove_server_files;
 use crate::process::error::{Outcome, Tried};
 use crate::server::Postgres;
 use crate::server::control_data::{is_empty, read_major_version};
 use crate::server::file_modes::write_server_file;
-use std::path::Path;
+use std::path::{Path, PathBuf};
 
 impl InPlace {
     pub(super) fn keep_files(&self, server: &Postgres, place: &Path) -> Outcome<()> {
@@ -21,6 +22,7 @@ impl InPlace {
         };
         Attempt::link_mapped_tablespaces(place);
         Attempt::latest(server)?.unlink_foreign_parts(place, known)?;
+        self.undo_relocations(place, known)?;
         // Without `PG_VERSION`, the next method would refuse the new tablespaces as foreign.
         if read_major_version(place)?.is_none() {
             let parts = outside::possible_externals(place)?;
@@ -46,5 +48,23 @@ impl InPlace {
             ..self.clone()
         }
         .write(server)
+    }
+
+    /// The next method would refuse the member's own part if its link pointed elsewhere. Links to
+    /// parts that the attempt has not created must have been removed.
+    fn undo_relocations(&self, place: &Path, known: &[PathBuf]) -> Outcome<()> {
+        let current = outside::possible_externals(place)?;
+        for (link, target) in outside::links(place)? {
+            let mut own = self.wal.iter().chain(&self.tablespaces);
+            if let Some(own) = own.find(|it| it.link == link && it.place.is_dir())
+                && !known.contains(&target)
+            {
+                for created in current.iter().filter(|it| it.link == link) {
+                    clear(&created.place, created.is_wal())?;
+                }
+                relink(&place.join(link), &own.target)?;
+            }
+        }
+        Ok(())
     }
 }
