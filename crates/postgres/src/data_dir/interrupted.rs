@@ -2,7 +2,7 @@
 
 use crate::data_dir::attempt::Attempt;
 use crate::data_dir::in_place;
-use crate::data_dir::operation_marker::{end, finish, marker, note};
+use crate::data_dir::operation_marker::{end, finish, kill_tagged, marker, note};
 use crate::data_dir::replaced_data::{keep_failed, remove_tree};
 use crate::data_dir::rewind_marker;
 use crate::data_dir::swap;
@@ -56,6 +56,9 @@ fn clean_up_staging(server: &Postgres) -> Outcome<()> {
         if is_still_running {
             end(pid);
         }
+    }
+    if let Some(tag) = marker["tag"].as_str() {
+        kill_tagged(tag);
     }
     swap::resume(server)?;
     in_place::clean_up(server)?;

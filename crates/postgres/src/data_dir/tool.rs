@@ -1,7 +1,7 @@
 //! Runs user-supplied commands that create data directories or prepare a new cluster. The command
 //! line is split as in a shell, but no shell runs it. Each command has its own process group.
 
-use crate::data_dir::operation_marker;
+use crate::data_dir::operation_marker::{TAG_VARIABLE, kill_tagged, note_tagged};
 use crate::process::control::OperationControl;
 use crate::process::environment::{prefer_password_file, remove_agent_variables};
 use crate::process::error::{OperationError, Outcome, Tried};
@@ -49,14 +49,17 @@ impl Tool<'_> {
             command.uid(uid).gid(gid);
         }
         let log = server.state.path().join(self.log);
-        let note = |pid| operation_marker::note(server, self.operation, Some(pid));
+        let tag = one_time_password()?;
+        command.env(TAG_VARIABLE, &tag);
+        let note = |pid| note_tagged(server, self.operation, Some(pid), Some(&tag));
         let output = server
             .options
-            .run_long(program, command, &log, control, note)?;
-        if output.success {
+            .run_long(program, command, &log, control, note);
+        if output.as_ref().is_ok_and(|it| it.success) {
             return Ok(());
         }
-        let quoted = output.quote();
+        kill_tagged(&tag);
+        let quoted = output?.quote();
         let output_text = if quoted.is_empty() {
             "no output".to_owned()
         } else {

@@ -357,8 +357,13 @@ async fn a_data_directory_that_is_moved_after_a_failed_delta_restore_keeps_its_t
 
 #[tokio::test]
 async fn the_workers_of_a_failed_method_are_killed() {
+    kills_worker("sleep 1000 & echo $! > $dir/pid").await;
+    kills_worker("setsid -w sh -c '(sleep 1000; :) & echo $!' > $dir/pid").await;
+}
+
+async fn kills_worker(code: &str) {
     let dir = TestDir::new();
-    let b = TestPostgres::open(failing(&dir, false, "sleep 1000 & echo $! > $dir/pid")).unwrap();
+    let b = TestPostgres::open(failing(&dir, false, code)).unwrap();
     clone_from(&b.server, &upstream_at(1), false, &free())
         .await
         .unwrap_err();
