@@ -51,8 +51,16 @@ pub(crate) fn execute(server: &Postgres, swap: &Swap) -> Outcome<()> {
     let text =
         serde_json::to_string(swap).tried(|| "serialize the directory swap record".to_owned())?;
     server.state.write(&record(server), &text)?;
-    if let Err(e) = roll_forward(swap) {
-        roll_back(swap);
+    let mut completed = 0;
+    if let Err(e) = roll_forward(swap, &mut completed) {
+        // Old and new parts are mixed then, and neither may be used or removed. The panic
+        // terminates the agent, and the record makes the next one complete the swap first.
+        if let Err(undo) = roll_back(swap, completed) {
+            panic!(
+                "could not replace the data directory ({e}) or restore it ({undo}); hint: correct \
+                 the cause, and start pgherd again"
+            );
+        }
         forget(server)?;
         return Err(e);
     }
@@ -74,24 +82,15 @@ pub(crate) fn resume(server: &Postgres) -> Outcome<()> {
         )));
     }
     log::warn!("the replacement of the data directory was interrupted; completing it now");
-    roll_forward(&swap)?;
+    roll_forward(&swap, &mut 0)?;
     finish(server, &swap)
 }
 
-fn roll_forward(swap: &Swap) -> Outcome<()> {
+/// `completed` counts the parts that have been swapped.
+fn roll_forward(swap: &Swap, completed: &mut usize) -> Outcome<()> {
     for part in &swap.parts {
-        if let Some(fresh) = &part.fresh
-            && !files::exists(fresh)?
-        {
-            continue;
-        }
-        let has_old_content = files::entry_exists(&part.place)? && !part.is_emptied()?;
-        if has_old_content {
-            move_to_new(&part.place, &part.replaced)?;
-        }
-        if let Some(fresh) = &part.fresh {
-            move_to_new(fresh, &part.place)?;
-        }
+        replace(part)?;
+        *completed += 1;
     }
     let Some(data) = swap.parts.last() else {
         return Ok(());
@@ -102,28 +101,33 @@ fn roll_forward(swap: &Swap) -> Outcome<()> {
     Ok(())
 }
 
-/// Undoes a failed swap as far as possible.
-fn roll_back(swap: &Swap) {
-    for part in swap.parts.iter().rev() {
-        if let Err(e) = undo(part) {
-            log::error!(
-                "could not move {} back to {}: {e}; hint: stop pgherd and move it manually",
-                part.replaced.display(),
-                part.place.display()
-            );
-        }
+fn replace(part: &Part) -> Outcome<()> {
+    if let Some(fresh) = &part.fresh
+        && !files::exists(fresh)?
+    {
+        return Ok(());
+    }
+    let has_old_content = files::entry_exists(&part.place)? && !part.is_emptied()?;
+    if has_old_content {
+        move_to_new(&part.place, &part.replaced)?;
+    }
+    match &part.fresh {
+        Some(fresh) => move_to_new(fresh, &part.place),
+        None => Ok(()),
     }
 }
 
-fn undo(part: &Part) -> Outcome<()> {
-    if let Some(fresh) = &part.fresh {
-        let is_in_place = !files::exists(fresh)? && files::entry_exists(&part.place)?;
-        if is_in_place {
+/// Undoes the completed parts and the one that failed. After an error, `roll_forward` can continue.
+fn roll_back(swap: &Swap, completed: usize) -> Outcome<()> {
+    for (index, part) in swap.parts.iter().enumerate().take(completed + 1).rev() {
+        if let Some(fresh) = &part.fresh
+            && (index < completed || files::exists(fresh) == Ok(false))
+        {
             move_to_new(&part.place, fresh)?;
         }
-    }
-    if files::exists(&part.replaced)? {
-        move_to_new(&part.replaced, &part.place)?;
+        if files::exists(&part.replaced)? {
+            move_to_new(&part.replaced, &part.place)?;
+        }
     }
     Ok(())
 }
@@ -286,6 +290,18 @@ mod tests {
         }
         assert!(!record(&server).exists());
         fs::remove_dir_all(&dir).unwrap();
+    }
+
+    #[test]
+    fn a_swap_that_cannot_be_rolled_back_is_completed_by_the_next_agent() {
+        let (dir, swap) = prepared("stuck");
+        let open = || Postgres::open(PostgresOptions::new("a".into(), "s", &dir.join("data")));
+        files::make_unreadable(&swap.parts[2].replaced);
+        std::panic::catch_unwind(|| execute(&open().unwrap(), &swap)).unwrap_err();
+        open().unwrap_err();
+        fs::remove_file(&swap.parts[2].replaced).unwrap();
+        drop(open().unwrap());
+        assert_new(&dir);
     }
 
     #[test]
