@@ -175,6 +175,7 @@ fn resume_damaged(
 ) -> Outcome<()> {
     let state = control_state(server)?;
     if is_complete(server, state) {
+        own_files::keep_changed_credentials(server)?;
         return flush(server, control);
     }
     if source_state.timeline() != by_timeline {
@@ -198,7 +199,12 @@ fn resume_damaged(
             server,
             "pg_rewind reports that no rewind is required for the partially rewound",
         )),
-        Plan::Rewind { .. } => program.run(control),
+        Plan::Rewind { .. } => {
+            // An operator may have added or replaced files since the interruption.
+            own_files::require_unshared_tablespaces(server)?;
+            own_files::save(server)?;
+            program.run(control)
+        }
     }
 }
 

@@ -57,8 +57,11 @@ async fn a_pg_rewind_that_fails_in_the_middle_is_repeated() {
     scene.before_pg_rewind("exit 1");
     assert!(scene.rewind().unwrap_err().to_string().contains(&data_dir));
     scene.is_refused().await;
+    let added = Path::new(&data_dir).join("notes");
+    fs::write(&added, "mine").unwrap();
     scene.before_every_pg_rewind("");
     scene.rewind().unwrap();
+    assert_eq!(fs::read_to_string(added).unwrap(), "mine");
     scene.is_a_standby_of_the_leader().await;
 }
 
