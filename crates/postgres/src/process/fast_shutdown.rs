@@ -38,10 +38,13 @@ pub(crate) fn request(postmaster: &Postmaster, gives_up: impl Fn() -> bool) -> b
     true
 }
 
-/// Lets a shutdown continue if the previous agent exited while the backends were suspended.
+/// Resumes the backends if the previous agent exited while they were suspended, before or after it
+/// had requested the shutdown.
 pub fn resume_shutdown(data_dir: &Path) {
     let postmaster = find_postmaster(data_dir);
-    if let Some(postmaster) = postmaster.filter(|it| it.status == PidFileStatus::Stopping) {
+    if let Some(postmaster) =
+        postmaster.filter(|it| matches!(it.status, PidFileStatus::Ready | PidFileStatus::Stopping))
+    {
         signal(&postmaster, &children(&postmaster), Signal::CONT);
     }
 }
