@@ -454,3 +454,41 @@ async fn a_failed_delta_restore_that_relocates_a_tablespace_does_not_block_the_n
     assert_eq!(b.sql("TABLE t").await.unwrap(), ["7"]);
     assert_eq!(fs::read_dir(dir.path().join("other")).unwrap().count(), 0);
 }
+
+#[tokio::test]
+#[ignore = "long: part of make test-all"]
+async fn a_failed_bootstrap_empties_a_wal_volume() {
+    let dir = TestDir::new();
+    let mut own = options("a1", dir.path());
+    shell(&dir, "mkdir -p volume/wal; chmod a-w volume");
+    let wal = dir.path().join("volume/wal");
+    // Root can write to every directory, but cannot rename a mount point.
+    let is_root = own.run_as.is_some();
+    let run = |program, arguments: &[&std::path::Path]| {
+        assert!(
+            !is_root
+                || std::process::Command::new(program)
+                    .args(arguments)
+                    .status()
+                    .unwrap()
+                    .success()
+        );
+    };
+    let body = format!(
+        "{} -N -U postgres -D $datadir -X $dir/volume/wal && test -e $dir/repaired",
+        own.program("initdb").display()
+    );
+    let section = json!({"command": script(dir.path(), "restore", &body)});
+    own.bootstrap_tool =
+        BootstrapMethod::from_section("own", section.as_object().unwrap()).unwrap();
+    let a = TestPostgres::open(own).unwrap();
+    run("mount", &["--bind".as_ref(), &wal, &wal]);
+    let failed = bootstrap(&a.server, &free()).await;
+    run("umount", &[&wal]);
+    failed.unwrap_err();
+    shell(
+        &dir,
+        "test -f a1.failed.*/pg_wal/*01; touch repaired; chmod u+w volume",
+    );
+    bootstrap(&a.server, &free()).await.unwrap();
+}
