@@ -18,7 +18,7 @@ use crate::process::error::{OperationError, Outcome, Tried};
 use crate::server::Postgres;
 use crate::server::control_data::{in_place_record, is_data, is_empty, is_incomplete};
 use crate::server::files;
-use crate::server::state_dir::set_owner;
+use crate::server::state_dir::{make_parents, set_owner};
 use crate::settings::paths::{INSIDE, is_fixed};
 use serde::{Deserialize, Serialize};
 use std::ffi::OsStr;
@@ -122,7 +122,7 @@ pub(crate) fn begin(server: &Postgres, keep_data: bool, bootstrap: bool) -> Outc
         .try_for_each(|(place, replaced)| move_to_new(place, replaced));
     let prepared = moved.and_then(|()| create_link_target(server, &place));
     if let Err(e) = prepared.and_then(|()| work.write(server)) {
-        work.move_back()?;
+        work.move_back(server)?;
         forget(server)?;
         return Err(e);
     }
@@ -203,7 +203,7 @@ impl InPlace {
             }
             .write(server)?;
         }
-        self.move_back()?;
+        self.move_back(server)?;
         forget(server)
     }
 
@@ -250,14 +250,17 @@ impl InPlace {
 
     /// Moves the previous contents back. The data directory is last, and after an error the record
     /// must stay, so that PostgreSQL is never started without one of its parts.
-    fn move_back(&self) -> Outcome<()> {
+    fn move_back(&self, server: &Postgres) -> Outcome<()> {
         for (place, replaced) in &self.replaced {
             for aside in [replaced.clone(), partial_name(replaced)] {
                 if !files::exists(&aside)? {
                     continue;
                 }
-                // The failed attempt may have left an empty directory there.
-                if !is_fixed(place) && !is_for_wal(replaced) {
+                if is_for_wal(replaced) {
+                    // The failed attempt may have removed the WAL directory.
+                    make_parents(&place.join("archive_status"), server.options.run_as)?;
+                } else if !is_fixed(place) {
+                    // It may have left an empty directory in any other place.
                     let _ = fs::remove_dir(place);
                 }
                 move_to_new(&aside, place)

@@ -91,10 +91,7 @@ fn move_out(dir: &Path, to: &Path, selects: Selection<'_>) -> Outcome<()> {
 /// gets its permissions.
 fn move_in(from: &Path, dir: &Path) -> Outcome<()> {
     let move_all = || {
-        if is_for_wal(from) {
-            // A failed method may have removed the WAL directory.
-            DirBuilder::new().recursive(true).mode(0o700).create(dir)?;
-        } else {
+        if !is_for_wal(from) {
             fs::set_permissions(dir, fs::metadata(from)?.permissions())?;
         }
         move_data(from, dir, moves_with(from))
