@@ -48,6 +48,28 @@ def test_a_user_defined_function_in_pg_catalog(cluster: UpgradeCluster) -> None:
     check(cluster)
 
 
+def test_an_extension_of_a_dropped_role(cluster: UpgradeCluster) -> None:
+    """The role's OID remains in pg_init_privs."""
+    primary = cluster.leader()
+    primary.query("CREATE ROLE installer SUPERUSER; SET ROLE installer; CREATE EXTENSION pg_buffercache; RESET ROLE")
+    primary.query("REASSIGN OWNED BY installer TO postgres; DROP ROLE installer")
+    assert ("view pg_buffercache",) in primary.query(check(cluster, "does not exist", "pg_init_privs").split("each database: ")[1].splitlines()[0])
+    primary.query("DROP EXTENSION pg_buffercache")
+
+
+def test_a_restore_error_that_does_not_affect_pg_upgrade(cluster: UpgradeCluster) -> None:
+    """The script of the extension creates the function under its original name."""
+    primary = cluster.leader()
+    primary.query("CREATE ROLE shop")
+    primary.query("CREATE DATABASE shop OWNER shop TABLESPACE fast")
+    primary.query("ALTER DATABASE shop SET default_transaction_read_only = on; SELECT lo_create(0)")
+    primary.query("ALTER FUNCTION akeys RENAME TO keys_of; CREATE VIEW keys AS SELECT keys_of(attributes) FROM accounts")
+    cluster.wait_for_replay()
+    assert has_line(check(cluster), "note", "keys_of")
+    cluster.run(*UPGRADE, "--keep", "none")
+    assert cluster.wait_settled(NEW).scalar("SELECT count(*) FROM keys") == 10000
+
+
 def test_a_library_is_missing_on_one_replica(cluster: UpgradeCluster) -> None:
     replica = cluster.others(cluster.leader())[0]
     libraries, incomplete = installed(NEW).parent / "lib", replica.home / "without-hstore"

@@ -11,9 +11,10 @@ use super::record::Record;
 use super::tools::{PORT, Sandbox, Tools};
 use super::{losses, trial_start};
 use crate::data_dir::replaced_data::remove_plainly;
-use crate::process::error::{Outcome, Tried};
+use crate::process::error::{OperationError, Outcome, Tried};
 use crate::process::kill::Killer;
 use crate::server::KILL_TIMEOUT;
+use crate::server::programs::ProgramOutput;
 use crate::server::session::literal;
 use crate::server::session_defaults::{as_options, of_tools};
 use pgherd_clock::Stopwatch;
@@ -24,6 +25,14 @@ use std::path::Path;
 const OTHER_STEPS_MS: u64 = 2000;
 /// Separates two parts of the output of `psql`.
 const LOADED: &str = "libraries-loaded";
+const DUMP_OPTIONS: &[&str] = &[
+    "--schema-only",
+    "--no-tablespaces",
+    "--no-subscriptions",
+    "--no-role-passwords",
+    "--no-sync",
+    "--lock-wait-timeout=60s",
+];
 
 /// A standby has no schema to upgrade.
 pub(super) fn run(
@@ -65,7 +74,7 @@ pub(super) fn run(
         .chain([format!("--command=\\echo {LOADED}")])
         .chain(losses::collation_commands(&catalog.collations))
         .collect();
-    let output = run_psql(tools, &record, to, &tried, &commands)?;
+    let output = run_psql(tools, &record, to, &tried, "", &commands)?.stderr;
     let (loading, versions) = output.split_once(LOADED).unwrap_or((&output, ""));
     losses::of_collations(&catalog.collations, versions, findings);
     findings.errors.extend(errors_in(loading).map(|it| {
@@ -80,22 +89,19 @@ pub(super) fn run(
     initdb(to, &new)?;
     initdb(from, &old)?;
     let schema = format!("--file={}", places.rehearsal().join("schema.sql").display());
-    let dump = [
-        "--schema-only",
-        "--no-tablespaces",
-        "--no-subscriptions",
-        "--no-role-passwords",
-        "--no-sync",
-        "--lock-wait-timeout=60s",
-        &schema,
-    ];
+    let dump = [DUMP_OPTIONS, &[&schema]].concat();
     tools.require_client(from, "pg_dumpall", "--dbname", &dump, &[])?;
     let existing_role = format!("role \"{}\" already exists", record.install_user);
-    let output = run_psql(tools, &record, from, &old, &[schema])?;
-    let incomplete = errors_in(&output).find(|it| !it.contains(&existing_role));
-    findings
-        .notes
-        .extend(incomplete.map(|it| format!("the rehearsal did not cover the whole schema: {it}")));
+    let output = run_psql(tools, &record, from, &old, "", &[schema])?.stderr;
+    if let Some(error) = errors_in(&output).find(|it| !it.contains(&existing_role)) {
+        remove_plainly(&tried)?;
+        initdb(to, &tried)?;
+        restore_like_pg_upgrade(tools, &record, &tried)?;
+        remove_plainly(&tried)?;
+        findings.notes.push(format!(
+            "the rehearsal did not cover the whole schema: {error}"
+        ));
+    }
     let stopwatch = Stopwatch::start();
     let upgraded = tools
         .pg_upgrade(&record, &old, &new)
@@ -113,17 +119,63 @@ pub(super) fn run(
     Ok(())
 }
 
+/// Restores the running server's schema in binary upgrade mode into `dir`, an empty cluster of the
+/// new version. An error in an ordinary restore proves nothing: that runs the scripts of extensions,
+/// for example, and `pg_upgrade` does not.
+fn restore_like_pg_upgrade(tools: &Tools<'_>, record: &Record, dir: &Path) -> Outcome<()> {
+    let to = record.summary.to;
+    let schema = format!("--file={}", dir.join("schema.sql").display());
+    // The dump creates every role except the current one.
+    let role = format!("--role={}", record.install_user);
+    let mode = [
+        "--binary-upgrade",
+        "--quote-all-identifiers",
+        &role,
+        &schema,
+    ];
+    let dump = [DUMP_OPTIONS, &mode].concat();
+    tools.require_client(to, "pg_dumpall", "--dbname", &dump, &[])?;
+    let restore = [
+        "--set=ON_ERROR_STOP=1",
+        "--echo-errors",
+        "--output=/dev/null",
+        &schema,
+    ];
+    let output = run_psql(tools, record, to, dir, "-b", &restore.map(str::to_owned))?;
+    if output.success {
+        return Ok(());
+    }
+    let error = errors_in(&output.stderr).next();
+    let error = error.map_or_else(|| output.quote(), str::to_owned);
+    let statement = output
+        .stderr
+        .lines()
+        .find_map(|it| it.split_once("STATEMENT:"));
+    let context = statement.map(|(_, it)| format!(" (in {})", it.trim().trim_end_matches(';')));
+    let hint = match error.starts_with("role \"") {
+        true => {
+            "a dropped role may have created an extension; create the extension again, or correct the rows that this query finds in each database: SELECT pg_describe_object(classoid, objoid, objsubid) FROM pg_init_privs WHERE initprivs::text ~ '[{,/][0-9]+[=,}]'"
+        }
+        false => "change or drop the object",
+    };
+    Err(OperationError::failed(format!(
+        "pg_upgrade would fail to restore the schema: {error}{}; hint: {hint}",
+        context.unwrap_or_default()
+    )))
+}
+
 /// Starts a scratch cluster, runs `psql` and stops the cluster. Returns the output of `psql`.
 fn run_psql(
     tools: &Tools<'_>,
     record: &Record,
     version: u32,
     dir: &Path,
+    server_options: &str,
     arguments: &[String],
-) -> Outcome<String> {
+) -> Outcome<ProgramOutput> {
     let sandbox = Sandbox::new(tools.server, &record.parameters)?;
     let options = format!(
-        "{} -c listen_addresses= -p {PORT} -k {}",
+        "{} {server_options} -c listen_addresses= -p {PORT} -k {}",
         sandbox.options(version),
         sandbox.0.display()
     );
@@ -151,7 +203,7 @@ fn run_psql(
         command.arg("--host").arg(&sandbox.0).args(arguments);
     })?;
     pg_ctl(&["stop"])?;
-    Ok(output.stderr)
+    Ok(output)
 }
 
 fn errors_in(output: &str) -> impl Iterator<Item = &str> {

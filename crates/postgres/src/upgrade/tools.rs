@@ -8,6 +8,7 @@ use crate::process::control::OperationControl;
 use crate::process::error::{OperationError, Outcome};
 use crate::server::Postgres;
 use crate::server::connection::Address;
+use crate::server::control_data::major_version;
 use crate::server::programs::ProgramOutput;
 use crate::server::session::{default_socket_directory, own_address};
 use crate::server::session_defaults::{as_options, of_tools};
@@ -110,9 +111,10 @@ impl Tools<'_> {
             port,
         };
         let login = ToolLogin::write(self.server, &own, "upgrade", &options.superuser, &[])?;
+        let server_version = major_version(&options.data_dir);
         self.require(version, tool, |command| {
-            login.configure(command, Some(version));
-            let defaults = as_options(of_tools(Some(version)));
+            login.configure(command, server_version);
+            let defaults = as_options(of_tools(server_version));
             let session = parameters
                 .iter()
                 .fold(defaults, |all, it| format!("{all} -c {it}"));
