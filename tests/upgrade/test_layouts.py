@@ -15,6 +15,7 @@ from harness.wait import wait_until
 
 from .archive import wait_until_archived
 from .binaries import NEW, installed
+from .checks import check
 from .cluster import DYNAMIC, UPGRADE, UpgradeCluster, UpgradeNode, make_directory
 
 
@@ -103,6 +104,26 @@ def test_a_logical_slot_from_17_delivers_every_row(scratch_dir: Path, pgherd: Pr
             upgrade_under_writes(cluster)
             rows = "SELECT * FROM ledger ORDER BY id"
             wait_until("the subscriber has every row", lambda: primary.query(rows, **subscriber) == primary.query(rows), 30)
+
+
+def test_more_subscriptions_than_18_allows_by_default(scratch_dir: Path, pgherd: Product) -> None:
+    dynamic = DYNAMIC | {"postgresql": {"parameters": {"max_replication_slots": 20}}}
+    with Cluster17(scratch_dir, pgherd, dynamic, size=2) as cluster:
+        primary = cluster.bootstrap()
+        for number in range(12):
+            primary.query(f"CREATE SUBSCRIPTION s{number} CONNECTION '{primary.conninfo()}' PUBLICATION changes WITH (connect = false)")
+        primary.query("SELECT pg_replication_origin_advance(roname, '1/0') FROM pg_replication_origin")
+        primary.query("INSERT INTO pg_subscription_rel SELECT oid, 'ledger'::regclass, 'd' FROM pg_subscription WHERE subname = 's3'")
+        assert "no replication origin: s3;" in check(cluster, "12 subscriptions", "max_active_replication_origins")
+
+        primary.query("UPDATE pg_subscription_rel SET srsubstate = 'r'")
+        cluster.patch_config({"postgresql": {"parameters": {"max_active_replication_origins": 15}}})
+        wait_until("all members have the parameter", lambda: all("ignoring parameter max_active" in node.log() for node in cluster.nodes))
+        cluster.run(*UPGRADE, "--keep", "none")
+        cluster.wait_settled(NEW)
+        for node in cluster.nodes:
+            assert node.scalar("SHOW max_active_replication_origins") == "15"
+            assert node.scalar("SELECT count(*) FROM pg_replication_origin_status WHERE remote_lsn = '1/0'") == 12
 
 
 def run(*command: Argument) -> str:

@@ -27,6 +27,7 @@ mod places;
 pub(crate) mod record;
 mod rehearsal;
 mod statistics;
+mod subscriptions;
 mod switch;
 mod tools;
 mod trial_start;

@@ -32,7 +32,7 @@ const SERVER: &str = "SELECT pg_catalog.json_build_object(
         WHERE pg_catalog.starts_with(entry, 'session_preload_libraries=')),
     'others', (SELECT pg_catalog.json_object_agg(name, setting) FROM pg_catalog.pg_settings WHERE name IN (
         'data_checksums', 'wal_segment_size', 'restore_command', 'recovery_min_apply_delay',
-        'session_preload_libraries', 'archive_command', 'archive_library')))";
+        'session_preload_libraries', 'archive_command', 'archive_library', 'max_active_replication_origins')))";
 
 pub(super) const DATABASES: &str = "SELECT pg_catalog.to_json(ARRAY(SELECT datname
     FROM pg_catalog.pg_database WHERE datallowconn AND datconnlimit <> -2))";
@@ -65,6 +65,10 @@ const DATABASE: &str = "WITH db AS (
     'catalog_functions', ARRAY(SELECT DISTINCT pg_catalog.current_database() || '.pg_catalog.' || proname
         FROM pg_catalog.pg_proc p WHERE pronamespace = 11 AND oid >= 16384 AND NOT EXISTS (SELECT FROM pg_catalog.pg_depend
             WHERE classid = p.tableoid AND objid = p.oid AND deptype IN ('e', 'i'))),
+    'unready_subscriptions', ARRAY(SELECT subname FROM pg_catalog.pg_subscription s
+        WHERE s.oid IN (SELECT srsubid FROM pg_catalog.pg_subscription_rel WHERE srsubstate NOT IN ('i', 'r'))
+            OR 'pg_' || s.oid NOT IN (SELECT roname FROM pg_catalog.pg_replication_origin)
+                AND subdbid = (SELECT (j->>'oid')::oid FROM db)),
     'libraries', ARRAY(SELECT DISTINCT probin FROM pg_catalog.pg_proc
         WHERE prolang = 13 AND probin IS NOT NULL AND oid >= 16384),
     'bytes', (SELECT pg_catalog.sum(pg_catalog.pg_total_relation_size(oid))::bigint FROM pg_catalog.pg_class
@@ -78,6 +82,7 @@ struct Database {
     text_search_indexes: Vec<String>,
     nullable_children: Vec<String>,
     catalog_functions: Vec<String>,
+    unready_subscriptions: Vec<String>,
 }
 
 /// A locale, and the indexes that were built with this version of it.
@@ -133,6 +138,9 @@ pub(super) struct Catalog {
     /// Functions that a user has created in `pg_catalog`, outside any extension.
     #[serde(skip)]
     pub catalog_functions: Vec<String>,
+    /// Subscriptions that are synchronizing a table, or have no replication origin.
+    #[serde(skip)]
+    pub unready_subscriptions: Vec<String>,
 }
 
 /// The database `template0`.
@@ -171,6 +179,9 @@ impl Catalog {
                 .extend(found.text_search_indexes);
             catalog.nullable_children.extend(found.nullable_children);
             catalog.catalog_functions.extend(found.catalog_functions);
+            catalog
+                .unready_subscriptions
+                .extend(found.unready_subscriptions);
             found
                 .collations
                 .into_iter()

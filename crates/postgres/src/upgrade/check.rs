@@ -5,7 +5,7 @@ use super::findings::{ERROR_BYTES_MAX, Findings, NOTE_BYTES_MAX, listed, shorten
 use super::places::{Places, create_dir};
 use super::record::Record;
 use super::tools::Tools;
-use super::{bundle, cleanup, layout, losses, rehearsal};
+use super::{bundle, cleanup, layout, losses, rehearsal, subscriptions};
 use crate::config_files::{auto_conf, debian};
 use crate::process::control::OperationControl;
 use crate::process::error::{OperationError, Outcome};
@@ -60,6 +60,7 @@ async fn find(tools: &Tools<'_>, from: u32, scope: Scope, findings: &mut Finding
         losses::of_cluster(&catalog, (from, to), findings);
     }
     losses::of_replication(server, &catalog, from, scope, findings);
+    subscriptions::check(server, &catalog, from, scope, findings);
     findings.check(debian::require_compatible(server, to))?;
     layout::check(server, &places, catalog.bytes, findings)?;
     for version in [from, to] {
@@ -71,6 +72,7 @@ async fn find(tools: &Tools<'_>, from: u32, scope: Scope, findings: &mut Finding
         ));
     };
     Record::update(server, |record| {
+        record.origin_limit = Some(subscriptions::origin_limit(server, &catalog));
         (record.install_user, record.parameters) = (install_user, catalog.parameters.clone())
     })?;
     let rehearsed = rehearsal::run(tools, &places, &catalog, scope.is_leader, findings);

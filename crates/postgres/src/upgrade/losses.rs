@@ -7,7 +7,7 @@ use crate::server::Postgres;
 use crate::server::session::literal;
 
 /// From this version on, `pg_upgrade` preserves logical slots and the state of subscriptions.
-const LOGICAL_STATE_SINCE: u32 = 17;
+pub(super) const LOGICAL_STATE_SINCE: u32 = 17;
 /// From this version on, text search uses the default collation provider instead of libc.
 const TEXT_SEARCH_PROVIDER_SINCE: u32 = 18;
 /// Begins the output line with the version of a collation.

@@ -18,6 +18,8 @@ pub(super) struct Record {
     pub install_user: String,
     /// The parameters of the servers that `pg_upgrade` starts.
     pub parameters: BTreeMap<String, String>,
+    /// `max_active_replication_origins`, which the old version may not know.
+    pub origin_limit: Option<usize>,
     /// The directories of the new version in the tablespaces were created by this upgrade.
     pub owns_tablespaces: bool,
     /// Whatever is at the path of the staged data directory was not created by this upgrade.

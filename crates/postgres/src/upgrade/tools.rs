@@ -2,6 +2,7 @@
 
 use super::places::{create_dir, work_dir};
 use super::record::Record;
+use super::subscriptions::{ORIGIN_LIMIT, ORIGIN_LIMIT_SINCE};
 use crate::config_files::tool_login::ToolLogin;
 use crate::config_files::{ARCHIVE_LIBRARY_SINCE, render};
 use crate::process::control::OperationControl;
@@ -138,6 +139,12 @@ impl Tools<'_> {
                 .current_bin_dir()
                 .unwrap_or_default()
         };
+        let options = |version| match record.origin_limit {
+            Some(limit) if version >= ORIGIN_LIMIT_SINCE => {
+                format!("{} -c {ORIGIN_LIMIT}={limit}", sandbox.options(version))
+            }
+            _ => sandbox.options(version),
+        };
         let output = self.run(to, "pg_upgrade", |command| {
             command.args([
                 "--link",
@@ -160,10 +167,10 @@ impl Tools<'_> {
                 .arg("--new-bindir")
                 .arg(bin_dir(to));
             command.arg("--socketdir").arg(&sandbox.0);
-            command.args(["--old-options", &sandbox.options(from)]);
+            command.args(["--old-options", &options(from)]);
             command.args([
                 "--new-options",
-                &format!("{} -c archive_mode=off", sandbox.options(to)),
+                &format!("{} -c archive_mode=off", options(to)),
             ]);
         })?;
         if output.success {
