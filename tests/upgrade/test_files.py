@@ -210,3 +210,17 @@ def test_files_that_resemble_those_of_postgresql_are_never_deleted(scratch_dir: 
         with preserved("upgrade"):
             cluster.run(*UPGRADE, "--keep", "none")
             cluster.wait_settled(NEW)
+
+
+def test_an_unknown_file_in_a_tablespace_is_kept(cluster: UpgradeCluster) -> None:
+    inodes = cluster.inodes()
+    for node in cluster.nodes:
+        table = node.data_dir / node.scalar("SELECT pg_relation_filepath('accounts')")
+        write_file(table.with_name("x.csv"), node.name)
+    cluster.run(*UPGRADE)
+    cluster.run(*CONFIRM)
+    cluster.wait_settled(NEW)
+    assert cluster.inodes() == inodes
+    for node in cluster.nodes:
+        assert [file.read_text() for file in node.tablespace.rglob("x.csv")] == [node.name]
+        wait_until(f"{node} logs the file", lambda node=node: "x.csv" in node.log())
