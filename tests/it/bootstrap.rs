@@ -44,6 +44,20 @@ fn two_nodes_bootstrap_a_cluster_and_a_third_joins_later() {
     lists_agree(&cluster, primary);
 }
 
+#[test]
+fn a_new_cluster_accepts_connections_when_a_health_check_first_passes() {
+    let mut cluster = Cluster::prepare(1, options());
+    let node = &mut cluster.nodes[0];
+    let slow_start = r#"case "$*" in *--port=*) sleep 0.5;; esac; exec "$real" "$@""#;
+    replace_program_of(node, "postgres", slow_start);
+    node.start();
+    let path = eventually(PATIENCE, "a health check passes", || {
+        let paths = ["/primary", "/leader", "/read-only", "/readiness"];
+        paths.into_iter().find(|it| node.check(it) == Some(200))
+    });
+    assert_eq!(node.try_sql("CREATE TABLE t ()"), Ok(vec![]), "{path}");
+}
+
 fn one_bootstraps_and_the_others_clone(cluster: &Cluster, primary: usize) {
     for (n, node) in cluster.nodes.iter().enumerate() {
         let begun = |what: &str| {

@@ -197,7 +197,9 @@ fn leads_standby_cluster(status: &NodeStatus, now: Instant) -> bool {
 
 /// True if this node is the leader. Becomes false as soon as the lease expires.
 pub fn leads(status: &NodeStatus, now: Instant) -> bool {
-    status.leader_until.is_some_and(|until| now < until)
+    // Patroni acquires the lock of a new cluster when PostgreSQL is already running, so scripts
+    // connect as soon as a check passes.
+    !status.awaits_first_start && status.leader_until.is_some_and(|until| now < until)
 }
 
 /// The cluster cannot be read from the DCS.

@@ -44,6 +44,8 @@ pub struct NodeStatus {
     pub awaits_reinitialization: bool,
     /// Until when the node may report itself as the leader; `None` if it may not.
     pub leader_until: Option<Instant>,
+    /// This node has bootstrapped the cluster, and PostgreSQL does not accept connections yet.
+    pub awaits_first_start: bool,
     /// The time of the coordinator's last iteration.
     pub turned_at: Instant,
     /// The last observation of PostgreSQL.

@@ -92,6 +92,7 @@ pub fn replica() -> NodeStatus {
         role: Role::Replica,
         phase: ServerPhase::Running,
         leader_until: None,
+        awaits_first_start: false,
         turned_at: NOW.minus(Duration::from_secs(1)),
         postgres: Some(look(standby_server())),
         cluster: Some((Arc::new(cluster()), NOW.minus(Duration::from_millis(250)))),

@@ -271,6 +271,13 @@ pub fn leads_until(view: &View, now: Instant) -> Option<Instant> {
     (!leaves && !stops && !hands_over).then_some(until)
 }
 
+/// A bootstrap leaves PostgreSQL stopped, because a primary starts only under the leader lock.
+pub fn awaits_first_start(view: &View) -> bool {
+    let last = view.ended.as_ref();
+    last.is_some_and(|it| it.operation == Operation::Bootstrap)
+        && phase(view) != ServerPhase::Running
+}
+
 /// The role to show.
 pub fn role(view: &View, now: Instant) -> Role {
     let Some(postgres) = view.postgres.get() else {

@@ -30,6 +30,7 @@ pub fn of(view: &View, reason: &Reason, now: Now) -> NodeStatus {
         phase: member::phase(view),
         awaits_reinitialization: member::awaits_reinitialization(view),
         leader_until: member::leads_until(view, now.mono),
+        awaits_first_start: member::awaits_first_start(view),
         turned_at: now.mono,
         postgres: postgres.cloned(),
         cluster: view.cluster.get().cloned().zip(view.cluster.when()),
