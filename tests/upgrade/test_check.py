@@ -57,6 +57,13 @@ def test_an_extension_of_a_dropped_role(cluster: UpgradeCluster) -> None:
     primary.query("DROP EXTENSION pg_buffercache")
 
 
+def test_an_object_that_was_added_to_an_extension(cluster: UpgradeCluster) -> None:
+    primary = cluster.leader()
+    primary.query("CREATE VIEW added AS SELECT checkpoints_timed FROM pg_stat_bgwriter; ALTER EXTENSION hstore ADD VIEW added")
+    check(cluster, "checkpoints_timed")
+    primary.query("ALTER EXTENSION hstore DROP VIEW added; DROP VIEW added")
+
+
 def test_a_restore_error_that_does_not_affect_pg_upgrade(cluster: UpgradeCluster) -> None:
     """The script of the extension creates the function under its original name."""
     primary = cluster.leader()

@@ -94,10 +94,6 @@ pub(super) fn run(
     let existing_role = format!("role \"{}\" already exists", record.install_user);
     let output = run_psql(tools, &record, from, &old, "", &[schema])?.stderr;
     if let Some(error) = errors_in(&output).find(|it| !it.contains(&existing_role)) {
-        remove_plainly(&tried)?;
-        initdb(to, &tried)?;
-        restore_like_pg_upgrade(tools, &record, &tried)?;
-        remove_plainly(&tried)?;
         findings.notes.push(format!(
             "the rehearsal did not cover the whole schema: {error}"
         ));
@@ -109,6 +105,10 @@ pub(super) fn run(
     if let Some(warnings) = findings.check(upgraded)? {
         findings.notes.extend(warnings);
         findings.estimate_ms = Some(millis(stopwatch.elapsed()) + OTHER_STEPS_MS);
+        remove_plainly(&tried)?;
+        initdb(to, &tried)?;
+        restore_like_pg_upgrade(tools, &record, &tried)?;
+        remove_plainly(&tried)?;
     }
     if places.work.join("update_extensions.sql").exists() {
         findings.notes.push(
@@ -120,8 +120,8 @@ pub(super) fn run(
 }
 
 /// Restores the running server's schema in binary upgrade mode into `dir`, an empty cluster of the
-/// new version. An error in an ordinary restore proves nothing: that runs the scripts of extensions,
-/// for example, and `pg_upgrade` does not.
+/// new version. An ordinary restore proves neither success nor failure: it runs the scripts of
+/// extensions, whereas `pg_upgrade` copies their objects.
 fn restore_like_pg_upgrade(tools: &Tools<'_>, record: &Record, dir: &Path) -> Outcome<()> {
     let to = record.summary.to;
     let schema = format!("--file={}", dir.join("schema.sql").display());
