@@ -5,7 +5,9 @@ use super::view::{Presence, SyncMember, SyncView};
 use crate::View;
 use alloc::collections::BTreeMap;
 use core::time::Duration;
-use pgherd_types::{Cluster, Instant, StandbyNames, SyncKey, SyncName, SyncSeen, SyncSettings};
+use pgherd_types::{
+    Cluster, Instant, MemberName, StandbyNames, SyncKey, SyncName, SyncSeen, SyncSettings,
+};
 
 /// A standby that requests its removal is released after this time even without a replacement,
 /// because its own wait is bounded ([`super::duty`]).
@@ -18,7 +20,8 @@ impl View {
         let (memory, at) = (&self.sync, self.postgres.when()?);
         let reconnect_grace = memory
             .primary_since
-            .is_some_and(|since| now < since + self.settings.loop_wait);
+            .is_some_and(|since| now < since + self.settings.loop_wait)
+            && !self.is_sole_survivor(cluster);
         let user_names = StandbyNames::read(&running.sync.user_names);
         let names = StandbyNames::read(&running.sync.names);
         let mut planned = SyncView {
@@ -70,6 +73,20 @@ impl View {
             },
             other => other.clone(),
         }
+    }
+
+    /// After an early failover, the `sync` key may list no standby but the failed primary.
+    fn is_sole_survivor(&self, cluster: &Cluster) -> bool {
+        let is_listed = |name: &MemberName| {
+            cluster
+                .sync
+                .active()
+                .is_some_and(|key| key.standbys.contains(&SyncName::from(name)))
+        };
+        let mut listed = cluster.members.values().filter(|it| is_listed(&it.name));
+        self.leadership.took_over_on().is_some()
+            && cluster.members.values().any(|it| cluster.is_deposed(it))
+            && listed.all(|it| cluster.is_deposed(it))
     }
 
     /// A synchronous standby that requests its removal is kept briefly if a replacement is expected
