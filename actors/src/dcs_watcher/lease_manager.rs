@@ -360,6 +360,7 @@ impl LeaseManager {
     pub async fn write(&self, write: DcsWrite, deadline: Instant) -> Result<(), DcsError> {
         let lease = self.lease_id();
         let is_own_key = matches!(write, DcsWrite::Member(_));
+        let is_heartbeat = matches!(&write, DcsWrite::Member(doc) if doc.heartbeat.is_some());
         if is_own_key
             && self.named.get()
             && (self.name_expired.get() || self.name_conflict(self.reader.last()).is_some())
@@ -372,8 +373,11 @@ impl LeaseManager {
         if let (Err(DcsError::LeaseExpired), Some(lease)) = (&result, lease) {
             self.forget(lease);
         }
-        // The watch reports whether a member key change requires a read.
-        if is_own_key {
+        if is_heartbeat {
+            // The watch may be connected to the host that has failed.
+            self.reader.request_reading();
+        } else if is_own_key {
+            // The watch reports whether a member key change requires a read.
             self.note(&result)
         } else {
             self.note_write(&result)

@@ -5,21 +5,24 @@
 //! A voter's `Follow` operation without an upstream succeeds only after verifying that no WAL
 //! receiver is running and that none can be started. Only then is its vote available.
 //!
-//! Reading order: `memory`, `available` (preconditions), `voting` (the voter), `duty` and `traffic`
-//! (failure detection and takeover), `resignation` and `isolation` (the old leader). Votes are
-//! counted in `sync::tally`.
+//! Reading order: `memory`, `available` (preconditions), `voting` (the voter), `duty`, `traffic`,
+//! `heartbeat` and `challenge` (failure detection and takeover), `resignation` and `isolation` (the
+//! old leader). Votes are counted in `sync::tally`.
 
 mod available;
+mod challenge;
 mod duty;
+mod heartbeat;
 mod isolation;
 mod memory;
 mod resignation;
 mod traffic;
 mod voting;
 
-pub use available::obstacle;
 pub(crate) use available::{has_older_agent, is_available};
+pub use available::{obstacle, remedy};
 pub use duty::{Due, due, reach};
+pub use heartbeat::heartbeat;
 pub use isolation::{awaits_confirmation, commits_are_blocked, isolated_at, poll, stop_deadline};
 pub use memory::{EarlyFact, EarlyMemory, EarlyStep, OwnFencingVote};
 pub use resignation::{replaces_recovery, resignation};

@@ -43,4 +43,8 @@ pub enum EarlyFault {
     TrafficIgnored,
     /// A leader that has resigned is assumed to be fenced, so no other vote is required.
     ResignationFences,
+    /// A challenge succeeds although the leader responds.
+    HeartbeatOfLeaderIgnored,
+    /// The leader's time to respond to a challenge passes while the DCS is unresponsive.
+    SlowDcsConfirms,
 }

@@ -324,7 +324,10 @@ impl<'v> UpkeepPlanner<'v> {
         let (poolers, next_beat_at) = poolers::published(view, verdict.update.as_ref(), self.now);
         next_beat_at.into_iter().for_each(|at| self.wake(at));
         let operation = cluster_operation::progress(view, self.now);
+        let (heartbeat, changes_at) = early::heartbeat(view, self.now);
+        changes_at.into_iter().for_each(|at| self.wake(at));
         let doc = MemberDoc {
+            heartbeat,
             poolers,
             operation,
             ..doc
@@ -684,6 +687,7 @@ fn begins_to_stream(view: &View, now: Instant) -> bool {
 fn is_awaited(written: &MemberDoc, doc: &MemberDoc) -> bool {
     written.role != doc.role
         || written.timeline != doc.timeline
+        || written.heartbeat != doc.heartbeat
         || written.poolers != doc.poolers
         || written.operation != doc.operation
 }

@@ -83,4 +83,6 @@ pub struct EarlyReport {
     pub voted: Option<MemberName>,
     /// Why a failover would have to wait for the lease to expire; `None` if it would not.
     pub lease_decides: Option<String>,
+    /// The command or action that removes that cause.
+    pub remedy: Option<String>,
 }

@@ -161,6 +161,11 @@ pub struct MemberDoc {
     pub replay_held_up: bool,
     /// pgherd extension: the member casts fencing votes as a standby and honors them as the leader.
     pub early_failover: bool,
+    /// pgherd extension: as the leader, the member responds to a challenge with its `heartbeat`.
+    pub supports_challenges: bool,
+    /// pgherd extension: a value that keeps changing while a voter challenges the leader, in the
+    /// keys of both.
+    pub heartbeat: Option<u64>,
     /// pgherd extension, in a synchronous mode: the member's server was last seen without any
     /// [`crate::LocalCommits`].
     pub commits_wait: bool,

@@ -174,6 +174,7 @@ fn detailed() -> NodeStatus {
             suspects: Some("pg1".into()),
             voted: Some("pg0".into()),
             lease_decides: Some("too few voters".into()),
+            remedy: None,
         }),
         ..cloning()
     };

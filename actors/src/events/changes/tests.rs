@@ -138,6 +138,7 @@ fn suspicion_and_fencing_vote_are_reported_at_start_and_end() {
             suspects: suspects.map(MemberName::from),
             voted: voted.map(MemberName::from),
             lease_decides: None,
+            remedy: None,
         };
         at(ms, move |status, _| status.early = Some(report))
     };

@@ -116,6 +116,8 @@ fn fields(document: &Fields<'_>, faults: &mut Faults) -> MemberDoc {
         slot: document.text("pgherd_slot", faults),
         replay_held_up: is_true("pgherd_replay_held_up"),
         early_failover: is_true("pgherd_early_failover"),
+        supports_challenges: is_true("pgherd_challenges"),
+        heartbeat: document.get("pgherd_heartbeat").and_then(Value::as_u64),
         commits_wait: is_true("pgherd_commits_wait"),
         detects_rollback: is_true("pgherd_detects_rollback"),
         certificates: certificates(document.get("pgherd_certificates")),
@@ -279,6 +281,11 @@ pub fn encode_member(doc: &MemberDoc) -> Vec<u8> {
         "pgherd_early_failover",
         doc.early_failover.then_some(Value::Bool(true)),
     );
+    put(
+        "pgherd_challenges",
+        doc.supports_challenges.then_some(Value::Bool(true)),
+    );
+    put("pgherd_heartbeat", doc.heartbeat.map(Value::from));
     put(
         "pgherd_commits_wait",
         doc.commits_wait.then_some(Value::Bool(true)),

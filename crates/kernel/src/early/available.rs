@@ -3,9 +3,9 @@
 use crate::View;
 use alloc::string::{String, ToString};
 use core::fmt;
-use pgherd_types::{Cluster, LeaderKey, Member, MemberName, Settings, SyncKey, SyncMode};
+use pgherd_types::{Cluster, LeaderKey, Member, MemberName, Settings, SyncKey, SyncMode, SyncName};
 
-/// A majority of all members, counting the leader, must find the leader unresponsive.
+/// Without challenges, a majority of all members, counting the leader, must confirm its failure.
 const MEMBERS_MIN: usize = 3;
 
 /// Why early failover is unavailable, so that a failover waits for the lease to expire.
@@ -19,8 +19,12 @@ pub enum Unavailable {
     NoVoters,
     /// This member cannot give a fencing vote, or could not be fenced by votes as the old leader.
     Unsupported(MemberName),
-    /// Without a third member, a failed leader cannot be distinguished from a network partition.
-    TooFewMembers,
+    /// No majority could confirm a failure, and this member does not support challenges.
+    NoChallenges(MemberName),
+    /// Too few of the standbys in the `sync` key are members that could vote.
+    VotersMissing,
+    /// The DCS cannot perform the takeover.
+    NoTransactions(&'static str),
     /// The keys may be outdated until the leader has rewritten them.
     DcsRolledBack,
     /// The cluster has no leader, or its leader key is not attached to a lease.
@@ -41,7 +45,16 @@ impl fmt::Display for Unavailable {
                  transactions, a recent minor release of PostgreSQL 13 or later, and a \
                  synchronous_commit level that waits for standbys"
             ),
-            Self::TooFewMembers => f.write_str("the cluster has fewer than three members"),
+            Self::NoChallenges(member) => write!(
+                f,
+                "too few members are running to confirm a failure, and the agent of {member} \
+                 cannot use the DCS for that"
+            ),
+            Self::VotersMissing => f.write_str("too few synchronous standbys are running"),
+            Self::NoTransactions(store) => write!(
+                f,
+                "the {store} API in use has no transactions, which early failover requires"
+            ),
             Self::DcsRolledBack => f.write_str("the DCS has gone back in time"),
             Self::NoLeader => f.write_str("the cluster has no leader"),
         }
@@ -68,13 +81,28 @@ pub fn available<'c>(
     if !cluster.members.contains_key(&leader.name) {
         return Err(Unavailable::Unsupported(leader.name.clone()));
     }
-    if cluster.members.len() < MEMBERS_MIN {
-        return Err(Unavailable::TooFewMembers);
+    if let Some(member) = cluster.members.values().find(|it| !it.doc.early_failover) {
+        return Err(Unavailable::Unsupported(member.name.clone()));
     }
-    match cluster.members.values().find(|it| !it.doc.early_failover) {
-        Some(member) => Err(Unavailable::Unsupported(member.name.clone())),
-        None => Ok((leader, key)),
+    match without_challenges(cluster) {
+        _ if cluster.members.len() == 1 => Err(Unavailable::VotersMissing),
+        Some(name) if cluster.members.len() < MEMBERS_MIN => {
+            Err(Unavailable::NoChallenges(name.clone()))
+        }
+        _ => Ok((leader, key)),
     }
+}
+
+/// An agent of an older release would neither respond to a challenge nor expect its outcome.
+pub(super) fn supports_challenges(cluster: &Cluster) -> bool {
+    without_challenges(cluster).is_none()
+}
+
+fn without_challenges(cluster: &Cluster) -> Option<&MemberName> {
+    let mut members = cluster.members.values();
+    members
+        .find(|it| !it.doc.supports_challenges)
+        .map(|it| &it.name)
 }
 
 pub(crate) fn is_available(view: &View) -> bool {
@@ -102,71 +130,70 @@ pub(super) fn disabled_by(settings: &Settings) -> Option<Unavailable> {
 
 /// Why a failover must wait for the lease to expire; `None` if early failover is available.
 pub fn obstacle(view: &View) -> Option<String> {
-    // No change to the members or to the synchronous mode would help, so this cause comes first.
-    if view.settings.early_failover && !view.me.early_failover {
-        return Some(alloc::format!(
-            "the {} API in use has no transactions, which early failover requires",
-            view.me.store
-        ));
-    }
-    let Some(cluster) = view.cluster.get() else {
-        return Some(Unavailable::NoLeader.to_string());
-    };
-    match available(view, cluster) {
-        Ok(_) => missing_majority(cluster),
-        Err(unavailable) => Some(unavailable.to_string()),
-    }
+    expected(view).err().map(|cause| cause.to_string())
 }
 
-/// A failed former primary counts as a member until its key expires, but confirms no failure.
-fn missing_majority(cluster: &Cluster) -> Option<String> {
-    let deposed = || cluster.members.values().filter(|it| cluster.is_deposed(it));
-    let name = &deposed().next()?.name;
-    let standbys = cluster.members.len() - 1 - deposed().count();
-    (2 * standbys <= cluster.members.len()).then(|| {
-        alloc::format!(
-            "without the former primary {name}, too few members remain to confirm a failure"
-        )
+/// The command or action that removes the obstacle, unless it is temporary or inherent.
+pub fn remedy(view: &View) -> Option<String> {
+    Some(match expected(view).err()? {
+        Unavailable::Disabled => "pgherd edit-config -s early_failover=true".into(),
+        Unavailable::MaintenanceMode => "pgherd resume".into(),
+        Unavailable::NotSynchronous => "pgherd edit-config -s synchronous_mode=true".into(),
+        Unavailable::NoVoters | Unavailable::VotersMissing => {
+            "start a replica without the tag nosync".into()
+        }
+        Unavailable::Unsupported(member) => format!(
+            "on {member}, install current releases of pgherd and PostgreSQL, and set \
+             synchronous_commit to on"
+        ),
+        Unavailable::NoChallenges(member) => format!("upgrade pgherd on {member}"),
+        Unavailable::NoTransactions(_) => "move the cluster to etcd's v3 API (etcd3)".into(),
+        Unavailable::StandbyCluster | Unavailable::DcsRolledBack | Unavailable::NoLeader => {
+            return None;
+        }
     })
+}
+
+/// Like `available`, but also requires enough members for a takeover to succeed.
+fn expected(view: &View) -> Result<(), Unavailable> {
+    // No change to the members or to the synchronous mode would help, so this cause comes first.
+    if view.settings.early_failover && !view.me.early_failover {
+        return Err(Unavailable::NoTransactions(view.me.store.name()));
+    }
+    let cluster = view.cluster.get().ok_or(Unavailable::NoLeader)?;
+    let (leader, key) = available(view, cluster)?;
+    // A failed former primary counts as a member until its key expires, but confirms no failure.
+    let standbys = cluster
+        .members
+        .values()
+        .filter(|it| it.name != leader.name && !cluster.is_deposed(it));
+    let voters = standbys
+        .clone()
+        .filter(|it| key.standbys.contains(&SyncName::from(&it.name)));
+    match without_challenges(cluster) {
+        Some(name) if 2 * standbys.count() <= cluster.members.len() => {
+            Err(Unavailable::NoChallenges(name.clone()))
+        }
+        _ if voters.count() <= key.quorum as usize => Err(Unavailable::VotersMissing),
+        _ => Ok(()),
+    }
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
     use crate::testing::*;
-    use pgherd_types::Revision;
 
     #[test]
     fn a_store_without_transactions_is_reported_instead_of_a_member() {
         let case = replica().with_view(|v| {
             (v.settings.early_failover, v.me.early_failover) = (true, false);
             v.settings.sync.mode = SyncMode::On;
-            v.me.store = pgherd_types::StoreDescription::new("Kubernetes", String::new());
+            v.me.store = pgherd_types::StoreDescription::new("etcd", String::new());
         });
         assert_eq!(
             obstacle(&case.build().0).as_deref(),
-            Some("the Kubernetes API in use has no transactions, which early failover requires")
+            Some("the etcd API in use has no transactions, which early failover requires")
         );
-    }
-
-    #[test]
-    fn early_failover_is_unavailable_with_two_members() {
-        let case = replica()
-            .with_view(|v| {
-                v.settings.early_failover = true;
-                v.settings.sync.mode = SyncMode::On;
-            })
-            .with_cluster(|c| {
-                c.members.remove(&"c".into());
-                c.sync = pgherd_types::SyncSeen::Valid(SyncKey {
-                    mod_revision: Revision::new(7),
-                    leader: Some("b".into()),
-                    quorum: 0,
-                    standbys: ["a".into()].into(),
-                });
-            });
-        let (view, _) = case.build();
-        let cause = available(&view, view.cluster.get().unwrap()).err();
-        assert_eq!(cause, Some(Unavailable::TooFewMembers));
     }
 }

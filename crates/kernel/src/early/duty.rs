@@ -1,6 +1,7 @@
 //! Detects the failure of the leader and drives the takeover.
 
 use super::available::available;
+use super::heartbeat::confirms_failure;
 use super::isolation::isolated_at;
 use super::memory::{ELECTION_BACKOFF, EarlyStep, LEADER_PROBE_INTERVAL, SUSPECT_PROBE_INTERVAL};
 use super::traffic::streams_from;
@@ -75,7 +76,7 @@ pub fn reach(view: &View, leader: &MemberName, now: Instant) -> Reach {
     }
 }
 
-/// A standby probes its leader. If a majority finds the leader unresponsive, the voters suspend
+/// A standby probes its leader. If the failure of the leader is confirmed, the voters suspend
 /// replication and one of them takes over. The leader probes its voters.
 pub fn due(view: &View, at: Now) -> Due {
     let (mut due, now) = (Due::default(), at.mono);
@@ -288,9 +289,9 @@ impl Candidate<'_> {
         }
     }
 
-    /// The leader must be unreachable from a majority of the members and from more than `quorum`
-    /// voters, and reachable from no member. A single partitioned standby cannot distinguish its
-    /// own isolation from a failed leader.
+    /// The leader must be unreachable from more than `quorum` voters, and reachable from no member.
+    /// A partitioned standby cannot distinguish its own isolation from a failed leader, so a
+    /// majority of the members or a challenge must confirm the failure.
     fn is_confirmed(&self) -> bool {
         let reached = &self.view.early.reached;
         if reached.iter().any(|(_, reach)| *reach == Reach::Yes) {
@@ -302,7 +303,9 @@ impl Candidate<'_> {
         let mut suspecting: BTreeSet<SyncName> = reached.iter().filter_map(suspect).collect();
         suspecting.insert(SyncName::from(&self.view.me.name));
         let voters = suspecting.intersection(&self.key.standbys).count();
-        2 * suspecting.len() > self.cluster.members.len() && voters > self.key.quorum as usize
+        let is_majority = 2 * suspecting.len() > self.cluster.members.len();
+        voters > self.key.quorum as usize
+            && (is_majority || confirms_failure(self.view, self.cluster, self.at.mono))
     }
 
     /// Election backoff: briefly defers to another voter that also suspects the leader and would

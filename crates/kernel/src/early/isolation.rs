@@ -1,8 +1,8 @@
 //! The old leader's side of an early failover. A primary that can reach neither the DCS nor the
 //! standbys that a commit needs cannot acknowledge commits, and may already have been replaced.
 //!
-//! Such a primary polls the members, because a takeover needs a majority that suspects it. If that
-//! majority is possible, `/primary` returns 503, the virtual IP address is removed, and PostgreSQL
+//! Such a primary polls the members, because a takeover needs enough that suspect it. If a
+//! takeover is possible, `/primary` returns 503, the virtual IP address is removed, and PostgreSQL
 //! is stopped. To detect this quickly, the primary reads the DCS every second while too few
 //! standbys respond. PostgreSQL detects unresponsive standbys only when a commit waits for them, so
 //! the agent also probes the voters every second.
@@ -18,20 +18,29 @@
 //! `early_failover_timeout`. In failsafe mode it waits for at least half of `ttl` if every commit
 //! waits for a standby, because it could not start again without the DCS. If its agent is dead or
 //! frozen, the normal fence deadline applies.
+//!
+//! If no majority can suspect the primary, a takeover needs a challenge, and each step comes a
+//! second later. The loss of a voter's host together with the leader of the DCS looks the same, so
+//! a primary whose commits all wait outlasts an election in the DCS before it is stopped.
 
-use super::available::{available, has_older_agent};
+use super::available::{available, has_older_agent, supports_challenges};
 use super::memory::EarlyStep;
 use crate::View;
 use crate::state::server_history::Condition;
 use alloc::vec::Vec;
 use core::time::Duration;
 use pgherd_types::{
-    Cluster, Instant, Member, MemberName, PeerTarget, RunningServer, StandbyNames, SyncKey,
-    SyncName, millis,
+    Cluster, Instant, Member, PeerTarget, RunningServer, StandbyNames, SyncKey, SyncName, millis,
 };
 
 /// How long the isolation must last before the primary acts on it.
 const ISOLATION_DELAY: Duration = Duration::from_secs(1);
+
+/// A challenge delays a takeover by at least this time.
+const CHALLENGE_TIME: Duration = Duration::from_secs(1);
+
+/// How long the DCS may need to replace its own leader.
+const DCS_ELECTION_TIME: Duration = Duration::from_secs(5);
 
 /// The interval between polls of the members, and the timeout of each.
 const POLL_INTERVAL: Duration = Duration::from_millis(500);
@@ -64,7 +73,7 @@ fn blocked_since(view: &View, key: &SyncKey) -> Option<Instant> {
 
 /// When load balancers should stop routing clients to this primary, if nothing changes.
 pub fn isolated_at(view: &View) -> Option<Instant> {
-    replaceable_at(view, ISOLATION_DELAY)
+    replaceable_at(view, ISOLATION_DELAY, ISOLATION_DELAY + CHALLENGE_TIME)
 }
 
 /// When PostgreSQL is stopped if nothing changes. An outage that the voters are configured to
@@ -80,43 +89,52 @@ pub fn stop_deadline(view: &View) -> Option<Instant> {
         false => ISOLATION_DELAY,
     };
     let delay = delay.max(settings.early_failover_timeout);
-    replaceable_at(view, delay).filter(|_| view.may_be_writable() && view.key_is_ours())
+    let challenged_delay = match acknowledges_nothing {
+        true => delay.max(DCS_ELECTION_TIME),
+        false => delay + CHALLENGE_TIME,
+    };
+    replaceable_at(view, delay, challenged_delay)
+        .filter(|_| view.may_be_writable() && view.key_is_ours())
 }
 
 /// The time after which this primary may have been replaced without noticing it. No member takes
-/// over while the failsafe acknowledgements of all members are valid.
-fn replaceable_at(view: &View, delay: Duration) -> Option<Instant> {
+/// over while the failsafe acknowledgements of all members are valid. `delay` applies to a takeover
+/// by a majority, and `challenged_delay` to one after a challenge.
+fn replaceable_at(view: &View, delay: Duration, challenged_delay: Duration) -> Option<Instant> {
     let cluster = view.cluster.get()?;
     let (_, key) = available(view, cluster).ok()?;
     let blocked_since = blocked_since(view, key)?;
-    let at = view.dcs_lost_since?.max(blocked_since) + delay;
+    let since = view.dcs_lost_since?.max(blocked_since);
+    let members = in_contact_until(view, cluster, |_| true);
+    let by_majority = members
+        .get(cluster.members.len() / 2)
+        .map(|until| until.unwrap_or_default().max(since + delay));
+    let by_challenge = supports_challenges(cluster).then(|| since + challenged_delay);
+    let at = by_majority.into_iter().chain(by_challenge).min()?;
+    let voters = in_contact_until(view, cluster, |name| key.standbys.contains(name));
     let awaits_poll = view.contacts.poll_completed_at() < Some(blocked_since);
     let protections = [
         awaits_poll.then(|| blocked_since + FIRST_POLL_TIMEOUT),
         view.lease.kept_until(),
-        in_contact_until(view, cluster, key),
+        voters.get(key.quorum as usize).copied().flatten(),
     ];
     Some(protections.into_iter().flatten().fold(at, Instant::max))
 }
 
-/// Until when so many members are in contact with this primary that the others are no majority, or
-/// include too few voters.
-fn in_contact_until(view: &View, cluster: &Cluster, key: &SyncKey) -> Option<Instant> {
-    // When the last contact with each member was, earliest first.
-    let contacts = |is_included: &dyn Fn(&MemberName) -> bool| {
-        let others = cluster.members.keys().filter(|it| **it != view.me.name);
-        let mut times: Vec<Option<Instant>> = others
-            .filter(|name| is_included(name))
-            .map(|name| view.contacts.last(&SyncName::from(name)))
-            .collect();
-        times.sort_unstable();
-        times
-    };
-    let members = contacts(&|_| true);
-    let voters = contacts(&|name| key.standbys.contains(&SyncName::from(name)));
-    let completes_majority = members.get(cluster.members.len() / 2).copied().flatten();
-    let completes_votes = voters.get(key.quorum as usize).copied().flatten();
-    Some(completes_majority.max(completes_votes)? + CONTACT_MAX_AGE)
+/// Until when each of the selected members cannot take part in a takeover, earliest first.
+fn in_contact_until(
+    view: &View,
+    cluster: &Cluster,
+    selects: impl Fn(&SyncName) -> bool,
+) -> Vec<Option<Instant>> {
+    let others = cluster.members.keys().filter(|it| **it != view.me.name);
+    let mut times: Vec<_> = others
+        .map(SyncName::from)
+        .filter(selects)
+        .map(|name| Some(view.contacts.last(&name)? + CONTACT_MAX_AGE))
+        .collect();
+    times.sort_unstable();
+    times
 }
 
 /// While commits are blocked: when to poll the members on whether they suspect this primary.

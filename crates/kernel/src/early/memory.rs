@@ -1,6 +1,7 @@
 //! Early failover state (probe results and fencing votes), and the steps and facts exchanged with
 //! the driver.
 
+use super::challenge::Challenge;
 use crate::state::requests::TrackedRequest;
 use crate::sync::FencingVote;
 use alloc::collections::BTreeMap;
@@ -115,6 +116,8 @@ struct Probes {
     first_failure_at: Option<Instant>,
     /// The result of the last probe, and when it arrived.
     last: Option<(Contact, Instant)>,
+    /// Lasts only as long as the probes of the leader fail.
+    challenge: Option<Challenge>,
 }
 
 #[derive(Clone, PartialEq, Debug, Default)]
@@ -247,6 +250,24 @@ impl EarlyMemory {
     /// Did the leader resign in its last response?
     pub(super) fn leader_has_resigned(&self) -> bool {
         self.probes.has_resigned()
+    }
+
+    pub(super) fn challenge(&self) -> Option<&Challenge> {
+        self.probes.challenge.as_ref()
+    }
+
+    pub(super) fn challenge_mut(&mut self) -> Option<&mut Challenge> {
+        self.probes.challenge.as_mut()
+    }
+
+    /// Records a write of this standby's member key.
+    pub(crate) fn heartbeat_sent(&mut self, value: Option<u64>, settings: &Settings, now: Instant) {
+        // The first write waits for an earlier one, which may have been stuck in the DCS.
+        let is_late = self.has_failed_probes(&self.leader, settings, 2);
+        match (&mut self.probes.challenge, value) {
+            (Some(challenge), Some(value)) => challenge.sent(value, now),
+            (challenge, value) => *challenge = value.map(|it| Challenge::new(it, is_late, now)),
+        }
     }
 
     pub(super) fn probed_leader(&self) -> &MemberName {
@@ -446,6 +467,6 @@ impl Probes {
 
     fn clear_failures(&mut self) {
         (self.refusals, self.timeouts) = (0, 0);
-        (self.refused_at, self.failing_since) = (None, None);
+        (self.refused_at, self.failing_since, self.challenge) = (None, None, None);
     }
 }

@@ -1,3 +1,5 @@
+mod challenges;
+
 use super::available::{Unavailable, available};
 use super::*;
 use crate::state::view::{FinishedOperation, RunningOperation};

@@ -119,6 +119,11 @@ impl Node {
         early::obstacle(&self.view)
     }
 
+    /// The command or action that removes that obstacle.
+    pub fn early_failover_remedy(&self) -> Option<String> {
+        early::remedy(&self.view)
+    }
+
     pub fn evidence(&self, now: Instant) -> Evidence<'_> {
         let view = &self.view;
         Evidence {

@@ -92,6 +92,8 @@ pub(crate) fn member_doc(view: &View, verdict: &Verdict, now: Instant) -> Option
         early_failover: view.me.early_failover
             && view.settings.allows_early_failover()
             && supports_early_failover(running),
+        supports_challenges: true,
+        heartbeat: None,
         detects_rollback: true,
         commits_wait: view.settings.sync_mode() != SyncMode::Off && view.server.commits_wait(),
         slot: Some(view.me.slot_name()),

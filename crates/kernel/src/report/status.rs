@@ -90,5 +90,6 @@ fn early_report(view: &View) -> Option<EarlyReport> {
             .map(|leader| leader.name.clone()),
         voted: vote.map(|vote| vote.leader.clone()),
         lease_decides: early::obstacle(view),
+        remedy: early::remedy(view),
     })
 }

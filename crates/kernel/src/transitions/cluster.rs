@@ -66,6 +66,7 @@ impl View {
         duty::key_read(self, &cluster, now);
         self.poolers.heard = poolers::heard(self, &cluster, read_at);
         self.early.cluster_read(&cluster, read_at);
+        self.heartbeats_read(&cluster, now);
         self.suspend_if_vote_unknown(&cluster, now);
         if self.upstream_came_back(&cluster) {
             self.upstream.came_back();

@@ -239,8 +239,13 @@ impl View {
     }
 
     fn note_write(&mut self, write: &DcsWrite, now: Instant) {
-        if matches!(write, DcsWrite::Member(_)) {
-            self.requests.member_writes.note(now);
+        if let DcsWrite::Member(doc) = write {
+            // Heartbeats have their own rate, and must not delay the writes of a promotion.
+            if doc.heartbeat.is_none() {
+                self.requests.member_writes.note(now);
+            }
+            let challenge = doc.heartbeat.filter(|_| !self.key_is_ours());
+            self.early.heartbeat_sent(challenge, &self.settings, now);
         }
         self.requests
             .writes
