@@ -816,7 +816,13 @@ impl World {
             }
             (Kind::Release(_), Ok(_)) => Observation::LeaderReleased,
             (Kind::Release(_), Err(cause)) => Observation::ReleaseRefused(cause),
-            (Kind::Write(write), Ok(_)) => Observation::Written(Arc::unwrap_or_clone(write)),
+            (Kind::Write(write), Ok(_)) => {
+                if matches!(&*write, DcsWrite::Member(doc) if doc.heartbeat.is_some()) {
+                    self.trace.count("happened:heartbeat");
+                    self.read(n);
+                }
+                Observation::Written(Arc::unwrap_or_clone(write))
+            }
             (Kind::Write(write), Err(cause)) => {
                 Observation::WriteRefused(Arc::unwrap_or_clone(write), cause)
             }

@@ -10,6 +10,7 @@
 pub mod agent;
 pub mod archive;
 pub mod base_backup;
+pub mod challenges;
 pub mod checkers;
 pub mod client;
 pub mod configuration;

@@ -28,6 +28,8 @@
 //! RevisionNotCompared       S5           the takeover does not compare the sync key
 //! ResignationFences         S5           a resignation replaces the votes of the other voters
 //! TrafficIgnored            L6           failed probes overrule WAL that arrives from the leader
+//! HeartbeatOfLeaderIgnored  L6           a challenge succeeds although the leader responds
+//! SlowDcsConfirms           L6           a challenge succeeds while the DCS is unresponsive
 //! RollbackIgnored           S3, S12      a DCS that has gone back in time is trusted
 //! HeartbeatIgnored          S10          on Consul, the lock is free once the session has ended
 //! AcquireNotConditional     S10, S2      an acquire replaces a record that it has not timed
@@ -67,7 +69,7 @@ pub enum InjectedBug {
 }
 
 /// Every injected bug, by its command-line name.
-pub const ALL: [(&str, InjectedBug); 29] = [
+pub const ALL: [(&str, InjectedBug); 31] = [
     ("NoMargin", InjectedBug::Kernel(Mutant::NoMargin)),
     (
         "PromoteWithoutLock",
@@ -120,6 +122,11 @@ pub const ALL: [(&str, InjectedBug); 29] = [
     ("StreamsTooSoon", early(EarlyFault::StreamsTooSoon)),
     ("ResignationFences", early(EarlyFault::ResignationFences)),
     ("TrafficIgnored", early(EarlyFault::TrafficIgnored)),
+    (
+        "HeartbeatOfLeaderIgnored",
+        early(EarlyFault::HeartbeatOfLeaderIgnored),
+    ),
+    ("SlowDcsConfirms", early(EarlyFault::SlowDcsConfirms)),
     (
         "RollbackIgnored",
         InjectedBug::Kernel(Mutant::RollbackIgnored),
@@ -240,6 +247,9 @@ impl InjectedBug {
             Self::Kernel(Mutant::Early(EarlyFault::TrafficIgnored)) => {
                 Setup::with_failing_connections(seed)
             }
+            Self::Kernel(Mutant::Early(
+                EarlyFault::HeartbeatOfLeaderIgnored | EarlyFault::SlowDcsConfirms,
+            )) => Setup::with_broken_link(seed),
             Self::Kernel(Mutant::Early(_)) => {
                 Setup::flapping(seed, SyncMode::Quorum, self.faults())
             }

@@ -50,8 +50,9 @@ impl World {
 
     /// L6: node `n` has suspended replication for an early failover.
     pub(crate) fn check_vote_has_cause(&mut self, n: usize) {
-        let mut faults = self.setup.faults.iter();
-        if faults.all(|planned| ALL.contains(&planned.fault)) {
+        let has_only =
+            |kinds: &[Fault]| self.setup.faults.iter().all(|it| kinds.contains(&it.fault));
+        if has_only(&ALL) || (self.setup.nodes == 2 && has_only(&crate::challenges::HARMLESS)) {
             self.fail(format!(
                 "L6: n{} suspends replication from a healthy primary",
                 n + 1

@@ -72,6 +72,27 @@ fn failing_new_connections_cause_no_failover() {
 }
 
 #[test]
+fn a_broken_link_between_two_members_causes_no_failover() {
+    let summary = explore(1..101, 3, Setup::with_broken_link);
+    assert!(summary.failures.is_empty(), "{:#?}", summary.failures);
+    assert!(summary.counts["happened:heartbeat"] > 100);
+}
+
+#[test]
+fn voters_without_a_majority_take_over_without_a_violation() {
+    for setup in [Setup::failing_pair, Setup::degraded] {
+        let summary = explore(1..101, 3, setup);
+        assert!(summary.failures.is_empty(), "{:#?}", summary.failures);
+        // No fault outlasts the lease.
+        assert!(
+            summary.counts["happened:promotion"] > 100,
+            "{:#?}",
+            summary.counts
+        );
+    }
+}
+
+#[test]
 fn a_rollback_of_any_store_loses_no_commit() {
     let summary = explore(1..301, 3, Setup::rolling_back);
     assert!(summary.failures.is_empty(), "{:#?}", summary.failures);
