@@ -1,6 +1,7 @@
 //! An unresponsive leader is replaced before its lease expires. The leader key proves this: an
 //! expired key is created again, while a takeover keeps its create revision.
 
+mod challenge;
 mod former_primary;
 mod local_commits;
 mod new_connections;
@@ -16,7 +17,11 @@ use serde_json::{Value, json};
 /// Three nodes in this synchronous mode, which is all that early failover requires. Waits until
 /// every member supports it and the leader has `standbys` synchronous standbys.
 fn cluster_with(mode: &Value, standbys: usize) -> (Cluster, usize) {
-    let mut cluster = cluster(3);
+    cluster_of(3, mode, standbys)
+}
+
+fn cluster_of(members: usize, mode: &Value, standbys: usize) -> (Cluster, usize) {
+    let mut cluster = cluster(members);
     enable_rewind(&cluster);
     configure(&cluster, json!({"synchronous_mode": mode}));
     let primary = cluster.await_complete();

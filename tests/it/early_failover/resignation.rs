@@ -66,10 +66,13 @@ fn a_voter_takes_over_during_the_recovery_from_a_backend_crash() {
 }
 
 #[test]
-fn the_leader_of_two_members_releases_the_lock_during_a_slow_recovery() {
+fn a_leader_without_early_failover_releases_the_lock_during_a_slow_recovery() {
     let mut cluster = cluster(2);
     enable_rewind(&cluster);
-    configure(&cluster, json!({"synchronous_mode": true}));
+    configure(
+        &cluster,
+        json!({"synchronous_mode": true, "early_failover": false}),
+    );
     let old = cluster.await_complete();
     await_voters(&cluster, 1);
     slow_recovery_fails_over(cluster, old, "stepped_down");
