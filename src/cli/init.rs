@@ -4,6 +4,7 @@
 mod cluster;
 mod passwords;
 mod plan;
+mod replication;
 mod service_user;
 mod template;
 

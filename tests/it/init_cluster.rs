@@ -118,6 +118,7 @@ fn invalid_options_write_nothing() {
         ),
         (format!("{CLUSTER} --sample"), "cannot be used with"),
         (format!("{CLUSTER} --join"), "cannot be used with"),
+        ("--join --async".to_owned(), "cannot be used with"),
         ("--port 5433".to_owned(), "--members"),
     ] {
         let error = init(&file, &options, "").unwrap_err();

@@ -64,7 +64,7 @@ def test_two_nodes_and_a_witness(reader: Reader) -> None:
     reader.run("pg2", f"sudo pgherd init --join\n{START}")
     # The third server is identified as w1 by its address.
     reader.run("pg3", on_witness)
-    await_output(reader, "pg3", f"{PGHERD} list", "streaming")
+    await_output(reader, "pg3", f"{PGHERD} list", "Sync Standby")
     await_output(reader, "pg3", "curl -s localhost:8008/store | tr -d ' '", '"failures_tolerated":1')
     assert "valid for a witness" in reader.run("pg3", f"{PGHERD} check")
     reader.run("pg1", "sudo systemctl stop pgherd")

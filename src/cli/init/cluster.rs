@@ -1,6 +1,7 @@
 //! `init --members` and `init --join`: configure one machine of a new cluster on the managed store.
 
 use super::plan::{Machine, Plan};
+use super::replication::Replication;
 use super::service_user::{ServiceUser, is_sample};
 use super::{host_name, protect_redirected_output, template};
 use crate::cli::config_file::OF_AGENT;
@@ -34,6 +35,9 @@ pub struct ClusterArguments {
         value_name = "NAME"
     )]
     scope: Option<String>,
+    /// Replicate asynchronously: commits do not wait for a standby, and a failover can lose them.
+    #[arg(long = "async", requires = "cluster", conflicts_with = "join")]
+    asynchronous: bool,
     /// Configure this machine from a join token, which is read from standard input.
     #[arg(long, group = "cluster")]
     join: bool,
@@ -69,6 +73,9 @@ pub fn init(file: Option<&Path>, arguments: &ClusterArguments) -> Result<(), Str
             DEFAULT_PORT,
         )?,
     };
+    if arguments.asynchronous {
+        plan.replication = Replication::Asynchronous;
+    }
     plan.port = arguments.port.unwrap_or(plan.port);
     let machine = this_machine(&plan, arguments.name.as_deref(), &host_name())?.clone();
     let text = match plan.is_witness(&machine) {
@@ -79,6 +86,9 @@ pub fn init(file: Option<&Path>, arguments: &ClusterArguments) -> Result<(), Str
     user.write(file, &text)?;
     if let Err(cause) = wire::check_etcd_binary(Path::new("etcd")) {
         eprintln!("warning: {cause}");
+    }
+    if let Some(consequences) = plan.replication.consequences() {
+        eprintln!("{consequences}\n");
     }
     print_next_steps(&plan, &machine, file);
     if !arguments.join {

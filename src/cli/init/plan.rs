@@ -2,6 +2,7 @@
 //! carries it to the other machines.
 
 use super::passwords;
+use super::replication::Replication;
 use base64::Engine;
 use base64::engine::general_purpose::URL_SAFE_NO_PAD as BASE64;
 use pgherd_dcs::is_loopback;
@@ -29,6 +30,8 @@ pub struct Plan {
     pub port: u16,
     /// PostgreSQL's major version; `None` if the plan was created on the witness.
     pub major: Option<u32>,
+    #[serde(default)]
+    pub replication: Replication,
     pub secret: String,
     pub api_password: String,
     pub superuser_password: String,
@@ -78,6 +81,10 @@ impl Plan {
             witness: witness.cloned(),
             port,
             major: None,
+            replication: match databases.len() {
+                1 => Replication::Unspecified,
+                _ => Replication::Synchronous,
+            },
             secret: Secret::generate().expose().to_owned(),
             api_password: passwords::generate()?,
             superuser_password: passwords::generate()?,
@@ -169,6 +176,14 @@ pub mod tests {
             let error = plan(databases, witness).err().expect(databases);
             assert!(error.contains(cause), "{databases}: {error}");
         }
+    }
+
+    #[test]
+    fn a_token_of_the_first_format_keeps_its_meaning() {
+        let document = r#"{"scope":"s","databases":[],"witness":null,"port":1,"major":15,
+            "secret":"a","api_password":"b","superuser_password":"c","replication_password":"d"}"#;
+        let plan = Plan::from_token(&format!("pgherd1-{}", BASE64.encode(document))).unwrap();
+        assert!(plan.replication == Replication::Unspecified);
     }
 
     #[test]

@@ -14,8 +14,8 @@ pub fn witness(plan: &Plan, machine: &Machine, home: &Path) -> String {
 pub fn database(plan: &Plan, machine: &Machine, home: &Path, bin_dir: &Path) -> String {
     // Without this section, a member can never create an empty database in place of the real one.
     let bootstrap = match plan.databases.first() == Some(machine) {
-        true => BOOTSTRAP,
-        false => "",
+        true => bootstrap(plan),
+        false => String::new(),
     };
     format!(
         r#"{common}{bootstrap}
@@ -48,12 +48,13 @@ postgresql:
     )
 }
 
-const BOOTSTRAP: &str = "
+fn bootstrap(plan: &Plan) -> String {
+    format!(
+        "
 # Only this member creates the database, and reads this section only then. Afterwards, change the
 # dynamic configuration with `pgherd edit-config`.
 bootstrap:
-  dcs:
-    # synchronous_mode: quorum   # no data loss in a failover; commits wait for a standby
+  dcs:{replication}
     postgresql:
       use_pg_rewind: true        # rewind a diverged former primary; its WAL is saved first
       parameters:
@@ -61,7 +62,10 @@ bootstrap:
   initdb:
     - encoding: UTF8
     - data-checksums
-";
+",
+        replication = plan.replication.dynamic_configuration()
+    )
+}
 
 /// Ends within the section `store`.
 fn common(plan: &Plan, machine: &Machine) -> String {
@@ -106,7 +110,33 @@ fn path(value: &Path) -> String {
 mod tests {
     use super::super::cluster::source;
     use super::super::plan::tests::plan;
+    use super::super::replication::Replication;
     use super::*;
+
+    #[test]
+    fn the_replication_mode_reaches_the_bootstrap_section_through_the_token() {
+        let dynamic = |plan: &Plan| {
+            let plan = Plan::from_token(&plan.token()).unwrap();
+            let text = database(
+                &plan,
+                &plan.databases[0],
+                Path::new("/h"),
+                Path::new("/bin"),
+            );
+            let loaded = source(&text).load().unwrap();
+            assert_eq!(loaded.warnings, [""; 0]);
+            let dcs: serde_json::Value = loaded.settings.bootstrap.dcs.parse().unwrap();
+            json!([dcs["synchronous_mode"], dcs["failsafe_mode"], dcs["ttl"]])
+        };
+        assert_eq!(
+            dynamic(&plan("a", None).unwrap()),
+            json!([null, null, null])
+        );
+        let mut plan = plan("a,b", Some("w")).unwrap();
+        assert_eq!(dynamic(&plan), json!([true, true, null]));
+        plan.replication = Replication::Asynchronous;
+        assert_eq!(dynamic(&plan), json!([null, true, 10]));
+    }
 
     #[test]
     fn the_files_of_a_cluster_agree_and_have_no_warnings() {
