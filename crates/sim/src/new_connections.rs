@@ -52,7 +52,11 @@ impl World {
     pub(crate) fn check_vote_has_cause(&mut self, n: usize) {
         let has_only =
             |kinds: &[Fault]| self.setup.faults.iter().all(|it| kinds.contains(&it.fault));
-        if has_only(&ALL) || (self.setup.nodes == 2 && has_only(&crate::challenges::HARMLESS)) {
+        // A primary that reaches neither the DCS nor its standby stops itself, and resigns.
+        let is_harmless = self.setup.nodes == 2
+            && has_only(&crate::challenges::HARMLESS)
+            && self.nodes.iter().any(|it| it.pg.writable);
+        if has_only(&ALL) || is_harmless {
             self.fail(format!(
                 "L6: n{} suspends replication from a healthy primary",
                 n + 1
