@@ -80,15 +80,14 @@ impl World {
             Some((self.now + delay + back, contact)).filter(|(at, _)| *at < until)
         });
         let (at, contact) = contact.unwrap_or((until, Contact::Silent));
-        if contact == Contact::Refused {
-            self.observe_receiver_exit(n);
-        }
+        self.observe_receiver_exit(n);
         let fact = EarlyFact::Contacted { member, contact };
         self.report_early(n, at, fact);
     }
 
     /// The real monitor observes a standby as soon as its WAL receiver exits. That matters to a
-    /// refused probe, which is inconclusive while the replication connection seems to be open.
+    /// refused probe, which is inconclusive while the replication connection seems to be open, and
+    /// to a crashed leader, which resigns only after its standbys have reported the loss.
     fn observe_receiver_exit(&mut self, n: usize) {
         let node = &self.nodes[n];
         let agent = node.agent.as_ref();
