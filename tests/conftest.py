@@ -8,7 +8,7 @@ from pathlib import Path
 import pytest
 
 from harness.paths import TARGET, make_scratch_dir, save_logs
-from harness.processes import exit_on_sigterm
+from harness.processes import clear_dcs_environment, exit_on_sigterm
 from harness.products import Product, install_patroni, install_pgherd
 
 # The name of the first test that failed, stored on the test itself, its class and its module.
@@ -22,6 +22,7 @@ def pytest_addoption(parser: pytest.Parser) -> None:
 
 
 def pytest_configure() -> None:
+    clear_dcs_environment()
     exit_on_sigterm()
 
 

@@ -19,7 +19,7 @@ from harness.wait import wait_until
 class Cluster:
     """One node per entry of `products`, named n1, n2 and so on.
 
-    Entering the context writes the configuration files and starts etcd; `start` starts the agents.
+    Entering the context starts the DCS and writes the configuration files; `start` starts the agents.
     A suite customizes a cluster by overriding `node_config` or `node_type`:
 
         with Cluster(scratch_dir, [pgherd] * 3, {"ttl": 20}) as cluster:
@@ -48,9 +48,9 @@ class Cluster:
 
     def __enter__(self) -> Self:
         try:
+            self.start_dcs()
             for node in self.machines:
                 node.write_config()
-            self.etcd.start()
         except BaseException:
             self.stop()
             raise
@@ -64,8 +64,18 @@ class Cluster:
         """The nodes, and any witnesses."""
         return self.nodes
 
+    def start_dcs(self) -> None:
+        self.etcd.start()
+
+    def stop_dcs(self) -> None:
+        self.etcd.stop()
+
+    def dcs_config(self, node: Node) -> Config:
+        """The section of the configuration file that selects the DCS."""
+        return {"etcd3": {"hosts": self.etcd.endpoints}}
+
     def node_config(self, node: Node) -> Config:
-        return base_config(node, self.scope, self.etcd.endpoints, self.dynamic)
+        return base_config(node, self.scope, self.dcs_config(node), self.dynamic)
 
     def start(self) -> None:
         """Starts every agent that is not running."""
@@ -81,7 +91,7 @@ class Cluster:
             for node in self.machines:
                 node.stop()
         finally:
-            self.etcd.stop()
+            self.stop_dcs()
 
     def key_path(self, name: str) -> str:
         return f"/service/{self.scope}/{name}"
@@ -133,6 +143,9 @@ class Cluster:
 
         wait_until(f"{candidate} is eligible for promotion", eligible)
 
+    def cli_command(self, node: Node) -> Sequence[Argument]:
+        return node.product.cli
+
     def cli(
         self, *arguments: Argument, command: Sequence[Argument] = (), stdin: str = "", timeout: float = 150, node: Node | None = None
     ) -> subprocess.CompletedProcess[str]:
@@ -141,6 +154,6 @@ class Cluster:
         The default `command` is the client of that node's product.
         """
         node = node or self.nodes[0]
-        full_command = unprivileged([*(command or node.product.cli), "-c", node.config_file, *arguments])
+        full_command = unprivileged([*(command or self.cli_command(node)), "-c", node.config_file, *arguments])
         environment = {**os.environ, "PGPASSWORD": PASSWORD}
         return subprocess.run(full_command, check=False, capture_output=True, text=True, input=stdin, timeout=timeout, env=environment, cwd=self.home)

@@ -12,7 +12,7 @@ Config = dict[str, Any]
 PASSWORD = "harness"
 
 
-def base_config(node: "Node", scope: str, etcd_endpoints: str, dynamic: Config) -> Config:
+def base_config(node: "Node", scope: str, dcs: Config, dynamic: Config) -> Config:
     rest, postgres = f"{node.address}:{node.rest.port}", f"{node.address}:{node.port}"
     networks = ["127.0.0.1/32"]
     if node.host.prefix:
@@ -21,7 +21,7 @@ def base_config(node: "Node", scope: str, etcd_endpoints: str, dynamic: Config) 
         "scope": scope,
         "name": node.name,
         "restapi": {"listen": rest, "connect_address": rest},
-        "etcd3": {"hosts": etcd_endpoints},
+        **dcs,
         "bootstrap": {"dcs": dynamic, "initdb": [{"encoding": "UTF8"}, "data-checksums"]},
         "postgresql": {
             "listen": postgres,

@@ -70,6 +70,11 @@ class NetworkCluster(Cluster):
     def etcd_names(self) -> list[str]:
         return [member.name for member in self.etcd.members]
 
+    @property
+    def dcs_hosts(self) -> list[str]:
+        """The hosts to which the agents send their DCS requests."""
+        return self.etcd_names
+
     def local_targets(self, **options: object) -> list[Target]:
         return [node.local_target(**options) for node in self.nodes if isinstance(node, NetworkNode)]
 

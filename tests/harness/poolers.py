@@ -21,6 +21,7 @@ PGBOUNCER_CONSOLE = f"host=127.0.0.1 port={PGBOUNCER_PORT} user={_ADMIN} passwor
 def running_haproxy(home: Path, host: Host, nodes: Sequence[Node]) -> Iterator[None]:
     """The log is `haproxy.log` in `home`."""
     text = (REPOSITORY / "config/haproxy.cfg").read_text()
+    text = re.sub(r"(?m)^ *server \S*pg(\d+) .*\n", lambda match: match[0] if int(match[1]) <= len(nodes) else "", text)
     text, count = re.subn(r"\b10\.0\.0\.(\d+):5432\b", lambda match: f"{nodes[int(match[1]) - 1].address}:5432", text)
     assert count == len(re.findall(r"^ *server ", text, re.MULTILINE)), "haproxy.cfg has a server with an unexpected address"
     (home / "haproxy.cfg").write_text(text)

@@ -39,6 +39,13 @@ def spawn(command: Sequence[Argument], log: Path, new_session: bool = False) -> 
         return subprocess.Popen(command, cwd="/", stdin=subprocess.DEVNULL, stdout=output, stderr=output, start_new_session=new_session)
 
 
+def clear_dcs_environment() -> None:
+    """The caller's own Consul or Kubernetes configuration must not reach an agent."""
+    for name in list(os.environ):
+        if name.startswith(("CONSUL_", "KUBERNETES_", "KUBECONFIG", "PATRONI_")):
+            del os.environ[name]
+
+
 def exit_on_sigterm() -> None:
     """Makes SIGTERM unwind the stack like Ctrl-C, so that servers are stopped."""
     signal.signal(signal.SIGTERM, signal.default_int_handler)

@@ -18,18 +18,9 @@ class StoreCluster(MixedCluster):
         self.server = server
         super().__init__(home, pgherd, patroni, etcd_hosts=(), **options)
 
-    def dcs_config(self, node):
-        """The section of the configuration file that replaces `etcd3`."""
-        raise NotImplementedError
-
     def renewal(self):
         """A value that changes whenever the leader renews its lock while clients write."""
         raise NotImplementedError
-
-    def node_config(self, node):
-        config = super().node_config(node)
-        del config["etcd3"]
-        return config | self.dcs_config(node)
 
     def bootstrap(self):
         """Starts all agents, with the first node as the primary."""

@@ -1,22 +1,13 @@
 import functools
-import os
 
 import pytest
 
 from compat.cluster import Ledger
+from harness.consul import Consul
+from harness.kubernetes import ApiServer
 
-from .consul import Consul, ConsulCluster
-from .kubernetes import ApiServer, KubernetesCluster
-
-
-@pytest.fixture(scope="session", autouse=True)
-def isolated_environment():
-    """The caller's own Consul or Kubernetes settings must not reach an agent."""
-    with pytest.MonkeyPatch.context() as patch:
-        for name in list(os.environ):
-            if name.startswith(("CONSUL_", "KUBERNETES_", "KUBECONFIG", "PATRONI_")):
-                patch.delenv(name)
-        yield
+from .consul import ConsulCluster
+from .kubernetes import KubernetesCluster
 
 
 @pytest.fixture(scope="class")

@@ -7,11 +7,12 @@ import subprocess
 import yaml
 
 from harness.config import PASSWORD
+from harness.kubernetes import manifests
 from harness.processes import unprivileged
 from harness.products import postgres_bin_dir
 from harness.wait import wait_until
 
-from .kubernetes import KubernetesCluster, manifests
+from .kubernetes import KubernetesCluster
 
 
 def manifest(kind):

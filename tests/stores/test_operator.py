@@ -5,9 +5,10 @@ from pathlib import Path
 
 import pytest
 
+from harness.kubernetes import Pod
 from harness.wait import wait_until
 
-from .kubernetes import KubernetesCluster, Pod
+from .kubernetes import KubernetesCluster
 
 # As Kubernetes sets them for a Service named patroni-consul.
 SERVICE_LINKS = ["PATRONI_CONSUL_PORT=tcp://192.0.2.9:8500", "PATRONI_CONSUL_PORT_8500_TCP_PORT=8500", "PATRONI_CONSUL_SERVICE_HOST=192.0.2.9"]

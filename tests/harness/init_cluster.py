@@ -1,0 +1,61 @@
+"""A cluster with the configuration files that `pgherd init` generates. Requires root."""
+
+import pwd
+import subprocess
+from collections.abc import Sequence
+from pathlib import Path
+
+import yaml
+
+from harness.config import PASSWORD, Config
+from harness.host import Host
+from harness.managed_store import ManagedNetworkCluster
+from harness.network import Network
+from harness.node import Node
+from harness.products import Product, postgres_bin_dir, witness_of
+
+
+def managed_products(pgherd: Product, databases: int) -> list[Product]:
+    """Two databases need a witness for the quorum of the managed store."""
+    return [pgherd] * databases + ([witness_of(pgherd)] if databases == 2 else [])
+
+
+def layout_options(databases: Sequence[Node], witness: Host | None) -> list[str]:
+    members = ",".join(f"{node.name}={node.address}" for node in databases)
+    return ["--members", members, *(["--witness", f"n{len(databases) + 1}={witness.address}"] if witness else [])]
+
+
+def run_init(pgherd: Product, node: Node, options: Sequence[str], token: str = "") -> tuple[Config, str]:
+    """Returns the configuration, with its paths moved to the node's directory, and the join token."""
+    file = node.home / "generated.yml"
+    command = node.host.command([*pgherd.cli, "init", file, "--name", node.name, "--bin-dir", postgres_bin_dir(), *options])
+    result = subprocess.run(command, check=False, capture_output=True, text=True, input=token, timeout=60)
+    assert result.returncode == 0, f"pgherd init failed on {node.name}: {result.stderr}"
+    return yaml.safe_load(file.read_text().replace(pwd.getpwnam("postgres").pw_dir, str(node.home))), result.stdout
+
+
+class InitCluster(ManagedNetworkCluster):
+    """Only paths, the harness's access to PostgreSQL and the watchdog differ from the generated files."""
+
+    def __init__(self, home: Path, pgherd: Product, databases: int, network: Network, options: Sequence[str] = ()) -> None:
+        super().__init__(home, managed_products(pgherd, databases), {}, network)
+        first, *others = self.machines
+        layout = layout_options(self.nodes, self.witnesses[0].host if self.witnesses else None)
+        config, token = run_init(pgherd, first, ["--scope", self.scope, *layout, *options])
+        self.dynamic = config["bootstrap"]["dcs"]
+        self._generated = {first: config} | {node: run_init(pgherd, node, ["--join"], token)[0] for node in others}
+
+    def node_config(self, node: Node) -> Config:
+        config = self._generated[node]
+        if node in self.witnesses:
+            return config | {"store": config["store"] | {"data_dir": node.store_dir}}
+        section = config["postgresql"]
+        authentication = section["authentication"]
+        overrides = {
+            "data_dir": node.data_dir,
+            "parameters": section.get("parameters", {}) | {"unix_socket_directories": node.home},
+            "authentication": authentication | {"superuser": authentication["superuser"] | {"password": PASSWORD}},
+            "pg_hba": ["local all all trust", *section["pg_hba"]],
+        }
+        # A frozen agent must not reset the machine that runs the tests.
+        return config | {"postgresql": section | overrides, "watchdog": {"mode": "off"}}
