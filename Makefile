@@ -9,7 +9,7 @@ SUITES = default all contract explore nightly long walk versions packages image 
 	alerts api backups chaos compat disks managed manual net smoke stores ui upgrade watchdog
 # Every suite that .ci/run omits, or those in ONLY. `long` includes `explore`.
 NIGHTLY = $(or $(ONLY),$(filter-out default all contract smoke explore nightly,$(SUITES)))
-BENCHMARKS = failover handover early idle api etcd outage pgbouncer
+BENCHMARKS = failover handover early idle api etcd outage layouts pgbouncer
 FORMATS = deb rpm archive image
 
 # Tests with real servers wait for capacity (crates/testkit/src/capacity.rs), so this is only an
@@ -166,7 +166,7 @@ bench-early: deps build
 bench-idle: deps dist
 	MALLOC_ARENA_MAX=1 sh bench/run --only idle --pgherd $(packaged)
 
-bench-api bench-etcd: bench-%: deps build
+bench-api bench-etcd bench-layouts: bench-%: deps build
 	PROGRAM=$*.py sh bench/run
 
 bench-outage: deps build

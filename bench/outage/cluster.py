@@ -1,15 +1,16 @@
-"""Three nodes with their own disks, three etcd members and a client host in network namespaces."""
+"""Nodes, their DCS and a client host in network namespaces."""
 
 import contextlib
 import shutil
 import signal
-from collections.abc import Iterator
+from collections.abc import Callable, Iterator
 from pathlib import Path
 
-from bench.outage.setups import PRODUCTION, Setup
+from bench.outage.setups import DYNAMIC, PRODUCTION, Setup
 from harness.clients import create_ledger
 from harness.config import PASSWORD, Config
 from harness.disks import Disk
+from harness.host import Host
 from harness.network import SUBNET, Network
 from harness.network_cluster import NetworkCluster, VirtualIpNode
 from harness.node import Node
@@ -19,7 +20,7 @@ from harness.processes import Process, chown_to_postgres
 from harness.products import PGHERD, Product
 from harness.wait import wait_until
 
-CLIENT_HOST = "client"
+CLIENT_HOST, CLIENT_NUMBER = "client", 50
 VIRTUAL_IP = f"{SUBNET}.200"
 # Not a superuser, so that it is treated like any application.
 APPLICATION_USER = "app"
@@ -28,18 +29,58 @@ RECOVERY_TIMEOUT_S = 180
 
 
 class OutageCluster(NetworkCluster):
-    """HAProxy runs on the client host, and PgBouncer on every node."""
+    """HAProxy runs on the client host."""
+
+    # Set by running_cluster().
+    client_host: Host
+    disks: dict[Node, Disk]
+
+    @property
+    def product(self) -> str:
+        return self.nodes[0].product.name
+
+    def wait_for_lease_age(self, age: float) -> None:
+        """Failover time depends on the age of the lease, given here as a fraction of `loop_wait`."""
+        config = DYNAMIC | self.json_key("config")
+        # etcd rounds down, so it never reports the whole ttl.
+        remaining = config["ttl"] - max(1, round(age * config["loop_wait"]))
+        wait_until(f"{remaining} s remain of the lease", lambda: self.etcd.lease_remaining(self.key_path("leader")) == remaining, 60)
+
+    def wait_recovered(self) -> Node:
+        """Waits for a healthy cluster, with a synchronous standby if one is configured.
+
+        Like systemd, it restarts agents and poolers that have exited.
+        """
+
+        def recovered() -> Node:
+            self.start()
+            assert self.etcd.serves(), "an etcd member is unavailable"
+            assert self.synchronous_standbys() or not self.dynamic.get("synchronous_mode"), "there is no synchronous standby"
+            return self.assert_healthy()
+
+        return wait_until(f"recovery of the {self.product} cluster", recovered, RECOVERY_TIMEOUT_S)
+
+    def stop(self) -> None:
+        # A second Ctrl-C must not leave servers running.
+        handler = signal.signal(signal.SIGINT, signal.SIG_IGN)
+        try:
+            for disk in self.disks.values():
+                disk.thaw()
+            super().stop()
+        finally:
+            signal.signal(signal.SIGINT, handler)
+
+
+class PooledCluster(OutageCluster):
+    """Three nodes with PgBouncer and a virtual IP address, and three etcd hosts."""
 
     node_type = VirtualIpNode
 
     def __init__(self, home: Path, product: Product, setup: Setup, network: Network) -> None:
         super().__init__(home, [product] * 3, setup.dynamic, network, etcd_members=3)
-        self.product = product.name
-        self.client_host = self.add_host(CLIENT_HOST, 50)
-        self.disks: dict[Node, Disk] = {}
         self._pgbouncers: dict[Node, Process] = {}
         # Patroni cannot redirect PgBouncer.
-        through_haproxy = f"[databases]\npostgres = host={self.client_host.address} port={HAPROXY_PORT}\n"
+        through_haproxy = f"[databases]\npostgres = host={SUBNET}.{CLIENT_NUMBER} port={HAPROXY_PORT}\n"
         for node in self.nodes:
             (node.home / "databases.ini").write_text("" if self.product == PGHERD else through_haproxy)
             chown_to_postgres(node.home / "databases.ini")
@@ -60,41 +101,18 @@ class OutageCluster(NetworkCluster):
                 self._pgbouncers[node] = start_pgbouncer(node, {APPLICATION_USER: PASSWORD})
         super().start()
 
-    def wait_recovered(self) -> Node:
-        """Waits for a healthy cluster, with a synchronous standby if one is configured.
-
-        Like systemd, it restarts agents and poolers that have exited.
-        """
-
-        def recovered() -> Node:
-            self.start()
-            assert self.etcd.serves(), "an etcd member is unavailable"
-            assert self.synchronous_standbys() or not self.dynamic["synchronous_mode"], "there is no synchronous standby"
-            return self.assert_healthy()
-
-        return wait_until(f"recovery of the {self.product} cluster", recovered, RECOVERY_TIMEOUT_S)
-
-    def stop(self) -> None:
-        # A second Ctrl-C must not leave servers running.
-        handler = signal.signal(signal.SIGINT, signal.SIG_IGN)
-        try:
-            for disk in self.disks.values():
-                disk.thaw()
-            super().stop()
-        finally:
-            signal.signal(signal.SIGINT, handler)
-
 
 @contextlib.contextmanager
-def running_cluster(product: Product, setup: Setup, logs: Path) -> Iterator[OutageCluster]:
+def running_cluster(create: Callable[[Path, Network], OutageCluster], setup: Setup, logs: Path) -> Iterator[OutageCluster]:
     """Yields a new cluster. Afterwards, only its logs remain."""
     home = make_scratch_dir("outage")
     with contextlib.ExitStack() as stack:
         stack.callback(shutil.rmtree, home)
         stack.callback(save_logs, home, logs)
-        cluster = OutageCluster(home, product, setup, stack.enter_context(Network()))
+        cluster = create(home, stack.enter_context(Network()))
+        cluster.client_host, cluster.disks = cluster.add_host(CLIENT_HOST, CLIENT_NUMBER), {}
         # No disk fails at production size, and a loop device would cache every page twice.
-        for node in [] if setup is PRODUCTION else cluster.nodes:
+        for node in [] if setup is PRODUCTION else cluster.machines:
             disk = cluster.disks[node] = stack.enter_context(Disk(node.home / "disk", DISK_BYTES))
             node.data_dir = disk.path / "data"
         stack.enter_context(cluster)

@@ -1,10 +1,13 @@
 """Downtime, client errors and data loss under each kind of outage, for pgherd and Patroni."""
 
 import argparse
+import functools
 import json
 import os
 import sys
 import traceback
+from collections.abc import Callable, Sequence
+from dataclasses import dataclass
 from pathlib import Path
 
 from bench import report
@@ -12,6 +15,7 @@ from bench.cli import installed_products, log, make_parser, positive_int, subset
 from bench.outage import page
 from bench.outage.backlog import DEFAULT_ROWS
 from bench.outage.cluster import running_cluster
+from bench.outage.layout_clusters import create_cluster
 from bench.outage.measure import Record, measure
 from bench.outage.outages import OUTAGES, Outage
 from bench.outage.schedule import Batch, Trial, run_all
@@ -21,6 +25,15 @@ from harness.products import PGHERD, Product, patroni_version, pgherd_version
 
 # The age of the lease at the fault in each round, as a fraction of `loop_wait`.
 LEASE_AGES = (0.5, 0.2, 0.8)
+
+
+@dataclass(frozen=True)
+class Table:
+    # Names the part of the performance page, and the directory of the raw values.
+    name: str
+    description: str | None
+    outages: Sequence[Outage]
+    render: Callable[[Record, Sequence[Record]], str]
 
 
 class RawValues:
@@ -61,14 +74,14 @@ def summary(record: Record) -> str:
     return f"{downtimes}; lost {record['lost']}, two primaries {record['two_primaries_s']:.2f} s, both writable {record['two_writable_s']:.2f} s, {recovery}"
 
 
-def run_batch(batch: Batch, values: RawValues, rows: int) -> None:
+def run_batch(batch: Batch, pgherd: Product, values: RawValues, rows: int) -> None:
     """After an error, or if the cluster does not recover, the remaining trials get a new cluster."""
     pending = list(batch)
     while pending:
         trial = pending.pop(0)
         logs = values.path.parent / f"{trial.product.name.lower()}-{trial.round}-{trial.outage.name}"
         try:
-            with running_cluster(trial.product, trial.outage.setup, logs) as cluster:
+            with running_cluster(functools.partial(create_cluster, trial.product, pgherd, trial.outage.setup), trial.outage.setup, logs) as cluster:
                 while True:
                     record = measure(cluster, trial.outage, LEASE_AGES[trial.round % len(LEASE_AGES)], rows)
                     values.add(trial, record)
@@ -80,20 +93,20 @@ def run_batch(batch: Batch, values: RawValues, rows: int) -> None:
             log(f"{trial} failed; the logs are in {logs}\n{traceback.format_exc()}")
 
 
-def parse_arguments() -> argparse.Namespace:
-    parser = make_parser(__doc__, rounds=3)
-    names = [outage.name for outage in OUTAGES]
+def parse_arguments(table: Table) -> argparse.Namespace:
+    parser = make_parser(table.description, rounds=3)
+    names = [outage.name for outage in table.outages]
     parser.add_argument("--long-rounds", type=positive_int, default=1, help="rounds for Patroni, at production size, and of other rows that take long")
     parser.add_argument("--only", type=subset_of(names), default=names, metavar="ROW,...", help=f"any of {', '.join(names)}")
     parser.add_argument("--rows", type=positive_int, default=DEFAULT_ROWS, help="rows that are updated before an outage at production size")
     parser.add_argument("--jobs", type=positive_int, default=4, help="clusters that wait for timeouts at the same time")
-    parser.add_argument("--values", type=Path, default=TARGET / "outage/values.jsonl", help="file for the raw values; logs are saved next to it")
+    parser.add_argument("--values", type=Path, default=TARGET / table.name / "values.jsonl", help="file for the raw values; logs are saved next to it")
     parser.add_argument("--resume", "--go-on", action="store_true", help="measure only what that file does not contain yet")
     parser.add_argument("--render", action="store_true", help="measure nothing, and print the table for that file")
     return parser.parse_args()
 
 
-def measure_all(arguments: argparse.Namespace, values: RawValues) -> list[Trial]:
+def measure_all(table: Table, arguments: argparse.Namespace, values: RawValues) -> list[Trial]:
     """Returns the trials that could not be measured."""
     if os.geteuid() != 0:
         sys.exit("bench: the outage benchmark needs root to create network namespaces and disks")
@@ -105,23 +118,23 @@ def measure_all(arguments: argparse.Namespace, values: RawValues) -> list[Trial]
     with installed_products(arguments) as products:
         versions = {product.name: pgherd_version(arguments.pgherd) if product.name == PGHERD else patroni_version() for product in products}
         values.begin({"versions": versions, "machine": report.machine(), "rows": arguments.rows}, arguments.resume)
-        outages = [outage for outage in OUTAGES if outage.name in arguments.only]
+        outages = [outage for outage in table.outages if outage.name in arguments.only]
         trials = [Trial(product, outage, number) for product in products for outage in outages for number in range(rounds(product, outage))]
-        run_all(values.missing(trials), lambda batch: run_batch(batch, values, arguments.rows), arguments.jobs)
+        run_all(values.missing(trials), lambda batch: run_batch(batch, products[0], values, arguments.rows), arguments.jobs)
     return values.missing(trials)
 
 
-def main() -> None:
-    arguments = parse_arguments()
+def main(table: Table) -> None:
+    arguments = parse_arguments(table)
     values = RawValues(arguments.values)
     if arguments.render and not values.path.exists():
         sys.exit(f"bench: {values.path} does not exist: name the raw values of a run with --values")
-    failed = [] if arguments.render else measure_all(arguments, values)
+    failed = [] if arguments.render else measure_all(table, arguments, values)
     header, records = values.read()
     if not records:
         sys.exit(f"bench: no outage could be measured; the logs are in {values.path.parent}")
-    report.publish("outage", page.render(header, records), arguments.save, [f"{trial}: not measured; --resume repeats it" for trial in failed])
+    report.publish(table.name, table.render(header, records), arguments.save, [f"{trial}: not measured; --resume repeats it" for trial in failed])
 
 
 if __name__ == "__main__":
-    main()
+    main(Table("outage", __doc__, OUTAGES, page.render))

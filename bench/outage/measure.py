@@ -1,5 +1,6 @@
 """The measurement of one outage."""
 
+import contextlib
 import time
 from typing import Any
 
@@ -8,7 +9,7 @@ from bench.outage.backlog import build_backlog
 from bench.outage.cluster import OutageCluster
 from bench.outage.observers import Observers, error_episodes, error_span, longest_pause
 from bench.outage.outages import Outage
-from bench.outage.setups import PRODUCTION
+from bench.outage.setups import DYNAMIC, PRODUCTION
 from harness.clients import Writer
 from harness.wait import WaitTimeout, wait_until
 
@@ -19,18 +20,14 @@ Record = dict[str, Any]
 RECOVERY_COMMITS = 20
 # The measurement window after recovery, in which a second interruption can occur.
 AFTER_RECOVERY_S = 1
+# The write load before a fault that does not wait for the lease. Each round adds its lease age,
+# which varies the phase of the probes.
+WARM_UP_S = 1.5
 
 
 def wait_for_commits(observers: Observers) -> None:
     since = time.monotonic()
     wait_until("all clients commit", lambda: observers.all_committed(RECOVERY_COMMITS, since), 60)
-
-
-def wait_for_lease_age(cluster: OutageCluster, age: float) -> None:
-    """Failover time depends on the age of the lease, given here as a fraction of `loop_wait`."""
-    config = cluster.json_key("config")
-    remaining = round(config["ttl"] - age * config["loop_wait"])
-    wait_until(f"{remaining} s remain of the lease", lambda: cluster.etcd.lease_remaining(cluster.key_path("leader")) == remaining, 60)
 
 
 def client_record(client: Writer, outage: Outage, start: float, end: float, forced_repair: float | None) -> Record:
@@ -65,10 +62,14 @@ def measure(cluster: OutageCluster, outage: Outage, lease_age: float, rows: int)
     wal_bytes = build_backlog(cluster, primary, rows) if outage.setup is PRODUCTION else None
     # The fault spares the node whose PgBouncer is used.
     pooler = cluster.others(primary)[0] if outage.duration_s is None else primary
-    with Observers(cluster, pooler) as observers:
+    with Observers(cluster, pooler) as observers, contextlib.ExitStack() as precondition:
+        precondition.enter_context(outage.precondition(cluster, primary))
         wait_for_commits(observers)
-        if outage.depends_on_lease:
-            wait_for_lease_age(cluster, lease_age)
+        if cluster.product in outage.early_for:
+            time.sleep(WARM_UP_S + lease_age)
+        elif outage.depends_on_lease:
+            cluster.wait_for_lease_age(lease_age)
+        outage.prepare(cluster, primary)
         start = time.monotonic()
 
         def clients_recovered() -> bool:
@@ -76,7 +77,7 @@ def measure(cluster: OutageCluster, outage: Outage, lease_age: float, rows: int)
             since = observers.new_primary_time(start) if outage.duration_s is None else start + outage.duration_s
             return since is not None and observers.all_committed(RECOVERY_COMMITS, since)
 
-        with outage.fault(cluster, primary):
+        with precondition, outage.fault(cluster, primary):
             try:
                 wait_until("the end of the outage", clients_recovered, start + outage.limit_s - time.monotonic())
                 time.sleep(AFTER_RECOVERY_S)
@@ -95,6 +96,8 @@ def measure(cluster: OutageCluster, outage: Outage, lease_age: float, rows: int)
         end = time.monotonic()
     return {
         "clients": {client.name: client_record(client, outage, start, end, forced_repair) for client in observers.clients},
+        "failover_s": observers.failover_seconds(primary, start, repaired),
+        "ttl": (DYNAMIC | cluster.dynamic)["ttl"],
         "lost": None if recovery_s is None else lost_commits(cluster, observers.acknowledged_ids()),
         "two_primaries_s": observers.two_primaries_seconds(start),
         "two_writable_s": observers.two_writable_seconds(),

@@ -14,7 +14,7 @@ from typing import Self
 
 from psycopg.conninfo import make_conninfo
 
-from bench.outage.cluster import APPLICATION_USER, CLIENT_HOST, VIRTUAL_IP, OutageCluster
+from bench.outage.cluster import APPLICATION_USER, CLIENT_HOST, VIRTUAL_IP, OutageCluster, PooledCluster
 from harness.clients import INSERT_ROW, Client, Pacing, Session, Target, Writer
 from harness.config import PASSWORD
 from harness.node import Node
@@ -46,6 +46,8 @@ def route_conninfos(cluster: OutageCluster, pooler: Node) -> dict[str, str]:
         PGBOUNCER: make_conninfo(direct, host=pooler.address, port=PGBOUNCER_PORT, target_session_attrs="any"),
         HAPROXY: make_conninfo(direct, host="127.0.0.1", port=HAPROXY_PORT, target_session_attrs="any"),
     }
+    if not isinstance(cluster, PooledCluster):
+        return {HAPROXY: routes[HAPROXY]}
     if cluster.product == PGHERD:
         routes[VIP] = documented_conninfo("10.0.0.10", VIRTUAL_IP)
     return routes
@@ -174,6 +176,11 @@ class Observers:
         samples = [(sample.received_at, (probe.name, sample.server_start)) for probe in self._primary_probes for sample in list(probe.samples)]
         known = {server for at, server in samples if at <= since}
         return min((at for at, server in samples if at > since and server not in known), default=None)
+
+    def failover_seconds(self, old_primary: Node, start: float, end: float) -> float | None:
+        """From `start` to the first commit on another node, if there was one before `end`."""
+        times = (sample.received_at for probe in self._write_probes if probe.name != old_primary.name for sample in probe.samples)
+        return min((at - start for at in times if start < at < end), default=None)
 
     def two_primaries_seconds(self, since: float) -> float:
         """For how long two servers responded to applications as primaries."""

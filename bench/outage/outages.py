@@ -26,10 +26,16 @@ class Outage:
     label: str
     # Receives the cluster and its primary.
     fault: Fault
+    # Establishes the state in which the fault occurs, and is repaired together with the fault.
+    precondition: Fault = lambda cluster, primary: contextlib.nullcontext()
+    # Called just before the fault, for a state that the product would soon correct.
+    prepare: Action = lambda cluster, primary: None
     # Called repeatedly during the outage.
     sustain: Action = lambda cluster, primary: None
     # Failover can depend on the expiry of the leader's lease.
     depends_on_lease: bool = False
+    # These products fail over early, so the fault does not wait for a certain age of the lease.
+    early_for: tuple[str, ...] = ()
     # If set, the primary survives and clients must write after this many seconds. Otherwise the
     # outage lasts until a server has been promoted or restarted.
     duration_s: float | None = None

@@ -3,14 +3,14 @@
 import json
 import math
 import statistics
-from collections.abc import Iterable, Sequence
+from collections.abc import Callable, Iterable, Sequence
 
 from bench import report
 from bench.outage.cluster import RECOVERY_TIMEOUT_S
 from bench.outage.measure import Record
 from bench.outage.observers import CLIENT_TIMEOUT_S, ROUTES
 from bench.outage.outages import OUTAGES, Outage
-from bench.outage.setups import DYNAMIC, PRODUCTION_PARAMETERS, SYNCHRONOUS
+from bench.outage.setups import DYNAMIC, PRODUCTION_PARAMETERS
 from harness.products import PATRONI
 
 # The root of the manual, relative to the page with the table.
@@ -19,7 +19,7 @@ SETUP_LABELS = {"production": "production size", "asynchronous": "asynchronous"}
 
 
 def label_of(outage: Outage) -> str:
-    return outage.label if outage.setup is SYNCHRONOUS else f"{SETUP_LABELS[outage.setup.name]}: {outage.label}"
+    return f"{SETUP_LABELS[outage.setup.name]}: {outage.label}" if outage.setup.name in SETUP_LABELS else outage.label
 
 
 def median_downtime(records: Sequence[Record], route: str) -> str:
@@ -44,9 +44,9 @@ def cells(records: Sequence[Record]) -> list[str]:
     return [str(len(records)), *downtimes, errors, *safety]
 
 
-def table(products: Iterable[str], records: Sequence[Record]) -> list[str]:
-    lines = report.header(["outage", "product", "rounds", *(f"{route}, s" for route in ROUTES), "errors", "commits lost", "two primaries, s", "split-brain, s"])
-    for outage in OUTAGES:
+def rows(outages: Sequence[Outage], products: Iterable[str], records: Sequence[Record], cells: Callable[[Sequence[Record]], list[str]]) -> list[str]:
+    lines = []
+    for outage in outages:
         label = label_of(outage)
         for product in products:
             if measured := [record for record in records if (record["outage"], record["product"]) == (outage.name, product)]:
@@ -55,8 +55,8 @@ def table(products: Iterable[str], records: Sequence[Record]) -> list[str]:
     return lines
 
 
-def failed_recoveries(records: Sequence[Record]) -> list[str]:
-    labels = {outage.name: label_of(outage) for outage in OUTAGES}
+def failed_recoveries(outages: Sequence[Outage], records: Sequence[Record]) -> list[str]:
+    labels = {outage.name: label_of(outage) for outage in outages}
     return [
         f"- {record['product']}, {labels[record['outage']]}, round {record['round'] + 1}: "
         f"the cluster did not recover within {RECOVERY_TIMEOUT_S} s after the repair."
@@ -76,12 +76,16 @@ def production_size(header: Record, records: Sequence[Record]) -> list[str]:
     ]
 
 
+def title(name: str, header: Record) -> str:
+    return f"Measured by `make bench NAME={name}`" + (f" against Patroni {header['versions'][PATRONI]}" if PATRONI in header["versions"] else "")
+
+
 def render(header: Record, records: Sequence[Record]) -> str:
-    title = "Measured by `make bench NAME=outage`" + (f" against Patroni {header['versions'][PATRONI]}" if PATRONI in header["versions"] else "")
     return "\n".join([
-        f"{title}: medians of the stated number of rounds. The last three columns show the worst round.", "",
+        f"{title('outage', header)}: medians of the stated number of rounds. The last three columns show the worst round.", "",
         f"Machine: {header['machine']}.", "",
-        *table(header["versions"], records), "",
+        *report.header(["outage", "product", "rounds", *(f"{route}, s" for route in ROUTES), "errors", "commits lost", "two primaries, s", "split-brain, s"]),
+        *rows(OUTAGES, header["versions"], records, cells), "",
         "- Direct, PgBouncer, HAProxy, virtual IP: the longest write downtime of a client on each route, with the "
         f"[recommended connection strings]({MANUAL}/operate/clients.md) and the samples in `config/`. The direct client lists all hosts.",
         "- PgBouncer runs on a node that the fault spares. pgherd pauses and redirects it; with Patroni, it connects through HAProxy. "
@@ -93,5 +97,5 @@ def render(header: Record, records: Sequence[Record]) -> str:
         "- Two primaries: two servers are out of recovery and respond to an application's queries. Split-brain: both acknowledge writes.",
         "- Faults are injected half of `loop_wait` after a lease renewal, and in further rounds earlier and later.",
         f"- Dynamic configuration: `{json.dumps(DYNAMIC)}`; no watchdog. The asynchronous rows have `synchronous_mode: false`.",
-        *production_size(header, records), *failed_recoveries(records),
+        *production_size(header, records), *failed_recoveries(OUTAGES, records),
     ])

@@ -6,7 +6,7 @@ from collections.abc import Callable, Sequence
 from dataclasses import dataclass
 
 from bench.outage.outages import Outage
-from bench.outage.setups import SETUPS
+from bench.outage.setups import PRODUCTION
 from harness.products import Product
 
 
@@ -25,9 +25,9 @@ Batch = list[Trial]
 
 
 def batches(trials: Sequence[Trial]) -> list[Batch]:
-    grouped: dict[tuple[int, str], Batch] = {}
-    for trial in sorted(trials, key=lambda trial: (SETUPS.index(trial.outage.setup), trial.round)):
-        grouped.setdefault((SETUPS.index(trial.outage.setup), trial.product.name), []).append(trial)
+    grouped: dict[tuple[str, str], Batch] = {}
+    for trial in sorted(trials, key=lambda trial: (trial.outage.setup is PRODUCTION, trial.round)):
+        grouped.setdefault((trial.outage.setup.name, trial.product.name), []).append(trial)
     return list(grouped.values())
 
 

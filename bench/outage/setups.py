@@ -1,6 +1,7 @@
 """The kinds of cluster in which outages are measured."""
 
 from dataclasses import dataclass
+from typing import Literal
 
 from harness.config import Config
 
@@ -16,7 +17,15 @@ class Setup:
     dynamic: Config
 
 
+@dataclass(frozen=True)
+class Layout(Setup):
+    """With the store `init`, the output of `pgherd init` takes precedence over `dynamic`."""
+
+    store: Literal["init", "etcd", "consul", "kubernetes"]
+    databases: int
+    init_options: tuple[str, ...] = ()
+
+
 SYNCHRONOUS = Setup("synchronous", DYNAMIC)
 ASYNCHRONOUS = Setup("asynchronous", DYNAMIC | {"synchronous_mode": False})
 PRODUCTION = Setup("production", DYNAMIC | {"postgresql": DYNAMIC["postgresql"] | {"parameters": PRODUCTION_PARAMETERS}})
-SETUPS = (SYNCHRONOUS, ASYNCHRONOUS, PRODUCTION)
