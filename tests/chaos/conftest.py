@@ -1,6 +1,7 @@
 """The options of a chaos run, and its cluster."""
 
 import contextlib
+import os
 import random
 import time
 from collections.abc import Iterator
@@ -11,9 +12,8 @@ import pytest
 from harness.clients import create_ledger
 from harness.config import Config
 from harness.disks import Disk, MemoryDisk
-from harness.managed_store import ManagedNetworkCluster
 from harness.network import Network
-from harness.network_cluster import VirtualIpCluster
+from harness.network_cluster import NetworkCluster, VirtualIpCluster
 from harness.node import Node
 from harness.paths import save_logs
 from harness.products import Product
@@ -21,6 +21,7 @@ from harness.wait import wait_until
 
 from . import plan
 from .checker import Checker
+from .clusters import create_cluster
 from .faults import Faults
 from .history import History, wall_clock
 from .managed_faults import ManagedStoreFaults
@@ -65,35 +66,57 @@ def pytest_addoption(parser: pytest.Parser) -> None:
     parser.addoption("--minutes", type=float, default=5, help="the duration of the run")
     parser.addoption("--seed", type=int, default=random.randrange(10**6), help="determines the fault schedule")
     parser.addoption("--mode", choices=MODES, default="synchronous", help="the replication mode")
-    parser.addoption("--store", choices=("external", "managed"), default="external", help="whether the agents run etcd")
+    parser.addoption("--store", choices=("external", "managed", *plan.KUBERNETES), default="external", help="the DCS")
+    parser.addoption("--databases", type=int, choices=(2, 3), default=3, help="on the managed store, two databases get a witness")
+    parser.addoption("--failsafe", action="store_true", help="enable failsafe mode")
     parser.addoption("--only", choices=plan.KINDS, nargs="+", default=(), help="inject only these faults, one at a time")
     parser.addoption("--first", type=int, default=1, metavar="ROUND", help="skip the rounds before this one")
     # pgherd needs about ten seconds. The rest allows for a busy machine and for TCP backoff.
     parser.addoption("--recovery", type=int, default=180, metavar="SECONDS", help="the time limit for recovery after the last fault of a round")
     parser.addoption("--no-watchdog", action="store_true", help="do not reset a frozen primary in asynchronous mode")
     parser.addoption("--load", type=int, default=0, metavar="CLIENTS", help="instead of injecting faults, run pgbench with this many clients")
+    parser.addoption("--init", choices=("default", "async"), help="with --load: use the configuration that pgherd init generates")
+
+
+def pytest_configure(config: pytest.Config) -> None:
+    if config.getoption("init") and not config.getoption("load"):
+        raise pytest.UsageError("--init requires --load")
 
 
 def pytest_collection_modifyitems(config: pytest.Config, items: list[pytest.Item]) -> None:
     items[:] = [item for item in items if item.path.stem == ("test_load" if config.getoption("load") else "test_chaos")]
+    # The name determines the log directory, which concurrent runs must not share.
+    for item in items:
+        item.name += f"-{os.getpid()}"
 
 
-class SmallWalCluster(VirtualIpCluster):
+class SmallWalCluster(NetworkCluster):
     def node_config(self, node: Node) -> Config:
         config = super().node_config(node)
         config["bootstrap"]["initdb"].append({"wal-segsize": "1"})
         return config
 
 
-class ManagedSmallWalCluster(ManagedNetworkCluster, SmallWalCluster):
+class SmallWalVirtualIpCluster(SmallWalCluster, VirtualIpCluster):
     pass
 
 
 @pytest.fixture
-def run(pytestconfig: pytest.Config, scratch_dir: Path, pgherd: Product) -> Iterator[Run]:
+def layout(pytestconfig: pytest.Config) -> plan.Layout:
+    return plan.Layout(pytestconfig.option.store, pytestconfig.option.databases)
+
+
+@pytest.fixture
+def modes(pytestconfig: pytest.Config) -> Config:
+    """The dynamic configuration that the options select."""
+    return MODES[pytestconfig.option.mode] | {"failsafe_mode": pytestconfig.option.failsafe}
+
+
+@pytest.fixture
+def run(pytestconfig: pytest.Config, layout: plan.Layout, modes: Config, scratch_dir: Path, pgherd: Product) -> Iterator[Run]:
     mode = pytestconfig.getoption("mode")
     synchronous = mode != "asynchronous"
-    managed = pytestconfig.getoption("store") == "managed"
+    managed = layout.managed
     if not managed and (kinds := set(pytestconfig.getoption("only")) & set(plan.MANAGED_STORE_FAULTS)):
         pytest.exit(f"--only {' '.join(sorted(kinds))} requires --store managed", pytest.ExitCode.USAGE_ERROR)
     # In asynchronous mode, only a watchdog keeps a thawed primary from acknowledging commits.
@@ -105,11 +128,11 @@ def run(pytestconfig: pytest.Config, scratch_dir: Path, pgherd: Product) -> Iter
         def log(text: str) -> None:
             timeline.write(f"{wall_clock(time.monotonic())} {text}\n")
 
-        layout = (scratch_dir, [pgherd] * 3, DYNAMIC | MODES[mode], stack.enter_context(Network()))
-        cluster = ManagedSmallWalCluster(*layout) if managed else SmallWalCluster(*layout, etcd_members=3)
+        base = SmallWalCluster if layout.store in plan.KUBERNETES else SmallWalVirtualIpCluster
+        cluster = create_cluster(base, layout, scratch_dir, pgherd, DYNAMIC | modes, stack.enter_context(Network()))
         # A tmpfs cannot be frozen.
         disk_type, faults_type = (Disk, ManagedStoreFaults) if managed else (MemoryDisk, Faults)
-        disks = {node: stack.enter_context(disk_type(node.home / "disk", DISK_BYTES)) for node in cluster.nodes}
+        disks = {node: stack.enter_context(disk_type(node.home / "disk", DISK_BYTES)) for node in cluster.machines}
         for node, disk in disks.items():
             node.data_dir = disk.path / "data"
             # PostgreSQL's log is on the disk, and must outlive it.
@@ -125,4 +148,4 @@ def run(pytestconfig: pytest.Config, scratch_dir: Path, pgherd: Product) -> Iter
         targets = cluster.local_targets(sslmode="disable", tcp_user_timeout=0)
         checker = stack.enter_context(Checker(targets, history, synchronous))
         wait_until("the first writes are replicated", lambda: checker.assert_recovered(0) or True, START_TIMEOUT, 0.5)
-        yield Run(cluster, faults_type(cluster, supervisor, disks, watchdog_timeout, log), checker, log)
+        yield Run(cluster, layout, faults_type(cluster, supervisor, disks, watchdog_timeout, log), checker, log)

@@ -8,12 +8,11 @@ from contextlib import AbstractContextManager
 from dataclasses import dataclass
 
 from harness.disks import Disk, MemoryDisk
-from harness.etcd import EtcdMember
 from harness.network_cluster import NetworkCluster
 from harness.node import Node
 from harness.processes import freeze_all, signal_all
 
-from .supervisor import Supervisor
+from .supervisor import DcsServer, Supervisor
 
 
 @dataclass
@@ -60,7 +59,7 @@ class Faults:
 
     @contextlib.contextmanager
     def node_frozen(self, node: Node) -> Iterator[None]:
-        is_primary, start = not (node.data_dir / "standby.signal").exists(), time.monotonic()
+        is_primary, start = node in self.cluster.nodes and not (node.data_dir / "standby.signal").exists(), time.monotonic()
         node.freeze()
         yield
         if is_primary and self.watchdog_timeout and time.monotonic() - start > self.watchdog_timeout:
@@ -80,13 +79,13 @@ class Faults:
         return self.cluster.network.isolated(node.name)
 
     def traffic_to_etcd_dropped(self, node: Node) -> AbstractContextManager[None]:
-        return self.cluster.network.blocked([node.name], self.cluster.etcd_names)
+        return self.cluster.network.blocked([node.name], self.cluster.dcs_hosts)
 
     def traffic_from_etcd_dropped(self, node: Node) -> AbstractContextManager[None]:
-        return self.cluster.network.blocked(self.cluster.etcd_names, [node.name])
+        return self.cluster.network.blocked(self.cluster.dcs_hosts, [node.name])
 
     def node_partitioned_from_etcd(self, node: Node) -> AbstractContextManager[None]:
-        return self.cluster.network.partitioned([node.name], self.cluster.etcd_names)
+        return self.cluster.network.partitioned([node.name], self.cluster.dcs_hosts)
 
     def traffic_between_nodes_dropped(self, sender: Node, receiver: Node) -> AbstractContextManager[None]:
         return self.cluster.network.blocked([sender.name], [receiver.name])
@@ -95,18 +94,18 @@ class Faults:
         return self.cluster.network.partitioned([one.name], [other.name])
 
     @contextlib.contextmanager
-    def etcd_killed(self, member: EtcdMember) -> Iterator[None]:
+    def etcd_killed(self, member: DcsServer) -> Iterator[None]:
         with self.supervisor.suspended(member):
             member.kill()
             yield
 
     @contextlib.contextmanager
-    def etcd_frozen(self, member: EtcdMember) -> Iterator[None]:
+    def etcd_frozen(self, member: DcsServer) -> Iterator[None]:
         member.freeze()
         yield
         member.thaw()
 
-    def etcd_isolated(self, member: EtcdMember) -> AbstractContextManager[None]:
+    def etcd_isolated(self, member: DcsServer) -> AbstractContextManager[None]:
         return self.cluster.network.isolated(member.name)
 
     # The remaining methods return the arguments of a pgherd command.

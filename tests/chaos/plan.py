@@ -1,4 +1,6 @@
-"""The fault schedule, derived from the seed alone. `plan.py SEED MINUTES [managed]` prints it.
+"""The fault schedule, derived from the seed and the layout.
+
+`plan.py SEED MINUTES [STORE [DATABASES]]` prints it.
 
 Faults come in rounds, with time to recover after each. A round depends only on the seed and its own
 number, so it can be replayed in isolation.
@@ -11,9 +13,11 @@ import sys
 from collections.abc import Iterator, Sequence
 
 # Nodes are identified by their role at the start of a round.
-PRIMARY, REPLICA, OTHER_REPLICA = "primary", "replica", "other replica"
-NODES = (PRIMARY, REPLICA, OTHER_REPLICA)
+PRIMARY, REPLICA, OTHER_REPLICA, WITNESS = "primary", "replica", "other replica", "witness"
 ETCD_MEMBERS = ("etcd1", "etcd2", "etcd3")
+API_SERVER = "API server"
+# The stores on Kubernetes, and the kind of object that each uses.
+KUBERNETES = {"kubernetes": "configmaps", "kubernetes-endpoints": "endpoints"}
 
 # Each kind is a function in faults.py. Reordering them changes the schedule of every seed.
 NODE_FAULTS = (
@@ -35,6 +39,7 @@ COMMANDS = ("switchover", "switchover_to", "restart", "restart_all")
 # A round has at most one wipe, because an operator must recover from the loss of two members.
 WIPES = ("store_directory_deleted", "store_directory_lost")
 MANAGED_STORE_FAULTS = ("disk_frozen", *WIPES)
+NEED_POSTGRES = ("postgres_killed", "postgres_frozen", "restart")
 KINDS = (*NODE_FAULTS, *LINK_FAULTS, *ETCD_FAULTS, *COMMANDS, *MANAGED_STORE_FAULTS)
 
 # Ranges in seconds. One range of durations is below the 8 s lease, and one is above it.
@@ -43,6 +48,28 @@ PAUSE = (15, 30)
 SINGLE_FAULT_PAUSE = (2, 4)
 # The share of rounds with more faults than any cluster can tolerate. Only recovery is checked.
 OVERLOAD_SHARE = 0.15
+
+
+@dataclasses.dataclass(frozen=True)
+class Layout:
+    store: str = "external"
+    database_count: int = 3
+
+    @property
+    def managed(self) -> bool:
+        return self.store == "managed"
+
+    @property
+    def databases(self) -> tuple[str, ...]:
+        return (PRIMARY, REPLICA, OTHER_REPLICA)[: self.database_count]
+
+    @property
+    def nodes(self) -> tuple[str, ...]:
+        return (*self.databases, WITNESS) if self.managed and self.database_count == 2 else self.databases
+
+    @property
+    def dcs_servers(self) -> tuple[str, ...]:
+        return (*ETCD_MEMBERS, API_SERVER) if self.store in KUBERNETES else ETCD_MEMBERS
 
 
 @dataclasses.dataclass(frozen=True)
@@ -83,70 +110,72 @@ def draw_duration(rng: random.Random) -> float:
     return round(rng.uniform(*rng.choice(DURATIONS)), 1)
 
 
-def draw_fault(rng: random.Random, kind: str, start: float, node: str | None = None) -> Fault:
+def draw_fault(rng: random.Random, layout: Layout, kind: str, start: float, node: str | None = None) -> Fault:
     """Draws the duration, and the targets other than `node`."""
     if kind in ETCD_FAULTS:
-        return Fault(start, draw_duration(rng), kind, (rng.choice(ETCD_MEMBERS),))
+        return Fault(start, draw_duration(rng), kind, (rng.choice(layout.dcs_servers),))
     # The primary has twice the weight, because its failures exercise the most code.
-    node = node or rng.choice((PRIMARY, *NODES))
+    node = node or rng.choice((PRIMARY, *(layout.databases if kind in NEED_POSTGRES else layout.nodes)))
+    if (node, kind) == (WITNESS, "postgres_frozen"):
+        kind = "node_frozen"
     if kind in LINK_FAULTS:
-        return Fault(start, draw_duration(rng), kind, (node, rng.choice([other for other in NODES if other != node])))
+        return Fault(start, draw_duration(rng), kind, (node, rng.choice([other for other in layout.nodes if other != node])))
     if kind in ("switchover", "restart_all"):
         return Fault(start, 0, kind, ())
     if kind == "switchover_to":
-        return Fault(start, 0, kind, (rng.choice((REPLICA, OTHER_REPLICA)),))
+        return Fault(start, 0, kind, (rng.choice(layout.databases[1:]),))
     return Fault(start, 0 if kind in ("postgres_killed", "store_directory_deleted", "restart") else draw_duration(rng), kind, (node,))
 
 
-def draw_tolerable_faults(rng: random.Random, managed: bool) -> list[Fault]:
+def draw_tolerable_faults(rng: random.Random, layout: Layout) -> list[Fault]:
     """At most one node and one etcd member fail at a time, possibly during recovery."""
     kinds = [*NODE_FAULTS, *LINK_FAULTS]
-    if managed:
+    if layout.managed:
         # Disk faults also affect etcd, so they have more weight.
         kinds += ["disk_full", "disk_frozen", *MANAGED_STORE_FAULTS]
-    faults = [draw_fault(rng, rng.choice(kinds), 0.0)]
+    faults = [draw_fault(rng, layout, rng.choice(kinds), 0.0)]
     if faults[0].kind in WIPES:
         kinds = [kind for kind in kinds if kind not in WIPES]
     if rng.random() < 0.4:
         pause = round(rng.uniform(0.1, 5), 1)
-        faults.append(draw_fault(rng, rng.choice(kinds), round(faults[0].end + pause, 1)))
+        faults.append(draw_fault(rng, layout, rng.choice(kinds), round(faults[0].end + pause, 1)))
     if rng.random() < 0.3:
-        faults.append(draw_fault(rng, rng.choice(ETCD_FAULTS), round(rng.uniform(0, 10), 1)))
+        faults.append(draw_fault(rng, layout, rng.choice(ETCD_FAULTS), round(rng.uniform(0, 10), 1)))
     if rng.random() < 0.5:
-        faults.append(draw_fault(rng, rng.choice(COMMANDS), round(rng.uniform(0, 10), 1)))
+        faults.append(draw_fault(rng, layout, rng.choice(COMMANDS), round(rng.uniform(0, 10), 1)))
     return faults
 
 
-def draw_overload(rng: random.Random, managed: bool) -> list[Fault]:
+def draw_overload(rng: random.Random, layout: Layout) -> list[Fault]:
     """Two or three nodes, or two etcd members, fail within one second."""
     if rng.random() < 0.3:
         kind = rng.choice(ETCD_FAULTS)
-        return [Fault(round(rng.random(), 1), draw_duration(rng), kind, (member,)) for member in rng.sample(ETCD_MEMBERS, 2)]
-    nodes = rng.sample(NODES, rng.choice((2, 3)))
-    kinds = ("node_killed", "node_frozen", "node_isolated", "disk_full", "agent_killed", "postgres_frozen", *(["disk_frozen"] if managed else []))
+        return [Fault(round(rng.random(), 1), draw_duration(rng), kind, (member,)) for member in rng.sample(layout.dcs_servers, 2)]
+    nodes = rng.sample(layout.nodes, rng.choice((2, len(layout.nodes))))
+    kinds = ("node_killed", "node_frozen", "node_isolated", "disk_full", "agent_killed", "postgres_frozen", *(["disk_frozen"] if layout.managed else []))
     common_kind = rng.choice(kinds)
     mixed = rng.random() < 0.5
-    return [draw_fault(rng, rng.choice(kinds) if mixed else common_kind, round(rng.random(), 1), node) for node in nodes]
+    return [draw_fault(rng, layout, rng.choice(kinds) if mixed else common_kind, round(rng.random(), 1), node) for node in nodes]
 
 
-def all_rounds(seed: int, only: Sequence[str] = (), managed: bool = False) -> Iterator[Round]:
+def all_rounds(seed: int, layout: Layout, only: Sequence[str] = ()) -> Iterator[Round]:
     """An endless schedule. With `only`, each round has one fault, of these kinds in turn."""
     start = 0.0
     for number in itertools.count(1):
         rng = random.Random(f"{seed}/{number}")
         overload = not only and rng.random() < OVERLOAD_SHARE
         if only:
-            faults = [draw_fault(rng, only[(number - 1) % len(only)], 0.0)]
+            faults = [draw_fault(rng, layout, only[(number - 1) % len(only)], 0.0)]
         else:
-            faults = draw_overload(rng, managed) if overload else draw_tolerable_faults(rng, managed)
+            faults = draw_overload(rng, layout) if overload else draw_tolerable_faults(rng, layout)
         planned = Round(number, round(start, 1), tuple(sorted(faults, key=lambda fault: fault.start)), overload)
         yield planned
         start += planned.duration + rng.uniform(*(SINGLE_FAULT_PAUSE if only else PAUSE))
 
 
-def schedule(seed: int, minutes: float, first: int = 1, only: Sequence[str] = (), managed: bool = False) -> Iterator[Round]:
+def schedule(seed: int, minutes: float, layout: Layout, first: int = 1, only: Sequence[str] = ()) -> Iterator[Round]:
     """The rounds that end within the time limit, and at least one. Round `first` starts at zero."""
-    rounds = itertools.islice(all_rounds(seed, only, managed), first - 1, None)
+    rounds = itertools.islice(all_rounds(seed, layout, only), first - 1, None)
     initial = next(rounds)
     later = itertools.takewhile(lambda planned: planned.start + planned.duration - initial.start <= minutes * 60, rounds)
     for planned in itertools.chain([initial], later):
@@ -154,4 +183,4 @@ def schedule(seed: int, minutes: float, first: int = 1, only: Sequence[str] = ()
 
 
 if __name__ == "__main__":
-    print(*schedule(int(sys.argv[1]), float(sys.argv[2]), managed="managed" in sys.argv[3:]), sep="\n")
+    print(*schedule(int(sys.argv[1]), float(sys.argv[2]), Layout(*sys.argv[3:4], *map(int, sys.argv[4:5]))), sep="\n")

@@ -8,6 +8,7 @@ import threading
 import time
 from collections.abc import Callable
 
+from harness.kubernetes import PodCluster
 from harness.managed_store import ManagedCluster
 from harness.network_cluster import NetworkCluster
 from harness.node import Node
@@ -17,7 +18,7 @@ from harness.wait import wait_until
 from . import plan
 from .checker import Checker
 from .faults import Faults
-from .supervisor import Service
+from .supervisor import Service, dcs_servers
 
 COMMAND_TIMEOUT = 180
 
@@ -33,11 +34,13 @@ def data_directory_timeline(node: Node) -> int:
 
 
 class Run:
-    def __init__(self, cluster: NetworkCluster, faults: Faults, checker: Checker, log: Callable[[str], None]) -> None:
-        self.cluster, self.faults, self.checker, self.log = cluster, faults, checker, log
+    def __init__(self, cluster: NetworkCluster, layout: plan.Layout, faults: Faults, checker: Checker, log: Callable[[str], None]) -> None:
+        self.cluster, self.layout, self.faults, self.checker, self.log = cluster, layout, faults, checker, log
         self.rounds = self.refused_commands = self.reinitializations = 0
         self.injected: collections.Counter[str] = collections.Counter()
         self.recovery_times: list[float] = []
+        # The cause of each promotion, by new leader and timeline.
+        self.leader_changes: dict[tuple[str, int], str] = {}
 
     def announce(self, text: str) -> None:
         print(text)
@@ -47,7 +50,7 @@ class Run:
         """Starts and ends the faults of a round on schedule. Commands run concurrently."""
         self.rounds += 1
         services = self._resolve_targets()
-        self.announce(f"{planned}\n    {', '.join(f'{role}: {services[role].name}' for role in plan.NODES)}")
+        self.announce(f"{planned}\n    {', '.join(f'{role}: {services[role].name}' for role in self.layout.nodes)}")
         events = [(fault.start, False, fault) for fault in planned.faults]
         events += [(fault.end, True, fault) for fault in planned.faults if fault.kind not in plan.COMMANDS]
         active: dict[plan.Fault, contextlib.ExitStack] = collections.defaultdict(contextlib.ExitStack)
@@ -77,6 +80,9 @@ class Run:
             self.checker.assert_recovered(start)
             if isinstance(self.cluster, ManagedCluster):
                 self.cluster.assert_store_healthy()
+            if isinstance(self.cluster, PodCluster):
+                self.cluster.assert_published(self._primary())
+            self._collect_leader_changes()
             return True
 
         wait_until("the cluster recovers", recovered, timeout, 0.5)
@@ -108,6 +114,7 @@ class Run:
             "rounds": self.rounds,
             "rounds without recovery": self.rounds - len(self.recovery_times),
             "faults": ", ".join(f"{count} {kind.replace('_', ' ')}" for kind, count in sorted(self.injected.items())) or "none",
+            "leader changes": ", ".join(f"{count} {cause}" for cause, count in sorted(collections.Counter(self.leader_changes.values()).items())) or "none",
             "refused commands": self.refused_commands,
             "acknowledged commits": self.checker.acknowledged_count(),
             "retries that found their row": sum(writer.retries_without_write for writer in self.checker.retrying),
@@ -122,10 +129,22 @@ class Run:
         for stale_read in history.stale_reads:
             self.log(stale_read)
 
+    def early_failovers(self) -> int:
+        return list(self.leader_changes.values()).count("early_failover")
+
+    def _collect_leader_changes(self) -> None:
+        for node in self.cluster.nodes:
+            # Only the new leader knows how it acquired the lock.
+            own = (event for event in node.events("failover.completed") if event["leader"] == node.name)
+            self.leader_changes |= {(node.name, event["timeline"]): event["cause"] for event in own}
+
+    def _primary(self) -> Node:
+        return next(node for node in self.cluster.nodes if node.name == self.checker.primary())
+
     def _resolve_targets(self) -> dict[str, Service]:
-        primary = next(node for node in self.cluster.nodes if node.name == self.checker.primary())
-        services = [primary, *self.cluster.others(primary), *self.cluster.etcd.members]
-        return dict(zip((*plan.NODES, *plan.ETCD_MEMBERS), services, strict=True))
+        primary = self._primary()
+        services = [primary, *(node for node in self.cluster.machines if node is not primary), *dcs_servers(self.cluster)]
+        return dict(zip((*self.layout.nodes, *self.layout.dcs_servers), services, strict=True))
 
     def _run_scheduled_command(self, *arguments: str) -> None:
         # A command may be refused in the middle of a fault.

@@ -1,4 +1,4 @@
-"""Restarts agents and etcd members that exit, as systemd does."""
+"""Restarts agents and DCS servers that exit, as systemd does."""
 
 import collections
 import contextlib
@@ -8,17 +8,23 @@ from typing import Self
 
 from harness.cluster import Cluster
 from harness.etcd import EtcdMember
+from harness.kubernetes import ApiServer, PodCluster
 from harness.managed_store import ManagedMember
 from harness.node import Node
 
 RESTART_DELAY = 1
 
-Service = Node | EtcdMember
+DcsServer = EtcdMember | ApiServer
+Service = Node | DcsServer
+
+
+def dcs_servers(cluster: Cluster) -> list[DcsServer]:
+    return [*cluster.etcd.members, *([cluster.server] if isinstance(cluster, PodCluster) else [])]
 
 
 class Supervisor:
     def __init__(self, cluster: Cluster, log: Callable[[str], None]) -> None:
-        self._services: list[Service] = [*cluster.nodes, *(member for member in cluster.etcd.members if not isinstance(member, ManagedMember))]
+        self._services: list[Service] = [*cluster.machines, *(member for member in dcs_servers(cluster) if not isinstance(member, ManagedMember))]
         self._log = log
         self._holds: collections.Counter[Service] = collections.Counter()
         self._lock = threading.Lock()

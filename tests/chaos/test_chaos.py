@@ -9,6 +9,7 @@ from .runner import Run, sleep_until
 
 
 def check_round(run: Run, planned: plan.Round, recovery_timeout: float) -> None:
+    early_failovers = run.early_failovers()
     run.inject(planned)
     history = run.checker.history
     try:
@@ -20,14 +21,16 @@ def check_round(run: Run, planned: plan.Round, recovery_timeout: float) -> None:
         first = next(commit for commit in history.commits() if commit.id == lost[0])
         run.announce(f"    {len(lost)} acknowledged commits were lost, the first is {first}")
     assert not (lost and run.checker.synchronous), "acknowledged commits were lost in a synchronous mode"
+    if len(planned.faults) == 1 and planned.faults[0].kind in plan.LINK_FAULTS:
+        assert run.early_failovers() == early_failovers, "one broken link caused an early failover, although the primary could reach the DCS"
 
 
 def test_random_faults(run: Run, pytestconfig: pytest.Config) -> None:
     options = pytestconfig.option
-    run.announce(f"\nseed {options.seed}, mode {options.mode}, {options.store} store, {options.minutes:g} minutes")
+    run.announce(f"\nseed {options.seed}, mode {options.mode}, {options.store} store, {options.databases} databases, {options.minutes:g} minutes")
     start = time.monotonic()
     try:
-        for planned in plan.schedule(options.seed, options.minutes, options.first, options.only, options.store == "managed"):
+        for planned in plan.schedule(options.seed, options.minutes, run.layout, options.first, options.only):
             # A slow recovery postpones the rest of the schedule.
             start = max(start, time.monotonic() - planned.start)
             sleep_until(start + planned.start)
