@@ -21,7 +21,7 @@
 //!
 //! If no majority can suspect the primary, a takeover needs a challenge, and each step comes a
 //! second later. The loss of a voter's host together with the leader of the DCS looks the same, so
-//! a primary whose commits all wait outlasts an election in the DCS before it is stopped.
+//! a primary whose commits all wait is stopped only after half of `ttl`, as in failsafe mode.
 
 use super::available::{available, has_older_agent, supports_challenges};
 use super::memory::EarlyStep;
@@ -38,9 +38,6 @@ const ISOLATION_DELAY: Duration = Duration::from_secs(1);
 
 /// A challenge delays a takeover by at least this time.
 const CHALLENGE_TIME: Duration = Duration::from_secs(1);
-
-/// How long the DCS may need to replace its own leader.
-const DCS_ELECTION_TIME: Duration = Duration::from_secs(5);
 
 /// The interval between polls of the members, and the timeout of each.
 const POLL_INTERVAL: Duration = Duration::from_millis(500);
@@ -90,7 +87,7 @@ pub fn stop_deadline(view: &View) -> Option<Instant> {
     };
     let delay = delay.max(settings.early_failover_timeout);
     let challenged_delay = match acknowledges_nothing {
-        true => delay.max(DCS_ELECTION_TIME),
+        true => delay.max(settings.ttl / 2),
         false => delay + CHALLENGE_TIME,
     };
     replaceable_at(view, delay, challenged_delay)

@@ -136,16 +136,18 @@ fn the_primary_is_stopped_only_if_a_majority_could_replace_it() {
 #[test]
 fn a_primary_that_only_a_challenge_could_replace_outlasts_an_election_in_the_dcs() {
     let three = || {
-        leader().with_cluster(|cluster| {
-            let members = cluster.members.values_mut();
-            members.for_each(|it| it.doc.supports_challenges = true);
-        })
+        leader()
+            .with_view(|view| view.settings.ttl = Duration::from_secs(18))
+            .with_cluster(|cluster| {
+                let members = cluster.members.values_mut();
+                members.for_each(|it| it.doc.supports_challenges = true);
+            })
     };
     let two = || three().with_cluster(|it| drop(it.members.remove(&"c".into())));
     let after = |case, responses: &[_]| Leader::without_dcs(case).stopped_after_ms(responses);
     assert_eq!(after(three(), &[]), Some(1_000));
-    assert_eq!(after(three(), &[("c", Reach::Yes)]), Some(5_000));
-    assert_eq!(after(two(), &[]), Some(5_000));
+    assert_eq!(after(three(), &[("c", Reach::Yes)]), Some(9_000));
+    assert_eq!(after(two(), &[]), Some(9_000));
     assert_eq!(after(two(), &[("b", Reach::Yes)]), None);
     let local = two().with_server(|it| it.sync.local_commits = vec![LocalCommits::Unknown]);
     assert_eq!(after(local, &[]), Some(2_000));
