@@ -6,7 +6,7 @@ use crate::View;
 use alloc::collections::BTreeMap;
 use core::time::Duration;
 use pgherd_types::{
-    Cluster, Instant, MemberName, StandbyNames, SyncKey, SyncName, SyncSeen, SyncSettings,
+    Cluster, Instant, MemberName, StandbyNames, SyncKey, SyncMode, SyncName, SyncSeen, SyncSettings,
 };
 
 /// A standby that requests its removal is released after this time even without a replacement,
@@ -20,8 +20,7 @@ impl View {
         let (memory, at) = (&self.sync, self.postgres.when()?);
         let reconnect_grace = memory
             .primary_since
-            .is_some_and(|since| now < since + self.settings.loop_wait)
-            && !self.is_sole_survivor(cluster);
+            .is_some_and(|since| now < since + self.settings.loop_wait);
         let user_names = StandbyNames::read(&running.sync.user_names);
         let names = StandbyNames::read(&running.sync.names);
         let mut planned = SyncView {
@@ -51,6 +50,13 @@ impl View {
             reconnect_grace,
             no_commits_yet: running.in_recovery,
         };
+        // Mode `on` promotes without waiting for the former members of the key, unless it is strict.
+        if running.in_recovery
+            && (planned.settings.mode, planned.settings.strict) == (SyncMode::Quorum, false)
+            && self.is_sole_survivor(cluster)
+        {
+            planned.settings.mode = SyncMode::On;
+        }
         planned.reconnect_grace |= self.expects_replacement(&planned, now);
         Some(planned)
     }
