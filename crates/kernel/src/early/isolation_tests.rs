@@ -301,3 +301,14 @@ fn a_crash_strands_only_commits_that_were_blocked_while_the_key_lists_a_standby(
     assert!(!restarts_as_primary(1_000, &["b"]));
     assert!(restarts_as_primary(1_000, &[]));
 }
+
+#[test]
+fn a_restarted_agent_of_a_stopped_primary_fails_its_health_check_until_it_has_read_the_dcs() {
+    let mut node = Leader::of(leader());
+    let passes =
+        |node: &Leader| crate::report::member::leads_until(&node.view, node.now.mono).is_some();
+    node.view.cluster = Default::default();
+    assert!(passes(&node));
+    node.observe(Server::Stopped);
+    assert!(!passes(&node));
+}

@@ -269,8 +269,13 @@ pub fn leads_until(view: &View, now: Instant) -> Option<Instant> {
         .get()
         .is_some_and(|postgres| postgres.serving().is_some());
     let hands_over = view.leadership.handover().is_some() && !serves;
+    // A restarted agent has only its recorded lease, which an early failover does not wait for.
+    let may_be_replaced = view.may_be_succeeded_early()
+        && view.cluster.get().is_none()
+        && view.postgres.get().is_some()
+        && !serves;
     let until = early::isolated_at(view).map_or(until, |isolated_at| until.min(isolated_at));
-    (!leaves && !stops && !hands_over).then_some(until)
+    (!leaves && !stops && !hands_over && !may_be_replaced).then_some(until)
 }
 
 /// A bootstrap leaves PostgreSQL stopped, because a primary starts only under the leader lock.
