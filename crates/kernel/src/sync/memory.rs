@@ -98,6 +98,9 @@ impl SyncMemory {
             .map(|who| (who.clone(), begun(who)))
             .collect();
         self.responsiveness.observe(primary, at);
+        let commits_wait_since = self.commits_wait_since();
+        self.responsiveness
+            .record_losses(primary, commits_wait_since, at);
     }
 
     /// The requested `synchronous_standby_names` now applies to every commit. All commits

@@ -31,6 +31,9 @@ pub struct Responsiveness(BTreeMap<u32, Connection>);
 struct Connection {
     /// If the standby is behind: its position, and since when that has not changed.
     behind: Option<(Lsn, Instant)>,
+    /// The position at which the standby was found unresponsive. It stays so until it advances,
+    /// although commits no longer wait once it has been removed.
+    lost_at: Option<Lsn>,
     /// The standby has all WAL, but its reply is overdue.
     reply_overdue: bool,
     /// A reply has already been forced on this connection.
@@ -58,12 +61,31 @@ impl Responsiveness {
                 sender.pid,
                 Connection {
                     behind,
+                    lost_at: before
+                        .and_then(|it| it.lost_at)
+                        .filter(|it| *it == position),
                     reply_overdue,
                     reply_forced,
                 },
             )
         };
         self.0 = primary.walsenders.iter().map(connection).collect();
+    }
+
+    /// Called after `observe`.
+    pub fn record_losses(
+        &mut self,
+        primary: &RunningServer,
+        commits_wait_since: Option<Instant>,
+        at: Instant,
+    ) {
+        for sender in &primary.walsenders {
+            if self.is_unresponsive(sender, commits_wait_since, at)
+                && let Some(connection) = self.0.get_mut(&sender.pid)
+            {
+                connection.lost_at = connection.behind.map(|(position, _)| position);
+            }
+        }
     }
 
     /// Is the reply of any synchronous standby overdue?
@@ -89,10 +111,11 @@ impl Responsiveness {
         commits_wait_since: Option<Instant>,
         at: Instant,
     ) -> bool {
-        let Some((_, since)) = self
-            .0
-            .get(&sender.pid)
-            .and_then(|connection| connection.behind)
+        let Some(&Connection {
+            behind: Some((_, since)),
+            lost_at,
+            ..
+        }) = self.0.get(&sender.pid)
         else {
             return false;
         };
@@ -100,7 +123,7 @@ impl Responsiveness {
             .is_some_and(|waiting| at >= waiting.max(since) + BLOCKED_COMMIT_TIMEOUT);
         let wal_waits = at >= since + UNACKNOWLEDGED_WAL_TIMEOUT
             && has_not_replied_for(sender, UNACKNOWLEDGED_WAL_TIMEOUT).unwrap_or(true);
-        commits_wait || wal_waits
+        commits_wait || wal_waits || lost_at.is_some()
     }
 }
 
@@ -176,6 +199,21 @@ mod tests {
             (false, false),
             "the standby makes progress"
         );
+    }
+
+    #[test]
+    fn a_lost_standby_returns_only_when_it_advances() {
+        let mut tracker = Responsiveness::default();
+        let mut is_lost = |standby, waiting_since, now_s| {
+            let primary = primary(standby, 0);
+            tracker.observe(&primary, at(now_s));
+            tracker.record_losses(&primary, waiting_since, at(now_s));
+            tracker.is_unresponsive(&primary.walsenders[0], waiting_since, at(now_s))
+        };
+        assert!(!is_lost(900, Some(at(10)), 10));
+        assert!(is_lost(900, Some(at(10)), 11));
+        assert!(is_lost(900, None, 12));
+        assert!(!is_lost(950, None, 13));
     }
 
     #[test]
