@@ -166,6 +166,9 @@ pub struct MemberDoc {
     /// pgherd extension: a value that keeps changing while a voter challenges the leader, in the
     /// keys of both.
     pub heartbeat: Option<u64>,
+    /// pgherd extension: the member has given a failsafe acknowledgement, or may have before it
+    /// started, and does not take over until that has expired.
+    pub failsafe_hold: bool,
     /// pgherd extension, in a synchronous mode: the member's server was last seen without any
     /// [`crate::LocalCommits`].
     pub commits_wait: bool,

@@ -118,6 +118,7 @@ fn fields(document: &Fields<'_>, faults: &mut Faults) -> MemberDoc {
         early_failover: is_true("pgherd_early_failover"),
         supports_challenges: is_true("pgherd_challenges"),
         heartbeat: document.get("pgherd_heartbeat").and_then(Value::as_u64),
+        failsafe_hold: is_true("pgherd_failsafe_hold"),
         commits_wait: is_true("pgherd_commits_wait"),
         detects_rollback: is_true("pgherd_detects_rollback"),
         certificates: certificates(document.get("pgherd_certificates")),
@@ -284,6 +285,10 @@ pub fn encode_member(doc: &MemberDoc) -> Vec<u8> {
     put(
         "pgherd_challenges",
         doc.supports_challenges.then_some(Value::Bool(true)),
+    );
+    put(
+        "pgherd_failsafe_hold",
+        doc.failsafe_hold.then_some(Value::Bool(true)),
     );
     put("pgherd_heartbeat", doc.heartbeat.map(Value::from));
     put(

@@ -40,6 +40,7 @@ fn full_member() -> MemberDoc {
         detects_rollback: false,
         supports_challenges: false,
         heartbeat: None,
+        failsafe_hold: false,
         conn_url: Some("postgres://10.0.0.1:5432/postgres".into()),
         api_url: Some("http://10.0.0.1:8008/patroni".into()),
         proxy_url: Some("postgres://10.0.0.9:6432/postgres".into()),

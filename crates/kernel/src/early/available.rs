@@ -23,6 +23,8 @@ pub enum Unavailable {
     NoChallenges(MemberName),
     /// Too few of the standbys in the `sync` key are members that could vote.
     VotersMissing,
+    /// Every voter is bound by a failsafe acknowledgement.
+    FailsafeHold,
     /// The DCS cannot perform the takeover.
     NoTransactions(&'static str),
     /// The keys may be outdated until the leader has rewritten them.
@@ -51,6 +53,10 @@ impl fmt::Display for Unavailable {
                  cannot use the DCS for that"
             ),
             Self::VotersMissing => f.write_str("too few synchronous standbys are running"),
+            Self::FailsafeHold => f.write_str(
+                "in failsafe mode, a standby does not take over for ttl seconds after its first \
+                 start, a reboot or a DCS outage",
+            ),
             Self::NoTransactions(store) => write!(
                 f,
                 "the {store} API in use has no transactions, which early failover requires"
@@ -148,7 +154,10 @@ pub fn remedy(view: &View) -> Option<String> {
         ),
         Unavailable::NoChallenges(member) => format!("upgrade pgherd on {member}"),
         Unavailable::NoTransactions(_) => "move the cluster to etcd's v3 API (etcd3)".into(),
-        Unavailable::StandbyCluster | Unavailable::DcsRolledBack | Unavailable::NoLeader => {
+        Unavailable::StandbyCluster
+        | Unavailable::FailsafeHold
+        | Unavailable::DcsRolledBack
+        | Unavailable::NoLeader => {
             return None;
         }
     })
@@ -174,7 +183,8 @@ fn expected(view: &View) -> Result<(), Unavailable> {
         Some(name) if 2 * standbys.count() <= cluster.members.len() => {
             Err(Unavailable::NoChallenges(name.clone()))
         }
-        _ if voters.count() <= key.quorum as usize => Err(Unavailable::VotersMissing),
+        _ if voters.clone().count() <= key.quorum as usize => Err(Unavailable::VotersMissing),
+        _ if voters.clone().all(|it| it.doc.failsafe_hold) => Err(Unavailable::FailsafeHold),
         _ => Ok(()),
     }
 }

@@ -106,3 +106,19 @@ fn the_heartbeat_of_the_leader_changes_with_that_of_a_voter() {
     assert_eq!(response(None), None);
     assert_ne!(response(Some(1)).unwrap(), response(Some(2)).unwrap());
 }
+
+#[test]
+fn a_failsafe_acknowledgement_of_the_only_voter_is_reported_as_an_obstacle() {
+    let (mut view, now) = pair().build();
+    assert_eq!(obstacle(&view), None);
+    view.failsafe
+        .acknowledge("b".into(), view.settings.ttl, now.mono);
+    let Some(DcsWrite::Member(published)) = decide(&view, now).upkeep.writes.pop() else {
+        panic!("the member key is not written");
+    };
+    let case = pair().with_cluster(|it| doc(it, "a").failsafe_hold = published.failsafe_hold);
+    assert_eq!(
+        obstacle(&case.build().0),
+        Some(Unavailable::FailsafeHold.to_string())
+    );
+}
