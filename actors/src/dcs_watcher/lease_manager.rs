@@ -28,6 +28,7 @@ pub(super) struct LeaseManager {
     leads: Cell<bool>,
     leader_changed: tokio::sync::Notify,
     named: Cell<bool>,
+    writes_heartbeats: Cell<bool>,
     /// A lease has expired, and the member key with it. Another agent may have taken this name.
     name_expired: Cell<bool>,
     own_member: RefCell<Option<OwnMember>>,
@@ -74,6 +75,7 @@ impl LeaseManager {
             leads: Cell::new(false),
             leader_changed: tokio::sync::Notify::new(),
             named: Cell::new(false),
+            writes_heartbeats: Cell::new(false),
             name_expired: Cell::new(false),
             own_member: RefCell::new(None),
         }
@@ -361,6 +363,13 @@ impl LeaseManager {
         let lease = self.lease_id();
         let is_own_key = matches!(write, DcsWrite::Member(_));
         let is_heartbeat = matches!(&write, DcsWrite::Member(doc) if doc.heartbeat.is_some());
+        if is_own_key && !self.writes_heartbeats.replace(is_heartbeat) && is_heartbeat {
+            log::info!(
+                "the leader and a synchronous standby have lost contact; writing heartbeats to {} \
+                 to distinguish a failed leader from a broken link",
+                self.dcs.description()
+            );
+        }
         if is_own_key
             && self.named.get()
             && (self.name_expired.get() || self.name_conflict(self.reader.last()).is_some())
