@@ -103,6 +103,10 @@ fn agent_report(view: &View, report: &PeerReport, now: Instant) -> AgentReport {
         .and_then(|it| it.members.get(&report.name));
     let key_shows_streaming =
         member.is_some_and(|it| it.doc.replication_state.as_deref() == Some("streaming"));
+    let since = view
+        .sync
+        .identities
+        .connected_since(&SyncName::from(&report.name));
     match &report.response {
         PeerResponse::Status(status) => {
             let own_address = MemberDoc::endpoint_of(&view.me.conn_url);
@@ -111,14 +115,14 @@ fn agent_report(view: &View, report: &PeerReport, now: Instant) -> AgentReport {
             match status.streams.unwrap_or(key_shows_streaming) && from_here {
                 // The member may stream under another name, beside a receiver that uses its own.
                 true if status.recovery_parameters_outdated => AgentReport::Unavailable,
+                // An older health check may describe a connection that has since been replaced.
+                true if Some(status.observed_at) < since => AgentReport::Unavailable,
                 true => AgentReport::Confirms,
                 false => AgentReport::Denies,
             }
         }
         // The key of a dead member remains for up to a `ttl`.
         PeerResponse::Silent(_) | PeerResponse::Unreadable(_) => {
-            let name = SyncName::from(&report.name);
-            let since = view.sync.identities.connected_since(&name);
             let read_at = view.cluster.when().unwrap_or_default().min(now);
             let is_current = since.is_some_and(|since| read_at >= since + view.settings.ttl);
             match key_shows_streaming && is_current {

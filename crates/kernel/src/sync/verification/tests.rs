@@ -64,7 +64,14 @@ impl Leader {
         self
     }
 
-    fn probes(&mut self, response: PeerResponse) -> &mut Self {
+    fn probes(&mut self, mut response: PeerResponse) -> &mut Self {
+        if let PeerResponse::Status(status) = &mut response {
+            status.observed_at = self.now.mono;
+        }
+        self.receives(response)
+    }
+
+    fn receives(&mut self, response: PeerResponse) -> &mut Self {
         let decision = decide(&self.view, self.now);
         self.view.dispatched(&decision, self.now);
         let (round, peers) = decision.upkeep.verify_standbys.expect("a probe");
@@ -283,4 +290,14 @@ fn a_foreign_name_leaves_the_key_and_then_postgresql_even_if_the_receiver_has_go
             "{step:?}"
         );
     }
+}
+
+#[test]
+fn a_health_check_from_before_the_connection_confirms_nothing() {
+    let mut leader = Leader::new(SyncMode::On);
+    leader
+        .observes(&[7])
+        .receives(streams_from("a"))
+        .observes(&[7]);
+    assert!(!leader.is_verified() && !leader.excludes_member());
 }
