@@ -13,7 +13,7 @@ from harness.network_cluster import NetworkNode
 from harness.products import Product, witness_of
 from harness.wait import wait_until
 
-from .support import DYNAMIC, TTL, assert_undisturbed, switch_over, wait_for_writes
+from .support import DYNAMIC, TTL, assert_undisturbed, wait_for_writes
 
 pytestmark = pytest.mark.scenario
 
@@ -49,12 +49,12 @@ def assert_no_commit_lost(writers: Writers, primary: NetworkNode) -> None:
     assert missing_rows(primary.conninfo(), writers.acks()) == set()
 
 
-def test_etcds_leader_moves_from_the_primary_to_the_replica(cluster, primary, standby) -> None:
-    cluster.etcd.move_leader(cluster.etcd_of(standby))
-    switch_over(cluster, primary)
-    assert cluster.wait_healthy() is standby
-    leader = wait_until("etcd's leader moves", lambda: (leader := cluster.etcd.leader()) is not cluster.etcd_of(standby) and leader)
-    assert leader is cluster.etcd_of(primary)
+@pytest.mark.smoke
+def test_etcds_leader_moves_from_the_databases_to_the_witness(cluster, primary, standby, writers) -> None:
+    for node in (primary, standby):
+        cluster.etcd.move_leader(cluster.etcd_of(node))
+        wait_until(f"etcd's leader leaves {node} for the witness", cluster.etcd_of(cluster.witnesses[0]).is_leader, 40)
+    assert_undisturbed(cluster, writers, primary)
 
 
 def test_the_witness_vanishes_with_etcds_leader(cluster, primary, standby, writers) -> None:

@@ -19,6 +19,8 @@ const SURVEY_RETRY_INTERVAL: Duration = Duration::from_secs(5);
 /// The survey of a new leader waits for this long. It may move the leadership of the DCS, which
 /// would delay the writes that a failover needs.
 const PROMOTION_TIME: Duration = Duration::from_secs(3);
+/// The managed store moves its leader off the primary's host within this time.
+const LEADER_TRANSFER_TIME: Duration = Duration::from_secs(10);
 
 pub(super) struct Listeners {
     pub surveyed: Recipient<DcsSurveyed>,
@@ -31,6 +33,8 @@ pub(super) struct Surveyor {
     leases: Rc<LeaseManager>,
     listeners: Listeners,
     last: DcsSurvey,
+    /// Consecutive surveys that found the DCS leader on this host.
+    surveys_with_leader_here: u8,
     logged_advisories: BTreeSet<String>,
 }
 
@@ -41,6 +45,7 @@ impl Surveyor {
             leases,
             listeners,
             last: DcsSurvey::default(),
+            surveys_with_leader_here: 0,
             logged_advisories: BTreeSet::new(),
         }
     }
@@ -52,10 +57,7 @@ impl Surveyor {
                 .survey(self.leases.leads(), boottime() + SURVEY_TIMEOUT)
                 .await
             {
-                Ok(survey) => {
-                    self.found(survey);
-                    SURVEY_INTERVAL
-                }
+                Ok(survey) => self.found(survey),
                 Err(cause) => {
                     log::debug!(
                         "could not check the state of {}: {cause}",
@@ -72,7 +74,8 @@ impl Surveyor {
         }
     }
 
-    fn found(&mut self, survey: DcsSurvey) {
+    /// Returns the time until the next survey.
+    fn found(&mut self, survey: DcsSurvey) -> Duration {
         let store = self.dcs.description();
         for trouble in survey
             .troubles
@@ -86,10 +89,11 @@ impl Surveyor {
                 log::warn!("known bug in this {store} version: {advisory}");
             }
         }
-        if survey.leader_here == Some(true)
-            && survey.moved_to.is_none()
-            && self.last.leader_here != Some(true)
-        {
+        self.surveys_with_leader_here = match survey.leader_here {
+            Some(true) => self.surveys_with_leader_here.saturating_add(1),
+            _ => 0,
+        };
+        if self.surveys_with_leader_here == 2 && survey.moved_to.is_none() {
             let hint = self.dcs.move_leader_hint();
             let hint = hint
                 .map(|hint| format!("; hint: {hint}"))
@@ -101,6 +105,10 @@ impl Surveyor {
         }
         self.last = survey.clone();
         send(&self.listeners.surveyed, DcsSurveyed(survey));
+        match self.surveys_with_leader_here {
+            1 => LEADER_TRANSFER_TIME,
+            _ => SURVEY_INTERVAL,
+        }
     }
 
     fn exit_notice(&mut self) {

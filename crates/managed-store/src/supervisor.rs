@@ -22,7 +22,7 @@ use local_etcd::LocalEtcd;
 use pgherd_dcs::Layout;
 use pgherd_dcs::etcd::SharedServer;
 use pgherd_log_once::LogOnce;
-use pgherd_membership::{Action, Planner, Record, Role, StoreStatus, Wait};
+use pgherd_membership::{Action, LeaderPlacement, Planner, Record, Role, StoreStatus, Wait};
 use publish::Publisher;
 use std::collections::BTreeSet;
 use std::fs::File;
@@ -50,6 +50,7 @@ struct State {
     secret: Secret,
     role: Box<dyn Fn() -> Role + Send>,
     planner: Planner,
+    placement: LeaderPlacement,
     /// Applies immediately. It reaches the disk when it is published.
     saved: Saved,
     keys: Arc<KeyCopy>,
@@ -113,6 +114,7 @@ impl Supervisor {
             secret,
             role: Box::new(role),
             planner: Planner::default(),
+            placement: LeaderPlacement::default(),
             saved,
             keys,
             recovered_keys: KeyCopy::default(),
@@ -188,14 +190,16 @@ impl Running {
             None => _ = self.state.failure.resolve(),
         }
         let status = self.publish(&round, Some(&action), error).await;
-        match (&action, wait) {
+        let placement_pause = self.place_leader(&action, &round).await;
+        let pause = match (&action, wait) {
             _ if error.is_some() => WAIT_INTERVAL,
             _ if result.is_err() => BUSY_INTERVAL,
             (Action::Idle, _) if status.quorum && status.problems.is_empty() => IDLE_INTERVAL,
             (_, Some(Wait::InProgress | Wait::Contact | Wait::Leases(..=2))) => BUSY_INTERVAL,
             (Action::Idle, _) | (_, Some(_)) => WAIT_INTERVAL,
             _ => PROGRESS_INTERVAL,
-        }
+        };
+        placement_pause.map_or(pause, |it| it.max(BUSY_INTERVAL).min(pause))
     }
 
     async fn reload(&mut self, options: MemberOptions) {

@@ -5,8 +5,12 @@ use alloc::collections::BTreeMap;
 use alloc::string::String;
 use alloc::vec::Vec;
 use core::fmt;
+use core::time::Duration;
 use pgherd_types::Instant;
 use serde::{Deserialize, Serialize};
+
+/// Every request to the store passes through etcd's leader, so a more distant witness is avoided.
+const NEARBY_ROUND_TRIP: Duration = Duration::from_millis(20);
 
 /// Identifies one etcd cluster. Each store has its own CA, so two stores cannot communicate.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug, Serialize, Deserialize)]
@@ -159,6 +163,8 @@ pub struct Probe {
     pub alarms: Vec<Alarm>,
     pub size_bytes: u64,
     pub used_bytes: u64,
+    /// The duration of one request on an open connection.
+    pub response_time: Duration,
 }
 
 impl Probe {
@@ -224,18 +230,28 @@ impl Facts {
         self.probe(id).is_some_and(|probe| probe.has_quorum)
     }
 
-    /// If the local etcd is the leader, the member that should take over before it stops. The
+    /// If the local etcd is the leader, the member that is best suited to replace it. The
     /// primary's machine comes last, because the loss of both at once prolongs a failover.
     pub fn successor(&self) -> Option<MemberId> {
         let local = self.local().filter(|it| it.leader == Some(it.id))?;
         let rank = |voter: &&EtcdMember| match self.peers.get(&voter.name).map(|it| it.role) {
-            Some(Role::Replica) => 0,
-            Some(Role::Witness) | None => 1,
-            Some(Role::Primary) => 2,
+            _ if self.is_nearby_witness(voter) => 0,
+            Some(Role::Replica) => 1,
+            Some(Role::Witness) | None => 2,
+            Some(Role::Primary) => 3,
         };
         let others = local.voters().filter(|voter| voter.id != local.id);
         let healthy = others.filter(|voter| self.is_healthy(voter.id));
         healthy.min_by_key(rank).map(|voter| voter.id)
+    }
+
+    pub(crate) fn is_nearby_witness(&self, member: &EtcdMember) -> bool {
+        let role = self.peers.get(&member.name).map(|it| it.role);
+        let probes = self.probe(member.id).zip(self.local());
+        role == Some(Role::Witness)
+            && probes.is_some_and(|(remote, local)| {
+                remote.response_time <= local.response_time + NEARBY_ROUND_TRIP
+            })
     }
 
     pub fn is_listed(&self) -> bool {
@@ -315,7 +331,7 @@ mod tests {
             facts.peers.get_mut("c").unwrap().role = c;
             facts.successor()
         };
-        assert_eq!(successor(Role::Witness, Role::Replica), Some(MemberId(3)));
+        assert_eq!(successor(Role::Replica, Role::Witness), Some(MemberId(3)));
         assert_eq!(successor(Role::Primary, Role::Witness), Some(MemberId(3)));
         facts.probes.pop();
         assert_eq!(facts.successor(), Some(MemberId(2)));

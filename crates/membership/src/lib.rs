@@ -6,7 +6,7 @@
 //! docs/inside/managed-store.md explains the invariants.
 //!
 //! Reading order: `facts`, `action`, `planner`, `identity`, `founding`, `joining`, `maintenance`, `requests`
-//! (operator commands), `status`.
+//! (operator commands), `placement`, `status`.
 
 #![cfg_attr(not(test), no_std)]
 
@@ -19,6 +19,7 @@ mod founding;
 mod identity;
 mod joining;
 mod maintenance;
+mod placement;
 mod planner;
 mod requests;
 mod status;
@@ -31,6 +32,7 @@ pub use facts::{
     Alarm, Data, EtcdMember, Facts, Identity, MemberId, Probe, Process, Record, Report, Role,
     StoreId,
 };
+pub use placement::LeaderPlacement;
 pub use planner::Planner;
 pub use requests::{check_recovery, check_removal, check_restart};
 pub use status::{MemberState, MemberStatus, Problem, StoreStatus};

@@ -33,7 +33,9 @@ impl Admin {
         let leader = Some(MemberId(number(&status["leader"]))).filter(|id| id.0 != 0);
         let read = json!({"key": BASE64.encode("pgherd"), "count_only": true});
         let has_quorum = leader.is_some() && request("kv/range", read).await.is_some();
+        let sent_at = pgherd_clock::boottime();
         let list = request("cluster/member/list", json!({})).await;
+        let response_time = pgherd_clock::boottime().since(sent_at);
         let members: Vec<_> = list.iter().flat_map(members).collect();
         let alarms = [("NOSPACE", Alarm::NoSpace), ("CORRUPT", Alarm::Corrupt)];
         let errors = status["errors"].to_string();
@@ -51,6 +53,7 @@ impl Admin {
             alarms: alarms.map(|(_, alarm)| alarm).collect(),
             size_bytes: number(&status["dbSize"]),
             used_bytes: number(&status["dbSizeInUse"]),
+            response_time,
         })
     }
 

@@ -9,6 +9,7 @@ pub(super) use crate::etcd::admin::is_postponed;
 use crate::etcd::process::Etcd;
 use crate::etcd::{arguments, data_dir};
 use pgherd_membership::{Action, Identity, Launch, MemberId, Record};
+use std::time::Duration;
 
 impl Running {
     pub(super) async fn execute(&mut self, action: &Action, round: &Round) -> Result<(), String> {
@@ -117,6 +118,30 @@ impl Running {
             }
         }
         self.state.etcd.stop().await
+    }
+
+    /// Transfers etcd's leadership if that is due. Returns the time until a step is needed for it.
+    pub(super) async fn place_leader(
+        &mut self,
+        action: &Action,
+        round: &Round,
+    ) -> Option<Duration> {
+        // Any other action has made the facts obsolete.
+        if !matches!(action, Action::Idle | Action::Wait(_)) {
+            return None;
+        }
+        let Some(target) = self.state.placement.step(&round.facts) else {
+            return self.state.placement.due_at().map(pgherd_clock::left_until);
+        };
+        let (url, name) = (self.state.options.local_url(), &target.name);
+        let admin = self.admin().ok()?;
+        match admin.transfer_leadership(&url, target.id).await {
+            Ok(()) => log::info!("transferred etcd's leadership to {name}"),
+            Err(cause) => {
+                log::warn!("could not transfer etcd's leadership to {name}: {cause}; retrying")
+            }
+        }
+        Some(Duration::ZERO)
     }
 
     async fn claim(&mut self, identity: Identity, restore_keys: bool) -> Result<(), String> {
