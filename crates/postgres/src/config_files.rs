@@ -8,6 +8,7 @@ pub(crate) mod access_files;
 pub(crate) mod auto_conf;
 pub(crate) mod cache_file;
 pub(crate) mod check_link;
+pub(crate) mod commit_release;
 pub(crate) mod config_backup;
 pub(crate) mod config_paths;
 pub(crate) mod debian;

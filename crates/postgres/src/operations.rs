@@ -28,4 +28,5 @@ pub(crate) mod stop;
 pub(crate) mod stop_receiving;
 pub(crate) mod timeline_gaps;
 pub(crate) mod upgrade_marker;
+mod waiting_workers;
 pub(crate) mod wal_receivers;

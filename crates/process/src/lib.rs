@@ -2,7 +2,9 @@
 
 mod pid_fd;
 pub mod proc_files;
+mod sockets;
 mod status;
 
 pub use pid_fd::{PidFd, unwatchable_reason};
+pub use sockets::may_have_peer;
 pub use status::{Stat, age, arguments, descendants, parent, sleep_number, start_ticks};

@@ -2,6 +2,7 @@
 
 use crate::config_files::waited_slots;
 use crate::operations::crash_restart;
+use crate::operations::waiting_workers::WaitingWorkers;
 use crate::operations::wal_receivers::WalReceivers;
 use crate::process::control::OperationControl;
 use crate::process::error::{OperationError, Outcome};
@@ -194,12 +195,18 @@ pub async fn stop_fast_after(
     let started_at = Instant::now();
     let process = PidFd::open(postmaster.pid).ok();
     let mut watch = ShutdownWatch::new(server);
-    if !server.commits_may_wait() || postmaster.status != PidFileStatus::Ready {
+    let commits_may_wait = server.commits_may_wait();
+    if !commits_may_wait || postmaster.status != PidFileStatus::Ready {
         server.killer().signal_postmaster(Signal::INT);
     } else if !fast_shutdown::request(&postmaster, || control.hurries() > 0) {
         log::warn!("PostgreSQL did not begin its fast shutdown; killing its processes");
         return server.kill_all();
     }
+    let rejects_sessions = matches!(
+        postmaster.status,
+        PidFileStatus::Ready | PidFileStatus::Stopping
+    );
+    let mut workers = WaitingWorkers::new(server, &postmaster);
     let mut archives_since = None;
     let ends_within_step = || {
         process
@@ -209,6 +216,16 @@ pub async fn stop_fast_after(
     while !ends_within_step() {
         if let Some(receivers) = &mut receivers {
             receivers.terminate_stalled();
+        }
+        if commits_may_wait && rejects_sessions && archives_since.is_none() {
+            workers.release_if_safe();
+        }
+        if workers.are_stuck() {
+            log::warn!(
+                "a background worker is waiting for a synchronous standby, and none is connected; \
+                 switching to an immediate shutdown"
+            );
+            return stop_immediately(server, control);
         }
         if archives_since.is_none() && watch.reached() {
             log::info!(

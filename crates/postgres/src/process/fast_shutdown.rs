@@ -51,7 +51,7 @@ pub fn resume_shutdown(data_dir: &Path) {
 
 /// The logging collector must keep running. The postmaster logs the request before it signals its
 /// children, and would block on a full pipe.
-fn children(postmaster: &Postmaster) -> Vec<i32> {
+pub(crate) fn children(postmaster: &Postmaster) -> Vec<i32> {
     let is_logger = |pid| title(pid).is_some_and(|it| it.trim_end().ends_with(": logger"));
     let mut found = descendants(postmaster.pid);
     found.retain(|pid| parent(*pid) == Some(postmaster.pid) && !is_logger(*pid));
