@@ -1,5 +1,7 @@
-"""Members that advertise host names, and a name that stops resolving."""
+"""Members that advertise host names, a name that stops resolving, and one that gets a new address."""
 
+import contextlib
+import time
 from collections.abc import Iterator
 from pathlib import Path
 
@@ -8,7 +10,7 @@ import pytest
 from harness.clients import Writers, create_ledger
 from harness.config import Config
 from harness.host import Host
-from harness.network import Network
+from harness.network import Network, ip
 from harness.network_cluster import NetworkCluster
 from harness.node import Node
 from harness.products import Product
@@ -25,12 +27,12 @@ WITH_OWN_HOSTS = 'mount --bind "$0/hosts" /etc/hosts && mount --bind "$0/nsswitc
 class NamedCluster(NetworkCluster):
     """Names are resolved only through a hosts file that all nodes share."""
 
-    def __init__(self, home: Path, product: Product, network: Network) -> None:
+    def __init__(self, home: Path, products: list[Product], dynamic: Config, network: Network) -> None:
         self.etc = home / "etc"
         self.etc.mkdir(parents=True)
         (self.etc / "nsswitch.conf").write_text("passwd: files\ngroup: files\nhosts: files\n")
         (self.etc / "hosts").touch()
-        super().__init__(home, [product] * 3, DYNAMIC, network)
+        super().__init__(home, products, dynamic, network)
         self.publish_names(self.nodes)
 
     def add_host(self, name: str, number: int) -> Host:
@@ -40,7 +42,15 @@ class NamedCluster(NetworkCluster):
         config = super().node_config(node)
         for section in ("restapi", "postgresql"):
             config[section]["connect_address"] = config[section]["connect_address"].replace(node.address, f"{node.name}.test")
+            config[section]["listen"] = config[section]["listen"].replace(node.address, "0.0.0.0")
         return config
+
+    def change_address(self, node: Node, number: int) -> None:
+        address = f"{self.network.subnet}.{number}"
+        for action, value in (("del", node.address), ("add", address)):
+            ip("-n", self.network.namespace(node.name), "addr", action, f"{value}/24", "dev", "eth0")
+        node.address = node.rest.address = self.network.addresses[node.name] = address
+        self.publish_names(self.nodes)
 
     def publish_names(self, nodes: list[Node]) -> None:
         (self.etc / "hosts").write_text("127.0.0.1 localhost\n" + "".join(f"{node.address} {node.name}.test\n" for node in nodes))
@@ -48,7 +58,7 @@ class NamedCluster(NetworkCluster):
 
 @pytest.fixture(scope="module")
 def cluster(module_dir: Path, pgherd: Product) -> Iterator[NamedCluster]:
-    with Network() as network, NamedCluster(module_dir, pgherd, network) as cluster:
+    with Network() as network, NamedCluster(module_dir, [pgherd] * 3, DYNAMIC, network) as cluster:
         cluster.start()
         primary = cluster.wait_healthy()
         create_ledger(primary.conninfo())
@@ -83,3 +93,20 @@ def test_early_failover_when_the_name_disappears_with_the_primary(cluster: Named
         assert early_failover_count(new) == counts[new] + 1
     cluster.publish_names(cluster.nodes)
     assert cluster.wait_healthy() is new
+
+
+@pytest.mark.parametrize("moved", [pytest.param("primary", marks=pytest.mark.smoke), "standby"])
+def test_commits_resume_after_an_address_change(module_dir: Path, pgherd: Product, moved: str) -> None:
+    dynamic = {"synchronous_mode": True, "synchronous_mode_strict": True, "early_failover": False}
+    with Network() as network, NamedCluster(module_dir / moved, [pgherd] * 2, dynamic, network) as cluster:
+        cluster.start()
+        primary = cluster.wait_healthy()
+        (standby,) = wait_until("a synchronous standby", cluster.synchronous_standbys)
+        cluster.change_address(primary if moved == "primary" else standby, 60)
+        with contextlib.closing(primary.connect()) as connection:
+            start = time.monotonic()
+            connection.pgconn.send_query(b"CREATE TABLE moved ()")
+            # PostgreSQL's own replication timeouts are 60 s.
+            wait_until("the commit completes", lambda: primary.scalar("SELECT to_regclass('moved')"), 30)
+            print(f"\nthe commit waited for {time.monotonic() - start:.1f} s")
+        wait_until("the standby has the commit", lambda: standby.scalar("SELECT to_regclass('moved')"))

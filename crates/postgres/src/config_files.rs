@@ -27,6 +27,7 @@ pub(crate) mod settings_that_worked;
 pub(crate) mod settings_trial;
 pub(crate) mod shutdown_timeout;
 pub(crate) mod sync_names;
+pub(crate) mod tcp_timeouts;
 pub(crate) mod tool_login;
 pub(crate) mod users_data;
 pub(crate) mod users_file;

@@ -4,7 +4,7 @@
 
 use crate::config_files::config_paths::ConfigPaths;
 use crate::config_files::recovery_section::{RESTORE_COMMAND, standby_parameters};
-use crate::config_files::{restore_command, users_file, with_usable_recovery};
+use crate::config_files::{restore_command, tcp_timeouts, users_file, with_usable_recovery};
 use crate::process::error::{Outcome, Tried};
 use crate::server::Postgres;
 use crate::server::control_data::major_version;
@@ -85,7 +85,7 @@ fn is_equivalent(server: &Postgres, name: &str, value: &str, wanted: &str, versi
 
 /// The keywords that affect the connection.
 fn keywords(text: &str, major_version: u32) -> BTreeMap<String, String> {
-    let mut keywords = conninfo::parse(text);
+    let mut keywords = conninfo::parse(&tcp_timeouts::strip(text));
     keywords.retain(|keyword, value| {
         let is_default = value.is_empty() || CONNINFO_DEFAULTS.contains(&(keyword, value));
         let is_unused = keyword == "dbname" && major_version < USES_DBNAME_SINCE;

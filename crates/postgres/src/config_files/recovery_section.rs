@@ -5,6 +5,7 @@ use crate::config_files::check_link;
 use crate::config_files::config_paths::ConfigPaths;
 use crate::config_files::passfile;
 use crate::config_files::restore_command;
+use crate::config_files::tcp_timeouts;
 use crate::config_files::users_file;
 use crate::config_files::{RECOVERY_HEAD, render};
 use crate::process::error::Outcome;
@@ -88,6 +89,8 @@ pub(crate) fn section(
         Some(upstream) => standby_parameters(server, config, upstream.as_ref(), major_version),
         None => users_parameters(server, config),
     };
+    let kept = matches!(recovery, Recovery::Keep).then_some(old);
+    tcp_timeouts::add(&mut parameters, config, kept, major_version);
     let command = parameters.get(RESTORE_COMMAND);
     if let Some(command) = command.or(users.get(RESTORE_COMMAND)) {
         check_link::update(server)?;

@@ -28,6 +28,10 @@ pub struct ServerConfig {
     pub overlays: BTreeMap<RoleClass, Overlay>,
     /// Set if this cluster is a standby cluster: its leader streams from another cluster.
     pub standby_cluster: Option<StandbySection>,
+    /// A synchronous mode is in effect.
+    pub is_synchronous: bool,
+    /// `synchronous_mode_strict`.
+    pub is_strict: bool,
     /// Standbys stream through replication slots.
     pub use_slots: bool,
     /// The configuration has permanent logical slots.
@@ -96,6 +100,8 @@ impl ServerConfig {
             pg_ident: local_or(&options.pg_ident, &shared.pg_ident),
             recovery,
             overlays: overlays(options, &shared.roles),
+            is_synchronous: settings.sync_mode() != SyncMode::Off,
+            is_strict: settings.sync.strict,
             use_slots: settings.use_slots,
             logical_slots: settings.slots.logical().next().is_some(),
             consumers_wait: settings.use_slots && settings.slots.consumers_wait,
