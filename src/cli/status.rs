@@ -135,6 +135,7 @@ fn with_dcs_problem(mut summary: Summary, cause: String) -> Summary {
         };
     }
     if summary.failover.answer == Answer::Yes {
+        summary.failover_time = None;
         summary.failover = summary::Verdict {
             level: Level::Warning,
             answer: Answer::Unknown,
@@ -228,14 +229,18 @@ fn text(summary: &Summary) -> String {
     let row = |name: &str, text: &str| format!("{:<20}{}", format!("{name}:"), plain(text));
     let headline = plain(&format!("{}: {conclusion}", summary.scope));
     let mut lines = vec![format!("{}: {headline}", label(summary.level))];
-    lines.extend(verdicts.map(|(name, verdict)| {
+    let [health, failover, data_loss] = verdicts.map(|(name, verdict)| {
         let answer = match verdict.answer {
             Answer::Yes => "yes",
             Answer::No => "no",
             Answer::Unknown => "unknown",
         };
         row(name, &format!("{answer}, {}", verdict.text))
-    }));
+    });
+    lines.extend([health, failover]);
+    let time = summary.failover_time.iter();
+    lines.extend(time.map(|it| row("Failover time", &it.text)));
+    lines.push(data_loss);
     lines.extend(store.map(|store| row("Store", &store.text)));
     let operation = summary.operation.iter();
     lines.extend(operation.map(|it| row("Operation", &it.text)));

@@ -30,6 +30,8 @@ fn the_exit_code_follows_the_health_of_the_cluster() {
         (0, "OK"),
         &format!("{name} can take over"),
     );
+    let remedy = "hint: pgherd edit-config -s synchronous_mode=true";
+    await_status(&cluster, primary, (0, "OK"), remedy);
 
     cluster.nodes[replica].terminate();
     await_status(

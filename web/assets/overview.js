@@ -54,7 +54,9 @@ function renderOverview() {
   document.title = `${summary.level.toUpperCase()} ${summary.scope}: ${leader ? leader.name : "no leader"}`;
   document.body.classList.remove("outdated");
   show("lost", false);
-  QUESTIONS.forEach((id) => renderAnswer(id, summary[id]));
+  const time = summary.failover_time ? ` in ${summary.failover_time.text}` : "";
+  const answers = {...summary, failover: {...summary.failover, text: summary.failover.text + time}};
+  QUESTIONS.forEach((id) => renderAnswer(id, answers[id]));
   renderStore(summary.store);
   // The first problem is the text of the first answer, and maintenance mode has a banner.
   const others = summary.problems.slice(1).filter((problem) => problem.id !== "paused");

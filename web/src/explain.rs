@@ -39,6 +39,7 @@ fn with_obstacle(mut explanation: Explanation, obstacle: Option<String>) -> Expl
     if let (Some(lease), Some(cause)) = (&mut explanation.lease, &obstacle) {
         lease.must_expire = Some(true);
         lease.cause = Some(cause.into());
+        lease.remedy = None;
     }
     Explanation {
         obstacle: Field::or_absent(obstacle),

@@ -8,6 +8,7 @@ mod cluster_operation;
 mod data_loss;
 mod departures;
 mod failover;
+mod failover_time;
 mod health;
 mod local_commits;
 mod observed;

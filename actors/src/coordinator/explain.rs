@@ -51,6 +51,8 @@ impl Coordinator {
                 LeaseWait {
                     must_expire: Some(cause.is_some()),
                     cause: cause.map(Into::into),
+                    remedy: kernel.early_failover_remedy(),
+                    ttl_ms: kernel.granted_ttl_ms(),
                 }
             }),
         }

@@ -37,6 +37,10 @@ document! {
         /// Why the lease must expire.
         #[schema(value_type = Option<String>, required)]
         cause = "why": Option<Text>,
+        /// The command or action that removes the cause.
+        remedy?: Option<String>,
+        /// The TTL that the DCS has granted to the responding member.
+        ttl_ms?: Option<u64>,
     }
 
     /// A decision.

@@ -84,6 +84,17 @@ pub struct StoreSummary {
     pub status: StoreStatus,
 }
 
+/// The expected downtime if the leader's machine fails, without the replay of any backlog of WAL.
+#[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize, ToSchema)]
+pub struct FailoverTime {
+    pub seconds: u64,
+    /// Why the leader's lease must expire first; null with early failover.
+    pub cause: Option<String>,
+    /// The command or action that removes the cause.
+    pub remedy: Option<String>,
+    pub text: String,
+}
+
 /// A rolling restart or a major upgrade that is in progress.
 #[derive(Clone, PartialEq, Debug, Serialize, Deserialize, ToSchema)]
 pub struct OperationSummary {
@@ -105,6 +116,10 @@ pub struct Summary {
     pub health: Verdict,
     /// Can it fail over right now?
     pub failover: Verdict,
+    /// Absent unless the cluster has a leader and can fail over.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    #[schema(nullable = false)]
+    pub failover_time: Option<FailoverTime>,
     /// Could a failover lose acknowledged commits?
     pub data_loss: Verdict,
     /// In a synchronous mode, the settings with which commits do not wait for standbys.

@@ -2,7 +2,7 @@
 
 use super::departures::Departures;
 use super::observed::{Observed, ObservedMember};
-use super::{cluster_operation, data_loss, failover, health, local_commits, store};
+use super::{cluster_operation, data_loss, failover, failover_time, health, local_commits, store};
 use pgherd_api::Field;
 use pgherd_api::cluster::ClusterMember;
 use pgherd_api::explain::Explanation;
@@ -66,6 +66,10 @@ pub fn summary(inputs: &Inputs) -> Summary {
     store::add_problems(inputs.store, &mut problems);
     let health = health::verdict(&observed, &problems);
     let failover = failover::verdict(&observed, inputs.prediction);
+    let lease = inputs.prediction.and_then(|it| it.lease.as_ref());
+    let failover_time = lease
+        .filter(|_| failover.answer == Answer::Yes && observed.planned_pause().is_none())
+        .and_then(|lease| failover_time::estimate(&observed, lease));
     let data_loss = data_loss::verdict(&observed, &local_commits);
     let store = inputs.store.map(store::summary);
     let levels = [&health, &failover, &data_loss].map(|verdict| verdict.level);
@@ -87,6 +91,7 @@ pub fn summary(inputs: &Inputs) -> Summary {
         level: levels.into_iter().fold(store_level, Level::max),
         health,
         failover,
+        failover_time,
         data_loss,
         local_commits,
         store,
@@ -143,6 +148,7 @@ pub fn without_cluster(
         level: Level::Critical,
         health: unknown(&problems[0].text),
         failover,
+        failover_time: None,
         data_loss: unknown(cause),
         local_commits: Vec::new(),
         store: store.map(store::summary),

@@ -50,17 +50,9 @@ pub fn verdict(observed: &Observed, prediction: Option<&Explanation>) -> Verdict
         );
         return Verdict::new(level, Answer::No, text);
     }
-    let must_expire = prediction
-        .lease
-        .as_ref()
-        .is_none_or(|it| it.must_expire != Some(false));
-    let ttl = observed.status.settings.ttl.as_secs();
-    let text = match (&observed.cluster.leader, must_expire) {
-        (None, _) => format!("{successors} can take over; an election is in progress"),
-        (Some(_), false) => format!("{successors} can take over within seconds"),
-        (Some(_), true) => format!(
-            "{successors} can take over once the leader lock is released or expires (up to {ttl} s)"
-        ),
+    let text = match &observed.cluster.leader {
+        None => format!("{successors} can take over; an election is in progress"),
+        Some(_) => format!("{successors} can take over"),
     };
     Verdict::new(Level::Ok, Answer::Yes, text)
 }

@@ -2,7 +2,7 @@ use super::assess::{Inputs, summary};
 use super::departures::{self, Departures};
 use crate::status::tests::{NOW, replica};
 use crate::store::tests::store;
-use pgherd_api::explain::{ExplainedMember, ExplainedReason, Explanation};
+use pgherd_api::explain::{ExplainedMember, ExplainedReason, Explanation, LeaseWait};
 use pgherd_api::summary::Answer::{No, Unknown, Yes};
 use pgherd_api::summary::Level::{Critical, Warning};
 use pgherd_api::summary::{Answer, Level, Summary, Verdict};
@@ -26,6 +26,7 @@ struct Case {
     departures: Departures,
     store: Option<StoreStatus>,
     phase_age: Option<Duration>,
+    lease: LeaseWait,
 }
 
 impl Case {
@@ -37,6 +38,7 @@ impl Case {
             departures: Departures::new(),
             store: None,
             phase_age: None,
+            lease: LeaseWait::default(),
         };
         let mut third = case.cluster().members[&"pg2".into()].clone();
         third.name = "pg3".into();
@@ -103,7 +105,7 @@ impl Case {
             members: self.reasons.map(member).into(),
             obstacle: Default::default(),
             next_leader: None,
-            lease: None,
+            lease: Some(self.lease.clone()),
         };
         summary(&Inputs {
             status: &self.status,
@@ -145,6 +147,28 @@ fn an_unreachable_primary_is_critical_while_its_key_still_exists() {
     assert_eq!(of(&summary.data_loss), (Warning, Yes));
     assert_eq!(summary.members[0].json()["state"], "unreachable");
     assert_eq!(summary.members[0].json()["level"], "critical");
+}
+
+#[test]
+fn the_failover_time_depends_on_the_members_the_timeout_and_the_granted_ttl() {
+    let time = |case: &Case| {
+        case.summary()
+            .failover_time
+            .map(|it| (it.seconds, it.remedy.is_some()))
+    };
+    assert_eq!(time(&Case::new().unreachable("pg3")), Some((4, false)));
+    let mut case = Case::new();
+    case.lease.ttl_ms = Some(20_000);
+    for (timeout_s, expected) in [(60, (22, true)), (10, (12, false)), (0, (3, false))] {
+        case.status.settings.early_failover_timeout = Duration::from_secs(timeout_s);
+        assert_eq!(time(&case), Some(expected));
+    }
+    (case.lease.cause, case.lease.remedy) = (Some("cause".into()), Some("command".into()));
+    assert_eq!(time(&case), Some((22, true)));
+    case.status.dcs_survey.leader_here = Some(true);
+    assert_eq!(time(&case), Some((24, true)));
+    case.status.settings.pause = true;
+    assert_eq!(time(&case), None);
 }
 
 #[test]

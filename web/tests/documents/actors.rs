@@ -113,6 +113,8 @@ fn explanation(RequestExplanation { leader_lost }: RequestExplanation) -> Explan
         lease: Some(LeaseWait {
             must_expire: Some(false),
             cause: None,
+            remedy: None,
+            ttl_ms: None,
         })
         .filter(|_| leader_lost),
         obstacle: Default::default(),

@@ -124,6 +124,11 @@ impl Node {
         early::remedy(&self.view)
     }
 
+    /// The TTL of this member's lease. The DCS may have granted more than `ttl`.
+    pub fn granted_ttl_ms(&self) -> Option<u64> {
+        self.view.lease.current.map(|grant| grant.ttl_ms)
+    }
+
     pub fn evidence(&self, now: Instant) -> Evidence<'_> {
         let view = &self.view;
         Evidence {

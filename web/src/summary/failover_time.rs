@@ -1,0 +1,71 @@
+//! How long would a failover take after a power loss of the leader's machine? The constants are
+//! rounded results of the outage benchmark.
+
+use super::observed::Observed;
+use pgherd_api::explain::LeaseWait;
+use pgherd_api::summary::FailoverTime;
+
+/// With the default `early_failover_timeout`, if a majority of the members confirms the failure.
+const EARLY_FAILOVER_S: u64 = 3;
+/// Without that majority, the leader is first challenged through the DCS.
+const CHALLENGE_S: u64 = 1;
+/// From the end of a timeout to the first commit. Includes the delay with which a DCS expires keys.
+const TAKEOVER_S: u64 = 2;
+const DCS_ELECTION_S: u64 = 2;
+
+pub fn estimate(observed: &Observed, lease: &LeaseWait) -> Option<FailoverTime> {
+    let leader = observed.leader()?.name();
+    let settings = &observed.status.settings;
+    let loses_dcs_leader = hosts_dcs_leader(observed, leader);
+    let election_s = u64::from(loses_dcs_leader) * DCS_ELECTION_S;
+    let ttl_s = lease
+        .ttl_ms
+        .map_or(settings.ttl.as_secs(), |ms| ms.div_ceil(1000));
+    // A new DCS leader restarts the lease, which at worst was just renewed anyway.
+    let expiry_s = ttl_s + TAKEOVER_S + election_s;
+    let early_s = early_failover_s(observed) + election_s;
+    let (cause, remedy) = match &lease.cause {
+        Some(cause) => (Some(cause.to_string()), lease.remedy.clone()),
+        None if settings.early_failover_timeout.as_secs() >= ttl_s => (
+            Some("early_failover_timeout is not below ttl".to_owned()),
+            Some("pgherd edit-config -s early_failover_timeout=0".to_owned()),
+        ),
+        None => (None, None),
+    };
+    let seconds = if cause.is_some() { expiry_s } else { early_s };
+    let mut parts = vec![format!("about {seconds} s")];
+    parts.extend(
+        cause
+            .iter()
+            .map(|it| format!("the leader lock must expire because {it}")),
+    );
+    if loses_dcs_leader {
+        parts.push(format!(
+            "the {} leader also runs on {leader}",
+            observed.status.store
+        ));
+    }
+    parts.extend(remedy.iter().map(|it| format!("hint: {it}")));
+    Some(FailoverTime {
+        seconds,
+        cause,
+        remedy,
+        text: parts.join("; "),
+    })
+}
+
+fn early_failover_s(observed: &Observed) -> u64 {
+    let running = observed.standbys().filter(|it| it.is_running()).count();
+    let lacks_majority = 2 * running <= observed.members.len();
+    let timeout_s = observed.status.settings.early_failover_timeout.as_secs();
+    EARLY_FAILOVER_S.max(timeout_s + TAKEOVER_S) + u64::from(lacks_majority) * CHALLENGE_S
+}
+
+/// With an external DCS, only the leader's own agent knows this.
+fn hosts_dcs_leader(observed: &Observed, leader: &str) -> bool {
+    let survey = &observed.status.dcs_survey;
+    match observed.store {
+        Some(store) => store.leader.as_deref() == Some(leader),
+        None => survey.leader_here == Some(true) && survey.moved_to.is_none(),
+    }
+}
