@@ -45,6 +45,7 @@ pub mod switchover;
 pub mod table;
 #[cfg(test)]
 mod tests;
+pub mod tls;
 pub mod upgrade;
 pub mod version;
 pub mod witness;

@@ -9,6 +9,7 @@
 use super::console::{Console, Outcome, Stop};
 use super::session::{CalledAs, Connection, Session};
 use super::store::{self, StoreCommand};
+use super::tls::{self, TlsCommand};
 use super::{
     dsn, edit_config, events, explain, flush, history, list, pause, query, reinit, reload, remove,
     restart, show_config, standby_cluster, status, switchover, version,
@@ -77,6 +78,9 @@ pub enum ClientCommand {
     /// Operate the etcd cluster that pgherd manages itself.
     #[command(subcommand)]
     Store(StoreCommand),
+    /// Manage the CA that issues PostgreSQL's certificates.
+    #[command(subcommand)]
+    Tls(TlsCommand),
 }
 
 impl ClientCommand {
@@ -105,6 +109,8 @@ impl ClientCommand {
             Self::Events(arguments) => &arguments.connection,
             Self::Explain(arguments) => &arguments.connection,
             Self::Store(command) => return command.connection(),
+            Self::Tls(TlsCommand::Ca(connection)) => connection,
+            Self::Tls(TlsCommand::NewKey) => return Connection::default(),
         };
         connection.clone()
     }
@@ -139,6 +145,8 @@ impl ClientCommand {
             Self::Events(arguments) => events::events(session, &arguments.own).await,
             Self::Explain(arguments) => explain::explain(session, &arguments.own).await,
             Self::Store(command) => command.run(session).await,
+            Self::Tls(TlsCommand::Ca(_)) => tls::print_ca(session).await,
+            Self::Tls(TlsCommand::NewKey) => tls::print_new_key(session.console),
         }
     }
 }
@@ -174,6 +182,9 @@ where
             // The configuration file may be invalid until it has a secret.
             if let ClientCommand::Store(StoreCommand::Secret) = command {
                 return store::print_secret(console);
+            }
+            if let ClientCommand::Tls(TlsCommand::NewKey) = command {
+                return tls::print_new_key(console);
             }
             let session = Session::begin(
                 called_as,

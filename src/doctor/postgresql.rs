@@ -4,7 +4,7 @@
 use super::{Node, Problem, Report, wal};
 use pgherd_messages::operation_progress::pausing_upgrade;
 use pgherd_node_config::DatabaseCredentials;
-use pgherd_postgres::{ClientConnection, ClientLogin, SqlError};
+use pgherd_postgres::{ClientConnection, ClientLogin, SqlError, cached_config, state_dir_for};
 use pgherd_types::Cluster;
 use tokio_postgres::error::SqlState;
 
@@ -25,7 +25,7 @@ pub async fn check(node: &Node<'_>, cluster: Option<&Cluster>, report: &mut Repo
     let Some((host, port)) = leader.doc.endpoint() else {
         return;
     };
-    let superuser = login(node, &node.settings.postgresql.superuser);
+    let superuser = member_login(node, &node.settings.postgresql.superuser);
     match ClientConnection::open(&host, port, &superuser).await {
         Ok(connection) => wal::check(&connection, cluster, &leader.name, report).await,
         // pg_hba.conf does not have to admit the superuser from other hosts.
@@ -58,6 +58,18 @@ fn login(node: &Node, role: &DatabaseCredentials) -> ClientLogin {
     }
 }
 
+/// Verifies the server's certificate as the other members do.
+fn member_login(node: &Node, role: &DatabaseCredentials) -> ClientLogin {
+    let (mut login, config) = (login(node, role), cached_config(&node.options));
+    let mut options = node.options.clone();
+    options.state_dir = Some(state_dir_for(
+        &options.data_dir,
+        options.state_dir.as_deref(),
+    ));
+    options.add_verification(&config, &mut login.keywords);
+    login
+}
+
 async fn check_own_server(node: &Node<'_>, cluster: Option<&Cluster>, report: &mut Report) {
     let postgresql = &node.settings.postgresql;
     let login = |role| login(node, role);
@@ -87,7 +99,7 @@ async fn check_own_server(node: &Node<'_>, cluster: Option<&Cluster>, report: &m
     let replica_connection = ClientConnection::try_replication(
         &address.host,
         address.port,
-        &login(&postgresql.replication),
+        &member_login(node, &postgresql.replication),
     )
     .await;
     if let Err(error) = &agent_connection {

@@ -18,7 +18,7 @@ BUILD_MACHINE = "the build machine"
 # These commands only observe the cluster, so they are polled until it has the state on the page.
 READ_ONLY = re.compile(r"pgherd (list|topology|history|show-config|dsn|explain|events|version)\b|endpoint health|curl -s \S+$")
 STATE_TIMEOUT = 300
-JOIN_TOKEN = re.compile(r"^pgherd1-\S+$", re.MULTILINE)
+JOIN_TOKEN = re.compile(r"^pgherd\d-\S+$", re.MULTILINE)
 # Either replica can become the synchronous standby. The examples show a cluster in which pg3 does not.
 PREFER_AS_SYNC_STANDBY = "sudo sed -i '1a tags: {sync_priority: 2}' /etc/pgherd/pgherd.yml"
 LAST_COLUMN = re.compile(r"[^|\n]*\|$", re.MULTILINE)

@@ -39,6 +39,8 @@ def test_readme_has_only_commands_from_other_pages() -> None:
 def test_quickstart_switchover_and_troubleshooting(reader: Reader) -> None:
     for page in (QUICKSTART, "docs/operate/switchover.md", "docs/operate/troubleshooting.md"):
         reader.follow(page)
+    await_output(reader, "pg3", sql("SELECT status FROM pg_stat_wal_receiver WHERE conninfo ~ 'sslmode=verify-full'"), "streaming")
+    assert len({reader.run(machine, f"{PGHERD} tls ca 2>/dev/null") for machine in reader.servers}) == 1
     for machine in reader.servers:
         assert reader.run(machine, "stat -c '%U %a' /etc/pgherd/pgherd.yml").strip() == "postgres 600"
         assert "warning" not in reader.run(machine, f"{PGHERD} check")

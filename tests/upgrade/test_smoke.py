@@ -1,5 +1,6 @@
 """One upgrade and one revert, for CI. Needs neither PgBouncer nor PostgreSQL 17."""
 
+import subprocess
 from pathlib import Path
 
 import pytest
@@ -14,6 +15,10 @@ from .cluster import REVERT, UPGRADE
 @pytest.mark.smoke
 def test_upgrade_and_revert(scratch_dir: Path, pgherd: Product) -> None:
     with ArchiveCluster(scratch_dir, pgherd) as cluster:
+        key = subprocess.check_output([*pgherd.cli, "tls", "new-key"], text=True).strip()
+        for node in cluster.nodes:
+            node.overrides = {"postgresql": {"tls": {"ca_keys": [key]}}}
+            node.write_config()
         primary = cluster.bootstrap()
         cluster.archive_wal()
         inodes, rows = cluster.inodes(), primary.query("SELECT id FROM ledger")
@@ -25,7 +30,7 @@ def test_upgrade_and_revert(scratch_dir: Path, pgherd: Product) -> None:
             assert cluster.wait_settled(NEW) is primary
             for node in cluster.nodes:
                 assert node.inode() == inodes[node.name], f"{node} was cloned"
-                assert node.query("SELECT id FROM ledger") == rows
+                assert node.query("SELECT id FROM ledger", sslmode="require") == rows
                 node.wait_for_archive(NEW)
             cluster.archive_wal()
 

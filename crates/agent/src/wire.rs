@@ -111,6 +111,8 @@ fn prepare_and_serve(source: Source, settings: NodeSettings) -> Result<(), Strin
     let inherited =
         start_up::inherit(&server, Path::new(THIS_PROGRAM), watch, virtual_ips, &store)?;
     let fence = inherited.fence.clone();
+    // A clone needs the CA certificate before any configuration file is written.
+    server.renew_certificate();
     let (events, feed) = pgherd_actors::events::start(
         server.state_dir().path(),
         &settings.scope,

@@ -24,6 +24,7 @@ pub mod invisible;
 pub mod kubernetes;
 mod local_agent;
 pub mod log;
+mod managed_tls;
 pub mod node;
 pub mod paths;
 pub mod pgbouncer;

@@ -7,10 +7,10 @@ use super::restapi::connect_address;
 use super::secret::Secret;
 use super::section::Section;
 use super::server_files::{self, ServerFiles};
-use super::{identity, paths};
+use super::{identity, managed_tls, paths};
 use pgherd_actors::wiring::LocalPolicy;
 use pgherd_dynamic_config::{CallbackCommands, LocalScripts, Overlay, RoleClass, socket_warning};
-use pgherd_postgres::{ReplicaMethod, VERSION_PLACEHOLDER, command_words};
+use pgherd_postgres::{ManagedTls, ReplicaMethod, VERSION_PLACEHOLDER, command_words};
 use pgherd_types::CallbackAction;
 use std::collections::BTreeMap;
 use std::path::PathBuf;
@@ -57,6 +57,8 @@ pub struct Postgresql {
     pub replication: DatabaseCredentials,
     /// The role for pg_rewind. The default is the superuser.
     pub rewind: DatabaseCredentials,
+    /// `None` means that the agent issues no certificate.
+    pub tls: Option<ManagedTls>,
     /// PostgreSQL parameters, in order. `true` and `false` are converted to `on` and `off`.
     pub parameters: Vec<(String, String)>,
     /// All lines of `pg_hba.conf`. `None` means that the agent does not write the file.
@@ -170,6 +172,7 @@ pub fn read(section: Section) -> Result<Postgresql, SettingsError> {
         replication: login(&logins, "replication")?.ok_or_else(|| logins.missing("replication"))?,
         rewind: login(&logins, "rewind")?.unwrap_or_else(|| superuser.clone()),
         superuser,
+        tls: managed_tls::read(section.section("tls")?)?,
         parameters: section.parameters("parameters")?,
         pg_hba: section.texts("pg_hba")?,
         pg_ident: section.texts("pg_ident")?,

@@ -7,6 +7,7 @@
 pub(crate) mod access_files;
 pub(crate) mod auto_conf;
 pub(crate) mod cache_file;
+pub(crate) mod certificate;
 pub(crate) mod check_link;
 pub(crate) mod commit_release;
 pub(crate) mod config_backup;
@@ -138,6 +139,7 @@ fn write_files(
     controlled: BTreeMap<String, String>,
     recovery: &Recovery<'_>,
 ) -> Outcome<Written> {
+    server.renew_certificate();
     let _one_writer = server.config_writers.lock();
     let paths = ConfigPaths::within(server, dir);
     paths.prepare(server)?;
@@ -147,8 +149,9 @@ fn write_files(
     let section = section(server, dir, config, recovery, &old, major_version)?;
     let all = parameters(server, dir, config, controlled, recovery, &old)?;
     let text = format!(
-        "{HEAD}{}\n{}\n{RECOVERY_HEAD}{section}",
+        "{HEAD}{}{}\n{}\n{RECOVERY_HEAD}{section}",
         include(server, &paths)?,
+        certificate::include(server),
         render(&all)
     );
     let mut changed = paths.write_if_changed(server, &paths.main(), &text)?;

@@ -25,7 +25,7 @@ mod slots;
 mod sql;
 mod upgrade;
 
-pub use config_files::cache_file::cached_dynamic;
+pub use config_files::cache_file::{cached_config, cached_dynamic};
 pub use config_files::debian::misregistration;
 pub use config_files::parameter_validation::{
     ParameterReport, validate_changed_parameters, validate_local_parameters,
@@ -70,6 +70,7 @@ pub use server::state_dir::{StateDir, agent_runs, locate as state_dir_for};
 pub use settings::binaries::{BinaryVersion, VERSION_PLACEHOLDER};
 pub use settings::bootstrap_method::BootstrapMethod;
 pub use settings::libpq_defaults::PasswordSources;
+pub use settings::managed_tls::ManagedTls;
 pub use settings::methods::ReplicaMethod;
 pub use settings::options::{Credentials, PostgresOptions, os_user, user_name};
 pub use settings::paths::{staging_dir, state_dir, uncreatable_reason};

@@ -6,6 +6,7 @@ pub(crate) mod bootstrap_method;
 pub(crate) mod controlled;
 pub(crate) mod libpq_defaults;
 pub(crate) mod local_options;
+pub(crate) mod managed_tls;
 pub(crate) mod methods;
 pub(crate) mod options;
 pub(crate) mod paths;

@@ -53,17 +53,10 @@ impl Issuer {
         Ok(certificate.pem())
     }
 
-    /// A new certificate followed by its private key, in PEM format. It is valid from a date in the
-    /// past, so that a peer with a slow clock accepts it. etcd requires both key usages, because its
-    /// JSON gateway connects to itself.
+    /// A new certificate followed by its private key, in PEM format. etcd requires both key
+    /// usages, because its JSON gateway connects to itself.
     pub fn issue(&self) -> Result<String, TlsError> {
-        let mut parameters = CertificateParams::new(self.hosts.clone()).map_err(failed)?;
-        parameters.distinguished_name = name(DnType::OrganizationName, "pgherd");
-        parameters.not_before = date_time_ymd(1975, 1, 1);
-        parameters.not_after =
-            date_time_ymd(1970, 1, 1) + Duration::from_secs(UnixTime::now().as_secs()) + LIFETIME;
-        parameters.use_authority_key_identifier_extension = true;
-        parameters.key_usages = vec![KeyUsagePurpose::DigitalSignature];
+        let mut parameters = leaf_parameters(&self.hosts)?;
         parameters.extended_key_usages = vec![
             ExtendedKeyUsagePurpose::ServerAuth,
             ExtendedKeyUsagePurpose::ClientAuth,
@@ -88,7 +81,19 @@ impl Issuer {
     }
 }
 
-fn ca_parameters() -> CertificateParams {
+/// The validity begins in the past, so that a peer with a slow clock accepts the certificate.
+pub(crate) fn leaf_parameters(hosts: &[String]) -> Result<CertificateParams, TlsError> {
+    let mut parameters = CertificateParams::new(hosts).map_err(failed)?;
+    parameters.distinguished_name = name(DnType::OrganizationName, "pgherd");
+    parameters.not_before = date_time_ymd(1975, 1, 1);
+    parameters.not_after =
+        date_time_ymd(1970, 1, 1) + Duration::from_secs(UnixTime::now().as_secs()) + LIFETIME;
+    parameters.use_authority_key_identifier_extension = true;
+    parameters.key_usages = vec![KeyUsagePurpose::DigitalSignature];
+    Ok(parameters)
+}
+
+pub(crate) fn ca_parameters() -> CertificateParams {
     let mut parameters = CertificateParams::default();
     parameters.distinguished_name = name(DnType::CommonName, "pgherd CA");
     parameters.not_before = date_time_ymd(1975, 1, 1);
@@ -98,7 +103,7 @@ fn ca_parameters() -> CertificateParams {
     parameters
 }
 
-fn name(kind: DnType, value: &str) -> DistinguishedName {
+pub(crate) fn name(kind: DnType, value: &str) -> DistinguishedName {
     let mut name = DistinguishedName::new();
     name.push(kind, value);
     name
@@ -111,7 +116,7 @@ fn in_memory(pem: String) -> PemFile {
     }
 }
 
-fn failed(error: rcgen::Error) -> TlsError {
+pub(crate) fn failed(error: rcgen::Error) -> TlsError {
     TlsError::general(format!("could not issue a certificate: {error}"))
 }
 

@@ -9,8 +9,8 @@
 //! Reading order: `client` and `server` (rustls configurations), `members` (TLS between cluster
 //! members), `identity` (certificate and key), `pem` (file access), `authorities` (trusted CAs),
 //! `verify_server` and `verify_client` (certificate verification), `legacy` (X.509 version 1),
-//! `revocation`, `ciphers`, `issuer` (certificates from a shared secret). This crate opens no
-//! connections.
+//! `revocation`, `ciphers`, `issuer` (certificates from a shared secret), `postgres_ca`
+//! (PostgreSQL's certificates). This crate opens no connections.
 
 mod authorities;
 pub mod ciphers;
@@ -23,6 +23,7 @@ mod issuer;
 mod legacy;
 pub mod members;
 mod pem;
+mod postgres_ca;
 mod revocation;
 pub mod server;
 #[cfg(test)]
@@ -37,6 +38,7 @@ pub use identity::{IdentityFiles, Password};
 pub use issuer::Issuer;
 pub use members::{MemberTls, Unnamed};
 pub use pem::PemFile;
+pub use postgres_ca::PostgresCa;
 pub use revocation::Revocations;
 pub use rustls::{ClientConfig, ServerConfig};
 pub use server::{ServerFiles, ServerIdentity, ServerMaterial, VerifyClient};

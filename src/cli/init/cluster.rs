@@ -218,6 +218,9 @@ fn print_next_steps(plan: &Plan, machine: &Machine, file: &Path) {
         true => eprintln!("    sudo systemctl enable --now {unit}\n"),
         false => eprintln!("    pgherd {command} {path}\n"),
     }
+    if plan.ca_key.is_some() && !plan.is_witness(machine) {
+        eprintln!("PostgreSQL accepts TLS; `pgherd tls ca` prints the CA certificate for clients.");
+    }
     if plan.databases.len() > 1 {
         eprintln!("The cluster is created once all machines have started.");
     }
@@ -233,7 +236,7 @@ fn print_token(plan: &Plan, machine: &Machine) {
     protect_redirected_output();
     eprintln!(
         "On {}, run `sudo pgherd init --join` and paste this join token.\n\
-         Keep it secret: it contains the cluster's passwords.\n",
+         Keep it secret: it contains the cluster's passwords and CA key.\n",
         others.join(" and ")
     );
     println!("{}", plan.token());

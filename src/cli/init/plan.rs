@@ -8,11 +8,14 @@ use base64::engine::general_purpose::URL_SAFE_NO_PAD as BASE64;
 use pgherd_dcs::is_loopback;
 use pgherd_managed_store::Secret;
 use pgherd_node_config::address::{HostPort, host_port, is_wildcard};
+use pgherd_tls::PostgresCa;
 use serde::{Deserialize, Serialize};
 
 const REST_PORT: u16 = 8008;
-/// The digit is the version of the format.
-const TOKEN_PREFIX: &str = "pgherd1-";
+/// The digit is the version of the format. A binary that would ignore `ca_key` must reject the
+/// token, because the other members could not replicate from its server.
+const TOKEN_PREFIX: &str = "pgherd2-";
+const FIRST_TOKEN_PREFIX: &str = "pgherd1-";
 
 #[derive(Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Machine {
@@ -36,6 +39,8 @@ pub struct Plan {
     pub api_password: String,
     pub superuser_password: String,
     pub replication_password: String,
+    /// The CA for PostgreSQL's certificates; `None` in a token of the first format.
+    pub ca_key: Option<String>,
 }
 
 impl Machine {
@@ -89,6 +94,7 @@ impl Plan {
             api_password: passwords::generate()?,
             superuser_password: passwords::generate()?,
             replication_password: passwords::generate()?,
+            ca_key: Some(PostgresCa::generate().map_err(|e| e.to_string())?),
         };
         plan.check_layout().map(|()| plan)
     }
@@ -137,7 +143,10 @@ impl Plan {
     pub fn from_token(text: &str) -> Result<Self, String> {
         let decode = || {
             let text: String = text.split_whitespace().collect();
-            let document = BASE64.decode(text.strip_prefix(TOKEN_PREFIX)?).ok()?;
+            let encoded = text
+                .strip_prefix(TOKEN_PREFIX)
+                .or(text.strip_prefix(FIRST_TOKEN_PREFIX))?;
+            let document = BASE64.decode(encoded).ok()?;
             serde_json::from_slice(&document).ok()
         };
         decode().ok_or_else(|| {
@@ -183,7 +192,7 @@ pub mod tests {
         let document = r#"{"scope":"s","databases":[],"witness":null,"port":1,"major":15,
             "secret":"a","api_password":"b","superuser_password":"c","replication_password":"d"}"#;
         let plan = Plan::from_token(&format!("pgherd1-{}", BASE64.encode(document))).unwrap();
-        assert!(plan.replication == Replication::Unspecified);
+        assert!(plan.replication == Replication::Unspecified && plan.ca_key.is_none());
     }
 
     #[test]

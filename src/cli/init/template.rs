@@ -32,12 +32,13 @@ postgresql:
     replication:
       username: replicator
       password: {replication_password}
-  pg_hba:                        # replaces pg_hba.conf; restrict the addresses to your networks
+{tls}  pg_hba:                        # replaces pg_hba.conf; restrict the addresses to your networks
     - local all all peer
     - host all all all scram-sha-256
     - host replication replicator all scram-sha-256
 "#,
         common = common(plan, machine),
+        tls = plan.ca_key.as_deref().map(tls).unwrap_or_default(),
         port = plan.port,
         address = text(&format!("{}:{}", machine.host, plan.port)),
         data_dir = path(&home.join("pgherd")),
@@ -45,6 +46,17 @@ postgresql:
         pgpass = path(&home.join("pgherd.pgpass")),
         superuser_password = text(&plan.superuser_password),
         replication_password = text(&plan.replication_password),
+    )
+}
+
+fn tls(ca_key: &str) -> String {
+    format!(
+        "  tls:                           # `pgherd tls ca` prints the CA certificate for clients
+    # extra_hosts: [db.example.com]   # other names under which clients reach this server
+    ca_keys:                     # secret, and the same on all members
+      - {}
+",
+        text(ca_key)
     )
 }
 
@@ -139,6 +151,37 @@ mod tests {
     }
 
     #[test]
+    fn an_invalid_tls_section_is_reported_without_the_key() {
+        let plan = plan("a", None).unwrap();
+        let text = database(
+            &plan,
+            &plan.databases[0],
+            Path::new("/h"),
+            Path::new("/bin"),
+        );
+        let key = plan.ca_key.unwrap();
+        for (valid, invalid, cause) in [
+            (key.as_str(), &key[..300], "ca_keys: item 1"),
+            ("ca_keys:", "ca_key:", "at least one"),
+            (
+                "# extra_hosts: [",
+                "extra_hosts: ['db:1', ",
+                "without a port",
+            ),
+        ] {
+            let error = source(&text.replace(valid, invalid))
+                .load()
+                .err()
+                .unwrap()
+                .to_string();
+            assert!(
+                error.contains(cause) && !error.contains(&key[50..70]),
+                "{error}"
+            );
+        }
+    }
+
+    #[test]
     fn the_files_of_a_cluster_agree_and_have_no_warnings() {
         let mut plan = plan("pg1=192.0.2.1,007=db.example:8009", Some("no")).unwrap();
         plan.scope = "a: #b".to_owned();
@@ -160,6 +203,8 @@ mod tests {
         assert_eq!(first.postgresql.replication, second.postgresql.replication);
 
         let text = witness(&plan, plan.witness.as_ref().unwrap(), home);
+        assert!(first.postgresql.tls.is_some() && first.postgresql.tls == second.postgresql.tls);
+        assert!(!text.contains(plan.ca_key.as_ref().unwrap()));
         assert!(!text.contains(&plan.superuser_password));
         let loaded = source(&text).load_witness().unwrap();
         assert_eq!(loaded.warnings, [""; 0]);

@@ -3,7 +3,7 @@
 use pgherd_actors::wiring::Me;
 use pgherd_node_config::restapi::RestApi;
 use pgherd_node_config::{DatabaseCredentials, NodeSettings};
-use pgherd_postgres::{Credentials, PostgresOptions};
+use pgherd_postgres::{Credentials, ManagedTls, PostgresOptions};
 use pgherd_tls::VerifyClient;
 use pgherd_types::{AddressRole, StoreDescription, UpgradeRecord};
 use pgherd_web::{AccessOptions, ApiOptions, BasicLogin, ListenerTls};
@@ -97,6 +97,7 @@ pub fn postgres(settings: &NodeSettings) -> PostgresOptions {
         superuser: credentials(&from.superuser),
         replication: credentials(&from.replication),
         rewind: (from.rewind != from.superuser).then(|| credentials(&from.rewind)),
+        tls: managed_tls(settings),
         parameters: from.parameters.iter().cloned().collect(),
         pg_hba: from.pg_hba.clone().unwrap_or_default(),
         pg_ident: from.pg_ident.clone().unwrap_or_default(),
@@ -127,6 +128,16 @@ pub fn postgres(settings: &NodeSettings) -> PostgresOptions {
         scripts: from.scripts.clone(),
         ..PostgresOptions::new(settings.name.clone(), &settings.scope, &from.data_dir)
     }
+}
+
+/// Every member's certificate covers the virtual IP addresses, so a failover needs no new one.
+fn managed_tls(settings: &NodeSettings) -> Option<ManagedTls> {
+    let mut tls = settings.postgresql.tls.clone()?;
+    let virtual_ips = settings.virtual_ips.iter().map(|ip| ip.address.to_string());
+    let proxy = settings.postgresql.proxy_address.as_ref();
+    tls.extra_hosts
+        .extend(virtual_ips.chain(proxy.map(|it| it.host.clone())));
+    Some(tls)
 }
 
 pub(super) fn credentials(login: &DatabaseCredentials) -> Credentials {

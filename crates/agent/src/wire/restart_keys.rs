@@ -237,7 +237,7 @@ classify! {
         reloadable: {
             superuser, replication, rewind, parameters, pg_hba, pg_ident, recovery_conf, overlays,
             basebackup, create_replica_methods, rewind_options, use_unix_socket,
-            use_unix_socket_repl, krbsrvname, pg_ctl_timeout, scripts, after_upgrade,
+            use_unix_socket_repl, krbsrvname, pg_ctl_timeout, scripts, after_upgrade, tls,
         }
     }
 }

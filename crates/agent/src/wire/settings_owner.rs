@@ -22,6 +22,7 @@ use pgherd_tls::Issuer;
 use pgherd_web::{ApiServer, ChangeAccess, ChangeHeaders, ChangeTls, PublishedStatus};
 use std::sync::Arc;
 use std::time::Duration;
+use tokio::task::JoinHandle;
 
 pub struct SettingsOwner {
     source: Source,
@@ -46,6 +47,8 @@ pub struct SettingsOwner {
     served_fingerprint: Option<String>,
     /// The task that waits until the API may use a new certificate.
     certificate_change: Option<SpawnHandle>,
+    /// The latest check of PostgreSQL's certificate.
+    postgres_renewal: Option<JoinHandle<()>>,
 }
 
 /// Writes the fingerprints of this node's certificates to its member key.
@@ -75,6 +78,9 @@ impl PublishedCertificates {
 
 /// Poll interval for the member key while a new certificate is pending.
 const PUBLISHED_CHECK_INTERVAL: Duration = Duration::from_millis(50);
+
+/// Short, because a certificate that was issued with a wrong clock may already have expired.
+const POSTGRES_RENEWAL_INTERVAL: Duration = Duration::from_secs(60);
 
 pub struct ApiRecipients {
     access: Recipient<ChangeAccess>,
@@ -128,6 +134,7 @@ impl SettingsOwner {
             pgbouncer: None,
             published: None,
             certificate_change: None,
+            postgres_renewal: None,
         }
     }
 
@@ -197,6 +204,7 @@ impl SettingsOwner {
         let new = loaded.settings;
         pgherd_node_config::exposure::log_warnings(&new);
         self.postgres.take_local(options::postgres(&new));
+        self.renew_postgres_certificate(ctx);
         restart_keys::warn(restart_keys::changed(&self.at_start, &new));
         logging::set_levels(&new.log.levels);
         if let Some(api) = &self.api {
@@ -296,6 +304,16 @@ impl SettingsOwner {
         }
     }
 
+    /// One check at a time, so that a hanging disk does not accumulate threads.
+    fn renew_postgres_certificate(&mut self, _: &mut Context<Self>) {
+        let is_idle = self.postgres_renewal.iter().all(JoinHandle::is_finished);
+        if is_idle && self.postgres.current().tls.is_some() {
+            let postgres = self.postgres.clone();
+            let renew = move || postgres.renew_certificate();
+            self.postgres_renewal = Some(tokio::task::spawn_blocking(renew));
+        }
+    }
+
     /// Open connections keep their certificates. New connections use the new ones.
     fn apply_certificates(
         &mut self,
@@ -361,6 +379,7 @@ impl Actor for SettingsOwner {
     type Context = Context<Self>;
     fn started(&mut self, ctx: &mut Self::Context) {
         ctx.run_interval(Issuer::RENEWAL_INTERVAL, Self::renew_certificates);
+        ctx.run_interval(POSTGRES_RENEWAL_INTERVAL, Self::renew_postgres_certificate);
         ctx.run_interval(
             credential_files::CHECK_INTERVAL,
             Self::renew_dcs_credentials,

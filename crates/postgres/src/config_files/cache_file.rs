@@ -3,6 +3,9 @@
 
 use crate::config_files::config_paths::ConfigPaths;
 use crate::server::Postgres;
+use crate::settings::options::PostgresOptions;
+use crate::settings::server_config::ServerConfig;
+use pgherd_dynamic_config::DynamicConfig;
 use std::fs;
 use std::path::Path;
 
@@ -25,6 +28,13 @@ pub fn cached_dynamic(data_dir: &Path) -> Option<String> {
         path.display()
     );
     None
+}
+
+/// The effective configuration that the agent last applied, for commands.
+pub fn cached_config(options: &PostgresOptions) -> ServerConfig {
+    let cached = cached_dynamic(&options.data_dir);
+    let dynamic = DynamicConfig::first(cached.as_ref().unwrap_or(&options.bootstrap_dcs));
+    ServerConfig::merge(options, &dynamic.unwrap_or_default())
 }
 
 /// Writes the current configuration into the data directory, which must exist. A failure is only

@@ -196,7 +196,7 @@ fn primary_conninfo(
     needs_primary: bool,
     major_version: u32,
 ) -> String {
-    let options = server.current();
+    let options = server.options_for_source(&upstream.host, upstream.port);
     let credentials = &options.replication;
     let user = options.user_of(credentials);
     let mut parts = vec![pair("dbname", &options.database), pair("user", &user)];

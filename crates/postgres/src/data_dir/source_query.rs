@@ -15,7 +15,7 @@ pub(crate) async fn query_source(
     from: &Upstream,
     texts: &[&str],
 ) -> Option<String> {
-    let options = server.current();
+    let options = server.options_for_source(&from.host, from.port);
     let address = Address::Tcp(from.host.clone(), from.port);
     let roles = [
         Some(&options.superuser),

@@ -109,7 +109,7 @@ impl<'a> Source<'a> {
         from: &Upstream,
         purpose: &'static str,
     ) -> Outcome<Self> {
-        let options = server.current();
+        let options = server.options_for_source(&from.host, from.port);
         let credentials = options.rewind.as_ref().unwrap_or(&options.superuser);
         Ok(Self {
             server,

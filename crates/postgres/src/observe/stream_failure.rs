@@ -191,6 +191,13 @@ fn help(cause: &str) -> &'static str {
         "; hint: the password of the role must match postgresql.authentication.replication"
     } else if contains_any(&["pg_hba.conf", "28000"]) {
         "; hint: pg_hba.conf on the upstream must allow replication connections from this host"
+    } else if contains_any(&[
+        "certificate",
+        "does not support SSL",
+        "does not support TLS",
+    ]) {
+        "; hint: all members need the same postgresql.tls.ca_keys, or a matching sslmode and \
+         sslrootcert in postgresql.authentication"
     } else if is_about_removed_wal(cause) {
         "; hint: the upstream has removed the required WAL, so run pgherd reinit or provide it \
          through restore_command"

@@ -272,7 +272,8 @@ fn connstring(server: &Postgres, from: &Upstream, user: &str) -> String {
         pair("host", &from.host),
         pair("port", &from.port.to_string()),
     ];
-    let mut extra = server.current().replication.extra.clone();
+    let options = server.options_for_source(&from.host, from.port);
+    let mut extra = options.replication.extra.clone();
     extra.remove("sslpassword");
     for keyword in ["sslmode", "gssencmode", "channel_binding"] {
         extra

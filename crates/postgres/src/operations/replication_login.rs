@@ -11,7 +11,8 @@ pub(crate) struct ReplicationLogin(ToolLogin);
 
 impl ReplicationLogin {
     pub fn write(server: &Postgres, from: &Upstream, purpose: &str) -> Outcome<Self> {
-        ToolLogin::write(server, from, purpose, &server.current().replication, &[]).map(Self)
+        let options = server.options_for_source(&from.host, from.port);
+        ToolLogin::write(server, from, purpose, &options.replication, &[]).map(Self)
     }
 
     /// Sets the arguments and the environment of a command.

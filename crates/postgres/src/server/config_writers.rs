@@ -22,6 +22,8 @@ pub(crate) struct ConfigWriters {
     pub delays_sessions: AtomicBool,
     /// Shows whether the startup process has loaded the current configuration.
     pub settings_mark: SettingsMark,
+    /// The certificate files cannot be written.
+    pub renewal_failure: LogOnce<String>,
     /// `postgresql.pgpass` cannot be used.
     pub pgpass_problem: LogOnce<String>,
     /// The configured shutdown timeout leaves no time for the checkpoint.

@@ -69,6 +69,26 @@ impl Postgres {
         self.configuration.local.load_full()
     }
 
+    /// The current options for a connection to another server. Their credentials verify a member's
+    /// issued certificate. The source of a standby cluster is no member, and has its own CA.
+    pub(crate) fn options_for_source(&self, host: &str, port: u16) -> Arc<PostgresOptions> {
+        let (current, in_force) = (self.current(), self.configuration.read());
+        let is_remote = in_force.merged.standby_cluster.iter().any(|section| {
+            let mut hosts = section.remote.host.iter().flat_map(|list| list.split(','));
+            section.is_remote(host, port)
+                || (section.remote.port == port && hosts.any(|it| it.trim() == host))
+        });
+        if current.tls.is_none() || is_remote {
+            return current;
+        }
+        let mut options = PostgresOptions::clone(&current);
+        let roles = [&mut options.superuser, &mut options.replication];
+        for role in roles.into_iter().chain(&mut options.rewind) {
+            current.add_verification(&in_force.merged, &mut role.extra);
+        }
+        Arc::new(options)
+    }
+
     /// The effective configuration, merged from the dynamic and the local one.
     pub fn config(&self) -> ServerConfig {
         let mut config = self.configuration.read().merged.clone();

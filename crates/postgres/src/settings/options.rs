@@ -3,6 +3,7 @@
 use crate::settings::binaries::BinaryVersion;
 use crate::settings::bootstrap_method::BootstrapMethod;
 use crate::settings::libpq_defaults::{PasswordKey, PasswordSources, keywords_of_environment};
+use crate::settings::managed_tls::ManagedTls;
 use crate::settings::methods::ReplicaMethod;
 use crate::settings::paths::state_dir;
 use pgherd_disks::free_bytes;
@@ -100,6 +101,8 @@ pub struct PostgresOptions {
     pub replication: Credentials,
     /// The role for pg_rewind, if it is not the superuser.
     pub rewind: Option<Credentials>,
+    /// `postgresql.tls`; `None` leaves the certificates to the user.
+    pub tls: Option<ManagedTls>,
     /// `postgresql.parameters`, as text.
     pub parameters: BTreeMap<String, String>,
     /// `postgresql.pg_hba`; empty leaves the file to the user.
@@ -175,6 +178,7 @@ impl PostgresOptions {
             superuser: Credentials::default(),
             replication: Credentials::default(),
             rewind: None,
+            tls: None,
             parameters: BTreeMap::new(),
             pg_hba: Vec::new(),
             pg_ident: Vec::new(),

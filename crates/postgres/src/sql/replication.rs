@@ -25,7 +25,10 @@ pub(crate) async fn open(server: &Postgres) -> Result<Replication, SqlError> {
 }
 
 async fn connect_to(server: &Postgres, address: &Address) -> Result<Replication, SqlError> {
-    let options = server.current();
+    let options = match address {
+        Address::Tcp(host, port) => server.options_for_source(host, *port),
+        Address::Own(..) | Address::Socket(..) => server.current(),
+    };
     let credentials = &options.replication;
     let connected = connect(
         login(&options, credentials),

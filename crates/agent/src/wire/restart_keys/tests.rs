@@ -7,6 +7,7 @@ use pgherd_node_config::{NodeSettings, Source, environment};
 use pgherd_postgres::{Postgres, PostgresOptions};
 use pgherd_testkit::managed_store::SECRET;
 use pgherd_testkit::postgres::{self as testkit, TestDir};
+use pgherd_tls::PostgresCa;
 use serde_json::{Value, json};
 use std::path::Path;
 
@@ -158,6 +159,7 @@ fn reload_cases() -> Vec<(&'static str, Value)> {
                 "callbacks.on_restart": "other", "callbacks.on_reload": "other",
                 "callbacks.on_role_change": "other", "callback_timeout": 7, "pre_promote": "other",
                 "before_stop": "other", "after_upgrade": "other",
+                "tls.ca_keys": [PostgresCa::generate().unwrap()], "tls.extra_hosts": ["other"],
             }),
         ),
     ]
@@ -197,6 +199,7 @@ fn base(directory: &Path) -> Value {
         "pgpass": directory.join("pgpass"), "bin_dir": testkit::server_programs(),
         "authentication": {"superuser": {"username": "a"}, "replication": {"username": "b"}},
         "create_replica_methods": ["tool"], "tool": {"command": "a"},
+        "tls": {"ca_keys": [PostgresCa::generate().unwrap()]},
     });
     json!({
         "scope": "demo", "name": "pg1", "postgresql": postgresql,

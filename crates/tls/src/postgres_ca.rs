@@ -1,0 +1,160 @@
+//! The CA of a cluster's PostgreSQL servers. Applications hold its certificate, so it is stored in
+//! the configuration file and depends on no other secret.
+//!
+//! It uses P-256: SCRAM channel binding hashes the server's certificate with the digest of its
+//! signature algorithm, and Ed25519 has none. ECDSA signatures are random, so the CA's certificate
+//! is stored with the key, which gives it the same fingerprint on every member.
+
+use crate::error::TlsError;
+use crate::issuer::{ca_parameters, failed, leaf_parameters, name};
+use base64::Engine;
+use base64::engine::general_purpose::URL_SAFE_NO_PAD as BASE64;
+use pkcs8::der::pem::{self, LineEnding};
+use rcgen::{
+    CertificateParams, DnType, ExtendedKeyUsagePurpose, KeyIdMethod, KeyPair,
+    PKCS_ECDSA_P256_SHA256, SanType,
+};
+use rustls::pki_types::{CertificateDer, PrivatePkcs8KeyDer};
+use sha2::{Digest, Sha256};
+use std::fmt;
+use std::net::IpAddr;
+
+/// `Debug` shows only the name.
+#[derive(Clone, PartialEq, Eq)]
+pub struct PostgresCa {
+    name: String,
+    key: Vec<u8>,
+    certificate: String,
+}
+
+impl fmt::Debug for PostgresCa {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str(&self.name)
+    }
+}
+
+impl PostgresCa {
+    /// A new CA as one secret word, `KEY.CERTIFICATE`, for `parse`.
+    pub fn generate() -> Result<String, TlsError> {
+        let key = KeyPair::generate_for(&PKCS_ECDSA_P256_SHA256).map_err(failed)?;
+        let certificate = parameters(&key).self_signed(&key).map_err(failed)?;
+        let parts = [key.serialized_der(), certificate.der()];
+        Ok(parts.map(|der| BASE64.encode(der)).join("."))
+    }
+
+    /// `None` unless the text is a key with its own certificate. White space is ignored.
+    pub fn parse(text: &str) -> Option<Self> {
+        let text: String = text.split_whitespace().collect();
+        let (key, certificate) = text.split_once('.')?;
+        let key = BASE64.decode(key).ok()?;
+        let certificate = CertificateDer::from(BASE64.decode(certificate).ok()?);
+        let pair = key_pair(&key).ok()?;
+        let anchor = webpki::anchor_from_trusted_cert(&certificate).ok()?;
+        let name = common_name(&pair);
+        let is_own = anchor.subject.ends_with(name.as_bytes())
+            && anchor
+                .subject_public_key_info
+                .ends_with(pair.public_key_raw());
+        let certificate = pem::encode_string("CERTIFICATE", LineEnding::LF, &certificate).ok()?;
+        is_own.then_some(Self {
+            name,
+            key,
+            certificate,
+        })
+    }
+
+    /// Differs for each key, so that clients can trust several CAs during a rotation.
+    pub fn name(&self) -> &str {
+        &self.name
+    }
+
+    /// In PEM format. It does not expire.
+    pub fn certificate(&self) -> &str {
+        &self.certificate
+    }
+
+    /// A new server certificate followed by its private key, in PEM format.
+    pub fn issue(&self, hosts: &[String]) -> Result<String, TlsError> {
+        let mut leaf = leaf_parameters(hosts)?;
+        leaf.extended_key_usages = vec![ExtendedKeyUsagePurpose::ServerAuth];
+        // Before version 15, libpq compares an IP address only with the DNS names.
+        for address in hosts.iter().filter(|host| host.parse::<IpAddr>().is_ok()) {
+            let text = address.as_str().try_into().map_err(failed)?;
+            leaf.subject_alt_names.push(SanType::DnsName(text));
+        }
+        let ca_key = key_pair(&self.key)?;
+        let ca = rcgen::Issuer::new(parameters(&ca_key), ca_key);
+        let key = KeyPair::generate_for(&PKCS_ECDSA_P256_SHA256).map_err(failed)?;
+        let certificate = leaf.signed_by(&key, &ca).map_err(failed)?;
+        Ok(certificate.pem() + &key.serialize_pem())
+    }
+}
+
+fn key_pair(der: &[u8]) -> Result<KeyPair, TlsError> {
+    KeyPair::from_pkcs8_der_and_sign_algo(&PrivatePkcs8KeyDer::from(der), &PKCS_ECDSA_P256_SHA256)
+        .map_err(failed)
+}
+
+/// The name and the key identifier must match the stored certificates in every release.
+fn parameters(key: &KeyPair) -> CertificateParams {
+    let mut parameters = ca_parameters();
+    parameters.distinguished_name = name(DnType::CommonName, &common_name(key));
+    parameters.key_identifier_method = KeyIdMethod::PreSpecified(key_id(key));
+    parameters
+}
+
+fn key_id(key: &KeyPair) -> Vec<u8> {
+    Sha256::digest(key.public_key_raw())[..8].to_vec()
+}
+
+fn common_name(key: &KeyPair) -> String {
+    let id: String = key_id(key).iter().map(|it| format!("{it:02x}")).collect();
+    format!("pgherd CA {id}")
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use rustls::pki_types::{UnixTime, pem::PemObject};
+    use std::time::Duration;
+
+    #[test]
+    fn truncated_and_mismatched_keys_are_rejected() {
+        let [text, other] = [(); 2].map(|()| PostgresCa::generate().unwrap());
+        assert!(PostgresCa::parse(&text.replace('.', ".\n ")).is_some());
+        for end in 0..text.len() {
+            assert_eq!(PostgresCa::parse(&text[..end]), None, "{end}");
+        }
+        let dot = text.find('.').unwrap();
+        assert_eq!(
+            PostgresCa::parse(&[&text[..dot], &other[dot..]].concat()),
+            None
+        );
+    }
+
+    #[test]
+    fn a_certificate_is_valid_for_its_hosts_despite_clock_skew() {
+        let ca = PostgresCa::parse(&PostgresCa::generate().unwrap()).unwrap();
+        let der = |pem: &str| CertificateDer::from_pem_slice(pem.as_bytes()).unwrap();
+        let hosts = ["192.0.2.1", "::1", "pg1"].map(str::to_owned);
+        let (root, leaf) = (der(ca.certificate()), der(&ca.issue(&hosts).unwrap()));
+        let roots = [webpki::anchor_from_trusted_cert(&root).unwrap()];
+        let leaf = webpki::EndEntityCert::try_from(&leaf).unwrap();
+        let covers = |host: &str| {
+            leaf.verify_is_valid_for_subject_name(&host.try_into().unwrap())
+                .is_ok()
+        };
+        assert!(hosts.iter().all(|host| covers(host)) && !covers("pg2"));
+        let algorithms = crate::provider().signature_verification_algorithms.all;
+        let is_valid_after = |days: i64| {
+            let seconds = UnixTime::now()
+                .as_secs()
+                .saturating_add_signed(days * 86_400);
+            let time = UnixTime::since_unix_epoch(Duration::from_secs(seconds));
+            let usage = webpki::KeyUsage::server_auth();
+            leaf.verify_for_usage(algorithms, &roots, &[], time, usage, None, None)
+                .is_ok()
+        };
+        assert_eq!([-3000, 300, 400].map(is_valid_after), [true, true, false]);
+    }
+}
