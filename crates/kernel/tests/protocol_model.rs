@@ -1,4 +1,4 @@
-//! Model checking of a three-node cluster: leases, elections, promotions, the `sync` key and
+//! Model checking of up to three nodes: leases, elections, promotions, the `sync` key and
 //! `synchronous_standby_names`, with crashes and broken connections at any point. The search is
 //! exhaustive within [`cluster::Bounds`].
 //!
@@ -20,8 +20,10 @@ mod cluster;
 mod early;
 #[path = "protocol_model/kernel.rs"]
 mod kernel;
+#[path = "protocol_model/kubernetes.rs"]
+mod kubernetes;
 
-use cluster::{Bounds, Cluster, Protocol};
+use cluster::{Bounds, Cluster, Members, Protocol};
 use pgherd_types::SyncMode;
 use stateright::{Checker, HasDiscoveries, Model, Property};
 
@@ -65,6 +67,16 @@ pub enum Mutant {
     StreamsTooSoon,
     /// A primary recreates its missing leader key regardless of the leader in the `sync` key.
     KeyRecreatedBlindly,
+    /// Kubernetes: the old leader writes `sync` because the leader object still names it.
+    LeaderIgnoresRecord,
+    /// Kubernetes: the voters follow the old leader because the leader object still names it.
+    VotersIgnoreRecord,
+    /// Kubernetes: `config` is compared only before the first write.
+    ConfigNotRechecked,
+    /// Kubernetes: a lock without the second write is freed before the old lease has expired.
+    IncompleteTakeoverReleased,
+    /// Kubernetes: the second write does not compare the version of the leader object.
+    SecondWriteNotConditional,
 }
 
 const ONE_PRIMARY: &str = "at most one primary accepts writes";
@@ -77,10 +89,16 @@ impl Model for Protocol {
 
     fn init_states(&self) -> Vec<Cluster> {
         let mut cluster = Cluster::new();
+        if self.bounds.members == Members::Two {
+            cluster = cluster.without(2);
+        }
         if self.bounds.early.is_some() {
             self.begin_to_wait(&mut cluster);
         }
-        vec![cluster]
+        match self.bounds.members {
+            Members::ThreeWithOneDown => vec![cluster.clone().without(1), cluster.without(2)],
+            Members::Two | Members::Three => vec![cluster],
+        }
     }
 
     fn actions(&self, state: &Cluster, found: &mut Vec<Self::Action>) {
@@ -121,6 +139,9 @@ const CRASHES: Bounds = Bounds {
     delayed_writes: 0,
     early: None,
     strict: false,
+    kubernetes: false,
+    members: Members::Three,
+    reconfigures: false,
 };
 /// Leases expire. (Quorum mode has many more states.)
 const EXPIRY: Bounds = Bounds {
@@ -131,6 +152,9 @@ const EXPIRY: Bounds = Bounds {
     delayed_writes: 0,
     early: None,
     strict: false,
+    kubernetes: false,
+    members: Members::Three,
+    reconfigures: false,
 };
 /// Writes of the key arrive late.
 const DELAYED_WRITES: Bounds = Bounds {
@@ -141,6 +165,9 @@ const DELAYED_WRITES: Bounds = Bounds {
     delayed_writes: 1,
     early: None,
     strict: false,
+    kubernetes: false,
+    members: Members::Three,
+    reconfigures: false,
 };
 
 /// Voters take over before the lease expires.
@@ -152,6 +179,9 @@ const EARLY: Bounds = Bounds {
     delayed_writes: 0,
     early: Some(0),
     strict: false,
+    kubernetes: false,
+    members: Members::Three,
+    reconfigures: false,
 };
 
 #[test]
@@ -174,9 +204,74 @@ fn an_early_failover_loses_nothing() {
     }
 }
 
+const KUBERNETES: Bounds = Bounds {
+    kubernetes: true,
+    ..EARLY
+};
+
+#[test]
+#[ignore = "long: part of make test-all"]
+fn a_takeover_in_two_writes_loses_nothing() {
+    check(SyncMode::On, KUBERNETES);
+}
+
+#[test]
+fn an_early_failover_without_a_third_member_loses_nothing() {
+    for kubernetes in [false, true] {
+        for (mode, members) in [
+            (SyncMode::On, Members::Two),
+            (SyncMode::Quorum, Members::Two),
+            (SyncMode::On, Members::ThreeWithOneDown),
+            (SyncMode::Quorum, Members::ThreeWithOneDown),
+        ] {
+            // Not combined: a restarted agent does not invalidate its predecessor's delayed write.
+            for (crashes, delayed_writes) in [(1, 0), (0, 1)] {
+                let bounds = Bounds {
+                    crashes,
+                    delayed_writes,
+                    reconfigures: members == Members::Two,
+                    kubernetes,
+                    members,
+                    ..EARLY
+                };
+                check(mode, bounds);
+            }
+        }
+    }
+}
+
 /// These tests take minutes and need gigabytes of memory.
 mod longest {
     use super::*;
+
+    #[test]
+    #[ignore = "long: part of make test-long"]
+    fn a_takeover_in_two_writes_loses_no_commit_with_crashes_and_delayed_writes() {
+        let two_terms = Bounds {
+            members: Members::Two,
+            promotions: 2,
+            crashes: 1,
+            early: Some(1),
+            ..KUBERNETES
+        };
+        let crashes = Bounds {
+            crashes: 1,
+            ..KUBERNETES
+        };
+        let late_writes = Bounds {
+            delayed_writes: 1,
+            reconfigures: true,
+            ..KUBERNETES
+        };
+        for (mode, bounds) in [
+            (SyncMode::On, two_terms),
+            (SyncMode::On, crashes),
+            (SyncMode::On, late_writes),
+            (SyncMode::Quorum, KUBERNETES),
+        ] {
+            check(mode, bounds);
+        }
+    }
 
     #[test]
     #[ignore = "long: part of make test-long"]
@@ -230,7 +325,7 @@ fn check(mode: SyncMode, bounds: Bounds) {
         checker.unique_state_count()
     );
     assert!(
-        checker.unique_state_count() > 5_000,
+        checker.unique_state_count() > 100,
         "too few states were explored"
     );
     for property in [ONE_PRIMARY, NOTHING_LOST] {
@@ -264,29 +359,59 @@ fn injected_early_failover_bugs_are_detected() {
             early: Some(1),
             ..EARLY
         };
-        let protocol = Protocol {
-            mode,
-            mutant,
-            bounds,
-        };
-        let checker = protocol
-            .checker()
-            .threads(2)
-            .finish_when(HasDiscoveries::AnyFailures)
-            .target_state_count(3_000_000)
-            .spawn_bfs()
-            .join();
-        let found = checker
-            .discoveries()
-            .into_iter()
-            .find(|(property, _)| *property != MOVED)
-            .map(|(property, path)| (property, path.into_actions()));
-        println!(
-            "{mode:?} {mutant:?}: {} states, {found:?}",
-            checker.unique_state_count()
-        );
-        assert!(found.is_some(), "{mutant:?} in mode {mode:?} was not found");
+        assert_detected(mode, mutant, bounds);
     }
+}
+
+#[test]
+fn injected_kubernetes_bugs_are_detected() {
+    use Mutant::*;
+    for (mutant, reconfigures) in [
+        (RevisionNotCompared, false),
+        (LeaderIgnoresRecord, false),
+        (VotersIgnoreRecord, false),
+        (ConfigNotRechecked, true),
+        (IncompleteTakeoverReleased, true),
+        (SecondWriteNotConditional, false),
+    ] {
+        let members = if mutant == VotersIgnoreRecord {
+            Members::Three
+        } else {
+            Members::Two
+        };
+        let bounds = Bounds {
+            promotions: 2,
+            members,
+            reconfigures,
+            ..KUBERNETES
+        };
+        assert_detected(SyncMode::Quorum, mutant, bounds);
+    }
+}
+
+fn assert_detected(mode: SyncMode, mutant: Mutant, bounds: Bounds) {
+    let protocol = Protocol {
+        mode,
+        mutant,
+        bounds,
+    };
+    let checker = protocol
+        .checker()
+        .threads(2)
+        .finish_when(HasDiscoveries::AnyFailures)
+        .target_state_count(3_000_000)
+        .spawn_bfs()
+        .join();
+    let found = checker
+        .discoveries()
+        .into_iter()
+        .find(|(property, _)| *property != MOVED)
+        .map(|(property, path)| (property, path.into_actions()));
+    println!(
+        "{mode:?} {mutant:?}: {} states, {found:?}",
+        checker.unique_state_count()
+    );
+    assert!(found.is_some(), "{mutant:?} in mode {mode:?} was not found");
 }
 
 #[test]

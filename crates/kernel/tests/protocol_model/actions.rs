@@ -4,6 +4,7 @@ use crate::Mutant;
 use crate::cluster::{Cluster, Key, NODES, Node, Protocol, Role, TTL, Waits};
 use crate::early;
 use crate::kernel::Step;
+use crate::kubernetes;
 
 #[derive(Copy, Clone, PartialEq, Eq, Debug)]
 pub enum Action {
@@ -36,6 +37,7 @@ pub enum Action {
     /// The node restarts as a standby.
     Start(usize),
     Early(early::Action),
+    Kubernetes(kubernetes::Action),
 }
 
 impl Protocol {
@@ -56,9 +58,11 @@ impl Protocol {
         }
         if self.bounds.early.is_some() {
             self.possible_early(cluster, found);
+            self.possible_on_kubernetes(cluster, found);
         }
-        for at in 0..NODES {
-            let (node, is_leader) = (&cluster.nodes[at], cluster.leader == Some(at));
+        let holder = self.holder_unless(cluster, Mutant::LeaderIgnoresRecord);
+        for at in (0..NODES).filter(|at| cluster.absent != Some(*at)) {
+            let (node, is_leader) = (&cluster.nodes[at], holder == Some(at));
             if node.role == Role::Down {
                 found.push(Action::Start(at));
                 continue;
@@ -94,7 +98,14 @@ impl Protocol {
         let node = &cluster.nodes[at];
         if node.won {
             let compares = self.mutant != Mutant::CompareForgotten;
-            if cluster.leader.is_none() && (node.stale.is_none() || !compares) {
+            let may_acquire = match self.bounds.kubernetes {
+                true => cluster.objects.pending == Some(at),
+                false => cluster.leader.is_none(),
+            };
+            if self.bounds.kubernetes && cluster.leader.is_none() && self.may_attempt(cluster) {
+                found.push(Action::Kubernetes(kubernetes::Action::Take(at)));
+            }
+            if may_acquire && (node.stale.is_none() || !compares) {
                 found.push(Action::Acquire(at));
             }
         } else if cluster.leader.is_none() && !node.replays {
@@ -126,7 +137,8 @@ impl Protocol {
     fn leader(&self, cluster: &Cluster, at: usize, found: &mut Vec<Action>) {
         let (node, step) = (&cluster.nodes[at], self.step(cluster, at));
         // The write compares the revision of the key and the lease of the leader key.
-        let valid = cluster.leader == Some(at) && node.stale.is_none();
+        let holder = self.holder_unless(cluster, Mutant::LeaderIgnoresRecord);
+        let valid = holder == Some(at) && node.stale.is_none();
         match step {
             Step::Key(_) if !valid => {}
             Step::Nothing
@@ -167,6 +179,7 @@ impl Protocol {
     pub fn act(&self, cluster: &mut Cluster, action: Action) {
         match action {
             Action::Early(action) => self.act_early(cluster, action),
+            Action::Kubernetes(action) => self.act_on_kubernetes(cluster, action),
             Action::Tick => tick(cluster, self.mutant != Mutant::StaleViewTrusted),
             Action::KeepAlive(at) => self.lease_taken(cluster, at),
             Action::Fence(at) => cluster.end(at, Role::Standby),
@@ -174,7 +187,9 @@ impl Protocol {
             Action::Win(at, _) => cluster.nodes[at].won = true,
             Action::Acquire(at) => {
                 cluster.leader = Some(at);
-                cluster.takeover = None; // The takeover transaction compares the leader key.
+                self.lock_replaced(cluster);
+                // A takeover compares the leader key, or the version of the `sync` object.
+                cluster.takeover = None;
                 cluster.late = cluster
                     .late
                     .filter(|_| self.mutant == Mutant::StaleViewTrusted); // The lease has changed.

@@ -1,6 +1,7 @@
 //! The model state: two etcd keys, three nodes with their logs, and the acknowledged commits.
 
 use crate::Mutant;
+use crate::kubernetes::Objects;
 use pgherd_types::SyncMode;
 
 pub const NODES: usize = 3;
@@ -28,6 +29,19 @@ pub struct Bounds {
     pub early: Option<u8>,
     /// `synchronous_mode_strict`.
     pub strict: bool,
+    /// Requires `early`.
+    pub kubernetes: bool,
+    pub members: Members,
+    /// An operator may change `config` so that fencing votes no longer stop a primary.
+    pub reconfigures: bool,
+}
+
+#[derive(Copy, Clone, PartialEq, Eq, Debug)]
+pub enum Members {
+    Two,
+    Three,
+    /// Either standby has just failed, and does not return.
+    ThreeWithOneDown,
 }
 
 /// The `sync` key; the voters are a mask.
@@ -82,6 +96,8 @@ pub struct Node {
     pub replays: bool,
     /// The position at the time of the vote, used by an injected bug.
     pub noted: usize,
+    /// The primary has read the changed `config` while it held the lock.
+    pub ignores_votes: bool,
 }
 
 /// The position that a voter reported with its fencing vote.
@@ -110,6 +126,12 @@ pub struct Cluster {
     pub responses: [Option<Response>; NODES],
     /// A takeover transaction in flight: its sender and the new key.
     pub takeover: Option<(usize, Key)>,
+    pub objects: Objects,
+    pub reconfigured: bool,
+    /// The node that never starts.
+    pub absent: Option<usize>,
+    /// Takeovers and acquisitions that were begun on Kubernetes.
+    pub attempts: u8,
     pub releases: u8,
     pub writes: u8,
     pub promotions: u8,
@@ -149,6 +171,10 @@ impl Cluster {
             newest: 0,
             responses: [None; NODES],
             takeover: None,
+            objects: Objects::default(),
+            reconfigured: false,
+            absent: None,
+            attempts: 0,
             releases: 0,
             writes: 0,
             promotions: 0,
@@ -158,6 +184,12 @@ impl Cluster {
         }
     }
 
+    pub fn without(mut self, node: usize) -> Self {
+        self.end(node, Role::Down);
+        self.absent = Some(node);
+        self
+    }
+
     /// The primaries that could acknowledge a new commit now.
     pub fn acknowledging(&self) -> impl Iterator<Item = usize> {
         self.writable().filter(|node| {
@@ -165,7 +197,8 @@ impl Cluster {
             let listed = self
                 .standbys(*node)
                 .filter(|standby| waits.names & 1 << standby != 0);
-            !waits.blocked && listed.count() >= usize::from(waits.number)
+            self.nodes[*node].ignores_votes
+                || (!waits.blocked && listed.count() >= usize::from(waits.number))
         })
     }
 

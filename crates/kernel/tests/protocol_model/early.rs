@@ -34,6 +34,10 @@ pub enum Action {
     Expire,
     /// A primary recreates its missing leader key.
     Recreate(usize),
+    /// An operator changes `config`, for example to a `synchronous_commit` that does not wait.
+    Reconfigure,
+    /// The primary reads that change together with its own lock.
+    ReadConfig(usize),
 }
 
 impl Protocol {
@@ -53,7 +57,13 @@ impl Protocol {
             add(Action::Arrive);
         }
         let is_leader = |at: usize| matches!(cluster.nodes[at].role, Role::Elected | Role::Primary);
-        if cluster.leader.is_some_and(|leader| !is_leader(leader)) {
+        if self.bounds.reconfigures {
+            add(Action::Reconfigure);
+        }
+        if self
+            .lease_owner(cluster)
+            .is_some_and(|owner| !is_leader(owner))
+        {
             add(Action::Expire);
         }
         for at in 0..NODES {
@@ -67,7 +77,11 @@ impl Protocol {
                     add(Action::Release(at));
                 }
                 Role::Elected => {}
-                Role::Primary if cluster.leader == Some(at) => {}
+                Role::Primary if cluster.leader == Some(at) => {
+                    if cluster.reconfigured {
+                        add(Action::ReadConfig(at));
+                    }
+                }
                 Role::Primary => {
                     add(Action::Deposed(at));
                     let is_named = cluster.key.leader == at;
@@ -84,7 +98,8 @@ impl Protocol {
 
     fn standby_early(&self, cluster: &Cluster, at: usize, add: &mut impl FnMut(Action)) {
         let (node, key) = (&cluster.nodes[at], cluster.key);
-        let leader = cluster.leader.filter(|leader| *leader != at);
+        let leader = self.holder_unless(cluster, Mutant::VotersIgnoreRecord);
+        let leader = leader.filter(|leader| *leader != at);
         let is_voter = key.voters & 1 << at != 0;
         if node.replays {
             add(Action::Replayed(at));
@@ -112,6 +127,10 @@ impl Protocol {
         if leader.is_some()
             && !node.replays
             && cluster.takeover.is_none()
+            && self.may_attempt(cluster)
+            && !cluster.reconfigured
+            && cluster.objects.record.is_none()
+            && cluster.objects.pending.is_none()
             && let Some(key) = self.takeover(cluster, at)
         {
             add(Action::TakeOver(at, key));
@@ -169,7 +188,7 @@ impl Protocol {
     /// are released.
     pub fn revision_passed(&self, cluster: &mut Cluster) {
         if self.mutant != Mutant::RevisionNotCompared {
-            cluster.takeover = None;
+            (cluster.takeover, cluster.objects.replaces) = (None, None);
         }
         if self.mutant != Mutant::StaleVotesCounted {
             cluster.responses = [None; NODES];
@@ -195,12 +214,22 @@ impl Protocol {
                     cluster.nodes[at].voted = false; // The voter's agent restarts.
                 }
             }
-            Action::TakeOver(at, key) => cluster.takeover = Some((at, key)),
+            Action::TakeOver(at, key) => {
+                cluster.takeover = Some((at, key));
+                cluster.attempts += u8::from(self.bounds.kubernetes);
+                cluster.objects.replaces = cluster.leader.filter(|_| self.bounds.kubernetes);
+            }
+            Action::Reconfigure => {
+                cluster.reconfigured = true;
+                cluster.takeover = cluster.takeover.filter(|_| self.bounds.kubernetes);
+            }
+            Action::ReadConfig(at) => cluster.nodes[at].ignores_votes = true,
             Action::Arrive => self.take_over(cluster),
             Action::RevokeVote(_) => self.put(cluster, cluster.key),
             Action::Follow(at) => {
+                let leader = self.holder_unless(cluster, Mutant::VotersIgnoreRecord);
                 let node = &mut cluster.nodes[at];
-                (node.follows, node.upstream) = (cluster.leader, None);
+                (node.follows, node.upstream) = (leader, None);
             }
             Action::Replayed(at) => cluster.nodes[at].replays = false,
             Action::Deposed(at) => cluster.end(at, Role::Standby),
@@ -208,14 +237,18 @@ impl Protocol {
             Action::Release(at) => {
                 cluster.end(at, Role::Standby);
                 (cluster.leader, cluster.lease) = (None, 0);
+                self.lock_replaced(cluster);
                 cluster.releases += 1;
             }
             Action::Expire => {
-                let leader = cluster.leader.take().unwrap();
-                cluster.nodes[leader].deadline = 0;
-                (cluster.lease, cluster.takeover) = (0, None);
+                let owner = self.lease_owner(cluster).unwrap();
+                cluster.nodes[owner].deadline = 0;
+                (cluster.leader, cluster.lease, cluster.objects.pending) = (None, 0, None);
+                // On Kubernetes an expiry changes no object.
+                cluster.takeover = cluster.takeover.filter(|_| self.bounds.kubernetes);
             }
             Action::Recreate(at) => {
+                self.lock_replaced(cluster);
                 cluster.leader = Some(at);
                 self.lease_taken(cluster, at);
             }
@@ -226,11 +259,19 @@ impl Protocol {
         let Some((at, key)) = cluster.takeover.take() else {
             return;
         };
+        if self.bounds.kubernetes {
+            return self.first_write_arrives(cluster, at, key);
+        }
         if cluster.nodes[at].role != Role::Standby {
             return; // The lease belongs to an earlier agent, so the key expires like any other.
         }
         cluster.leader = Some(at);
         self.put(cluster, key);
+        self.elect(cluster, at);
+    }
+
+    /// A takeover has succeeded.
+    pub fn elect(&self, cluster: &mut Cluster, at: usize) {
         self.lease_taken(cluster, at);
         let node = &mut cluster.nodes[at];
         (node.role, node.stale, node.won, node.upstream) = (Role::Elected, None, false, None);

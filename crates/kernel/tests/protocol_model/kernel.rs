@@ -1,7 +1,7 @@
 //! Adapts the model state to the kernel's functions.
 
 use crate::Mutant;
-use crate::cluster::{Cluster, Key, NODES, Protocol, Role, Waits};
+use crate::cluster::{Cluster, Key, Members, NODES, Protocol, Role, Waits};
 use pgherd_kernel::sync::{
     FencingVote, KeyWrite, Peer, RaceRule, ReadyMemory, StandbyRow, SyncMember, SyncState,
     SyncStep, SyncView, Tally, before_promotion, key_of_new_leader, may_race, next_step, tally,
@@ -148,6 +148,7 @@ impl Protocol {
             rows,
             members: (0..NODES)
                 .filter(|node| *node != me)
+                .filter(|node| self.bounds.members != Members::Two || cluster.absent != Some(*node))
                 .map(|node| (name(node), SyncMember::default()))
                 .collect(),
             position: position(&node.log),
