@@ -540,6 +540,7 @@ impl Dcs for Scripted {
     fn capabilities(&self) -> Capabilities {
         Capabilities {
             transactions: false,
+            takeover: false,
             native_leases: true,
         }
     }

@@ -42,6 +42,7 @@ use view::View;
 
 pub const CAPABILITIES: Capabilities = Capabilities {
     transactions: true,
+    takeover: true,
     native_leases: false,
 };
 

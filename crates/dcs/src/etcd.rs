@@ -27,6 +27,7 @@ impl EtcdApi {
         let is_v3 = matches!(self, Self::V3);
         Capabilities {
             transactions: is_v3,
+            takeover: is_v3,
             native_leases: is_v3,
         }
     }

@@ -8,6 +8,7 @@
 //! - `cache` holds the objects and times their records on `clock`. `reading` and `watch` feed it.
 //! - `key_store` executes conditional writes, `lock` acquires and renews the leader lock, and
 //!   `lease` renews everything else. `member` stores the member key.
+//! - `takeover` replaces a leader whose lock has not expired.
 //! - `labels` and `routing` lead clients to the primary.
 //!
 //! In each `loop_wait`, an idle member sends two lists and one patch of its Pod, and the leader one
@@ -32,6 +33,7 @@ mod options;
 mod reading;
 mod record;
 mod routing;
+mod takeover;
 mod watch;
 
 pub use options::{
@@ -44,8 +46,8 @@ use crate::layout::Layout;
 use crate::port::{Capabilities, Dcs, DcsFuture, Reading, Watch, WatchEnded};
 use object::{Id, Kind, Names};
 use pgherd_types::{
-    ChangeIndex, DcsError, DcsSurvey, DcsWrite, Instant, LeaseGrant, LeaseId, MemberName,
-    RevisionGuard, StatusKey, StoreDescription,
+    ChangeIndex, DcsError, DcsSurvey, DcsWrite, Instant, LeaseGrant, LeaseId, MemberName, Revision,
+    RevisionGuard, StatusKey, StoreDescription, SyncWrite, TakeOver,
 };
 use std::cell::{Cell, RefCell};
 use std::collections::{BTreeMap, BTreeSet};
@@ -54,6 +56,7 @@ use std::time::Duration;
 
 pub const CAPABILITIES: Capabilities = Capabilities {
     transactions: false,
+    takeover: true,
     native_leases: false,
 };
 
@@ -152,10 +155,10 @@ impl Dcs for Rc<Kubernetes> {
     }
     fn read(&self, deadline: Instant) -> DcsFuture<'_, Result<Reading, DcsError>> {
         Box::pin(async move {
-            self.list_all(deadline).await?;
+            let reading = self.read_cluster(deadline).await?;
             self.update_labels_soon();
             self.discover_api_servers_soon();
-            Ok(self.reading())
+            Ok(reading)
         })
     }
     fn grant(
@@ -203,6 +206,25 @@ impl Dcs for Rc<Kubernetes> {
             self.route_clients_soon(result.is_ok());
             result
         })
+    }
+    fn take_over(
+        &self,
+        lease: LeaseId,
+        takeover: TakeOver,
+        deadline: Instant,
+    ) -> DcsFuture<'_, Result<Revision, DcsError>> {
+        Box::pin(async move {
+            let result = self.take_over_lock(lease, &takeover, deadline).await;
+            self.route_clients_soon(result.is_ok());
+            result
+        })
+    }
+    fn repeat_sync(
+        &self,
+        write: SyncWrite,
+        deadline: Instant,
+    ) -> DcsFuture<'_, Result<(), DcsError>> {
+        Box::pin(async move { Writer::new(&**self).rewrite_sync(&write, deadline).await })
     }
     fn release(
         &self,

@@ -19,6 +19,7 @@
 //! - On Kubernetes, every acquire gives the `sync` object a new version, even if the key is absent.
 //!   Any agent can read whether that step was applied. Without it, the lock is released and never
 //!   renewed.
+//! - On Kubernetes, a read that shows the `sync` key of a takeover also shows its new leader.
 
 pub mod codec;
 mod conditional;

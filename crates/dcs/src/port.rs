@@ -18,9 +18,10 @@ pub type DcsFuture<'a, T> = Pin<Box<dyn Future<Output = T> + 'a>>;
 /// The features in which the supported stores differ.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct Capabilities {
-    /// One atomic request can compare and write several keys. [`Dcs::take_over`] and
-    /// [`Dcs::repeat_sync`], and therefore early failover, require this.
+    /// One atomic request can compare and write any keys, which a major upgrade requires.
     pub transactions: bool,
+    /// [`Dcs::take_over`] and [`Dcs::repeat_sync`] are supported, which early failover requires.
+    pub takeover: bool,
     /// The DCS itself tracks leases, so every client sees the same lease on a key. Otherwise the
     /// adapter emulates them, and another member's lease may be reported under a synthetic ID.
     pub native_leases: bool,
@@ -177,7 +178,7 @@ pub trait Dcs {
     ) -> DcsFuture<'_, Result<(), DcsError>>;
 
     /// Takes over the leader key from an unresponsive leader and writes the `sync` key, in one
-    /// transaction ([`TakeOver`] documents the conditions). Returns the new revision of the `sync`
+    /// atomic step ([`TakeOver`] documents the conditions). Returns the new revision of the `sync`
     /// key.
     fn take_over(
         &self,

@@ -54,7 +54,7 @@ impl Setup {
         setup.end_at = setup.heal_at + recovery_period(&setup.settings);
         setup.store = [Store::Etcd, Store::Consul, Store::Kubernetes][rng.below(3) as usize];
         let settings = &mut setup.settings;
-        settings.early_failover = setup.store != Store::Kubernetes && rng.permille(500);
+        settings.early_failover = rng.permille(500);
         settings.sync.mode = [SyncMode::Off, SyncMode::On, SyncMode::Quorum][rng.below(3) as usize];
         settings.sync.strict = rng.permille(300);
         setup

@@ -34,6 +34,7 @@
 //! HeartbeatIgnored          S10          on Consul, the lock is free once the session has ended
 //! AcquireNotConditional     S10, S2      an acquire replaces a record that it has not timed
 //! SecondStepSkipped         S11          on Kubernetes, an acquire leaves the sync object alone
+//! TakeoverRecordIgnored     S5, S3       on Kubernetes, only the leader object names the leader
 //! ```
 
 use crate::explore::Summary;
@@ -66,10 +67,12 @@ pub enum InjectedBug {
     AcquireNotConditional,
     /// The Kubernetes adapter omits the second step of an acquire.
     SecondStepSkipped,
+    /// The Kubernetes adapter presents the former leader until a takeover is complete.
+    TakeoverRecordIgnored,
 }
 
 /// Every injected bug, by its command-line name.
-pub const ALL: [(&str, InjectedBug); 31] = [
+pub const ALL: [(&str, InjectedBug); 32] = [
     ("NoMargin", InjectedBug::Kernel(Mutant::NoMargin)),
     (
         "PromoteWithoutLock",
@@ -134,6 +137,7 @@ pub const ALL: [(&str, InjectedBug); 31] = [
     ("HeartbeatIgnored", InjectedBug::HeartbeatIgnored),
     ("AcquireNotConditional", InjectedBug::AcquireNotConditional),
     ("SecondStepSkipped", InjectedBug::SecondStepSkipped),
+    ("TakeoverRecordIgnored", InjectedBug::TakeoverRecordIgnored),
 ];
 
 const fn early(fault: EarlyFault) -> InjectedBug {
@@ -192,6 +196,15 @@ impl InjectedBug {
             Self::HeartbeatIgnored => Store::Consul.faults(),
             Self::AcquireNotConditional => &[Fault::NodeDeath, Fault::EtcdFreeze, Fault::SlowLink],
             Self::SecondStepSkipped => &[Fault::Store(StoreFault::LateWrites), Fault::NodeDeath],
+            Self::TakeoverRecordIgnored => &[
+                Fault::Store(StoreFault::CrashBetweenSteps),
+                Fault::Store(StoreFault::LateWrites),
+                Fault::Isolation,
+                Fault::StalledIsolation,
+                Fault::PeerCut,
+                Fault::SlowLink,
+                Fault::EtcdFreeze,
+            ],
             Self::ConsumersDoNotWait => &[
                 Fault::NodeDeath,
                 Fault::PostmasterCrash,
@@ -220,6 +233,7 @@ impl InjectedBug {
             | Self::HeartbeatIgnored
             | Self::AcquireNotConditional
             | Self::SecondStepSkipped
+            | Self::TakeoverRecordIgnored
             | Self::ConsumersDoNotWait => None,
         };
         Setup {
@@ -240,6 +254,9 @@ impl InjectedBug {
             Self::HeartbeatIgnored => setup.on(Store::Consul),
             Self::AcquireNotConditional => setup.on(Store::Kubernetes),
             Self::SecondStepSkipped => setup.synchronous(&[SyncMode::On]).on(Store::Kubernetes),
+            Self::TakeoverRecordIgnored => {
+                Setup::flapping(seed, SyncMode::Quorum, self.faults()).on(Store::Kubernetes)
+            }
             Self::CountsReplayed => setup.synchronous(&[SyncMode::Quorum]),
             Self::Kernel(Mutant::Early(EarlyFault::RevisionNotCompared)) => {
                 Setup::flapping(seed, SyncMode::On, self.faults())

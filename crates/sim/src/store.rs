@@ -11,6 +11,7 @@ mod adapter;
 mod consul;
 mod faults;
 mod kubernetes;
+mod takeover;
 
 pub use adapter::Timers;
 pub use faults::StoreFault;
@@ -99,6 +100,8 @@ struct Basis {
     is_free: bool,
     /// The record named the sender's lease.
     held_lock: bool,
+    /// Kubernetes: the conditions for the next write of a takeover held.
+    permits_takeover: bool,
     objects: kubernetes::Versions,
 }
 
@@ -130,7 +133,7 @@ impl World {
         match (self.setup.store, request) {
             (Store::Etcd, _) => Response::Plain(self.serve_keys(n, request)),
             (_, Request::Range | Request::TimeToLive(_)) => Response::Reading(Reading {
-                cluster: self.etcd.read(),
+                cluster: self.presented_to(n),
                 record: self.store.record,
                 key_is_locked: self.store.consul.key_is_locked,
                 signs: self.store.kubernetes.signs.clone(),

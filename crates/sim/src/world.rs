@@ -373,7 +373,8 @@ impl World {
             .collect();
         for node in &mut nodes {
             node.me.store = setup.store.description();
-            node.me.early_failover = setup.store != Store::Kubernetes;
+            node.me.early_failover = true;
+            node.me.transactions = setup.store != Store::Kubernetes;
             node.pg.is_detailed = setup.operation.is_some();
             node.pg.blind_to_wal = setup.injected == Some(InjectedBug::BlindToWal);
             node.pg.counts_replayed = setup.injected == Some(InjectedBug::CountsReplayed);

@@ -77,7 +77,11 @@ impl KeyStore for Kubernetes {
             });
         }
         let releases = changes.contains(&("leader", None));
-        if needs_lock && !releases && self.lock().is_some_and(|lock| lock.pending) {
+        let is_refused = match releases {
+            true => self.successor().is_some(),
+            false => needs_lock && self.lock().is_some_and(|lock| lock.pending),
+        };
+        if is_refused {
             return Err(reject(DcsError::Conflict));
         }
         let (mut patch, revision) = self.patch_for(&id, &changes);

@@ -27,9 +27,14 @@ use serde_json::{Value, json};
 const FENCE: &str = "pgherdAcquireTime";
 
 impl Kubernetes {
-    /// The cached lock, even if it has expired.
+    /// The cached lock, even if it has expired. During a takeover it is on no lease, so that neither
+    /// member can renew or release it.
     pub(super) fn lock(&self) -> Option<Lock> {
-        self.cache.borrow().object(&Id::Leader).and_then(Lock::of)
+        let mut lock = self.cache.borrow().object(&Id::Leader).and_then(Lock::of)?;
+        if let Some(successor) = self.successor() {
+            (lock.holder, lock.lease, lock.pending) = (successor.name, None, true);
+        }
+        Some(lock)
     }
 
     fn lock_on(&self, leases: &[LeaseId]) -> Option<Lock> {
@@ -70,13 +75,7 @@ impl Kubernetes {
             let commit = match &own {
                 Some(lock) if (is_taken && is_fenced) || (is_held && !lock.pending) => {
                     let confirms = Some(acquire_time.as_str());
-                    let renewed = self.renew_lock(lease, (lease, ttl_s), confirms, deadline);
-                    return match renewed.await {
-                        Err(DcsError::KeyMissing) => Err(DcsError::Conflict),
-                        // The pending lock exists, so the outcome is not "nothing was written".
-                        Err(DcsError::Denied(cause)) => Err(DcsError::OutcomeUnknown(cause)),
-                        result => result,
-                    };
+                    return self.confirm_lock((lease, ttl_s), confirms, deadline).await;
                 }
                 None if is_held => return Err(DcsError::Conflict),
                 _ if !sync_is_judged => {
@@ -106,7 +105,10 @@ impl Kubernetes {
                     }
                     fenced?
                 }
-                _ => self.take(lease, ttl_s, &acquire_time, deadline).await?,
+                _ => {
+                    self.take((lease, ttl_s), &acquire_time, true, deadline)
+                        .await?
+                }
             };
             if let Commit::ConditionFailed { .. } = commit {
                 contention.wait(deadline).await?;
@@ -115,11 +117,26 @@ impl Kubernetes {
         }
     }
 
-    async fn take(
+    /// The renewal that ends an acquisition or a takeover.
+    pub(super) async fn confirm_lock(
         &self,
-        lease: LeaseId,
-        ttl_s: u64,
+        lease: (LeaseId, u64),
+        confirms: Option<&str>,
+        deadline: Instant,
+    ) -> Result<(), DcsError> {
+        match self.renew_lock(lease.0, lease, confirms, deadline).await {
+            Err(DcsError::KeyMissing) => Err(DcsError::Conflict),
+            // The pending lock exists, so the outcome is not "nothing was written".
+            Err(DcsError::Denied(cause)) => Err(DcsError::OutcomeUnknown(cause)),
+            result => result,
+        }
+    }
+
+    pub(super) async fn take(
+        &self,
+        lease: (LeaseId, u64),
         acquire_time: &str,
+        pending: bool,
         deadline: Instant,
     ) -> Result<Commit, Failure> {
         let previous = self.object(&Id::Leader).unwrap_or_default();
@@ -129,7 +146,7 @@ impl Kubernetes {
         let (mut patch, _) = self.patch_for(&Id::Leader, &[("leader", Some(self.me()))]);
         patch.insert(ACQUIRE_TIME.into(), acquire_time.into());
         patch.insert(TRANSITIONS.into(), transitions.to_string().into());
-        let record = Lock::renewal(self.me(), (lease, ttl_s), acquire_time, true);
+        let record = Lock::renewal(self.me(), lease, acquire_time, pending);
         patch.extend(record.map(|(name, value)| (name.to_owned(), value.into())));
         let subsets = self.subsets().unwrap_or_default();
         self.update(&Id::Leader, patch, Some(subsets), deadline)
@@ -151,6 +168,7 @@ impl Kubernetes {
         let (mut written, mut is_listed) = (Vec::new(), false);
         let mut contention = Contention::default();
         loop {
+            self.complete_takeover(from, to.1, deadline).await?;
             let mut rejected = None;
             match self.lock_on(&[from, to.0]) {
                 Some(lock) if written.contains(&lock.renew_time) => return Ok(()),

@@ -116,12 +116,17 @@ impl Kubernetes {
             }
             // What Patroni left on this Pod never expires, and must not block the member's name.
             let is_abandoned = key.record.is_none() && self.is_own_member_key(&key.name);
+            let successor = (key.name == "leader").then(|| self.successor()).flatten();
+            let (value, lease) = match successor {
+                Some(successor) => (successor.name, Some(successor.lease)),
+                None => (key.value.clone(), key.lease.filter(|_| !is_abandoned)),
+            };
             keys.push(KeyValue {
                 key: self.layout.key(&key.name).into_bytes(),
-                value: key.value.clone().into_bytes(),
+                value: value.into_bytes(),
                 create_revision: cached.revision,
                 mod_revision: cached.revision,
-                lease: key.lease.filter(|_| !is_abandoned),
+                lease,
             });
         }
         (keys, Some(first_expiry).filter(|it| *it < Duration::MAX))
@@ -137,12 +142,26 @@ impl Kubernetes {
         self.keys().into_iter().find(|kv| kv.key == key.as_bytes())
     }
 
-    pub(super) fn reading(&self) -> Reading {
+    /// A read that shows this member's heartbeat must be as recent for the leader's member key. The
+    /// cache may get a heartbeat that is newer than the lists, which is left to the next read.
+    pub(super) async fn read_cluster(&self, deadline: Instant) -> Result<Reading, Failure> {
+        let own_key = self.key(&format!("members/{}", self.me()));
+        let (before, _) = codec::cluster(&self.layout, 0, own_key.as_slice());
+        self.list_all(deadline).await?;
+        let (mut reading, me) = (self.reading(), self.layout.me());
+        if let Some(member) = reading.cluster.members.get_mut(me) {
+            member.doc.heartbeat = before.members.get(me).and_then(|it| it.doc.heartbeat);
+        }
+        Ok(reading)
+    }
+
+    fn reading(&self) -> Reading {
         let now = boottime();
         let (keys, first_expiry) = self.keys_at(now);
         let cache = self.cache.borrow();
         let (mut cluster, complaints) = codec::cluster(&self.layout, cache.index().0, &keys);
         cluster.status_is_leaders = cluster.leader.is_some()
+            && self.successor().is_none()
             && (cache.object(&Id::Leader)).is_some_and(keys::status_is_leaders);
         Reading {
             changed_at: match keys.is_empty() {
@@ -162,7 +181,7 @@ impl Kubernetes {
     ) -> Result<Option<Duration>, DcsError> {
         self.list(Kind::State, deadline).await?;
         let cache = self.cache.borrow();
-        let is_lock = |it: &&CachedKey| it.key.name == "leader" && it.key.lease == Some(lease);
+        let is_lock = |it: &&CachedKey| it.key.name == "leader" && self.leader_key_is_on(lease);
         let lock = cache.keys().find(is_lock);
         Ok(lock.and_then(|lock| self.remaining(&cache, lock, boottime())))
     }

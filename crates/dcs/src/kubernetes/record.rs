@@ -174,7 +174,7 @@ pub(super) fn digest(text: &str) -> u64 {
     bytes.fold(0, |digest, byte| (digest << 8) | u64::from(*byte))
 }
 
-fn lease_in(document: &Value) -> Option<LeaseId> {
+pub(super) fn lease_in(document: &Value) -> Option<LeaseId> {
     let id = i64::from_str_radix(document["id"].as_str()?, 16).ok()?;
     (id > 0).then_some(LeaseId::new(id))
 }

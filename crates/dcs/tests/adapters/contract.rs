@@ -99,18 +99,18 @@ macro_rules! cases {
     };
 }
 
-/// Like `cases`. A store without transactions must reject them instead.
+/// Like `cases`. Each case needs a capability. A store without takeovers must reject them.
 macro_rules! transaction_cases {
     ([$($attribute:meta)?] $start:expr =>) => {};
-    ([$($attribute:meta)?] $start:expr => $module:ident::$case:ident, $($rest:tt)*) => {
+    ([$($attribute:meta)?] $start:expr => $module:ident::$case:ident if $capability:ident, $($rest:tt)*) => {
         #[actix_rt::test]
         $(#[$attribute])*
         async fn $case() {
             let store = $start;
             let client = super::Store::client(&store, "b");
-            if client.capabilities().transactions {
+            if client.capabilities().$capability {
                 super::$module::$case(&store).await;
-            } else {
+            } else if !client.capabilities().takeover {
                 super::early_failover::both_transactions_are_rejected(&client).await;
             }
         }
@@ -141,10 +141,10 @@ macro_rules! store_suite {
             cluster_operation::the_operation_key_is_replaced_by_compare_and_swap,
         }
         transaction_cases! { [$($attribute)*] $start =>
-            early_failover::a_voter_takes_both_keys_while_the_old_lease_is_valid,
-            early_failover::any_change_rejects_the_takeover,
-            early_failover::rewriting_the_sync_key_changes_only_its_revision,
-            cluster_operation::a_system_change_needs_the_lock_and_an_unchanged_operation,
+            early_failover::a_voter_takes_both_keys_while_the_old_lease_is_valid if takeover,
+            early_failover::any_change_rejects_the_takeover if takeover,
+            early_failover::rewriting_the_sync_key_changes_only_its_revision if takeover,
+            cluster_operation::a_system_change_needs_the_lock_and_an_unchanged_operation if transactions,
         }
     };
 }

@@ -386,7 +386,7 @@ fn checked(change: impl FnOnce(&mut Upgrade)) -> Case {
         ..WalSender::default()
     };
     case.with_view(|v| (v.me.upgrade.id, v.me.upgrade.stage) = (ID, Stage::Checked))
-        .with_view(|v| v.me.early_failover = true)
+        .with_view(|v| v.me.transactions = true)
         .with_server(|s| s.walsenders = vec![sender("b"), sender("c")])
         .with_cluster(|c| {
             for member in c.members.values_mut() {

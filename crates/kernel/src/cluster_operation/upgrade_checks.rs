@@ -119,7 +119,7 @@ pub(super) fn unready_standbys(
 fn of_cluster(view: &View, cluster: &Cluster) -> Vec<String> {
     let store = &view.me.store;
     let obstacles = [
-        (!view.me.early_failover).then(|| format!("this DCS ({store}) cannot change several keys in one transaction, which the commit needs; hint: upgrade manually")),
+        (!view.me.transactions).then(|| format!("this DCS ({store}) cannot change several keys in one transaction, which the commit needs; hint: upgrade manually")),
         view.settings.pause.then(|| "maintenance mode is on; hint: run pgherd resume".to_owned()),
         view.settings.standby_cluster.as_ref().map(|_| "this is a standby cluster; hint: upgrade the primary cluster, and then clone this one again".to_owned()),
         cluster.manual().map(|_| "a switchover is requested or scheduled; hint: cancel it with pgherd flush".to_owned()),

@@ -59,8 +59,10 @@ pub struct Me {
     /// The lease of the previous agent with this name, which has certainly exited. Its member key
     /// may still exist.
     pub predecessor: Option<LeaseId>,
-    /// The DCS has the transactions that early failover requires.
+    /// The DCS supports the takeover of an early failover.
     pub early_failover: bool,
+    /// The DCS has the transactions that a major upgrade requires.
+    pub transactions: bool,
     /// The member name that this node has recorded for its data directory before it was renamed.
     pub former_name: Option<MemberName>,
     /// The configured virtual IP addresses for replicas.

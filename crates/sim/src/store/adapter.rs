@@ -17,6 +17,8 @@ pub struct Timers {
     lock: ObservedLease<u64>,
     /// The version of the record that the last read found expired.
     expired_version: Option<u64>,
+    /// The lease of the lock in the last read.
+    pub(super) last_lock: Option<LeaseId>,
     /// Kubernetes: the signs of life.
     signs: BTreeMap<LeaseId, ObservedLease<u64>>,
     /// Every lease that this agent has used.
@@ -58,7 +60,9 @@ impl World {
             proves,
             record_version,
             is_free,
-            held_lock: matches!(request, Request::Write(Some(lease), _) if holder == Some(lease)),
+            held_lock: matches!(request, Request::Write(Some(lease), _) if holder == Some(lease))
+                && self.incomplete_takeover().is_none(),
+            permits_takeover: self.permits_takeover(&request),
             objects: self.store.kubernetes.versions,
         };
         Sent { request, basis }
@@ -90,11 +94,24 @@ impl World {
             {
                 Step::Next(Request::FenceSync(*lease, *guard))
             }
+            (_, Request::TakeOver(lease, ..), Reply::TookOver(_))
+                if self.setup.store == Store::Kubernetes =>
+            {
+                Step::Next(Request::CompareLeader(*lease))
+            }
+            (Kind::TakeOver(_), Request::CompareLeader(_), Reply::Yes) => {
+                Step::Next(Request::Range)
+            }
+            (Kind::TakeOver(_), Request::CompareLeader(_), _) => {
+                Step::Done(Err(DcsError::Conflict))
+            }
             (_, Request::FenceSync(lease, _), Reply::No) => {
                 self.trace.count("happened:second step refused");
                 Step::Next(Request::Release(*lease, None))
             }
-            (Kind::Acquire(_), Request::Release(..), _) => Step::Done(Err(DcsError::Conflict)),
+            (Kind::Acquire(_) | Kind::TakeOver(_), Request::Release(..), _) => {
+                Step::Done(Err(DcsError::Conflict))
+            }
             (Kind::Renew(_) | Kind::Move(..), Request::Release(..), _) => {
                 Step::Done(Err(DcsError::KeyMissing))
             }
@@ -133,6 +150,9 @@ impl World {
         // Other members time the record, so a record that an earlier call wrote proves nothing
         // about this call's lease grant.
         if reading.record.written_by != (n, self.nodes[n].inc, call.id) {
+            if self.setup.store == Store::Kubernetes && matches!(call.kind, Kind::TakeOver(_)) {
+                return Step::Next(Request::CompareLeader(grant.lease));
+            }
             return unknown_outcome("the record predates the lease grant");
         }
         match call.kind {
@@ -175,6 +195,7 @@ impl World {
         let (is_vacated, is_ours) = (self.is_vacated(n, lease), self.uses_lease(n, lease));
         let is_ignored = self.setup.injected == Some(InjectedBug::HeartbeatIgnored);
         let timers = &mut self.nodes[n].agent.as_mut()?.timers;
+        timers.last_lock = Some(lease);
         let ttl = Duration::from_millis(record.ttl_ms);
         let expires_at = timers.lock.observe(record.version, ttl, local);
         expiries.push(expires_at);

@@ -53,7 +53,9 @@ impl Store {
                 "reason:TakingVanishedKeyAgain",
             ],
             Self::Kubernetes => &[
+                "happened:crash between the steps of a takeover",
                 "happened:crash between the steps of an acquire",
+                "happened:early failover",
                 "happened:record expired",
                 "happened:second step refused",
                 "happened:version conflict",
@@ -121,12 +123,12 @@ impl World {
         self.etcd_changed();
     }
 
-    /// Node `n` has completed the first step of an acquire.
-    pub(super) fn maybe_crash_between_steps(&mut self, n: usize) {
+    /// Node `n` has completed the first step of `what`.
+    pub(super) fn maybe_crash_between_steps(&mut self, n: usize, what: &str) {
         let is_due = std::mem::take(&mut self.store.kubernetes.crashes_next_holder);
         if is_due && self.now < self.setup.heal_at {
             self.trace
-                .count("happened:crash between the steps of an acquire");
+                .count(&format!("happened:crash between the steps of {what}"));
             self.agent_exit(n);
             let at = self.now + self.rng.range(200, 2000);
             self.push(at.min(self.setup.heal_at), Ev::AgentStart { n });

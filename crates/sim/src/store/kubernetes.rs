@@ -1,5 +1,6 @@
 //! The Kubernetes API server. It expires nothing, and a write is atomic for one object only.
 
+use super::takeover::Incomplete;
 use super::{Basis, Response, Sent};
 use crate::etcd::{Reply, Request};
 use crate::mutants::InjectedBug;
@@ -11,8 +12,10 @@ use std::collections::BTreeMap;
 /// while its key is absent.
 #[derive(Copy, Clone, Debug, Default)]
 pub struct Versions {
-    sync: u64,
+    pub(super) sync: u64,
     config: u64,
+    /// Stands for the `acquireTime` of the leader object.
+    pub(super) acquisition: u64,
 }
 
 #[derive(Debug, Default)]
@@ -21,7 +24,8 @@ pub struct Kubernetes {
     /// The sign of life and the TTL of each lease.
     pub signs: BTreeMap<LeaseId, (u64, u64)>,
     /// The second step of the last acquire has been applied.
-    is_confirmed: bool,
+    pub(super) is_confirmed: bool,
+    pub(super) takeover: Option<Incomplete>,
     /// Another client has changed the leader object since an agent last read it.
     pub has_foreign_change: bool,
     /// The next agent that takes the lock crashes before the second step.
@@ -33,7 +37,13 @@ pub struct Kubernetes {
 }
 
 impl Kubernetes {
+    pub(super) fn lock_replaced(&mut self) {
+        self.versions.acquisition += 1;
+        self.takeover = None;
+    }
+
     pub(super) fn objects_replaced(&mut self) {
+        self.lock_replaced();
         self.versions.sync += 1;
         self.versions.config += 1;
         (self.has_foreign_change, self.is_confirmed) = (true, true);
@@ -56,6 +66,7 @@ fn object(request: &Request) -> Object {
         | Request::CreateLeader(..)
         | Request::Release(..)
         | Request::MoveKeys { .. } => Object::Leader,
+        Request::TakeOver(..) | Request::RepeatSync(_) => Object::Sync,
         Request::Write(_, write) => match **write {
             DcsWrite::Status(_)
             | DcsWrite::LegacyOptime(_)
@@ -92,7 +103,15 @@ impl World {
             return Response::VersionConflict;
         }
         let is_confirmed = server.is_confirmed;
+        if object == Object::Leader
+            && let Some(response) = self.write_lock_during_takeover(n, request, basis)
+        {
+            return response;
+        }
         Response::Plain(match request {
+            Request::TakeOver(lease, takeover, _) => {
+                self.commit_takeover(n, *lease, takeover, basis)
+            }
             Request::KeepAlive(lease) => {
                 self.write_sign_of_life(*lease);
                 Reply::Ttl(self.ttl_of(*lease))
@@ -102,8 +121,9 @@ impl World {
                 if matches!(reply, Reply::Yes) {
                     self.store.kubernetes.is_confirmed =
                         self.setup.injected == Some(InjectedBug::SecondStepSkipped);
+                    self.store.kubernetes.lock_replaced();
                     self.deliver_queued_writes();
-                    self.maybe_crash_between_steps(n);
+                    self.maybe_crash_between_steps(n, "an acquire");
                 }
                 reply
             }
@@ -140,6 +160,9 @@ impl World {
                 let reply = self.serve_keys(n, request);
                 match reply {
                     Reply::Granted(lease, _) => self.write_sign_of_life(lease),
+                    Reply::Yes if object == Object::Sync => {
+                        self.store.kubernetes.versions.sync += 1
+                    }
                     // A candidate must not act on an older `failsafe` or `status`, so every write
                     // of the leader object changes the record.
                     Reply::Yes if object == Object::Leader => {
@@ -206,7 +229,7 @@ impl World {
     }
 
     /// The queued writes arrive before or shortly after the second step of an acquire.
-    fn deliver_queued_writes(&mut self) {
+    pub(super) fn deliver_queued_writes(&mut self) {
         self.store.kubernetes.queues_writes_until = 0;
         for (n, request) in std::mem::take(&mut self.store.kubernetes.queued) {
             let at = self.now + self.rng.below(15);

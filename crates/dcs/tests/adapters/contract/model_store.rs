@@ -133,6 +133,7 @@ impl Dcs for ModelClient {
     fn capabilities(&self) -> Capabilities {
         Capabilities {
             transactions: true,
+            takeover: true,
             native_leases: true,
         }
     }

@@ -30,7 +30,7 @@ pub async fn every_write_of_sync_keeps_unknown_fields(store: &mut dyn Server) {
             json!({"leader": "a", "quorum": 0, "sync_standby": "b", "cross_site_mode": mode})
         );
     }
-    if !b.capabilities().transactions {
+    if !b.capabilities().takeover {
         return;
     }
     let before = store.get("sync");

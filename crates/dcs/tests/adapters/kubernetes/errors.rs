@@ -5,7 +5,7 @@ use crate::common::scripted::{Received, Scripted};
 use crate::common::*;
 use pgherd_dcs::WatchEnded;
 use pgherd_dcs::kubernetes::ApiServer;
-use pgherd_types::{DcsError, LeaseId, RevisionGuard};
+use pgherd_types::{DcsError, DcsWrite, LeaseId, MemberDoc, RevisionGuard};
 use serde_json::{Value, json};
 use std::sync::Mutex;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -270,4 +270,32 @@ fn the_description_has_kubectl_commands() {
             "kubectl annotate -n db endpoints main-config initialize- pgherdClaim-"
         ]
     );
+}
+
+#[actix_rt::test]
+async fn a_read_omits_a_heartbeat_that_was_written_after_it_began() {
+    let scripted = Scripted::start(|request| {
+        let Ok(patch) = serde_json::from_str::<Value>(&request.body) else {
+            return list(request, 7, &[]);
+        };
+        let pod = object("a", 8, patch["metadata"]["annotations"].clone());
+        Some((200, pod.to_string()))
+    });
+    let a = client("a", &scripted);
+    let lease = lease_of(&a).await;
+    let mut slow_read = a.read(soon());
+    std::future::poll_fn(|context| {
+        assert!(slow_read.as_mut().poll(context).is_pending());
+        std::task::Poll::Ready(())
+    })
+    .await;
+    let doc = MemberDoc {
+        heartbeat: Some(1),
+        ..MemberDoc::default()
+    };
+    a.write(Some(lease), DcsWrite::Member(Box::new(doc)), soon())
+        .await
+        .unwrap();
+    let cluster = slow_read.await.unwrap().cluster;
+    assert_eq!(cluster.members[&"a".into()].doc.heartbeat, None);
 }

@@ -1,5 +1,7 @@
 //! Expiry, foreign writes, labels and Endpoints, with a real API server.
 
+mod takeover;
+
 use crate::common::*;
 use crate::contract::kubernetes_store::{CONFIG_MAPS, ENDPOINTS, KubernetesStore};
 use crate::contract::{Server, Store, joined, leader_in};

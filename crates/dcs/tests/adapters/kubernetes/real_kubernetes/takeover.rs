@@ -1,0 +1,107 @@
+//! The state between the two writes of a takeover.
+
+use super::await_label;
+use crate::common::*;
+use crate::contract::early_failover::{led_by_a, takeover};
+use crate::contract::kubernetes_store::{CONFIG_MAPS, ENDPOINTS, KubernetesStore};
+use crate::contract::{Store, joined};
+use pgherd_types::{DcsError, DcsWrite, LeaseId, RevisionGuard};
+use serde_json::json;
+
+const REFUSED: Result<(), DcsError> = Err(DcsError::Conflict);
+
+/// The API server rejects the second write, because Endpoints must not have a loopback address.
+async fn interrupted_takeover(store: &KubernetesStore) -> (Client, LeaseId) {
+    let b = store.client("b");
+    let status = json!({"status": {"podIP": "127.0.0.1", "podIPs": [{"ip": "127.0.0.1"}]}});
+    store
+        .api
+        .call("PATCH", &store.path("pods/b/status"), &status);
+    let (b, on_b) = joined(b).await;
+    let request = takeover(&reading(&b).await.cluster);
+    let result = b.take_over(on_b, request, soon()).await;
+    assert!(
+        matches!(result, Err(DcsError::OutcomeUnknown(_))),
+        "{result:?}"
+    );
+    assert_eq!(store.get("leader").as_deref(), Some("a"));
+    // A new client also restores the Pod's address.
+    (store.client("b"), on_b)
+}
+
+#[actix_rt::test]
+#[ignore = "make test SUITE=stores"]
+async fn the_first_write_deposes_the_leader_and_a_renewal_completes_the_takeover() {
+    let store = KubernetesStore::shared(ENDPOINTS);
+    let (a, on_a) = led_by_a(&store).await;
+    await_label(&store, "a", "role", Some("primary")).await;
+    let (b, on_b) = interrupted_takeover(&store).await;
+    let (c, on_c) = joined(store.client("c")).await;
+    renewed(&a, on_a, "the cache of a lacks the takeover").await;
+    let cluster = reading(&c).await.cluster;
+    let leader = cluster.leader.clone().unwrap();
+    assert_eq!((leader.name.as_str(), leader.lease), ("b", Some(on_b)));
+    let alone = sync("a", 0, cluster.sync.revision());
+    assert_eq!(a.write(Some(on_a), alone, soon()).await, REFUSED);
+    assert_eq!(a.release(on_a, None, soon()).await, REFUSED);
+    assert_eq!(b.release(on_b, None, soon()).await, REFUSED);
+    assert_eq!(
+        b.write(Some(on_b), DcsWrite::Status(status(7)), soon())
+            .await,
+        REFUSED
+    );
+    assert_eq!(
+        c.take_over(on_c, takeover(&cluster), soon())
+            .await
+            .map(drop),
+        REFUSED
+    );
+    assert_eq!(
+        c.acquire(on_c, RevisionGuard::Unguarded, soon()).await,
+        REFUSED
+    );
+
+    renewed(&b, on_b, "the takeover is completed").await;
+    let endpoints = store.read("endpoints/main");
+    assert_eq!(endpoints["subsets"][0]["addresses"][0]["hostname"], "b");
+    await_label(&store, "b", "role", Some("primary")).await;
+    await_label(&store, "a", "role", None).await;
+}
+
+#[actix_rt::test]
+#[ignore = "make test SUITE=stores"]
+async fn after_a_change_of_config_the_lock_expires_with_the_former_lease() {
+    let store = KubernetesStore::shared(ENDPOINTS);
+    let (a, on_a) = led_by_a(&store).await;
+    let (b, on_b) = interrupted_takeover(&store).await;
+    reading(&b).await;
+    store.put("config", r#"{"pause":true}"#);
+    assert_eq!(b.renew(on_b, true, soon()).await.map(drop), REFUSED);
+    b.revoke(on_b, soon()).await;
+    assert_eq!(store.get("leader").as_deref(), Some("a"));
+    assert_eq!(reading(&a).await.cluster.leader.unwrap().name.as_str(), "b");
+    assert_eq!(a.renew(on_a, true, soon()).await.map(drop), REFUSED);
+
+    store.annotate(&store.object_of("leader"), json!({"ttl": "1"}));
+    let (c, on_c) = joined(store.client("c")).await;
+    let cluster = eventually(PATIENCE, "the lock expires", async || {
+        Some(reading(&c).await.cluster).filter(|it| it.leader.is_none())
+    })
+    .await;
+    let guard = RevisionGuard::At(cluster.sync.revision());
+    c.acquire(on_c, guard, soon()).await.unwrap();
+    assert_eq!(reading(&a).await.cluster.leader.unwrap().lease, Some(on_c));
+}
+
+#[actix_rt::test]
+#[ignore = "make test SUITE=stores"]
+async fn votes_for_another_tools_write_of_sync_must_be_repeated() {
+    let store = KubernetesStore::shared(CONFIG_MAPS);
+    led_by_a(&store).await;
+    store.put("sync", r#"{"leader":"a","sync_standby":"b"}"#);
+    let (b, on_b) = joined(store.client("b")).await;
+    for expected in [REFUSED, Ok(())] {
+        let request = takeover(&reading(&b).await.cluster);
+        assert_eq!(b.take_over(on_b, request, soon()).await.map(drop), expected);
+    }
+}
