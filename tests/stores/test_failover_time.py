@@ -9,7 +9,7 @@ from harness.products import PGHERD
 from .cluster import wait_for_commit
 
 CONFIGURATION = DYNAMIC | {"ttl": 30, "loop_wait": 10, "retry_timeout": 10, "synchronous_mode": True}
-CONSUL_LIMIT = 2
+EARLY_LIMIT = 2
 
 
 def failover_time(new_cluster, product):
@@ -17,7 +17,7 @@ def failover_time(new_cluster, product):
     with new_cluster(product.name.lower(), products=[product] * 3, dynamic=CONFIGURATION) as cluster:
         cluster.bootstrap()
         old, standby = cluster.leader(), cluster.wait_for_synchronous_standby()
-        if product.name == PGHERD and "consul" in cluster.dcs_config(old):
+        if product.name == PGHERD:
             cluster.wait_for_early_failover()
         with cluster.writing_everywhere() as writers:
             # The first change may be due to the new write load.
@@ -36,16 +36,12 @@ class TestConsul:
 
     def test_early_failover(self, new_cluster, pgherd, patroni):
         ours, theirs = (failover_time(new_cluster, product) for product in (pgherd, patroni))
-        assert ours <= CONSUL_LIMIT < theirs
+        assert ours <= EARLY_LIMIT < theirs
 
 
-class TestConfigMaps:
+class TestConfigMaps(TestConsul):
     store = "configmaps"
 
-    def test_failover_is_no_slower_than_patroni(self, new_cluster, pgherd, patroni):
-        ours, theirs = (failover_time(new_cluster, product) for product in (pgherd, patroni))
-        assert ours <= theirs
 
-
-class TestEndpoints(TestConfigMaps):
+class TestEndpoints(TestConsul):
     store = "endpoints"
