@@ -255,12 +255,13 @@ impl View {
         let Some(postgres) = self.postgres.get() else {
             return false;
         };
-        // A voter took over in an early failover and has released the lock again.
+        // A voter took over in an early failover and has released the lock again. PostgreSQL may be
+        // down by now, because an isolated primary stops.
         let names_another = cluster
             .sync
             .active()
             .is_some_and(|key| !key.is_led_by(&SyncName::from(&self.me.name)));
-        if self.may_be_succeeded_early() && self.may_be_writable() && names_another {
+        if self.may_be_succeeded_early() && names_another {
             return true;
         }
         let ours = match postgres.serving() {
