@@ -50,6 +50,7 @@ impl Node {
         // Maintenance mode stays on until the `config` key shows otherwise.
         settings.pause |= records.paused;
         let mut view = View::new(me, settings, records.leader_grant, now);
+        view.sync.inherits_writes = records.leader_grant.is_some();
         view.unmanaged = records.unmanaged;
         view.dcs_rollback = DcsRollback::new(records.dcs_progress);
         view.poolers.settings = poolers;

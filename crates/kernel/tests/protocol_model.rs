@@ -224,18 +224,15 @@ fn an_early_failover_without_a_third_member_loses_nothing() {
             (SyncMode::On, Members::ThreeWithOneDown),
             (SyncMode::Quorum, Members::ThreeWithOneDown),
         ] {
-            // Not combined: a restarted agent does not invalidate its predecessor's delayed write.
-            for (crashes, delayed_writes) in [(1, 0), (0, 1)] {
-                let bounds = Bounds {
-                    crashes,
-                    delayed_writes,
-                    reconfigures: members == Members::Two,
-                    kubernetes,
-                    members,
-                    ..EARLY
-                };
-                check(mode, bounds);
-            }
+            let bounds = Bounds {
+                crashes: 1,
+                delayed_writes: 1,
+                reconfigures: members == Members::Two,
+                kubernetes,
+                members,
+                ..EARLY
+            };
+            check(mode, bounds);
         }
     }
 }

@@ -21,6 +21,9 @@ pub struct SyncMemory {
     pub identities: Identities,
     /// The revision compared by a write or deletion of the key whose outcome is unknown.
     pub in_doubt: Option<Option<Revision>>,
+    /// Until the first read: this agent has its predecessor's lease, so a write that the
+    /// predecessor has sent can still be applied.
+    pub inherits_writes: bool,
     /// A requested `synchronous_standby_names` that is not yet known to be in effect. New sessions
     /// show the value before the checkpointer has reloaded it, and until then no commit waits.
     pub ordered: Option<StandbyNames>,
@@ -46,6 +49,9 @@ impl SyncMemory {
     /// Records a read of the `sync` key.
     pub fn key_read(&mut self, seen: &SyncSeen, mode: SyncMode) {
         self.last_key = remember(self.last_key.take(), mode, seen);
+        if core::mem::take(&mut self.inherits_writes) {
+            self.in_doubt = seen.revision().map(Some);
+        }
         if self
             .in_doubt
             .is_some_and(|compared| compared != seen.revision())

@@ -233,7 +233,11 @@ impl Protocol {
             }
             Action::Replayed(at) => cluster.nodes[at].replays = false,
             Action::Deposed(at) => cluster.end(at, Role::Standby),
-            Action::StartPrimary(at) => cluster.nodes[at].role = Role::Primary,
+            Action::StartPrimary(at) => {
+                // A restarted agent always doubts. That matters only if writes can be delayed.
+                let node = &mut cluster.nodes[at];
+                (node.role, node.in_doubt) = (Role::Primary, cluster.delayed_writes > 0);
+            }
             Action::Release(at) => {
                 cluster.end(at, Role::Standby);
                 (cluster.leader, cluster.lease) = (None, 0);
