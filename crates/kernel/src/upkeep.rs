@@ -2,6 +2,7 @@
 //! leader's keys, observations of PostgreSQL, slots and synchronous replication.
 
 use crate::election::lost_wal;
+use crate::election::race;
 use crate::leader::failsafe;
 use crate::operator::validation;
 use crate::report::history;
@@ -328,6 +329,9 @@ impl<'v> UpkeepPlanner<'v> {
         changes_at.into_iter().for_each(|at| self.wake(at));
         let doc = MemberDoc {
             heartbeat,
+            failsafe_hold: view.may_be_succeeded_early()
+                && !view.key_is_ours()
+                && race::failsafe_ack_until(view, self.now).is_some(),
             poolers,
             operation,
             ..doc

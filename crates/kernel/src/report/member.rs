@@ -1,6 +1,6 @@
 //! The status that this node publishes: its member key, its role and its state.
 
-use crate::election::{ineligibility, race};
+use crate::election::ineligibility;
 use crate::report::{history, progress, slow_network};
 use crate::state::operator_requests::PendingRequest;
 use crate::state::requests::{LEASE, LOCK, RELEASE};
@@ -94,9 +94,7 @@ pub(crate) fn member_doc(view: &View, verdict: &Verdict, now: Instant) -> Option
             && supports_early_failover(running),
         supports_challenges: true,
         heartbeat: None,
-        failsafe_hold: view.may_be_succeeded_early()
-            && !view.key_is_ours()
-            && race::failsafe_ack_until(view, now).is_some(),
+        failsafe_hold: false,
         detects_rollback: true,
         commits_wait: view.settings.sync_mode() != SyncMode::Off && view.server.commits_wait(),
         slot: Some(view.me.slot_name()),
