@@ -99,7 +99,7 @@ fn a_resignation_needs_no_challenge() {
 fn the_heartbeat_of_the_leader_changes_with_that_of_a_voter() {
     let response = |value| {
         let (view, now) = primary()
-            .with_cluster(|it| doc(it, "b").heartbeat = value)
+            .with_cluster(|it| doc(it, "c").heartbeat = value)
             .build();
         heartbeat(&view, now.mono).0
     };
