@@ -216,6 +216,7 @@ fn a_takeover_in_two_writes_loses_nothing() {
 }
 
 #[test]
+#[ignore = "long: part of make test-all"]
 fn an_early_failover_without_a_third_member_loses_nothing() {
     for kubernetes in [false, true] {
         for (mode, members) in [
