@@ -31,6 +31,8 @@ pub(super) struct Challenge {
     was_delayed: bool,
     /// The leader has responded, so the link is known to be broken.
     has_response: bool,
+    /// The voter has acted on the failure. Only a response, not a slow round, stops the takeover.
+    has_voted: bool,
 }
 
 impl Challenge {
@@ -43,6 +45,7 @@ impl Challenge {
             rounds: 0,
             was_delayed,
             has_response: false,
+            has_voted: false,
         }
     }
 
@@ -78,7 +81,11 @@ impl Challenge {
     }
 
     pub fn leader_responded(&mut self) {
-        (self.rounds, self.has_response) = (0, true);
+        (self.rounds, self.has_response, self.has_voted) = (0, true, false);
+    }
+
+    pub fn voted(&mut self) {
+        self.has_voted = true;
     }
 
     /// Has the leader failed to respond, although the DCS works?
@@ -93,7 +100,7 @@ impl Challenge {
             let tolerated = millis(settings.early_failover_timeout);
             needed = needed.max(1 + tolerated.div_ceil(millis(SLOW_HEARTBEAT_INTERVAL)));
         }
-        self.rounds >= needed && !self.is_overdue(now)
+        self.has_voted || (self.rounds >= needed && !self.is_overdue(now))
     }
 
     pub fn is_overdue(&self, now: Instant) -> bool {

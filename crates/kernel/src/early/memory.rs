@@ -327,6 +327,7 @@ impl EarlyMemory {
             } => {
                 self.voters = Some(TrackedRequest::new(*round, now));
                 self.fencing_vote(*revision, leader, now);
+                self.probes.challenge.iter_mut().for_each(Challenge::voted);
             }
             EarlyStep::TakeOver(_) => {}
             EarlyStep::RevokeVote(_) => self.revocation = Some(TrackedRequest::new((), now)),

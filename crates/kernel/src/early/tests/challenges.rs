@@ -122,3 +122,14 @@ fn a_failsafe_acknowledgement_of_the_only_voter_is_reported_as_an_obstacle() {
         Some(Unavailable::FailsafeHold.to_string())
     );
 }
+
+#[test]
+fn only_a_response_stops_the_takeover_after_the_vote() {
+    let (settings, later) = (Settings::default(), Instant::from_millis(5_000));
+    let mut challenge = crate::early::challenge::Challenge::new(1, false, Instant::default());
+    challenge.voted();
+    challenge.read(Some(1), later);
+    assert!(challenge.has_succeeded(&settings, later));
+    challenge.leader_responded();
+    assert!(!challenge.has_succeeded(&settings, later));
+}
