@@ -23,7 +23,7 @@ pub enum Unavailable {
     NoChallenges(MemberName),
     /// Too few of the standbys in the `sync` key are members that could vote.
     VotersMissing,
-    /// Every voter is bound by a failsafe acknowledgement.
+    /// A voter is bound by a failsafe acknowledgement, and may have the most WAL.
     FailsafeHold,
     /// The DCS cannot perform the takeover.
     NoTransactions(&'static str),
@@ -184,7 +184,7 @@ fn expected(view: &View) -> Result<(), Unavailable> {
             Err(Unavailable::NoChallenges(name.clone()))
         }
         _ if voters.clone().count() <= key.quorum as usize => Err(Unavailable::VotersMissing),
-        _ if voters.clone().all(|it| it.doc.failsafe_hold) => Err(Unavailable::FailsafeHold),
+        _ if voters.clone().any(|it| it.doc.failsafe_hold) => Err(Unavailable::FailsafeHold),
         _ => Ok(()),
     }
 }
