@@ -70,7 +70,13 @@ fn blocked_since(view: &View, key: &SyncKey) -> Option<Instant> {
 
 /// When load balancers should stop routing clients to this primary, if nothing changes.
 pub fn isolated_at(view: &View) -> Option<Instant> {
-    replaceable_at(view, ISOLATION_DELAY, ISOLATION_DELAY + CHALLENGE_TIME)
+    // With more members, this delay applies only while the primary is in contact with some of them.
+    // A stalled voter is then far more likely than a takeover.
+    let challenged_delay = match view.cluster.get()?.members.len() {
+        ..=2 => ISOLATION_DELAY + CHALLENGE_TIME,
+        _ => challenged_delay(view, ISOLATION_DELAY),
+    };
+    replaceable_at(view, ISOLATION_DELAY, challenged_delay)
 }
 
 /// When PostgreSQL is stopped if nothing changes. An outage that the voters are configured to
@@ -80,18 +86,25 @@ pub fn isolated_at(view: &View) -> Option<Instant> {
 /// the members get half the lease time to respond, unless a statement can succeed without them.
 pub fn stop_deadline(view: &View) -> Option<Instant> {
     let settings = &view.settings;
-    let acknowledges_nothing = view.server.commits_wait() && !view.unreplicated.are_stranded();
-    let delay = match settings.failsafe_mode && acknowledges_nothing {
+    let delay = match settings.failsafe_mode && acknowledges_nothing(view) {
         true => settings.ttl / 2,
         false => ISOLATION_DELAY,
     };
     let delay = delay.max(settings.early_failover_timeout);
-    let challenged_delay = match acknowledges_nothing {
-        true => delay.max(settings.ttl / 2),
-        false => delay + CHALLENGE_TIME,
-    };
-    replaceable_at(view, delay, challenged_delay)
+    replaceable_at(view, delay, challenged_delay(view, delay))
         .filter(|_| view.may_be_writable() && view.key_is_ours())
+}
+
+fn acknowledges_nothing(view: &View) -> bool {
+    view.server.commits_wait() && !view.unreplicated.are_stranded()
+}
+
+/// What replaces `delay` if only a challenge could lead to a takeover.
+fn challenged_delay(view: &View, delay: Duration) -> Duration {
+    match acknowledges_nothing(view) {
+        true => delay.max(view.settings.ttl / 2),
+        false => delay + CHALLENGE_TIME,
+    }
 }
 
 /// The time after which this primary may have been replaced without noticing it. No member takes
