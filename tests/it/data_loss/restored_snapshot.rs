@@ -36,7 +36,11 @@ fn restore_snapshot(node: &Node) {
 /// The leader's snapshot has the rows 1 to 100. Both members have the rows 1 to 1,000.
 fn cluster_with_outdated_snapshot() -> Cluster {
     let mut cluster = Cluster::prepare(2, options_with(90, 1, 5));
-    bootstrap_with(&cluster, &json!({"synchronous_mode": true}));
+    // The leader must still hold the lock when it returns.
+    bootstrap_with(
+        &cluster,
+        &json!({"synchronous_mode": true, "early_failover": false}),
+    );
     start_with_ledger(&mut cluster);
     insert_rows(&cluster.nodes[0], 1..=100);
     take_snapshot(&cluster.nodes[0]);
