@@ -28,7 +28,7 @@ fn a_dead_primary_is_not_reported_as_running_while_its_member_key_remains() {
     eventually(PATIENCE, "the lease has the new ttl", || {
         lease_left_s(&cluster.nodes[old]).filter(|left| *left > 200.0)
     });
-    await_status(&cluster, old, (0, "OK"), "within seconds");
+    await_status(&cluster, old, (0, "OK"), "can take over");
     for standby in cluster.others(old) {
         eventually(PATIENCE, "the standby is a voter", || {
             (cluster.nodes[standby].check("/quorum") == Some(200)).then_some(())
