@@ -1,5 +1,5 @@
 //! How long would a failover take after a power loss of the leader's machine? The constants are
-//! rounded results of the outage benchmark.
+//! estimates.
 
 use super::observed::Observed;
 use pgherd_api::explain::LeaseWait;
