@@ -1,6 +1,10 @@
 //! Failsafe mode: the primary keeps running during an etcd outage if all members acknowledge it.
 
+use crate::scenario::{
+    bootstrap_with, freeze_until_replaced, long_lease, start_for_early_failover,
+};
 use crate::support::*;
+use pgherd_testkit::node::Node;
 use serde_json::json;
 use std::time::{Duration, Instant};
 
@@ -110,4 +114,22 @@ fn restarted_agents_know_that_no_failsafe_acknowledgement_is_outstanding() {
         );
     }
     assert_nothing_lost(&cluster, primary, &writer.stop());
+}
+
+/// The `ttl` outlasts every wait of the test, and so would a hold that the leader does not release.
+#[test]
+fn a_new_standby_takes_over_without_waiting_for_the_ttl() {
+    let mut cluster = Cluster::prepare(3, long_lease());
+    bootstrap_with(&cluster, &json!({"failsafe_mode": true}));
+    start_for_early_failover(&mut cluster, "on");
+    let is_released = |node: &Node| {
+        let listed = node.get("/failsafe").map(|it| it.json());
+        listed.is_some_and(|it| it[&node.name].is_string())
+            && node.status()["pgherd"]["promised_ms"].is_null()
+    };
+    eventually(PATIENCE, "all members are listed and released", || {
+        cluster.nodes.iter().all(is_released).then_some(())
+    });
+    let promoted = &cluster.nodes[freeze_until_replaced(&cluster)];
+    assert_eq!(promoted.sql("SELECT count(*) FROM ledger"), ["100"]);
 }

@@ -1,6 +1,5 @@
 """Follows manual pages as a reader does, on a build machine and three servers."""
 
-import json
 import os
 import re
 import subprocess
@@ -38,8 +37,6 @@ class Reader:
         for block in blocks:
             print(f"\n  {block} {block.location.lower()}", end="")
             for machine in self.machines(block):
-                if page == QUICKSTART and "pgherd switchover" in block.commands:
-                    wait_until("pg2 is eligible", lambda: not self._failsafe_delay("pg2"), STATE_TIMEOUT, 0.5)
                 if all(READ_ONLY.search(command) for command in block.commands.splitlines()):
                     wait_until(f"{block} matches the page", lambda: self._check(block, machine), STATE_TIMEOUT, 0.5)
                 else:
@@ -59,9 +56,6 @@ class Reader:
     def machines(self, block: pages.Block) -> list[str]:
         special = {"Where you build": [BUILD_MACHINE], "On every server": list(self.servers), "On any server": ["pg1"]}
         return special.get(block.location, block.location.removeprefix("On ").split(" and "))
-
-    def _failsafe_delay(self, machine: str) -> int:
-        return json.loads(self.run(machine, "curl -s localhost:8008/patroni"))["pgherd"].get("promised_ms", 0)
 
     def _check(self, block: pages.Block, machine: str) -> bool:
         output = self.run(machine, block.commands)

@@ -6,13 +6,14 @@
 //! explanation.
 //!
 //! Other members are known only through their member keys, which may be stale and do not show a
-//! broken watchdog, a failsafe acknowledgement or a failing `pre_promote` script. Only the member
-//! itself can give a definite result.
+//! broken watchdog or a failing `pre_promote` script. Only the member itself can give a definite
+//! result.
 
 use crate::election::race;
 use crate::election::unreadable::{position, status_from_member_key};
 use crate::same_moment::aligned;
 use crate::state::disks::DiskMemory;
+use crate::state::failsafe::{FailsafeAcks, FailsafeMemory};
 use crate::state::leader_lease::LeaderLease;
 use crate::state::leadership::Leadership;
 use crate::state::local_wal::LocalWal;
@@ -298,7 +299,13 @@ fn become_member(view: &mut View, member: &Member, now: Now) {
     view.watchdog_failed = false;
     view.leadership = Leadership::default();
     view.promotion = PromotionMemory::default();
-    view.failsafe.forget_acks();
+    view.failsafe = FailsafeMemory::new(FailsafeAcks {
+        known_since: now.mono,
+        last: None,
+    });
+    if doc.failsafe_ack.is_none() && !doc.failsafe_hold {
+        view.failsafe.release();
+    }
     view.server = ServerHistory::default();
     view.wal = LocalWal::default();
     view.disks = DiskMemory::default();

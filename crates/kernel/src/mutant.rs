@@ -22,6 +22,8 @@ pub enum Mutant {
     SlotsOneByOne,
     /// A restored DCS is trusted like a current one.
     RollbackIgnored,
+    /// A member considers its failsafe acknowledgement released while the leader's keys exist.
+    FailsafeReleaseAssumed,
     Early(EarlyFault),
 }
 

@@ -156,8 +156,11 @@ impl<'v> UpkeepPlanner<'v> {
         let key_is_unproven = view.may_prove_lock() && !leads;
         let new_ttl = self.changed_ttl(leads);
         let awaits_confirmation = leads && early::awaits_confirmation(view, self.now);
+        // The members stay out of elections until a renewal has followed the last failsafe round.
+        let holds_members = leads && view.requests.failsafe.is_some();
         let is_urgent = key_is_unproven
             || awaits_confirmation
+            || holds_members
             || new_ttl.is_some()
             || view.lease.moving.is_some();
         let in_time = view
@@ -327,11 +330,12 @@ impl<'v> UpkeepPlanner<'v> {
         let operation = cluster_operation::progress(view, self.now);
         let (heartbeat, changes_at) = early::heartbeat(view, self.now);
         changes_at.into_iter().for_each(|at| self.wake(at));
+        let is_held = race::failsafe_ack_until(view, self.now).is_some();
         let doc = MemberDoc {
             heartbeat,
-            failsafe_hold: view.may_be_succeeded_early()
-                && !view.key_is_ours()
-                && race::failsafe_ack_until(view, self.now).is_some(),
+            failsafe_hold: is_held && view.may_be_succeeded_early() && !view.key_is_ours(),
+            failsafe_ack: is_held.then(|| view.failsafe.ack_id()),
+            failsafe_releases: failsafe::releases(view, cluster, self.now),
             poolers,
             operation,
             ..doc
@@ -692,6 +696,8 @@ fn is_awaited(written: &MemberDoc, doc: &MemberDoc) -> bool {
     written.role != doc.role
         || written.timeline != doc.timeline
         || written.heartbeat != doc.heartbeat
+        || written.failsafe_ack != doc.failsafe_ack
+        || written.failsafe_releases != doc.failsafe_releases
         || written.poolers != doc.poolers
         || written.operation != doc.operation
 }

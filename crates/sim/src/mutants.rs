@@ -31,6 +31,7 @@
 //! HeartbeatOfLeaderIgnored  L6           a challenge succeeds although the leader responds
 //! SlowDcsConfirms           L6           a challenge succeeds while the DCS is unresponsive
 //! RollbackIgnored           S3, S12      a DCS that has gone back in time is trusted
+//! FailsafeReleaseAssumed    S1           a failsafe acknowledgement ends without a release
 //! HeartbeatIgnored          S10          on Consul, the lock is free once the session has ended
 //! AcquireNotConditional     S10, S2      an acquire replaces a record that it has not timed
 //! SecondStepSkipped         S11          on Kubernetes, an acquire leaves the sync object alone
@@ -72,7 +73,7 @@ pub enum InjectedBug {
 }
 
 /// Every injected bug, by its command-line name.
-pub const ALL: [(&str, InjectedBug); 32] = [
+pub const ALL: [(&str, InjectedBug); 33] = [
     ("NoMargin", InjectedBug::Kernel(Mutant::NoMargin)),
     (
         "PromoteWithoutLock",
@@ -134,6 +135,10 @@ pub const ALL: [(&str, InjectedBug); 32] = [
         "RollbackIgnored",
         InjectedBug::Kernel(Mutant::RollbackIgnored),
     ),
+    (
+        "FailsafeReleaseAssumed",
+        InjectedBug::Kernel(Mutant::FailsafeReleaseAssumed),
+    ),
     ("HeartbeatIgnored", InjectedBug::HeartbeatIgnored),
     ("AcquireNotConditional", InjectedBug::AcquireNotConditional),
     ("SecondStepSkipped", InjectedBug::SecondStepSkipped),
@@ -158,6 +163,13 @@ impl InjectedBug {
             ],
             Self::Kernel(Mutant::EndlessElectionBackoff) => &[Fault::Switchover],
             Self::Kernel(Mutant::RollbackIgnored) => &[Fault::DcsRolledBack],
+            Self::Kernel(Mutant::FailsafeReleaseAssumed) => &[
+                Fault::EtcdCut,
+                Fault::EtcdFreeze,
+                Fault::Isolation,
+                Fault::PeerCut,
+                Fault::Reboot,
+            ],
             Self::Kernel(Mutant::Early(EarlyFault::RevisionNotCompared)) => &[
                 Fault::SlowLink,
                 Fault::Isolation,
@@ -251,6 +263,11 @@ impl InjectedBug {
                 setup.synchronous(&[SyncMode::On])
             }
             Self::Kernel(Mutant::RollbackIgnored) => Setup::rolling_back(seed),
+            Self::Kernel(Mutant::FailsafeReleaseAssumed) => {
+                let mut setup = setup;
+                setup.settings.failsafe_mode = true;
+                setup
+            }
             Self::HeartbeatIgnored => setup.on(Store::Consul),
             Self::AcquireNotConditional => setup.on(Store::Kubernetes),
             Self::SecondStepSkipped => setup.synchronous(&[SyncMode::On]).on(Store::Kubernetes),

@@ -169,6 +169,11 @@ pub struct MemberDoc {
     /// pgherd extension: the member has given a failsafe acknowledgement, or may have before it
     /// started, and does not take over until that has expired.
     pub failsafe_hold: bool,
+    /// pgherd extension: identifies the failsafe acknowledgement that keeps the member out of
+    /// elections.
+    pub failsafe_ack: Option<u64>,
+    /// pgherd extension, on the leader: the `failsafe_ack` of each member on which it does not rely.
+    pub failsafe_releases: BTreeMap<MemberName, u64>,
     /// pgherd extension, in a synchronous mode: the member's server was last seen without any
     /// [`crate::LocalCommits`].
     pub commits_wait: bool,

@@ -119,6 +119,11 @@ fn fields(document: &Fields<'_>, faults: &mut Faults) -> MemberDoc {
         supports_challenges: is_true("pgherd_challenges"),
         heartbeat: document.get("pgherd_heartbeat").and_then(Value::as_u64),
         failsafe_hold: is_true("pgherd_failsafe_hold"),
+        failsafe_ack: document.get("pgherd_failsafe_ack").and_then(Value::as_u64),
+        failsafe_releases: document
+            .get("pgherd_failsafe_releases")
+            .and_then(|releases| Deserialize::deserialize(releases).ok())
+            .unwrap_or_default(),
         commits_wait: is_true("pgherd_commits_wait"),
         detects_rollback: is_true("pgherd_detects_rollback"),
         certificates: certificates(document.get("pgherd_certificates")),
@@ -289,6 +294,11 @@ pub fn encode_member(doc: &MemberDoc) -> Vec<u8> {
     put(
         "pgherd_failsafe_hold",
         doc.failsafe_hold.then_some(Value::Bool(true)),
+    );
+    put("pgherd_failsafe_ack", doc.failsafe_ack.map(Value::from));
+    put(
+        "pgherd_failsafe_releases",
+        (!doc.failsafe_releases.is_empty()).then(|| json!(doc.failsafe_releases)),
     );
     put("pgherd_heartbeat", doc.heartbeat.map(Value::from));
     put(

@@ -41,6 +41,8 @@ fn full_member() -> MemberDoc {
         supports_challenges: false,
         heartbeat: None,
         failsafe_hold: false,
+        failsafe_ack: None,
+        failsafe_releases: Default::default(),
         conn_url: Some("postgres://10.0.0.1:5432/postgres".into()),
         api_url: Some("http://10.0.0.1:8008/patroni".into()),
         proxy_url: Some("postgres://10.0.0.9:6432/postgres".into()),

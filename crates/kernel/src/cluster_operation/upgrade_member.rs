@@ -237,7 +237,7 @@ fn stay_behind(view: &View, cluster: &Cluster, upgrade: &Upgrade, now: Instant) 
     let is_free = cluster.leader.is_none()
         && view.dcs_lost_since.is_none()
         && view.leader_lease.vanished().is_none()
-        && view.active_failsafe_ack(now).is_none();
+        && (view.failsafe.is_released() || view.active_failsafe_ack(now).is_none());
     if is_free && view.lock(now) == LeaderLock::NotHeld {
         acquire_once(view, now, reason("reverting"))
     } else {

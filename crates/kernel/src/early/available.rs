@@ -54,8 +54,8 @@ impl fmt::Display for Unavailable {
             ),
             Self::VotersMissing => f.write_str("too few synchronous standbys are running"),
             Self::FailsafeHold => f.write_str(
-                "in failsafe mode, a standby does not take over for ttl seconds after its first \
-                 start, a reboot or a DCS outage",
+                "the leader has not yet released a synchronous standby from its failsafe \
+                 acknowledgement",
             ),
             Self::NoTransactions(store) => write!(
                 f,

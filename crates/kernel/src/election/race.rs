@@ -427,9 +427,13 @@ fn awaits_fence(view: &View, now: Instant) -> Option<Verdict> {
 }
 
 /// A primary that has lost the DCS continues if all members acknowledge it, and each of them then
-/// stays out of elections for a while. An acknowledgement is honored even if failsafe mode has been
-/// disabled since. A newly started agent does not know which acknowledgements its predecessor gave.
+/// stays out of elections until the leader releases it, or for `ttl`. An acknowledgement is honored
+/// even if failsafe mode has been disabled since. A newly started agent does not know which
+/// acknowledgements its predecessor gave.
 fn failsafe_hold(view: &View, cluster: &Cluster, now: Instant) -> Option<Verdict> {
+    if view.failsafe.is_released() {
+        return None;
+    }
     if let Some((to, until)) = view.active_failsafe_ack(now) {
         return Some(Verdict::hold_until(
             Reason::FailsafeAcknowledged { to: to.clone() },

@@ -1,6 +1,6 @@
 //! Failsafe mode: the primary keeps accepting writes during a DCS outage as long as every member
 //! acknowledges it. A member that gives a failsafe acknowledgement stays out of elections for
-//! `ttl`.
+//! `ttl`, or until the leader releases it.
 //!
 //! The leader measures `ttl` from before its request, and each member from its response. A complete
 //! round therefore sets the same fence deadline as a lease renewal.
@@ -20,6 +20,14 @@
 //!
 //! The first round starts after `retry_timeout` or a quarter of the usable lease time, whichever is
 //! shorter, which leaves time for retries. A refused request is retried every 0.5 s.
+//!
+//! # Release
+//!
+//! A member that stays out of elections publishes an ID of its latest acknowledgement. The leader
+//! repeats that ID in its own member key once a lease grant has superseded its last round. Having
+//! read the ID, the leader made that statement after the acknowledgement, and any later round needs
+//! a new one. From then on the leader lock alone protects the primary. Patroni and older agents
+//! release nothing.
 //!
 //! # Rejected design: a majority instead of all members
 //!
@@ -54,6 +62,9 @@ const FAILSAFE_RETRY_INTERVAL: Duration = Duration::from_millis(500);
 
 /// How long before an isolated primary is stopped its first round starts.
 const ISOLATION_ROUND_LEAD: Duration = Duration::from_millis(500);
+
+/// Keeps the member key small. Further members are released in turn.
+const RELEASES_MAX: usize = 16;
 
 /// The members to list in the `failsafe` key, including those whose member key expired recently.
 pub fn members(view: &View, now: Instant) -> Topology {
@@ -128,6 +139,19 @@ fn topology(view: &View, cluster: &Cluster) -> Option<Topology> {
             Some(all)
         }
     }
+}
+
+/// The acknowledgements on which this leader does not rely, by member. The fence may still have a
+/// deadline from the previous agent's rounds until this agent has renewed the lease.
+pub fn releases(view: &View, cluster: &Cluster, now: Instant) -> BTreeMap<MemberName, u64> {
+    let renewed_at = view.lease.leader.map(|proof| proof.grant.sent_at);
+    let needs_only_lease =
+        view.leads(now) && renewed_at >= Some(view.began) && view.requests.failsafe.is_none();
+    let members = cluster.members.values().filter(|_| needs_only_lease);
+    members
+        .filter_map(|member| Some((member.name.clone(), member.doc.failsafe_ack?)))
+        .take(RELEASES_MAX)
+        .collect()
 }
 
 /// Whether this node may give a failsafe acknowledgement. It may not while it is the leader or may
@@ -266,6 +290,73 @@ mod tests {
         assert_eq!(refusals(&view, 83_750), (vec!["c".into()], 10));
         asked(&mut view, 84_000, vec![]);
         assert!(refusals(&view, 85_000).0.is_empty());
+    }
+
+    fn renewed(view: &mut crate::View, sent_ms: u64, now_ms: u64) {
+        let grant = LeaseGrant {
+            sent_at: at(sent_ms).mono,
+            ..view.lease.current.unwrap()
+        };
+        let leader_proven = true;
+        let renewal = Observation::LeaseRenewed {
+            grant,
+            leader_proven,
+        };
+        view.apply(renewal, at(now_ms));
+    }
+
+    /// Whether the leader releases an acknowledgement that `c` has published.
+    fn releases(view: &crate::View, ms: u64) -> bool {
+        let mut cluster = Cluster::clone(view.cluster.get().unwrap());
+        let member = cluster.members.get_mut(&"c".into()).unwrap();
+        member.doc.failsafe_ack = Some(7);
+        super::releases(view, &cluster, at(ms).mono) == [("c".into(), 7)].into()
+    }
+
+    #[test]
+    fn acknowledgements_are_released_after_a_renewal_that_followed_the_last_round() {
+        let (mut view, _) = without_dcs();
+        asked(&mut view, 70_000, vec![]);
+        assert!(!releases(&view, 71_000));
+        renewed(&mut view, 69_000, 72_000);
+        assert!(!releases(&view, 72_000));
+        assert_eq!(decide(&view, at(72_000)).upkeep.renew, Some(true));
+        renewed(&mut view, 73_000, 73_100);
+        assert!(releases(&view, 73_100));
+        assert!(!releases(&view, 100_000), "the lease has expired");
+        view.began = at(74_000).mono;
+        assert!(!releases(&view, 74_000), "the grant is inherited");
+    }
+
+    #[test]
+    fn a_round_that_completes_after_the_release_is_ignored() {
+        let (mut view, _) = without_dcs();
+        let decision = decide(&view, at(70_000));
+        view.dispatched(&decision, at(70_000));
+        renewed(&mut view, 70_100, 70_200);
+        assert!(releases(&view, 70_200));
+        let (round, _) = decision.upkeep.failsafe.unwrap();
+        view.apply(response(round, at(70_000).mono, vec![]), at(70_300));
+        assert_eq!(view.lease.kept_until(), None);
+    }
+
+    #[test]
+    fn a_release_applies_only_to_the_latest_acknowledgement() {
+        let (mut view, now) = replica().build();
+        let mut is_held_after = |ack_ms: u64, member: &str, released: u64| {
+            let (to, slots) = ("b".into(), Default::default());
+            view.apply(Observation::FailsafeAcknowledged { to, slots }, at(ack_ms));
+            let mut cluster = Cluster::clone(view.cluster.get().unwrap());
+            let leader = cluster.members.get_mut(&"b".into()).unwrap();
+            leader.doc.failsafe_releases = [(member.into(), released)].into();
+            let (cluster, read_at) = (cluster.into(), now.mono);
+            view.apply(Observation::Cluster { cluster, read_at }, now);
+            crate::election::race::failsafe_ack_until(&view, now.mono).is_some()
+        };
+        assert!(is_held_after(58_000, "a", 57_000));
+        assert!(is_held_after(58_000, "c", 58_000));
+        assert!(!is_held_after(58_000, "a", 58_000));
+        assert!(is_held_after(59_000, "a", 58_000));
     }
 
     #[test]

@@ -95,6 +95,8 @@ pub(crate) fn member_doc(view: &View, verdict: &Verdict, now: Instant) -> Option
         supports_challenges: true,
         heartbeat: None,
         failsafe_hold: false,
+        failsafe_ack: None,
+        failsafe_releases: Default::default(),
         detects_rollback: true,
         commits_wait: view.settings.sync_mode() != SyncMode::Off && view.server.commits_wait(),
         slot: Some(view.me.slot_name()),

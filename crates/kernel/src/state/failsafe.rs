@@ -3,7 +3,7 @@
 
 use alloc::vec::Vec;
 use core::time::Duration;
-use pgherd_types::{Instant, LeaderKey, LeaseId, MemberName};
+use pgherd_types::{Instant, LeaderKey, LeaseId, MemberDoc, MemberName};
 
 /// A failsafe acknowledgement by this node, which keeps it out of elections.
 #[derive(Clone, PartialEq, Eq, Debug)]
@@ -27,6 +27,8 @@ pub struct FailsafeAcks {
 #[derive(Clone, Debug, Default)]
 pub struct FailsafeMemory {
     acks: FailsafeAcks,
+    /// No primary relies on the acknowledgements that this node gave until this time.
+    released: Option<Instant>,
     refused_by: Vec<MemberName>,
     /// The TTL before it was lowered, and the lease of the leader key at that time.
     ttl_before: Option<(Duration, Option<LeaseId>)>,
@@ -43,6 +45,31 @@ impl FailsafeMemory {
     /// The acknowledgements that this node has given.
     pub fn acks(&self) -> &FailsafeAcks {
         &self.acks
+    }
+
+    /// When this node last gave an acknowledgement, or may have.
+    fn latest_at(&self) -> Instant {
+        let last = self.acks.last.as_ref();
+        last.map_or(self.acks.known_since, |ack| ack.at)
+    }
+
+    /// Identifies the latest acknowledgement in the member keys.
+    pub fn ack_id(&self) -> u64 {
+        self.latest_at().as_millis()
+    }
+
+    /// Whether the leader has confirmed that it relies on no acknowledgement of this node.
+    pub fn is_released(&self) -> bool {
+        self.released >= Some(self.latest_at())
+    }
+
+    pub fn release(&mut self) {
+        self.released = Some(self.latest_at());
+    }
+
+    /// Only the ID of the latest acknowledgement shows that the leader's key was written after it.
+    pub fn is_released_by(&self, leader: &MemberDoc, me: &MemberName) -> bool {
+        leader.failsafe_releases.get(me) == Some(&self.ack_id())
     }
 
     /// The members that gave this primary no acknowledgement in the last round.
@@ -62,10 +89,6 @@ impl FailsafeMemory {
             at: now,
             lasts: self.ack_duration(ttl),
         });
-    }
-
-    pub fn forget_acks(&mut self) {
-        self.acks = FailsafeAcks::default();
     }
 
     pub fn round_ended(&mut self, refused_by: Vec<MemberName>) {

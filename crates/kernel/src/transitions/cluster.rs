@@ -31,6 +31,12 @@ impl View {
         if let Some(leader) = &cluster.leader {
             self.leader_read(leader, now);
         }
+        if let Some(leader) = cluster.leader_member()
+            && (self.failsafe.is_released_by(&leader.doc, &self.me.name)
+                || planted!(self, FailsafeReleaseAssumed))
+        {
+            self.failsafe.release();
+        }
         self.leader_lease.cluster_read(&cluster, &self.me.name, now);
         self.members_read(&cluster, now);
         self.replica_address

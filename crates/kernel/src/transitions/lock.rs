@@ -32,7 +32,15 @@ impl View {
                 Operation::PrePromote | Operation::Promote { .. }
             )
         });
+        self.lock_proven(grant, now);
+    }
+
+    /// The grant outlasts the failsafe acknowledgements that were requested before it, so a late
+    /// response to that round is ignored.
+    fn lock_proven(&mut self, grant: LeaseGrant, now: Instant) {
         self.lease.prove(grant, now);
+        let round = &mut self.requests.failsafe;
+        round.take_if(|request| request.at < grant.sent_at);
     }
 
     /// The promotion must reach the position with which this standby was elected.
@@ -145,7 +153,7 @@ impl View {
             }
             self.leadership.proven();
             self.unmanaged = None;
-            self.lease.prove(grant, now);
+            self.lock_proven(grant, now);
         }
     }
 
