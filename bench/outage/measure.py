@@ -11,7 +11,6 @@ from bench.outage.observers import Observers, error_episodes, error_span, longes
 from bench.outage.outages import Outage
 from bench.outage.setups import DYNAMIC, PRODUCTION
 from harness.clients import Writer
-from harness.node import Node
 from harness.wait import WaitTimeout, wait_until
 
 # A line of the file with the raw values.
@@ -29,10 +28,6 @@ WARM_UP_S = 1.5
 def wait_for_commits(observers: Observers) -> None:
     since = time.monotonic()
     wait_until("all clients commit", lambda: observers.all_committed(RECOVERY_COMMITS, since), 60)
-
-
-def has_failsafe_hold(node: Node) -> bool:
-    return bool(node.rest.get("/patroni").json().get("pgherd", {}).get("promised_ms"))
 
 
 def client_record(client: Writer, outage: Outage, start: float, end: float, forced_repair: float | None) -> Record:
@@ -64,7 +59,6 @@ def lost_commits(cluster: OutageCluster, acknowledged: set[int]) -> int:
 def measure(cluster: OutageCluster, outage: Outage, lease_age: float, rows: int) -> Record:
     """`lost` and `whole_s` (from repair to recovery) are None if the cluster did not recover."""
     primary = cluster.wait_recovered()
-    wait_until("every standby may take over", lambda: not any(map(has_failsafe_hold, cluster.others(primary))), 90)
     wal_bytes = build_backlog(cluster, primary, rows) if outage.setup is PRODUCTION else None
     # The fault spares the node whose PgBouncer is used.
     pooler = cluster.others(primary)[0] if outage.duration_s is None else primary
