@@ -53,6 +53,23 @@ def test_primary_and_etcd_leader_are_isolated(cluster: NetworkCluster, writers: 
     assert_early_failover(cluster, writers, primary, etcd_leader.name)
 
 
+def test_primary_and_asynchronous_replica_are_partitioned(cluster: NetworkCluster, writers: Writers, primary: Node) -> None:
+    """The standby has no majority, and the primary remains in contact with another member."""
+    patch_config(primary, {"synchronous_mode": True})
+    (standby,) = wait_until("one synchronous standby", lambda: found if len(found := cluster.synchronous_standbys()) == 1 else None)
+    wait_for_writes(writers, primary)
+    minority = [node.name for node in cluster.others(standby)]
+    count, start = early_failover_count(standby), time.monotonic()
+    with cluster.network.partitioned(minority, [standby.name, *cluster.dcs_hosts]):
+        first = wait_for_writes(writers, standby, start)
+        assert early_failover_count(standby) == count + 1
+        failed_at = wait_for_failed_health_check(cluster, primary)
+        assert primary.query("SELECT pg_is_in_recovery()") == [(False,)], "the health check failed only with the stop of PostgreSQL"
+    print(f"\nfirst write after {first.at - start:.1f} s; the old primary failed /primary after {failed_at - start:.1f} s")
+    assert cluster.wait_healthy() is standby
+    assert writers.acks(primary.name, since=first.at) == []
+
+
 def test_idle_primary_is_isolated(cluster: NetworkCluster, writers: Writers, primary: Node) -> None:
     """Without commits, only the agent notices that the standbys are unreachable."""
     writers.stop()

@@ -210,14 +210,21 @@ fn a_stalled_standby_during_a_dcs_outage_disturbs_no_session_while_a_member_is_i
     let names = sync_standbys(&cluster);
     let standby = cluster.nodes.iter().find(|it| it.name == names[0]).unwrap();
     let primary = &cluster.nodes[0];
+    let await_check = |status| {
+        eventually(PATIENCE, &format!("/primary returns {status}"), || {
+            (primary.check("/primary") == Some(status)).then_some(())
+        })
+    };
     cluster.nodes.iter().for_each(Node::cut_etcd);
     standby.freeze_node();
     std::thread::scope(|scope| {
         let commit = scope.spawn(|| primary.try_sql(&insert(101)));
         await_blocked_commit(primary, 6);
-        assert_eq!(primary.check("/primary"), Some(200));
+        // The standby could be taking over on the other side of a partition.
+        await_check(503);
         standby.thaw_node();
         assert_eq!(commit.join().unwrap(), Ok(Vec::new()));
+        await_check(200);
     });
 }
 

@@ -19,9 +19,10 @@
 //! waits for a standby, because it could not start again without the DCS. If its agent is dead or
 //! frozen, the normal fence deadline applies.
 //!
-//! If no majority can suspect the primary, a takeover needs a challenge, and each step comes a
-//! second later. The loss of a voter's host together with the leader of the DCS looks the same, so
-//! a primary whose commits all wait is stopped only after half of `ttl`, as in failsafe mode.
+//! If no majority can suspect the primary, a takeover needs a challenge. The loss of a voter's host
+//! together with the leader of the DCS looks the same. The primary therefore fails `/primary` after
+//! 2 s if it is one of two members, and otherwise after 4 s. If all its commits wait, it is stopped
+//! only after half of `ttl`, as in failsafe mode.
 
 use super::available::{available, has_older_agent, supports_challenges};
 use super::memory::EarlyStep;
@@ -38,6 +39,9 @@ const ISOLATION_DELAY: Duration = Duration::from_secs(1);
 
 /// A challenge delays a takeover by at least this time.
 const CHALLENGE_TIME: Duration = Duration::from_secs(1);
+
+/// Outlasts the election of a new DCS leader, whose predecessor may have shared a voter's host.
+const DCS_ELECTION_TIME: Duration = Duration::from_secs(4);
 
 /// The interval between polls of the members, and the timeout of each.
 const POLL_INTERVAL: Duration = Duration::from_millis(500);
@@ -71,10 +75,10 @@ fn blocked_since(view: &View, key: &SyncKey) -> Option<Instant> {
 /// When load balancers should stop routing clients to this primary, if nothing changes.
 pub fn isolated_at(view: &View) -> Option<Instant> {
     // With more members, this delay applies only while the primary is in contact with some of them.
-    // A stalled voter is then far more likely than a takeover.
+    // They may all be partitioned from a voter that reaches the DCS.
     let challenged_delay = match view.cluster.get()?.members.len() {
         ..=2 => ISOLATION_DELAY + CHALLENGE_TIME,
-        _ => challenged_delay(view, ISOLATION_DELAY),
+        _ => challenged_delay(view, ISOLATION_DELAY).min(DCS_ELECTION_TIME),
     };
     replaceable_at(view, ISOLATION_DELAY, challenged_delay)
 }

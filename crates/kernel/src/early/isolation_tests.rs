@@ -154,6 +154,18 @@ fn a_primary_that_only_a_challenge_could_replace_outlasts_an_election_in_the_dcs
 }
 
 #[test]
+fn a_primary_that_is_partitioned_together_with_a_member_fails_its_health_check() {
+    let mut node = Leader::without_dcs(leader().with_cluster(|cluster| {
+        let members = cluster.members.values_mut();
+        members.for_each(|it| it.doc.supports_challenges = true);
+    }));
+    let since = node.now.mono;
+    assert_eq!(node.stopped_after_ms(&[("c", Reach::Yes)]), None);
+    let expected = since + Duration::from_secs(4);
+    assert_eq!(isolated_at(&node.view), Some(expected));
+}
+
+#[test]
 fn the_primary_waits_for_the_result_of_its_first_poll() {
     let node = Leader::without_dcs(leader());
     let deadline = node.now.mono + Duration::from_secs(3);
