@@ -200,8 +200,10 @@ fn summary(
     now: Now,
 ) -> Option<FailoverSummary> {
     let publisher = cluster.status.published_by.as_ref().map(|(name, _)| name);
-    let former = outage.map(|outage| &outage.loss.leader);
-    let former = former.or(publisher.filter(|name| **name != view.me.name))?;
+    let holder = outage.map(|outage| &outage.loss.leader);
+    // This node may have held the lock without being promoted, as after an incomplete takeover.
+    let mut others = holder.into_iter().chain(publisher);
+    let former = others.find(|name| **name != view.me.name).or(holder)?;
     let wal_end = outage.and_then(|outage| outage.wal_end);
     // Restored keys do not show which WAL the last primary had, or who had acknowledged it.
     let is_restored = view.dcs_rollback.won_election();

@@ -128,6 +128,17 @@ fn an_expired_lease_is_summarized_with_its_phases() {
 }
 
 #[test]
+fn a_takeover_that_the_previous_agent_did_not_complete_is_no_former_leader() {
+    let mut standby = Standby::with_lease_left(1);
+    standby.reads(10, |cluster| {
+        cluster.leader.as_mut().unwrap().name = "a".into()
+    });
+    standby.view.leader_change = Default::default();
+    let summary = standby.reads(1000, lease_ends).is_promoted(PUBLISHED, 2);
+    assert_eq!(summary.former.as_str(), "b");
+}
+
+#[test]
 fn wal_that_the_former_leader_published_is_certainly_lost() {
     let mut standby = Standby::with_lease_left(1);
     let summary = standby.reads(1000, lease_ends).is_promoted(4000, 2);
