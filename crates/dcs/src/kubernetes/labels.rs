@@ -66,9 +66,18 @@ fn without_leader_labels(roles: &RoleLabels, pod: &Object) -> Patch {
 }
 
 impl Kubernetes {
-    pub(super) fn wanted_labels(&self, document: &str) -> Patch {
+    fn wanted_labels(&self, document: &str) -> Patch {
         let member = serde_json::from_str(document).unwrap_or_default();
         labels_of(&self.objects, self.holds_lock(), &member)
+    }
+
+    /// The labels that accompany a write of the member key. The leader's are left to
+    /// [`Self::update_labels`], because such a write may be delayed until after a failover.
+    pub(super) fn labels_with_member_key(&self, document: &str) -> Patch {
+        match self.holds_lock() {
+            true => Patch::new(),
+            false => self.wanted_labels(document),
+        }
     }
 
     pub(super) fn no_labels(&self) -> Patch {
@@ -90,7 +99,7 @@ impl Kubernetes {
         let has_wrong_labels =
             self.warnings.borrow().contains(OWN_LABEL) && self.label_changes().is_some();
         (has_wrong_labels || self.pod_is_rejected.get()).then(|| {
-            format!("the API server rejects changes of Pod {}, so its role label cannot follow its role; hint: the agent's log has the cause", self.me())
+            format!("changes of Pod {} are rejected or time out, so its role label cannot follow its role; hint: the agent's log has the cause", self.me())
         })
     }
 
@@ -105,6 +114,12 @@ impl Kubernetes {
         let turn = tokio::time::timeout(left_until(deadline), self.labeling.lock()).await;
         let Ok(_one_at_a_time) = turn else { return };
         for _ in 0..ROUNDS_MAX {
+            // After a partition, the cache may show that a successor has removed this Pod's label
+            // before it shows the successor.
+            let claims_leadership = self.holds_lock() && self.label_changes().is_some();
+            if claims_leadership && self.list(Kind::State, deadline).await.is_err() {
+                return;
+            }
             let Some(labels) = self.label_changes() else {
                 return;
             };

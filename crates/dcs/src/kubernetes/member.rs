@@ -88,7 +88,8 @@ impl Kubernetes {
     }
 
     fn member_fields(&self, document: &str) -> Value {
-        json!({"annotations": {MEMBER: document}, "labels": self.wanted_labels(document)})
+        let labels = self.labels_with_member_key(document);
+        json!({"annotations": {MEMBER: document}, "labels": labels})
     }
 
     /// A renewal may copy the cached key, and must not overwrite a newer one.

@@ -1,11 +1,11 @@
-//! The state between the two writes of a takeover.
+//! The state between the two writes of a takeover, and the Pod of the former leader.
 
-use super::await_label;
+use super::{await_label, member};
 use crate::common::*;
 use crate::contract::early_failover::{led_by_a, takeover};
 use crate::contract::kubernetes_store::{CONFIG_MAPS, ENDPOINTS, KubernetesStore};
 use crate::contract::{Store, joined};
-use pgherd_types::{DcsError, DcsWrite, LeaseId, RevisionGuard};
+use pgherd_types::{DcsError, DcsWrite, LeaseId, RevisionGuard, Role};
 use serde_json::json;
 
 const REFUSED: Result<(), DcsError> = Err(DcsError::Conflict);
@@ -104,4 +104,24 @@ async fn votes_for_another_tools_write_of_sync_must_be_repeated() {
         let request = takeover(&reading(&b).await.cluster);
         assert_eq!(b.take_over(on_b, request, soon()).await.map(drop), expected);
     }
+}
+
+#[actix_rt::test]
+#[ignore = "make test SUITE=stores"]
+async fn a_deposed_leader_with_a_stale_cache_does_not_restore_its_label() {
+    let store = KubernetesStore::shared(CONFIG_MAPS);
+    let (a, on_a) = led_by_a(&store).await;
+    await_label(&store, "a", "role", Some("primary")).await;
+    let (b, on_b) = joined(store.client("b")).await;
+    let request = takeover(&reading(&b).await.cluster);
+    b.take_over(on_b, request, soon()).await.unwrap();
+    await_label(&store, "a", "role", None).await;
+    let running = member(Role::Replica, "running", 2);
+    a.write(Some(on_a), running, soon()).await.unwrap();
+    let label = eventually(PATIENCE, "a labels its Pod", async || {
+        let labels = store.read("pods/a")["metadata"]["labels"].take();
+        labels["role"].as_str().map(str::to_owned)
+    })
+    .await;
+    assert_eq!(label, "replica");
 }
