@@ -39,6 +39,18 @@ class TestConfigMaps:
     def test_three_members(self, new_cluster, pgherd):
         fail_over(new_cluster, [pgherd] * 3)
 
+    def test_the_primarys_pod_is_force_deleted(self, new_cluster, pgherd):
+        with new_cluster("deleted", products=[pgherd] * 3, dynamic=CONFIGURATION) as cluster:
+            cluster.bootstrap()
+            old, standby = cluster.leader(), cluster.wait_for_synchronous_standby()
+            cluster.wait_for_early_failover()
+            with cluster.writing_everywhere() as writers:
+                cluster.namespace.delete(f"pods/{old.name}?gracePeriodSeconds=0")
+                old.kill()
+                wait_for_commit(writers, standby)
+            assert standby.rest.metric("pgherd_early_failovers_total") == 1
+            assert not missing_rows(standby.conninfo(), writers.acks())
+
 
 class TestEndpoints:
     store = "endpoints"

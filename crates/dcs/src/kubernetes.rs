@@ -21,6 +21,7 @@ mod bypass;
 mod cache;
 mod clock;
 mod credentials;
+mod deleted_pod;
 mod error;
 mod key_store;
 mod keys;

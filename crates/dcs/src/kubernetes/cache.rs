@@ -5,6 +5,7 @@
 //! annotation therefore fails no condition and restarts no timer.
 
 use super::clock::ExpiryClock;
+use super::deleted_pod::OrphanedLock;
 use super::keys::{self, Key};
 use super::object::{Id, Kind, Object};
 use super::record::Record;
@@ -44,6 +45,8 @@ struct Versions {
 #[derive(Default)]
 pub(super) struct Cache {
     entries: BTreeMap<Id, Entry>,
+    /// The member key of the last Pod that was deleted while it held the lock.
+    deleted_leader: Option<(CachedKey, OrphanedLock)>,
     versions: [Versions; 2],
     /// Grows with every change of a key. It follows the resource versions where it can, but those
     /// of two kinds have no common order.
@@ -76,7 +79,12 @@ impl Cache {
     }
     /// Includes the keys that have expired.
     pub fn keys(&self) -> impl Iterator<Item = &CachedKey> {
-        self.entries.values().flat_map(|entry| &entry.keys)
+        let (leader, sync) = (self.object(&Id::Leader), self.object(&Id::Sync));
+        let deleted = self.deleted_leader.iter();
+        let retained =
+            deleted.filter_map(move |(key, lock)| lock.applies(leader, sync).then_some(key));
+        let stored = self.entries.values().flat_map(|entry| &entry.keys);
+        stored.chain(retained)
     }
     pub fn ticket(&self, kind: Kind) -> Ticket {
         Ticket {
@@ -101,6 +109,7 @@ impl Cache {
                 ..Versions::default()
             };
             self.entries.retain(|id, _| id.kind() != kind);
+            self.deleted_leader = None;
         }
         if version < self.versions[kind as usize].listed {
             return;
@@ -139,12 +148,19 @@ impl Cache {
         }
         let now = self.clock.read(now);
         let before = self.entries.remove(&id);
+        if let (Id::Pod(_), Some(pod)) = (&id, &before)
+            && object.as_ref().is_none_or(|it| it.uid != pod.object.uid)
+        {
+            self.pod_deleted(pod);
+        }
         let before = before.map(|entry| entry.keys).unwrap_or_default();
         let previous = |key: &Key| before.iter().find(|it| it.key.name == key.name);
         let decoded = object.iter().flat_map(|object| keys::decode(&id, object));
         let keys: Vec<_> = decoded
             .map(|key| CachedKey::new(previous(&key), key, version, now))
             .collect();
+        self.deleted_leader
+            .take_if(|(deleted, _)| keys.iter().any(|it| it.key.name == deleted.key.name));
         let is_unchanged = |new: &CachedKey| {
             previous(&new.key).is_some_and(|old| {
                 (old.revision, old.key.lease) == (new.revision, new.key.lease)
@@ -156,6 +172,16 @@ impl Cache {
         }
         if let Some(object) = object {
             self.entries.insert(id, Entry { object, keys });
+        }
+    }
+
+    fn pod_deleted(&mut self, pod: &Entry) {
+        let held = |member: &CachedKey| {
+            let lock = OrphanedLock::of(self.object(&Id::Leader)?, member.key.lease?)?;
+            Some((member.clone(), lock))
+        };
+        if let Some(leader) = pod.keys.iter().find_map(held) {
+            self.deleted_leader = Some(leader);
         }
     }
 }

@@ -19,6 +19,8 @@ pub(super) const TRANSITIONS: &str = "transitions";
 pub(super) const LEASE: &str = "pgherdLease";
 pub(super) const CLAIM: &str = "pgherdClaim";
 pub(super) const HEARTBEAT: &str = "pgherdRenewTime";
+/// The record of a takeover, on the `sync` object.
+pub(super) const TAKEOVER: &str = "pgherdTakeover";
 /// The member's document, on its Pod.
 pub(super) const MEMBER: &str = "status";
 const SPARE_MEMBER: &str = "pgherdMember-";
@@ -81,6 +83,11 @@ impl Lock {
                 text: json!(fields).to_string(),
             },
         })
+    }
+
+    /// Distinguishes this acquisition from all others, in the record of a takeover.
+    pub fn identity(&self) -> Value {
+        json!([self.holder, self.acquire_time])
     }
 
     /// The annotations that every renewal writes.

@@ -15,15 +15,12 @@ use super::Kubernetes;
 use super::cache::CachedKey;
 use super::lock::Contention;
 use super::object::{Id, Kind};
-use super::record::{self, LEADER, Lock};
+use super::record::{self, LEADER, Lock, TAKEOVER};
 use crate::codec;
 use crate::conditional::{Commit, mod_revision};
 use crate::emulated_lease::synthetic_lease;
 use pgherd_types::{DcsError, Instant, LeaseId, Revision, TakeOver};
 use serde_json::json;
-
-/// The record, on the `sync` object.
-const TAKEOVER: &str = "pgherdTakeover";
 
 /// The member whose takeover lacks the second write.
 pub(super) struct Successor {
@@ -42,7 +39,7 @@ impl Kubernetes {
         // Patroni and older agents leave the record in place when they write either object.
         let applies = takeover[LEADER] == name
             && stored.lease.is_some()
-            && takeover["replaces"] == json!([stored.holder, stored.acquire_time]);
+            && takeover["replaces"] == stored.identity();
         let is_abandoned = name == self.me() && takeover["config"] != self.revision_of("config");
         applies.then(|| Successor {
             name: name.to_owned(),
@@ -119,7 +116,7 @@ impl Kubernetes {
         let record = json!({
             "id": format!("{lease:x}"),
             LEADER: self.me(),
-            "replaces": [lock.holder, lock.acquire_time],
+            "replaces": lock.identity(),
             "config": config,
         });
         patch.insert(TAKEOVER.into(), record.to_string().into());

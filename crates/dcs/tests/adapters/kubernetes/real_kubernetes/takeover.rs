@@ -125,3 +125,35 @@ async fn a_deposed_leader_with_a_stale_cache_does_not_restore_its_label() {
     .await;
     assert_eq!(label, "replica");
 }
+
+#[actix_rt::test]
+#[ignore = "make test SUITE=stores"]
+async fn only_the_leaders_member_key_outlives_its_pod_and_only_until_an_election() {
+    for takes_over in [true, false] {
+        let store = KubernetesStore::shared(CONFIG_MAPS);
+        let (a, on_a) = led_by_a(&store).await;
+        let (b, on_b) = joined(store.client("b")).await;
+        let (c, on_c) = joined(store.client("c")).await;
+        for (client, lease, role) in [(&a, on_a, Role::Primary), (&c, on_c, Role::Replica)] {
+            let write = member(role, "running", 1);
+            client.write(Some(lease), write, soon()).await.unwrap();
+        }
+        let listed = async || {
+            let members = reading(&b).await.cluster.members;
+            ["a", "c"].map(|name| members.contains_key(&name.into()))
+        };
+        assert_eq!(listed().await, [true, true]);
+        for pod in ["pods/a", "pods/c"] {
+            let force = json!({"gracePeriodSeconds": 0});
+            store.api.call("DELETE", &store.path(pod), &force);
+        }
+        assert_eq!(listed().await, [true, false]);
+        if takes_over {
+            let request = takeover(&reading(&b).await.cluster);
+            b.take_over(on_b, request, soon()).await.unwrap();
+        } else {
+            a.release(on_a, None, soon()).await.unwrap();
+        }
+        assert_eq!(listed().await, [takes_over, false]);
+    }
+}
