@@ -85,6 +85,7 @@ def test_clients_verify_each_primary(cluster: TlsCluster, primary: Node) -> None
         assert [cluster.psql(f"{conninfo} host={hosts}") for hosts in routes] == ["t", "t"]
         assert leader.scalar(USES_TLS, sslmode="disable") is False
         assert primary.scalar(f"{USES_TLS} AND NOT pg_is_in_recovery()", port=PGBOUNCER_PORT)
+        assert primary.scalar(f"{USES_TLS} AND inet_server_addr() = '{routes[0]}'", port=PGBOUNCER_PORT, dbname="virtual_ip")
         with connected([JdbcClient(hosts, f"{jdbc_url(hosts)}&sslmode=verify-full&sslrootcert={ca}") for hosts in routes], "primary"):
             pass
 
@@ -95,6 +96,8 @@ def test_clients_verify_each_primary(cluster: TlsCluster, primary: Node) -> None
             with wait_until("PgBouncer listens", lambda: psycopg.connect(console, autocommit=True)) as session:
                 with (primary.home / "pgbouncer.ini").open("a") as file:
                     file.write(f"server_tls_sslmode = verify-full\nserver_tls_ca_file = {ca}\n")
+                    # A connection to the former primary must not outlive its address.
+                    file.write(f"server_lifetime = 0\n[databases]\nvirtual_ip = host={routes[0]} dbname=postgres\n")
                 session.execute("RELOAD")
             check_clients(primary)
             switch_over(cluster, primary)
