@@ -1,5 +1,5 @@
-//! How long would a failover take after a power loss of the leader's machine? The constants are
-//! estimates.
+//! How long would a failover take after a power loss of the leader's machine? The constants round up
+//! the results of `make bench NAME=layouts`.
 
 use super::observed::Observed;
 use pgherd_api::explain::LeaseWait;
@@ -11,6 +11,7 @@ const EARLY_FAILOVER_S: u64 = 3;
 const CHALLENGE_S: u64 = 1;
 /// From the end of a timeout to the first commit. Includes the delay with which a DCS expires keys.
 const TAKEOVER_S: u64 = 2;
+/// Up to twice etcd's default election timeout, although the managed store adds under 0.5 s.
 const DCS_ELECTION_S: u64 = 2;
 
 pub fn estimate(observed: &Observed, lease: &LeaseWait) -> Option<FailoverTime> {
