@@ -565,3 +565,17 @@ fn the_lag_of_standbys_round_trips_and_an_unknown_form_is_ignored() {
     assert_eq!(text(encode_member(&read(value))), value);
     assert!(read(r#"{"pgherd_standbys":[1]}"#).standbys.is_empty());
 }
+
+#[test]
+fn failsafe_releases_round_trip_and_an_unknown_form_is_ignored() {
+    let read = |value: &str| {
+        let mut members = clean("members/a", value).members;
+        members.remove(&"a".into()).unwrap().doc
+    };
+    let value = r#"{"state":"running","pgherd_failsafe_ack":7,"pgherd_failsafe_releases":{"b":8}}"#;
+    assert_eq!(read(value).failsafe_ack, Some(7));
+    assert_eq!(read(value).failsafe_releases, [("b".into(), 8)].into());
+    assert_eq!(text(encode_member(&read(value))), value);
+    let unknown = read(r#"{"pgherd_failsafe_releases":["b"]}"#);
+    assert!(unknown.failsafe_releases.is_empty());
+}
