@@ -257,14 +257,13 @@ impl InjectedBug {
 
     /// The same setup without the bug.
     pub fn healthy(self, seed: u64) -> Setup {
-        let setup = Setup::focused(seed, None, self.faults());
+        let mut setup = Setup::focused(seed, None, self.faults());
         match self {
             Self::Kernel(Mutant::NamesBeforeKey) | Self::BlindToSyncKey => {
                 setup.synchronous(&[SyncMode::On])
             }
             Self::Kernel(Mutant::RollbackIgnored) => Setup::rolling_back(seed),
             Self::Kernel(Mutant::FailsafeReleaseAssumed) => {
-                let mut setup = setup;
                 setup.settings.failsafe_mode = true;
                 setup
             }
