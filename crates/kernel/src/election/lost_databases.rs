@@ -28,7 +28,8 @@ pub(crate) fn unused_timeline(view: &View, cluster: &Cluster, mine: Timeline) ->
     let accepts_loss = |it: &&StoreRecovery| !it.lost.is_empty() || cluster.manual().is_some();
     let recovery = cluster.status.recovery.as_deref().filter(accepts_loss);
     let skipped = recovery.map_or(0, |it| skipped(&view.me.name, it));
-    let highest = view.history.highest_timeline().unwrap_or(mine).max(mine);
+    let seen = (view.history.highest_timeline()).max(view.history.source_timeline());
+    let highest = seen.unwrap_or(mine).max(mine);
     Timeline(highest.0.saturating_add(skipped)).next()
 }
 

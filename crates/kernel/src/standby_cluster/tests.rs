@@ -414,3 +414,21 @@ fn the_standby_leader_keeps_replicating_in_maintenance_mode() {
     );
     check(paused(standby(primary())), "Hold", "LeaderWithLock");
 }
+
+#[test]
+fn a_promotion_skips_the_timelines_on_which_other_members_followed_the_source() {
+    let next_timeline = |case: Case| {
+        let (mut view, now) = case.build();
+        let mut cluster = Cluster::clone(view.cluster.get().unwrap());
+        // The member publishes no timeline while it is being rewound.
+        for timeline in [Some(Timeline(3)), None] {
+            cluster.members.get_mut(&"c".into()).unwrap().doc.timeline = timeline;
+            let (cluster, read_at) = (cluster.clone().into(), now.mono);
+            view.apply(Observation::Cluster { cluster, read_at }, now);
+        }
+        view.settings.standby_cluster = None;
+        crate::election::lost_databases::unused_timeline(&view, &cluster, Timeline(1))
+    };
+    assert_eq!(next_timeline(standby(replica())), Timeline(4));
+    assert_eq!(next_timeline(replica()), Timeline(2));
+}
