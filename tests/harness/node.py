@@ -36,6 +36,7 @@ class Node:
         self.address, self.port = host.address, host.port(5432)
         self.rest = RestClient(host.address, host.port(8008), cluster.credentials)
         self.tags: Config = {}
+        self.environment: dict[str, str] = {}
         self.home = cluster.home / name
         self.data_dir = self.home / "data"
         self.config_file = self.home / "node.yml"
@@ -57,7 +58,8 @@ class Node:
         chown_to_postgres(self.config_file)
 
     def agent_command(self) -> list[Argument]:
-        return unprivileged([*self.product.agent, self.config_file], self.capabilities)
+        variables = [f"{name}={value}" for name, value in self.environment.items()]
+        return unprivileged(["env", *variables, *self.product.agent, self.config_file], self.capabilities)
 
     def start(self) -> None:
         self.agent = spawn(self.host.command(self.agent_command()), self.log_file, new_session=bool(self.host.prefix))

@@ -27,6 +27,15 @@ def unprivileged(command: Sequence[Argument], capabilities: Sequence[str] = ()) 
     return ["setpriv", "--reuid=postgres", "--regid=postgres", "--init-groups", *keep, "env", "HOME=/tmp", *command]
 
 
+def clock_set_back(seconds: int) -> dict[str, str]:
+    """The environment for a process whose wall clock is behind.
+
+    The process must exit normally, or libfaketime leaves its shared memory behind.
+    """
+    (library,) = Path("/usr/lib").glob("*/faketime/libfaketimeMT.so.1")
+    return {"LD_PRELOAD": str(library), "FAKETIME": f"-{seconds}", "FAKETIME_DONT_FAKE_MONOTONIC": "1"}
+
+
 def chown_to_postgres(path: Argument) -> None:
     if os.geteuid() == 0:
         shutil.chown(path, "postgres", "postgres")

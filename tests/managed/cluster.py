@@ -39,11 +39,6 @@ class Machine(NetworkNode):
         # These keys take precedence in the sections of the same names.
         self.store: Config = {"port": CLIENT_PORT}
         self.postgresql: Config = {}
-        self.environment: dict[str, str] = {}
-
-    def agent_command(self) -> list[Argument]:
-        variables = [f"{name}={value}" for name, value in self.environment.items()]
-        return unprivileged(["env", *variables, *self.product.agent, self.config_file])
 
     def start(self) -> None:
         self.write_config()

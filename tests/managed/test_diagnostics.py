@@ -9,6 +9,7 @@ import pytest
 
 from harness.disks import MemoryDisk
 from harness.network import Network, ip
+from harness.processes import clock_set_back
 from harness.products import Product, witness_of
 from harness.rest import UnexpectedStatus
 
@@ -39,15 +40,13 @@ def test_a_clock_that_is_ahead_is_named(cluster: StoreCluster) -> None:
     which are valid for a year, have expired.
     """
     first, *others = cluster.machines
-    (library,) = Path("/usr/lib").glob("*/faketime/libfaketimeMT.so.1")
     for machine in others:
         machine.kill()
-        machine.environment = {"LD_PRELOAD": str(library), "FAKETIME": "-400d", "FAKETIME_DONT_FAKE_MONOTONIC": "1"}
+        machine.environment = clock_set_back(400 * 24 * 3600)
     cluster.start()
     try:
         assert_cause(first, "clock")
     finally:
-        # libfaketime removes its shared memory only at a normal exit.
         for machine in others:
             machine.terminate()
 
