@@ -2,6 +2,7 @@
 
 import re
 import subprocess
+import time
 from collections.abc import Iterator
 from pathlib import Path
 
@@ -13,6 +14,7 @@ from harness.network import Network
 from harness.network_cluster import VirtualIpCluster
 from harness.node import Node
 from harness.poolers import PGBOUNCER_CONSOLE, PGBOUNCER_PORT, start_pgbouncer
+from harness.processes import clock_set_back
 from harness.products import Product, postgres_bin_dir
 from harness.wait import wait_until
 
@@ -20,6 +22,7 @@ from .support import DYNAMIC, patch_config, switch_over, wait_for_new_leader
 from .test_clients import JdbcClient, all_hosts, connected, jdbc_url, wait_for_promotion
 
 USES_TLS = "SELECT ssl FROM pg_stat_ssl WHERE pid = pg_backend_pid()"
+RENEWAL_PERIOD_S = 30 * 24 * 3600
 
 
 def new_key(pgherd: Product) -> str:
@@ -59,6 +62,12 @@ class TlsCluster(VirtualIpCluster):
 
 def state_file(node: Node, name: str) -> Path:
     return node.store_dir.with_name(name)
+
+
+def served_certificate(node: Node) -> str:
+    command = ["openssl", "s_client", "-starttls", "postgres", "-connect", f"{node.address}:{node.port}"]
+    output = subprocess.run(command, input="", capture_output=True, text=True, timeout=10, check=False).stdout
+    return output.partition("-----BEGIN CERTIFICATE-----")[2].partition("-----END")[0]
 
 
 def disconnect_standby(primary: Node) -> None:
@@ -127,6 +136,19 @@ def test_rotation_and_a_member_with_another_ca(cluster: TlsCluster, primary: Nod
     assert not primary.streaming_standbys()
     standby.rest.post("/reinitialize", {"force": True}).expect(200)
     wait_until("the clone is refused", lambda: "certificate verify failed" in state_file(standby, "basebackup.log").read_text())
+
+
+def test_a_running_server_gets_a_new_certificate_in_each_period(cluster: TlsCluster, primary: Node) -> None:
+    (standby,), (_, conninfo) = cluster.others(primary), cluster.save_ca()
+    standby.terminate()
+    # The agent starts 40 seconds before the end of the previous period.
+    standby.environment = clock_set_back(int(time.time()) % RENEWAL_PERIOD_S + 40)
+    standby.start()
+    cluster.wait_healthy()
+    postmaster, first = standby.postmaster_pid(), wait_until("the standby uses TLS", lambda: served_certificate(standby))
+    wait_until("the certificate is renewed", lambda: served_certificate(standby) not in ("", first), timeout=90)
+    assert standby.postmaster_pid() == postmaster
+    assert cluster.psql(f"{conninfo} host={standby.address} target_session_attrs=standby") == "t"
 
 
 def test_rewind_and_overriding_parameters(cluster: TlsCluster, primary: Node) -> None:
