@@ -5,12 +5,13 @@
 use crate::process::error::{OperationError, Outcome, Tried};
 use crate::server::control_data::is_data;
 use crate::server::entries::is_wal;
-use crate::server::files;
-use crate::settings::paths::{WAL_INSIDE, is_fixed, mounts_within};
+use crate::server::state_dir::set_owner;
+use crate::server::{Postgres, files};
+use crate::settings::paths::{INSIDE, WAL_INSIDE, is_fixed, mounts_within};
 use std::ffi::OsStr;
-use std::fs::{self, DirBuilder, DirEntry, File};
+use std::fs::{self, DirBuilder, DirEntry, File, Permissions};
 use std::io::{self, ErrorKind};
-use std::os::unix::fs::DirBuilderExt;
+use std::os::unix::fs::{DirBuilderExt, MetadataExt, PermissionsExt, symlink};
 use std::path::{Path, PathBuf};
 
 /// Selects entries of a directory by name.
@@ -209,6 +210,33 @@ pub(crate) fn remove(dir: &Path) -> io::Result<()> {
     }
 }
 
+/// Atomic and durable. A symbolic link is copied as a link. The copy of another user's file is
+/// private, because PostgreSQL rejects a key of its own that the group can read.
+pub(crate) fn copy_file(server: &Postgres, from: &Path, to: &Path) -> Outcome<()> {
+    let what = || format!("copy {} to {}", from.display(), to.display());
+    let temporary = to.with_file_name(format!("{INSIDE}copy"));
+    let _ = fs::remove_file(&temporary);
+    if let Ok(target) = fs::read_link(from) {
+        symlink(target, &temporary).tried(what)?;
+    } else {
+        let copied = fs::copy(from, &temporary).and_then(|_| File::open(&temporary)?.sync_all());
+        copied
+            .inspect_err(|_| _ = fs::remove_file(&temporary))
+            .tried(what)?;
+        set_owner(&temporary, server.options.run_as)?;
+        let (original, copy) = (
+            from.metadata().tried(what)?,
+            temporary.metadata().tried(what)?,
+        );
+        if original.uid() != copy.uid() {
+            let mode = 0o600 | (original.mode() & 0o100);
+            fs::set_permissions(&temporary, Permissions::from_mode(mode)).tried(what)?;
+        }
+    }
+    fs::rename(&temporary, to).tried(what)?;
+    flush_parent(to)
+}
+
 /// Flushes the directory that contains this path.
 pub(crate) fn flush_parent(path: &Path) -> Outcome<()> {
     let Some(parent) = path.parent() else {
@@ -225,8 +253,7 @@ pub(crate) fn relink(link: &Path, target: &Path) -> Outcome<()> {
     temporary.push(".new");
     let temporary = PathBuf::from(temporary);
     let _ = fs::remove_file(&temporary);
-    let linked =
-        std::os::unix::fs::symlink(target, &temporary).and_then(|()| fs::rename(&temporary, link));
+    let linked = symlink(target, &temporary).and_then(|()| fs::rename(&temporary, link));
     linked.tried(|| format!("point the link {} to {}", link.display(), target.display()))?;
     flush_parent(link)
 }
@@ -234,7 +261,6 @@ pub(crate) fn relink(link: &Path, target: &Path) -> Outcome<()> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use std::os::unix::fs::PermissionsExt;
 
     fn names(dir: &Path) -> Vec<String> {
         let mut names: Vec<_> = fs::read_dir(dir)

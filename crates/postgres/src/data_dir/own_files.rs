@@ -7,7 +7,7 @@
 //!   is used, because the files of an extension must match the data.
 
 use crate::config_files::config_paths::{ConfigPaths, is_generated};
-use crate::data_dir::moving::{Selection, flush_parent, is_for_wal};
+use crate::data_dir::moving::{Selection, copy_file, flush_parent, is_for_wal};
 use crate::data_dir::outside::links;
 use crate::data_dir::replaced_data::free_name;
 use crate::data_dir::tree::{Tree, remove_if, remove_server_files};
@@ -19,9 +19,9 @@ use crate::server::state_dir::{make_parents, set_owner};
 use crate::server::{Postgres, files};
 use crate::settings::paths::INSIDE;
 use std::collections::BTreeSet;
-use std::fs::{self, DirBuilder, File, FileType, Permissions};
+use std::fs::{self, DirBuilder, File, FileType};
 use std::io::{self, BufRead, BufReader, ErrorKind, Read};
-use std::os::unix::fs::{DirBuilderExt, MetadataExt, PermissionsExt, symlink};
+use std::os::unix::fs::{DirBuilderExt, MetadataExt};
 use std::path::{Path, PathBuf};
 
 /// Larger files are moved out of the way of `pg_rewind` instead of being copied. Smaller ones may be
@@ -364,33 +364,6 @@ fn move_file(server: &Postgres, from: &Path, to: &Path) -> Outcome<()> {
             .tried(|| format!("move {} to {}", from.display(), to.display()))
             .and_then(|()| flush_parent(to)),
     }
-}
-
-/// Atomic and durable. A symbolic link is copied as a link. The copy of another user's file is
-/// private, because PostgreSQL rejects a key of its own that the group can read.
-pub(crate) fn copy_file(server: &Postgres, from: &Path, to: &Path) -> Outcome<()> {
-    let what = || format!("copy {} to {}", from.display(), to.display());
-    let temporary = to.with_file_name(format!("{INSIDE}copy"));
-    let _ = fs::remove_file(&temporary);
-    if let Ok(target) = fs::read_link(from) {
-        symlink(target, &temporary).tried(what)?;
-    } else {
-        let copied = fs::copy(from, &temporary).and_then(|_| File::open(&temporary)?.sync_all());
-        copied
-            .inspect_err(|_| _ = fs::remove_file(&temporary))
-            .tried(what)?;
-        set_owner(&temporary, server.options.run_as)?;
-        let (original, copy) = (
-            from.metadata().tried(what)?,
-            temporary.metadata().tried(what)?,
-        );
-        if original.uid() != copy.uid() {
-            let mode = 0o600 | (original.mode() & 0o100);
-            fs::set_permissions(&temporary, Permissions::from_mode(mode)).tried(what)?;
-        }
-    }
-    fs::rename(&temporary, to).tried(what)?;
-    flush_parent(to)
 }
 
 #[cfg(test)]

@@ -2,7 +2,8 @@
 //! configuration files, certificates, logs and the files of extensions. Each member keeps its own.
 
 use super::places::{Places, create_dir};
-use crate::data_dir::own_files::{self, is_signal};
+use crate::data_dir::moving;
+use crate::data_dir::own_files::is_signal;
 use crate::process::error::{Outcome, Tried};
 use crate::server::control_data::is_data;
 use crate::server::entries::Entry;
@@ -58,7 +59,7 @@ fn duplicate(server: &Postgres, from: &Path, to: &Path) -> Outcome<()> {
         // Linux refuses a link to a file of another user, such as a key that belongs to root.
         match fs::hard_link(from, to) {
             Err(error) if error.kind() == std::io::ErrorKind::PermissionDenied => {
-                own_files::copy_file(server, from, to)
+                moving::copy_file(server, from, to)
             }
             linked => linked.tried(what),
         }

@@ -2,6 +2,7 @@ use super::*;
 use crate::config_files::HEAD;
 use crate::settings::options::PostgresOptions;
 use pgherd_testkit::postgres::TestDir;
+use std::os::unix::fs::symlink;
 
 const OWN_KEY: &str = "-----BEGIN PRIVATE KEY-----\nown\n";
 const SOURCE_KEY: &str = "-----BEGIN PRIVATE KEY-----\nsource\n";
