@@ -10,7 +10,7 @@ use crate::process::error::{Outcome, Tried};
 use crate::server::Postgres;
 use crate::server::entries::{is_staged, is_wal, is_wal_cache};
 use crate::server::files;
-use crate::server::state_dir::{make_parents, set_owner};
+use crate::server::state_dir::make_parents;
 use crate::settings::paths::{is_fixed, name_for_copy};
 use serde::{Deserialize, Serialize};
 use std::fs;
@@ -226,15 +226,14 @@ fn take_in_wal(server: &Postgres, dir: &Path, wal: &External) -> Outcome<()> {
         for (path, _) in found.iter().filter(|(_, kind)| kind.is_file()) {
             let (from, to) = (wal.place.join(path), copy.join(path));
             make_parents(&to, owner)?;
-            let copied = fs::copy(&from, &to).and_then(|_| fs::File::open(&to)?.sync_all());
-            copied.tried(|| format!("copy {} to {}", from.display(), to.display()))?;
-            set_owner(&to, owner)?;
+            moving::copy_file(server, &from, &to)?;
         }
         Ok(())
     };
     copy_files().or_else(|e| remove_plainly(&copy).and(Err(e)))?;
     let replaced = fs::remove_file(&link).and_then(|()| fs::rename(&copy, &link));
     replaced.tried(|| format!("replace the link {}", link.display()))?;
+    moving::flush_parent(&link)?;
     clear(&wal.place, true)
 }
 
