@@ -35,7 +35,7 @@ class EtcdMember:
             "etcd", "--data-dir", self.home / self.name, "--name", self.name,
             "--listen-client-urls", self.rest.url, "--advertise-client-urls", self.rest.url,
             "--listen-peer-urls", self.peer_url, "--initial-advertise-peer-urls", self.peer_url,
-            "--initial-cluster", self.initial_cluster,
+            "--initial-cluster", self.initial_cluster, "--pre-vote",
         ]
         self.process = spawn(self.host.command(command), self.home / f"{self.name}.log", new_session=bool(self.host.prefix))
 
