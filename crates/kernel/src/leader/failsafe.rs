@@ -143,12 +143,19 @@ fn topology(view: &View, cluster: &Cluster) -> Option<Topology> {
 
 /// The acknowledgements on which this leader does not rely, by member. The fence may still have a
 /// deadline from the previous agent's rounds until this agent has renewed the lease.
+///
+/// A second agent can adopt the lease from a copy of the volume while the primary still relies on
+/// the acknowledgements. Only the agent that runs the cluster's primary therefore releases them.
 pub fn releases(view: &View, cluster: &Cluster, now: Instant) -> BTreeMap<MemberName, u64> {
     let renewed_at = view.lease.leader.map(|proof| proof.grant.sent_at);
     let needs_only_lease =
         view.leads(now) && renewed_at >= Some(view.began) && view.requests.failsafe.is_none();
-    let members = cluster.members.values().filter(|_| needs_only_lease);
+    let server = view.postgres.get().and_then(|it| it.serving());
+    let runs_primary =
+        server.is_some_and(|it| !it.in_recovery || view.settings.standby_cluster.is_some());
+    let members = cluster.members.values();
     members
+        .filter(|_| needs_only_lease && runs_primary)
         .filter_map(|member| Some((member.name.clone(), member.doc.failsafe_ack?)))
         .take(RELEASES_MAX)
         .collect()
@@ -326,6 +333,17 @@ mod tests {
         assert!(!releases(&view, 100_000), "the lease has expired");
         view.began = at(74_000).mono;
         assert!(!releases(&view, 74_000), "the grant is inherited");
+    }
+
+    #[test]
+    fn a_lock_holder_that_runs_no_primary_releases_nothing() {
+        let cases = [primary(), primary().stopped(), replica().locked()];
+        let released = cases.map(|case| {
+            let (mut view, _) = case.build();
+            renewed(&mut view, 61_000, 61_100);
+            releases(&view, 61_100)
+        });
+        assert_eq!(released, [true, false, false]);
     }
 
     #[test]
