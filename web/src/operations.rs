@@ -442,6 +442,10 @@ fn failsafe_response(outcome: FailsafeResponse) -> Response {
         FailsafeResponse::Leading => {
             Response::text(StatusCode::INTERNAL_SERVER_ERROR, "Running as a leader")
         }
+        FailsafeResponse::OtherLeader => Response::text(
+            StatusCode::INTERNAL_SERVER_ERROR,
+            "The DCS names another member as the leader",
+        ),
         FailsafeResponse::NotPersisted => Response::text(
             StatusCode::INTERNAL_SERVER_ERROR,
             "could not write to pgherd's state directory",

@@ -240,6 +240,9 @@ impl Handler<RequestFailsafe> for Coordinator {
         if !self.kernel.may_acknowledge_failsafe(now) {
             return Box::pin(ready(FailsafeResponse::Leading));
         }
+        if self.kernel.is_deposed(&request.name) {
+            return Box::pin(ready(FailsafeResponse::OtherLeader));
+        }
         self.turn(
             Observation::FailsafeAcknowledged {
                 to: request.name,

@@ -150,6 +150,8 @@ pub enum FailsafeResponse {
     Off,
     /// This node is a primary itself.
     Leading,
+    /// The DCS names another member as the leader.
+    OtherLeader,
     /// The acknowledgement could not be written to disk, so it would not survive a restart of the
     /// agent.
     NotPersisted,

@@ -269,10 +269,9 @@ impl World {
         }
         let to = self.nodes[n].me.name.clone();
         let local = self.local(peer);
-        let acknowledged = self.nodes[peer]
-            .agent
-            .as_ref()
-            .is_some_and(|agent| agent.kernel.may_acknowledge_failsafe(local));
+        let acknowledged = self.nodes[peer].agent.as_ref().is_some_and(|agent| {
+            agent.kernel.may_acknowledge_failsafe(local) && !agent.kernel.is_deposed(&to)
+        });
         if acknowledged {
             self.turn(
                 peer,

@@ -409,6 +409,12 @@ async fn failsafe_requests_return_the_coordinators_verdict() {
             None,
         ),
         (
+            FailsafeResponse::OtherLeader,
+            500,
+            "The DCS names another member as the leader",
+            None,
+        ),
+        (
             FailsafeResponse::Leading,
             500,
             patroni_strings::RUNNING_AS_LEADER,

@@ -49,7 +49,7 @@ use crate::{LeaderLock, View, early};
 use alloc::collections::BTreeMap;
 use alloc::string::String;
 use core::time::Duration;
-use pgherd_types::{Cluster, DcsWrite, Instant, MemberName};
+use pgherd_types::{Cluster, DcsWrite, Instant, MemberName, SyncMode, SyncName};
 
 /// Members and their API URLs, as stored in the `failsafe` key.
 pub type Topology = BTreeMap<MemberName, String>;
@@ -159,6 +159,22 @@ pub fn releases(view: &View, cluster: &Cluster, now: Instant) -> BTreeMap<Member
         .filter_map(|member| Some((member.name.clone(), member.doc.failsafe_ack?)))
         .take(RELEASES_MAX)
         .collect()
+}
+
+/// Whether the DCS is reachable and shows that another member has succeeded `requester`. An
+/// acknowledgement would keep a deposed primary running, and this node out of the next election.
+pub fn is_deposed(view: &View, requester: &MemberName) -> bool {
+    let Some(cluster) = view.cluster.get().filter(|_| view.dcs_lost_since.is_none()) else {
+        return false;
+    };
+    let sync = cluster.sync.active();
+    let sync = sync.filter(|_| view.settings.sync_mode() != SyncMode::Off);
+    match &cluster.leader {
+        Some(key) => key.name != *requester,
+        None => sync
+            .and_then(|key| key.leader.as_ref())
+            .is_some_and(|name| SyncName::from(name) != SyncName::from(requester)),
+    }
 }
 
 /// Whether this node may give a failsafe acknowledgement. It may not while it is the leader or may
@@ -488,6 +504,31 @@ mod tests {
         let requested_at = Instant::from_millis(84_000);
         view.apply(response(round, requested_at, vec![]), at(85_500));
         assert_eq!(view.lock(at(85_500).mono), crate::LeaderLock::NotHeld);
+    }
+
+    #[test]
+    fn a_requester_is_deposed_if_a_reachable_dcs_names_another_leader() {
+        let deposed = |case: Case| {
+            let (view, _) = case.build();
+            ["b", "c"].map(|name| super::is_deposed(&view, &name.into()))
+        };
+        assert_eq!(deposed(replica()), [false, true]);
+        assert_eq!(deposed(replica().unlocked()), [false, false]);
+        let (mut view, now) = replica().build();
+        view.apply(Observation::DcsLost { since: now.mono }, now);
+        assert!(!super::is_deposed(&view, &"c".into()));
+        let synchronous = replica()
+            .unlocked()
+            .with_view(|v| v.settings.sync.mode = SyncMode::On)
+            .with_cluster(|c| {
+                c.sync = SyncSeen::Valid(SyncKey {
+                    mod_revision: Revision::new(7),
+                    leader: Some("b".into()),
+                    quorum: 0,
+                    standbys: Default::default(),
+                })
+            });
+        assert_eq!(deposed(synchronous), [false, true]);
     }
 
     #[test]

@@ -181,6 +181,11 @@ impl Node {
         failsafe::may_acknowledge(&self.view, now)
     }
 
+    /// Whether another member has succeeded the one that requests a failsafe acknowledgement.
+    pub fn is_deposed(&self, requester: &MemberName) -> bool {
+        failsafe::is_deposed(&self.view, requester)
+    }
+
     pub fn failsafe_acks(&self) -> &FailsafeAcks {
         self.view.failsafe.acks()
     }
