@@ -394,6 +394,20 @@ mod tests {
     }
 
     #[test]
+    fn a_key_that_is_missing_after_the_lease_is_reported_as_expired() {
+        let (mut view, _) = without_dcs();
+        asked(&mut view, 80_000, vec![]);
+        let cluster = Cluster {
+            leader: None,
+            ..Cluster::clone(view.cluster.get().unwrap())
+        };
+        let (cluster, read_at) = (cluster.into(), at(95_000).mono);
+        view.apply(Observation::Cluster { cluster, read_at }, at(95_000));
+        let reason = decide(&view, at(95_000)).reason;
+        assert_eq!(reason, crate::Reason::ReacquiringExpiredLock);
+    }
+
+    #[test]
     fn one_refusal_leads_to_fencing() {
         let (mut view, _) = without_dcs();
         asked(&mut view, 70_000, vec![("c".into(), "no answer".into())]);

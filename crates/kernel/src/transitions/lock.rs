@@ -243,7 +243,10 @@ impl View {
         match held {
             None if self.leadership.releasing().is_some() => self.lock_released(now),
             None if self.was_succeeded(cluster) => self.lose_lock(now),
-            None => self.lease.vanished = true,
+            None => {
+                self.lease.vanished = true;
+                self.lease.expired |= self.lease.stop_at(&proof.grant) <= now;
+            }
             Some(key) if key.name == self.me.name && key.lease == Some(proof.grant.lease) => {
                 self.lease.vanished = false
             }
