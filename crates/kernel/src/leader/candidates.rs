@@ -12,7 +12,9 @@ use alloc::{
     vec::Vec,
 };
 use core::time::Duration;
-use pgherd_types::{Cluster, FailoverKey, Instant, Lsn, MemberName, PeerReport, PeerTarget};
+use pgherd_types::{
+    Cluster, FailoverKey, Instant, Lsn, MemberName, PeerReport, PeerResponse, PeerTarget, millis,
+};
 
 /// Older responses are ignored.
 const CANDIDATE_STATUS_MAX_AGE: Duration = Duration::from_secs(3);
@@ -97,11 +99,31 @@ pub fn find(
         operator_override: wanted.allow_asynchronous,
     };
     let was_probed = |report: &&PeerReport| targets.iter().any(|peer| peer.name == report.name);
-    let reports: Vec<PeerReport> = round.reports.iter().filter(was_probed).cloned().collect();
+    let reports: Vec<PeerReport> = (round.reports.iter().filter(was_probed).cloned())
+        .map(|report| with_unreported_failsafe_ack(view, cluster, report, now))
+        .collect();
     match requirements.able(&reports, wanted.only.is_some()) {
         Ok(able) => CandidateSearch::Able(able),
         Err(no_candidate) => CandidateSearch::NoCandidate(no_candidate.to_string()),
     }
+}
+
+/// A Patroni member stays out of elections for `ttl` after a failsafe acknowledgement, but does not
+/// report that.
+fn with_unreported_failsafe_ack(
+    view: &View,
+    cluster: &Cluster,
+    mut report: PeerReport,
+    now: Instant,
+) -> PeerReport {
+    let member = cluster.members.get(&report.name);
+    if member.is_some_and(|it| it.doc.pgherd.is_none())
+        && let Some(requested_at) = view.failsafe.requested_at()
+        && let PeerResponse::Status(status) = &mut report.response
+    {
+        status.failsafe_ack_ms = millis(now.until(requested_at + view.settings.ttl));
+    }
+    report
 }
 
 fn no_candidate_cause(cluster: &Cluster, only: Option<&MemberName>) -> String {
@@ -149,4 +171,31 @@ fn members(view: &View, cluster: &Cluster, wanted: &CandidateCriteria<'_>) -> Ve
         })
     };
     allowed.filter_map(to_target).collect()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::testing::*;
+
+    #[test]
+    fn a_patroni_member_is_no_candidate_for_ttl_after_a_failsafe_round() {
+        let is_able = |pgherd: Option<&str>, round_ms| {
+            let case = primary()
+                .with_cluster(|cluster| {
+                    let member = cluster.members.get_mut(&"b".into()).unwrap();
+                    member.doc.pgherd = pgherd.map(str::to_owned);
+                })
+                .with_view(|view| view.failsafe.round_began(Instant::from_millis(round_ms)));
+            let (view, now) = case
+                .peers(vec![("b", responded(1000)), ("c", silent())])
+                .build();
+            let wanted = CandidateCriteria::by(None, Lsn(1000), Instant::default());
+            let search = find(&view, view.cluster.get().unwrap(), &wanted, now.mono);
+            matches!(search, CandidateSearch::Able(_))
+        };
+        assert!(!is_able(None, 31_000));
+        assert!(is_able(None, 30_000));
+        assert!(is_able(Some("0.1.0"), 31_000));
+    }
 }

@@ -29,6 +29,8 @@ pub struct FailsafeMemory {
     acks: FailsafeAcks,
     /// No primary relies on the acknowledgements that this node gave until this time.
     released: Option<Instant>,
+    /// When this primary last requested acknowledgements.
+    requested_at: Option<Instant>,
     refused_by: Vec<MemberName>,
     /// The TTL before it was lowered, and the lease of the leader key at that time.
     ttl_before: Option<(Duration, Option<LeaseId>)>,
@@ -89,6 +91,14 @@ impl FailsafeMemory {
             at: now,
             lasts: self.ack_duration(ttl),
         });
+    }
+
+    pub fn requested_at(&self) -> Option<Instant> {
+        self.requested_at
+    }
+
+    pub fn round_began(&mut self, now: Instant) {
+        self.requested_at = Some(now);
     }
 
     pub fn round_ended(&mut self, refused_by: Vec<MemberName>) {

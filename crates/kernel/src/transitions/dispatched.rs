@@ -201,6 +201,7 @@ impl View {
         if let Some((round, _)) = &upkeep.failsafe {
             self.requests.round_begins(*round);
             self.requests.failsafe = Some(TrackedRequest::new(*round, now));
+            self.failsafe.round_began(now);
         }
         for step in &upkeep.early {
             match step {
