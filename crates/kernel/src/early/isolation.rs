@@ -67,8 +67,11 @@ pub fn commits_are_blocked(view: &View) -> bool {
 
 /// Since when too few standbys have been acknowledging WAL, or responding to probes.
 fn blocked_since(view: &View, key: &SyncKey) -> Option<Instant> {
-    let unreachable_since = view.early.voters_unreachable_since(key);
-    let evidence = [view.early.unacknowledged_since, unreachable_since];
+    let evidence = [
+        view.early.unacknowledged_since,
+        view.early.voters_unreachable_since(key),
+        (view.contacts.isolated_since()).filter(|_| view.dcs_lost_since.is_some()),
+    ];
     evidence.into_iter().flatten().min()
 }
 
@@ -194,6 +197,18 @@ pub fn awaits_confirmation(view: &View, now: Instant) -> bool {
 }
 
 impl View {
+    /// A voter that responds again may have taken over in the meantime. An isolation therefore
+    /// lasts until the DCS is reachable, and only the members' responses can suspend it.
+    pub(crate) fn record_isolation(&mut self, now: Instant) {
+        if self.dcs_lost_since.is_none() {
+            self.contacts.set_isolated_since(None);
+        } else if isolated_at(self).is_some_and(|at| at <= now) {
+            let keys = self.cluster.get().and_then(|it| available(self, it).ok());
+            let since = keys.and_then(|(_, key)| blocked_since(self, key));
+            self.contacts.set_isolated_since(since);
+        }
+    }
+
     /// Records whether as many standbys are responsive as a commit on this primary needs. If not,
     /// those that are responsive have acknowledged the WAL that the others lack, so they are in
     /// contact even if their agents do not respond.

@@ -166,6 +166,25 @@ fn a_primary_that_is_partitioned_together_with_a_member_fails_its_health_check()
 }
 
 #[test]
+fn a_voter_that_is_reachable_again_ends_the_isolation_only_if_it_has_not_taken_over() {
+    let is_isolated_after = |response| {
+        let failsafe = leader().with_view(|view| view.settings.failsafe_mode = true);
+        let mut node = Leader::without_dcs(failsafe);
+        assert_eq!(node.stopped_after_ms(&[]), None);
+        node.view.early.unacknowledged_since = None;
+        assert!(isolated_at(&node.view).is_some_and(|at| at <= node.now.mono));
+        let responses = [("b".into(), response)];
+        node.view.contacts.poll_completed(&responses, node.now.mono);
+        let is_isolated = isolated_at(&node.view).is_some_and(|at| at <= node.now.mono);
+        node.read_dcs(key(&["b"]));
+        assert!(!commits_are_blocked(&node.view));
+        is_isolated
+    };
+    assert!(is_isolated_after(Reach::NotLeader));
+    assert!(!is_isolated_after(Reach::Yes));
+}
+
+#[test]
 fn the_primary_waits_for_the_result_of_its_first_poll() {
     let node = Leader::without_dcs(leader());
     let deadline = node.now.mono + Duration::from_secs(3);

@@ -12,6 +12,7 @@ pub struct Contacts {
     last: BTreeMap<SyncName, Instant>,
     /// The members that suspected this primary in the last poll, or had another leader.
     suspecting: BTreeSet<SyncName>,
+    isolated_since: Option<Instant>,
 }
 
 impl Contacts {
@@ -28,6 +29,15 @@ impl Contacts {
     pub fn last(&self, member: &SyncName) -> Option<Instant> {
         let last = self.last.get(member).copied();
         last.filter(|_| !self.suspecting.contains(member))
+    }
+
+    /// When commits became blocked, if a takeover has been possible during this DCS outage.
+    pub fn isolated_since(&self) -> Option<Instant> {
+        self.isolated_since
+    }
+
+    pub fn set_isolated_since(&mut self, since: Option<Instant>) {
+        self.isolated_since = since;
     }
 
     pub fn poll_sent(&mut self, now: Instant) {

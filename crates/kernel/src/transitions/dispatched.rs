@@ -56,6 +56,7 @@ impl View {
         self.update(decision.update.as_ref(), now);
         self.note_poolers(decision, now);
         self.note_upkeep(decision, now);
+        self.record_isolation(now);
     }
 
     /// A pooler pause lasts as long as decisions need it and, once the shutdown has begun, until a
