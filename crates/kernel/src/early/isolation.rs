@@ -77,9 +77,14 @@ fn blocked_since(view: &View, key: &SyncKey) -> Option<Instant> {
 
 /// When load balancers should stop routing clients to this primary, if nothing changes.
 pub fn isolated_at(view: &View) -> Option<Instant> {
+    let Some(cluster) = view.cluster.get() else {
+        // A restarted agent knows no members that could rule out a takeover.
+        let blocked_since = view.early.unacknowledged_since?;
+        return (view.may_be_succeeded_early()).then(|| blocked_since + ISOLATION_DELAY);
+    };
     // With more members, this delay applies only while the primary is in contact with some of them.
     // They may all be partitioned from a voter that reaches the DCS.
-    let challenged_delay = match view.cluster.get()?.members.len() {
+    let challenged_delay = match cluster.members.len() {
         ..=2 => ISOLATION_DELAY + CHALLENGE_TIME,
         _ => challenged_delay(view, ISOLATION_DELAY).min(DCS_ELECTION_TIME),
     };

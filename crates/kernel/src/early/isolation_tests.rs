@@ -343,3 +343,13 @@ fn a_restarted_agent_of_a_stopped_primary_fails_its_health_check_until_it_has_re
     node.observe(Server::Stopped);
     assert!(!passes(&node));
 }
+
+#[test]
+fn a_restarted_agent_that_cannot_read_the_dcs_is_isolated_while_commits_are_blocked() {
+    let mut node = Leader::of(leader());
+    node.view.cluster = Default::default();
+    let expected = node.now.mono + Duration::from_secs(1);
+    assert_eq!(isolated_at(&node.view), Some(expected));
+    node.view.early.unacknowledged_since = None;
+    assert_eq!(isolated_at(&node.view), None);
+}
