@@ -466,10 +466,12 @@ impl<'v> UpkeepPlanner<'v> {
         if let Some(rows) = history::owed(view, cluster, serving).filter(|_| !serving.in_recovery) {
             self.write(DcsWrite::History(rows));
         }
-        // The timeline came from a custom bootstrap or from a member that makes no reservations. No
-        // later promotion may reuse its number.
+        // The timeline came from a custom bootstrap, from a member that makes no reservations, or
+        // from the source of a standby cluster. No later promotion may reuse its number.
+        let followed = (view.history.source_timeline()).filter(|_| serving.in_recovery);
         if let Some(timeline) = serving
             .timeline
+            .max(followed)
             .filter(|ours| *ours > cluster.timeline_reserved.unwrap_or(Timeline(1)))
         {
             self.write(DcsWrite::ReserveTimeline {

@@ -432,3 +432,15 @@ fn a_promotion_skips_the_timelines_on_which_other_members_followed_the_source() 
     assert_eq!(next_timeline(standby(replica())), Timeline(4));
     assert_eq!(next_timeline(replica()), Timeline(2));
 }
+
+#[test]
+fn the_standby_leader_reserves_the_timeline_on_which_a_member_follows_the_source() {
+    let (mut view, now) = follows_remote(standby(replica().locked())).build();
+    let mut cluster = Cluster::clone(view.cluster.get().unwrap());
+    cluster.members.get_mut(&"c".into()).unwrap().doc.timeline = Some(Timeline(3));
+    let (cluster, read_at) = (cluster.into(), now.mono);
+    view.apply(Observation::Cluster { cluster, read_at }, now);
+    let (timeline, seen) = (Timeline(3), None);
+    let writes = crate::decide(&view, now).upkeep.writes;
+    assert!(writes.contains(&DcsWrite::ReserveTimeline { timeline, seen }));
+}
