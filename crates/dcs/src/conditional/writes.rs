@@ -3,7 +3,7 @@
 
 use super::settle::{CurrentKeys, NextStep};
 use super::{KeyStore, Txn, Writer, compared, mod_revision};
-use crate::codec;
+use crate::codec::{self, KeyValue};
 use NextStep::{Done, Fail, Try};
 use pgherd_types::{DcsError, DcsWrite, Instant, LeaseId, SyncWrite, Timeline};
 
@@ -233,7 +233,8 @@ impl<S: KeyStore> Writer<'_, S> {
             .await
     }
 
-    /// `value` computes the new value from the previous one.
+    /// `value` computes the new value from the previous one. The condition includes the revision of
+    /// the key, because a delayed request may arrive in a later term on the same lease.
     async fn put_as_leader(
         &self,
         lease: LeaseId,
@@ -242,22 +243,19 @@ impl<S: KeyStore> Writer<'_, S> {
         deadline: Instant,
     ) -> Result<(), DcsError> {
         let (key, leader) = (self.layout.key(name), self.layout.key("leader"));
-        let put = |previous: Option<&[u8]>| {
+        let put = |previous: Option<&KeyValue>| {
             Txn::new()
                 .if_lease(&leader, lease)
-                .put(&key, &value(previous), None)
+                .if_modified(&key, previous.map_or(0, |kv| kv.mod_revision))
+                .put(&key, &value(previous.map(|kv| kv.value.as_slice())), None)
         };
         let next_step = |current: &CurrentKeys| match current.value() {
             Some(present) if current.maybe_written && present == value(Some(present)) => Done,
-            previous if current.leader_has_lease(lease) => Try(put(previous)),
+            _ if current.leader_has_lease(lease) => Try(put(current.key.as_ref())),
             _ => Fail(DcsError::Conflict),
         };
-        // Only the leader writes these keys, so the last read is recent enough.
-        let first = put(self
-            .store
-            .cached(&key)
-            .as_ref()
-            .map(|kv| kv.value.as_slice()));
+        // Only the leader writes these keys, so the last read is usually current.
+        let first = put(self.store.cached(&key).as_ref());
         self.settle(&key, Some(first), next_step, deadline).await
     }
 
