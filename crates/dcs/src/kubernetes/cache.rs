@@ -159,8 +159,6 @@ impl Cache {
         let keys: Vec<_> = decoded
             .map(|key| CachedKey::new(previous(&key), key, version, now))
             .collect();
-        self.deleted_leader
-            .take_if(|(deleted, _)| keys.iter().any(|it| it.key.name == deleted.key.name));
         let is_unchanged = |new: &CachedKey| {
             previous(&new.key).is_some_and(|old| {
                 (old.revision, old.key.lease) == (new.revision, new.key.lease)

@@ -1,8 +1,9 @@
 //! Keeps the leader's member key after its Pod has been force-deleted.
 //!
 //! The server may still be running, and an early failover needs the addresses and capabilities in
-//! that key. The key therefore remains as if the Pod's node had failed, until the lock is released
-//! or acquired by an election, the key expires, or a new Pod of that name has a member key.
+//! that key. The key therefore remains as if the Pod's node had failed, until it expires, or the
+//! lock is released or acquired by an election. While that lock is held, the key takes precedence
+//! over that of a new Pod with the same name.
 
 use super::object::Object;
 use super::record::{self, Lock};

@@ -104,7 +104,17 @@ impl Kubernetes {
         let cache = self.cache.borrow();
         let (mut keys, mut first_expiry) = (Vec::new(), Duration::MAX);
         let live = |cached| Some((cached, self.remaining(&cache, cached, now)?));
-        let live: Vec<(&CachedKey, _)> = cache.keys().filter_map(live).collect();
+        let mut live: Vec<(&CachedKey, _)> = cache.keys().filter_map(live).collect();
+        // A new Pod with the leader's name does not stand for the agent that holds the lock.
+        let lock = live.iter().find(|(it, _)| it.key.name == "leader");
+        let lock_lease = lock.and_then(|(it, _)| it.key.lease);
+        let holder = cache.keys().map(|it| &it.key).find(|key| {
+            let is_peer = key.name.starts_with("members/") && !self.is_own_member_key(&key.name);
+            is_peer && key.lease.is_some() && key.lease == lock_lease
+        });
+        live.retain(|(it, _)| {
+            holder.is_none_or(|key| key.name != it.key.name || key.lease == it.key.lease)
+        });
         for (cached, remaining) in &live {
             first_expiry = first_expiry.min(*remaining);
             let key = &cached.key;

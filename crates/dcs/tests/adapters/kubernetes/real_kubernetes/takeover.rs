@@ -157,3 +157,24 @@ async fn only_the_leaders_member_key_outlives_its_pod_and_only_until_an_election
         assert_eq!(listed().await, [takes_over, false]);
     }
 }
+
+#[actix_rt::test]
+#[ignore = "make test SUITE=stores"]
+async fn a_new_pod_with_the_leaders_name_is_listed_once_the_lock_has_changed_hands() {
+    let store = KubernetesStore::shared(CONFIG_MAPS);
+    let (a, on_a) = led_by_a(&store).await;
+    let (b, on_b) = joined(store.client("b")).await;
+    let running = member(Role::Primary, "running", 1);
+    a.write(Some(on_a), running, soon()).await.unwrap();
+    let listed = async || reading(&b).await.cluster.members[&"a".into()].lease;
+    assert_eq!(listed().await, Some(on_a));
+    let force = json!({"gracePeriodSeconds": 0});
+    store.api.call("DELETE", &store.path("pods/a"), &force);
+    let (new, on_new) = joined(store.client("a")).await;
+    let stopped = member(Role::Replica, "stopped", 1);
+    new.write(Some(on_new), stopped, soon()).await.unwrap();
+    assert_eq!(listed().await, Some(on_a));
+    let request = takeover(&reading(&b).await.cluster);
+    b.take_over(on_b, request, soon()).await.unwrap();
+    assert_eq!(listed().await, Some(on_new));
+}
