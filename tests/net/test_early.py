@@ -81,3 +81,42 @@ def test_idle_primary_is_isolated(cluster: NetworkCluster, writers: Writers, pri
         assert early_failover_count(new) == counts[new] + 1
     print(f"\nthe old primary failed /primary after {failed_at - start:.1f} s")
     assert cluster.wait_healthy() is new
+
+
+def enable_failsafe_mode(cluster: NetworkCluster, writers: Writers, primary: Node) -> None:
+    """An isolated primary then keeps running for half of `ttl`."""
+    patch_config(primary, {"failsafe_mode": True})
+    wait_until("all members are in the topology", lambda: all(len(node.rest.get("/failsafe").expect(200).json()) == 3 for node in cluster.nodes))
+    wait_for_writes(writers, primary)
+
+
+def test_deposed_primary_reaches_its_successor_before_the_dcs(cluster: NetworkCluster, writers: Writers, primary: Node) -> None:
+    enable_failsafe_mode(cluster, writers, primary)
+    writers.stop()
+    health_checks = []
+
+    def has_stopped() -> bool:
+        health_checks.append(primary.rest.healthy("/primary"))
+        return not primary.postgres_pids()
+
+    with cluster.network.partitioned([primary.name], cluster.dcs_hosts):
+        with cluster.network.partitioned([primary.name], [node.name for node in cluster.others(primary)]):
+            wait_for_failed_health_check(cluster, primary)
+            new = wait_for_new_leader(cluster, primary)
+        wait_until(f"{primary} stops PostgreSQL", has_stopped, interval=0.05)
+    assert len(health_checks) > 1 and not any(health_checks)
+    assert cluster.wait_healthy() is new
+
+
+def test_agent_of_a_deposed_primary_is_restarted(cluster: NetworkCluster, writers: Writers, primary: Node) -> None:
+    enable_failsafe_mode(cluster, writers, primary)
+    primary.wait_for_lease_renewals(1)
+    with cluster.network.isolated(primary.name):
+        new = wait_for_new_leader(cluster, primary)
+        primary.kill_agent()
+        primary.start()
+        with entered(cluster.network.namespace(primary.name)):
+            wait_until("the new agent observes the primary", lambda: primary.rest.get("/patroni").json()["state"] == "running")
+        wait_for_failed_health_check(cluster, primary)
+        assert primary.query("SELECT pg_is_in_recovery()", host=str(primary.home)) == [(False,)], "the health check failed only with the lease"
+    assert cluster.wait_healthy() is new
