@@ -203,15 +203,13 @@ pub fn awaits_confirmation(view: &View, now: Instant) -> bool {
 
 impl View {
     /// A voter that responds again may have taken over in the meantime. An isolation therefore
-    /// lasts until the DCS is reachable, and only the members' responses can suspend it.
+    /// lasts until the DCS is reachable, or the members' responses rule out a takeover.
     pub(crate) fn record_isolation(&mut self, now: Instant) {
-        if self.dcs_lost_since.is_none() {
-            self.contacts.set_isolated_since(None);
-        } else if isolated_at(self).is_some_and(|at| at <= now) {
-            let keys = self.cluster.get().and_then(|it| available(self, it).ok());
-            let since = keys.and_then(|(_, key)| blocked_since(self, key));
-            self.contacts.set_isolated_since(since);
-        }
+        let is_isolated = isolated_at(self).is_some_and(|at| at <= now);
+        let cluster = self.cluster.get().filter(|_| is_isolated);
+        let keys = cluster.and_then(|it| available(self, it).ok());
+        let since = keys.and_then(|(_, key)| blocked_since(self, key));
+        self.contacts.set_isolated_since(since);
     }
 
     /// Records whether as many standbys are responsive as a commit on this primary needs. If not,

@@ -176,6 +176,8 @@ fn a_voter_that_is_reachable_again_ends_the_isolation_only_if_it_has_not_taken_o
         let responses = [("b".into(), response)];
         node.view.contacts.poll_completed(&responses, node.now.mono);
         let is_isolated = isolated_at(&node.view).is_some_and(|at| at <= node.now.mono);
+        node.decide();
+        assert_eq!(commits_are_blocked(&node.view), is_isolated);
         node.read_dcs(key(&["b"]));
         assert!(!commits_are_blocked(&node.view));
         is_isolated

@@ -31,7 +31,7 @@ impl Contacts {
         last.filter(|_| !self.suspecting.contains(member))
     }
 
-    /// When commits became blocked, if a takeover has been possible during this DCS outage.
+    /// When commits became blocked, while a takeover may have happened since.
     pub fn isolated_since(&self) -> Option<Instant> {
         self.isolated_since
     }
