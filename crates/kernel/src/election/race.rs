@@ -383,9 +383,19 @@ fn barred(view: &View, cluster: &Cluster, now: Instant) -> Option<Verdict> {
         return Some(excluded(ineligible));
     }
     // A primary in failsafe mode does not contact this node, so the others may have acknowledged a
-    // primary that this node does not know about.
-    let is_left_out =
-        failsafe_members(view, cluster).is_some_and(|members| !members.contains_key(&view.me.name));
+    // primary that this node does not know about. If the key lists this name at another address,
+    // that primary may be the original of which this node is a copy.
+    let is_acknowledged = || {
+        let mut others = cluster
+            .members
+            .values()
+            .filter(|it| it.name != view.me.name);
+        others.any(|it| it.doc.failsafe_ack.is_some())
+    };
+    let is_left_out = failsafe_members(view, cluster).is_some_and(|members| {
+        let listed = members.get(&view.me.name);
+        listed.is_none_or(|url| *url != view.me.api_url && is_acknowledged())
+    });
     if is_left_out {
         return Some(Verdict::hold(Reason::NotInFailsafeTopology));
     }

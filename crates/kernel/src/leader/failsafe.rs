@@ -546,6 +546,23 @@ mod tests {
     }
 
     #[test]
+    fn a_member_at_a_new_address_is_not_elected_while_others_acknowledge_a_primary() {
+        let is_barred = |host: &str, ack| {
+            let case = replica()
+                .unlocked()
+                .with_view(|v| v.settings.failsafe_mode = true)
+                .with_cluster(|c| {
+                    let url = format!("http://{host}:8008/patroni");
+                    c.failsafe = Some([("a".into(), url)].into());
+                    c.members.get_mut(&"c".into()).unwrap().doc.failsafe_ack = ack;
+                });
+            case.decide().1.reason == crate::Reason::NotInFailsafeTopology
+        };
+        assert!(is_barred("original", Some(7)));
+        assert!(!is_barred("original", None) && !is_barred("a", Some(7)));
+    }
+
+    #[test]
     fn a_current_or_prospective_leader_gives_no_acknowledgement() {
         let may = |case: Case| {
             let (view, now) = case.with_view(|v| v.settings.failsafe_mode = true).build();
