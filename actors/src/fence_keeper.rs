@@ -23,6 +23,7 @@ use pgherd_messages::coordinator::WatchdogChecked;
 use pgherd_postgres::{Fencer, GuardedUntil, WatchdogGate};
 use pgherd_state_file::StateFile;
 use pgherd_types::{FenceDue, FenceOrder, Instant, LeaseGrant, LeaseId, NodeStatus};
+use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
 use std::sync::mpsc::{Receiver, SyncSender, sync_channel};
 use std::sync::{Arc, Mutex, PoisonError};
@@ -390,7 +391,7 @@ fn keep(shared: &Shared<Record>, alarm: &Alarm, path: &Path, written: &watch::Se
 }
 
 /// One line: boot id, lease id, time when the renewal was sent (boot-time clock, ms), granted ttl
-/// (ms), and the requested ttl (ms) if it is known.
+/// (ms), the requested ttl (ms) if it is known, and the identity of the directory.
 fn write_record(path: &Path, leader_grant: Option<LeaseGrant>) -> std::io::Result<()> {
     // The record must outlive this process, not this boot.
     let file = StateFile::unsynced(path);
@@ -405,12 +406,20 @@ fn write_record(path: &Path, leader_grant: Option<LeaseGrant>) -> std::io::Resul
     };
     let asked = requested_ttl_ms.map_or_else(String::new, |ms| format!(" {ms}"));
     let line = format!(
-        "{} {} {} {ttl_ms}{asked}\n",
+        "{} {} {} {ttl_ms}{asked} {}\n",
         pgherd_clock::boot_id(),
         lease,
-        sent_at.as_millis()
+        sent_at.as_millis(),
+        directory_identity(path)?
     );
     file.write(line)
+}
+
+/// Device and inode of the record's directory. Containers on one host share the boot id, so only
+/// this keeps an agent on a copy of the volume from adopting the lease of the running original.
+fn directory_identity(record_path: &Path) -> std::io::Result<String> {
+    let directory = std::fs::metadata(record_path.with_file_name("."))?;
+    Ok(format!("{}:{}", directory.dev(), directory.ino()))
 }
 
 fn mark(record_path: &Path, name: &str, wanted: bool) -> std::io::Result<()> {
@@ -440,11 +449,16 @@ pub fn note_unmanaged(record_path: &Path) -> std::io::Result<()> {
     mark(record_path, UNMANAGED, true)
 }
 
-/// The lease that an earlier agent recorded since the machine has booted.
+/// The lease that an earlier agent recorded in this directory since the machine has booted.
 pub fn read_record(path: &Path) -> Option<LeaseGrant> {
     let text = std::fs::read_to_string(path).ok()?;
     let mut words = text.split_whitespace();
     if words.next()? != pgherd_clock::boot_id() {
+        return None;
+    }
+    // Older agents did not record the directory.
+    let written_in = words.clone().last().filter(|word| word.contains(':'));
+    if written_in.is_some_and(|it| directory_identity(path).is_ok_and(|own| own != it)) {
         return None;
     }
     let lease = words.next()?.parse::<LeaseId>().ok()?;
@@ -477,7 +491,11 @@ mod tests {
             write_record(&path, Some(leader_grant)).unwrap();
             assert_eq!(read_record(&path), Some(leader_grant));
         }
+        let older = format!("{} 1 2 3 4", pgherd_clock::boot_id());
+        std::fs::write(&path, &older).unwrap();
+        assert_eq!(read_record(&path).map(|it| it.ttl_ms), Some(3));
         for damaged in [
+            &format!("{older} 0:0"), // a copy of another directory
             "",
             "another-boot 1 2 3",
             &format!("{} 1 x 3", pgherd_clock::boot_id()),
