@@ -35,7 +35,7 @@ use alloc::{string::String, vec::Vec};
 use core::time::Duration;
 use pgherd_types::{
     Candidacy, Cluster, FailoverKey, Initialize, Instant, Lsn, MemberName, Now, PeerReport,
-    PeerStatus, PeerTarget, RunningServer, Schedule, millis,
+    PeerResponse, PeerStatus, PeerTarget, RunningServer, Schedule, millis,
 };
 
 /// How long peer responses are used. A node that is not first then probes again, because the member
@@ -160,6 +160,10 @@ impl Election<'_> {
             let again_at = self.responses.requested_at + UNREADABLE_PEER_RETRY_INTERVAL;
             return self.probe_again(reason, again_at.min(fresh_required_until));
         }
+        if self.may_be_a_copy() {
+            let again_at = self.responses.requested_at + PEER_STATUS_MAX_AGE;
+            return self.probe_again(Reason::NotInFailsafeTopology, again_at);
+        }
         let reports = unreadable::with_member_key_fallback(self.cluster, &self.responses.reports);
         let stale_before = if requires_fresh {
             self.lost_at
@@ -200,6 +204,14 @@ impl Election<'_> {
                 .probe_again(reason, self.responses.requested_at + PEER_STATUS_MAX_AGE)
                 .after_observation(),
         }
+    }
+
+    /// The members that acknowledge a primary under this node's name may have lost the DCS, too,
+    /// and then say so only in their responses.
+    fn may_be_a_copy(&self) -> bool {
+        let acknowledges = |report: &PeerReport| matches!(&report.response, PeerResponse::Status(status) if status.failsafe_ack_ms > 0);
+        is_listed_elsewhere(self.view, self.cluster)
+            && self.responses.reports.iter().any(acknowledges)
     }
 
     /// No member has more WAL, but an equally advanced one may take precedence. It could fail just
@@ -392,14 +404,18 @@ fn barred(view: &View, cluster: &Cluster, now: Instant) -> Option<Verdict> {
             .filter(|it| it.name != view.me.name);
         others.any(|it| it.doc.failsafe_ack.is_some())
     };
-    let is_left_out = failsafe_members(view, cluster).is_some_and(|members| {
-        let listed = members.get(&view.me.name);
-        listed.is_none_or(|url| *url != view.me.api_url && is_acknowledged())
-    });
-    if is_left_out {
+    let is_left_out =
+        failsafe_members(view, cluster).is_some_and(|members| !members.contains_key(&view.me.name));
+    if is_left_out || is_listed_elsewhere(view, cluster) && is_acknowledged() {
         return Some(Verdict::hold(Reason::NotInFailsafeTopology));
     }
     None
+}
+
+/// Whether the `failsafe` key has another address for this node's name.
+fn is_listed_elsewhere(view: &View, cluster: &Cluster) -> bool {
+    let listed = failsafe_members(view, cluster).and_then(|members| members.get(&view.me.name));
+    listed.is_some_and(|url| *url != view.me.api_url)
 }
 
 /// The request for a manual failover remains until a promotion succeeds, so it skips the backoff

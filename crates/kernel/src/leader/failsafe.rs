@@ -563,6 +563,27 @@ mod tests {
     }
 
     #[test]
+    fn a_member_at_a_new_address_heeds_an_acknowledgement_that_is_only_in_a_response() {
+        let is_barred = |host: &str, failsafe_ack_ms| {
+            let status = PeerStatus {
+                failsafe_ack_ms,
+                ..said(1)
+            };
+            let case = replica()
+                .unlocked()
+                .peers(vec![("b", silent()), ("c", PeerResponse::Status(status))])
+                .with_view(|v| v.settings.failsafe_mode = true)
+                .with_cluster(|c| {
+                    let url = format!("http://{host}:8008/patroni");
+                    c.failsafe = Some([("a".into(), url)].into());
+                });
+            case.decide().1.reason == crate::Reason::NotInFailsafeTopology
+        };
+        assert!(is_barred("original", 5000));
+        assert!(!is_barred("original", 0) && !is_barred("a", 5000));
+    }
+
+    #[test]
     fn a_current_or_prospective_leader_gives_no_acknowledgement() {
         let may = |case: Case| {
             let (view, now) = case.with_view(|v| v.settings.failsafe_mode = true).build();
