@@ -29,6 +29,8 @@ const MEMBER_TIMEOUT: Duration = Duration::from_secs(3);
 /// If the member key was written by an earlier agent on this machine, only an agent on this machine
 /// could have the name.
 const NEIGHBOUR_TIMEOUT: Duration = Duration::from_millis(500);
+/// An address that has simply changed usually does not respond, and delays the start by this time.
+const FORMER_ADDRESS_TIMEOUT: Duration = Duration::from_secs(1);
 /// A proxy accepts connections for a server that is gone, and closes them at once.
 const PROXY_CLOSE_TIMEOUT: Duration = Duration::from_millis(200);
 const BODY_LIMIT: usize = 1 << 20;
@@ -126,6 +128,7 @@ impl Newcomer<'_> {
                 if let Some(member) = left {
                     self.reject_duplicate_name(member, &predecessor).await?;
                 }
+                self.reject_failsafe_original(&cluster).await?;
                 let slot = own_slot(&cluster, &self.me.name);
                 let former_name = self.listed_before(&cluster, predecessor.names());
                 predecessor.replace(self.me, &slot, former_name.as_ref());
@@ -179,6 +182,23 @@ impl Newcomer<'_> {
         Err(format!(
             "Can't start; there is already a node named '{name}' running at {api_url}; hint: \
              stop that agent first"
+        ))
+    }
+
+    /// A primary in failsafe mode keeps running after its member key has expired. Only the
+    /// `failsafe` key then has its address.
+    async fn reject_failsafe_original(&self, cluster: &Cluster) -> Result<(), String> {
+        let name = &self.me.name;
+        let listed = cluster.failsafe.as_ref().and_then(|key| key.get(name));
+        let Some(api_url) = listed.filter(|url| **url != self.me.api_url) else {
+            return Ok(());
+        };
+        if self.probe_member(api_url, FORMER_ADDRESS_TIMEOUT).await != Found::SameName {
+            return Ok(());
+        }
+        Err(format!(
+            "Can't start; there is already a node named '{name}' running at {api_url}; hint: \
+             give this node a different name"
         ))
     }
 
