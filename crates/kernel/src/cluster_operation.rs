@@ -11,6 +11,7 @@
 //! - `upgrade_member` decides what this member does to its data directory, and `upgrade_tasks` what
 //!   it does beside a running server.
 
+mod member_steps;
 pub mod request;
 pub(crate) mod rolling_restart;
 mod upgrade_checks;
@@ -23,7 +24,9 @@ mod upgrade_tasks;
 #[cfg(test)]
 mod tests;
 
-use crate::View;
+use crate::steps::reacquire;
+use crate::verdict::Verdict;
+use crate::{LeaderLock, View};
 use core::time::Duration;
 use pgherd_types::{DcsWrite, Instant, MemberProgress, Plan, UpgradePhase, UpgradeTask};
 
@@ -69,6 +72,15 @@ pub(crate) fn due(view: &View, now: Instant) -> Due {
         observe,
         next: (operation.is_some() && !is_waiting_for_operator).then_some(now + CHECK_INTERVAL),
     }
+}
+
+/// What the operation requires of this member; `None` if the ordinary rules apply.
+pub(crate) fn verdict(view: &View, now: Instant) -> Option<Verdict> {
+    let verdict = upgrade_member::verdict(view, now)?;
+    Some(match view.lock(now) {
+        LeaderLock::KeyMissing { .. } => reacquire(view, now),
+        LeaderLock::Held { .. } | LeaderLock::NotHeld => verdict,
+    })
 }
 
 /// Until then, a write would compare the previous revision.

@@ -44,7 +44,7 @@ pub fn decide(view: &View, now: Now) -> Decision {
             suspend_replication::suspend_replication(view, cluster, postgres, at)
         }
         Situation::Paused(cluster, postgres) => maintenance::paused(view, cluster, postgres, now),
-        Situation::Upgrading(verdict) => *verdict,
+        Situation::ClusterOperation(verdict) => *verdict,
         Situation::RollingRestart => restart::begin(view, ViewUpdate::RollingRestartBegun, at),
         Situation::Restart => restart::restart(view, at),
         Situation::ScheduledRestart(restart) => restart::scheduled(view, restart, at),

@@ -1,6 +1,6 @@
 //! Classifies a view into the situation whose rule applies.
 
-use crate::cluster_operation::{rolling_restart, upgrade_member};
+use crate::cluster_operation::{self, rolling_restart};
 use crate::fencing::resumed;
 use crate::operator::validation;
 use crate::state::operator_requests::PendingRequest;
@@ -38,8 +38,8 @@ pub enum Situation<'v> {
     Reinitialize(&'v Cluster),
     /// A primary that no agent manages yet.
     Unmanaged(&'v RunningServer),
-    /// A major upgrade determines the next step.
-    Upgrading(Box<Verdict>),
+    /// A cluster operation determines the next step.
+    ClusterOperation(Box<Verdict>),
     /// The data directory cannot be used.
     Unusable(&'v str),
     /// The DCS was never read.
@@ -139,8 +139,8 @@ impl<'v> Situation<'v> {
         {
             return Self::Reinitialize(cluster);
         }
-        if let Some(verdict) = upgrade_member::verdict(view, now.mono) {
-            return Self::Upgrading(Box::new(verdict));
+        if let Some(verdict) = cluster_operation::verdict(view, now.mono) {
+            return Self::ClusterOperation(Box::new(verdict));
         }
         if let (DataDirectory::Unusable(cause), false) = (&postgres.data, view.settings.pause) {
             return Self::Unusable(cause);

@@ -1,27 +1,21 @@
 //! What a major upgrade requires of this member's server and data directory. While it requires
 //! anything, no other rule starts PostgreSQL or runs for leader.
 
+use super::member_steps::{abandon_data, acquire_when_free, step_down, stop, stop_at};
 use super::upgrade_phases::abort_cause;
-use super::upgrade_state::{
-    abort, has_missed, is_committed, is_in_force, lineage, record, stopped_at,
-};
+use super::upgrade_state::{abort, is_committed, is_in_force, lineage, record, stopped_at};
 use crate::poolers::pause::{Pausing, pause_first};
 use crate::state::update::ViewUpdate;
-use crate::steps::{acquire_once, reacquire, release_once, start_unless_failing, write_once};
+use crate::steps::{start_unless_failing, write_once};
 use crate::verdict::Verdict;
-use crate::{LeaderLock, Reason, View};
+use crate::{Reason, View};
 use alloc::vec;
-use core::time::Duration;
 use pgherd_types::{
-    Cluster, ClusterOperation, Instant, Operation, Server, ShutdownCheckpoint, Stage, StopMode,
-    Upgrade, UpgradePhase, UpgradeStep,
+    Cluster, ClusterOperation, Instant, Operation, Stage, Upgrade, UpgradePhase, UpgradeStep,
 };
 
-/// How often a standby checks whether it has replayed the shutdown checkpoint.
-const REPLAY_POLL_INTERVAL: Duration = Duration::from_millis(200);
-
 /// The next step; `None` if the ordinary rules apply.
-pub(crate) fn verdict(view: &View, now: Instant) -> Option<Verdict> {
+pub(super) fn verdict(view: &View, now: Instant) -> Option<Verdict> {
     let cluster = view.cluster.get()?;
     let verdict = switch(view, cluster, now).or_else(|| {
         let operation = cluster.operation.as_ref()?;
@@ -45,15 +39,9 @@ pub(crate) fn verdict(view: &View, now: Instant) -> Option<Verdict> {
             prepare_standby(view, cluster, operation.id, upgrade, now)
         }
     });
-    let verdict = verdict.or_else(|| {
+    verdict.or_else(|| {
         let is_replaced = lineage(cluster)?.replaced.contains(&view.system_id()?);
-        is_replaced.then(|| abandon_data(view, now))
-    })?;
-    let has_lost_key = matches!(view.lock(now), LeaderLock::KeyMissing { .. });
-    Some(if has_lost_key {
-        reacquire(view, now)
-    } else {
-        verdict
+        is_replaced.then(|| abandon_data(view, ViewUpdate::ReinitializationNeeded, reason, now))
     })
 }
 
@@ -68,20 +56,6 @@ pub(crate) fn is_obsolete(view: &View, step: &UpgradeStep) -> bool {
 
 const fn reason(step: &'static str) -> Reason {
     Reason::Upgrading { step }
-}
-
-/// `None` once PostgreSQL has stopped.
-fn stop(view: &View, now: Instant) -> Option<Verdict> {
-    view.postgres
-        .get()
-        .filter(|it| it.server != Server::Stopped)?;
-    let stop = Operation::Stop {
-        mode: StopMode::Fast,
-    };
-    Some(
-        start_unless_failing(view, now, stop, reason("stopping PostgreSQL"))
-            .with_update(ViewUpdate::StopsForUpgrade),
-    )
 }
 
 fn run(view: &View, step: UpgradeStep, description: &'static str, now: Instant) -> Verdict {
@@ -99,7 +73,7 @@ fn switch(view: &View, cluster: &Cluster, now: Instant) -> Option<Verdict> {
         .converted
         .as_ref()
         .filter(|it| is_in_force(cluster, it.system_id))?;
-    stop(view, now).or_else(|| {
+    stop(view, reason, now).or_else(|| {
         Some(run(
             view,
             UpgradeStep::Switch,
@@ -128,7 +102,7 @@ fn convert(
         UpgradePhase::Stopping if may_continue && view.dcs_lost_since.is_none() => {
             match pause_first(view, now) {
                 Pausing::Step(step) => Some(*step),
-                Pausing::Done => stop(view, now),
+                Pausing::Done => stop(view, reason, now),
                 Pausing::Cancelled(cause) => {
                     let write = abort(operation, upgrade, vec![cause.clone()]);
                     Some(
@@ -174,8 +148,9 @@ fn prepare_standby(
         .filter(|_| upgrade.phase.precedes_commit() && !has_other_leader)?;
     // A member without data must not clone the old version now, either.
     let is_old = view.system_id() == Some(shutdown.system_id);
-    let step = is_old
-        .then(|| stop_at(view, shutdown, now).or_else(|| link(view, cluster, id, upgrade, now)));
+    let step = is_old.then(|| {
+        stop_at(view, shutdown, reason, now).or_else(|| link(view, cluster, id, upgrade, now))
+    });
     Some(
         step.flatten()
             .unwrap_or_else(|| Verdict::hold(reason("waiting for the commit"))),
@@ -194,14 +169,14 @@ fn after_commit(
         .shutdown
         .filter(|it| view.system_id() == Some(it.system_id))?;
     if is_kept(view, upgrade) {
-        return stop(view, now)
+        return stop(view, reason, now)
             .or_else(|| suspend_archive(view, id, upgrade, now))
             .or_else(|| Some(stay_behind(view, cluster, upgrade, now)));
     }
     if view.leads(now) || upgrade.phase.has_ended() || upgrade.leader == view.me.name {
         return None;
     }
-    match stop_at(view, shutdown, now) {
+    match stop_at(view, shutdown, reason, now) {
         Some(replay) => suspend_archive(view, id, upgrade, now).or(Some(replay)),
         None => link(view, cluster, id, upgrade, now),
     }
@@ -219,7 +194,7 @@ fn suspend_archive(view: &View, id: u64, upgrade: &Upgrade, now: Instant) -> Opt
         to: upgrade.to,
         converted: upgrade.converted.clone()?,
     };
-    stop(view, now).or_else(|| Some(run(view, step, "suspending the WAL archive", now)))
+    stop(view, reason, now).or_else(|| Some(run(view, step, "suspending the WAL archive", now)))
 }
 
 fn is_kept(view: &View, upgrade: &Upgrade) -> bool {
@@ -234,38 +209,7 @@ fn stay_behind(view: &View, cluster: &Cluster, upgrade: &Upgrade, now: Instant) 
             version: upgrade.from,
         });
     }
-    let is_free = cluster.leader.is_none()
-        && view.dcs_lost_since.is_none()
-        && view.leader_lease.vanished().is_none()
-        && (view.failsafe.is_released() || view.active_failsafe_ack(now).is_none());
-    if is_free && view.lock(now) == LeaderLock::NotHeld {
-        acquire_once(view, now, reason("reverting"))
-    } else {
-        Verdict::hold(reason("reverting"))
-    }
-}
-
-/// Brings a standby to a clean shutdown at the checkpoint; `None` if it is there, or cannot get there.
-fn stop_at(view: &View, shutdown: ShutdownCheckpoint, now: Instant) -> Option<Verdict> {
-    if stopped_at(view) == Some(shutdown) || has_missed(view, shutdown, now) {
-        return None;
-    }
-    let postgres = view.postgres.get()?;
-    let waiting = reason("replaying the shutdown checkpoint");
-    if postgres.server == Server::Stopped {
-        // A standby that was killed may have replayed the checkpoint without having written its pages.
-        let start = Verdict::start(
-            view,
-            now,
-            Operation::StartReplica { upstream: None },
-            waiting,
-        );
-        return Some(start.with_update(ViewUpdate::RestartsReplay));
-    }
-    match postgres.serving() {
-        Some(running) if running.replayed > shutdown.lsn => stop(view, now),
-        _ => Some(Verdict::hold_until(waiting, now + REPLAY_POLL_INTERVAL).after_observation()),
-    }
+    acquire_when_free(view, cluster, reason("reverting"), now)
 }
 
 /// `None` if this standby has linked, or cannot or must not link.
@@ -297,28 +241,5 @@ fn link(
 /// A member of the new version stops for a revert.
 fn stop_for_revert(view: &View, upgrade: &Upgrade, now: Instant) -> Option<Verdict> {
     (upgrade.phase == UpgradePhase::Reverting)
-        .then(|| step_down(view, now).unwrap_or_else(|| Verdict::hold(reason("reverting"))))
-}
-
-/// `None` once PostgreSQL has stopped and the leader lock is released.
-fn step_down(view: &View, now: Instant) -> Option<Verdict> {
-    stop(view, now).or_else(|| {
-        view.leads(now)
-            .then(|| release_once(view, now, None, reason("releasing the leader lock")))
-    })
-}
-
-/// The data directory has a version that the cluster has left. It is replaced only when the clone is
-/// complete, and not in maintenance mode.
-fn abandon_data(view: &View, now: Instant) -> Verdict {
-    let waiting = reason("waiting for a primary to clone");
-    let has_source = crate::poolers::serving(view, now).is_some();
-    // A task that is still running would record its result for the clone.
-    let is_idle = view.cluster_operation.task.is_none();
-    let is_ready = has_source && is_idle && !view.settings.pause && view.dcs_lost_since.is_none();
-    step_down(view, now).unwrap_or_else(|| match is_ready {
-        true => Verdict::hold_until(waiting, now + Duration::from_millis(1))
-            .with_update(ViewUpdate::ReinitializationNeeded),
-        false => Verdict::hold(waiting),
-    })
+        .then(|| step_down(view, reason, now).unwrap_or_else(|| Verdict::hold(reason("reverting"))))
 }

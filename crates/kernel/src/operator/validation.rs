@@ -1,7 +1,7 @@
 //! Operator requests to this node: their validation and their results.
 
 use crate::View;
-use crate::cluster_operation::upgrade_member;
+use crate::cluster_operation;
 use crate::state::operator_requests::PendingRequest;
 use crate::state::view::{FinishedOperation, RunningOperation};
 use alloc::borrow::ToOwned;
@@ -19,7 +19,7 @@ pub fn validate(view: &View, request: &NodeRequest, now: Instant) -> Result<(), 
     match request {
         NodeRequest::Restart(RestartRequest { filter, .. }) => {
             not_busy(view)?;
-            if upgrade_member::verdict(view, now).is_some() {
+            if cluster_operation::verdict(view, now).is_some() {
                 return Err(NodeRequestResult::Busy("major upgrade".to_owned()));
             }
             if view.postgres.get().is_none_or(|p| p.control().is_none()) {

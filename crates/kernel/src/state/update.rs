@@ -58,9 +58,9 @@ pub enum ViewUpdate {
     PausesPoolers,
     /// This member's step of a rolling restart begins.
     RollingRestartBegun,
-    /// PostgreSQL is stopped for a major upgrade, and must be started afterwards.
-    StopsForUpgrade,
-    /// A stopped standby is started to replay the shutdown checkpoint of a major upgrade.
+    /// PostgreSQL is stopped for a cluster operation, and must be started afterwards.
+    StopsForOperation,
+    /// A stopped standby is started to replay the primary's shutdown checkpoint.
     RestartsReplay,
     /// The requested restart is cancelled. Holds the cause.
     RestartCalledOff(String),

@@ -125,7 +125,7 @@ impl View {
             }
             ViewUpdate::RestartBegun => self.operator.begin_scheduled_restart(now),
             ViewUpdate::RollingRestartBegun => self.begin_rolling_restart(now),
-            ViewUpdate::StopsForUpgrade => {
+            ViewUpdate::StopsForOperation => {
                 let paused_at = self
                     .poolers
                     .change

@@ -1,0 +1,102 @@
+//! The steps on one member that several cluster operations share.
+
+use super::upgrade_state::{has_missed, stopped_at};
+use crate::state::update::ViewUpdate;
+use crate::steps::{acquire_once, release_once, start_unless_failing};
+use crate::verdict::Verdict;
+use crate::{LeaderLock, Reason, View};
+use core::time::Duration;
+use pgherd_types::{Cluster, Instant, Operation, Server, ShutdownCheckpoint, StopMode};
+
+/// How often a standby checks whether it has replayed the shutdown checkpoint.
+const REPLAY_POLL_INTERVAL: Duration = Duration::from_millis(200);
+
+/// Turns the description of a step into the operation's reason.
+pub(super) type Describe = fn(&'static str) -> Reason;
+
+/// `None` once PostgreSQL has stopped.
+pub(super) fn stop(view: &View, reason: Describe, now: Instant) -> Option<Verdict> {
+    view.postgres
+        .get()
+        .filter(|it| it.server != Server::Stopped)?;
+    let stop = Operation::Stop {
+        mode: StopMode::Fast,
+    };
+    Some(
+        start_unless_failing(view, now, stop, reason("stopping PostgreSQL"))
+            .with_update(ViewUpdate::StopsForOperation),
+    )
+}
+
+/// Brings a standby to a clean shutdown at the checkpoint; `None` if it is there, or cannot get there.
+pub(super) fn stop_at(
+    view: &View,
+    shutdown: ShutdownCheckpoint,
+    reason: Describe,
+    now: Instant,
+) -> Option<Verdict> {
+    if stopped_at(view) == Some(shutdown) || has_missed(view, shutdown, now) {
+        return None;
+    }
+    let postgres = view.postgres.get()?;
+    let waiting = reason("replaying the shutdown checkpoint");
+    if postgres.server == Server::Stopped {
+        // A standby that was killed may have replayed the checkpoint without having written its pages.
+        let start = Verdict::start(
+            view,
+            now,
+            Operation::StartReplica { upstream: None },
+            waiting,
+        );
+        return Some(start.with_update(ViewUpdate::RestartsReplay));
+    }
+    match postgres.serving() {
+        Some(running) if running.replayed > shutdown.lsn => stop(view, reason, now),
+        _ => Some(Verdict::hold_until(waiting, now + REPLAY_POLL_INTERVAL).after_observation()),
+    }
+}
+
+/// `None` once PostgreSQL has stopped and the leader lock is released.
+pub(super) fn step_down(view: &View, reason: Describe, now: Instant) -> Option<Verdict> {
+    stop(view, reason, now).or_else(|| {
+        view.leads(now)
+            .then(|| release_once(view, now, None, reason("releasing the leader lock")))
+    })
+}
+
+/// The data directory has a version or a history that the cluster has left. `request` reinitializes
+/// it once there is a primary, but not in maintenance mode.
+pub(super) fn abandon_data(
+    view: &View,
+    request: ViewUpdate,
+    reason: Describe,
+    now: Instant,
+) -> Verdict {
+    let waiting = reason("waiting for a primary to clone");
+    let has_source = crate::poolers::serving(view, now).is_some();
+    // A task that is still running would record its result for the clone.
+    let is_idle = view.cluster_operation.task.is_none();
+    let is_ready = has_source && is_idle && !view.settings.pause && view.dcs_lost_since.is_none();
+    step_down(view, reason, now).unwrap_or_else(|| match is_ready {
+        true => Verdict::hold_until(waiting, now + Duration::from_millis(1)).with_update(request),
+        false => Verdict::hold(waiting),
+    })
+}
+
+/// Acquires the leader lock like the winner of an election, once no other primary can be running.
+pub(super) fn acquire_when_free(
+    view: &View,
+    cluster: &Cluster,
+    reason: Reason,
+    now: Instant,
+) -> Verdict {
+    let is_free = cluster.leader.is_none()
+        && view.dcs_lost_since.is_none()
+        && view.leader_lease.vanished().is_none()
+        && (view.failsafe.is_released() || view.active_failsafe_ack(now).is_none());
+    if is_free && view.lock(now) == LeaderLock::NotHeld {
+        acquire_once(view, now, reason)
+    } else {
+        Verdict::hold(reason)
+    }
+}
