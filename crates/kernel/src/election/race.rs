@@ -107,7 +107,7 @@ pub fn race(view: &View, cluster: &Cluster, running: &RunningServer, at: Now) ->
         return Verdict::hold_until(reason, now + PEER_STATUS_MAX_AGE);
     }
 
-    let others = peers_to_probe(view, cluster, now);
+    let others = election_peers(view, cluster, now);
     let empty_round = PeerRound {
         requested_at: now,
         reports: Vec::new(),
@@ -164,7 +164,12 @@ impl Election<'_> {
             let again_at = self.responses.requested_at + PEER_STATUS_MAX_AGE;
             return self.probe_again(Reason::NotInFailsafeTopology, again_at);
         }
-        let reports = unreadable::with_member_key_fallback(self.cluster, &self.responses.reports);
+        let mut reports =
+            unreadable::with_member_key_fallback(self.cluster, &self.responses.reports);
+        // The listed address may be another name for this node's own.
+        reports
+            .to_mut()
+            .retain(|report| report.name != self.view.me.name);
         let stale_before = if requires_fresh {
             self.lost_at
         } else {
@@ -206,12 +211,16 @@ impl Election<'_> {
         }
     }
 
-    /// The members that acknowledge a primary under this node's name may have lost the DCS, too,
-    /// and then say so only in their responses.
+    /// The original, and the members that acknowledge it, may have lost the DCS. They then show
+    /// that only in their responses.
     fn may_be_a_copy(&self) -> bool {
-        let acknowledges = |report: &PeerReport| matches!(&report.response, PeerResponse::Status(status) if status.failsafe_ack_ms > 0);
+        let shows_original = |report: &PeerReport| match &report.response {
+            PeerResponse::Status(status) if report.name == self.view.me.name => status.is_primary,
+            PeerResponse::Status(status) => status.failsafe_ack_ms > 0,
+            PeerResponse::Silent(_) | PeerResponse::Unreadable(_) => false,
+        };
         is_listed_elsewhere(self.view, self.cluster)
-            && self.responses.reports.iter().any(acknowledges)
+            && self.responses.reports.iter().any(shows_original)
     }
 
     /// No member has more WAL, but an equally advanced one may take precedence. It could fail just
@@ -345,7 +354,7 @@ fn observe_and_probe(
     responses: Option<&PeerRound>,
     now: Instant,
 ) -> Verdict {
-    let peers = peers_to_probe(view, cluster, now);
+    let peers = election_peers(view, cluster, now);
     if responses.is_some() || peers.is_empty() {
         return Verdict::hold(Reason::AwaitingOwnPosition).after_observation();
     }
@@ -550,6 +559,23 @@ fn behind(
         // The caller waits for an unknown position, and `barred` has checked the other obstacles.
         _ => None,
     }
+}
+
+/// A node that may be a copy also probes the addresses in the `failsafe` key, including the one
+/// listed for its own name. After a long outage, no member key has them.
+fn election_peers(view: &View, cluster: &Cluster, now: Instant) -> Vec<PeerTarget> {
+    let mut peers = peers_to_probe(view, cluster, now);
+    let listed = failsafe_members(view, cluster).filter(|_| is_listed_elsewhere(view, cluster));
+    for (name, api_url) in listed.into_iter().flatten() {
+        if peers.iter().all(|peer| peer.name != *name) {
+            peers.push(PeerTarget {
+                name: name.clone(),
+                api_url: api_url.clone(),
+                timeout_ms: LIVE_PEER_TIMEOUT_MS,
+            });
+        }
+    }
+    peers
 }
 
 /// All members that this agent has seen: one whose key has just expired may still be alive, and may

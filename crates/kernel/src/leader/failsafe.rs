@@ -584,6 +584,24 @@ mod tests {
     }
 
     #[test]
+    fn a_member_at_a_new_address_probes_every_listed_address() {
+        let case = replica()
+            .unlocked()
+            .with_view(|v| v.settings.failsafe_mode = true)
+            .with_cluster(|c| {
+                let listed = |name: &str| (name.into(), format!("http://old-{name}:8008/patroni"));
+                c.failsafe = Some([listed("a"), listed("unseen")].into());
+            });
+        let (mut view, now) = case.build();
+        view.failsafe.release();
+        let crate::Action::Probe { peers, .. } = decide(&view, now).role else {
+            panic!("no probe");
+        };
+        let listed = peers.iter().filter(|it| it.api_url.contains("old-"));
+        assert_eq!(listed.count(), 2);
+    }
+
+    #[test]
     fn a_current_or_prospective_leader_gives_no_acknowledgement() {
         let may = |case: Case| {
             let (view, now) = case.with_view(|v| v.settings.failsafe_mode = true).build();

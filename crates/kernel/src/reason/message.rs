@@ -388,7 +388,8 @@ impl Reason {
             }
             Self::NotInFailsafeTopology => f.write_str(
                 "no leader race: failsafe mode is enabled and I am not in the failsafe \
-                 topology; hint: start a member that is in the topology, or disable \
+                 topology at this address; hint: check that no other node has my name, and start a \
+                 member that is in the topology, or disable \
                  failsafe_mode if all of them are lost",
             ),
             Self::FailsafeAckUnknown => f.write_str(
