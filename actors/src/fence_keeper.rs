@@ -415,9 +415,9 @@ fn write_record(path: &Path, leader_grant: Option<LeaseGrant>) -> std::io::Resul
     file.write(line)
 }
 
-/// Device and inode of the record's directory. Containers on one host share the boot id, so only
-/// this keeps an agent on a copy of the volume from adopting the lease of the running original.
-fn directory_identity(record_path: &Path) -> std::io::Result<String> {
+/// Device and inode of a record's directory. Containers on one host share the boot id, so only this
+/// keeps an agent on a copy of the volume from taking the records of the running original for its own.
+pub(crate) fn directory_identity(record_path: &Path) -> std::io::Result<String> {
     let directory = std::fs::metadata(record_path.with_file_name("."))?;
     Ok(format!("{}:{}", directory.dev(), directory.ino()))
 }

@@ -8,6 +8,7 @@
 //! The same read from the DCS determines this node's replication slot, and whether the `sync` key
 //! lists the node under a former name.
 
+use crate::fence_keeper::directory_identity;
 use crate::peer_client::{PeerClient, SharedPeers};
 use awc::http::{Method, StatusCode};
 use pgherd_api::status::Status;
@@ -35,22 +36,27 @@ const FORMER_ADDRESS_TIMEOUT: Duration = Duration::from_secs(1);
 const PROXY_CLOSE_TIMEOUT: Duration = Duration::from_millis(200);
 const BODY_LIMIT: usize = 1 << 20;
 
-/// The file that describes the last agent of this data directory: boot id and `api_url`,
-/// replication slot, name, and a former name that the key `sync` still listed.
+/// The file that describes the last agent of this data directory: boot id, `api_url` and
+/// directory, replication slot, name, and a former name that the key `sync` still listed.
 struct Predecessor(PathBuf);
 
 impl Predecessor {
     fn read(&self) -> String {
         std::fs::read_to_string(&self.0).unwrap_or_default()
     }
-    fn line(api_url: &str) -> String {
-        format!("{} {api_url}", pgherd_clock::boot_id())
+    fn line(&self, api_url: &str) -> String {
+        let directory = directory_identity(&self.0).unwrap_or_default();
+        format!("{} {api_url} {directory}", pgherd_clock::boot_id())
     }
     /// This agent holds the state directory lock, so any agent that used the directory since boot
     /// has exited.
     fn wrote(&self, key: &MemberDoc) -> bool {
-        let line = key.api_url.as_deref().map(Self::line);
-        line.is_some() && self.read().lines().next() == line.as_deref()
+        let text = self.read();
+        let found = text.lines().next().zip(key.api_url.as_deref());
+        found.is_some_and(|(found, api_url)| {
+            // Older agents did not record the directory.
+            found == self.line(api_url) || found == format!("{} {api_url}", pgherd_clock::boot_id())
+        })
     }
     fn slot(&self) -> Option<String> {
         self.read().lines().nth(1).map(str::to_owned)
@@ -70,7 +76,7 @@ impl Predecessor {
             &self.0,
             format!(
                 "{}\n{slot}\n{}\n{former}\n",
-                Self::line(&me.api_url),
+                self.line(&me.api_url),
                 me.name
             ),
         ) {

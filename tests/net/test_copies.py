@@ -45,24 +45,29 @@ def failsafe_cluster(scratch_dir: Path, pgherd: Product) -> Iterator[ClusterWith
         yield cluster
 
 
+def assert_refused(copy: Node, primary: Node) -> None:
+    copy.start()
+    assert copy.agent.wait(30) != 0
+    assert "already a node named" in copy.log_file.read_text()
+    assert primary.rest.healthy("/primary")
+
+
 def test_a_copy_does_not_adopt_the_lease(failsafe_cluster: ClusterWithCopy) -> None:
     cluster = failsafe_cluster
     primary = cluster.wait_healthy()
     copy = cluster.copy(primary)
     with cluster.network.partitioned([primary.name], [*cluster.dcs_hosts, copy.name]):
-        copy.start()
-        wait_until("the copy stays out of the election", lambda: "not in the failsafe topology" in copy.log_file.read_text(), 60)
-        assert copy.scalar("SELECT pg_is_in_recovery()")
-        assert primary.rest.healthy("/primary")
+        assert_refused(copy, primary)
 
 
-def test_a_copy_finds_the_original_after_all_member_keys_have_expired(failsafe_cluster: ClusterWithCopy) -> None:
+def test_a_copy_is_not_promoted_after_all_member_keys_have_expired(failsafe_cluster: ClusterWithCopy) -> None:
     cluster = failsafe_cluster
     primary, names = cluster.wait_healthy(), [node.name for node in cluster.nodes]
     copy = cluster.copy(primary)
     with cluster.network.partitioned(names, cluster.dcs_hosts):
         wait_until("the member keys expire", lambda: not any(cluster.key(f"members/{name}") for name in names), 60)
-        copy.start()
-        assert copy.agent.wait(30) != 0
-        assert "already a node named" in copy.log_file.read_text()
-        assert primary.rest.healthy("/primary")
+        assert_refused(copy, primary)
+        with cluster.network.partitioned([primary.name], [copy.name]):
+            copy.start()
+            wait_until("the copy stays out of the election", lambda: "not in the failsafe topology" in copy.log_file.read_text(), 60)
+            assert copy.scalar("SELECT pg_is_in_recovery()")
