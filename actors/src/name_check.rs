@@ -58,6 +58,10 @@ impl Predecessor {
             found == self.line(api_url) || found == format!("{} {api_url}", pgherd_clock::boot_id())
         })
     }
+    fn api_url(&self) -> Option<String> {
+        let text = self.read();
+        Some(text.lines().next()?.split(' ').nth(1)?.to_owned())
+    }
     fn slot(&self) -> Option<String> {
         self.read().lines().nth(1).map(str::to_owned)
     }
@@ -126,6 +130,7 @@ impl Newcomer<'_> {
     /// Fails if another agent has this name or may still be running.
     pub async fn check(&self, dcs: &dyn Dcs) -> Result<Admitted, String> {
         let predecessor = Predecessor(self.state_dir.join("agent"));
+        self.reject_original(predecessor.api_url().as_ref()).await?;
         match dcs.read(boottime() + DCS_TIMEOUT).await {
             Ok(Reading { cluster, .. }) => {
                 self.peers.remember(&cluster);
@@ -134,7 +139,11 @@ impl Newcomer<'_> {
                 if let Some(member) = left {
                     self.reject_duplicate_name(member, &predecessor).await?;
                 }
-                self.reject_failsafe_original(&cluster).await?;
+                let listed = cluster
+                    .failsafe
+                    .as_ref()
+                    .and_then(|key| key.get(&self.me.name));
+                self.reject_original(listed).await?;
                 let slot = own_slot(&cluster, &self.me.name);
                 let former_name = self.listed_before(&cluster, predecessor.names());
                 predecessor.replace(self.me, &slot, former_name.as_ref());
@@ -191,12 +200,11 @@ impl Newcomer<'_> {
         ))
     }
 
-    /// A primary in failsafe mode keeps running after its member key has expired. Only the
-    /// `failsafe` key then has its address.
-    async fn reject_failsafe_original(&self, cluster: &Cluster) -> Result<(), String> {
+    /// A member can keep running without its member key. Its address is then only in the `failsafe`
+    /// key, and in the state directory of which this one is a copy.
+    async fn reject_original(&self, api_url: Option<&String>) -> Result<(), String> {
         let name = &self.me.name;
-        let listed = cluster.failsafe.as_ref().and_then(|key| key.get(name));
-        let Some(api_url) = listed.filter(|url| **url != self.me.api_url) else {
+        let Some(api_url) = api_url.filter(|url| **url != self.me.api_url) else {
             return Ok(());
         };
         if self.probe_member(api_url, FORMER_ADDRESS_TIMEOUT).await != Found::SameName {

@@ -60,6 +60,14 @@ def test_a_copy_does_not_adopt_the_lease(failsafe_cluster: ClusterWithCopy) -> N
         assert_refused(copy, primary)
 
 
+def test_a_copy_that_cannot_reach_the_dcs_finds_its_original(failsafe_cluster: ClusterWithCopy) -> None:
+    cluster = failsafe_cluster
+    primary = cluster.wait_healthy()
+    copy = cluster.copy(cluster.others(primary)[0])
+    with cluster.network.partitioned([copy.name], cluster.dcs_hosts):
+        assert_refused(copy, primary)
+
+
 def test_a_copy_is_not_promoted_after_all_member_keys_have_expired(failsafe_cluster: ClusterWithCopy) -> None:
     cluster = failsafe_cluster
     primary, names = cluster.wait_healthy(), [node.name for node in cluster.nodes]
