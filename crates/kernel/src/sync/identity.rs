@@ -249,6 +249,14 @@ impl Identities {
         (claim.agent, claim.attempts) = (Some(report), Some((count, now)));
     }
 
+    /// The name may now belong to a copy of the machine that has confirmed the connection. An
+    /// unconfirmed claim must stay, so that its disconnection is still reported.
+    pub fn member_moved(&mut self, name: &SyncName) {
+        if self.claims.get(name).is_some_and(Claim::is_confirmed) {
+            self.claims.remove(name);
+        }
+    }
+
     /// The member's tags direct it to the archive or to another standby.
     pub fn has_other_source(&mut self, name: &SyncName) {
         if let Some(claim) = self.claims.get_mut(name) {

@@ -37,6 +37,8 @@ pub struct SyncMemory {
     pub excluded_since: BTreeMap<SyncName, Instant>,
     /// The last known slot name of each member.
     pub slots: BTreeMap<SyncName, String>,
+    /// The last known API URL of each member.
+    api_urls: BTreeMap<SyncName, String>,
     /// The backends that are waiting for a commit to be acknowledged, and since when.
     waiting: BTreeMap<(u32, String), Instant>,
     /// Tracks unresponsive standby connections.
@@ -61,13 +63,18 @@ impl SyncMemory {
         }
     }
 
-    /// Records a member's tags and slot name.
+    /// Records a member's tags, slot name and address.
     pub fn member_read(&mut self, member: &Member, now: Instant) {
         let (name, tags) = (SyncName::from(&member.name), &member.doc.tags);
         if tags.nosync || tags.sync_rank() <= 0 {
             self.excluded_since.entry(name.clone()).or_insert(now);
         } else {
             self.excluded_since.remove(&name);
+        }
+        if let Some(url) = &member.doc.api_url
+            && (self.api_urls.insert(name.clone(), url.clone())).is_some_and(|it| it != *url)
+        {
+            self.identities.member_moved(&name);
         }
         self.tags.insert(name.clone(), tags.clone());
         self.slots.insert(name, member.slot_name());

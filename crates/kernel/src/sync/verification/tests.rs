@@ -170,6 +170,23 @@ fn a_connection_that_the_member_confirms_is_not_probed_again() {
 }
 
 #[test]
+fn a_connection_is_verified_again_when_the_member_has_a_new_address() {
+    let mut leader = Leader::new(SyncMode::On);
+    let publishes = |leader: &mut Leader, url: &str| {
+        let mut member = leader.view.cluster.get().unwrap().members[&"c".into()].clone();
+        member.doc.api_url = Some(url.into());
+        leader.view.sync.member_read(&member, leader.now.mono);
+        leader.observes(&[7]);
+    };
+    publishes(&mut leader, "http://original:8008/patroni");
+    leader.probes(streams_from("a")).observes(&[7]);
+    assert!(leader.is_verified());
+    publishes(&mut leader, "http://copy:8008/patroni");
+    leader.probes(streams_from("b")).observes(&[7]);
+    assert!(leader.excludes_member());
+}
+
+#[test]
 fn the_only_connection_is_foreign_unless_the_member_streams_from_this_primary() {
     let disconnected = PeerResponse::Status(PeerStatus {
         streams: Some(false),
