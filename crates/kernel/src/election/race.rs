@@ -23,7 +23,9 @@
 use crate::election::ineligibility::{self, Ineligible};
 use crate::election::ranking::{Rank, own_server, rank, recent_candidacy};
 use crate::election::requirements::{Obstacle, Received, Requirements};
-use crate::election::{after_handover, after_rollback, backoff, ballot, lost_wal, unreadable};
+use crate::election::{
+    after_handover, after_rollback, backoff, ballot, copies, lost_wal, unreadable,
+};
 use crate::situation::Situation;
 use crate::state::peers::PeerRound;
 use crate::steps::{acquire_once, probe_once};
@@ -35,7 +37,7 @@ use alloc::{string::String, vec::Vec};
 use core::time::Duration;
 use pgherd_types::{
     Candidacy, Cluster, FailoverKey, Initialize, Instant, Lsn, MemberName, Now, PeerReport,
-    PeerResponse, PeerStatus, PeerTarget, RunningServer, Schedule, millis,
+    PeerStatus, PeerTarget, RunningServer, Schedule, millis,
 };
 
 /// How long peer responses are used. A node that is not first then probes again, because the member
@@ -84,7 +86,20 @@ pub fn race(view: &View, cluster: &Cluster, running: &RunningServer, at: Now) ->
         return excluded(backoff);
     }
     if is_failover_to_this_node(view, request) {
-        return acquire_once(view, now, Reason::Acquiring);
+        return match responses {
+            _ if !is_listed_elsewhere(view, cluster) => acquire_once(view, now, Reason::Acquiring),
+            None => probe_once(
+                view,
+                election_peers(view, cluster, now),
+                now,
+                Reason::AskingPeers,
+            ),
+            Some(round) if copies::original_may_run(view, &round.reports) => {
+                let expires_at = round.requested_at + probe_validity();
+                Verdict::hold_until(Reason::NotInFailsafeTopology, expires_at)
+            }
+            Some(_) => acquire_once(view, now, Reason::Acquiring),
+        };
     }
     // A standby that has just started does not know the end of its WAL yet, and may be the most
     // advanced.
@@ -160,7 +175,11 @@ impl Election<'_> {
             let again_at = self.responses.requested_at + UNREADABLE_PEER_RETRY_INTERVAL;
             return self.probe_again(reason, again_at.min(fresh_required_until));
         }
-        if self.may_be_a_copy() {
+        let (view, cluster, responses) = (self.view, self.cluster, &self.responses.reports);
+        if is_listed_elsewhere(view, cluster)
+            && (copies::original_may_run(view, responses)
+                || copies::is_outdated(cluster, self.running, responses))
+        {
             let again_at = self.responses.requested_at + PEER_STATUS_MAX_AGE;
             return self.probe_again(Reason::NotInFailsafeTopology, again_at);
         }
@@ -209,18 +228,6 @@ impl Election<'_> {
                 .probe_again(reason, self.responses.requested_at + PEER_STATUS_MAX_AGE)
                 .after_observation(),
         }
-    }
-
-    /// The original, and the members that acknowledge it, may have lost the DCS. They then show
-    /// that only in their responses.
-    fn may_be_a_copy(&self) -> bool {
-        let shows_original = |report: &PeerReport| match &report.response {
-            PeerResponse::Status(status) if report.name == self.view.me.name => status.is_primary,
-            PeerResponse::Status(status) => status.failsafe_ack_ms > 0,
-            PeerResponse::Silent(_) | PeerResponse::Unreadable(_) => false,
-        };
-        is_listed_elsewhere(self.view, self.cluster)
-            && self.responses.reports.iter().any(shows_original)
     }
 
     /// No member has more WAL, but an equally advanced one may take precedence. It could fail just

@@ -584,6 +584,26 @@ mod tests {
     }
 
     #[test]
+    fn a_copy_recognizes_its_original_in_any_state() {
+        let is_barred = |status| {
+            let case = replica()
+                .unlocked()
+                .peers(vec![("a", PeerResponse::Status(status))])
+                .with_view(|v| v.settings.failsafe_mode = true)
+                .with_cluster(|c| {
+                    c.failsafe = Some([("a".into(), "http://original:8008/patroni".into())].into());
+                });
+            case.decide().1.reason == crate::Reason::NotInFailsafeTopology
+        };
+        let acknowledging = PeerStatus {
+            failsafe_ack_ms: 5000,
+            ..said(1)
+        };
+        assert!(is_barred(acknowledging) && is_barred(said(0)));
+        assert!(!is_barred(said(1)));
+    }
+
+    #[test]
     fn a_member_at_a_new_address_probes_every_listed_address() {
         let case = replica()
             .unlocked()
