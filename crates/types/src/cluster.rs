@@ -141,6 +141,23 @@ impl Cluster {
     pub fn upgrade(&self) -> Option<&Upgrade> {
         self.operation.as_ref()?.upgrade()
     }
+    /// The restore that is in progress, or was the last operation.
+    pub fn restore(&self) -> Option<&crate::Restore> {
+        self.operation.as_ref()?.restore()
+    }
+    /// A revert moves the leader lock on request, but without a `failover` key.
+    pub fn is_reverting(&self) -> bool {
+        self.upgrade()
+            .is_some_and(|it| it.phase == crate::UpgradePhase::Reverting)
+            || self
+                .restore()
+                .is_some_and(|it| it.phase == crate::RestorePhase::Reverting)
+    }
+    /// The timeline that the last restore of the current system has created.
+    pub fn restored_timeline(&self) -> Option<Timeline> {
+        let restored = self.operation.as_ref()?.restored?;
+        (self.initialize == Some(Initialize::Done(restored.system_id))).then_some(restored.timeline)
+    }
     /// Whether this member stays on the old version in the major upgrade that is in progress.
     pub fn keeps_on_old_version(&self, member: &MemberName) -> bool {
         self.upgrade().is_some_and(|it| {
@@ -151,14 +168,16 @@ impl Cluster {
     pub fn manual(&self) -> Option<&FailoverKey> {
         self.failover.as_ref().filter(|key| key.asks())
     }
-    /// The highest timeline the cluster is known to have used: from `history` and from
-    /// reservations.
+    /// The highest timeline the cluster is known to have used: from `history`, reservations and
+    /// restores.
     pub fn latest_timeline(&self) -> Option<Timeline> {
         let from_history = self
             .history
             .as_ref()
             .map(|rows| rows.last().map_or(Timeline(1), |r| r.timeline.next()));
-        from_history.max(self.timeline_reserved)
+        from_history
+            .max(self.timeline_reserved)
+            .max(self.restored_timeline())
     }
     /// Whether no member runs Patroni, so that pgherd's lower minimum timeouts may apply. Patroni
     /// always publishes its version; a member key without one is invalid and is ignored.

@@ -1,6 +1,7 @@
 //! An operation with several steps on the whole cluster: the `operation` key, and what each member
 //! reports about it (docs/inside/cluster-operations.md).
 
+use crate::restore::{Restore, RestoreTarget, RestoredTimeline};
 use crate::upgrade::Upgrade;
 use crate::{Lsn, MemberName, Revision, SystemId};
 use serde::{Deserialize, Serialize};
@@ -15,6 +16,9 @@ pub struct ClusterOperation {
     /// The result of earlier major upgrades. Each operation inherits it from its predecessor.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub lineage: Option<Lineage>,
+    /// The result of the last restore. Each operation inherits it from its predecessor.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub restored: Option<RestoredTimeline>,
     /// The revision of the key; `None` for the first operation of a cluster, before it is written.
     #[serde(skip)]
     pub revision: Option<Revision>,
@@ -30,13 +34,10 @@ pub struct Lineage {
 
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
-#[expect(
-    clippy::large_enum_variant,
-    reason = "a cluster has only one operation"
-)]
 pub enum Plan {
     Restart(RollingRestart),
     Upgrade(Upgrade),
+    Restore(Restore),
 }
 
 impl ClusterOperation {
@@ -44,18 +45,25 @@ impl ClusterOperation {
         match &self.plan {
             Plan::Restart(restart) => matches!(restart.phase, RestartPhase::Restarting),
             Plan::Upgrade(upgrade) => !upgrade.phase.has_ended(),
+            Plan::Restore(restore) => !restore.phase.has_ended(),
         }
     }
     pub const fn restart(&self) -> Option<&RollingRestart> {
         match &self.plan {
             Plan::Restart(restart) => Some(restart),
-            Plan::Upgrade(_) => None,
+            Plan::Upgrade(_) | Plan::Restore(_) => None,
         }
     }
     pub const fn upgrade(&self) -> Option<&Upgrade> {
         match &self.plan {
-            Plan::Restart(_) => None,
             Plan::Upgrade(upgrade) => Some(upgrade),
+            Plan::Restart(_) | Plan::Restore(_) => None,
+        }
+    }
+    pub const fn restore(&self) -> Option<&Restore> {
+        match &self.plan {
+            Plan::Restore(restore) => Some(restore),
+            Plan::Restart(_) | Plan::Upgrade(_) => None,
         }
     }
     /// A noun phrase for messages.
@@ -63,6 +71,7 @@ impl ClusterOperation {
         match self.plan {
             Plan::Restart(_) => "rolling restart",
             Plan::Upgrade(_) => "major upgrade",
+            Plan::Restore(_) => "restore",
         }
     }
     /// The next value of the key. It can be written only while the key is still at this revision.
@@ -72,6 +81,7 @@ impl ClusterOperation {
             id: self.id,
             plan,
             lineage: self.lineage.clone(),
+            restored: self.restored,
             revision: self.revision,
         }
     }
@@ -168,9 +178,24 @@ pub enum OperationRequest {
     AbortUpgrade,
     ConfirmUpgrade,
     RevertUpgrade,
+    Restore {
+        target: RestoreTarget,
+        keep: Keep,
+        check_only: bool,
+    },
+    EndRestore(RestoreEnding),
 }
 
-/// The standby that stays on the old version until the upgrade is confirmed.
+#[derive(Copy, Clone, PartialEq, Eq, Debug)]
+pub enum RestoreEnding {
+    Finish,
+    /// Aborts the restore if it has not changed any data yet.
+    Revert,
+    /// A revert without the kept standby.
+    RevertFromRepository,
+}
+
+/// The standby that keeps the previous data until an upgrade or a restore is confirmed.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub enum Keep {
     /// One standby, if the others suffice.

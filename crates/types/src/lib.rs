@@ -6,6 +6,7 @@
 //! the server) and `node_status` (the status that the node publishes).
 
 pub mod address;
+pub mod backup;
 pub mod callback;
 pub mod cluster;
 pub mod cluster_operation;
@@ -30,6 +31,7 @@ pub mod peer;
 pub mod pooler;
 pub mod postgres;
 pub mod progress;
+pub mod restore;
 pub mod revision;
 pub mod settings;
 pub mod slot;
@@ -44,11 +46,12 @@ pub mod virtual_ip;
 pub mod writes;
 
 pub use address::{MEMBER_HEADER, addressee, authority, is_addressee};
+pub use backup::{BackupKind, BackupProblem, BackupReport, LatestBackup};
 pub use callback::CallbackAction;
 pub use cluster::{Cluster, ConfigKey, Initialize, LeaderKey, StatusKey, StoreRecovery};
 pub use cluster_operation::{
     ClusterOperation, Keep, Lineage, MemberProgress, OperationRequest, Plan, RestartPhase,
-    RestartStep, RollingRestart, Stage,
+    RestartStep, RestoreEnding, RollingRestart, Stage,
 };
 pub use counts::{Counts, Times};
 pub use dcs_survey::DcsSurvey;
@@ -79,6 +82,10 @@ pub use postgres::{
     StartTrouble, SyncReport, SystemId, WalSender,
 };
 pub use progress::{CopyKind, CopyProgress};
+pub use restore::{
+    Bound, RecoveryEnd, Restore, RestoreFindings, RestorePhase, RestorePoint, RestoreStep,
+    RestoreTarget, RestoredTimeline,
+};
 pub use revision::{ChangeIndex, Revision};
 pub use settings::{RewindPolicy, Settings};
 pub use slot::{

@@ -1,8 +1,8 @@
 //! Cluster members, as described by their member keys.
 
 use crate::{
-    CopyProgress, LeaseId, Lsn, MemberPoolers, MemberProgress, ScheduledRestart, StandbyLag, Tags,
-    Timeline, Upstream, kept_name,
+    BackupReport, CopyProgress, LeaseId, Lsn, MemberPoolers, MemberProgress, ScheduledRestart,
+    StandbyLag, Tags, Timeline, Upstream, kept_name,
 };
 use serde::{Deserialize, Serialize};
 use std::borrow::Cow;
@@ -199,6 +199,8 @@ pub struct MemberDoc {
     pub runs_operations: bool,
     /// pgherd extension: the member's acknowledgement for the cluster operation.
     pub operation: Option<MemberProgress>,
+    /// pgherd extension, on a member with a `backup` section.
+    pub backup: Option<BackupReport>,
 }
 
 impl MemberDoc {

@@ -1,6 +1,6 @@
 //! Operations on PostgreSQL. Only one runs at a time.
 
-use crate::{Decoding, Lsn, MemberName, Timeline, UpgradeStep};
+use crate::{Decoding, Lsn, MemberName, RestoreStep, Timeline, UpgradeStep};
 use serde::Serialize;
 use std::collections::BTreeMap;
 
@@ -89,6 +89,8 @@ pub enum Operation {
     },
     /// A step of a major upgrade. Leaves PostgreSQL stopped.
     Upgrade(UpgradeStep),
+    /// A step of a point-in-time recovery of the cluster. Leaves PostgreSQL stopped.
+    PointInTime(RestoreStep),
 }
 
 impl Operation {
@@ -111,6 +113,7 @@ impl Operation {
             Self::Promote { .. } => "promote",
             Self::Stop { .. } => "stop",
             Self::Upgrade(_) => "major upgrade",
+            Self::PointInTime(_) => "point-in-time recovery",
         }
     }
 
@@ -130,6 +133,7 @@ impl Operation {
             Self::Promote { .. } => "promote",
             Self::Stop { .. } => "PostgreSQL shutdown",
             Self::Upgrade(_) => "major upgrade",
+            Self::PointInTime(_) => "point-in-time recovery",
         }
     }
 }

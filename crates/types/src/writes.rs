@@ -63,7 +63,7 @@ pub enum DcsWrite {
     Failsafe(BTreeMap<MemberName, String>),
     /// Write `operation`, if the key is still at the revision in the value.
     Operation(Box<ClusterOperation>),
-    /// Commit or revert a major upgrade. Requires the lock, and a DCS with transactions.
+    /// Commit or revert a major upgrade or a restore. Requires the lock, and a DCS with transactions.
     ChangeSystem(Box<SystemChange>),
 }
 
@@ -101,7 +101,7 @@ pub struct SyncWrite {
 }
 
 /// One transaction writes `operation`, `initialize` and `sync`, if `operation` is unchanged. It also
-/// removes the keys that describe the WAL of the other system, and any request for a switchover.
+/// removes the keys that describe the WAL that the cluster leaves, and any request for a switchover.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct SystemChange {
     pub operation: ClusterOperation,

@@ -141,6 +141,9 @@ fn fields(document: &Fields<'_>, faults: &mut Faults) -> MemberDoc {
         operation: document
             .get("pgherd_operation")
             .and_then(|value| Deserialize::deserialize(value).ok()),
+        backup: document
+            .get("pgherd_backup")
+            .and_then(|value| Deserialize::deserialize(value).ok()),
     }
 }
 
@@ -339,6 +342,7 @@ pub fn encode_member(doc: &MemberDoc) -> Vec<u8> {
         "pgherd_operation",
         doc.operation.as_ref().map(|it| json!(it)),
     );
+    put("pgherd_backup", doc.backup.as_ref().map(|it| json!(it)));
     let mut document = Value::Object(out);
     let mut text = document.to_string();
     while text.len() >= MEMBER_BYTES_MAX

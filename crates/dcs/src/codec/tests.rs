@@ -35,6 +35,7 @@ fn text(bytes: Vec<u8>) -> String {
 
 fn full_member() -> MemberDoc {
     MemberDoc {
+        backup: None,
         ineligible: None,
         commits_wait: false,
         detects_rollback: false,

@@ -1,4 +1,4 @@
-//! The transaction that commits or reverts a major upgrade.
+//! The transaction that commits or reverts a major upgrade or a restore.
 
 use super::settle::{CurrentKeys, NextStep};
 use super::{KeyStore, Txn, Writer, mod_revision};

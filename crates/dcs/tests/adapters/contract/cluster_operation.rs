@@ -11,6 +11,7 @@ use pgherd_types::{
 fn upgrade(phase: UpgradePhase, revision: Option<Revision>) -> ClusterOperation {
     ClusterOperation {
         lineage: None,
+        restored: None,
         id: 7,
         plan: Plan::Upgrade(Upgrade {
             phase,

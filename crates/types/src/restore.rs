@@ -1,0 +1,169 @@
+//! A point-in-time recovery of the whole cluster: its state in the DCS, and the work on a member.
+
+use crate::{Lsn, MemberName, ShutdownCheckpoint, SystemId, Timeline, WallTime};
+use serde::{Deserialize, Serialize};
+
+#[derive(Copy, Clone, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+pub enum RestorePhase {
+    #[default]
+    Checking,
+    Stopping,
+    /// The last WAL is archived, and the kept standby stops at the shutdown checkpoint.
+    Keeping,
+    /// The primary's data directory is overwritten.
+    Restoring,
+    /// Written by the commit. The restored cluster serves clients.
+    Unconfirmed,
+    Reverting,
+    /// The end of a check, with or without obstacles.
+    Checked,
+    Done,
+    Aborted,
+    Reverted,
+}
+
+impl RestorePhase {
+    pub const fn has_ended(self) -> bool {
+        matches!(
+            self,
+            Self::Checked | Self::Done | Self::Aborted | Self::Reverted
+        )
+    }
+    /// The restore is in progress, and has not changed any data.
+    pub const fn can_abort(self) -> bool {
+        matches!(self, Self::Checking | Self::Stopping | Self::Keeping)
+    }
+    /// The cluster accepts no writes.
+    pub const fn pauses_writes(self) -> bool {
+        matches!(
+            self,
+            Self::Stopping | Self::Keeping | Self::Restoring | Self::Reverting
+        )
+    }
+    /// The text on the wire.
+    pub const fn as_str(self) -> &'static str {
+        match self {
+            Self::Checking => "checking",
+            Self::Stopping => "stopping",
+            Self::Keeping => "keeping",
+            Self::Restoring => "restoring",
+            Self::Unconfirmed => "unconfirmed",
+            Self::Reverting => "reverting",
+            Self::Checked => "checked",
+            Self::Done => "done",
+            Self::Aborted => "aborted",
+            Self::Reverted => "reverted",
+        }
+    }
+}
+
+/// Where a recovery ends, as an operator states it.
+#[derive(Clone, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
+#[serde(default)]
+pub struct RestoreTarget {
+    pub end: RecoveryEnd,
+    /// `None` selects the timeline that was current at that point.
+    pub timeline: Option<Timeline>,
+}
+
+#[derive(Clone, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+pub enum RecoveryEnd {
+    /// The last commit in the archive.
+    #[default]
+    Latest,
+    /// The last commit up to this time, in microseconds since the Unix epoch.
+    Time(i64),
+    /// The latest restore point with this name.
+    Name(String),
+    /// The last record that begins before this position.
+    Lsn(Lsn),
+}
+
+/// A target that has been found in the repository.
+#[derive(Clone, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
+pub struct RestorePoint {
+    /// The label of the backup from which the recovery begins.
+    pub backup: String,
+    pub timeline: Timeline,
+    pub lsn: Lsn,
+    pub bound: Bound,
+    /// After a failover, the last segment of a timeline is archived only as a partial file, or as
+    /// the first one of its successor. The name in the archive, and the name that recovery needs.
+    pub substitute: Option<(String, String)>,
+}
+
+/// How [`RestorePoint::lsn`] limits the recovery.
+#[derive(Copy, Clone, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+pub enum Bound {
+    /// The record that begins there is not replayed.
+    #[default]
+    Before,
+    /// The record that begins there is the last one.
+    After,
+    /// The whole archive is replayed, which must reach the segment of that position.
+    ArchiveEnd,
+}
+
+/// The result of the check.
+#[derive(Clone, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
+#[serde(default)]
+pub struct RestoreFindings {
+    pub point: RestorePoint,
+    /// The time of the last commit or restore point that is replayed, if it was found.
+    pub last_kept_at: Option<WallTime>,
+    pub first_discarded_at: Option<WallTime>,
+    /// The commits that were counted. There are more if `is_count_partial` is set.
+    pub discarded: u64,
+    pub is_count_partial: bool,
+    /// The latest backup from which the current data can be recovered, if there is one.
+    pub current_backup: Option<String>,
+    /// The highest timeline in the archive.
+    pub highest_timeline: Timeline,
+}
+
+#[derive(Clone, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
+#[serde(default)]
+pub struct Restore {
+    pub phase: RestorePhase,
+    pub target: RestoreTarget,
+    pub check_only: bool,
+    /// The member that does the work and becomes the primary. A revert can change it.
+    pub leader: MemberName,
+    /// The standby that keeps the current data. Without one, a revert uses the repository.
+    pub kept: Option<MemberName>,
+    /// Set once the check has passed.
+    pub findings: Option<RestoreFindings>,
+    /// Set once the primary has stopped.
+    pub shutdown: Option<ShutdownCheckpoint>,
+    /// The timeline that the work creates. In a revert it is `None` until the lock is acquired.
+    pub timeline: Option<Timeline>,
+    /// The highest timeline that earlier work of this operation may have created.
+    pub abandoned_timeline: Option<Timeline>,
+    /// The obstacles, or why the restore was aborted or is reverted automatically.
+    pub errors: Vec<String>,
+}
+
+/// The timeline that the last restore or its revert has created. It is higher than every earlier
+/// one, so a data directory on a lower timeline must never be promoted.
+#[derive(Copy, Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
+pub struct RestoredTimeline {
+    pub system_id: SystemId,
+    pub timeline: Timeline,
+}
+
+/// Work that needs PostgreSQL to be stopped, and leaves it stopped.
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub enum RestoreStep {
+    /// Archive the WAL that the primary has not archived before its shutdown.
+    ArchiveTail,
+    /// Overwrite the data directory with a backup, recover it, and create this timeline.
+    Recover {
+        point: RestorePoint,
+        timeline: Timeline,
+    },
+    /// Continue the kept data on this timeline.
+    Resume { timeline: Timeline },
+}
