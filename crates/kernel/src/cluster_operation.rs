@@ -5,6 +5,9 @@
 //! step from those keys and from the member's own files, so any agent can be restarted at any time.
 //!
 //! - `request` validates an operator's request, and returns the new value of the key.
+//! - `member_steps` are the steps on one member that the operations share.
+//! - `restore_request`, `restore_phases` and `restore_member` do the same for a restore as the
+//!   files of an upgrade.
 //! - `rolling_restart` contains both sides of a rolling restart.
 //! - `upgrade_phases` advances a major upgrade, `upgrade_checks` finds its obstacles, and
 //!   `upgrade_keep` selects the standby that stays on the old version.
@@ -13,6 +16,9 @@
 
 mod member_steps;
 pub mod request;
+pub(crate) mod restore_member;
+mod restore_phases;
+mod restore_request;
 pub(crate) mod rolling_restart;
 mod upgrade_checks;
 mod upgrade_keep;
@@ -22,13 +28,17 @@ mod upgrade_state;
 mod upgrade_tasks;
 
 #[cfg(test)]
+mod restore_tests;
+#[cfg(test)]
 mod tests;
 
 use crate::steps::reacquire;
 use crate::verdict::Verdict;
 use crate::{LeaderLock, View};
 use core::time::Duration;
-use pgherd_types::{DcsWrite, Instant, MemberProgress, Plan, UpgradePhase, UpgradeTask};
+use pgherd_types::{
+    DcsWrite, Instant, MemberProgress, Plan, RestorePhase, RestoreTarget, UpgradePhase, UpgradeTask,
+};
 
 /// How often timeouts are checked while an operation is in progress.
 pub(crate) const CHECK_INTERVAL: Duration = Duration::from_millis(250);
@@ -38,6 +48,7 @@ pub(crate) const CHECK_INTERVAL: Duration = Duration::from_millis(250);
 pub(crate) struct Due {
     pub write: Option<DcsWrite>,
     pub task: Option<UpgradeTask>,
+    pub restore_check: Option<(u64, RestoreTarget)>,
     /// Other members are waiting for the next observation of PostgreSQL.
     pub observe: bool,
     pub next: Option<Instant>,
@@ -62,13 +73,21 @@ pub(crate) fn due(view: &View, now: Instant) -> Due {
                 phase => phase == UpgradePhase::Switching && view.leads(now),
             },
         ),
+        Plan::Restore(restore) => (
+            restore_phases::advance(view, cluster, operation, restore, now),
+            false,
+        ),
     });
-    let is_waiting_for_operator = operation
-        .and_then(|it| it.upgrade())
-        .is_some_and(|it| it.phase == UpgradePhase::Unconfirmed);
+    let is_waiting_for_operator = operation.is_some_and(|it| match &it.plan {
+        Plan::Restart(_) => false,
+        Plan::Upgrade(upgrade) => upgrade.phase == UpgradePhase::Unconfirmed,
+        Plan::Restore(restore) => restore.phase == RestorePhase::Unconfirmed,
+    });
     Due {
         write: write.filter(|_| has_read_own_write(view)),
         task: upgrade_tasks::due(view, cluster, now),
+        restore_check: operation
+            .and_then(|it| Some((it.id, restore_phases::due_check(view, it.restore()?, now)?))),
         observe,
         next: (operation.is_some() && !is_waiting_for_operator).then_some(now + CHECK_INTERVAL),
     }
@@ -76,7 +95,8 @@ pub(crate) fn due(view: &View, now: Instant) -> Due {
 
 /// What the operation requires of this member; `None` if the ordinary rules apply.
 pub(crate) fn verdict(view: &View, now: Instant) -> Option<Verdict> {
-    let verdict = upgrade_member::verdict(view, now)?;
+    let verdict =
+        restore_member::verdict(view, now).or_else(|| upgrade_member::verdict(view, now))?;
     Some(match view.lock(now) {
         LeaderLock::KeyMissing { .. } => reacquire(view, now),
         LeaderLock::Held { .. } | LeaderLock::NotHeld => verdict,
@@ -102,5 +122,6 @@ pub(crate) fn progress(view: &View, now: Instant) -> Option<MemberProgress> {
     match &operation.plan {
         Plan::Restart(_) => rolling_restart::progress(view),
         Plan::Upgrade(upgrade) => upgrade_state::progress(view, operation.id, upgrade, now),
+        Plan::Restore(restore) => restore_member::progress(view, operation.id, restore, now),
     }
 }

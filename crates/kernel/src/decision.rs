@@ -74,6 +74,8 @@ pub struct Upkeep {
     pub early: Vec<EarlyStep>,
     /// Work for a major upgrade that runs beside PostgreSQL.
     pub upgrade_task: Option<UpgradeTask>,
+    /// The ID of a restore, and the target to look up in the repository.
+    pub restore_check: Option<(u64, pgherd_types::RestoreTarget)>,
     /// The results of operator requests that have completed.
     pub responses: Vec<(RequestId, NodeRequestResult)>,
 }

@@ -2,6 +2,7 @@
 //! rules and reads only plain facts from the view. A violation panics in tests and in the
 //! simulator; in production a safe action replaces the decision.
 
+mod restore;
 mod takeover;
 mod upgrade;
 
@@ -102,7 +103,9 @@ pub fn check(view: &View, decision: &Decision, now: Now) -> Result<(), Breach> {
         {
             return breach("S5", "streaming from a primary that does not hold the lock");
         }
-        if let Err((id, what)) = upgrade::check(view, operation) {
+        if let Err((id, what)) =
+            upgrade::check(view, operation).and(restore::check(view, operation))
+        {
             return breach(id, what);
         }
         if view.operation.is_some() {

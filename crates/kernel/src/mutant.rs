@@ -24,6 +24,8 @@ pub enum Mutant {
     RollbackIgnored,
     /// A member considers its failsafe acknowledgement released while the leader's keys exist.
     FailsafeReleaseAssumed,
+    /// A data directory from before a restore is treated like any other.
+    RestoredTimelineIgnored,
     Early(EarlyFault),
 }
 

@@ -131,6 +131,13 @@ pub enum Observation {
     Disks(Vec<Disk>),
     /// The virtual IP addresses now assigned to this node.
     VirtualIps(Vec<IpAddr>),
+    /// The state of the backup repository. It is only published.
+    BackupReported(pgherd_types::BackupReport),
+    /// The result of [`crate::Command::CheckRestore`].
+    RestoreChecked {
+        id: u64,
+        result: Result<pgherd_types::RestoreFindings, String>,
+    },
     /// The record of the major upgrade in the state directory, after a step or a task.
     UpgradeRecorded(UpgradeRecord),
     /// The result of [`crate::Command::RunUpgradeTask`]. It follows the record.

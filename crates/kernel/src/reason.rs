@@ -286,6 +286,10 @@ pub enum Reason {
     AwaitingSyncRelease,
     /// A major upgrade determines what this member does.
     Upgrading { step: &'static str },
+    /// A point-in-time recovery of the cluster determines what this member does.
+    PointInTimeRecovery { step: &'static str },
+    /// This standby stays stopped with the data from before a restore, until that is finished or reverted.
+    KeepsPreviousData,
     /// This standby stays stopped on the old major version until the upgrade is confirmed or reverted.
     KeptOnOldVersion { version: u32 },
     /// This node cannot be promoted because its replication lag exceeds `maximum_lag_on_failover`.

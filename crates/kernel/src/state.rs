@@ -19,6 +19,7 @@ pub mod peers;
 pub mod promotion;
 pub mod replica_address;
 pub mod requests;
+pub mod restored;
 pub mod server_history;
 pub mod skipped_timelines;
 pub mod standby_lags;

@@ -117,6 +117,7 @@ impl<'v> UpkeepPlanner<'v> {
             self.write(write);
         }
         self.upkeep.upgrade_task = due.task.filter(|_| is_idle);
+        self.upkeep.restore_check = due.restore_check.filter(|_| is_idle);
         let observed_at = self.view.requests.observe;
         self.upkeep.observe |= due.observe
             && observed_at.is_none_or(|at| self.now >= at + cluster_operation::CHECK_INTERVAL);

@@ -84,12 +84,17 @@ pub(super) fn abandon_data(
 }
 
 /// Acquires the leader lock like the winner of an election, once no other primary can be running.
+/// In maintenance mode, one runs without the lock.
 pub(super) fn acquire_when_free(
     view: &View,
     cluster: &Cluster,
-    reason: Reason,
+    reason: Describe,
     now: Instant,
 ) -> Verdict {
+    if view.settings.pause {
+        return Verdict::hold(reason("waiting for the end of maintenance mode"));
+    }
+    let reason = reason("acquiring the leader lock");
     let is_free = cluster.leader.is_none()
         && view.dcs_lost_since.is_none()
         && view.leader_lease.vanished().is_none()

@@ -1,14 +1,14 @@
 //! Validates an operator's request against the cluster, and plans the operation.
 
-use super::upgrade_keep;
 use super::upgrade_state::lineage;
+use super::{restore_request, upgrade_keep};
 use alloc::borrow::ToOwned;
 use alloc::string::String;
 use alloc::vec::Vec;
 use alloc::{format, vec};
 use pgherd_types::{
     Cluster, ClusterOperation, Keep, Member, OperationRequest, Plan, RestartPhase, RestartStep,
-    RollingRestart, ServerPhase, Settings, Stage, Upgrade, UpgradePhase, WallTime,
+    RestorePhase, RollingRestart, ServerPhase, Settings, Stage, Upgrade, UpgradePhase, WallTime,
 };
 
 /// A standby cannot run with a lower value than its primary.
@@ -58,6 +58,21 @@ pub fn plan(
             };
             Plan::Upgrade(upgrade_keep::plan(cluster, settings, upgrade, keep)?)
         }
+        OperationRequest::Restore {
+            target,
+            keep,
+            check_only,
+        } => {
+            let (leader, wanted) = (leader_for_new(cluster)?, (target, keep, *check_only));
+            Plan::Restore(restore_request::begin(cluster, settings, leader, wanted)?)
+        }
+        OperationRequest::EndRestore(ending) => {
+            let found = active.and_then(|it| Some((it, it.restore()?)));
+            let (operation, restore) = found.ok_or("no restore is in progress")?;
+            let ended = restore_request::end(cluster, operation.id, restore, *ending)?;
+            refuse_paused_revert(settings, ended.phase == RestorePhase::Reverting)?;
+            return Ok(operation.continued(Plan::Restore(ended)));
+        }
         OperationRequest::AbortRestart => {
             let found = active.and_then(|it| Some((it, it.restart()?)));
             let (operation, restart) = found.ok_or("no rolling restart is in progress")?;
@@ -73,6 +88,7 @@ pub fn plan(
             let found = active.and_then(|it| Some((it, it.upgrade()?)));
             let (operation, upgrade) = found.ok_or("no major upgrade is in progress")?;
             let ended = end_upgrade(cluster, operation.id, upgrade, request)?;
+            refuse_paused_revert(settings, ended.phase == UpgradePhase::Reverting)?;
             return Ok(operation.continued(Plan::Upgrade(ended)));
         }
     };
@@ -85,8 +101,17 @@ pub fn plan(
         id,
         plan,
         lineage: lineage(cluster),
+        restored: cluster.operation.as_ref().and_then(|it| it.restored),
         revision: cluster.operation_revision,
     })
+}
+
+/// The revert would stop the primary, and promote no other one until maintenance mode ends.
+fn refuse_paused_revert(settings: &Settings, is_revert: bool) -> Result<(), String> {
+    match is_revert && settings.pause {
+        true => Err("maintenance mode is on; hint: run pgherd resume first".to_owned()),
+        false => Ok(()),
+    }
 }
 
 /// The leader, if a new operation can begin.
@@ -94,6 +119,7 @@ fn leader_for_new(cluster: &Cluster) -> Result<&Member, String> {
     if let Some(active) = cluster.operation.as_ref().filter(|it| it.is_active()) {
         let hint = match active.upgrade().map(|it| it.phase) {
             Some(UpgradePhase::Unconfirmed) => "confirm or revert it",
+            None if active.restore().is_some() => "run pgherd restore --finish or --revert",
             Some(_) | None => "wait for it, or abort it",
         };
         return Err(format!(

@@ -48,6 +48,7 @@ fn upgrading(
     };
     let operation = |upgrade| ClusterOperation {
         lineage: None,
+        restored: None,
         id: ID,
         plan: Plan::Upgrade(upgrade),
         revision: Some(Revision::new(3)),
@@ -694,6 +695,7 @@ fn restarting(case: Case, member: &str) -> Case {
     case.with_cluster(|c| {
         c.operation = Some(ClusterOperation {
             lineage: None,
+            restored: None,
             id: ID,
             plan: Plan::Restart(restart),
             revision: None,

@@ -209,7 +209,7 @@ fn stay_behind(view: &View, cluster: &Cluster, upgrade: &Upgrade, now: Instant) 
             version: upgrade.from,
         });
     }
-    acquire_when_free(view, cluster, reason("reverting"), now)
+    acquire_when_free(view, cluster, reason, now)
 }
 
 /// `None` if this standby has linked, or cannot or must not link.

@@ -24,6 +24,12 @@ pub(crate) fn always(view: &View, cluster: &Cluster, now: Instant) -> Option<Ine
         .map(|at| at + view.settings.ttl);
     let (reason, until) = if view.watchdog_failed {
         (Reason::WatchdogUnusable, None)
+    } else if view.precedes_restore() {
+        let step = match view.restored.has_cloned() {
+            true => "replaying the WAL up to the restored timeline",
+            false => "the data directory is from before the restore",
+        };
+        (Reason::PointInTimeRecovery { step }, None)
     } else if cannot_set_sync_standbys(view, cluster) {
         let step = AWAITING_CONNECTION;
         (Reason::PreparingSynchronous { step }, None)

@@ -1,6 +1,6 @@
 //! An operation is in progress. It continues unless its preconditions no longer hold.
 
-use crate::cluster_operation::upgrade_member;
+use crate::cluster_operation::{restore_member, upgrade_member};
 use crate::leader::archiving::archiving;
 use crate::leader::step_down::{Cause, step_down};
 use crate::leader::{disk, slow_recovery};
@@ -34,6 +34,13 @@ pub fn busy(view: &View, running: &RunningOperation, now: Instant) -> Verdict {
         return Verdict::act(
             Action::Cancel(running.id),
             Reason::Upgrading { step: "aborting" },
+        );
+    }
+    if matches!(&running.operation, Operation::PointInTime(step) if !running.cancelled && restore_member::is_obsolete(view, step))
+    {
+        return Verdict::act(
+            Action::Cancel(running.id),
+            Reason::PointInTimeRecovery { step: "cancelling" },
         );
     }
     if let Some(verdict) = archiving(view, running, now) {

@@ -130,6 +130,11 @@ pub enum Command {
 
     /// No other task or step of the upgrade is running.
     RunUpgradeTask(pgherd_types::UpgradeTask),
+    /// Archive the current WAL, and look up the target of the restore with this ID.
+    CheckRestore {
+        id: u64,
+        target: pgherd_types::RestoreTarget,
+    },
 
     /// An operator's request has completed.
     Respond(RequestId, NodeRequestResult),
@@ -180,6 +185,7 @@ pub(super) fn list(view: &View, action: Action, upkeep: Upkeep, now: Instant) ->
         failsafe,
         early,
         upgrade_task,
+        restore_check,
         responses,
     } = upkeep;
     let fence = fence_deadline(view, now);
@@ -210,6 +216,7 @@ pub(super) fn list(view: &View, action: Action, upkeep: Upkeep, now: Instant) ->
     commands.extend(observe.then_some(Command::ObservePostgres));
     commands.extend(checkpoint.then_some(Command::Checkpoint));
     commands.extend(upgrade_task.map(Command::RunUpgradeTask));
+    commands.extend(restore_check.map(|(id, target)| Command::CheckRestore { id, target }));
     commands.extend(reconnect.then_some(Command::Reconnect));
     commands.extend(sync.map(|(round, apply)| Command::AlignSync {
         round,

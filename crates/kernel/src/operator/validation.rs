@@ -20,7 +20,15 @@ pub fn validate(view: &View, request: &NodeRequest, now: Instant) -> Result<(), 
         NodeRequest::Restart(RestartRequest { filter, .. }) => {
             not_busy(view)?;
             if cluster_operation::verdict(view, now).is_some() {
-                return Err(NodeRequestResult::Busy("major upgrade".to_owned()));
+                let cluster = view.cluster.get();
+                let is_restore =
+                    view.precedes_restore() || cluster.is_some_and(|it| it.restore().is_some());
+                let what = if is_restore {
+                    "restore"
+                } else {
+                    "major upgrade"
+                };
+                return Err(NodeRequestResult::Busy(what.to_owned()));
             }
             if view.postgres.get().is_none_or(|p| p.control().is_none()) {
                 return Err(NodeRequestResult::Failed(
@@ -59,6 +67,10 @@ pub fn validate(view: &View, request: &NodeRequest, now: Instant) -> Result<(), 
                 .ok_or(NodeRequestResult::NoLeader)?;
             if leader.name == view.me.name || view.leads(now) {
                 return Err(NodeRequestResult::IsLeader);
+            }
+            if cluster_operation::restore_member::is_needed_for_revert(view) {
+                let cause = "this member keeps the data from before the restore; hint: run pgherd restore --finish first";
+                return Err(NodeRequestResult::Failed(cause.to_owned()));
             }
             if *force { Ok(()) } else { not_busy(view) }
         }

@@ -100,6 +100,8 @@ impl Reason {
             Self::ClearingSyncKey => "ClearingSyncKey",
             Self::PostponingPromotion => "PostponingPromotion",
             Self::Upgrading { .. } => "Upgrading",
+            Self::PointInTimeRecovery { .. } => "PointInTimeRecovery",
+            Self::KeepsPreviousData => "KeepsPreviousData",
             Self::KeptOnOldVersion { .. } => "KeptOnOldVersion",
             Self::AwaitingSyncRelease => "AwaitingSyncRelease",
             Self::LagTooLarge { .. } => "LagTooLarge",

@@ -585,6 +585,8 @@ impl Reason {
                  somebody else",
             ),
             Self::Upgrading { step } => write!(f, "major upgrade: {step}"),
+            Self::PointInTimeRecovery { step } => write!(f, "restore: {step}"),
+            Self::KeepsPreviousData => f.write_str("keeping the previous data until pgherd restore --finish or --revert"),
             Self::KeptOnOldVersion { version } => write!(
                 f,
                 "kept on PostgreSQL {version} until pgherd upgrade --confirm or --revert"

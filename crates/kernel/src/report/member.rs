@@ -108,6 +108,7 @@ pub(crate) fn member_doc(view: &View, verdict: &Verdict, now: Instant) -> Option
         standbys: view.standby_lags.published(),
         runs_operations: true,
         operation: None,
+        backup: view.me.backup.clone(),
     })
 }
 
@@ -346,7 +347,8 @@ pub fn phase(view: &View) -> ServerPhase {
             | Operation::Follow { .. }
             | Operation::Rewind { .. }
             | Operation::CopySlots { .. }
-            | Operation::Upgrade(_),
+            | Operation::Upgrade(_)
+            | Operation::PointInTime(_),
         )
         | None => {}
     }

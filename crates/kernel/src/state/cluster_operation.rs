@@ -1,7 +1,9 @@
 //! What this agent remembers about the cluster operation. None of it has to survive a restart.
 
 use alloc::string::String;
-use pgherd_types::{ClusterOperation, Instant, Plan, UpgradePhase, UpgradeTask};
+use pgherd_types::{
+    ClusterOperation, Instant, Plan, RestoreFindings, RestorePhase, UpgradePhase, UpgradeTask,
+};
 
 #[derive(Clone, Debug, Default)]
 pub struct OperationMemory {
@@ -21,6 +23,16 @@ pub struct OperationMemory {
     pub has_restarted_replay: bool,
     /// The running server has streamed WAL, so it is not a backup that has just been restored.
     pub has_streamed: bool,
+    pub restore_check: RestoreCheck,
+}
+
+/// The lookup of a restore's target in the repository.
+#[derive(Clone, PartialEq, Eq, Debug, Default)]
+pub enum RestoreCheck {
+    #[default]
+    NotBegun,
+    Running,
+    Ended(Result<RestoreFindings, String>),
 }
 
 #[derive(Copy, Clone, PartialEq, Eq, Debug)]
@@ -28,6 +40,7 @@ enum Position {
     Restart(u64, usize),
     /// The flag shows that the standbys must have replayed a position.
     Upgrade(u64, UpgradePhase, bool),
+    Restore(u64, RestorePhase),
 }
 
 #[derive(Clone, Debug, Default)]
@@ -55,6 +68,7 @@ impl OperationMemory {
             Plan::Upgrade(upgrade) => {
                 Position::Upgrade(operation.id, upgrade.phase, upgrade.position.is_some())
             }
+            Plan::Restore(restore) => Position::Restore(operation.id, restore.phase),
         });
         if position == self.position.map(|(known, _)| known) {
             return;
@@ -81,6 +95,13 @@ impl OperationMemory {
         self.witnessed == Some(id)
     }
 
+    /// The check of an earlier restore may end late.
+    pub fn restore_checked(&mut self, id: u64, result: Result<RestoreFindings, String>) {
+        if self.position.is_some_and(|(known, _)| known.id() == id) {
+            self.restore_check = RestoreCheck::Ended(result);
+        }
+    }
+
     /// A step or a task of the upgrade has ended.
     pub fn work_finished(&mut self, error: Option<&str>, at: Instant) {
         self.failure = error.map(|cause| Failure {
@@ -93,7 +114,7 @@ impl OperationMemory {
 impl Position {
     const fn id(self) -> u64 {
         match self {
-            Self::Restart(id, _) | Self::Upgrade(id, ..) => id,
+            Self::Restart(id, _) | Self::Upgrade(id, ..) | Self::Restore(id, _) => id,
         }
     }
 }

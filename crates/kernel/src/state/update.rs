@@ -35,6 +35,8 @@ pub enum ViewUpdate {
     RestartNeeded,
     /// The WAL that this standby needs has been removed, so the standby is reinitialized.
     ReinitializationNeeded,
+    /// The data directory precedes a restore, and so may that of any other standby.
+    ReinitializationFromLeader,
     /// The local WAL has diverged from the leader's history.
     Diverged(Diverged),
     /// A running server appears to have diverged from the leader's history.

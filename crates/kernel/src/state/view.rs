@@ -18,6 +18,7 @@ use super::peers::Peers;
 use super::promotion::PromotionMemory;
 use super::replica_address::ReplicaAddressMemory;
 use super::requests::TrackedRequests;
+use super::restored::RestoredMemory;
 use super::server_history::ServerHistory;
 use super::skipped_timelines::SkippedTimelines;
 use super::standby_lags::StandbyLags;
@@ -32,9 +33,9 @@ use alloc::{string::String, vec::Vec};
 use core::net::IpAddr;
 use core::time::Duration;
 use pgherd_types::{
-    Cluster, FailoverKey, Instant, LeaseGrant, LeaseId, MemberName, Operation, OperationEnd,
-    OperationId, PostgresState, RevisionGuard, Settings, StoreDescription, SyncName, SystemId,
-    Tags, UpgradeRecord, Upstream,
+    BackupReport, Cluster, FailoverKey, Instant, LeaseGrant, LeaseId, MemberName, Operation,
+    OperationEnd, OperationId, PostgresState, RevisionGuard, Settings, StoreDescription, SyncName,
+    SystemId, Tags, UpgradeRecord, Upstream,
 };
 
 /// The identity and local configuration of this node.
@@ -61,7 +62,7 @@ pub struct Me {
     pub predecessor: Option<LeaseId>,
     /// The DCS supports the takeover of an early failover.
     pub early_failover: bool,
-    /// The DCS has the transactions that a major upgrade requires.
+    /// The DCS has the transactions that a major upgrade and a restore require.
     pub transactions: bool,
     /// The member name that this node has recorded for its data directory before it was renamed.
     pub former_name: Option<MemberName>,
@@ -71,6 +72,8 @@ pub struct Me {
     pub store: StoreDescription,
     /// What the state directory records about a major upgrade.
     pub upgrade: UpgradeRecord,
+    /// The state of the repository; `None` without a `backup` section.
+    pub backup: Option<BackupReport>,
 }
 
 impl Me {
@@ -183,6 +186,7 @@ pub struct View {
     pub leader_change: LeaderChange,
     pub peers: Peers,
     pub cluster_operation: OperationMemory,
+    pub restored: RestoredMemory,
 
     // The leader lock.
     pub lease: LeaseView,
@@ -418,6 +422,18 @@ impl View {
     /// The system identifier of the local data directory.
     pub fn system_id(&self) -> Option<SystemId> {
         Some(self.postgres.get()?.control()?.system_id)
+    }
+    /// Whether the local data directory has not reached the timeline that the last restore has
+    /// created. It then has commits that were discarded, or lacks ones that were restored.
+    pub(crate) fn precedes_restore(&self) -> bool {
+        let precedes = || {
+            let (cluster, postgres) = (self.cluster.get()?, self.postgres.get()?);
+            let (restored, control) = (cluster.operation.as_ref()?.restored?, postgres.control()?);
+            let running = postgres.serving().and_then(|it| it.timeline);
+            let ours = running.max(Some(control.wal_timeline()));
+            Some(restored.system_id == control.system_id && ours < cluster.restored_timeline())
+        };
+        precedes() == Some(true) && !planted!(self, RestoredTimelineIgnored)
     }
     /// Whether a running operation makes PostgreSQL writable.
     pub fn becomes_writable(&self) -> bool {

@@ -1,4 +1,4 @@
-//! The progress of a rolling restart or a major upgrade.
+//! The progress of a cluster operation.
 
 use crate::cluster_operation::rolling_restart;
 use crate::state::local_wal::LocalWal;
@@ -16,12 +16,29 @@ impl View {
         self.cluster_operation
             .operation_read(cluster.operation.as_ref(), now);
         let before = self.cluster.get().filter(|_| cluster.upgrade().is_some());
-        if before.is_some_and(|before| before.initialize != cluster.initialize) {
+        let has_other_system = before.is_some_and(|it| it.initialize != cluster.initialize);
+        let restored = cluster.restored_timeline();
+        let was_restored = (self.cluster.get()).is_some_and(|it| it.restored_timeline() < restored);
+        if has_other_system || was_restored {
             self.forget_other_system();
+        }
+        self.restored.timeline_read(restored, now);
+    }
+
+    /// A clone of another standby may have copied data from before a restore.
+    pub(super) fn data_copied(&mut self, operation: &Operation, since: Instant) {
+        let leader = self.cluster.get().and_then(|it| it.leader.as_ref());
+        let is_current = match operation {
+            Operation::Clone { from, .. } => leader.is_some_and(|it| it.name == from.member),
+            operation => *operation == Operation::Restore,
+        };
+        if is_current {
+            self.restored.cloned(since);
         }
     }
 
-    /// Positions and timelines of one system say nothing about the other.
+    /// Positions and timelines of one system say nothing about the other, or about its restored
+    /// history.
     fn forget_other_system(&mut self) {
         self.history.forget_timelines();
         self.peers.forget_timelines();
@@ -68,13 +85,15 @@ impl View {
         }
     }
 
-    /// `pg_upgrade` runs a private server in the data directory, and hides the control file.
-    pub(super) fn shows_upgrade_at_work(&self, state: &PostgresState) -> bool {
-        let upgrades = self
-            .operation
-            .as_ref()
-            .is_some_and(|it| matches!(it.operation, Operation::Upgrade(_)));
-        upgrades && (state.server != Server::Stopped || state.control().is_none())
+    /// `pg_upgrade` and a restore run a private server in the data directory. The former also hides
+    /// the control file.
+    pub(super) fn shows_private_server(&self, state: &PostgresState) -> bool {
+        let is_running = state.server != Server::Stopped;
+        match self.operation.as_ref().map(|it| &it.operation) {
+            Some(Operation::Upgrade(_)) => is_running || state.control().is_none(),
+            Some(Operation::PointInTime(_)) => is_running,
+            _ => false,
+        }
     }
 
     pub(super) fn upgrade_step_finished(

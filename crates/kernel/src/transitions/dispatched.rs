@@ -5,6 +5,7 @@ use crate::early::EarlyStep;
 use crate::election::ballot;
 use crate::operator::validation;
 use crate::poolers::{self, Checkpoint};
+use crate::state::cluster_operation::RestoreCheck;
 use crate::state::leadership::Handover;
 use crate::state::requests::TrackedRequest;
 use crate::state::unreplicated::UnreplicatedCommits;
@@ -139,6 +140,9 @@ impl View {
             ViewUpdate::RestartNeeded => self.operator.begin_restart(None, None, now),
             ViewUpdate::RestartCalledOff(cause) => self.operator.restart_failed(cause),
             ViewUpdate::ReinitializationNeeded => self.operator.begin_reinitialization(false, now),
+            ViewUpdate::ReinitializationFromLeader => {
+                self.operator.begin_reinitialization(true, now)
+            }
             ViewUpdate::RefusesRequest(refused) => self.operator.refuse(refused.clone()),
             ViewUpdate::OtherSlotsAwaited => self.slots.copies.others_awaited_since = Some(now),
             ViewUpdate::SlotCopyNeeded => self.slots.copies.needed_since = Some(now),
@@ -217,6 +221,9 @@ impl View {
                 | EarlyStep::RevokeVote(_) => {}
             }
             self.early.dispatched(step, now);
+        }
+        if upkeep.restore_check.is_some() {
+            self.cluster_operation.restore_check = RestoreCheck::Running;
         }
         if let Some(task) = &upkeep.upgrade_task {
             self.cluster_operation.task = Some(task.clone());

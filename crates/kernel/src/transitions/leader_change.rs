@@ -6,7 +6,7 @@ use crate::state::view::View;
 use pgherd_types::{
     Cluster, FailoverCause, FailoverKey, FailoverSummary, HandoverKind, Instant, LeaderKey,
     LeaderLoss, Lsn, Member, MemberName, Now, Role, RunningServer, Schedule, ServerPhase, SyncMode,
-    Timeline, UpgradePhase, WalLoss, millis,
+    Timeline, WalLoss, millis,
 };
 
 /// What the probes of an early failover have shown about the leader.
@@ -54,11 +54,10 @@ impl View {
             Some(_) => _ = change.leader_down_since.get_or_insert(now.mono),
             None => {}
         }
-        let upgrade = cluster.operation.as_ref().and_then(|it| it.upgrade());
-        if upgrade.is_some_and(|it| it.phase == UpgradePhase::Reverting)
+        if cluster.is_reverting()
             && let Some(outage) = &mut change.outage
         {
-            // The kept standby has no commit of the new version.
+            // The kept standby has no commit since the upgrade or the restore.
             (outage.had_sync_standbys, outage.wal_end) = (false, None);
         }
         self.note_promotion(&cluster, now);

@@ -16,7 +16,7 @@ use pgherd_types::{
 impl View {
     pub(super) fn postgres_observed(&mut self, state: Arc<PostgresState>) {
         let at = state.observed_at;
-        if self.postgres.is_newer_than(at) || self.shows_upgrade_at_work(&state) {
+        if self.postgres.is_newer_than(at) || self.shows_private_server(&state) {
             return;
         }
         match &state.server {
@@ -176,6 +176,9 @@ impl View {
             Some(last) if is_same_kind(&last.operation, &running.operation) => last.failures + 1,
             _ => 1,
         };
+        if end == OperationEnd::Done {
+            self.data_copied(&running.operation, running.since);
+        }
         match (&running.operation, &end) {
             (Operation::Rewind { .. } | Operation::Clone { .. }, OperationEnd::Done) => {
                 self.wal.divergence_resolved();

@@ -189,6 +189,7 @@ fn a_revert_may_lose_any_commit() {
         };
         cluster.operation = Some(ClusterOperation {
             lineage: None,
+            restored: None,
             id: 1,
             plan: Plan::Upgrade(upgrade),
             revision: None,

@@ -1,0 +1,217 @@
+//! What a restore requires of this member's server and data directory. While it requires anything,
+//! no other rule starts PostgreSQL or runs for leader.
+
+use super::member_steps::{abandon_data, acquire_when_free, step_down, stop, stop_at};
+use super::restore_phases::{abort, abort_cause, ended, has_archived, result};
+use super::upgrade_state::{has_missed, stopped_at};
+use crate::poolers::pause::{Pausing, pause_first};
+use crate::state::update::ViewUpdate;
+use crate::steps::{start_unless_failing, write_once};
+use crate::verdict::Verdict;
+use crate::{Reason, View};
+use alloc::borrow::ToOwned;
+use alloc::vec::Vec;
+use pgherd_types::{
+    Bound, Cluster, ClusterOperation, Instant, MemberProgress, Operation, Restore, RestorePhase,
+    RestorePoint, RestoreStep, Stage,
+};
+
+const fn reason(step: &'static str) -> Reason {
+    Reason::PointInTimeRecovery { step }
+}
+
+fn wait(step: &'static str) -> Verdict {
+    Verdict::hold(reason(step))
+}
+
+/// The next step; `None` if the ordinary rules apply.
+pub(super) fn verdict(view: &View, now: Instant) -> Option<Verdict> {
+    let cluster = view.cluster.get()?;
+    let operation = cluster.operation.as_ref()?;
+    let verdict = operation.restore().and_then(|restore| {
+        let is_worker = restore.leader == view.me.name;
+        match restore.phase {
+            RestorePhase::Stopping if is_worker => {
+                stop_primary(view, cluster, operation, restore, now)
+            }
+            RestorePhase::Keeping if is_worker => {
+                Some(archive_tail(view, cluster, operation.id, restore, now))
+            }
+            RestorePhase::Keeping => {
+                Some(keep(view, restore, now).unwrap_or_else(|| wait("waiting for the primary")))
+            }
+            RestorePhase::Restoring | RestorePhase::Reverting if is_worker => {
+                Some(work(view, cluster, restore, now))
+            }
+            RestorePhase::Restoring | RestorePhase::Reverting => {
+                let step = keep(view, restore, now).filter(|_| restore.kept.is_none());
+                let step = step.or_else(|| step_down(view, reason, now));
+                Some(step.unwrap_or_else(|| wait("waiting for the commit")))
+            }
+            RestorePhase::Unconfirmed if is_kept(view, restore) && view.precedes_restore() => Some(
+                step_down(view, reason, now).unwrap_or(Verdict::hold(Reason::KeepsPreviousData)),
+            ),
+            _ => None,
+        }
+    });
+    verdict.or_else(|| {
+        // A clone from an older backup is still replaying towards the restored timeline.
+        let is_outdated = view.precedes_restore() && !view.restored.has_cloned();
+        is_outdated.then(|| abandon_data(view, ViewUpdate::ReinitializationFromLeader, reason, now))
+    })
+}
+
+fn is_kept(view: &View, restore: &Restore) -> bool {
+    restore.kept.as_ref() == Some(&view.me.name)
+}
+
+/// Without a kept standby, every standby has the previous data until the commit, so that a failed
+/// recovery does not depend on the repository.
+fn has_to_keep(view: &View, restore: &Restore) -> bool {
+    let is_uncommitted = matches!(
+        restore.phase,
+        RestorePhase::Keeping | RestorePhase::Restoring
+    );
+    is_kept(view, restore)
+        || (restore.kept.is_none() && is_uncommitted && restore.leader != view.me.name)
+}
+
+/// Whether a revert may need this member's data directory.
+pub(crate) fn is_needed_for_revert(view: &View) -> bool {
+    let restore = view.cluster.get().and_then(|it| it.restore());
+    restore.is_some_and(|it| !it.phase.has_ended() && has_to_keep(view, it))
+}
+
+fn run(view: &View, step: RestoreStep, description: &'static str, now: Instant) -> Verdict {
+    start_unless_failing(view, now, Operation::PointInTime(step), reason(description))
+}
+
+fn stop_primary(
+    view: &View,
+    cluster: &Cluster,
+    operation: &ClusterOperation,
+    restore: &Restore,
+    now: Instant,
+) -> Option<Verdict> {
+    if !view.leads(now) || abort_cause(view, cluster, operation.id, restore, now).is_some() {
+        return None;
+    }
+    if stopped_at(view).is_some() {
+        return Some(wait("recording the shutdown checkpoint"));
+    }
+    if view.dcs_lost_since.is_some() {
+        return None;
+    }
+    match pause_first(view, now) {
+        Pausing::Step(step) => Some(*step),
+        Pausing::Done => stop(view, reason, now),
+        Pausing::Cancelled(cause) => {
+            let write = abort(operation, restore, cause.clone());
+            let verdict = write_once(view, now, write, reason("aborting"));
+            Some(verdict.with_update(ViewUpdate::RestartCalledOff(cause)))
+        }
+    }
+}
+
+/// The primary starts again only after it has read the abort, because its write of the next phase
+/// may be in flight.
+fn archive_tail(
+    view: &View,
+    cluster: &Cluster,
+    id: u64,
+    restore: &Restore,
+    now: Instant,
+) -> Verdict {
+    if abort_cause(view, cluster, id, restore, now).is_some() {
+        wait("aborting")
+    } else if has_archived(view) {
+        wait("waiting for the kept standby")
+    } else {
+        run(
+            view,
+            RestoreStep::ArchiveTail,
+            "archiving the last WAL",
+            now,
+        )
+    }
+}
+
+fn keep(view: &View, restore: &Restore, now: Instant) -> Option<Verdict> {
+    let shutdown = restore.shutdown.filter(|_| has_to_keep(view, restore));
+    let shutdown = shutdown.filter(|it| view.system_id() == Some(it.system_id));
+    stop_at(view, shutdown?, reason, now)
+}
+
+/// The lock is needed only for the commit, but keeping it shows that the work is in progress.
+fn work(view: &View, cluster: &Cluster, restore: &Restore, now: Instant) -> Verdict {
+    if let Some(verdict) = stop(view, reason, now) {
+        return verdict;
+    }
+    if !view.leads(now) {
+        return acquire_when_free(view, cluster, reason, now);
+    }
+    match step(view, restore).filter(|_| result(view, restore).is_none()) {
+        Some(step @ RestoreStep::Resume { .. }) => run(view, step, "resuming the kept data", now),
+        Some(step) => run(view, step, "restoring the backup and replaying WAL", now),
+        None => wait("recording the new timeline"),
+    }
+}
+
+/// The work that the key requires of this member, in the phases `restoring` and `reverting`.
+fn step(view: &View, restore: &Restore) -> Option<RestoreStep> {
+    let (timeline, findings) = (restore.timeline?, restore.findings.as_ref()?);
+    let point = match restore.phase {
+        _ if restore.leader != view.me.name => return None,
+        RestorePhase::Restoring => findings.point.clone(),
+        RestorePhase::Reverting if is_kept(view, restore) => {
+            return Some(RestoreStep::Resume { timeline });
+        }
+        RestorePhase::Reverting => RestorePoint {
+            backup: findings.current_backup.clone()?,
+            timeline: restore.shutdown?.timeline,
+            lsn: restore.shutdown?.lsn,
+            bound: Bound::ArchiveEnd,
+            substitute: None,
+        },
+        _ => return None,
+    };
+    Some(RestoreStep::Recover { point, timeline })
+}
+
+/// Whether the running step has become pointless.
+pub(crate) fn is_obsolete(view: &View, running: &RestoreStep) -> bool {
+    let restore = view.cluster.get().and_then(|it| it.restore());
+    restore.is_none_or(|it| match running {
+        RestoreStep::ArchiveTail => it.phase != RestorePhase::Keeping,
+        _ => step(view, it).as_ref() != Some(running),
+    })
+}
+
+/// A standby reports `Stopped` for as long as it has exactly the previous data.
+pub(super) fn progress(
+    view: &View,
+    id: u64,
+    restore: &Restore,
+    now: Instant,
+) -> Option<MemberProgress> {
+    if restore.phase.has_ended() {
+        return None;
+    }
+    let failure = ended(view).and_then(|(_, end, _)| end.failure());
+    let mut errors: Vec<_> = failure.map(ToOwned::to_owned).into_iter().collect();
+    let mut stage = Stage::Waiting;
+    if let Some(shutdown) = restore.shutdown.filter(|_| has_to_keep(view, restore)) {
+        let is_idle = view.operation.is_none() && view.operator.pending().is_none();
+        if is_idle && stopped_at(view) == Some(shutdown) {
+            stage = Stage::Stopped;
+        } else if restore.phase == RestorePhase::Keeping && has_missed(view, shutdown, now) {
+            errors.push("PostgreSQL has not replayed the primary's shutdown checkpoint".to_owned());
+        }
+    }
+    Some(MemberProgress {
+        id,
+        stage,
+        errors,
+        ..MemberProgress::default()
+    })
+}

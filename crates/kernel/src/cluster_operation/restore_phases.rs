@@ -1,0 +1,298 @@
+//! Advances a restore from phase to phase.
+//!
+//! Until `restoring`, no data has changed, and every surprise aborts the restore. From then on only
+//! the member in `leader` may hold the lock. Its work leaves a cleanly stopped primary on a new,
+//! highest timeline, which the commit records. A revert is the same work with the previous data as
+//! its result, and ends with the same commit.
+
+use super::upgrade_state::{report, stopped_at};
+use crate::View;
+use crate::state::cluster_operation::RestoreCheck;
+use alloc::borrow::ToOwned;
+use alloc::boxed::Box;
+use alloc::string::String;
+use alloc::{format, vec};
+use core::time::Duration;
+use pgherd_types::{
+    Cluster, ClusterOperation, DcsWrite, Instant, MemberName, Operation, OperationEnd, Plan,
+    Restore, RestorePhase, RestoreStep, RestoreTarget, RestoredTimeline, Server,
+    ShutdownCheckpoint, Stage, SyncNames, SyncWrite, SystemChange, Timeline,
+};
+
+/// The limit for pausing the clients and stopping the primary, in addition to `ttl`.
+const STOPPING_TIMEOUT: Duration = Duration::from_secs(120);
+/// How long clients wait for the kept standby and for the last WAL to be archived.
+const KEEPING_TIMEOUT: Duration = Duration::from_secs(60);
+/// One failure may be transient. After this many, the restore is reverted.
+const RECOVERY_FAILURES_MAX: u32 = 2;
+
+/// The target that this member must look up in the repository now.
+pub(super) fn due_check(view: &View, restore: &Restore, now: Instant) -> Option<RestoreTarget> {
+    let is_due = restore.phase == RestorePhase::Checking
+        && restore.leader == view.me.name
+        && view.leads(now)
+        && view.cluster_operation.restore_check == RestoreCheck::NotBegun;
+    is_due.then(|| restore.target.clone())
+}
+
+/// This member's next write. Only the leader advances the restore, but any member can abort it.
+pub(super) fn advance(
+    view: &View,
+    cluster: &Cluster,
+    operation: &ClusterOperation,
+    restore: &Restore,
+    now: Instant,
+) -> Option<DcsWrite> {
+    if let Some(cause) = abort_cause(view, cluster, operation.id, restore, now) {
+        return Some(abort(operation, restore, cause));
+    }
+    if restore.leader != view.me.name || !view.leads(now) || view.operation.is_some() {
+        return None;
+    }
+    let next = |phase| Restore {
+        phase,
+        ..restore.clone()
+    };
+    let next = match restore.phase {
+        RestorePhase::Checking => after_check(view, restore)?,
+        RestorePhase::Stopping => Restore {
+            shutdown: Some(stopped_at(view)?),
+            ..next(RestorePhase::Keeping)
+        },
+        RestorePhase::Keeping if is_kept(cluster, operation.id, restore) && has_archived(view) => {
+            Restore {
+                timeline: Some(unused_timeline(view, cluster, restore)),
+                ..next(RestorePhase::Restoring)
+            }
+        }
+        RestorePhase::Reverting if restore.timeline.is_none() => Restore {
+            timeline: Some(unused_timeline(view, cluster, restore)),
+            ..restore.clone()
+        },
+        RestorePhase::Restoring | RestorePhase::Reverting => match result(view, restore) {
+            Some(result) => return Some(commit(view, cluster, operation, restore, result)),
+            None => after_failure(view, cluster, operation.id, restore)?,
+        },
+        _ => return None,
+    };
+    Some(write(operation, next))
+}
+
+fn write(operation: &ClusterOperation, restore: Restore) -> DcsWrite {
+    DcsWrite::Operation(Box::new(operation.continued(Plan::Restore(restore))))
+}
+
+pub(super) fn abort(operation: &ClusterOperation, restore: &Restore, cause: String) -> DcsWrite {
+    let aborted = Restore {
+        phase: RestorePhase::Aborted,
+        errors: vec![cause],
+        ..restore.clone()
+    };
+    write(operation, aborted)
+}
+
+/// The abort and the write of the next phase compare the same revision, so only one succeeds.
+pub(super) fn abort_cause(
+    view: &View,
+    cluster: &Cluster,
+    id: u64,
+    restore: &Restore,
+    now: Instant,
+) -> Option<String> {
+    let leader = &restore.leader;
+    if !restore.phase.can_abort() {
+        return None;
+    }
+    if cluster.leader.as_ref().is_none_or(|it| it.name != *leader) {
+        return Some(format!("{leader} has lost the leader lock"));
+    }
+    if *leader != view.me.name {
+        return None;
+    }
+    let postgres = view.postgres.get()?;
+    let since = view.cluster_operation.since();
+    let has_changed = match restore.phase {
+        RestorePhase::Stopping if postgres.server == Server::Stopped => stopped_at(view).is_none(),
+        RestorePhase::Stopping => now >= since + view.settings.ttl + STOPPING_TIMEOUT,
+        RestorePhase::Keeping => stopped_at(view) != restore.shutdown,
+        _ => false,
+    };
+    let is_standby = postgres.control().is_none_or(|it| it.standby_signal);
+    if !view.me.transactions {
+        Some(format!(
+            "a restore in place needs transactions, which {} lacks; hint: use --into, or pgherd init --from-backup",
+            view.me.store
+        ))
+    } else if view.settings.pause {
+        Some("maintenance mode was turned on".to_owned())
+    } else if view.shutdown.is_some() {
+        Some(format!("the agent of {leader} was stopped"))
+    } else if is_standby || (has_changed && view.operation.is_none()) {
+        Some(format!(
+            "PostgreSQL on {leader} is not the primary, or was not shut down cleanly"
+        ))
+    } else if restore.phase == RestorePhase::Keeping {
+        keeping_failure(view, cluster, id, restore, now)
+    } else {
+        None
+    }
+}
+
+fn keeping_failure(
+    view: &View,
+    cluster: &Cluster,
+    id: u64,
+    restore: &Restore,
+    now: Instant,
+) -> Option<String> {
+    if let Some(cause) = ended(view).and_then(|(_, end, _)| end.failure()) {
+        return Some(format!("could not archive the last WAL: {cause}"));
+    }
+    let is_overdue = now >= view.cluster_operation.since() + KEEPING_TIMEOUT;
+    if is_overdue && !has_archived(view) {
+        return Some("the last WAL was not archived in time".to_owned());
+    }
+    let kept = restore.kept.as_ref()?;
+    match report(cluster, id, kept).and_then(|it| it.errors.first()) {
+        Some(error) => Some(format!("{kept}: {error}")),
+        None => (is_overdue || !cluster.members.contains_key(kept))
+            .then(|| format!("{kept} has not stopped with the current data in time")),
+    }
+}
+
+/// The last operation with its consecutive failures, if it was a step of the current phase.
+pub(super) fn ended(view: &View) -> Option<(&RestoreStep, &OperationEnd, u32)> {
+    let last = view.ended.as_ref()?;
+    match &last.operation {
+        Operation::PointInTime(step) if last.since >= view.cluster_operation.since() => {
+            Some((step, &last.end, last.failures))
+        }
+        _ => None,
+    }
+}
+
+pub(super) fn has_archived(view: &View) -> bool {
+    matches!(
+        ended(view),
+        Some((RestoreStep::ArchiveTail, OperationEnd::Done, _))
+    )
+}
+
+fn is_kept(cluster: &Cluster, id: u64, restore: &Restore) -> bool {
+    let has_stopped = |name| report(cluster, id, name).is_some_and(|it| it.stage == Stage::Stopped);
+    restore.kept.iter().all(has_stopped)
+}
+
+fn after_check(view: &View, restore: &Restore) -> Option<Restore> {
+    let RestoreCheck::Ended(result) = &view.cluster_operation.restore_check else {
+        return None;
+    };
+    let result = result.clone().and_then(|findings| {
+        match restore.kept.is_none() && findings.current_backup.is_none() {
+            true => Err("the current data would be lost, because the repository has a gap in its WAL; hint: run pgherd backup first".to_owned()),
+            false => Ok(findings),
+        }
+    });
+    let phase = match result {
+        _ if restore.check_only => RestorePhase::Checked,
+        Ok(_) => RestorePhase::Stopping,
+        Err(_) => RestorePhase::Aborted,
+    };
+    Some(Restore {
+        phase,
+        findings: result.clone().ok(),
+        errors: result.err().into_iter().collect(),
+        ..restore.clone()
+    })
+}
+
+/// Promotions reserve their timeline under the lock, which this member holds now.
+fn unused_timeline(view: &View, cluster: &Cluster, restore: &Restore) -> Timeline {
+    let known = [
+        cluster.latest_timeline(),
+        view.history.highest_timeline(),
+        restore.shutdown.map(|it| it.timeline),
+        restore.findings.as_ref().map(|it| it.highest_timeline),
+        restore.abandoned_timeline,
+    ];
+    let published = cluster.members.values().map(|it| it.doc.timeline);
+    let highest = known.into_iter().chain(published).flatten().max();
+    highest.unwrap_or(Timeline(1)).next()
+}
+
+/// The state of this member's data directory, if the work has completed.
+pub(super) fn result(view: &View, restore: &Restore) -> Option<ShutdownCheckpoint> {
+    let (wanted, previous) = (restore.timeline?, restore.shutdown?);
+    stopped_at(view).filter(|it| it.system_id == previous.system_id && it.timeline >= wanted)
+}
+
+fn after_failure(view: &View, cluster: &Cluster, id: u64, restore: &Restore) -> Option<Restore> {
+    let (_, end, failures) = ended(view)?;
+    let gives_up = restore.phase == RestorePhase::Restoring && failures >= RECOVERY_FAILURES_MAX;
+    let cause = end.failure().filter(|_| gives_up)?;
+    let restore = with_intact_standby(cluster, id, restore);
+    Some(Restore {
+        errors: vec![format!("{}: {cause}", view.me.name)],
+        ..reverting(&restore, restore.kept.as_ref().unwrap_or(&restore.leader))
+    })
+}
+
+/// If no standby was to be kept, one that still has the previous data takes that role. Only the
+/// commit makes the standbys discard them.
+pub(super) fn with_intact_standby(cluster: &Cluster, id: u64, restore: &Restore) -> Restore {
+    let is_intact = |name| report(cluster, id, name).is_some_and(|it| it.stage == Stage::Stopped);
+    let intact = (cluster.members.values())
+        .filter(|it| restore.phase == RestorePhase::Restoring && is_intact(&it.name))
+        .max_by_key(|it| it.doc.tags.allows_promotion());
+    Restore {
+        kept: (restore.kept.clone()).or_else(|| Some(intact?.name.clone())),
+        ..restore.clone()
+    }
+}
+
+/// The beginning of a revert on this member.
+pub(super) fn reverting(restore: &Restore, worker: &MemberName) -> Restore {
+    Restore {
+        phase: RestorePhase::Reverting,
+        leader: worker.clone(),
+        timeline: None,
+        abandoned_timeline: restore.timeline.max(restore.abandoned_timeline),
+        ..restore.clone()
+    }
+}
+
+/// No standby has the new history, so none stays in the `sync` key.
+fn commit(
+    view: &View,
+    cluster: &Cluster,
+    operation: &ClusterOperation,
+    restore: &Restore,
+    result: ShutdownCheckpoint,
+) -> DcsWrite {
+    let phase = match restore.phase {
+        RestorePhase::Reverting => RestorePhase::Reverted,
+        _ => RestorePhase::Unconfirmed,
+    };
+    let next = Restore {
+        phase,
+        ..restore.clone()
+    };
+    let restored = Some(RestoredTimeline {
+        system_id: result.system_id,
+        timeline: result.timeline,
+    });
+    let sync = cluster.sync.revision().map(|revision| SyncWrite {
+        leader: view.me.name.clone(),
+        quorum: 0,
+        standbys: SyncNames::default(),
+        seen: Some(revision),
+    });
+    DcsWrite::ChangeSystem(Box::new(SystemChange {
+        operation: ClusterOperation {
+            restored,
+            ..operation.continued(Plan::Restore(next))
+        },
+        system_id: result.system_id,
+        sync,
+    }))
+}

@@ -1,0 +1,206 @@
+use super::request::plan;
+use crate::testing::*;
+use pgherd_types::postgres::ControlState;
+use pgherd_types::*;
+
+const ID: u64 = 7;
+const RESTORED: Timeline = Timeline(5);
+
+fn shutdown() -> ShutdownCheckpoint {
+    let state = ControlState::ShutDown;
+    ShutdownCheckpoint::of(&ControlData { state, ..control() }).unwrap()
+}
+
+/// The case with a restore by `leader` that keeps `kept`.
+fn restoring(case: Case, (leader, kept): (&str, &str), phase: RestorePhase) -> Case {
+    let restore = Restore {
+        phase,
+        leader: leader.into(),
+        kept: Some(kept.into()),
+        findings: Some(RestoreFindings::default()),
+        shutdown: Some(shutdown()),
+        timeline: Some(RESTORED),
+        ..Restore::default()
+    };
+    let is_committed = matches!(phase, RestorePhase::Unconfirmed | RestorePhase::Done);
+    let operation = ClusterOperation {
+        id: ID,
+        plan: Plan::Restore(restore),
+        lineage: None,
+        restored: is_committed.then_some(RestoredTimeline {
+            system_id: SYSTEM,
+            timeline: RESTORED,
+        }),
+        revision: Some(Revision::new(3)),
+    };
+    case.with_view(|v| v.me.transactions = true)
+        .with_cluster(|c| c.operation = Some(operation))
+}
+
+fn cleanly_stopped(case: Case) -> Case {
+    case.stopped()
+        .with_control(|c| c.state = ControlState::ShutDown)
+}
+
+fn operation_write(case: Case) -> Option<DcsWrite> {
+    let mut writes = case.decide().1.upkeep.writes.into_iter();
+    writes.find(|it| it.key() == "operation")
+}
+
+#[test]
+fn the_data_is_overwritten_only_after_the_kept_standby_has_stopped() {
+    let next = |stage| {
+        let case = restoring(
+            cleanly_stopped(primary()),
+            ("a", "b"),
+            RestorePhase::Keeping,
+        )
+        .ended(
+            Operation::PointInTime(RestoreStep::ArchiveTail),
+            OperationEnd::Done,
+        )
+        .with_cluster(|c| {
+            let progress = MemberProgress {
+                id: ID,
+                stage,
+                ..MemberProgress::default()
+            };
+            c.members.get_mut(&"b".into()).unwrap().doc.operation = Some(progress);
+        })
+        .with_view(|v| v.ended.as_mut().unwrap().since = Instant::from_millis(60_000));
+        match operation_write(case)? {
+            DcsWrite::Operation(operation) => Some(operation.restore()?.phase),
+            _ => None,
+        }
+    };
+    assert_eq!(next(Stage::Waiting), None);
+    assert_eq!(next(Stage::Stopped), Some(RestorePhase::Restoring));
+}
+
+#[test]
+fn only_a_clean_shutdown_on_the_new_timeline_is_committed() {
+    let commits = |timeline, state| {
+        let case = primary().stopped();
+        let case = case.with_control(|c| (c.checkpoint_timeline, c.state) = (timeline, state));
+        let write = operation_write(restoring(case, ("a", "b"), RestorePhase::Restoring));
+        matches!(write, Some(DcsWrite::ChangeSystem(it)) if it.operation.restored.is_some())
+    };
+    assert!(commits(RESTORED, ControlState::ShutDown));
+    assert!(!commits(RESTORED, ControlState::InProduction));
+    assert!(!commits(Timeline(1), ControlState::ShutDown));
+}
+
+#[test]
+fn a_member_with_the_previous_data_never_runs_for_leader() {
+    use RestorePhase::{Done, Restoring, Unconfirmed};
+    let waiting = |roles, phase| restoring(replica().unlocked().stopped(), roles, phase);
+    check(
+        waiting(("b", "c"), Restoring),
+        "Hold",
+        "PointInTimeRecovery",
+    );
+    check(
+        waiting(("b", "a"), Unconfirmed),
+        "Hold",
+        "KeepsPreviousData",
+    );
+    check(waiting(("b", "a"), Done), "Hold", "PointInTimeRecovery");
+}
+
+#[test]
+fn a_clone_of_an_older_backup_runs_but_is_not_promoted() {
+    let (mut view, now) = restoring(replica().unlocked(), ("b", "c"), RestorePhase::Done).build();
+    view.restored.timeline_read(Some(RESTORED), now.mono);
+    view.restored.cloned(now.mono);
+    let decision = crate::decide(&view, now);
+    assert_eq!(decision.role, crate::Action::Hold);
+    assert!(matches!(
+        decision.reason,
+        crate::Reason::PointInTimeRecovery { .. }
+    ));
+}
+
+#[test]
+fn the_next_operation_inherits_the_restored_timeline() {
+    let case = restoring(primary(), ("a", "b"), RestorePhase::Done).with_cluster(|c| {
+        for member in c.members.values_mut() {
+            (member.doc.runs_operations, member.doc.state) = (true, "running".into());
+        }
+    });
+    let (view, now) = case.build();
+    let request = OperationRequest::RollingRestart {
+        pending_only: false,
+    };
+    let next = plan(
+        view.cluster.get().unwrap(),
+        &view.settings,
+        &request,
+        now.wall,
+    )
+    .unwrap();
+    assert_eq!(next.restored.map(|it| it.timeline), Some(RESTORED));
+}
+
+fn in_maintenance_mode(case: Case) -> Case {
+    case.with_view(|v| v.settings.pause = true)
+}
+
+fn with_stopped(case: Case, name: &str) -> Case {
+    let progress = MemberProgress {
+        id: ID,
+        stage: Stage::Stopped,
+        ..MemberProgress::default()
+    };
+    case.with_cluster(|c| c.members.get_mut(&name.into()).unwrap().doc.operation = Some(progress))
+}
+
+fn reverted(case: Case) -> Result<Restore, String> {
+    let ((view, now), request) = (
+        case.build(),
+        OperationRequest::EndRestore(RestoreEnding::Revert),
+    );
+    let next = plan(
+        view.cluster.get().unwrap(),
+        &view.settings,
+        &request,
+        now.wall,
+    )?;
+    Ok(next.restore().unwrap().clone())
+}
+
+#[test]
+fn a_revert_takes_no_lock_in_maintenance_mode() {
+    let kept = || {
+        restoring(
+            cleanly_stopped(replica().unlocked()),
+            ("a", "a"),
+            RestorePhase::Reverting,
+        )
+    };
+    assert_ne!(kept().decide().1.role, crate::Action::Hold);
+    check(in_maintenance_mode(kept()), "Hold", "PointInTimeRecovery");
+    let restored = || {
+        with_stopped(
+            restoring(primary(), ("a", "b"), RestorePhase::Unconfirmed),
+            "b",
+        )
+    };
+    assert!(reverted(restored()).is_ok());
+    assert!(reverted(in_maintenance_mode(restored())).is_err());
+}
+
+#[test]
+fn until_the_commit_a_revert_uses_a_standby_that_was_not_to_be_kept() {
+    let worker = |phase| {
+        let case = restoring(primary(), ("a", "b"), phase).with_cluster(|c| {
+            if let Some(Plan::Restore(restore)) = c.operation.as_mut().map(|it| &mut it.plan) {
+                restore.kept = None;
+            }
+        });
+        reverted(with_stopped(case, "b"))
+            .ok()
+            .and_then(|it| it.kept)
+    };
+    assert_eq!(worker(RestorePhase::Restoring), Some("b".into()));
+    assert_eq!(worker(RestorePhase::Unconfirmed), None);
+}
