@@ -63,6 +63,7 @@ pub mod liveness;
 pub mod lock_loss;
 pub mod operations;
 pub mod promotion;
+pub mod restore;
 pub mod rollback;
 pub mod safety;
 pub mod slots;

@@ -44,6 +44,7 @@ impl Digest {
 
     fn command(&mut self, command: &Command) {
         match command {
+            Command::CheckRestore { .. } => self.text("check restore"),
             Command::RunUpgradeTask(task) => self.number(Work::of_task(task) as u64),
             Command::RenewLease { prove_leader } => {
                 self.text("renew");
@@ -116,6 +117,7 @@ impl Digest {
     fn operation(&mut self, operation: &Operation) {
         self.text(operation.name());
         match operation {
+            Operation::PointInTime(step) => self.text(&format!("{step:?}")),
             Operation::Upgrade(step) => self.number(Work::of_step(step) as u64),
             Operation::Clone { from, replace, .. } => {
                 self.upstream(from);

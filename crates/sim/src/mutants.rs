@@ -32,6 +32,7 @@
 //! SlowDcsConfirms           L6           a challenge succeeds while the DCS is unresponsive
 //! RollbackIgnored           S3, S12      a DCS that has gone back in time is trusted
 //! FailsafeReleaseAssumed    S1           a failsafe acknowledgement ends without a release
+//! RestoredTimelineIgnored   T2, T3       data from before a restore is treated as current
 //! HeartbeatIgnored          S10          on Consul, the lock is free once the session has ended
 //! AcquireNotConditional     S10, S2      an acquire replaces a record that it has not timed
 //! SecondStepSkipped         S11          on Kubernetes, an acquire leaves the sync object alone
@@ -73,7 +74,7 @@ pub enum InjectedBug {
 }
 
 /// Every injected bug, by its command-line name.
-pub const ALL: [(&str, InjectedBug); 33] = [
+pub const ALL: [(&str, InjectedBug); 34] = [
     ("NoMargin", InjectedBug::Kernel(Mutant::NoMargin)),
     (
         "PromoteWithoutLock",
@@ -139,6 +140,10 @@ pub const ALL: [(&str, InjectedBug); 33] = [
         "FailsafeReleaseAssumed",
         InjectedBug::Kernel(Mutant::FailsafeReleaseAssumed),
     ),
+    (
+        "RestoredTimelineIgnored",
+        InjectedBug::Kernel(Mutant::RestoredTimelineIgnored),
+    ),
     ("HeartbeatIgnored", InjectedBug::HeartbeatIgnored),
     ("AcquireNotConditional", InjectedBug::AcquireNotConditional),
     ("SecondStepSkipped", InjectedBug::SecondStepSkipped),
@@ -193,7 +198,10 @@ impl InjectedBug {
                 Fault::SlowOperator,
             ],
             Self::Kernel(
-                Mutant::PromoteWithoutLock | Mutant::KeepaliveWithoutTtl | Mutant::NamesBeforeKey,
+                Mutant::PromoteWithoutLock
+                | Mutant::KeepaliveWithoutTtl
+                | Mutant::NamesBeforeKey
+                | Mutant::RestoredTimelineIgnored,
             )
             | Self::BlindToWal => &crate::faults::ALL,
             Self::TrustsFormerLeader
@@ -263,6 +271,7 @@ impl InjectedBug {
                 setup.synchronous(&[SyncMode::On])
             }
             Self::Kernel(Mutant::RollbackIgnored) => Setup::rolling_back(seed),
+            Self::Kernel(Mutant::RestoredTimelineIgnored) => Setup::with_restore(seed),
             Self::Kernel(Mutant::FailsafeReleaseAssumed) => {
                 setup.settings.failsafe_mode = true;
                 setup

@@ -1,9 +1,11 @@
-//! Rolling restarts and major upgrades. They have their own workload, `explore --operations`.
+//! Cluster operations. They have their own workloads: `explore --operations`, and for restores
+//! `explore --like RestoredTimelineIgnored`.
 //!
-//! `workload` draws a run, `key` is the `operation` key, and `upgrade` is the work on a member. This
-//! file is the operator who requests the operation, and it injects each fault at its moment.
+//! `workload` draws a run, `key` is the `operation` key, and `upgrade` and `restore` are the work on a
+//! member. This file is the operator who requests the operation, and it injects each fault at its moment.
 
 pub mod key;
+pub mod restore;
 pub mod upgrade;
 pub mod workload;
 
@@ -41,6 +43,7 @@ pub struct OperationRun {
     pub upgrade_id: u64,
     /// The number of data directories that were replaced with a clone since the request.
     pub reinitializations: u32,
+    pub restore: restore::RestoreRun,
 }
 
 impl World {
@@ -100,7 +103,8 @@ impl World {
         };
         // Every member has published its state by then.
         let published_at = since + 2 * self.ms(self.setup.settings.loop_wait) + 1000;
-        if let OperationRequest::Upgrade { keep, .. } = &mut request
+        if let OperationRequest::Upgrade { keep, .. } | OperationRequest::Restore { keep, .. } =
+            &mut request
             && *keep == Keep::Member(ANY_STANDBY.into())
         {
             let standby = self.victim(Victim::Standby(self.setup.seed as usize / 8));
@@ -144,6 +148,7 @@ impl World {
             Plan::Restart(it) if operation.is_active() => (Moment::Step(it.step), Vec::new()),
             Plan::Restart(it) => (Moment::End(it.phase), it.error.iter().cloned().collect()),
             Plan::Upgrade(it) => (Moment::Phase(it.phase), it.errors.clone()),
+            Plan::Restore(it) => (Moment::Restore(it.phase), it.errors.clone()),
         };
         if self.operation.moment.replace(moment) == Some(moment) {
             return;
@@ -233,9 +238,13 @@ impl World {
         self.etcd.cluster.upgrade()
     }
 
-    /// The standby that the upgrade keeps, or has kept, on the old version.
+    /// The standby that keeps, or has kept, the previous data.
     pub fn kept(&self) -> Option<usize> {
-        self.node_named(self.upgrade()?.kept.as_ref()?)
+        let kept = match self.etcd.cluster.restore() {
+            Some(restore) => &restore.kept,
+            None => &self.upgrade()?.kept,
+        };
+        self.node_named(kept.as_ref()?)
     }
 
     fn node_named(&self, name: &MemberName) -> Option<usize> {

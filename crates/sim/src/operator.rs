@@ -134,6 +134,7 @@ impl World {
             self.check_promotion_has_lock(n, &operation);
         }
         match operation {
+            Operation::PointInTime(step) => self.begin_restore_step(n, id, &step),
             Operation::Upgrade(step) => self.begin_upgrade_step(n, id, &step),
             Operation::Bootstrap => {
                 self.check_directory_is_empty(n);
@@ -342,6 +343,7 @@ impl World {
         let (operation, cancelled) = (op.operation.clone(), op.cancelled);
         let fails = self.random_failure(20);
         match operation {
+            Operation::PointInTime(step) => self.end_restore_step(n, &step, cancelled),
             Operation::Upgrade(_) if cancelled => self.end_upgrade_step(n, OperationEnd::Cancelled),
             Operation::Upgrade(step) => self.continue_upgrade_step(n, id, &step),
             Operation::Stop { .. } if cancelled => {}
@@ -551,6 +553,7 @@ impl World {
             | Operation::Restore
             | Operation::PrePromote
             | Operation::Upgrade(_)
+            | Operation::PointInTime(_)
             | Operation::Rewind { .. } => {
                 let inc = self.nodes[n].inc;
                 self.push(self.now + 100, Ev::OpStep { n, inc, id });
@@ -635,6 +638,7 @@ fn kind(end: &OperationEnd) -> &'static str {
 
 fn describe(operation: &Operation) -> String {
     match operation {
+        Operation::PointInTime(step) => format!("{step:?}"),
         Operation::Upgrade(step) => format!("{:?}", Work::of_step(step)),
         Operation::Bootstrap => "initdb".to_owned(),
         Operation::Clone {

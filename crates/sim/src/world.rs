@@ -375,6 +375,7 @@ impl World {
             node.me.store = setup.store.description();
             node.me.early_failover = true;
             node.me.transactions = setup.store != Store::Kubernetes;
+            node.me.backup = setup.operation.as_ref().map(|_| Default::default());
             node.pg.is_detailed = setup.operation.is_some();
             node.pg.blind_to_wal = setup.injected == Some(InjectedBug::BlindToWal);
             node.pg.counts_replayed = setup.injected == Some(InjectedBug::CountsReplayed);

@@ -63,6 +63,16 @@ fn leaders_resign_for_every_cause_without_a_violation() {
 }
 
 #[test]
+fn a_restore_survives_a_fault_in_every_phase() {
+    let summary = explore(1..501, 3, Setup::with_restore);
+    assert!(summary.failures.is_empty(), "{:#?}", summary.failures);
+    assert_eq!(
+        summary.missing(pgherd_sim::operations::restore::must_happen()),
+        [""; 0]
+    );
+}
+
+#[test]
 fn failing_new_connections_cause_no_failover() {
     let summary = explore(1..41, 3, Setup::with_failing_connections);
     assert!(summary.failures.is_empty(), "{:#?}", summary.failures);

@@ -7,7 +7,9 @@ use crate::client::Ledger;
 use crate::operations::workload::Moment;
 use crate::postgres::{Data, Proc};
 use crate::world::World;
-use pgherd_types::{Initialize, OperationRequest, RestartPhase, Timeline, UpgradePhase};
+use pgherd_types::{
+    Initialize, OperationRequest, RestartPhase, RestorePhase, Timeline, UpgradePhase,
+};
 use std::collections::BTreeMap;
 use std::mem::take;
 
@@ -23,14 +25,18 @@ pub struct Epoch {
 
 impl World {
     /// False for a data directory of the major version that the cluster has left, or has not
-    /// committed to.
+    /// committed to, and for one from before a restore.
     pub fn is_in_force(&self, data: &Data) -> bool {
         let registered = self.etcd.cluster.initialize == Some(Initialize::Done(data.system));
-        registered || self.operation.system_changes == 0
+        (registered || self.operation.system_changes == 0)
+            && Some(data.timeline) >= self.operation.restore.timeline
     }
 
     /// Notes that node `n` has committed or reverted the upgrade.
     pub fn system_changed(&mut self, n: usize) {
+        if self.etcd.cluster.restore().is_some() {
+            return self.restore_committed(n);
+        }
         let left = Epoch {
             ledger: take(&mut self.ledger),
             made: take(&mut self.checks.made),
@@ -52,6 +58,10 @@ impl World {
         self.ledger.commits = commits;
         self.operation.system_changes += 1;
         self.operation.upgrade_id = self.etcd.cluster.operation.as_ref().map_or(0, |it| it.id);
+        self.forget_history();
+    }
+
+    pub(super) fn forget_history(&mut self) {
         self.checks.at_expiry = None;
         self.checks.early_failovers.clear();
         self.checks.guaranteed_timelines.clear();
@@ -98,6 +108,9 @@ impl World {
         if self.operation.postmasters.is_empty() {
             return;
         }
+        if self.etcd.cluster.restore().is_some() {
+            return self.check_restore_invariants();
+        }
         for (n, node) in self.nodes.iter().enumerate() {
             let system = node.pg.data.as_ref().map(|it| Initialize::Done(it.system));
             let accepts_writes = node.pg.writable && !self.commits_are_blocked(n);
@@ -136,9 +149,14 @@ impl World {
         prepared_at(n) == changes || (is_restored && prepared_at(n) == 0)
     }
 
-    /// The standby that must stay on the old version.
+    /// The standby that must keep the previous data.
     pub fn kept_behind(&self) -> Option<usize> {
         use UpgradePhase::{Finishing, Reverting, Switching, Unconfirmed};
+        if let Some(restore) = self.etcd.cluster.restore() {
+            return self
+                .kept()
+                .filter(|_| restore.phase == RestorePhase::Unconfirmed);
+        }
         let phase = self.upgrade()?.phase;
         self.kept()
             .filter(|_| matches!(phase, Switching | Finishing | Unconfirmed | Reverting))
@@ -146,15 +164,28 @@ impl World {
 
     /// An operation interrupts service on purpose, so L1 counts from its last step.
     pub fn planned_outage_ends_at(&self) -> u64 {
-        let is_linking = self.operation.moment == Some(Moment::Phase(UpgradePhase::Linking));
+        let is_linking = matches!(
+            self.operation.moment,
+            Some(
+                Moment::Phase(UpgradePhase::Linking)
+                    | Moment::Restore(
+                        RestorePhase::Keeping | RestorePhase::Restoring | RestorePhase::Reverting
+                    )
+            )
+        );
         self.operation.advanced_at + if is_linking { LINK_TIMEOUT_MS } else { 0 }
     }
 
     /// O1: what the operation has left undone on node `n`.
     pub fn operation_problem(&self, n: usize) -> Option<&'static str> {
         let (node, operation) = (&self.nodes[n], self.etcd.cluster.operation.as_ref()?);
-        let is_unconfirmed =
-            self.operation.moment == Some(Moment::Phase(UpgradePhase::Unconfirmed));
+        let is_unconfirmed = matches!(
+            self.operation.moment,
+            Some(
+                Moment::Phase(UpgradePhase::Unconfirmed)
+                    | Moment::Restore(RestorePhase::Unconfirmed)
+            )
+        );
         if operation.is_active() && !is_unconfirmed {
             Some("the operation has not ended")
         } else if self.kept_behind() == Some(n) {
@@ -192,6 +223,9 @@ impl World {
             return self.fail(format!("O2: n{} was not restarted", n + 1));
         }
         let ending = workload.ending.as_ref().map(|it| &it.request);
+        if matches!(workload.request, OperationRequest::Restore { .. }) {
+            return self.check_restore_outcome(ending.cloned().as_ref());
+        }
         let expected = match (&workload.request, ending, self.kept()) {
             (_, Some(OperationRequest::AbortRestart), _) if run.was_ended => {
                 Moment::End(RestartPhase::Aborted)

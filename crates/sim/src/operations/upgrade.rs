@@ -62,7 +62,7 @@ impl World {
     }
 
     /// Returns the duration.
-    fn begin_work(&mut self, n: usize, work: Work) -> u64 {
+    pub(super) fn begin_work(&mut self, n: usize, work: Work) -> u64 {
         if let Some(other) = self.nodes[n].upgrade.work.replace(work) {
             self.fail(format!("U1: n{} begins {work:?} during {other:?}", n + 1));
         }

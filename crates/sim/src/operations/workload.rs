@@ -4,7 +4,8 @@ use crate::faults::{self, Fault, FaultTarget, PlannedFault};
 use crate::rng::Rng;
 use crate::scenario::{Setup, recovery_period};
 use pgherd_types::{
-    Keep, OperationRequest, RestartPhase, SyncMode, UpgradePhase, UpgradeStep, UpgradeTask,
+    Keep, OperationRequest, RestartPhase, RestorePhase, SyncMode, UpgradePhase, UpgradeStep,
+    UpgradeTask,
 };
 
 pub const NEW_VERSION: u32 = 18;
@@ -36,12 +37,13 @@ pub enum Moment {
     Step(usize),
     End(RestartPhase),
     Phase(UpgradePhase),
+    Restore(RestorePhase),
     Work(Work),
     /// The commit or the revert is in flight.
     SystemChangeSent,
 }
 
-/// A step or task of an upgrade.
+/// A step or task of an upgrade, or the work of a restore.
 #[derive(Copy, Clone, PartialEq, Eq, Debug)]
 pub enum Work {
     Check,
@@ -50,6 +52,7 @@ pub enum Work {
     Switch,
     Finish,
     Discard,
+    Recover,
 }
 
 impl Work {
@@ -68,12 +71,12 @@ impl Work {
         }
     }
     pub fn runs_on_every_member(self) -> bool {
-        !matches!(self, Self::Convert | Self::Link)
+        !matches!(self, Self::Convert | Self::Link | Self::Recover)
     }
     pub fn duration_max_ms(self) -> u64 {
         match self {
             Self::Check | Self::Finish => 3000,
-            Self::Convert => 5000,
+            Self::Convert | Self::Recover => 5000,
             Self::Link => 2000,
             Self::Switch | Self::Discard => 200,
         }
@@ -211,7 +214,7 @@ impl Setup {
 }
 
 impl Workload {
-    fn new(request: OperationRequest, ending: Option<Ending>) -> Self {
+    pub(super) fn new(request: OperationRequest, ending: Option<Ending>) -> Self {
         Self {
             request,
             earliest_at: 0,
@@ -222,7 +225,7 @@ impl Workload {
     }
 }
 
-fn ending(rng: &mut Rng, request: OperationRequest, moments: &[Moment]) -> Ending {
+pub(super) fn ending(rng: &mut Rng, request: OperationRequest, moments: &[Moment]) -> Ending {
     Ending {
         moment: rng.pick(moments),
         delay_ms: rng.pick(&[0, 500, 3000]),
@@ -295,7 +298,7 @@ fn upgrade(rng: &mut Rng, setup: &Setup) -> (Workload, Vec<Moment>) {
 }
 
 /// One to three faults, in the order of their moments.
-fn triggers(rng: &mut Rng, moments: &[Moment], ttl_ms: u64) -> Vec<Trigger> {
+pub(super) fn triggers(rng: &mut Rng, moments: &[Moment], ttl_ms: u64) -> Vec<Trigger> {
     let mut position = rng.below(moments.len() as u64) as usize;
     let mut triggers = Vec::new();
     for _ in 0..rng.pick(&[1, 1, 2, 3]) {
@@ -303,7 +306,9 @@ fn triggers(rng: &mut Rng, moments: &[Moment], ttl_ms: u64) -> Vec<Trigger> {
         let delay_max_ms = match moment {
             Moment::SystemChangeSent => rng.pick(&[0, 4]),
             Moment::Work(work) => work.duration_max_ms() / 2,
-            Moment::Step(_) | Moment::End(_) | Moment::Phase(_) => rng.pick(&[0, 200, 1500]),
+            Moment::Step(_) | Moment::End(_) | Moment::Phase(_) | Moment::Restore(_) => {
+                rng.pick(&[0, 200, 1500])
+            }
         };
         let standby = Victim::Standby(rng.below(2) as usize);
         let lasts_max_ms = rng.pick(&[ttl_ms / 2, 2 * ttl_ms]);
