@@ -6,6 +6,7 @@
 //! `edit-config`) reject new errors but tolerate existing ones, so that these do not block
 //! unrelated changes.
 
+mod backup;
 mod findings;
 mod nearest;
 mod postgresql;
@@ -18,6 +19,7 @@ mod standby_cluster;
 mod timings;
 mod values;
 
+pub use backup::BackupSchedule;
 pub use nearest::{nearest, unknown_key};
 pub use postgresql::{Parameters, PostgresqlSection, too_many_parameters};
 pub use roles::{Overlay, RoleClass};
@@ -40,6 +42,7 @@ pub struct DynamicConfig {
     pub settings: Settings,
     pub postgresql: PostgresqlSection,
     pub standby_cluster: Option<StandbySection>,
+    pub backup: BackupSchedule,
 }
 
 impl Default for DynamicConfig {
@@ -49,6 +52,7 @@ impl Default for DynamicConfig {
             settings: Settings::default(),
             postgresql: PostgresqlSection::default(),
             standby_cluster: None,
+            backup: BackupSchedule::default(),
         }
     }
 }
@@ -108,6 +112,7 @@ pub fn read(text: &str, before: &DynamicConfig, all_pgherd: bool) -> Result<Chec
             None => PostgresqlSection::default(),
         },
         standby_cluster,
+        backup: backup::read(&document, &before.backup),
     };
     if let Some(section) = &section {
         section.report_unknown_except_methods(&config.postgresql.replica_methods);

@@ -315,6 +315,31 @@ fn rows() -> Vec<Row> {
         vec![json!({"host": "h"}), json!({"host": "h", "port": "5432"})],
         vec![json!("h"), json!([]), json!({"port": "x"})],
     ));
+    let schedule = |key| {
+        (
+            key,
+            vec![json!("30 1 * * *")],
+            vec![json!("61 * * * *"), json!(5), json!([])],
+        )
+    };
+    rows.extend(["backup.full", "backup.incremental"].map(schedule));
+    rows.extend([
+        (
+            "backup",
+            vec![json!({"retention": 3})],
+            vec![json!("text"), json!([])],
+        ),
+        (
+            "backup.retention",
+            vec![json!(3), json!("3")],
+            vec![json!(0), json!("all")],
+        ),
+        (
+            "backup.time_zone",
+            vec![json!("Europe/Berlin")],
+            vec![json!("Europe/Nowhere"), json!(1)],
+        ),
+    ]);
     rows.push((
         "postgresql",
         vec![json!({"use_slots": "off"}), json!({"use_slots": 0})],
@@ -351,7 +376,7 @@ fn every_key_accepts_all_spellings_and_rejects_wrong_types() {
 fn no_key_is_missing_in_the_table() {
     LOOKUPS.take();
     checked(
-        r#"{"postgresql":{"callbacks":{"on_stop":"/x"}},"standby_cluster":{"host":"far","port":1}}"#,
+        r#"{"postgresql":{"callbacks":{"on_stop":"/x"}},"standby_cluster":{"host":"far","port":1},"backup":{"retention":1}}"#,
     );
     let rows = rows().into_iter().map(|(key, ..)| key.to_owned()).collect();
     assert_eq!(LOOKUPS.take(), rows);

@@ -1,10 +1,11 @@
 //! `bootstrap`: how a new cluster is created. It has no effect once the cluster exists.
 
+use super::backup;
 use super::error::SettingsError;
 use super::secret::Secret;
 use super::section::Section;
 use pgherd_dynamic_config::{DynamicConfig, oversized_section, read as read_config};
-use pgherd_postgres::{BootstrapMethod, command_words};
+use pgherd_postgres::{BackupSource, BootstrapMethod, command_words};
 use serde_json::Value;
 
 /// A role to create in a new cluster.
@@ -29,6 +30,8 @@ pub struct Bootstrap {
     pub pg_hba: Vec<String>,
     /// The custom bootstrap method. `None` means initdb.
     pub method: Option<BootstrapMethod>,
+    /// The repository from which the cluster is created.
+    pub from_backup: Option<BackupSource>,
     /// A script that runs after a new cluster was created.
     pub post_bootstrap: Option<String>,
     pub users: Vec<BootstrapUser>,
@@ -50,16 +53,20 @@ const INITDB_FORBIDDEN: &[&str] = &[
 pub const UNUSABLE_COMMAND: &str =
     "the command is empty, or has an unterminated quote or a trailing backslash";
 
-pub fn read(section: Section) -> Result<Bootstrap, SettingsError> {
+pub fn read(section: Section, scope: &str) -> Result<Bootstrap, SettingsError> {
     let bootstrap = Bootstrap {
         present: section.exists(),
         dcs: dcs(&section)?,
         initdb: options(&section, "initdb", INITDB_OWN)?,
         pg_hba: section.texts("pg_hba")?.unwrap_or_default(),
         method: method(&section)?,
+        from_backup: source(&section, scope)?,
         post_bootstrap: post_bootstrap(&section)?,
         users: users(&section)?,
     };
+    if bootstrap.method.is_some() && bootstrap.from_backup.is_some() {
+        return Err(section.error("from_backup", "cannot be combined with a custom method"));
+    }
     for option in &bootstrap.initdb {
         let name = option
             .trim_start_matches('-')
@@ -104,6 +111,14 @@ fn method(section: &Section) -> Result<Option<BootstrapMethod>, SettingsError> {
         }
     }
     Ok(method)
+}
+
+/// A custom method may have the same name.
+fn source(section: &Section, scope: &str) -> Result<Option<BackupSource>, SettingsError> {
+    match section.raw("from_backup").and_then(|it| it.get("command")) {
+        Some(_) => Ok(None),
+        None => backup::read_source(section.section("from_backup")?, scope),
+    }
 }
 
 fn post_bootstrap(section: &Section) -> Result<Option<String>, SettingsError> {

@@ -7,6 +7,7 @@
 //! `environment` (the layers), `encoding`, `yaml` and `scalar` (decoding and parsing).
 
 pub mod address;
+mod backup;
 pub mod bootstrap;
 pub mod consul;
 pub mod ctl;

@@ -11,12 +11,15 @@ use super::postgresql::{self, Postgresql};
 use super::restapi::{self, RestApi};
 use super::section::{Diagnostics, Section};
 use super::store::{self, Node, Store};
-use super::{consul, etcd3, events, kubernetes, paths, pgbouncer, tags, virtual_ip, watchdog};
+use super::{
+    backup, consul, etcd3, events, kubernetes, paths, pgbouncer, tags, virtual_ip, watchdog,
+};
 use pgherd_actors::events::Webhook;
 use pgherd_dcs::etcd::EtcdApi;
 use pgherd_dcs::{Backend, DcsOptions};
 use pgherd_managed_store::MemberOptions;
 use pgherd_pgbouncer::PgbouncerOptions;
+use pgherd_postgres::RepositoryOptions;
 use pgherd_types::{MemberName, Tags, VirtualIp};
 use pgherd_watchdog::WatchdogOptions;
 use serde_json::{Map, Value};
@@ -34,6 +37,7 @@ pub struct NodeSettings {
     pub dcs: Dcs,
     pub bootstrap: Bootstrap,
     pub postgresql: Postgresql,
+    pub backup: Option<RepositoryOptions>,
     pub pgbouncer: PgbouncerOptions,
     pub tags: Tags,
     pub log: Log,
@@ -76,8 +80,12 @@ pub fn read(
     let (scope, name, namespace) = (identity.scope()?, identity.name()?, identity.namespace()?);
     let (restapi, ctl) = rest_sections(&root)?;
     let external = external(&root, kind, &namespace)?;
-    let bootstrap = bootstrap::read(root.section("bootstrap")?)?;
+    let bootstrap = bootstrap::read(root.section("bootstrap")?, &scope)?;
     let postgresql = postgresql::read(root.section("postgresql")?)?;
+    let backup = backup::read(root.section("backup")?, &scope)?;
+    if let Some(backup) = &backup {
+        backup::check(&root, backup, &bootstrap, &postgresql)?;
+    }
     let managed = || {
         let state_dir = postgresql.state_dir.as_deref();
         let node = Node {
@@ -97,6 +105,7 @@ pub fn read(
         restapi,
         bootstrap,
         postgresql,
+        backup,
         pgbouncer: pgbouncer::read(root.section("pgbouncer")?)?,
         tags: tags::read(root.section("tags")?)?,
         log: log::read(root.section("log")?)?,

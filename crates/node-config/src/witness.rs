@@ -13,7 +13,8 @@ use super::store::{self, Node, Store};
 use pgherd_managed_store::MemberOptions;
 use serde_json::{Map, Value};
 
-const DATABASE_SECTIONS: [&str; 7] = [
+const DATABASE_SECTIONS: [&str; 8] = [
+    "backup",
     "bootstrap",
     "postgresql",
     "pgbouncer",
