@@ -149,7 +149,8 @@ fn write_files(
     let section = section(server, dir, config, recovery, &old, major_version)?;
     let all = parameters(server, dir, config, controlled, recovery, &old)?;
     let text = format!(
-        "{HEAD}{}{}\n{}\n{RECOVERY_HEAD}{section}",
+        "{HEAD}{}{}{}\n{}\n{RECOVERY_HEAD}{section}",
+        archiving_defaults(server),
         include(server, &paths)?,
         certificate::include(server),
         render(&all)
@@ -260,6 +261,23 @@ fn with_usable_recovery(server: &Postgres, config: &ServerConfig) -> Outcome<Ser
         remote.slot = usable.remove("primary_slot_name");
     }
     Ok(config)
+}
+
+/// The archiving of the section `backup`. It precedes all other lines, so that it never overrides
+/// the user's own.
+fn archiving_defaults(server: &Postgres) -> String {
+    let Some(command) = server.options.own_archive_command() else {
+        return String::new();
+    };
+    let defaults = [
+        ("archive_command", command),
+        ("archive_timeout", "60s".to_owned()),
+    ];
+    render(
+        &defaults
+            .map(|(name, value)| (name.to_owned(), value))
+            .into(),
+    )
 }
 
 fn include(server: &Postgres, paths: &ConfigPaths) -> Outcome<String> {

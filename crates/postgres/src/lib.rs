@@ -11,20 +11,33 @@
 //! 6. `data_dir`: creates, swaps and cleans up data directories
 //! 7. `observe`: observes the data directory, the processes and the running server
 //! 8. `slots`: manages replication slots
-//! 9. `operations`: one file for each operation that the kernel can request
-//! 10. `upgrade`: the steps of a major upgrade
+//! 9. `repository`: runs pgBackRest, and reads the backups and the archive
+//! 10. `operations`: one file for each operation that the kernel can request
+//! 11. `backup`: backups, restores and copies
+//! 12. `upgrade`: the steps of a major upgrade
 
+mod backup;
 mod config_files;
 mod data_dir;
 mod observe;
 mod operations;
 mod process;
+mod repository;
 mod server;
 mod settings;
 mod slots;
 mod sql;
 mod upgrade;
 
+pub use backup::check::check as check_restore;
+pub use backup::copy::{CopyRequest, RecoveredCopy};
+pub use backup::in_place::run_step as run_restore_step;
+pub use backup::survey::{
+    ArchiverTrouble, Survey, archiver_trouble, check_source as check_backup_source,
+    of_primary as survey_as_primary, of_standby as survey_as_standby, prepare as prepare_backups,
+    request_archive,
+};
+pub use backup::take::{Expiry, archive_now, progress as backup_progress, take as take_backup};
 pub use config_files::cache_file::{cached_config, cached_dynamic};
 pub use config_files::debian::misregistration;
 pub use config_files::parameter_validation::{
@@ -58,6 +71,8 @@ pub use process::kill::{Killer, StillAlive};
 pub use process::{
     Alive, PidFileStatus, Postmaster, alive, find_postmaster, is_server_name, server_processes,
 };
+pub use repository::catalog::Backup;
+pub use repository::{require_pgbackrest, time_text};
 pub use server::Postgres;
 pub use server::archiving::only_archives;
 pub use server::client::{ClientConnection, ClientLogin, Table, ValueKind};
@@ -67,6 +82,7 @@ pub use server::closed::{
 pub use server::scripts::{ScriptEnd, run_script};
 pub use server::session::SqlError;
 pub use server::state_dir::{StateDir, agent_runs, locate as state_dir_for};
+pub use settings::backup::{BackupSource, Location, REPLICA_METHOD, RepositoryOptions};
 pub use settings::binaries::{BinaryVersion, VERSION_PLACEHOLDER};
 pub use settings::bootstrap_method::BootstrapMethod;
 pub use settings::libpq_defaults::PasswordSources;

@@ -9,6 +9,7 @@ pub(crate) mod copy_slots;
 mod crash_restart;
 pub(crate) mod custom_bootstrap;
 pub(crate) mod follow;
+pub(crate) mod from_repository;
 pub(crate) mod initdb;
 pub(crate) mod origins;
 pub(crate) mod pg_rewind;

@@ -1,6 +1,7 @@
 //! The configuration that the server must run with: local, dynamic, and the merged result.
 
 pub(crate) mod access_file;
+pub(crate) mod backup;
 pub(crate) mod binaries;
 pub(crate) mod bootstrap_method;
 pub(crate) mod controlled;

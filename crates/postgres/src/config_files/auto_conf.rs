@@ -53,8 +53,17 @@ pub(crate) fn remove(
     dir: &Path,
     unwanted: impl Fn(&str) -> bool,
 ) -> Outcome<()> {
-    let path = dir.join(FILE);
-    let Some(text) = files::read(&path)? else {
+    remove_from(server, dir, &dir.join(FILE), unwanted)
+}
+
+/// Like `remove`, for any configuration file in the data directory `dir`.
+pub(crate) fn remove_from(
+    server: &Postgres,
+    dir: &Path,
+    path: &Path,
+    unwanted: impl Fn(&str) -> bool,
+) -> Outcome<()> {
+    let Some(text) = files::read(path)? else {
         return Ok(());
     };
     let lines = || text.split_inclusive(|byte| *byte == b'\n');
@@ -67,7 +76,7 @@ pub(crate) fn remove(
         .flatten()
         .copied()
         .collect();
-    write_server_file(dir, &path, &kept, server.options.run_as)
+    write_server_file(dir, path, &kept, server.options.run_as)
 }
 
 /// Does `postgresql.auto.conf` set this parameter?

@@ -8,11 +8,14 @@
 //! lost backup host would delay the promotion for minutes. pgherd cannot simply kill it, because
 //! PostgreSQL would shut down. So the script also reports "no such file" as soon as this node has
 //! stopped using the archive.
+//!
+//! The repository of the section `backup` is read only on request, by a standby that cannot stream.
+//! It therefore has no part in a failover or a switchover.
 
 use crate::config_files::check_link;
 use crate::process::error::{Outcome, Tried};
 use crate::process::title;
-use crate::server::Postgres;
+use crate::server::{Postgres, files};
 use pgherd_process::{PidFd, age, descendants};
 use rustix::process::Signal;
 use std::fs;
@@ -34,6 +37,20 @@ fn mark(server: &Postgres) -> PathBuf {
     server.state.path().join("archive_given_up")
 }
 
+/// While this file exists, the shell reads the repository of the section `backup`.
+fn request_mark(server: &Postgres) -> PathBuf {
+    server.state.path().join("archive_requested")
+}
+
+/// Has no effect on a user's own command.
+pub(crate) fn request_archive(server: &Postgres, is_wanted: bool) -> Outcome<()> {
+    let mark = request_mark(server);
+    match is_wanted && server.options.backup.is_some() {
+        true => server.state.write(&mark, ""),
+        false => files::if_present(&mark, fs::remove_file(&mark)).map(drop),
+    }
+}
+
 /// The value of `restore_command` for a standby.
 ///
 /// The exit code of the user's command is passed on, because PostgreSQL shuts down at codes above
@@ -46,7 +63,13 @@ pub(crate) fn for_standby(server: &Postgres, command: &str) -> String {
     let path = |path: PathBuf| quote(&path.display().to_string().replace('%', "%%"));
     let (mark, check) = (path(mark(server)), path(check_link::path(server)));
     let given_up = "test -e \"$archive_given_up\" && exit 1";
-    let restore = restore_step(command);
+    let mut restore = restore_step(command);
+    if server.options.own_restore_command().as_deref() == Some(command) {
+        restore = format!(
+            "test -e {} || exit 1; {restore}",
+            path(request_mark(server))
+        );
+    }
     format!(
         "{SHELL}{mark}; {given_up}; {restore} code=$?; {given_up}; test $code = 0 || exit $code; \
          restored=\"%p\"; segment=\"${{restored%%/*}}/%f\"; \

@@ -317,7 +317,7 @@ fn foreign_file(path: &Path) -> OperationError {
 }
 
 /// Reads the option `--tablespace-mapping=/there=/here`. A path may contain `\=`.
-fn mapping((name, value): &(String, Option<String>)) -> Option<(PathBuf, PathBuf)> {
+pub(crate) fn mapping((name, value): &(String, Option<String>)) -> Option<(PathBuf, PathBuf)> {
     if name != MAPPING {
         return None;
     }

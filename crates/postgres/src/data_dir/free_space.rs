@@ -144,7 +144,7 @@ async fn source_bytes(server: &Postgres, from: &Upstream) -> Option<u64> {
 }
 
 /// The disk space of the files in a directory. Does not follow links.
-fn used_bytes(dir: &Path) -> u64 {
+pub(crate) fn used_bytes(dir: &Path) -> u64 {
     let mut sum = 0;
     let mut to_read = vec![dir.to_owned()];
     while let Some(next) = to_read.pop() {

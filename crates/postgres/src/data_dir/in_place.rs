@@ -61,6 +61,18 @@ pub(crate) struct InPlace {
     /// With `keep_data`: the tablespaces before the method.
     #[serde(default)]
     pub tablespaces: Vec<External>,
+    /// pgherd itself restores a backup, and repeats that after any interruption.
+    #[serde(default)]
+    pub is_own_restore: bool,
+}
+
+/// Like `begin` with `keep_data`, for a restore from the repository of the section `backup`.
+pub(crate) fn begin_restore(server: &Postgres) -> Outcome<InPlace> {
+    let work = InPlace {
+        is_own_restore: true,
+        ..begin(server, true, false)?
+    };
+    work.write(server).map(|()| work)
 }
 
 /// Called before the method is started. Removes the files of an earlier attempt and moves the
@@ -351,8 +363,8 @@ pub(crate) fn require_own_contents(server: &Postgres) -> Outcome<()> {
     };
     let found = control_file_in(&place)?;
     let is_own = match LastServer::of(&place)? {
-        LastServer::None => found == work.control_file,
-        LastServer::Private => work.bootstrap,
+        LastServer::None => found == work.control_file || work.is_own_restore,
+        LastServer::Private => work.bootstrap || work.is_own_restore,
         LastServer::Other => false,
     };
     if found.is_some() && !is_own && work.is_verifiable(&place)? {

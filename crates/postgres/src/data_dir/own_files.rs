@@ -216,6 +216,19 @@ pub(crate) fn restore(server: &Postgres) -> Outcome<()> {
     Ok(())
 }
 
+/// Like `restore`, but the saved configuration files replace those of a restored backup.
+pub(crate) fn restore_with_configuration(server: &Postgres) -> Outcome<()> {
+    let (dir, saved) = (server.real_data_dir(), saved_dir(server));
+    for (path, kind) in Tree::read(&saved, |it| Entry::of(it.as_os_str()) == Entry::Other)?.files {
+        let is_configuration = kind.is_file() && path.extension().is_some_and(|it| it == "conf");
+        if is_configuration && !is_behind_link(&dir, &path) {
+            let restored = dir.join(&path);
+            files::if_present(&restored, fs::remove_file(&restored))?;
+        }
+    }
+    restore(server)
+}
+
 /// Applies the rules to the former contents of a data directory. Returns the files that remain.
 fn merge(server: &Postgres, old: &Path, new: &Path) -> Outcome<Vec<PathBuf>> {
     // A failed delta restore may have left a data directory without `PG_VERSION`.

@@ -111,7 +111,7 @@ pub(crate) fn reserve(server: &Postgres, wanted: Timeline) -> Outcome<()> {
     skip_between(&options.data_dir, present, wanted, options.run_as)
 }
 
-fn skip_between(
+pub(crate) fn skip_between(
     data_dir: &Path,
     present: Timeline,
     wanted: Timeline,

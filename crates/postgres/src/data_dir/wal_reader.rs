@@ -18,6 +18,8 @@ const RESOURCE_MANAGER_AT: usize = 17;
 const CHECKSUM_AT: usize = 20;
 const XLOG_SWITCH: u8 = 0x40;
 const ALIGNMENT: u64 = 8;
+/// Enough for the time of a commit, and for the name of a restore point.
+const HEAD_BYTES: usize = 128;
 
 /// `XLP_FIRST_IS_CONTRECORD`: the page begins with the rest of a record.
 const CONTINUES_RECORD: u16 = 0x1;
@@ -73,6 +75,7 @@ pub(crate) struct WalReader<'a> {
     position: u64,
     previous: Option<u64>,
     incomplete: Option<IncompleteRecord>,
+    head: Vec<u8>,
 }
 
 impl<'a> WalReader<'a> {
@@ -86,6 +89,7 @@ impl<'a> WalReader<'a> {
             position: 0,
             previous: None,
             incomplete: None,
+            head: Vec::with_capacity(HEAD_BYTES),
         }
     }
 
@@ -112,6 +116,11 @@ impl<'a> WalReader<'a> {
     /// The end of the last record that was read, or the position of the last seek.
     pub fn lsn(&self) -> Lsn {
         Lsn(self.position)
+    }
+
+    /// The first bytes of the last record that was read, including its header.
+    pub fn head(&self) -> &[u8] {
+        &self.head
     }
 
     /// The record at which the iteration ended, if one begins there.
@@ -215,10 +224,13 @@ impl<'a> WalReader<'a> {
         };
         let mut header = Vec::with_capacity(RECORD_HEADER as usize);
         let (mut checksum, mut bytes_left) = (!0, total_bytes);
+        self.head.clear();
         loop {
             let part = &self.page[offset as usize..PAGE.min(offset + bytes_left) as usize];
             let (head, data) = part.split_at(part.len().min(RECORD_HEADER as usize - header.len()));
             header.extend_from_slice(head);
+            self.head
+                .extend_from_slice(&part[..part.len().min(HEAD_BYTES - self.head.len())]);
             if header.len() >= INFO_AT && !self.links_back(&header, start) {
                 return Err(Unreadable::NoRecord);
             }

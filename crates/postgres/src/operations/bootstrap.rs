@@ -13,6 +13,7 @@ use crate::data_dir::staging::{install, require_replaceable};
 use crate::data_dir::tool::{Tool, one_time_password};
 use crate::data_dir::{interrupted, operation_marker};
 use crate::operations::custom_bootstrap;
+use crate::operations::from_repository;
 use crate::operations::initdb;
 use crate::operations::private_server::PrivateServer;
 use crate::operations::roles::{self, Password};
@@ -64,29 +65,51 @@ pub async fn bootstrap(server: &Postgres, control: &OperationControl) -> Outcome
 }
 
 async fn create(server: &Postgres, staging: &Path, control: &OperationControl) -> Outcome<()> {
-    let login = match &server.current().bootstrap_tool {
-        Some(tool) => custom_bootstrap::run(server, tool, staging, control)?,
-        None => by_initdb(server, staging, control)?,
+    let options = server.current();
+    let login = match (&options.from_backup, &options.bootstrap_tool) {
+        (Some(source), _) => custom_bootstrap::stage(server, staging, || {
+            from_repository::bootstrap(server, source, control)
+        })?,
+        (None, Some(tool)) => custom_bootstrap::run(server, tool, staging, control)?,
+        (None, None) => by_initdb(server, staging, control)?,
     };
     // After a major upgrade, a restored backup has another version than `bin_dir`.
     let _binaries = major_version(staging).map(|it| server.options.clone_version(it));
     config_files::write_at(server, staging, &server.config(), Recovery::Primary)?;
     append_bootstrap_hba(server, staging)?;
+    with_roles(server, staging, &login, true, control).await
+}
+
+/// Gives the roles of a restored data directory the configured passwords again.
+pub(crate) async fn reset_passwords(server: &Postgres, control: &OperationControl) -> Outcome<()> {
+    let dir = &server.options.data_dir;
+    let login = custom_bootstrap::temporary_superuser(server, dir)?;
+    with_roles(server, dir, &login, false, control).await
+}
+
+/// Sets up the roles with a private server. Only a new cluster runs the user's script.
+async fn with_roles(
+    server: &Postgres,
+    dir: &Path,
+    login: &FirstLogin,
+    is_new: bool,
+    control: &OperationControl,
+) -> Outcome<()> {
     control.check_cancelled()?;
     let options = server.current();
     let superuser = options.user_of(&options.superuser);
     let first = options.user_of(&login.credentials);
     let private = PrivateServer::start(
         server,
-        staging,
+        dir,
         &[&first, &superuser],
         !login.unflushed,
         control,
     )?;
-    set_up(server, &private, &login, &superuser, control).await?;
+    set_up(server, &private, login, &superuser, is_new, control).await?;
     private.stop()?;
     if login.unflushed {
-        flush::data(staging)?;
+        flush::data(dir)?;
     }
     Ok(())
 }
@@ -115,10 +138,10 @@ async fn set_up(
     private: &PrivateServer<'_>,
     login: &FirstLogin,
     superuser: &str,
+    is_new: bool,
     control: &OperationControl,
 ) -> Outcome<()> {
     let session = private.session(&login.credentials).await?;
-    log_encoding(&session).await;
     roles::disable_statement_logging(&session).await?;
     let configured = server.current().superuser.password.clone();
     let script_password = configured
@@ -133,7 +156,10 @@ async fn set_up(
         (None, false) => Some(Password::None),
     };
     roles::make_superuser(&session, superuser, &script_password).await?;
-    run_script(server, private, superuser, &script_password, control)?;
+    if is_new {
+        log_encoding(&session).await;
+        run_script(server, private, superuser, &script_password, control)?;
+    }
     roles::create(server, &session).await?;
     if let Some(former_password) = former_password {
         roles::set_password(&session, superuser, &former_password).await?;

@@ -18,8 +18,10 @@ use crate::data_dir::tool::{Tool, file_name};
 use crate::data_dir::wal_gap;
 use crate::data_dir::{interrupted, operation_marker};
 use crate::operations::basebackup;
+use crate::operations::from_repository::{self, ReplicaPlan};
 use crate::process::control::OperationControl;
 use crate::process::error::{OperationError, Outcome};
+use crate::repository::Repository;
 use crate::server::{Postgres, control_data, files};
 use crate::settings::methods::{CloneMethod, ReplicaMethod};
 use crate::sql::conninfo::pair;
@@ -35,7 +37,16 @@ pub async fn clone_from(
     replace: bool,
     control: &OperationControl,
 ) -> Outcome<()> {
-    create(server, Some(from), server.clone_methods(), replace, control).await
+    let (mut methods, dynamic) = (server.clone_methods(), server.dynamic());
+    let is_default = server.current().create_replica_methods.is_empty()
+        && dynamic.postgresql.replica_methods.is_empty()
+        && dynamic.standby_cluster.is_none();
+    // Replacing only the files that differ needs neither a second copy nor the primary's disks.
+    let has_files = replace || control_data::is_incomplete(&server.options)?;
+    if is_default && has_files && server.options.backup.is_some() {
+        methods.insert(0, CloneMethod::Repository);
+    }
+    create(server, Some(from), methods, replace, control).await
 }
 
 /// Clones the member `from` with pg_basebackup instead of the configured methods.
@@ -143,7 +154,8 @@ async fn try_in_order(
             (CloneMethod::Basebackup, Some(from)) => {
                 by_basebackup(server, from, replace, control).await
             }
-            (CloneMethod::Basebackup, None) => continue,
+            (CloneMethod::Repository, Some(from)) => by_repository(server, from, control).await,
+            (CloneMethod::Basebackup | CloneMethod::Repository, None) => continue,
             (CloneMethod::Tool(tool), from) => by_tool(server, tool, from, control).await,
         };
         match created {
@@ -186,6 +198,24 @@ async fn by_basebackup(
         layout.clear()?;
     }
     copied
+}
+
+async fn by_repository(
+    server: &Postgres,
+    from: &Upstream,
+    control: &OperationControl,
+) -> Outcome<()> {
+    let (repository, dir) = (Repository::of(server, control)?, &server.options.data_dir);
+    let plan = ReplicaPlan::find(server, from, &repository).await?;
+    own_files::save(server)?;
+    let work = in_place::begin_restore(server)?;
+    let created = from_repository::overwrite(server, &repository, &plan.label, "clone")
+        .and_then(|()| plan.prepare_recovery(server, &repository))
+        .and_then(|()| set_up(server, dir, Some(from)));
+    match created {
+        Ok(()) => work.succeeded(server),
+        Err(e) => work.failed(server).and(Err(e)),
+    }
 }
 
 /// A custom method writes directly to the data directory.

@@ -34,10 +34,19 @@ pub(crate) fn run(
     control: &OperationControl,
 ) -> Outcome<FirstLogin> {
     log::info!("running custom bootstrap script {}", method.name);
+    stage(server, staging, || {
+        restore(server, method, control).and_then(|()| restored::recover(server, method, control))
+    })
+}
+
+/// Like `run`, with any function that creates a stopped cluster in the data directory.
+pub(crate) fn stage(
+    server: &Postgres,
+    staging: &Path,
+    create: impl FnOnce() -> Outcome<()>,
+) -> Outcome<FirstLogin> {
     let work = in_place::begin(server, false, true)?;
-    let created = restore(server, method, control)
-        .and_then(|()| restored::recover(server, method, control))
-        .and_then(|()| move_to_new(&server.real_data_dir(), staging));
+    let created = create().and_then(|()| move_to_new(&server.real_data_dir(), staging));
     match created {
         Ok(()) => work.succeeded(server)?,
         Err(e) => {
@@ -67,7 +76,7 @@ fn restore(server: &Postgres, method: &BootstrapMethod, control: &OperationContr
 
 /// Creates a temporary superuser, because pgherd knows no password of the restored cluster. It uses
 /// single-user mode, where no other process can connect.
-fn temporary_superuser(server: &Postgres, dir: &Path) -> Outcome<FirstLogin> {
+pub(crate) fn temporary_superuser(server: &Postgres, dir: &Path) -> Outcome<FirstLogin> {
     let password = one_time_password()?;
     let name = format!("pgherd_bootstrap_{}", &one_time_password()?[..8]);
     let (role, secret) = (identifier(&name), literal(&password));
@@ -114,7 +123,7 @@ fn temporary_superuser(server: &Postgres, dir: &Path) -> Outcome<FirstLogin> {
     let output = output?;
     if !output.success {
         return Err(OperationError::failed(format!(
-            "custom bootstrap failed: could not create a temporary superuser in single-user mode: \
+            "could not create a temporary superuser in single-user mode: \
              {}",
             output.quote()
         )));

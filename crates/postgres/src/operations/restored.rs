@@ -1,4 +1,4 @@
-//! Recovers a backup that a custom bootstrap method has restored. PostgreSQL must run in the final
+//! Recovers a restored backup, for a bootstrap or a restore. PostgreSQL must run in the final
 //! data directory for that, because tools such as pgBackRest deliver WAL only to the configured
 //! directory. No client can connect to this server, and observations do not report it as the node's
 //! PostgreSQL.
@@ -6,7 +6,7 @@
 use crate::config_files::config_backup;
 use crate::config_files::recovery_target;
 use crate::config_files::{self, Recovery};
-use crate::data_dir::leftovers;
+use crate::data_dir::{leftovers, timeline_files};
 use crate::operations::private_server::PrivateServer;
 use crate::operations::upgrade_marker;
 use crate::process::control::OperationControl;
@@ -17,6 +17,7 @@ use crate::server::file_modes::write_server_file;
 use crate::settings::bootstrap_method::BootstrapMethod;
 use crate::settings::server_config::ServerConfig;
 use pgherd_dynamic_config::Parameters;
+use pgherd_types::Timeline;
 use std::fs;
 use std::path::Path;
 use std::sync::atomic::Ordering;
@@ -36,8 +37,56 @@ pub(crate) fn recover(
     method: &BootstrapMethod,
     control: &OperationControl,
 ) -> Outcome<()> {
+    unobserved(server, || recover_in_place(server, method, control))
+}
+
+/// Like `recover`, with these recovery parameters only. Without any, it runs a crash recovery.
+/// `timelines` are the one that is recovered, and the one to create.
+pub(crate) fn replay(
+    server: &Postgres,
+    recovery: Parameters,
+    timelines: Option<(Timeline, Timeline)>,
+    control: &OperationControl,
+) -> Outcome<()> {
+    let (dir, owner) = (&server.options.data_dir, server.options.run_as);
+    prepare(server, dir)?;
+    config_files::clean_auto_conf(server, dir)?;
+    config_files::set_standby_signal(server, dir, false)?;
+    if !recovery.is_empty() {
+        write_server_file(dir, &dir.join("recovery.signal"), "", owner)?;
+    }
+    if let Some((recovered, created)) = timelines {
+        let newer: Vec<_> = timeline_files::newer(dir, recovered)
+            .map(|(it, _)| it)
+            .collect();
+        timeline_files::forget(dir, &newer)?;
+        timeline_files::skip_between(dir, recovered, created, owner)?;
+    }
+    let config = ServerConfig {
+        recovery,
+        ..server.config()
+    };
+    config_files::write_at(server, dir, &config, Recovery::Primary)?;
+    unobserved(server, || PrivateServer::recover(server, dir, control))
+        .map_err(|e| e.with_context("the recovery has failed"))?;
+    // The gaps in the archive are filled in order (`timeline_gaps.rs`).
+    archive_history(server, dir)?;
+    timeline_files::leave_out_of_archive(dir).tried(|| "mark the skipped timelines".to_owned())?;
+    config_files::write_at(server, dir, &server.config(), Recovery::Primary).map(drop)
+}
+
+fn prepare(server: &Postgres, dir: &Path) -> Outcome<()> {
+    for leftover in ["postmaster.pid", "postmaster.opts", "promote"] {
+        let _ = fs::remove_file(dir.join(leftover));
+    }
+    leftovers::repair(server);
+    config_backup::restore(server, dir)
+}
+
+/// Hides a private server in the data directory from observations.
+fn unobserved(server: &Postgres, work: impl FnOnce() -> Outcome<()>) -> Outcome<()> {
     server.data_copy.is_recovering.store(true, Ordering::SeqCst);
-    let recovered = recover_in_place(server, method, control);
+    let recovered = work();
     server
         .data_copy
         .is_recovering
@@ -51,11 +100,7 @@ fn recover_in_place(
     control: &OperationControl,
 ) -> Outcome<()> {
     let dir = &server.options.data_dir;
-    for leftover in ["postmaster.pid", "postmaster.opts", "promote"] {
-        let _ = fs::remove_file(dir.join(leftover));
-    }
-    leftovers::repair(server);
-    config_backup::restore(server, dir)?;
+    prepare(server, dir)?;
     let config = ServerConfig {
         recovery: parameters(server, method, dir)?,
         ..server.config()

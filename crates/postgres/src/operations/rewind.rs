@@ -1,6 +1,7 @@
 //! Rewinds a diverged data directory to the leader's timeline history with pg_rewind. The kernel
 //! decides whether and when.
 
+use crate::config_files::restore_command;
 use crate::config_files::{self, Recovery};
 use crate::data_dir::diverged_wal;
 use crate::data_dir::outside::links;
@@ -33,6 +34,8 @@ pub fn rewind(server: &Postgres, from: &Upstream, control: &OperationControl) ->
     let source_state = source.prepare(system_id(server)?, control)?;
     source_files::require_readable(server, from, &source, control)?;
     let found = rewind_marker::begin(server, &source.name)?;
+    // pg_rewind may need older WAL than `pg_wal` has.
+    restore_command::request_archive(server, true)?;
     let rewound = match found {
         Found::Whole => rewind_intact(server, &source, &source_state, control),
         Found::Damaged { by_timeline } => {
@@ -46,6 +49,7 @@ pub fn rewind(server: &Postgres, from: &Upstream, control: &OperationControl) ->
         }
     };
     let restored = rewound.and_then(|()| own_files::restore(server));
+    let restored = restored.and(restore_command::request_archive(server, false));
     match restored.and_then(|()| become_standby(server, from)) {
         Ok(()) => {
             source.write_wal(control);

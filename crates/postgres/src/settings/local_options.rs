@@ -23,6 +23,8 @@ pub(crate) fn changeable(started_with: &PostgresOptions, new: PostgresOptions) -
         connect_port: started_with.connect_port,
         database: started_with.database,
         pgpass: started_with.pgpass,
+        from_backup: started_with.from_backup,
+        backup: started_with.backup,
         run_as: started_with.run_as,
         ..new
     }

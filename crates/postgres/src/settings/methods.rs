@@ -1,7 +1,8 @@
-//! The methods to create a replica: pg_basebackup, and custom commands. Their list and its order
-//! come from the local configuration, or else from the dynamic one. In a standby cluster they come
+//! The methods to create a replica: pg_basebackup, the backup repository, and custom commands. Their
+//! list and its order come from the local configuration, or else from the dynamic one. In a standby cluster they come
 //! from the section `standby_cluster`.
 
+use crate::settings::backup::REPLICA_METHOD;
 use crate::settings::options::PostgresOptions;
 use pgherd_dynamic_config::DynamicConfig;
 use serde_json::{Map, Value};
@@ -102,6 +103,8 @@ pub(crate) fn is_true(value: &Value) -> bool {
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub(crate) enum CloneMethod {
     Basebackup,
+    /// A backup from the repository of the section `backup`.
+    Repository,
     Tool(ReplicaMethod),
 }
 
@@ -109,6 +112,7 @@ impl CloneMethod {
     pub fn name(&self) -> &str {
         match self {
             Self::Basebackup => BASEBACKUP,
+            Self::Repository => REPLICA_METHOD,
             Self::Tool(method) => &method.name,
         }
     }
@@ -132,6 +136,8 @@ pub(crate) fn clone_methods(
     for name in names {
         if name == BASEBACKUP {
             methods.push(CloneMethod::Basebackup);
+        } else if name == REPLICA_METHOD && options.backup.is_some() {
+            methods.push(CloneMethod::Repository);
         } else if let Some(tool) = tool(options, &dynamic.postgresql.sections, name) {
             methods.push(CloneMethod::Tool(tool));
         }

@@ -1,5 +1,6 @@
 //! The local configuration of the server. The pgherd binary fills it from its configuration file.
 
+use crate::settings::backup::{BackupSource, RepositoryOptions};
 use crate::settings::binaries::BinaryVersion;
 use crate::settings::bootstrap_method::BootstrapMethod;
 use crate::settings::libpq_defaults::{PasswordKey, PasswordSources, keywords_of_environment};
@@ -129,6 +130,10 @@ pub struct PostgresOptions {
     pub bootstrap_pg_hba: Vec<String>,
     /// The custom bootstrap method; `None` for initdb.
     pub bootstrap_tool: Option<BootstrapMethod>,
+    /// `bootstrap.from_backup`.
+    pub from_backup: Option<BackupSource>,
+    /// The section `backup`.
+    pub backup: Option<RepositoryOptions>,
     /// `bootstrap.post_bootstrap`: a command line.
     pub post_bootstrap: Option<String>,
     /// Names in `bootstrap.users`. pgherd does not support this section and reports it.
@@ -192,6 +197,8 @@ impl PostgresOptions {
             rewind_options: Vec::new(),
             bootstrap_pg_hba: Vec::new(),
             bootstrap_tool: None,
+            from_backup: None,
+            backup: None,
             post_bootstrap: None,
             bootstrap_users: Vec::new(),
             bootstrap_dcs: "{}".to_owned(),

@@ -88,6 +88,14 @@ impl ServerConfig {
                 }
             }
         }
+        if let Some(command) = options.own_restore_command() {
+            recovery
+                .entry("restore_command".to_owned())
+                .or_insert(command);
+            parameters
+                .entry("archive_mode".to_owned())
+                .or_insert_with(|| "on".to_owned());
+        }
         parameters.retain(|name, _| !is_controlled(name));
         parameters.insert(
             "wal_keep_size".to_owned(),

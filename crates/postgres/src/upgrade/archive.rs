@@ -7,6 +7,7 @@
 
 use super::places::{create_dir, work_dir};
 use super::record::Record;
+use crate::backup::survey::follow_upgrade;
 use crate::config_files::reload::{Reload, reload_config, rewrite_in_background};
 use crate::data_dir::wal_files::WalFiles;
 use crate::operations::rewind::system_id;
@@ -145,8 +146,15 @@ pub(super) async fn prepare(
             .as_ref()
             .map_or((record.from, record.to), |it| (it.from, it.to));
         run_after_upgrade(server, is_primary, versions, control)?;
+        let has_repository = server.options.backup.is_some();
+        if has_repository {
+            follow_upgrade(server, is_primary, versions.0, control)?;
+        }
         if let Some(marker) = marker {
-            require_separate(server, &marker, control)?;
+            // pgBackRest keeps a separate archive for each system.
+            if !has_repository {
+                require_separate(server, &marker, control)?;
+            }
             server
                 .state
                 .write(&prepared_version_file(server), &marker.to.to_string())?;

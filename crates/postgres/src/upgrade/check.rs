@@ -92,7 +92,7 @@ fn of_member(server: &Postgres, catalog: &Catalog, findings: &mut Findings) {
     );
     let has_archive = catalog.uses_archive();
     findings.refuse_if(
-        has_archive && options.after_upgrade.is_empty(),
+        has_archive && options.after_upgrade.is_empty() && options.backup.is_none(),
         "a WAL archive is in use, but postgresql.after_upgrade is not set; hint: set it to a script that prepares the archive for the new cluster, for example with pgbackrest stanza-upgrade",
     );
     // A name without a directory is looked up when the script runs.

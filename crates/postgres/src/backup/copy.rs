@@ -1,0 +1,370 @@
+//! Recovers a backup in a directory of its own, beside a running member.
+//!
+//! The copy gets a minimal configuration instead of the restored one. It archives nothing, and runs
+//! no subscription or background worker that could act on behalf of the cluster.
+
+use super::check::require_space;
+use crate::config_files::render;
+use crate::data_dir::outside::links;
+use crate::operations::from_repository::recovery_parameters;
+use crate::operations::start::READY_POLL_INTERVAL;
+use crate::process::control::OperationControl;
+use crate::process::error::{OperationError, Outcome, Tried};
+use crate::process::kill::Killer;
+use crate::process::{PidFileStatus, find_postmaster};
+use crate::repository::Repository;
+use crate::repository::records::Kind;
+use crate::repository::resolve::{Contents, Resolved};
+use crate::server::control_data::{ControlFile, major_version};
+use crate::server::programs::tail;
+use crate::server::state_dir::write_private;
+use crate::server::{KILL_TIMEOUT, files};
+use crate::settings::options::PostgresOptions;
+use pgherd_dynamic_config::Parameters;
+use pgherd_types::{RestoreTarget, WallTime};
+use std::fs;
+use std::ops::ControlFlow::{Break, Continue};
+use std::os::unix::fs::{DirBuilderExt, PermissionsExt};
+use std::path::{Path, PathBuf};
+use std::time::Duration;
+
+/// The longest path of a Unix socket's directory.
+const SOCKET_DIRECTORY_MAX: usize = 86;
+/// `pg_ctl` only has to wait for the start of recovery, or for a shutdown checkpoint.
+const CONTROL_TIMEOUT_S: &str = "3600";
+/// The parameters that the recovered data depends on, and their names in `pg_controldata`.
+const LIMITS: [(&str, &str); 2] = [
+    ("max_prepared_transactions", "max_prepared_xacts setting"),
+    ("max_locks_per_transaction", "max_locks_per_xact setting"),
+];
+const AMCHECK_SINCE: u32 = 14;
+
+pub struct CopyRequest<'a> {
+    /// The member's own options. Its data directory is only read.
+    pub options: &'a PostgresOptions,
+    /// An absolute path that does not exist, or an empty directory.
+    pub dir: &'a Path,
+    pub port: u16,
+    pub target: &'a RestoreTarget,
+    /// A time up to which every commit is known to be archived.
+    pub complete_until: Option<WallTime>,
+}
+
+/// A recovered copy. Unless it is kept, it is stopped and removed when this value is dropped.
+pub struct RecoveredCopy<'a> {
+    options: PostgresOptions,
+    dir: &'a Path,
+    port: u16,
+    control: &'a OperationControl,
+    has_created_dir: bool,
+    is_kept: bool,
+}
+
+impl<'a> RecoveredCopy<'a> {
+    /// `report` gets a line for each step.
+    pub fn create(
+        request: &CopyRequest<'a>,
+        control: &'a OperationControl,
+        report: &dyn Fn(String),
+    ) -> Outcome<Self> {
+        let (options, dir) = (request.options, request.dir);
+        let source = options.backup.as_ref().ok_or_else(|| {
+            OperationError::failed(
+                "the configuration has no backup section; hint: run the command on a member",
+            )
+        })?;
+        let copy = Self {
+            has_created_dir: claim(options, dir)?,
+            options: options.for_directory(&options.data_dir),
+            dir,
+            port: request.port,
+            control,
+            is_kept: false,
+        };
+        let repository = Repository::open(source, options, dir.join("pgbackrest"), control)?;
+        let contents = Contents::read(&repository, &options.data_dir)?;
+        let resolved = contents.resolve(request.target, request.complete_until)?;
+        require_space(options, dir, resolved.backup.bytes)?;
+        require_known_tablespaces(&contents, &resolved)?;
+        let point = &resolved.point;
+        report(format!(
+            "restoring the backup {} ({} MB)",
+            point.backup,
+            resolved.backup.bytes >> 20
+        ));
+        let mut command = repository.command("restore");
+        command
+            .args(repository.restore_arguments(&point.backup, &copy.data_dir(), &[]))
+            .arg("--no-delta");
+        command.arg(format!(
+            "--tablespace-map-all={}",
+            dir.join("tablespaces").display()
+        ));
+        repository.run_logged(
+            command,
+            "restore the backup",
+            &repository.temporary()?,
+            Duration::MAX,
+        )?;
+        let until = resolved
+            .last_kept_at
+            .map(|at| format!(", written at {}", crate::repository::time_text(at)));
+        report(format!(
+            "replaying WAL up to {} on timeline {}{}",
+            point.lsn,
+            point.timeline,
+            until.unwrap_or_default()
+        ));
+        copy.recover(recovery_parameters(&repository, point, &copy.data_dir())?)?;
+        // The generated configuration has the credentials of the repository.
+        fs::remove_dir_all(&repository.work)
+            .tried(|| format!("remove {}", repository.work.display()))?;
+        Ok(copy)
+    }
+
+    pub fn data_dir(&self) -> PathBuf {
+        self.dir.join("data")
+    }
+
+    fn recover(&self, mut parameters: Parameters) -> Outcome<()> {
+        let fixed = [
+            ("hot_standby", "off"),
+            ("recovery_target_action", "promote"),
+        ];
+        parameters.extend(fixed.map(|(name, value)| (name.to_owned(), value.to_owned())));
+        self.configure(parameters, "recovery.signal")?;
+        self.pg_ctl("start")?;
+        loop {
+            self.control.check_cancelled()?;
+            match find_postmaster(&self.data_dir()) {
+                Some(it) if it.status == PidFileStatus::Ready => return Ok(()),
+                Some(_) => std::thread::sleep(READY_POLL_INTERVAL),
+                None => return Err(self.server_failure()),
+            }
+        }
+    }
+
+    /// The directory is private, so its socket needs no password.
+    fn configure(&self, own: Parameters, signal: &str) -> Outcome<()> {
+        let data_dir = self.data_dir();
+        let sockets = format!(
+            "\"{}\"",
+            self.dir.display().to_string().replace('"', "\"\"")
+        );
+        let port = self.port.to_string();
+        let fixed = [
+            ("archive_mode", "off"),
+            ("autovacuum", "off"),
+            ("listen_addresses", ""),
+            ("max_logical_replication_workers", "0"),
+            ("port", &port),
+            ("unix_socket_directories", &sockets),
+        ];
+        let mut all: Parameters = fixed
+            .map(|(name, value)| (name.to_owned(), value.to_owned()))
+            .into();
+        let control = ControlFile::read_at(&self.options, &self.options.data_dir)
+            .map_err(OperationError::Failed)?;
+        for (name, key) in LIMITS {
+            all.insert(
+                name.to_owned(),
+                control
+                    .text(key)
+                    .map_err(OperationError::Failed)?
+                    .to_owned(),
+            );
+        }
+        all.extend(own);
+        let texts = [
+            ("postgresql.conf", render(&all)),
+            ("postgresql.auto.conf", String::new()),
+            (
+                "pg_hba.conf",
+                "local all all trust\nhost all all 127.0.0.1/32 md5\n".to_owned(),
+            ),
+            ("pg_ident.conf", String::new()),
+            (signal, String::new()),
+        ];
+        let standby = data_dir.join("standby.signal");
+        files::if_present(&standby, fs::remove_file(&standby))?;
+        texts.iter().try_for_each(|(name, text)| {
+            write_private(&data_dir.join(name), text, self.options.run_as)
+        })
+    }
+
+    fn pg_ctl(&self, action: &str) -> Outcome<()> {
+        let mut command = self.options.command("pg_ctl");
+        command
+            .args([
+                action,
+                "--silent",
+                "--timeout",
+                CONTROL_TIMEOUT_S,
+                "--pgdata",
+            ])
+            .arg(self.data_dir());
+        command.arg("--log").arg(self.dir.join("postgres.log"));
+        let log = self.dir.join("pg_ctl.log");
+        let output = self
+            .options
+            .run_long("pg_ctl", command, &log, self.control, |_| Ok(()))?;
+        let _ = fs::remove_file(log);
+        output
+            .success
+            .then_some(())
+            .ok_or_else(|| self.server_failure())
+    }
+
+    fn server_failure(&self) -> OperationError {
+        let log = fs::read(self.dir.join("postgres.log")).unwrap_or_default();
+        OperationError::failed(format!(
+            "the restored server has failed; its log: {}",
+            tail(&String::from_utf8_lossy(&log))
+        ))
+    }
+
+    /// Checks all tables and B-tree indexes. Returns false if this version has no `pg_amcheck`.
+    pub fn check(&self) -> Outcome<bool> {
+        if major_version(&self.data_dir()) < Some(AMCHECK_SINCE) {
+            return Ok(false);
+        }
+        let mut command = self.options.command("pg_amcheck");
+        command
+            .args(["--all", "--install-missing", "--jobs=2", "--host"])
+            .arg(self.dir);
+        command.arg(format!("--port={}", self.port));
+        command.arg(format!(
+            "--username={}",
+            self.options.user_of(&self.options.superuser)
+        ));
+        command
+            .env(
+                "PGOPTIONS",
+                "-c default_transaction_read_only=off -c statement_timeout=0",
+            )
+            .env_remove("PGHOSTADDR");
+        let log = self.dir.join("pg_amcheck.log");
+        let output =
+            self.options
+                .run_long("pg_amcheck", command, &log, self.control, |_| Ok(()))?;
+        match output.success {
+            true => Ok(true),
+            false => Err(OperationError::failed(format!(
+                "pg_amcheck has failed on the restored data: {}",
+                output.quote()
+            ))),
+        }
+    }
+
+    /// Restarts the server as a standby without a source, which makes it read-only, and leaves it
+    /// running. A recovery that is merely paused would keep the locks of open transactions.
+    pub fn serve(mut self) -> Outcome<()> {
+        self.pg_ctl("stop")?;
+        let mut own = Parameters::from([("listen_addresses".to_owned(), "127.0.0.1".to_owned())]);
+        let name = "shared_preload_libraries";
+        let cached = crate::config_files::cache_file::cached_config(&self.options);
+        own.extend(
+            cached
+                .parameters
+                .get(name)
+                .map(|it| (name.to_owned(), it.clone())),
+        );
+        self.configure(own, "standby.signal")?;
+        self.pg_ctl("start")?;
+        self.is_kept = true;
+        Ok(())
+    }
+}
+
+impl Drop for RecoveredCopy<'_> {
+    fn drop(&mut self) {
+        if self.is_kept
+            || Killer::new(&self.data_dir())
+                .kill_all(KILL_TIMEOUT)
+                .is_err()
+        {
+            return;
+        }
+        for entry in files::entries(self.dir).unwrap_or_default() {
+            let _ = fs::remove_dir_all(entry.path()).or_else(|_| fs::remove_file(entry.path()));
+        }
+        if self.has_created_dir {
+            let _ = fs::remove_dir(self.dir);
+        }
+    }
+}
+
+/// Makes `dir` an empty, private directory. Returns whether it had to be created.
+fn claim(options: &PostgresOptions, dir: &Path) -> Outcome<bool> {
+    let refuse = |cause: &str| {
+        Err(OperationError::failed(format!(
+            "cannot restore into {}: {cause}",
+            dir.display()
+        )))
+    };
+    // Once the missing directories exist, the path would lead to one that was not examined.
+    if dir.ancestors().any(|it| it.ends_with("..") && !it.exists()) {
+        return refuse("a directory before `..` does not exist; hint: correct the path");
+    }
+    let existing = dir
+        .ancestors()
+        .find_map(|it| it.canonicalize().ok())
+        .unwrap_or_default();
+    let own = links(&options.data_dir)?
+        .into_iter()
+        .map(|(_, target)| target);
+    if own
+        .chain([options.data_dir.clone()])
+        .any(|it| it.canonicalize().is_ok_and(|it| existing.starts_with(it)))
+    {
+        return refuse(
+            "it is inside the data directory or a tablespace; hint: choose another directory",
+        );
+    }
+    if dir.as_os_str().len() > SOCKET_DIRECTORY_MAX {
+        return refuse("the path is too long for a Unix socket; hint: choose a shorter one");
+    }
+    if !files::entries(dir)?.is_empty() {
+        return refuse(
+            "it is not empty; hint: choose another directory, or stop any server in it and remove it",
+        );
+    }
+    let is_new = !files::exists(dir)?;
+    let created = fs::DirBuilder::new()
+        .recursive(true)
+        .mode(0o700)
+        .create(dir);
+    let private =
+        created.and_then(|()| fs::set_permissions(dir, fs::Permissions::from_mode(0o700)));
+    private
+        .tried(|| format!("create {}", dir.display()))
+        .map(|()| is_new)
+}
+
+/// The replay of `CREATE TABLESPACE` uses the original location, and would overwrite the files of the
+/// running member there.
+fn require_known_tablespaces(contents: &Contents<'_>, resolved: &Resolved) -> Outcome<()> {
+    let in_backup = contents.repository.tablespaces(&resolved.point.backup)?;
+    let is_new = |(link, _): &(PathBuf, PathBuf)| {
+        link.starts_with("pg_tblspc") && !in_backup.iter().any(|it| it.has_link(link))
+    };
+    // The search cannot read a segment that has a substitute.
+    let is_unknown =
+        resolved.point.substitute.is_some() && links(contents.data_dir)?.iter().any(is_new);
+    let mut is_replayed = false;
+    let history = contents.archive.history(resolved.point.timeline);
+    contents.scan(&history, resolved.backup.start_lsn, |record| {
+        is_replayed = record.start < resolved.end && record.kind == Kind::CreateTablespace;
+        if is_replayed || record.end >= resolved.end {
+            Break(())
+        } else {
+            Continue(())
+        }
+    })?;
+    match is_replayed || is_unknown {
+        true => Err(OperationError::failed(
+            "a tablespace was created after the backup, and its replay could overwrite this member's files; hint: choose a target after the next backup, or use pgherd init --from-backup on another machine",
+        )),
+        false => Ok(()),
+    }
+}

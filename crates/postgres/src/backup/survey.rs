@@ -1,0 +1,251 @@
+//! Prepares the repository for the primary, and reports what can be recovered from it.
+
+use crate::config_files::restore_command;
+use crate::data_dir::timeline_files;
+use crate::operations::from_repository::{likely_backup, require_unused_repository};
+use crate::process::control::OperationControl;
+use crate::process::error::{OperationError, Outcome};
+use crate::repository::archive::History;
+use crate::repository::catalog::{Backup, Catalog};
+use crate::repository::resolve::Contents;
+use crate::repository::{Repository, path_argument};
+use crate::server::Postgres;
+use crate::server::control_data::major_version;
+use crate::server::session::STATEMENT_TIMEOUT;
+use crate::settings::backup::BackupSource;
+use crate::settings::options::PostgresOptions;
+use crate::sql::queries;
+use pgherd_types::{Timeline, WallTime};
+use std::path::Path;
+
+/// A working archiver processes a file sooner than this.
+const ARCHIVE_DELAY_MAX_S: u64 = 60;
+/// It tries a file three times in three seconds.
+const ARCHIVE_RETRIES_S: u64 = 10;
+const ARCHIVER: &str = "\
+    SELECT pg_catalog.current_setting('archive_mode'), pg_catalog.current_setting('archive_command'), \
+        COALESCE(pg_catalog.current_setting('archive_library', true), ''), \
+        (SELECT extract(epoch FROM pg_catalog.now() - pg_catalog.min(modification))::bigint \
+            FROM pg_catalog.pg_ls_archive_statusdir() WHERE name LIKE '%.ready'), \
+        CASE WHEN last_failed_time > COALESCE(last_archived_time, '-infinity') THEN last_failed_wal END \
+    FROM pg_catalog.pg_stat_archiver";
+
+/// The repository as one member sees it. A standby only lists the backups.
+#[derive(Clone, Debug, Default)]
+pub struct Survey {
+    /// The oldest first.
+    pub backups: Vec<Backup>,
+    /// The latest backup from which the current data can be recovered.
+    pub usable: Option<Backup>,
+    /// The recoverable periods of the current history, the oldest first.
+    pub ranges: Vec<(WallTime, WallTime)>,
+    /// The latest missing WAL segment, and about when it was written.
+    pub gap: Option<(String, WallTime)>,
+    /// Includes those of earlier major versions.
+    pub full_backups: usize,
+    /// Why another cluster seems to use the stanza.
+    pub foreign_timeline: Option<String>,
+}
+
+/// Writes pgBackRest's configuration, which PostgreSQL needs from its start.
+pub fn prepare(server: &Postgres) -> Outcome<()> {
+    let repository_control = OperationControl::new(None);
+    let repository = Repository::of(server, &repository_control)?;
+    for entry in crate::server::files::entries(&repository.work)? {
+        if entry
+            .file_name()
+            .to_string_lossy()
+            .starts_with("temporary.")
+        {
+            let _ = std::fs::remove_file(entry.path());
+        }
+    }
+    Ok(())
+}
+
+/// Lets this standby restore WAL from the repository, or ends that.
+pub fn request_archive(server: &Postgres, is_wanted: bool) -> Outcome<()> {
+    restore_command::request_archive(server, is_wanted)
+}
+
+pub fn of_standby(server: &Postgres, control: &OperationControl) -> Outcome<Survey> {
+    let catalog = Repository::of(server, control)?.catalog()?;
+    Ok(Survey {
+        backups: catalog.map(|it| it.backups).unwrap_or_default(),
+        ..Survey::default()
+    })
+}
+
+/// Creates the stanza if it is missing, and fills gaps in the archive from `pg_wal`.
+pub fn of_primary(
+    server: &Postgres,
+    timeline: Timeline,
+    control: &OperationControl,
+) -> Outcome<Survey> {
+    let (repository, dir) = (Repository::of(server, control)?, &server.options.data_dir);
+    if repository.catalog()?.is_none() {
+        change_stanza(server, &repository, "stanza-create")?;
+    }
+    let rows = timeline_files::history(dir, timeline);
+    let ancestors: Vec<_> = rows.iter().map(|it| (it.timeline, it.switch_lsn)).collect();
+    let mut contents = Contents::read(&repository, dir)?;
+    if fill_gaps(
+        &contents,
+        &contents.archive.history_with(timeline, &ancestors),
+    )? {
+        contents = Contents::read(&repository, dir)?;
+    }
+    let history = contents.archive.history_with(timeline, &ancestors);
+    Ok(Survey {
+        foreign_timeline: contents.archive.foreign_timeline(timeline),
+        ..summarize(&contents.catalog, &history)
+    })
+}
+
+fn change_stanza(server: &Postgres, repository: &Repository<'_>, name: &str) -> Outcome<()> {
+    let mut command = repository.command(name);
+    repository.connect(&mut command, server)?;
+    repository.run(command, "prepare the stanza")?;
+    log::info!(
+        "prepared the stanza {} in the repository {}",
+        repository.options.stanza,
+        repository.options.location
+    );
+    Ok(())
+}
+
+/// After a major upgrade or its revert from the version `from`. A standby only verifies the result.
+pub(crate) fn follow_upgrade(
+    server: &Postgres,
+    is_primary: bool,
+    from: u32,
+    control: &OperationControl,
+) -> Outcome<()> {
+    let repository = Repository::of(server, control)?;
+    match repository.catalog()? {
+        None if is_primary => change_stanza(server, &repository, "stanza-create")?,
+        Some(it)
+            if is_primary
+                && it.major_version == from
+                && major_version(&server.options.data_dir) != Some(from) =>
+        {
+            change_stanza(server, &repository, "stanza-upgrade")?;
+        }
+        _ => {}
+    }
+    let system_id = crate::operations::rewind::system_id(server)?;
+    repository.catalog_of(Some(system_id)).map(drop)
+}
+
+/// A standby marks all WAL as archived, so its promotion leaves out what the former primary had not
+/// archived yet. Returns whether anything was added.
+pub(crate) fn fill_gaps(contents: &Contents<'_>, history: &History<'_>) -> Outcome<bool> {
+    let (files, repository) = (&contents.archive.files, contents.repository);
+    let Some(oldest) = history
+        .backups(&contents.catalog)
+        .first()
+        .map(|it| it.start_lsn)
+    else {
+        return Ok(false);
+    };
+    let end = files
+        .number_at(history.tip().from)
+        .max(history.last_segment().unwrap_or(0));
+    let mut has_added = false;
+    for number in (files.number_at(oldest)..end).filter(|it| history.file(*it).is_none()) {
+        let timeline = history.timeline_of(number);
+        if files.is_written(timeline, number) {
+            let mut command = repository.command("archive-push");
+            command.args([&path_argument(contents.data_dir), "--no-archive-async"]);
+            command.arg(files.path(timeline, number));
+            repository.run(command, "archive a missing WAL segment")?;
+            log::info!(
+                "archived the missing WAL segment {}",
+                files.name(timeline, number)
+            );
+            has_added = true;
+        }
+    }
+    Ok(has_added)
+}
+
+fn summarize(catalog: &Catalog, history: &History<'_>) -> Survey {
+    let mut survey = Survey {
+        backups: catalog.backups.clone(),
+        usable: history.usable_backup(catalog).cloned(),
+        full_backups: catalog.full_backups,
+        ..Survey::default()
+    };
+    let mut covered_until = None;
+    for backup in history.backups(catalog) {
+        if Some(history.archive.files.number_at(backup.start_lsn)) < covered_until {
+            continue;
+        }
+        let end = history.first_missing(backup.start_lsn);
+        let last = (end > history.archive.files.number_at(backup.start_lsn))
+            .then(|| history.file(end - 1));
+        let until = last
+            .flatten()
+            .map(|(_, it)| it.archived_at.max(backup.consistent_at()));
+        survey
+            .ranges
+            .extend(until.map(|until| (backup.consistent_at(), until)));
+        if let Some(segment) = history.gap(backup.start_lsn) {
+            survey.gap = Some((segment, until.unwrap_or(backup.finished_at)));
+        }
+        covered_until = Some(end);
+    }
+    survey
+}
+
+/// Why the primary's WAL does not reach the repository, if it does not.
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub enum ArchiverTrouble {
+    /// No backup can succeed.
+    NotConfigured(String),
+    Failing(String),
+}
+
+pub async fn archiver_trouble(server: &Postgres) -> Outcome<Option<ArchiverTrouble>> {
+    let failed = |e| OperationError::failed(format!("could not query the archiver: {e}"));
+    let session = queries::open(server).await.map_err(failed)?;
+    let rows = session
+        .rows(ARCHIVER, STATEMENT_TIMEOUT)
+        .await
+        .map_err(failed)?;
+    let column = |n| rows.first().and_then(|row| row.get(n));
+    let is_own =
+        column(1) == server.options.own_archive_command().as_deref() && column(2) == Some("");
+    let waited_s = column(3).and_then(|it| it.parse::<u64>().ok()).unwrap_or(0);
+    let not_configured = |text: &str| Some(ArchiverTrouble::NotConfigured(text.to_owned()));
+    let failing = |state: String| {
+        Some(ArchiverTrouble::Failing(format!(
+            "WAL archiving {state}, so WAL accumulates and recent commits cannot be restored; hint: see PostgreSQL's log"
+        )))
+    };
+    Ok(match column(4) {
+        _ if server.archive_is_suspended() => not_configured(
+            "WAL archiving is suspended until the major upgrade has prepared the repository",
+        ),
+        _ if column(0) == Some("off") => not_configured(
+            "archive_mode is off, so no backup can be taken; hint: remove any setting of it, and run pgherd restart",
+        ),
+        _ if !is_own => not_configured(
+            "the section backup is not in effect, because another archive_command or archive_library is set; hint: remove it from the dynamic configuration, postgresql.base.conf or ALTER SYSTEM",
+        ),
+        Some(_) if waited_s > ARCHIVE_RETRIES_S => failing("is failing".to_owned()),
+        _ if waited_s > ARCHIVE_DELAY_MAX_S => {
+            failing(format!("is more than {ARCHIVE_DELAY_MAX_S} s behind"))
+        }
+        _ => None,
+    })
+}
+
+/// Checks a source before a cluster is configured with it. `work` is an empty directory.
+pub fn check_source(options: &PostgresOptions, source: &BackupSource, work: &Path) -> Outcome<u32> {
+    let control = OperationControl::new(None);
+    require_unused_repository(options, work.to_owned(), &control)?;
+    let catalog = Repository::open(&source.repository, options, work.to_owned(), &control)?
+        .catalog_of(None)?;
+    likely_backup(&catalog, &source.target.end).map(|_| catalog.major_version)
+}

@@ -1,0 +1,100 @@
+//! Takes a backup of the local primary.
+
+use super::survey::Survey;
+use crate::process::control::OperationControl;
+use crate::process::error::Outcome;
+use crate::repository::Repository;
+use crate::server::Postgres;
+use crate::settings::backup::{DEFAULT_RETENTION, Location};
+use pgherd_types::BackupKind;
+use std::fs::File;
+use std::os::unix::fs::FileExt;
+use std::path::PathBuf;
+use std::time::Duration;
+
+/// The last lines of the log have the progress.
+const LOG_TAIL_BYTES: u64 = 4096;
+
+/// What happens to old backups after a successful one.
+#[derive(Copy, Clone, PartialEq, Eq, Debug)]
+pub enum Expiry {
+    None,
+    /// As pgBackRest's configuration says.
+    Configured,
+    /// This many full backups are retained.
+    Retain(u32),
+}
+
+impl Expiry {
+    /// The default must not remove backups that were taken under another policy.
+    pub fn of(server: &Postgres, survey: &Survey) -> Self {
+        let is_default = server.options.backup.as_ref().is_some_and(|it| {
+            !matches!(it.location, Location::ConfigFile(_))
+                && !it.options.contains_key("repo1-retention-full")
+        });
+        match server.dynamic().backup.retention {
+            Some(count) => Self::Retain(count),
+            None if is_default && survey.full_backups > DEFAULT_RETENTION as usize => Self::None,
+            None => Self::Configured,
+        }
+    }
+}
+
+fn log_path(server: &Postgres) -> PathBuf {
+    server.options.backup_dir().join("backup.log")
+}
+
+/// The caller must cancel a backup whose [`progress`] has stopped.
+pub fn take(
+    server: &Postgres,
+    kind: BackupKind,
+    expiry: Expiry,
+    control: &OperationControl,
+) -> Outcome<()> {
+    let repository = Repository::of(server, control)?;
+    let mut command = repository.verbose_command("backup", "detail");
+    repository.connect(&mut command, server)?;
+    command.arg("--repo=1").arg(match kind {
+        BackupKind::Full => "--type=full",
+        BackupKind::Differential => "--type=diff",
+        BackupKind::Incremental => "--type=incr",
+    });
+    match expiry {
+        Expiry::None => command.arg("--no-expire-auto"),
+        Expiry::Configured => &mut command,
+        Expiry::Retain(count) => command.args([
+            "--repo1-retention-full-type=count",
+            &format!("--repo1-retention-full={count}"),
+        ]),
+    };
+    repository
+        .run_logged(command, "take the backup", &log_path(server), Duration::MAX)
+        .map(drop)
+}
+
+/// Returns once all WAL up to now is in the repository.
+pub fn archive_now(server: &Postgres, control: &OperationControl) -> Outcome<()> {
+    let repository = Repository::of(server, control)?;
+    let mut command = repository.command("check");
+    repository.connect(&mut command, server)?;
+    repository.run(command, "archive the current WAL").map(drop)
+}
+
+/// The size of the running backup's log, and the percentage of the files that it has copied.
+pub fn progress(server: &Postgres) -> (u64, Option<u8>) {
+    let read = || {
+        let file = File::open(log_path(server)).ok()?;
+        let size = file.metadata().ok()?.len();
+        let from = size.saturating_sub(LOG_TAIL_BYTES);
+        let mut tail = vec![0; (size - from) as usize];
+        file.read_exact_at(&mut tail, from).ok()?;
+        Some((size, percentage(&String::from_utf8_lossy(&tail))))
+    };
+    read().unwrap_or((0, None))
+}
+
+/// A line ends with `(768KB, 3.41%) checksum …`.
+fn percentage(log: &str) -> Option<u8> {
+    let (before, _) = log.rsplit_once("%)")?;
+    before.rsplit(' ').next()?.split('.').next()?.parse().ok()
+}

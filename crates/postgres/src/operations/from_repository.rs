@@ -1,0 +1,311 @@
+//! Fills the data directory from a pgBackRest repository: for a replica, for a restore of the
+//! cluster, and for the bootstrap of a copy.
+
+use crate::config_files::{ARCHIVE_LIBRARY_SINCE, restore_command};
+use crate::data_dir::outside::{External, known_externals};
+use crate::data_dir::replaced_data::clear;
+use crate::data_dir::source_query::query_source;
+use crate::data_dir::tool::Tool;
+use crate::data_dir::tree::Tree;
+use crate::data_dir::{copy_layout, own_files, timeline_files};
+use crate::operations::restored;
+use crate::process::control::OperationControl;
+use crate::process::error::{OperationError, Outcome};
+use crate::repository::Repository;
+use crate::repository::archive::Archive;
+use crate::repository::catalog::{Catalog, Tablespace};
+use crate::repository::resolve::{Contents, too_early};
+use crate::server::control_data::major_version;
+use crate::server::entries::Entry;
+use crate::server::file_modes::write_server_file;
+use crate::server::{Postgres, files};
+use crate::settings::backup::{BackupSource, PROGRAM};
+use crate::settings::options::PostgresOptions;
+use pgherd_dynamic_config::Parameters;
+use pgherd_types::{Bound, RecoveryEnd, RestorePoint, SystemId, Timeline, Upstream, WallTime};
+use std::path::{Path, PathBuf};
+use std::time::{Duration, Instant};
+
+/// A new primary archives its history file within this time.
+const HISTORY_TIMEOUT: Duration = Duration::from_secs(10);
+const HISTORY_POLL_INTERVAL: Duration = Duration::from_millis(500);
+/// The parameters with which a copy would use the archive of its source.
+const ARCHIVE_PARAMETERS: [&str; 6] = [
+    "archive_cleanup_command",
+    "archive_command",
+    "archive_library",
+    "archive_mode",
+    "recovery_end_command",
+    "restore_command",
+];
+const SOURCE: &str = "SELECT system_identifier || ' ' || pg_catalog.pg_size_bytes(pg_catalog.current_setting('wal_segment_size')) \
+    || ' ' || CASE WHEN pg_catalog.pg_is_in_recovery() THEN pg_catalog.to_hex(timeline_id) \
+    ELSE pg_catalog.substr(pg_catalog.pg_walfile_name(pg_catalog.pg_current_wal_lsn()), 1, 8) END \
+    FROM pg_catalog.pg_control_system(), pg_catalog.pg_control_checkpoint()";
+
+/// Replaces the files that differ from the backup. The member's own files must have been saved, and
+/// the directory marked as incomplete.
+pub(crate) fn overwrite(
+    server: &Postgres,
+    repository: &Repository<'_>,
+    label: &str,
+    operation: &'static str,
+) -> Outcome<()> {
+    let dir = &server.options.data_dir;
+    // The replay of `CREATE TABLESPACE` would adopt the files that are there now.
+    let in_backup = repository.tablespaces(label)?;
+    let parts = known_externals(server, &server.real_data_dir())?;
+    for part in &parts {
+        if !part.is_wal() && !in_backup.iter().any(|it| it.has_link(&part.link)) {
+            clear(&part.place, false)?;
+        }
+    }
+    let located = |it: &Tablespace| (it.oid, own_location(server, &parts, it));
+    let tablespaces: Vec<_> = in_backup.iter().map(located).collect();
+    let mut arguments = repository.options.arguments(&repository.work);
+    arguments.extend(["--log-level-console=warn", "restore", "--delta"].map(str::to_owned));
+    arguments.extend(repository.restore_arguments(label, dir, &tablespaces));
+    let tool = Tool {
+        what: format!("the restore of the backup {label}"),
+        command: PROGRAM,
+        arguments,
+        env: Vec::new(),
+        operation,
+        log: "backup/restore.log".to_owned(),
+    };
+    tool.run(server, repository.control)?;
+    own_files::restore_with_configuration(server)
+}
+
+/// Members can have a tablespace in different locations: the present one, or else the one that
+/// `tablespace-mapping` gives to a clone.
+fn own_location(server: &Postgres, parts: &[External], tablespace: &Tablespace) -> PathBuf {
+    let present = parts.iter().find(|it| tablespace.has_link(&it.link));
+    let present = present.and_then(|it| it.place.parent()).map(Path::to_owned);
+    let mapped = || {
+        let options = server.current().basebackup.clone();
+        let mut mappings = options.iter().filter_map(copy_layout::mapping);
+        mappings.find_map(|(from, to)| (from == tablespace.destination).then_some(to))
+    };
+    present
+        .or_else(mapped)
+        .unwrap_or_else(|| tablespace.destination.clone())
+}
+
+/// pgBackRest would back up the state directory, and remove it in a restore.
+pub(crate) fn require_separate_state(server: &Postgres) -> Outcome<()> {
+    let state = server.state.path().canonicalize().unwrap_or_default();
+    match state.starts_with(server.real_data_dir()) {
+        true => Err(OperationError::failed(
+            "a restore would remove the state directory, which is inside the data directory; hint: set postgresql.state_dir",
+        )),
+        false => Ok(()),
+    }
+}
+
+/// The parameters that recover a restored backup to this point.
+pub(crate) fn recovery_parameters(
+    repository: &Repository<'_>,
+    point: &RestorePoint,
+    dir: &Path,
+) -> Outcome<Parameters> {
+    let mut parameters = Parameters::new();
+    let mut set = |name: &str, value: String| drop(parameters.insert(name.to_owned(), value));
+    set(
+        "restore_command",
+        repository.options.restore_command(&repository.work, dir),
+    );
+    set("recovery_target_timeline", point.timeline.to_string());
+    if point.bound != Bound::ArchiveEnd {
+        set("recovery_target_lsn", point.lsn.to_string());
+        set(
+            "recovery_target_inclusive",
+            (point.bound == Bound::After).to_string(),
+        );
+    }
+    if let Some((archived, name)) = &point.substitute {
+        let wal = dir.join("pg_wal");
+        repository.fetch(archived, &wal.join(name), dir)?;
+        let done = wal.join(format!("archive_status/{name}.done"));
+        write_server_file(dir, &done, "", repository.postgres.run_as)?;
+        // Reading ahead would find the pages of the next timeline, and end the recovery.
+        if major_version(dir) >= Some(ARCHIVE_LIBRARY_SINCE) {
+            set("recovery_prefetch", "off".to_owned());
+        }
+    }
+    Ok(parameters)
+}
+
+/// A backup from which a replica reaches its source.
+pub(crate) struct ReplicaPlan {
+    pub label: String,
+    timeline: Timeline,
+    backup_timeline: Timeline,
+}
+
+impl ReplicaPlan {
+    /// Changes nothing, so that another method can follow.
+    pub async fn find(
+        server: &Postgres,
+        from: &Upstream,
+        repository: &Repository<'_>,
+    ) -> Outcome<Self> {
+        require_separate_state(server)?;
+        let text = query_source(server, from, &[SOURCE])
+            .await
+            .unwrap_or_default();
+        let (system_id, segment, timeline) = parse_source(&text).ok_or_else(|| {
+            OperationError::failed(format!("could not query the timeline of {}", from.member))
+        })?;
+        let deadline = Instant::now() + HISTORY_TIMEOUT;
+        loop {
+            let catalog = repository.catalog_of(Some(system_id))?;
+            let files = crate::data_dir::wal_files::WalFiles {
+                dir: Default::default(),
+                segment,
+            };
+            let archive = repository.archive(&catalog, files)?;
+            if archive.latest_timeline() >= timeline
+                || catalog.backups.is_empty()
+                || Instant::now() >= deadline
+            {
+                return Self::choose(&catalog, &archive, timeline);
+            }
+            std::thread::sleep(HISTORY_POLL_INTERVAL);
+        }
+    }
+
+    /// A standby follows the highest timeline in the archive.
+    fn choose(catalog: &Catalog, archive: &Archive, timeline: Timeline) -> Outcome<Self> {
+        let backup = archive.history(timeline).usable_backup(catalog);
+        let backup = backup
+            .filter(|_| archive.latest_timeline() == timeline)
+            .ok_or_else(|| {
+                OperationError::failed(format!(
+                    "the repository has no backup with complete WAL up to timeline {timeline}"
+                ))
+            })?;
+        Ok(Self {
+            label: backup.label.clone(),
+            timeline,
+            backup_timeline: backup.timeline,
+        })
+    }
+
+    /// Makes the restored backup follow the source's timeline, although the placeholders of skipped
+    /// IDs may not be archived yet.
+    pub fn prepare_recovery(&self, server: &Postgres, repository: &Repository<'_>) -> Outcome<()> {
+        let dir = &server.options.data_dir;
+        for number in self.backup_timeline.next().0..=self.timeline.0 {
+            let name = format!("{number:08X}.history");
+            let path = dir.join("pg_wal").join(&name);
+            match repository.fetch(&name, &path, dir) {
+                Err(OperationError::Failed(_)) if number < self.timeline.0 => {
+                    write_server_file(dir, &path, timeline_files::UNUSED, server.options.run_as)?;
+                }
+                fetched => fetched?,
+            }
+        }
+        restore_command::request_archive(server, true)
+    }
+}
+
+fn parse_source(text: &str) -> Option<(SystemId, u64, Timeline)> {
+    let mut words = text.split(' ');
+    let system_id = SystemId(words.next()?.parse::<i64>().ok()?.cast_unsigned());
+    let segment = words.next()?.parse().ok()?;
+    Some((
+        system_id,
+        segment,
+        Timeline(u32::from_str_radix(words.next()?, 16).ok()?),
+    ))
+}
+
+/// Restores and recovers the backup of another cluster in the empty data directory.
+///
+/// The archive can be read only with a control file, so a likely backup is restored first. If the
+/// target needs another one, only the difference is transferred.
+pub(crate) fn bootstrap(
+    server: &Postgres,
+    source: &BackupSource,
+    control: &OperationControl,
+) -> Outcome<()> {
+    let (dir, work) = (
+        &server.options.data_dir,
+        server.options.backup_dir().join("source"),
+    );
+    require_unused_repository(&server.options, server.options.backup_dir(), control)?;
+    let repository = Repository::open(&source.repository, &server.options, work, control)?;
+    let likely = likely_backup(&repository.catalog_of(None)?, &source.target.end)?;
+    log::info!(
+        "restoring the backup {likely} from the repository {}",
+        source.repository.location
+    );
+    overwrite(server, &repository, &likely, "bootstrap")?;
+    let point = Contents::read(&repository, dir)?
+        .resolve(&source.target, None)?
+        .point;
+    if point.backup != likely {
+        overwrite(server, &repository, &point.backup, "bootstrap")?;
+    }
+    detach(server, dir)?;
+    log::info!(
+        "recovering the backup {} to {} on timeline {}",
+        point.backup,
+        point.lsn,
+        point.timeline
+    );
+    restored::replay(
+        server,
+        recovery_parameters(&repository, &point, dir)?,
+        None,
+        control,
+    )
+}
+
+/// All copies have the system identifier of their source, so pgBackRest would let them share a stanza.
+pub(crate) fn require_unused_repository(
+    options: &PostgresOptions,
+    work: PathBuf,
+    control: &OperationControl,
+) -> Outcome<()> {
+    let Some(own) = &options.backup else {
+        return Ok(());
+    };
+    match Repository::open(own, options, work, control)?.catalog()? {
+        Some(_) => Err(OperationError::failed(format!(
+            "the repository {} already has the stanza {}, but a cluster that is created from a backup needs a new one; hint: choose another repository for its own backups",
+            own.location, own.stanza
+        ))),
+        None => Ok(()),
+    }
+}
+
+/// Fails if the list of backups already shows that the target cannot be reached.
+pub(crate) fn likely_backup(catalog: &Catalog, end: &RecoveryEnd) -> Outcome<String> {
+    let backups: Vec<_> = catalog.backups.iter().collect();
+    let found = backups.iter().rfind(|backup| match end {
+        RecoveryEnd::Time(time) => backup.started_at <= WallTime(time / 1000),
+        RecoveryEnd::Lsn(lsn) => backup.stop_lsn <= *lsn,
+        RecoveryEnd::Latest | RecoveryEnd::Name(_) => true,
+    });
+    found
+        .map(|it| it.label.clone())
+        .ok_or_else(|| too_early(&backups))
+}
+
+/// Removes everything with which the restored configuration refers to the archive of its source.
+fn detach(server: &Postgres, dir: &Path) -> Outcome<()> {
+    let cache = dir.join("patroni.dynamic.json");
+    files::if_present(&cache, std::fs::remove_file(&cache))?;
+    let tree = Tree::read(dir, |it| Entry::of(it.as_os_str()) != Entry::Data)?;
+    for (path, kind) in tree.files {
+        if kind.is_file() && path.to_string_lossy().contains(".conf") {
+            let is_unwanted = |name: &str| {
+                ARCHIVE_PARAMETERS.contains(&name.strip_prefix("pgherd.suspended_").unwrap_or(name))
+            };
+            crate::config_files::auto_conf::remove_from(server, dir, &dir.join(path), is_unwanted)?;
+        }
+    }
+    Ok(())
+}

@@ -1,0 +1,234 @@
+//! Runs pgBackRest for one repository, and interprets its contents.
+//!
+//! - `catalog` is the list of backups, and `archive` the index of the archived WAL.
+//! - `records` reads commits from the archive.
+//! - `resolve` turns an operator's target into a backup, a timeline and a WAL position.
+
+pub(crate) mod archive;
+pub(crate) mod catalog;
+pub(crate) mod records;
+pub(crate) mod resolve;
+
+use crate::config_files::passfile;
+use crate::data_dir::tool::one_time_password;
+use crate::process::control::OperationControl;
+use crate::process::environment::prefer_password_file;
+use crate::process::error::{OperationError, Outcome, Tried};
+use crate::server::Postgres;
+use crate::server::connection::Address;
+use crate::server::files;
+use crate::server::session::own_address;
+use crate::server::state_dir::{make_parents, write_private};
+use crate::settings::backup::{PROGRAM, RepositoryOptions};
+use crate::settings::options::PostgresOptions;
+use std::os::unix::process::CommandExt;
+use std::path::{Path, PathBuf};
+use std::process::Command;
+use std::time::Duration;
+
+/// The limit for a command that transfers at most one WAL segment, or lists the repository.
+pub(crate) const SHORT_TIMEOUT: Duration = Duration::from_secs(120);
+/// The libpq keywords of the superuser that pgBackRest gets as environment variables.
+const KEYWORDS: [&str; 4] = ["sslmode", "sslcert", "sslkey", "sslrootcert"];
+
+/// Fails if pgBackRest is not installed.
+pub fn require_pgbackrest() -> Outcome<()> {
+    let path = std::env::var_os("PATH").unwrap_or_default();
+    match std::env::split_paths(&path).any(|dir| dir.join(PROGRAM).is_file()) {
+        true => Ok(()),
+        false => Err(OperationError::failed(format!(
+            "{PROGRAM} was not found in PATH; hint: install the package pgbackrest, version 2.41 or later"
+        ))),
+    }
+}
+
+pub(crate) struct Repository<'a> {
+    pub options: &'a RepositoryOptions,
+    pub postgres: &'a PostgresOptions,
+    /// Holds the generated configuration, logs and temporary files.
+    pub work: PathBuf,
+    pub control: &'a OperationControl,
+}
+
+impl<'a> Repository<'a> {
+    /// Writes pgBackRest's configuration if it has changed.
+    pub fn open(
+        options: &'a RepositoryOptions,
+        postgres: &'a PostgresOptions,
+        work: PathBuf,
+        control: &'a OperationControl,
+    ) -> Outcome<Self> {
+        require_pgbackrest()?;
+        make_parents(&work.join("pgbackrest.conf"), postgres.run_as)?;
+        let file = options.config_file(&work);
+        if let Some(text) = options.config_text(&work)
+            && files::read(&file)?.as_deref() != Some(text.as_bytes())
+        {
+            write_private(&file, &text, postgres.run_as)?;
+        }
+        Ok(Self {
+            options,
+            postgres,
+            work,
+            control,
+        })
+    }
+
+    /// The repository of the section `backup`.
+    pub fn of(server: &'a Postgres, control: &'a OperationControl) -> Outcome<Self> {
+        let options = server.options.backup.as_ref().ok_or_else(|| {
+            OperationError::failed(
+                "this member has no backup section; hint: add it, and restart the agent",
+            )
+        })?;
+        Self::open(
+            options,
+            &server.options,
+            server.options.backup_dir(),
+            control,
+        )
+    }
+
+    /// Only errors are printed, so the output of a successful command is its result.
+    pub fn command(&self, name: &str) -> Command {
+        self.verbose_command(name, "error")
+    }
+
+    pub fn verbose_command(&self, name: &str, log_level: &str) -> Command {
+        let mut command = self.postgres.in_clean_environment(Command::new(PROGRAM));
+        command
+            .args(self.options.arguments(&self.work))
+            .arg(format!("--log-level-console={log_level}"))
+            .args(["--log-level-stderr=off", "--no-log-timestamp", name])
+            .process_group(0);
+        command
+    }
+
+    /// Lets a command connect to the server as the agent does.
+    pub fn connect(&self, command: &mut Command, server: &Postgres) -> Outcome<()> {
+        let options = server.current();
+        let (superuser, port) = (&options.superuser, options.listen_port);
+        let user = options.user_of(superuser);
+        command.args([
+            path_argument(&options.data_dir),
+            format!("--pg1-port={port}"),
+            format!("--pg1-user={user}"),
+            format!("--pg1-database={}", options.database),
+        ]);
+        match own_address(server) {
+            Address::Own(host, ..) | Address::Tcp(host, _) => command.env("PGHOST", host),
+            Address::Socket(Some(directory), _) => command.env("PGHOST", directory),
+            Address::Socket(None, _) => command.env_remove("PGHOST"),
+        };
+        for keyword in KEYWORDS {
+            command.envs(
+                superuser
+                    .extra
+                    .get(keyword)
+                    .map(|it| (format!("PG{}", keyword.to_uppercase()), it)),
+            );
+        }
+        let file = self.work.join("pgpass");
+        if passfile::write(&file, "*", port, &user, superuser, options.run_as)? {
+            command.env("PGPASSFILE", file);
+        }
+        prefer_password_file(command);
+        Ok(())
+    }
+
+    /// A path for a file that the caller removes.
+    pub fn temporary(&self) -> Outcome<PathBuf> {
+        Ok(self
+            .work
+            .join(format!("temporary.{}", &one_time_password()?[..12])))
+    }
+
+    /// Runs a short command, and returns its output. `what` completes "could not …".
+    pub fn run(&self, command: Command, what: &str) -> Outcome<String> {
+        let log = self.temporary()?;
+        let output = self.run_logged(command, what, &log, SHORT_TIMEOUT);
+        let _ = std::fs::remove_file(log);
+        output
+    }
+
+    pub fn run_logged(
+        &self,
+        command: Command,
+        what: &str,
+        log: &Path,
+        timeout: Duration,
+    ) -> Outcome<String> {
+        let context = format!("could not {what} (repository {})", self.options.location);
+        let ran =
+            (self.postgres).run_within(timeout, PROGRAM, command, log, self.control, |_| Ok(()));
+        let output = ran.map_err(|e| e.with_context(&context))?;
+        if output.success {
+            return Ok(output.stderr);
+        }
+        let error = output.stderr.find("ERROR").map(|at| &output.stderr[at..]);
+        let lines = error.unwrap_or(&output.stderr).lines().take(3);
+        let lines: Vec<_> = lines.map(str::trim).collect();
+        Err(OperationError::failed(format!(
+            "{context}: {}",
+            lines.join(" ")
+        )))
+    }
+
+    pub fn run_json<T: serde::de::DeserializeOwned>(
+        &self,
+        mut command: Command,
+        what: &str,
+    ) -> Outcome<T> {
+        command.args(["--repo=1", "--output=json"]);
+        serde_json::from_str(&self.run(command, what)?)
+            .tried(|| format!("{what} with this version of pgBackRest"))
+    }
+
+    /// Downloads an archived file. pgBackRest selects the archive by the control file in `data_dir`.
+    pub fn fetch(&self, name: &str, to: &Path, data_dir: &Path) -> Outcome<()> {
+        let mut command = self.command("archive-get");
+        command
+            .args([&path_argument(data_dir), "--no-archive-async", name])
+            .arg(to);
+        self.run(command, &format!("read {name} from the archive"))
+            .map(drop)
+    }
+
+    /// The arguments that restore a backup without any recovery settings. They neutralize the
+    /// options of a user's file that would lead to other directories.
+    pub fn restore_arguments(
+        &self,
+        label: &str,
+        data_dir: &Path,
+        tablespaces: &[(u32, PathBuf)],
+    ) -> Vec<String> {
+        let own = [format!("--set={label}"), path_argument(data_dir)];
+        let fixed = [
+            "--repo=1",
+            "--type=none",
+            "--no-link-all",
+            "--reset-link-map",
+            "--reset-recovery-option",
+            "--reset-db-include",
+            "--reset-db-exclude",
+        ];
+        let mapping =
+            |(oid, path): &(u32, PathBuf)| format!("--tablespace-map={oid}={}", path.display());
+        let reset = tablespaces.is_empty().then_some("--reset-tablespace-map");
+        let fixed = fixed.into_iter().chain(reset).map(str::to_owned);
+        own.into_iter()
+            .chain(fixed)
+            .chain(tablespaces.iter().map(mapping))
+            .collect()
+    }
+}
+
+pub(crate) fn path_argument(data_dir: &Path) -> String {
+    format!("--pg1-path={}", data_dir.display())
+}
+
+/// A time in messages.
+pub fn time_text(at: pgherd_types::WallTime) -> String {
+    let time = jiff::Timestamp::from_millisecond(at.0).unwrap_or_default();
+    time.strftime("%Y-%m-%d %H:%M:%S+00").to_string()
+}

@@ -1,0 +1,371 @@
+//! An index of the archived WAL: the timelines, their history and their segments.
+
+use super::Repository;
+use super::catalog::{Backup, Catalog};
+use crate::data_dir::timeline_files;
+use crate::data_dir::wal_files::{WalFiles, number_in};
+use crate::process::error::Outcome;
+use crate::server::files;
+use crate::server::state_dir::write_private;
+use pgherd_types::{Lsn, Timeline, WallTime};
+use serde::Deserialize;
+use std::collections::BTreeMap;
+
+#[derive(Debug)]
+pub(crate) struct Archive {
+    /// Only for names and sizes.
+    pub files: WalFiles,
+    /// Without the placeholders of skipped IDs.
+    pub timelines: BTreeMap<Timeline, ArchivedTimeline>,
+    /// Including them.
+    pub highest_timeline: Timeline,
+}
+
+#[derive(Default, Debug)]
+pub(crate) struct ArchivedTimeline {
+    /// Each ancestor and where it was left, the oldest first.
+    pub ancestors: Vec<(Timeline, Lsn)>,
+    /// When the history file was archived.
+    pub created_at: Option<WallTime>,
+    pub segments: BTreeMap<u64, Segment>,
+}
+
+#[derive(Copy, Clone, Debug)]
+pub(crate) struct Segment {
+    /// By the repository's clock, rounded down to a second.
+    pub archived_at: WallTime,
+    pub is_partial: bool,
+}
+
+/// The part of a history that was written on one timeline.
+#[derive(Copy, Clone, PartialEq, Eq, Debug)]
+pub(crate) struct Span {
+    pub timeline: Timeline,
+    pub from: Lsn,
+    pub to: Lsn,
+}
+
+/// The WAL that leads to one timeline.
+pub(crate) struct History<'a> {
+    pub archive: &'a Archive,
+    /// The oldest first; never empty.
+    pub spans: Vec<Span>,
+}
+
+#[derive(Deserialize)]
+struct Entry {
+    /// Absent for a directory.
+    time: Option<i64>,
+}
+
+impl Repository<'_> {
+    pub fn archive(&self, catalog: &Catalog, files: WalFiles) -> Outcome<Archive> {
+        let dir = format!("archive/{}/{}", self.options.stanza, catalog.archive_id);
+        let mut command = self.command("repo-ls");
+        command.args(["--recurse", &dir]);
+        let entries: BTreeMap<String, Entry> = self.run_json(command, "list the archived WAL")?;
+        let mut archive = Archive::new(files);
+        for (path, entry) in &entries {
+            let Some(time) = entry.time else { continue };
+            let (name, at) = (
+                path.rsplit('/').next().unwrap_or(path),
+                WallTime(time * 1000),
+            );
+            if name.len() == 16 && name.ends_with(".history") {
+                let cached = format!("{}.{time}.{name}", catalog.system_id);
+                archive.add_history(
+                    name,
+                    &self.history_text(&format!("{dir}/{name}"), &cached)?,
+                    at,
+                );
+            } else {
+                archive.add_segment(name, at);
+            }
+        }
+        Ok(archive)
+    }
+
+    /// Each file is downloaded only once.
+    fn history_text(&self, path: &str, cached: &str) -> Outcome<String> {
+        let cached = self.work.join(cached);
+        if let Some(text) = files::read(&cached)? {
+            return Ok(String::from_utf8_lossy(&text).into_owned());
+        }
+        let mut command = self.command("repo-get");
+        command.args(["--repo=1", path]);
+        let text = self.run(command, "read a timeline history file")?;
+        write_private(&cached, &text, self.postgres.run_as).map(|()| text)
+    }
+}
+
+fn timeline_in(name: &str) -> Option<Timeline> {
+    u32::from_str_radix(name.get(..8)?, 16).ok().map(Timeline)
+}
+
+impl Archive {
+    fn new(files: WalFiles) -> Self {
+        Self {
+            files,
+            timelines: BTreeMap::new(),
+            highest_timeline: Timeline(1),
+        }
+    }
+
+    fn add_history(&mut self, name: &str, text: &str, at: WallTime) {
+        let Some(timeline) = timeline_in(name) else {
+            return;
+        };
+        self.highest_timeline = self.highest_timeline.max(timeline);
+        let rows = timeline_files::parse(text);
+        if !rows.is_empty() {
+            let entry = self.timelines.entry(timeline).or_default();
+            entry.ancestors = rows.iter().map(|it| (it.timeline, it.switch_lsn)).collect();
+            entry.created_at = Some(at);
+        }
+    }
+
+    /// pgBackRest appends a hyphen and a checksum to the name.
+    fn add_segment(&mut self, name: &str, archived_at: WallTime) {
+        let Some((name, _)) = name.split_once('-').filter(|_| !name.ends_with(".tmp")) else {
+            return;
+        };
+        let complete = name.strip_suffix(".partial").unwrap_or(name);
+        let (Some(timeline), Some(number)) =
+            (timeline_in(name), number_in(complete, self.files.segment))
+        else {
+            return;
+        };
+        self.highest_timeline = self.highest_timeline.max(timeline);
+        let is_partial = complete != name;
+        let segments = &mut self.timelines.entry(timeline).or_default().segments;
+        if !is_partial || !segments.contains_key(&number) {
+            segments.insert(
+                number,
+                Segment {
+                    archived_at,
+                    is_partial,
+                },
+            );
+        }
+    }
+
+    pub fn latest_timeline(&self) -> Timeline {
+        self.timelines
+            .keys()
+            .next_back()
+            .map_or(Timeline(1), |it| *it)
+    }
+
+    /// Describes a timeline above that of the primary. Only another cluster can have archived it.
+    pub fn foreign_timeline(&self, own: Timeline) -> Option<String> {
+        let latest = Some(self.latest_timeline()).filter(|it| *it > own)?;
+        Some(format!(
+            "the archive has timeline {latest}, but the primary is on timeline {own}, so a copy of this cluster may be writing into the repository; hint: give the copy another one, and restore only with --timeline"
+        ))
+    }
+
+    pub fn history(&self, timeline: Timeline) -> History<'_> {
+        let ancestors = self
+            .timelines
+            .get(&timeline)
+            .map(|it| it.ancestors.as_slice());
+        self.history_with(timeline, ancestors.unwrap_or_default())
+    }
+
+    /// A recovery may record an ancestor that it has not reached, so the positions can decrease.
+    pub fn history_with(&self, timeline: Timeline, ancestors: &[(Timeline, Lsn)]) -> History<'_> {
+        let mut spans = vec![Span {
+            timeline,
+            from: Lsn(0),
+            to: Lsn(u64::MAX),
+        }];
+        for (ancestor, left_at) in ancestors.iter().rev() {
+            let mut to = *left_at;
+            if let Some(next) = spans.last_mut() {
+                to = to.min(next.to);
+                next.from = to;
+            }
+            spans.push(Span {
+                timeline: *ancestor,
+                from: Lsn(0),
+                to,
+            });
+        }
+        spans.retain(|it| it.from < it.to);
+        spans.reverse();
+        History {
+            archive: self,
+            spans,
+        }
+    }
+
+    pub fn segment(&self, timeline: Timeline, number: u64) -> Option<Segment> {
+        self.timelines
+            .get(&timeline)?
+            .segments
+            .get(&number)
+            .copied()
+    }
+}
+
+impl History<'_> {
+    pub fn span_at(&self, lsn: Lsn) -> Span {
+        let span = self.spans.iter().rfind(|it| it.from <= lsn);
+        *span.unwrap_or(&self.spans[0])
+    }
+
+    /// The last timeline.
+    pub fn tip(&self) -> Span {
+        self.span_at(Lsn(u64::MAX))
+    }
+
+    /// The timeline whose file holds this segment. A timeline's first file begins with its parent's WAL.
+    pub fn timeline_of(&self, number: u64) -> Timeline {
+        self.span_at(Lsn(self.archive.files.begin_of(number + 1).0 - 1))
+            .timeline
+    }
+
+    /// The name of the archived file. A partial one is usable only at the end of the history.
+    pub fn file(&self, number: u64) -> Option<(String, Segment)> {
+        let timeline = self.timeline_of(number);
+        let (name, segment) = (
+            self.archive.files.name(timeline, number),
+            self.archive.segment(timeline, number)?,
+        );
+        match segment.is_partial {
+            false => Some((name, segment)),
+            true => (timeline == self.tip().timeline).then(|| (format!("{name}.partial"), segment)),
+        }
+    }
+
+    pub fn last_segment(&self) -> Option<u64> {
+        self.spans.iter().rev().find_map(|span| {
+            let numbers = self.archive.timelines.get(&span.timeline)?.segments.keys();
+            numbers
+                .rev()
+                .copied()
+                .find(|it| self.timeline_of(*it) == span.timeline && self.file(*it).is_some())
+        })
+    }
+
+    /// The first segment from this position on that is not archived.
+    pub fn first_missing(&self, from: Lsn) -> u64 {
+        let mut number = self.archive.files.number_at(from);
+        while self.file(number).is_some() {
+            number += 1;
+        }
+        number
+    }
+
+    /// The name of a missing segment from this position on, if a later one is archived.
+    pub fn gap(&self, from: Lsn) -> Option<String> {
+        let missing = self.first_missing(from);
+        (self.last_segment() > Some(missing))
+            .then(|| self.archive.files.name(self.timeline_of(missing), missing))
+    }
+
+    /// The backups of this history, the oldest first.
+    pub fn backups<'c>(&self, catalog: &'c Catalog) -> Vec<&'c Backup> {
+        let contains = |backup: &&Backup| {
+            let mut spans = self.spans.iter();
+            spans.any(|it| it.timeline == backup.timeline && backup.stop_lsn <= it.to)
+        };
+        catalog.backups.iter().filter(contains).collect()
+    }
+
+    /// The latest backup, if all WAL since then is archived.
+    pub fn usable_backup<'c>(&self, catalog: &'c Catalog) -> Option<&'c Backup> {
+        let is_archived = |it: &&Backup| {
+            self.file(self.archive.files.number_at(it.start_lsn))
+                .is_some()
+        };
+        self.backups(catalog)
+            .pop()
+            .filter(is_archived)
+            .filter(|it| self.gap(it.start_lsn).is_none())
+    }
+
+    /// Up to where both histories have the same WAL.
+    pub fn shared_with(&self, other: &Self) -> Lsn {
+        let shared = self.spans.iter().filter_map(|ours| {
+            let theirs = other.spans.iter().find(|it| it.timeline == ours.timeline)?;
+            Some(ours.to.min(theirs.to))
+        });
+        shared.max().unwrap_or_default()
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    const SEGMENT: u64 = 16 << 20;
+
+    /// Timeline 2 follows a failover in segment 5. Timeline 4 is a restore into segment 3.
+    fn archive() -> Archive {
+        let mut archive = Archive::new(WalFiles {
+            dir: "".into(),
+            segment: SEGMENT,
+        });
+        archive.add_history("00000002.history", "1\t0/5000100\tfailover\n", WallTime(0));
+        archive.add_history("00000003.history", timeline_files::UNUSED, WallTime(0));
+        archive.add_history(
+            "00000004.history",
+            "1\t0/5000100\ta\n2\t0/3000100\tb\n",
+            WallTime(0),
+        );
+        let segments = [
+            (1, "02"),
+            (1, "03"),
+            (1, "04"),
+            (1, "05.partial"),
+            (2, "05"),
+            (2, "07"),
+            (4, "03"),
+        ];
+        for (timeline, end) in segments {
+            archive.add_segment(
+                &format!("{timeline:08X}00000000000000{end}-c0ffee.zst"),
+                WallTime(0),
+            );
+        }
+        archive.add_segment(
+            "000000020000000000000006-c0ffee.zst.pgbackrest.tmp",
+            WallTime(0),
+        );
+        archive
+    }
+
+    #[test]
+    fn each_history_reads_its_own_files() {
+        let archive = archive();
+        let file = |timeline, number| {
+            archive
+                .history(Timeline(timeline))
+                .file(number)
+                .map(|it| it.0)
+        };
+        assert_eq!(file(1, 5).unwrap(), "000000010000000000000005.partial");
+        assert_eq!(file(2, 5).unwrap(), "000000020000000000000005");
+        assert_eq!(file(4, 3).unwrap(), "000000040000000000000003");
+        assert_eq!(file(4, 4), None);
+        assert!(!archive.timelines.contains_key(&Timeline(3)));
+    }
+
+    #[test]
+    fn only_a_missing_segment_before_an_archived_one_is_a_gap() {
+        let archive = archive();
+        let gap = |timeline| archive.history(Timeline(timeline)).gap(Lsn(2 * SEGMENT));
+        assert_eq!(gap(2).as_deref(), Some("000000020000000000000006"));
+        assert_eq!((gap(1), gap(4)), (None, None));
+    }
+
+    #[test]
+    fn histories_share_the_wal_before_their_fork() {
+        let archive = archive();
+        let shared = archive
+            .history(Timeline(2))
+            .shared_with(&archive.history(Timeline(4)));
+        assert_eq!(shared, Lsn(0x300_0100));
+    }
+}

@@ -1,0 +1,222 @@
+//! The backups of a stanza, from `pgbackrest info`.
+
+use super::Repository;
+use crate::process::error::{OperationError, Outcome};
+use pgherd_types::{BackupKind, Lsn, SystemId, Timeline, WallTime};
+use serde::Deserialize;
+use std::path::{Path, PathBuf};
+
+/// The status codes of `info`.
+const NO_STANZA: [u32; 2] = [1, 3];
+const READABLE: [u32; 2] = [0, 2];
+
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub struct Backup {
+    pub label: String,
+    pub kind: BackupKind,
+    /// Both times are rounded down to a second.
+    pub started_at: WallTime,
+    pub finished_at: WallTime,
+    pub timeline: Timeline,
+    pub start_lsn: Lsn,
+    /// The backup is consistent from this position on.
+    pub stop_lsn: Lsn,
+    /// The size of the restored data directory.
+    pub bytes: u64,
+    /// What this backup has added to the repository.
+    pub stored_bytes: u64,
+}
+
+impl Backup {
+    /// The earliest time to which the backup can certainly be recovered.
+    pub fn consistent_at(&self) -> WallTime {
+        WallTime(self.finished_at.0 + 1000)
+    }
+}
+
+/// The current system of a stanza. A major upgrade or its revert begins a new one.
+#[derive(Clone, Debug)]
+pub(crate) struct Catalog {
+    pub system_id: SystemId,
+    pub major_version: u32,
+    /// The directory of its WAL, such as `15-1`.
+    pub archive_id: String,
+    /// The oldest first.
+    pub backups: Vec<Backup>,
+    /// The number of full backups of all systems, to which retention applies.
+    pub full_backups: usize,
+}
+
+#[derive(Deserialize)]
+struct StanzaInfo {
+    status: Status,
+    #[serde(default)]
+    repo: Vec<RepoInfo>,
+    db: Vec<SystemInfo>,
+    backup: Vec<BackupInfo>,
+}
+
+#[derive(Deserialize)]
+struct RepoInfo {
+    status: Status,
+}
+
+#[derive(Deserialize)]
+struct Status {
+    code: u32,
+    message: String,
+}
+
+#[derive(Deserialize)]
+struct SystemInfo {
+    id: u32,
+    #[serde(rename = "system-id")]
+    system_id: u64,
+    version: String,
+}
+
+#[derive(Deserialize)]
+struct BackupInfo {
+    label: String,
+    #[serde(rename = "type")]
+    kind: BackupKind,
+    database: Numbered,
+    timestamp: Interval<i64>,
+    archive: Interval<Option<String>>,
+    /// Absent for an offline backup.
+    lsn: Option<Interval<String>>,
+    info: Sizes,
+    /// Only with `--set`.
+    tablespace: Option<Vec<Tablespace>>,
+}
+
+#[derive(Deserialize)]
+struct Numbered {
+    id: u32,
+}
+
+#[derive(Deserialize)]
+struct Interval<T> {
+    start: T,
+    stop: T,
+}
+
+#[derive(Deserialize)]
+struct Sizes {
+    size: u64,
+    repository: StoredSize,
+}
+
+#[derive(Deserialize)]
+struct StoredSize {
+    delta: u64,
+}
+
+#[derive(Deserialize)]
+pub(crate) struct Tablespace {
+    pub oid: u32,
+    /// Its location on the member that took the backup.
+    pub destination: PathBuf,
+}
+
+impl Tablespace {
+    /// Whether this is its link in `pg_tblspc`.
+    pub fn has_link(&self, link: &Path) -> bool {
+        link.ends_with(self.oid.to_string())
+    }
+}
+
+impl BackupInfo {
+    fn backup(&self) -> Option<Backup> {
+        let (lsn, segment) = (self.lsn.as_ref()?, self.archive.stop.as_ref()?);
+        Some(Backup {
+            label: self.label.clone(),
+            kind: self.kind,
+            started_at: WallTime(self.timestamp.start.saturating_mul(1000)),
+            finished_at: WallTime(self.timestamp.stop.saturating_mul(1000)),
+            timeline: Timeline(u32::from_str_radix(segment.get(..8)?, 16).ok()?),
+            start_lsn: lsn.start.parse().ok()?,
+            stop_lsn: lsn.stop.parse().ok()?,
+            bytes: self.info.size,
+            stored_bytes: self.info.repository.delta,
+        })
+    }
+}
+
+impl Repository<'_> {
+    /// `None` if the stanza does not exist.
+    pub fn catalog(&self) -> Outcome<Option<Catalog>> {
+        let Some(stanza) = self.info(None)? else {
+            return Ok(None);
+        };
+        let Some(system) = stanza.db.iter().max_by_key(|it| it.id) else {
+            return Ok(None);
+        };
+        let own = stanza
+            .backup
+            .iter()
+            .filter(|it| it.database.id == system.id);
+        let full = stanza
+            .backup
+            .iter()
+            .filter(|it| it.kind == BackupKind::Full);
+        Ok(Some(Catalog {
+            system_id: SystemId(system.system_id),
+            major_version: system.version.parse().unwrap_or(0),
+            archive_id: format!("{}-{}", system.version, system.id),
+            backups: own.filter_map(BackupInfo::backup).collect(),
+            full_backups: full.count(),
+        }))
+    }
+
+    /// Fails unless the stanza exists, and belongs to this system if one is given.
+    pub fn catalog_of(&self, system_id: Option<SystemId>) -> Outcome<Catalog> {
+        let (location, stanza) = (&self.options.location, &self.options.stanza);
+        match self.catalog()? {
+            None => Err(OperationError::failed(format!(
+                "the repository {location} has no stanza {stanza}; hint: check its location, that it is mounted, and the name of the cluster"
+            ))),
+            Some(found) if system_id.is_some_and(|it| it != found.system_id) => {
+                Err(OperationError::failed(format!(
+                    "the stanza {stanza} in the repository {location} belongs to another cluster (system identifier {}); hint: set backup.stanza, or use another repository; after a manual major upgrade, run pgbackrest stanza-upgrade",
+                    found.system_id
+                )))
+            }
+            Some(found) => Ok(found),
+        }
+    }
+
+    /// The tablespaces in a backup. Fails if the backup no longer exists.
+    pub fn tablespaces(&self, label: &str) -> Outcome<Vec<Tablespace>> {
+        let backups = self
+            .info(Some(label))?
+            .map(|it| it.backup)
+            .unwrap_or_default();
+        let backup = backups.into_iter().find(|it| it.label == label);
+        let backup = backup.ok_or_else(|| {
+            OperationError::failed(format!("the backup {label} no longer exists"))
+        })?;
+        Ok(backup.tablespace.unwrap_or_default())
+    }
+
+    /// `info` succeeds even if it cannot read the repository.
+    fn info(&self, label: Option<&str>) -> Outcome<Option<StanzaInfo>> {
+        let mut command = self.command("info");
+        command.args(label.map(|it| format!("--set={it}")));
+        let stanza = self
+            .run_json::<Vec<StanzaInfo>>(command, "list the backups")?
+            .pop();
+        let Some(stanza) = stanza.filter(|it| !NO_STANZA.contains(&it.status.code)) else {
+            return Ok(None);
+        };
+        if READABLE.contains(&stanza.status.code) {
+            return Ok(Some(stanza));
+        }
+        let status = stanza.repo.first().map_or(&stanza.status, |it| &it.status);
+        Err(OperationError::failed(format!(
+            "could not read the repository {}: {}; hint: check the section backup, and access to the storage",
+            self.options.location,
+            status.message.lines().next().unwrap_or_default()
+        )))
+    }
+}

@@ -1,0 +1,111 @@
+//! Reads WAL records from the archive, one downloaded segment at a time.
+
+use super::Repository;
+use super::archive::History;
+use crate::data_dir::wal_reader::{RECORD_HEADER, WalReader, field};
+use crate::process::error::Outcome;
+use pgherd_types::Lsn;
+use std::cell::RefCell;
+use std::ops::ControlFlow;
+use std::path::{Path, PathBuf};
+
+/// Microseconds from the Unix epoch to PostgreSQL's.
+const POSTGRES_EPOCH: i64 = 946_684_800_000_000;
+/// Resource managers and record types, which are the same in all supported versions.
+const RESTORE_POINT: (u8, u8) = (0, 0x70);
+const COMMIT: (u8, u8) = (1, 0x00);
+const COMMIT_PREPARED: (u8, u8) = (1, 0x30);
+const CREATE_TABLESPACE: (u8, u8) = (5, 0x00);
+
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub(crate) struct Record {
+    pub start: Lsn,
+    pub end: Lsn,
+    pub kind: Kind,
+}
+
+/// Times are in microseconds since the Unix epoch.
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub(crate) enum Kind {
+    Commit(i64),
+    RestorePoint(i64, String),
+    CreateTablespace,
+    Other,
+}
+
+impl Repository<'_> {
+    /// Visits the records from `from` on, until `visit` stops or the archive ends. `data_dir` has a
+    /// control file of the archive's system.
+    pub fn scan(
+        &self,
+        history: &History<'_>,
+        data_dir: &Path,
+        from: Lsn,
+        mut visit: impl FnMut(Record) -> ControlFlow<()>,
+    ) -> Outcome<()> {
+        let (file, fetched) = (self.temporary()?, RefCell::new(Ok(())));
+        let mut reader = WalReader::new(history.archive.files.segment, |number| {
+            let _ = std::fs::remove_file(&file);
+            match history
+                .file(number)
+                .map(|(name, _)| self.fetch(&name, &file, data_dir))
+            {
+                Some(Ok(())) => return file.clone(),
+                Some(error) => *fetched.borrow_mut() = error,
+                None => {}
+            }
+            PathBuf::new()
+        });
+        reader.seek_page(from);
+        while let Some(record) = reader.next() {
+            let (start, end, kind) = (
+                record.start,
+                record.end,
+                kind(reader.head()).unwrap_or(Kind::Other),
+            );
+            if start >= from && visit(Record { start, end, kind }).is_break() {
+                break;
+            }
+        }
+        drop(reader);
+        let _ = std::fs::remove_file(&file);
+        fetched.into_inner()
+    }
+}
+
+/// `head` is the beginning of a record, including its header.
+fn kind(head: &[u8]) -> Option<Kind> {
+    let [info, manager] = field(head, 16);
+    // In a transaction record the highest bit is a flag.
+    let mask = if manager == COMMIT.0 { 0x70 } else { 0xF0 };
+    let time =
+        |data: &[u8]| Some(i64::from_ne_bytes(*data.first_chunk()?).saturating_add(POSTGRES_EPOCH));
+    Some(match (manager, info & mask) {
+        COMMIT | COMMIT_PREPARED => Kind::Commit(time(main_data(head)?)?),
+        RESTORE_POINT => {
+            let data = main_data(head)?;
+            let name = data.get(8..)?.split(|byte| *byte == 0).next()?;
+            Kind::RestorePoint(time(data)?, String::from_utf8_lossy(name).into_owned())
+        }
+        CREATE_TABLESPACE => Kind::CreateTablespace,
+        _ => return None,
+    })
+}
+
+/// Skips the fragments' headers of a record without block references (`xlogrecord.h`).
+fn main_data(head: &[u8]) -> Option<&[u8]> {
+    const DATA_SHORT: u8 = 255;
+    const DATA_LONG: u8 = 254;
+    const ORIGIN: u8 = 253;
+    const TOPLEVEL_XID: u8 = 252;
+    let mut rest = head.get(RECORD_HEADER as usize..)?;
+    loop {
+        match *rest.first()? {
+            DATA_SHORT => return rest.get(2..),
+            DATA_LONG => return rest.get(5..),
+            ORIGIN => rest = rest.get(3..)?,
+            TOPLEVEL_XID => rest = rest.get(5..)?,
+            _ => return None,
+        }
+    }
+}

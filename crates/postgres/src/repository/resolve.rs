@@ -1,0 +1,397 @@
+//! Finds an operator's target in the archive, so that it is known to be reachable before anything
+//! is changed.
+//!
+//! Every target becomes a WAL position. For a time, recovery ends directly after the last commit up
+//! to it. PostgreSQL itself would continue up to the next commit, and so replay the removal of files
+//! by a `DROP DATABASE`.
+
+use super::archive::{Archive, History};
+use super::catalog::{Backup, Catalog};
+use super::records::{Kind, Record};
+use super::{Repository, time_text};
+use crate::data_dir::wal_files::WalFiles;
+use crate::process::error::{OperationError, Outcome};
+use crate::server::control_data::ControlFile;
+use pgherd_types::{
+    Bound, Lsn, RecoveryEnd, RestorePoint, RestoreTarget, SystemId, Timeline, WallTime,
+};
+use std::ops::ControlFlow::{Break, Continue};
+use std::path::Path;
+
+/// The search for a time begins with the segments that were archived this long before it. Another
+/// clock in the repository only makes it longer.
+const CLOCK_ALLOWANCE_MS: i64 = 2000;
+/// The search for a restore point proceeds backwards by this many segments.
+const NAME_SEARCH_SEGMENTS: u64 = 4;
+
+/// A repository, with its contents at one moment.
+pub(crate) struct Contents<'a> {
+    pub repository: &'a Repository<'a>,
+    pub catalog: Catalog,
+    pub archive: Archive,
+    /// Has a control file of the stanza's system.
+    pub data_dir: &'a Path,
+}
+
+pub(crate) struct Resolved {
+    pub point: RestorePoint,
+    pub backup: Backup,
+    /// The first position that is not replayed.
+    pub end: Lsn,
+    pub last_kept_at: Option<WallTime>,
+}
+
+impl<'a> Contents<'a> {
+    /// Fails unless the stanza belongs to the system in `data_dir`.
+    pub fn read(repository: &'a Repository<'a>, data_dir: &'a Path) -> Outcome<Self> {
+        let options = repository.postgres.for_directory(data_dir);
+        let control = ControlFile::read_at(&options, data_dir).map_err(OperationError::Failed)?;
+        let system_id = control
+            .text("Database system identifier")
+            .ok()
+            .and_then(|it| it.parse().ok());
+        let catalog = repository.catalog_of(system_id.map(SystemId))?;
+        let files = WalFiles::by(&options, &control).map_err(OperationError::Failed)?;
+        let archive = repository.archive(&catalog, files)?;
+        Ok(Self {
+            repository,
+            catalog,
+            archive,
+            data_dir,
+        })
+    }
+
+    pub fn scan(
+        &self,
+        history: &History<'_>,
+        from: Lsn,
+        visit: impl FnMut(Record) -> std::ops::ControlFlow<()>,
+    ) -> Outcome<()> {
+        self.repository.scan(history, self.data_dir, from, visit)
+    }
+
+    /// `complete_until` is a time up to which every commit is known to be archived.
+    pub fn resolve(
+        &self,
+        target: &RestoreTarget,
+        complete_until: Option<WallTime>,
+    ) -> Outcome<Resolved> {
+        if let Some(timeline) = target
+            .timeline
+            .filter(|it| !self.archive.timelines.contains_key(it))
+        {
+            return Err(refused(format!("the archive has no timeline {timeline}")));
+        }
+        let latest = target.timeline.unwrap_or(self.archive.latest_timeline());
+        match &target.end {
+            RecoveryEnd::Latest => self.at_time(
+                &self.archive.history(latest),
+                i64::MAX,
+                Some(WallTime(i64::MAX)),
+            ),
+            RecoveryEnd::Time(time) => {
+                let timeline = target
+                    .timeline
+                    .map_or_else(|| self.timeline_at(*time), Ok)?;
+                self.at_time(&self.archive.history(timeline), *time, complete_until)
+            }
+            RecoveryEnd::Name(name) => self.at_name(name, target.timeline),
+            RecoveryEnd::Lsn(lsn) => self.at_lsn(&self.archive.history(latest), *lsn),
+        }
+    }
+
+    /// The timeline that the cluster was writing at this time. A history file may be archived late,
+    /// so a commit is evidence too.
+    fn timeline_at(&self, time: i64) -> Outcome<Timeline> {
+        let mut timelines = self.archive.timelines.iter().rev().peekable();
+        while let Some((timeline, found)) = timelines.next() {
+            let has_existed = found
+                .created_at
+                .is_some_and(|it| it.0 + 1000 <= time / 1000);
+            if has_existed || timelines.peek().is_none() {
+                return Ok(*timeline);
+            }
+            let (history, mut first_commit) = (self.archive.history(*timeline), None);
+            self.scan(&history, history.tip().from, |record| match record.kind {
+                Kind::Commit(at) => {
+                    first_commit = Some(at);
+                    Break(())
+                }
+                _ => Continue(()),
+            })?;
+            if first_commit.is_some_and(|at| at <= time) {
+                return Ok(*timeline);
+            }
+        }
+        Ok(Timeline(1))
+    }
+
+    fn at_time(
+        &self,
+        history: &History<'_>,
+        time: i64,
+        complete_until: Option<WallTime>,
+    ) -> Outcome<Resolved> {
+        let (backups, at) = (history.backups(&self.catalog), WallTime(time / 1000));
+        let begun = backups.first().filter(|it| it.started_at <= at);
+        let backup = backups
+            .iter()
+            .rfind(|it| it.consistent_at() <= at)
+            .or(begun);
+        let backup = *backup.ok_or_else(|| too_early(&backups))?;
+        let files = &self.archive.files;
+        let (first, end) = (
+            files.number_at(backup.start_lsn),
+            history.first_missing(backup.start_lsn),
+        );
+        let archived_at = |number| history.file(number).map(|(_, it)| it.archived_at);
+        let is_late =
+            |number: &u64| archived_at(*number) >= Some(WallTime(at.0 - CLOCK_ALLOWANCE_MS));
+        let mut number = (first..end)
+            .find(is_late)
+            .unwrap_or(end.saturating_sub(1))
+            .max(first);
+        let mut step = 1;
+        let search = loop {
+            let search = self.search(
+                history,
+                files.begin_of(number).max(backup.start_lsn),
+                backup,
+                time,
+            )?;
+            if search.kept.is_some() || number == first {
+                break search;
+            }
+            (number, step) = (number.saturating_sub(step).max(first), step * 2);
+        };
+        match search.later {
+            Some(later) if later < backup.stop_lsn => return Err(too_early(&backups)),
+            Some(_) => {}
+            None => self.require_complete(history, backup, search.end, at, complete_until)?,
+        }
+        match (search.kept, search.consistent) {
+            (Some((record, at)), _) if record.start >= backup.stop_lsn => {
+                self.point(history, &record, Bound::After, Some(at))
+            }
+            (kept, Some(record)) => {
+                self.point(history, &record, Bound::Before, kept.map(|(_, at)| at))
+            }
+            (_, None) => Err(refused(format!(
+                "the WAL of the backup {} is not archived",
+                backup.label
+            ))),
+        }
+    }
+
+    fn search(
+        &self,
+        history: &History<'_>,
+        from: Lsn,
+        backup: &Backup,
+        time: i64,
+    ) -> Outcome<Search> {
+        let mut search = Search {
+            end: from,
+            ..Search::default()
+        };
+        self.scan(history, from, |record| {
+            search.end = record.end;
+            if record.start >= backup.stop_lsn && search.consistent.is_none() {
+                search.consistent = Some(record.clone());
+            }
+            match record.kind {
+                Kind::Commit(at) if at > time => {
+                    search.later = Some(record.start);
+                    return Break(());
+                }
+                Kind::Commit(at) => search.kept = Some((record, at)),
+                _ => {}
+            }
+            Continue(())
+        })?;
+        Ok(search)
+    }
+
+    /// The archive has no commit after the target. That must not be because WAL is missing.
+    fn require_complete(
+        &self,
+        history: &History<'_>,
+        backup: &Backup,
+        end: Lsn,
+        target: WallTime,
+        complete_until: Option<WallTime>,
+    ) -> Outcome<()> {
+        let (files, tip) = (&self.archive.files, history.tip().timeline);
+        let last = history.first_missing(backup.start_lsn).saturating_sub(1);
+        let archived_at = history
+            .file(last)
+            .map_or(backup.finished_at, |(_, it)| it.archived_at);
+        let others = self.archive.timelines.values().flat_map(|it| &it.ancestors);
+        let continued_at = others
+            .filter(|(timeline, _)| *timeline == tip)
+            .map(|(_, lsn)| *lsn)
+            .max();
+        let is_cut =
+            continued_at > Some(files.begin_of(last + 1)) || files.number_at(end) + 1 < last;
+        let missing = history
+            .gap(backup.start_lsn)
+            .or(is_cut.then(|| files.name(tip, files.number_at(end))));
+        if let Some(segment) = missing {
+            return Err(refused(format!(
+                "the WAL segment {segment} is missing or unreadable, so the archive has a gap after about {}; hint: choose an earlier target, or one after the next backup",
+                time_text(archived_at)
+            )));
+        }
+        let known_until = complete_until.unwrap_or(archived_at).max(archived_at);
+        match tip < self.archive.latest_timeline() || target <= known_until {
+            true => Ok(()),
+            false => Err(refused(format!(
+                "the archive ends at {}; hint: choose an earlier target",
+                time_text(known_until)
+            ))),
+        }
+    }
+
+    fn at_name(&self, name: &str, only: Option<Timeline>) -> Outcome<Resolved> {
+        let files = &self.archive.files;
+        let timelines = self.archive.timelines.keys().rev();
+        for timeline in timelines.filter(|it| only.is_none_or(|only| only == **it)) {
+            let history = self.archive.history(*timeline);
+            let Some(oldest) = history.backups(&self.catalog).first().map(|it| it.stop_lsn) else {
+                continue;
+            };
+            let begin = if only.is_some() {
+                oldest
+            } else {
+                oldest.max(history.tip().from)
+            };
+            let mut end = history.last_segment().map_or(0, |last| last + 1);
+            while files.begin_of(end) > begin {
+                let limit = files.begin_of(end);
+                // A missing segment ends a scan, so each one covers archived segments only.
+                let batch = (end.saturating_sub(NAME_SEARCH_SEGMENTS)..end).rev();
+                end = batch
+                    .take_while(|it| history.file(*it).is_some())
+                    .last()
+                    .unwrap_or(end - 1);
+                let mut found = None;
+                self.scan(
+                    &history,
+                    files.begin_of(end).max(begin),
+                    |record| match &record.kind {
+                        _ if record.start >= limit => Break(()),
+                        Kind::RestorePoint(at, own) if own == name => {
+                            found = Some((*at, record));
+                            Continue(())
+                        }
+                        _ => Continue(()),
+                    },
+                )?;
+                if let Some((at, record)) = found {
+                    return self.point(&history, &record, Bound::After, Some(at));
+                }
+            }
+        }
+        Err(refused(format!(
+            "the WAL since the oldest backup has no restore point {name:?}"
+        )))
+    }
+
+    fn at_lsn(&self, history: &History<'_>, lsn: Lsn) -> Outcome<Resolved> {
+        let (mut next, mut last) = (None, None);
+        let from = self
+            .archive
+            .files
+            .begin_of(self.archive.files.number_at(Lsn(lsn.0.saturating_sub(1))));
+        self.scan(history, from, |record| {
+            let is_reached = record.start >= lsn;
+            *(if is_reached { &mut next } else { &mut last }) = Some(record);
+            if is_reached { Break(()) } else { Continue(()) }
+        })?;
+        match (next, last) {
+            (Some(record), _) => self.point(history, &record, Bound::Before, None),
+            (None, Some(record)) if record.end >= lsn => {
+                self.point(history, &record, Bound::After, None)
+            }
+            (None, _) => Err(refused(format!(
+                "the archive does not have {lsn} in the history of timeline {}; hint: for a position that a restore has discarded, add --timeline",
+                history.tip().timeline
+            ))),
+        }
+    }
+
+    /// Recovery follows the timeline of the record, so that it becomes the parent of the new one.
+    fn point(
+        &self,
+        history: &History<'_>,
+        record: &Record,
+        bound: Bound,
+        at: Option<i64>,
+    ) -> Outcome<Resolved> {
+        let (files, timeline) = (&self.archive.files, history.span_at(record.start).timeline);
+        let end = if bound == Bound::After {
+            record.end
+        } else {
+            record.start
+        };
+        let backups = history.backups(&self.catalog);
+        let backup = *backups
+            .iter()
+            .rfind(|it| it.stop_lsn <= end)
+            .ok_or_else(|| too_early(&backups))?;
+        let last = files.number_at(Lsn(record.end.0 - 1));
+        let missing = history.first_missing(backup.start_lsn);
+        if missing <= last {
+            return Err(refused(format!(
+                "the WAL segment {} is missing between the backup {} and the target",
+                files.name(history.timeline_of(missing), missing),
+                backup.label
+            )));
+        }
+        let is_complete = self
+            .archive
+            .segment(timeline, last)
+            .is_some_and(|it| !it.is_partial);
+        let substitute = history.file(last).filter(|_| !is_complete);
+        Ok(Resolved {
+            point: RestorePoint {
+                backup: backup.label.clone(),
+                timeline,
+                lsn: record.start,
+                bound,
+                substitute: substitute.map(|(name, _)| (name, files.name(timeline, last))),
+            },
+            backup: backup.clone(),
+            end,
+            last_kept_at: at.map(|at| WallTime(at / 1000)),
+        })
+    }
+}
+
+/// The result of one pass in the search for a time.
+#[derive(Default)]
+struct Search {
+    /// The last commit up to that time.
+    kept: Option<(Record, i64)>,
+    /// The first commit after it.
+    later: Option<Lsn>,
+    /// The first record after the end of the backup.
+    consistent: Option<Record>,
+    end: Lsn,
+}
+
+fn refused(cause: String) -> OperationError {
+    OperationError::failed(format!("the target cannot be reached: {cause}"))
+}
+
+pub(crate) fn too_early(backups: &[&Backup]) -> OperationError {
+    refused(match backups.first() {
+        Some(oldest) => format!(
+            "the earliest recoverable time is {}; hint: see pgherd backup list",
+            time_text(oldest.consistent_at())
+        ),
+        None => {
+            "the repository has no backup from before it; hint: see pgherd backup list".to_owned()
+        }
+    })
+}

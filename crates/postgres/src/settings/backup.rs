@@ -1,0 +1,254 @@
+//! The section `backup`: where the repository is, and how pgBackRest is called for it.
+
+use crate::settings::options::PostgresOptions;
+use pgherd_types::RestoreTarget;
+use std::collections::BTreeMap;
+use std::fmt::{self, Write};
+use std::path::{Path, PathBuf};
+
+pub(crate) const PROGRAM: &str = "pgbackrest";
+/// The built-in entry of `create_replica_methods`.
+pub const REPLICA_METHOD: &str = "repository";
+/// The number of full backups in a repository that pgherd configures.
+pub(crate) const DEFAULT_RETENTION: u32 = 2;
+/// A standby that waits for a hung repository does not stream.
+const RESTORE_TIMEOUT_S: u32 = 60;
+const DEFAULT_REGION: &str = "us-east-1";
+
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub enum Location {
+    Directory(PathBuf),
+    S3 {
+        bucket: String,
+        path: String,
+    },
+    /// The first repository of the user's `pgbackrest.conf`.
+    ConfigFile(PathBuf),
+}
+
+impl Location {
+    /// Parses the value of `backup.repository`.
+    pub fn parse(text: &str) -> Result<Self, &'static str> {
+        let is_plain = !text.contains(char::is_control) && text.trim() == text;
+        let parts = |path: &str| {
+            let parts: Vec<_> = path.split('/').filter(|it| !it.is_empty()).collect();
+            parts
+                .iter()
+                .all(|it| !matches!(*it, "." | ".."))
+                .then(|| format!("/{}", parts.join("/")))
+        };
+        let location = match text.strip_prefix("s3://") {
+            Some(rest) => {
+                let (bucket, path) = rest.split_once('/').unwrap_or((rest, ""));
+                let is_name = |c: char| c.is_ascii_alphanumeric() || ".-_".contains(c);
+                let path =
+                    parts(path).filter(|_| !bucket.is_empty() && bucket.chars().all(is_name));
+                path.map(|path| Self::S3 {
+                    bucket: bucket.to_owned(),
+                    path,
+                })
+            }
+            None => parts(text)
+                .filter(|_| text.starts_with('/'))
+                .map(|it| Self::Directory(it.into())),
+        };
+        location
+            .filter(|_| is_plain)
+            .ok_or("must be an absolute path, or s3://bucket/path")
+    }
+
+    /// Also recognizes a directory under another name.
+    pub fn is_same(&self, other: &Self) -> bool {
+        let real = |it: &Self| match it {
+            Self::Directory(path) | Self::ConfigFile(path) => path.canonicalize().ok(),
+            Self::S3 { .. } => None,
+        };
+        self == other || (real(self).is_some() && real(self) == real(other))
+    }
+}
+
+impl fmt::Display for Location {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self {
+            Self::Directory(path) => path.display().fmt(f),
+            Self::S3 { bucket, path } => write!(f, "s3://{bucket}{path}"),
+            Self::ConfigFile(path) => write!(f, "of {}", path.display()),
+        }
+    }
+}
+
+#[derive(Clone, PartialEq, Eq)]
+pub struct RepositoryOptions {
+    pub location: Location,
+    pub stanza: String,
+    /// Further options of pgBackRest, which may be secrets. They are only ever written to a file.
+    pub options: BTreeMap<String, String>,
+}
+
+impl fmt::Debug for RepositoryOptions {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "repository {}, stanza {}", self.location, self.stanza)
+    }
+}
+
+/// `bootstrap.from_backup`.
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub struct BackupSource {
+    pub repository: RepositoryOptions,
+    pub target: RestoreTarget,
+}
+
+impl RepositoryOptions {
+    /// `work` is the directory of the generated file and of pgBackRest's locks.
+    pub(crate) fn config_file(&self, work: &Path) -> PathBuf {
+        match &self.location {
+            Location::ConfigFile(path) => path.clone(),
+            Location::Directory(_) | Location::S3 { .. } => work.join("pgbackrest.conf"),
+        }
+    }
+
+    /// The generated file; `None` if the user has one.
+    pub(crate) fn config_text(&self, work: &Path) -> Option<String> {
+        let path = |name: &str| work.join(name).display().to_string();
+        let mut all = BTreeMap::from([
+            ("compress-type", "zst".to_owned()),
+            ("lock-path", path("lock")),
+            ("log-level-file", "off".to_owned()),
+            ("process-max", "2".to_owned()),
+            ("repo1-bundle", "y".to_owned()),
+            ("repo1-retention-full", DEFAULT_RETENTION.to_string()),
+            ("spool-path", path("spool")),
+            ("start-fast", "y".to_owned()),
+        ]);
+        match &self.location {
+            Location::ConfigFile(_) => return None,
+            Location::Directory(dir) => all.extend([("repo1-path", dir.display().to_string())]),
+            Location::S3 { bucket, path } => {
+                let region = self.options.get("repo1-s3-region");
+                let region = region.map_or(DEFAULT_REGION, String::as_str);
+                all.extend([
+                    ("repo1-type", "s3".to_owned()),
+                    ("repo1-s3-bucket", bucket.clone()),
+                    ("repo1-path", path.clone()),
+                    ("repo1-s3-region", region.to_owned()),
+                    ("repo1-s3-endpoint", format!("s3.{region}.amazonaws.com")),
+                ]);
+            }
+        }
+        all.extend(
+            self.options
+                .iter()
+                .map(|(name, value)| (name.as_str(), value.clone())),
+        );
+        let mut text = "# Generated by pgherd from its section backup.\n[global]\n".to_owned();
+        for (name, value) in all {
+            let _ = writeln!(text, "{name}={value}");
+        }
+        Some(text)
+    }
+
+    /// The arguments that select the repository.
+    pub(crate) fn arguments(&self, work: &Path) -> Vec<String> {
+        let file = self.config_file(work);
+        let mut arguments = vec![
+            format!("--config={}", file.display()),
+            format!("--stanza={}", self.stanza),
+        ];
+        // `--config` disables the default directory of further files.
+        let includes = file.with_file_name("conf.d");
+        if matches!(self.location, Location::ConfigFile(_)) && includes.is_dir() {
+            arguments.push(format!("--config-include-path={}", includes.display()));
+        }
+        arguments
+    }
+
+    /// The beginning of a command in PostgreSQL's configuration.
+    fn shell_command(&self, work: &Path, data_dir: &Path) -> String {
+        let mut words = self.arguments(work);
+        words.push(format!("--pg1-path={}", data_dir.display()));
+        // Quoting fails only for a NUL byte, which a path cannot contain.
+        let quoted = shlex::try_join(words.iter().map(String::as_str)).unwrap_or_default();
+        format!(
+            "{PROGRAM} --log-level-console=warn {}",
+            quoted.replace('%', "%%")
+        )
+    }
+
+    /// For a recovery that has no other source of WAL.
+    pub(crate) fn restore_command(&self, work: &Path, data_dir: &Path) -> String {
+        format!(
+            "{} archive-get %f \"%p\"",
+            self.shell_command(work, data_dir)
+        )
+    }
+}
+
+impl PostgresOptions {
+    /// The directory of pgherd's files for its own repository.
+    pub(crate) fn backup_dir(&self) -> PathBuf {
+        self.state_dir().join("backup")
+    }
+
+    /// `None` without a `backup` section.
+    pub(crate) fn own_archive_command(&self) -> Option<String> {
+        let command = (self.backup.as_ref()?).shell_command(&self.backup_dir(), &self.data_dir);
+        Some(format!("{command} archive-push \"%p\""))
+    }
+
+    /// For a standby. PostgreSQL would shut down at an exit code above 125.
+    pub(crate) fn own_restore_command(&self) -> Option<String> {
+        let command = (self.backup.as_ref()?).restore_command(&self.backup_dir(), &self.data_dir);
+        Some(format!(
+            "timeout -k 5 {RESTORE_TIMEOUT_S} {command} || exit 1"
+        ))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_location_is_normalized_or_refused() {
+        let parsed = |text| Location::parse(text).ok().map(|it| it.to_string());
+        assert_eq!(parsed("/mnt//backup/").as_deref(), Some("/mnt/backup"));
+        assert_eq!(parsed("s3://bucket").as_deref(), Some("s3://bucket/"));
+        assert_eq!(
+            parsed("s3://bucket/a/b/").as_deref(),
+            Some("s3://bucket/a/b")
+        );
+        for text in [
+            "",
+            "backup",
+            "gs://bucket",
+            "s3:///a",
+            "s3://key:secret@bucket",
+            "/a/../b",
+            "/a\nb",
+        ] {
+            assert_eq!(parsed(text), None, "{text:?}");
+        }
+    }
+
+    #[test]
+    fn a_secret_is_only_in_the_file() {
+        let repository = RepositoryOptions {
+            location: Location::parse("s3://bucket/a").unwrap(),
+            stanza: "demo".to_owned(),
+            options: [("repo1-s3-key-secret".to_owned(), "hidden".to_owned())].into(),
+        };
+        let work = Path::new("/state dir/100%");
+        assert!(
+            repository
+                .config_text(work)
+                .unwrap()
+                .contains("repo1-s3-key-secret=hidden\n")
+        );
+        let command = repository.restore_command(work, Path::new("/data"));
+        assert!(
+            command.contains("'--config=/state dir/100%%/pgbackrest.conf'"),
+            "{command}"
+        );
+        assert!(!format!("{command} {repository:?}").contains("hidden"));
+    }
+}
