@@ -357,6 +357,7 @@ facts! {
     ClusterObserved => |m| Observation::Cluster { cluster: m.cluster, read_at: m.read_at };
     DcsLost => |m| Observation::DcsLost { since: m.since };
     PostgresPromoted => |m| Observation::Promoted(m.0);
+    BackupReported => |m| Observation::BackupReported(m.0);
     UpgradeRecorded => |m| Observation::UpgradeRecorded(m.0);
     OperationFinished => |m| Observation::OperationFinished { id: m.id, end: m.end };
     PeersProbed => |m| Observation::Peers { round: m.round, reports: m.reports };

@@ -23,6 +23,7 @@
 //! - `start_up` and `name_check` run before the actors start.
 
 pub mod address_keeper;
+mod backup_keeper;
 pub mod callbacks;
 pub mod cluster_requests;
 pub mod coordinator;

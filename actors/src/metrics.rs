@@ -3,7 +3,7 @@
 mod sync_waits;
 
 use pgherd_kernel::{EarlyFact, Node, Observation};
-use pgherd_messages::operation_progress::{is_reverting, kept_standby};
+use pgherd_messages::operation_progress::kept_standby;
 use pgherd_types::{Counts, MemberName, Now, Operation, OperationEnd};
 use std::time::Duration;
 use sync_waits::SyncWaits;
@@ -26,7 +26,7 @@ impl Metrics {
             Observation::Cluster { cluster, read_at } => {
                 self.counts.readings.add(now.mono.since(*read_at));
                 let awaits_revert =
-                    is_reverting(cluster) && self.leader.as_ref() != kept_standby(cluster);
+                    cluster.is_reverting() && self.leader.as_ref() != kept_standby(cluster);
                 self.was_requested |= cluster.manual().is_some() || awaits_revert;
                 if let Some(leader) = &cluster.leader {
                     self.led_by(&leader.name);

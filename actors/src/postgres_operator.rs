@@ -8,6 +8,7 @@ mod config_lane;
 mod perform;
 mod upgrade;
 
+use crate::backup_keeper::on_thread;
 use crate::peer_client::SharedPeers;
 use actix::prelude::*;
 use config_lane::ConfigLane;
@@ -20,6 +21,7 @@ use pgherd_messages::postgres_operator::{Busy, OperatorCommand, StartOperation};
 use pgherd_messages::responder::Responder;
 use pgherd_postgres::{
     GuardedUntil, Observer, OperationControl, Postgres, RoleCheck, StopPreparation, WatchdogGate,
+    check_restore,
 };
 use pgherd_types::{Operation, OperationEnd, OperationId, StopMode, UpgradeStep};
 use std::sync::Arc;
@@ -346,6 +348,11 @@ impl Handler<OperatorCommand> for PostgresOperator {
             OperatorCommand::PrepareStop(responder) => self.prepare_stop(responder, ctx),
             OperatorCommand::RunUpgradeTask(task, responder) => {
                 self.run_upgrade_task(task, responder)
+            }
+            OperatorCommand::CheckRestore(target, responder) => {
+                let server = self.server.clone();
+                let check = on_thread(move |control| check_restore(&server, &target, control));
+                actix_rt::spawn(async { responder.respond(check.await) });
             }
             OperatorCommand::ConnectToUpstream => {
                 let server = self.server.clone();

@@ -5,7 +5,7 @@
 //! ```text
 //! brain          coordinator, disk stall detection; never blocks
 //! dcs            DCS watcher, peer prober, member survey, cluster requests; no disk I/O or SQL
-//! postgres       monitor, operator, slot manager, sync manager, pooler keeper
+//! postgres       monitor, operator, slot manager, sync manager, pooler and backup keepers
 //! api            REST API
 //! store          manager of the managed store, if there is one; started before the other actors
 //! fence          stops PostgreSQL at the fence deadline
@@ -15,12 +15,14 @@
 //! events         event log
 //! disk-data      writes a probe file to the data volume; may block forever
 //! disk-wal       the same for a separate WAL volume
+//! backup         one for each access to the backup repository; may block forever
 //! outside        records the locations of WAL and tablespaces; may block forever
 //! ```
 //!
 //! The periodic checks of the DCS, PostgreSQL and the disks are aligned with the lease renewal,
 //! because wakeups account for most of the CPU time of an idle agent.
 
+use crate::backup_keeper::BackupKeeper;
 use crate::callbacks::{Announce, Callbacks};
 use crate::cluster_requests::{ClusterRequests, SharedDcs};
 pub use crate::coordinator::LocalPolicy;
@@ -47,6 +49,7 @@ use pgherd_clock::Cadence;
 use pgherd_dcs::DcsOptions;
 pub use pgherd_kernel::{Me, Unmanaged};
 use pgherd_kernel::{Node, RecordedVote, Records, Startup};
+use pgherd_messages::backup_keeper::{QueryBackups, RequestBackup};
 use pgherd_messages::callbacks::FinishCallbacks;
 use pgherd_messages::cluster_requests::{
     OpenBundle, QueryPaused, RequestCancelSwitchover, RequestClusterOperation, RequestConfig,
@@ -133,6 +136,9 @@ pub struct NodeRequests {
     pub config: Recipient<RequestConfig>,
     pub cluster_operation: Recipient<RequestClusterOperation>,
     pub bundle: Recipient<OpenBundle>,
+    /// Both are `None` without a `backup` section.
+    pub backups: Option<Recipient<QueryBackups>>,
+    pub backup: Option<Recipient<RequestBackup>>,
     /// Requests an observation of PostgreSQL.
     pub observe: Recipient<ObserveNow>,
     /// Restart and reinitialize.
@@ -193,6 +199,11 @@ pub fn start(parts: NodeParts) -> RunningNode {
     };
     let poolers = PoolerKeeper::start_in_arbiter(&postgres_thread, |_| PoolerKeeper::new(keeper));
     let (tend_poolers, finish_poolers) = (poolers.clone().recipient(), poolers.clone().recipient());
+    let (server, status, events) = (
+        parts.postgres.clone(),
+        parts.status.clone(),
+        parts.events.clone(),
+    );
     let coordinator = Coordinator::start_in_arbiter(&brain.handle(), move |ctx| {
         let config = ConfigTree::new(&parts.bootstrap_dcs, parts.policy);
         let settings = config.settings();
@@ -261,7 +272,15 @@ pub fn start(parts: NodeParts) -> RunningNode {
             unfit: gives_up,
         })
     });
+    let backups = server.options().backup.is_some().then(|| {
+        let reported = coordinator.clone().recipient();
+        BackupKeeper::start_in_arbiter(&postgres.handle(), |_| {
+            BackupKeeper::new(server, status, reported, events)
+        })
+    });
     let requests = NodeRequests {
+        backups: backups.clone().map(Addr::recipient),
+        backup: backups.map(Addr::recipient),
         failover: cluster_requests.clone().recipient(),
         cancel_switchover: cluster_requests.clone().recipient(),
         paused: cluster_requests.clone().recipient(),

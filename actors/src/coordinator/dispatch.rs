@@ -117,6 +117,7 @@ impl Coordinator {
                 timeout,
             } => self.query_standby(member, server, sent_at, timeout, ctx),
             Command::Checkpoint => self.prepare_stop(ctx),
+            Command::CheckRestore { id, target } => self.check_restore(id, target, ctx),
             Command::RunUpgradeTask(task) => self.run_upgrade_task(task, ctx),
             Command::Reconnect => self.operate(OperatorCommand::ConnectToUpstream),
             Command::AlignSync {
@@ -315,6 +316,20 @@ impl Coordinator {
                 let result = response
                     .unwrap_or_else(|_| Err("the PostgreSQL operator did not respond".to_owned()));
                 coordinator.turn(Observation::UpgradeTaskFinished(result), ctx);
+            }),
+        );
+    }
+
+    /// Every access to the repository has its own time limit.
+    fn check_restore(&self, id: u64, target: pgherd_types::RestoreTarget, ctx: &mut Context<Self>) {
+        let request = crate::mailbox::request(&self.links.operator, move |responder| {
+            OperatorCommand::CheckRestore(target, responder)
+        });
+        ctx.spawn(
+            wrap_future::<_, Self>(request).map(move |response, coordinator, ctx| {
+                let result = response
+                    .unwrap_or_else(|_| Err("the PostgreSQL operator did not respond".to_owned()));
+                coordinator.turn(Observation::RestoreChecked { id, result }, ctx);
             }),
         );
     }

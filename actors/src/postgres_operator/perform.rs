@@ -3,8 +3,8 @@
 use pgherd_postgres::{
     OperationControl, Outcome, Postgres, StopPreparation, bootstrap, clone_by_basebackup,
     clone_from, copy_slots, discard_staged_upgrade, follow, pre_promote, promote, restore, rewind,
-    run_upgrade_step, start_primary, start_replica, stop_fast_after, stop_immediately,
-    suspend_unprepared_archive,
+    run_restore_step, run_upgrade_step, start_primary, start_replica, stop_fast_after,
+    stop_immediately, suspend_unprepared_archive,
 };
 use pgherd_types::{Operation, OperationEnd, StopMode};
 use std::sync::Arc;
@@ -88,6 +88,7 @@ async fn run(
         Operation::Stop {
             mode: StopMode::Immediate,
         } => stop_immediately(server, control),
+        Operation::PointInTime(step) => run_restore_step(server, step, control).await,
         Operation::Upgrade(step) => run_upgrade_step(server, step, control),
     }
 }

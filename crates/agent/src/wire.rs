@@ -113,6 +113,14 @@ fn prepare_and_serve(source: Source, settings: NodeSettings) -> Result<(), Strin
     let fence = inherited.fence.clone();
     // A clone needs the CA certificate before any configuration file is written.
     server.renew_certificate();
+    // Backups must not keep the agent from starting. The backup keeper reports the same error.
+    if let Some(Err(e)) = settings
+        .backup
+        .as_ref()
+        .map(|_| pgherd_postgres::prepare_backups(&server))
+    {
+        log::error!("could not prepare backups: {e}");
+    }
     let (events, feed) = pgherd_actors::events::start(
         server.state_dir().path(),
         &settings.scope,
@@ -354,6 +362,8 @@ fn api_requests(
         paused: Some(requests.paused),
         cluster_operation: Some(requests.cluster_operation),
         bundle: Some(requests.bundle),
+        backups: requests.backups,
+        backup: requests.backup,
         config: Some(requests.config),
         node_request: requests.node_request,
         failsafe: requests.failsafe,

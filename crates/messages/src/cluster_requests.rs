@@ -63,7 +63,7 @@ pub enum RequestConfig {
     Replace(Map<String, Value>),
 }
 
-/// Begins or ends a rolling restart or a major upgrade.
+/// Begins or ends a cluster operation.
 #[derive(Message, Clone, PartialEq, Eq, Debug)]
 #[rtype(result = "Reply")]
 pub struct RequestClusterOperation(pub OperationRequest);

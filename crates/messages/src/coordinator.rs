@@ -44,6 +44,11 @@ pub struct PostgresObserved(pub Arc<PostgresState>);
 #[rtype(result = "()")]
 pub struct PostgresPromoted(pub Promotion);
 
+/// The state of the backup repository has changed.
+#[derive(Message)]
+#[rtype(result = "()")]
+pub struct BackupReported(pub pgherd_types::BackupReport);
+
 /// The record of the major upgrade, after a step or a task.
 #[derive(Message, Clone, Debug)]
 #[rtype(result = "()")]

@@ -1,8 +1,9 @@
-//! What a rolling restart or a major upgrade means for monitoring. Events, metrics, the summary and
+//! What cluster operations and backups mean for monitoring. Events, metrics, the summary and
 //! the commands all use these functions, so that they agree on what is planned and what is a failure.
 
 use pgherd_types::{
-    Cluster, MemberName, MemberProgress, Plan, RestartPhase, ServerPhase, Upgrade, UpgradePhase,
+    Cluster, MemberName, MemberProgress, Plan, RestartPhase, Restore, RestorePhase, ServerPhase,
+    Stage, Upgrade, UpgradePhase, WallTime,
 };
 
 /// The upgrade, unless it has ended.
@@ -21,11 +22,41 @@ pub fn pausing_upgrade(cluster: &Cluster) -> Option<&Upgrade> {
     })
 }
 
-/// A revert moves the leader lock on request, but without a `failover` key.
-pub fn is_reverting(cluster: &Cluster) -> bool {
-    cluster
-        .upgrade()
-        .is_some_and(|it| it.phase == UpgradePhase::Reverting)
+/// The restore, unless it has ended.
+pub fn active_restore(cluster: &Cluster) -> Option<&Restore> {
+    cluster.restore().filter(|it| !it.phase.has_ended())
+}
+
+/// Whether an upgrade or a restore has stopped the primary on purpose.
+pub fn pauses_writes(cluster: &Cluster) -> bool {
+    pausing_upgrade(cluster).is_some()
+        || cluster.restore().is_some_and(|it| it.phase.pauses_writes())
+}
+
+/// The member, the ID and the text of each problem with the backups.
+pub fn backup_problems(cluster: &Cluster) -> Vec<(&MemberName, &str, &str)> {
+    const UNCONFIGURED: &str = "there is no backup section, so this member would neither archive WAL nor take backups as the primary; hint: add the section of the other members, and restart the agent";
+    let is_configured = cluster.members.values().any(|it| it.doc.backup.is_some());
+    let mut found = Vec::new();
+    for (name, member) in cluster.members.iter().filter(|_| is_configured) {
+        match &member.doc.backup {
+            Some(report) => found.extend(
+                report
+                    .problems
+                    .iter()
+                    .map(|it| (name, it.id.as_str(), it.text.as_str())),
+            ),
+            None => found.push((name, "backup_unconfigured", UNCONFIGURED)),
+        }
+    }
+    found
+}
+
+/// RFC 3339, in UTC.
+pub fn timestamp(at: WallTime) -> String {
+    jiff::Timestamp::from_millisecond(at.0)
+        .unwrap_or_default()
+        .to_string()
 }
 
 /// A member's acknowledgement for the current operation.
@@ -45,9 +76,12 @@ pub fn upgrade_errors<'c>(cluster: &'c Cluster, member: &MemberName) -> &'c [Str
     report.map_or(&[], |it| &it.errors)
 }
 
-/// Whether the upgrade explains that this member's PostgreSQL is stopped or not streaming.
+/// Whether an upgrade or a restore explains that this member's PostgreSQL is stopped or not streaming.
 pub fn is_planned_stop(cluster: &Cluster, member: &MemberName) -> bool {
     use ServerPhase::{Crashed, StartFailed, StopFailed};
+    if let Some(restore) = active_restore(cluster) {
+        return restore.phase.pauses_writes() || kept_standby(cluster) == Some(member);
+    }
     let Some(upgrade) = active_upgrade(cluster).filter(|it| it.phase != UpgradePhase::Checking)
     else {
         return false;
@@ -66,8 +100,11 @@ pub fn is_planned_stop(cluster: &Cluster, member: &MemberName) -> bool {
     is_affected && !has_failed && upgrade_errors(cluster, member).is_empty()
 }
 
-/// The standby that is stopped on the old version, or is about to be.
+/// The standby that is stopped with the previous data, or is about to be.
 pub fn kept_standby(cluster: &Cluster) -> Option<&MemberName> {
+    if let Some(restore) = active_restore(cluster).filter(|it| it.phase != RestorePhase::Checking) {
+        return restore.kept.as_ref();
+    }
     let upgrade = active_upgrade(cluster).filter(|it| it.phase != UpgradePhase::Checking)?;
     upgrade.kept.as_ref()
 }
@@ -94,6 +131,26 @@ pub fn describe(cluster: &Cluster) -> Option<String> {
             let (to, phase) = (upgrade.to, upgrade.phase.as_str());
             Some(format!("major upgrade to PostgreSQL {to}: {phase}{detail}"))
         }
-        Plan::Restart(_) | Plan::Upgrade(_) => None,
+        Plan::Restore(restore) if !restore.phase.has_ended() => {
+            let detail = match (restore.phase, &restore.kept) {
+                (RestorePhase::Checking, _) => String::new(),
+                (RestorePhase::Unconfirmed, Some(kept))
+                    if report(cluster, kept).is_none_or(|it| it.stage != Stage::Stopped) =>
+                {
+                    format!(
+                        "; {kept} is down or has lost the previous data, so a revert needs --from-repository"
+                    )
+                }
+                (RestorePhase::Unconfirmed, Some(kept)) => format!(
+                    "; {kept} keeps the previous data until pgherd restore --finish or --revert"
+                ),
+                (RestorePhase::Unconfirmed, None) => {
+                    "; run pgherd restore --finish or --revert".to_owned()
+                }
+                _ => format!(" on {}; writes are paused", restore.leader),
+            };
+            Some(format!("restore: {}{detail}", restore.phase.as_str()))
+        }
+        Plan::Restart(_) | Plan::Upgrade(_) | Plan::Restore(_) => None,
     }
 }

@@ -55,6 +55,11 @@ pub enum OperatorCommand {
     /// PostgreSQL is about to be stopped. It runs a checkpoint while clients are still active, to
     /// shorten the shutdown. The response is sent when the checkpoint has completed or failed.
     PrepareStop(Responder<()>),
+    /// Runs beside any operation.
+    CheckRestore(
+        pgherd_types::RestoreTarget,
+        Responder<Result<pgherd_types::RestoreFindings, String>>,
+    ),
     /// Runs beside any operation. The response follows `UpgradeRecorded`.
     RunUpgradeTask(pgherd_types::UpgradeTask, Responder<Result<(), String>>),
 

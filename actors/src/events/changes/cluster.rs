@@ -2,7 +2,6 @@
 
 use super::{Happening, Phases, cluster_operation, ms};
 use pgherd_api::cluster::Failover;
-use pgherd_messages::operation_progress::is_reverting;
 use pgherd_types::{Cluster, MemberName, NodeStatus, SyncSeen};
 use serde_json::{Map, Value, json};
 use std::sync::Arc;
@@ -80,7 +79,7 @@ fn leader(
     if let Some(was) = &was {
         phases.former = Some(was.clone());
         phases.leaderless_at = Some(status.turned_at);
-        let asked_for = after.manual().is_some() || is_reverting(before) || is_reverting(after);
+        let asked_for = after.manual().is_some() || before.is_reverting() || after.is_reverting();
         let mut data = json!({"leader": was.as_str(), "asked_for": asked_for});
         if let Some(loss) = status.leader_loss.as_ref().filter(|it| it.leader == *was) {
             data["cause"] = json!(loss.cause);

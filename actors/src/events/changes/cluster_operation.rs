@@ -1,4 +1,4 @@
-//! Events of a rolling restart or a major upgrade, derived from the `operation` key and from the
+//! Events of a cluster operation, derived from the `operation` key and from the
 //! members' acknowledgements.
 
 use super::Happening;
@@ -16,6 +16,15 @@ pub fn changes(before: &Cluster, after: &Cluster, happened: &mut Vec<Happening>)
             let previous = previous.and_then(ClusterOperation::restart);
             if previous.is_none_or(|it| (it.phase, it.step) != (restart.phase, restart.step)) {
                 happened.push(restart_event(*id, restart));
+            }
+        }
+        Plan::Restore(restore) => {
+            if previous
+                .and_then(ClusterOperation::restore)
+                .is_none_or(|it| it.phase != restore.phase)
+            {
+                let data = json!({"id": id, "phase": restore.phase, "check": restore.check_only, "leader": restore.leader, "kept": restore.kept, "errors": restore.errors});
+                happened.push(Happening::new("restore.phase", data));
             }
         }
         Plan::Upgrade(upgrade) => {

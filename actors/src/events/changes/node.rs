@@ -1,7 +1,7 @@
 //! Events of this node.
 
 use super::{Happening, Phases, ms, slots};
-use pgherd_messages::operation_progress::{is_reverting, pausing_upgrade};
+use pgherd_messages::operation_progress::pauses_writes;
 use pgherd_types::{DcsSurvey, DiskTrouble, DiskUse, NodeStatus, Role, RunningServer, millis};
 use serde_json::{Value, json};
 use std::net::IpAddr;
@@ -61,7 +61,7 @@ fn login(last: &NodeStatus, status: &NodeStatus, happened: &mut Vec<Happening>) 
     }
 }
 
-/// Reports when a standby stops or resumes receiving WAL. A major upgrade stops the primary on
+/// Reports when a standby stops or resumes receiving WAL. A cluster operation stops the primary on
 /// purpose, so an error is reported only if it outlasts the pause.
 fn stream(
     status: &NodeStatus,
@@ -70,7 +70,7 @@ fn stream(
     happened: &mut Vec<Happening>,
 ) {
     let cluster = status.cluster.as_ref();
-    let is_paused = cluster.is_some_and(|(it, _)| pausing_upgrade(it).is_some());
+    let is_paused = cluster.is_some_and(|(it, _)| pauses_writes(it));
     if !is_paused && phases.stream_error != after.stream_error {
         phases.stream_error.clone_from(&after.stream_error);
         happened.push(Happening::new(
@@ -120,7 +120,7 @@ fn reason(
     let has_no_leader = status
         .cluster
         .as_ref()
-        .is_some_and(|(cluster, _)| cluster.leader.is_none() && !is_reverting(cluster));
+        .is_some_and(|(cluster, _)| cluster.leader.is_none() && !cluster.is_reverting());
     if id == "ShuttingDown" {
         happened.push(Happening::new("agent.stopping", json!({})));
     } else if has_no_leader

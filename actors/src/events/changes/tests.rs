@@ -507,6 +507,7 @@ fn with_operation(plan: Plan, change: impl FnOnce(&mut NodeStatus, &mut Cluster)
     at(0, |status, cluster| {
         cluster.operation = Some(ClusterOperation {
             lineage: None,
+            restored: None,
             id: 7,
             plan,
             revision: None,

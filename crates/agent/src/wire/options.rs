@@ -25,7 +25,8 @@ pub fn me(settings: &NodeSettings, fingerprint: Option<String>, upgrade: Upgrade
         certificates: fingerprint.into_iter().collect(),
         tags: settings.tags.clone(),
         can_bootstrap: settings.bootstrap.present,
-        custom_bootstrap: settings.bootstrap.method.is_some(),
+        custom_bootstrap: settings.bootstrap.method.is_some()
+            || settings.bootstrap.from_backup.is_some(),
         can_restore: settings
             .postgresql
             .replica_methods
@@ -37,6 +38,7 @@ pub fn me(settings: &NodeSettings, fingerprint: Option<String>, upgrade: Upgrade
         transactions: settings.dcs.capabilities().transactions,
         former_name: None,
         upgrade,
+        backup: settings.backup.as_ref().map(|_| Default::default()),
         store: StoreDescription::default(),
         replica_ips: settings
             .virtual_ips
@@ -114,6 +116,8 @@ pub fn postgres(settings: &NodeSettings) -> PostgresOptions {
         rewind_options: pairs(&from.rewind_options),
         bootstrap_pg_hba: settings.bootstrap.pg_hba.clone(),
         bootstrap_tool: settings.bootstrap.method.clone(),
+        from_backup: settings.bootstrap.from_backup.clone(),
+        backup: settings.backup.clone(),
         post_bootstrap: settings.bootstrap.post_bootstrap.clone(),
         bootstrap_users: settings
             .bootstrap

@@ -9,7 +9,7 @@ use pgherd_membership::Version;
 use pgherd_node_config::log::file::FileOptions;
 use pgherd_node_config::restapi::RestApi;
 use pgherd_node_config::{NodeSettings, WitnessSettings};
-use pgherd_postgres::{agent_runs, cached_dynamic, state_dir_for, uncreatable_reason};
+use pgherd_postgres::{Location, agent_runs, cached_dynamic, state_dir_for, uncreatable_reason};
 use std::path::Path;
 
 /// Runs the checks in the same order as startup. A valid but questionable configuration logs
@@ -46,6 +46,9 @@ pub fn dry_run(settings: &NodeSettings, with_ports: bool) -> Result<(), String> 
     {
         return Err(format!("postgresql.config_dir: {cause}"));
     }
+    if let Some(backup) = &settings.backup {
+        check_repository(&backup.location).map_err(|cause| format!("backup: {cause}"))?;
+    }
     if let Some(path) = &settings.pgbouncer.databases_file
         && let Some(cause) = pgherd_pgbouncer::why_unusable(path)
     {
@@ -76,6 +79,16 @@ pub fn dry_run_witness(settings: &WitnessSettings, with_ports: bool) -> Result<(
         try_to_listen(&settings.restapi, false)?;
     }
     Ok(())
+}
+
+fn check_repository(location: &Location) -> Result<(), String> {
+    pgherd_postgres::require_pgbackrest().map_err(|e| e.to_string())?;
+    match location {
+        Location::Directory(dir) => uncreatable_reason(&dir.join("archive")).map_or(Ok(()), Err),
+        Location::ConfigFile(file) => (std::fs::File::open(file).map(drop))
+            .map_err(|e| format!("could not read {}: {e}", file.display())),
+        Location::S3 { .. } => Ok(()),
+    }
 }
 
 fn try_to_listen(restapi: &RestApi, may_be_in_use: bool) -> Result<(), String> {

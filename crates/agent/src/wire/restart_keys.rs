@@ -76,6 +76,7 @@ classify! {
             scope => "scope",
             name => "name",
             namespace => "namespace",
+            backup => "backup",
             watchdog => "watchdog",
             virtual_ips => "virtual_ip",
             webhooks => "events.webhooks",
@@ -209,6 +210,7 @@ classify! {
         restart: {
             present => "bootstrap",
             dcs => "bootstrap.dcs",
+            from_backup => "bootstrap.from_backup",
         }
         mixed: { method => bootstrap_method, }
         reloadable: { initdb, pg_hba, post_bootstrap, users, }

@@ -27,7 +27,9 @@ fn restart_cases() -> Value {
         "watchdog.driver": "testing",
         "virtual_ip.address": "192.0.2.2/24", "virtual_ip.interface": "other",
         "virtual_ip.role": "replica",
-        "bootstrap.dcs": {"ttl": 70},
+        "backup.repository": "/other", "backup.config": "/other", "backup.stanza": "other",
+        "backup.options": {"process-max": 7},
+        "bootstrap.dcs": {"ttl": 70}, "bootstrap.from_backup": {"repository": "/other"},
         "store.port": 7, "store.data_dir": "/other", "store.secure_restapi": true,
     })
 }
@@ -327,6 +329,15 @@ fn every_change_is_applied_or_reported() {
         let before = match key.as_str() {
             "etcd3.srv_suffix" => with(base.clone(), "etcd3.srv", json!("pg1.invalid")),
             "etcd3.protocol" => with(base.clone(), "etcd3.host", json!("pg1:2379")),
+            "backup.config" => with(base.clone(), "backup.config", json!("/a")),
+            "bootstrap.from_backup" => with(
+                base.clone(),
+                "bootstrap",
+                json!({"from_backup": {"repository": "/a"}}),
+            ),
+            key if key.starts_with("backup.") => {
+                with(base.clone(), "backup.repository", json!("/a"))
+            }
             key if key.starts_with("store.") => with_store(base.clone()),
             key if key.starts_with("consul.") => {
                 let keys = json!({"scheme": "https", "cert": "/a", "register_service": true});

@@ -1,0 +1,457 @@
+//! Takes the scheduled backups on the primary, watches the repository, and reports its problems.
+//!
+//! The repository is the only record of past backups. A backup is due if it has none since the last
+//! scheduled time, so one that was missed or interrupted is repeated by whichever member is the
+//! primary. Every access to the repository has its own thread, and no other actor waits for it.
+
+mod attempts;
+mod report;
+
+use actix::prelude::*;
+use arc_swap::ArcSwap;
+use attempts::Attempts;
+use pgherd_api::backup::BackupStatus;
+use pgherd_api::cluster_operation::ClusterOperationAccepted;
+use pgherd_clock::{boottime, wall};
+use pgherd_messages::backup_keeper::{QueryBackups, RequestBackup};
+use pgherd_messages::cluster_requests::Reply;
+use pgherd_messages::coordinator::BackupReported;
+use pgherd_messages::events::{EventInput, EventSink};
+use pgherd_postgres::{
+    ArchiverTrouble, Expiry, OperationControl, Outcome, Postgres, Survey, archive_now,
+    archiver_trouble, request_archive, survey_as_primary, survey_as_standby, take_backup,
+};
+use pgherd_types::{
+    BackupKind, BackupReport, Instant, NodeStatus, Role, Server, SystemId, Timeline, WallTime,
+};
+use serde_json::json;
+use std::sync::Arc;
+use std::time::Duration;
+use tokio::sync::watch;
+
+const TICK: Duration = Duration::from_secs(1);
+const SURVEY_INTERVAL: Duration = Duration::from_secs(300);
+const SURVEY_RETRY_INTERVAL: Duration = Duration::from_secs(10);
+const ARCHIVER_CHECK_INTERVAL: Duration = Duration::from_secs(10);
+/// How long a request waits for a new survey.
+const REFRESH_TIMEOUT: Duration = Duration::from_secs(10);
+/// A standby that has not streamed for this long reads the archive. No failover takes as long once
+/// the cluster has a leader again.
+const ARCHIVE_REQUEST_DELAY: Duration = Duration::from_secs(10);
+
+pub struct BackupKeeper {
+    server: Arc<Postgres>,
+    status: Arc<ArcSwap<NodeStatus>>,
+    reported: Recipient<BackupReported>,
+    events: EventSink,
+    duty: Duty,
+    /// The last survey in this duty.
+    survey: Option<Surveyed>,
+    surveying_since: Option<Instant>,
+    /// Another survey is needed, because of something that has happened since the last one began.
+    is_outdated: bool,
+    /// When the last completed survey began.
+    surveyed: watch::Sender<Instant>,
+    archiver: Option<ArchiverTrouble>,
+    archiver_checked_at: Instant,
+    attempts: Attempts,
+    /// Since when this standby has not been streaming from a leader, until it may read the archive.
+    stream: Stream,
+    published: BackupReport,
+}
+
+#[derive(Copy, Clone, PartialEq, Eq, Debug)]
+enum Duty {
+    /// The data directory is being replaced, or this is a standby cluster.
+    None,
+    Standby,
+    Primary(SystemId, Timeline),
+}
+
+#[derive(Copy, Clone, PartialEq, Eq, Debug)]
+enum Stream {
+    Unknown,
+    NeedsNoArchive,
+    LostAt(Instant),
+    ReadsArchive,
+}
+
+struct Surveyed {
+    began_at: Instant,
+    ended_at: Instant,
+    /// The latest backup that the leader had published before.
+    leaders_label: Option<String>,
+    result: Result<Survey, String>,
+}
+
+impl Duty {
+    fn of(status: &NodeStatus) -> Self {
+        let restore = status.cluster.as_ref().and_then(|(it, _)| it.restore());
+        if status.settings.standby_cluster.is_some()
+            || restore.is_some_and(|it| it.phase.pauses_writes())
+        {
+            return Self::None;
+        }
+        match (
+            status.role,
+            status.leader_until,
+            status.system_id.zip(status.timeline),
+        ) {
+            (Role::Primary, Some(_), Some((system_id, timeline))) => {
+                Self::Primary(system_id, timeline)
+            }
+            _ => Self::Standby,
+        }
+    }
+}
+
+fn leaders_label(status: &NodeStatus) -> Option<String> {
+    let leader = status.cluster.as_ref()?.0.leader_member()?;
+    Some(leader.doc.backup.as_ref()?.latest.as_ref()?.label.clone())
+}
+
+impl BackupKeeper {
+    pub fn new(
+        server: Arc<Postgres>,
+        status: Arc<ArcSwap<NodeStatus>>,
+        reported: Recipient<BackupReported>,
+        events: EventSink,
+    ) -> Self {
+        Self {
+            server,
+            status,
+            reported,
+            events,
+            duty: Duty::None,
+            survey: None,
+            surveying_since: None,
+            is_outdated: false,
+            surveyed: watch::Sender::default(),
+            archiver: None,
+            archiver_checked_at: Instant::default(),
+            attempts: Attempts::default(),
+            stream: Stream::Unknown,
+            published: BackupReport::default(),
+        }
+    }
+
+    fn tick(&mut self, ctx: &mut Context<Self>) {
+        let (status, now) = (self.status.load_full(), boottime());
+        let duty = Duty::of(&status);
+        if duty != self.duty {
+            (self.duty, self.survey, self.archiver) = (duty, None, None);
+            self.attempts.abandon();
+        }
+        let is_running = status
+            .postgres
+            .as_ref()
+            .is_some_and(|it| it.running().is_some());
+        let is_primary = matches!(duty, Duty::Primary(..));
+        self.watch_stream(&status, now);
+        if is_primary && is_running && now >= self.archiver_checked_at + ARCHIVER_CHECK_INTERVAL {
+            self.check_archiver(ctx);
+        }
+        let can_survey = duty == Duty::Standby || (is_primary && is_running);
+        if can_survey && self.surveying_since.is_none() && self.is_survey_due(&status, now) {
+            self.begin_survey(&status, ctx);
+        }
+        self.watch_attempt(ctx);
+        self.publish();
+    }
+
+    fn is_survey_due(&self, status: &NodeStatus, now: Instant) -> bool {
+        let Some(last) = self.survey.as_ref().filter(|_| !self.is_outdated) else {
+            return true;
+        };
+        let wants_archive =
+            matches!(self.stream, Stream::LostAt(at) if now >= at + ARCHIVE_REQUEST_DELAY);
+        match &last.result {
+            Err(_) => now >= last.ended_at + SURVEY_RETRY_INTERVAL,
+            Ok(_) if now >= last.ended_at + SURVEY_INTERVAL || wants_archive => true,
+            Ok(_) if self.duty == Duty::Standby => {
+                let may_be_repaired =
+                    last.lacks_leaders_backup() && now >= last.ended_at + SURVEY_RETRY_INTERVAL;
+                may_be_repaired
+                    || leaders_label(status).is_some_and(|it| last.leaders_label != Some(it))
+            }
+            Ok(_) => {
+                self.attempts.is_idle()
+                    && (self.attempts.has_request() || self.scheduled(now).is_some())
+            }
+        }
+    }
+
+    fn begin_survey(&mut self, status: &NodeStatus, ctx: &mut Context<Self>) {
+        let (server, duty, began_at) = (self.server.clone(), self.duty, boottime());
+        (self.surveying_since, self.is_outdated) = (Some(began_at), false);
+        let leaders_label = leaders_label(status);
+        let work = async move {
+            let Duty::Primary(_, timeline) = duty else {
+                return (
+                    None,
+                    on_thread(move |control| survey_as_standby(&server, control)).await,
+                );
+            };
+            let archiver = archiver_trouble(&server).await.ok();
+            (
+                archiver,
+                on_thread(move |control| survey_as_primary(&server, timeline, control)).await,
+            )
+        };
+        ctx.spawn(
+            work.into_actor(self)
+                .map(move |(archiver, result), keeper, ctx| {
+                    keeper.surveying_since = None;
+                    if keeper.duty == duty {
+                        keeper.archiver = archiver.unwrap_or(keeper.archiver.take());
+                        let ended_at = boottime();
+                        keeper.survey = Some(Surveyed {
+                            began_at,
+                            ended_at,
+                            leaders_label,
+                            result,
+                        });
+                        keeper.after_survey(ctx);
+                    }
+                    keeper.publish();
+                    keeper.surveyed.send_replace(began_at);
+                }),
+        );
+    }
+
+    /// Only a repository that has just responded is used.
+    fn after_survey(&mut self, ctx: &mut Context<Self>) {
+        let (Some(surveyed), now) = (&self.survey, boottime()) else {
+            return;
+        };
+        let survey = match (&surveyed.result, &self.archiver) {
+            (Err(cause), _) | (_, Some(ArchiverTrouble::NotConfigured(cause))) => {
+                return self.attempts.refuse_request(cause);
+            }
+            (Ok(survey), _) => survey,
+        };
+        if matches!(self.stream, Stream::LostAt(at) if surveyed.began_at >= at + ARCHIVE_REQUEST_DELAY)
+        {
+            return self.set_stream(Stream::ReadsArchive);
+        }
+        self.attempts
+            .backup_found(survey.backups.last().map(|it| it.finished_at));
+        // A revert, or a second restore, may need the oldest backup.
+        let cluster = self.status.load().cluster.clone();
+        let is_restoring =
+            cluster.is_some_and(|(it, _)| it.restore().is_some_and(|it| !it.phase.has_ended()));
+        let expiry = if is_restoring {
+            Expiry::None
+        } else {
+            Expiry::of(&self.server, survey)
+        };
+        let scheduled = self.scheduled(now).filter(|_| !self.is_outdated);
+        if let Some((kind, control)) = self.attempts.begin(scheduled, now) {
+            self.take(kind, expiry, control, ctx);
+        }
+    }
+
+    /// The backup that the repository lacks, and since when. Without a usable one, any is due at once.
+    fn due(&self, now: WallTime) -> Option<(BackupKind, Option<WallTime>)> {
+        let survey = self.survey.as_ref()?.result.as_ref().ok()?;
+        let schedule = &self.server.dynamic().backup;
+        if !matches!(self.duty, Duty::Primary(..)) || schedule.is_off() {
+            return None;
+        }
+        let Some((full_at, any_at)) = latest_starts(survey) else {
+            return Some((BackupKind::Full, None));
+        };
+        let due = schedule
+            .due(full_at, any_at, now)
+            .map(|(kind, at)| (kind, Some(at)));
+        due.or(survey
+            .usable
+            .is_none()
+            .then_some((BackupKind::Incremental, None)))
+    }
+
+    /// Like `due`, but only if an attempt can be made now.
+    fn scheduled(&self, now: Instant) -> Option<BackupKind> {
+        let is_possible = !matches!(self.archiver, Some(ArchiverTrouble::NotConfigured(_)));
+        let (kind, _) = self
+            .due(wall())
+            .filter(|_| is_possible && self.attempts.may_begin(now))?;
+        Some(kind)
+    }
+
+    fn take(
+        &mut self,
+        kind: BackupKind,
+        expiry: Expiry,
+        control: Arc<OperationControl>,
+        ctx: &mut Context<Self>,
+    ) {
+        log::info!("taking a backup of type {}", kind.as_str());
+        self.events.send(EventInput::Happened(
+            "backup.started",
+            json!({"kind": kind}),
+        ));
+        let (server, began_at) = (self.server.clone(), boottime());
+        let work = on_thread(move |_| take_backup(&server, kind, expiry, &control));
+        ctx.spawn(work.into_actor(self).map(move |result, keeper, ctx| {
+            let took = boottime().since(began_at);
+            let error = keeper.attempts.end(result, boottime());
+            match &error {
+                None => log::info!("the backup has completed in {} s", took.as_secs()),
+                Some(cause) => log::error!("the backup has failed: {cause}"),
+            }
+            let data = json!({"kind": kind, "took_ms": pgherd_types::millis(took), "error": error});
+            keeper
+                .events
+                .send(EventInput::Happened("backup.ended", data));
+            keeper.is_outdated = true;
+            keeper.tick(ctx);
+        }));
+    }
+
+    fn watch_attempt(&self, ctx: &mut Context<Self>) {
+        if self.attempts.is_idle() {
+            return;
+        }
+        let server = self.server.clone();
+        let read = tokio::task::spawn_blocking(move || pgherd_postgres::backup_progress(&server));
+        ctx.spawn(read.into_actor(self).map(|progress, keeper, _| {
+            keeper
+                .attempts
+                .progress(progress.unwrap_or_default(), boottime());
+        }));
+    }
+
+    fn check_archiver(&mut self, ctx: &mut Context<Self>) {
+        let (server, duty) = (self.server.clone(), self.duty);
+        self.archiver_checked_at = boottime();
+        let check = async move { archiver_trouble(&server).await };
+        ctx.spawn(check.into_actor(self).map(move |result, keeper, _| {
+            if let (Ok(trouble), true) = (result, keeper.duty == duty) {
+                keeper.is_outdated |= trouble != keeper.archiver;
+                keeper.archiver = trouble;
+            }
+        }));
+    }
+
+    /// A server that is stopped may have been restored from a backup, and then needs the archive.
+    fn watch_stream(&mut self, status: &NodeStatus, now: Instant) {
+        let server = status.postgres.as_ref().map(|it| &it.server);
+        let has_leader = status
+            .cluster
+            .as_ref()
+            .is_some_and(|(it, _)| it.leader.is_some());
+        match server {
+            Some(Server::Running(it) | Server::Refusing(it)) if it.streaming || !it.in_recovery => {
+                self.set_stream(Stream::NeedsNoArchive);
+            }
+            None | Some(Server::Stopped) => self.stream = Stream::Unknown,
+            _ if self.stream == Stream::ReadsArchive => {}
+            _ if !has_leader || status.leader_until.is_some() => self.stream = Stream::Unknown,
+            _ if !matches!(self.stream, Stream::LostAt(_)) => self.stream = Stream::LostAt(now),
+            _ => {}
+        }
+    }
+
+    fn set_stream(&mut self, stream: Stream) {
+        if std::mem::replace(&mut self.stream, stream) == stream {
+            return;
+        }
+        let server = self.server.clone();
+        tokio::task::spawn_blocking(move || {
+            if let Err(e) = request_archive(&server, stream == Stream::ReadsArchive) {
+                log::warn!("could not change the use of the WAL archive: {e}");
+            }
+        });
+    }
+}
+
+impl Surveyed {
+    fn lacks_leaders_backup(&self) -> bool {
+        let both = self.result.as_ref().ok().zip(self.leaders_label.as_ref());
+        both.is_some_and(|(survey, label)| survey.backups.iter().all(|it| it.label != *label))
+    }
+}
+
+/// When the latest full backup began, and the latest one of any kind.
+fn latest_starts(survey: &Survey) -> Option<(WallTime, WallTime)> {
+    let full = survey
+        .backups
+        .iter()
+        .rfind(|it| it.kind == BackupKind::Full)?;
+    Some((full.started_at, survey.backups.last()?.started_at))
+}
+
+/// The runtime's pool is not used, because the agent's exit would wait for a hung repository.
+pub(crate) async fn on_thread<T: Send + 'static>(
+    work: impl FnOnce(&OperationControl) -> Outcome<T> + Send + 'static,
+) -> Result<T, String> {
+    let (done, result) = tokio::sync::oneshot::channel();
+    let work = move || drop(done.send(work(&OperationControl::new(None))));
+    let spawned = std::thread::Builder::new()
+        .name("backup".to_owned())
+        .spawn(work);
+    spawned.map_err(|e| format!("could not start a thread: {e}"))?;
+    let result = result
+        .await
+        .map_err(|_| "the work has terminated unexpectedly; hint: see the log")?;
+    result.map_err(|e| e.to_string())
+}
+
+impl Actor for BackupKeeper {
+    type Context = Context<Self>;
+    fn started(&mut self, ctx: &mut Self::Context) {
+        ctx.set_mailbox_capacity(crate::mailbox::MAILBOX_CAPACITY);
+        ctx.run_interval(TICK, Self::tick);
+    }
+}
+
+impl Handler<QueryBackups> for BackupKeeper {
+    type Result = ResponseActFuture<Self, BackupStatus>;
+    fn handle(&mut self, query: QueryBackups, ctx: &mut Self::Context) -> Self::Result {
+        let (asked_at, mut surveyed) = (boottime(), self.surveyed.subscribe());
+        let waits = query.refreshes && self.duty != Duty::None;
+        if waits {
+            self.is_outdated = true;
+            self.tick(ctx);
+        }
+        let refreshed = async move {
+            let is_recent = surveyed.wait_for(|began_at| !waits || *began_at >= asked_at);
+            let _ = tokio::time::timeout(REFRESH_TIMEOUT, is_recent).await;
+        };
+        Box::pin(
+            refreshed
+                .into_actor(self)
+                .map(|(), keeper, _| keeper.document()),
+        )
+    }
+}
+
+impl Handler<RequestBackup> for BackupKeeper {
+    type Result = ResponseFuture<Reply>;
+    fn handle(&mut self, request: RequestBackup, ctx: &mut Self::Context) -> Self::Result {
+        self.tick(ctx);
+        let reply = match request {
+            _ if !matches!(self.duty, Duty::Primary(..)) => Reply::new(
+                409,
+                "only a running primary takes backups; hint: see pgherd list",
+            ),
+            RequestBackup::Take(kind) => {
+                let id = Some(self.attempts.request(kind));
+                self.is_outdated = true;
+                self.tick(ctx);
+                Reply::new(202, json!(ClusterOperationAccepted { id }).to_string())
+            }
+            RequestBackup::ArchiveWal => {
+                let server = self.server.clone();
+                return Box::pin(async move {
+                    match on_thread(move |control| archive_now(&server, control)).await {
+                        Ok(()) => Reply::new(200, "the current WAL is archived"),
+                        Err(cause) => Reply::new(503, cause),
+                    }
+                });
+            }
+        };
+        Box::pin(std::future::ready(reply))
+    }
+}

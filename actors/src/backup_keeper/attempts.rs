@@ -1,0 +1,240 @@
+//! The backups that this agent has attempted. One runs at a time, and one request can wait.
+
+use pgherd_api::backup::{AttemptState, BackupAttempt};
+use pgherd_postgres::OperationControl;
+use pgherd_types::{BackupKind, Instant, WallTime};
+use std::sync::Arc;
+use std::time::Duration;
+
+const KEPT_MAX: usize = 8;
+/// The delay doubles after each failure.
+const FIRST_RETRY_DELAY: Duration = Duration::from_secs(10);
+const RETRY_DELAY_MAX: Duration = Duration::from_secs(900);
+/// Limits the rate of backups that succeed, but leave the repository without a usable one.
+const SUCCESS_DELAY: Duration = Duration::from_secs(30);
+/// pgBackRest logs each file, and a file has at most 1 GB.
+const STALL_TIMEOUT: Duration = Duration::from_secs(3600);
+
+#[derive(Default)]
+pub(super) struct Attempts {
+    /// The oldest first.
+    recent: Vec<BackupAttempt>,
+    running: Option<Running>,
+    /// The last error and its time, until a backup has succeeded.
+    failure: Option<(String, WallTime)>,
+    failures: u32,
+    not_before: Instant,
+}
+
+struct Running {
+    control: Arc<OperationControl>,
+    /// The size of the log, and since when.
+    logged: (u64, Instant),
+    cancellation: Option<&'static str>,
+}
+
+impl Running {
+    fn cancel(&mut self, cause: &'static str) {
+        self.cancellation = Some(cause);
+        self.control.cancel();
+    }
+}
+
+impl Attempts {
+    pub fn recent(&self) -> &[BackupAttempt] {
+        &self.recent
+    }
+
+    pub fn failure(&self) -> Option<&str> {
+        self.failure.as_ref().map(|(cause, _)| cause.as_str())
+    }
+
+    pub fn running(&self) -> Option<BackupKind> {
+        self.recent
+            .iter()
+            .find(|it| it.state == AttemptState::Running)
+            .map(|it| it.kind)
+    }
+
+    pub fn is_idle(&self) -> bool {
+        self.running.is_none()
+    }
+
+    pub fn has_request(&self) -> bool {
+        self.recent
+            .iter()
+            .any(|it| it.state == AttemptState::Waiting)
+    }
+
+    /// Whether a scheduled backup may begin. A request does not wait for this.
+    pub fn may_begin(&self, now: Instant) -> bool {
+        self.is_idle() && now >= self.not_before
+    }
+
+    fn with_state(&mut self, state: AttemptState) -> Option<&mut BackupAttempt> {
+        self.recent.iter_mut().find(|it| it.state == state)
+    }
+
+    /// Returns the ID. Requests that wait together share one attempt.
+    pub fn request(&mut self, kind: BackupKind) -> u64 {
+        if let Some(waiting) = self.with_state(AttemptState::Waiting) {
+            if kind == BackupKind::Full {
+                waiting.kind = kind;
+            }
+            return waiting.id;
+        }
+        // The time keeps the ID unique after a restart of the agent.
+        let previous = self.recent.last().map_or(0, |it| it.id);
+        let id = pgherd_clock::wall().0.unsigned_abs().max(previous + 1);
+        let has_ended = |it: &BackupAttempt| it.state != AttemptState::Running;
+        if let Some(oldest) = self
+            .recent
+            .iter()
+            .position(has_ended)
+            .filter(|_| self.recent.len() >= KEPT_MAX)
+        {
+            self.recent.remove(oldest);
+        }
+        self.recent.push(BackupAttempt {
+            id,
+            kind,
+            state: AttemptState::Waiting,
+            percent: None,
+            error: None,
+        });
+        id
+    }
+
+    pub fn refuse_request(&mut self, cause: &str) {
+        if let Some(waiting) = self.with_state(AttemptState::Waiting) {
+            (waiting.state, waiting.error) = (AttemptState::Failed, Some(cause.to_owned()));
+        }
+    }
+
+    /// Begins the requested or the scheduled backup, unless one is running.
+    pub fn begin(
+        &mut self,
+        scheduled: Option<BackupKind>,
+        now: Instant,
+    ) -> Option<(BackupKind, Arc<OperationControl>)> {
+        if !self.is_idle() {
+            return None;
+        }
+        if let Some(kind) = scheduled {
+            self.request(kind);
+        }
+        let attempt = self.with_state(AttemptState::Waiting)?;
+        attempt.state = AttemptState::Running;
+        let (kind, control) = (attempt.kind, Arc::new(OperationControl::new(None)));
+        self.running = Some(Running {
+            control: control.clone(),
+            logged: (0, now),
+            cancellation: None,
+        });
+        Some((kind, control))
+    }
+
+    pub fn progress(&mut self, (log_bytes, percent): (u64, Option<u8>), now: Instant) {
+        let Some(running) = &mut self.running else {
+            return;
+        };
+        if log_bytes != running.logged.0 {
+            running.logged = (log_bytes, now);
+        } else if now >= running.logged.1 + STALL_TIMEOUT {
+            running.cancel("it has made no progress for an hour; hint: check the repository");
+        }
+        if let Some(attempt) = self.with_state(AttemptState::Running) {
+            attempt.percent = percent.or(attempt.percent);
+        }
+    }
+
+    /// Returns the error.
+    pub fn end(&mut self, result: Result<(), String>, now: Instant) -> Option<String> {
+        let cancellation = self.running.take().and_then(|it| it.cancellation);
+        let error = result
+            .err()
+            .map(|cause| cancellation.map_or(cause, str::to_owned));
+        if let Some(attempt) = self.with_state(AttemptState::Running) {
+            attempt.state = if error.is_some() {
+                AttemptState::Failed
+            } else {
+                AttemptState::Done
+            };
+            attempt.error.clone_from(&error);
+        }
+        self.failures = if error.is_some() {
+            self.failures + 1
+        } else {
+            0
+        };
+        self.failure = error.clone().map(|cause| (cause, pgherd_clock::wall()));
+        self.not_before = now
+            + match self.failures {
+                0 => SUCCESS_DELAY,
+                n => (FIRST_RETRY_DELAY * (1 << (n - 1).min(10))).min(RETRY_DELAY_MAX),
+            };
+        error
+    }
+
+    /// Another member, or a process of the previous agent, may have completed a backup since the failure.
+    pub fn backup_found(&mut self, finished_at: Option<WallTime>) {
+        if self
+            .failure
+            .take_if(|(_, at)| finished_at > Some(*at))
+            .is_some()
+        {
+            self.failures = 0;
+        }
+    }
+
+    /// This member has a new role.
+    pub fn abandon(&mut self) {
+        const CAUSE: &str = "this member is no longer the primary";
+        self.refuse_request(CAUSE);
+        if let Some(running) = &mut self.running {
+            running.cancel(CAUSE);
+        }
+        (self.failure, self.failures, self.not_before) = (None, 0, Instant::default());
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use BackupKind::{Full, Incremental};
+
+    fn at(seconds: u64) -> Instant {
+        Instant::from_millis(seconds * 1000)
+    }
+
+    #[test]
+    fn a_request_waits_for_the_running_backup_but_not_for_a_retry() {
+        let mut attempts = Attempts::default();
+        assert!(attempts.begin(Some(Incremental), at(0)).is_some());
+        assert_eq!(attempts.request(Incremental), attempts.request(Full));
+        assert!(attempts.begin(None, at(1)).is_none());
+        attempts.end(Err("full disk".to_owned()), at(2));
+        assert!(!attempts.may_begin(at(11)) && attempts.may_begin(at(12)));
+        assert_eq!(
+            attempts.begin(None, at(3)).map(|(kind, _)| kind),
+            Some(Full)
+        );
+    }
+
+    #[test]
+    fn a_backup_without_progress_is_cancelled() {
+        let mut attempts = Attempts::default();
+        let (_, control) = attempts.begin(Some(Full), at(0)).unwrap();
+        attempts.progress((100, Some(3)), at(1000));
+        attempts.progress((100, Some(3)), at(4599));
+        assert!(control.check_cancelled().is_ok());
+        attempts.progress((100, Some(3)), at(4600));
+        assert!(control.check_cancelled().is_err());
+        assert!(
+            attempts
+                .end(Err("cancelled".to_owned()), at(4601))
+                .unwrap()
+                .contains("no progress")
+        );
+    }
+}

@@ -1,0 +1,198 @@
+//! What the keeper publishes: its report in the member key, and the body of `GET /backup`.
+
+use super::{BackupKeeper, Duty, latest_starts};
+use pgherd_api::backup::{BackupEntry, BackupStatus, NextBackup, RecoverablePeriod};
+use pgherd_api::summary::{Level, Problem};
+use pgherd_clock::{boottime, wall};
+use pgherd_messages::coordinator::BackupReported;
+use pgherd_messages::events::EventInput;
+use pgherd_messages::operation_progress::timestamp;
+use pgherd_postgres::{ArchiverTrouble, Backup, Expiry, Survey, time_text};
+use pgherd_types::{BackupProblem, BackupReport, LatestBackup};
+use serde_json::json;
+use std::time::Duration;
+
+/// Each command of a survey is killed sooner, unless it is blocked in the kernel.
+const SURVEY_DURATION_MAX: Duration = Duration::from_secs(150);
+/// A backup is normally begun within seconds.
+const OVERDUE_AFTER_MS: i64 = 600_000;
+/// A gap that a later backup has bridged is reported for this long.
+const GAP_REPORT_MS: i64 = 86_400_000;
+
+impl BackupKeeper {
+    fn survey(&self) -> Option<&Survey> {
+        self.survey.as_ref()?.result.as_ref().ok()
+    }
+
+    pub(super) fn publish(&mut self) {
+        let survey = self
+            .survey()
+            .filter(|_| matches!(self.duty, Duty::Primary(..)));
+        let latest = |it: &Backup| LatestBackup {
+            label: it.label.clone(),
+            kind: it.kind,
+            finished_at: it.finished_at,
+        };
+        let report = BackupReport {
+            latest: survey.and_then(|it| it.backups.last()).map(latest),
+            recoverable_from: survey
+                .and_then(|it| Some(it.usable.as_ref().and(it.ranges.last())?.0)),
+            running: self.attempts.running(),
+            problems: self.problems(),
+        };
+        if report == self.published {
+            return;
+        }
+        let has = |report: &BackupReport, id: &str| report.problems.iter().any(|it| it.id == id);
+        for BackupProblem { id, text } in report
+            .problems
+            .iter()
+            .filter(|it| !has(&self.published, &it.id))
+        {
+            log::warn!("{text}");
+            self.events.send(EventInput::Happened(
+                "backup.problem",
+                json!({"id": id, "text": text}),
+            ));
+        }
+        for BackupProblem { id, .. } in self
+            .published
+            .problems
+            .iter()
+            .filter(|it| !has(&report, &it.id))
+        {
+            self.events.send(EventInput::Happened(
+                "backup.problem",
+                json!({"id": id, "text": null}),
+            ));
+        }
+        self.published = report.clone();
+        self.reported.do_send(BackupReported(report));
+    }
+
+    fn problems(&self) -> Vec<BackupProblem> {
+        let is_hung = self
+            .surveying_since
+            .is_some_and(|at| boottime() >= at + SURVEY_DURATION_MAX);
+        let hung = is_hung
+            .then(|| "the backup repository does not respond; hint: check its storage".to_owned());
+        let failing = self.survey.as_ref().and_then(|it| it.result.clone().err());
+        let mut found = vec![(BackupProblem::REPOSITORY_FAILING, hung.or(failing))];
+        match self.duty {
+            Duty::None => {}
+            Duty::Standby => {
+                let differs = self
+                    .survey
+                    .as_ref()
+                    .is_some_and(|it| it.lacks_leaders_backup());
+                let text = "the backup repository lacks the primary's latest backup, so it is not the same one, and a failover would split the backups; hint: check backup.repository, and that it is mounted";
+                found.push((
+                    BackupProblem::REPOSITORY_DIFFERS,
+                    differs.then(|| text.to_owned()),
+                ));
+            }
+            Duty::Primary(..) => found.extend(self.problems_of_primary()),
+        }
+        found
+            .into_iter()
+            .filter_map(|(id, text)| Some(BackupProblem::new(id, &text?)))
+            .collect()
+    }
+
+    fn problems_of_primary(&self) -> [(&'static str, Option<String>); 6] {
+        let (now, survey) = (wall(), self.survey());
+        let archiver = self
+            .archiver
+            .clone()
+            .map(|(ArchiverTrouble::NotConfigured(text) | ArchiverTrouble::Failing(text))| text);
+        let gap = survey.and_then(|survey| {
+            let (segment, at) = survey.gap.as_ref()?;
+            let consequence = match survey.usable {
+                Some(_) if now.0 > at.0 + GAP_REPORT_MS => return None,
+                Some(_) => "the time until the next backup cannot be restored",
+                None => "nothing later can be restored until the next backup",
+            };
+            Some(format!("the archive lacks the WAL segment {segment}, written after {}; {consequence}; hint: see pgherd backup list", time_text(*at)))
+        });
+        let overdue = self.due(now).and_then(|(_, since)| since);
+        let overdue =
+            overdue.filter(|at| now.0 > at.0 + OVERDUE_AFTER_MS && self.attempts.is_idle());
+        let expires_nothing = survey.is_some_and(|it| Expiry::of(&self.server, it) == Expiry::None);
+        let retention = "no backup is expired, because the repository has more full backups than the default retains; hint: run pgherd edit-config -s backup.retention=NUMBER";
+        [
+            (
+                BackupProblem::REPOSITORY_DIFFERS,
+                survey.and_then(|it| it.foreign_timeline.clone()),
+            ),
+            (BackupProblem::ARCHIVE_FAILING, archiver),
+            (BackupProblem::ARCHIVE_GAP, gap),
+            (
+                BackupProblem::BACKUP_FAILED,
+                self.attempts
+                    .failure()
+                    .map(|it| format!("the last backup has failed: {it}")),
+            ),
+            (
+                BackupProblem::BACKUP_OVERDUE,
+                overdue.map(|at| {
+                    format!(
+                        "the backup that was due at {} is overdue; hint: run pgherd backup",
+                        time_text(at)
+                    )
+                }),
+            ),
+            (
+                BackupProblem::RETENTION_UNSET,
+                expires_nothing.then(|| retention.to_owned()),
+            ),
+        ]
+    }
+
+    pub(super) fn document(&self) -> BackupStatus {
+        let (survey, schedule) = (self.survey(), &self.server.dynamic().backup);
+        let entry = |it: &Backup| BackupEntry {
+            label: it.label.clone(),
+            kind: it.kind,
+            started_at: timestamp(it.started_at),
+            finished_at: timestamp(it.finished_at),
+            timeline: it.timeline.0,
+            bytes: it.bytes,
+            stored_bytes: it.stored_bytes,
+        };
+        let period = |(from, to): &_| RecoverablePeriod {
+            from: timestamp(*from),
+            to: timestamp(*to),
+        };
+        let starts = survey
+            .filter(|_| matches!(self.duty, Duty::Primary(..)))
+            .and_then(latest_starts);
+        let next = starts.and_then(|(full_at, any_at)| schedule.next(full_at, any_at));
+        let problem = |it: BackupProblem| Problem::new(&it.id, Level::Warning, it.text);
+        BackupStatus {
+            repository: self
+                .server
+                .options()
+                .backup
+                .iter()
+                .map(|it| it.location.to_string())
+                .collect(),
+            backups: survey
+                .iter()
+                .flat_map(|it| &it.backups)
+                .map(entry)
+                .collect(),
+            recoverable: survey
+                .iter()
+                .flat_map(|it| &it.ranges)
+                .map(period)
+                .collect(),
+            next: next.map(|(kind, at)| NextBackup {
+                kind,
+                at: timestamp(at),
+                time_zone: schedule.time_zone.clone(),
+            }),
+            attempts: self.attempts.recent().to_vec(),
+            problems: self.problems().into_iter().map(problem).collect(),
+        }
+    }
+}
