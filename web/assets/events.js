@@ -72,6 +72,10 @@ const SENTENCES = {
   "restart.rolling.ended": (d) => d.result === "done" ? "The rolling restart is complete"
     : d.error ? `The rolling restart has stopped at ${d.error}` : "The rolling restart was aborted",
   "upgrade.phase": (d) => [`${d.check ? "Check of the major" : "Major"} upgrade to PostgreSQL ${d.to}: ${d.phase}`, ...d.errors].join("; "),
+  "backup.started": (d) => `Backup started (${d.kind})`,
+  "backup.ended": (d) => d.error ? `Backup failed: ${d.error}` : `Backup completed (${d.kind})`,
+  "backup.problem": (d) => d.text ? `Backups: ${d.text}` : `Backups: ${d.id} is resolved`,
+  "restore.phase": (d) => [`${d.check ? "Check of a restore" : "Restore"}: ${d.phase}`, ...d.errors].join("; "),
   "upgrade.member": (d) => [`Major upgrade of ${d.member}: ${d.stage}`, ...d.errors].join("; "),
   "slots.changed": (d) => [d.added.length && `Replication slots created: ${listed(d.added)}`,
     d.removed.length && `Replication slots removed: ${listed(d.removed)}`].filter(Boolean).join("; "),

@@ -1,7 +1,7 @@
 // The answers at the top of the page, and the state of the buttons.
 const QUESTIONS = ["health", "failover", "data_loss"];
 // Asynchronous replication and a single voter are no faults, but must not be shown in green.
-const RISKY = {data_loss: "yes", store: "no"};
+const RISKY = {data_loss: "yes", store: "no", backups: "no"};
 const capitalized = (text) => text.charAt(0).toUpperCase() + text.slice(1);
 
 function renderAnswer(id, {level, answer, text}) {
@@ -28,13 +28,19 @@ function renderStore(store) {
   renderAnswer("store", store);
   replaceIfChanged($("store-members"), store.members.map((member) => storeMember(member, store)));
 }
+// The card exists only with a backup section.
+function renderBackups(backups) {
+  if (!backups) return $("backups")?.remove();
+  if (!$("backups")) $("answers").append($("backups-card").content.cloneNode(true));
+  renderAnswer("backups", backups);
+}
 function upgradeMember({name, stage, errors}, kept) {
   const text = `${name}${name === kept ? " (kept on the old version)" : ""}: ${stage || "no report"}`;
   const item = element("li", [text, ...errors].join("; "), errors.length ? "bad" : "");
   item.dataset.member = name;
   return item;
 }
-// A rolling restart or a major upgrade.
+// A rolling restart, a major upgrade or a restore.
 function renderOperation(operation) {
   show("operation", !!operation);
   setText("operation-text", operation ? capitalized(operation.text) : "");
@@ -58,6 +64,7 @@ function renderOverview() {
   const answers = {...summary, failover: {...summary.failover, text: summary.failover.text + time}};
   QUESTIONS.forEach((id) => renderAnswer(id, answers[id]));
   renderStore(summary.store);
+  renderBackups(summary.backups);
   // The first problem is the text of the first answer, and maintenance mode has a banner.
   const others = summary.problems.slice(1).filter((problem) => problem.id !== "paused");
   replaceIfChanged($("problems"), others.map((problem) =>
@@ -80,6 +87,7 @@ function renderLost(cause, lastUpdate) {
   replaceIfChanged($("lost-links"), links);
   show("lost", true);
   QUESTIONS.forEach((id) => renderAnswer(id, {answer: "unknown", text: ""}));
+  if (summary?.backups) renderBackups({answer: "unknown", text: ""});
   if (summary?.store) renderStore({answer: "unknown", text: "", members: []});
   $("problems").replaceChildren();
   renderButtons(false);

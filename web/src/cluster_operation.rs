@@ -108,15 +108,9 @@ pub(crate) fn upgrade_request(fields: &Map<String, Value>) -> Result<OperationRe
     let to = to
         .and_then(|it| u32::try_from(it).ok())
         .ok_or_else(|| bad("to must be a major version, such as 18"))?;
-    let keep = match fields.get("keep").map(Value::as_str) {
-        None => Keep::Default,
-        Some(Some("none")) => Keep::None,
-        Some(Some(name)) => Keep::Member(name.into()),
-        Some(None) => return Err(bad("keep must be the name of a standby, or \"none\"")),
-    };
     Ok(OperationRequest::Upgrade {
         to,
-        keep,
+        keep: keep(fields)?,
         check_only: flag(fields, "check")?,
         drop_slots: flag(fields, "drop_slots")?,
     })
@@ -129,8 +123,8 @@ pub(crate) fn restart_request(fields: &Map<String, Value>) -> Result<OperationRe
     })
 }
 
-/// A misspelled `check` must not start a real upgrade.
-fn reject_unknown(fields: &Map<String, Value>, known: &[&str]) -> Result<(), Response> {
+/// A misspelled `check` must not start a real operation.
+pub(crate) fn reject_unknown(fields: &Map<String, Value>, known: &[&str]) -> Result<(), Response> {
     match fields.keys().find(|name| !known.contains(&name.as_str())) {
         Some(name) => Err(bad(&format!(
             "unknown field {name:?}; expected {}",
@@ -140,7 +134,16 @@ fn reject_unknown(fields: &Map<String, Value>, known: &[&str]) -> Result<(), Res
     }
 }
 
-fn flag(fields: &Map<String, Value>, name: &str) -> Result<bool, Response> {
+pub(crate) fn keep(fields: &Map<String, Value>) -> Result<Keep, Response> {
+    match fields.get("keep").map(Value::as_str) {
+        None => Ok(Keep::Default),
+        Some(Some("none")) => Ok(Keep::None),
+        Some(Some(name)) => Ok(Keep::Member(name.into())),
+        Some(None) => Err(bad("keep must be the name of a standby, or \"none\"")),
+    }
+}
+
+pub(crate) fn flag(fields: &Map<String, Value>, name: &str) -> Result<bool, Response> {
     fields
         .get(name)
         .map_or(Some(false), Value::as_bool)

@@ -12,6 +12,7 @@
 mod addressee;
 pub mod api_server;
 pub mod auth;
+mod backup;
 pub mod cluster;
 mod cluster_operation;
 pub mod connection;

@@ -1,6 +1,7 @@
 //! `GET /metrics`: the published status in Prometheus format. Patroni's metrics keep their names,
 //! labels and meaning; pgherd's own start with `pgherd_`.
 
+mod backup;
 mod compatible;
 mod own;
 mod page;
@@ -23,6 +24,7 @@ pub fn text(
     compatible::put(&mut page, status, now);
     own::put(&mut page, status, now);
     upgrade::put(&mut page, status);
+    backup::put(&mut page, status);
     put_certificate(&mut page, certificate_ends);
     if let Some(store) = store {
         store::put(&mut page, store);

@@ -10,12 +10,12 @@ mod node_requests;
 mod strict_json;
 
 use crate::auth::{Caller, Denied, Members, SharedAccess};
-use crate::cluster_operation;
 use crate::connection::{Client, SharedTls};
 use crate::headers::SharedHeaders;
 use crate::requests::{Requests, SharedRequests, ask};
 use crate::response::Response;
 use crate::{PublishedStatus, health, origin, store};
+use crate::{backup, cluster_operation};
 use actix_web::http::{Method, StatusCode, header};
 use actix_web::{HttpRequest, web};
 use background::Background;
@@ -78,6 +78,10 @@ pub enum Operation {
     AbortRollingRestart,
     /// `POST /upgrade`.
     Upgrade,
+    /// `POST /backup`.
+    Backup,
+    /// `POST /restore`.
+    Restore,
     /// `POST /reload`.
     Reload,
     /// `POST /failsafe`.
@@ -106,6 +110,8 @@ impl Operation {
             Self::RollingRestart => "rolling restart",
             Self::AbortRollingRestart => "abort rolling restart",
             Self::Upgrade => "upgrade",
+            Self::Backup => "backup",
+            Self::Restore => "restore",
             Self::Reload => "reload",
             Self::Failsafe => "failsafe",
             Self::Reach => "reach",
@@ -146,6 +152,8 @@ pub const ROUTES: &[(&str, &str, Operation)] = &[
     ("POST", "rolling-restart", Operation::RollingRestart),
     ("DELETE", "rolling-restart", Operation::AbortRollingRestart),
     ("POST", "upgrade", Operation::Upgrade),
+    ("POST", "backup", Operation::Backup),
+    ("POST", "restore", Operation::Restore),
     ("POST", "reload", Operation::Reload),
     ("POST", "failsafe", Operation::Failsafe),
     ("POST", "reach", Operation::Reach),
@@ -289,6 +297,8 @@ async fn execute(
         }
         Operation::AbortRollingRestart => operate(OperationRequest::AbortRestart).await,
         Operation::Upgrade => operate(cluster_operation::upgrade_request(&body.needed()?)?).await,
+        Operation::Backup => backup::request(&body.or_empty()?, requests).await,
+        Operation::Restore => operate(backup::restore_request(&body.needed()?)?).await,
         Operation::Switchover | Operation::Failover => {
             let action = if operation == Operation::Failover {
                 "failover"

@@ -25,6 +25,8 @@ pub enum Reading {
     Operations,
     Upgrade,
     RollingRestart,
+    Backup,
+    Restore,
     OpenApi,
     Page,
 }
@@ -46,6 +48,8 @@ pub const READINGS: &[(&str, Reading)] = &[
     ("operations", Reading::Operations),
     ("upgrade", Reading::Upgrade),
     ("rolling-restart", Reading::RollingRestart),
+    ("backup", Reading::Backup),
+    ("restore", Reading::Restore),
     ("openapi.json", Reading::OpenApi),
     ("ui", Reading::Page),
 ];

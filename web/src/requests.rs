@@ -4,6 +4,7 @@
 use crate::response::Response;
 use actix::{Message, Recipient};
 use actix_web::http::StatusCode;
+use pgherd_messages::backup_keeper::{QueryBackups, RequestBackup};
 use pgherd_messages::cluster_requests::{
     OpenBundle, QueryPaused, RequestCancelSwitchover, RequestClusterOperation, RequestConfig,
     RequestFailover,
@@ -30,7 +31,11 @@ pub struct Requests {
     pub paused: Option<Recipient<QueryPaused>>,
     /// `PATCH /config`, `PUT /config`.
     pub config: Option<Recipient<RequestConfig>>,
-    /// `/upgrade` and `/rolling-restart`.
+    /// `GET /backup`. `None` without a `backup` section.
+    pub backups: Option<Recipient<QueryBackups>>,
+    /// `POST /backup`.
+    pub backup: Option<Recipient<RequestBackup>>,
+    /// `/upgrade`, `/restore` and `/rolling-restart`.
     pub cluster_operation: Option<Recipient<RequestClusterOperation>>,
     /// `GET /upgrade/bundle`.
     pub bundle: Option<Recipient<OpenBundle>>,

@@ -9,8 +9,8 @@ use crate::query::Parameters;
 use crate::reading::Reading;
 use crate::response::Response;
 use crate::{
-    addressee, cluster, cluster_operation, events, explain, metrics, openapi, page, probes, status,
-    store, summary,
+    addressee, backup, cluster, cluster_operation, events, explain, metrics, openapi, page, probes,
+    status, store, summary,
 };
 use actix_web::http::{Method, StatusCode};
 use actix_web::{HttpRequest, HttpResponse, web};
@@ -66,6 +66,7 @@ fn respond_to_read(
             cluster_operation::restart_document,
             "rolling restart",
         ),
+        Reading::Restore => operation(status, backup::restore_document, "restore"),
         Reading::Config => config(status),
         Reading::Failsafe => failsafe(status),
         Reading::OpenApi => openapi::response(&status.store),
@@ -76,6 +77,7 @@ fn respond_to_read(
         | Reading::Explain
         | Reading::Summary
         | Reading::Store
+        | Reading::Backup
         | Reading::Events
         | Reading::Operations => health_check(status, path, &parameters, now),
     }
@@ -255,6 +257,9 @@ async fn respond(request: &HttpRequest, payload: web::Payload, state: &State) ->
         Some(Reading::Store) => {
             store::of(&state.requests).map_or_else(|error| error, store::document)
         }
+        Some(Reading::Backup) => backup::status(&state.requests, looks_now(request))
+            .await
+            .unwrap_or_else(|error| error),
         Some(Reading::Metrics) => metrics(state),
         Some(Reading::Explain) => {
             let status = state.status.load_full();
@@ -266,9 +271,7 @@ async fn respond(request: &HttpRequest, payload: web::Payload, state: &State) ->
             explain::response(request.query_string(), leader, &state.requests).await
         }
         _ => {
-            if reading == Some(Reading::Status)
-                && request.query_string().split('&').any(|p| p == LOOK_NOW)
-            {
+            if reading == Some(Reading::Status) && looks_now(request) {
                 await_observation(state).await;
             }
             let (path, query, now) = (
@@ -280,6 +283,10 @@ async fn respond(request: &HttpRequest, payload: web::Payload, state: &State) ->
         }
     };
     response.respond(request)
+}
+
+fn looks_now(request: &HttpRequest) -> bool {
+    request.query_string().split('&').any(|p| p == LOOK_NOW)
 }
 
 /// Adds the API to an application.

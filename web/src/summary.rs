@@ -4,6 +4,7 @@
 //! `pgherd status` and the web UI only display that document.
 
 mod assess;
+mod backup;
 mod cluster_operation;
 mod data_loss;
 mod departures;
@@ -17,6 +18,7 @@ mod store;
 mod tests;
 
 pub use assess::without_cluster;
+pub use observed::size;
 pub(crate) use store::election_obstacle;
 
 use crate::operations::State;

@@ -6,7 +6,7 @@ use serde::Serialize;
 use utoipa::ToSchema;
 
 document! {
-    /// The cluster operation to which a request has been applied.
+    /// The cluster operation or the backup to which a request has been applied.
     pub struct ClusterOperationAccepted {
         #[schema(value_type = u64)]
         id: Option<u64>,

@@ -62,6 +62,27 @@ document! {
         action?: Option<UpgradeAction>,
     }
 
+    pub struct BackupRequest {
+        /// The default is `incremental`. `wal` only archives the current WAL.
+        kind?: Option<BackupRequestKind>,
+    }
+
+    /// Either one target with its options, or only `action`.
+    pub struct RestoreRequest {
+        /// A timestamp with an offset.
+        to_time?: Option<String>,
+        /// The name of a restore point.
+        to_name?: Option<String>,
+        to_lsn?: Option<String>,
+        /// The default is the timeline that was current at the target.
+        timeline?: Option<u64>,
+        /// Only run the check.
+        check?: Option<bool>,
+        /// The standby that keeps the current data, or `none`.
+        keep?: Option<String>,
+        action?: Option<RestoreAction>,
+    }
+
     /// The primary that requests a failsafe acknowledgement.
     pub struct FailsafeRequest {
         name: String,
@@ -97,4 +118,20 @@ pub enum UpgradeAction {
     Revert,
 }
 
-indivisible!(RestartRole, UpgradeAction);
+#[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize, ToSchema)]
+#[serde(rename_all = "snake_case")]
+pub enum BackupRequestKind {
+    Full,
+    Incremental,
+    Wal,
+}
+
+#[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize, ToSchema)]
+#[serde(rename_all = "snake_case")]
+pub enum RestoreAction {
+    Finish,
+    Revert,
+    RevertFromRepository,
+}
+
+indivisible!(RestartRole, UpgradeAction, BackupRequestKind, RestoreAction);

@@ -63,6 +63,29 @@ pub enum UpgradePhase {
 }
 
 #[derive(Serialize, ToSchema)]
+#[serde(remote = "types::RestorePhase", rename_all = "snake_case")]
+pub enum RestorePhase {
+    Checking,
+    Stopping,
+    Keeping,
+    Restoring,
+    Unconfirmed,
+    Reverting,
+    Checked,
+    Done,
+    Aborted,
+    Reverted,
+}
+
+#[derive(Serialize, ToSchema)]
+#[serde(remote = "types::BackupKind", rename_all = "snake_case")]
+pub enum BackupKind {
+    Full,
+    Differential,
+    Incremental,
+}
+
+#[derive(Serialize, ToSchema)]
 #[serde(remote = "types::RestartPhase", rename_all = "snake_case")]
 pub enum RestartPhase {
     Restarting,

@@ -95,7 +95,7 @@ pub struct FailoverTime {
     pub text: String,
 }
 
-/// A rolling restart or a major upgrade that is in progress.
+/// A rolling restart, a major upgrade or a restore that is in progress.
 #[derive(Clone, PartialEq, Debug, Serialize, Deserialize, ToSchema)]
 pub struct OperationSummary {
     pub text: String,
@@ -130,6 +130,10 @@ pub struct Summary {
     #[serde(default, skip_serializing_if = "Option::is_none")]
     #[schema(nullable = false)]
     pub store: Option<StoreSummary>,
+    /// Can the current data be restored from the backups? Absent without a `backup` section.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    #[schema(nullable = false)]
+    pub backups: Option<Verdict>,
     /// The most severe first.
     pub problems: Vec<Problem>,
     pub pause: bool,

@@ -18,7 +18,7 @@ pub fn put(page: &mut Page, status: &NodeStatus) {
     );
     page.flag(
         "pgherd_upgrade_planned_stop",
-        "Value is 1 while a major upgrade stops PostgreSQL on this node, or keeps it stopped.",
+        "Value is 1 while a major upgrade or a restore stops PostgreSQL on this node, or keeps it stopped.",
         is_planned_stop(cluster, &status.name),
     );
     page.gauge(
@@ -29,7 +29,7 @@ pub fn put(page: &mut Page, status: &NodeStatus) {
     let slot = kept_standby(cluster).map(|name| name.slot_name());
     page.gauges(
         "pgherd_upgrade_kept_slot",
-        "Value is 1; the label is the slot of the standby that is kept on the old major version.",
+        "Value is 1; the label is the slot of the standby that a major upgrade or a restore keeps stopped.",
         slot.as_deref().map(|slot| (vec![("slot", slot)], 1.0)),
     );
 }

@@ -5,8 +5,8 @@ use crate::operations::Operation;
 use pgherd_api::cluster_operation::ClusterOperationAccepted;
 use pgherd_api::early::{ReachRequest, ReachResponse, VoteRequest, VoteResponse};
 use pgherd_api::requests::{
-    FailsafeRequest, LeaderChangeRequest, ReinitializeRequest, RestartRequest,
-    RollingRestartRequest, SignedMessage, UpgradeRequest,
+    BackupRequest, FailsafeRequest, LeaderChangeRequest, ReinitializeRequest, RestartRequest,
+    RestoreRequest, RollingRestartRequest, SignedMessage, UpgradeRequest,
 };
 use utoipa::openapi::path::{Parameter, ParameterIn};
 
@@ -94,6 +94,25 @@ pub fn described(change: Operation) -> Described {
         Operation::Upgrade => changing(
             "Check, begin or end a major upgrade",
             Some((Body::of::<UpgradeRequest>(), true)),
+            cluster_operation(),
+        ),
+        Operation::Backup => changing(
+            "Take a backup, or archive the current WAL",
+            Some((Body::of::<BackupRequest>(), false)),
+            vec![
+                text_response(200, "the current WAL is archived"),
+                (
+                    202,
+                    "the backup was requested",
+                    Payload::json::<ClusterOperationAccepted>(),
+                ),
+                text_response(404, "this member has no backup section"),
+                text_response(409, "this member is not a running primary"),
+            ],
+        ),
+        Operation::Restore => changing(
+            "Check, begin or end a point-in-time recovery of the cluster",
+            Some((Body::of::<RestoreRequest>(), true)),
             cluster_operation(),
         ),
         Operation::Reload => changing(

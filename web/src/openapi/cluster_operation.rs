@@ -1,7 +1,8 @@
-//! Descriptions of the read-only endpoints of a major upgrade and a rolling restart.
+//! Descriptions of the read-only endpoints of the cluster operations and of backups.
 
-use super::parts::{Body, Described, Payload, parameter, text};
+use super::parts::{Body, Described, Payload, one_of, parameter, query, text};
 use super::reading::NEVER_READ;
+use pgherd_api::backup::{BackupStatus, RestoreStatus};
 use pgherd_api::cluster_operation::{RollingRestartStatus, UpgradeStatus};
 use pgherd_messages::cluster_requests::BUNDLE_PROOF_HEADER;
 use utoipa::openapi::path::ParameterIn;
@@ -18,6 +19,24 @@ pub fn rolling_restart() -> Described {
         "The state of the rolling restart",
         Body::of::<RollingRestartStatus>(),
     )
+}
+
+pub fn restore() -> Described {
+    state("The state of the restore", Body::of::<RestoreStatus>())
+}
+
+pub fn backup() -> Described {
+    let responses = vec![
+        (
+            200,
+            "the last reading of the repository",
+            Payload::json::<BackupStatus>(),
+        ),
+        (404, "this member has no backup section", Payload::Text),
+        (503, "the node is starting or busy", Payload::Text),
+    ];
+    let look = query("look", "read the repository again first", one_of(&["now"]));
+    Described::reading("The backups, and what can be restored", responses).with(vec![look])
 }
 
 /// `/upgrade/bundle`.

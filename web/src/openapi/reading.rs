@@ -117,6 +117,8 @@ pub fn described(reading: Reading) -> Described {
         Reading::Store => store(),
         Reading::Upgrade => cluster_operation::upgrade(),
         Reading::RollingRestart => cluster_operation::rolling_restart(),
+        Reading::Backup => cluster_operation::backup(),
+        Reading::Restore => cluster_operation::restore(),
         Reading::Events => events(),
         Reading::Operations => Described::reading(
             "Asynchronous operations",

@@ -98,6 +98,8 @@ fn serve(access: AccessOptions, failsafe: FailsafeResponse) -> Served {
     let requests = Requests {
         store: None,
         cluster_operation: None,
+        backup: None,
+        backups: None,
         bundle: None,
         failover: Some(all.clone().recipient()),
         cancel_switchover: Some(all.clone().recipient()),

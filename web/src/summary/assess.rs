@@ -2,7 +2,9 @@
 
 use super::departures::Departures;
 use super::observed::{Observed, ObservedMember};
-use super::{cluster_operation, data_loss, failover, failover_time, health, local_commits, store};
+use super::{
+    backup, cluster_operation, data_loss, failover, failover_time, health, local_commits, store,
+};
 use pgherd_api::Field;
 use pgherd_api::cluster::ClusterMember;
 use pgherd_api::explain::Explanation;
@@ -95,6 +97,7 @@ pub fn summary(inputs: &Inputs) -> Summary {
         data_loss,
         local_commits,
         store,
+        backups: backup::verdict(cluster),
         members: present.chain(departed).map(Into::into).collect(),
         problems,
         pause: status.settings.pause,
@@ -152,6 +155,7 @@ pub fn without_cluster(
         data_loss: unknown(cause),
         local_commits: Vec::new(),
         store: store.map(store::summary),
+        backups: None,
         problems,
         pause: false,
         operation: None,

@@ -1,4 +1,4 @@
-//! The part of the summary that concerns a rolling restart or a major upgrade.
+//! The part of the summary that concerns a cluster operation.
 
 use super::observed::Observed;
 use crate::cluster_operation::upgrade_document;
@@ -6,9 +6,9 @@ use pgherd_api::events::CloudEvent;
 use pgherd_api::summary::{Level, OperationSummary, Problem};
 use pgherd_messages::events::EventFeed;
 use pgherd_messages::operation_progress::{
-    active_upgrade, describe, pausing_upgrade, upgrade_errors,
+    active_upgrade, describe, pausing_upgrade, report, upgrade_errors,
 };
-use pgherd_types::{Cluster, UpgradePhase, WallTime};
+use pgherd_types::{Cluster, RestorePhase, UpgradePhase, WallTime};
 use std::time::Duration;
 
 /// No phase of the pause takes this long, apart from `pg_upgrade` itself.
@@ -46,7 +46,18 @@ pub fn problems(observed: &Observed) -> impl Iterator<Item = Problem> {
         let text = format!("{name} cannot complete the major upgrade: {error}");
         Some(Problem::new("upgrade_failing", Level::Warning, text).of(name.as_str()))
     });
-    failing.chain(overdue(observed))
+    let restore = cluster
+        .restore()
+        .filter(|it| it.phase == RestorePhase::Reverting);
+    let error = restore.and_then(|it| report(cluster, &it.leader)?.errors.first());
+    let stuck = error.map(|it| {
+        Problem::new(
+            "restore_failing",
+            Level::Critical,
+            format!("the restore cannot be reverted: {it}"),
+        )
+    });
+    failing.chain(overdue(observed)).chain(stuck)
 }
 
 fn overdue(observed: &Observed) -> Option<Problem> {

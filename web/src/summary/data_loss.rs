@@ -1,23 +1,29 @@
 //! Could the loss of the primary lose acknowledged commits?
 
-use super::observed::{Observed, ObservedMember, names, size};
+use super::observed::{Observed, ObservedMember, Pause, names, size};
 use pgherd_api::summary::{Answer, Level, Verdict};
 use pgherd_types::{LocalCommits, SyncMode, UpgradePhase};
 
 pub fn verdict(observed: &Observed, local_commits: &[LocalCommits]) -> Verdict {
     let planned = |answer, text| Verdict::new(Level::Ok, answer, text);
-    match observed.planned_pause().map(|it| it.phase) {
-        None => of_replication(observed, local_commits),
-        Some(UpgradePhase::Reverting) => planned(
+    let phase = match observed.planned_pause() {
+        None => return of_replication(observed, local_commits),
+        Some(Pause::Restore) => {
+            return planned(Answer::Yes, "the restore discards commits on request");
+        }
+        Some(Pause::Upgrade(upgrade)) => upgrade.phase,
+    };
+    match phase {
+        UpgradePhase::Reverting => planned(
             Answer::Yes,
             "the revert discards all commits since the upgrade",
         ),
         // The standbys may still be stopping or starting.
-        Some(UpgradePhase::Stopping | UpgradePhase::Switching) => planned(
+        UpgradePhase::Stopping | UpgradePhase::Switching => planned(
             Answer::Unknown,
             "the major upgrade is restarting the members",
         ),
-        Some(_) => planned(
+        _ => planned(
             Answer::No,
             "the primary has shut down cleanly for the major upgrade",
         ),

@@ -1,7 +1,7 @@
 //! Can the cluster fail over right now? The kernel's prediction is based on the member keys, so it
 //! is corrected here for members that have failed but whose keys have not expired yet.
 
-use super::observed::{Observed, ObservedMember, names};
+use super::observed::{Observed, ObservedMember, Pause, names};
 use super::store;
 use pgherd_api::explain::{ExplainedMember, Explanation};
 use pgherd_api::summary::{Answer, Level, Verdict};
@@ -30,8 +30,12 @@ pub fn verdict(observed: &Observed, prediction: Option<&Explanation>) -> Verdict
     if observed.status.dcs_lost_since.is_some() {
         return unknown(format!("{me} cannot reach {store}; check another member"));
     }
-    if let Some(upgrade) = observed.planned_pause() {
-        return during_upgrade(observed, upgrade);
+    match observed.planned_pause() {
+        Some(Pause::Upgrade(upgrade)) => return during_upgrade(observed, upgrade),
+        Some(Pause::Restore) => {
+            return Verdict::new(Level::Warning, Answer::No, "a restore has paused writes");
+        }
+        None => {}
     }
     let Some(prediction) = prediction else {
         return unknown(format!("{me} could not predict the election; see its log"));

@@ -1,9 +1,9 @@
 //! Is the cluster healthy? A problem is critical if clients probably cannot write, or if there may
 //! be a split-brain.
 
-use super::cluster_operation;
 use super::departures::Departures;
 use super::observed::{Observed, ObservedMember, names, size};
+use super::{backup, cluster_operation};
 use crate::synchronous::awaited;
 use pgherd_api::summary::Level::{Critical, Warning};
 use pgherd_api::summary::{Answer, Level, Problem, Verdict};
@@ -36,6 +36,7 @@ pub fn problems(observed: &Observed, departed: &Departures) -> Vec<Problem> {
     problems.extend(failures.map(|text| Problem::new("dcs_failure", Warning, text.as_str())));
     problems.extend(blocked_commits(observed));
     problems.extend(cluster_operation::problems(observed));
+    problems.extend(backup::problems(observed.cluster));
     problems.extend(departed.keys().map(|name| {
         let text = format!("{name} has left the cluster and has not rejoined");
         Problem::new("member_departed", Warning, text).of(name)

@@ -18,6 +18,12 @@ pub struct Observed<'a> {
     pub phase_age: Option<Duration>,
 }
 
+/// The cluster operation that has paused writes.
+pub enum Pause<'a> {
+    Upgrade(&'a Upgrade),
+    Restore,
+}
+
 pub struct ObservedMember<'a> {
     pub key: &'a Member,
     pub is_leader: bool,
@@ -41,19 +47,24 @@ impl<'a> Observed<'a> {
         self.leader().filter(|leader| leader.is_running())
     }
 
-    /// Whether a major upgrade explains that this member is stopped or not streaming.
+    /// Whether a cluster operation explains that this member is stopped or not streaming.
     pub fn is_planned_stop(&self, member: &ObservedMember) -> bool {
         !member.is_unreachable() && is_planned_stop(self.cluster, &member.key.name)
     }
 
-    /// The major upgrade, while it has paused writes and its leader has not failed. A revert has no
+    /// The operation, while it has paused writes and its leader has not failed. A revert has no
     /// leader until the kept standby acquires the lock.
-    pub fn planned_pause(&self) -> Option<&'a Upgrade> {
+    pub fn planned_pause(&self) -> Option<Pause<'a>> {
+        if let Some(restore) = self.cluster.restore().filter(|it| it.phase.pauses_writes()) {
+            let leader = self.member(restore.leader.as_str())?;
+            return self.is_planned_stop(leader).then_some(Pause::Restore);
+        }
         let upgrade = pausing_upgrade(self.cluster)?;
         let kept = upgrade.kept.as_ref();
         let kept = kept.filter(|_| upgrade.phase == UpgradePhase::Reverting);
         let leader = self.leader().or_else(|| self.member(kept?.as_str()))?;
-        self.is_planned_stop(leader).then_some(upgrade)
+        self.is_planned_stop(leader)
+            .then_some(Pause::Upgrade(upgrade))
     }
 
     pub fn standbys(&self) -> impl Iterator<Item = &ObservedMember<'a>> {

@@ -327,6 +327,7 @@ pub fn running(plan: Plan) -> NodeStatus {
         id: 42,
         plan,
         lineage: None,
+        restored: None,
         revision: None,
     });
     let leader = cluster.members.get_mut(&"pg1".into()).unwrap();

@@ -9,6 +9,7 @@ fn upgrading(phase: UpgradePhase) -> Case {
     let mut case = Case::new().synchronous(SyncMode::On, 0, &["pg3"]);
     case.cluster().operation = Some(ClusterOperation {
         lineage: None,
+        restored: None,
         id: 7,
         plan: Plan::Upgrade(Upgrade {
             phase,

@@ -1,0 +1,45 @@
+//! The metrics of backups and restores. A member without a `backup` section has none.
+
+use super::page::Page;
+use pgherd_messages::operation_progress::active_restore;
+use pgherd_types::{BackupProblem, NodeStatus, WallTime};
+
+pub fn put(page: &mut Page, status: &NodeStatus) {
+    let Some((cluster, _)) = &status.cluster else {
+        return;
+    };
+    let Some(report) = cluster
+        .members
+        .get(&status.name)
+        .and_then(|it| it.doc.backup.as_ref())
+    else {
+        return;
+    };
+    let seconds = |at: WallTime| (vec![], (at.0 / 1000) as f64);
+    page.gauges(
+        "pgherd_backup_latest_seconds",
+        "On the primary, when the latest backup finished, in seconds since the epoch.",
+        report.latest.as_ref().map(|it| seconds(it.finished_at)),
+    );
+    page.gauges(
+        "pgherd_backup_recoverable_from_seconds",
+        "On the primary, the earliest time from which every point can be restored, in seconds since the epoch.",
+        report.recoverable_from.map(seconds),
+    );
+    page.flag(
+        "pgherd_backup_running",
+        "Value is 1 while this node takes a backup.",
+        report.running.is_some(),
+    );
+    let has = |id| f64::from(u8::from(report.problems.iter().any(|it| it.id == id)));
+    page.gauges(
+        "pgherd_backup_problem",
+        "Value is 1 while this node reports the problem in the label.",
+        BackupProblem::IDS.map(|id| (vec![("problem", id)], has(id))),
+    );
+    page.gauges(
+        "pgherd_restore_phase",
+        "Value is 1 while a restore is in progress; the label is its phase.",
+        active_restore(cluster).map(|it| (vec![("phase", it.phase.as_str())], 1.0)),
+    );
+}

@@ -1,0 +1,52 @@
+//! The part of the summary that concerns backups.
+
+use pgherd_api::summary::{Answer, Level, Problem, Verdict};
+use pgherd_messages::operation_progress::{backup_problems, timestamp};
+use pgherd_types::Cluster;
+
+pub fn problems(cluster: &Cluster) -> impl Iterator<Item = Problem> {
+    let problem = |(member, id, text): (&pgherd_types::MemberName, &str, &str)| {
+        Problem::new(id, Level::Warning, format!("{member}: {text}")).of(member.as_str())
+    };
+    backup_problems(cluster).into_iter().map(problem)
+}
+
+/// Can the cluster be restored? `None` unless a member has a `backup` section.
+pub fn verdict(cluster: &Cluster) -> Option<Verdict> {
+    cluster
+        .members
+        .values()
+        .find(|it| it.doc.backup.is_some())?;
+    let report = cluster
+        .leader_member()
+        .and_then(|it| it.doc.backup.as_ref());
+    let latest = report.and_then(|it| it.latest.as_ref());
+    let running = report.and_then(|it| it.running);
+    let problem = problems(cluster).next();
+    let level = if problem.is_some() {
+        Level::Warning
+    } else {
+        Level::Ok
+    };
+    let (answer, text) = match (latest, report.and_then(|it| it.recoverable_from), problem) {
+        (Some(latest), Some(from), _) => (
+            Answer::Yes,
+            format!(
+                "recoverable from {}; the latest backup finished at {}",
+                timestamp(from),
+                timestamp(latest.finished_at)
+            ),
+        ),
+        (Some(_), None, _) => (
+            Answer::No,
+            "the current data cannot be restored until the next backup".to_owned(),
+        ),
+        (None, ..) if running.is_some() => (Answer::No, "the first backup is running".to_owned()),
+        (None, _, Some(problem)) => (Answer::Unknown, problem.text),
+        (None, ..) => (
+            Answer::Unknown,
+            "no primary has reported a backup".to_owned(),
+        ),
+    };
+    Some(Verdict::new(level, answer, text))
+}
