@@ -1,5 +1,6 @@
 //! The command line. Each command has its own file.
 
+pub mod backup;
 pub mod check;
 pub mod client;
 pub mod cluster_operation;
@@ -32,6 +33,7 @@ pub mod reinit;
 pub mod reload;
 pub mod remove;
 pub mod restart;
+pub mod restore;
 pub mod rolling_restart;
 pub mod run;
 pub mod schedule;

@@ -5,6 +5,7 @@
 
 mod addresses;
 mod agent;
+mod backup;
 mod certificates;
 mod clock;
 mod consul;
@@ -178,6 +179,7 @@ pub async fn diagnose(path: &Path, settings: &NodeSettings, report: &mut Report)
         return;
     };
     upgrade::check(cluster, report);
+    backup::check(cluster, report);
     let (member_problems, responsive) = members::check(settings, &api, cluster).await;
     report.add("members", member_problems);
     failover::check(settings, &api, (cluster, &responsive), report).await;

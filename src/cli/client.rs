@@ -43,6 +43,10 @@ pub enum ClientCommand {
     Restart(ClusterArguments<restart::RestartArguments>),
     /// Upgrade the cluster to another major version of PostgreSQL.
     Upgrade(ClusterArguments<super::upgrade::UpgradeArguments>),
+    /// Take a backup now, list the backups, or verify the latest one.
+    Backup(super::backup::BackupArguments),
+    /// Recover the cluster, or a separate server, to a point in time.
+    Restore(ClusterArguments<super::restore::RestoreArguments>),
     /// Reload the configuration of cluster members.
     Reload(ClusterArguments<reload::ReloadArguments>),
     /// Reinitialize replicas: discard the data directory and clone it again.
@@ -93,6 +97,8 @@ impl ClientCommand {
             Self::Failover(arguments) => &arguments.connection,
             Self::Restart(arguments) => &arguments.connection,
             Self::Upgrade(arguments) => &arguments.connection,
+            Self::Backup(arguments) => return arguments.connection(),
+            Self::Restore(arguments) => &arguments.connection,
             Self::Reload(arguments) => &arguments.connection,
             Self::Reinit(arguments) => &arguments.connection,
             Self::Pause(arguments) | Self::Resume(arguments) => &arguments.connection,
@@ -124,6 +130,8 @@ impl ClientCommand {
             Self::Failover(arguments) => switchover::failover(session, &arguments.own).await,
             Self::Restart(arguments) => restart::restart(session, &arguments.own).await,
             Self::Upgrade(arguments) => super::upgrade::upgrade(session, &arguments.own).await,
+            Self::Backup(arguments) => super::backup::backup(session, arguments).await,
+            Self::Restore(arguments) => super::restore::restore(session, &arguments.own).await,
             Self::Reload(arguments) => reload::reload(session, &arguments.own).await,
             Self::Reinit(arguments) => reinit::reinit(session, &arguments.own).await,
             Self::Pause(arguments) => pause::pause(session, &arguments.own).await,

@@ -1,6 +1,7 @@
 //! `init`: generates a node's configuration for a new cluster, from a running server, or from the
 //! sample.
 
+mod backups;
 mod cluster;
 mod passwords;
 mod plan;
@@ -85,6 +86,9 @@ postgresql.connect_address is a loopback address, so replicas on other hosts can
 set it and postgresql.listen to an address that they can reach, which requires a PostgreSQL restart";
 
 pub fn init(arguments: &InitArguments) -> ExitCode {
+    if let Err(cause) = arguments.cluster.backups.validate() {
+        return fail(cause);
+    }
     if arguments.cluster.is_requested() {
         let written = cluster::init(arguments.file.as_deref(), &arguments.cluster);
         return written.map_or_else(fail, |()| ExitCode::SUCCESS);

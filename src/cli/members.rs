@@ -4,7 +4,7 @@ use super::colour::Colour;
 use super::session::{paused, sync_mode};
 use super::table::{Align, Column, Table};
 use super::{python_json, yaml_text};
-use pgherd_messages::operation_progress::{describe, is_reverting, upgrade_errors};
+use pgherd_messages::operation_progress::{describe, upgrade_errors};
 use pgherd_types::{Cluster, Initialize, Member, MemberDoc, MemberName, Schedule, WallTime};
 use pgherd_web::cluster::{Behind, MemberView, Position, members};
 use pgherd_web::synchronous::{awaited, could_lead};
@@ -433,7 +433,7 @@ fn scheduled_switchover(cluster: &Cluster) -> Option<Vec<String>> {
 
 /// In synchronous mode, lists the members that must return before a leader can be elected.
 pub fn waiting_line(cluster: &Cluster) -> Option<String> {
-    let awaited = awaited(cluster, sync_mode(cluster)).filter(|_| !is_reverting(cluster))?;
+    let awaited = awaited(cluster, sync_mode(cluster)).filter(|_| !cluster.is_reverting())?;
     let (names, others) = (awaited.names(), awaited.others.join(", "));
     let members = match (names.as_slice(), &awaited.last_primary) {
         ([only], _) => format!(": {only} (synchronous member)"),

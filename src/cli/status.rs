@@ -242,6 +242,7 @@ fn text(summary: &Summary) -> String {
     lines.extend(time.map(|it| row("Failover time", &it.text)));
     lines.push(data_loss);
     lines.extend(store.map(|store| row("Store", &store.text)));
+    lines.extend(summary.backups.iter().map(|it| row("Backups", &it.text)));
     let operation = summary.operation.iter();
     lines.extend(operation.map(|it| row("Operation", &it.text)));
     let problems = summary.problems.iter();

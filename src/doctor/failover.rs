@@ -5,7 +5,6 @@ use super::members::Api;
 use super::{Problem, Report};
 use pgherd_api::summary::{Answer, DEPARTED, Summary};
 use pgherd_api_client::printable;
-use pgherd_messages::operation_progress::is_reverting;
 use pgherd_node_config::NodeSettings;
 use pgherd_types::{Cluster, Member};
 
@@ -16,8 +15,8 @@ pub async fn check(
     (cluster, responsive): (&Cluster, &[&Member]),
     report: &mut Report,
 ) {
-    if is_reverting(cluster) {
-        return report.skip("failover", "the major upgrade is being reverted");
+    if cluster.is_reverting() {
+        return report.skip("failover", "the cluster operation is being reverted");
     }
     let Some(leader) = &cluster.leader else {
         // A cluster that has never been started has no leader to lose.

@@ -2,16 +2,16 @@
 //! the WAL checks on this server and on the leader.
 
 use super::{Node, Problem, Report, wal};
-use pgherd_messages::operation_progress::pausing_upgrade;
+use pgherd_messages::operation_progress::pauses_writes;
 use pgherd_node_config::DatabaseCredentials;
 use pgherd_postgres::{ClientConnection, ClientLogin, SqlError, cached_config, state_dir_for};
 use pgherd_types::Cluster;
 use tokio_postgres::error::SqlState;
 
 pub async fn check(node: &Node<'_>, cluster: Option<&Cluster>, report: &mut Report) {
-    if cluster.and_then(pausing_upgrade).is_some() {
+    if cluster.is_some_and(pauses_writes) {
         for check in ["postgresql", "archiving", "slots"] {
-            report.skip(check, "a major upgrade is restarting PostgreSQL");
+            report.skip(check, "a major upgrade or a restore has stopped PostgreSQL");
         }
         return;
     }

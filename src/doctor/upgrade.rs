@@ -1,4 +1,4 @@
-//! Reports a rolling restart or a major upgrade that is in progress, and members that cannot
+//! Reports a cluster operation that is in progress, and members that cannot
 //! complete an upgrade.
 
 use super::{Problem, Report};

@@ -60,7 +60,7 @@ pub async fn check(
         Ok(rows) => {
             for row in &rows {
                 match row.as_slice() {
-                    [name, Some(size)] if *name == kept_slot => report.note("slots", format!("member {member} retains {size} of WAL for the standby that is kept on the old version")),
+                    [name, Some(size)] if *name == kept_slot => report.note("slots", format!("member {member} retains {size} of WAL for the standby that keeps the previous data")),
                     _ => report.add("slots", slot(member, row)),
                 }
             }

@@ -1,5 +1,6 @@
 //! `init --members` and `init --join`: configure one machine of a new cluster on the managed store.
 
+use super::backups::{self, BackupArguments};
 use super::plan::{Machine, Plan};
 use super::replication::Replication;
 use super::service_user::{ServiceUser, is_sample};
@@ -51,6 +52,8 @@ pub struct ClusterArguments {
     /// in the join token].
     #[arg(long, requires = "cluster", value_name = "DIRECTORY")]
     bin_dir: Option<PathBuf>,
+    #[command(flatten)]
+    pub backups: BackupArguments,
 }
 
 impl ClusterArguments {
@@ -76,6 +79,8 @@ pub fn init(file: Option<&Path>, arguments: &ClusterArguments) -> Result<(), Str
     if arguments.asynchronous {
         plan.replication = Replication::Asynchronous;
     }
+    plan.backup = arguments.backups.backup()?.or(plan.backup);
+    plan.from_backup = arguments.backups.source()?.or(plan.from_backup);
     plan.port = arguments.port.unwrap_or(plan.port);
     let machine = this_machine(&plan, arguments.name.as_deref(), &host_name())?.clone();
     let text = match plan.is_witness(&machine) {
@@ -161,10 +166,19 @@ fn database_text(
     user: &ServiceUser,
     arguments: &ClusterArguments,
 ) -> Result<String, String> {
-    let installed = installed_postgres::find(arguments.bin_dir.as_deref(), plan.major)?;
-    plan.major = Some(installed.major);
-    let text = template::database(plan, machine, &user.home, &installed.bin_dir);
+    let generate = |plan: &Plan, major| -> Result<_, String> {
+        let installed = installed_postgres::find(arguments.bin_dir.as_deref(), major)?;
+        Ok((
+            installed.major,
+            template::database(plan, machine, &user.home, &installed.bin_dir),
+        ))
+    };
+    let (major, text) = generate(plan, plan.major)?;
     let settings = source(&text).load().map_err(invalid)?.settings;
+    // A backup determines the version.
+    let major = backups::check(&settings, user.owner)?.unwrap_or(major);
+    let (_, text) = generate(plan, Some(major))?;
+    plan.major = Some(major);
     let data_dir = settings.postgresql.data_dir;
     if !arguments.join && data_dir.join("PG_VERSION").exists() {
         return Err(format!(

@@ -10,11 +10,14 @@ use pgherd_managed_store::Secret;
 use pgherd_node_config::address::{HostPort, host_port, is_wildcard};
 use pgherd_tls::PostgresCa;
 use serde::{Deserialize, Serialize};
+use serde_json::Value;
 
 const REST_PORT: u16 = 8008;
 /// The digit is the version of the format. A binary that would ignore `ca_key` must reject the
 /// token, because the other members could not replicate from its server.
 const TOKEN_PREFIX: &str = "pgherd2-";
+/// Likewise for `backup`, because a member without it would leave a gap in the archive.
+const BACKUP_TOKEN_PREFIX: &str = "pgherd3-";
 const FIRST_TOKEN_PREFIX: &str = "pgherd1-";
 
 #[derive(Clone, PartialEq, Eq, Serialize, Deserialize)]
@@ -41,6 +44,12 @@ pub struct Plan {
     pub replication_password: String,
     /// The CA for PostgreSQL's certificates; `None` in a token of the first format.
     pub ca_key: Option<String>,
+    /// The section `backup`.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub backup: Option<Value>,
+    /// The section `bootstrap.from_backup`.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub from_backup: Option<Value>,
 }
 
 impl Machine {
@@ -95,6 +104,8 @@ impl Plan {
             superuser_password: passwords::generate()?,
             replication_password: passwords::generate()?,
             ca_key: Some(PostgresCa::generate().map_err(|e| e.to_string())?),
+            backup: None,
+            from_backup: None,
         };
         plan.check_layout().map(|()| plan)
     }
@@ -136,23 +147,26 @@ impl Plan {
     /// One line, which contains the passwords and the secret.
     pub fn token(&self) -> String {
         let document = serde_json::json!(self).to_string();
-        format!("{TOKEN_PREFIX}{}", BASE64.encode(document))
+        let prefix = match self.backup.as_ref().or(self.from_backup.as_ref()) {
+            Some(_) => BACKUP_TOKEN_PREFIX,
+            None => TOKEN_PREFIX,
+        };
+        format!("{prefix}{}", BASE64.encode(document))
     }
 
     /// The error does not contain the text.
     pub fn from_token(text: &str) -> Result<Self, String> {
         let decode = || {
             let text: String = text.split_whitespace().collect();
-            let encoded = text
-                .strip_prefix(TOKEN_PREFIX)
-                .or(text.strip_prefix(FIRST_TOKEN_PREFIX))?;
+            let prefixes = [FIRST_TOKEN_PREFIX, TOKEN_PREFIX, BACKUP_TOKEN_PREFIX];
+            let encoded = prefixes.iter().find_map(|it| text.strip_prefix(it))?;
             let document = BASE64.decode(encoded).ok()?;
             serde_json::from_slice(&document).ok()
         };
         decode().ok_or_else(|| {
             format!(
                 "the join token is missing, incomplete or invalid; hint: provide the whole line \
-                 that begins with {TOKEN_PREFIX} on standard input"
+                 that begins with {TOKEN_PREFIX} or {BACKUP_TOKEN_PREFIX} on standard input"
             )
         })
     }

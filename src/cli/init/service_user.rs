@@ -13,7 +13,7 @@ const NAME: &str = "postgres";
 pub struct ServiceUser {
     pub home: PathBuf,
     /// The user and group id, if this process runs as root.
-    owner: Option<(u32, u32)>,
+    pub owner: Option<(u32, u32)>,
 }
 
 impl ServiceUser {

@@ -1,7 +1,7 @@
 //! The configuration file of one machine of a new cluster.
 
 use super::plan::{Machine, Plan};
-use crate::cli::yaml_text::flow;
+use crate::cli::yaml_text::{block, flow};
 use serde_json::json;
 use std::path::Path;
 
@@ -18,7 +18,7 @@ pub fn database(plan: &Plan, machine: &Machine, home: &Path, bin_dir: &Path) -> 
         false => String::new(),
     };
     format!(
-        r#"{common}{bootstrap}
+        r#"{common}{bootstrap}{backup}
 postgresql:
   listen: "*:{port}"
   connect_address: {address}
@@ -38,6 +38,11 @@ postgresql:
     - host replication replicator all scram-sha-256
 "#,
         common = common(plan, machine),
+        backup = plan
+            .backup
+            .as_ref()
+            .map(|it| format!("\n{}", block(&json!({"backup": it}))))
+            .unwrap_or_default(),
         tls = plan.ca_key.as_deref().map(tls).unwrap_or_default(),
         port = plan.port,
         address = text(&format!("{}:{}", machine.host, plan.port)),
@@ -71,10 +76,14 @@ bootstrap:
       use_pg_rewind: true        # rewind a diverged former primary; its WAL is saved first
       parameters:
         password_encryption: scram-sha-256
-  initdb:
-    - encoding: UTF8
-    - data-checksums
-",
+{source}",
+        source = match &plan.from_backup {
+            Some(section) => block(&json!({"from_backup": section}))
+                .lines()
+                .map(|it| format!("  {it}\n"))
+                .collect(),
+            None => "  initdb:\n    - encoding: UTF8\n    - data-checksums\n".to_owned(),
+        },
         replication = plan.replication.dynamic_configuration()
     )
 }

@@ -414,6 +414,7 @@ fn the_footer_shows_an_upgrade_and_its_errors() {
         members: [("a".into(), member("a", "h:1", doc))].into(),
         operation: Some(ClusterOperation {
             lineage: None,
+            restored: None,
             id: 7,
             plan: Plan::Upgrade(upgrade),
             revision: None,

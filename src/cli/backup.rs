@@ -1,0 +1,295 @@
+//! `backup`: takes a backup, lists the backups, or verifies the latest one.
+
+pub mod copy;
+pub mod target;
+
+use super::client::ClusterArguments;
+use super::console::{Outcome, Stop, Verdict};
+use super::session::{Connection, Session};
+use super::table::{Align, Column, Table};
+use awc::http::Method;
+use clap::{Args, Subcommand};
+use pgherd_api::backup::{AttemptState, BackupEntry, BackupStatus};
+use pgherd_api::cluster_operation::ClusterOperationAccepted;
+use pgherd_api::requests::{BackupRequest, BackupRequestKind};
+use pgherd_api_client::{Request, Response, printable};
+use pgherd_types::{Cluster, Member};
+use serde_json::{Value, json};
+use std::path::PathBuf;
+use std::time::Duration;
+
+/// The longest wait of a member is that for the archiver.
+const REQUEST_TIMEOUT: Duration = Duration::from_secs(135);
+const POLL_INTERVAL: Duration = Duration::from_millis(500);
+const PROGRESS_STEP_PERCENT: u8 = 10;
+
+#[derive(Args)]
+pub struct BackupArguments {
+    #[command(flatten)]
+    connection: Connection,
+    /// Copy all files, not only those that have changed since the last backup.
+    #[arg(long)]
+    full: bool,
+    #[command(subcommand)]
+    command: Option<BackupCommand>,
+}
+
+#[derive(Subcommand)]
+enum BackupCommand {
+    /// Show the backups, and the period that can be restored.
+    List(ClusterArguments<ListArguments>),
+    /// Restore the latest backup into a scratch directory, replay the archive, and check the result.
+    Verify(ClusterArguments<VerifyArguments>),
+}
+
+#[derive(Args)]
+struct ListArguments {
+    /// Print the body of `GET /backup`.
+    #[arg(long)]
+    json: bool,
+}
+
+#[derive(Args)]
+struct VerifyArguments {
+    /// The scratch directory; it must be empty or absent [default: `verify` in the state directory].
+    #[arg(long, value_name = "DIRECTORY")]
+    scratch: Option<PathBuf>,
+}
+
+impl BackupArguments {
+    pub fn connection(&self) -> Connection {
+        match &self.command {
+            Some(BackupCommand::List(own)) => own.connection.or(&self.connection),
+            Some(BackupCommand::Verify(own)) => own.connection.or(&self.connection),
+            None => self.connection.clone(),
+        }
+    }
+}
+
+pub async fn backup(session: &Session<'_>, arguments: &BackupArguments) -> Outcome {
+    let scope = session.scope(None)?;
+    match &arguments.command {
+        Some(_) if arguments.full => Err(Stop::Usage(
+            "--full applies only to taking a backup".to_owned(),
+        )),
+        Some(BackupCommand::Verify(own)) => {
+            copy::verify(session, &scope, own.own.scratch.as_deref()).await
+        }
+        Some(BackupCommand::List(own)) => {
+            list(session, &session.cluster(&scope).await?, own.own.json).await
+        }
+        None => {
+            take(
+                session,
+                leader(&session.cluster(&scope).await?)?,
+                arguments.full,
+            )
+            .await
+        }
+    }
+}
+
+fn leader(cluster: &Cluster) -> Result<&Member, Stop> {
+    let leader = cluster
+        .leader_member()
+        .ok_or_else(|| Stop::error("the cluster has no leader; hint: see pgherd explain"))?;
+    match leader.doc.backup {
+        Some(_) => Ok(leader),
+        None => Err(Stop::Error(format!(
+            "{} has no backup section; hint: add it to the configuration file of every member, and restart the agents",
+            leader.name
+        ))),
+    }
+}
+
+async fn call(
+    session: &Session<'_>,
+    member: &Member,
+    path: &str,
+    body: Option<Value>,
+) -> Result<Response, Stop> {
+    let method = if body.is_some() {
+        Method::POST
+    } else {
+        Method::GET
+    };
+    let request = Request {
+        method,
+        path,
+        body,
+        timeout: REQUEST_TIMEOUT,
+    };
+    let failed = |cause: &str| Stop::Error(format!("{}: {}", member.name, printable(cause)));
+    let response = session
+        .rest
+        .call_verified(member, request)
+        .await
+        .map_err(|e| failed(e.text()))?;
+    match response.status {
+        200 | 202 => Ok(response),
+        _ => Err(failed(&response.body)),
+    }
+}
+
+async fn request(
+    session: &Session<'_>,
+    leader: &Member,
+    kind: BackupRequestKind,
+) -> Result<Response, Stop> {
+    call(
+        session,
+        leader,
+        "/backup",
+        Some(json!(BackupRequest { kind: Some(kind) })),
+    )
+    .await
+}
+
+async fn status(session: &Session<'_>, member: &Member, path: &str) -> Result<BackupStatus, Stop> {
+    let response = call(session, member, path, None).await?;
+    serde_json::from_str(&response.body)
+        .map_err(|_| Stop::Error(format!("{}: {}", member.name, response.summary())))
+}
+
+/// The backup continues if the command exits. The agent ends one that makes no progress.
+async fn take(session: &Session<'_>, leader: &Member, is_full: bool) -> Outcome {
+    let kind = if is_full {
+        BackupRequestKind::Full
+    } else {
+        BackupRequestKind::Incremental
+    };
+    let accepted = request(session, leader, kind).await?;
+    let id = serde_json::from_str::<ClusterOperationAccepted>(&accepted.body)
+        .unwrap_or_default()
+        .id;
+    let mut printed = String::new();
+    loop {
+        let attempts = status(session, leader, "/backup").await?.attempts;
+        let attempt = attempts.into_iter().find(|it| Some(it.id) == id);
+        let attempt = attempt.ok_or_else(|| {
+            Stop::Error(format!(
+                "the agent of {} was restarted; hint: see pgherd backup list",
+                leader.name
+            ))
+        })?;
+        let line = match (attempt.state, attempt.percent) {
+            (AttemptState::Done, _) => break,
+            (AttemptState::Failed, _) => {
+                return Err(Stop::Error(format!(
+                    "the backup has failed: {}",
+                    printable(&attempt.error.unwrap_or_default())
+                )));
+            }
+            (AttemptState::Running, Some(percent @ PROGRESS_STEP_PERCENT..)) => {
+                format!("{}% copied", percent - percent % PROGRESS_STEP_PERCENT)
+            }
+            (AttemptState::Waiting | AttemptState::Running, _) => {
+                format!("Taking a backup on {}.", leader.name)
+            }
+        };
+        if line != printed {
+            session.console.print(&line)?;
+            printed = line;
+        }
+        tokio::time::sleep(POLL_INTERVAL).await;
+    }
+    let latest = status(session, leader, "/backup?look=now")
+        .await?
+        .backups
+        .pop();
+    session.console.print(latest.map_or_else(
+        || "The backup is complete.".to_owned(),
+        |it| {
+            format!(
+                "The {} backup {} is complete, and occupies {}.",
+                it.kind.as_str(),
+                printable(&it.label),
+                size(it.stored_bytes)
+            )
+        },
+    ))?;
+    Ok(Verdict::Done)
+}
+
+/// Without a leader, any member can list the backups.
+async fn list(session: &Session<'_>, cluster: &Cluster, is_json: bool) -> Outcome {
+    let member = leader(cluster).or_else(|e| {
+        cluster
+            .members
+            .values()
+            .find(|it| it.doc.backup.is_some())
+            .ok_or(e)
+    })?;
+    let status = status(session, member, "/backup?look=now").await?;
+    let is_unreadable = status
+        .problems
+        .iter()
+        .any(|it| it.id == pgherd_types::BackupProblem::REPOSITORY_FAILING);
+    session.console.print(if is_json {
+        json!(status).to_string()
+    } else {
+        text(&status)
+    })?;
+    Ok(if is_unreadable {
+        Verdict::Exit(1)
+    } else {
+        Verdict::Done
+    })
+}
+
+fn text(status: &BackupStatus) -> String {
+    let column = |(header, align)| Column { header, align };
+    let columns = [
+        ("Backup", Align::Left),
+        ("Type", Align::Left),
+        ("Finished", Align::Left),
+        ("TL", Align::Right),
+        ("Size", Align::Right),
+        ("Stored", Align::Right),
+    ];
+    let row = |it: &BackupEntry| {
+        let cells = [
+            it.label.clone(),
+            it.kind.as_str().to_owned(),
+            it.finished_at.clone(),
+            it.timeline.to_string(),
+            size(it.bytes),
+            size(it.stored_bytes),
+        ];
+        cells.iter().map(|cell| printable(cell)).collect()
+    };
+    let table = Table {
+        title: format!(" Repository {} ", printable(&status.repository)),
+        columns: columns.map(column).into(),
+        rows: status.backups.iter().map(row).collect(),
+    };
+    let periods = status
+        .recoverable
+        .iter()
+        .map(|it| format!("Recoverable: {} to {}", it.from, it.to));
+    let next = status.next.iter().map(|it| {
+        format!(
+            "Next backup: {} at {} (schedule in {})",
+            it.kind.as_str(),
+            it.at,
+            it.time_zone
+        )
+    });
+    let problems = status
+        .problems
+        .iter()
+        .map(|it| format!("Problem:     {}", it.text));
+    let lines = periods
+        .chain(next)
+        .chain(problems)
+        .map(|line| printable(&line));
+    [table.to_string()]
+        .into_iter()
+        .chain(lines)
+        .collect::<Vec<_>>()
+        .join("\n")
+}
+
+fn size(bytes: u64) -> String {
+    pgherd_web::summary::size(bytes)
+}

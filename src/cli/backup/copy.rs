@@ -1,0 +1,173 @@
+//! `backup verify` and `restore --into`, which recover a copy on this machine.
+
+use super::{leader, request};
+use crate::cli::console::{Outcome, Stop, Verdict};
+use crate::cli::session::Session;
+use pgherd_agent::wire::postgres_options;
+use pgherd_api::requests::BackupRequestKind;
+use pgherd_api_client::printable;
+use pgherd_postgres::{
+    CopyRequest, OperationControl, PostgresOptions, RecoveredCopy, state_dir_for,
+};
+use pgherd_types::{RestoreTarget, WallTime};
+use std::os::unix::fs::MetadataExt;
+use std::path::{Path, PathBuf};
+use std::sync::Arc;
+use std::thread::JoinHandle;
+use std::time::Instant;
+
+/// The server of `verify` has only a socket in its own directory, so any port is free.
+const VERIFY_PORT: u16 = 5432;
+
+pub async fn verify(session: &Session<'_>, scope: &str, scratch: Option<&Path>) -> Outcome {
+    let (options, began_at) = (local_options(session, scope)?, Instant::now());
+    let default = state_dir_for(&options.data_dir, options.state_dir.as_deref()).join("verify");
+    let place = (absolute(scratch.unwrap_or(&default))?, VERIFY_PORT);
+    let (recovered_in, was_checked) = recover(
+        session,
+        (scope, options),
+        place,
+        RestoreTarget::default(),
+        move |copy, report| {
+            let recovered_in = began_at.elapsed();
+            report("checking tables and indexes".to_owned());
+            Ok((recovered_in, copy.check()?))
+        },
+    )
+    .await?;
+    let check = match was_checked {
+        true => format!(
+            "pg_amcheck found no corruption in {} s",
+            (began_at.elapsed() - recovered_in).as_secs() + 1
+        ),
+        false => "the data was not checked, because pg_amcheck needs PostgreSQL 14".to_owned(),
+    };
+    session.console.print(format!(
+        "The backup was restored and recovered in {} s; {check}.",
+        recovered_in.as_secs() + 1
+    ))?;
+    Ok(Verdict::Done)
+}
+
+pub async fn serve(
+    session: &Session<'_>,
+    scope: &str,
+    (dir, port): (&Path, u16),
+    target: RestoreTarget,
+) -> Outcome {
+    let (options, dir) = (local_options(session, scope)?, absolute(dir)?);
+    std::net::TcpListener::bind(("127.0.0.1", port)).map_err(|e| {
+        Stop::Error(format!(
+            "cannot use port {port}: {e}; hint: choose another one with --port"
+        ))
+    })?;
+    let (user, pg_ctl) = (
+        options.user_of(&options.superuser),
+        options.program("pg_ctl"),
+    );
+    recover(
+        session,
+        (scope, options),
+        (dir.clone(), port),
+        target,
+        |copy, _| copy.serve(),
+    )
+    .await?;
+    let (dir, pg_ctl) = (dir.display(), pg_ctl.display());
+    session.console.print(format!(
+        "A read-only server is running. Connect to it, and remove it when you are done:\n\n    \
+         psql -h '{dir}' -p {port} -U {user}\n    {pg_ctl} stop -D '{dir}/data' && rm -r '{dir}'"
+    ))?;
+    Ok(Verdict::Done)
+}
+
+fn absolute(path: &Path) -> Result<PathBuf, Stop> {
+    std::path::absolute(path)
+        .map_err(|e| Stop::Error(format!("invalid directory {}: {e}", path.display())))
+}
+
+fn local_options(session: &Session<'_>, scope: &str) -> Result<PostgresOptions, Stop> {
+    let settings = session.local_member(scope).ok_or_else(|| {
+        Stop::error("this command needs the valid configuration file of a member; hint: run it on a member, and see pgherd check")
+    })?;
+    let options = postgres_options(&settings);
+    let owner = options.data_dir.metadata().map(|it| it.uid());
+    match owner.ok() == Some(rustix::process::geteuid().as_raw()) {
+        true => Ok(options),
+        false => Err(Stop::Error(format!(
+            "this command must run as the owner of the data directory {}; hint: use sudo -u postgres",
+            options.data_dir.display()
+        ))),
+    }
+}
+
+/// Without a primary, the archive is used as it is.
+async fn archive_current_wal(session: &Session<'_>, scope: &str) -> Option<WallTime> {
+    let asked_at = pgherd_clock::wall();
+    let archived = async {
+        request(
+            session,
+            leader(&session.cluster(scope).await?)?,
+            BackupRequestKind::Wal,
+        )
+        .await
+    };
+    match archived.await {
+        Ok(_) => return Some(asked_at),
+        Err(Stop::Error(cause)) => session
+            .console
+            .warn(&format!("the latest commits may not be archived: {cause}")),
+        Err(_) => {}
+    }
+    None
+}
+
+/// Ctrl-C drops the command's future. The copy is then stopped and removed before the process exits.
+struct Work(Arc<OperationControl>, Option<JoinHandle<()>>);
+
+impl Drop for Work {
+    fn drop(&mut self) {
+        self.0.cancel();
+        self.1.take().map(JoinHandle::join);
+    }
+}
+
+async fn recover<T: Send + 'static>(
+    session: &Session<'_>,
+    (scope, options): (&str, PostgresOptions),
+    (dir, port): (PathBuf, u16),
+    target: RestoreTarget,
+    then: impl FnOnce(RecoveredCopy<'_>, &dyn Fn(String)) -> pgherd_postgres::Outcome<T>
+    + Send
+    + 'static,
+) -> Result<T, Stop> {
+    let complete_until = match options.backup {
+        Some(_) => archive_current_wal(session, scope).await,
+        None => None,
+    };
+    let (steps, mut lines) = tokio::sync::mpsc::channel(8);
+    let (done, result) = tokio::sync::oneshot::channel();
+    let control = Arc::new(OperationControl::new(None));
+    let own = control.clone();
+    let thread = std::thread::spawn(move || {
+        let request = CopyRequest {
+            options: &options,
+            dir: &dir,
+            port,
+            target: &target,
+            complete_until,
+        };
+        let report = |line| drop(steps.try_send(line));
+        drop(done.send(
+            RecoveredCopy::create(&request, &own, &report).and_then(|copy| then(copy, &report)),
+        ));
+    });
+    let _work = Work(control, Some(thread));
+    while let Some(line) = lines.recv().await {
+        session.console.print(printable(&line))?;
+    }
+    let result = result
+        .await
+        .map_err(|_| Stop::error("the recovery has terminated unexpectedly"))?;
+    result.map_err(|e| Stop::Error(e.to_string()))
+}

@@ -1,0 +1,140 @@
+//! The options `--backup` and `--from-backup`, and the sections that they generate.
+
+use crate::cli::backup::target::TargetArguments;
+use clap::Args;
+use pgherd_agent::wire::postgres_options;
+use pgherd_node_config::NodeSettings;
+use pgherd_postgres::{Location, check_backup_source, require_pgbackrest};
+use serde_json::{Map, Value, json};
+use std::os::unix::fs::{DirBuilderExt, MetadataExt};
+use std::os::unix::process::CommandExt;
+use std::path::Path;
+use std::process::Command;
+
+/// Credentials are never arguments, so `init` copies the variables of the AWS tools to pgBackRest's options.
+const S3_VARIABLES: [(&str, &str); 5] = [
+    ("AWS_ACCESS_KEY_ID", "repo1-s3-key"),
+    ("AWS_SECRET_ACCESS_KEY", "repo1-s3-key-secret"),
+    ("AWS_REGION", "repo1-s3-region"),
+    ("AWS_ENDPOINT_URL", "repo1-s3-endpoint"),
+    ("AWS_CA_BUNDLE", "repo1-storage-ca-file"),
+];
+
+#[derive(Args)]
+pub struct BackupArguments {
+    /// Take scheduled backups into this repository: a directory that all members share, or
+    /// `s3://BUCKET/PATH`.
+    #[arg(long, requires = "cluster", conflicts_with = "join", value_name = "REPOSITORY", value_parser = Location::parse)]
+    backup: Option<Location>,
+    /// Create the cluster from the backups in this repository, which is only read.
+    #[arg(long, requires = "cluster", conflicts_with = "join", value_name = "REPOSITORY", value_parser = Location::parse)]
+    from_backup: Option<Location>,
+    /// The name of the cluster that has taken these backups [default: the name of the new cluster].
+    #[arg(long, requires = "from_backup", value_name = "NAME")]
+    from_cluster: Option<String>,
+    #[command(flatten)]
+    target: TargetArguments,
+}
+
+impl BackupArguments {
+    pub fn validate(&self) -> Result<(), String> {
+        match self.target.is_given() && self.from_backup.is_none() {
+            true => Err("a recovery target requires --from-backup".to_owned()),
+            false => Ok(()),
+        }
+    }
+
+    /// The section `backup`.
+    pub fn backup(&self) -> Result<Option<Value>, String> {
+        self.backup
+            .as_ref()
+            .map(|it| section(it).map(Value::Object))
+            .transpose()
+    }
+
+    /// The section `bootstrap.from_backup`.
+    pub fn source(&self) -> Result<Option<Value>, String> {
+        let Some(location) = &self.from_backup else {
+            return Ok(None);
+        };
+        let mut section = section(location)?;
+        section.extend(
+            self.from_cluster
+                .clone()
+                .map(|it| ("stanza".to_owned(), it.into())),
+        );
+        section.extend(self.target.fields());
+        if let Some(time) = self.target.time_text() {
+            eprintln!("The cluster will be recovered to {time}.");
+        }
+        Ok(Some(Value::Object(section)))
+    }
+}
+
+fn section(location: &Location) -> Result<Map<String, Value>, String> {
+    let mut section = Map::from_iter([("repository".to_owned(), json!(location.to_string()))]);
+    if matches!(location, Location::S3 { .. }) {
+        let variable = |(name, option): (&str, &str)| {
+            Some((
+                option.to_owned(),
+                json!(std::env::var(name).ok().filter(|it| !it.is_empty())?),
+            ))
+        };
+        let mut options: Map<_, _> = S3_VARIABLES.into_iter().filter_map(variable).collect();
+        if !options.contains_key("repo1-s3-key") || !options.contains_key("repo1-s3-key-secret") {
+            return Err("an S3 repository needs AWS_ACCESS_KEY_ID and AWS_SECRET_ACCESS_KEY; hint: export them and use sudo -E, or add the section backup by hand".to_owned());
+        }
+        if options.contains_key("repo1-s3-endpoint") {
+            options.insert("repo1-s3-uri-style".to_owned(), json!("path"));
+        }
+        section.insert("options".to_owned(), Value::Object(options));
+    }
+    Ok(section)
+}
+
+/// Checks the repositories on this machine. Returns the major version of the source, if there is one.
+pub fn check(settings: &NodeSettings, owner: Option<(u32, u32)>) -> Result<Option<u32>, String> {
+    if let Some(backup) = &settings.backup {
+        require_pgbackrest().map_err(|e| e.to_string())?;
+        if let Location::Directory(dir) = &backup.location {
+            require_writable(dir, owner)?;
+        }
+    }
+    let Some(source) = &settings.bootstrap.from_backup else {
+        return Ok(None);
+    };
+    let work = std::env::temp_dir().join(format!("pgherd-init-{}", std::process::id()));
+    let created = std::fs::DirBuilder::new().mode(0o700).create(&work);
+    let owned = created
+        .and_then(|()| std::os::unix::fs::chown(&work, owner.map(|it| it.0), owner.map(|it| it.1)));
+    owned.map_err(|e| format!("could not create {}: {e}", work.display()))?;
+    let options = pgherd_postgres::PostgresOptions {
+        run_as: owner,
+        ..postgres_options(settings)
+    };
+    let checked = check_backup_source(&options, source, &work);
+    let _ = std::fs::remove_dir_all(&work);
+    checked.map(Some).map_err(|e| e.to_string())
+}
+
+/// pgBackRest creates the last missing directories itself.
+fn require_writable(dir: &Path, owner: Option<(u32, u32)>) -> Result<(), String> {
+    let existing = dir.ancestors().find(|it| it.exists()).unwrap_or(dir);
+    let mut test = Command::new("test");
+    test.arg("-d")
+        .arg(existing)
+        .args(["-a", "-w"])
+        .arg(existing);
+    if let Some((uid, gid)) = owner {
+        test.uid(uid).gid(gid);
+    }
+    match test.status() {
+        Ok(status) if status.success() => Ok(()),
+        _ => Err(format!(
+            "the repository {} is not writable for PostgreSQL's user ({} belongs to user {}); hint: mount it, and run sudo install -d -o postgres {0}",
+            dir.display(),
+            existing.display(),
+            existing.metadata().map_or(0, |it| it.uid())
+        )),
+    }
+}

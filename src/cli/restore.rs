@@ -1,0 +1,304 @@
+//! `restore`: requests a point-in-time recovery of the cluster, or its end, and shows the progress.
+
+use super::backup::copy;
+use super::backup::target::TargetArguments;
+use super::cluster_operation::{request, watch};
+use super::console::{Outcome, Stop, Verdict};
+use super::session::Session;
+use awc::http::Method;
+use clap::{ArgGroup, Args};
+use jiff::Timestamp;
+use jiff::tz::TimeZone;
+use pgherd_api::requests::{RestoreAction, RestoreRequest};
+use pgherd_api_client::printable;
+use pgherd_messages::operation_progress::report;
+use pgherd_types::{Cluster, ClusterOperation, Restore, RestorePhase, Role, WallTime};
+use serde_json::{Value, json};
+use std::collections::BTreeSet;
+use std::path::PathBuf;
+
+#[derive(Args)]
+#[command(group = ArgGroup::new("ending").conflicts_with_all(["target", "into", "check", "keep"]))]
+pub struct RestoreArguments {
+    /// Name of the cluster [default: the cluster of the configuration file].
+    #[arg(value_name = "CLUSTER")]
+    cluster: Option<String>,
+    #[command(flatten)]
+    target: TargetArguments,
+    /// Show what the restore would discard, without changing anything.
+    #[arg(long, requires = "target")]
+    check: bool,
+    /// The standby that keeps the current data until --finish, or `none` [default: one that may be promoted].
+    #[arg(long, value_name = "MEMBER", requires = "target")]
+    keep: Option<String>,
+    /// Leave the cluster untouched, and start a read-only server in this new directory.
+    #[arg(long, value_name = "DIRECTORY", requires = "port", conflicts_with_all = ["check", "keep"])]
+    into: Option<PathBuf>,
+    /// Port of the server that --into starts.
+    #[arg(long, requires = "into", value_parser = clap::value_parser!(u16).range(1..))]
+    port: Option<u16>,
+    /// Give up the previous data, and reinitialize the standby that has kept it.
+    #[arg(long, group = "ending")]
+    finish: bool,
+    /// Return to the data from before the restore. All writes since the restore are lost.
+    #[arg(long, group = "ending")]
+    revert: bool,
+    /// Revert without the kept standby, by recovering the previous data from the repository.
+    #[arg(long, requires = "revert", conflicts_with = "finish")]
+    from_repository: bool,
+    /// Do not prompt for confirmation.
+    #[arg(long)]
+    force: bool,
+}
+
+pub async fn restore(session: &Session<'_>, arguments: &RestoreArguments) -> Outcome {
+    let scope = session.scope(arguments.cluster.as_ref())?;
+    if let Some(time) = arguments.target.time_text() {
+        session.console.print(line("target", &time))?;
+    }
+    if let Some(place) = arguments.into.as_deref().zip(arguments.port) {
+        return copy::serve(session, &scope, place, arguments.target.target()).await;
+    }
+    let mut command = Command {
+        session,
+        scope: &scope,
+        arguments,
+        printed: BTreeSet::new(),
+    };
+    let (action, question) = match (arguments.finish, arguments.revert) {
+        (true, _) => (
+            RestoreAction::Finish,
+            "Finish the restore? It cannot be reverted afterwards.",
+        ),
+        (_, true) => (
+            if arguments.from_repository {
+                RestoreAction::RevertFromRepository
+            } else {
+                RestoreAction::Revert
+            },
+            "Revert the restore? All writes since the restore will be lost.",
+        ),
+        _ if arguments.target.is_given() => return command.begin().await,
+        _ => return command.show_last().await,
+    };
+    command.confirm(question).await?;
+    command
+        .run(json!(RestoreRequest {
+            action: Some(action),
+            ..RestoreRequest::default()
+        }))
+        .await
+}
+
+struct Command<'a> {
+    session: &'a Session<'a>,
+    scope: &'a str,
+    arguments: &'a RestoreArguments,
+    printed: BTreeSet<String>,
+}
+
+impl Command<'_> {
+    async fn confirm(&self, question: &str) -> Result<(), Stop> {
+        match self.arguments.force || self.session.console.confirm(question).await? {
+            true => Ok(()),
+            false => Err(Stop::error("Aborted restore")),
+        }
+    }
+
+    /// The restore itself repeats the check, because the cluster keeps running during the prompt.
+    async fn begin(&mut self) -> Outcome {
+        let arguments = self.arguments;
+        let body = |is_check| {
+            let mut fields = arguments.target.fields();
+            fields.insert("check".to_owned(), Value::Bool(is_check));
+            fields.extend(
+                arguments
+                    .keep
+                    .clone()
+                    .map(|it| ("keep".to_owned(), it.into())),
+            );
+            Value::Object(fields)
+        };
+        if arguments.check || !arguments.force {
+            let verdict = self.run(body(true)).await?;
+            if arguments.check || verdict != Verdict::Done {
+                return Ok(verdict);
+            }
+            self.confirm("Restore the cluster? Writes will be paused.")
+                .await?;
+        }
+        self.run(body(false)).await
+    }
+
+    async fn show_last(&mut self) -> Outcome {
+        let operation = self.session.cluster(self.scope).await?.operation;
+        let last = operation.filter(|it| it.restore().is_some());
+        let last = last.ok_or_else(|| {
+            Stop::error("no restore is recorded; hint: begin with pgherd restore --to-time TIME")
+        })?;
+        self.follow(last.id).await
+    }
+
+    async fn run(&mut self, body: Value) -> Outcome {
+        let cluster = self.session.cluster(self.scope).await?;
+        let id = request(
+            self.session,
+            &cluster,
+            (Method::POST, "/restore"),
+            Some(body),
+        )
+        .await?;
+        self.follow(id).await
+    }
+
+    async fn follow(&mut self, id: u64) -> Outcome {
+        let (arguments, zone) = (self.arguments, self.arguments.target.time_zone());
+        let shows_findings =
+            !(arguments.finish || arguments.revert) && (arguments.force || self.printed.len() < 2);
+        watch(self.session, self.scope, id, |cluster, operation| {
+            let Some(restore) = operation.restore() else {
+                return Ok(None);
+            };
+            let result = result(cluster, operation, restore, arguments.revert);
+            let findings = findings(restore, &zone)
+                .into_iter()
+                .filter(|_| shows_findings);
+            let lines = findings
+                .chain(progress(cluster, restore))
+                .chain(result.iter().map(|(text, _)| text.clone()));
+            for line in lines.filter(|line| self.printed.insert(line.clone())) {
+                self.session.console.print(line)?;
+            }
+            Ok(result.map(|(_, verdict)| verdict))
+        })
+        .await
+    }
+}
+
+fn line(label: &str, text: &str) -> String {
+    format!("{label:<12}{}", printable(text))
+}
+
+fn findings(restore: &Restore, zone: &TimeZone) -> Vec<String> {
+    let Some(found) = &restore.findings else {
+        return Vec::new();
+    };
+    let time = |at: WallTime| {
+        let time = Timestamp::from_millisecond(at.0)
+            .unwrap_or_default()
+            .to_zoned(zone.clone());
+        time.strftime("%Y-%m-%d %H:%M:%S%.3f%:z").to_string()
+    };
+    let point = &found.point;
+    let written = found
+        .last_kept_at
+        .map(|at| format!(", written at {}", time(at)))
+        .unwrap_or_default();
+    let discarded = match (found.first_discarded_at, found.is_count_partial) {
+        (Some(at), is_partial) => format!(
+            "{}{} commit{} since {}, and all further ones",
+            if is_partial { "at least " } else { "" },
+            found.discarded,
+            if found.discarded == 1 { "" } else { "s" },
+            time(at)
+        ),
+        (None, true) => "every commit after that point".to_owned(),
+        (None, false) => "no commit so far, but all further ones".to_owned(),
+    };
+    let kept = match &restore.kept {
+        Some(name) => format!("on {name}, which stays stopped until --finish"),
+        None => "only in the repository".to_owned(),
+    };
+    vec![
+        line(
+            "recovers",
+            &format!(
+                "the backup {}, up to {} on timeline {}{written}",
+                point.backup, point.lsn, point.timeline
+            ),
+        ),
+        line("discards", &discarded),
+        line("keeps", &format!("the current data {kept}")),
+    ]
+}
+
+fn progress(cluster: &Cluster, restore: &Restore) -> Vec<String> {
+    let leader = &restore.leader;
+    let step = match restore.phase {
+        RestorePhase::Stopping | RestorePhase::Keeping => {
+            Some(line("stopping", "writes are paused"))
+        }
+        RestorePhase::Restoring => Some(line(
+            "restoring",
+            &format!("{leader} restores the backup and replays WAL"),
+        )),
+        RestorePhase::Reverting => Some(line(
+            "reverting",
+            &format!("{leader} returns to the previous data"),
+        )),
+        _ => None,
+    };
+    let failures = report(cluster, leader)
+        .into_iter()
+        .flat_map(|it| &it.errors);
+    let failures = failures.map(|it| line("warning", &format!("{leader}: {it}")));
+    let is_away = restore.phase.pauses_writes() && !cluster.members.contains_key(leader);
+    let away = is_away.then(|| {
+        line(
+            "warning",
+            &format!("{leader} is down; hint: start it, or run pgherd restore --revert"),
+        )
+    });
+    let errors = restore.errors.iter().map(|it| line("error", it));
+    errors.chain(step).chain(failures).chain(away).collect()
+}
+
+/// `None` while the command must keep watching.
+fn result(
+    cluster: &Cluster,
+    operation: &ClusterOperation,
+    restore: &Restore,
+    wants_revert: bool,
+) -> Option<(String, Verdict)> {
+    let restored = operation.restored.map(|it| it.timeline);
+    let primary = cluster.leader_member().filter(|it| {
+        it.doc.role == Some(Role::Primary)
+            && it.doc.state == "running"
+            && it.doc.timeline >= restored
+    });
+    let undone = if wants_revert {
+        Verdict::Done
+    } else {
+        Verdict::Exit(1)
+    };
+    let (text, verdict) = match restore.phase {
+        RestorePhase::Checked if restore.errors.is_empty() => {
+            ("The target can be reached.".to_owned(), Verdict::Done)
+        }
+        RestorePhase::Checked => (
+            "The cluster cannot be restored.".to_owned(),
+            Verdict::Exit(1),
+        ),
+        RestorePhase::Aborted => (
+            "The restore was aborted, and no data was changed.".to_owned(),
+            undone,
+        ),
+        RestorePhase::Unconfirmed => (
+            format!(
+                "{} serves the restored data. Check it, and run `pgherd restore --finish` or `--revert`.",
+                primary?.name
+            ),
+            Verdict::Done,
+        ),
+        RestorePhase::Done => ("The restore is finished.".to_owned(), Verdict::Done),
+        RestorePhase::Reverted => (
+            format!(
+                "{} serves the data from before the restore, and the other members are being reinitialized.",
+                primary?.name
+            ),
+            undone,
+        ),
+        _ => return None,
+    };
+    Some((printable(&text), verdict))
+}
