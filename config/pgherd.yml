@@ -161,6 +161,9 @@ postgresql:
 #   sync_priority: 1             # the highest is chosen as synchronous standby first; 0: never
 #   zone: b
 
+# backup:                        # scheduled backups with pgBackRest; the same on all nodes
+#   repository: /mnt/backup      # a shared directory, or s3://bucket/path
+
 # pgbouncer:                     # pause clients during a switchover so that they see no errors
 #   poolers: ["host=127.0.0.1 port=6432 user=pgherd password=change-me-3"]   # admin consoles
 #   databases: {app: app}        # PgBouncer database name: PostgreSQL database

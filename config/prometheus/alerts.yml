@@ -141,6 +141,40 @@ groups:
           summary: "The major upgrade of cluster {{ $labels.scope }} has been unconfirmed or unfinished for a day"
           remedy: "Run `pgherd upgrade` to see its phase, and `pgherd upgrade --confirm` to upgrade the standby that was kept on the old version."
 
+      - alert: PgherdBackupProblem
+        expr: pgherd_backup_problem == 1
+        for: 5m
+        labels: {severity: warning}
+        annotations:
+          summary: "{{ $labels.name }} ({{ $labels.scope }}) reports the backup problem {{ $labels.problem }}"
+          remedy: "`pgherd status` shows the cause. WAL accumulates on the primary while archiving fails."
+
+      # Also covers a schedule that was disabled and forgotten.
+      - alert: PgherdBackupTooOld
+        expr: time() - max by (scope) (pgherd_backup_latest_seconds) > 8 * 86400
+        for: 5m
+        labels: {severity: warning}
+        annotations:
+          summary: "The latest backup of cluster {{ $labels.scope }} is {{ $value | humanizeDuration }} old"
+          remedy: "Run `pgherd backup`, and check the schedule with `pgherd backup list`."
+
+      # Raise the duration if `pgherd backup verify` reports a longer one.
+      - alert: PgherdRestoreBlocksWrites
+        expr: max by (scope) (pgherd_restore_phase{phase=~"stopping|keeping|restoring|reverting"})
+        for: 1h
+        labels: {severity: critical}
+        annotations:
+          summary: "A restore of cluster {{ $labels.scope }} has paused writes for an hour"
+          remedy: "`pgherd restore` shows its progress, and `pgherd restore --revert` returns to the previous data."
+
+      - alert: PgherdRestoreUnfinished
+        expr: max by (scope) (pgherd_restore_phase{phase="unconfirmed"})
+        for: 24h
+        labels: {severity: warning}
+        annotations:
+          summary: "The restore of cluster {{ $labels.scope }} has been unconfirmed for a day, and a standby is still stopped"
+          remedy: "Check the data, and run `pgherd restore --finish`."
+
       - alert: PgherdEtcdUnreachable
         expr: pgherd_dcs_lost_seconds > 10
         for: 30s
