@@ -6,7 +6,7 @@ NAME = failover
 FORMAT = deb
 
 SUITES = default all contract explore nightly long walk versions packages image \
-	alerts api backups chaos compat disks managed manual net smoke stores ui upgrade watchdog
+	alerts api backups chaos compat disks managed manual net restore smoke stores ui upgrade watchdog
 # Every suite that .ci/run omits, or those in ONLY. `long` includes `explore`.
 NIGHTLY = $(or $(ONLY),$(filter-out default all contract smoke explore nightly,$(SUITES)))
 BENCHMARKS = failover handover early idle api etcd outage layouts pgbouncer
@@ -147,7 +147,7 @@ test-smoke: test-contract
 test-stores: test-contract build
 	$(test_env) sh scripts/test-system stores --program $(TARGET)/release/pgherd
 
-test-api test-compat test-ui test-upgrade test-watchdog: test-%: build
+test-api test-compat test-restore test-ui test-upgrade test-watchdog: test-%: build
 	sh scripts/test-system $* --program $(TARGET)/release/pgherd
 
 # Benchmarks: `make bench NAME=x` is `make bench-x`.

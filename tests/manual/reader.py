@@ -31,9 +31,10 @@ class Reader:
     # The join token that a command has printed.
     clipboard: str = ""
 
-    def follow(self, page: str, before: str | None = None, tool: str | None = None) -> None:
-        """Runs the blocks of a page up to the heading `before`, with the given backup tool."""
-        blocks = [block for block in pages.blocks(page, before) if block.tool in (None, tool)]
+    def follow(self, page: str, before: str | None = None, tool: str | None = None, after: str | None = None) -> None:
+        """Runs the blocks of a page between the headings `after` and `before`, with the given backup tool."""
+        skipped = len(pages.blocks(page, after)) if after else 0
+        blocks = [block for block in pages.blocks(page, before)[skipped:] if block.tool in (None, tool)]
         for block in blocks:
             print(f"\n  {block} {block.location.lower()}", end="")
             for machine in self.machines(block):

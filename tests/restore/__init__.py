@@ -1,0 +1,1 @@
+"""Scheduled backups and point-in-time recovery."""

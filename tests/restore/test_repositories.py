@@ -1,0 +1,81 @@
+"""S3, the user's own pgbackrest.conf, and a repository across a major upgrade."""
+
+import os
+from pathlib import Path
+
+from harness.products import Product
+from harness.wait import wait_until
+from upgrade.binaries import NEW, OLD
+from upgrade.cluster import REVERT, UPGRADE, make_directory, write_file
+
+from .cluster import FINISH, Accident, BackupCluster
+from .s3 import SECRET, s3_repository
+
+
+def drop_and_restore(cluster: BackupCluster) -> None:
+    cluster.bootstrap()
+    with cluster.writers() as writers:
+        accident = Accident(cluster, writers)
+        cluster.run(*accident.command)
+        cluster.run(*FINISH)
+        cluster.wait_settled(OLD)
+        accident.assert_undone()
+
+
+def test_s3(scratch_dir: Path, pgherd: Product) -> None:
+    cluster = BackupCluster(scratch_dir, pgherd)
+    with s3_repository(scratch_dir / "s3") as cluster.backup, cluster:
+        drop_and_restore(cluster)
+        for node in cluster.nodes:
+            assert SECRET not in f"{node.log()}{cluster.key(f'members/{node.name}')}{node.query('SHOW ALL')}{node.backups()}"
+
+
+def test_a_configuration_file_of_the_user(scratch_dir: Path, pgherd: Product) -> None:
+    cluster = BackupCluster(scratch_dir, pgherd)
+    for node in cluster.nodes:
+        text = f"[global]\nrepo1-path={cluster.repository}\nlock-path={node.home}/lock\nlog-level-file=off\nstart-fast=y\n[own]\npg1-path={node.data_dir}\n"
+        node.overrides = {"backup": {"config": str(write_file(node.home / "pgbackrest.conf", text)), "stanza": "own"}}
+    cluster.backup = {}
+    with cluster:
+        drop_and_restore(cluster)
+
+
+class UpgradableCluster(BackupCluster):
+    pgbackrest = os.environ.get("PGHERD_TEST_PGBACKREST")
+
+
+def test_a_major_upgrade_and_its_revert_each_take_a_backup(scratch_dir: Path, pgherd: Product) -> None:
+    def wait_for_backup(known: set[str]) -> set[str]:
+        def labels() -> set[str]:
+            status = cluster.leader().backups()
+            assert status["recoverable"] and not status["problems"], status
+            return {backup["label"] for backup in status["backups"] if backup["kind"] == "full"} - known
+
+        return known | wait_until("a new full backup", labels, 180, 1)
+
+    with UpgradableCluster(scratch_dir, pgherd) as cluster:
+        cluster.bootstrap()
+        known = wait_for_backup(set())
+        cluster.run(*UPGRADE)
+        assert cluster.leader().version() == NEW
+        known = wait_for_backup(known)
+        cluster.run(*REVERT)
+        cluster.wait_settled(OLD)
+        wait_for_backup(known)
+        command = cluster.mark("a")
+        cluster.mark("b")
+        cluster.run(*command)
+        cluster.run(*FINISH)
+        cluster.assert_tables("a")
+
+
+def test_a_copy_refuses_a_stanza_that_exists(cluster: BackupCluster, pgherd: Product) -> None:
+    """The source's repository is named through a file, so only its contents show that it is the same."""
+    text = f"[global]\nrepo1-path={cluster.repository}\nlog-level-file=off\n"
+    copy = BackupCluster(make_directory(cluster.home / "copy"), pgherd, size=1)
+    (node,), copy.backup = copy.nodes, cluster.backup
+    node.overrides = {"bootstrap": {"from_backup": {"config": str(write_file(copy.home / "source.conf", text))}}}
+    with copy:
+        copy.start()
+        wait_until("the bootstrap is refused", lambda: "already has the stanza" in node.log())
+    assert not list(cluster.repository.rglob("*.history"))
