@@ -37,6 +37,8 @@ const LIMITS: [(&str, &str); 2] = [
     ("max_prepared_transactions", "max_prepared_xacts setting"),
     ("max_locks_per_transaction", "max_locks_per_xact setting"),
 ];
+/// They may have been higher at some time between the backup and now.
+const LIMIT_MIN: u32 = 200;
 const AMCHECK_SINCE: u32 = 14;
 
 pub struct CopyRequest<'a> {
@@ -163,15 +165,16 @@ impl<'a> RecoveredCopy<'a> {
         let mut all: Parameters = fixed
             .map(|(name, value)| (name.to_owned(), value.to_owned()))
             .into();
-        let control = ControlFile::read_at(&self.options, &self.options.data_dir)
-            .map_err(OperationError::Failed)?;
+        let read =
+            |dir: &Path| ControlFile::read_at(&self.options, dir).map_err(OperationError::Failed);
+        let controls = [read(&self.options.data_dir)?, read(&self.data_dir())?];
         for (name, key) in LIMITS {
+            let values = controls
+                .iter()
+                .filter_map(|it| it.text(key).ok()?.parse().ok());
             all.insert(
                 name.to_owned(),
-                control
-                    .text(key)
-                    .map_err(OperationError::Failed)?
-                    .to_owned(),
+                values.fold(LIMIT_MIN, u32::max).to_string(),
             );
         }
         all.extend(own);

@@ -9,6 +9,7 @@ use crate::process::error::{OperationError, Outcome, Tried};
 use crate::process::kill::Killer;
 use crate::process::{Alive, PidFileStatus, alive};
 use crate::server::connection::Address;
+use crate::server::control_data::ControlFile;
 use crate::server::session::{STATEMENT_TIMEOUT, Session, identifier};
 use crate::server::state_dir::{set_owner, write_private};
 use crate::server::{KILL_TIMEOUT, Postgres};
@@ -30,6 +31,20 @@ pub(crate) struct PrivateServer<'a> {
     dir: PathBuf,
     sockets: PrivateDir,
     hba: PathBuf,
+}
+
+const MAX_PREPARED: &str = "max_prepared_transactions";
+
+/// Even without hot standby, replay needs room for the prepared transactions of the backup's server.
+fn max_prepared_transactions(server: &Postgres, dir: &Path) -> u32 {
+    let control = ControlFile::read_at(&server.options, dir).ok();
+    let recorded = control.and_then(|it| it.text("max_prepared_xacts setting").ok()?.parse().ok());
+    let configured = server
+        .config()
+        .controlled
+        .get(MAX_PREPARED)
+        .and_then(|it| it.parse().ok());
+    recorded.max(configured).unwrap_or(0)
 }
 
 impl<'a> PrivateServer<'a> {
@@ -66,8 +81,10 @@ impl<'a> PrivateServer<'a> {
         // Without hot standby the parameters may be smaller than on the server of the backup, and
         // recovery cannot pause. A pause would last forever, because no session could resume
         // replay.
+        let prepared = max_prepared_transactions(server, dir).to_string();
         let overrides = [
             ("hot_standby", "off"),
+            (MAX_PREPARED, prepared.as_str()),
             ("recovery_target_action", "promote"),
         ];
         let (private, spawned) = Self::spawn(server, dir, "local all all reject\n", &overrides)?;
