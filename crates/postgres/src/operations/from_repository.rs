@@ -29,6 +29,7 @@ use std::time::{Duration, Instant};
 /// A new primary archives its history file within this time.
 const HISTORY_TIMEOUT: Duration = Duration::from_secs(10);
 const HISTORY_POLL_INTERVAL: Duration = Duration::from_millis(500);
+const LAST_CLONE: &str = "last_clone";
 /// The parameters with which a copy would use the archive of its source.
 const ARCHIVE_PARAMETERS: [&str; 6] = [
     "archive_cleanup_command",
@@ -169,7 +170,7 @@ impl ReplicaPlan {
                 || catalog.backups.is_empty()
                 || Instant::now() >= deadline
             {
-                return Self::choose(&catalog, &archive, timeline);
+                return Self::choose(&catalog, &archive, timeline)?.unless_repeated(repository);
             }
             std::thread::sleep(HISTORY_POLL_INTERVAL);
         }
@@ -192,6 +193,24 @@ impl ReplicaPlan {
         })
     }
 
+    fn record_text(&self) -> String {
+        format!("{} {}\n", self.label, self.timeline)
+    }
+
+    /// Damaged WAL is noticed only by its replay. If the last clone used the same plan, the next
+    /// method therefore gets a turn.
+    fn unless_repeated(self, repository: &Repository<'_>) -> Outcome<Self> {
+        let record = repository.work.join(LAST_CLONE);
+        if files::read(&record)?.as_deref() != Some(self.record_text().as_bytes()) {
+            return Ok(self);
+        }
+        files::if_present(&record, std::fs::remove_file(&record))?;
+        Err(OperationError::failed(format!(
+            "the last clone already used the backup {}, whose WAL may be damaged; hint: run pgherd backup verify",
+            self.label
+        )))
+    }
+
     /// Makes the restored backup follow the source's timeline, although the placeholders of skipped
     /// IDs may not be archived yet.
     pub fn prepare_recovery(&self, server: &Postgres, repository: &Repository<'_>) -> Outcome<()> {
@@ -206,6 +225,8 @@ impl ReplicaPlan {
                 fetched => fetched?,
             }
         }
+        let record = repository.work.join(LAST_CLONE);
+        write_server_file(dir, &record, &self.record_text(), server.options.run_as)?;
         restore_command::request_archive(server, true)
     }
 }
