@@ -156,6 +156,21 @@ impl Archive {
             .map_or(Timeline(1), |it| *it)
     }
 
+    /// Whether `timeline` begins where `previous` ends, as after a failover, but not after a restore.
+    pub fn continues(&self, timeline: Timeline, previous: Timeline) -> bool {
+        let parent = self
+            .timelines
+            .get(&timeline)
+            .and_then(|it| it.ancestors.last());
+        let last = self
+            .timelines
+            .get(&previous)
+            .and_then(|it| it.segments.keys().next_back());
+        parent.is_some_and(|(parent, at)| {
+            *parent == previous && last <= Some(&self.files.number_at(*at))
+        })
+    }
+
     /// Describes a timeline above that of the primary. Only another cluster can have archived it.
     pub fn foreign_timeline(&self, own: Timeline) -> Option<String> {
         let latest = Some(self.latest_timeline()).filter(|it| *it > own)?;

@@ -122,6 +122,16 @@ impl<'a> Contents<'a> {
             if first_commit.is_some_and(|at| at <= time) {
                 return Ok(*timeline);
             }
+            let may_have_existed = found
+                .created_at
+                .is_some_and(|it| it.0 - 1000 <= time / 1000);
+            if let Some((previous, _)) = timelines.peek().filter(|_| may_have_existed)
+                && !self.archive.continues(*timeline, **previous)
+            {
+                return Err(refused(format!(
+                    "the cluster changed from timeline {previous} to {timeline} at about that time, and they have different data; hint: choose one with --timeline"
+                )));
+            }
         }
         Ok(Timeline(1))
     }
