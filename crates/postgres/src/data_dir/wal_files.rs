@@ -59,7 +59,7 @@ impl WalFiles {
 
     /// The position at which a segment begins.
     pub fn begin_of(&self, number: u64) -> Lsn {
-        Lsn(number * self.segment)
+        Lsn(number.saturating_mul(self.segment))
     }
 
     pub fn name(&self, timeline: Timeline, number: u64) -> String {
