@@ -71,6 +71,7 @@ pub fn request_archive(server: &Postgres, is_wanted: bool) -> Outcome<()> {
 pub fn of_standby(server: &Postgres, control: &OperationControl) -> Outcome<Survey> {
     let catalog = Repository::of(server, control)?.catalog()?;
     Ok(Survey {
+        full_backups: catalog.as_ref().map_or(0, |it| it.full_backups),
         backups: catalog.map(|it| it.backups).unwrap_or_default(),
         ..Survey::default()
     })
@@ -89,6 +90,15 @@ pub fn of_primary(
     let rows = timeline_files::history(dir, timeline);
     let ancestors: Vec<_> = rows.iter().map(|it| (it.timeline, it.switch_lsn)).collect();
     let mut contents = Contents::read(&repository, dir)?;
+    // The timeline can be older than the stanza, and no recovery can follow it without its history.
+    let archived = contents.archive.timelines.get(&timeline);
+    if !rows.is_empty() && archived.is_none_or(|it| it.created_at.is_none()) {
+        push(
+            &contents,
+            &dir.join(format!("pg_wal/{:08X}.history", timeline.0)),
+        )?;
+        contents = Contents::read(&repository, dir)?;
+    }
     if fill_gaps(
         &contents,
         &contents.archive.history_with(timeline, &ancestors),
@@ -140,7 +150,7 @@ pub(crate) fn follow_upgrade(
 /// A standby marks all WAL as archived, so its promotion leaves out what the former primary had not
 /// archived yet. Returns whether anything was added.
 pub(crate) fn fill_gaps(contents: &Contents<'_>, history: &History<'_>) -> Outcome<bool> {
-    let (files, repository) = (&contents.archive.files, contents.repository);
+    let files = &contents.archive.files;
     let Some(oldest) = history
         .backups(&contents.catalog)
         .first()
@@ -155,10 +165,7 @@ pub(crate) fn fill_gaps(contents: &Contents<'_>, history: &History<'_>) -> Outco
     for number in (files.number_at(oldest)..end).filter(|it| history.file(*it).is_none()) {
         let timeline = history.timeline_of(number);
         if files.is_written(timeline, number) {
-            let mut command = repository.command("archive-push");
-            command.args([&path_argument(contents.data_dir), "--no-archive-async"]);
-            command.arg(files.path(timeline, number));
-            repository.run(command, "archive a missing WAL segment")?;
+            push(contents, &files.path(timeline, number))?;
             log::info!(
                 "archived the missing WAL segment {}",
                 files.name(timeline, number)
@@ -167,6 +174,16 @@ pub(crate) fn fill_gaps(contents: &Contents<'_>, history: &History<'_>) -> Outco
         }
     }
     Ok(has_added)
+}
+
+fn push(contents: &Contents<'_>, file: &Path) -> Outcome<()> {
+    let mut command = contents.repository.command("archive-push");
+    command.args([&path_argument(contents.data_dir), "--no-archive-async"]);
+    command.arg(file);
+    contents
+        .repository
+        .run(command, "archive a missing WAL file")
+        .map(drop)
 }
 
 fn summarize(catalog: &Catalog, history: &History<'_>) -> Survey {
