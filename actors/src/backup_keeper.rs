@@ -22,7 +22,8 @@ use pgherd_postgres::{
     archiver_trouble, request_archive, survey_as_primary, survey_as_standby, take_backup,
 };
 use pgherd_types::{
-    BackupKind, BackupReport, Instant, NodeStatus, Role, Server, SystemId, Timeline, WallTime,
+    BackupKind, BackupReport, Instant, MemberName, NodeStatus, Role, Server, SystemId, Timeline,
+    WallTime,
 };
 use serde_json::json;
 use std::sync::Arc;
@@ -52,11 +53,16 @@ pub struct BackupKeeper {
     is_outdated: bool,
     /// When the last completed survey began.
     surveyed: watch::Sender<Instant>,
+    /// Whether the last successful survey, in any duty, found a backup.
+    had_backups: bool,
+    /// When a survey last found that they were all gone.
+    emptied_at: Option<WallTime>,
     archiver: Option<ArchiverTrouble>,
     archiver_checked_at: Instant,
     attempts: Attempts,
     /// Since when this standby has not been streaming from a leader, until it may read the archive.
     stream: Stream,
+    leader: Option<MemberName>,
     published: BackupReport,
 }
 
@@ -127,10 +133,13 @@ impl BackupKeeper {
             surveying_since: None,
             is_outdated: false,
             surveyed: watch::Sender::default(),
+            had_backups: false,
+            emptied_at: None,
             archiver: None,
             archiver_checked_at: Instant::default(),
             attempts: Attempts::default(),
             stream: Stream::Unknown,
+            leader: None,
             published: BackupReport::default(),
         }
     }
@@ -202,6 +211,12 @@ impl BackupKeeper {
             work.into_actor(self)
                 .map(move |(archiver, result), keeper, ctx| {
                     keeper.surveying_since = None;
+                    if let Ok(survey) = &result {
+                        let has_backups = survey.full_backups > 0;
+                        if std::mem::replace(&mut keeper.had_backups, has_backups) && !has_backups {
+                            keeper.emptied_at = Some(pgherd_clock::wall());
+                        }
+                    }
                     if keeper.duty == duty {
                         keeper.archiver = archiver.unwrap_or(keeper.archiver.take());
                         let ended_at = boottime();
@@ -337,10 +352,15 @@ impl BackupKeeper {
     /// A server that is stopped may have been restored from a backup, and then needs the archive.
     fn watch_stream(&mut self, status: &NodeStatus, now: Instant) {
         let server = status.postgres.as_ref().map(|it| &it.server);
-        let has_leader = status
-            .cluster
-            .as_ref()
-            .is_some_and(|(it, _)| it.leader.is_some());
+        let cluster = status.cluster.as_ref();
+        let leader = cluster.and_then(|(it, _)| Some(it.leader.as_ref()?.name.clone()));
+        let has_leader = leader.is_some();
+        // A hung repository must not keep this standby from following a new leader.
+        if std::mem::replace(&mut self.leader, leader) != self.leader
+            && matches!(self.stream, Stream::ReadsArchive | Stream::LostAt(_))
+        {
+            self.set_stream(Stream::Unknown);
+        }
         match server {
             Some(Server::Running(it) | Server::Refusing(it)) if it.streaming || !it.in_recovery => {
                 self.set_stream(Stream::NeedsNoArchive);

@@ -16,7 +16,7 @@ use std::time::Duration;
 const SURVEY_DURATION_MAX: Duration = Duration::from_secs(150);
 /// A backup is normally begun within seconds.
 const OVERDUE_AFTER_MS: i64 = 600_000;
-/// A gap that a later backup has bridged is reported for this long.
+/// A gap that a later backup has bridged, or the loss of all backups, is reported for this long.
 const GAP_REPORT_MS: i64 = 86_400_000;
 
 impl BackupKeeper {
@@ -114,6 +114,10 @@ impl BackupKeeper {
             };
             Some(format!("the archive lacks the WAL segment {segment}, written after {}; {consequence}; hint: see pgherd backup list", time_text(*at)))
         });
+        let emptied = self.emptied_at.filter(|at| now.0 <= at.0 + GAP_REPORT_MS);
+        let emptied = emptied.map(|at| {
+            format!("all backups had disappeared from the repository at {}, so nothing earlier can be restored; hint: check that it is mounted", time_text(at))
+        });
         let overdue = self.due(now).and_then(|(_, since)| since);
         let overdue =
             overdue.filter(|at| now.0 > at.0 + OVERDUE_AFTER_MS && self.attempts.is_idle());
@@ -122,7 +126,7 @@ impl BackupKeeper {
         [
             (
                 BackupProblem::REPOSITORY_DIFFERS,
-                survey.and_then(|it| it.foreign_timeline.clone()),
+                emptied.or_else(|| survey?.foreign_timeline.clone()),
             ),
             (BackupProblem::ARCHIVE_FAILING, archiver),
             (BackupProblem::ARCHIVE_GAP, gap),
