@@ -10,12 +10,15 @@ use clap::{ArgGroup, Args};
 use jiff::Timestamp;
 use jiff::tz::TimeZone;
 use pgherd_api::requests::{RestoreAction, RestoreRequest};
-use pgherd_api_client::printable;
+use pgherd_api_client::{Request, printable};
 use pgherd_messages::operation_progress::report;
 use pgherd_types::{Cluster, ClusterOperation, Restore, RestorePhase, Role, WallTime};
 use serde_json::{Value, json};
 use std::collections::BTreeSet;
 use std::path::PathBuf;
+use std::time::Duration;
+
+const KEPT_AGENT_TIMEOUT: Duration = Duration::from_secs(5);
 
 #[derive(Args)]
 #[command(group = ArgGroup::new("ending").conflicts_with_all(["target", "into", "check", "keep"]))]
@@ -82,6 +85,9 @@ pub async fn restore(session: &Session<'_>, arguments: &RestoreArguments) -> Out
         _ => return command.show_last().await,
     };
     command.confirm(question).await?;
+    if action == RestoreAction::Revert {
+        command.require_kept_agent().await?;
+    }
     command
         .run(json!(RestoreRequest {
             action: Some(action),
@@ -102,6 +108,30 @@ impl Command<'_> {
         match self.arguments.force || self.session.console.confirm(question).await? {
             true => Ok(()),
             false => Err(Stop::error("Aborted restore")),
+        }
+    }
+
+    /// A revert stops the primary at once, and the key of a crashed member remains for the `ttl`.
+    async fn require_kept_agent(&self) -> Result<(), Stop> {
+        let cluster = self.session.cluster(self.scope).await?;
+        let restore = cluster
+            .restore()
+            .filter(|it| it.phase == RestorePhase::Unconfirmed);
+        let Some(kept) = restore.and_then(|it| cluster.members.get(it.kept.as_ref()?)) else {
+            return Ok(());
+        };
+        let request = Request {
+            method: Method::GET,
+            path: "/restore",
+            body: None,
+            timeout: KEPT_AGENT_TIMEOUT,
+        };
+        match self.session.rest.call_verified(kept, request).await {
+            Ok(response) if response.status == 200 => Ok(()),
+            _ => Err(Stop::Error(format!(
+                "the agent of {} does not respond; hint: start it, or add --from-repository",
+                kept.name
+            ))),
         }
     }
 
@@ -244,9 +274,13 @@ fn progress(cluster: &Cluster, restore: &Restore) -> Vec<String> {
     let failures = failures.map(|it| line("warning", &format!("{leader}: {it}")));
     let is_away = restore.phase.pauses_writes() && !cluster.members.contains_key(leader);
     let away = is_away.then(|| {
+        let option = match restore.phase {
+            RestorePhase::Reverting => " --from-repository",
+            _ => "",
+        };
         line(
             "warning",
-            &format!("{leader} is down; hint: start it, or run pgherd restore --revert"),
+            &format!("{leader} is down; hint: start it, or run pgherd restore --revert{option}"),
         )
     });
     let errors = restore.errors.iter().map(|it| line("error", it));

@@ -202,7 +202,8 @@ pub(super) fn progress(
     let mut stage = Stage::Waiting;
     if let Some(shutdown) = restore.shutdown.filter(|_| has_to_keep(view, restore)) {
         let is_idle = view.operation.is_none() && view.operator.pending().is_none();
-        if is_idle && stopped_at(view) == Some(shutdown) {
+        // The member key outlives the agent, which a revert needs.
+        if is_idle && view.shutdown.is_none() && stopped_at(view) == Some(shutdown) {
             stage = Stage::Stopped;
         } else if restore.phase == RestorePhase::Keeping && has_missed(view, shutdown, now) {
             errors.push("PostgreSQL has not replayed the primary's shutdown checkpoint".to_owned());

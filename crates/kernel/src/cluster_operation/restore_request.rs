@@ -100,7 +100,8 @@ pub(super) fn end(
 
 fn to_kept(cluster: &Cluster, id: u64, restore: &Restore) -> Result<Restore, String> {
     let kept = restore.kept.as_ref().unwrap_or(&restore.leader);
-    if restore.phase == RestorePhase::Reverting && cluster.members.contains_key(kept) {
+    let is_at_work = restore.phase == RestorePhase::Reverting && restore.leader == *kept;
+    if is_at_work && cluster.members.contains_key(kept) {
         return Ok(restore.clone());
     }
     match report(cluster, id, kept).map(|it| it.stage) {
@@ -131,7 +132,7 @@ fn from_repository(cluster: &Cluster, restore: &Restore) -> Result<Restore, Stri
         .max_by_key(rank);
     let worker = worker.ok_or("no member with a backup section is running")?;
     Ok(Restore {
-        kept: None,
+        kept: restore.kept.clone().filter(|it| *it != worker.name),
         ..reverting(restore, &worker.name)
     })
 }
