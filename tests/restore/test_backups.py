@@ -78,6 +78,10 @@ def test_a_replica_is_reinitialized_from_the_repository(cluster: BackupCluster) 
     assert {link.resolve() for link in (standby.data_dir / "pg_tblspc").iterdir()} == {standby.tablespace}
     assert (standby.data_dir / "pg_wal").resolve() == standby.wal_dir
 
+    cluster.run("reinit", cluster.scope, standby.name, "--wait", "--force")
+    cluster.assert_tables("a")
+    assert not standby.is_from_repository()
+
 
 def test_copies_leave_the_cluster_and_the_repository_alone(cluster: BackupCluster) -> None:
     primary, (_, *target, _) = cluster.leader(), cluster.mark("a")
@@ -120,3 +124,11 @@ def test_a_copy_writes_only_into_its_own_directory(cluster: BackupCluster) -> No
     primary.query("DROP TABLESPACE dropped")
     assert "a tablespace was created" in cluster.run("restore", *target, "--into", f"{primary.home}/copy", "--port", port, exit_code=1)
     assert not files(location)
+
+
+def test_the_loss_of_all_backups_is_reported(cluster: BackupCluster) -> None:
+    for directory in list(cluster.repository.iterdir()):
+        directory.rename(cluster.home / f"lost-{directory.name}")
+    wait_until("the loss is reported", lambda: "repository_differs" in cluster.leader().problems(), 60, 1)
+    wait_until("a new backup exists", lambda: cluster.leader().backups()["recoverable"], 120, 1)
+    assert "all backups had disappeared" in cluster.cli("status").stdout

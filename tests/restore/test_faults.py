@@ -110,3 +110,17 @@ def test_a_damaged_backup_loses_nothing_even_without_a_kept_standby(cluster: Bac
         bundle.unlink()
     assert "serves the data from before the restore" in cluster.run(*command, "--keep", "none", exit_code=1)
     cluster.assert_tables("a", "b")
+
+
+def test_the_kept_standby_remains_usable_after_a_failed_revert_from_the_repository(cluster: BackupCluster) -> None:
+    command = cluster.mark("a")
+    cluster.mark("b")
+    cluster.run(*command)
+    primary = cluster.wait_restored()
+    primary.binaries.hold("restore")
+    primary.rest.request("POST", "/restore", {"action": "revert_from_repository"}).expect(202)
+    primary.binaries.wait_until_held("restore")
+    cluster.run(*REVERT)
+    primary.binaries.release("restore")
+    assert cluster.leader() is cluster.kept()
+    cluster.assert_tables("a", "b")

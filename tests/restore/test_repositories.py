@@ -1,12 +1,13 @@
 """S3, the user's own pgbackrest.conf, and a repository across a major upgrade."""
 
 import os
+import shutil
 from pathlib import Path
 
 from harness.products import Product
 from harness.wait import wait_until
 from upgrade.binaries import NEW, OLD
-from upgrade.cluster import REVERT, UPGRADE, make_directory, write_file
+from upgrade.cluster import ASYNCHRONOUS, REVERT, UPGRADE, make_directory, merged, write_file
 
 from .cluster import FINISH, Accident, BackupCluster
 from .s3 import SECRET, s3_repository
@@ -78,4 +79,34 @@ def test_a_copy_refuses_a_stanza_that_exists(cluster: BackupCluster, pgherd: Pro
     with copy:
         copy.start()
         wait_until("the bootstrap is refused", lambda: "already has the stanza" in node.log())
-    assert not list(cluster.repository.rglob("*.history"))
+    assert not list(cluster.repository.glob("archive/**/*.history"))
+
+
+def test_a_stanza_that_is_younger_than_the_timeline(cluster: BackupCluster) -> None:
+    cluster.switch_over()
+    for directory in list(cluster.repository.iterdir()):
+        directory.rename(cluster.home / f"former-{directory.name}")
+    wait_until("a new backup exists", lambda: cluster.leader().backups()["recoverable"], 120, 1)
+    command = cluster.mark("a")
+    cluster.mark("b")
+    cluster.run("backup", "verify")
+    cluster.run(*command)
+    cluster.run(*FINISH)
+    cluster.assert_tables("a")
+
+
+def test_a_copy_replays_the_prepared_transactions_of_its_source(scratch_dir: Path, pgherd: Product) -> None:
+    source = BackupCluster(
+        make_directory(scratch_dir / "source"), pgherd, merged(ASYNCHRONOUS, {"postgresql": {"parameters": {"max_prepared_transactions": 5}}}), 1
+    )
+    with source:
+        with source.bootstrap().connect() as connection:
+            connection.execute("BEGIN; CREATE TABLE a (); PREPARE TRANSACTION 'a'")
+            connection.execute("COMMIT PREPARED 'a'")
+        source.leader().rest.request("POST", "/backup", {"kind": "wal"}).expect(200)
+    shutil.rmtree(source.nodes[0].tablespace)
+    copy = BackupCluster(make_directory(scratch_dir / "copy"), pgherd, ASYNCHRONOUS, 1)
+    copy.nodes[0].overrides = {"bootstrap": {"from_backup": source.backup}}
+    with copy:
+        copy.start()
+        copy.assert_tables("a")

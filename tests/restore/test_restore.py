@@ -87,7 +87,7 @@ def test_an_unreachable_target_changes_nothing(cluster: BackupCluster) -> None:
         (("--to-time", "2020-01-01 00:00:00"), "earliest"),
         (("--to-time", "2200-01-01 00:00:00+00"), "the archive ends"),
         (("--to-name", "unknown"), "restore point"),
-        (("--to-lsn", "FF/0"), "FF/0"),
+        (("--to-lsn", "FFFFFFFF/FFFFFFFF"), "does not have"),
     ):
         assert cause in cluster.run("restore", *target, "--force", exit_code=1)
     assert "The target can be reached." in cluster.run(*command, "--check")
@@ -96,7 +96,7 @@ def test_an_unreachable_target_changes_nothing(cluster: BackupCluster) -> None:
     cluster.assert_tables("a")
 
 
-def test_the_kept_standby_is_neither_reinitialized_nor_promoted_in_maintenance_mode(cluster: BackupCluster) -> None:
+def test_requests_that_would_spoil_a_revert_are_refused(cluster: BackupCluster) -> None:
     command = cluster.mark("a")
     cluster.mark("b")
     cluster.run(*command)
@@ -105,5 +105,9 @@ def test_the_kept_standby_is_neither_reinitialized_nor_promoted_in_maintenance_m
     cluster.run("pause")
     assert "maintenance mode" in cluster.run(*REVERT, exit_code=1)
     cluster.run("resume")
+    cluster.kept().kill_agent()
+    assert "--from-repository" in cluster.run(*REVERT, exit_code=1)
+    cluster.start()
+    wait_until("the kept standby has returned", lambda: cluster.kept().rest.healthy("/restore") and cluster.stage(cluster.kept()) == "stopped")
     cluster.run(*REVERT)
     cluster.assert_tables("a", "b")
