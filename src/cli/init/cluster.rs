@@ -53,7 +53,7 @@ pub struct ClusterArguments {
     #[arg(long, requires = "cluster", value_name = "DIRECTORY")]
     bin_dir: Option<PathBuf>,
     #[command(flatten)]
-    pub backups: BackupArguments,
+    pub backups: Box<BackupArguments>,
 }
 
 impl ClusterArguments {

@@ -64,7 +64,8 @@ impl World {
         let is_expected = expected
             .iter()
             .any(|it| moment == Some(Moment::Restore(*it)));
-        if !self.setup.random_failures && !(is_expected && self.operation.was_ended) {
+        let is_as_requested = is_expected && self.operation.was_ended;
+        if !self.setup.random_failures && !is_as_requested {
             self.fail(format!(
                 "T4: expected one of {expected:?} without faults, but found {moment:?}"
             ));
