@@ -5,7 +5,7 @@
 //! `explore --seed X [--mutant NAME]` traces one run. `--like NAME` runs the correct kernel under
 //! the faults chosen for that injected bug. `explore --scenario FILE` prints the transcript of a
 //! scenario. `--store consul` or `--store kubernetes` runs the seeds on that store. `--operations`
-//! runs rolling restarts and major upgrades.
+//! runs rolling restarts and major upgrades; `--like RestoredTimelineIgnored` runs restores.
 
 use pgherd_sim::checkers::exemptions::Baseline;
 use pgherd_sim::explore::{Summary, explore_on_all_cores, never_happened, run};
