@@ -4,7 +4,9 @@
 //! only to such nodes.
 
 use crate::View;
-use pgherd_types::{Cluster, PeerReport, PeerResponse, PeerStatus, RunningServer, SyncName};
+use pgherd_types::{
+    Cluster, Instant, PeerReport, PeerResponse, PeerStatus, RunningServer, SyncName,
+};
 
 fn statuses(reports: &[PeerReport]) -> impl Iterator<Item = (&PeerReport, &PeerStatus)> {
     reports.iter().filter_map(|report| match &report.response {
@@ -14,13 +16,14 @@ fn statuses(reports: &[PeerReport]) -> impl Iterator<Item = (&PeerReport, &PeerS
 }
 
 /// Whether a primary may be running. A response under this node's name can also be its own, but not
-/// if it is from a primary, or from a server that is down.
-pub(super) fn original_may_run(view: &View, reports: &[PeerReport]) -> bool {
+/// if it is from a primary, or from a server that is down. Silence does not refute earlier responses.
+pub(super) fn original_may_run(view: &View, reports: &[PeerReport], now: Instant) -> bool {
     let shows_original = |(report, status): (&PeerReport, &PeerStatus)| {
-        let is_another = status.is_primary || status.position.is_zero();
-        status.failsafe_ack_ms > 0 || (report.name == view.me.name && is_another)
+        status.failsafe_ack_ms > 0 || (report.name == view.me.name && status.position.is_zero())
     };
-    statuses(reports).any(shows_original)
+    view.peers.has_responded_as_primary(&view.me.name)
+        || now < view.peers.acks_until()
+        || statuses(reports).any(shows_original)
 }
 
 /// Whether a member of the `sync` key has commits that the original may have acknowledged. The

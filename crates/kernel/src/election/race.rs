@@ -94,7 +94,7 @@ pub fn race(view: &View, cluster: &Cluster, running: &RunningServer, at: Now) ->
                 now,
                 Reason::AskingPeers,
             ),
-            Some(round) if copies::original_may_run(view, &round.reports) => {
+            Some(round) if copies::original_may_run(view, &round.reports, now) => {
                 let expires_at = round.requested_at + probe_validity();
                 Verdict::hold_until(Reason::NotInFailsafeTopology, expires_at)
             }
@@ -177,7 +177,7 @@ impl Election<'_> {
         }
         let (view, cluster, responses) = (self.view, self.cluster, &self.responses.reports);
         if is_listed_elsewhere(view, cluster)
-            && (copies::original_may_run(view, responses)
+            && (copies::original_may_run(view, responses, self.now)
                 || copies::is_outdated(cluster, self.running, responses))
         {
             let again_at = self.responses.requested_at + PEER_STATUS_MAX_AGE;
@@ -326,7 +326,11 @@ fn honors_failsafe_ack(view: &View, now: Instant) -> bool {
 /// Until when a failsafe acknowledgement prevents this node from acquiring the lock. A leader needs
 /// to know this before it hands over.
 pub fn failsafe_ack_until(view: &View, now: Instant) -> Option<Instant> {
-    failsafe_hold(view, view.cluster.get()?, now)?.again_at
+    match view.cluster.get() {
+        Some(cluster) => failsafe_hold(view, cluster, now)?.again_at,
+        // An agent that has started during an outage gives acknowledgements, too.
+        None => view.active_failsafe_ack(now).map(|(_, until)| until),
+    }
 }
 
 fn is_ineligible(view: &View, cluster: &Cluster, running: &RunningServer, at: Now) -> bool {

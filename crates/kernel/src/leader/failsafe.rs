@@ -604,6 +604,29 @@ mod tests {
     }
 
     #[test]
+    fn a_copy_stays_barred_when_its_original_falls_silent() {
+        let as_primary = PeerStatus {
+            is_primary: true,
+            ..said(1)
+        };
+        let acknowledging = PeerStatus {
+            failsafe_ack_ms: 5000,
+            ..said(1)
+        };
+        for (name, status) in [("a", as_primary), ("b", acknowledging)] {
+            let case = replica()
+                .unlocked()
+                .peers(vec![(name, PeerResponse::Status(status))])
+                .peers(vec![("a", silent()), ("b", silent()), ("c", silent())])
+                .with_view(|v| v.settings.failsafe_mode = true)
+                .with_cluster(|c| {
+                    c.failsafe = Some([("a".into(), "http://original:8008/patroni".into())].into());
+                });
+            assert_eq!(case.decide().1.reason, crate::Reason::NotInFailsafeTopology);
+        }
+    }
+
+    #[test]
     fn a_member_at_a_new_address_probes_every_listed_address() {
         let case = replica()
             .unlocked()
