@@ -1,5 +1,5 @@
 //! Whether the local data directory was cloned after the last restore. If the agent restarts before
-//! the clone has reached the restored timeline, it is only cloned once more.
+//! the clone has reached the restored timeline, it is only cloned again.
 
 use pgherd_types::{Instant, Timeline};
 

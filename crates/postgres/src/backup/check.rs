@@ -103,7 +103,7 @@ pub(super) fn require_space(options: &PostgresOptions, dir: &Path, bytes: u64) -
     match bytes + SPARE_BYTES <= free {
         true => Ok(()),
         false => Err(OperationError::failed(format!(
-            "the restore needs {} MB in {}, but only {} MB are free; hint: make room, or use another volume",
+            "the restore needs {} MB in {}, but only {} MB are free; hint: free disk space, or use another volume",
             (bytes + SPARE_BYTES) >> 20,
             dir.display(),
             free >> 20
