@@ -20,7 +20,7 @@ FILL = """
 
 
 def test_a_restore_takes_little_longer_than_pgbackrest_and_postgresql_alone(scratch_dir: Path, pgherd: Product) -> None:
-    """Both overwrite the same data directory with `--delta`. The time ends with the first commit."""
+    """Both restore the same backup over the same data directory. The time ends with the first commit."""
     with BackupCluster(scratch_dir, pgherd, size=2) as cluster:
         primary = cluster.bootstrap()
         primary.query(FILL)
@@ -35,6 +35,7 @@ def test_a_restore_takes_little_longer_than_pgbackrest_and_postgresql_alone(scra
             cluster.wait_for_phase("unconfirmed", timeout=600)
             wait_until("the first commit", lambda: primary.scalar("INSERT INTO ledger (id) VALUES (0) RETURNING true"), interval=0.02)
         with_pgherd = time.monotonic() - began_at
+        backup = cluster.restore()["findings"]["point"]["backup"]
         for node in cluster.nodes:
             node.terminate()
 
@@ -45,7 +46,7 @@ def test_a_restore_takes_little_longer_than_pgbackrest_and_postgresql_alone(scra
         options = [f"--config={config}", f"--stanza={cluster.scope}", f"--pg1-path={primary.data_dir}", "--archive-mode=off", "--delta", "--link-all"]
         target = ["--type=time", f"--target={command[2].replace('T', ' ')}", "--target-timeline=current", "--target-action=promote"]
         began_at = time.monotonic()
-        run("pgbackrest", *options, *target, "restore")
+        run("pgbackrest", *options, *target, f"--set={backup}", "restore")
         run(postgres_bin_dir() / "pg_ctl", "start", "-D", primary.data_dir, "-l", primary.home / "alone.log", "-o", f"-p {port} -c synchronous_commit=local")
         wait_until("the first commit", lambda: primary.scalar("INSERT INTO ledger (id) VALUES (0) RETURNING true", port=port), interval=0.02)
         alone = time.monotonic() - began_at
