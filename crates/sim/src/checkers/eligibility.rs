@@ -73,6 +73,16 @@ impl World {
         // The members remember a `sync` key that an operator has removed.
         let keys = [&self.etcd.cluster.sync, &self.checks.guarantee.key];
         let key = keys.iter().find_map(|it| it.active_in(self.sync.mode));
+        // It is also needed if every member of the key has lost its data directory.
+        if let Some(key) = key
+            && nodes()
+                .filter(|n| key.has_member(&SyncName::from(&self.nodes[*n].me.name)))
+                .map(|n| self.nodes[n].pg.data.is_none())
+                .reduce(|all, is_empty| all && is_empty)
+                == Some(true)
+        {
+            return true;
+        }
         let is_candidate = |n: usize| match key {
             None => self.nodes[n]
                 .pg
