@@ -74,13 +74,11 @@ impl World {
         let keys = [&self.etcd.cluster.sync, &self.checks.guarantee.key];
         let key = keys.iter().find_map(|it| it.active_in(self.sync.mode));
         // It is also needed if every member of the key has lost its data directory.
-        if let Some(key) = key
-            && nodes()
-                .filter(|n| key.has_member(&SyncName::from(&self.nodes[*n].me.name)))
-                .map(|n| self.nodes[n].pg.data.is_none())
-                .reduce(|all, is_empty| all && is_empty)
-                == Some(true)
-        {
+        let is_listed = |n: &usize| {
+            key.is_some_and(|it| it.has_member(&SyncName::from(&self.nodes[*n].me.name)))
+        };
+        let mut listed = nodes().filter(is_listed).peekable();
+        if listed.peek().is_some() && listed.all(|n| self.nodes[n].pg.data.is_none()) {
             return true;
         }
         let is_candidate = |n: usize| match key {
