@@ -97,6 +97,16 @@ def test_agent_is_killed(cluster: VirtualIpCluster, writers: Writers, primary: N
     primary.start()
 
 
+def test_agent_and_postgres_are_killed(cluster: VirtualIpCluster, primary: Node) -> None:
+    """The guard process removes the addresses, because the other members may not wait for the lease."""
+    primary.kill_agent()
+    primary.run_postgres_tool("pg_ctl", "stop", "--mode=immediate")
+    guard_log = primary.data_dir.with_suffix(".pgherd") / "guard.log"
+    wait_until("the addresses are removed", lambda: not any(primary in holders(cluster, address) for address in cluster.primary_addresses))
+    wait_until("the guard process reports the cause", lambda: "pgherd and PostgreSQL have exited: removed" in guard_log.read_text())
+    primary.start()
+
+
 def test_agent_is_frozen(cluster: VirtualIpCluster, writers: Writers, primary: Node, pytestconfig: pytest.Config) -> None:
     with observed(cluster, primary, pytestconfig) as handover:
         primary.agent.send_signal(signal.SIGSTOP)

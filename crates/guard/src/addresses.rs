@@ -2,6 +2,9 @@
 //! thread, because reading the address file may block on a hung disk and must not delay killing
 //! PostgreSQL.
 //!
+//! If both the agent and PostgreSQL have exited, the other members do not wait for the lease, so the
+//! addresses are removed at once.
+//!
 //! In maintenance mode the addresses have no lifetime, and may outlast the agent. The guard process
 //! then remains to remove them when PostgreSQL stops.
 
@@ -10,9 +13,10 @@ use crate::place;
 use crate::post::Post;
 use pgherd_postgres::{Alive, alive};
 use pgherd_types::VirtualIp;
+use pgherd_virtual_ip::ADDRESS_REMOVAL_DELAY;
 use std::io::ErrorKind;
 use std::path::PathBuf;
-use std::sync::mpsc::{Receiver, SyncSender, TryIter, sync_channel};
+use std::sync::mpsc::{Receiver, RecvTimeoutError, SyncSender, TryIter, sync_channel};
 use std::time::Duration;
 
 /// The capacity of the queue of log lines. Further lines are dropped.
@@ -27,6 +31,8 @@ pub(crate) struct Addresses {
     thread: Option<SyncSender<Duration>>,
     lines: Receiver<String>,
     line_sender: SyncSender<String>,
+    /// The thread that monitors PostgreSQL exits when this is dropped.
+    monitor: Option<SyncSender<()>>,
 }
 
 impl Addresses {
@@ -37,7 +43,32 @@ impl Addresses {
             thread: None,
             lines,
             line_sender,
+            monitor: None,
         }
+    }
+
+    /// Removes the addresses as soon as no process of PostgreSQL is left, and returns immediately.
+    pub(crate) fn agent_disconnected(&mut self, data_dir: PathBuf) {
+        let (monitor, cancelled) = sync_channel(0);
+        let (state_dir, line_sender) = (self.state_dir.clone(), self.line_sender.clone());
+        let work = move || {
+            let addresses = pgherd_virtual_ip::read(&state_dir);
+            while addresses.iter().any(pgherd_virtual_ip::is_present)
+                && cancelled.recv_timeout(ADDRESS_REMOVAL_DELAY) == Err(RecvTimeoutError::Timeout)
+            {
+                if alive(&data_dir) == Alive::Nothing {
+                    for line in remove_all(&addresses, "pgherd and PostgreSQL have exited") {
+                        let _ = line_sender.try_send(line);
+                    }
+                    return;
+                }
+            }
+        };
+        self.monitor = spawn(work).then_some(monitor);
+    }
+
+    pub(crate) fn agent_connected(&mut self) {
+        self.monitor = None;
     }
 
     /// Schedules the removal of the addresses after a delay, and returns immediately.
@@ -64,20 +95,19 @@ impl Addresses {
                 }
             }
         };
-        // If the thread cannot be started, the kernel removes the addresses when their lifetime
-        // expires.
-        std::thread::Builder::new()
-            .name("virtual-ip".to_owned())
-            .stack_size(128 << 10)
-            .spawn(work)
-            .ok()
-            .map(|_| thread)
+        spawn(work).then_some(thread)
     }
 
     /// The pending log lines.
     pub(crate) fn lines(&self) -> TryIter<'_, String> {
         self.lines.try_iter()
     }
+}
+
+/// If the thread cannot be started, the kernel removes the addresses when their lifetime expires.
+fn spawn(work: impl FnOnce() + Send + 'static) -> bool {
+    let thread = std::thread::Builder::new().name("virtual-ip".to_owned());
+    thread.stack_size(128 << 10).spawn(work).is_ok()
 }
 
 /// Blocks while the primary holds addresses without a lifetime and no agent manages them. The

@@ -161,6 +161,7 @@ impl<'a> Guard<'a> {
             accept_with(&self.listener, SocketFlags::CLOEXEC | SocketFlags::NONBLOCK)
         {
             self.record("pgherd is connected");
+            self.addresses.agent_connected();
             if self.agents.len() >= CONNECTIONS_MAX {
                 self.agents.remove(0);
             }
@@ -183,6 +184,8 @@ impl<'a> Guard<'a> {
                         "pgherd has disconnected; PostgreSQL may run for {left_ms} ms"
                     ));
                     self.stand_in.start(self.post, boottime(), self.log);
+                    self.addresses
+                        .agent_disconnected(self.post.data_dir.clone());
                 }
             }
         }

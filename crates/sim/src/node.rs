@@ -254,6 +254,17 @@ impl Node {
         }
     }
 
+    /// The guard process removes the address once the agent and PostgreSQL have exited.
+    pub fn release_abandoned_address(&mut self, now: u64) {
+        if let AddressClaim::Held { until: Some(until) } = &mut self.address
+            && self.agent.is_none()
+            && !self.pg.alive()
+            && self.fence != FenceOrder::Disarmed
+        {
+            *until = self.clock.at(now).min(*until);
+        }
+    }
+
     /// Applies a claim as the address thread would.
     pub fn claim_address(&mut self, claim: AddressClaim, local: Instant) {
         self.address = match claim {

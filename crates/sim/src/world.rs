@@ -509,6 +509,9 @@ impl World {
             }
             let ticks = matches!(queued.ev, Ev::Client);
             self.handle(queued.ev);
+            for node in &mut self.nodes {
+                node.release_abandoned_address(self.now);
+            }
             self.check();
             let ends_early = self.setup.random_failures || self.setup.operation.is_some();
             if ticks && ends_early && self.settled() {

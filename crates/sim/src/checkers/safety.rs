@@ -31,16 +31,11 @@ impl World {
         });
     }
 
-    /// S1: at most one node has the leader's virtual IP address. A host with neither an agent nor a
-    /// server is not counted: its peers stop waiting for it, but its address expires only with the
-    /// lease. This limitation is documented in docs/operate/virtual-ip.md.
+    /// S1: at most one node has the leader's virtual IP address.
     fn check_one_address(&mut self) {
         self.check_at_most_one(
             "both have the virtual IP address of the leader",
-            |world, n| {
-                let node = &world.nodes[n];
-                node.has_address(world.local(n)) && (node.agent.is_some() || node.pg.alive())
-            },
+            |world, n| world.nodes[n].has_address(world.local(n)),
         );
     }
 
