@@ -50,9 +50,9 @@ impl Predecessor {
     }
     /// This agent holds the state directory lock, so any agent that used the directory since boot
     /// has exited.
-    fn wrote(&self, key: &MemberDoc) -> bool {
+    fn ran_here_at(&self, api_url: Option<&str>) -> bool {
         let text = self.read();
-        let found = text.lines().next().zip(key.api_url.as_deref());
+        let found = text.lines().next().zip(api_url);
         found.is_some_and(|(found, api_url)| {
             // Older agents did not record the directory.
             found == self.line(api_url) || found == format!("{} {api_url}", pgherd_clock::boot_id())
@@ -123,6 +123,8 @@ pub struct Admitted {
     pub led: bool,
     /// The former name of this node, if the key `sync` may list only that.
     pub former_name: Option<MemberName>,
+    /// The API URL of the previous agent, if it has certainly exited.
+    pub former_api_url: Option<String>,
     pub dcs_responds: bool,
 }
 
@@ -130,7 +132,10 @@ impl Newcomer<'_> {
     /// Fails if another agent has this name or may still be running.
     pub async fn check(&self, dcs: &dyn Dcs) -> Result<Admitted, String> {
         let predecessor = Predecessor(self.state_dir.join("agent"));
-        self.reject_original(predecessor.api_url().as_ref()).await?;
+        let recorded = predecessor.api_url();
+        self.reject_original(recorded.as_ref()).await?;
+        let former_api_url = recorded.clone();
+        let former_api_url = former_api_url.filter(|url| predecessor.ran_here_at(Some(url)));
         match dcs.read(boottime() + DCS_TIMEOUT).await {
             Ok(Reading { cluster, .. }) => {
                 self.peers.remember(&cluster);
@@ -143,7 +148,8 @@ impl Newcomer<'_> {
                     .failsafe
                     .as_ref()
                     .and_then(|key| key.get(&self.me.name));
-                self.reject_original(listed).await?;
+                self.reject_original(listed.filter(|url| Some(*url) != recorded.as_ref()))
+                    .await?;
                 let slot = own_slot(&cluster, &self.me.name);
                 let former_name = self.listed_before(&cluster, predecessor.names());
                 predecessor.replace(self.me, &slot, former_name.as_ref());
@@ -156,6 +162,7 @@ impl Newcomer<'_> {
                     predecessor,
                     led,
                     former_name,
+                    former_api_url,
                     dcs_responds: true,
                 })
             }
@@ -179,6 +186,7 @@ impl Newcomer<'_> {
                     predecessor: None,
                     led: false,
                     former_name,
+                    former_api_url,
                     dcs_responds: false,
                 })
             }
@@ -238,7 +246,7 @@ impl Newcomer<'_> {
             self.me.name
         );
         let led_here = member.lease.is_some() && member.lease == self.led_under;
-        let left_here = led_here || predecessor.wrote(&member.doc);
+        let left_here = led_here || predecessor.ran_here_at(member.doc.api_url.as_deref());
         let found = self
             .probe_member(
                 api_url,

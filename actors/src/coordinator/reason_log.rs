@@ -102,6 +102,7 @@ fn severity(reason: &Reason) -> log::Level {
             ..
         }
         | Reason::NotInFailsafeTopology
+        | Reason::AddressChanged { .. }
         | Reason::RestoreWouldLoseCommits
         | Reason::QuorumNotReached { .. }
         | Reason::LagTooLarge { .. }

@@ -542,6 +542,7 @@ impl Dcs for Scripted {
             transactions: false,
             takeover: false,
             native_leases: true,
+            unique_names: false,
         }
     }
     fn read(&self, _: Instant) -> DcsFuture<'_, Result<Reading, DcsError>> {

@@ -202,8 +202,10 @@ async fn serve(
         predecessor,
         led,
         former_name,
+        former_api_url,
         dcs_responds,
     } = check_name(&parts, &peers).await?;
+    parts.me.former_api_url = former_api_url;
     parts.postgres.stream_by(slot.clone());
     (parts.me.slot, parts.me.predecessor, parts.me.former_name) =
         (Some(slot), predecessor, former_name);

@@ -44,6 +44,7 @@ pub const CAPABILITIES: Capabilities = Capabilities {
     transactions: true,
     takeover: true,
     native_leases: false,
+    unique_names: false,
 };
 
 pub(crate) fn description(layout: &Layout) -> StoreDescription {

@@ -29,6 +29,7 @@ impl EtcdApi {
             transactions: is_v3,
             takeover: is_v3,
             native_leases: is_v3,
+            unique_names: false,
         }
     }
 }

@@ -59,6 +59,7 @@ pub const CAPABILITIES: Capabilities = Capabilities {
     transactions: false,
     takeover: true,
     native_leases: false,
+    unique_names: true,
 };
 
 /// The timeout of requests that no caller waits for.

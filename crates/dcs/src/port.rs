@@ -25,6 +25,9 @@ pub struct Capabilities {
     /// The DCS itself tracks leases, so every client sees the same lease on a key. Otherwise the
     /// adapter emulates them, and another member's lease may be reported under a synthetic ID.
     pub native_leases: bool,
+    /// A member key belongs to an object of the platform that runs the member, so two nodes cannot
+    /// have the same name.
+    pub unique_names: bool,
 }
 
 /// All keys of the cluster, from one linearizable read.

@@ -10,7 +10,7 @@ pub mod after_rollback;
 mod after_rollback_tests;
 pub mod backoff;
 pub mod ballot;
-mod copies;
+pub mod copies;
 pub mod former_primary;
 pub mod ineligibility;
 pub mod lost_databases;

@@ -278,6 +278,7 @@ fn become_member(view: &mut View, member: &Member, now: Now) {
         api_url: doc.api_url.clone().unwrap_or_default(),
         proxy_url: doc.proxy_url.clone(),
         tags: doc.tags.clone(),
+        unique_names: view.me.unique_names,
         ..Me::default()
     };
     let state = PostgresState {

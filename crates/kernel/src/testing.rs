@@ -387,6 +387,17 @@ pub fn proven(case: Case, ours: u32, theirs: u32) -> Case {
     suspected(case, ours, theirs, 59_000)
 }
 
+pub fn with_request(case: Case, leader: Option<&str>, candidate: Option<&str>) -> Case {
+    let (leader, candidate) = (leader.map(Into::into), candidate.map(Into::into));
+    let key = FailoverKey {
+        mod_revision: Revision::new(5),
+        leader,
+        candidate,
+        schedule: None,
+    };
+    case.with_cluster(|c| c.failover = Some(key))
+}
+
 pub fn said(position: u64) -> PeerStatus {
     PeerStatus {
         safe_slots: None,

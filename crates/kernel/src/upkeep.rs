@@ -493,7 +493,7 @@ impl<'v> UpkeepPlanner<'v> {
         if !self.view.settings.failsafe_mode {
             return;
         }
-        let members = failsafe::members(self.view, self.now);
+        let members = failsafe::members(self.view, cluster, self.now);
         if cluster.failsafe.as_ref() != Some(&members) {
             self.write(DcsWrite::Failsafe(members));
         }

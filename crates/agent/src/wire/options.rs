@@ -36,6 +36,8 @@ pub fn me(settings: &NodeSettings, fingerprint: Option<String>, upgrade: Upgrade
         predecessor: None,
         early_failover: settings.dcs.capabilities().takeover,
         transactions: settings.dcs.capabilities().transactions,
+        unique_names: settings.dcs.capabilities().unique_names,
+        former_api_url: None,
         former_name: None,
         upgrade,
         backup: settings.backup.as_ref().map(|_| Default::default()),

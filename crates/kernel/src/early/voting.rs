@@ -15,6 +15,7 @@
 
 use super::available::{available, disabled_by};
 use super::memory::OwnFencingVote;
+use crate::election::copies;
 use crate::sync::FencingVote;
 use crate::{LeaderLock, View};
 use pgherd_types::{Instant, MemberName, Operation, OperationEnd, Revision, SyncName, SyncWrite};
@@ -26,7 +27,7 @@ pub fn may_vote(view: &View, revision: Revision, leader: &MemberName, now: Insta
     let is_voter_of = |cluster| {
         available(view, cluster).is_ok_and(|(key, sync)| {
             key.name == *leader && sync.mod_revision == revision && sync.standbys.contains(&me)
-        })
+        }) && !copies::has_moved(view, cluster, &view.me.name)
     };
     let is_standby = view
         .postgres

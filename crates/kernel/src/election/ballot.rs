@@ -128,25 +128,16 @@ pub fn rank(
     (lost_at, stale_before): (Instant, Instant),
     now: Instant,
 ) -> Rank {
-    let status = |report: &'_ PeerReport| match &report.response {
-        PeerResponse::Status(status) => Some((report.name.clone(), status.clone())),
-        PeerResponse::Silent(_) | PeerResponse::Unreadable(_) => None,
-    };
     let responses: Vec<(MemberName, PeerStatus)> = reports.iter().filter_map(status).collect();
     if let Some((peer, _)) = responses.iter().find(|(_, status)| status.is_primary) {
         return Rank::NotFirst(Reason::PrimaryStillAlive { peer: peer.clone() });
     }
     let me = SyncName::from(&view.me.name);
     let ours = (running.timeline, running.position().unwrap_or_default());
-    let fresh: Vec<Peer> = responses
-        .iter()
-        .filter(|(name, status)| status.observed_at >= lost_at && !has_lost_wal(view, name, status))
-        .map(peer)
-        .collect();
     let ahead = candidate_ahead(view, ballot, ours, reports, lost_at, now);
     let count = Count {
         ahead,
-        ..votes(ballot, &me, ours, &fresh)
+        ..votes(ballot, &me, ours, &voters(view, reports, lost_at))
     };
     if let Some(ahead) = &count.ahead
         && let Some((peer, status)) = responses
@@ -180,6 +171,23 @@ pub fn rank(
             needed: count.needed,
             missing: missing(view, ballot, &responses),
         }),
+    }
+}
+
+/// The members whose responses can be votes.
+pub(super) fn voters(view: &View, reports: &[PeerReport], lost_at: Instant) -> Vec<Peer> {
+    reports
+        .iter()
+        .filter_map(status)
+        .filter(|(name, status)| status.observed_at >= lost_at && !has_lost_wal(view, name, status))
+        .map(|response| peer(&response))
+        .collect()
+}
+
+fn status(report: &PeerReport) -> Option<(MemberName, PeerStatus)> {
+    match &report.response {
+        PeerResponse::Status(status) => Some((report.name.clone(), status.clone())),
+        PeerResponse::Silent(_) | PeerResponse::Unreadable(_) => None,
     }
 }
 

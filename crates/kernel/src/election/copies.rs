@@ -1,42 +1,124 @@
-//! Keeps a copy of a member out of elections. In failsafe mode, the original and its peers keep
-//! running without the DCS, and then show that only in their responses. A copy has another address
-//! than the `failsafe` key lists for its name, but so does a member that has moved. These rules apply
-//! only to such nodes.
+//! Keeps a copy of a member's machine or volume from being promoted under that member's name. A
+//! copy may lack commits that its original has acknowledged, and does not know of the original's
+//! failsafe acknowledgements.
+//!
+//! A copy cannot be told from a member that has moved: both have another address than the
+//! `failsafe` key lists, until a leader lists the new one ([`crate::leader::failsafe::members`]).
+//! The name of a moved member therefore proves nothing, and neither does the silence of the listed
+//! address. An election needs positive evidence:
+//!
+//! - A moved candidate needs a witness, which is a standby at its listed address that has no
+//!   failsafe acknowledgement. A primary that runs without the DCS would have needed one.
+//! - In a synchronous mode, the ballot must be won as if the `sync` key listed no moved member.
+//!   Such a member gives no fencing vote either.
+//!
+//! So that a whole cluster can move, all names are trusted if every listed member responds and none
+//! has more WAL than the candidate.
 
-use crate::View;
+use crate::election::ballot;
+use crate::election::ranking::Order;
+use crate::leader::failsafe::{Topology, listed_members};
+use crate::sync::{Ballot, Count, votes};
+use crate::{Reason, View};
+use alloc::{string::String, vec::Vec};
 use pgherd_types::{
-    Cluster, Instant, PeerReport, PeerResponse, PeerStatus, RunningServer, SyncName,
+    Cluster, Instant, MemberName, PeerReport, PeerResponse, PeerStatus, RunningServer, SyncName,
 };
 
-fn statuses(reports: &[PeerReport]) -> impl Iterator<Item = (&PeerReport, &PeerStatus)> {
+/// The `failsafe` key, if it lists another address for this node's name.
+pub(super) fn listed_elsewhere<'c>(view: &View, cluster: &'c Cluster) -> Option<&'c Topology> {
+    let is_elsewhere = |url: &String| *url != view.me.api_url;
+    listed_members(view, cluster).filter(|it| it.get(&view.me.name).is_some_and(is_elsewhere))
+}
+
+/// Whether the node that now has this name may be a copy.
+pub(crate) fn has_moved(view: &View, cluster: &Cluster, name: &MemberName) -> bool {
+    let listed = listed_members(view, cluster).and_then(|members| members.get(name));
+    let current = match *name == view.me.name {
+        true => Some(&view.me.api_url),
+        false => view.peers.api_url(name),
+    };
+    !view.me.unique_names && listed.zip(current).is_some_and(|(listed, it)| listed != it)
+}
+
+/// Whether this node has moved while a primary may be running without the DCS. This also prevents a
+/// manual failover. A response under this node's name can be its own, but not if it is from a
+/// primary, or from a server that is down.
+pub(super) fn original_may_run(view: &View, cluster: &Cluster, reports: &[PeerReport]) -> bool {
+    let shows_primary = |(name, status): (&MemberName, &PeerStatus)| {
+        status.failsafe_ack_ms > 0
+            || status.is_primary
+            || (*name == view.me.name && status.position.is_zero())
+    };
+    let members = cluster.members.values();
+    let mut others = members.filter(|it| it.name != view.me.name);
+    listed_elsewhere(view, cluster).is_some()
+        && (statuses(reports).any(shows_primary) || others.any(|it| it.doc.failsafe_ack.is_some()))
+}
+
+/// Why a candidate that has won the election must not acquire the lock, if its victory rests on the
+/// name of a moved member.
+pub(super) fn objection(
+    view: &View,
+    cluster: &Cluster,
+    running: &RunningServer,
+    ballot: Option<&Ballot>,
+    reports: &[PeerReport],
+    lost_at: Instant,
+) -> Option<Reason> {
+    let listed = listed_members(view, cluster)?;
+    let moved = listed.keys().filter(|it| has_moved(view, cluster, it));
+    let moved: Vec<MemberName> = moved.cloned().collect();
+    if moved.is_empty() {
+        return None;
+    }
+    let ours = (running.timeline, running.position().unwrap_or_default());
+    let order = Order::of(ours, reports);
+    let standby = |name: &MemberName| {
+        let (_, status) = statuses(reports).find(|(responder, _)| *responder == name)?;
+        (!status.position.is_zero()).then_some(status)
+    };
+    let others = || listed.keys().filter(|name| **name != view.me.name);
+    // Patroni does not report its acknowledgements.
+    let is_witness = |name: &MemberName| {
+        let member = cluster.members.get(name);
+        !moved.contains(name)
+            && standby(name).is_some()
+            && member.is_some_and(|it| it.doc.pgherd.is_some())
+    };
+    let is_not_ahead = |status: &PeerStatus| {
+        (order.timeline(status.timeline), status.position) <= (order.timeline(ours.0), ours.1)
+    };
+    let all_respond = others().all(|name| standby(name).is_some_and(is_not_ahead));
+    let no_primary_runs = !moved.contains(&view.me.name)
+        || others().any(is_witness)
+        || others().all(|name| moved.contains(name) && standby(name).is_some());
+    let wins_without_moved = |ballot: &Ballot| {
+        let me = SyncName::from(&view.me.name);
+        let is_moved = |name: &SyncName| moved.iter().any(|it| SyncName::from(it) == *name);
+        let mut voters = ballot::voters(view, reports, lost_at);
+        voters.retain(|peer| !is_moved(&peer.name));
+        let count = votes(ballot, &me, ours, &voters);
+        let loses_own_vote = is_moved(&me) && ballot.key.has_member(&me);
+        let count = Count {
+            votes: count.votes - i64::from(loses_own_vote),
+            is_key_leader: count.is_key_leader && !loses_own_vote,
+            // The ballot has already decided who takes precedence.
+            ahead: None,
+            ..count
+        };
+        count.wins()
+    };
+    let has_all_commits = all_respond || ballot.is_none_or(wins_without_moved);
+    (!(no_primary_runs && has_all_commits)).then_some(Reason::AddressChanged { members: moved })
+}
+
+fn statuses(reports: &[PeerReport]) -> impl Iterator<Item = (&MemberName, &PeerStatus)> {
     reports.iter().filter_map(|report| match &report.response {
-        PeerResponse::Status(status) => Some((report, status)),
+        PeerResponse::Status(status) => Some((&report.name, status)),
         PeerResponse::Silent(_) | PeerResponse::Unreadable(_) => None,
     })
 }
 
-/// Whether a primary may be running. A response under this node's name can also be its own, but not
-/// if it is from a primary, or from a server that is down. Silence does not refute earlier responses.
-pub(super) fn original_may_run(view: &View, reports: &[PeerReport], now: Instant) -> bool {
-    let shows_original = |(report, status): (&PeerReport, &PeerStatus)| {
-        status.failsafe_ack_ms > 0 || (report.name == view.me.name && status.position.is_zero())
-    };
-    view.peers.has_responded_as_primary(&view.me.name)
-        || now < view.peers.acks_until()
-        || statuses(reports).any(shows_original)
-}
-
-/// Whether a member of the `sync` key has commits that the original may have acknowledged. The
-/// ballot ignores such a member if it cannot be promoted, because it trusts this node's name.
-pub(super) fn is_outdated(
-    cluster: &Cluster,
-    running: &RunningServer,
-    reports: &[PeerReport],
-) -> bool {
-    let is_ahead = |(report, status): (&PeerReport, &PeerStatus)| {
-        let key = cluster.sync.active();
-        key.is_some_and(|it| it.has_member(&SyncName::from(&report.name)))
-            && Some(status.position) > running.position()
-    };
-    statuses(reports).any(is_ahead)
-}
+#[cfg(test)]
+mod tests;

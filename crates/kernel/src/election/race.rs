@@ -26,13 +26,14 @@ use crate::election::requirements::{Obstacle, Received, Requirements};
 use crate::election::{
     after_handover, after_rollback, backoff, ballot, copies, lost_wal, unreadable,
 };
+use crate::leader::failsafe::listed_members;
 use crate::situation::Situation;
 use crate::state::peers::PeerRound;
 use crate::steps::{acquire_once, probe_once};
 use crate::sync::Ballot;
 use crate::verdict::Verdict;
 use crate::{Reason, View, slots, standby_cluster};
-use alloc::collections::{BTreeMap, BTreeSet};
+use alloc::collections::BTreeSet;
 use alloc::{string::String, vec::Vec};
 use core::time::Duration;
 use pgherd_types::{
@@ -87,14 +88,16 @@ pub fn race(view: &View, cluster: &Cluster, running: &RunningServer, at: Now) ->
     }
     if is_failover_to_this_node(view, request) {
         return match responses {
-            _ if !is_listed_elsewhere(view, cluster) => acquire_once(view, now, Reason::Acquiring),
+            _ if copies::listed_elsewhere(view, cluster).is_none() => {
+                acquire_once(view, now, Reason::Acquiring)
+            }
             None => probe_once(
                 view,
                 election_peers(view, cluster, now),
                 now,
                 Reason::AskingPeers,
             ),
-            Some(round) if copies::original_may_run(view, &round.reports, now) => {
+            Some(round) if copies::original_may_run(view, cluster, &round.reports) => {
                 let expires_at = round.requested_at + probe_validity();
                 Verdict::hold_until(Reason::NotInFailsafeTopology, expires_at)
             }
@@ -175,11 +178,7 @@ impl Election<'_> {
             let again_at = self.responses.requested_at + UNREADABLE_PEER_RETRY_INTERVAL;
             return self.probe_again(reason, again_at.min(fresh_required_until));
         }
-        let (view, cluster, responses) = (self.view, self.cluster, &self.responses.reports);
-        if is_listed_elsewhere(view, cluster)
-            && (copies::original_may_run(view, responses, self.now)
-                || copies::is_outdated(cluster, self.running, responses))
-        {
+        if copies::original_may_run(self.view, self.cluster, &self.responses.reports) {
             let again_at = self.responses.requested_at + PEER_STATUS_MAX_AGE;
             return self.probe_again(Reason::NotInFailsafeTopology, again_at);
         }
@@ -218,7 +217,12 @@ impl Election<'_> {
             ),
         };
         match rank {
-            Rank::First => self.acquire_or_defer(&reports),
+            Rank::First => match self.objection() {
+                Some(reason) => {
+                    self.probe_again(reason, self.responses.requested_at + PEER_STATUS_MAX_AGE)
+                }
+                None => self.acquire_or_defer(&reports),
+            },
             Rank::Undecided(peer) => self.probe_again(
                 Reason::AwaitingPeerPosition { peer },
                 self.responses.requested_at + PEER_RETRY_INTERVAL,
@@ -228,6 +232,20 @@ impl Election<'_> {
                 .probe_again(reason, self.responses.requested_at + PEER_STATUS_MAX_AGE)
                 .after_observation(),
         }
+    }
+
+    /// A member key that stands in for an unusable response shows no acknowledgement, so only real
+    /// responses are evidence against a copy.
+    fn objection(&self) -> Option<Reason> {
+        let (ballot, reports) = (self.ballot.as_ref(), &self.responses.reports);
+        copies::objection(
+            self.view,
+            self.cluster,
+            self.running,
+            ballot,
+            reports,
+            self.lost_at,
+        )
     }
 
     /// No member has more WAL, but an equally advanced one may take precedence. It could fail just
@@ -415,27 +433,10 @@ fn barred(view: &View, cluster: &Cluster, now: Instant) -> Option<Verdict> {
         return Some(excluded(ineligible));
     }
     // A primary in failsafe mode does not contact this node, so the others may have acknowledged a
-    // primary that this node does not know about. If the key lists this name at another address,
-    // that primary may be the original of which this node is a copy.
-    let is_acknowledged = || {
-        let mut others = cluster
-            .members
-            .values()
-            .filter(|it| it.name != view.me.name);
-        others.any(|it| it.doc.failsafe_ack.is_some())
-    };
-    let is_left_out =
-        failsafe_members(view, cluster).is_some_and(|members| !members.contains_key(&view.me.name));
-    if is_left_out || is_listed_elsewhere(view, cluster) && is_acknowledged() {
-        return Some(Verdict::hold(Reason::NotInFailsafeTopology));
-    }
-    None
-}
-
-/// Whether the `failsafe` key has another address for this node's name.
-fn is_listed_elsewhere(view: &View, cluster: &Cluster) -> bool {
-    let listed = failsafe_members(view, cluster).and_then(|members| members.get(&view.me.name));
-    listed.is_some_and(|url| *url != view.me.api_url)
+    // primary that this node does not know about.
+    listed_members(view, cluster)
+        .filter(|members| !members.contains_key(&view.me.name))
+        .map(|_| Verdict::hold(Reason::NotInFailsafeTopology))
 }
 
 /// The request for a manual failover remains until a promotion succeeds, so it skips the backoff
@@ -486,7 +487,7 @@ fn failsafe_hold(view: &View, cluster: &Cluster, now: Instant) -> Option<Verdict
             until,
         ));
     }
-    let has_others = failsafe_members(view, cluster).is_some_and(|members| members.len() > 1);
+    let has_others = listed_members(view, cluster).is_some_and(|members| members.len() > 1);
     let unknown_acks_expire_at = view.failsafe.acks().known_since + view.settings.ttl;
     if has_others && now < unknown_acks_expire_at {
         return Some(Verdict::hold_until(
@@ -495,17 +496,6 @@ fn failsafe_hold(view: &View, cluster: &Cluster, now: Instant) -> Option<Verdict
         ));
     }
     None
-}
-
-/// The members that must acknowledge a primary for it to continue without the DCS.
-fn failsafe_members<'c>(
-    view: &View,
-    cluster: &'c Cluster,
-) -> Option<&'c BTreeMap<MemberName, String>> {
-    cluster
-        .failsafe
-        .as_ref()
-        .filter(|members| view.settings.failsafe_mode && !members.is_empty())
 }
 
 /// If WAL still arrives although the leader key is gone, the old primary may be alive, and the
@@ -576,8 +566,10 @@ fn behind(
 /// listed for its own name. After a long outage, no member key has them.
 fn election_peers(view: &View, cluster: &Cluster, now: Instant) -> Vec<PeerTarget> {
     let mut peers = peers_to_probe(view, cluster, now);
-    let listed = failsafe_members(view, cluster).filter(|_| is_listed_elsewhere(view, cluster));
-    for (name, api_url) in listed.into_iter().flatten() {
+    for (name, api_url) in copies::listed_elsewhere(view, cluster)
+        .into_iter()
+        .flatten()
+    {
         if peers.iter().all(|peer| peer.name != *name) {
             peers.push(PeerTarget {
                 name: name.clone(),
@@ -619,8 +611,7 @@ mod tests {
     use crate::state::failsafe::{FailsafeAcks, FailsafeMemory};
     use crate::testing::*;
     use pgherd_types::{
-        Candidacy, FailoverKey, Initialize, Instant, Lsn, PeerResponse, PeerStatus, Revision,
-        Schedule, Timeline,
+        Candidacy, Initialize, Instant, Lsn, PeerResponse, PeerStatus, Schedule, Timeline,
     };
 
     const SECOND: std::time::Duration = std::time::Duration::from_secs(1);
@@ -839,17 +830,6 @@ mod tests {
             "Hold",
             "InitializeIsGarbage",
         );
-    }
-
-    fn with_request(case: Case, leader: Option<&str>, candidate: Option<&str>) -> Case {
-        let (leader, candidate) = (leader.map(Into::into), candidate.map(Into::into));
-        let key = FailoverKey {
-            mod_revision: Revision::new(5),
-            leader,
-            candidate,
-            schedule: None,
-        };
-        case.with_cluster(|c| c.failover = Some(key))
     }
 
     #[test]

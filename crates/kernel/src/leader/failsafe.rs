@@ -66,14 +66,32 @@ const ISOLATION_ROUND_LEAD: Duration = Duration::from_millis(500);
 /// Keeps the member key small. Further members are released in turn.
 const RELEASES_MAX: usize = 16;
 
+/// The members that must acknowledge a primary for it to continue without the DCS.
+pub(crate) fn listed_members<'c>(view: &View, cluster: &'c Cluster) -> Option<&'c Topology> {
+    let listed = cluster.failsafe.as_ref();
+    listed.filter(|members| view.settings.failsafe_mode && !members.is_empty())
+}
+
 /// The members to list in the `failsafe` key, including those whose member key expired recently.
-pub fn members(view: &View, now: Instant) -> Topology {
+///
+/// The listed address is the one for which the `sync` key vouches ([`crate::election::copies`]). The
+/// entry of a synchronous standby therefore stays until it has caught up at a new address.
+pub fn members(view: &View, cluster: &Cluster, now: Instant) -> Topology {
     let mut members: Topology = view
         .peers
         .last_seen()
         .filter(|(_, at)| now < *at + view.settings.ttl + view.settings.loop_wait)
         .filter_map(|(name, _)| Some((name.clone(), view.peers.api_url(name)?.clone())))
         .collect();
+    let key = cluster.sync.active().filter(|_| !view.me.unique_names);
+    for (name, api_url) in cluster.failsafe.iter().flatten() {
+        let sync_name = SyncName::from(name);
+        let is_current =
+            members.contains_key(name) && view.sync.identities.has_caught_up(&sync_name);
+        if key.is_some_and(|it| it.has_member(&sync_name)) && !is_current {
+            members.insert(name.clone(), api_url.clone());
+        }
+    }
     members.insert(view.me.name.clone(), view.me.api_url.clone());
     members
 }
@@ -115,7 +133,8 @@ fn unrenewed_since(view: &View, now: Instant) -> Option<Instant> {
 
 /// Every member that the DCS may currently allow to stand for election: the union of the key as
 /// last read and as written since. An omitted member would not be bound by an acknowledgement. If
-/// only an unconfirmed write is known, the key may be absent, and then it restricts no member.
+/// only an unconfirmed write is known, the key may be absent, and then it restricts no member. If
+/// such a write changes an address, either of two nodes may be the listed one.
 fn topology(view: &View, cluster: &Cluster) -> Option<Topology> {
     let read_at = view.cluster.when()?;
     let unsettled = |request: &&TrackedRequest<DcsWrite>| {
@@ -136,7 +155,10 @@ fn topology(view: &View, cluster: &Cluster) -> Option<Topology> {
         (Some(read), Some(written)) => {
             let mut all = read.clone();
             all.extend(written.clone());
-            Some(all)
+            let is_unchanged = |(name, url): (&MemberName, &String)| {
+                *name == view.me.name || all.get(name) == Some(url)
+            };
+            (granted || read.iter().all(is_unchanged)).then_some(all)
         }
     }
 }
@@ -543,105 +565,6 @@ mod tests {
                 })
             });
         assert_eq!(deposed(synchronous), [false, true]);
-    }
-
-    #[test]
-    fn a_member_at_a_new_address_is_not_elected_while_others_acknowledge_a_primary() {
-        let is_barred = |host: &str, ack| {
-            let case = replica()
-                .unlocked()
-                .with_view(|v| v.settings.failsafe_mode = true)
-                .with_cluster(|c| {
-                    let url = format!("http://{host}:8008/patroni");
-                    c.failsafe = Some([("a".into(), url)].into());
-                    c.members.get_mut(&"c".into()).unwrap().doc.failsafe_ack = ack;
-                });
-            case.decide().1.reason == crate::Reason::NotInFailsafeTopology
-        };
-        assert!(is_barred("original", Some(7)));
-        assert!(!is_barred("original", None) && !is_barred("a", Some(7)));
-    }
-
-    #[test]
-    fn a_member_at_a_new_address_heeds_an_acknowledgement_that_is_only_in_a_response() {
-        let is_barred = |host: &str, failsafe_ack_ms| {
-            let status = PeerStatus {
-                failsafe_ack_ms,
-                ..said(1)
-            };
-            let case = replica()
-                .unlocked()
-                .peers(vec![("b", silent()), ("c", PeerResponse::Status(status))])
-                .with_view(|v| v.settings.failsafe_mode = true)
-                .with_cluster(|c| {
-                    let url = format!("http://{host}:8008/patroni");
-                    c.failsafe = Some([("a".into(), url)].into());
-                });
-            case.decide().1.reason == crate::Reason::NotInFailsafeTopology
-        };
-        assert!(is_barred("original", 5000));
-        assert!(!is_barred("original", 0) && !is_barred("a", 5000));
-    }
-
-    #[test]
-    fn a_copy_recognizes_its_original_in_any_state() {
-        let is_barred = |status| {
-            let case = replica()
-                .unlocked()
-                .peers(vec![("a", PeerResponse::Status(status))])
-                .with_view(|v| v.settings.failsafe_mode = true)
-                .with_cluster(|c| {
-                    c.failsafe = Some([("a".into(), "http://original:8008/patroni".into())].into());
-                });
-            case.decide().1.reason == crate::Reason::NotInFailsafeTopology
-        };
-        let acknowledging = PeerStatus {
-            failsafe_ack_ms: 5000,
-            ..said(1)
-        };
-        assert!(is_barred(acknowledging) && is_barred(said(0)));
-        assert!(!is_barred(said(1)));
-    }
-
-    #[test]
-    fn a_copy_stays_barred_when_its_original_falls_silent() {
-        let as_primary = PeerStatus {
-            is_primary: true,
-            ..said(1)
-        };
-        let acknowledging = PeerStatus {
-            failsafe_ack_ms: 5000,
-            ..said(1)
-        };
-        for (name, status) in [("a", as_primary), ("b", acknowledging)] {
-            let case = replica()
-                .unlocked()
-                .peers(vec![(name, PeerResponse::Status(status))])
-                .peers(vec![("a", silent()), ("b", silent()), ("c", silent())])
-                .with_view(|v| v.settings.failsafe_mode = true)
-                .with_cluster(|c| {
-                    c.failsafe = Some([("a".into(), "http://original:8008/patroni".into())].into());
-                });
-            assert_eq!(case.decide().1.reason, crate::Reason::NotInFailsafeTopology);
-        }
-    }
-
-    #[test]
-    fn a_member_at_a_new_address_probes_every_listed_address() {
-        let case = replica()
-            .unlocked()
-            .with_view(|v| v.settings.failsafe_mode = true)
-            .with_cluster(|c| {
-                let listed = |name: &str| (name.into(), format!("http://old-{name}:8008/patroni"));
-                c.failsafe = Some([listed("a"), listed("unseen")].into());
-            });
-        let (mut view, now) = case.build();
-        view.failsafe.release();
-        let crate::Action::Probe { peers, .. } = decide(&view, now).role else {
-            panic!("no probe");
-        };
-        let listed = peers.iter().filter(|it| it.api_url.contains("old-"));
-        assert_eq!(listed.count(), 2);
     }
 
     #[test]

@@ -92,6 +92,7 @@ impl Reason {
             Self::Ineligible { .. } => "Ineligible",
             Self::AwaitingFence { .. } => "AwaitingFence",
             Self::FailsafeAcknowledged { .. } => "FailsafePromised",
+            Self::AddressChanged { .. } => "AddressChanged",
             Self::NotInFailsafeTopology => "NotInFailsafeTopology",
             Self::FailsafeAckUnknown => "MayHavePromised",
             Self::NotSynchronous { .. } => "NotSynchronous",

@@ -392,6 +392,13 @@ impl Reason {
                  member that is in the topology, or disable \
                  failsafe_mode if all of them are lost",
             ),
+            Self::AddressChanged { members } => write!(
+                f,
+                "no leader race: no leader has registered the new address of {}, which may be an \
+                 outdated copy of that member; hint: start the other members; if they are lost \
+                 and no two nodes have the same name, run pgherd failover",
+                list(members)
+            ),
             Self::FailsafeAckUnknown => f.write_str(
                 "no leader race yet: this agent may have acknowledged a leader in failsafe \
                  mode before it was restarted; waiting until ttl has elapsed",

@@ -3,9 +3,8 @@
 //! A member is remembered after its key has expired, because it may still be alive and must be
 //! probed before an election.
 
-use alloc::collections::{BTreeMap, BTreeSet};
+use alloc::collections::BTreeMap;
 use alloc::{string::String, vec::Vec};
-use core::time::Duration;
 use pgherd_types::{Instant, Member, MemberName, PeerReport, PeerResponse, Role, Timeline};
 
 /// The result of one round of peer probes.
@@ -33,24 +32,12 @@ struct Peer {
 pub struct Peers {
     known: BTreeMap<MemberName, Peer>,
     round: Option<PeerRound>,
-    /// The names under which a primary has ever responded.
-    primaries: BTreeSet<MemberName>,
-    /// When the last failsafe acknowledgement that any response has shown expires.
-    acks_until: Instant,
 }
 
 impl Peers {
     /// The last completed round of probes.
     pub fn round(&self) -> Option<&PeerRound> {
         self.round.as_ref()
-    }
-
-    pub fn has_responded_as_primary(&self, name: &MemberName) -> bool {
-        self.primaries.contains(name)
-    }
-
-    pub const fn acks_until(&self) -> Instant {
-        self.acks_until
     }
 
     pub fn reports(&self) -> &[PeerReport] {
@@ -136,10 +123,6 @@ impl Peers {
             if let PeerResponse::Status(status) = response {
                 let peer = self.known.entry(name.clone()).or_default();
                 peer.responded_on = status.timeline.or(peer.responded_on);
-                self.primaries
-                    .extend(status.is_primary.then(|| name.clone()));
-                let lasts = Duration::from_millis(status.failsafe_ack_ms);
-                self.acks_until = self.acks_until.max(requested_at + lasts);
             }
         }
         self.round = Some(PeerRound {

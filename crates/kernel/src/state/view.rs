@@ -64,6 +64,10 @@ pub struct Me {
     pub early_failover: bool,
     /// The DCS has the transactions that a major upgrade and a restore require.
     pub transactions: bool,
+    /// The DCS rules out two nodes with the same name.
+    pub unique_names: bool,
+    /// The API URL of the previous agent of this data directory, if it ran since the last boot.
+    pub former_api_url: Option<String>,
     /// The member name that this node has recorded for its data directory before it was renamed.
     pub former_name: Option<MemberName>,
     /// The configured virtual IP addresses for replicas.
@@ -333,7 +337,7 @@ impl View {
         self.failsafe.ack_duration(self.settings.ttl)
     }
     /// The API URL of another live node with the same name. The key of a failed node expires with
-    /// its lease. A key with this node's own API URL belongs to the previous agent.
+    /// its lease. A key with this node's current or former API URL belongs to the previous agent.
     pub fn namesake(&self) -> Option<&str> {
         let member = self
             .cluster
@@ -351,6 +355,7 @@ impl View {
             .api_url
             .as_deref()
             .filter(|api_url| foreign && *api_url != self.me.api_url)
+            .filter(|api_url| Some(*api_url) != self.me.former_api_url.as_deref())
     }
     /// The primary of another cluster that this one follows.
     pub fn remote(&self) -> Option<Upstream> {

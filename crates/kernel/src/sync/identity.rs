@@ -179,6 +179,13 @@ impl Identities {
         self.verified.get(name) == Some(&pid)
     }
 
+    /// Has the member received all WAL that existed when its connection appeared?
+    pub fn has_caught_up(&self, name: &SyncName) -> bool {
+        let claim = self.claims.get(name);
+        self.verified.contains_key(name)
+            && claim.is_some_and(|it| it.connection.acknowledged >= it.wal_at_connect)
+    }
+
     /// Names that another WAL receiver may use, or may have used while PostgreSQL was waiting for
     /// them.
     pub fn excluded(&self) -> &SyncNames {
@@ -249,11 +256,14 @@ impl Identities {
         (claim.agent, claim.attempts) = (Some(report), Some((count, now)));
     }
 
-    /// The name may now belong to a copy of the machine that has confirmed the connection. An
-    /// unconfirmed claim must stay, so that its disconnection is still reported.
+    /// The name may now belong to a copy of the machine that has the connection, so it is verified
+    /// again. An unconfirmed claim must stay, so that its disconnection is still reported.
     pub fn member_moved(&mut self, name: &SyncName) {
+        self.verified.remove(name);
         if self.claims.get(name).is_some_and(Claim::is_confirmed) {
             self.claims.remove(name);
+        } else if let Some(claim) = self.claims.get_mut(name).filter(|it| !it.is_refuted()) {
+            (claim.agent, claim.attempts, claim.server, claim.query) = (None, None, None, None);
         }
     }
 

@@ -135,6 +135,7 @@ impl Dcs for ModelClient {
             transactions: true,
             takeover: true,
             native_leases: true,
+            unique_names: false,
         }
     }
     fn read(&self, _: Instant) -> Response<'_, Reading> {

@@ -1,0 +1,173 @@
+//! This node is `a`, at position 1000. The lost leader is `b`.
+
+use crate::leader::failsafe;
+use crate::testing::*;
+use crate::{Action, decide};
+use pgherd_types::*;
+
+const ELECTED: &str = "Acquiring";
+const UNPROVEN: &str = "AddressChanged";
+const ORIGINAL_MAY_RUN: &str = "NotInFailsafeTopology";
+
+/// The `failsafe` key lists another address for each of the `moved` members.
+fn listed(case: Case, moved: &str) -> Case {
+    let entry = |name: &str| {
+        let prefix = if moved.contains(name) { "old-" } else { "" };
+        (name.into(), format!("http://{prefix}{name}:8008/patroni"))
+    };
+    let members = ["a", "b", "c"].map(entry).into();
+    case.with_view(|v| v.settings.failsafe_mode = true)
+        .with_cluster(|c| c.failsafe = Some(members))
+}
+
+fn election(moved: &str) -> Case {
+    listed(replica().unlocked(), moved)
+}
+
+fn synchronous(case: Case, leader: &str, quorum: u32, standbys: &[&str]) -> Case {
+    let key = SyncKey {
+        mod_revision: Revision::new(8),
+        leader: Some(leader.into()),
+        quorum,
+        standbys: standbys.iter().map(|name| SyncName::from(*name)).collect(),
+    };
+    let mode = [SyncMode::On, SyncMode::Quorum][usize::from(quorum > 0)];
+    case.with_view(move |v| v.settings.sync.mode = mode)
+        .with_cluster(|c| c.sync = SyncSeen::Valid(key))
+}
+
+fn decision(case: Case) -> crate::Decision {
+    let (mut view, now) = case.build();
+    view.failsafe.release();
+    decide(&view, now)
+}
+
+/// The reason ID after these responses of `b` and `c`.
+fn outcome(case: Case, b: PeerResponse, c: PeerResponse) -> &'static str {
+    decision(case.peers(vec![("b", b), ("c", c)])).reason.id()
+}
+
+fn acknowledging() -> PeerResponse {
+    PeerResponse::Status(PeerStatus {
+        failsafe_ack_ms: 5000,
+        ..said(1)
+    })
+}
+
+#[test]
+fn a_moved_candidate_needs_a_witness() {
+    assert_eq!(outcome(election(""), silent(), silent()), ELECTED);
+    assert_eq!(outcome(election("a"), silent(), silent()), UNPROVEN);
+    assert_eq!(outcome(election("a"), silent(), responded(900)), ELECTED);
+    assert_eq!(outcome(election("c"), silent(), responded(900)), ELECTED);
+}
+
+#[test]
+fn a_witness_is_a_pgherd_standby_at_its_listed_address() {
+    assert_eq!(outcome(election("ac"), silent(), responded(900)), UNPROVEN);
+    let is_down = election("a").with_view(|v| v.history.election_begins(Instant::default()));
+    assert_eq!(outcome(is_down, silent(), responded(0)), UNPROVEN);
+    let runs_patroni =
+        election("a").with_cluster(|c| c.members.get_mut(&"c".into()).unwrap().doc.pgherd = None);
+    assert_eq!(outcome(runs_patroni, silent(), responded(900)), UNPROVEN);
+}
+
+#[test]
+fn an_acknowledgement_in_a_response_or_a_member_key_bars_a_moved_candidate() {
+    assert_eq!(outcome(election(""), silent(), acknowledging()), ELECTED);
+    let in_response = outcome(election("a"), responded(1), acknowledging());
+    assert_eq!(in_response, ORIGINAL_MAY_RUN);
+    let published = election("a")
+        .with_cluster(|c| c.members.get_mut(&"c".into()).unwrap().doc.failsafe_ack = Some(7));
+    assert_eq!(outcome(published, responded(1), silent()), ORIGINAL_MAY_RUN);
+}
+
+#[test]
+fn a_copy_recognizes_its_original_in_any_state() {
+    let reason = |own| {
+        let responses = vec![("a", own), ("c", responded(900))];
+        decision(election("a").peers(responses)).reason.id()
+    };
+    let primary = PeerResponse::Status(PeerStatus {
+        is_primary: true,
+        ..said(1)
+    });
+    for original in [primary, acknowledging(), responded(0)] {
+        assert_eq!(reason(original), ORIGINAL_MAY_RUN);
+    }
+    assert_eq!(reason(responded(1000)), ELECTED, "another name of its own");
+}
+
+#[test]
+fn a_moved_candidate_probes_every_listed_address() {
+    let case = election("a").with_cluster(|c| {
+        let members = c.failsafe.as_mut().unwrap();
+        members.insert("unseen".into(), "http://old-unseen:8008/patroni".into());
+    });
+    let Action::Probe { peers, .. } = decision(case).role else {
+        panic!("no probe");
+    };
+    let listed = peers.iter().filter(|it| it.api_url.contains("old-"));
+    assert_eq!(listed.count(), 2);
+}
+
+#[test]
+fn a_moved_member_of_the_sync_key_needs_the_vote_of_another() {
+    let standby = |standbys| synchronous(election("a"), "b", 0, standbys);
+    for position in [900, 1100] {
+        let reason = outcome(standby(&["a"]), silent(), responded(position));
+        assert_eq!(reason, UNPROVEN, "c is asynchronous");
+    }
+    assert_eq!(outcome(standby(&["a"]), responded(1000), silent()), ELECTED);
+    let with_vote = outcome(standby(&["a", "c"]), silent(), responded(900));
+    assert_eq!(with_vote, ELECTED);
+    let leader = synchronous(election("a"), "a", 0, &["b"]);
+    assert_eq!(outcome(leader, silent(), responded(900)), UNPROVEN);
+}
+
+#[test]
+fn the_vote_of_a_moved_member_does_not_complete_a_quorum() {
+    let case = |moved| synchronous(election(moved), "b", 1, &["a", "c"]);
+    assert_eq!(outcome(case(""), silent(), responded(900)), ELECTED);
+    assert_eq!(outcome(case("c"), silent(), responded(900)), UNPROVEN);
+}
+
+#[test]
+fn a_whole_cluster_can_move_if_no_member_is_missing_or_ahead() {
+    let case = || synchronous(election("abc"), "a", 0, &["b"]);
+    assert_eq!(outcome(case(), responded(900), responded(1000)), ELECTED);
+    assert_eq!(outcome(case(), responded(900), responded(1001)), UNPROVEN);
+    assert_eq!(outcome(case(), responded(900), silent()), UNPROVEN);
+}
+
+#[test]
+fn names_are_trusted_if_the_dcs_guarantees_that_they_are_unique() {
+    let case = synchronous(election("a"), "b", 0, &["a"]).with_view(|v| v.me.unique_names = true);
+    assert_eq!(outcome(case, silent(), silent()), ELECTED);
+}
+
+#[test]
+fn a_manual_failover_needs_no_witness_but_heeds_an_acknowledgement() {
+    let case = || with_request(election("a"), None, Some("a"));
+    assert_eq!(outcome(case(), silent(), silent()), ELECTED);
+    assert_eq!(outcome(case(), silent(), acknowledging()), ORIGINAL_MAY_RUN);
+}
+
+#[test]
+fn the_leader_lists_the_new_address_of_a_synchronous_standby_once_it_has_caught_up() {
+    let is_relisted = |standbys: &[&str], flushed: Option<u64>| {
+        let sender = |flushed| WalSender {
+            application_name: "c".into(),
+            state: "streaming".into(),
+            flushed: Some(Lsn(flushed)),
+            ..WalSender::default()
+        };
+        let case = synchronous(listed(primary(), "c"), "a", 0, standbys)
+            .with_server(|s| s.walsenders.extend(flushed.map(sender)));
+        let (view, now) = case.build();
+        let members = failsafe::members(&view, view.cluster.get().unwrap(), now.mono);
+        members[&"c".into()] == "http://c:8008/patroni"
+    };
+    assert!(is_relisted(&["b"], None) && is_relisted(&["c"], Some(1000)));
+    assert!(!is_relisted(&["c"], None) && !is_relisted(&["c"], Some(999)));
+}
