@@ -39,6 +39,8 @@ pub struct StatusKey {
     pub slots: BTreeMap<String, Lsn>,
     /// Slots of absent members that are still retained.
     pub retain_slots: Vec<String>,
+    /// `current_site`: the leader's site, which the next election prefers.
+    pub site: Option<String>,
     /// The system identifier of the leader's data directory, to which `optime` and the `history`,
     /// `timeline` and `sync` keys refer. `None` if the leader's agent does not write this field.
     pub system: Option<SystemId>,
@@ -116,6 +118,12 @@ pub struct Cluster {
 }
 
 impl Cluster {
+    /// The members whose keys name this site.
+    pub fn members_in<'c>(&'c self, site: &'c str) -> impl Iterator<Item = &'c Member> {
+        let members = self.members.values();
+        members.filter(move |member| member.doc.site.as_deref() == Some(site))
+    }
+
     /// The member that holds the leader lock, if its member key exists.
     pub fn leader_member(&self) -> Option<&Member> {
         self.members.get(&self.leader.as_ref()?.name)

@@ -34,6 +34,7 @@ pub mod progress;
 pub mod restore;
 pub mod revision;
 pub mod settings;
+pub mod site;
 pub mod slot;
 pub mod standby_cluster;
 pub mod store;
@@ -88,6 +89,7 @@ pub use restore::{
 };
 pub use revision::{ChangeIndex, Revision};
 pub use settings::{RewindPolicy, Settings};
+pub use site::CrossSite;
 pub use slot::{
     Decoding, LeaderSlots, PermanentSlot, SeenSlot, SlotChange, SlotComparison, SlotFault,
     SlotKind, SlotMatcher, SlotNote, SlotReport, SlotSettings, SlotTarget, Xid,

@@ -15,7 +15,7 @@ pub enum Schedule {
     Garbage(String),
 }
 
-/// The `failover` key. It requests a switchover if it names a leader, and a failover otherwise.
+/// The `failover` key. It requests a switchover if it names a leader or a site, and a failover otherwise.
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
 pub struct FailoverKey {
     /// The revision of the last modification.
@@ -24,6 +24,8 @@ pub struct FailoverKey {
     pub leader: Option<MemberName>,
     /// The member that should take over.
     pub candidate: Option<MemberName>,
+    /// Without a candidate: the site in which the leader chooses one.
+    pub site: Option<String>,
     /// `None` means immediately.
     pub schedule: Option<Schedule>,
 }
@@ -31,10 +33,18 @@ pub struct FailoverKey {
 impl FailoverKey {
     /// Whether the key contains a request. A cleared key is `{}`.
     pub fn asks(&self) -> bool {
-        self.leader.is_some() || self.candidate.is_some()
+        self.leader.is_some() || self.candidate.is_some() || self.site.is_some()
+    }
+    /// The member or site that should take over, as the REST API and the commands show it.
+    pub fn target(&self) -> Option<String> {
+        let site = || self.site.as_ref().map(|site| format!("site {site}"));
+        self.candidate
+            .as_ref()
+            .map(ToString::to_string)
+            .or_else(site)
     }
     pub fn kind(&self) -> HandoverKind {
-        if self.leader.is_some() {
+        if self.leader.is_some() || self.site.is_some() {
             HandoverKind::Switchover
         } else {
             HandoverKind::ManualFailover

@@ -120,6 +120,7 @@ pub struct MemberDoc {
     pub api_url: Option<String>,
     /// `postgres://host:port/db` of a connection pooler in front of the server.
     pub proxy_url: Option<String>,
+    pub site: Option<String>,
     /// The state of PostgreSQL. Any text is accepted when the key is read.
     pub state: String,
     pub role: Option<Role>,

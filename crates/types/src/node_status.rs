@@ -37,6 +37,7 @@ pub struct NodeStatus {
     pub name: MemberName,
     /// The cluster name.
     pub scope: String,
+    pub site: Option<String>,
     pub tags: Tags,
     pub role: Role,
     pub phase: ServerPhase,

@@ -1,7 +1,7 @@
 //! Synchronous replication: the requested mode, the `sync` key, and the standbys that PostgreSQL
 //! waits for.
 
-use crate::{MemberName, Revision};
+use crate::{CrossSite, MemberName, Revision};
 use std::borrow::Cow;
 use std::cmp::Ordering;
 use std::collections::BTreeSet;
@@ -108,6 +108,8 @@ pub struct SyncSettings {
     pub node_count: u32,
     /// `maximum_lag_on_syncnode`, in bytes: standbys further behind are not chosen.
     pub maximum_lag: Option<u64>,
+    /// `synchronous_cross_site`.
+    pub cross_site: CrossSite,
 }
 
 impl Default for SyncSettings {
@@ -117,6 +119,7 @@ impl Default for SyncSettings {
             strict: false,
             node_count: 1,
             maximum_lag: None,
+            cross_site: CrossSite::Any,
         }
     }
 }
