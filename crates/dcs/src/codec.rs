@@ -86,5 +86,11 @@ fn unsigned_integer(value: &Value) -> Option<u64> {
     }
 }
 
+/// A value that is not the name of a site is treated as absent.
+fn site(fields: &serde_json::Map<String, Value>, name: &str) -> Option<String> {
+    let site = fields.get(name)?.as_str()?;
+    (!site.is_empty() && site.len() <= TEXT_LIMIT_BYTES).then(|| site.to_owned())
+}
+
 #[cfg(test)]
 mod tests;

@@ -4,7 +4,7 @@ use crate::findings::Section;
 use crate::slots;
 use crate::standby_cluster::StandbySection;
 use crate::values::{flag, seconds, whole};
-use pgherd_types::{RewindPolicy, Settings, SyncMode, SyncSettings};
+use pgherd_types::{CrossSite, RewindPolicy, Settings, SyncMode, SyncSettings};
 use serde_json::Value;
 use std::time::Duration;
 
@@ -212,5 +212,12 @@ fn sync(document: &Section<'_>, before: SyncSettings) -> SyncSettings {
             count,
         ),
         maximum_lag: document.read(&[key], None, before.maximum_lag, expected, lag),
+        cross_site: document.read(
+            &["synchronous_cross_site"],
+            CrossSite::Any,
+            before.cross_site,
+            "any, local_only, remote_only, prefer_local, prefer_remote or balanced",
+            |value| CrossSite::parse(value.as_str()?),
+        ),
     }
 }

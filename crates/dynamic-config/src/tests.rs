@@ -286,6 +286,11 @@ fn rows() -> Vec<Row> {
         vec![json!("perhaps"), json!(2), json!([]), json!({}), json!(1.5)],
     ));
     rows.push((
+        "synchronous_cross_site",
+        vec![json!("prefer_remote"), json!("PREFER_REMOTE")],
+        vec![json!("remote"), json!([]), json!(true)],
+    ));
+    rows.push((
         "maximum_lag_on_syncnode",
         vec![json!(5), json!("5")],
         vec![json!("much"), json!([]), json!(true)],

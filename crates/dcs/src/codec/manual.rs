@@ -17,14 +17,19 @@ pub(super) fn failover(value: &[u8], mod_revision: Revision, faults: &mut Faults
         ..FailoverKey::default()
     };
     match json(value) {
-        Ok(Value::Object(fields)) => FailoverKey {
-            leader: member_name_field(&fields, "leader", faults),
-            candidate: member_name_field(&fields, "member", faults),
-            schedule: fields
-                .get("scheduled_at")
-                .and_then(|at| schedule(at, faults)),
-            ..nothing
-        },
+        Ok(Value::Object(fields)) => {
+            let leader = member_name_field(&fields, "leader", faults);
+            let candidate = member_name_field(&fields, "member", faults);
+            FailoverKey {
+                leader,
+                site: super::site(&fields, "site").filter(|_| candidate.is_none()),
+                candidate,
+                schedule: fields
+                    .get("scheduled_at")
+                    .and_then(|at| schedule(at, faults)),
+                ..nothing
+            }
+        }
         Ok(_) => {
             faults.add("not an object: the request is ignored");
             nothing
@@ -120,6 +125,8 @@ pub fn encode_failover(request: &FailoverKey) -> Vec<u8> {
     }
     if let Some(candidate) = &request.candidate {
         fields.insert("member".into(), candidate.as_str().into());
+    } else if let Some(site) = &request.site {
+        fields.insert("site".into(), site.as_str().into());
     }
     if let Some(Schedule::At { text, .. } | Schedule::Garbage(text)) = &request.schedule {
         fields.insert("scheduled_at".into(), text.clone().into());

@@ -87,6 +87,7 @@ fn fields(document: &Fields<'_>, faults: &mut Faults) -> MemberDoc {
         conn_url: document.text("conn_url", faults),
         api_url: document.text("api_url", faults),
         proxy_url: document.text("proxy_url", faults),
+        site: document.text("site", faults).filter(|it| !it.is_empty()),
         state: document.text("state", faults).unwrap_or_default(),
         role: role(document, faults),
         version: document.text("version", faults),
@@ -237,6 +238,7 @@ pub fn encode_member(doc: &MemberDoc) -> Vec<u8> {
     put("role", doc.role.map(|role| role.as_str().into()));
     put("version", doc.version.clone().map(Value::from));
     put("proxy_url", doc.proxy_url.clone().map(Value::from));
+    put("site", doc.site.clone().map(Value::from));
     put(
         "checkpoint_after_promote",
         doc.checkpoint_pending.then_some(Value::Bool(false)),

@@ -58,6 +58,7 @@ pub(super) fn status(value: &[u8], faults: &mut Faults) -> StatusKey {
         retain_slots: parse_nested_json(document.get("retain_slots"))
             .map(|v| names(&v, faults))
             .unwrap_or_default(),
+        site: super::site(&document, "current_site"),
         system: document
             .get(SYSTEM)
             .and_then(Value::as_str)
@@ -155,6 +156,9 @@ pub fn encode_status(status: &StatusKey) -> Vec<u8> {
         let mut names = status.retain_slots.clone();
         names.sort();
         document.insert("retain_slots".into(), names.into());
+    }
+    if let Some(site) = &status.site {
+        document.insert("current_site".into(), site.as_str().into());
     }
     if let Some(system) = status.system {
         document.insert(SYSTEM.into(), system.to_string().into());

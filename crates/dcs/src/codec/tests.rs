@@ -115,6 +115,7 @@ fn full_member() -> MemberDoc {
             errors: vec!["no space".into()],
             ..Default::default()
         }),
+        site: None,
     }
 }
 
@@ -462,6 +463,7 @@ fn a_request_for_a_switchover_in_every_form() {
         leader: Some(leader).filter(|l| !l.is_empty()).map(Into::into),
         candidate: Some(candidate).filter(|c| !c.is_empty()).map(Into::into),
         schedule: None,
+        site: None,
     };
     for (value, wanted) in [
         (r#"{"leader":"a","member":"b"}"#, request("a", "b")),

@@ -48,6 +48,7 @@ const STATUS: DcsWrite = DcsWrite::Status(StatusKey {
     early_failovers: Vec::new(),
     abandoned_timelines: Vec::new(),
     recovery: None,
+    site: None,
 });
 
 /// The leader key, on the lease.
