@@ -51,6 +51,22 @@ pub struct Candidate {
 /// What each member would decide if the leader failed now. The leader itself is listed but not
 /// evaluated.
 pub fn candidates(view: &View, now: Now) -> Vec<Candidate> {
+    evaluate(view, None, now)
+}
+
+/// The members outside `site`, and what each would decide if the leader and all members of that
+/// site failed now.
+pub fn successors_outside(view: &View, site: &str, now: Now) -> Vec<Candidate> {
+    let mut candidates = evaluate(view, Some(site), now);
+    candidates.retain(|candidate| !candidate.leads);
+    candidates
+}
+
+fn is_in(member: &Member, lost_site: Option<&str>) -> bool {
+    lost_site.is_some() && member.doc.site.as_deref() == lost_site
+}
+
+fn evaluate(view: &View, lost_site: Option<&str>, now: Now) -> Vec<Candidate> {
     let aligned = aligned(view, now);
     let Some(cluster) = aligned.cluster.get() else {
         return Vec::new();
@@ -67,7 +83,8 @@ pub fn candidates(view: &View, now: Now) -> Vec<Candidate> {
             let (could_lead, reason) = match obstacle {
                 Some(cause) => (false, Reason::Ineligible { cause }),
                 None => {
-                    let decision = decide(&leaderless(&aligned, cluster, name, now), now);
+                    let decision =
+                        decide(&leaderless(&aligned, cluster, name, lost_site, now), now);
                     let reason = match decision.reason {
                         // The member's next action does not explain why it is not a candidate.
                         Reason::StartingAsSecondary => Reason::Ineligible {
@@ -88,9 +105,10 @@ pub fn candidates(view: &View, now: Now) -> Vec<Candidate> {
     };
     cluster
         .members
-        .keys()
+        .values()
+        .filter(|member| !is_in(member, lost_site))
         .take(MEMBERS_MAX)
-        .map(evaluate)
+        .map(|member| evaluate(&member.name))
         .collect()
 }
 
@@ -141,7 +159,7 @@ pub fn without_leader(view: &View, now: Now) -> Option<Decision> {
     let cluster = view.cluster.get()?;
     let lost = leader(view, cluster, now);
     (lost.as_ref() != Some(&view.me.name))
-        .then(|| decide(&leaderless(view, cluster, &view.me.name, now), now))
+        .then(|| decide(&leaderless(view, cluster, &view.me.name, None, now), now))
 }
 
 fn leading(view: &View, name: &MemberName, now: Now) -> Candidate {
@@ -162,28 +180,33 @@ fn leader(view: &View, cluster: &Cluster, now: Now) -> Option<MemberName> {
     ours.or_else(|| cluster.leader.as_ref().map(|leader| leader.name.clone()))
 }
 
-/// The view that `name` would have if the leader's node had just failed and all other members had
-/// responded.
-fn leaderless(view: &View, cluster: &Arc<Cluster>, name: &MemberName, now: Now) -> View {
+/// The view that `name` would have if the leader's node and `lost_site` had just failed, and all
+/// other members had responded.
+fn leaderless(
+    view: &View,
+    cluster: &Arc<Cluster>,
+    name: &MemberName,
+    lost_site: Option<&str>,
+    now: Now,
+) -> View {
     let lost = leader(view, cluster, now);
     let mut seen = Cluster::clone(cluster);
     seen.leader = None;
     if let Some(lost) = &lost {
         seen.members.remove(lost);
     }
+    seen.members.retain(|_, member| !is_in(member, lost_site));
     let others = cluster
         .members
         .values()
         .filter(|member| member.name != *name);
     let report = |member: &Member| {
-        let response = match &lost {
-            Some(lost) if member.name == *lost => {
-                PeerResponse::Silent("assumed to have failed".to_owned())
-            }
-            _ if member.name != view.me.name && cluster.is_deposed(member) => {
-                PeerResponse::Silent(DEPOSED.to_owned())
-            }
-            _ => response_of(view, member, now),
+        let response = if lost.as_ref() == Some(&member.name) || is_in(member, lost_site) {
+            PeerResponse::Silent("assumed to have failed".to_owned())
+        } else if member.name != view.me.name && cluster.is_deposed(member) {
+            PeerResponse::Silent(DEPOSED.to_owned())
+        } else {
+            response_of(view, member, now)
         };
         PeerReport {
             name: member.name.clone(),
@@ -277,6 +300,7 @@ fn become_member(view: &mut View, member: &Member, now: Now) {
         conn_url: doc.conn_url.clone().unwrap_or_default(),
         api_url: doc.api_url.clone().unwrap_or_default(),
         proxy_url: doc.proxy_url.clone(),
+        site: doc.site.clone(),
         tags: doc.tags.clone(),
         unique_names: view.me.unique_names,
         ..Me::default()

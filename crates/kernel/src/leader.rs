@@ -7,6 +7,7 @@ pub mod failsafe;
 pub mod handover;
 pub mod lead;
 pub mod outdated_lock;
+pub mod sites;
 pub mod slow_recovery;
 pub mod stale_data;
 pub mod step_down;

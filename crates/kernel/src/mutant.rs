@@ -26,6 +26,8 @@ pub enum Mutant {
     FailsafeReleaseAssumed,
     /// A data directory from before a restore is treated like any other.
     RestoredTimelineIgnored,
+    /// Synchronous standbys are chosen regardless of their sites.
+    SiteIgnored,
     Early(EarlyFault),
 }
 

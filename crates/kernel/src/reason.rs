@@ -208,6 +208,12 @@ pub enum Reason {
         peer: MemberName,
         slots: Vec<String>,
     },
+    /// This node defers to an equally advanced member in the former leader's site, or in the
+    /// requested one.
+    PeerInPreferredSite { peer: MemberName },
+    /// After a failover to another site, the leader requests a switchover to a member in the former
+    /// primary's site.
+    ReturningToSite { site: String, candidate: MemberName },
     /// This node defers to an equally advanced member with a higher `failover_priority`.
     PeerPreferred {
         peer: MemberName,

@@ -17,6 +17,7 @@ pub(crate) fn of_running(view: &View, cluster: &Cluster, running: &RunningServer
     let timeline = running.timeline.filter(|_| !running.in_recovery);
     StatusKey {
         optime: running.position().unwrap_or(cluster.status.optime),
+        site: view.me.site.clone(),
         system: view.system_id(),
         published_by: timeline.map(|timeline| (view.me.name.clone(), timeline)),
         padding: view.server.wal_padding(),

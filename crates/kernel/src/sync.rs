@@ -41,6 +41,7 @@ pub mod quorum;
 mod race;
 mod ready;
 mod silence;
+mod sites;
 pub mod state;
 #[cfg(test)]
 mod testing;

@@ -394,6 +394,7 @@ pub fn with_request(case: Case, leader: Option<&str>, candidate: Option<&str>) -
         leader,
         candidate,
         schedule: None,
+        site: None,
     };
     case.with_cluster(|c| c.failover = Some(key))
 }

@@ -332,6 +332,7 @@ fn requests() -> Vec<Option<FailoverKey>> {
             leader,
             candidate,
             schedule: None,
+            site: None,
         })
     };
     let mut requests = vec![None, key(Some(LOST), None)];

@@ -181,6 +181,7 @@ fn failover() -> impl Strategy<Value = FailoverKey> {
             leader,
             candidate,
             schedule,
+            site: None,
         }
     })
 }

@@ -6,6 +6,7 @@ use super::isolation::isolated_at;
 use super::memory::{ELECTION_BACKOFF, EarlyStep, LEADER_PROBE_INTERVAL, SUSPECT_PROBE_INTERVAL};
 use super::traffic::streams_from;
 use super::voting::{may_vote, own_fencing_vote, receiver_stopped_since, revoke_vote};
+use crate::election::backoff::is_in_preferred_site;
 use crate::election::race;
 use crate::election::ranking::Slots;
 use crate::state::requests::TrackedRequest;
@@ -309,8 +310,9 @@ impl Candidate<'_> {
     }
 
     /// Election backoff: briefly defers to another voter that also suspects the leader and would
-    /// win a regular election. That is the case if the other voter is the switchover candidate or
-    /// has a higher `failover_priority`, or if this node lacks safe logical slots.
+    /// win a regular election. That is the case if the other voter is the switchover candidate, is
+    /// in the preferred site or has a higher `failover_priority`, or if this node lacks safe logical
+    /// slots.
     fn defers_to_peer(&self) -> bool {
         let (view, cluster) = (self.view, self.cluster);
         let lacks_slots = Slots::of(view, self.at.mono).lacks_any();
@@ -332,10 +334,13 @@ impl Candidate<'_> {
         if candidate == Some(&view.me.name) {
             return false;
         }
+        let is_in_site = is_in_preferred_site(view, request, &view.me.name);
+        let ours = (is_in_site, Some(view.me.tags.priority()));
         let has_precedence = |name: &MemberName| {
             let member = cluster.members.get(name);
             let priority = member.map(|member| member.doc.tags.priority());
-            candidate == Some(name) || lacks_slots || priority > Some(view.me.tags.priority())
+            let theirs = (is_in_preferred_site(view, request, name), priority);
+            candidate == Some(name) || lacks_slots || theirs > ours
         };
         let reached = view.early.reached.iter();
         let mut suspecting = reached.filter(|(_, reach)| *reach == Reach::No);

@@ -78,6 +78,7 @@ mod tests {
             leader: Some("b".into()),
             candidate: Some(candidate.into()),
             schedule: None,
+            site: None,
         };
         replica().unlocked().with_cluster(|c| {
             c.failover = Some(key);

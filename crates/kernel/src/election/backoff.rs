@@ -112,12 +112,17 @@ impl ElectionBackoff<'_> {
             Ordering::Equal => {}
         }
         let (theirs, ours) = (status.priority, self.view.me.tags.priority());
+        let by_site = is_in_preferred_site(self.view, self.request, peer)
+            .cmp(&is_in_preferred_site(self.view, self.request, me));
         match self.slots.compare(status) {
             Ordering::Greater => Some(Reason::PeerHasSlots {
                 peer: peer.clone(),
                 slots: self.slots.lacking(status),
             }),
-            Ordering::Equal if theirs > ours => Some(Reason::PeerPreferred {
+            Ordering::Equal if by_site.is_gt() => {
+                Some(Reason::PeerInPreferredSite { peer: peer.clone() })
+            }
+            Ordering::Equal if by_site.is_eq() && theirs > ours => Some(Reason::PeerPreferred {
                 peer: peer.clone(),
                 theirs,
                 ours,
@@ -155,6 +160,21 @@ impl ElectionBackoff<'_> {
             .is_some_and(|key| key.leader.as_ref() == Some(name));
         asked || matches!(candidacy, Candidacy::SteppedDown | Candidacy::LastResort)
     }
+}
+
+/// Whether the member is in the site that the request names, or else in that of the last leader.
+pub(crate) fn is_in_preferred_site(
+    view: &View,
+    request: Option<&FailoverKey>,
+    name: &MemberName,
+) -> bool {
+    let site = match *name == view.me.name {
+        true => view.me.site.as_deref(),
+        false => view.peers.site(name),
+    };
+    let requested = request.and_then(|key| key.site.as_deref());
+    let preferred = requested.or_else(|| view.cluster.get()?.status.site.as_deref());
+    site.is_some() && site == preferred
 }
 
 /// Whether a member may be promoted although a last-resort or barred member has more WAL. With a

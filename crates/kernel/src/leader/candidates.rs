@@ -13,7 +13,8 @@ use alloc::{
 };
 use core::time::Duration;
 use pgherd_types::{
-    Cluster, FailoverKey, Instant, Lsn, MemberName, PeerReport, PeerResponse, PeerTarget, millis,
+    Cluster, FailoverKey, HandoverKind, Instant, Lsn, MemberName, PeerReport, PeerResponse,
+    PeerTarget, millis,
 };
 
 /// Older responses are ignored.
@@ -25,6 +26,8 @@ const CANDIDATE_PROBE_TIMEOUT_MS: u64 = 2000;
 pub struct CandidateCriteria<'a> {
     /// Consider only this member.
     pub only: Option<&'a MemberName>,
+    /// Consider only the members in this site.
+    pub site: Option<&'a str>,
     /// The operator accepts the risk of promoting an asynchronous standby.
     pub allow_asynchronous: bool,
     /// How much WAL the successor must have received.
@@ -39,10 +42,11 @@ pub struct CandidateCriteria<'a> {
 impl<'a> CandidateCriteria<'a> {
     /// The criteria for a manual request, or for an automatic step-down if `key` is `None`.
     pub fn by(key: Option<&'a FailoverKey>, leader_at: Lsn, requested_after: Instant) -> Self {
-        let allow_asynchronous = key.is_some_and(|key| key.leader.is_none());
+        let allow_asynchronous = key.is_some_and(|key| key.kind() == HandoverKind::ManualFailover);
         let only = key.and_then(|key| key.candidate.as_ref());
         Self {
             only,
+            site: key.and_then(|key| key.site.as_deref()),
             allow_asynchronous,
             received: Received::CloseTo(leader_at),
             slots: key.is_some(),
@@ -70,7 +74,7 @@ pub fn find(
 ) -> CandidateSearch {
     let targets = members(view, cluster, wanted);
     if targets.is_empty() {
-        return CandidateSearch::NoCandidate(no_candidate_cause(cluster, wanted.only));
+        return CandidateSearch::NoCandidate(no_candidate_cause(cluster, wanted));
     }
     let fresh = |at: Instant| at >= wanted.requested_after && now < at + CANDIDATE_STATUS_MAX_AGE;
     let Some(round) = view
@@ -126,8 +130,11 @@ fn with_unreported_failsafe_ack(
     report
 }
 
-fn no_candidate_cause(cluster: &Cluster, only: Option<&MemberName>) -> String {
-    let Some(name) = only else {
+fn no_candidate_cause(cluster: &Cluster, wanted: &CandidateCriteria<'_>) -> String {
+    if let Some(site) = wanted.site {
+        return format!("site {site} has no standby that may be promoted without data loss");
+    }
+    let Some(name) = wanted.only else {
         return "candidates list is empty".to_owned();
     };
     match cluster.members.get(name).map(|member| &member.doc) {
@@ -157,6 +164,7 @@ fn members(view: &View, cluster: &Cluster, wanted: &CandidateCriteria<'_>) -> Ve
     };
     let allowed = others
         .filter(|member| wanted.only.is_none_or(|only| *only == member.name))
+        .filter(|member| wanted.site.is_none() || wanted.site == member.doc.site.as_deref())
         .filter(|member| synchronous(&member.name));
     let to_target = |member: &pgherd_types::Member| {
         let api_url = member

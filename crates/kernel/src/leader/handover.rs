@@ -168,6 +168,7 @@ impl<'a> Search<'a> {
         // The slots were checked before the shutdown.
         CandidateCriteria {
             only: self.only,
+            site: None,
             allow_asynchronous: self.allow_asynchronous,
             received,
             slots: false,

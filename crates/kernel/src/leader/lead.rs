@@ -2,7 +2,7 @@
 
 use crate::election::ineligibility::{AWAITING_CONNECTION, cannot_set_sync_standbys};
 use crate::election::lost_databases::unused_timeline;
-use crate::leader::{disk, stale_data, switchover};
+use crate::leader::{disk, sites, stale_data, switchover};
 use crate::replica::blocked_replay;
 use crate::state::update::ViewUpdate;
 use crate::steps::{reacquire, refusal, release_once, start_unless_failing, write_once};
@@ -65,6 +65,9 @@ pub fn leading(view: &View, cluster: &Cluster, running: &RunningServer, at: Now)
         return verdict;
     }
     if let Some(verdict) = disk::refuses_writes(view, now) {
+        return verdict;
+    }
+    if let Some(verdict) = sites::return_after_failover(view, cluster, now) {
         return verdict;
     }
     match (view.system_id(), &cluster.initialize) {

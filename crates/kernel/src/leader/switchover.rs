@@ -18,6 +18,7 @@
 //! that the cluster does not switch over unexpectedly later.
 
 use crate::leader::candidates::{CandidateCriteria, CandidateSearch, find};
+use crate::leader::sites;
 use crate::leader::step_down::begin_handover;
 use crate::poolers::pause::{Pausing, pause_first};
 use crate::state::leadership::Handover;
@@ -104,6 +105,9 @@ pub fn requested(
     }
     match found {
         CandidateSearch::Probing(step) => Some(*step),
+        CandidateSearch::Able(able) if key.site.is_some() => {
+            sites::choose_candidate(view, cluster, key, &able, at)
+        }
         // The compare-and-swap on the key ensures that a request that is concurrently cancelled or
         // changed is not executed.
         CandidateSearch::Able(_) if key.schedule.is_some() => {
@@ -236,6 +240,9 @@ fn validation_error(view: &View, key: &FailoverKey) -> Option<String> {
             Some(format!("leader name does not match: {leader} != {me}"))
         }
         (_, Some(candidate)) if candidate == me => Some("I am already the leader".to_owned()),
+        (None, None) if key.site == view.me.site => {
+            Some("the leader is already in the requested site".to_owned())
+        }
         (_, None) if view.settings.pause => {
             Some("possible only to a specific candidate in a paused state".to_owned())
         }

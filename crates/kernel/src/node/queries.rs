@@ -114,6 +114,11 @@ impl Node {
         explain::successors(&self.view, now)
     }
 
+    /// Like [`Self::successors`], if all members of this site fail too.
+    pub fn successors_outside(&self, site: &str, now: Now) -> Vec<Candidate> {
+        explain::successors_outside(&self.view, site, now)
+    }
+
     /// Why a failover must wait for the lease to expire; `None` if early failover is available.
     pub fn early_failover_obstacle(&self) -> Option<String> {
         early::obstacle(&self.view)

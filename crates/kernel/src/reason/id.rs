@@ -76,6 +76,8 @@ impl Reason {
             Self::PrimaryStillAlive { .. } => "PrimaryStillAlive",
             Self::PeerAhead { .. } => "PeerAhead",
             Self::PeerHasSlots { .. } => "PeerHasSlots",
+            Self::PeerInPreferredSite { .. } => "PeerInPreferredSite",
+            Self::ReturningToSite { .. } => "ReturningToSite",
             Self::PeerPreferred { .. } => "PeerPreferred",
             Self::DeferringToCandidate { .. } => "CandidateGoesFirst",
             Self::DeferringToPeer { .. } => "GivesWay",

@@ -533,6 +533,15 @@ impl Reason {
                  lacks: {}",
                 slots.join(", ")
             ),
+            Self::PeerInPreferredSite { peer } => write!(
+                f,
+                "following a different leader because i am not the healthiest node: {peer} \
+                 has equally tolerable WAL position and is in the preferred site"
+            ),
+            Self::ReturningToSite { site, candidate } => write!(
+                f,
+                "requesting a switchover to {candidate}, so that the primary stays in site {site}"
+            ),
             Self::PeerPreferred { peer, theirs, ours } => write!(
                 f,
                 "following a different leader because i am not the healthiest node: {peer} \

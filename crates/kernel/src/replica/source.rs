@@ -33,7 +33,7 @@ pub(super) struct Source {
 
 impl Source {
     /// A random running replica with the tag `clonefrom`, otherwise the leader once it is running.
-    /// Each failure moves on to the next source.
+    /// Sources in this node's site come first. Each failure moves on to the next source.
     pub fn choose(view: &View, cluster: &Cluster, from_leader: bool) -> Option<Self> {
         // The key may have changed during a DCS outage.
         let may_be_listed =
@@ -53,6 +53,12 @@ impl Source {
             .and_then(Member::upstream);
         let mut sources: Vec<_> = replicas.into_iter().map(|from| (from, false)).collect();
         sources.extend(leader.map(|from| (from, true)));
+        if let Some(site) = view.me.site.as_deref() {
+            sources.sort_by_key(|(from, _)| {
+                let mut local = cluster.members_in(site);
+                !local.any(|member| member.name == from.member)
+            });
+        }
         let failures = view
             .ended
             .as_ref()
@@ -216,5 +222,24 @@ mod tests {
                 is_synchronous: true
             }
         );
+    }
+
+    #[test]
+    fn a_source_in_the_same_site_comes_first() {
+        let source = |own: &str, clonefrom| {
+            let case = replica().empty().with_cluster(|c| {
+                for (name, member) in &mut c.members {
+                    member.doc.site = Some(format!("site of {name}"));
+                    member.doc.tags.clonefrom = clonefrom;
+                }
+            });
+            let (view, _) = case.with_view(|v| v.me.site = Some(own.into())).build();
+            let source = super::Source::choose(&view, view.cluster.get().unwrap(), false);
+            source.unwrap().from.member.0
+        };
+        assert_eq!(source("site of b", true), "b", "the leader");
+        assert_eq!(source("site of c", true), "c");
+        assert_eq!(source("site of c", false), "b");
+        assert_eq!(source("third", true), "c");
     }
 }

@@ -46,6 +46,7 @@ pub(crate) fn member_doc(view: &View, verdict: &Verdict, now: Instant) -> Option
         conn_url: Some(view.me.conn_url.clone()),
         api_url: Some(view.me.api_url.clone()),
         proxy_url: view.me.proxy_url.clone(),
+        site: view.me.site.clone(),
         state: phase(view).as_str().to_owned(),
         role: Some(role(view, now)),
         version: Some(COMPATIBLE_VERSION.to_owned()),

@@ -25,6 +25,7 @@ pub fn of(view: &View, reason: &Reason, now: Now) -> NodeStatus {
     NodeStatus {
         name: view.me.name.clone(),
         store: view.me.store.clone(),
+        site: view.me.site.clone(),
         tags: member::tags(view),
         role: member::role(view, now.mono),
         phase: member::phase(view),

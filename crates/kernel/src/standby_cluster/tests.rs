@@ -297,6 +297,7 @@ fn a_switchover_needs_no_shutdown() {
             leader,
             candidate,
             schedule: None,
+            site: None,
         };
         follows_remote(standby(replica().locked())).with_cluster(|c| c.failover = Some(key))
     };

@@ -1,4 +1,5 @@
-//! The facts from which a failover is reported. No decision depends on them.
+//! The facts from which a failover is reported. Only the return to the former primary's site
+//! ([`crate::leader::sites`]) also depends on them.
 
 use pgherd_types::{FailoverSummary, Instant, LeaderLoss, Lsn, Timeline};
 

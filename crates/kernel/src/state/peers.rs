@@ -18,6 +18,7 @@ pub struct PeerRound {
 #[derive(Clone, Debug, Default)]
 struct Peer {
     api_url: Option<String>,
+    site: Option<String>,
     server: Option<((String, u16), Option<Role>)>,
     /// The timeline on which the member was the primary, until it may have WAL from elsewhere.
     primary_on: Option<Timeline>,
@@ -56,6 +57,10 @@ impl Peers {
 
     pub fn api_url(&self, name: &MemberName) -> Option<&String> {
         self.known.get(name)?.api_url.as_ref()
+    }
+
+    pub fn site(&self, name: &MemberName) -> Option<&str> {
+        self.known.get(name)?.site.as_deref()
     }
 
     /// The host and port of the member's PostgreSQL server.
@@ -99,6 +104,7 @@ impl Peers {
     pub fn member_read(&mut self, member: &Member, now: Instant) {
         let peer = self.known.entry(member.name.clone()).or_default();
         peer.seen_at = now;
+        peer.site.clone_from(&member.doc.site);
         if let Some(timeline) = member.doc.timeline {
             let known = peer.published_on.filter(|(on, _)| *on == timeline);
             peer.published_on = known.or(Some((timeline, now)));

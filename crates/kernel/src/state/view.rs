@@ -46,6 +46,7 @@ pub struct Me {
     pub api_url: String,
     /// The URL of a connection pooler in front of the server, if any.
     pub proxy_url: Option<String>,
+    pub site: Option<String>,
     /// The fingerprints of the REST API's certificates, if it uses TLS.
     pub certificates: Vec<String>,
     pub tags: Tags,

@@ -1,6 +1,7 @@
 //! Determines which standbys are eligible to be synchronous, and selects among them.
 
 use super::ready::{StandbyRow, SyncState};
+use super::sites;
 use super::view::{Presence, SyncMember, SyncView};
 use alloc::vec::Vec;
 use core::cmp::Reverse;
@@ -13,7 +14,8 @@ pub struct Eligible {
     pub ranked: Vec<SyncName>,
     /// The standbys that PostgreSQL should wait for. In mode `on`, the first
     /// `synchronous_node_count`. In mode `quorum`, all of them, except that members that cannot be
-    /// promoted are added only to reach that count.
+    /// promoted, or that `synchronous_cross_site` does not prefer, are added only to reach that
+    /// count.
     pub picked: SyncNames,
     /// The standbys in `ranked` that have caught up on their current connection.
     pub proven: SyncNames,
@@ -25,11 +27,13 @@ struct Candidate<'a> {
     lsn: Lsn,
     /// The standby has requested its removal, but must wait for its turn.
     stays: bool,
+    /// `synchronous_cross_site` allows its site.
+    is_allowed: bool,
 }
 
 impl Candidate<'_> {
     fn may_be_chosen(&self) -> bool {
-        self.stays || may_be_chosen(self.member)
+        self.is_allowed && (self.stays || may_be_chosen(self.member))
     }
 }
 
@@ -51,6 +55,7 @@ pub fn eligible(view: &SyncView) -> Eligible {
     within_lag(view, &mut candidates);
     candidates.sort_by_key(|candidate| Reverse(rank(&chosen, candidate)));
     candidates.sort_by_key(|candidate| candidate.member.nofailover);
+    let candidates = sites::ordered(view, candidates, |candidate| &candidate.row.name);
     let proven = candidates
         .iter()
         .map(|c| c.row)
@@ -69,7 +74,8 @@ fn candidate<'a>(
     row: &'a StandbyRow,
 ) -> Option<Candidate<'a>> {
     let member = view.members.get(&row.name)?;
-    let stays = stays.contains(&row.name);
+    let is_allowed = view.site_allows(&row.name);
+    let stays = is_allowed && stays.contains(&row.name);
     let is_present = match member.presence {
         Presence::Running | Presence::SeenRecently => true,
         Presence::Gone => chosen.contains(&row.name),
@@ -79,7 +85,7 @@ fn candidate<'a>(
         && row.name != view.me
         && row.name.is_usable()
         && !row.unresponsive
-        && (stays || may_be_chosen(member) || awaits_replacement(view, chosen, row))
+        && (stays || (is_allowed && may_be_chosen(member)) || awaits_replacement(view, chosen, row))
         && !cascades(view, member)
         // A new connection of a chosen standby keeps its place while it is being verified.
         && (row.verified || chosen.contains(&row.name));
@@ -88,6 +94,7 @@ fn candidate<'a>(
         member,
         lsn: row.lsn?,
         stays,
+        is_allowed,
     })
 }
 
@@ -193,6 +200,18 @@ fn rank(
 
 fn pick(view: &SyncView, candidates: &[Candidate<'_>]) -> SyncNames {
     let wanted = view.settings.wanted();
+    let is_preferred = |it: &Candidate<'_>| view.site_prefers(&it.row.name);
+    // Without a proven successor, the key could allow no standby to be promoted.
+    let has_successor = candidates
+        .iter()
+        .any(|it| is_preferred(it) && view.ready.is_proven(&it.row.name, it.row.pid));
+    let is_replaced = |it: &Candidate<'_>| {
+        let names = view.names.as_ref();
+        has_successor || names.is_none_or(|names| !names.names.contains(&it.row.name))
+    };
+    let only_fills_up = |it: &Candidate<'_>| {
+        it.member.nofailover || view.balances_sites() || (!is_preferred(it) && is_replaced(it))
+    };
     let mut picked = SyncNames::new();
     for candidate in candidates
         .iter()
@@ -201,7 +220,7 @@ fn pick(view: &SyncView, candidates: &[Candidate<'_>]) -> SyncNames {
         let is_needed = match view.settings.mode {
             SyncMode::Off => false,
             SyncMode::On => picked.len() < wanted,
-            SyncMode::Quorum => !candidate.member.nofailover || picked.len() < wanted,
+            SyncMode::Quorum => !only_fills_up(candidate) || picked.len() < wanted,
         };
         if is_needed {
             picked.insert(candidate.row.name.clone());

@@ -25,6 +25,11 @@ impl View {
         let names = StandbyNames::read(&running.sync.names);
         let mut planned = SyncView {
             me: SyncName::from(&self.me.name),
+            site: self
+                .me
+                .site
+                .clone()
+                .filter(|_| !planted!(self, SiteIgnored)),
             settings: SyncSettings {
                 mode: self.settings.sync_mode(),
                 ..self.settings.sync
@@ -149,6 +154,7 @@ impl View {
                     || doc.is_some_and(|doc| doc.ineligible.is_some()),
                 sync_priority: tags.sync_rank(),
                 replicate_from: tags.replicatefrom.as_deref().map(SyncName::from),
+                site: self.peers.site(name).map(Into::into),
             };
             (sync_name, it)
         };

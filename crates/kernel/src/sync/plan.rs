@@ -14,7 +14,7 @@
 use super::eligible::{Eligible, eligible};
 use super::state::{Awaited, QuorumGuarantee, State, Step, Waits};
 use super::view::SyncView;
-use super::{priority, quorum};
+use super::{priority, quorum, sites};
 use pgherd_types::{
     MemberName, Revision, StandbyNames, SyncKey, SyncKind, SyncMode, SyncName, SyncNames, SyncSeen,
 };
@@ -80,6 +80,11 @@ pub fn next_step(view: &SyncView) -> SyncStep {
     let standbys = eligible(view);
     if !view.foreign.is_disjoint(&names.names) {
         return exclude_foreign(view, &standbys);
+    }
+    if standbys.picked.is_empty()
+        && let Some(write) = sites::remove_excluded_voters(view)
+    {
+        return write;
     }
     let state = state(view, names, &standbys);
     let step = match view.settings.mode {

@@ -5,7 +5,8 @@
 //! writes it one cycle later. Comparing the revision on which the election was based stops a second
 //! candidate, and a returning old leader no longer finds a key that lets it win alone. This is safe
 //! for three reasons: this node won under the old key, so it has every acknowledged commit; the new
-//! key guarantees exactly what the old one did about the other members; and PostgreSQL waits for as
+//! key guarantees exactly what the old one did about the other members, less those
+//! that `synchronous_cross_site` excludes; and PostgreSQL waits for as
 //! many of them as that guarantee requires.
 
 use super::plan::{
@@ -13,7 +14,7 @@ use super::plan::{
 };
 use super::state::{QuorumGuarantee, Waits};
 use super::view::SyncView;
-use pgherd_types::{StandbyNames, SyncMode, SyncName, SyncNames, SyncSettings};
+use pgherd_types::{StandbyNames, SyncMode, SyncName, SyncNames};
 
 /// Returns the next step before a promotion; [`SyncStep::Nothing`] means promote. `view.names` is
 /// this standby's `synchronous_standby_names`, which applies after the promotion. A rejected write
@@ -25,7 +26,7 @@ pub fn before_promotion(view: &SyncView) -> SyncStep {
     let Some(names) = &view.names else {
         return SyncStep::Wait(Waiting::Names);
     };
-    let (want, quorum, voters) = initial_state(&view.settings, &view.me, &guarantee(view));
+    let (want, quorum, voters) = initial_state(view, &guarantee(view));
     if *names != want {
         return SyncStep::SetNames(want);
     }
@@ -42,21 +43,20 @@ pub fn before_promotion(view: &SyncView) -> SyncStep {
 
 /// The `synchronous_standby_names`, quorum and voters that apply until standbys have connected.
 fn initial_state(
-    settings: &SyncSettings,
-    me: &SyncName,
+    view: &SyncView,
     old: &QuorumGuarantee<SyncName>,
 ) -> (StandbyNames, usize, SyncNames) {
-    let mode = settings.mode;
+    let mode = view.settings.mode;
     let others: SyncNames = old
         .voters
         .iter()
         .chain(&old.leader)
-        .filter(|name| *name != me)
+        .filter(|name| **name != view.me && view.site_allows(name))
         .cloned()
         .collect();
     // This node is no longer a voter, but a commit also needs one acknowledgement less.
     let number = others.len().saturating_sub(old.quorum);
-    match (mode, settings.strict) {
+    match (mode, view.settings.strict) {
         (SyncMode::Quorum, _) if number > 0 => (
             names_of(mode, Waits::of(number, others.clone())),
             old.quorum,

@@ -20,6 +20,7 @@ pub fn view(me: &str, mode: SyncMode) -> SyncView {
     SyncView {
         foreign: Default::default(),
         me: me.into(),
+        site: None,
         settings: SyncSettings {
             mode,
             ..SyncSettings::default()

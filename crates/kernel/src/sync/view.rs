@@ -2,7 +2,7 @@
 
 use super::ready::{ReadyMemory, StandbyRow};
 use alloc::collections::BTreeMap;
-use alloc::vec::Vec;
+use alloc::{string::String, vec::Vec};
 use pgherd_types::{Lsn, Revision, StandbyNames, SyncName, SyncNames, SyncSeen, SyncSettings};
 
 /// The state of a member according to its member key.
@@ -33,6 +33,7 @@ pub struct SyncMember {
     pub sync_priority: i32,
     /// Tag `replicatefrom`.
     pub replicate_from: Option<SyncName>,
+    pub site: Option<String>,
 }
 
 impl Default for SyncMember {
@@ -43,6 +44,7 @@ impl Default for SyncMember {
             nofailover: false,
             sync_priority: 1,
             replicate_from: None,
+            site: None,
         }
     }
 }
@@ -53,6 +55,8 @@ impl Default for SyncMember {
 pub struct SyncView {
     /// This node, which holds the leader lock and is out of recovery.
     pub me: SyncName,
+    /// This node's site.
+    pub site: Option<String>,
     pub settings: SyncSettings,
     /// The `sync` key.
     pub key: SyncSeen,

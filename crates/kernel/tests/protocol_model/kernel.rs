@@ -155,6 +155,7 @@ impl Protocol {
             ready,
             reconnect_grace: false,
             no_commits_yet: false,
+            site: None,
         }
     }
 

@@ -36,6 +36,7 @@ fn view(settings: SyncSettings, key: SyncKey) -> SyncView {
         ready: ReadyMemory::default(),
         reconnect_grace: true,
         no_commits_yet: true,
+        site: None,
     }
 }
 

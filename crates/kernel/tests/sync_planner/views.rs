@@ -113,6 +113,7 @@ fn any_member() -> impl Strategy<Value = SyncMember> {
                 nofailover,
                 sync_priority,
                 replicate_from,
+                site: None,
             },
         )
 }
@@ -135,12 +136,15 @@ prop_compose! {
         for (names, position) in looks.into_iter().chain(names.clone().map(|names| (names, 100))) {
             ready.observe(&names, Lsn(position), &rows);
         }
-        let settings = SyncSettings { mode, strict, node_count, maximum_lag };
+        let settings = SyncSettings { mode, strict, node_count, maximum_lag,
+cross_site: Default::default(),
+};
         SyncView {
 foreign: Default::default(),
             me: "p".into(), settings, key, in_doubt: in_doubt.map(|seen| seen.map(Revision::new)), names, user_names, rows, members: BTreeMap::from_iter(members),
             position: Lsn(100), ready, reconnect_grace, no_commits_yet,
-        }
+site: None,
+}
     }
 }
 

@@ -142,6 +142,7 @@ impl World {
                     strict,
                     node_count,
                     maximum_lag: None,
+                    cross_site: Default::default(),
                 };
             }
             Event::NoSync(who, nosync) => self.nodes[who].nosync = nosync,
@@ -465,5 +466,6 @@ fn fresh_view(me: SyncName, key: SyncSeen, settings: SyncSettings) -> SyncView {
         ready: ReadyMemory::default(),
         reconnect_grace: false,
         no_commits_yet: false,
+        site: None,
     }
 }

@@ -169,6 +169,7 @@ fn a_switchover_requires_a_synchronous_standby_but_a_manual_failover_does_not() 
             leader: leader.map(Into::into),
             candidate: Some("a".into()),
             schedule: None,
+            site: None,
         };
         responses(lost(sync, 0, &["c"]), responded(10)).with_cluster(|c| c.failover = Some(manual))
     };
@@ -194,6 +195,7 @@ fn leader_with_request(
         leader: leader.map(Into::into),
         candidate: candidate.map(Into::into),
         schedule: None,
+        site: None,
     };
     let case = key(mode(primary(), sync), "a", quorum, standbys)
         .with_cluster(|c| c.failover = Some(manual));

@@ -21,6 +21,7 @@ fn with_request(
             leader,
             candidate,
             schedule,
+            site: None,
         })
     })
 }

@@ -1,0 +1,98 @@
+//! Moves the primary to a site, on request or after a failover. Both write a switchover request
+//! that names a candidate, so the ordinary handover applies and no commit can be lost.
+//!
+//! An election never prefers a site to WAL, and in a synchronous mode the only eligible member may
+//! be remote. The new primary then hands over to a survivor in the former primary's site.
+
+use crate::election::requirements::is_synchronous;
+use crate::steps::write_once;
+use crate::verdict::Verdict;
+use crate::{Reason, View};
+use core::time::Duration;
+use pgherd_types::{
+    Cluster, DcsWrite, FailoverCause, FailoverKey, Instant, Member, MemberName, Revision,
+    RevisionGuard, Role,
+};
+
+/// A member that is not ready this long after the election has probably failed with its site, and
+/// an interruption would no longer be part of the same incident.
+const RETURN_TIMEOUT: Duration = Duration::from_secs(30);
+
+/// Replaces the site in a request by the best of the members that are able to take over.
+pub(super) fn choose_candidate(
+    view: &View,
+    cluster: &Cluster,
+    key: &FailoverKey,
+    able: &[MemberName],
+    now: Instant,
+) -> Option<Verdict> {
+    let members = able.iter().filter_map(|name| cluster.members.get(name));
+    let write = request(view, best(members)?, Some(key.mod_revision));
+    let reason = Reason::HandingOver { kind: key.kind() };
+    Some(write_once(view, now, write, reason))
+}
+
+/// Requests one switchover to the former primary's site, if a member there has survived.
+pub fn return_after_failover(view: &View, cluster: &Cluster, now: Instant) -> Option<Verdict> {
+    let change = &view.leader_change;
+    let (failover, loss) = (change.summary.as_ref()?, change.loss.as_ref()?);
+    let site = view.peers.site(&failover.former)?;
+    let is_failure = matches!(
+        failover.cause,
+        FailoverCause::LeaseExpired | FailoverCause::EarlyFailover | FailoverCause::SteppedDown
+    );
+    // This includes the request that is made here, even after it has been refused.
+    let was_requested = view.history.request_seen_at() >= Some(loss.noticed_at);
+    let is_steady = !view.settings.pause
+        && view.settings.standby_cluster.is_none()
+        && view.dcs_lost_since.is_none()
+        && cluster.manual().is_none()
+        && cluster.operation.is_none();
+    let has_left_site = view.me.site.as_deref().is_some_and(|own| own != site);
+    let is_recent = now < loss.noticed_at + RETURN_TIMEOUT;
+    if !(is_failure && has_left_site && is_recent && is_steady) || was_requested {
+        return None;
+    }
+    let is_ready = |member: &&Member| {
+        let doc = &member.doc;
+        member.name != failover.former
+            && doc.role == Some(Role::Replica)
+            && doc.timeline == Some(failover.timeline)
+            && doc.replication_state.as_deref() == Some("streaming")
+            && doc.tags.allows_promotion()
+            && doc.ineligible.is_none()
+            && !doc.failsafe_hold
+            && is_synchronous(&view.settings, cluster, &member.name)
+    };
+    let candidate = best(cluster.members_in(site).filter(is_ready))?;
+    let seen = cluster.failover.as_ref().map(|key| key.mod_revision);
+    let reason = Reason::ReturningToSite {
+        site: site.into(),
+        candidate: candidate.name.clone(),
+    };
+    Some(write_once(
+        view,
+        now,
+        request(view, candidate, seen),
+        reason,
+    ))
+}
+
+fn best<'c>(members: impl Iterator<Item = &'c Member>) -> Option<&'c Member> {
+    members.max_by_key(|it| (it.doc.tags.priority(), it.doc.replay_lsn))
+}
+
+/// An operator's concurrent request is not overwritten.
+fn request(view: &View, candidate: &Member, seen: Option<Revision>) -> DcsWrite {
+    DcsWrite::SetFailover {
+        request: FailoverKey {
+            leader: Some(view.me.name.clone()),
+            candidate: Some(candidate.name.clone()),
+            ..FailoverKey::default()
+        },
+        guard: RevisionGuard::At(seen),
+    }
+}
+
+#[cfg(test)]
+mod tests;

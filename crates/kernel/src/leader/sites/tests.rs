@@ -1,0 +1,129 @@
+//! This node is `a`. The members `b` and `c` are in the site `home`, unless a case says otherwise.
+
+use crate::testing::*;
+use crate::{Action, View};
+use pgherd_types::*;
+
+fn in_sites(case: Case, own: &str) -> Case {
+    let case = case.with_view(|v| v.me.site = Some(own.into()));
+    case.with_cluster(|c| {
+        c.status.site = Some("home".into());
+        for member in c.members.values_mut() {
+            let is_own = member.name.as_str() == "a";
+            member.doc.site = Some(if is_own { own } else { "home" }.into());
+            member.doc.role = Some(Role::Replica);
+            member.doc.replication_state = Some("streaming".into());
+        }
+    })
+}
+
+fn with_member(case: Case, name: &str, change: impl FnOnce(&mut MemberDoc)) -> Case {
+    case.with_cluster(|c| change(&mut c.members.get_mut(&name.into()).unwrap().doc))
+}
+
+/// The candidate of the request that the leader writes.
+fn requested(view: &View, now: Now) -> Option<MemberName> {
+    match crate::decide(view, now).role {
+        Action::Write(DcsWrite::SetFailover { request, .. }) => {
+            assert_eq!((request.leader, request.site), (Some("a".into()), None));
+            request.candidate
+        }
+        _ => None,
+    }
+}
+
+/// This node has replaced `b` a second ago.
+fn returns_to(case: Case, cause: FailoverCause, change: fn(&mut View)) -> Option<MemberName> {
+    let (mut view, now) = case.build();
+    view.leader_change.loss = Some(LeaderLoss {
+        leader: "b".into(),
+        cause,
+        noticed_at: Instant::from_millis(59_000),
+    });
+    view.leader_change.summary = Some(FailoverSummary {
+        at: now.wall,
+        former: "b".into(),
+        leader: "a".into(),
+        timeline: Timeline(1),
+        cause,
+        detection_ms: None,
+        election_ms: None,
+        promotion_ms: None,
+        wal_loss: WalLoss::Possible,
+        lost_bytes: None,
+        synchronous: false,
+    });
+    change(&mut view);
+    requested(&view, now)
+}
+
+#[test]
+fn after_a_failover_the_primary_returns_to_a_survivor_in_the_former_site() {
+    let after_failure = |case| returns_to(case, FailoverCause::EarlyFailover, |_| ());
+    let away = || in_sites(primary(), "away");
+    assert_eq!(after_failure(away()), Some("c".into()));
+    assert_eq!(after_failure(in_sites(primary(), "home")), None);
+    let changes: [fn(&mut MemberDoc); 4] = [
+        |c| c.site = Some("third".into()),
+        |c| c.tags.nofailover = true,
+        |c| c.replication_state = None,
+        |c| c.timeline = Some(Timeline(0)),
+    ];
+    for change in changes {
+        assert_eq!(after_failure(with_member(away(), "c", change)), None);
+    }
+}
+
+#[test]
+fn the_primary_returns_only_once_and_only_soon_after_a_failure() {
+    let away = || in_sites(primary(), "away");
+    assert_eq!(returns_to(away(), FailoverCause::Switchover, |_| ()), None);
+    let changes: [fn(&mut View); 3] = [
+        |v| v.settings.pause = true,
+        |v| v.leader_change.loss.as_mut().unwrap().noticed_at = Instant::from_millis(30_000),
+        |v| {
+            let cleared = Some(Revision::new(9));
+            v.history
+                .request_seen(cleared, Instant::from_millis(59_500));
+        },
+    ];
+    for change in changes {
+        let candidate = returns_to(away(), FailoverCause::LeaseExpired, change);
+        assert_eq!(candidate, None);
+    }
+}
+
+#[test]
+fn the_leader_chooses_the_candidate_of_a_switchover_in_the_requested_site() {
+    let candidate = |leader: Option<&str>, site: &str| {
+        let case = with_member(in_sites(primary(), "own"), "b", |b| {
+            b.site = Some("away".into())
+        });
+        let case = with_request(case, leader, None)
+            .with_cluster(|c| c.failover.as_mut().unwrap().site = Some(site.into()));
+        let responses = vec![("b", responded(1000)), ("c", responded(1000))];
+        let (view, now) = case.peers(responses).build();
+        requested(&view, now)
+    };
+    assert_eq!(candidate(Some("a"), "away"), Some("b".into()));
+    assert_eq!(candidate(Some("a"), "home"), Some("c".into()));
+    assert_eq!(candidate(None, "home"), Some("c".into()));
+    assert_eq!(candidate(Some("a"), "empty"), None);
+    assert_eq!(candidate(Some("b"), "home"), None);
+}
+
+#[test]
+fn in_an_election_the_site_ranks_after_the_position_and_before_the_priority() {
+    let case = |own, position, priority| {
+        let c = PeerResponse::Status(PeerStatus {
+            priority,
+            ..said(position)
+        });
+        in_sites(replica().unlocked(), own).peers(vec![("b", silent()), ("c", c)])
+    };
+    check(case("away", 1000, 1), "Hold", "PeerInPreferredSite");
+    check(case("away", 999, 1), "Acquire", "Acquiring");
+    check(case("home", 1000, 2), "Hold", "PeerPreferred");
+    let remote = with_member(case("home", 1000, 2), "c", |c| c.site = None);
+    check(remote, "Acquire", "Acquiring");
+}
