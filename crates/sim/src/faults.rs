@@ -144,6 +144,10 @@ pub enum Fault {
     /// SIGTERM reaches the agent and PostgreSQL together. The standbys do not receive the final
     /// segment switch.
     MachineShutdown,
+    /// All machines in the node's site lose power and boot again.
+    SiteLost,
+    /// The node's site is partitioned from the other sites and from etcd.
+    SiteIsolated,
     /// A fault of Consul or Kubernetes.
     Store(StoreFault),
 }
@@ -402,6 +406,8 @@ impl World {
                 self.nodes[n].pg.refuses_until = over;
             }
             Fault::EtcdCut | Fault::PeerCut | Fault::Isolation => self.cut(index, fault, n, over),
+            Fault::SiteLost => self.lose_site(index, n, over),
+            Fault::SiteIsolated => self.isolate_site(index, n, over),
             Fault::StalledIsolation => {
                 self.cut(index, fault, n, over);
                 self.nodes[n].pg.stalled_until = over;
@@ -789,6 +795,7 @@ impl World {
             Fault::Pause => self.set_pause(false),
             Fault::StandbyCluster => self.set_standby_cluster(false),
             Fault::NodeDeath
+            | Fault::SiteLost
             | Fault::Reboot
             | Fault::DataLoss
             | Fault::AgentDeath

@@ -39,6 +39,7 @@ pub mod rng;
 pub mod scenario;
 pub mod scenario_file;
 pub mod server;
+pub mod sites;
 pub mod slots;
 pub mod store;
 pub mod sync_manager;

@@ -33,6 +33,7 @@
 //! RollbackIgnored           S3, S12      a DCS that has gone back in time is trusted
 //! FailsafeReleaseAssumed    S1           a failsafe acknowledgement ends without a release
 //! RestoredTimelineIgnored   T2, T3       data from before a restore is treated as current
+//! SiteIgnored               S13, L3      synchronous standbys are chosen regardless of sites
 //! HeartbeatIgnored          S10          on Consul, the lock is free once the session has ended
 //! AcquireNotConditional     S10, S2      an acquire replaces a record that it has not timed
 //! SecondStepSkipped         S11          on Kubernetes, an acquire leaves the sync object alone
@@ -74,7 +75,7 @@ pub enum InjectedBug {
 }
 
 /// Every injected bug, by its command-line name.
-pub const ALL: [(&str, InjectedBug); 34] = [
+pub const ALL: [(&str, InjectedBug); 35] = [
     ("NoMargin", InjectedBug::Kernel(Mutant::NoMargin)),
     (
         "PromoteWithoutLock",
@@ -102,6 +103,7 @@ pub const ALL: [(&str, InjectedBug); 34] = [
         "EndlessElectionBackoff",
         InjectedBug::Kernel(Mutant::EndlessElectionBackoff),
     ),
+    ("SiteIgnored", InjectedBug::Kernel(Mutant::SiteIgnored)),
     ("SlotsOneByOne", InjectedBug::Kernel(Mutant::SlotsOneByOne)),
     (
         "VoteBeforeReceiverExit",
@@ -231,6 +233,7 @@ impl InjectedBug {
                 Fault::AgentDeath,
                 Fault::SlowLink,
             ],
+            Self::Kernel(Mutant::SiteIgnored) => &crate::sites::FAULTS,
             Self::BlindToSyncKey | Self::CountsReplayed => &[
                 Fault::NodeDeath,
                 Fault::Isolation,
@@ -271,6 +274,7 @@ impl InjectedBug {
                 setup.synchronous(&[SyncMode::On])
             }
             Self::Kernel(Mutant::RollbackIgnored) => Setup::rolling_back(seed),
+            Self::Kernel(Mutant::SiteIgnored) => Setup::with_sites(seed),
             Self::Kernel(Mutant::RestoredTimelineIgnored) => Setup::with_restore(seed),
             Self::Kernel(Mutant::FailsafeReleaseAssumed) => {
                 setup.settings.failsafe_mode = true;

@@ -58,6 +58,7 @@ impl World {
             leader: with_leader.then(|| self.nodes[leader].me.name.clone()),
             candidate: named.then(|| self.nodes[other].me.name.clone()),
             schedule: None,
+            site: None,
         };
         if !with_leader {
             // The named candidate may have less WAL than another member.

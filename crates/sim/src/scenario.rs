@@ -37,6 +37,8 @@ pub struct Setup {
     pub seed: u64,
     pub store: Store,
     pub nodes: usize,
+    /// The site of each node; empty in a cluster without sites.
+    pub sites: &'static [&'static str],
     /// The dynamic configuration.
     pub settings: Settings,
     /// An injected bug in the kernel.
@@ -335,6 +337,7 @@ impl Setup {
             seed,
             store: Store::Etcd,
             nodes: if rng.permille(800) { 3 } else { 2 },
+            sites: &[],
             end_at: heal_at + recovery_period(&settings),
             settings,
             mutant,

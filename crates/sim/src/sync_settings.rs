@@ -8,7 +8,7 @@ use crate::rng::Rng;
 use crate::scenario::Setup;
 use crate::world::World;
 use pgherd_kernel::Observation;
-use pgherd_types::{SyncMode, SyncSeen, SyncSettings};
+use pgherd_types::{CrossSite, SyncMode, SyncSeen, SyncSettings};
 
 /// Formats the configuration as JSON members of the `config` key.
 pub fn text(sync: &SyncSettings) -> String {
@@ -19,8 +19,12 @@ pub fn text(sync: &SyncSettings) -> String {
     };
     let (strict, count) = (sync.strict, sync.node_count);
     let lag = sync.maximum_lag.map_or(-1, |lag| lag as i64);
+    let cross_site = match sync.cross_site {
+        CrossSite::Any => String::new(),
+        other => format!(",\"synchronous_cross_site\":\"{}\"", other.as_str()),
+    };
     format!(
-        ",\"synchronous_mode\":\"{mode}\",\"synchronous_mode_strict\":{strict},\"synchronous_node_count\":{count},\"maximum_lag_on_syncnode\":{lag}"
+        ",\"synchronous_mode\":\"{mode}\",\"synchronous_mode_strict\":{strict},\"synchronous_node_count\":{count},\"maximum_lag_on_syncnode\":{lag}{cross_site}"
     )
 }
 
@@ -40,6 +44,9 @@ pub fn read(text: &str) -> Option<SyncSettings> {
         strict: value("synchronous_mode_strict") == Some("true"),
         node_count: value("synchronous_node_count")?.parse().ok()?,
         maximum_lag: value("maximum_lag_on_syncnode")?.parse().ok(),
+        cross_site: value("synchronous_cross_site")
+            .and_then(|text| CrossSite::parse(text.trim_matches('"')))
+            .unwrap_or_default(),
     })
 }
 
@@ -49,6 +56,7 @@ fn any_settings(rng: &mut Rng, modes: &[SyncMode]) -> SyncSettings {
         strict: rng.permille(300),
         node_count: if rng.permille(650) { 1 } else { 2 },
         maximum_lag: rng.permille(150).then(|| rng.range(200, 20_000)),
+        cross_site: CrossSite::Any,
     }
 }
 
@@ -200,6 +208,7 @@ mod tests {
                 strict: true,
                 node_count: 2,
                 maximum_lag,
+                cross_site: CrossSite::PreferRemote,
             };
             assert_eq!(
                 read(&format!("{{\"pause\":false{}}}", text(&sync))),

@@ -371,6 +371,9 @@ impl World {
         let mut nodes: Vec<Node> = (0..setup.nodes)
             .map(|i| Node::new(i, clock(&mut rng)))
             .collect();
+        for (node, site) in nodes.iter_mut().zip(setup.sites) {
+            node.me.site = Some((*site).to_owned());
+        }
         for node in &mut nodes {
             node.me.store = setup.store.description();
             node.me.early_failover = true;

@@ -104,6 +104,20 @@ fn voters_without_a_majority_take_over_without_a_violation() {
 }
 
 #[test]
+fn the_loss_or_isolation_of_a_site_violates_no_invariant() {
+    let summary = explore(1..301, 3, Setup::with_sites);
+    assert!(summary.failures.is_empty(), "{:#?}", summary.failures);
+    let expected = [
+        "fault:SiteLost",
+        "fault:SiteIsolated",
+        "happened:commit in two sites",
+        "reason:ReturningToSite",
+    ];
+    let missing = summary.missing(expected.into_iter().map(str::to_owned));
+    assert_eq!(missing, [""; 0]);
+}
+
+#[test]
 fn a_rollback_of_any_store_loses_no_commit() {
     let summary = explore(1..301, 3, Setup::rolling_back);
     assert!(summary.failures.is_empty(), "{:#?}", summary.failures);

@@ -4,7 +4,7 @@ use crate::checkers::exemptions::Exemption;
 use crate::faults::Fault;
 use crate::postgres::Proc;
 use crate::world::World;
-use pgherd_types::{Initialize, SyncKey, SyncMode, SyncSeen, Timeline};
+use pgherd_types::{CrossSite, Initialize, SyncKey, SyncMode, SyncName, SyncSeen, Timeline};
 
 /// Allowance beyond `ttl + 2 x loop_wait`: etcd revokes a lease up to 0.5 s late, crash recovery
 /// takes up to 2.5 s, and promotion up to 1.5 s.
@@ -150,14 +150,18 @@ impl World {
         }
     }
 
-    /// Standbys that stream from the leader and whose tags allow them to be synchronous.
+    /// Standbys that stream from the leader and whose tags and sites allow them to be synchronous.
     fn sync_candidates(&self, leader: usize) -> impl Iterator<Item = usize> {
         let may = move |n: &usize| {
             let in_place = self.nodes[*n]
                 .pg
                 .receiver
                 .is_some_and(|receiver| receiver.upstream == leader);
-            *n != leader && in_place && self.nodes[*n].me.tags.sync_rank() > 0
+            let is_allowed = self
+                .sync
+                .cross_site
+                .allows(self.site(leader), self.site(*n));
+            *n != leader && in_place && is_allowed && self.nodes[*n].me.tags.sync_rank() > 0
         };
         (0..self.nodes.len()).filter(may)
     }
@@ -174,13 +178,22 @@ impl World {
         }
         let there = self.sync_candidates(leader).count();
         let wanted = sync.wanted().min(there);
+        let is_preferred = |n: &usize| sync.cross_site.prefers(self.site(leader), self.site(*n));
+        let is_listed = |n: &usize| {
+            let name = SyncName::from(&self.nodes[*n].me.name);
+            key.active().is_some_and(|it| it.standbys.contains(&name))
+        };
+        let preferred = || self.sync_candidates(leader).filter(is_preferred);
+        let is_placed = preferred().filter(is_listed).count() >= preferred().count().min(wanted);
+        if !is_placed && sync.cross_site != CrossSite::Any {
+            return Some(format!("{key:?} does not follow {:?}", sync.cross_site));
+        }
         let (standbys, quorum) = match sync.mode {
             SyncMode::On | SyncMode::Off => (wanted, 0),
+            SyncMode::Quorum if sync.cross_site == CrossSite::Balanced => (wanted, 0),
             SyncMode::Quorum => {
                 // Members that cannot be promoted only fill up to `synchronous_node_count`.
-                let eligible = self
-                    .sync_candidates(leader)
-                    .filter(|n| !self.is_ineligible(*n));
+                let eligible = preferred().filter(|n| !self.is_ineligible(*n));
                 let voters = eligible.count().max(wanted);
                 (voters, voters - wanted)
             }

@@ -44,6 +44,9 @@ impl World {
             self.checks.guaranteed_timelines.insert(timeline);
             guarantee.changed = true;
         }
+        if self.checks.guarantee.holds && !by_operator {
+            self.check_commit_is_in_two_sites(n, timeline, end);
+        }
         if !counts && !by_operator {
             self.check_successor_has_commit(n, timeline, end);
         }
