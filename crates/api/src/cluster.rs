@@ -30,8 +30,8 @@ document! {
         at: String,
         #[schema(value_type = String)]
         from?: Option<MemberName>,
-        #[schema(value_type = String)]
-        to?: Option<MemberName>,
+        /// A member, or `site NAME`.
+        to?: Option<String>,
     }
 
     pub struct ClusterExtension {
@@ -58,6 +58,7 @@ document! {
         api_url: Option<String>,
         host?: Option<String>,
         port?: Option<u16>,
+        site?: Option<String>,
         #[schema(value_type = u64)]
         timeline?: Option<Timeline>,
         pending_restart?: bool,

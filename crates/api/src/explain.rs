@@ -29,6 +29,8 @@ document! {
         /// Why the managed store would prevent any election after the loss of the leader's machine.
         #[schema(value_type = String)]
         obstacle?: Field<String>,
+        /// With `site-lost`: the effect on the cluster.
+        outcome?: Option<String>,
     }
 
     pub struct LeaseWait {

@@ -18,6 +18,8 @@ document! {
         candidate?: Option<String>,
         /// An alternative name of `candidate`.
         member?: Option<String>,
+        /// For a switchover without a candidate: the site in which one is chosen.
+        site?: Option<String>,
         scheduled_at?: Option<String>,
     }
 

@@ -125,6 +125,10 @@ pub struct StoreMember {
     /// Null if the member's agent does not respond.
     #[schema(value_type = Option<String>)]
     pub role: Option<membership::Role>,
+    /// Absent if the member has no site, or its agent does not respond.
+    #[serde(default)]
+    #[schema(nullable = false)]
+    pub site: Option<String>,
 }
 
 #[derive(Serialize, ToSchema)]

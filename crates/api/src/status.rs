@@ -51,6 +51,7 @@ document! {
         dcs_last_seen: i64,
         #[schema(value_type = Object)]
         tags?: Map<String, Value>,
+        site?: Option<String>,
         database_system_identifier?: Option<String>,
         pending_restart?: bool,
         #[schema(value_type = std::collections::BTreeMap<String, ParameterChange>)]

@@ -84,6 +84,25 @@ pub struct StoreSummary {
     pub status: StoreStatus,
 }
 
+/// Can the cluster survive the loss of any one site?
+#[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize, ToSchema)]
+pub struct SitesSummary {
+    #[serde(flatten)]
+    pub verdict: Verdict,
+    /// Ordered by name.
+    pub sites: Vec<SiteLoss>,
+}
+
+/// Would the cluster accept writes after the loss of this site?
+#[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize, ToSchema)]
+pub struct SiteLoss {
+    pub name: String,
+    /// Its databases and witnesses.
+    pub members: Vec<String>,
+    #[serde(flatten)]
+    pub verdict: Verdict,
+}
+
 /// The expected downtime if the leader's machine fails, without the replay of any backlog of WAL.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize, ToSchema)]
 pub struct FailoverTime {
@@ -130,6 +149,10 @@ pub struct Summary {
     #[serde(default, skip_serializing_if = "Option::is_none")]
     #[schema(nullable = false)]
     pub store: Option<StoreSummary>,
+    /// Absent with fewer than two sites, and without a running leader.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    #[schema(nullable = false)]
+    pub sites: Option<SitesSummary>,
     /// Can the current data be restored from the backups? Absent without a `backup` section.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     #[schema(nullable = false)]

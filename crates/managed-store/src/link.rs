@@ -211,6 +211,7 @@ mod tests {
             listen_host: None,
             port: 2479,
             ctl: Value::Null,
+            site: None,
         };
         let (link, inputs) = Link::new(Published {
             at: pgherd_clock::boottime(),

@@ -51,6 +51,7 @@ pub struct MemberOptions {
     pub namespace: String,
     pub scope: String,
     pub name: String,
+    pub site: Option<String>,
     /// For pgherd's own files.
     pub directory: PathBuf,
     /// The parent of etcd's data directory.

@@ -110,6 +110,8 @@ pub enum Role {
 #[serde(default)]
 pub struct Report {
     pub role: Role,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub site: Option<String>,
     /// The names in `store.members`, in order.
     pub listed: Vec<String>,
     pub record: Record,
@@ -184,6 +186,7 @@ pub struct Facts {
     /// A random number, used as the token if this step begins a founding.
     pub random: u64,
     pub me: String,
+    pub site: Option<String>,
     pub role: Role,
     /// The names in `store.members`. A single node lists itself.
     pub listed: Vec<String>,

@@ -37,6 +37,9 @@ pub struct MemberStatus {
     pub version: Option<String>,
     /// `None` if its agent does not respond.
     pub role: Option<Role>,
+    /// `None` if it has no site, or its agent does not respond.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub site: Option<String>,
 }
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
@@ -262,6 +265,10 @@ fn members(facts: &Facts, known: &[EtcdMember]) -> Vec<MemberStatus> {
         true => Some(facts.role),
         false => facts.peers.get(name).map(|peer| peer.role),
     };
+    let site = |name: &String| match *name == facts.me {
+        true => facts.site.clone(),
+        false => facts.peers.get(name)?.site.clone(),
+    };
     let of_entry = |entry: &EtcdMember| {
         let (name, probe) = (name_of(facts, entry), facts.probe(entry.id));
         MemberStatus {
@@ -273,6 +280,7 @@ fn members(facts: &Facts, known: &[EtcdMember]) -> Vec<MemberStatus> {
             healthy: probe.is_some_and(|probe| probe.has_quorum || entry.is_learner),
             version: probe.map(|probe| probe.version.to_string()),
             role: role(&name),
+            site: site(&name),
             name,
         }
     };
@@ -286,6 +294,7 @@ fn members(facts: &Facts, known: &[EtcdMember]) -> Vec<MemberStatus> {
                 healthy: false,
                 version: None,
                 role: role(name),
+                site: site(name),
             });
         }
     }

@@ -39,6 +39,8 @@ pub struct RequestFailover {
     pub leader: Option<MemberName>,
     /// The new leader.
     pub candidate: Option<MemberName>,
+    /// Without a candidate: the site of the new leader.
+    pub site: Option<String>,
     /// `None` means immediately.
     pub scheduled_at: Option<Moment>,
 }

@@ -60,6 +60,7 @@ pub const TABLE: &[Group] = &[
         names: &[
             ("NAME", Text),
             ("SCOPE", Text),
+            ("SITE", Text),
             ("NAMESPACE", Text),
             ("THREAD_POOL_SIZE", Text),
             ("THREAD_STACK_SIZE", Text),

@@ -1,4 +1,4 @@
-//! `namespace`, `scope` and `name`, which determine this member's keys in the DCS.
+//! `namespace`, `scope` and `name`, which determine this member's keys in the DCS, and `site`.
 //!
 //! A member that looks for the keys in another place than its Patroni peers acquires a leader lock
 //! of its own, which causes split-brain. Every setting that moves the keys for Patroni is therefore
@@ -9,7 +9,7 @@ use super::error::SettingsError;
 use super::kubernetes::names;
 use super::section::Section;
 use pgherd_dcs::etcd::EtcdApi;
-use pgherd_types::{MemberName, SyncName};
+use pgherd_types::{MemberName, SyncName, site};
 
 /// The keys of the section `postgresql` that this module reads.
 pub const POSTGRESQL_KEYS: [&str; 2] = ["name", "scope"];
@@ -64,6 +64,13 @@ impl<'a> Identity<'a> {
             names::object_name(&name).map_err(|cause| section.error("name", invalid(cause)))?;
         }
         Ok(MemberName(name))
+    }
+
+    pub fn site(&self) -> Result<Option<String>, SettingsError> {
+        let name = self.root.text("site")?;
+        let checked = name.as_deref().map_or(Ok(()), site::validate);
+        checked.map_err(|cause| self.root.error("site", cause))?;
+        Ok(name)
     }
 
     pub fn scope(&self) -> Result<String, SettingsError> {

@@ -28,6 +28,7 @@ use serde_json::{Map, Value};
 pub struct NodeSettings {
     pub scope: String,
     pub name: MemberName,
+    pub site: Option<String>,
     /// The path of the cluster's keys in the DCS. It begins with `/` and does not end with it.
     /// With Kubernetes it is the name of the namespace.
     pub namespace: String,
@@ -61,9 +62,8 @@ impl NodeSettings {
     /// `None` with an external DCS.
     pub fn store_options(&self) -> Option<MemberOptions> {
         let cluster = (self.namespace.as_str(), self.scope.as_str());
-        self.dcs
-            .managed()?
-            .member_options(cluster, &self.restapi, &self.ctl)
+        let store = self.dcs.managed()?;
+        store.member_options(cluster, self.site.clone(), &self.restapi, &self.ctl)
     }
 }
 
@@ -100,6 +100,7 @@ pub fn read(
         dcs: external.map_or_else(managed, Ok)?,
         scope,
         name,
+        site: identity.site()?,
         namespace,
         ctl,
         restapi,

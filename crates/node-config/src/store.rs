@@ -111,6 +111,7 @@ impl Store {
     pub fn member_options(
         &self,
         (namespace, scope): (&str, &str),
+        site: Option<String>,
         restapi: &RestApi,
         ctl: &Ctl,
     ) -> Option<MemberOptions> {
@@ -120,6 +121,7 @@ impl Store {
             namespace: namespace.to_owned(),
             scope: scope.to_owned(),
             name: own.name,
+            site,
             data_dir: self.data_dir.as_ref().unwrap_or(&directory).clone(),
             directory,
             binary: self.binary.clone(),

@@ -62,7 +62,7 @@ pub fn read(
         let message = format!("does not include {name}, so this witness would have no purpose");
         root.section("store")?.warn("members", &message);
     }
-    let member = store.member_options((&namespace, &scope), &restapi, &ctl);
+    let member = store.member_options((&namespace, &scope), identity.site()?, &restapi, &ctl);
     let settings = WitnessSettings {
         member: member.ok_or_else(missing)?,
         restapi,

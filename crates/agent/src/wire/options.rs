@@ -38,6 +38,7 @@ pub fn me(settings: &NodeSettings, fingerprint: Option<String>, upgrade: Upgrade
         transactions: settings.dcs.capabilities().transactions,
         unique_names: settings.dcs.capabilities().unique_names,
         former_api_url: None,
+        site: settings.site.clone(),
         former_name: None,
         upgrade,
         backup: settings.backup.as_ref().map(|_| Default::default()),

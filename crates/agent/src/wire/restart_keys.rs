@@ -75,6 +75,7 @@ classify! {
         restart: {
             scope => "scope",
             name => "name",
+            site => "site",
             namespace => "namespace",
             backup => "backup",
             watchdog => "watchdog",
@@ -310,6 +311,9 @@ fn endpoints(old: &Option<LeaderAddress>, new: &Option<LeaderAddress>, keys: &mu
 fn witness_identity(old: &MemberOptions, new: &MemberOptions, keys: &mut Keys) {
     if (&old.namespace, &old.scope, &old.name) != (&new.namespace, &new.scope, &new.name) {
         keys.insert("namespace, scope or name");
+    }
+    if old.site != new.site {
+        keys.insert("site");
     }
 }
 

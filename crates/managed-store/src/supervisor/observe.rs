@@ -128,6 +128,7 @@ impl Running {
             random: random(),
             me: options.name.clone(),
             role: (state.role)(),
+            site: options.site.clone(),
             listed: listed.into_iter().map(|agent| agent.name).collect(),
             peer_url: options.peer_url(),
             record: state.saved.record,

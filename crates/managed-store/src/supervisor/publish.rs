@@ -80,6 +80,7 @@ impl Publisher {
 pub(super) fn report(options: &MemberOptions, role: Role, record: Record) -> Report {
     Report {
         role,
+        site: options.site.clone(),
         listed: options
             .access
             .listed()

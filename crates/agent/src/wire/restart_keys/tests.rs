@@ -14,7 +14,7 @@ use std::path::Path;
 /// Keys that require a restart, each with a value that differs from `base`.
 fn restart_cases() -> Value {
     json!({
-        "scope": "other", "name": "other", "namespace": "/other",
+        "scope": "other", "name": "other", "site": "other", "namespace": "/other",
         "restapi.listen": "127.0.0.1:1", "restapi.connect_address": "other:1",
         "restapi.request_queue_size": 7,
         "log.type": "plain", "log.dir": "/other", "log.file_size": 7, "log.file_num": 7,
