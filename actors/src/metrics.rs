@@ -111,6 +111,7 @@ mod tests {
             leader: Some("a".into()),
             candidate: None,
             schedule: None,
+            site: None,
         });
         let cluster = Arc::new(Cluster {
             leader,

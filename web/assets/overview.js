@@ -28,6 +28,18 @@ function renderStore(store) {
   renderAnswer("store", store);
   replaceIfChanged($("store-members"), store.members.map((member) => storeMember(member, store)));
 }
+function siteLoss({name, members, answer, text}) {
+  const item = element("li", `${name} (${members.join(", ")}): ${text}`, answer === "no" ? "bad" : "");
+  item.dataset.site = name;
+  return item;
+}
+// The card exists only with two or more sites.
+function renderSites(sites) {
+  if (!sites) return $("sites")?.remove();
+  if (!$("sites")) $("answers").append($("sites-card").content.cloneNode(true));
+  renderAnswer("sites", sites);
+  replaceIfChanged($("site-losses"), sites.sites.map(siteLoss));
+}
 // The card exists only with a backup section.
 function renderBackups(backups) {
   if (!backups) return $("backups")?.remove();
@@ -64,6 +76,7 @@ function renderOverview() {
   const answers = {...summary, failover: {...summary.failover, text: summary.failover.text + time}};
   QUESTIONS.forEach((id) => renderAnswer(id, answers[id]));
   renderStore(summary.store);
+  renderSites(summary.sites);
   renderBackups(summary.backups);
   // The first problem is the text of the first answer, and maintenance mode has a banner.
   const others = summary.problems.slice(1).filter((problem) => problem.id !== "paused");
@@ -88,6 +101,7 @@ function renderLost(cause, lastUpdate) {
   show("lost", true);
   QUESTIONS.forEach((id) => renderAnswer(id, {answer: "unknown", text: ""}));
   if (summary?.backups) renderBackups({answer: "unknown", text: ""});
+  if (summary?.sites) renderSites({answer: "unknown", text: "", sites: []});
   if (summary?.store) renderStore({answer: "unknown", text: "", members: []});
   $("problems").replaceChildren();
   renderButtons(false);

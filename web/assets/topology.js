@@ -33,6 +33,7 @@ function memberCard(member) {
     list.append(element("dt", name), element("dd", value, cls));
   };
   line("state", member.state || "unknown", !isReachable ? "bad" : hasLostUpstream ? "dim" : levelClass(member.level));
+  line("site", member.site);
   line("left at", member.departed_at && new Date(member.departed_at).toLocaleTimeString());
   line("upstream", member.upstream && member.upstream + (hasLostUpstream ? " (unreachable)" : ""), hasLostUpstream ? "bad" : "");
   if (!isLeader(member) && isReachable) line("lag", hasLostUpstream ? "unknown" : lagText(member));
@@ -64,6 +65,7 @@ function memberItem(member, unplaced = new Set()) {
 }
 function renderTopology() {
   const standbys = summary.members.filter((member) => !isLeader(member) && !member.departed_at);
+  standbys.sort((one, other) => (one.site || "").localeCompare(other.site || ""));
   const cascades = (member) => standbys.some((other) => other.name === member.upstream);
   const unplaced = new Set(standbys), items = [];
   for (const member of [...standbys.filter((member) => !cascades(member)), ...standbys]) {

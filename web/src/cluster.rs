@@ -22,6 +22,7 @@ pub struct MemberView<'a> {
     pub state: &'a str,
     pub api_url: Option<&'a str>,
     pub endpoint: Option<(String, u16)>,
+    pub site: Option<&'a str>,
     pub timeline: Option<Timeline>,
     /// A changed parameter requires a restart.
     pub pending_restart: bool,
@@ -122,6 +123,7 @@ fn view<'a>(
         },
         api_url: doc.api_url.as_deref(),
         endpoint: doc.endpoint(),
+        site: doc.site.as_deref(),
         timeline: doc.timeline,
         pending_restart: doc.pending_restart,
         pending_restart_reason: &doc.pending_restart_reason,
@@ -167,7 +169,7 @@ fn scheduled_switchover(cluster: &Cluster) -> Option<ScheduledSwitchover> {
     Some(ScheduledSwitchover {
         at: text.clone(),
         from: key.leader.clone(),
-        to: key.candidate.clone(),
+        to: key.target(),
     })
 }
 
@@ -187,6 +189,7 @@ fn entry(member: &MemberView, read_at: WallTime) -> ClusterMember {
         api_url: member.api_url.map(str::to_owned),
         host,
         port,
+        site: member.site.map(str::to_owned),
         timeline: member.timeline,
         pending_restart: member.pending_restart,
         pending_restart_reason: pending_parameters(

@@ -1,15 +1,17 @@
 //! `GET /explain`: the reason for the node's current decision, and the failover candidates. The
 //! coordinator recomputes its decision for each request, so concurrency is limited to protect it.
 
+use crate::operations::State;
 use crate::query::Parameters;
 use crate::requests::{SharedRequests, ask};
 use crate::response::Response;
+use crate::site_loss::{Placement, leader_site};
 use crate::summary::election_obstacle;
 use actix_web::http::StatusCode;
 use pgherd_api::Field;
 use pgherd_api::explain::Explanation;
 use pgherd_messages::explain::RequestExplanation;
-use pgherd_types::MemberName;
+use pgherd_types::{Member, NodeStatus, site};
 use std::time::Duration;
 use tokio::sync::Semaphore;
 
@@ -17,21 +19,97 @@ use tokio::sync::Semaphore;
 const EXPLAIN_TIMEOUT: Duration = Duration::from_secs(2);
 static PERMITS: Semaphore = Semaphore::const_new(2);
 
-pub async fn response(
-    query: &str,
-    leader: Option<&MemberName>,
+/// The parameter `if`.
+#[derive(PartialEq, Debug)]
+enum Condition {
+    LeaderLost,
+    SiteLost(String),
+}
+
+pub async fn response(query: &str, status: &NodeStatus, requests: &SharedRequests) -> Response {
+    let explained = match read(query) {
+        Err(cause) => Err(Response::error(StatusCode::BAD_REQUEST, &cause)),
+        Ok(None) => of_leader(RequestExplanation::CURRENT, status, requests).await,
+        Ok(Some(Condition::LeaderLost)) => {
+            of_leader(RequestExplanation::without_leader(None), status, requests).await
+        }
+        Ok(Some(Condition::SiteLost(site))) => of_site(&site, status, requests).await,
+    };
+    explained.map_or_else(|error| error, |it| Response::json(StatusCode::OK, &it))
+}
+
+async fn of_leader(
+    request: RequestExplanation,
+    status: &NodeStatus,
     requests: &SharedRequests,
-) -> Response {
-    let request = match read(query) {
-        Ok(request) => request,
-        Err(cause) => return Response::error(StatusCode::BAD_REQUEST, &cause),
+) -> Result<Explanation, Response> {
+    let leader = status
+        .cluster
+        .as_ref()
+        .and_then(|(it, _)| it.leader.as_ref());
+    let store = crate::store::status(requests);
+    let obstacle = store.and_then(|store| election_obstacle(&store, leader?.name.as_str()));
+    Ok(with_obstacle(
+        explanation(request, requests).await?,
+        obstacle,
+    ))
+}
+
+/// An election takes place only if the leader is in the lost site.
+async fn of_site(
+    site: &str,
+    status: &NodeStatus,
+    requests: &SharedRequests,
+) -> Result<Explanation, Response> {
+    let Some((cluster, _)) = status
+        .cluster
+        .as_ref()
+        .filter(|_| status.dcs_lost_since.is_none())
+    else {
+        let text = format!(
+            "{} is unreachable; hint: query another member",
+            status.store
+        );
+        return Err(Response::error(StatusCode::SERVICE_UNAVAILABLE, &text));
+    };
+    let request = match leader_site(cluster) == Some(site) {
+        true => RequestExplanation::without_leader(Some(site.to_owned())),
+        false => RequestExplanation::CURRENT,
+    };
+    let mut explained = explanation(request, requests).await?;
+    let leader = cluster.leader.as_ref().map(|key| &key.name);
+    let is_standby = |it: &&Member| {
+        Some(&it.name) != leader && it.doc.state == "running" && !cluster.is_deposed(it)
     };
     let store = crate::store::status(requests);
-    let obstacle = store.and_then(|store| election_obstacle(&store, leader?.as_str()));
-    match explanation(request, requests).await {
-        Ok(explanation) => Response::json(StatusCode::OK, &with_obstacle(explanation, obstacle)),
-        Err(response) => response,
+    let placement = Placement {
+        cluster,
+        settings: &status.settings,
+        store: store.as_ref(),
+        standbys: cluster.members.values().filter(is_standby).collect(),
+        election: Some(&explained),
+    };
+    if !placement.sites().contains_key(site) {
+        let text = format!("if=site-lost={site}: no member is in that site; hint: see pgherd list");
+        return Err(Response::error(StatusCode::BAD_REQUEST, &text));
     }
+    let outcome = Some(placement.outcome(site).text);
+    let is_lost = |name: &str| cluster.members_in(site).any(|it| it.name.as_str() == name);
+    explained.members.retain(|it| !is_lost(it.name.as_str()));
+    Ok(Explanation {
+        condition: Some(format!("site-lost={site}")),
+        decision: None,
+        outcome,
+        ..explained
+    })
+}
+
+/// The election after the loss of the leader's site; `None` if the leader has no site.
+pub async fn site_election(state: &State) -> Option<Explanation> {
+    let status = state.status.load_full();
+    let site = leader_site(&status.cluster.as_ref()?.0)?;
+    let request = RequestExplanation::without_leader(Some(site.to_owned()));
+    explanation(request, &state.requests).await.ok()
 }
 
 /// The kernel assumes that the DCS survives the leader. Without the store, no takeover is possible.
@@ -61,11 +139,15 @@ pub async fn explanation(
     ask(requests, |r| &r.explain, request, EXPLAIN_TIMEOUT).await
 }
 
-fn read(query: &str) -> Result<RequestExplanation, String> {
-    match Parameters::parse(query)?.get("if") {
-        None => Ok(RequestExplanation { leader_lost: false }),
-        Some("leader-lost") => Ok(RequestExplanation { leader_lost: true }),
-        Some(other) => Err(format!("if={other}: must be leader-lost")),
+fn read(query: &str) -> Result<Option<Condition>, String> {
+    let parameters = Parameters::parse(query)?;
+    let Some(text) = parameters.get("if") else {
+        return Ok(None);
+    };
+    match text.strip_prefix("site-lost=") {
+        Some(name) if site::validate(name).is_ok() => Ok(Some(Condition::SiteLost(name.into()))),
+        None if text == "leader-lost" => Ok(Some(Condition::LeaderLost)),
+        _ => Err(format!("if={text}: must be leader-lost or site-lost=NAME")),
     }
 }
 
@@ -75,13 +157,13 @@ mod tests {
 
     #[actix_rt::test]
     async fn unknown_conditions_are_rejected_and_a_missing_coordinator_yields_503() {
-        assert_eq!(read(""), Ok(RequestExplanation { leader_lost: false }));
-        assert_eq!(
-            read("if=leader-lost&x=1"),
-            Ok(RequestExplanation { leader_lost: true })
-        );
-        let requests = SharedRequests::default();
-        assert_eq!(response("if=rain", None, &requests).await.code, 400);
-        assert_eq!(response("", None, &requests).await.code, 503);
+        assert_eq!(read(""), Ok(None));
+        assert_eq!(read("if=leader-lost&x=1"), Ok(Some(Condition::LeaderLost)));
+        let site = Condition::SiteLost("dc 1".into());
+        assert_eq!(read("if=site-lost=dc%201"), Ok(Some(site)));
+        let (status, requests) = (NodeStatus::default(), SharedRequests::default());
+        for (query, code) in [("if=rain", 400), ("if=site-lost=", 400), ("", 503)] {
+            assert_eq!(response(query, &status, &requests).await.code, code);
+        }
     }
 }

@@ -35,6 +35,7 @@ pub mod requests;
 pub mod response;
 pub mod routes;
 pub mod server_time;
+mod site_loss;
 mod slots;
 mod stand_in;
 pub mod status;

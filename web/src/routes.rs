@@ -263,12 +263,7 @@ async fn respond(request: &HttpRequest, payload: web::Payload, state: &State) ->
         Some(Reading::Metrics) => metrics(state),
         Some(Reading::Explain) => {
             let status = state.status.load_full();
-            let leader = status
-                .cluster
-                .as_ref()
-                .and_then(|(it, _)| it.leader.as_ref());
-            let leader = leader.map(|key| &key.name);
-            explain::response(request.query_string(), leader, &state.requests).await
+            explain::response(request.query_string(), &status, &state.requests).await
         }
         _ => {
             if reading == Some(Reading::Status) && looks_now(request) {

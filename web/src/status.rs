@@ -91,6 +91,7 @@ fn static_fields(status: &NodeStatus, now: Instant) -> Status {
         failsafe_mode_is_active: Field::or_absent(status.failsafe_active.then_some(true)),
         dcs_last_seen: status.dcs_last_seen.0 / 1000,
         tags: tags(&status.tags.shown),
+        site: status.site.clone(),
         database_system_identifier: status.system_id.map(|id| id.to_string()),
         patroni: Field::Valid(Identity {
             version: Some(COMPATIBLE_VERSION.to_owned()),

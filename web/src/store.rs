@@ -55,6 +55,7 @@ pub(crate) mod tests {
             healthy: !down.contains(name),
             version: None,
             role: None,
+            site: None,
         };
         let spare = (voters.len() - down.len()).checked_sub(voters.len() / 2 + 1);
         let is_down = |name: &&str| Problem::warning("store_member_down", *name);

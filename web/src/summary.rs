@@ -49,8 +49,9 @@ pub async fn response(state: &State) -> Response {
         Ok(survey) => survey,
         Err(response) => return response,
     };
-    let request = RequestExplanation { leader_lost: true };
+    let request = RequestExplanation::without_leader(None);
     let prediction = crate::explain::explanation(request, &state.requests).await;
+    let site_election = crate::explain::site_election(state).await;
     let (status, now) = (state.status.load_full(), pgherd_clock::boottime());
     let own = serde_json::from_str(&crate::status::text(&status, now)).unwrap_or_default();
     survey.insert(status.name.clone(), Probe::Responded(Arc::new(own)));
@@ -60,6 +61,7 @@ pub async fn response(state: &State) -> Response {
         status: &status,
         survey: &survey,
         prediction: prediction.as_ref().ok(),
+        site_election: site_election.as_ref(),
         store: crate::store::status(&state.requests).as_ref(),
         departures: &departures::recent(&state.feed, wall),
         phase_age: cluster.and_then(|(it, _)| cluster_operation::phase_age(&state.feed, it, wall)),

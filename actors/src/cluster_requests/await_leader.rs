@@ -97,8 +97,10 @@ impl Awaited {
         }
     }
 
+    /// The leader replaces a requested site by a candidate.
     fn is_ours(&self, key: &FailoverKey) -> bool {
-        (&key.leader, &key.candidate) == (&self.asked.leader, &self.asked.candidate)
+        key.leader == self.asked.leader
+            && (key.candidate == self.asked.candidate || self.asked.site.is_some())
     }
 
     fn succeeded(&self, leader: &MemberName) -> Reply {

@@ -104,6 +104,7 @@ fn key_of(request: &RequestFailover) -> FailoverKey {
         mod_revision: Revision::default(),
         leader: request.leader.clone(),
         candidate: request.candidate.clone(),
+        site: request.site.clone(),
         schedule: request.scheduled_at.clone().map(|moment| Schedule::At {
             at: moment.at,
             text: moment.text,
@@ -141,7 +142,16 @@ fn candidates<'a>(
     let others = cluster
         .members
         .values()
-        .filter(|member| Some(&member.name) != leader);
+        .filter(|member| Some(&member.name) != leader)
+        .filter(|member| request.site.is_none() || request.site == member.doc.site);
+    if let Some(site) = request
+        .site
+        .as_ref()
+        .filter(|_| others.clone().count() == 0)
+    {
+        let text = format!("switchover is not possible: can not find members in site {site}");
+        return Err(Reply::new(412, text));
+    }
     let able: Vec<_> = others.filter(|member| synchronous(&member.name)).collect();
     let only_synchronous = switchover && cluster.sync.active_in(settings.sync_mode()).is_some();
     let no_candidate = if only_synchronous {
@@ -318,6 +328,7 @@ mod tests {
                 leader: leader.map(Into::into),
                 candidate: candidate.map(Into::into),
                 scheduled_at: None,
+                site: None,
             };
             let cluster = cluster(Some("a"), members);
             let found = candidates(&request, &cluster, &Settings::default());
@@ -328,6 +339,7 @@ mod tests {
             leader: Some("a".into()),
             candidate: None,
             scheduled_at: None,
+            site: None,
         };
         let leaderless = candidates(
             &request,
@@ -393,6 +405,7 @@ mod tests {
                 leader,
                 candidate: candidate.map(Into::into),
                 scheduled_at: None,
+                site: None,
             };
             let active = Cluster {
                 sync: key(Some("a")),
@@ -459,6 +472,7 @@ mod tests {
                 leader: leader.map(Into::into),
                 candidate: Some("b".into()),
                 scheduled_at: None,
+                site: None,
             };
             let report = PeerReport {
                 name: "b".into(),

@@ -16,18 +16,19 @@ impl Handler<RequestExplanation> for Coordinator {
     type Result = MessageResult<RequestExplanation>;
 
     fn handle(&mut self, request: RequestExplanation, _: &mut Self::Context) -> Self::Result {
-        MessageResult(self.explanation(request.leader_lost, pgherd_clock::now()))
+        MessageResult(self.explanation(&request, pgherd_clock::now()))
     }
 }
 
 impl Coordinator {
-    fn explanation(&self, leader_lost: bool, now: Now) -> Explanation {
-        let kernel = &self.kernel;
+    fn explanation(&self, request: &RequestExplanation, now: Now) -> Explanation {
+        let (kernel, leader_lost) = (&self.kernel, request.leader_lost);
         let current = kernel.predict(now);
         let status = kernel.status(&current.reason, now);
-        let (decision, members) = match leader_lost {
-            false => (Some(current), kernel.candidates(now)),
-            true => (kernel.predict_without_leader(now), kernel.successors(now)),
+        let (decision, members) = match (leader_lost, &request.lost_site) {
+            (false, _) => (Some(current), kernel.candidates(now)),
+            (true, None) => (kernel.predict_without_leader(now), kernel.successors(now)),
+            (true, Some(site)) => (None, kernel.successors_outside(site, now)),
         };
         let next = members
             .iter()
@@ -45,6 +46,7 @@ impl Coordinator {
                 .map(|member| self.explained_member(member))
                 .collect(),
             obstacle: Field::Absent,
+            outcome: None,
             next_leader: leader_lost.then_some(next),
             lease: leader_lost.then(|| {
                 let cause = kernel.early_failover_obstacle();
@@ -164,7 +166,7 @@ fn cluster(kernel: &Node) -> Value {
         let name = |name: &Option<pgherd_types::MemberName>| {
             name.as_ref().map(|name| name.as_str().to_owned())
         };
-        json!({"from": name(&key.leader), "to": name(&key.candidate)})
+        json!({"from": name(&key.leader), "to": key.target()})
     });
     json!({
         "leader": cluster.leader.as_ref().map(|leader| leader.name.as_str()),

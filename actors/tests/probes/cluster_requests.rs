@@ -250,6 +250,7 @@ fn switchover(candidate: Option<&str>) -> RequestFailover {
         leader: Some("a".into()),
         candidate,
         scheduled_at: None,
+        site: None,
     }
 }
 
@@ -259,6 +260,7 @@ fn failover(candidate: &str) -> RequestFailover {
         leader: None,
         candidate: Some(candidate.into()),
         scheduled_at: None,
+        site: None,
     }
 }
 
@@ -438,6 +440,7 @@ async fn a_switchover_can_be_scheduled_and_cancelled() {
             leader: Some("a".into()),
             candidate: None,
             schedule: None,
+            site: None,
         })
     });
     assert_eq!(
@@ -470,6 +473,7 @@ async fn a_fresh_read_takes_precedence_over_the_published_status() {
         leader: Some("a".into()),
         candidate: None,
         schedule,
+        site: None,
     };
     let config = Some(ConfigKey {
         mod_revision: Revision::new(301),

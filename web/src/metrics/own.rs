@@ -19,6 +19,12 @@ pub fn put(page: &mut Page, status: &NodeStatus, now: Instant) {
         "Value is 1; the label is the reason id of the current decision.",
         [(reason, 1.0)],
     );
+    let site = status.site.as_deref();
+    page.gauges(
+        "pgherd_site",
+        "Value is 1; the label is the site of this node.",
+        site.map(|site| (vec![("site", site)], 1.0)),
+    );
     put_leadership(page, status, now);
     put_times(page, status, now);
     put_counts(page, status);

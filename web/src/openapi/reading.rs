@@ -110,8 +110,8 @@ pub fn described(reading: Reading) -> Described {
         )
         .with(vec![query(
             "if",
-            "explain what would happen in this case",
-            one_of(&["leader-lost"]),
+            "explain what would happen in this case: leader-lost or site-lost=NAME",
+            text_like("^(leader-lost|site-lost=.+)$"),
         )]),
         Reading::Summary => summary(),
         Reading::Store => store(),

@@ -4,7 +4,7 @@
 use super::{body, moment};
 use crate::response::Response;
 use pgherd_messages::cluster_requests::RequestFailover;
-use pgherd_types::{MemberName, Settings, WallTime};
+use pgherd_types::{MemberName, Settings, WallTime, site};
 use serde_json::{Map, Value};
 use std::time::Duration;
 
@@ -17,6 +17,7 @@ pub fn read(
 ) -> Result<RequestFailover, Response> {
     let leader = name(fields, "leader")?;
     let candidate = name(fields, "candidate")?.or(name(fields, "member")?);
+    let site = site(fields)?.filter(|_| candidate.is_none());
     let schedule = fields
         .get("scheduled_at")
         .filter(|at| !at.is_null() && *at != "");
@@ -64,6 +65,7 @@ pub fn read(
         action,
         leader,
         candidate,
+        site,
         scheduled_at,
     })
 }
@@ -80,6 +82,15 @@ fn name(fields: &Map<String, Value>, key: &str) -> Result<Option<MemberName>, Re
             .filter(|name| !name.is_empty())
             .map(MemberName::from)),
         Some(_) => Err(body::bad(&format!("{key}: must be the name of a member"))),
+    }
+}
+
+fn site(fields: &Map<String, Value>) -> Result<Option<String>, Response> {
+    match fields.get("site") {
+        None | Some(Value::Null) => Ok(None),
+        Some(Value::String(name)) if name.is_empty() => Ok(None),
+        Some(Value::String(name)) if site::validate(name).is_ok() => Ok(Some(name.clone())),
+        Some(_) => Err(body::bad("site: must be the name of a site")),
     }
 }
 
@@ -214,6 +225,7 @@ mod tests {
                 leader: leader.map(Into::into),
                 candidate: candidate.map(Into::into),
                 scheduled_at,
+                site: None,
             };
         let later = Moment {
             at: WallTime(NOW.0 + 12 * 3_600_000),

@@ -109,6 +109,7 @@ pub fn replica() -> NodeStatus {
             text: "no action. I am (pg2), a secondary".into(),
         },
         counts: Counts::default(),
+        site: None,
     }
 }
 

@@ -5,12 +5,13 @@ use super::observed::{Observed, ObservedMember};
 use super::{
     backup, cluster_operation, data_loss, failover, failover_time, health, local_commits, store,
 };
+use crate::site_loss::Placement;
 use pgherd_api::Field;
 use pgherd_api::cluster::ClusterMember;
 use pgherd_api::explain::Explanation;
 use pgherd_api::summary::{
-    Answer, DEPARTED, DepartedMember, Level, PresentMember, Problem, Summary, SummaryMember,
-    Verdict,
+    Answer, DEPARTED, DepartedMember, Level, PresentMember, Problem, SitesSummary, Summary,
+    SummaryMember, Verdict,
 };
 use pgherd_messages::member_survey::Survey;
 use pgherd_messages::store_manager::StoreStatus;
@@ -24,6 +25,8 @@ pub struct Inputs<'a> {
     /// The election that would follow the loss of the leader; `None` if the coordinator did not
     /// respond.
     pub prediction: Option<&'a Explanation>,
+    /// The same after the loss of the leader's whole site, if it has one.
+    pub site_election: Option<&'a Explanation>,
     /// `None` with an external DCS.
     pub store: Option<&'a StoreStatus>,
     pub departures: &'a Departures,
@@ -97,6 +100,7 @@ pub fn summary(inputs: &Inputs) -> Summary {
         data_loss,
         local_commits,
         store,
+        sites: sites(&observed, inputs.site_election),
         backups: backup::verdict(cluster),
         members: present.chain(departed).map(Into::into).collect(),
         problems,
@@ -104,6 +108,19 @@ pub fn summary(inputs: &Inputs) -> Summary {
         operation: cluster_operation::summary(cluster),
         failovers: document.pgherd.failovers,
     }
+}
+
+fn sites(observed: &Observed, election: Option<&Explanation>) -> Option<SitesSummary> {
+    observed.serving_leader()?;
+    let standbys = observed.standbys().filter(|member| member.is_running());
+    let placement = Placement {
+        cluster: observed.cluster,
+        settings: &observed.status.settings,
+        store: observed.store,
+        standbys: standbys.map(|member| member.key).collect(),
+        election,
+    };
+    placement.summary()
 }
 
 fn present_member(
@@ -155,6 +172,7 @@ pub fn without_cluster(
         data_loss: unknown(cause),
         local_commits: Vec::new(),
         store: store.map(store::summary),
+        sites: None,
         backups: None,
         problems,
         pause: false,

@@ -8,7 +8,8 @@ use pgherd_api::summary::{Answer, Level, Verdict};
 use pgherd_types::{Upgrade, UpgradePhase};
 
 /// The reasons of members that are eligible but rank behind another member.
-const OUTRANKED: [&str; 5] = [
+const OUTRANKED: [&str; 6] = [
+    "PeerInPreferredSite",
     "PeerAhead",
     "PeerHasSlots",
     "PeerPreferred",

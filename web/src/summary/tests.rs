@@ -106,6 +106,7 @@ impl Case {
             obstacle: Default::default(),
             next_leader: None,
             lease: Some(self.lease.clone()),
+            outcome: None,
         };
         summary(&Inputs {
             status: &self.status,
@@ -115,6 +116,7 @@ impl Case {
             departures: &self.departures,
             phase_age: self.phase_age,
             now: NOW,
+            site_election: None,
         })
     }
 }

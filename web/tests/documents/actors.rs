@@ -81,7 +81,7 @@ fn fencing_vote(request: RequestFencingVote) -> Result<FencingVote, VoteRefusal>
     })
 }
 
-fn explanation(RequestExplanation { leader_lost }: RequestExplanation) -> Explanation {
+fn explanation(RequestExplanation { leader_lost, .. }: RequestExplanation) -> Explanation {
     let reason = || ExplainedReason {
         id: "Acquiring".into(),
         text: "acquiring the leader lock".into(),
@@ -118,6 +118,7 @@ fn explanation(RequestExplanation { leader_lost }: RequestExplanation) -> Explan
         })
         .filter(|_| leader_lost),
         obstacle: Default::default(),
+        outcome: None,
     }
 }
 
@@ -139,6 +140,7 @@ fn store() -> StoreStatus {
         healthy: true,
         version: Some("3.5.1".into()),
         role: Some(Role::Primary),
+        site: None,
     };
     let absent = MemberStatus {
         name: "w1".into(),
@@ -147,6 +149,7 @@ fn store() -> StoreStatus {
         healthy: false,
         version: None,
         role: None,
+        site: None,
     };
     StoreStatus {
         id: Some("f0".into()),

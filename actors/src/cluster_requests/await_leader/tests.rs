@@ -14,6 +14,7 @@ fn key(mod_revision: i64, leader: Option<&str>, candidate: Option<&str>) -> Fail
         leader: leader.map(Into::into),
         candidate: candidate.map(Into::into),
         schedule: None,
+        site: None,
     }
 }
 
@@ -57,6 +58,7 @@ fn awaited(action: &'static str, candidate: Option<&str>) -> Awaited {
         leader,
         candidate: candidate.map(Into::into),
         scheduled_at: None,
+        site: None,
     };
     let asked = FailoverKey {
         leader: request.leader.clone(),

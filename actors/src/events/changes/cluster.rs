@@ -208,7 +208,7 @@ fn manual(before: &Cluster, after: &Cluster, happened: &mut Vec<Happening>) {
             ) => Some(text.clone()),
             None => None,
         };
-        Some(json!({"from": name(&key.leader), "to": name(&key.candidate), "at": at}))
+        Some(json!({"from": name(&key.leader), "to": key.target(), "at": at}))
     };
     match (shown(before), shown(after)) {
         (was, is) if was == is => {}

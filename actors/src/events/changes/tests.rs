@@ -247,6 +247,7 @@ fn the_dcs_members_and_keys() {
             leader: Some("a".into()),
             candidate: Some("b".into()),
             schedule: None,
+            site: None,
         });
     });
     let happened = events_of([usual(0), asked, usual(20)]);

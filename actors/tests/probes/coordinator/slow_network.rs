@@ -83,7 +83,7 @@ async fn a_leader_with_a_slow_network_suggests_a_candidate_and_continues() {
     let kernel = kernel(&cluster, begun);
     let (coordinator, _orders) = start(kernel, config, &fence(), &std::env::temp_dir());
     let explained = async || {
-        let question = RequestExplanation { leader_lost: false };
+        let question = RequestExplanation::CURRENT;
         let explanation = coordinator.send(question).await.expect("a coordinator");
         let action = explanation.decision.expect("a decision").action.to_string();
         let mut facts = explanation.facts.into_iter();
