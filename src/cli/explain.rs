@@ -9,6 +9,7 @@ use clap::{Args, ValueEnum};
 use pgherd_api::explain::{ExplainedMember, Explanation, Fact, LeaseWait};
 use pgherd_api::{Text, Verbatim};
 use pgherd_api_client::{RESPONSE_TIMEOUT, Request};
+use pgherd_types::site;
 use serde_json::Value;
 
 /// The line width if the output is not a terminal.
@@ -23,18 +24,26 @@ pub struct ExplainArguments {
     /// Name of the member [default: the leader, or any reachable member].
     #[arg(value_name = "MEMBER")]
     member: Option<String>,
-    /// Explain what would happen under a hypothetical condition.
-    #[arg(long = "if", value_enum, value_name = "CONDITION")]
-    condition: Option<Condition>,
+    /// Explain what would happen if the leader or a whole site failed now: `leader-lost` or
+    /// `site-lost=NAME`.
+    #[arg(long = "if", value_parser = condition, value_name = "CONDITION")]
+    condition: Option<String>,
     /// Output format.
     #[arg(short, long, value_enum, default_value = "pretty")]
     format: Format,
 }
 
-#[derive(Clone, Copy, PartialEq, Eq, Debug, ValueEnum)]
-enum Condition {
-    /// The leader fails now.
-    LeaderLost,
+/// Returns the condition as it appears in a URL.
+fn condition(text: &str) -> Result<String, String> {
+    match text.strip_prefix("site-lost=") {
+        Some(name) => {
+            site::validate(name).map_err(|cause| format!("the name of the site {cause}"))?;
+            let encoded: String = name.bytes().map(|byte| format!("%{byte:02X}")).collect();
+            Ok(format!("site-lost={encoded}"))
+        }
+        None if text == "leader-lost" => Ok(text.to_owned()),
+        None => Err("must be leader-lost or site-lost=NAME".to_owned()),
+    }
 }
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug, ValueEnum)]
@@ -47,9 +56,9 @@ enum Format {
 
 pub async fn explain(session: &Session<'_>, arguments: &ExplainArguments) -> Outcome {
     let scope = session.scope(arguments.cluster.as_ref())?;
-    let path = match arguments.condition {
-        None => "/explain",
-        Some(Condition::LeaderLost) => "/explain?if=leader-lost",
+    let path = &match &arguments.condition {
+        None => "/explain".to_owned(),
+        Some(condition) => format!("/explain?if={condition}"),
     };
     let members = diagnosed_members::find(session, &scope, arguments.member.as_ref()).await?;
     let members: Vec<_> = members.iter().collect();
@@ -100,7 +109,10 @@ fn width(session: &Session<'_>) -> usize {
 /// The conclusion, then the members, then the facts.
 fn text(document: &Explanation, width: usize) -> String {
     let decision = decision(document);
+    let outcome = document.outcome.as_ref();
+    let outcome = outcome.map(|text| format!("If the site is lost: {}.", plain(&text.into())));
     let conclusion = match document.condition.is_some() {
+        true if outcome.is_some() => [outcome, None, None],
         true => [
             Some(failover(document)),
             document

@@ -5,7 +5,7 @@ use super::members::{members_json, members_table, members_tsv, members_yaml, top
 use super::schedule;
 use super::session::Session;
 use clap::{Args, ValueEnum};
-use pgherd_types::Cluster;
+use pgherd_types::{Cluster, Member};
 use std::time::Duration;
 
 #[derive(Args)]
@@ -19,6 +19,9 @@ pub struct ListArguments {
     /// Always show the columns for restarts and tags, and which members run pgherd.
     #[arg(short, long)]
     extended: bool,
+    /// Show only the members in this site.
+    #[arg(long, value_name = "NAME")]
+    site: Option<String>,
     /// Print the local time above the table.
     #[arg(short, long)]
     timestamp: bool,
@@ -85,7 +88,7 @@ pub async fn list(session: &Session<'_>, arguments: &ListArguments) -> Outcome {
             members_text(
                 session,
                 scope,
-                cluster,
+                (cluster, arguments.site.as_deref()),
                 arguments.format,
                 arguments.extended,
             )
@@ -106,18 +109,22 @@ pub async fn topology(session: &Session<'_>, arguments: &TopologyArguments) -> O
     .await
 }
 
+/// With a site, only its members have a row. The footer still describes the whole cluster.
 pub fn members_text(
     session: &Session,
     scope: &str,
-    cluster: &Cluster,
+    (cluster, site): (&Cluster, Option<&str>),
     format: Format,
     extended: bool,
 ) -> String {
+    let mut shown = cluster.clone();
+    let is_shown = |member: &Member| site.is_none() || member.doc.site.as_deref() == site;
+    shown.members.retain(|_, member| is_shown(member));
     match format {
-        Format::Json => members_json(scope, cluster, extended, &session.footer_lines(cluster)),
-        Format::Tsv => members_tsv(scope, cluster, extended),
-        Format::Yaml => members_yaml(scope, cluster, extended, &session.footer_lines(cluster)),
-        Format::Pretty => session.with_footer(&members_table(scope, cluster, extended), cluster),
+        Format::Json => members_json(scope, &shown, extended, &session.footer_lines(cluster)),
+        Format::Tsv => members_tsv(scope, &shown, extended),
+        Format::Yaml => members_yaml(scope, &shown, extended, &session.footer_lines(cluster)),
+        Format::Pretty => session.with_footer(&members_table(scope, &shown, extended), cluster),
     }
 }
 

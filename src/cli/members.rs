@@ -63,6 +63,11 @@ const FIELDS: &[Field] = &[
     }),
 ];
 
+/// The first column, if the members are not all in the same site.
+const SITE: &Field = &field("Site", "Site", Align::Left, |r| {
+    r.member.site.map_or(Value::Null, |it| printable(it).into())
+});
+
 /// Columns that are shown with `--extended`, or if any member has a value.
 const EXTENDED: &[Field] = &[
     field("Pending restart", "Pending restart", Align::Left, |r| {
@@ -245,7 +250,13 @@ fn rows<'a>(cluster: &'a Cluster) -> Vec<Row<'a>> {
             member: member.clone(),
         })
     };
-    members.iter().filter_map(row).collect()
+    let mut rows: Vec<_> = members.iter().filter_map(row).collect();
+    rows.sort_by_key(|row| row.member.site);
+    rows
+}
+
+fn sites<'a>(rows: &[Row<'a>]) -> BTreeSet<Option<&'a str>> {
+    rows.iter().map(|row| row.member.site).collect()
 }
 
 fn fields(rows: &[Row], extended: bool) -> Vec<&'static Field> {
@@ -253,8 +264,9 @@ fn fields(rows: &[Row], extended: bool) -> Vec<&'static Field> {
     let agent = (extended && rows.iter().any(|row| row.doc.pgherd.is_some())).then_some(AGENT);
     let extended = EXTENDED.iter().filter(|field| extended || has_value(field));
     let own = OWN.iter().filter(has_value);
-    FIELDS
-        .iter()
+    let site = (sites(rows).len() > 1).then_some(SITE);
+    site.into_iter()
+        .chain(FIELDS)
         .chain(extended)
         .chain(own)
         .chain(agent)
@@ -277,9 +289,10 @@ pub fn topology_table(scope: &str, cluster: &Cluster) -> Table<'static> {
         .filter_map(|(depth, name)| Some((*depth, rows.remove(name)?)));
     let (depths, rows): (Vec<usize>, Vec<Row>) = ordered.unzip();
     let mut table = table(scope, cluster, &rows, false);
+    let name = usize::from(sites(&rows).len() > 1);
     for (row, depth) in table.rows.iter_mut().zip(depths) {
         if let Some(indent) = depth.checked_sub(1) {
-            row[0] = format!("{}+ {}", "  ".repeat(indent), row[0]);
+            row[name] = format!("{}+ {}", "  ".repeat(indent), row[name]);
         }
     }
     table
@@ -303,7 +316,9 @@ fn tree(cluster: &Cluster) -> Vec<(usize, &str)> {
         named.or_else(|| leader.cloned())
     };
     let mut below: BTreeMap<Option<MemberName>, Vec<&MemberName>> = BTreeMap::new();
-    for member in cluster.members.values() {
+    let mut by_site: Vec<_> = cluster.members.values().collect();
+    by_site.sort_by_key(|member| &member.doc.site);
+    for member in by_site {
         below.entry(source(member)).or_default().push(&member.name);
     }
     let mut open: Vec<_> = below
@@ -343,8 +358,12 @@ fn table(scope: &str, cluster: &Cluster, rows: &[Row], extended: bool) -> Table<
         other if field.name == "Pending restart reason" => without_long_lines(&plain(&other)),
         other => plain(&other),
     };
+    let site = match Vec::from_iter(sites(rows))[..] {
+        [Some(only)] => format!("Site: {}, ", printable(only)),
+        _ => String::new(),
+    };
     Table {
-        title: format!(" Cluster: {scope} ({}) ", system_id(cluster)),
+        title: format!(" {site}Cluster: {scope} ({}) ", system_id(cluster)),
         columns: fields.iter().map(|field| field.column.clone()).collect(),
         rows: rows
             .iter()
@@ -419,10 +438,11 @@ fn scheduled_switchover(cluster: &Cluster) -> Option<Vec<String>> {
         return None;
     };
     let line = |label: &str, value: &str| format!("{label:>24}: {value}");
-    let parts = [("from", &key.leader), ("to", &key.candidate)];
+    let from = key.leader.as_ref().map(ToString::to_string);
+    let parts = [("from", from), ("to", key.target())];
     let parts = parts
         .iter()
-        .filter_map(|(label, name)| Some(line(label, name.as_ref()?.as_str())));
+        .filter_map(|(label, name)| Some(line(label, name.as_ref()?)));
     Some(
         [line("Switchover scheduled at", text)]
             .into_iter()

@@ -24,7 +24,7 @@ pub async fn remove(session: &Session<'_>, arguments: &RemoveArguments) -> Outco
     console.print(members_text(
         session,
         scope,
-        &cluster,
+        (&cluster, None),
         arguments.format,
         false,
     ))?;

@@ -242,6 +242,16 @@ fn text(summary: &Summary) -> String {
     lines.extend(time.map(|it| row("Failover time", &it.text)));
     lines.push(data_loss);
     lines.extend(store.map(|store| row("Store", &store.text)));
+    if let Some(sites) = &summary.sites {
+        lines.push(row("Sites", &sites.verdict.text));
+        lines.extend(sites.sites.iter().map(|site| {
+            let (members, text) = (site.members.join(", "), &site.verdict.text);
+            row(
+                "If a site is lost",
+                &format!("{} ({members}): {text}", site.name),
+            )
+        }));
+    }
     lines.extend(summary.backups.iter().map(|it| row("Backups", &it.text)));
     let operation = summary.operation.iter();
     lines.extend(operation.map(|it| row("Operation", &it.text)));

@@ -29,6 +29,9 @@ pub struct SwitchoverArguments {
     /// Name of the member to promote.
     #[arg(long, value_name = "NAME")]
     candidate: Option<String>,
+    /// Promote a member in this site, instead of a named one.
+    #[arg(long, value_name = "NAME")]
+    site: Option<String>,
     /// Time of the switchover: `now`, or a timestamp such as 2026-11-22T04:00 (local time unless it
     /// has a time zone).
     #[arg(long, value_name = "TIME")]
@@ -46,6 +49,9 @@ pub struct FailoverArguments {
     /// Name of the member to promote.
     #[arg(long, value_name = "NAME")]
     candidate: Option<String>,
+    /// Offer only the members in this site as candidates.
+    #[arg(long, value_name = "NAME")]
+    site: Option<String>,
     /// Do not prompt for confirmation.
     #[arg(long)]
     force: bool,
@@ -58,6 +64,8 @@ struct Plan<'a> {
     cluster: Cluster,
     leader: Option<MemberName>,
     candidate: Option<MemberName>,
+    /// The site to which the candidates are limited.
+    site: Option<String>,
     at: Option<Moment>,
     session: &'a Session<'a>,
 }
@@ -73,7 +81,10 @@ pub async fn switchover(session: &Session<'_>, arguments: &SwitchoverArguments) 
     let mut plan = begin(session, arguments.cluster.as_ref(), "switchover").await?;
     plan.choose_leader(arguments.leader.as_ref(), arguments.force)
         .await?;
-    plan.choose_candidate(arguments.candidate.as_ref(), arguments.force)
+    plan.choose_site(arguments.site.as_ref(), arguments.candidate.as_ref())?;
+    // The leader chooses among the members of a site.
+    let skips_prompt = arguments.force || plan.site.is_some();
+    plan.choose_candidate(arguments.candidate.as_ref(), skips_prompt)
         .await?;
     let text = match &arguments.scheduled {
         Some(text) => text.clone(),
@@ -95,6 +106,7 @@ pub async fn switchover(session: &Session<'_>, arguments: &SwitchoverArguments) 
 
 pub async fn failover(session: &Session<'_>, arguments: &FailoverArguments) -> Outcome {
     let mut plan = begin(session, arguments.cluster.as_ref(), "failover").await?;
+    plan.choose_site(arguments.site.as_ref(), arguments.candidate.as_ref())?;
     plan.choose_candidate(arguments.candidate.as_ref(), arguments.force)
         .await?;
     if plan.candidate.is_none() {
@@ -121,6 +133,7 @@ async fn begin<'a>(
         cluster,
         leader: None,
         candidate: None,
+        site: None,
         at: None,
         session,
     })
@@ -164,6 +177,41 @@ impl Plan<'_> {
         Ok(())
     }
 
+    fn choose_site(
+        &mut self,
+        site: Option<&String>,
+        candidate: Option<&String>,
+    ) -> Result<(), Stop> {
+        match site {
+            Some(_) if candidate.is_some() => Err(Stop::error(
+                "--candidate and --site are mutually exclusive options",
+            )),
+            Some(site) if self.cluster.members_in(site).next().is_none() => Err(Stop::Error(
+                format!("Site {site} does not exist in cluster {}", self.scope),
+            )),
+            _ => {
+                self.site = site.cloned();
+                Ok(())
+            }
+        }
+    }
+
+    /// A request names a site only in place of a candidate.
+    fn requested_site(&self) -> Option<String> {
+        self.site.clone().filter(|_| self.candidate.is_none())
+    }
+
+    /// The part of the confirmation that names both sites, if they differ.
+    fn change_of_site(&self) -> Option<String> {
+        let site = |name: &MemberName| self.cluster.members.get(name)?.doc.site.as_ref();
+        let from = site(self.leader_name()?)?;
+        let to = self
+            .site
+            .as_ref()
+            .or_else(|| site(self.candidate.as_ref()?))?;
+        (from != to).then(|| printable(&format!(" from site {from} to site {to}")))
+    }
+
     async fn choose_candidate(&mut self, given: Option<&String>, force: bool) -> Result<(), Stop> {
         let replicas = self
             .cluster
@@ -172,6 +220,7 @@ impl Plan<'_> {
             .filter(|member| Some(&member.name) != self.leader_name());
         let candidates: Vec<_> = replicas
             .filter(|member| member.doc.tags.allows_promotion())
+            .filter(|member| self.site.is_none() || self.site == member.doc.site)
             .map(|member| member.name.to_string())
             .collect();
         if candidates.is_empty() {
@@ -239,6 +288,7 @@ impl Plan<'_> {
             .leader_name()
             .map(|leader| format!(", demoting current leader {leader}"))
             .unwrap_or_default();
+        let demoting = self.change_of_site().unwrap_or_default() + &demoting;
         let (prompt, refusal) = match &self.at {
             Some(at) => (
                 format!(
@@ -318,6 +368,7 @@ impl Plan<'_> {
             leader: self.leader.as_ref().map(ToString::to_string),
             candidate: self.candidate.as_ref().map(ToString::to_string),
             member: None,
+            site: self.requested_site(),
             scheduled_at: self.at.as_ref().map(|at| at.text.clone()),
         };
         let wait = Duration::from_secs(2 * loop_wait_s(&self.cluster).clamp(10, 3600));
@@ -451,6 +502,7 @@ impl Plan<'_> {
             mod_revision: Revision::default(),
             leader: self.leader.clone(),
             candidate: self.candidate.clone(),
+            site: self.requested_site(),
             schedule: self.at.as_ref().map(Moment::schedule),
         };
         let guard = RevisionGuard::At(self.cluster.failover.as_ref().map(|key| key.mod_revision));

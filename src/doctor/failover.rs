@@ -44,12 +44,29 @@ pub async fn check(
             }
             Ok(summary) => {
                 report.add("failover", obstacle(&summary));
+                check_sites(&summary, report);
                 return check_local_commits(&summary, report);
             }
             Err(error) => cause = format!("{}: {error}", member.name),
         }
     }
     report.skip("failover", cause);
+}
+
+fn check_sites(summary: &Summary, report: &mut Report) {
+    let Some(sites) = &summary.sites else {
+        return;
+    };
+    if sites.verdict.answer == Answer::Yes {
+        return report.note("sites", printable(&sites.verdict.text));
+    }
+    let at_risk = sites.sites.iter();
+    let at_risk = at_risk.filter(|site| site.verdict.answer != Answer::Yes);
+    let problems = at_risk.map(|site| {
+        let text = format!("if site {} is lost: {}", site.name, site.verdict.text);
+        Problem::from_hinted(&text, "see `pgherd explain --if site-lost=NAME`")
+    });
+    report.add("sites", problems);
 }
 
 /// A deliberate setting is only noted.

@@ -187,6 +187,7 @@ pub(super) mod tests {
             listen_host: None,
             port: 2479,
             ctl: serde_json::Value::Null,
+            site: None,
         }
     }
 

@@ -45,6 +45,10 @@ pub struct ClusterArguments {
     /// Which of the listed machines this is [default: the one with this host's name or address].
     #[arg(long, requires = "cluster", value_name = "NAME")]
     name: Option<String>,
+    /// Availability zone or data center of this machine. Specify it on every machine, so that
+    /// commits wait for a standby in another site.
+    #[arg(long, requires = "cluster", value_name = "NAME", value_parser = site_name)]
+    site: Option<String>,
     /// Port of PostgreSQL [default: 5432, or the port in the join token].
     #[arg(long, requires = "cluster", value_parser = clap::value_parser!(u16).range(1..))]
     port: Option<u16>,
@@ -54,6 +58,10 @@ pub struct ClusterArguments {
     bin_dir: Option<PathBuf>,
     #[command(flatten)]
     pub backups: Box<BackupArguments>,
+}
+
+fn site_name(text: &str) -> Result<String, String> {
+    pgherd_types::site::validate(text).map(|()| text.to_owned())
 }
 
 impl ClusterArguments {
@@ -82,7 +90,10 @@ pub fn init(file: Option<&Path>, arguments: &ClusterArguments) -> Result<(), Str
     plan.backup = arguments.backups.backup()?.or(plan.backup);
     plan.from_backup = arguments.backups.source()?.or(plan.from_backup);
     plan.port = arguments.port.unwrap_or(plan.port);
-    let machine = this_machine(&plan, arguments.name.as_deref(), &host_name())?.clone();
+    let machine = Machine {
+        site: arguments.site.clone(),
+        ..this_machine(&plan, arguments.name.as_deref(), &host_name())?.clone()
+    };
     let text = match plan.is_witness(&machine) {
         true => witness_text(&plan, &machine, &user)?,
         false => database_text(&mut plan, &machine, &user, arguments)?,
@@ -242,16 +253,17 @@ fn print_next_steps(plan: &Plan, machine: &Machine, file: &Path) {
 
 /// Only the token goes to standard output, so that a script can capture it.
 fn print_token(plan: &Plan, machine: &Machine) {
-    let others = plan.machines().filter(|other| *other != machine);
+    let others = plan.machines().filter(|other| other.name != machine.name);
     let others: Vec<_> = others.map(|other| other.name.as_str()).collect();
     if others.is_empty() {
         return;
     }
     protect_redirected_output();
     eprintln!(
-        "On {}, run `sudo pgherd init --join` and paste this join token.\n\
+        "On {}, run `sudo pgherd init --join{}` and paste this join token.\n\
          Keep it secret: it contains the cluster's passwords and CA key.\n",
-        others.join(" and ")
+        others.join(" and "),
+        machine.site.as_ref().map_or("", |_| " --site NAME")
     );
     println!("{}", plan.token());
 }

@@ -25,6 +25,9 @@ pub struct Machine {
     pub name: String,
     pub host: String,
     pub rest_port: u16,
+    /// Known only for the machine that is being configured.
+    #[serde(skip)]
+    pub site: Option<String>,
 }
 
 #[derive(Clone, PartialEq, Eq, Serialize, Deserialize)]
@@ -72,6 +75,7 @@ impl Machine {
             name,
             host,
             rest_port: port,
+            site: None,
         })
     }
 
@@ -141,7 +145,9 @@ impl Plan {
     }
 
     pub fn is_witness(&self, machine: &Machine) -> bool {
-        self.witness.as_ref() == Some(machine)
+        self.witness
+            .as_ref()
+            .is_some_and(|it| it.name == machine.name)
     }
 
     /// One line, which contains the passwords and the secret.

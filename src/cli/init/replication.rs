@@ -26,7 +26,19 @@ const ASYNCHRONOUS: &str = "
     retry_timeout: 3
     failsafe_mode: true          # stay writable during a store outage, if all members respond";
 
+/// `remote_only` would leave the survivors of a lost site without a synchronous standby.
+const CROSS_SITE: &str = "
+    synchronous_cross_site: prefer_remote   # commits wait for a standby in another site";
+
 impl Replication {
+    /// Further lines of `bootstrap.dcs`.
+    pub fn cross_site(self, has_site: bool) -> &'static str {
+        match self {
+            Self::Synchronous if has_site => CROSS_SITE,
+            _ => "",
+        }
+    }
+
     /// Lines of `bootstrap.dcs`, each preceded by a line break.
     pub fn dynamic_configuration(self) -> &'static str {
         match self {

@@ -13,8 +13,12 @@ pub fn witness(plan: &Plan, machine: &Machine, home: &Path) -> String {
 
 pub fn database(plan: &Plan, machine: &Machine, home: &Path, bin_dir: &Path) -> String {
     // Without this section, a member can never create an empty database in place of the real one.
-    let bootstrap = match plan.databases.first() == Some(machine) {
-        true => bootstrap(plan),
+    let bootstrap = match plan
+        .databases
+        .first()
+        .is_some_and(|it| it.name == machine.name)
+    {
+        true => bootstrap(plan, machine),
         false => String::new(),
     };
     format!(
@@ -65,13 +69,13 @@ fn tls(ca_key: &str) -> String {
     )
 }
 
-fn bootstrap(plan: &Plan) -> String {
+fn bootstrap(plan: &Plan, machine: &Machine) -> String {
     format!(
         "
 # Only this member creates the database, and reads this section only then. Afterwards, change the
 # dynamic configuration with `pgherd edit-config`.
 bootstrap:
-  dcs:{replication}
+  dcs:{replication}{cross_site}
     postgresql:
       use_pg_rewind: true        # rewind a diverged former primary; its WAL is saved first
       parameters:
@@ -84,7 +88,8 @@ bootstrap:
                 .collect(),
             None => "  initdb:\n    - encoding: UTF8\n    - data-checksums\n".to_owned(),
         },
-        replication = plan.replication.dynamic_configuration()
+        replication = plan.replication.dynamic_configuration(),
+        cross_site = plan.replication.cross_site(machine.site.is_some()),
     )
 }
 
@@ -96,7 +101,7 @@ fn common(plan: &Plan, machine: &Machine) -> String {
 # docs/reference/configuration.md describes every key.
 scope: {scope}
 name: {name}
-
+{site}
 restapi:
   listen: "*:{port}"
   connect_address: {address}
@@ -111,6 +116,11 @@ store:                           # the etcd cluster that pgherd runs
 "#,
         scope = text(&plan.scope),
         name = text(&machine.name),
+        site = machine
+            .site
+            .as_ref()
+            .map(|it| format!("site: {}\n", text(it)))
+            .unwrap_or_default(),
         port = machine.rest_port,
         address = text(&format!("{}:{}", machine.host, machine.rest_port)),
         password = text(&plan.api_password),
@@ -157,6 +167,26 @@ mod tests {
         assert_eq!(dynamic(&plan), json!([true, true, null]));
         plan.replication = Replication::Asynchronous;
         assert_eq!(dynamic(&plan), json!([null, true, 10]));
+    }
+
+    #[test]
+    fn a_site_reaches_the_file_and_places_the_synchronous_standby() {
+        let plan = plan("a,b", Some("w")).unwrap();
+        let in_site = |machine: &Machine| Machine {
+            site: Some("eu: #1".to_owned()),
+            ..machine.clone()
+        };
+        let home = Path::new("/h");
+        let text = database(&plan, &in_site(&plan.databases[0]), home, home);
+        let loaded = source(&text).load().unwrap();
+        assert_eq!(loaded.warnings, [""; 0]);
+        assert_eq!(loaded.settings.site.as_deref(), Some("eu: #1"));
+        let dcs: serde_json::Value = loaded.settings.bootstrap.dcs.parse().unwrap();
+        assert_eq!(dcs["synchronous_cross_site"], "prefer_remote");
+        let text = witness(&plan, &in_site(plan.witness.as_ref().unwrap()), home);
+        let loaded = source(&text).load_witness().unwrap();
+        assert_eq!(loaded.warnings, [""; 0]);
+        assert_eq!(loaded.settings.member.site.as_deref(), Some("eu: #1"));
     }
 
     #[test]
