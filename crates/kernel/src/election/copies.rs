@@ -13,7 +13,7 @@
 //!   Such a member gives no fencing vote either.
 //!
 //! So that a whole cluster can move, all names are trusted if every listed member responds and none
-//! has more WAL than the candidate.
+//! has more WAL than the candidate, at either address.
 
 use crate::election::ballot;
 use crate::election::ranking::Order;
@@ -22,7 +22,8 @@ use crate::sync::{Ballot, Count, votes};
 use crate::{Reason, View};
 use alloc::{string::String, vec::Vec};
 use pgherd_types::{
-    Cluster, Instant, MemberName, PeerReport, PeerResponse, PeerStatus, RunningServer, SyncName,
+    Cluster, Instant, Lsn, MemberName, PeerReport, PeerResponse, PeerStatus, RunningServer,
+    SyncName, Timeline,
 };
 
 /// The `failsafe` key, if it lists another address for this node's name.
@@ -72,33 +73,79 @@ pub(super) fn objection(
     if moved.is_empty() {
         return None;
     }
-    let ours = (running.timeline, running.position().unwrap_or_default());
-    let order = Order::of(ours, reports);
-    let standby = |name: &MemberName| {
-        let (_, status) = statuses(reports).find(|(responder, _)| *responder == name)?;
-        (!status.position.is_zero()).then_some(status)
+    let evidence = Evidence {
+        view,
+        cluster,
+        ours: (running.timeline, running.position().unwrap_or_default()),
+        others: listed.keys().filter(|it| **it != view.me.name).collect(),
+        moved: &moved,
+        reports,
+        lost_at,
     };
-    let others = || listed.keys().filter(|name| **name != view.me.name);
-    // Patroni does not report its acknowledgements.
-    let is_witness = |name: &MemberName| {
-        let member = cluster.members.get(name);
-        !moved.contains(name)
-            && standby(name).is_some()
-            && member.is_some_and(|it| it.doc.pgherd.is_some())
-    };
-    let is_not_ahead = |status: &PeerStatus| {
-        (order.timeline(status.timeline), status.position) <= (order.timeline(ours.0), ours.1)
-    };
-    let all_respond = others().all(|name| standby(name).is_some_and(is_not_ahead));
-    let no_primary_runs = !moved.contains(&view.me.name)
-        || others().any(is_witness)
-        || others().all(|name| moved.contains(name) && standby(name).is_some());
-    let wins_without_moved = |ballot: &Ballot| {
-        let me = SyncName::from(&view.me.name);
-        let is_moved = |name: &SyncName| moved.iter().any(|it| SyncName::from(it) == *name);
-        let mut voters = ballot::voters(view, reports, lost_at);
+    let has_all_commits =
+        |ballot| evidence.all_respond(ballot) || evidence.wins_without_moved(ballot);
+    let is_proven = evidence.no_primary_runs() && ballot.is_none_or(has_all_commits);
+    (!is_proven).then_some(Reason::AddressChanged { members: moved })
+}
+
+/// The responses in an election with moved members. Such a member is probed at both addresses.
+struct Evidence<'a> {
+    view: &'a View,
+    cluster: &'a Cluster,
+    ours: (Option<Timeline>, Lsn),
+    /// The other members in the `failsafe` key.
+    others: Vec<&'a MemberName>,
+    moved: &'a [MemberName],
+    reports: &'a [PeerReport],
+    lost_at: Instant,
+}
+
+impl Evidence<'_> {
+    /// `None` without a response, or if two nodes with this name have different positions.
+    fn position(&self, name: &MemberName) -> Option<Lsn> {
+        let responses = statuses(self.reports).filter(|(responder, _)| *responder == name);
+        let mut positions = responses.map(|(_, status)| status.position);
+        let first = positions.next()?;
+        positions.all(|it| it == first).then_some(first)
+    }
+
+    fn no_primary_runs(&self) -> bool {
+        // Patroni does not report its acknowledgements.
+        let is_witness = |name: &&MemberName| {
+            let member = self.cluster.members.get(*name);
+            !self.moved.contains(name)
+                && self.position(name).is_some_and(|it| !it.is_zero())
+                && member.is_some_and(|it| it.doc.pgherd.is_some())
+        };
+        let has_moved_too =
+            |name: &&MemberName| self.moved.contains(name) && self.position(name).is_some();
+        let has_seen_primary = self.view.peers.primary_responded_at() >= Some(self.lost_at);
+        !self.moved.contains(&self.view.me.name)
+            || self.others.iter().any(is_witness)
+            || (self.others.iter().all(has_moved_too) && !has_seen_primary)
+    }
+
+    /// A member outside the `sync` key may be waiting for a leader to clone.
+    fn all_respond(&self, ballot: &Ballot) -> bool {
+        let responds = |name: &&MemberName| {
+            let is_listed = ballot.key.has_member(&SyncName::from(*name));
+            self.position(name)
+                .is_some_and(|it| !(it.is_zero() && is_listed))
+        };
+        let order = Order::of(self.ours, self.reports);
+        let ours = (order.timeline(self.ours.0), self.ours.1);
+        let is_ahead = |(_, status): (&MemberName, &PeerStatus)| {
+            !status.position.is_zero() && (order.timeline(status.timeline), status.position) > ours
+        };
+        self.others.iter().all(responds) && !statuses(self.reports).any(is_ahead)
+    }
+
+    fn wins_without_moved(&self, ballot: &Ballot) -> bool {
+        let me = SyncName::from(&self.view.me.name);
+        let is_moved = |name: &SyncName| self.moved.iter().any(|it| SyncName::from(it) == *name);
+        let mut voters = ballot::voters(self.view, self.reports, self.lost_at);
         voters.retain(|peer| !is_moved(&peer.name));
-        let count = votes(ballot, &me, ours, &voters);
+        let count = votes(ballot, &me, self.ours, &voters);
         let loses_own_vote = is_moved(&me) && ballot.key.has_member(&me);
         let count = Count {
             votes: count.votes - i64::from(loses_own_vote),
@@ -108,9 +155,7 @@ pub(super) fn objection(
             ..count
         };
         count.wins()
-    };
-    let has_all_commits = all_respond || ballot.is_none_or(wins_without_moved);
-    (!(no_primary_runs && has_all_commits)).then_some(Reason::AddressChanged { members: moved })
+    }
 }
 
 fn statuses(reports: &[PeerReport]) -> impl Iterator<Item = (&MemberName, &PeerStatus)> {

@@ -562,15 +562,15 @@ fn behind(
     }
 }
 
-/// A node that may be a copy also probes the addresses in the `failsafe` key, including the one
-/// listed for its own name. After a long outage, no member key has them.
+/// The original of a member that may be a copy is at the address in the `failsafe` key. A node that
+/// may itself be one probes all of those addresses, because after a long outage no member key has
+/// them.
 fn election_peers(view: &View, cluster: &Cluster, now: Instant) -> Vec<PeerTarget> {
     let mut peers = peers_to_probe(view, cluster, now);
-    for (name, api_url) in copies::listed_elsewhere(view, cluster)
-        .into_iter()
-        .flatten()
-    {
-        if peers.iter().all(|peer| peer.name != *name) {
+    let may_be_copy = copies::listed_elsewhere(view, cluster).is_some();
+    for (name, api_url) in listed_members(view, cluster).into_iter().flatten() {
+        let is_unknown = peers.iter().all(|peer| peer.name != *name);
+        if copies::has_moved(view, cluster, name) || (may_be_copy && is_unknown) {
             peers.push(PeerTarget {
                 name: name.clone(),
                 api_url: api_url.clone(),

@@ -33,12 +33,18 @@ struct Peer {
 pub struct Peers {
     known: BTreeMap<MemberName, Peer>,
     round: Option<PeerRound>,
+    primary_responded_at: Option<Instant>,
 }
 
 impl Peers {
     /// The last completed round of probes.
     pub fn round(&self) -> Option<&PeerRound> {
         self.round.as_ref()
+    }
+
+    /// When the last probe was sent to which any primary responded.
+    pub const fn primary_responded_at(&self) -> Option<Instant> {
+        self.primary_responded_at
     }
 
     pub fn reports(&self) -> &[PeerReport] {
@@ -129,6 +135,9 @@ impl Peers {
             if let PeerResponse::Status(status) = response {
                 let peer = self.known.entry(name.clone()).or_default();
                 peer.responded_on = status.timeline.or(peer.responded_on);
+                if status.is_primary {
+                    self.primary_responded_at = Some(requested_at);
+                }
             }
         }
         self.round = Some(PeerRound {

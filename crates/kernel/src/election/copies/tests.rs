@@ -141,6 +141,54 @@ fn a_whole_cluster_can_move_if_no_member_is_missing_or_ahead() {
 }
 
 #[test]
+fn a_member_without_data_does_not_block_the_move_of_a_cluster_unless_it_is_synchronous() {
+    let reason = |standbys| {
+        let case = synchronous(election("abc"), "a", 0, standbys)
+            .with_view(|v| v.history.election_begins(Instant::default()));
+        outcome(case, responded(900), responded(0))
+    };
+    assert_eq!((reason(&["b"]), reason(&["c"])), (ELECTED, UNPROVEN));
+}
+
+#[test]
+fn copies_of_two_members_heed_an_original_at_its_listed_address() {
+    let case = || synchronous(election("ab"), "a", 0, &["b"]);
+    let Action::Probe { peers, .. } = decision(case()).role else {
+        panic!("no probe");
+    };
+    assert!(peers.iter().any(|it| it.api_url.contains("old-b")));
+    let original = PeerResponse::Status(PeerStatus {
+        candidacy: Candidacy::Barred,
+        ..said(1100)
+    });
+    let responses = vec![
+        ("b", responded(900)),
+        ("c", responded(900)),
+        ("b", original),
+    ];
+    assert_eq!(decision(case().peers(responses)).reason.id(), UNPROVEN);
+}
+
+#[test]
+fn the_copy_of_a_single_member_remembers_its_original() {
+    let case = || {
+        election("a").with_cluster(|c| {
+            c.failsafe
+                .as_mut()
+                .unwrap()
+                .retain(|name, _| name.as_str() == "a")
+        })
+    };
+    let primary = PeerResponse::Status(PeerStatus {
+        is_primary: true,
+        ..said(1)
+    });
+    assert_eq!(outcome(case(), silent(), silent()), ELECTED);
+    let has_seen = case().peers(vec![("a", primary)]);
+    assert_eq!(outcome(has_seen, silent(), silent()), UNPROVEN);
+}
+
+#[test]
 fn names_are_trusted_if_the_dcs_guarantees_that_they_are_unique() {
     let case = synchronous(election("a"), "b", 0, &["a"]).with_view(|v| v.me.unique_names = true);
     assert_eq!(outcome(case, silent(), silent()), ELECTED);
