@@ -57,8 +57,9 @@ fn settings_of(setup: &Setup) -> Settings {
 #[test]
 fn every_tag_and_setting_takes_at_least_two_values() {
     let mut values = Values::new();
-    for seed in 1..=300 {
-        let world = World::new(Setup::draw(seed), Trace::default());
+    let setups = (1..=300).map(Setup::draw);
+    for setup in setups.chain((1..=10).map(Setup::with_sites)) {
+        let world = World::new(setup, Trace::default());
         record_settings(&mut values, &settings_of(&world.setup));
         for node in &world.nodes {
             record_tags(&mut values, &node.me.tags);
