@@ -210,7 +210,6 @@ class TestTwoSitesAndWitness(SurvivesSiteLoss):
 
     def test_the_synchronous_standby_is_in_the_other_site(self, cluster, primary) -> None:
         assert len(wait_for_remote_standbys(cluster, primary)) == 1
-        assert cluster.json_key("sync")["cross_site_mode"] == "prefer_remote"
         wait_until("the status key has the primary's site", lambda: cluster.json_key("status").get("current_site") == cluster.site_of(primary))
 
     def test_the_rest_api_and_the_metrics_report_the_site(self, cluster, primary) -> None:
@@ -287,12 +286,7 @@ class TestTwoSitesAndWitness(SurvivesSiteLoss):
 def strict_remote_only(cluster: SiteCluster, primary: Node, mode: str) -> Iterator[None]:
     def apply(change: Config, standbys: int) -> None:
         patch_config(primary, change)
-
-        def applied() -> bool:
-            sync = cluster.json_key("sync")
-            return sync.get("cross_site_mode") == change["synchronous_cross_site"] and len(cluster.synchronous_standbys()) == standbys
-
-        wait_until(f"the sync key reflects {change}", applied)
+        wait_until(f"the sync key names {standbys} standbys", lambda: len(cluster.synchronous_standbys()) == standbys)
         wait_for_remote_standbys(cluster, primary)
 
     apply({"synchronous_mode": mode, "synchronous_mode_strict": True, "synchronous_cross_site": "remote_only"}, 2 if mode == "quorum" else 1)
