@@ -118,6 +118,8 @@ pub struct Checks {
     pub guaranteed_timelines: BTreeSet<Timeline>,
     /// The timelines that the next promotion skipped while the guarantee was in effect.
     pub skipped_timelines: BTreeSet<Timeline>,
+    /// An acknowledged commit has been in two sites, so the new cluster has applied strict mode.
+    pub has_replicated_across_sites: bool,
     /// The node that was the primary when the DCS was rolled back.
     pub last_primary_before_rollback: Option<usize>,
 }
@@ -146,6 +148,7 @@ impl Checks {
             early_failovers: BTreeSet::new(),
             guaranteed_timelines: BTreeSet::new(),
             skipped_timelines: BTreeSet::new(),
+            has_replicated_across_sites: false,
             last_primary_before_rollback: None,
         }
     }

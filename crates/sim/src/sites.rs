@@ -94,7 +94,8 @@ impl World {
         };
         if self.split_by_site(n).1.into_iter().any(has_commit) {
             self.trace.count("happened:commit in two sites");
-        } else {
+            self.checks.has_replicated_across_sites = true;
+        } else if self.checks.has_replicated_across_sites {
             self.fail(format!(
                 "S13: n{} acknowledged {end:#x} of timeline {timeline}, which no other site has",
                 n + 1
