@@ -234,7 +234,7 @@ impl Facts {
     }
 
     /// If the local etcd is the leader, the member that is best suited to replace it. The
-    /// primary's machine comes last, because the loss of both at once prolongs a failover.
+    /// primary's site and machine come last, because the loss of both at once prolongs a failover.
     pub fn successor(&self) -> Option<MemberId> {
         let local = self.local().filter(|it| it.leader == Some(it.id))?;
         let rank = |voter: &&EtcdMember| match self.peers.get(&voter.name).map(|it| it.role) {
@@ -245,7 +245,19 @@ impl Facts {
         };
         let others = local.voters().filter(|voter| voter.id != local.id);
         let healthy = others.filter(|voter| self.is_healthy(voter.id));
-        healthy.min_by_key(rank).map(|voter| voter.id)
+        let best = healthy.min_by_key(|it| (self.is_in_primary_site(&it.name), rank(it)));
+        best.map(|voter| voter.id)
+    }
+
+    pub(crate) fn is_in_primary_site(&self, name: &String) -> bool {
+        let peers = self
+            .peers
+            .iter()
+            .map(|(name, it)| (name, it.role, &it.site));
+        let agents = peers.chain([(&self.me, self.role, &self.site)]);
+        let own = agents.clone().find(|(it, _, _)| *it == name);
+        let mut primaries = agents.filter(|(_, role, _)| *role == Role::Primary);
+        own.is_some_and(|(_, _, site)| site.is_some() && primaries.any(|(_, _, it)| it == site))
     }
 
     pub(crate) fn is_nearby_witness(&self, member: &EtcdMember) -> bool {

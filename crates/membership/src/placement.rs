@@ -1,7 +1,7 @@
 //! Keeps etcd's leader on the machine whose loss matters least.
 //!
 //! An etcd election blocks writes for a second or two, and resets every lease to its full TTL. If
-//! etcd's leader fails with the primary, that delays the failover. If it fails with a synchronous
+//! etcd's leader fails with the primary or its site, that delays the failover. If it fails with a synchronous
 //! standby, commits wait longer for the change of the `sync` key. Nothing waits for a witness.
 //!
 //! Only the agent of etcd's leader acts, and only in favor of a better machine.
@@ -65,7 +65,9 @@ fn primary(facts: &Facts) -> Option<&String> {
 
 fn better_member(facts: &Facts) -> Option<&EtcdMember> {
     let target = facts.local()?.member(facts.successor()?)?;
+    let shares_site = [&facts.me, &target.name].map(|name| facts.is_in_primary_site(name));
     let is_better = match facts.role {
+        _ if shares_site[0] != shares_site[1] => shares_site[0],
         Role::Primary => true,
         Role::Replica => facts.is_nearby_witness(target),
         Role::Witness => false,
@@ -115,6 +117,22 @@ mod tests {
             ([Primary, Primary, Witness], ""),
         ] {
             assert_eq!(transfers(facts(roles), 0..5), expected, "{roles:?}");
+        }
+    }
+
+    #[test]
+    fn the_leadership_leaves_the_site_of_the_primary() {
+        for (roles, [a, b, c], expected) in [
+            ([Replica, Primary, Replica], ["x", "x", "y"], "c@3"),
+            ([Primary, Witness, Replica], ["x", "x", "y"], "c@3"),
+            ([Replica, Primary, Witness], ["y", "x", "x"], ""),
+            ([Replica, Primary, Witness], ["x", "x", "x"], "c@3"),
+        ] {
+            let mut facts = facts(roles);
+            facts.site = Some(a.into());
+            facts.peers.get_mut("b").unwrap().site = Some(b.into());
+            facts.peers.get_mut("c").unwrap().site = Some(c.into());
+            assert_eq!(transfers(facts, 0..5), expected, "{roles:?} {a}{b}{c}");
         }
     }
 
