@@ -14,6 +14,7 @@
 
 scope: demo                      # cluster name, the same on all nodes
 name: pg1                        # (1) member name, unique per node; do not change it later
+# site: dc1                      # availability zone or data center of this node
 # namespace: /service            # prefix of all keys in etcd or Consul
 
 restapi:
