@@ -1,6 +1,7 @@
 """In failsafe mode, a copy of a member's volume is not promoted under that member's name, but a member that has moved is."""
 
 import json
+import shutil
 import subprocess
 from collections.abc import Iterator
 from pathlib import Path
@@ -153,15 +154,16 @@ def test_a_standby_that_moves_during_an_outage_is_promoted_after_it_has_caught_u
     assert wait_for_new_leader(cluster, primary) is successor
 
 
-def test_all_members_move_at_once(failsafe_cluster: ClusterWithCopy) -> None:
+def test_all_members_move_at_once_and_one_loses_its_data(failsafe_cluster: ClusterWithCopy) -> None:
     cluster = failsafe_cluster
-    primary, _ = make_synchronous(cluster)
+    primary, standby = make_synchronous(cluster)
     with Writers([primary.local_target()]) as writers:
         wait_for_writes(writers, primary)
     with cluster.network.partitioned([node.name for node in cluster.nodes], cluster.dcs_hosts):
         for node in cluster.nodes:
             node.kill()
             cluster.move(node)
+    shutil.rmtree(cluster.others(primary, standby)[0].data_dir)
     wait_for_expiry(cluster, *cluster.nodes)
     cluster.start()
     assert missing_rows(cluster.wait_healthy().conninfo(), writers.acks()) == set()

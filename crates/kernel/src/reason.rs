@@ -268,8 +268,8 @@ pub enum Reason {
     /// This node does not run for leader because `failsafe_mode` is enabled and the `failsafe` key
     /// does not list it, or lists another address for it while a primary may be running.
     NotInFailsafeTopology,
-    /// This node is not promoted because a member at a new address may be an outdated copy, and too
-    /// few other members respond to rule that out.
+    /// This node is not promoted because a member at a new address may be an outdated copy, and the
+    /// other members cannot rule that out.
     AddressChanged { members: Vec<MemberName> },
     /// This node delays the leader election because it may have acknowledged a primary in failsafe
     /// mode before the agent was restarted.

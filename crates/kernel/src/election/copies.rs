@@ -12,8 +12,8 @@
 //! - In a synchronous mode, the ballot must be won as if the `sync` key listed no moved member.
 //!   Such a member gives no fencing vote either.
 //!
-//! So that a whole cluster can move, all names are trusted if every listed member responds and none
-//! has more WAL than the candidate, at either address.
+//! So that a whole cluster can move, all names are trusted if every listed member has moved and
+//! responds, and none has more WAL than the candidate, at either address.
 
 use crate::election::ballot;
 use crate::election::ranking::Order;
@@ -26,15 +26,20 @@ use pgherd_types::{
     SyncName, Timeline,
 };
 
+/// A standby leader does not maintain the `failsafe` key, and accepts no commits.
+fn registered<'c>(view: &View, cluster: &'c Cluster) -> Option<&'c Topology> {
+    listed_members(view, cluster).filter(|_| view.settings.standby_cluster.is_none())
+}
+
 /// The `failsafe` key, if it lists another address for this node's name.
 pub(super) fn listed_elsewhere<'c>(view: &View, cluster: &'c Cluster) -> Option<&'c Topology> {
     let is_elsewhere = |url: &String| *url != view.me.api_url;
-    listed_members(view, cluster).filter(|it| it.get(&view.me.name).is_some_and(is_elsewhere))
+    registered(view, cluster).filter(|it| it.get(&view.me.name).is_some_and(is_elsewhere))
 }
 
 /// Whether the node that now has this name may be a copy.
 pub(crate) fn has_moved(view: &View, cluster: &Cluster, name: &MemberName) -> bool {
-    let listed = listed_members(view, cluster).and_then(|members| members.get(name));
+    let listed = registered(view, cluster).and_then(|members| members.get(name));
     let current = match *name == view.me.name {
         true => Some(&view.me.api_url),
         false => view.peers.api_url(name),
@@ -46,15 +51,16 @@ pub(crate) fn has_moved(view: &View, cluster: &Cluster, name: &MemberName) -> bo
 /// manual failover. A response under this node's name can be its own, but not if it is from a
 /// primary, or from a server that is down.
 pub(super) fn original_may_run(view: &View, cluster: &Cluster, reports: &[PeerReport]) -> bool {
-    let shows_primary = |(name, status): (&MemberName, &PeerStatus)| {
-        status.failsafe_ack_ms > 0
-            || status.is_primary
-            || (*name == view.me.name && status.position.is_zero())
-    };
+    let shows_primary =
+        |(_, status): (&MemberName, &PeerStatus)| status.failsafe_ack_ms > 0 || status.is_primary;
+    let is_down =
+        |(name, position): (&MemberName, Lsn)| *name == view.me.name && position.is_zero();
     let members = cluster.members.values();
     let mut others = members.filter(|it| it.name != view.me.name);
     listed_elsewhere(view, cluster).is_some()
-        && (statuses(reports).any(shows_primary) || others.any(|it| it.doc.failsafe_ack.is_some()))
+        && (statuses(reports).any(shows_primary)
+            || positions(reports).any(is_down)
+            || others.any(|it| it.doc.failsafe_ack.is_some()))
 }
 
 /// Why a candidate that has won the election must not acquire the lock, if its victory rests on the
@@ -67,7 +73,7 @@ pub(super) fn objection(
     reports: &[PeerReport],
     lost_at: Instant,
 ) -> Option<Reason> {
-    let listed = listed_members(view, cluster)?;
+    let listed = registered(view, cluster)?;
     let moved = listed.keys().filter(|it| has_moved(view, cluster, it));
     let moved: Vec<MemberName> = moved.cloned().collect();
     if moved.is_empty() {
@@ -82,8 +88,7 @@ pub(super) fn objection(
         reports,
         lost_at,
     };
-    let has_all_commits =
-        |ballot| evidence.all_respond(ballot) || evidence.wins_without_moved(ballot);
+    let has_all_commits = |it| evidence.all_are_current(it) || evidence.wins_without_moved(it);
     let is_proven = evidence.no_primary_runs() && ballot.is_none_or(has_all_commits);
     (!is_proven).then_some(Reason::AddressChanged { members: moved })
 }
@@ -103,10 +108,16 @@ struct Evidence<'a> {
 impl Evidence<'_> {
     /// `None` without a response, or if two nodes with this name have different positions.
     fn position(&self, name: &MemberName) -> Option<Lsn> {
-        let responses = statuses(self.reports).filter(|(responder, _)| *responder == name);
-        let mut positions = responses.map(|(_, status)| status.position);
-        let first = positions.next()?;
-        positions.all(|it| it == first).then_some(first)
+        let mut responses = positions(self.reports).filter(|(responder, _)| *responder == name);
+        let (_, first) = responses.next()?;
+        responses.all(|(_, it)| it == first).then_some(first)
+    }
+
+    /// Whether every member responds at a new address.
+    fn all_have_moved(&self) -> bool {
+        let responds =
+            |name: &&MemberName| self.moved.contains(name) && self.position(name).is_some();
+        self.moved.contains(&self.view.me.name) && self.others.iter().all(responds)
     }
 
     fn no_primary_runs(&self) -> bool {
@@ -117,27 +128,26 @@ impl Evidence<'_> {
                 && self.position(name).is_some_and(|it| !it.is_zero())
                 && member.is_some_and(|it| it.doc.pgherd.is_some())
         };
-        let has_moved_too =
-            |name: &&MemberName| self.moved.contains(name) && self.position(name).is_some();
         let has_seen_primary = self.view.peers.primary_responded_at() >= Some(self.lost_at);
         !self.moved.contains(&self.view.me.name)
             || self.others.iter().any(is_witness)
-            || (self.others.iter().all(has_moved_too) && !has_seen_primary)
+            || (self.all_have_moved() && !has_seen_primary)
     }
 
-    /// A member outside the `sync` key may be waiting for a leader to clone.
-    fn all_respond(&self, ballot: &Ballot) -> bool {
-        let responds = |name: &&MemberName| {
-            let is_listed = ballot.key.has_member(&SyncName::from(*name));
-            self.position(name)
-                .is_some_and(|it| !(it.is_zero() && is_listed))
+    /// Whether the whole cluster has moved with its data. A member outside the `sync` key may be
+    /// waiting for a leader to clone.
+    fn all_are_current(&self, ballot: &Ballot) -> bool {
+        let lacks_data = |(name, position): (&MemberName, Lsn)| {
+            position.is_zero() && ballot.key.has_member(&SyncName::from(name))
         };
         let order = Order::of(self.ours, self.reports);
         let ours = (order.timeline(self.ours.0), self.ours.1);
         let is_ahead = |(_, status): (&MemberName, &PeerStatus)| {
             !status.position.is_zero() && (order.timeline(status.timeline), status.position) > ours
         };
-        self.others.iter().all(responds) && !statuses(self.reports).any(is_ahead)
+        self.all_have_moved()
+            && !positions(self.reports).any(lacks_data)
+            && !statuses(self.reports).any(is_ahead)
     }
 
     fn wins_without_moved(&self, ballot: &Ballot) -> bool {
@@ -156,6 +166,17 @@ impl Evidence<'_> {
         };
         count.wins()
     }
+}
+
+/// The position of each agent that responds; zero if its PostgreSQL is not running.
+fn positions(reports: &[PeerReport]) -> impl Iterator<Item = (&MemberName, Lsn)> {
+    reports.iter().filter_map(|report| match &report.response {
+        PeerResponse::Status(status) => Some((&report.name, status.position)),
+        PeerResponse::Silent(cause) if cause == PeerResponse::NO_POSITION => {
+            Some((&report.name, Lsn(0)))
+        }
+        PeerResponse::Silent(_) | PeerResponse::Unreadable(_) => None,
+    })
 }
 
 fn statuses(reports: &[PeerReport]) -> impl Iterator<Item = (&MemberName, &PeerStatus)> {

@@ -395,8 +395,8 @@ impl Reason {
             Self::AddressChanged { members } => write!(
                 f,
                 "no leader race: no leader has registered the new address of {}, which may be an \
-                 outdated copy of that member; hint: start the other members; if they are lost \
-                 and no two nodes have the same name, run pgherd failover",
+                 outdated copy of that member; hint: start any member that is down; if the data \
+                 is current and no two nodes have the same name, run pgherd failover",
                 list(members)
             ),
             Self::FailsafeAckUnknown => f.write_str(

@@ -47,6 +47,10 @@ fn outcome(case: Case, b: PeerResponse, c: PeerResponse) -> &'static str {
     decision(case.peers(vec![("b", b), ("c", c)])).reason.id()
 }
 
+fn stopped() -> PeerResponse {
+    PeerResponse::Silent(PeerResponse::NO_POSITION.to_owned())
+}
+
 fn acknowledging() -> PeerResponse {
     PeerResponse::Status(PeerStatus {
         failsafe_ack_ms: 5000,
@@ -92,7 +96,7 @@ fn a_copy_recognizes_its_original_in_any_state() {
         is_primary: true,
         ..said(1)
     });
-    for original in [primary, acknowledging(), responded(0)] {
+    for original in [primary, acknowledging(), responded(0), stopped()] {
         assert_eq!(reason(original), ORIGINAL_MAY_RUN);
     }
     assert_eq!(reason(responded(1000)), ELECTED, "another name of its own");
@@ -145,14 +149,14 @@ fn a_member_without_data_does_not_block_the_move_of_a_cluster_unless_it_is_synch
     let reason = |standbys| {
         let case = synchronous(election("abc"), "a", 0, standbys)
             .with_view(|v| v.history.election_begins(Instant::default()));
-        outcome(case, responded(900), responded(0))
+        outcome(case, responded(900), stopped())
     };
     assert_eq!((reason(&["b"]), reason(&["c"])), (ELECTED, UNPROVEN));
 }
 
 #[test]
-fn copies_of_two_members_heed_an_original_at_its_listed_address() {
-    let case = || synchronous(election("ab"), "a", 0, &["b"]);
+fn copies_of_all_members_heed_an_original_at_its_listed_address() {
+    let case = || synchronous(election("abc"), "a", 0, &["b"]);
     let Action::Probe { peers, .. } = decision(case()).role else {
         panic!("no probe");
     };
@@ -186,6 +190,27 @@ fn the_copy_of_a_single_member_remembers_its_original() {
     assert_eq!(outcome(case(), silent(), silent()), ELECTED);
     let has_seen = case().peers(vec![("a", primary)]);
     assert_eq!(outcome(has_seen, silent(), silent()), UNPROVEN);
+}
+
+#[test]
+fn the_names_of_some_moved_members_are_not_trusted_although_all_respond() {
+    let quorum = synchronous(election("bc"), "b", 1, &["a", "c"]);
+    assert_eq!(outcome(quorum, responded(900), responded(900)), UNPROVEN);
+    let former_leader = synchronous(election("a"), "a", 0, &[]);
+    assert_eq!(
+        outcome(former_leader, responded(900), responded(900)),
+        UNPROVEN
+    );
+}
+
+#[test]
+fn a_standby_cluster_ignores_the_listed_addresses() {
+    let (mut view, _) = election("a").build();
+    let has_moved =
+        |view: &crate::View| super::has_moved(view, view.cluster.get().unwrap(), &"a".into());
+    assert!(has_moved(&view));
+    view.settings.standby_cluster = Some(Default::default());
+    assert!(!has_moved(&view));
 }
 
 #[test]
