@@ -17,6 +17,8 @@ pub struct Eligible {
     /// promoted, or that `synchronous_cross_site` does not prefer, are added only to reach that
     /// count.
     pub picked: SyncNames,
+    /// `synchronous_node_count`, or one more if that many could not be promoted.
+    pub wanted: usize,
     /// The standbys in `ranked` that have caught up on their current connection.
     pub proven: SyncNames,
 }
@@ -60,8 +62,10 @@ pub fn eligible(view: &SyncView) -> Eligible {
         .iter()
         .map(|c| c.row)
         .filter(|row| view.ready.is_proven(&row.name, row.pid));
+    let (picked, wanted) = pick(view, &candidates);
     Eligible {
-        picked: pick(view, &candidates),
+        picked,
+        wanted,
         proven: proven.map(|row| row.name.clone()).collect(),
         ranked: candidates.iter().map(|c| c.row.name.clone()).collect(),
     }
@@ -198,35 +202,41 @@ fn rank(
     )
 }
 
-fn pick(view: &SyncView, candidates: &[Candidate<'_>]) -> SyncNames {
-    let wanted = view.settings.wanted();
+/// The standbys to wait for, and how many of them must have a commit.
+fn pick(view: &SyncView, candidates: &[Candidate<'_>]) -> (SyncNames, usize) {
+    let (mode, mut wanted) = (view.settings.mode, view.settings.wanted());
     let is_preferred = |it: &Candidate<'_>| view.site_prefers(&it.row.name);
-    // Without a proven successor, the key could allow no standby to be promoted.
-    let has_successor = candidates
-        .iter()
-        .any(|it| is_preferred(it) && view.ready.is_proven(&it.row.name, it.row.pid));
-    let is_replaced = |it: &Candidate<'_>| {
-        let names = view.names.as_ref();
-        has_successor || names.is_none_or(|names| !names.names.contains(&it.row.name))
-    };
-    let only_fills_up = |it: &Candidate<'_>| {
-        it.member.nofailover || view.balances_sites() || (!is_preferred(it) && is_replaced(it))
-    };
-    let mut picked = SyncNames::new();
-    for candidate in candidates
-        .iter()
-        .filter(|candidate| candidate.may_be_chosen())
-    {
-        let is_needed = match view.settings.mode {
-            SyncMode::Off => false,
-            SyncMode::On => picked.len() < wanted,
-            SyncMode::Quorum => !only_fills_up(candidate) || picked.len() < wanted,
-        };
-        if is_needed {
-            picked.insert(candidate.row.name.clone());
+    let available = || candidates.iter().filter(|it| it.may_be_chosen());
+    if mode == SyncMode::Off || (view.awaits_former_primary() && !available().any(is_preferred)) {
+        return (SyncNames::new(), wanted);
+    }
+    let mut picked: Vec<&Candidate<'_>> = Vec::new();
+    for candidate in available() {
+        let joins_quorum =
+            !candidate.member.nofailover && is_preferred(candidate) && !view.balances_sites();
+        if picked.len() < wanted || (mode == SyncMode::Quorum && joins_quorum) {
+            picked.push(candidate);
         }
     }
-    picked
+    // The preferred site may have only members that cannot be promoted.
+    if picked.iter().all(|it| it.member.nofailover)
+        && let Some(successor) = available().find(|it| !it.member.nofailover)
+    {
+        picked.push(successor);
+        wanted += 1;
+    }
+    // A quorum standby is replaced only by a proven one, or the key could allow no promotion.
+    let is_proven = |it: &Candidate<'_>| view.ready.is_proven(&it.row.name, it.row.pid);
+    if mode == SyncMode::Quorum && !available().any(|it| is_preferred(it) && is_proven(it)) {
+        let names = view.names.as_ref();
+        let is_listed =
+            |it: &Candidate<'_>| names.is_some_and(|all| all.names.contains(&it.row.name));
+        picked.extend(available().filter(|it| !is_preferred(it) && is_listed(it)));
+    }
+    (
+        picked.iter().map(|it| it.row.name.clone()).collect(),
+        wanted,
+    )
 }
 
 #[cfg(test)]

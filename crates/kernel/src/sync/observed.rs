@@ -6,7 +6,8 @@ use crate::View;
 use alloc::collections::BTreeMap;
 use core::time::Duration;
 use pgherd_types::{
-    Cluster, Instant, MemberName, StandbyNames, SyncKey, SyncMode, SyncName, SyncSeen, SyncSettings,
+    Cluster, FailoverCause, Instant, MemberName, StandbyNames, SyncKey, SyncMode, SyncName,
+    SyncSeen, SyncSettings,
 };
 
 /// A standby that requests its removal is released after this time even without a replacement,
@@ -53,6 +54,9 @@ impl View {
             position: running.position().unwrap_or_default(),
             ready: memory.ready.clone(),
             reconnect_grace,
+            switched_over_from: (self.leader_change.loss.as_ref())
+                .filter(|loss| loss.cause == FailoverCause::Switchover)
+                .map(|loss| SyncName::from(&loss.leader)),
             no_commits_yet: running.in_recovery,
         };
         // Mode `on` promotes without waiting for the former members of the key, unless it is strict.

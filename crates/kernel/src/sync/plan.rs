@@ -114,7 +114,7 @@ fn exclude_foreign(view: &SyncView, standbys: &Eligible) -> SyncStep {
     let waits = if standbys.picked.is_empty() && view.settings.strict {
         Waits::blocked()
     } else {
-        Waits::of(view.settings.wanted(), standbys.picked.clone())
+        Waits::of(standbys.wanted, standbys.picked.clone())
     };
     SyncStep::SetNames(names_of(view.settings.mode, waits))
 }
@@ -176,7 +176,7 @@ fn state(view: &SyncView, names: &StandbyNames, standbys: &Eligible) -> State<Sy
         picked: standbys.picked.clone(),
         active,
         waits,
-        wanted: view.settings.wanted(),
+        wanted: standbys.wanted,
         strict: view.settings.strict,
         reconnect_grace: view.reconnect_grace,
         no_commits_yet: view.no_commits_yet,

@@ -47,6 +47,14 @@ fn initial_state(
     old: &QuorumGuarantee<SyncName>,
 ) -> (StandbyNames, usize, SyncNames) {
     let mode = view.settings.mode;
+    // The key names that member as its leader until it is rewritten, and then as its only voter.
+    let has_all_commits = |former: &&SyncName| {
+        old.leader.as_ref() == Some(former) || (old.quorum == 0 && old.voters.contains(former))
+    };
+    if let Some(former) = view.remote_former_primary().filter(has_all_commits) {
+        let voters = SyncNames::from([former.clone()]);
+        return (names_of(mode, Waits::of(1, voters.clone())), 0, voters);
+    }
     let others: SyncNames = old
         .voters
         .iter()

@@ -1,6 +1,7 @@
 //! Applies `synchronous_cross_site` to the choice of synchronous standbys. It only restricts and
 //! orders them, so the quorum guarantee does not depend on sites.
 
+use super::eligible::may_be_chosen;
 use super::plan::{SyncStep, guarantee, key_write};
 use super::view::SyncView;
 use alloc::collections::BTreeMap;
@@ -20,6 +21,28 @@ impl SyncView {
     pub(super) fn site_prefers(&self, name: &SyncName) -> bool {
         let mode = self.settings.cross_site;
         mode.prefers(self.site.as_deref(), self.site_of(name))
+    }
+
+    /// The former primary of a switchover, if it is a standby that keeps commits in two sites. It
+    /// has every commit and is about to connect, unlike one that has failed.
+    pub(super) fn remote_former_primary(&self) -> Option<&SyncName> {
+        let is_wanted = matches!(
+            self.settings.cross_site,
+            CrossSite::PreferRemote | CrossSite::RemoteOnly
+        );
+        let former = self
+            .switched_over_from
+            .as_ref()
+            .filter(|it| **it != self.me)?;
+        let member = self.members.get(former)?;
+        (is_wanted && self.site.is_some() && self.site_prefers(former) && may_be_chosen(member))
+            .then_some(former)
+    }
+
+    /// Whether commits still wait for that member, so that no local standby may replace it yet.
+    pub(super) fn awaits_former_primary(&self) -> bool {
+        let listed = self.names.as_ref().zip(self.remote_former_primary());
+        self.reconnect_grace && listed.is_some_and(|(names, it)| names.names.contains(it))
     }
 
     pub(super) fn balances_sites(&self) -> bool {
@@ -135,6 +158,33 @@ mod tests {
         }
         view.ready.observe(&names, view.position, &view.rows);
         assert_eq!(picked(&view), "b1");
+    }
+
+    #[test]
+    fn commits_also_wait_for_a_successor_if_the_remote_standby_cannot_be_promoted() {
+        for mode in [SyncMode::On, SyncMode::Quorum] {
+            let mut view = cluster(mode, CrossSite::PreferRemote, &["a2", "b1"]);
+            view.members.get_mut(&"b1".into()).unwrap().nofailover = true;
+            assert_eq!((picked(&view), eligible(&view).wanted), ("a2,b1".into(), 2));
+        }
+    }
+
+    #[test]
+    fn after_a_switchover_commits_wait_for_the_remote_former_primary() {
+        for mode in [SyncMode::On, SyncMode::Quorum] {
+            let mut view = cluster(mode, CrossSite::PreferRemote, &["a2", "b1"]);
+            view.rows.truncate(1);
+            view.key = key(4, "b1", 0, &["a1", "a2"]);
+            view.switched_over_from = Some("b1".into());
+            let SyncStep::SetNames(names) = before_promotion(&view) else {
+                panic!("the names are set first");
+            };
+            assert_eq!(names.names, ["b1".into()].into());
+            (view.names, view.reconnect_grace) = (Some(names), true);
+            assert_eq!(picked(&view), "");
+            view.reconnect_grace = false;
+            assert_eq!(picked(&view), "a2");
+        }
     }
 
     #[test]

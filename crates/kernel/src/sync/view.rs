@@ -82,6 +82,8 @@ pub struct SyncView {
     /// PostgreSQL was promoted or started less than `loop_wait` ago. Listed standbys are given time
     /// to connect, unless a replacement is already connected.
     pub reconnect_grace: bool,
+    /// The last leader, if it has handed over in a switchover.
+    pub switched_over_from: Option<SyncName>,
     /// This primary cannot have acknowledged a commit yet. False unless proven.
     pub no_commits_yet: bool,
 }

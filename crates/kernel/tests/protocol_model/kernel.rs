@@ -138,6 +138,7 @@ impl Protocol {
         );
         ready.forced(); // A standby that has received all WAL has also reported it.
         SyncView {
+            switched_over_from: None,
             foreign: Default::default(),
             me: name(me),
             settings: self.settings(),

@@ -23,6 +23,7 @@ fn mask<'a>(names: impl IntoIterator<Item = &'a SyncName>) -> u8 {
 
 fn view(settings: SyncSettings, key: SyncKey) -> SyncView {
     SyncView {
+        switched_over_from: None,
         foreign: Default::default(),
         me: "n0".into(),
         settings,

@@ -453,6 +453,7 @@ impl World {
 
 fn fresh_view(me: SyncName, key: SyncSeen, settings: SyncSettings) -> SyncView {
     SyncView {
+        switched_over_from: None,
         foreign: Default::default(),
         me,
         settings,
