@@ -14,8 +14,8 @@ use pgherd_types::{
     RevisionGuard, Role,
 };
 
-/// A member that is not ready this long after the election has probably failed with its site, and
-/// an interruption would no longer be part of the same incident.
+/// A member that is not ready this long after the election is not waited for, because an
+/// interruption would no longer be part of the same incident.
 const RETURN_TIMEOUT: Duration = Duration::from_secs(30);
 
 /// Replaces the site in a request by the best of the members that are able to take over.
@@ -56,6 +56,7 @@ pub fn return_after_failover(view: &View, cluster: &Cluster, now: Instant) -> Op
     let is_ready = |member: &&Member| {
         let doc = &member.doc;
         member.name != failover.former
+            && change.survivors.contains(&member.name)
             && doc.role == Some(Role::Replica)
             && doc.timeline == Some(failover.timeline)
             && doc.replication_state.as_deref() == Some("streaming")

@@ -1,7 +1,8 @@
-//! The facts from which a failover is reported. Only the return to the former primary's site
-//! ([`crate::leader::sites`]) also depends on them.
+//! The facts from which a failover is reported. The only decisions that depend on them concern
+//! sites ([`crate::leader::sites`]).
 
-use pgherd_types::{FailoverSummary, Instant, LeaderLoss, Lsn, Timeline};
+use alloc::collections::BTreeSet;
+use pgherd_types::{FailoverSummary, Instant, LeaderLoss, Lsn, MemberName, Timeline};
 
 #[derive(Clone, Debug, Default)]
 pub struct LeaderChange {
@@ -13,6 +14,8 @@ pub struct LeaderChange {
     pub leader_down_since: Option<Instant>,
     /// Since when this node has held the lock as a standby.
     pub elected_at: Option<Instant>,
+    /// The members that responded when this node last probed them without holding the lock.
+    pub survivors: BTreeSet<MemberName>,
     /// The promotion that began this node's current term as the leader.
     pub summary: Option<FailoverSummary>,
 }

@@ -8,7 +8,7 @@ use crate::slots::LeaderPositions;
 use crate::state::view::View;
 use crate::sync::verification;
 use alloc::vec::Vec;
-use pgherd_types::{Instant, Now, PeerReport, SyncApply};
+use pgherd_types::{Instant, Now, PeerReport, PeerResponse, Reach, SyncApply};
 
 impl View {
     /// The only way in which an observation changes the view.
@@ -128,7 +128,13 @@ impl View {
             {
                 self.contacts.poll_completed(&responses, now)
             }
-            Observation::Early(fact) => self.early.apply(fact, now),
+            Observation::Early(fact) => {
+                if let EarlyFact::MembersPolled { responses, .. } = &fact {
+                    let responding = responses.iter().filter(|(_, it)| *it != Reach::Unknown);
+                    self.leader_change.survivors = responding.map(|(it, _)| it.clone()).collect();
+                }
+                self.early.apply(fact, now)
+            }
             Observation::WatchdogFailed(failed) => self.watchdog_failed = failed,
             Observation::Disks(found) => self.disks_observed(found, now),
             Observation::VirtualIps(addresses) => self.virtual_ips = addresses,
@@ -162,6 +168,13 @@ impl View {
             return;
         };
         request.responded(now, true);
-        self.peers.responded(request.at, reports);
+        let requested_at = request.at;
+        if !self.key_is_ours() {
+            let responding = reports
+                .iter()
+                .filter(|it| matches!(it.response, PeerResponse::Status(_)));
+            self.leader_change.survivors = responding.map(|it| it.name.clone()).collect();
+        }
+        self.peers.responded(requested_at, reports);
     }
 }

@@ -53,6 +53,7 @@ fn returns_to(case: Case, cause: FailoverCause, change: fn(&mut View)) -> Option
         lost_bytes: None,
         synchronous: false,
     });
+    view.leader_change.survivors = ["c".into()].into();
     change(&mut view);
     requested(&view, now)
 }
@@ -78,7 +79,8 @@ fn after_a_failover_the_primary_returns_to_a_survivor_in_the_former_site() {
 fn the_primary_returns_only_once_and_only_soon_after_a_failure() {
     let away = || in_sites(primary(), "away");
     assert_eq!(returns_to(away(), FailoverCause::Switchover, |_| ()), None);
-    let changes: [fn(&mut View); 3] = [
+    let changes: [fn(&mut View); 4] = [
+        |v| v.leader_change.survivors.clear(),
         |v| v.settings.pause = true,
         |v| v.leader_change.loss.as_mut().unwrap().noticed_at = Instant::from_millis(30_000),
         |v| {
