@@ -139,6 +139,11 @@ fn candidates<'a>(
             .ok_or_else(|| Reply::new(412, "candidate does not exists"))?;
         return Ok(vec![candidate]);
     }
+    let current_site = cluster.leader_member().and_then(|it| it.doc.site.as_ref());
+    if let Some(site) = request.site.as_ref().filter(|it| Some(*it) == current_site) {
+        let text = format!("switchover is not possible: the leader is already in site {site}");
+        return Err(Reply::new(412, text));
+    }
     let others = cluster
         .members
         .values()
@@ -159,10 +164,12 @@ fn candidates<'a>(
     } else {
         "cluster does not have members except leader"
     };
+    let place = request.site.as_ref().map(|site| format!(" in site {site}"));
+    let place = place.unwrap_or_default();
     match able.is_empty() {
         true => Err(Reply::new(
             412,
-            format!("{} is not possible: {no_candidate}", request.action),
+            format!("{} is not possible: {no_candidate}{place}", request.action),
         )),
         false => Ok(able),
     }

@@ -240,7 +240,7 @@ fn validation_error(view: &View, key: &FailoverKey) -> Option<String> {
             Some(format!("leader name does not match: {leader} != {me}"))
         }
         (_, Some(candidate)) if candidate == me => Some("I am already the leader".to_owned()),
-        (None, None) if key.site == view.me.site => {
+        (_, None) if key.site.is_some() && key.site == view.me.site => {
             Some("the leader is already in the requested site".to_owned())
         }
         (_, None) if view.settings.pause => {

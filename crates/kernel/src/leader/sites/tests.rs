@@ -112,6 +112,7 @@ fn the_leader_chooses_the_candidate_of_a_switchover_in_the_requested_site() {
     assert_eq!(candidate(None, "home"), Some("c".into()));
     assert_eq!(candidate(Some("a"), "empty"), None);
     assert_eq!(candidate(Some("b"), "home"), None);
+    assert_eq!(candidate(Some("a"), "own"), None);
 }
 
 #[test]
