@@ -94,8 +94,9 @@ async fn of_site(
         return Err(Response::error(StatusCode::BAD_REQUEST, &text));
     }
     let outcome = Some(placement.outcome(site).text);
-    let is_lost = |name: &str| cluster.members_in(site).any(|it| it.name.as_str() == name);
-    explained.members.retain(|it| !is_lost(it.name.as_str()));
+    if explained.condition.is_none() {
+        explained.members.retain(|member| member.leads);
+    }
     Ok(Explanation {
         condition: Some(format!("site-lost={site}")),
         decision: None,

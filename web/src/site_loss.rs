@@ -76,7 +76,10 @@ impl Placement<'_> {
         let verdict = match self.cluster.leader_member() {
             None => return unknown("the cluster has no leader"),
             Some(leader) if leader.doc.site.as_deref() == Some(site) => self.failover(site),
-            Some(leader) if self.commits_would_wait(leader, site) => no(STRICT_MODE_BLOCKS),
+            Some(leader) if self.commits_would_wait(leader, None) => {
+                no("commits already wait for a standby in strict mode; hint: start one")
+            }
+            Some(leader) if self.commits_would_wait(leader, Some(site)) => no(STRICT_MODE_BLOCKS),
             Some(leader) => yes(format!("{} remains the leader", leader.name)),
         };
         match self.machine_without_site() {
@@ -102,7 +105,10 @@ impl Placement<'_> {
         let mode = self.settings.sync_mode();
         if winners.is_empty() {
             no(self.no_successor(site))
-        } else if winners.iter().all(|it| self.commits_would_wait(it, site)) {
+        } else if winners
+            .iter()
+            .all(|it| self.commits_would_wait(it, Some(site)))
+        {
             no(format!("{names} would take over, but {STRICT_MODE_BLOCKS}"))
         } else if self.cluster.sync.active_in(mode).is_some() {
             yes(format!(
@@ -120,7 +126,7 @@ impl Placement<'_> {
             self.settings.sync.cross_site,
             CrossSite::RemoteOnly | CrossSite::PreferRemote | CrossSite::Balanced
         );
-        if self.survivors(site).next().is_none() {
+        if self.survivors(Some(site)).next().is_none() {
             "no standby is running in another site; hint: start or add one"
         } else if self.settings.sync_mode() != SyncMode::Off && !prefers_remote {
             "no other site is certain to have every commit; hint: run pgherd edit-config -s \
@@ -130,12 +136,12 @@ impl Placement<'_> {
         }
     }
 
-    fn survivors<'s>(&'s self, site: &'s str) -> impl Iterator<Item = &'s Member> {
+    fn survivors<'s>(&'s self, site: Option<&'s str>) -> impl Iterator<Item = &'s Member> {
         let standbys = self.standbys.iter().copied();
-        standbys.filter(move |it| it.doc.site.as_deref() != Some(site))
+        standbys.filter(move |it| site.is_none() || it.doc.site.as_deref() != site)
     }
 
-    fn commits_would_wait(&self, primary: &Member, lost_site: &str) -> bool {
+    fn commits_would_wait(&self, primary: &Member, lost_site: Option<&str>) -> bool {
         let sync = &self.settings.sync;
         let may_be_synchronous = |it: &Member| {
             let sites = (primary.doc.site.as_deref(), it.doc.site.as_deref());
