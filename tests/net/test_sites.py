@@ -181,6 +181,7 @@ class SurvivesSiteLoss:
         assert cluster.key("history") == history
         assert_no_commit_lost(writers, primary)
 
+    @pytest.mark.smoke
     def test_status_answers_yes_for_every_site(self, cluster, standby) -> None:
         document = wait_for_sites_answer(cluster, "yes")
         assert document["level"] == "ok" and document["text"]
@@ -239,6 +240,7 @@ class TestTwoSitesAndWitness(SurvivesSiteLoss):
         assert result.returncode != 0 and "Site dc9 does not exist in cluster" in result.stderr, result
         assert cluster.leader() is primary
 
+    @pytest.mark.smoke
     def test_a_switchover_moves_the_primary_to_a_site(self, cluster, primary, standby, writers) -> None:
         cli_output(cluster, "switchover", "--site", cluster.site_of(standby), "--force")
         wait_for_writes(writers, standby)
@@ -250,6 +252,7 @@ class TestTwoSitesAndWitness(SurvivesSiteLoss):
         assert writable_nodes(writers) == [primary.name, standby.name]
         assert_no_commit_lost(writers, standby)
 
+    @pytest.mark.smoke
     def test_the_primary_returns_to_its_site_after_a_host_failure(self, cluster, primary, standby, writers) -> None:
         neighbor, count, start = neighbor_of(cluster, primary), early_failover_count(standby), time.monotonic()
         with primary.vanished():
