@@ -136,15 +136,24 @@ prop_compose! {
         for (names, position) in looks.into_iter().chain(names.clone().map(|names| (names, 100))) {
             ready.observe(&names, Lsn(position), &rows);
         }
-        let settings = SyncSettings { mode, strict, node_count, maximum_lag,
-cross_site: Default::default(),
-};
+        let settings = SyncSettings { mode, strict, node_count, maximum_lag, cross_site: Default::default() };
         SyncView {
-foreign: Default::default(),
-            me: "p".into(), settings, key, in_doubt: in_doubt.map(|seen| seen.map(Revision::new)), names, user_names, rows, members: BTreeMap::from_iter(members),
-            position: Lsn(100), ready, reconnect_grace, no_commits_yet,
-site: None,
-}
+            me: "p".into(),
+            site: None,
+            settings,
+            key,
+            in_doubt: in_doubt.map(|seen| seen.map(Revision::new)),
+            names,
+            user_names,
+            rows,
+            foreign: Default::default(),
+            members: BTreeMap::from_iter(members),
+            position: Lsn(100),
+            ready,
+            reconnect_grace,
+            switched_over_from: None,
+            no_commits_yet,
+        }
     }
 }
 

@@ -209,7 +209,10 @@ fn a_standby_cluster_ignores_the_listed_addresses() {
     let has_moved =
         |view: &crate::View| super::has_moved(view, view.cluster.get().unwrap(), &"a".into());
     assert!(has_moved(&view));
-    view.settings.standby_cluster = Some(Default::default());
+    view.settings.standby_cluster = Some(StandbyCluster {
+        host: None,
+        port: 5432,
+    });
     assert!(!has_moved(&view));
 }
 
