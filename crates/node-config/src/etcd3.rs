@@ -47,6 +47,7 @@ impl Etcd3 {
         let tls = maybe_tls.then(|| ClientTls::read(&self.tls));
         let server = EtcdServer {
             endpoints: self.endpoints.clone(),
+            first_is_local: false,
             srv: self.srv.clone(),
             discover: !self.use_proxies,
             tls: tls.transpose().map_err(|e| {

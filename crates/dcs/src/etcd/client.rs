@@ -38,8 +38,12 @@ pub(crate) struct Client {
 impl Client {
     pub fn new(server: SharedServer) -> Self {
         let in_force = server.load_full();
+        let transport = Transport::new(&in_force.endpoints, in_force.tls.as_ref());
+        transport
+            .endpoints
+            .set_first_is_local(in_force.first_is_local);
         Self {
-            transport: Transport::new(&in_force.endpoints, in_force.tls.as_ref()),
+            transport,
             server,
             in_force: RefCell::new(in_force),
             session: Session::default(),
@@ -76,6 +80,8 @@ impl Client {
         if endpoints_changed {
             self.transport.endpoints.configure(&new.endpoints);
         }
+        let endpoints = &self.transport.endpoints;
+        endpoints.set_first_is_local(new.first_is_local);
         if new.login != before.login {
             self.session.reset();
         }

@@ -37,6 +37,8 @@ pub type SharedServer = Arc<ArcSwap<EtcdServer>>;
 pub struct EtcdServer {
     /// etcd members, or proxies in front of them.
     pub endpoints: Vec<Endpoint>,
+    /// The first endpoint is on this machine, so it is used whenever it works.
+    pub first_is_local: bool,
     /// If set, the endpoints are discovered through DNS.
     pub srv: Option<Srv>,
     /// Also use the other members that these endpoints report. Must be off for proxies.

@@ -2,6 +2,9 @@
 //!
 //! The endpoint that responded last comes first, and recently failed endpoints come last. If two
 //! endpoints belong to the same DCS member, the second is tried after all others.
+//!
+//! An endpoint on the client's own machine precedes the last responder. Otherwise one slow response
+//! would make the client depend on a machine or site that can fail without it.
 
 use super::endpoint::Endpoint;
 use pgherd_types::Instant;
@@ -22,6 +25,8 @@ pub(crate) struct Endpoints(RefCell<State>);
 struct State {
     configured: Vec<Rc<Endpoint>>,
     discovered: Vec<Rc<Endpoint>>,
+    /// The first configured endpoint is on this machine.
+    first_is_local: bool,
     current: Option<Rc<Endpoint>>,
     /// When `current` last responded.
     responded_at: Instant,
@@ -42,6 +47,10 @@ impl Endpoints {
             configured,
             ..State::default()
         };
+    }
+    /// Applies until the endpoints are configured again.
+    pub fn set_first_is_local(&self, is_local: bool) {
+        self.0.borrow_mut().first_is_local = is_local;
     }
     /// Replaces the configured endpoints with those from DNS. Returns true if they have changed.
     pub fn set_from_dns(&self, endpoints: &[Endpoint]) -> bool {
@@ -114,7 +123,8 @@ impl Endpoints {
             .unwrap_or(0);
         let mut order: Vec<_> = all[first..].iter().chain(&all[..first]).cloned().collect();
         // the sort is stable, so the order of the other endpoints remains
-        order.sort_by_key(|endpoint| state.recent_failure(endpoint, now));
+        let local = all.first().filter(|_| state.first_is_local);
+        order.sort_by_key(|it| (state.recent_failure(it, now), Some(it) != local));
         let mut known_members = BTreeSet::new();
         let is_first_of_its_member = |endpoint: &Rc<Endpoint>| match state.member_ids.get(endpoint)
         {
@@ -170,6 +180,16 @@ mod tests {
         endpoints.configure(&["a", "b", "c"].map(endpoint));
         let all = endpoints.order(NOW);
         (endpoints, all)
+    }
+
+    #[test]
+    fn the_local_endpoint_is_first_unless_it_has_recently_failed() {
+        let (endpoints, all) = three();
+        endpoints.set_first_is_local(true);
+        endpoints.mark_failed(&all[0], NOW);
+        endpoints.mark_responded(&all[2], 0);
+        assert_eq!(hosts(&endpoints, NOW), "c b a");
+        assert_eq!(hosts(&endpoints, NOW + FAILED_ENDPOINT_BACKOFF), "a c b");
     }
 
     #[test]

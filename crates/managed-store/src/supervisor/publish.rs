@@ -171,8 +171,13 @@ impl Running {
 impl State {
     /// The client can reach only the recorded store, because it trusts only that store's CA.
     pub(super) fn configure_dcs_client(&mut self) -> Result<(), String> {
+        let first_is_local =
+            client::voters(&self.saved.members).any(|it| it.name == self.options.name);
         let server = match self.saved.record.store {
-            Some(store) => client::server(self.client_urls().into_iter(), self.dcs_tls(store)?),
+            Some(store) => EtcdServer {
+                first_is_local,
+                ..client::server(self.client_urls().into_iter(), self.dcs_tls(store)?)
+            },
             None => EtcdServer::default(),
         };
         if **self.publisher.dcs.load() != server {
