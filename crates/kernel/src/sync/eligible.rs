@@ -227,7 +227,8 @@ fn pick(view: &SyncView, candidates: &[Candidate<'_>]) -> (SyncNames, usize) {
     }
     // A quorum standby is replaced only by a proven one, or the key could allow no promotion.
     let is_proven = |it: &Candidate<'_>| view.ready.is_proven(&it.row.name, it.row.pid);
-    if mode == SyncMode::Quorum && !available().any(|it| is_preferred(it) && is_proven(it)) {
+    let preferred = || available().filter(|it| is_preferred(it));
+    if mode == SyncMode::Quorum && preferred().next().is_some() && !preferred().any(is_proven) {
         let names = view.names.as_ref();
         let is_listed =
             |it: &Candidate<'_>| names.is_some_and(|all| all.names.contains(&it.row.name));

@@ -161,6 +161,14 @@ mod tests {
     }
 
     #[test]
+    fn without_a_remote_standby_a_listed_nofailover_member_leaves_the_quorum() {
+        let mut view = cluster(SyncMode::Quorum, CrossSite::PreferRemote, &["a2", "a3"]);
+        view.members.get_mut(&"a3".into()).unwrap().nofailover = true;
+        view.names = Some(StandbyNames::read("ANY 1 (a2,a3)"));
+        assert_eq!(picked(&view), "a2");
+    }
+
+    #[test]
     fn commits_also_wait_for_a_successor_if_the_remote_standby_cannot_be_promoted() {
         for mode in [SyncMode::On, SyncMode::Quorum] {
             let mut view = cluster(mode, CrossSite::PreferRemote, &["a2", "b1"]);
