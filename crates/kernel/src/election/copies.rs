@@ -2,7 +2,7 @@
 //! copy may lack commits that its original has acknowledged, and does not know of the original's
 //! failsafe acknowledgements.
 //!
-//! A copy cannot be told from a member that has moved: both have another address than the
+//! A copy is indistinguishable from a member that has moved: both have another address than the
 //! `failsafe` key lists, until a leader lists the new one ([`crate::leader::failsafe::members`]).
 //! The name of a moved member therefore proves nothing, and neither does the silence of the listed
 //! address. An election needs positive evidence:

@@ -1,6 +1,7 @@
 //! This node's term as the leader: how it began, how it is ending, and how the last one ended. The
 //! deadline of the leader lock itself is in [`super::lease`].
 
+use alloc::boxed::Box;
 use pgherd_types::{FailoverKey, HandoverKind, Instant, StatusKey, Timeline};
 
 /// A transfer of leadership after a clean shutdown.
@@ -41,7 +42,7 @@ enum Release {
     NotSent,
     /// The outcome is unknown, so the lock authorizes no new action. Holds the status to publish
     /// with the release.
-    Sent(Option<StatusKey>),
+    Sent(Box<Option<StatusKey>>),
     Confirmed,
 }
 
@@ -205,7 +206,7 @@ impl Leadership {
     }
 
     pub fn release_sent(&mut self, status: Option<StatusKey>) {
-        self.release = Release::Sent(status);
+        self.release = Release::Sent(Box::new(status));
     }
 
     /// The release was rejected before anything was written.
