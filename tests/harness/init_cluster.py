@@ -37,13 +37,15 @@ def run_init(pgherd: Product, node: Node, options: Sequence[str], token: str = "
 class InitCluster(ManagedNetworkCluster):
     """Only paths, the harness's access to PostgreSQL and the watchdog differ from the generated files."""
 
-    def __init__(self, home: Path, pgherd: Product, databases: int, network: Network, options: Sequence[str] = ()) -> None:
+    def __init__(self, home: Path, pgherd: Product, databases: int, network: Network, options: Sequence[str] = (), sites: Sequence[str] = ()) -> None:
+        """`sites` has the site of each machine, or is empty."""
         super().__init__(home, managed_products(pgherd, databases), {}, network)
         first, *others = self.machines
         layout = layout_options(self.nodes, self.witnesses[0].host if self.witnesses else None)
-        config, token = run_init(pgherd, first, ["--scope", self.scope, *layout, *options])
+        site = {node: ["--site", sites[index]] if sites else [] for index, node in enumerate(self.machines)}
+        config, token = run_init(pgherd, first, ["--scope", self.scope, *layout, *options, *site[first]])
         self.dynamic = config["bootstrap"]["dcs"]
-        self._generated = {first: config} | {node: run_init(pgherd, node, ["--join"], token)[0] for node in others}
+        self._generated = {first: config} | {node: run_init(pgherd, node, ["--join", *site[node]], token)[0] for node in others}
 
     def node_config(self, node: Node) -> Config:
         config = self._generated[node]

@@ -12,8 +12,10 @@ from pathlib import Path
 import pytest
 
 from harness.clients import Writers, create_ledger, longest_gap, missing_rows
+from harness.cluster import Cluster
 from harness.config import Config
-from harness.network import entered
+from harness.init_cluster import InitCluster
+from harness.network import Network, entered
 from harness.network_cluster import NetworkNode
 from harness.node import Node
 from harness.processes import cpu_seconds
@@ -124,7 +126,7 @@ def cli_output(cluster: SiteCluster, *arguments: str) -> str:
     return result.stdout
 
 
-def wait_for_sites_answer(cluster: SiteCluster, answer: str) -> Config:
+def wait_for_sites_answer(cluster: Cluster, answer: str) -> Config:
     """Returns `sites` of `pgherd status`, whose inputs can be a few seconds old."""
 
     def sites() -> Config:
@@ -136,6 +138,15 @@ def wait_for_sites_answer(cluster: SiteCluster, answer: str) -> Config:
         return document
 
     return wait_until(f"pgherd status answers {answer} for the loss of a site", sites, timeout=30, interval=1)
+
+
+def test_init_creates_a_cluster_that_survives_the_loss_of_any_site(scratch_dir: Path, pgherd: Product) -> None:
+    with Network() as network, InitCluster(scratch_dir, pgherd, 2, network, sites=("dc1", "dc2", "dc3")) as cluster:
+        cluster.start()
+        primary = cluster.wait_healthy()
+        assert primary.rest.get("/config").expect(200).json()["synchronous_cross_site"] == DYNAMIC["synchronous_cross_site"]
+        sites = wait_for_sites_answer(cluster, "yes")["sites"]
+        assert [(site["name"], site["members"]) for site in sites] == [("dc1", ["n1"]), ("dc2", ["n2"]), ("dc3", ["n3"])]
 
 
 class SurvivesSiteLoss:
