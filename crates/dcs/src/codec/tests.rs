@@ -582,3 +582,25 @@ fn failsafe_releases_round_trip_and_an_unknown_form_is_ignored() {
     let unknown = read(r#"{"pgherd_failsafe_releases":["b"]}"#);
     assert!(unknown.failsafe_releases.is_empty());
 }
+
+#[test]
+fn sites_are_read_and_written_under_patronis_names() {
+    let request = |value| clean("failover", value).manual().cloned();
+    let to_site = r#"{"leader":"a","site":"dc2"}"#;
+    assert_eq!(
+        encode_failover(&request(to_site).unwrap()),
+        to_site.as_bytes()
+    );
+    assert!(request(r#"{"site":"dc2"}"#).is_some() && request(r#"{"site":7}"#).is_none());
+    assert_eq!(
+        request(r#"{"member":"b","site":"dc2"}"#).unwrap().site,
+        None
+    );
+    let status = r#"{"optime":5,"current_site":"dc1"}"#;
+    assert_eq!(
+        encode_status(&clean("status", status).status),
+        status.as_bytes()
+    );
+    let members = clean("members/a", r#"{"state":"running","site":"dc1"}"#);
+    assert_eq!(members.members_in("dc1").count(), 1);
+}
