@@ -17,7 +17,7 @@
 
 use crate::election::ballot;
 use crate::election::ranking::Order;
-use crate::leader::failsafe::{Topology, listed_members};
+use crate::state::failsafe::{Topology, listed_members};
 use crate::sync::{Ballot, Count, votes};
 use crate::{Reason, View};
 use alloc::{string::String, vec::Vec};
@@ -28,7 +28,7 @@ use pgherd_types::{
 
 /// A standby leader does not maintain the `failsafe` key, and accepts no commits.
 fn registered<'c>(view: &View, cluster: &'c Cluster) -> Option<&'c Topology> {
-    listed_members(view, cluster).filter(|_| view.settings.standby_cluster.is_none())
+    listed_members(&view.settings, cluster).filter(|_| view.settings.standby_cluster.is_none())
 }
 
 /// The `failsafe` key, if it lists another address for this node's name.

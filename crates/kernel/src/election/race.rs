@@ -26,8 +26,8 @@ use crate::election::requirements::{Obstacle, Received, Requirements};
 use crate::election::{
     after_handover, after_rollback, backoff, ballot, copies, lost_wal, unreadable,
 };
-use crate::leader::failsafe::listed_members;
 use crate::situation::Situation;
+use crate::state::failsafe::listed_members;
 use crate::state::peers::PeerRound;
 use crate::steps::{acquire_once, probe_once};
 use crate::sync::Ballot;
@@ -434,7 +434,7 @@ fn barred(view: &View, cluster: &Cluster, now: Instant) -> Option<Verdict> {
     }
     // A primary in failsafe mode does not contact this node, so the others may have acknowledged a
     // primary that this node does not know about.
-    listed_members(view, cluster)
+    listed_members(&view.settings, cluster)
         .filter(|members| !members.contains_key(&view.me.name))
         .map(|_| Verdict::hold(Reason::NotInFailsafeTopology))
 }
@@ -487,7 +487,8 @@ fn failsafe_hold(view: &View, cluster: &Cluster, now: Instant) -> Option<Verdict
             until,
         ));
     }
-    let has_others = listed_members(view, cluster).is_some_and(|members| members.len() > 1);
+    let has_others =
+        listed_members(&view.settings, cluster).is_some_and(|members| members.len() > 1);
     let unknown_acks_expire_at = view.failsafe.acks().known_since + view.settings.ttl;
     if has_others && now < unknown_acks_expire_at {
         return Some(Verdict::hold_until(
@@ -568,7 +569,10 @@ fn behind(
 fn election_peers(view: &View, cluster: &Cluster, now: Instant) -> Vec<PeerTarget> {
     let mut peers = peers_to_probe(view, cluster, now);
     let may_be_copy = copies::listed_elsewhere(view, cluster).is_some();
-    for (name, api_url) in listed_members(view, cluster).into_iter().flatten() {
+    for (name, api_url) in listed_members(&view.settings, cluster)
+        .into_iter()
+        .flatten()
+    {
         let is_unknown = peers.iter().all(|peer| peer.name != *name);
         if copies::has_moved(view, cluster, name) || (may_be_copy && is_unknown) {
             peers.push(PeerTarget {

@@ -44,15 +44,13 @@
 //! nodes could no longer be promoted. Two-node clusters would gain nothing, a single Patroni member
 //! would make the protocol unsafe, and it would amount to a second consensus system beside the DCS.
 
+use crate::state::failsafe::Topology;
 use crate::state::requests::{RESPONSE_GRACE, TrackedRequest};
 use crate::{LeaderLock, View, early};
 use alloc::collections::BTreeMap;
 use alloc::string::String;
 use core::time::Duration;
 use pgherd_types::{Cluster, DcsWrite, Instant, MemberName, SyncMode, SyncName};
-
-/// Members and their API URLs, as stored in the `failsafe` key.
-pub type Topology = BTreeMap<MemberName, String>;
 
 /// How long a member may take to give a failsafe acknowledgement.
 pub const FAILSAFE_ACK_TIMEOUT: Duration = Duration::from_secs(2);
@@ -65,12 +63,6 @@ const ISOLATION_ROUND_LEAD: Duration = Duration::from_millis(500);
 
 /// Keeps the member key small. Further members are released in turn.
 const RELEASES_MAX: usize = 16;
-
-/// The members that must acknowledge a primary for it to continue without the DCS.
-pub(crate) fn listed_members<'c>(view: &View, cluster: &'c Cluster) -> Option<&'c Topology> {
-    let listed = cluster.failsafe.as_ref();
-    listed.filter(|members| view.settings.failsafe_mode && !members.is_empty())
-}
 
 /// The members to list in the `failsafe` key, including those whose member key expired recently.
 ///

@@ -2,7 +2,7 @@
 
 use super::ready::{StandbyRow, SyncState};
 use super::sites;
-use super::view::{Presence, SyncMember, SyncView};
+use super::view::{Presence, SyncMember, SyncView, may_be_chosen};
 use alloc::vec::Vec;
 use core::cmp::Reverse;
 use pgherd_types::{Lsn, SyncMode, SyncName, SyncNames};
@@ -123,10 +123,6 @@ fn all_but_first(view: &SyncView, leaving: &[Candidate<'_>]) -> SyncNames {
         .collect();
     names.sort_by_key(|name| (named(name) && listed(name), *name));
     names.into_iter().skip(1).cloned().collect()
-}
-
-pub(super) fn may_be_chosen(member: &SyncMember) -> bool {
-    !member.nosync && member.sync_priority > 0
 }
 
 /// In mode `on`, a standby that is leaving the synchronous set, for example before a shutdown,

@@ -1,7 +1,6 @@
 //! Builds the planner's input from this node's view.
 
-use super::eligible::may_be_chosen;
-use super::view::{Presence, SyncMember, SyncView};
+use super::view::{Presence, SyncMember, SyncView, may_be_chosen};
 use crate::View;
 use alloc::collections::BTreeMap;
 use core::time::Duration;

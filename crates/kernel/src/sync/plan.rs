@@ -14,7 +14,7 @@
 use super::eligible::{Eligible, eligible};
 use super::state::{Awaited, QuorumGuarantee, State, Step, Waits};
 use super::view::SyncView;
-use super::{priority, quorum, sites};
+use super::{priority, quorum};
 use pgherd_types::{
     MemberName, Revision, StandbyNames, SyncKey, SyncKind, SyncMode, SyncName, SyncNames, SyncSeen,
 };
@@ -82,7 +82,7 @@ pub fn next_step(view: &SyncView) -> SyncStep {
         return exclude_foreign(view, &standbys);
     }
     if standbys.picked.is_empty()
-        && let Some(write) = sites::remove_excluded_voters(view)
+        && let Some(write) = remove_excluded_voters(view)
     {
         return write;
     }
@@ -117,6 +117,21 @@ fn exclude_foreign(view: &SyncView, standbys: &Eligible) -> SyncStep {
         Waits::of(standbys.wanted, standbys.picked.clone())
     };
     SyncStep::SetNames(names_of(view.settings.mode, waits))
+}
+
+/// Without a standby, strict mode waits for the voters of the key. One in an excluded site would
+/// acknowledge commits, so it is removed first. The quorum still holds for the remaining voters.
+fn remove_excluded_voters(view: &SyncView) -> Option<SyncStep> {
+    let current = guarantee(view);
+    let is_kept = |name: &&SyncName| view.site_allows(name) || !view.members.contains_key(name);
+    let kept: SyncNames = current.voters.iter().filter(is_kept).cloned().collect();
+    if current.leader.as_ref() != Some(&view.me) || kept == current.voters {
+        return None;
+    }
+    Some(SyncStep::WriteKey(match kept.len() > current.quorum {
+        true => key_write(view, current.quorum, kept),
+        false => key_write(view, 0, SyncNames::new()),
+    }))
 }
 
 /// A write with an unknown outcome may still be applied, and the steps planned now could make its

@@ -1,12 +1,10 @@
 //! Applies `synchronous_cross_site` to the choice of synchronous standbys. It only restricts and
 //! orders them, so the quorum guarantee does not depend on sites.
 
-use super::eligible::may_be_chosen;
-use super::plan::{SyncStep, guarantee, key_write};
-use super::view::SyncView;
+use super::view::{SyncView, may_be_chosen};
 use alloc::collections::BTreeMap;
 use alloc::vec::Vec;
-use pgherd_types::{CrossSite, SyncName, SyncNames};
+use pgherd_types::{CrossSite, SyncName};
 
 impl SyncView {
     fn site_of(&self, name: &SyncName) -> Option<&str> {
@@ -72,25 +70,10 @@ pub(super) fn ordered<T>(
     placed.into_iter().map(|(_, standby)| standby).collect()
 }
 
-/// Without a standby, strict mode waits for the voters of the key. One in an excluded site would
-/// acknowledge commits, so it is removed first. The quorum still holds for the remaining voters.
-pub(super) fn remove_excluded_voters(view: &SyncView) -> Option<SyncStep> {
-    let current = guarantee(view);
-    let is_kept = |name: &&SyncName| view.site_allows(name) || !view.members.contains_key(name);
-    let kept: SyncNames = current.voters.iter().filter(is_kept).cloned().collect();
-    if current.leader.as_ref() != Some(&view.me) || kept == current.voters {
-        return None;
-    }
-    Some(SyncStep::WriteKey(match kept.len() > current.quorum {
-        true => key_write(view, current.quorum, kept),
-        false => key_write(view, 0, SyncNames::new()),
-    }))
-}
-
 #[cfg(test)]
 mod tests {
     use super::super::testing::{key, row, streaming, view};
-    use super::super::{SyncState, before_promotion, eligible, next_step};
+    use super::super::{SyncState, SyncStep, before_promotion, eligible, next_step};
     use super::*;
     use pgherd_types::{StandbyNames, SyncMode};
 

@@ -49,6 +49,10 @@ impl Default for SyncMember {
     }
 }
 
+pub(super) fn may_be_chosen(member: &SyncMember) -> bool {
+    !member.nosync && member.sync_priority > 0
+}
+
 /// The complete input of the planner. `key`, `names` and `rows` are as last observed, never as last
 /// requested.
 #[derive(Clone, PartialEq, Eq, Debug)]
