@@ -137,8 +137,9 @@ test-chaos: debug
 # Building the test `it` also builds the binary.
 test-contract: deps
 	consul=$$(sh scripts/fetch-store consul) && apiserver=$$(sh scripts/fetch-store kube-apiserver) && \
-		$(test_env) PGHERD_TEST_CONSUL="$$consul" PGHERD_TEST_KUBE_APISERVER="$$apiserver" \
-		$(CARGO) test --workspace --test adapters -- --ignored real_consul:: real_kubernetes::
+		zookeeper=$$(sh scripts/fetch-store zookeeper) && \
+		$(test_env) PGHERD_TEST_CONSUL="$$consul" PGHERD_TEST_KUBE_APISERVER="$$apiserver" PGHERD_TEST_ZOOKEEPER="$$zookeeper" \
+		$(CARGO) test --workspace --test adapters -- --ignored real_consul:: real_kubernetes:: real_zookeeper::
 
 test-smoke: test-contract
 	$(CARGO) test --workspace --test it --no-run
