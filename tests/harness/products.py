@@ -46,7 +46,7 @@ def install_patroni(directory: Path) -> Product:
     root = directory / "patroni"
     venv.create(root, symlinks=True)
     site = Path(sysconfig.get_path("purelib", "venv", {"base": str(root)}))
-    for name in _dependency_closure(Requirement("patroni[consul,etcd3,kubernetes]")) | _dependency_closure(Requirement("psycopg[binary]")):
+    for name in _dependency_closure(Requirement("patroni[consul,etcd3,kubernetes,zookeeper]")) | _dependency_closure(Requirement("psycopg[binary]")):
         for file in importlib.metadata.files(name) or ():
             if Path(file.locate()).exists():
                 (site / file).parent.mkdir(parents=True, exist_ok=True)
