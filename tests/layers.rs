@@ -64,6 +64,7 @@ const FOLDERS: &[(&str, &[&str])] = &[
             "etcd3",
             "consul",
             "kubernetes",
+            "zookeeper",
         ],
     ),
 ];

@@ -243,6 +243,7 @@ impl<'a> Session<'a> {
             scope: scope.to_owned(),
             // The member name is needed only for writing a member key.
             member: MemberName::default(),
+            state_dir: None,
         };
         Ok(options.open())
     }

@@ -92,6 +92,7 @@ fn options(name: &str, url: &str, times: ChangeTimes) -> WatcherOptions {
         namespace: "service".into(),
         scope: "main".into(),
         member: name.into(),
+        state_dir: None,
     };
     WatcherOptions {
         dcs,

@@ -29,6 +29,7 @@ use pgherd_actors::wiring::{
     self, NodeParts, NodeRequests, Peers, Refusal, RunningNode, SharedPeers, Unmanaged,
 };
 use pgherd_actors::{start_up, store_manager};
+use pgherd_dcs::DcsOptions;
 use pgherd_managed_store::{Link, Supervisor};
 use pgherd_messages::callbacks::FinishCallbacks;
 use pgherd_messages::coordinator::ShutdownRequested;
@@ -134,7 +135,10 @@ fn prepare_and_serve(source: Source, settings: NodeSettings) -> Result<(), Strin
     let parts = NodeParts {
         me: options::me(&settings, certificates.fingerprint(), upgrade),
         scope: settings.scope.clone(),
-        dcs,
+        dcs: DcsOptions {
+            state_dir: Some(server.state_dir().path().to_owned()),
+            ..dcs
+        },
         postgres: server.clone(),
         pgbouncer: settings.pgbouncer.clone(),
         program: THIS_PROGRAM.into(),

@@ -1,5 +1,5 @@
 //! The client of the distributed configuration store (DCS): the trait [`Dcs`] that the actors use,
-//! and its adapters for etcd, Consul and Kubernetes.
+//! and its adapters for etcd, Consul, Kubernetes and ZooKeeper.
 //!
 //! Reading order: `port` (the trait), `options` (the choice of an adapter), `layout` (key names)
 //! and `codec` (values). Any adapter can use `http`, `conditional` and `emulated_lease`. `etcd` holds
@@ -33,6 +33,7 @@ pub mod kubernetes;
 mod layout;
 mod options;
 mod port;
+pub mod zookeeper;
 
 pub use etcd3::version::revokes_live_leases;
 pub use http::endpoint::{Endpoint, is_loopback};

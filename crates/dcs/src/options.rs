@@ -5,9 +5,10 @@ use crate::etcd2::Etcd2;
 use crate::etcd3::Etcd3;
 use crate::layout::Layout;
 use crate::port::Dcs;
-use crate::{consul, kubernetes};
+use crate::{consul, kubernetes, zookeeper};
 use arc_swap::ArcSwap;
 use pgherd_types::{MemberName, StoreDescription};
+use std::path::PathBuf;
 
 #[derive(Clone, Debug)]
 pub struct DcsOptions {
@@ -17,6 +18,8 @@ pub struct DcsOptions {
     /// The cluster's name, the second part of every key.
     pub scope: String,
     pub member: MemberName,
+    /// Where an adapter records what the next agent needs to adopt a lease.
+    pub state_dir: Option<PathBuf>,
 }
 
 /// A DCS and how to reach it. Clones share the part that a configuration reload can replace.
@@ -30,6 +33,11 @@ pub enum Backend {
     Kubernetes {
         server: kubernetes::SharedServer,
         objects: Box<kubernetes::Objects>,
+    },
+    ZooKeeper {
+        server: zookeeper::SharedServer,
+        /// The path that precedes the namespace.
+        chroot: String,
     },
 }
 
@@ -48,6 +56,9 @@ impl DcsOptions {
                 &self.scope,
                 self.member.clone(),
             ),
+            Backend::ZooKeeper { server, .. } => {
+                zookeeper::open(server.clone(), self.layout(), self.state_dir.as_deref())
+            }
         }
     }
 
@@ -57,6 +68,7 @@ impl DcsOptions {
             Backend::Etcd { .. } => etcd::description(&self.layout()),
             Backend::Consul(_) => consul::description(&self.layout()),
             Backend::Kubernetes { objects, .. } => kubernetes::description(objects, &self.scope),
+            Backend::ZooKeeper { .. } => zookeeper::description(&self.layout()),
         }
     }
 
@@ -76,12 +88,19 @@ impl DcsOptions {
             (Backend::Kubernetes { server, .. }, Backend::Kubernetes { server: new, .. }) => {
                 replace(server, new)
             }
+            (Backend::ZooKeeper { server, .. }, Backend::ZooKeeper { server: new, .. }) => {
+                replace(server, new)
+            }
             _ => false,
         }
     }
 
     fn layout(&self) -> Layout {
-        Layout::new(&self.namespace, &self.scope, self.member.clone())
+        let namespace = match &self.backend {
+            Backend::ZooKeeper { chroot, .. } => &format!("{chroot}/{}", self.namespace),
+            _ => &self.namespace,
+        };
+        Layout::new(namespace, &self.scope, self.member.clone())
     }
 }
 
@@ -114,6 +133,7 @@ mod tests {
             namespace: "/db".into(),
             scope: "main".into(),
             member: "pg1".into(),
+            state_dir: None,
         };
         let Backend::Etcd { server: in_use, .. } = options.backend.clone() else {
             unreachable!()

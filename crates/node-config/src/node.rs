@@ -56,6 +56,7 @@ impl NodeSettings {
             namespace: self.namespace.clone(),
             scope: self.scope.clone(),
             member: self.name.clone(),
+            state_dir: None,
         }
     }
 

@@ -1,4 +1,4 @@
-//! The TLS configuration for `https` endpoints.
+//! The TLS configuration for connections to a DCS.
 
 use pgherd_tls::{ClientConfig, ClientFiles, ClientMaterial, TlsError};
 use std::fmt;
@@ -10,7 +10,7 @@ use std::sync::Arc;
 pub struct ClientTls {
     material: ClientMaterial,
     uses_system_store: bool,
-    pub(super) config: Arc<ClientConfig>,
+    pub(crate) config: Arc<ClientConfig>,
 }
 
 impl ClientTls {

@@ -66,6 +66,7 @@ pub fn open(name: &str, server: SharedServer, api: EtcdApi) -> Client {
         namespace: "service".into(),
         scope: "main".into(),
         member: name.into(),
+        state_dir: None,
     };
     options.open()
 }

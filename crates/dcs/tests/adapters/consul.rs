@@ -17,6 +17,7 @@ pub fn open(member: &str, server: SharedServer) -> Client {
         namespace: "service".into(),
         scope: "main".into(),
         member: member.into(),
+        state_dir: None,
     };
     options.open()
 }

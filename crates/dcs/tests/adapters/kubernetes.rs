@@ -47,6 +47,7 @@ pub fn open(member: &str, server: ApiServer, objects: Objects) -> Client {
         },
         scope: "main".into(),
         member: member.into(),
+        state_dir: None,
     };
     options.open()
 }

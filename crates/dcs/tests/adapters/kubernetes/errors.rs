@@ -262,6 +262,7 @@ fn the_description_has_kubectl_commands() {
         namespace: "db".into(),
         scope: "main".into(),
         member: "a".into(),
+        state_dir: None,
     };
     assert_eq!(
         ["leader", "initialize"].map(|key| options.description().delete_command(key)),

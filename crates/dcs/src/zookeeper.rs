@@ -1,0 +1,218 @@
+//! The client for ZooKeeper 3.6 and later (docs/operate/zookeeper.md).
+//!
+//! Nodes and values are those of Patroni. A lease is a session, and its keys are ephemeral nodes.
+//! Any request keeps a session alive, so a lease's session carries only renewals and the creation
+//! of its nodes. Reads, other writes and the watch use sessions that own nothing.
+//!
+//! The client libraries send pings in the background, and do not reveal a session's password. With
+//! them, a leader could not let its lease expire, and a restarted agent could not resume it.
+//!
+//! - `wire` contains the message formats, and `failure` classifies errors.
+//! - `connection` is one connection, `sasl` its DIGEST-MD5 login, and `ensemble` selects a server.
+//! - `tree` reads the cluster's nodes, and `view` presents them as keys with leases.
+//! - `reading` makes those reads linearizable, and `watch` reports changes.
+//! - `lease` maintains sessions, `session_file` stores their passwords, and `heartbeat` shows other
+//!   members when they were renewed.
+//! - `txn` translates conditional writes, and `nodes` creates and deletes whole paths.
+
+mod connection;
+mod ensemble;
+mod failure;
+mod heartbeat;
+mod lease;
+mod nodes;
+mod options;
+mod reading;
+mod sasl;
+mod session_file;
+mod tree;
+mod txn;
+mod view;
+mod watch;
+mod wire;
+
+pub use options::{Acl, Address, Credential, PERMISSIONS, SharedServer, ZooKeeperServer};
+
+use crate::conditional::Writer;
+use crate::layout::Layout;
+use crate::port::{Capabilities, Dcs, DcsFuture, Reading, Watch, WatchEnded};
+use ensemble::{Ensemble, Slot};
+use heartbeat::LeaderTimer;
+use lease::Session;
+use pgherd_types::{
+    ChangeIndex, DcsError, DcsSurvey, DcsWrite, Instant, LeaseGrant, LeaseId, Revision,
+    RevisionGuard, StatusKey, StoreDescription, SyncWrite, TakeOver,
+};
+use session_file::SessionFile;
+use std::cell::{Cell, RefCell};
+use std::collections::BTreeMap;
+use std::path::Path;
+use std::rc::Rc;
+use std::time::Duration;
+use view::View;
+
+pub const CAPABILITIES: Capabilities = Capabilities {
+    transactions: true,
+    takeover: true,
+    native_leases: true,
+    unique_names: false,
+};
+
+pub(crate) fn description(layout: &Layout) -> StoreDescription {
+    StoreDescription::new("ZooKeeper", format!("zkCli.sh delete {}", layout.prefix()))
+}
+
+/// Does not connect until the first request. Must be called on the thread that uses the result.
+pub(crate) fn open(server: SharedServer, layout: Layout, state_dir: Option<&Path>) -> Box<dyn Dcs> {
+    Box::new(ZooKeeper {
+        ensemble: Rc::new(Ensemble::new(server)),
+        connection: Slot::default(),
+        sessions: RefCell::default(),
+        session_file: state_dir.map(SessionFile::new),
+        view: RefCell::new(View::new(layout.clone())),
+        leader_timer: Rc::default(),
+        index_seen: Cell::new(0),
+        layout,
+    })
+}
+
+struct ZooKeeper {
+    ensemble: Rc<Ensemble>,
+    layout: Layout,
+    /// For every request that needs no particular session.
+    connection: Slot,
+    /// The leases of this agent.
+    sessions: RefCell<BTreeMap<LeaseId, Rc<Session>>>,
+    session_file: Option<SessionFile>,
+    view: RefCell<View>,
+    leader_timer: Rc<LeaderTimer>,
+    index_seen: Cell<i64>,
+}
+
+impl Dcs for ZooKeeper {
+    fn description(&self) -> StoreDescription {
+        description(&self.layout)
+    }
+    fn capabilities(&self) -> Capabilities {
+        CAPABILITIES
+    }
+    fn read(&self, deadline: Instant) -> DcsFuture<'_, Result<Reading, DcsError>> {
+        Box::pin(self.read_cluster(deadline))
+    }
+    fn grant(
+        &self,
+        ttl: Duration,
+        deadline: Instant,
+    ) -> DcsFuture<'_, Result<LeaseGrant, DcsError>> {
+        Box::pin(self.grant_lease(ttl, deadline))
+    }
+    fn renew(
+        &self,
+        lease: LeaseId,
+        prove_leader: bool,
+        deadline: Instant,
+    ) -> DcsFuture<'_, Result<LeaseGrant, DcsError>> {
+        Box::pin(self.renew_lease(lease, prove_leader, deadline))
+    }
+    fn move_keys(
+        &self,
+        from: LeaseId,
+        to: LeaseId,
+        prove_leader: bool,
+        deadline: Instant,
+    ) -> DcsFuture<'_, Result<(), DcsError>> {
+        Box::pin(async move {
+            let writer = Writer::new(self);
+            writer.move_our_keys(from, to, prove_leader, deadline).await
+        })
+    }
+    fn leader_lease_remaining(
+        &self,
+        lease: LeaseId,
+        deadline: Instant,
+    ) -> DcsFuture<'_, Result<Option<Duration>, DcsError>> {
+        Box::pin(async move {
+            self.read_snapshot(deadline).await?;
+            Ok(self.leader_timer.remaining(lease))
+        })
+    }
+    fn revoke(&self, lease: LeaseId, deadline: Instant) -> DcsFuture<'_, ()> {
+        Box::pin(self.revoke_lease(lease, deadline))
+    }
+    fn acquire(
+        &self,
+        lease: LeaseId,
+        sync: RevisionGuard,
+        deadline: Instant,
+    ) -> DcsFuture<'_, Result<(), DcsError>> {
+        Box::pin(async move {
+            let writer = Writer::new(self);
+            writer.acquire_leader(lease, sync, deadline).await
+        })
+    }
+    fn take_over(
+        &self,
+        lease: LeaseId,
+        takeover: TakeOver,
+        deadline: Instant,
+    ) -> DcsFuture<'_, Result<Revision, DcsError>> {
+        Box::pin(async move {
+            let writer = Writer::new(self);
+            let taken = writer.take_over_leadership(lease, &takeover, deadline);
+            taken.await.map(Revision::new)
+        })
+    }
+    fn repeat_sync(
+        &self,
+        write: SyncWrite,
+        deadline: Instant,
+    ) -> DcsFuture<'_, Result<(), DcsError>> {
+        Box::pin(async move { Writer::new(self).rewrite_sync(&write, deadline).await })
+    }
+    fn release(
+        &self,
+        lease: LeaseId,
+        status: Option<StatusKey>,
+        deadline: Instant,
+    ) -> DcsFuture<'_, Result<(), DcsError>> {
+        Box::pin(async move {
+            let writer = Writer::new(self);
+            writer.release_leader(lease, status, deadline).await
+        })
+    }
+    fn write(
+        &self,
+        lease: Option<LeaseId>,
+        write: DcsWrite,
+        deadline: Instant,
+    ) -> DcsFuture<'_, Result<(), DcsError>> {
+        Box::pin(async move {
+            let writer = Writer::new(self);
+            writer.guarded_write(lease, write, deadline).await
+        })
+    }
+    fn remove_all(&self, deadline: Instant) -> DcsFuture<'_, Result<(), DcsError>> {
+        Box::pin(self.remove_cluster(deadline))
+    }
+    fn watch(
+        &self,
+        after: Option<ChangeIndex>,
+        deadline: Instant,
+    ) -> DcsFuture<'_, Result<Box<dyn Watch>, WatchEnded>> {
+        let (ensemble, timer) = (self.ensemble.clone(), self.leader_timer.clone());
+        Box::pin(watch::open(ensemble, timer, &self.layout, after, deadline))
+    }
+    fn survey(
+        &self,
+        _leading: bool,
+        deadline: Instant,
+    ) -> DcsFuture<'_, Result<DcsSurvey, DcsError>> {
+        Box::pin(self.survey_ensemble(deadline))
+    }
+    fn login_refused(&self) -> Option<String> {
+        self.ensemble.login_refused()
+    }
+    fn index_seen(&self) -> ChangeIndex {
+        ChangeIndex(self.index_seen.get())
+    }
+}

@@ -1,0 +1,108 @@
+//! Classifies ZooKeeper's errors, and adds hints for the operator.
+
+use super::wire::{Code, NO_AUTH};
+use crate::conditional::Rejection;
+use crate::http::backoff::Backoff;
+use crate::http::failure;
+use pgherd_types::{DcsError, Instant};
+use std::io::{self, ErrorKind};
+
+pub(super) type Failure = failure::Failure<Rejection>;
+
+pub(super) const AUTH_FAILED: Code = -115;
+
+/// Pairs of a fragment of a TLS error and a hint.
+const TLS_HINTS: &[(&str, &str)] = &[
+    (
+        "UnknownIssuer",
+        "set zookeeper.cacert to the CA that signed ZooKeeper's certificate",
+    ),
+    (
+        "received fatal alert",
+        "set zookeeper.cert and zookeeper.key to a client certificate that ZooKeeper trusts",
+    ),
+];
+
+/// `None` unless a new connection can resolve the error, or show that the session has expired.
+pub(super) fn temporary(code: Code) -> Option<Failure> {
+    let cause = match code {
+        -4 => "the connection was lost",
+        -7 | -122 => "the request timed out",
+        -112 => "the session has expired",
+        -118 => "the session has moved to another server",
+        -127 => "the server is overloaded",
+        _ => return None,
+    };
+    let cause = format!("ZooKeeper did not complete a request: {cause}");
+    Some(Failure::outcome_unknown(cause))
+}
+
+/// Why an operation on `subject` failed, if the caller does not expect this error.
+pub(super) fn from_code(code: Code, subject: &str) -> Failure {
+    if let Some(failure) = temporary(code) {
+        return failure;
+    }
+    let cause = match code {
+        NO_AUTH => "permission denied; hint: set zookeeper.auth_data or zookeeper.cert to an \
+                    identity that the ACL allows"
+            .to_owned(),
+        AUTH_FAILED => "authentication failed; hint: check zookeeper.auth_data".to_owned(),
+        -124 => "the server requires authentication; hint: set zookeeper.auth_data".to_owned(),
+        -114 => "invalid ACL; hint: check zookeeper.set_acls".to_owned(),
+        -6 => "the request is not supported; hint: upgrade to ZooKeeper 3.6 or later".to_owned(),
+        -8 => "invalid path; hint: check namespace, scope and name".to_owned(),
+        -120 => "ephemeral nodes are not allowed; hint: set localSessionsUpgradingEnabled on the \
+                 servers"
+            .to_owned(),
+        -125 => "the quota is exceeded; hint: see `zkCli.sh listquota`".to_owned(),
+        _ => format!("error {code}"),
+    };
+    refused(DcsError::Denied(format!(
+        "ZooKeeper rejected {subject}: {cause}"
+    )))
+}
+
+pub(super) const fn refused(error: DcsError) -> Failure {
+    Failure::Refused(Rejection {
+        error,
+        maybe_applied: false,
+    })
+}
+
+pub(super) fn invalid_response() -> io::Error {
+    let cause = "invalid response; hint: check that this is ZooKeeper's client port, and that \
+                 zookeeper.use_ssl matches it";
+    io::Error::new(ErrorKind::InvalidData, cause)
+}
+
+/// Describes a failure to establish a session.
+pub(super) fn explain(error: &io::Error) -> String {
+    let cause = error.to_string();
+    match TLS_HINTS.iter().find(|(part, _)| cause.contains(part)) {
+        Some((_, hint)) => format!("{cause}; hint: {hint}"),
+        None if matches!(
+            error.kind(),
+            ErrorKind::UnexpectedEof | ErrorKind::ConnectionReset
+        ) =>
+        {
+            "the server closed the connection; hint: check that the ensemble has a quorum, and \
+             that zookeeper.use_ssl and the client certificate match the port"
+                .to_owned()
+        }
+        None => cause,
+    }
+}
+
+/// Repeats an idempotent action until a server responds.
+pub(super) async fn with_retries<T>(
+    deadline: Instant,
+    action: impl AsyncFn() -> Result<T, Failure>,
+) -> Result<T, Failure> {
+    let mut backoff = Backoff::default();
+    loop {
+        match action().await {
+            Err(Failure::NoResponse { .. }) if backoff.wait_within(deadline).await => {}
+            result => return result,
+        }
+    }
+}

@@ -1,0 +1,241 @@
+//! Grants, renews and revokes leases. A lease is a session.
+//!
+//! Only the leader of the ensemble expires sessions. A follower responds to pings itself, even
+//! without a quorum, and reports its active sessions up to half a tick later, or never if it fails
+//! first. Not even a forwarded write restarts the leader's timer. Only the creation of a session
+//! and its resumption on a new connection do so before the client gets a response.
+//!
+//! Every renewal therefore resumes the session, and then writes its heartbeat on the new connection.
+//! That write needs a quorum, which proves that the leader had not been replaced. A later leader
+//! starts all timers again.
+
+use super::ensemble::{Link, Slot};
+use super::failure::{self, Failure};
+use super::wire::{self, ANY_VERSION, NO_NODE, NODE_EXISTS};
+use super::wire::{Operation, Outcome, Request, SessionKey};
+use super::{ZooKeeper, heartbeat, tree};
+use crate::codec::KeyValue;
+use crate::conditional::Writer;
+use pgherd_clock::boottime;
+use pgherd_types::{DcsError, Instant, LeaseGrant, LeaseId, millis};
+use std::cell::Cell;
+use std::rc::Rc;
+use std::time::Duration;
+
+const TTL_MIN_MS: u32 = 1000;
+
+pub(super) struct Session {
+    /// Its timeout is the lowest among the requested one and those that any server has granted.
+    key: Cell<SessionKey>,
+    connection: Slot,
+}
+
+impl Session {
+    const fn lease(&self) -> LeaseId {
+        LeaseId::new(self.key.get().id)
+    }
+
+    fn grant(&self, sent_at: Instant) -> LeaseGrant {
+        LeaseGrant {
+            lease: self.lease(),
+            sent_at,
+            ttl_ms: self.key.get().timeout_ms.into(),
+            requested_ttl_ms: None,
+        }
+    }
+}
+
+impl ZooKeeper {
+    pub(super) async fn grant_lease(
+        &self,
+        ttl: Duration,
+        deadline: Instant,
+    ) -> Result<LeaseGrant, DcsError> {
+        let grant = async || self.grant_once(ttl, deadline).await;
+        let grant = failure::with_retries(deadline, grant).await?;
+        if let Some(file) = &self.session_file {
+            let sessions = self.sessions.borrow().clone();
+            let keys: Vec<_> = sessions.values().map(|it| it.key.get()).collect();
+            file.replace(&keys).await;
+        }
+        Ok(LeaseGrant {
+            requested_ttl_ms: Some(millis(ttl)),
+            ..grant
+        })
+    }
+
+    async fn grant_once(&self, ttl: Duration, deadline: Instant) -> Result<LeaseGrant, Failure> {
+        let requested = SessionKey {
+            timeout_ms: u32::try_from(millis(ttl)).unwrap_or(u32::MAX),
+            ..SessionKey::default()
+        };
+        let sent_at = boottime();
+        let link = self.ensemble.connect(requested, deadline).await?;
+        let (mut key, mut link) = (link.connection.session, Some(link));
+        if key.timeout_ms != requested.timeout_ms {
+            log::warn!(
+                "ZooKeeper granted a session timeout of {} ms for a ttl of {} ms; the fence deadline \
+                 follows the lower value; hint: set ttl between the servers' minSessionTimeout and \
+                 maxSessionTimeout",
+                key.timeout_ms,
+                requested.timeout_ms
+            );
+        }
+        // If the leader node is deleted, the other members wait only for the configured `ttl`.
+        key.timeout_ms = key.timeout_ms.min(requested.timeout_ms.max(TTL_MIN_MS));
+        self.write_heartbeat(&mut link, key, deadline).await?;
+        if let Some(link) = &mut link {
+            link.connection.closes_session = false;
+        }
+        Ok(self.add_session(key, link).grant(sent_at))
+    }
+
+    /// Keeps the session that a concurrent request has added.
+    fn add_session(&self, key: SessionKey, link: Option<Link>) -> Rc<Session> {
+        let session = Rc::new(Session {
+            key: Cell::new(key),
+            connection: link.into(),
+        });
+        let mut sessions = self.sessions.borrow_mut();
+        sessions.entry(session.lease()).or_insert(session).clone()
+    }
+
+    /// The session of a lease, which a previous agent may have created. Without its password, it is
+    /// as good as expired.
+    pub(super) async fn session(&self, lease: LeaseId) -> Result<Rc<Session>, Failure> {
+        if let Some(session) = self.sessions.borrow().get(&lease) {
+            return Ok(session.clone());
+        }
+        let recorded = match &self.session_file {
+            Some(file) => file.find(lease.as_i64()).await.map_err(Failure::not_sent)?,
+            None => None,
+        };
+        let key = recorded.ok_or(failure::refused(DcsError::LeaseExpired))?;
+        Ok(self.add_session(key, None))
+    }
+
+    pub(super) async fn renew_lease(
+        &self,
+        lease: LeaseId,
+        prove_leader: bool,
+        deadline: Instant,
+    ) -> Result<LeaseGrant, DcsError> {
+        let renew = async || self.renew_once(lease, deadline).await;
+        let (grant, leader) = failure::with_retries(deadline, renew).await?;
+        match Writer::new(self).leader_key_error(leader.as_ref(), lease) {
+            Some(error) if prove_leader => Err(error),
+            _ => Ok(grant),
+        }
+    }
+
+    /// Also returns the leader key.
+    async fn renew_once(
+        &self,
+        lease: LeaseId,
+        deadline: Instant,
+    ) -> Result<(LeaseGrant, Option<KeyValue>), Failure> {
+        let session = self.session(lease).await?;
+        let mut link = session.connection.lock(deadline).await?;
+        // The server closes the previous connection. It would log a warning if the client did.
+        let _previous = link.take();
+        let sent_at = boottime();
+        *link = Some(self.resume(&session, deadline).await?);
+        let key = session.key.get();
+        let leader = self.write_heartbeat(&mut link, key, deadline).await?;
+        Ok((session.grant(sent_at), leader))
+    }
+
+    async fn resume(&self, session: &Session, deadline: Instant) -> Result<Link, Failure> {
+        let key = session.key.get();
+        match self.ensemble.connect(key, deadline).await {
+            Ok(link) => {
+                let timeout_ms = key.timeout_ms.min(link.connection.session.timeout_ms);
+                session.key.set(SessionKey { timeout_ms, ..key });
+                Ok(link)
+            }
+            Err(Failure::Refused(it)) if it.error == DcsError::LeaseExpired => {
+                Err(self.confirm_expiry(session.lease(), deadline).await)
+            }
+            Err(failure) => Err(failure),
+        }
+    }
+
+    /// A deposed leader of the ensemble may report the expiry of a session that still exists.
+    async fn confirm_expiry(&self, lease: LeaseId, deadline: Instant) -> Failure {
+        let is_owned = |node: &wire::Node| node.stat.owner == lease.as_i64();
+        match self.read_snapshot(deadline).await {
+            Ok(snapshot) if snapshot.tree.nodes.values().any(is_owned) => Failure::not_sent(
+                "a ZooKeeper server reports that the session has expired, but its nodes still exist",
+            ),
+            Ok(_) => {
+                self.sessions.borrow_mut().remove(&lease);
+                failure::refused(DcsError::LeaseExpired)
+            }
+            Err(failure) => failure,
+        }
+    }
+
+    /// Returns the leader key. The read follows the write, so it is linearizable.
+    async fn write_heartbeat(
+        &self,
+        link: &mut Option<Link>,
+        session: SessionKey,
+        deadline: Instant,
+    ) -> Result<Option<KeyValue>, Failure> {
+        let path = heartbeat::path(&self.layout, session.id);
+        let data = heartbeat::value(&self.layout, session.timeout_ms);
+        let version = ANY_VERSION;
+        let mut write = vec![(path.clone(), Operation::SetData { data, version })];
+        let leader = self.layout.key("leader");
+        let read = [(leader.clone(), Operation::GetData)];
+        loop {
+            let requests = [Request::Multi(&write), Request::MultiRead(&read)];
+            let mut outcomes = self.ensemble.call(link, &requests, deadline).await?;
+            let leader_outcome = outcomes.pop();
+            match (wire::failed_step(&outcomes), leader_outcome) {
+                (None, Some(Outcome::Node(node))) => {
+                    return Ok(Some(tree::key_value(&leader, &node)));
+                }
+                (None, Some(Outcome::Failed(code))) if code != NO_NODE => {
+                    return Err(failure::from_code(code, &format!("a read of {leader}")));
+                }
+                (None, _) => return Ok(None),
+                (Some((_, NO_NODE)), _) if write.len() == 1 => {
+                    self.create_parents(&path, deadline).await?;
+                    write.insert(0, (path.clone(), self.ensemble.create(true)));
+                }
+                (Some((_, NO_NODE | NODE_EXISTS)), _) => {
+                    return Err(Failure::not_sent(format!("{path} changed concurrently")));
+                }
+                (Some((_, code)), _) => {
+                    return Err(failure::from_code(code, &format!("a write of {path}")));
+                }
+            }
+        }
+    }
+
+    /// Sends a request once. The ephemeral nodes that it creates belong to this session.
+    pub(super) async fn call_on(
+        &self,
+        session: &Session,
+        request: Request<'_>,
+        deadline: Instant,
+    ) -> Result<Vec<Outcome>, Failure> {
+        let mut link = session.connection.lock(deadline).await?;
+        link.take_if(|it| !self.ensemble.is_current(it));
+        if link.is_none() {
+            *link = Some(self.resume(session, deadline).await?);
+        }
+        self.ensemble.call(&mut link, &[request], deadline).await
+    }
+
+    /// A failure is harmless, because the session then expires.
+    pub(super) async fn revoke_lease(&self, lease: LeaseId, deadline: Instant) {
+        let session = self.sessions.borrow_mut().remove(&lease);
+        if let Some(session) = session {
+            let _ = self
+                .call_on(&session, Request::CloseSession, deadline)
+                .await;
+        }
+    }
+}

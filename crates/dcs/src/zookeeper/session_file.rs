@@ -1,0 +1,81 @@
+//! The file `zookeeper_sessions` in the state directory, with which the next agent resumes a lease.
+//!
+//! Each line has the ID of a session and its password, both in hexadecimal, and its timeout in
+//! milliseconds. The disk may hang, so it is accessed on another thread, with a timeout.
+
+use super::wire::SessionKey;
+use pgherd_state_file::StateFile;
+use std::io::{self, ErrorKind};
+use std::path::Path;
+use std::time::Duration;
+
+const DISK_TIMEOUT: Duration = Duration::from_secs(1);
+
+pub(super) struct SessionFile(StateFile);
+
+impl SessionFile {
+    /// A lease is not adopted after a reboot, so the file need not survive one.
+    pub fn new(state_dir: &Path) -> Self {
+        Self(StateFile::unsynced(state_dir.join("zookeeper_sessions")).private(None))
+    }
+
+    pub async fn replace(&self, sessions: &[SessionKey]) {
+        let (file, text) = (
+            self.0.clone(),
+            sessions.iter().map(line).collect::<String>(),
+        );
+        if let Err(e) = in_background(move || file.write(text)).await {
+            log::warn!(
+                "could not write {}: {e}; a restart of pgherd would stop a primary on this node; \
+                 hint: check disk space and permissions",
+                self.0.path().display()
+            );
+        }
+    }
+
+    pub async fn find(&self, id: i64) -> Result<Option<SessionKey>, String> {
+        let path = self.0.path().to_owned();
+        match in_background(move || std::fs::read(path)).await {
+            Ok(bytes) => {
+                let text = String::from_utf8_lossy(&bytes);
+                Ok(text.lines().filter_map(parse).find(|it| it.id == id))
+            }
+            Err(e) if e.kind() == ErrorKind::NotFound => Ok(None),
+            Err(e) => Err(format!("could not read {}: {e}", self.0.path().display())),
+        }
+    }
+}
+
+async fn in_background<T: Send + 'static>(
+    work: impl FnOnce() -> io::Result<T> + Send + 'static,
+) -> io::Result<T> {
+    tokio::time::timeout(DISK_TIMEOUT, tokio::task::spawn_blocking(work)).await??
+}
+
+fn line(session: &SessionKey) -> String {
+    let password = u128::from_be_bytes(session.password);
+    format!("{:x} {password:032x} {}\n", session.id, session.timeout_ms)
+}
+
+fn parse(line: &str) -> Option<SessionKey> {
+    let mut words = line.split(' ');
+    Some(SessionKey {
+        id: u64::from_str_radix(words.next()?, 16).ok()?.cast_signed(),
+        password: u128::from_str_radix(words.next()?, 16).ok()?.to_be_bytes(),
+        timeout_ms: words.next()?.parse().ok()?,
+    })
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_format_is_stable_and_has_room_for_negative_ids() {
+        let text = "ff00000000000002 01010101010101010101010101010101 30000";
+        let session = parse(text).unwrap();
+        assert!(session.id < 0 && session.password == [1; 16] && session.timeout_ms == 30_000);
+        assert_eq!(line(&session).trim_end(), text);
+        assert!(parse("ff00000000000002 0101").is_none());
+    }
+}
