@@ -30,3 +30,4 @@ pub mod slot_consumer;
 pub mod unmanaged;
 pub mod wal_receiver;
 pub mod writer;
+pub mod zookeeper;

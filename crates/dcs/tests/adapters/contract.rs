@@ -13,6 +13,7 @@ mod leases;
 mod model_store;
 mod network;
 mod unknown_fields;
+pub mod zookeeper_store;
 
 use crate::common::*;
 use pgherd_types::{DcsError, DcsWrite, LeaseId, RevisionGuard};
@@ -24,6 +25,10 @@ pub trait Store {
     fn get(&self, key: &str) -> Option<String>;
     fn put(&self, key: &str, value: &str);
     fn delete(&self, key: &str);
+    /// Applies only to a DCS with native leases.
+    fn lets_others_revoke_leases(&self) -> bool {
+        true
+    }
 }
 
 /// A DCS that runs as a process on the loopback interface.
@@ -74,7 +79,7 @@ pub async fn claim(store: &dyn Store, node: &Client, lease: LeaseId) {
 
 /// Revokes the lease, if possible without its owner's knowledge.
 async fn end_lease(store: &dyn Store, owner: &Client, lease: LeaseId) {
-    if !owner.capabilities().native_leases {
+    if !owner.capabilities().native_leases || !store.lets_others_revoke_leases() {
         return owner.revoke(lease, soon()).await;
     }
     // The client does not retry a revocation, because the lease would expire anyway.
@@ -166,8 +171,8 @@ macro_rules! server_suite {
 
 /// For an adapter that can be configured with several endpoints.
 macro_rules! endpoints_suite {
-    ($start:expr) => {
-        cases! { [] $start =>
+    ($start:expr $(, #[$attribute:meta])?) => {
+        cases! { [$($attribute)*] $start =>
             network::dead_and_unresponsive_endpoints_are_skipped,
             network::requests_fail_over_from_an_unresponsive_endpoint,
         }
@@ -215,6 +220,14 @@ mod real_kubernetes {
         store_suite!(KubernetesStore::shared(ENDPOINTS), #[ignore = "make test SUITE=stores"]);
         server_suite!(KubernetesStore::exclusive(ENDPOINTS), #[ignore = "make test SUITE=stores"]);
     }
+}
+
+mod real_zookeeper {
+    use super::zookeeper_store::ZooKeeperStore;
+
+    store_suite!(ZooKeeperStore::shared(), #[ignore = "make test SUITE=stores"]);
+    server_suite!(ZooKeeperStore::exclusive(), #[ignore = "make test SUITE=stores"]);
+    endpoints_suite!(ZooKeeperStore::shared(), #[ignore = "make test SUITE=stores"]);
 }
 
 mod simulator {

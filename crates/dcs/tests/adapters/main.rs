@@ -13,6 +13,7 @@ mod kubernetes;
 mod login;
 mod members;
 mod model;
+mod real_zookeeper;
 mod releases;
 mod shapes;
 mod srv;
