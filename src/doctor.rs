@@ -26,6 +26,7 @@ mod user;
 mod virtual_ip;
 mod wal;
 mod witness;
+mod zookeeper;
 
 pub use witness::{diagnose_witness, is_running_as_witness};
 

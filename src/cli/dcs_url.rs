@@ -35,10 +35,11 @@ pub fn parse(text: &str) -> Result<OtherDcs, String> {
         "etcd" => (Kind::Etcd(EtcdApi::V2), "2379"),
         "consul" => (Kind::Consul, "8500"),
         "kubernetes" => return kubernetes(authority, namespace),
-        other @ ("zookeeper" | "exhibitor") => {
-            return Err(format!(
-                "DCS {other} is not supported; hint: use etcd3://, consul:// or kubernetes://"
-            ));
+        "zookeeper" => (Kind::ZooKeeper, "2181"),
+        "exhibitor" => {
+            let message = "DCS exhibitor is not supported; hint: use zookeeper:// with the \
+                           address of a ZooKeeper server";
+            return Err(message.to_owned());
         }
         other => return Err(format!("Unknown dcs scheme: {other}")),
     };
@@ -94,6 +95,7 @@ mod tests {
             ("etcd://h:4001", "etcd", "h:4001", None),
             ("consul://", "consul", "localhost:8500", None),
             ("h:8500/db", "consul", "h:8500", Some("db")),
+            ("zookeeper://h", "zookeeper", "h:2181", None),
             ("kubernetes://", "kubernetes", "", None),
             ("kubernetes:///db/", "kubernetes", "", Some("db")),
         ] {
@@ -104,7 +106,7 @@ mod tests {
         for (text, part) in [
             ("x://h", "Unknown dcs scheme: x"),
             ("kubernetes://db", "kubernetes:///NAMESPACE"),
-            ("zookeeper://h", "zookeeper"),
+            ("exhibitor://h", "zookeeper://"),
             ("etcd3://h:x", "invalid port"),
         ] {
             assert!(parse(text).unwrap_err().contains(part), "{text}");

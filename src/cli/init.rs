@@ -292,7 +292,7 @@ async fn settings_of_server(dsn: Option<&str>) -> Result<(Value, bool), String> 
     let found: BTreeMap<String, String> = found.rows.into_iter().filter_map(pair).collect();
     let mut settings = settings_tree(&server, &found)?;
     let variables = pgherd_node_config::merged_variables(variables()).map_err(|e| e.to_string())?;
-    if ["consul", "kubernetes"]
+    if ["consul", "kubernetes", "zookeeper"]
         .iter()
         .any(|it| variables.contains_key(*it))
     {

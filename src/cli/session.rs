@@ -65,7 +65,7 @@ pub struct Connection {
     #[arg(short = 'c', long = "config-file", value_name = "FILE")]
     pub config: Option<PathBuf>,
     /// DCS address, as `[etcd3://][host][:port][/namespace]`. The other schemes are `etcd://` for
-    /// the v2 API, `consul://`, and `kubernetes://` without a host [default: DCS_URL, or the DCS in
+    /// the v2 API, `consul://`, `zookeeper://`, and `kubernetes://` without a host [default: DCS_URL, or the DCS in
     /// the configuration file].
     #[arg(short = 'd', long = "dcs-url", alias = "dcs", value_name = "URL")]
     dcs_url: Option<String>,
@@ -221,13 +221,13 @@ impl<'a> Session<'a> {
             let text = "Can not find suitable configuration of distributed configuration store";
             let cause = match &self.file {
                 Ok(file) => format!(
-                    "{} has no etcd3, consul, kubernetes or store section",
+                    "{} has no etcd3, consul, kubernetes, zookeeper or store section",
                     file.display()
                 ),
                 Err(cause) => cause.clone(),
             };
             return Err(Stop::Error(format!(
-                "{text}\nAvailable implementations: consul, etcd, etcd3, kubernetes\nCause: {cause}"
+                "{text}\nAvailable implementations: consul, etcd, etcd3, kubernetes, zookeeper\nCause: {cause}"
             )));
         };
         if matches!(dcs, pgherd_node_config::Dcs::Kubernetes(_)) {
@@ -302,9 +302,7 @@ impl<'a> Session<'a> {
             }
         };
         let place = match &self.settings.dcs {
-            Some(
-                dcs @ (pgherd_node_config::Dcs::Consul(_) | pgherd_node_config::Dcs::Kubernetes(_)),
-            ) => {
+            Some(dcs) if dcs.etcd().is_none() && dcs.managed().is_none() => {
                 format!("in {} at {}", dcs.product(), dcs.names())
             }
             Some(dcs) => format!("at {}", dcs.names()),

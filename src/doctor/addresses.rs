@@ -23,10 +23,7 @@ pub async fn check(settings: &NodeSettings, cluster: Option<&Cluster>) -> Vec<Pr
     let has_member_elsewhere = other_members(settings, cluster)
         .filter_map(|member| member.doc.endpoint())
         .any(|(host, _)| !is_loopback(&host));
-    let has_dcs_elsewhere = settings
-        .dcs
-        .connection()
-        .is_some_and(|(endpoints, _)| endpoints.iter().any(|it| !it.is_loopback()));
+    let has_dcs_elsewhere = settings.dcs.is_remote();
     let has_store_elsewhere = settings.dcs.managed().is_some_and(has_other_machines);
     problems(
         &addresses,

@@ -31,10 +31,7 @@ fn problems(settings: &NodeSettings, now: Duration) -> Vec<Problem> {
         Dcs::Kubernetes(_) => "the kubeconfig file".to_owned(),
         other => format!("{}.cert", other.section()),
     };
-    let expiry = settings
-        .dcs
-        .connection()
-        .and_then(|(_, tls)| client_expiry(tls));
+    let expiry = settings.dcs.tls().and_then(client_expiry);
     let mut problems = rest_problems(&settings.restapi, &settings.ctl, now);
     problems.extend(expiry.and_then(|expiry| expiry_problem(&key, expiry, now)));
     problems

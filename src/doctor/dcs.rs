@@ -1,7 +1,7 @@
 //! Checks that the DCS is reachable and healthy, that this node has the permissions that it needs,
 //! and that no other node uses its name.
 
-use super::{Problem, Report, consul, kubernetes};
+use super::{Problem, Report, consul, kubernetes, zookeeper};
 use pgherd_dcs::Dcs;
 use pgherd_node_config::NodeSettings;
 use pgherd_node_config::store::Store;
@@ -28,6 +28,7 @@ pub async fn check(settings: &NodeSettings, report: &mut Report) -> Option<Clust
         pgherd_node_config::Dcs::Managed(store) => ("etcd", store_remedies(store)),
         pgherd_node_config::Dcs::Consul(_) => ("consul", consul::remedies(settings)),
         pgherd_node_config::Dcs::Kubernetes(it) => ("kubernetes", kubernetes::remedies(it)),
+        pgherd_node_config::Dcs::ZooKeeper(_) => ("zookeeper", zookeeper::remedies()),
     };
     let dcs = match settings.dcs.locate(&settings.scope).await {
         Ok(backend) => settings.dcs_options(backend).open(),

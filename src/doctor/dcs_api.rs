@@ -42,7 +42,7 @@ impl DcsApi {
                 let header = kubernetes.access.as_ref()?.login.header()?;
                 header.map(|it| ("Authorization", it))
             }
-            Dcs::Etcd(_) | Dcs::Managed(_) => None,
+            Dcs::Etcd(_) | Dcs::Managed(_) | Dcs::ZooKeeper(_) => None,
         };
         Ok(Self {
             endpoint: endpoint.clone(),

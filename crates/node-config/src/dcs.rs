@@ -1,4 +1,4 @@
-//! The choice of the DCS: an external etcd, the managed store, Consul or Kubernetes.
+//! The choice of the DCS: an external etcd, the managed store, Consul, Kubernetes or ZooKeeper.
 
 use super::consul::Consul;
 use super::error::SettingsError;
@@ -6,14 +6,24 @@ use super::etcd3::{self, Etcd3};
 use super::kubernetes::Kubernetes;
 use super::section::Section;
 use super::store::Store;
+use super::zookeeper::ZooKeeper;
 use pgherd_dcs::etcd::{EtcdApi, EtcdServer};
-use pgherd_dcs::{Backend, Capabilities, Endpoint, consul, kubernetes};
+use pgherd_dcs::{Backend, Capabilities, Endpoint, consul, is_loopback, kubernetes, zookeeper};
 use pgherd_tls::ClientFiles;
 use serde_json::{Map, Value, json};
 use std::path::PathBuf;
 
-/// Sections of DCS types that pgherd does not support.
-const UNSUPPORTED: [&str; 3] = ["zookeeper", "exhibitor", "raft"];
+/// Sections of DCS types that pgherd does not support, and what to use instead.
+const UNSUPPORTED: [(&str, &str); 2] = [
+    (
+        "exhibitor",
+        "replace it by a zookeeper section whose hosts are the servers that Exhibitor manages",
+    ),
+    (
+        "raft",
+        "use a store section, with which pgherd runs etcd itself, or etcd3, consul, kubernetes or zookeeper",
+    ),
+];
 
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub enum Dcs {
@@ -23,6 +33,7 @@ pub enum Dcs {
     Managed(Store),
     Consul(Consul),
     Kubernetes(Box<Kubernetes>),
+    ZooKeeper(ZooKeeper),
 }
 
 impl Dcs {
@@ -47,6 +58,7 @@ impl Dcs {
             Self::Managed(_) => Kind::Managed,
             Self::Consul(_) => Kind::Consul,
             Self::Kubernetes(_) => Kind::Kubernetes,
+            Self::ZooKeeper(_) => Kind::ZooKeeper,
         };
         kind.section()
     }
@@ -57,6 +69,7 @@ impl Dcs {
             Self::Etcd(_) | Self::Managed(_) => "etcd",
             Self::Consul(_) => "Consul",
             Self::Kubernetes(_) => "Kubernetes",
+            Self::ZooKeeper(_) => "ZooKeeper",
         }
     }
 
@@ -66,6 +79,7 @@ impl Dcs {
             Self::Managed(_) => EtcdApi::V3.capabilities(),
             Self::Consul(_) => consul::CAPABILITIES,
             Self::Kubernetes(_) => kubernetes::CAPABILITIES,
+            Self::ZooKeeper(_) => zookeeper::CAPABILITIES,
         }
     }
 
@@ -76,15 +90,16 @@ impl Dcs {
             Self::Managed(_) => "the managed store".to_owned(),
             Self::Consul(consul) => consul.endpoint.to_string(),
             Self::Kubernetes(kubernetes) => kubernetes.names(),
+            Self::ZooKeeper(zookeeper) => zookeeper.names(),
         }
     }
 
-    /// The configured endpoints of an external DCS, and the TLS files for them.
+    /// The configured endpoints of an external DCS with an HTTP API, and the TLS files for them.
     pub fn connection(&self) -> Option<(&[Endpoint], &ClientFiles)> {
         let single = std::slice::from_ref;
         match self {
             Self::Etcd(etcd) => Some((&etcd.endpoints, &etcd.tls)),
-            Self::Managed(_) => None,
+            Self::Managed(_) | Self::ZooKeeper(_) => None,
             Self::Consul(consul) => Some((single(&consul.endpoint), &consul.tls)),
             Self::Kubernetes(kubernetes) => {
                 let access = kubernetes.access.as_ref().ok()?;
@@ -93,9 +108,26 @@ impl Dcs {
         }
     }
 
+    /// The TLS files for an external DCS.
+    pub fn tls(&self) -> Option<&ClientFiles> {
+        match self {
+            Self::ZooKeeper(zookeeper) => zookeeper.tls.as_ref(),
+            _ => Some(self.connection()?.1),
+        }
+    }
+
+    /// True if the DCS is external, and one of its addresses is not a loopback address.
+    pub fn is_remote(&self) -> bool {
+        match (self, self.connection()) {
+            (Self::ZooKeeper(it), _) => it.addresses.iter().any(|it| !is_loopback(&it.host)),
+            (_, Some((endpoints, _))) => endpoints.iter().any(|it| !it.is_loopback()),
+            (_, None) => false,
+        }
+    }
+
     /// The files that [`Self::backend`] reads, and that a platform may renew at any time.
     pub fn credential_files(&self) -> Vec<PathBuf> {
-        let Some((_, tls)) = self.connection() else {
+        let Some(tls) = self.tls() else {
             return Vec::new();
         };
         let identity = tls
@@ -115,6 +147,7 @@ impl Dcs {
         match (self, new) {
             (Self::Managed(_), _) => false,
             (Self::Kubernetes(old), Self::Kubernetes(new)) => old.context() == new.context(),
+            (Self::ZooKeeper(old), Self::ZooKeeper(new)) => old.chroot == new.chroot,
             _ => self.section() == new.section(),
         }
     }
@@ -127,6 +160,7 @@ impl Dcs {
             Self::Managed(_) => Ok(v3(EtcdServer::default())),
             Self::Consul(consul) => consul.backend(),
             Self::Kubernetes(kubernetes) => kubernetes.backend(),
+            Self::ZooKeeper(zookeeper) => zookeeper.backend(),
         }
     }
 
@@ -163,7 +197,7 @@ impl OtherDcs {
     pub(super) fn apply(self, tree: &mut Map<String, Value>) {
         let section = self.kind.section();
         let keys = match self.kind {
-            Kind::Etcd(_) | Kind::Managed => json!({"hosts": [self.host]}),
+            Kind::Etcd(_) | Kind::Managed | Kind::ZooKeeper => json!({"hosts": [self.host]}),
             Kind::Consul => json!({"host": self.host}),
             // The section tells which objects hold the cluster's state, so it is kept.
             Kind::Kubernetes => {
@@ -190,15 +224,17 @@ pub enum Kind {
     Managed,
     Consul,
     Kubernetes,
+    ZooKeeper,
 }
 
 impl Kind {
-    const ALL: [Self; 5] = [
+    const ALL: [Self; 6] = [
         Self::Etcd(EtcdApi::V3),
         Self::Etcd(EtcdApi::V2),
         Self::Managed,
         Self::Kubernetes,
         Self::Consul,
+        Self::ZooKeeper,
     ];
 
     pub const fn section(self) -> &'static str {
@@ -207,11 +243,13 @@ impl Kind {
             Self::Managed => "store",
             Self::Consul => "consul",
             Self::Kubernetes => "kubernetes",
+            Self::ZooKeeper => "zookeeper",
         }
     }
 
     pub fn is_section(key: &str) -> bool {
-        Self::ALL.iter().any(|kind| kind.section() == key) || UNSUPPORTED.contains(&key)
+        Self::ALL.iter().any(|kind| kind.section() == key)
+            || UNSUPPORTED.iter().any(|(name, _)| *name == key)
     }
 
     /// Never selects another DCS than Patroni would. Patroni uses the section whose name sorts
@@ -223,8 +261,8 @@ impl Kind {
         if let Some(used) = kind {
             present.try_for_each(|other| check_second(root, used, other))?;
         }
-        for other in UNSUPPORTED.iter().filter(|it| root.raw(it).is_some()) {
-            check_unsupported(root, other, kind)?;
+        for (other, hint) in UNSUPPORTED.iter().filter(|(it, _)| root.raw(it).is_some()) {
+            check_unsupported(root, other, hint, kind)?;
         }
         Ok(kind)
     }
@@ -233,14 +271,15 @@ impl Kind {
 fn check_second(root: &Section, used: Kind, other: Kind) -> Result<(), SettingsError> {
     let name = used.section();
     let hint = match (used, other) {
-        (Kind::Etcd(_), Kind::Kubernetes) => {
+        (Kind::Etcd(_), Kind::Kubernetes)
+        | (Kind::Etcd(_) | Kind::Consul | Kind::Kubernetes, Kind::ZooKeeper) => {
             let warning = format!("ignored because {name} is also configured");
             root.warn(other.section(), &warning);
             return Ok(());
         }
         (_, Kind::Managed) => "keep store only if pgherd should run etcd itself",
         (_, Kind::Etcd(_)) => "keep only etcd3, or only etcd for the legacy v2 API",
-        (_, Kind::Consul | Kind::Kubernetes) => {
+        (_, Kind::Consul | Kind::Kubernetes | Kind::ZooKeeper) => {
             "keep only the section of the DCS that the other members use, because a different \
              leader lock causes split-brain"
         }
@@ -251,8 +290,13 @@ fn check_second(root: &Section, used: Kind, other: Kind) -> Result<(), SettingsE
 
 /// A file that configures only an unsupported DCS is rejected, because the node would otherwise
 /// start without knowing its cluster.
-fn check_unsupported(root: &Section, other: &str, kind: Option<Kind>) -> Result<(), SettingsError> {
-    let message = "this DCS is not supported; hint: use etcd3, consul or kubernetes";
+fn check_unsupported(
+    root: &Section,
+    other: &str,
+    hint: &str,
+    kind: Option<Kind>,
+) -> Result<(), SettingsError> {
+    let message = format!("this DCS is not supported; hint: {hint}");
     let Some(used) = kind.map(Kind::section) else {
         return Err(root.error(other, message));
     };

@@ -6,6 +6,7 @@ use super::kubernetes::Kubernetes;
 use super::kubernetes::access::{Login, SERVICE_ACCOUNT_VARIABLE};
 use super::secret::Secret;
 use super::*;
+use crate::zookeeper::ZooKeeper;
 use base64::Engine as _;
 use pgherd_dcs::consul::Consistency;
 use pgherd_testkit::authority::{Authority, Usage, write};
@@ -95,6 +96,10 @@ fn the_store_is_the_one_that_patroni_would_use() {
     for (sections, expected) in [
         ("consul", Ok("consul")),
         ("consul zookeeper", Ok("consul")),
+        ("zookeeper", Ok("zookeeper")),
+        ("zookeeper kubernetes", Ok("kubernetes")),
+        ("zookeeper exhibitor", Err("exhibitor")),
+        ("zookeeper raft", Err("raft")),
         ("kubernetes raft", Ok("kubernetes")),
         ("etcd3 kubernetes", Ok("etcd3")),
         ("etcd kubernetes", Ok("etcd")),
@@ -104,7 +109,7 @@ fn the_store_is_the_one_that_patroni_would_use() {
         ("store kubernetes", Err("kubernetes")),
         ("store consul", Err("consul")),
     ] {
-        let section = |name| format!("{name}: {{host: h, labels: {{}}}}\n");
+        let section = |name| format!("{name}: {{host: h, hosts: h, labels: {{}}}}\n");
         let text: String = sections.split(' ').map(section).collect();
         let found = host.load(&text, &[]).map(|it| it.settings.dcs.section());
         let found = found.map_err(|error| error.key.unwrap());
@@ -443,4 +448,82 @@ fn a_dcs_url_keeps_the_kubernetes_section_but_no_credentials_for_another_server(
         client(etcd, Kind::Kubernetes, None).names(),
         "namespace default"
     );
+}
+
+fn zookeeper(keys: &str, variables: &[(&str, &str)]) -> Result<ZooKeeper, SettingsError> {
+    let loaded = Host::new().load(&format!("zookeeper: {{{keys}}}"), variables)?;
+    match loaded.settings.dcs {
+        Dcs::ZooKeeper(zookeeper) => Ok(zookeeper),
+        other => panic!("{other:?}"),
+    }
+}
+
+#[test]
+fn zookeeper_hosts_are_a_list_or_text_with_an_optional_chroot() {
+    for (hosts, names, chroot) in [
+        ("a", "a:2181", ""),
+        ("'a:1, b:2,/db/'", "a:1, b:2", "/db"),
+        ("[a, '[::1]:2/x/y']", "a:2181, [::1]:2", "/x/y"),
+    ] {
+        let found = zookeeper(&format!("hosts: {hosts}"), &[]).unwrap();
+        assert_eq!((&*found.names(), &*found.chroot), (names, chroot));
+    }
+    let variable = [("PATRONI_ZOOKEEPER_HOSTS", "'a:1','b:2'")];
+    assert_eq!(zookeeper("", &variable).unwrap().names(), "a:1, b:2");
+    for hosts in [
+        "[]",
+        "[a/x, b/x]",
+        "'a:x'",
+        "':1'",
+        "'a b'",
+        "'zk://u:pw@a'",
+    ] {
+        let error = zookeeper(&format!("hosts: {hosts}"), &[]).unwrap_err();
+        assert_eq!(error.key.as_deref(), Some("zookeeper.hosts"), "{hosts}");
+        assert!(!error.message.contains("pw"));
+    }
+}
+
+#[test]
+fn zookeeper_acls_and_credentials_are_replaced_by_variables() {
+    let keys = "hosts: a, auth_data: {digest: 'u:secret'}, \
+                set_acls: {'CN=a.example.com,O=x:y': [read, WRITE], 'sasl:u': [ALL]}";
+    let summary = |found: ZooKeeper| {
+        let acl = found.acl.iter();
+        let acl = acl.map(|it| format!("{} {} {}", it.scheme, it.id, it.permissions));
+        let secrets = found.credentials.iter().map(|it| it.secret.clone());
+        assert!(!format!("{found:?}").contains("secret"));
+        acl.chain(secrets).collect::<Vec<_>>()
+    };
+    assert_eq!(
+        summary(zookeeper(keys, &[]).unwrap()),
+        ["x509 CN=a.example.com,O=x:y 3", "sasl u 31", "u:secret"]
+    );
+    let variables = [
+        ("PATRONI_ZOOKEEPER_SET_ACLS", "CN=b: [CREATE]"),
+        ("PATRONI_ZOOKEEPER_AUTH_DATA", r#"{"sasl": "v:w"}"#),
+    ];
+    assert_eq!(
+        summary(zookeeper(keys, &variables).unwrap()),
+        ["x509 CN=b 4", "v:w"]
+    );
+    for (keys, key) in [
+        ("set_acls: {a: [EXECUTE]}", "zookeeper.set_acls.a"),
+        ("auth_data: {digest: u}", "zookeeper.auth_data.digest"),
+        ("use_ssl: true, key: /k", "zookeeper.cert"),
+    ] {
+        let error = zookeeper(&format!("hosts: a, {keys}"), &[]).unwrap_err();
+        assert_eq!(error.key.as_deref(), Some(key));
+    }
+}
+
+#[test]
+fn an_unsupported_dcs_names_its_replacement() {
+    for (section, replacement) in [
+        ("exhibitor", "zookeeper section"),
+        ("raft", "store section"),
+    ] {
+        let error = Host::new().load(&format!("{section}: {{port: 1}}"), &[]);
+        assert!(error.unwrap_err().message.contains(replacement));
+    }
 }

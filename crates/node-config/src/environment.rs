@@ -16,17 +16,20 @@ pub struct Environment {
 
 impl Environment {
     /// The maps that replace those of the files instead of being merged with them, with their
-    /// sections and keys. Merged labels would select other objects than Patroni's.
+    /// sections and keys. Merged labels would select other objects than Patroni's, and merged
+    /// ACLs would grant more.
     pub fn whole_maps(&self) -> Vec<(&'static str, &'static str, Value)> {
-        let section = "kubernetes";
-        let Some(ValueKind::Table(keys)) = self.entries.get(section).map(|it| &it.kind) else {
-            return Vec::new();
+        let map = |(section, key)| match &self.entries.get(section)?.kind {
+            ValueKind::Table(keys) => Some((section, key, keys.get(key)?.clone())),
+            _ => None,
         };
-        let map = |key| Some((section, key, keys.get(key)?.clone()));
-        ["labels", "bootstrap_labels"]
-            .into_iter()
-            .filter_map(map)
-            .collect()
+        let maps = [
+            ("kubernetes", "labels"),
+            ("kubernetes", "bootstrap_labels"),
+            ("zookeeper", "set_acls"),
+            ("zookeeper", "auth_data"),
+        ];
+        maps.into_iter().filter_map(map).collect()
     }
 }
 

@@ -200,6 +200,17 @@ pub const TABLE: &[Group] = &[
             ("RETRIABLE_HTTP_CODES", List),
         ],
     },
+    Group {
+        prefix: "PATRONI_ZOOKEEPER_",
+        path: &["zookeeper"],
+        names: &[
+            ("HOSTS", List),
+            ("USE_SSL", Bool),
+            ("VERIFY", Bool),
+            ("SET_ACLS", Kind::Map),
+            ("AUTH_DATA", Kind::Map),
+        ],
+    },
 ];
 
 /// Old names of variables for the section `log`.

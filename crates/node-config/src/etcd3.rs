@@ -126,7 +126,7 @@ pub fn read(section: Section, api: EtcdApi) -> Result<Etcd3, SettingsError> {
                            in a list or separated by commas"
             .to_owned();
         if !section.exists() {
-            message.push_str(", add a consul or kubernetes section, or add a store section so that pgherd runs etcd itself");
+            message.push_str(", add a consul, kubernetes or zookeeper section, or add a store section so that pgherd runs etcd itself");
         }
         return Err(section.error("hosts", message));
     }

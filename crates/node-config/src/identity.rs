@@ -107,7 +107,7 @@ impl<'a> Identity<'a> {
             "" => String::new(),
             trimmed => format!("/{trimmed}"),
         };
-        if self.kind != Kind::Consul
+        if !matches!(self.kind, Kind::Consul | Kind::ZooKeeper)
             && self.root.raw(key).is_none()
             && namespace != DEFAULT_NAMESPACE
         {
@@ -144,8 +144,8 @@ impl<'a> Identity<'a> {
                 "must not contain `/` or control characters, because it becomes part of a key in the DCS",
             ));
         }
-        if self.kind == Kind::Consul && (text == "." || text == "..") {
-            let message = "must not be `.` or `..`, because it becomes part of a URL in Consul";
+        if matches!(self.kind, Kind::Consul | Kind::ZooKeeper) && (text == "." || text == "..") {
+            let message = "must not be `.` or `..`, because it becomes part of a path in the DCS";
             return Err(section.error(key, message));
         }
         if self.kind == Kind::Etcd(EtcdApi::V2)

@@ -42,6 +42,7 @@ pub mod virtual_ip;
 pub mod watchdog;
 mod witness;
 pub mod yaml;
+pub mod zookeeper;
 
 pub use dcs::{Dcs, OtherDcs};
 pub use error::SettingsError;

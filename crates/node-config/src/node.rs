@@ -13,6 +13,7 @@ use super::section::{Diagnostics, Section};
 use super::store::{self, Node, Store};
 use super::{
     backup, consul, etcd3, events, kubernetes, paths, pgbouncer, tags, virtual_ip, watchdog,
+    zookeeper,
 };
 use pgherd_actors::events::Webhook;
 use pgherd_dcs::etcd::EtcdApi;
@@ -172,6 +173,7 @@ fn external(root: &Section, kind: Kind, namespace: &str) -> Result<Option<Dcs>, 
         Kind::Managed => return Ok(None),
         Kind::Etcd(api) => Dcs::Etcd(etcd3::read(section, api)?),
         Kind::Consul => Dcs::Consul(consul::read(section)?),
+        Kind::ZooKeeper => Dcs::ZooKeeper(zookeeper::read(section)?),
         Kind::Kubernetes => {
             Dcs::Kubernetes(Box::new(kubernetes::read(section, namespace.to_owned())?))
         }

@@ -16,6 +16,7 @@ use pgherd_node_config::postgresql::Postgresql;
 use pgherd_node_config::restapi::RestApi;
 use pgherd_node_config::server_files::ServerFiles;
 use pgherd_node_config::store::Store;
+use pgherd_node_config::zookeeper::ZooKeeper;
 use pgherd_node_config::{Dcs, NodeSettings, WitnessSettings};
 use pgherd_postgres::{BootstrapMethod, ReplicaMethod};
 use pgherd_tls::{ServerFiles as TlsFiles, ServerIdentity};
@@ -118,6 +119,14 @@ classify! {
         restart: {}
         mixed: {}
         reloadable: { endpoint, tls, token, token_file, datacenter, consistency, checks, service, }
+    }
+}
+
+classify! {
+    fn zookeeper(ZooKeeper) {
+        restart: { chroot => "the path in zookeeper.hosts", }
+        mixed: {}
+        reloadable: { addresses, tls, credentials, acl, }
     }
 }
 
@@ -288,6 +297,7 @@ fn dcs(old: &Dcs, new: &Dcs, keys: &mut Keys) {
         (Dcs::Managed(old), Dcs::Managed(new)) => store(old, new, keys),
         (Dcs::Consul(old), Dcs::Consul(new)) => consul(old, new, keys),
         (Dcs::Kubernetes(old), Dcs::Kubernetes(new)) => kubernetes(old, new, keys),
+        (Dcs::ZooKeeper(old), Dcs::ZooKeeper(new)) => zookeeper(old, new, keys),
         _ => keys.extend([old.section(), new.section()]),
     }
 }

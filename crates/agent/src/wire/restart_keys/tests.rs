@@ -106,6 +106,14 @@ fn reload_cases() -> Vec<(&'static str, Value)> {
             json!({"bypass_api_service": true, "cacert": "/other", "retriable_http_codes": [502]}),
         ),
         (
+            "zookeeper.",
+            json!({
+                "hosts": "other", "use_ssl": false, "cacert": "/other", "cert": "/other",
+                "key": "/other", "key_password": "other", "verify": false,
+                "set_acls": {"CN=other": ["ALL"]}, "auth_data": {"digest": "other:other"},
+            }),
+        ),
+        (
             "log.",
             json!({"level": "DEBUG", "loggers": {"patroni": "ERROR"}}),
         ),
@@ -342,6 +350,10 @@ fn every_change_is_applied_or_reported() {
             key if key.starts_with("consul.") => {
                 let keys = json!({"scheme": "https", "cert": "/a", "register_service": true});
                 with_dcs(base.clone(), "consul", keys)
+            }
+            key if key.starts_with("zookeeper.") => {
+                let keys = json!({"hosts": "pg1", "use_ssl": true, "cert": "/a"});
+                with_dcs(base.clone(), "zookeeper", keys)
             }
             key if key.starts_with("kubernetes.") => {
                 let keys = json!({"labels": {}, "use_endpoints": true});
