@@ -42,6 +42,8 @@
 //!   missed that term, the same applies to the last holder that it has seen.
 //! - A standby could not reach etcd while the lease expired, and still has a replication
 //!   connection: L4 for `ttl`, because it cannot distinguish the expiry from a revocation.
+//! - On ZooKeeper, a standby has seen the last heartbeat late: L4 for `ttl`, because the expiry then
+//!   looks like a deletion of the leader key.
 //! - On Kubernetes, the member key of the last holder outlasts its lock and its responses are
 //!   unusable: L4 until that key expires, because the key is the only evidence of its role.
 //! - The DCS has gone back in time and a member cannot report its position: L4 for every member

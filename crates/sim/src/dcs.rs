@@ -70,6 +70,14 @@ pub struct Call {
 }
 
 impl Call {
+    /// The TTL in a grant request. ZooKeeper may grant less.
+    fn ttl_in_request(&self) -> u64 {
+        match self.request {
+            Request::Grant(ttl_ms) | Request::GrantAnother(ttl_ms) => ttl_ms,
+            _ => self.requested_ttl_ms,
+        }
+    }
+
     /// The lease grant that results from this call's keepalive or grant request.
     fn grant(&self) -> Result<LeaseGrant, DcsError> {
         let Self {
@@ -542,10 +550,11 @@ impl World {
                 };
             }
             Reply::Granted(lease, ttl_ms) => {
-                (call.lease, call.ttl_ms, call.requested_ttl_ms) = (Some(*lease), *ttl_ms, *ttl_ms);
+                (call.lease, call.ttl_ms) = (Some(*lease), *ttl_ms);
+                call.requested_ttl_ms = call.ttl_in_request();
                 call.regranted = true;
                 if let Some(agent) = self.nodes[n].agent.as_mut() {
-                    (agent.lease, agent.lease_requested_ms) = (Some(*lease), *ttl_ms);
+                    (agent.lease, agent.lease_requested_ms) = (Some(*lease), call.requested_ttl_ms);
                 }
                 if let Some(kept) = self.call_mut(n, call.id) {
                     *kept = call.clone();
@@ -585,11 +594,11 @@ impl World {
         match reply {
             Reply::Granted(lease, ttl_ms) => {
                 if let Some(agent) = self.nodes[n].agent.as_mut() {
-                    agent.moving = Some((lease, ttl_ms));
+                    agent.moving = Some((lease, call.ttl_in_request()));
                 }
                 if let Some(kept) = self.call_mut(n, call.id) {
                     (kept.lease, kept.ttl_ms, kept.requested_ttl_ms) =
-                        (Some(lease), ttl_ms, ttl_ms);
+                        (Some(lease), ttl_ms, call.ttl_in_request());
                 }
                 Step::Next(Request::Range)
             }

@@ -275,6 +275,7 @@ impl Fault {
             ])
             .chain(Store::Consul.faults().iter().copied())
             .chain(Store::Kubernetes.faults().iter().copied())
+            .chain(Store::ZooKeeper.faults().iter().copied())
             .find(|fault| fault.name() == name)
     }
 
@@ -626,7 +627,7 @@ impl World {
                 self.end_sessions_of(n);
                 return true;
             }
-            Store::Kubernetes => return false,
+            Store::Kubernetes | Store::ZooKeeper => return false,
         }
         let lease = self.lease_of(n);
         let Some((id, lease)) = lease.and_then(|it| self.etcd.leases.get_key_value(&it.as_i64()))

@@ -35,6 +35,7 @@
 //! RestoredTimelineIgnored   T2, T3       data from before a restore is treated as current
 //! SiteIgnored               S13, L3      synchronous standbys are chosen regardless of sites
 //! HeartbeatIgnored          S10          on Consul, the lock is free once the session has ended
+//! RenewalWithoutResumption  S1, S2       on ZooKeeper, only a follower confirms a renewal
 //! AcquireNotConditional     S10, S2      an acquire replaces a record that it has not timed
 //! SecondStepSkipped         S11          on Kubernetes, an acquire leaves the sync object alone
 //! TakeoverRecordIgnored     S5, S3       on Kubernetes, only the leader object names the leader
@@ -66,6 +67,8 @@ pub enum InjectedBug {
     ConsumersDoNotWait,
     /// The Consul adapter relies on the session alone.
     HeartbeatIgnored,
+    /// The ZooKeeper adapter renews a session on its existing connection.
+    RenewalWithoutResumption,
     /// An acquire is not conditional on the record that the member has timed.
     AcquireNotConditional,
     /// The Kubernetes adapter omits the second step of an acquire.
@@ -75,7 +78,7 @@ pub enum InjectedBug {
 }
 
 /// Every injected bug, by its command-line name.
-pub const ALL: [(&str, InjectedBug); 35] = [
+pub const ALL: [(&str, InjectedBug); 36] = [
     ("NoMargin", InjectedBug::Kernel(Mutant::NoMargin)),
     (
         "PromoteWithoutLock",
@@ -147,6 +150,10 @@ pub const ALL: [(&str, InjectedBug); 35] = [
         InjectedBug::Kernel(Mutant::RestoredTimelineIgnored),
     ),
     ("HeartbeatIgnored", InjectedBug::HeartbeatIgnored),
+    (
+        "RenewalWithoutResumption",
+        InjectedBug::RenewalWithoutResumption,
+    ),
     ("AcquireNotConditional", InjectedBug::AcquireNotConditional),
     ("SecondStepSkipped", InjectedBug::SecondStepSkipped),
     ("TakeoverRecordIgnored", InjectedBug::TakeoverRecordIgnored),
@@ -216,6 +223,7 @@ impl InjectedBug {
                 Fault::SlowLink,
             ],
             Self::HeartbeatIgnored => Store::Consul.faults(),
+            Self::RenewalWithoutResumption => Store::ZooKeeper.faults(),
             Self::AcquireNotConditional => &[Fault::NodeDeath, Fault::EtcdFreeze, Fault::SlowLink],
             Self::SecondStepSkipped => &[Fault::Store(StoreFault::LateWrites), Fault::NodeDeath],
             Self::TakeoverRecordIgnored => &[
@@ -254,6 +262,7 @@ impl InjectedBug {
             | Self::TrustsFormerLeader
             | Self::CopiesCountAsSafe
             | Self::HeartbeatIgnored
+            | Self::RenewalWithoutResumption
             | Self::AcquireNotConditional
             | Self::SecondStepSkipped
             | Self::TakeoverRecordIgnored
@@ -281,6 +290,7 @@ impl InjectedBug {
                 setup
             }
             Self::HeartbeatIgnored => setup.on(Store::Consul),
+            Self::RenewalWithoutResumption => setup.on(Store::ZooKeeper),
             Self::AcquireNotConditional => setup.on(Store::Kubernetes),
             Self::SecondStepSkipped => setup.synchronous(&[SyncMode::On]).on(Store::Kubernetes),
             Self::TakeoverRecordIgnored => {

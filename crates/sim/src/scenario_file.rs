@@ -3,7 +3,7 @@
 //!
 //! ```text
 //! nodes 3                        default 3
-//! store consul                   also kubernetes; default etcd
+//! store consul                   also kubernetes, zookeeper; default etcd
 //! settings 30 10 10              ttl, loop_wait, retry_timeout; these are the defaults
 //! failsafe                       failsafe_mode
 //! early off                      early_failover: false

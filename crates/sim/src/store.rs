@@ -1,17 +1,18 @@
-//! Consul and Kubernetes as the DCS. Their adapters present etcd's keys, revisions and leases to
-//! the kernel, so `etcd` remains the model of the keys and `dcs` that of the calls. This module
-//! adds what differs.
+//! Consul, Kubernetes and ZooKeeper as the DCS. Their adapters present etcd's keys, revisions and
+//! leases to the kernel, so `etcd` remains the model of the keys and `dcs` that of the calls. This
+//! module adds what differs.
 //!
-//! On both stores the leader lock is a *record* that its holder changes with every proving renewal:
-//! Consul's heartbeat key, or the annotations of the Kubernetes leader object. No server expires
-//! it. `Etcd::cluster.leader` stands for this record, and that is what the checkers see. `adapter`
-//! derives what each member sees.
+//! On Consul and Kubernetes the leader lock is a *record* that its holder changes with every proving
+//! renewal: Consul's heartbeat key, or the annotations of the Kubernetes leader object. No server
+//! expires it. `Etcd::cluster.leader` stands for this record, and that is what the checkers see.
+//! `adapter` derives what each member sees.
 
 mod adapter;
 mod consul;
 mod faults;
 mod kubernetes;
 mod takeover;
+mod zookeeper;
 
 pub use adapter::Timers;
 pub use faults::StoreFault;
@@ -30,11 +31,12 @@ pub enum Store {
     Etcd,
     Consul,
     Kubernetes,
+    ZooKeeper,
 }
 
 impl Store {
     pub fn named(name: &str) -> Option<Self> {
-        [Self::Etcd, Self::Consul, Self::Kubernetes]
+        [Self::Etcd, Self::Consul, Self::Kubernetes, Self::ZooKeeper]
             .into_iter()
             .find(|store| store.name().eq_ignore_ascii_case(name))
     }
@@ -44,7 +46,13 @@ impl Store {
             Self::Etcd => "etcd",
             Self::Consul => "Consul",
             Self::Kubernetes => "Kubernetes",
+            Self::ZooKeeper => "ZooKeeper",
         }
+    }
+
+    /// Do the members expire the leader lock, rather than a server?
+    pub fn lock_is_record(self) -> bool {
+        matches!(self, Self::Consul | Self::Kubernetes)
     }
 
     pub fn description(self) -> StoreDescription {
@@ -52,6 +60,7 @@ impl Store {
             Self::Etcd => "etcdctl del /service/sim/",
             Self::Consul => "consul kv delete service/sim/",
             Self::Kubernetes => "kubectl delete configmap sim-",
+            Self::ZooKeeper => "zkCli.sh delete /service/sim/",
         };
         StoreDescription::new(self.name(), delete_command.to_owned())
     }
@@ -78,6 +87,7 @@ pub struct StoreState {
     expired_version: u64,
     consul: consul::Consul,
     kubernetes: kubernetes::Kubernetes,
+    zookeeper: zookeeper::ZooKeeper,
     /// Whether a session held Consul's `leader` key at the last backup, and which had ended.
     backup: (bool, BTreeSet<i64>),
 }
@@ -120,7 +130,7 @@ pub enum Response {
 pub struct Reading {
     cluster: Arc<Cluster>,
     record: Record,
-    /// Consul: a session holds the `leader` key.
+    /// Consul and ZooKeeper: a session holds the `leader` key.
     key_is_locked: bool,
     /// Kubernetes: the sign of life and the TTL of each lease.
     signs: BTreeMap<LeaseId, (u64, u64)>,
@@ -135,11 +145,13 @@ impl World {
             (_, Request::Range | Request::TimeToLive(_)) => Response::Reading(Reading {
                 cluster: self.presented_to(n),
                 record: self.store.record,
-                key_is_locked: self.store.consul.key_is_locked,
+                key_is_locked: self.store.consul.key_is_locked
+                    || self.setup.store == Store::ZooKeeper,
                 signs: self.store.kubernetes.signs.clone(),
             }),
             (Store::Consul, _) => Response::Plain(self.serve_consul(n, request, basis)),
             (Store::Kubernetes, _) => self.serve_kubernetes(n, request, basis),
+            (Store::ZooKeeper, _) => Response::Plain(self.serve_zookeeper(n, request, basis)),
         }
     }
 
@@ -238,7 +250,7 @@ impl World {
     /// Could a member that has observed every write acquire the leader lock now?
     pub fn lock_is_free(&self) -> bool {
         let record = &self.store.record;
-        let has_expired = self.setup.store != Store::Etcd
+        let has_expired = self.setup.store.lock_is_record()
             && !self.store.consul.key_is_locked
             && record.written_at + record.ttl_ms <= self.now;
         self.etcd.cluster.leader.is_none() || has_expired
@@ -252,7 +264,7 @@ impl World {
     /// Ends a lease that has expired, or that its owner has given up.
     pub fn end_lease(&mut self, lease: i64) {
         match self.setup.store {
-            Store::Etcd => self.etcd.revoke(lease),
+            Store::Etcd | Store::ZooKeeper => self.etcd.revoke(lease),
             Store::Consul => self.end_session(lease),
             Store::Kubernetes => {}
         }

@@ -31,7 +31,11 @@ mod explore_sample {
 
     #[test]
     fn a_hundred_seeds_on_each_other_store_violate_no_invariant() {
-        for store in [Store::Consul, Store::Kubernetes] {
+        for (store, expiry) in [
+            (Store::Consul, "happened:record expired"),
+            (Store::Kubernetes, "happened:record expired"),
+            (Store::ZooKeeper, "happened:lease expired"),
+        ] {
             let summary = explore(1..101, 3, |seed| Setup::draw(seed).on(store));
             assert!(
                 summary.failures.is_empty(),
@@ -39,7 +43,7 @@ mod explore_sample {
                 summary.failures
             );
             assert!(
-                summary.counts["happened:record expired"] > 25,
+                summary.counts[expiry] > 25,
                 "{store:?}: {:#?}",
                 summary.counts
             );

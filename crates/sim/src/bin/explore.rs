@@ -17,7 +17,11 @@ use pgherd_sim::store::Store;
 
 /// Coverage is checked only with at least this many seeds.
 fn coverage_min_seeds(store: Store) -> u64 {
-    if store == Store::Etcd { 5000 } else { 2000 }
+    match store {
+        Store::Etcd => 5000,
+        Store::Consul | Store::Kubernetes => 2000,
+        Store::ZooKeeper => 500,
+    }
 }
 
 const OPERATIONS_COVERAGE_MIN_SEEDS: u64 = 1000;

@@ -67,6 +67,8 @@ pub enum Exemption {
     MissedTerm,
     /// L4: the member could not observe the expiry, and still has a replication connection.
     MissedExpiry,
+    /// L4: on ZooKeeper, the member saw the last heartbeat late, so the expiry seems premature.
+    LateHeartbeat,
     /// L4: WAL has arrived within `primary_race_backoff`.
     RaceBackoff,
     /// L4: on Kubernetes, a member key shows a primary whose responses are unusable.
@@ -84,6 +86,7 @@ pub enum Baseline {
     Kubernetes,
     Consul,
     Operations,
+    ZooKeeper,
 }
 
 impl Baseline {
@@ -91,7 +94,7 @@ impl Baseline {
     pub fn runs(self) -> u64 {
         match self {
             Self::Etcd => 5000,
-            Self::Kubernetes | Self::Consul => 2000,
+            Self::Kubernetes | Self::Consul | Self::ZooKeeper => 2000,
             Self::Operations => 1500,
         }
     }
@@ -103,6 +106,7 @@ impl From<Store> for Baseline {
             Store::Etcd => Self::Etcd,
             Store::Kubernetes => Self::Kubernetes,
             Store::Consul => Self::Consul,
+            Store::ZooKeeper => Self::ZooKeeper,
         }
     }
 }
@@ -116,40 +120,41 @@ const SAMPLING_ERROR: u64 = 5;
 
 impl Exemption {
     /// The number of runs that used the exemption, in the order of [`Baseline`].
-    pub fn measured(self) -> [u64; 4] {
+    pub fn measured(self) -> [u64; 5] {
         match self {
-            Self::LeaderKeyRemoved => [9, 4, 0, 0],
-            Self::MaintenanceMode => [20, 11, 14, 0],
-            Self::UndetectableRevocation => [5, 0, 0, 0],
-            Self::LeaseJustRevoked => [1, 0, 0, 0],
-            Self::FailsafePrimary => [3, 0, 0, 0],
-            Self::LateCommand => [0, 0, 0, 0],
-            Self::UnguaranteedCommit => [386, 122, 34, 0],
-            Self::AcceptedDataLoss => [2, 0, 3, 0],
-            Self::GuaranteeSuspended => [5, 1, 3, 0],
-            Self::ForeignReceiver => [84, 32, 31, 0],
-            Self::UndetectableDiskRestore => [3, 0, 0, 0],
-            Self::TimelineReused => [0, 0, 0, 0],
-            Self::RestoredSyncKey => [0, 0, 0, 0],
-            Self::RestoredVoter => [107, 44, 40, 0],
-            Self::ManualReinitialization => [200, 85, 73, 0],
-            Self::AbandonedTimeline => [3, 2, 5, 0],
-            Self::ManualFailoverNeeded => [11, 2, 3, 0],
-            Self::ForgottenTimeline => [0, 0, 0, 0],
-            Self::ForeignData => [3, 2, 7, 0],
-            Self::UnknownTimeline => [77, 23, 44, 0],
-            Self::PermanentDivergence => [234, 79, 197, 21],
-            Self::UninformedAgent => [15, 31, 60, 0],
-            Self::FailsafeAck => [28, 7, 11, 1],
-            Self::NotInFailsafeKey => [0, 0, 3, 0],
-            Self::PromotionBackoff => [7, 1, 2, 0],
-            Self::AwaitedFence => [37, 10, 0, 0],
-            Self::MissedTerm => [0, 0, 0, 0],
-            Self::MissedExpiry => [0, 0, 0, 0],
-            Self::RaceBackoff => [0, 0, 1, 0],
-            Self::UnverifiableHolder => [0, 1, 0, 0],
-            Self::PositionsAfterRollback => [6, 0, 0, 0],
-            Self::UnsafeSlotWarning => [13, 7, 10, 0],
+            Self::LeaderKeyRemoved => [9, 4, 0, 0, 5],
+            Self::MaintenanceMode => [20, 11, 14, 0, 11],
+            Self::UndetectableRevocation => [5, 0, 0, 0, 0],
+            Self::LeaseJustRevoked => [1, 0, 0, 0, 0],
+            Self::FailsafePrimary => [3, 0, 0, 0, 1],
+            Self::LateCommand => [0, 0, 0, 0, 0],
+            Self::UnguaranteedCommit => [386, 122, 34, 0, 113],
+            Self::AcceptedDataLoss => [2, 0, 3, 0, 2],
+            Self::GuaranteeSuspended => [5, 1, 3, 0, 1],
+            Self::ForeignReceiver => [84, 32, 31, 0, 32],
+            Self::UndetectableDiskRestore => [3, 0, 0, 0, 0],
+            Self::TimelineReused => [0, 0, 0, 0, 0],
+            Self::RestoredSyncKey => [0, 0, 0, 0, 0],
+            Self::RestoredVoter => [107, 44, 40, 0, 32],
+            Self::ManualReinitialization => [200, 85, 73, 0, 82],
+            Self::AbandonedTimeline => [3, 2, 5, 0, 1],
+            Self::ManualFailoverNeeded => [11, 2, 3, 0, 3],
+            Self::ForgottenTimeline => [0, 0, 0, 0, 0],
+            Self::ForeignData => [3, 2, 7, 0, 3],
+            Self::UnknownTimeline => [77, 23, 44, 0, 28],
+            Self::PermanentDivergence => [234, 79, 197, 21, 147],
+            Self::UninformedAgent => [15, 31, 60, 0, 2],
+            Self::FailsafeAck => [28, 7, 11, 1, 6],
+            Self::NotInFailsafeKey => [0, 0, 3, 0, 0],
+            Self::PromotionBackoff => [7, 1, 2, 0, 2],
+            Self::AwaitedFence => [37, 10, 0, 0, 6],
+            Self::MissedTerm => [0, 0, 0, 0, 0],
+            Self::MissedExpiry => [0, 0, 0, 0, 0],
+            Self::LateHeartbeat => [0, 0, 0, 0, 4],
+            Self::RaceBackoff => [0, 0, 1, 0, 0],
+            Self::UnverifiableHolder => [0, 1, 0, 0, 0],
+            Self::PositionsAfterRollback => [6, 0, 0, 0, 0],
+            Self::UnsafeSlotWarning => [13, 7, 10, 0, 7],
         }
     }
 

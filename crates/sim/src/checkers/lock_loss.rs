@@ -3,6 +3,7 @@
 use crate::checkers::exemptions::Exemption;
 use crate::network::End;
 use crate::node::PeerAccess;
+use crate::store::Store;
 use crate::world::World;
 use pgherd_types::{Cluster, Instant, MemberName, Role, ServerPhase};
 use std::time::Duration;
@@ -127,7 +128,10 @@ impl World {
         if lock.missed_expiry() && self.nodes[n].pg.receiver.is_some() {
             return Some(Exemption::MissedExpiry);
         }
-        let loss = self.checks.early_lock_loss?;
+        let Some(loss) = self.checks.early_lock_loss else {
+            let is_late = self.setup.store == Store::ZooKeeper && lock.shows_early_loss();
+            return is_late.then_some(Exemption::LateHeartbeat);
+        };
         let server = evidence.postgres.as_ref().and_then(|it| it.serving());
         let has_no_reading = lock.holder.is_some() && lock.lasts_until.is_none();
         if !lock.shows_early_loss() && !has_no_reading && !server.is_some_and(|it| it.streaming) {

@@ -1,5 +1,5 @@
-//! What the Consul and Kubernetes adapters add to a call: the timers that expire the records of
-//! other members, and the second step of an acquire on Kubernetes.
+//! What the adapters other than etcd's add to a call: the timers for the records of other members,
+//! and the second step of an acquire on Kubernetes.
 
 use super::{Basis, Reading, Response, Sent, Store};
 use crate::dcs::{Call, CallResult, Kind, Step};
@@ -149,7 +149,8 @@ impl World {
         };
         // Other members time the record, so a record that an earlier call wrote proves nothing
         // about this call's lease grant.
-        if reading.record.written_by != (n, self.nodes[n].inc, call.id) {
+        let is_outdated = reading.record.written_by != (n, self.nodes[n].inc, call.id);
+        if is_outdated && self.setup.store.lock_is_record() {
             if self.setup.store == Store::Kubernetes && matches!(call.kind, Kind::TakeOver(_)) {
                 return Step::Next(Request::CompareLeader(grant.lease));
             }

@@ -1,4 +1,4 @@
-//! The faults of Consul and Kubernetes.
+//! The faults of Consul, Kubernetes and ZooKeeper.
 
 use super::Store;
 use crate::etcd::next_revision;
@@ -21,6 +21,10 @@ pub enum StoreFault {
     LateWrites,
     /// The next agent that takes the lock on Kubernetes crashes before the second step.
     CrashBetweenSteps,
+    /// The node is isolated together with its ZooKeeper follower.
+    FollowerIsolated,
+    /// The leader of the ZooKeeper ensemble loses power.
+    EnsembleLeaderLost,
 }
 
 impl Store {
@@ -37,6 +41,10 @@ impl Store {
                 Fault::Store(StoreFault::ForeignAnnotation),
                 Fault::Store(StoreFault::LateWrites),
                 Fault::Store(StoreFault::CrashBetweenSteps),
+            ],
+            Self::ZooKeeper => &[
+                Fault::Store(StoreFault::FollowerIsolated),
+                Fault::Store(StoreFault::EnsembleLeaderLost),
             ],
         }
     }
@@ -60,6 +68,11 @@ impl Store {
                 "happened:second step refused",
                 "happened:version conflict",
                 "happened:write applied without the lock",
+            ],
+            Self::ZooKeeper => &[
+                "happened:early failover",
+                "happened:keys moved to another lease",
+                "happened:lease expired",
             ],
         }
     }
@@ -110,6 +123,11 @@ impl World {
             }
             StoreFault::LateWrites => self.store.kubernetes.queues_writes_until = over,
             StoreFault::CrashBetweenSteps => self.store.kubernetes.crashes_next_holder = true,
+            StoreFault::FollowerIsolated => {
+                self.cut(index, Fault::Isolation, n, over);
+                self.lose_follower_report(n);
+            }
+            StoreFault::EnsembleLeaderLost => self.lose_ensemble_leader(),
         }
         true
     }
