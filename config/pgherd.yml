@@ -15,7 +15,7 @@
 scope: demo                      # cluster name, the same on all nodes
 name: pg1                        # (1) member name, unique per node; do not change it later
 # site: dc1                      # availability zone or data center of this node
-# namespace: /service            # prefix of all keys in etcd or Consul
+# namespace: /service            # prefix of all keys in etcd, Consul or ZooKeeper
 
 restapi:
   listen: "*:8008"               # host:port; * listens on all addresses
@@ -52,7 +52,7 @@ restapi:
 #   secure_restapi: false        # true: HTTPS for the REST API, with certificates from the secret
 
 etcd3:                           # external etcd 3.4 or later; use `etcd:` for the legacy v2 API
-                                 # for Consul or Kubernetes, see docs/reference/configuration.md
+                                 # for another DCS, see docs/reference/configuration.md
   hosts:                         # etcd endpoints, as a list or as "pg1:2379,pg2:2379"
     - pg1:2379
     - pg2:2379

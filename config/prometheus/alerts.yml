@@ -181,7 +181,7 @@ groups:
         labels: {severity: critical}
         annotations:
           summary: "{{ $labels.name }} ({{ $labels.scope }}) cannot reach the DCS"
-          remedy: "A primary that cannot reach the DCS is fenced when its lease expires, unless failsafe_mode is on. Check the DCS (etcd, Consul or the Kubernetes API server) and the network."
+          remedy: "A primary that cannot reach the DCS is fenced when its lease expires, unless failsafe_mode is on. Check the DCS (etcd, Consul, ZooKeeper or the Kubernetes API server) and the network."
 
       - alert: PgherdEtcdTrouble
         expr: pgherd_dcs_troubles > 0
