@@ -292,12 +292,19 @@ impl Consul {
             return Ok(());
         }
         let snapshot = self.read_snapshot(deadline).await?;
-        Err(
-            match Writer::new(self).leader_key_error(snapshot.key(&leader_key), lease) {
-                Some(error) => failure::refused(error),
-                None => Failure::outcome_unknown("the leader key changed during the renewal"),
-            },
-        )
+        if let Some(error) = Writer::new(self).leader_key_error(snapshot.key(&leader_key), lease) {
+            return Err(failure::refused(error));
+        }
+        // A server that is still starting may have denied that this session exists.
+        if let Some(holder) = snapshot
+            .entry(&leader_key)
+            .and_then(|it| it.session.clone())
+        {
+            self.sessions.update(lease, |it| it.id = holder);
+        }
+        Err(Failure::outcome_unknown(
+            "the leader key changed during the renewal",
+        ))
     }
 
     /// If the session has ended, the leader key is already gone, but the other members still wait for

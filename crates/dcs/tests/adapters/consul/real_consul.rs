@@ -232,3 +232,20 @@ async fn the_service_follows_the_role() {
     await_instances(&consul, json!([])).await;
     assert_eq!(a.survey(false, soon()).await.unwrap().troubles, [""; 0]);
 }
+
+/// A restarted server can deny that a session exists. The adapter then creates another, while the
+/// first still locks the leader key.
+#[actix_rt::test]
+#[ignore = "make test SUITE=stores"]
+async fn a_lease_continues_with_the_session_that_locks_its_leader_key() {
+    let store = ConsulStore::start();
+    let (a, lease) = leader_in(&store, "a").await;
+    let created = store
+        .0
+        .request("PUT", "session/create", r#"{"TTL":"300s"}"#);
+    let session = created.json()["ID"].as_str().unwrap().to_owned();
+    store.0.request("DELETE", "kv/service/main/leader", "");
+    let lock = format!("kv/service/main/leader?acquire={session}&flags={lease}");
+    assert_eq!(store.0.request("PUT", &lock, "a").json(), true);
+    renewed(&a, lease, "the leader key belongs to the lease").await;
+}
