@@ -1,8 +1,9 @@
 //! Sends a request to the endpoints of a DCS until one responds or the deadline passes.
 //!
-//! The request goes first to the endpoint that responded last. If that endpoint refuses the
-//! connection, the next one is tried immediately. If it does not respond, a hedged request goes to
-//! the next one after a short delay, and the first usable response wins.
+//! The request goes first to the local endpoint, if there is one and it has not failed recently,
+//! and otherwise to the one that responded last. If that endpoint refuses the connection, the next
+//! one is tried immediately. If it does not respond, a hedged request goes to the next one after a
+//! short delay, and the first usable response wins.
 //!
 //! If no endpoint responds, the request is sent to each again. A server that is waiting for a lost
 //! DCS leader stalls a request for seconds, but responds to a new request immediately.

@@ -5,9 +5,11 @@
 //! writes it one cycle later. Comparing the revision on which the election was based stops a second
 //! candidate, and a returning old leader no longer finds a key that lets it win alone. This is safe
 //! for three reasons: this node won under the old key, so it has every acknowledged commit; the new
-//! key guarantees exactly what the old one did about the other members, less those
-//! that `synchronous_cross_site` excludes; and PostgreSQL waits for as
-//! many of them as that guarantee requires.
+//! key guarantees exactly what the old one did about the other members, less those that
+//! `synchronous_cross_site` excludes; and PostgreSQL waits for as many of them as that guarantee
+//! requires.
+//!
+//! After a switchover between sites, the only voter is the former primary, which has every commit.
 
 use super::plan::{
     SyncStep, Waiting, guarantee, invalidate_in_doubt_write, key_write, names_of, switched_off,
