@@ -114,10 +114,10 @@ fn configured_ttl(config: Option<&KeyValue>) -> Duration {
     seconds.map_or(Settings::default().ttl, |it| Duration::from_secs(it.into()))
 }
 
-/// A member that has released the lock publishes another role.
+/// A member that has released the lock publishes another role, or a stopped server.
 fn claims_leadership(member: &KeyValue) -> bool {
-    let role = field(member, "role").unwrap_or_default();
-    matches!(role.as_str(), Some("primary" | "master" | "standby_leader"))
+    let [role, state] = ["role", "state"].map(|name| field(member, name).unwrap_or_default());
+    matches!(role.as_str(), Some("primary" | "master" | "standby_leader")) && state != "stopped"
 }
 
 #[cfg(test)]
@@ -161,8 +161,13 @@ mod tests {
         assert!(has_leader(&[before, vanished]));
         assert!(has_leader(&[before, vanished, (31, &[NEW_TTL, PRIMARY])]));
         assert!(!has_leader(&[before, vanished, (32, &[NEW_TTL])]));
-        let demoted = ("members/a", r#"{"role":"demoted"}"#);
-        assert!(!has_leader(&[before, vanished, (3, &[NEW_TTL, demoted])]));
+        for released in [
+            r#"{"role":"demoted"}"#,
+            r#"{"role":"primary","state":"stopped"}"#,
+        ] {
+            let member = ("members/a", released);
+            assert!(!has_leader(&[before, vanished, (3, &[NEW_TTL, member])]));
+        }
         assert!(!has_leader(&[before, (2, &[OLD_TTL])]), "ttl is unchanged");
         let pgherd: (u64, &Nodes) = (1, &[OLD_TTL, LEADER, PRIMARY, HEARTBEAT]);
         assert!(!has_leader(&[pgherd, vanished]));
