@@ -68,6 +68,8 @@ pub(crate) fn open(server: SharedServer, layout: Layout, state_dir: Option<&Path
         ensemble: Rc::new(Ensemble::new(server)),
         connection: Slot::default(),
         sessions: RefCell::default(),
+        has_had_session: Cell::new(false),
+        inherited: Cell::new(None),
         session_file: state_dir.map(SessionFile::new),
         view: RefCell::new(View::new(layout.clone())),
         leader_timer: Rc::default(),
@@ -83,6 +85,9 @@ struct ZooKeeper {
     connection: Slot,
     /// The leases of this agent.
     sessions: RefCell<BTreeMap<LeaseId, Rc<Session>>>,
+    has_had_session: Cell<bool>,
+    /// The lease of a previous agent whose session cannot be resumed, until its keys have moved.
+    inherited: Cell<Option<LeaseId>>,
     session_file: Option<SessionFile>,
     view: RefCell<View>,
     leader_timer: Rc<LeaderTimer>,

@@ -58,6 +58,7 @@ impl ZooKeeper {
             let keys: Vec<_> = sessions.values().map(|it| it.key.get()).collect();
             file.replace(&keys).await;
         }
+        self.move_inherited_keys(grant.lease, deadline).await;
         Ok(LeaseGrant {
             requested_ttl_ms: Some(millis(ttl)),
             ..grant
@@ -90,12 +91,31 @@ impl ZooKeeper {
         Ok(self.add_session(key, link).grant(sent_at))
     }
 
+    /// An agent renews only its own lease, or that of a predecessor that has exited, such as Patroni
+    /// in maintenance mode. If it cannot resume that session, it continues with the same keys on a
+    /// new one. After a failure, the next renewal tries again.
+    async fn move_inherited_keys(&self, to: LeaseId, deadline: Instant) {
+        let Some(from) = self.inherited.get() else {
+            return;
+        };
+        let moved = Writer::new(self)
+            .move_our_keys(from, to, false, deadline)
+            .await;
+        if moved.is_ok() && self.inherited.take().is_some() {
+            log::info!(
+                "the password of the previous agent's session {from:x} is unknown; session {to:x} \
+                 now owns any nodes that it left"
+            );
+        }
+    }
+
     /// Keeps the session that a concurrent request has added.
     fn add_session(&self, key: SessionKey, link: Option<Link>) -> Rc<Session> {
         let session = Rc::new(Session {
             key: Cell::new(key),
             connection: link.into(),
         });
+        self.has_had_session.set(true);
         let mut sessions = self.sessions.borrow_mut();
         sessions.entry(session.lease()).or_insert(session).clone()
     }
@@ -122,6 +142,9 @@ impl ZooKeeper {
     ) -> Result<LeaseGrant, DcsError> {
         let renew = async || self.renew_once(lease, deadline).await;
         let (grant, leader) = failure::with_retries(deadline, renew).await?;
+        if !prove_leader {
+            self.move_inherited_keys(lease, deadline).await;
+        }
         match Writer::new(self).leader_key_error(leader.as_ref(), lease) {
             Some(error) if prove_leader => Err(error),
             _ => Ok(grant),
@@ -134,7 +157,11 @@ impl ZooKeeper {
         lease: LeaseId,
         deadline: Instant,
     ) -> Result<(LeaseGrant, Option<KeyValue>), Failure> {
-        let session = self.session(lease).await?;
+        let session = self.session(lease).await.inspect_err(|failure| {
+            if matches!(failure, Failure::Refused(_)) && !self.has_had_session.get() {
+                self.inherited.set(Some(lease));
+            }
+        })?;
         let mut link = session.connection.lock(deadline).await?;
         // The server closes the previous connection. It would log a warning if the client did.
         let _previous = link.take();

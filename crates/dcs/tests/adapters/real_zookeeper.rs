@@ -178,3 +178,22 @@ async fn a_value_above_the_limit_of_the_server_is_refused() {
     let result = store.client("").write(None, write, soon()).await;
     assert!(matches!(result, Err(DcsError::Denied(cause)) if cause.contains("limit")));
 }
+
+#[actix_rt::test]
+#[ignore = "make test SUITE=stores"]
+async fn the_keys_of_an_adopted_lease_without_a_password_move_to_the_next_lease() {
+    let store = ZooKeeperStore::shared();
+    let (_predecessor, old) = leader_in(&store, "a").await;
+    let unrelated = store.client("a");
+    let lease = lease_of(&unrelated).await;
+    let proven = unrelated.renew(lease, true, soon()).await;
+    assert_eq!(proven, Err(DcsError::Conflict), "it has adopted nothing");
+
+    let a = store.client("a");
+    assert_eq!(
+        a.renew(old, false, soon()).await,
+        Err(DcsError::LeaseExpired)
+    );
+    let new = lease_of(&a).await;
+    renewed(&a, new, "the leader key has moved").await;
+}
