@@ -250,8 +250,8 @@ def test_a_primary_in_maintenance_mode_continues_only_through_a_promotion(scratc
         recover(cluster, survivor, lost, "--accept-loss", lost.name)
         wait_until(f"{survivor} uses the new store", lambda: "stopped" in survivor.run("list"))
         survivor.run("resume")
-        wait_until(f"{survivor} reports its promotion", lambda: survivor.rest.get("/primary").status == 200)
-        assert survivor.rest.get("/patroni").expect(200).json()["timeline"] > 33
+        wait_until(f"{survivor} reports its promotion", lambda: "promoted self to leader" in survivor.log_file.read_text())
+        assert survivor.rest.get("/primary").expect(200).json()["timeline"] > 33
         cluster.start()
         wait_until(f"{lost} has diverged", lambda: "is not in the history of the leader" in lost.log_file.read_text())
 
