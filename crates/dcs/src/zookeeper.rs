@@ -8,7 +8,8 @@
 //! them, a leader could not let its lease expire, and a restarted agent could not resume it.
 //!
 //! - `wire` contains the message formats, and `failure` classifies errors.
-//! - `connection` is one connection, `sasl` its DIGEST-MD5 login, and `ensemble` selects a server.
+//! - `connection` is one connection, and `sasl` its DIGEST-MD5 login.
+//! - `ensemble` selects a server, and `resolver` remembers its addresses.
 //! - `tree` reads the cluster's nodes, and `view` presents them as keys with leases.
 //! - `reading` makes those reads linearizable, and `watch` reports changes.
 //! - `lease` maintains sessions, `session_file` stores their passwords, and `heartbeat` shows other
@@ -23,6 +24,7 @@ mod lease;
 mod nodes;
 mod options;
 mod reading;
+mod resolver;
 mod sasl;
 mod session_file;
 mod tree;

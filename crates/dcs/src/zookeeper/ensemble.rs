@@ -6,6 +6,7 @@
 use super::connection::Connection;
 use super::failure::{self, Failure};
 use super::options::{Address, SharedServer, ZooKeeperServer};
+use super::resolver::Resolver;
 use super::wire::{Operation, Outcome, Request, Response, SessionKey};
 use pgherd_clock::{boottime, left_until};
 use pgherd_types::{DcsError, Instant};
@@ -14,7 +15,7 @@ use std::collections::BTreeMap;
 use std::io::{self, ErrorKind};
 use std::sync::Arc;
 use std::time::Duration;
-use tokio::net::{TcpStream, lookup_host};
+use tokio::net::TcpStream;
 use tokio::sync::{Mutex, MutexGuard};
 
 const TIMEOUT_MIN: Duration = Duration::from_millis(500);
@@ -51,6 +52,7 @@ impl Slot {
 
 pub(super) struct Ensemble {
     options: SharedServer,
+    resolver: Resolver,
     /// The number of server changes so far, which determines the current server.
     turn: Cell<usize>,
     timeout: Cell<Duration>,
@@ -61,9 +63,10 @@ pub(super) struct Ensemble {
 }
 
 impl Ensemble {
-    pub const fn new(options: SharedServer) -> Self {
+    pub fn new(options: SharedServer) -> Self {
         Self {
             options,
+            resolver: Resolver::default(),
             turn: Cell::new(0),
             timeout: Cell::new(TIMEOUT_MIN),
             timeouts: Cell::new(0),
@@ -173,10 +176,8 @@ impl Ensemble {
 
     /// A name may stand for several servers, so each round begins with another of its addresses.
     async fn dial(&self, to: &Address, round: usize, deadline: Instant) -> io::Result<TcpStream> {
-        let lookup = lookup_host((to.host.as_str(), to.port));
-        let found = self.limited(self.timeout.get(), deadline, lookup).await?;
-        let mut addresses: Vec<_> = found.collect();
-        addresses.sort_unstable();
+        let timeout = self.timeout.get().min(left_until(deadline));
+        let addresses = self.resolver.resolve(to, timeout).await?;
         let limit = (self.timeout.get() / 2).min(TCP_TIMEOUT_MAX);
         let mut result = Err(io::Error::other("the host name has no address"));
         for at in 0..addresses.len() {
