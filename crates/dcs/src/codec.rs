@@ -14,6 +14,7 @@ mod rewrite;
 mod scalars;
 mod sync;
 
+pub(crate) use cluster::is_known_key;
 pub use cluster::{KeyValue, cluster};
 pub use failovers::encode_failovers;
 pub use manual::{encode_failover, encode_failsafe, operators_value, parse_timestamp};

@@ -15,6 +15,7 @@ use std::sync::{Arc, Mutex, Weak};
 /// The only SASL login that the server accepts.
 pub const SASL_LOGIN: &str = "alice:sëcret";
 
+const ALL_PERMISSIONS: i32 = 31;
 const NO_NODE: i32 = -101;
 const ANY_VERSION: [u8; 4] = (-1_i32).to_be_bytes();
 
@@ -93,10 +94,13 @@ impl ZooKeeper {
         if !parent.is_empty() && self.get(parent).is_none() {
             self.put(parent, "");
         }
-        let [entries, all_permissions, persistent] = [1, 31, 0].map(i32::to_be_bytes);
-        let (scheme, id) = (buffer("world"), buffer("anyone"));
-        let acl = [&entries[..], &all_permissions, &scheme, &id].concat();
+        let (acl, persistent) = (world_acl(ALL_PERMISSIONS), [0; 4]);
         self.request(1, &[&buffer(path), &buffer(value), &acl, &persistent]);
+    }
+
+    /// Removes every permission on a node.
+    pub fn deny(&self, path: &str) {
+        self.request(7, &[&buffer(path), &world_acl(0), &ANY_VERSION]);
     }
 
     pub fn delete(&self, path: &str) {
@@ -152,6 +156,17 @@ impl Drop for ZooKeeper {
 fn buffer(bytes: impl AsRef<[u8]>) -> Vec<u8> {
     let length = u32::try_from(bytes.as_ref().len()).expect("a short buffer");
     [&length.to_be_bytes(), bytes.as_ref()].concat()
+}
+
+fn world_acl(permissions: i32) -> Vec<u8> {
+    let [entries, permissions] = [1, permissions].map(i32::to_be_bytes);
+    [
+        &entries[..],
+        &permissions,
+        &buffer("world"),
+        &buffer("anyone"),
+    ]
+    .concat()
 }
 
 /// A session with the shortest timeout, which is left to expire.

@@ -93,6 +93,13 @@ pub fn cluster(layout: &Layout, revision: i64, keys: &[KeyValue]) -> (Cluster, V
     (cluster, complaints)
 }
 
+/// True if [`cluster`] decodes this key, which is named without the cluster's prefix.
+pub(crate) fn is_known_key(name: &str) -> bool {
+    const NAMES: &str = "initialize leader status optime/leader history failover_history timeline \
+                         config failover sync operation failsafe";
+    NAMES.split(' ').any(|it| it == name) || name_in_member_key(name.as_bytes()).is_some()
+}
+
 /// `None` if the key is not a direct child of `members/`.
 fn name_in_member_key(key: &[u8]) -> Option<&[u8]> {
     let name = key.strip_prefix(b"members/")?;

@@ -3,7 +3,7 @@
 use super::ensemble::{Ensemble, Link};
 use super::failure::{self, Failure};
 use super::wire::{ANY_VERSION, NO_AUTH, NO_NODE, Node, Operation, Outcome, Request, Step};
-use crate::codec::KeyValue;
+use crate::codec::{KeyValue, is_known_key};
 use crate::layout::Layout;
 use pgherd_types::{Instant, LeaseId};
 use std::collections::{BTreeMap, BTreeSet};
@@ -94,7 +94,7 @@ impl Tree {
                 Outcome::Node(node) if path == namespace => {
                     namespace_zxid = node.stat.children_zxid;
                 }
-                Outcome::Failed(NO_AUTH) if path == namespace => {}
+                Outcome::Failed(NO_AUTH) if path == namespace || is_foreign(layout, &path) => {}
                 Outcome::Node(node) => {
                     if !path.starts_with(&leases) {
                         let changed_at = node.stat.modified_zxid.max(node.stat.children_zxid);
@@ -143,6 +143,14 @@ impl Tree {
         self.index = self.index.max(zxid);
         zxid
     }
+}
+
+/// True for a node that another tool keeps among the cluster's nodes, possibly with its own ACL.
+fn is_foreign(layout: &Layout, path: &str) -> bool {
+    let is_ours =
+        |name: &str| is_known_key(name) || DIRECTORIES.contains(&name) || name.starts_with(LEASES);
+    path.strip_prefix(layout.prefix())
+        .is_some_and(|name| !is_ours(name))
 }
 
 fn read_steps(layout: &Layout, paths: &BTreeSet<String>) -> Vec<Step> {

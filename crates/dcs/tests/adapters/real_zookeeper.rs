@@ -197,3 +197,17 @@ async fn the_keys_of_an_adopted_lease_without_a_password_move_to_the_next_lease(
     let new = lease_of(&a).await;
     renewed(&a, new, "the leader key has moved").await;
 }
+
+#[actix_rt::test]
+#[ignore = "make test SUITE=stores"]
+async fn an_unreadable_node_fails_a_read_only_if_it_is_a_key() {
+    for (name, is_key) in [("backup_lock", false), ("sync", true), ("members/x", true)] {
+        let store = ZooKeeperStore::shared();
+        store.put(name, "{}");
+        store.deny(name);
+        match store.client("a").read(soon()).await {
+            Err(DcsError::Denied(cause)) => assert!(is_key && cause.contains(name), "{cause}"),
+            other => assert!(!is_key && other.is_ok(), "{name}: {other:?}"),
+        }
+    }
+}

@@ -53,6 +53,10 @@ impl ZooKeeperStore {
         }
     }
 
+    pub fn deny(&self, key: &str) {
+        self.server.deny(&self.path(key));
+    }
+
     fn path(&self, key: &str) -> String {
         format!("{}/service/main/{key}", self.chroot)
     }
