@@ -50,6 +50,16 @@ struct Held {
     requested_ttl_ms: Option<u64>,
 }
 
+impl Held {
+    /// Adds the requested ttl to a renewal that has none.
+    fn complete(self, grant: LeaseGrant) -> LeaseGrant {
+        LeaseGrant {
+            requested_ttl_ms: grant.requested_ttl_ms.or(self.requested_ttl_ms),
+            ..grant
+        }
+    }
+}
+
 impl LeaseManager {
     pub fn new(
         dcs: Rc<dyn Dcs>,
@@ -160,10 +170,7 @@ impl LeaseManager {
                 | DcsError::OutcomeUnknown(_),
             ) => {}
         }
-        result.map(|grant| LeaseGrant {
-            requested_ttl_ms: held.requested_ttl_ms,
-            ..grant
-        })
+        result.map(|grant| held.complete(grant))
     }
 
     /// Moves this node's keys to a new lease, or completes an earlier move with an unknown outcome.
@@ -452,10 +459,7 @@ impl LeaseManager {
 
     async fn renewed(&self, held: Held, deadline: Instant) -> Result<LeaseGrant, DcsError> {
         let grant = self.dcs.renew(held.id, false, deadline).await?;
-        Ok(LeaseGrant {
-            requested_ttl_ms: held.requested_ttl_ms,
-            ..grant
-        })
+        Ok(held.complete(grant))
     }
 
     async fn new_lease(&self, deadline: Instant) -> Result<LeaseGrant, DcsError> {

@@ -121,7 +121,8 @@ pub trait Dcs {
     ) -> DcsFuture<'_, Result<LeaseGrant, DcsError>>;
 
     /// Renews the lease. With `prove_leader` it also checks that the leader key is attached to the
-    /// lease.
+    /// lease. If the grant has a requested TTL, that replaces the original one, so that a lease which
+    /// the DCS had shortened can be replaced.
     ///
     /// - [`DcsError::LeaseExpired`]: the lease does not exist any more.
     /// - [`DcsError::KeyMissing`]: there is no leader key, or it has this member's name and no

@@ -135,6 +135,13 @@ impl ZooKeeper {
         let _ = self.child.wait();
     }
 
+    /// Appends to the configuration file, which the next start reads.
+    pub fn configure(&self, additional: &str) {
+        let path = self.dir.join("zoo.cfg");
+        let text = std::fs::read_to_string(&path).expect("read the configuration");
+        std::fs::write(path, format!("{text}{additional}\n")).expect("configure ZooKeeper");
+    }
+
     /// Restarts the server with the same data and ports, without waiting until it is ready.
     pub fn spawn_again(&mut self) {
         self.kill();

@@ -58,6 +58,8 @@ pub(super) struct Ensemble {
     timeout: Cell<Duration>,
     /// Consecutive timeouts with the current value of `timeout`.
     timeouts: Cell<usize>,
+    /// The longest session timeout that the current server grants; 0 if it is unknown.
+    session_limit_ms: Cell<u32>,
     has_logged_in: Cell<bool>,
     login_error: RefCell<Option<String>>,
 }
@@ -70,6 +72,7 @@ impl Ensemble {
             turn: Cell::new(0),
             timeout: Cell::new(TIMEOUT_MIN),
             timeouts: Cell::new(0),
+            session_limit_ms: Cell::new(0),
             has_logged_in: Cell::new(false),
             login_error: RefCell::new(None),
         }
@@ -79,6 +82,10 @@ impl Ensemble {
     pub fn create(&self, is_ephemeral: bool) -> Operation {
         let acl = self.options.load().acl.clone();
         Operation::Create { acl, is_ephemeral }
+    }
+
+    pub const fn session_limit_ms(&self) -> u32 {
+        self.session_limit_ms.get()
     }
 
     pub fn login_refused(&self) -> Option<String> {
@@ -97,7 +104,10 @@ impl Ensemble {
             timeout_ms: AUXILIARY_TIMEOUT_MS,
             ..SessionKey::default()
         };
-        self.connect(session, deadline).await
+        let link = self.connect(session, deadline).await?;
+        self.session_limit_ms
+            .set(link.connection.session.timeout_ms);
+        Ok(link)
     }
 
     /// Creates or resumes a session on the first server that responds. The servers are tried again

@@ -145,9 +145,15 @@ impl ZooKeeper {
         if !prove_leader {
             self.move_inherited_keys(lease, deadline).await;
         }
+        // A new leader of the ensemble uses a session's original timeout. If the servers' limit was
+        // raised, only a new session gets the configured `ttl`.
+        let could_be_longer = grant.ttl_ms < self.ensemble.session_limit_ms().into();
         match Writer::new(self).leader_key_error(leader.as_ref(), lease) {
             Some(error) if prove_leader => Err(error),
-            _ => Ok(grant),
+            _ => Ok(LeaseGrant {
+                requested_ttl_ms: could_be_longer.then_some(grant.ttl_ms),
+                ..grant
+            }),
         }
     }
 

@@ -100,19 +100,17 @@ impl ZooKeeper {
             let denial = failure::from_code(NO_AUTH, &format!("a write of {root}"));
             survey.failures.push(DcsError::from(denial).to_string());
         }
-        let limit_ms = link.as_ref().map(|it| it.connection.session.timeout_ms);
         survey.troubles.clone_from(&survey.failures);
         survey
             .troubles
-            .extend(limit_ms.and_then(|it| ttl_too_long(ttl, it)));
+            .extend(ttl_too_long(ttl, self.ensemble.session_limit_ms()));
         Ok(survey)
     }
 }
 
-/// `granted_ms` is the timeout of a session that is not a lease.
-fn ttl_too_long(ttl: Duration, granted_ms: u32) -> Option<String> {
-    let limit = Duration::from_millis(granted_ms.into());
-    (granted_ms < AUXILIARY_TIMEOUT_MS && limit < ttl).then(|| {
+fn ttl_too_long(ttl: Duration, limit_ms: u32) -> Option<String> {
+    let limit = Duration::from_millis(limit_ms.into());
+    (limit_ms < AUXILIARY_TIMEOUT_MS && limit < ttl).then(|| {
         format!(
             "ttl is {} s, but ZooKeeper limits a session to {} s; pgherd uses that limit, whereas \
              an isolated Patroni primary can outlive its lock; hint: lower ttl, or raise \

@@ -211,3 +211,21 @@ async fn an_unreadable_node_fails_a_read_only_if_it_is_a_key() {
         }
     }
 }
+
+#[actix_rt::test]
+#[ignore = "make test SUITE=stores"]
+async fn a_shortened_lease_is_reported_for_replacement_once_the_limit_is_raised() {
+    let mut store = ZooKeeperStore::on(ZooKeeper::start_with("maxSessionTimeout=90000"));
+    let (a, lease) = leader_in(&store, "a").await;
+    let renew = async || {
+        reading(&a).await;
+        let grant = a.renew(lease, true, soon()).await.unwrap();
+        (grant.ttl_ms, grant.requested_ttl_ms)
+    };
+    assert_eq!(renew().await, (90_000, None));
+    store
+        .exclusive_server()
+        .configure("maxSessionTimeout=600000");
+    store.restart();
+    assert_eq!(renew().await, (90_000, Some(90_000)));
+}

@@ -61,7 +61,7 @@ impl ZooKeeperStore {
         format!("{}/service/main/{key}", self.chroot)
     }
 
-    fn exclusive_server(&mut self) -> &mut ZooKeeper {
+    pub fn exclusive_server(&mut self) -> &mut ZooKeeper {
         Arc::get_mut(&mut self.server).expect("an exclusive server")
     }
 }
