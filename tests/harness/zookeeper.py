@@ -28,7 +28,9 @@ from harness.wait import wait_until
 TICK = 2
 MAX_SESSION_TIMEOUT = 20 * TICK
 SETTINGS: Config = {
-    "tickTime": TICK * 1000, "initLimit": 10, "syncLimit": 5,
+    "tickTime": TICK * 1000,
+    "initLimit": 10,
+    "syncLimit": 5,
     # The default is a web server on port 8080 of all addresses.
     "admin.enableServer": "false",
     "4lw.commands.whitelist": "srvr,cons",
@@ -74,6 +76,8 @@ class ZooKeeperServer:
         return hasattr(self, "process") and self.process.poll() is None
 
     def freeze(self) -> None:
+        # The harness's session could expire, which would fail its first request after the thaw.
+        self._disconnect()
         self.process.send_signal(signal.SIGSTOP)
 
     def thaw(self) -> None:
@@ -83,6 +87,9 @@ class ZooKeeperServer:
         self.process.kill()
         self.process.wait()
         # A server with a restored data directory would refuse a client that has seen later transactions.
+        self._disconnect()
+
+    def _disconnect(self) -> None:
         if self._client:
             close(self._client)
             self._client = None
