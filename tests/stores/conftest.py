@@ -5,23 +5,32 @@ import pytest
 from compat.cluster import Ledger
 from harness.consul import Consul
 from harness.kubernetes import ApiServer
+from harness.zookeeper import ZooKeeper
 
 from .consul import ConsulCluster
 from .kubernetes import KubernetesCluster
+from .zookeeper import ZooKeeperCluster
+
+# The server and the cluster for each value of a test class's `store`.
+STORES = {
+    "consul": (Consul, ConsulCluster),
+    "configmaps": (ApiServer, functools.partial(KubernetesCluster, kind="configmaps")),
+    "endpoints": (ApiServer, functools.partial(KubernetesCluster, kind="endpoints")),
+    "zookeeper": (ZooKeeper, ZooKeeperCluster),
+}
 
 
 @pytest.fixture(scope="class")
 def server(request, class_dir):
-    """The server for the `store` of the test class: consul, configmaps or endpoints."""
-    with (Consul if request.cls.store == "consul" else ApiServer)(class_dir) as server:
+    server_type, _ = STORES[request.cls.store]
+    with server_type(class_dir) as server:
         yield server
 
 
 @pytest.fixture(scope="class")
 def new_cluster(request, class_dir, server, pgherd, patroni):
     """Creates a cluster whose agents are not started."""
-    store = request.cls.store
-    cluster_type = ConsulCluster if store == "consul" else functools.partial(KubernetesCluster, kind=store)
+    _, cluster_type = STORES[request.cls.store]
     return lambda name, **options: cluster_type(class_dir / name, server, pgherd, patroni, **options)
 
 

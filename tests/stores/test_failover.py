@@ -24,3 +24,7 @@ class TestConsul(Scenarios):
 
 class TestEndpoints(Scenarios):
     store = "endpoints"
+
+
+class TestZooKeeper(Scenarios):
+    store = "zookeeper"

@@ -45,3 +45,7 @@ class TestConfigMaps(TestConsul):
 
 class TestEndpoints(TestConsul):
     store = "endpoints"
+
+
+class TestZooKeeper(TestConsul):
+    store = "zookeeper"

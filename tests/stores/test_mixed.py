@@ -155,3 +155,7 @@ class TestConfigMaps(Scenarios):
 
 class TestEndpoints(Scenarios):
     store = "endpoints"
+
+
+class TestZooKeeper(Scenarios):
+    store = "zookeeper"

@@ -1,6 +1,7 @@
 """The DCS goes back to a time when a member that now lags was the leader, and its lease survives."""
 
 import os
+import shutil
 import signal
 import urllib.request
 
@@ -73,5 +74,26 @@ class TestConfigMaps(Scenario):
             for resource, annotations in saved.items():
                 removed = dict.fromkeys(cluster.annotations(resource))
                 cluster.namespace.patch(resource, {"metadata": {"annotations": removed | annotations}})
+
+        return restore
+
+
+class TestZooKeeper(Scenario):
+    store = "zookeeper"
+
+    def back_up(self, cluster):
+        (server,) = cluster.server.servers
+        saved = server.data_dir.with_name("backup")
+        server.freeze()
+        try:
+            shutil.copytree(server.data_dir, saved)
+        finally:
+            server.thaw()
+
+        def restore():
+            server.kill()
+            shutil.rmtree(server.data_dir)
+            saved.rename(server.data_dir)
+            cluster.server.start()
 
         return restore
