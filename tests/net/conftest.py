@@ -16,7 +16,7 @@ pytest.register_assert_rewrite(f"{__package__}.support")
 
 from .support import DYNAMIC, wait_for_writes  # noqa: E402
 
-PARTS = ("nodes", "etcd", "addresses", "early", "names", "clients", "haproxy", "pgbouncer", "store", "workers", "tls", "copies", "sites")
+PARTS = ("nodes", "etcd", "addresses", "early", "names", "clients", "haproxy", "pgbouncer", "store", "workers", "tls", "copies", "sites", "zookeeper")
 
 
 def pytest_addoption(parser: pytest.Parser) -> None:
