@@ -44,3 +44,26 @@ pub fn decrypt(text: &str, password: Option<&Password>) -> Result<PrivateKeyDer<
         .map_err(|_| "could not decrypt the key; hint: check the password".to_owned())?;
     Ok(PrivatePkcs8KeyDer::from(key.as_bytes().to_vec()).into())
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::testing::ENCRYPTED;
+
+    /// The key of [`ENCRYPTED`], with the cipher that `openssl req` uses by default up to 3.0.
+    const TRIPLE_DES: &str = "\
+-----BEGIN ENCRYPTED PRIVATE KEY-----
+MIHjME4GCSqGSIb3DQEFDTBBMCkGCSqGSIb3DQEFDDAcBAhZZCJ31JATMgICCAAw
+DAYIKoZIhvcNAgkFADAUBggqhkiG9w0DBwQIhhbWGT+tGOAEgZCgLw87EIn78cJ2
+VALLn7VtFMYawwR6mJ1wvyJOEiTyC8JudICw8/NRI7OF/HuaAFJLCy7hbmfeaUlY
+u3+GhfwZrzBfximpheLPjKUrsO80tl4PvwiOHiQWoDfJ9qZcbG7Fddoli/UjOOvT
+SQ4ljVkuVfgOVTUaUkHstVQDhgwA3gxgYw5XD/rwX2Gm9WsOINU=
+-----END ENCRYPTED PRIVATE KEY-----
+";
+
+    #[test]
+    fn aes_and_triple_des_give_the_same_key() {
+        let key = |text| decrypt(text, Some(&Password::new("hunter2"))).unwrap();
+        assert_eq!(key(TRIPLE_DES), key(ENCRYPTED));
+    }
+}
