@@ -138,10 +138,7 @@ impl Dcs for ZooKeeper {
         lease: LeaseId,
         deadline: Instant,
     ) -> DcsFuture<'_, Result<Option<Duration>, DcsError>> {
-        Box::pin(async move {
-            self.read_snapshot(deadline).await?;
-            Ok(self.leader_timer.remaining(lease))
-        })
+        Box::pin(self.lease_remaining(lease, deadline))
     }
     fn revoke(&self, lease: LeaseId, deadline: Instant) -> DcsFuture<'_, ()> {
         Box::pin(self.revoke_lease(lease, deadline))

@@ -10,7 +10,7 @@ use crate::codec;
 use crate::http::backoff::Backoff;
 use crate::port::Reading;
 use pgherd_clock::boottime;
-use pgherd_types::{ChangeIndex, DcsError, DcsSurvey, Instant};
+use pgherd_types::{ChangeIndex, DcsError, DcsSurvey, Instant, LeaseId};
 use std::rc::Rc;
 use std::time::Duration;
 use tokio::sync::MutexGuard;
@@ -77,6 +77,19 @@ impl ZooKeeper {
                 Err(failure) => return Err(failure),
             }
         }
+    }
+
+    /// The session of a Patroni leader may expire at any moment.
+    pub(super) async fn lease_remaining(
+        &self,
+        lease: LeaseId,
+        deadline: Instant,
+    ) -> Result<Option<Duration>, DcsError> {
+        self.read_snapshot(deadline).await?;
+        let limit = Duration::from_millis(self.ensemble.session_limit_ms().into());
+        let is_patroni = self.view.borrow().covers_patroni_leader(lease, limit);
+        let remaining = self.leader_timer.remaining(lease);
+        Ok(remaining.or(is_patroni.then_some(Duration::ZERO)))
     }
 
     pub(super) async fn survey_ensemble(&self, deadline: Instant) -> Result<DcsSurvey, DcsError> {

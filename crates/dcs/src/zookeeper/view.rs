@@ -1,17 +1,24 @@
 //! Presents the cluster's nodes as keys that are attached to leases.
 //!
-//! Patroni applies a new `ttl` by closing its session and opening another. Its leader node and its
-//! member node vanish in between, although its primary keeps running. For one `ttl` after such a
-//! change, they are therefore presented as if they still existed.
+//! Patroni writes no heartbeat, so the time at which its leader node vanishes does not show whether
+//! the session has expired. The other nodes do. The leader key is presented for up to one more `ttl`
+//! in the two cases in which the primary keeps running:
+//!
+//! - The member node still shows a running leader, so only the leader node was deleted.
+//! - `ttl` has changed recently, or may have before this agent started. Patroni then closes its
+//!   session and opens another, and its member node vanishes in between, too.
 
-use super::heartbeat;
-use super::tree::{MEMBERS, Tree};
+use super::tree::{MEMBERS, Tree, key_value};
+use super::wire::Node;
 use crate::codec::KeyValue;
 use crate::layout::Layout;
-use pgherd_types::{Instant, Settings};
+use pgherd_types::{Instant, LeaseId, Settings};
 use serde_json::Value;
 use std::rc::Rc;
 use std::time::Duration;
+
+/// Patroni raises a lower `ttl` to this value.
+const PATRONI_TTL_MIN: Duration = Duration::from_secs(20);
 
 /// What successive reads have in common.
 pub(super) struct View {
@@ -26,6 +33,7 @@ struct PatroniLeader {
     leader: KeyValue,
     member_path: String,
     member: Option<KeyValue>,
+    vanished_at: Option<Instant>,
 }
 
 /// The result of one read, with this agent's later writes.
@@ -61,18 +69,23 @@ impl View {
     pub fn update(&mut self, tree: Tree, now: Instant) -> Rc<Snapshot> {
         let mut keys = tree.keys(&self.layout);
         let ttl = configured_ttl(find(&keys, &self.layout.key("config")));
-        if let Some(before) = self.last.ttl.filter(|before| *before != ttl) {
-            self.ttl_change_ends = self.ttl_change_ends.max(now + before.max(ttl));
+        if self.last.ttl != Some(ttl) {
+            let longest = ttl.max(self.last.ttl.unwrap_or_default());
+            self.ttl_change_ends = self.ttl_change_ends.max(now + longest);
         }
         let mut next_expiry = None;
-        if let Some(leader) = find(&keys, &self.layout.key("leader")) {
-            self.patroni = self.patroni_leader(leader, &keys, &tree);
-        } else if let Some(patroni) = self.patroni.take() {
-            let member = find(&keys, &patroni.member_path);
-            if now < self.ttl_change_ends && member.is_none_or(claims_leadership) {
-                let missing_member = patroni.member.clone().filter(|_| member.is_none());
+        if let Some(leader) = tree.nodes.get(&self.layout.key("leader")) {
+            self.patroni = self.patroni_leader(leader, &keys);
+        } else if let Some(mut patroni) = self.patroni.take() {
+            let vanished_at = *patroni.vanished_at.get_or_insert(now);
+            let (held_until, missing_member) = match find(&keys, &patroni.member_path) {
+                Some(member) if claims_leadership(member) => (vanished_at + ttl, None),
+                Some(_) => (now, None),
+                None => (self.ttl_change_ends, patroni.member.clone()),
+            };
+            if now < held_until {
                 keys.extend(missing_member.into_iter().chain([patroni.leader.clone()]));
-                (self.patroni, next_expiry) = (Some(patroni), Some(self.ttl_change_ends));
+                (self.patroni, next_expiry) = (Some(patroni), Some(held_until));
             }
         }
         self.last = Rc::new(Snapshot {
@@ -84,20 +97,23 @@ impl View {
         self.last()
     }
 
-    /// `None` if the holder runs pgherd, which has a heartbeat.
-    fn patroni_leader(
-        &self,
-        leader: &KeyValue,
-        keys: &[KeyValue],
-        tree: &Tree,
-    ) -> Option<PatroniLeader> {
-        let heartbeat = heartbeat::path(&self.layout, leader.lease?.as_i64());
-        let name = String::from_utf8_lossy(&leader.value);
+    /// True if a Patroni leader has this lease, and its primary has stopped by the time at which the
+    /// leader key is no longer presented. Patroni relies on `ttl` even if its session is shorter.
+    pub fn covers_patroni_leader(&self, lease: LeaseId, session_limit: Duration) -> bool {
+        let holder = self.patroni.as_ref().and_then(|it| it.leader.lease);
+        holder == Some(lease)
+            && self.last.ttl.unwrap_or_default().max(PATRONI_TTL_MIN) <= session_limit
+    }
+
+    /// `None` if the holder runs pgherd, whose leader node never has version 0.
+    fn patroni_leader(&self, leader: &Node, keys: &[KeyValue]) -> Option<PatroniLeader> {
+        let name = String::from_utf8_lossy(&leader.data);
         let member_path = self.layout.key(&format!("{MEMBERS}/{name}"));
-        (!tree.nodes.contains_key(&heartbeat)).then(|| PatroniLeader {
-            leader: leader.clone(),
+        (leader.stat.owner != 0 && leader.stat.version == 0).then(|| PatroniLeader {
+            leader: key_value(&self.layout.key("leader"), leader),
             member: find(keys, &member_path).cloned(),
             member_path,
+            vanished_at: None,
         })
     }
 }
@@ -117,13 +133,14 @@ fn configured_ttl(config: Option<&KeyValue>) -> Duration {
 /// A member that has released the lock publishes another role, or a stopped server.
 fn claims_leadership(member: &KeyValue) -> bool {
     let [role, state] = ["role", "state"].map(|name| field(member, name).unwrap_or_default());
-    matches!(role.as_str(), Some("primary" | "master" | "standby_leader")) && state != "stopped"
+    matches!(role.as_str(), Some("primary" | "master" | "standby_leader"))
+        && !matches!(state.as_str(), Some("stopping" | "stopped"))
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::zookeeper::wire::{Node, Stat};
+    use crate::zookeeper::wire::Stat;
 
     type Nodes = [(&'static str, &'static str)];
 
@@ -131,10 +148,9 @@ mod tests {
     const NEW_TTL: (&str, &str) = ("config", r#"{"ttl":"20"}"#);
     const LEADER: (&str, &str) = ("leader", "a");
     const PRIMARY: (&str, &str) = ("members/a", r#"{"role":"primary"}"#);
-    const HEARTBEAT: (&str, &str) = ("pgherd_leases/7", "");
 
     /// Whether the last of these reads, each at a time in seconds, shows a leader and its member key.
-    fn has_leader(reads: &[(u64, &Nodes)]) -> bool {
+    fn has_leader(version: i32, reads: &[(u64, &Nodes)]) -> bool {
         let layout = Layout::new("service", "main", "b".into());
         let mut view = View::new(layout.clone());
         for (at_s, nodes) in reads {
@@ -142,6 +158,7 @@ mod tests {
             for (name, value) in *nodes {
                 let stat = Stat {
                     owner: 7,
+                    version,
                     ..Stat::default()
                 };
                 let data = value.as_bytes().to_vec();
@@ -154,22 +171,36 @@ mod tests {
         is_shown("leader")
     }
 
+    const START: (u64, &Nodes) = (0, &[OLD_TTL, LEADER, PRIMARY]);
+
     #[test]
     fn a_patroni_leader_keeps_its_lock_while_it_replaces_its_session() {
-        let before: (u64, &Nodes) = (1, &[OLD_TTL, LEADER, PRIMARY]);
-        let vanished: (u64, &Nodes) = (2, &[NEW_TTL]);
-        assert!(has_leader(&[before, vanished]));
-        assert!(has_leader(&[before, vanished, (31, &[NEW_TTL, PRIMARY])]));
-        assert!(!has_leader(&[before, vanished, (32, &[NEW_TTL])]));
+        let vanished: (u64, &Nodes) = (100, &[NEW_TTL]);
+        assert!(has_leader(0, &[START, vanished, (129, &[NEW_TTL])]));
+        assert!(!has_leader(0, &[START, vanished, (130, &[NEW_TTL])]));
+        assert!(has_leader(
+            0,
+            &[START, vanished, (101, &[NEW_TTL, PRIMARY])]
+        ));
+        assert!(has_leader(0, &[START, (1, &[OLD_TTL])]), "a new agent");
+        assert!(!has_leader(1, &[START, vanished]), "a pgherd leader");
         for released in [
             r#"{"role":"demoted"}"#,
             r#"{"role":"primary","state":"stopped"}"#,
         ] {
             let member = ("members/a", released);
-            assert!(!has_leader(&[before, vanished, (3, &[NEW_TTL, member])]));
+            assert!(!has_leader(
+                0,
+                &[START, vanished, (101, &[NEW_TTL, member])]
+            ));
         }
-        assert!(!has_leader(&[before, (2, &[OLD_TTL])]), "ttl is unchanged");
-        let pgherd: (u64, &Nodes) = (1, &[OLD_TTL, LEADER, PRIMARY, HEARTBEAT]);
-        assert!(!has_leader(&[pgherd, vanished]));
+    }
+
+    #[test]
+    fn a_patroni_leader_loses_its_lock_with_its_session_but_not_with_its_node() {
+        assert!(!has_leader(0, &[START, (100, &[OLD_TTL])]));
+        let deleted: &Nodes = &[OLD_TTL, PRIMARY];
+        assert!(has_leader(0, &[START, (100, deleted), (129, deleted)]));
+        assert!(!has_leader(0, &[START, (100, deleted), (130, deleted)]));
     }
 }
