@@ -12,6 +12,7 @@ from harness.kubernetes import PodNetworkCluster
 from harness.network import Network
 from harness.products import Product
 from harness.wait import wait_until
+from harness.zookeeper import ZooKeeperNetworkCluster
 
 PATRONI_MIN_TTL = 20
 
@@ -58,6 +59,10 @@ class KubernetesCluster(PodNetworkCluster, HiddenLeaseCluster):
     pass
 
 
+class ZooKeeperCluster(ZooKeeperNetworkCluster, HiddenLeaseCluster):
+    pass
+
+
 def create_cluster(product: Product, pgherd: Product, setup: Setup, home: Path, network: Network) -> OutageCluster:
     if not isinstance(setup, Layout):
         return PooledCluster(home, product, setup, network)
@@ -73,3 +78,5 @@ def create_cluster(product: Product, pgherd: Product, setup: Setup, home: Path, 
             return ConsulCluster(*arguments)
         case "kubernetes":
             return KubernetesCluster(*arguments)
+        case "zookeeper":
+            return ZooKeeperCluster(*arguments)

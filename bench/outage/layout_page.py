@@ -33,7 +33,7 @@ def render(header: Record, records: Sequence[Record]) -> str:
         "- Failover: from the power loss of the primary's machine to the first commit on the new primary. The other columns are those of the outage table.",
         "- The `init` rows use the generated files, without a watchdog. Unless the row states otherwise, the benchmark moves etcd's leader off the "
         f"primary's machine. Patroni gets etcd on the same machines and the same modes and timeouts, but no TLS; its minimum `ttl` is {PATRONI_MIN_TTL}.",
-        "- The other rows have the dynamic configuration of the outage table. Consul and Kubernetes have one server, and Kubernetes uses ConfigMaps.",
+        "- The other rows have the dynamic configuration of the outage table. Consul, ZooKeeper and Kubernetes have one server. Kubernetes uses ConfigMaps.",
         "- The member that is already down is the asynchronous replica. It lost power seconds earlier, so its member key still exists.",
         "- Asynchronous replication can lose commits even if these rounds lost none.",
         *failed_recoveries(LAYOUTS, records),

@@ -21,7 +21,7 @@ class Setup:
 class Layout(Setup):
     """With the store `init`, the output of `pgherd init` takes precedence over `dynamic`."""
 
-    store: Literal["init", "etcd", "consul", "kubernetes"]
+    store: Literal["init", "etcd", "consul", "kubernetes", "zookeeper"]
     databases: int
     init_options: tuple[str, ...] = ()
 
