@@ -155,9 +155,20 @@ fn cause(
     let was_serving = last_known.is_some_and(serves);
     let lease_is_alive = member.is_some_and(|member| member.lease == key.lease);
     let is_replaced = cluster.leader.is_some();
+    let is_due = |request: &&FailoverKey| match &request.schedule {
+        None => true,
+        // The leader's clock may be ahead of this node's.
+        Some(Schedule::At { at, .. }) => was_handed_over || *at <= now.wall,
+        Some(Schedule::Garbage(_)) => false,
+    };
+    let request = cluster.manual().or(before.manual()).filter(is_due);
+    let request = request.filter(|it| it.leader.as_ref().is_none_or(|name| *name == key.name));
+    // Patroni writes no end marker. On ZooKeeper it releases the lock by closing its session.
+    let is_patroni_switchover = last_known.is_some_and(|it| it.doc.pgherd.is_none())
+        && request.is_some_and(|it| it.kind() == HandoverKind::Switchover);
     let has_released =
         was_handed_over || (key.name == view.me.name && view.leadership.has_released());
-    if !has_released {
+    if !has_released && !is_patroni_switchover {
         let kept_lock = lease_is_alive && (was_serving || health.has_failed);
         if is_replaced && kept_lock && view.settings.allows_early_failover() {
             return FailoverCause::EarlyFailover;
@@ -171,14 +182,6 @@ fn cause(
             return FailoverCause::LeaseExpired;
         }
     }
-    let is_due = |request: &&FailoverKey| match &request.schedule {
-        None => true,
-        // The leader's clock may be ahead of this node's.
-        Some(Schedule::At { at, .. }) => was_handed_over || *at <= now.wall,
-        Some(Schedule::Garbage(_)) => false,
-    };
-    let request = cluster.manual().or(before.manual()).filter(is_due);
-    let request = request.filter(|it| it.leader.as_ref().is_none_or(|name| *name == key.name));
     match request.map(FailoverKey::kind) {
         Some(HandoverKind::Switchover) => FailoverCause::Switchover,
         Some(_) => FailoverCause::ManualFailover,

@@ -128,6 +128,19 @@ fn an_expired_lease_is_summarized_with_its_phases() {
 }
 
 #[test]
+fn a_lease_that_ends_during_a_switchover_was_released_only_if_the_leader_runs_patroni() {
+    for (version, cause) in [
+        (None, FailoverCause::Switchover),
+        (Some("0.1.0".into()), FailoverCause::LeaseExpired),
+    ] {
+        let mut standby = Standby::with_lease_left(0);
+        standby.reads(10, |cluster| leader(cluster).pgherd = version);
+        standby.reads(10, switchover).reads(200, lease_ends);
+        assert_eq!(standby.cause(), cause);
+    }
+}
+
+#[test]
 fn a_takeover_that_the_previous_agent_did_not_complete_is_no_former_leader() {
     let mut standby = Standby::with_lease_left(1);
     standby.reads(10, |cluster| {
