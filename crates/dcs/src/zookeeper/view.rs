@@ -1,14 +1,14 @@
 //! Presents the cluster's nodes as keys that are attached to leases.
 //!
 //! Patroni writes no heartbeat, so the time at which its leader node vanishes does not show whether
-//! the session has expired. The other nodes do. The leader key is presented for up to one more `ttl`
-//! in the two cases in which the primary keeps running:
+//! the session has expired. Unless Patroni reports a demotion, its leader key and its member key are
+//! presented for up to one more `ttl` in the two cases in which the primary may keep running:
 //!
-//! - The member node still shows a running leader, so only the leader node was deleted.
+//! - The two nodes did not vanish in the same transaction, so they were deleted.
 //! - `ttl` has changed recently, or may have before this agent started. Patroni then closes its
-//!   session and opens another, and its member node vanishes in between, too.
+//!   session and opens another.
 
-use super::tree::{MEMBERS, Tree, key_value};
+use super::tree::{MEMBERS, Tree, key_value, root};
 use super::wire::Node;
 use crate::codec::KeyValue;
 use crate::layout::Layout;
@@ -33,7 +33,8 @@ struct PatroniLeader {
     leader: KeyValue,
     member_path: String,
     member: Option<KeyValue>,
-    vanished_at: Option<Instant>,
+    /// Set when the leader node vanishes.
+    held_until: Option<Instant>,
 }
 
 /// The result of one read, with this agent's later writes.
@@ -77,13 +78,15 @@ impl View {
         if let Some(leader) = tree.nodes.get(&self.layout.key("leader")) {
             self.patroni = self.patroni_leader(leader, &keys);
         } else if let Some(mut patroni) = self.patroni.take() {
-            let vanished_at = *patroni.vanished_at.get_or_insert(now);
-            let (held_until, missing_member) = match find(&keys, &patroni.member_path) {
-                Some(member) if claims_leadership(member) => (vanished_at + ttl, None),
-                Some(_) => (now, None),
-                None => (self.ttl_change_ends, patroni.member.clone()),
-            };
-            if now < held_until {
+            let member = find(&keys, &patroni.member_path);
+            let has_session_ended =
+                patroni.member.is_some() && member.is_none() && self.ended_together(&tree);
+            let held_until = *patroni.held_until.get_or_insert(match has_session_ended {
+                true => self.ttl_change_ends,
+                false => self.ttl_change_ends.max(now + ttl),
+            });
+            if now < held_until && member.is_none_or(claims_leadership) {
+                let missing_member = patroni.member.clone().filter(|_| member.is_none());
                 keys.extend(missing_member.into_iter().chain([patroni.leader.clone()]));
                 (self.patroni, next_expiry) = (Some(patroni), Some(held_until));
             }
@@ -105,6 +108,13 @@ impl View {
             && self.last.ttl.unwrap_or_default().max(PATRONI_TTL_MIN) <= session_limit
     }
 
+    /// True if one transaction was the last to create or delete both a member node and another key.
+    fn ended_together(&self, tree: &Tree) -> bool {
+        let changed_at = |path: &str| Some(tree.nodes.get(path)?.stat.children_zxid);
+        let members_changed_at = changed_at(&self.layout.key(MEMBERS));
+        members_changed_at.is_some() && members_changed_at == changed_at(root(&self.layout))
+    }
+
     /// `None` if the holder runs pgherd, whose leader node never has version 0.
     fn patroni_leader(&self, leader: &Node, keys: &[KeyValue]) -> Option<PatroniLeader> {
         let name = String::from_utf8_lossy(&leader.data);
@@ -113,7 +123,7 @@ impl View {
             leader: key_value(&self.layout.key("leader"), leader),
             member: find(keys, &member_path).cloned(),
             member_path,
-            vanished_at: None,
+            held_until: None,
         })
     }
 }
@@ -146,6 +156,8 @@ mod tests {
 
     const OLD_TTL: (&str, &str) = ("config", r#"{"ttl":30}"#);
     const NEW_TTL: (&str, &str) = ("config", r#"{"ttl":"20"}"#);
+    /// The member nodes have changed in another transaction than the other keys.
+    const SEPARATELY: (&str, &str) = (MEMBERS, "");
     const LEADER: (&str, &str) = ("leader", "a");
     const PRIMARY: (&str, &str) = ("members/a", r#"{"role":"primary"}"#);
 
@@ -155,9 +167,13 @@ mod tests {
         let mut view = View::new(layout.clone());
         for (at_s, nodes) in reads {
             let mut tree = Tree::default();
+            for path in [root(&layout).to_owned(), layout.key(MEMBERS)] {
+                tree.nodes.insert(path, Node::default());
+            }
             for (name, value) in *nodes {
                 let stat = Stat {
                     owner: 7,
+                    children_zxid: 1,
                     version,
                     ..Stat::default()
                 };
@@ -202,5 +218,7 @@ mod tests {
         let deleted: &Nodes = &[OLD_TTL, PRIMARY];
         assert!(has_leader(0, &[START, (100, deleted), (129, deleted)]));
         assert!(!has_leader(0, &[START, (100, deleted), (130, deleted)]));
+        assert!(has_leader(0, &[START, (100, deleted), (101, &[OLD_TTL])]));
+        assert!(has_leader(0, &[START, (100, &[OLD_TTL, SEPARATELY])]));
     }
 }
