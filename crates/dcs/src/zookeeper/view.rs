@@ -5,8 +5,8 @@
 //! presented for up to one more `ttl` in the two cases in which the primary may keep running:
 //!
 //! - The two nodes did not vanish in the same transaction, so they were deleted.
-//! - `ttl` has changed recently, or may have before this agent started. Patroni then closes its
-//!   session and opens another.
+//! - `ttl` has changed recently or during this session, or may have just before this agent started.
+//!   Patroni applies the change by closing its session and opening another.
 
 use super::tree::{MEMBERS, Tree, key_value, root};
 use super::wire::Node;
@@ -33,6 +33,8 @@ struct PatroniLeader {
     leader: KeyValue,
     member_path: String,
     member: Option<KeyValue>,
+    /// The configured `ttl` when this session was first seen.
+    ttl: Duration,
     /// Set when the leader node vanishes.
     held_until: Option<Instant>,
 }
@@ -76,15 +78,16 @@ impl View {
         }
         let mut next_expiry = None;
         if let Some(leader) = tree.nodes.get(&self.layout.key("leader")) {
-            self.patroni = self.patroni_leader(leader, &keys);
+            self.patroni = self.patroni_leader(leader, &keys, ttl);
         } else if let Some(mut patroni) = self.patroni.take() {
             let member = find(&keys, &patroni.member_path);
             let has_session_ended =
                 patroni.member.is_some() && member.is_none() && self.ended_together(&tree);
-            let held_until = *patroni.held_until.get_or_insert(match has_session_ended {
+            let limit = match has_session_ended && patroni.ttl == ttl {
                 true => self.ttl_change_ends,
                 false => self.ttl_change_ends.max(now + ttl),
-            });
+            };
+            let held_until = *patroni.held_until.get_or_insert(limit);
             if now < held_until && member.is_none_or(claims_leadership) {
                 let missing_member = patroni.member.clone().filter(|_| member.is_none());
                 keys.extend(missing_member.into_iter().chain([patroni.leader.clone()]));
@@ -116,13 +119,21 @@ impl View {
     }
 
     /// `None` if the holder runs pgherd, whose leader node never has version 0.
-    fn patroni_leader(&self, leader: &Node, keys: &[KeyValue]) -> Option<PatroniLeader> {
+    fn patroni_leader(
+        &self,
+        leader: &Node,
+        keys: &[KeyValue],
+        ttl: Duration,
+    ) -> Option<PatroniLeader> {
         let name = String::from_utf8_lossy(&leader.data);
         let member_path = self.layout.key(&format!("{MEMBERS}/{name}"));
+        let lease = Some(LeaseId::new(leader.stat.owner));
+        let known = self.patroni.as_ref().filter(|it| it.leader.lease == lease);
         (leader.stat.owner != 0 && leader.stat.version == 0).then(|| PatroniLeader {
             leader: key_value(&self.layout.key("leader"), leader),
             member: find(keys, &member_path).cloned(),
             member_path,
+            ttl: known.map_or(ttl, |it| it.ttl),
             held_until: None,
         })
     }
@@ -199,6 +210,8 @@ mod tests {
             &[START, vanished, (101, &[NEW_TTL, PRIMARY])]
         ));
         assert!(has_leader(0, &[START, (1, &[OLD_TTL])]), "a new agent");
+        let changed: (u64, &Nodes) = (1, &[NEW_TTL, LEADER, PRIMARY]);
+        assert!(has_leader(0, &[START, changed, vanished]), "applied late");
         assert!(!has_leader(1, &[START, vanished]), "a pgherd leader");
         for released in [
             r#"{"role":"demoted"}"#,
