@@ -351,6 +351,7 @@ async fn check_name(parts: &NodeParts, peers: &SharedPeers) -> Result<Admitted, 
             .leader_grant
             .map(|leader_grant| leader_grant.lease),
         server_runs: find_postmaster(&parts.postgres.options().data_dir).is_some(),
+        paused: parts.inherited.paused,
     };
     newcomer.check(&*parts.dcs.open()).await
 }
