@@ -7,6 +7,9 @@
 //! - The two nodes did not vanish in the same transaction, so they were deleted.
 //! - `ttl` has changed recently or during this session, or may have just before this agent started.
 //!   Patroni applies the change by closing its session and opening another.
+//!
+//! An agent that has just started has seen no heartbeat either. If it finds no leader node, it treats
+//! any member whose node shows a running leader in the same way.
 
 use super::tree::{MEMBERS, Tree, key_value, root};
 use super::wire::Node;
@@ -26,10 +29,11 @@ pub(super) struct View {
     last: Rc<Snapshot>,
     /// Until this time, a Patroni leader may be replacing its session.
     ttl_change_ends: Instant,
-    patroni: Option<PatroniLeader>,
+    untimed: Option<UntimedLeader>,
 }
 
-struct PatroniLeader {
+/// A leader whose heartbeat this agent has not observed.
+struct UntimedLeader {
     leader: KeyValue,
     member_path: String,
     member: Option<KeyValue>,
@@ -60,7 +64,7 @@ impl View {
             layout,
             last: Rc::default(),
             ttl_change_ends: Instant::default(),
-            patroni: None,
+            untimed: None,
         }
     }
 
@@ -76,22 +80,26 @@ impl View {
             let longest = ttl.max(self.last.ttl.unwrap_or_default());
             self.ttl_change_ends = self.ttl_change_ends.max(now + longest);
         }
+        // A command sees only what is stored.
+        if self.last.ttl.is_none() && !self.layout.me().as_str().is_empty() {
+            self.untimed = self.apparent_leader(&keys, ttl);
+        }
         let mut next_expiry = None;
         if let Some(leader) = tree.nodes.get(&self.layout.key("leader")) {
-            self.patroni = self.patroni_leader(leader, &keys, ttl);
-        } else if let Some(mut patroni) = self.patroni.take() {
-            let member = find(&keys, &patroni.member_path);
+            self.untimed = self.patroni_leader(leader, &keys, ttl);
+        } else if let Some(mut holder) = self.untimed.take() {
+            let member = find(&keys, &holder.member_path);
             let has_session_ended =
-                patroni.member.is_some() && member.is_none() && self.ended_together(&tree);
-            let limit = match has_session_ended && patroni.ttl == ttl {
+                holder.member.is_some() && member.is_none() && self.ended_together(&tree);
+            let limit = match has_session_ended && holder.ttl == ttl {
                 true => self.ttl_change_ends,
                 false => self.ttl_change_ends.max(now + ttl),
             };
-            let held_until = *patroni.held_until.get_or_insert(limit);
+            let held_until = *holder.held_until.get_or_insert(limit);
             if now < held_until && member.is_none_or(claims_leadership) {
-                let missing_member = patroni.member.clone().filter(|_| member.is_none());
-                keys.extend(missing_member.into_iter().chain([patroni.leader.clone()]));
-                (self.patroni, next_expiry) = (Some(patroni), Some(held_until));
+                let missing_member = holder.member.clone().filter(|_| member.is_none());
+                keys.extend(missing_member.into_iter().chain([holder.leader.clone()]));
+                (self.untimed, next_expiry) = (Some(holder), Some(held_until));
             }
         }
         self.last = Rc::new(Snapshot {
@@ -106,7 +114,7 @@ impl View {
     /// True if a Patroni leader has this lease, and its primary has stopped by the time at which the
     /// leader key is no longer presented. Patroni relies on `ttl` even if its session is shorter.
     pub fn covers_patroni_leader(&self, lease: LeaseId, session_limit: Duration) -> bool {
-        let holder = self.patroni.as_ref().and_then(|it| it.leader.lease);
+        let holder = self.untimed.as_ref().and_then(|it| it.leader.lease);
         holder == Some(lease)
             && self.last.ttl.unwrap_or_default().max(PATRONI_TTL_MIN) <= session_limit
     }
@@ -118,18 +126,40 @@ impl View {
         members_changed_at.is_some() && members_changed_at == changed_at(root(&self.layout))
     }
 
+    /// Another member whose node shows a running leader.
+    fn apparent_leader(&self, keys: &[KeyValue], ttl: Duration) -> Option<UntimedLeader> {
+        let members = self.layout.key(&format!("{MEMBERS}/"));
+        keys.iter().find_map(|member| {
+            let member_path = String::from_utf8(member.key.clone()).ok()?;
+            let name = member_path.strip_prefix(&members)?;
+            let leader = KeyValue {
+                key: self.layout.key("leader").into(),
+                value: name.into(),
+                ..member.clone()
+            };
+            let is_another = member.lease.is_some() && name != self.layout.me().as_str();
+            (is_another && claims_leadership(member)).then(|| UntimedLeader {
+                leader,
+                member_path,
+                member: Some(member.clone()),
+                ttl,
+                held_until: None,
+            })
+        })
+    }
+
     /// `None` if the holder runs pgherd, whose leader node never has version 0.
     fn patroni_leader(
         &self,
         leader: &Node,
         keys: &[KeyValue],
         ttl: Duration,
-    ) -> Option<PatroniLeader> {
+    ) -> Option<UntimedLeader> {
         let name = String::from_utf8_lossy(&leader.data);
         let member_path = self.layout.key(&format!("{MEMBERS}/{name}"));
         let lease = Some(LeaseId::new(leader.stat.owner));
-        let known = self.patroni.as_ref().filter(|it| it.leader.lease == lease);
-        (leader.stat.owner != 0 && leader.stat.version == 0).then(|| PatroniLeader {
+        let known = self.untimed.as_ref().filter(|it| it.leader.lease == lease);
+        (leader.stat.owner != 0 && leader.stat.version == 0).then(|| UntimedLeader {
             leader: key_value(&self.layout.key("leader"), leader),
             member: find(keys, &member_path).cloned(),
             member_path,
@@ -233,5 +263,7 @@ mod tests {
         assert!(!has_leader(0, &[START, (100, deleted), (130, deleted)]));
         assert!(has_leader(0, &[START, (100, deleted), (101, &[OLD_TTL])]));
         assert!(has_leader(0, &[START, (100, &[OLD_TTL, SEPARATELY])]));
+        assert!(has_leader(0, &[(100, deleted)]), "a new agent");
+        assert!(!has_leader(0, &[(100, deleted), (130, deleted)]));
     }
 }
