@@ -165,8 +165,10 @@ class TestBesidePatroni:
             with Writers(cluster.local_targets(options="-c statement_timeout=2000")) as writers:
                 wait_for_writes(writers, primary)
                 with cluster.network.isolated(primary.name):
-                    new, first = wait_for_failover(cluster, writers, primary, time.monotonic())
+                    start = time.monotonic()
+                    new, first = wait_for_failover(cluster, writers, primary, start)
                 assert new is standby
+                assert first.at - start < 1.5 * TTL, f"{new} kept waiting after the session had expired"
                 assert_safe_failover(cluster, writers, primary, new, first)
             successors.add(new.product.name)
             primary = new
