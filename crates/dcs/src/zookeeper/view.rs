@@ -96,7 +96,10 @@ impl View {
                 false => self.ttl_change_ends.max(now + ttl),
             };
             let held_until = *holder.held_until.get_or_insert(limit);
-            if now < held_until && member.is_none_or(claims_leadership) {
+            // A member that was just promoted may not have published its new role yet.
+            let reports_demotion = member
+                .is_some_and(|it| holder.member.as_ref() != Some(it) && !claims_leadership(it));
+            if now < held_until && !reports_demotion {
                 let missing_member = holder.member.clone().filter(|_| member.is_none());
                 keys.extend(missing_member.into_iter().chain([holder.leader.clone()]));
                 (self.untimed, next_expiry) = (Some(holder), Some(held_until));
@@ -263,6 +266,9 @@ mod tests {
         assert!(!has_leader(0, &[START, (100, deleted), (130, deleted)]));
         assert!(has_leader(0, &[START, (100, deleted), (101, &[OLD_TTL])]));
         assert!(has_leader(0, &[START, (100, &[OLD_TTL, SEPARATELY])]));
+        let replica = ("members/a", r#"{"role":"replica"}"#);
+        let promoted: (u64, &Nodes) = (0, &[OLD_TTL, LEADER, replica]);
+        assert!(has_leader(0, &[promoted, (100, &[OLD_TTL, replica])]));
         assert!(has_leader(0, &[(100, deleted)]), "a new agent");
         assert!(!has_leader(0, &[(100, deleted), (130, deleted)]));
     }
