@@ -79,7 +79,7 @@ fn json(value: &[u8]) -> Result<Value, String> {
 }
 
 /// Accepts a number and a number in a string.
-pub(crate) fn unsigned_integer(value: &Value) -> Option<u64> {
+fn unsigned_integer(value: &Value) -> Option<u64> {
     match value {
         Value::Number(n) => n.as_u64(),
         Value::String(s) => s.trim().parse().ok(),

@@ -177,11 +177,14 @@ fn field(kv: &KeyValue, name: &str) -> Option<Value> {
     document.get_mut(name).map(Value::take)
 }
 
+/// Accepts every form of a number that Patroni does: an integer, a fraction or a string.
 fn configured_ttl(config: Option<&KeyValue>) -> Duration {
-    let value = config.and_then(|kv| field(kv, "ttl"));
-    let seconds = value.as_ref().and_then(crate::codec::unsigned_integer);
-    let seconds = seconds.and_then(|it| u32::try_from(it).ok());
-    seconds.map_or(Settings::default().ttl, |it| Duration::from_secs(it.into()))
+    let value = config.and_then(|kv| field(kv, "ttl")).unwrap_or_default();
+    let seconds = value
+        .as_f64()
+        .or_else(|| value.as_str()?.trim().parse().ok());
+    let ttl = seconds.and_then(|it| Duration::try_from_secs_f64(it.min(u32::MAX.into())).ok());
+    ttl.unwrap_or(Settings::default().ttl)
 }
 
 /// A member that has released the lock publishes another role, or a stopped server.
@@ -243,6 +246,8 @@ mod tests {
             &[START, vanished, (101, &[NEW_TTL, PRIMARY])]
         ));
         assert!(has_leader(0, &[START, (1, &[OLD_TTL])]), "a new agent");
+        let fraction = ("config", r#"{"ttl":25.0}"#);
+        assert!(has_leader(0, &[START, (100, &[fraction])]));
         let changed: (u64, &Nodes) = (1, &[NEW_TTL, LEADER, PRIMARY]);
         assert!(has_leader(0, &[START, changed, vanished]), "applied late");
         assert!(!has_leader(1, &[START, vanished]), "a pgherd leader");
