@@ -144,7 +144,7 @@ class Authentication:
     def check_acls(self, cluster):
         """Runs after each change of the leader."""
 
-    @pytest.mark.parametrize("creator", [PATRONI, PGHERD])
+    @pytest.mark.parametrize("creator", [PATRONI, pytest.param(PGHERD, marks=pytest.mark.smoke)])
     def test_mixed_cluster(self, new_cluster, server, pgherd, patroni, creator):
         products = [patroni, pgherd] if creator == PATRONI else [pgherd, patroni]
         dynamic = DYNAMIC | {"synchronous_mode": True, "failsafe_mode": True}
