@@ -29,6 +29,10 @@ pub trait Store {
     fn lets_others_revoke_leases(&self) -> bool {
         true
     }
+    /// True if a client counts the remaining time of a native lease from its own first read.
+    fn times_leases_locally(&self) -> bool {
+        false
+    }
 }
 
 /// A DCS that runs as a process on the loopback interface.

@@ -19,7 +19,11 @@ pub async fn another_member_reads_a_lower_bound_of_the_leaders_lease(store: &dyn
     let at_least = TTL.saturating_sub(boottime().since(before));
     if b.capabilities().native_leases {
         let rounded_down = at_least.saturating_sub(Duration::from_secs(1));
-        assert!((rounded_down..=TTL).contains(&remaining), "{remaining:?}");
+        let is_unchanged = store.times_leases_locally() && remaining == TTL;
+        assert!(
+            (rounded_down..TTL).contains(&remaining) || is_unchanged,
+            "{remaining:?}"
+        );
         a.revoke(lease, soon()).await;
     } else {
         // The key lives longer than the lease that the leader relies on.

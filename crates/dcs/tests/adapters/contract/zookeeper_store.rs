@@ -83,6 +83,9 @@ impl Store for ZooKeeperStore {
     fn lets_others_revoke_leases(&self) -> bool {
         false
     }
+    fn times_leases_locally(&self) -> bool {
+        true
+    }
 }
 
 impl Server for ZooKeeperStore {
