@@ -3,7 +3,8 @@
 //! The trait is object safe. Its futures are boxed and not `Send`, because the HTTP client is not:
 //! create the implementation on the thread that uses it.
 
-use crate::codec::Complaint;
+use crate::codec::{self, Complaint, KeyValue};
+use crate::layout::Layout;
 use pgherd_types::{
     ChangeIndex, Cluster, DcsError, DcsSurvey, DcsWrite, Instant, LeaseGrant, LeaseId, Revision,
     RevisionGuard, StatusKey, StoreDescription, SyncWrite, TakeOver,
@@ -42,6 +43,25 @@ pub struct Reading {
     /// When the next lease expires that the adapter times itself. No watch reports that change, so
     /// the cluster must be read again at this time.
     pub next_expiry: Option<Instant>,
+}
+
+impl Reading {
+    /// Decodes all keys of the cluster, which were read at this index.
+    pub(crate) fn of(
+        layout: &Layout,
+        index: i64,
+        keys: &[KeyValue],
+        next_expiry: Option<Instant>,
+    ) -> Self {
+        let changed_at = keys.iter().map(|kv| kv.mod_revision).max();
+        let (cluster, complaints) = codec::cluster(layout, index, keys);
+        Self {
+            cluster,
+            changed_at: ChangeIndex(changed_at.unwrap_or(0)),
+            complaints,
+            next_expiry,
+        }
+    }
 }
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]

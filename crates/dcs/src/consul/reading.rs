@@ -5,10 +5,9 @@ use super::client::Request;
 use super::failure::{self, Failure};
 use super::view::Snapshot;
 use super::wire::{self, Entry, stored_name};
-use crate::codec;
 use crate::port::Reading;
 use pgherd_clock::boottime;
-use pgherd_types::{ChangeIndex, DcsError, DcsSurvey, Instant};
+use pgherd_types::{DcsError, DcsSurvey, Instant};
 use std::rc::Rc;
 
 /// The request for one key, or for the keys with a prefix.
@@ -19,14 +18,12 @@ pub(super) fn query(key: &str) -> Request {
 impl Consul {
     pub(super) async fn read_cluster(&self, deadline: Instant) -> Result<Reading, DcsError> {
         let snapshot = self.read_snapshot(deadline).await?;
-        let changed_at = snapshot.keys.iter().map(|kv| kv.mod_revision).max();
-        let (cluster, complaints) = codec::cluster(&self.layout, snapshot.index, &snapshot.keys);
-        Ok(Reading {
-            cluster,
-            changed_at: ChangeIndex(changed_at.unwrap_or(0)),
-            complaints,
-            next_expiry: snapshot.next_expiry,
-        })
+        Ok(Reading::of(
+            &self.layout,
+            snapshot.index,
+            &snapshot.keys,
+            snapshot.next_expiry,
+        ))
     }
 
     pub(super) async fn read_snapshot(&self, deadline: Instant) -> Result<Rc<Snapshot>, Failure> {

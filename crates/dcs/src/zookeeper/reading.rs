@@ -6,11 +6,10 @@ use super::failure::{self, Failure};
 use super::tree::{self, Consistency};
 use super::view::Snapshot;
 use super::wire::{NO_AUTH, Operation, Outcome, Request};
-use crate::codec;
 use crate::http::backoff::Backoff;
 use crate::port::Reading;
 use pgherd_clock::boottime;
-use pgherd_types::{ChangeIndex, DcsError, DcsSurvey, Instant, LeaseId};
+use pgherd_types::{DcsError, DcsSurvey, Instant, LeaseId};
 use std::rc::Rc;
 use std::time::Duration;
 use tokio::sync::MutexGuard;
@@ -44,15 +43,12 @@ impl ZooKeeper {
 
     pub(super) async fn read_cluster(&self, deadline: Instant) -> Result<Reading, DcsError> {
         let snapshot = self.read_snapshot(deadline).await?;
-        let changed_at = snapshot.keys.iter().map(|kv| kv.mod_revision).max();
-        let (cluster, complaints) =
-            codec::cluster(&self.layout, snapshot.tree.index, &snapshot.keys);
-        Ok(Reading {
-            cluster,
-            changed_at: ChangeIndex(changed_at.unwrap_or(0)),
-            complaints,
-            next_expiry: snapshot.next_expiry,
-        })
+        Ok(Reading::of(
+            &self.layout,
+            snapshot.tree.index,
+            &snapshot.keys,
+            snapshot.next_expiry,
+        ))
     }
 
     /// Fails before the deadline if no server accepts a connection.
