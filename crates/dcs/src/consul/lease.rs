@@ -9,7 +9,7 @@ use super::view::Snapshot;
 use super::wire::{self, Operation, SessionInfo};
 use crate::conditional::{Commit, Rejection, Writer};
 use crate::emulated_lease::new_lease;
-use crate::http::backoff::Backoff;
+use crate::http::backoff::with_retries;
 use pgherd_clock::{boottime, left_until};
 use pgherd_types::{DcsError, Instant, LeaseGrant, LeaseId, MemberName, StatusKey, millis};
 use serde_json::{Value, json};
@@ -139,25 +139,19 @@ impl Consul {
         prove_leader: bool,
         deadline: Instant,
     ) -> Result<LeaseGrant, DcsError> {
-        let mut backoff = Backoff::default();
-        loop {
+        let renew = async || {
             let sent_at = boottime();
-            match self
+            let ttl = self
                 .renew_once(lease, prove_leader, sent_at, deadline)
-                .await
-            {
-                Ok(ttl) => {
-                    return Ok(LeaseGrant {
-                        lease,
-                        sent_at,
-                        ttl_ms: millis(ttl),
-                        requested_ttl_ms: None,
-                    });
-                }
-                Err(Failure::NoResponse { .. }) if backoff.wait_within(deadline).await => {}
-                Err(failure) => return Err(failure.into()),
-            }
-        }
+                .await?;
+            Ok(LeaseGrant {
+                lease,
+                sent_at,
+                ttl_ms: millis(ttl),
+                requested_ttl_ms: None,
+            })
+        };
+        Ok(with_retries(deadline, renew).await?)
     }
 
     async fn renew_once(

@@ -1,5 +1,6 @@
 //! The delay between the attempts of a request.
 
+use super::failure::Failure;
 use pgherd_clock::left_until;
 use pgherd_types::Instant;
 use std::time::Duration;
@@ -18,5 +19,19 @@ impl Backoff {
         }
         tokio::time::sleep(pause).await;
         true
+    }
+}
+
+/// Repeats an idempotent action until a server responds.
+pub(crate) async fn with_retries<T, E>(
+    deadline: Instant,
+    action: impl AsyncFn() -> Result<T, Failure<E>>,
+) -> Result<T, Failure<E>> {
+    let mut backoff = Backoff::default();
+    loop {
+        match action().await {
+            Err(Failure::NoResponse { .. }) if backoff.wait_within(deadline).await => {}
+            result => return result,
+        }
     }
 }

@@ -2,9 +2,8 @@
 
 use super::wire::{Code, NO_AUTH};
 use crate::conditional::Rejection;
-use crate::http::backoff::Backoff;
 use crate::http::failure;
-use pgherd_types::{DcsError, Instant};
+use pgherd_types::DcsError;
 use std::io::{self, ErrorKind};
 
 pub(super) type Failure = failure::Failure<Rejection>;
@@ -90,19 +89,5 @@ pub(super) fn explain(error: &io::Error) -> String {
                 .to_owned()
         }
         None => cause,
-    }
-}
-
-/// Repeats an idempotent action until a server responds.
-pub(super) async fn with_retries<T>(
-    deadline: Instant,
-    action: impl AsyncFn() -> Result<T, Failure>,
-) -> Result<T, Failure> {
-    let mut backoff = Backoff::default();
-    loop {
-        match action().await {
-            Err(Failure::NoResponse { .. }) if backoff.wait_within(deadline).await => {}
-            result => return result,
-        }
     }
 }

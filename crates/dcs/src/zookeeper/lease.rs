@@ -16,6 +16,7 @@ use super::wire::{Operation, Outcome, Request, SessionKey};
 use super::{ZooKeeper, heartbeat, tree};
 use crate::codec::KeyValue;
 use crate::conditional::Writer;
+use crate::http::backoff::with_retries;
 use pgherd_clock::boottime;
 use pgherd_types::{DcsError, Instant, LeaseGrant, LeaseId, millis};
 use std::cell::Cell;
@@ -52,7 +53,7 @@ impl ZooKeeper {
         deadline: Instant,
     ) -> Result<LeaseGrant, DcsError> {
         let grant = async || self.grant_once(ttl, deadline).await;
-        let grant = failure::with_retries(deadline, grant).await?;
+        let grant = with_retries(deadline, grant).await?;
         if let Some(file) = &self.session_file {
             let sessions = self.sessions.borrow().clone();
             let keys: Vec<_> = sessions.values().map(|it| it.key.get()).collect();
@@ -141,7 +142,7 @@ impl ZooKeeper {
         deadline: Instant,
     ) -> Result<LeaseGrant, DcsError> {
         let renew = async || self.renew_once(lease, deadline).await;
-        let (grant, leader) = failure::with_retries(deadline, renew).await?;
+        let (grant, leader) = with_retries(deadline, renew).await?;
         if !prove_leader {
             self.move_inherited_keys(lease, deadline).await;
         }

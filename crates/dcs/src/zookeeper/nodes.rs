@@ -6,6 +6,7 @@ use super::tree;
 use super::wire::{
     self, ANY_VERSION, NO_NODE, NODE_EXISTS, NOT_EMPTY, Operation, Outcome, Request,
 };
+use crate::http::backoff::with_retries;
 use pgherd_types::{DcsError, Instant};
 
 impl ZooKeeper {
@@ -37,7 +38,7 @@ impl ZooKeeper {
 
     pub(super) async fn remove_cluster(&self, deadline: Instant) -> Result<(), DcsError> {
         let remove = async || self.remove_subtree(deadline).await;
-        Ok(failure::with_retries(deadline, remove).await?)
+        Ok(with_retries(deadline, remove).await?)
     }
 
     /// Deletes the nodes in one transaction, so that no member sees a part of the cluster.
