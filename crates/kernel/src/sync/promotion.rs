@@ -9,7 +9,8 @@
 //! `synchronous_cross_site` excludes; and PostgreSQL waits for as many of them as that guarantee
 //! requires.
 //!
-//! After a switchover between sites, the only voter is the former primary, which has every commit.
+//! With `prefer_remote` or `remote_only`, the only voter after a switchover between sites is the
+//! former primary, which has every commit.
 
 use super::plan::{
     SyncStep, Waiting, guarantee, invalidate_in_doubt_write, key_write, names_of, switched_off,
