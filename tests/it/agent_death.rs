@@ -60,9 +60,7 @@ fn a_new_agent_without_etcd_fences_at_the_recorded_deadline() {
     cluster.nodes[primary].cut_etcd();
     let mark = cluster.nodes[primary].log_mark();
     cluster.nodes[primary].start();
-    eventually(PATIENCE, "the REST API responds", || {
-        cluster.nodes[primary].get("/liveness")
-    });
+    cluster.nodes[primary].await_rest_api();
     assert_eq!(
         cluster.nodes[primary].postmaster(),
         postmaster,

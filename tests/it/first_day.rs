@@ -100,9 +100,7 @@ fn a_running_server_is_adopted_without_a_restart() {
     node.cut_etcd();
     cluster.nodes[0].start();
     cluster.nodes[0].await_reason(0, "ServingUnmanaged");
-    eventually(PATIENCE, "the REST API responds", || {
-        cluster.nodes[0].get("/liveness")
-    });
+    cluster.nodes[0].await_rest_api();
     assert_eq!(cluster.nodes[0].check("/primary"), Some(503));
     cluster.nodes[0].kill_agent();
     let mark = cluster.nodes[0].log_mark();
@@ -260,9 +258,7 @@ fn a_foreign_server_is_untouched_and_a_patroni_server_is_fenced() {
     .expect("write a file");
     node.cut_etcd();
     cluster.nodes[0].start();
-    eventually(PATIENCE, "the REST API responds", || {
-        cluster.nodes[0].get("/liveness")
-    });
+    cluster.nodes[0].await_rest_api();
     assert!(cluster.nodes[0].terminate().success());
     assert_eq!(cluster.nodes[0].postmaster(), postmaster);
 

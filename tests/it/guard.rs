@@ -65,8 +65,7 @@ fn a_primary_whose_agent_was_killed_is_fenced_before_its_lease_expires() {
     });
     assert_no_overlap(&cluster, old, &watch, || writer.acks());
     drop(writer.stop());
-    let health_check = pgherd_testkit::http::get(cluster.nodes[old].rest_port, "/primary");
-    assert!(health_check.is_none_or(|response| response.status != 200));
+    assert_ne!(cluster.nodes[old].check("/primary"), Some(200));
 
     // The guard exits once both PostgreSQL and the agent have exited.
     eventually(PATIENCE, "the guard exits", || {

@@ -194,9 +194,7 @@ fn a_second_agent_with_a_name_in_use_exits_and_a_restarted_one_is_accepted() {
     // The member key outlives the agent.
     cluster.nodes[0].kill_agent();
     cluster.nodes[0].start();
-    eventually(PATIENCE, "the node remains the leader", || {
-        (cluster.nodes[0].check("/primary")? == 200).then_some(())
-    });
+    assert_eq!(cluster.await_primary(), 0);
     assert!(!cluster.nodes[0].agent_has_exited());
     assert_no_reason(&cluster.nodes[0], 0, &["NameTaken"]);
     refused(&mut cluster);

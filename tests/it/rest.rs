@@ -238,6 +238,7 @@ fn asynchronous_operations_can_be_polled_until_they_complete() {
     await_event(node, "request.ended", |data| data["id"] == switched["id"]);
     cluster.nodes[primary].kill_agent();
     cluster.nodes[primary].start();
+    cluster.nodes[primary].await_rest_api();
     let remembered = end(&cluster.nodes[primary], &href);
     assert_eq!(
         (&remembered["state"], &remembered["text"]),

@@ -3,7 +3,6 @@
 use crate::log_messages;
 use crate::support::*;
 use pgherd_testkit::cluster::ClusterOptions;
-use pgherd_testkit::http::{Response, open, request_over};
 use pgherd_testkit::node::Node;
 use rustix::process::Signal;
 use std::net::TcpListener;
@@ -13,21 +12,11 @@ fn long_lease_options() -> ClusterOptions {
     options_with(600, 1, 5)
 }
 
-/// The response that a load balancer gets, from the agent or the stand-in.
-fn health_check(node: &Node, path: &str) -> Option<Response> {
-    request_over(
-        open(node.rest_port, &node.rest_tls, PATIENCE)?,
-        "GET",
-        path,
-        "",
-        "",
-    )
-}
-
 /// Kills the agent that started at `mark`, once it has reported a running primary to the guard.
 /// `/primary` alone is not enough, because it also succeeds while PostgreSQL is starting.
 fn kill_agent(node: &mut Node, mark: usize) {
     node.await_log(mark, log_messages::GUARD_READY);
+    node.await_rest_api();
     eventually(PATIENCE, "PostgreSQL runs as the primary", || {
         (node.check("/health")? == 200 && node.check("/primary")? == 200).then_some(())
     });
@@ -49,9 +38,7 @@ fn await_idle_fence_thread(node: &Node) {
 
 /// The stand-in closes its port while PostgreSQL is slow, so this waits for a response.
 fn stand_in_status(node: &Node, path: &str) -> u16 {
-    let response = eventually(PATIENCE, "the stand-in responds", || {
-        health_check(node, path)
-    });
+    let response = eventually(PATIENCE, "the stand-in responds", || node.get(path));
     assert!(response.is_from_stand_in(), "{response:?}");
     response.status
 }

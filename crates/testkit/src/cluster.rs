@@ -8,6 +8,7 @@ use crate::capacity::{self, Reservation};
 use crate::etcd::{Etcd, EtcdSetup};
 pub use crate::eventually::PATIENCE;
 use crate::eventually::{eventually_blocking, limited, pause_after};
+use crate::http::Response;
 use crate::keys::Keys;
 use crate::node::Node;
 use crate::postgres::{PASSWORD, TestDir};
@@ -243,11 +244,12 @@ log:
         Keys::new(self.etcd.last().map_or(0, Etcd::port), "/service/test/")
     }
 
-    /// The index of the node that reports itself as the primary.
+    /// The index of the node whose agent, and not only a stand-in, reports that it is the primary.
     pub fn primary(&self) -> Option<usize> {
-        self.nodes
-            .iter()
-            .position(|node| node.agent_pid().is_some() && node.check("/primary") == Some(200))
+        let confirms = |response: Response| response.status == 200 && !response.is_from_stand_in();
+        self.nodes.iter().position(|node| {
+            node.agent_pid().is_some() && node.get("/primary").is_some_and(confirms)
+        })
     }
 
     /// Waits until a node reports itself as the primary and is out of recovery.

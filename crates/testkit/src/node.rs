@@ -332,12 +332,18 @@ impl Node {
         self.etcd_links.iter().for_each(Proxy::heal);
     }
 
-    /// Polls the agent itself. Returns `None` if it is frozen or down, even if the stand-in
-    /// responds; `request` shows what a client receives.
+    /// The response that a client receives, from the agent or from its stand-in. A frozen agent is
+    /// not queried, because the request would hang.
     pub fn get(&self, path: &str) -> Option<Response> {
         let responsive = !self.frozen.load(Ordering::Relaxed);
-        let response = responsive.then(|| self.request("GET", path, "", PATIENCE))?;
-        response.filter(|response| !response.is_from_stand_in())
+        responsive.then(|| self.request("GET", path, "", PATIENCE))?
+    }
+    /// Waits until a restarted agent has taken the REST port over from the stand-in.
+    pub fn await_rest_api(&self) {
+        let what = format!("the agent of {} serves the REST API", self.name);
+        eventually_blocking(PATIENCE, &what, || {
+            self.get("/liveness").filter(|it| !it.is_from_stand_in())
+        });
     }
     /// Sends a request to the node's REST API, and returns the response unchanged.
     pub fn request(
