@@ -255,28 +255,24 @@ log:
     /// Waits until a node reports itself as the primary and is out of recovery.
     pub fn await_primary(&self) -> usize {
         eventually_blocking(PATIENCE, "a node is the primary", || {
-            self.writable_primary()
+            self.primary().filter(|node| self.is_writable(*node))
         })
     }
 
     /// A node holds the leader lock shortly before its promotion, and standbys may already stream
     /// from it.
-    fn writable_primary(&self) -> Option<usize> {
-        self.primary().filter(|n| {
-            self.nodes[*n]
-                .try_sql("SELECT pg_current_wal_flush_lsn()")
-                .is_ok()
-        })
+    fn is_writable(&self, node: usize) -> bool {
+        self.nodes[node]
+            .try_sql("SELECT pg_current_wal_flush_lsn()")
+            .is_ok()
     }
 
     /// Waits until one node is the primary and all other running nodes stream from it. Returns the
     /// primary's index.
     pub fn await_complete(&mut self) -> usize {
-        let wanted: Vec<_> = self
-            .nodes
-            .iter()
-            .filter(|n| n.agent_pid().is_some() && !n.is_witness)
-            .map(|n| n.name.clone())
+        let is_wanted = |node: &Node| node.agent_pid().is_some() && !node.is_witness;
+        let wanted: Vec<_> = (0..self.nodes.len())
+            .filter(|n| is_wanted(&self.nodes[*n]))
             .collect();
         let begun = Instant::now();
         loop {
@@ -287,24 +283,17 @@ log:
             {
                 panic!("the agent of {dead} exited");
             }
-            let streaming = |primary: usize| {
-                let others = wanted
-                    .iter()
-                    .filter(|name| **name != self.nodes[primary].name);
-                self.streaming_from(primary).is_some_and(|streaming| {
-                    let streams = |name: &String| streaming.contains(name) && self.receives(name);
-                    others.clone().all(streams)
-                })
+            let is_complete = |primary: &usize| {
+                let mut standbys = wanted.clone();
+                standbys.retain(|node| node != primary);
+                self.replicates(*primary, &standbys)
             };
-            if let Some(primary) = self
-                .writable_primary()
-                .filter(|primary| streaming(*primary))
-            {
+            if let Some(primary) = self.primary().filter(is_complete) {
                 return primary;
             }
             assert!(
                 begun.elapsed() < limited(PATIENCE),
-                "timed out after {:.1?}: a primary with streaming standbys among {wanted:?}",
+                "timed out after {:.1?}: a primary with streaming standbys among the nodes {wanted:?}",
                 begun.elapsed()
             );
             std::thread::sleep(pause_after(begun.elapsed()));
@@ -333,23 +322,24 @@ log:
         eventually_blocking(
             PATIENCE,
             &format!("{name} streams from the primary"),
-            || {
-                let streams = self
-                    .streaming_from(self.writable_primary()?)?
-                    .contains(name);
-                (streams && self.receives(name)).then_some(())
-            },
+            || self.replicates(self.primary()?, &[node]).then_some(()),
         );
     }
 
-    /// Checks the standby's side, because the primary may still list the connection of a server
-    /// that has exited.
-    fn receives(&self, name: &str) -> bool {
-        let text = "SELECT pid FROM pg_stat_wal_receiver WHERE status = 'streaming'";
-        self.nodes
-            .iter()
-            .filter(|node| node.name == name)
-            .any(|node| node.try_sql(text).is_ok_and(|rows| !rows.is_empty()))
+    /// Is the primary writable, and do these standbys stream from it? The standbys are queried too,
+    /// because the primary may still list the connection of a server that has exited.
+    fn replicates(&self, primary: usize, standbys: &[usize]) -> bool {
+        let standbys = || standbys.iter().map(|n| &self.nodes[*n]);
+        let receives = |node: &Node| {
+            let text = "SELECT pid FROM pg_stat_wal_receiver WHERE status = 'streaming'";
+            node.try_sql(text).is_ok_and(|rows| !rows.is_empty())
+        };
+        let lists_all = |names: Vec<String>| standbys().all(|node| names.contains(&node.name));
+        // Each query costs a login, so none is sent while a standby is still being cloned.
+        standbys().all(|node| node.postmaster().is_some())
+            && self.streaming_from(primary).is_some_and(lists_all)
+            && standbys().all(receives)
+            && self.is_writable(primary)
     }
 
     /// The indexes of all other nodes.

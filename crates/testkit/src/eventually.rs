@@ -22,7 +22,7 @@ pub(crate) fn limited(patience: Duration) -> Duration {
 
 /// The polling interval is a tenth of the elapsed time, within these bounds, because polling
 /// competes for CPU with the awaited process.
-const PAUSE_MIN: Duration = Duration::from_millis(20);
+const PAUSE_MIN: Duration = Duration::from_millis(50);
 const PAUSE_MAX: Duration = Duration::from_millis(200);
 
 /// The delay before the next poll.

@@ -2,17 +2,21 @@
 //! server acknowledged each row and when.
 
 use crate::postgres;
+use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex, PoisonError};
 use std::thread::JoinHandle;
 use std::time::{Duration, Instant};
 use tokio_postgres::Client;
+use tokio_postgres::error::SqlState;
 
 /// After this timeout the client tries the next server.
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(10);
 /// How long a stopping client waits for an outstanding response.
 const SHUTDOWN_TIMEOUT: Duration = Duration::from_secs(10);
-const PAUSE: Duration = Duration::from_millis(5);
+const PAUSE: Duration = Duration::from_millis(10);
+/// The pause after every server has failed.
+const RETRY_PAUSE: Duration = Duration::from_millis(25);
 
 /// An acknowledged row.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -88,38 +92,38 @@ pub async fn connect(port: u16) -> Option<Client> {
 
 async fn write(ports: &[u16], first: i64, acks: &Mutex<Vec<Ack>>, end: &AtomicBool) {
     let mut next = first;
+    // Until a server accepts a row, the sessions on standbys are reused. Logging in again for each
+    // attempt would occupy a core.
+    let mut read_only = BTreeMap::new();
     while !end.load(Ordering::Relaxed) {
         for (node, port) in ports.iter().enumerate() {
-            if let Some(client) = connect(*port).await {
-                let mut sent = Instant::now();
-                while !end.load(Ordering::Relaxed) && insert(&client, next, end).await {
-                    let ack = Ack {
-                        id: next,
-                        node,
-                        sent,
-                        at: Instant::now(),
-                    };
-                    acks.lock()
-                        .unwrap_or_else(PoisonError::into_inner)
-                        .push(ack);
-                    next += 1;
-                    tokio::time::sleep(PAUSE).await;
-                    sent = Instant::now();
-                }
-                // The outcome of the last insert is unknown, so its number is not reused.
+            let client = match read_only.remove(&node) {
+                None => connect(*port).await,
+                reused => reused,
+            };
+            let Some(client) = client else { continue };
+            while !end.load(Ordering::Relaxed) {
+                // The outcome of a failed insert may be unknown, so its number is not reused.
+                let (id, sent) = (next, Instant::now());
                 next += 1;
+                let insert = format!("INSERT INTO ledger (id) VALUES ({id})");
+                match unless_stopped(end, client.batch_execute(&insert)).await {
+                    Some(Ok(())) => read_only.clear(),
+                    Some(Err(e)) if e.code() == Some(&SqlState::READ_ONLY_SQL_TRANSACTION) => {
+                        read_only.insert(node, client);
+                        break;
+                    }
+                    _ => break,
+                }
+                let at = Instant::now();
+                acks.lock()
+                    .unwrap_or_else(PoisonError::into_inner)
+                    .push(Ack { id, node, sent, at });
+                tokio::time::sleep(PAUSE).await;
             }
         }
-        tokio::time::sleep(PAUSE).await;
+        tokio::time::sleep(RETRY_PAUSE).await;
     }
-}
-
-async fn insert(client: &Client, id: i64, end: &AtomicBool) -> bool {
-    let text = format!("INSERT INTO ledger (id) VALUES ({id})");
-    matches!(
-        unless_stopped(end, client.batch_execute(&text)).await,
-        Some(Ok(()))
-    )
 }
 
 /// Waits for a response without a timeout: a slow response is valid, and a failed server closes the
