@@ -13,6 +13,7 @@ use pgherd_testkit::keys::Keys;
 use pgherd_testkit::node::command;
 use pgherd_testkit::ports::lasting_port;
 use pgherd_testkit::postgres::{TestDir, end_server, run_as};
+use pgherd_testkit::program::server_programs_with_quick_initdb;
 use regex_lite::Regex;
 use rustix::process::{Pid, Signal, kill_process};
 use serde_json::{Map, Value};
@@ -84,7 +85,7 @@ impl Trial {
     fn new(original: &Path, expected: &Value, program: &Path, etcd: u16) -> Self {
         let directory = TestDir::new();
         let path = directory.path().to_owned();
-        let bin = pgherd_testkit::postgres::server_programs();
+        let bin = server_programs_with_quick_initdb().expect("PostgreSQL's binaries");
         let words = vec![
             ("@DIR@", path.display().to_string()),
             ("@BIN@", bin.display().to_string()),

@@ -35,7 +35,7 @@ fn restore_snapshot(node: &Node) {
 
 /// The leader's snapshot has the rows 1 to 100. Both members have the rows 1 to 1,000.
 fn cluster_with_outdated_snapshot() -> Cluster {
-    let mut cluster = Cluster::prepare(2, options_with(90, 1, 5));
+    let mut cluster = Cluster::prepare(2, options());
     // The leader must still hold the lock when it returns.
     bootstrap_with(
         &cluster,
