@@ -5,10 +5,18 @@ use pgherd_testkit::cluster::Program;
 use pgherd_testkit::node::{Node, command};
 use pgherd_testkit::patroni_strings as patroni;
 use pgherd_testkit::postgres::PASSWORD;
+use pgherd_testkit::program::{Shared, shared};
 use std::io::Write;
 use std::os::unix::fs::symlink;
 use std::path::Path;
 use std::process::Stdio;
+use std::sync::{Arc, Mutex, Weak};
+
+/// One cluster for all tests of this module, because none changes what another one reads.
+fn shared_cluster() -> Arc<Cluster> {
+    static CLUSTER: Shared<Cluster> = Mutex::new(Weak::new());
+    shared(&CLUSTER, || cluster(2))
+}
 
 /// Runs `query` with this node's configuration. Returns the exit code, standard output and standard
 /// error. The password is in the environment unless the command prompts for it.
@@ -49,8 +57,8 @@ fn query(
 
 #[test]
 fn sql_runs_on_the_selected_member() {
-    let mut cluster = cluster(2);
-    let primary = cluster.await_complete();
+    let cluster = shared_cluster();
+    let primary = cluster.await_primary();
     let (leader, replica) = (&cluster.nodes[primary], &cluster.nodes[1 - primary]);
     let program = Program::reachable(Path::new(PROGRAM));
     let response = |arguments: &[&str]| {
@@ -96,7 +104,7 @@ fn sql_runs_on_the_selected_member() {
 
 #[test]
 fn a_failed_query_is_a_row_and_a_password_is_prompted_for() {
-    let cluster = cluster(1);
+    let cluster = shared_cluster();
     let node = &cluster.nodes[cluster.await_primary()];
     let program = Program::reachable(Path::new(PROGRAM));
     let patronictl = cluster.directory().join("patronictl");
@@ -156,7 +164,7 @@ fn a_failed_query_is_a_row_and_a_password_is_prompted_for() {
 
 #[test]
 fn the_superuser_of_the_configuration_file_is_the_default() {
-    let cluster = cluster(1);
+    let cluster = shared_cluster();
     let node = &cluster.nodes[cluster.await_primary()];
     let run = |options: &[&str], variables: &[(&str, &str)]| {
         let mut command = node.command();

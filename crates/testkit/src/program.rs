@@ -67,9 +67,10 @@ pub fn server_programs_with_quick_initdb() -> Option<PathBuf> {
     })
 }
 
-type Shared<T> = Mutex<Weak<T>>;
+pub type Shared<T> = Mutex<Weak<T>>;
 
-fn shared<T>(place: &Shared<T>, make: impl FnOnce() -> T) -> Arc<T> {
+/// The value that concurrent tests are using, or a new one. The last test drops it.
+pub fn shared<T>(place: &Shared<T>, make: impl FnOnce() -> T) -> Arc<T> {
     let mut shared = place.lock().unwrap_or_else(PoisonError::into_inner);
     if let Some(it) = shared.upgrade() {
         return it;
