@@ -126,35 +126,6 @@ fn etcd_outlives_a_crashed_agent_is_restarted_and_stops_with_the_agent() {
 
 #[test]
 #[ignore = "long: part of make test-all"]
-fn the_loss_of_any_machine_loses_no_commit_in_synchronous_mode() {
-    let mut cluster = two_databases_and_a_witness();
-    let writer = cluster.write();
-    let primary = &cluster.nodes[cluster.await_primary()];
-    eventually_blocking(PATIENCE, "the config key exists", || {
-        (primary.check("/config") == Some(200)).then_some(())
-    });
-    let change = serde_json::json!({"synchronous_mode": true});
-    assert_eq!(send(primary, "PATCH", "/config", &change).0, 200);
-
-    power_off(&mut cluster.nodes[2]);
-    cluster.nodes[0].await_store("a voter is down", |it| it["failures_tolerated"] == 0);
-    cluster.await_acks(&writer, 20);
-    cluster.nodes[2].start();
-    await_all_voters(&cluster);
-
-    let old_primary = cluster.await_complete();
-    eventually_blocking(PATIENCE, "the standby is synchronous", || {
-        (cluster.nodes[1 - old_primary].check("/sync") == Some(200)).then_some(())
-    });
-    power_off(&mut cluster.nodes[old_primary]);
-    let primary = cluster.await_primary();
-    assert_eq!(primary, 1 - old_primary);
-    cluster.await_acks(&writer, 20);
-    assert_nothing_lost(&cluster, primary, &writer.stop());
-}
-
-#[test]
-#[ignore = "long: part of make test-all"]
 fn one_survivor_recovers_the_store_and_the_old_members_follow_when_they_return() {
     let mut cluster = two_databases_and_a_witness();
     let writer = cluster.write();

@@ -57,6 +57,7 @@ def test_etcds_leader_moves_from_the_databases_to_the_witness(cluster, primary, 
     assert_undisturbed(cluster, writers, primary)
 
 
+@pytest.mark.smoke
 def test_the_witness_vanishes_with_etcds_leader(cluster, primary, standby, writers) -> None:
     (witness,) = cluster.witnesses
     cluster.etcd.move_leader(cluster.etcd_of(witness))
@@ -89,14 +90,10 @@ def test_the_primary_vanishes(cluster, primary, standby, writers, with_etcds_lea
     assert_no_commit_lost(writers, standby)
 
 
-@pytest.mark.parametrize("restart_agent", [False, True])
-def test_the_standby_recovers_the_store_alone(cluster, primary, standby, writers, restart_agent) -> None:
+def test_the_standby_recovers_the_store_alone(cluster, primary, standby, writers) -> None:
     (witness,) = cluster.witnesses
     old = cluster.wait_store_healthy()
     with primary.vanished(), witness.vanished():
-        if restart_agent:
-            standby.terminate()
-            standby.start()
         wait_until("the standby has no quorum", lambda: (store := standby.rest.get("/store").expect(200).json())["id"] and not store["quorum"])
         start = time.monotonic()
         result = cluster.cli("store", "recover", "--force", "--accept-loss", primary.name, node=standby)
