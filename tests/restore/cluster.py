@@ -59,6 +59,10 @@ class BackupCluster(UpgradeCluster):
         self.backup: Config = {"repository": str(self.repository)}
         super().__init__(home, pgherd, dynamic, size)
 
+    def bin_dir(self, version: int) -> Path:
+        """Only an upgrade needs the pinned release; backups are tested on the distribution's."""
+        return Path(f"/usr/lib/postgresql/{OLD}/bin") if version == OLD else super().bin_dir(version)
+
     def node_config(self, node: UpgradeNode) -> Config:
         return merged({"backup": self.backup}, super().node_config(node))
 

@@ -6,7 +6,7 @@ from pathlib import Path
 
 from harness.products import Product
 from harness.wait import wait_until
-from upgrade.binaries import NEW, OLD
+from upgrade.binaries import NEW, OLD, installed
 from upgrade.cluster import ASYNCHRONOUS, REVERT, UPGRADE, make_directory, merged, write_file
 
 from .cluster import FINISH, Accident, BackupCluster
@@ -43,6 +43,9 @@ def test_a_configuration_file_of_the_user(scratch_dir: Path, pgherd: Product) ->
 
 class UpgradableCluster(BackupCluster):
     pgbackrest = os.environ.get("PGHERD_TEST_PGBACKREST")
+
+    def bin_dir(self, version: int) -> Path:
+        return installed(version)
 
 
 def test_a_major_upgrade_and_its_revert_each_take_a_backup(scratch_dir: Path, pgherd: Product) -> None:

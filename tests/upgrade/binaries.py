@@ -2,13 +2,14 @@
 
 import os
 import shutil
+from collections.abc import Callable
 from pathlib import Path
 
 from harness.wait import wait_until
 
 OLD, NEW = 15, 18
-# The old version is built with PAM, and the new version is not.
-PAM_RULE = "host all pam_user 127.0.0.1/32 pam"
+# From version 16 on, a name that begins with a slash must be a valid regular expression.
+OLD_HBA_RULE = "host all /( 127.0.0.1/32 reject"
 
 # Hangs for as long as the file `hold-POINT` exists.
 _HOLD = """home="{home}"
@@ -33,14 +34,14 @@ esac""",
 
 
 def installed(version: int) -> Path:
-    if version == OLD:
-        return Path(f"/usr/lib/postgresql/{OLD}/bin")
+    """The release that scripts/fetch-store pins."""
     return Path(os.environ[f"PGHERD_TEST_POSTGRES_{version}"]).parent
 
 
 class Binaries:
-    def __init__(self, home: Path) -> None:
-        self.home = home
+    def __init__(self, home: Path, source: Callable[[int], Path]) -> None:
+        """`source` returns the directory with the real binaries of a version."""
+        self.home, self.source = home, source
         self.template = str(home / "postgresql/{major_version}/bin")
 
     def directory(self, version: int) -> Path:
@@ -53,7 +54,7 @@ class Binaries:
         self.uninstall(version)
         directory = self.directory(version)
         directory.mkdir(parents=True)
-        for binary in installed(version).iterdir():
+        for binary in self.source(version).iterdir():
             path = directory / binary.name
             if version == NEW and binary.name in _WRAPPERS:
                 path.write_text(f'#!/bin/sh\n{_HOLD.format(home=self.home)}\n{_WRAPPERS[binary.name]}\nexec "{binary}" "$@"\n')
@@ -74,7 +75,7 @@ class Binaries:
 
     def break_start(self) -> None:
         """Makes the new version reject its pg_hba.conf, but only after the commit."""
-        (self.home / "broken_hba.conf").write_text(f"{PAM_RULE}\n")
+        (self.home / "broken_hba.conf").write_text(f"{OLD_HBA_RULE}\n")
 
     def repair_start(self) -> None:
         (self.home / "broken_hba.conf").unlink()

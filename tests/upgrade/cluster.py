@@ -82,7 +82,7 @@ class UpgradeNode(Node):
         self.first_hba_rules: list[str] = []
         # Directories of the test that have the name of a leftover.
         self.foreign_directories: list[Path] = []
-        self.binaries = Binaries(self.home)
+        self.binaries = Binaries(self.home, self.cluster.bin_dir)
         for version in (self.cluster.old_version, NEW):
             self.binaries.install(version)
 
@@ -179,7 +179,7 @@ class UpgradeNode(Node):
         self.client("pg_amcheck", "--heapallindexed", "--parent-check", self.conninfo())
 
     def client(self, name: str, *arguments: Argument) -> str:
-        command, environment = [installed(self.version()) / name, *arguments], os.environ | {"PGPASSWORD": PASSWORD}
+        command, environment = [self.cluster.bin_dir(self.version()) / name, *arguments], os.environ | {"PGPASSWORD": PASSWORD}
         result = subprocess.run(command, check=False, capture_output=True, text=True, timeout=1800, env=environment)
         assert result.returncode == 0, f"{name} failed on {self}: {result.stdout[-2000:]}{result.stderr}"
         return result.stdout
@@ -203,6 +203,9 @@ class UpgradeCluster(Cluster):
 
     def __init__(self, home: Path, pgherd: Product, dynamic: Config = DYNAMIC, size: int = 3) -> None:
         super().__init__(home, [pgherd] * size, dynamic)
+
+    def bin_dir(self, version: int) -> Path:
+        return installed(version)
 
     def node_config(self, node: UpgradeNode) -> Config:
         config = super().node_config(node)

@@ -8,7 +8,7 @@ import pytest
 from harness.host import LOOPBACK, Host
 from harness.wait import wait_until
 
-from .binaries import NEW, OLD, PAM_RULE, installed
+from .binaries import NEW, OLD, OLD_HBA_RULE, installed
 from .checks import check
 from .cluster import CHECK, UPGRADE, UpgradeCluster, has_line, make_directory, write_file
 
@@ -178,10 +178,10 @@ def test_an_existing_staging_directory(cluster: UpgradeCluster) -> None:
 
 
 @pytest.mark.parametrize("role", ["primary", "standby"])
-def test_an_authentication_method_that_the_new_version_lacks(cluster: UpgradeCluster, role: str) -> None:
+def test_an_authentication_rule_that_the_new_version_rejects(cluster: UpgradeCluster, role: str) -> None:
     node = cluster.leader() if role == "primary" else cluster.asynchronous_standby()
-    node.set_first_hba_rules(PAM_RULE)
-    output = check(cluster, f"{node.name}:", "pam", "not supported by this build")
+    node.set_first_hba_rules(OLD_HBA_RULE)
+    output = check(cluster, f"{node.name}:", "invalid regular expression")
     assert not [other for other in cluster.others(node) if has_line(output, "error", f"{other.name}:")], output
     node.set_first_hba_rules()
 

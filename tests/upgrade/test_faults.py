@@ -114,7 +114,7 @@ def test_a_failed_start_after_the_commit_is_reported_and_retried(cluster: Upgrad
 
     def shows_error() -> bool:
         output = cluster.output()
-        assert any(has_line(output, "warning", error) for error in ("not supported by this build", "could not load")), output
+        assert any(has_line(output, "warning", error) for error in ("invalid regular expression", "could not load")), output
         return True
 
     with cluster.background(*UPGRADE, "--keep", "none") as command:
