@@ -1,6 +1,5 @@
 """Where a server runs: on the loopback interface or in a network namespace."""
 
-import os
 import socket
 from collections.abc import Sequence
 from dataclasses import dataclass
@@ -9,20 +8,25 @@ from harness.processes import Argument
 
 # Below the ephemeral range, so that a restarted server finds its port free.
 _PORT_RANGE = range(30000, 32700)
-# Concurrent runs start at different offsets, because a port is not bound right after the probe.
-_OFFSET = os.getpid() % 27 * 100
-_candidates = iter([*_PORT_RANGE[_OFFSET:], *_PORT_RANGE[:_OFFSET]])
+_candidates = iter(_PORT_RANGE)
+# A port is not bound right after the probe. An abstract Unix socket reserves it against
+# concurrent test processes until this one exits.
+_reservations: list[socket.socket] = []
 
 
 def free_port() -> int:
-    """Returns a loopback port that is unused and that this process has not returned before."""
+    """Returns a loopback port that is unused and that no running test process has returned before."""
     for port in _candidates:
+        reservation = socket.socket(socket.AF_UNIX)
         with socket.socket() as probe:
             try:
+                reservation.bind(f"\0pgherd-test-port-{port}")
                 probe.bind(("127.0.0.1", port))
             except OSError:
+                reservation.close()
                 continue
-            return port
+        _reservations.append(reservation)
+        return port
     raise RuntimeError(f"no free port in {_PORT_RANGE}")
 
 
