@@ -10,6 +10,9 @@ permissions:
 
 concurrency: nightly
 
+env:
+  PGHERD_TEST_UPGRADE: "yes"
+
 jobs:
   list:
     runs-on: ubuntu-latest
