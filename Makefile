@@ -5,10 +5,10 @@ SUITE = default
 NAME = failover
 FORMAT = deb
 
-SUITES = default all contract explore nightly long walk versions packages image \
+SUITES = default extended all contract explore nightly long walk versions packages image \
 	alerts api backups chaos compat disks managed manual net restore smoke stores ui upgrade watchdog
-# Every suite that .ci/run omits, or those in ONLY. `long` includes `explore`.
-NIGHTLY = $(or $(ONLY),$(filter-out default all contract smoke explore nightly,$(SUITES)))
+# Every suite that .ci/run omits, or those in ONLY.
+NIGHTLY = $(or $(ONLY),$(filter-out default extended all contract smoke nightly,$(SUITES)))
 BENCHMARKS = failover handover early idle api etcd outage layouts pgbouncer
 FORMATS = deb rpm archive image
 
@@ -85,8 +85,11 @@ image: dist
 # Test suites: `make test SUITE=x` is `make test-x`.
 .PHONY: $(addprefix test-,$(SUITES))
 
-test-default test-all: test-%: deps
-	$(test_env) SEEDS=$(SEEDS) sh scripts/test $*
+test-default test-extended: test-%: deps
+	$(test_env) sh scripts/test $*
+
+test-all: test-default
+	@$(MAKE) --no-print-directory test-extended
 
 test-nightly:
 	@python3 scripts/test-nightly $(if $(DEADLINE),--deadline $(DEADLINE)) $(NIGHTLY)
@@ -109,7 +112,7 @@ test-long: deps
 test-walk: deps
 	$(test_env) PGHERD_WALK_LOGS=$(CURDIR)/target/walk PGHERD_WALK_STEPS=$(or $(STEPS),300) \
 		PGHERD_WALK_SEEDS="$(call seeds_or,1 2 3 4 5)" \
-		$(CARGO) test --test it -- --ignored --nocapture walk::an_operators_year
+		$(CARGO) test --workspace --test it -- --nocapture walk::an_operators_year
 
 test-versions: deps
 	CARGO="$(CARGO)" sh scripts/test-versions

@@ -105,7 +105,6 @@ fn await_archived(primary: &Node, archive: &Path) {
 }
 
 #[test]
-#[ignore = "long: part of make test-all"]
 fn point_in_time_recovery_stops_at_the_target_and_two_targets_are_refused() {
     let old = Archived::new();
     let mut cluster = Cluster::prepare(1, options());
@@ -207,7 +206,6 @@ fn an_unreachable_backup_host_does_not_delay_a_promotion() {
 }
 
 #[test]
-#[ignore = "long: part of make test-all"]
 fn a_restore_reaches_the_latest_timeline_across_skipped_ids() {
     let mut old = Archived::new();
     let archive = old.archive();
@@ -249,7 +247,6 @@ fn a_restore_reaches_the_latest_timeline_across_skipped_ids() {
 }
 
 #[test]
-#[ignore = "long: part of make test-all"]
 fn the_files_of_an_abandoned_timeline_do_not_block_the_archiver() {
     let mut cluster = Cluster::prepare(2, options());
     for node in &mut cluster.nodes {
@@ -286,7 +283,6 @@ fn the_files_of_an_abandoned_timeline_do_not_block_the_archiver() {
 }
 
 #[test]
-#[ignore = "long: part of make test-all"]
 fn the_next_primary_fills_a_gap_that_its_predecessor_could_not_archive() {
     let mut cluster = Cluster::prepare(2, options());
     for node in &mut cluster.nodes {

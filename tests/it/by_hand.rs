@@ -86,7 +86,6 @@ fn a_manually_started_server_accepts_no_writes_after_the_leader_lock_is_released
 }
 
 #[test]
-#[ignore = "long: part of make test-all"]
 fn a_scripted_pause_restart_and_resume_keeps_the_leader() {
     // The leader lock of a stopped server is kept for one `loop_wait`.
     let mut cluster = Cluster::start(2, options_with(60, 20, 5));
@@ -108,7 +107,6 @@ fn a_scripted_pause_restart_and_resume_keeps_the_leader() {
 /// The leader lock was released, and maintenance mode ends before the agent observes the restarted
 /// server.
 #[test]
-#[ignore = "long: part of make test-all"]
 fn a_primary_that_was_down_for_long_in_maintenance_mode_regains_the_leader_lock() {
     let mut cluster = Cluster::prepare(2, options());
     // The replica would not wait long for a frozen agent.

@@ -159,7 +159,6 @@ fn callbacks_run_on_state_changes() {
 }
 
 #[test]
-#[ignore = "long: part of make test-all"]
 fn failing_or_hanging_callbacks_block_nothing() {
     let mut cluster = Cluster::prepare(2, options());
     for node in &cluster.nodes {
@@ -211,7 +210,6 @@ fn failing_or_hanging_callbacks_block_nothing() {
 }
 
 #[test]
-#[ignore = "long: part of make test-all"]
 fn a_crashed_primary_that_cannot_start_reports_its_demotion() {
     let mut cluster = Cluster::prepare(2, options());
     cluster.nodes.iter().for_each(with_recorder);

@@ -62,7 +62,6 @@ fn await_reason(node: &Node, id: &str) {
 }
 
 #[test]
-#[ignore = "long: part of make test-all"]
 fn an_interrupted_rewind_is_replaced_by_a_clone_once_the_leader_changes_timeline() {
     let mut cluster = Cluster::prepare(2, options());
     // pg_rewind fails midway while this file exists.
@@ -128,7 +127,6 @@ fn an_interrupted_rewind_is_replaced_by_a_clone_once_the_leader_changes_timeline
 }
 
 #[test]
-#[ignore = "long: part of make test-all"]
 fn a_rewound_server_follows_the_last_known_leader_while_etcd_is_unreachable() {
     let mut cluster = Cluster::prepare(2, options());
     let rewinds: Vec<_> = cluster.nodes.iter().map(HeldRewind::of).collect();
@@ -151,7 +149,6 @@ fn a_rewound_server_follows_the_last_known_leader_while_etcd_is_unreachable() {
 }
 
 #[test]
-#[ignore = "long: part of make test-all"]
 fn a_standby_that_starts_behind_a_failed_leader_follows_the_next_one() {
     let mut cluster = Cluster::prepare(3, options());
     let rewinds: Vec<_> = cluster.nodes.iter().map(HeldRewind::of).collect();
@@ -191,7 +188,6 @@ fn a_standby_that_starts_behind_a_failed_leader_follows_the_next_one() {
 }
 
 #[test]
-#[ignore = "long: part of make test-all"]
 fn a_healthy_standby_is_not_stopped_because_the_history_was_read_too_early() {
     // An unchanged DCS state is reported only after `loop_wait`, so divergence stays unproven until
     // then.
@@ -246,7 +242,6 @@ fn recycle_wal(node: &Node) {
 }
 
 #[test]
-#[ignore = "long: part of make test-all"]
 fn a_cascading_standby_of_a_reinitialized_standby_gets_its_wal_from_the_leader() {
     let mut cluster = Cluster::prepare(3, options());
     cluster.nodes[2].add_section("tags:\n  replicatefrom: pg2\n  nofailover: true");
@@ -332,7 +327,6 @@ fn await_downtime(standby: &Node) -> (String, String) {
 }
 
 #[test]
-#[ignore = "long: part of make test-all"]
 fn standbys_with_paused_replay_are_restarted_one_at_a_time() {
     let cluster = cluster(3);
     let primary = cluster.await_primary();

@@ -133,7 +133,6 @@ fn send_concurrently(cluster: &Cluster, requests: &[(usize, &str, Value)]) -> Ve
 }
 
 #[test]
-#[ignore = "long: part of make test-all"]
 fn concurrent_changes_are_neither_lost_nor_overwritten() {
     let cluster = cluster(2);
     let stored = || cluster.keys().get("config").expect("a config key").json();

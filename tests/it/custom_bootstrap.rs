@@ -7,7 +7,6 @@ use pgherd_testkit::postgres::PASSWORD;
 use std::path::Path;
 
 #[test]
-#[ignore = "long: part of make test-all"]
 fn custom_bootstrap() {
     let old = cluster(1);
     old.nodes[0].sql("CREATE TABLE t AS SELECT 42 AS answer");

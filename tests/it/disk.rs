@@ -66,7 +66,6 @@ fn a_primary_that_cannot_use_its_wal_directory_steps_down_and_recovers() {
 }
 
 #[test]
-#[ignore = "long: part of make test-all"]
 fn a_replica_with_an_unreadable_data_directory_reports_it_and_recovers() {
     let mut cluster = cluster(2);
     let replica = 1 - cluster.await_primary();
@@ -110,7 +109,6 @@ fn limit_files(node: &Node, bytes: &str) {
 }
 
 #[test]
-#[ignore = "long: part of make test-all"]
 fn a_primary_that_cannot_write_wal_steps_down_and_recovers() {
     let (mut cluster, old, new, writer) = pair(ClusterOptions {
         wal_segment_mb: 16,

@@ -49,7 +49,6 @@ fn standby_in_sync(cluster: &Cluster, leader: usize) -> usize {
 }
 
 #[test]
-#[ignore = "long: part of make test-all"]
 fn a_v2_cluster_survives_a_switchover_a_node_failure_and_an_agent_restart_without_data_loss() {
     let mut cluster = Cluster::start(
         2,

@@ -59,7 +59,6 @@ impl Fixture {
 }
 
 #[test]
-#[ignore = "long: part of make test-all"]
 fn no_corrupted_response_stops_a_primary() {
     let faults = [
         Fault::Reset,

@@ -23,7 +23,6 @@ fn set_etcd_password(node: &Node, password: &str) {
 }
 
 #[test]
-#[ignore = "long: part of make test-all"]
 fn a_wrong_password_fails_the_startup_and_a_changed_one_is_reloaded() {
     // etcd can be slow to recover after its restart.
     let mut cluster = Cluster::prepare(1, options_with(60, 1, 5));

@@ -143,7 +143,6 @@ fn the_watchdog_waits_for_the_fence() {
 }
 
 #[test]
-#[ignore = "long: part of make test-all"]
 fn one_frozen_or_unreachable_etcd_member_does_not_affect_clients() {
     // The remaining etcd members can be slow to elect a leader.
     let options = pgherd_testkit::cluster::ClusterOptions {

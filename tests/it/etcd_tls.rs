@@ -44,7 +44,6 @@ fn renew(node: &Node, write_files: impl FnOnce()) {
 }
 
 #[test]
-#[ignore = "long: part of make test-all"]
 fn server_and_client_certificates_are_rotated_under_a_running_primary() {
     let (first, second) = (Authority::new(), Authority::new());
     // etcd can be slow to recover after its restart.

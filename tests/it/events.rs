@@ -238,7 +238,6 @@ fn failover_events_are_ordered_and_readers_can_resume() {
 }
 
 #[test]
-#[ignore = "long: part of make test-all"]
 fn websockets_slow_readers_and_invalid_requests() {
     let hooks = std::net::TcpListener::bind("127.0.0.1:0").expect("listen");
     let port = hooks.local_addr().expect("an address").port();

@@ -27,7 +27,6 @@ use std::sync::Mutex;
 const AT_A_TIME: usize = 3;
 
 #[test]
-#[ignore = "long: part of make test-all"]
 fn every_file_has_the_expected_outcome() {
     let own = Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/it/files");
     let directory = std::env::var_os("PGHERD_TEST_FILES").map_or(own, PathBuf::from);

@@ -156,7 +156,6 @@ fn a_running_server_is_adopted_without_a_restart() {
 
 /// `pgherd init` generates the configuration file.
 #[test]
-#[ignore = "long: part of make test-all"]
 fn a_server_is_adopted_with_the_configuration_generated_from_it() {
     let mut cluster = Cluster::prepare(1, options());
     let node = &cluster.nodes[0];
@@ -373,7 +372,6 @@ fn the_debian_layout_works_unmodified() {
 }
 
 #[test]
-#[ignore = "long: part of make test-all"]
 fn a_cluster_regains_its_leader_after_a_rename_or_a_major_upgrade() {
     let mut cluster = cluster(1);
     configure(

@@ -104,7 +104,6 @@ fn put_until_reported(cluster: &Cluster, node: &Node, key: &str, what: &str, val
 }
 
 #[test]
-#[ignore = "long: part of make test-all"]
 fn an_invalid_key_is_reported_and_changes_nothing() {
     let mut cluster = cluster(2);
     let primary = cluster.await_primary();
@@ -171,7 +170,6 @@ fn an_invalid_key_is_reported_and_changes_nothing() {
 }
 
 #[test]
-#[ignore = "long: part of make test-all"]
 fn an_unknown_name_in_the_leader_key_stops_writes_until_it_is_deleted() {
     let cluster = cluster(2);
     enable_rewind(&cluster);

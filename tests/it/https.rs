@@ -211,7 +211,6 @@ fn await_votes(cluster: &Cluster, standbys: &[usize]) {
 
 /// A quorum election requires the members to reach each other.
 #[test]
-#[ignore = "long: part of make test-all"]
 fn members_with_self_signed_certificates_connect_and_cannot_be_mistaken_for_each_other() {
     let mut cluster = Cluster::prepare(3, options());
     let insecure_tls = ClientFiles {

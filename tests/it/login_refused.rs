@@ -22,7 +22,6 @@ fn restart_with_wrong_password(node: &mut Node) {
 }
 
 #[test]
-#[ignore = "long: part of make test-all"]
 fn a_primary_keeps_its_role_and_can_switch_over_while_the_agents_cannot_authenticate() {
     let mut cluster = cluster(2);
     let old = cluster.await_complete();

@@ -19,7 +19,6 @@ fn await_health_check(node: &Node) {
 }
 
 #[test]
-#[ignore = "long: part of make test-all"]
 fn commits_whose_wait_was_cancelled_are_counted_and_those_that_were_confirmed_are_not() {
     let mut cluster = cluster(2);
     configure(
@@ -96,7 +95,6 @@ fn commits_whose_wait_was_cancelled_are_counted_and_those_that_were_confirmed_ar
 }
 
 #[test]
-#[ignore = "long: part of make test-all"]
 fn metrics_and_health_checks_of_a_leader_before_and_after_losing_etcd() {
     let cluster = Cluster::start(1, short_lease_options());
     let node = &cluster.nodes[0];

@@ -54,7 +54,6 @@ fn assert_in_place(cluster: &Cluster, wal: &Path, space: &Path) {
 }
 
 #[test]
-#[ignore = "long: part of make test-all"]
 fn a_clone_keeps_wal_and_tablespaces_on_their_volumes_after_a_reinitialize_and_after_rm() {
     let mut cluster = Cluster::prepare(2, options());
     let volumes = cluster.directory().join("volumes");

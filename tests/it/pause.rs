@@ -52,7 +52,6 @@ fn a_stopped_primary_stays_down_until_the_mode_ends() {
 }
 
 #[test]
-#[ignore = "long: part of make test-all"]
 fn without_etcd_the_primary_continues_and_reacquires_the_leader_lock() {
     let cluster = Cluster::start(2, short_lease_options());
     let primary = cluster.await_primary();
@@ -110,7 +109,6 @@ fn an_agent_restart_does_not_affect_clients() {
 
 /// As in a package upgrade, the leader key is still attached to the previous agent's lease.
 #[test]
-#[ignore = "long: part of make test-all"]
 fn a_leader_whose_agent_was_restarted_stays_the_leader_after_resume() {
     let mut cluster = cluster(2);
     let primary = cluster.await_primary();
@@ -128,7 +126,6 @@ fn a_leader_whose_agent_was_restarted_stays_the_leader_after_resume() {
 }
 
 #[test]
-#[ignore = "long: part of make test-all"]
 fn operator_requests_run_to_completion() {
     let mut cluster = cluster(2);
     let (primary, replica) = (cluster.await_primary(), 1 - cluster.await_primary());

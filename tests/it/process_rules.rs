@@ -145,7 +145,6 @@ fn the_service_manager_is_notified_and_postgresql_does_not_inherit_its_variables
 }
 
 #[test]
-#[ignore = "long: part of make test-all"]
 fn a_frozen_agent_sends_no_keepalive() {
     let mut cluster = Cluster::prepare(1, options_with(10, 1, 3));
     let manager = ServiceManager::of(&cluster);

@@ -32,7 +32,6 @@ fn a_restart_keeps_the_leader_lock_and_the_timeline() {
 }
 
 #[test]
-#[ignore = "long: part of make test-all"]
 fn a_restart_waits_for_its_conditions_and_its_time() {
     let mut cluster = cluster(1);
     let primary = cluster.await_primary();

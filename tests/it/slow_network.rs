@@ -9,7 +9,6 @@ use pgherd_testkit::proxy::Spoil;
 const SLOW: Spoil = Spoil::Late(500);
 
 #[test]
-#[ignore = "long: part of make test-all"]
 fn a_leader_with_a_slow_network_names_a_better_one() {
     let mut cluster = cluster(2);
     let old = cluster.await_primary();

@@ -172,7 +172,6 @@ fn a_standby_cluster_follows_survives_its_leader_and_swaps_roles_with_the_primar
 }
 
 #[test]
-#[ignore = "long: part of make test-all"]
 fn wal_that_the_upstream_cluster_lost_is_rewound() {
     let (mut near, far, leader) = pair(2);
     enable_rewind(&far);
@@ -266,7 +265,6 @@ fn swap_roles(from: &Cluster, to: &Cluster, restore_command: &str) {
 }
 
 #[test]
-#[ignore = "long: part of make test-all"]
 fn a_cluster_that_followed_an_archive_resumes_archiving_after_promotion() {
     let ((mut near, nears), (mut far, fars)) = (with_archive(), with_archive());
     near.nodes[0].start();

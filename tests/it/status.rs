@@ -18,7 +18,6 @@ pub fn await_status(cluster: &Cluster, node: usize, (code, label): (i32, &str), 
 }
 
 #[test]
-#[ignore = "long: part of make test-all"]
 fn the_exit_code_follows_the_health_of_the_cluster() {
     let mut cluster = Cluster::start(2, options());
     let primary = cluster.await_complete();

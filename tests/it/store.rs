@@ -125,7 +125,6 @@ fn etcd_outlives_a_crashed_agent_is_restarted_and_stops_with_the_agent() {
 }
 
 #[test]
-#[ignore = "long: part of make test-all"]
 fn one_survivor_recovers_the_store_and_the_old_members_follow_when_they_return() {
     let mut cluster = two_databases_and_a_witness();
     let writer = cluster.write();
@@ -166,7 +165,6 @@ fn one_survivor_recovers_the_store_and_the_old_members_follow_when_they_return()
 }
 
 #[test]
-#[ignore = "long: part of make test-all"]
 fn the_secret_secures_the_rest_api() {
     let mut cluster = prepare(2, 1);
     start_all(&mut cluster, "  secure_restapi: true\n");

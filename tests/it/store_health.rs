@@ -46,7 +46,6 @@ fn doctor_checks_a_node_before_the_store_exists() {
 }
 
 #[test]
-#[ignore = "long: part of make test-all"]
 fn the_health_of_the_store_is_reported_until_its_quorum_is_lost() {
     let mut cluster = prepare(2, 1);
     crate::store::start_all(&mut cluster, "");

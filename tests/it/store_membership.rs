@@ -32,7 +32,6 @@ fn put(node: &Node, key: &str, value: &str) {
 }
 
 #[test]
-#[ignore = "long: part of make test-all"]
 fn a_wiped_member_makes_no_quorum_with_an_outdated_one_and_rejoins_under_a_new_id() {
     let mut cluster = three_members();
     let before = cluster.nodes[1].await_voters(3);
@@ -59,7 +58,6 @@ fn a_wiped_member_makes_no_quorum_with_an_outdated_one_and_rejoins_under_a_new_i
 }
 
 #[test]
-#[ignore = "long: part of make test-all"]
 fn a_lost_member_is_replaced_after_the_list_has_changed() {
     let mut cluster = three_members();
     power_off(&mut cluster.nodes[2]);
@@ -90,7 +88,6 @@ fn a_lost_member_is_replaced_after_the_list_has_changed() {
 }
 
 #[test]
-#[ignore = "long: part of make test-all"]
 fn a_rolling_restart_replaces_every_etcd_process_and_keeps_the_members() {
     let cluster = three_members();
     let pids = || cluster.nodes.iter().map(Node::etcd_pid).collect::<Vec<_>>();
@@ -107,7 +104,6 @@ fn a_rolling_restart_replaces_every_etcd_process_and_keeps_the_members() {
 
 /// The wrapper lowers etcd's quota, so that a few writes fill it.
 #[test]
-#[ignore = "long: part of make test-all"]
 fn writes_resume_after_etcd_has_reached_its_quota() {
     let mut cluster = prepare(0, 1);
     let node = &mut cluster.nodes[0];
@@ -132,7 +128,6 @@ fn writes_resume_after_etcd_has_reached_its_quota() {
 }
 
 #[test]
-#[ignore = "long: part of make test-all"]
 fn a_wrong_secret_a_busy_port_and_a_missing_binary_are_named() {
     let mut cluster = prepare(0, 3);
     let lines = listing(&cluster.nodes);

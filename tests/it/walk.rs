@@ -41,7 +41,6 @@ const SHORT: (u64, usize) = (5, 10);
 
 /// `make walk` sets the seeds and the number of steps.
 #[test]
-#[ignore = "long: part of make test-all"]
 fn an_operators_year() {
     let asked = std::env::var("PGHERD_WALK_SEEDS").ok();
     let steps = std::env::var("PGHERD_WALK_STEPS")

@@ -239,7 +239,6 @@ async fn the_operator_runs_one_operation_at_a_time_and_observes_before_each_resu
 }
 
 #[actix_rt::test]
-#[ignore = "long: part of make test-all"]
 async fn a_missing_library_that_is_installed_later_no_longer_counts_as_missing() {
     let dir = TestDir::new();
     let it = primary(&dir).await;

@@ -210,13 +210,11 @@ const KUBERNETES: Bounds = Bounds {
 };
 
 #[test]
-#[ignore = "long: part of make test-all"]
 fn a_takeover_in_two_writes_loses_nothing() {
     check(SyncMode::On, KUBERNETES);
 }
 
 #[test]
-#[ignore = "long: part of make test-all"]
 fn an_early_failover_without_a_third_member_loses_nothing() {
     for kubernetes in [false, true] {
         for (mode, members) in [
@@ -300,7 +298,7 @@ mod longest {
 }
 
 #[test]
-#[ignore = "long: part of make test-all"]
+#[ignore = "long: part of make test-long"]
 fn no_run_has_split_brain_or_loses_a_commit() {
     for (mode, bounds) in [
         (SyncMode::On, CRASHES),

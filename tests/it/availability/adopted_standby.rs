@@ -57,7 +57,6 @@ fn an_adopted_standby_uses_its_member_name_and_slot_and_stays_synchronous() {
 }
 
 #[test]
-#[ignore = "long: part of make test-all"]
 fn commits_complete_after_an_adoption_in_strict_mode() {
     adopt_synchronous_cluster(true);
 }

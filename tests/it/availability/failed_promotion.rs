@@ -5,7 +5,6 @@ use crate::support::*;
 use pgherd_testkit::node::Node;
 
 #[test]
-#[ignore = "long: part of make test-all"]
 fn the_old_primary_is_elected_again_after_a_refused_early_takeover() {
     let mut cluster = Cluster::prepare(3, options());
     for standby in &cluster.nodes[1..] {
@@ -57,7 +56,6 @@ fn attempts(node: &Node) -> Vec<f64> {
 }
 
 #[test]
-#[ignore = "long: part of make test-all"]
 fn a_promotion_that_crashes_is_retried_with_backoff_while_the_standby_serves_reads() {
     const MIN_DELAYS_S: [f64; 3] = [1.0, 2.0, 4.0];
     let mut cluster = Cluster::prepare(2, options());

@@ -6,7 +6,6 @@ use crate::support::*;
 use serde_json::json;
 
 #[test]
-#[ignore = "long: part of make test-all"]
 fn a_member_without_its_required_watchdog_is_not_chosen_as_the_synchronous_standby() {
     let mut cluster = Cluster::prepare(3, options());
     let device = cluster.nodes[1].directory().join("missing_device");

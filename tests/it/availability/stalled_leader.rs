@@ -81,7 +81,6 @@ fn a_primary_replaced_by_an_early_failover_is_rewound_by_default() {
 }
 
 #[test]
-#[ignore = "long: part of make test-all"]
 fn a_primary_replaced_by_an_early_failover_stays_diverged_if_use_pg_rewind_is_false() {
     let mut cluster = Cluster::prepare(3, long_lease());
     start_for_early_failover(&mut cluster, "on");
@@ -99,7 +98,6 @@ fn a_primary_replaced_by_an_early_failover_stays_diverged_if_use_pg_rewind_is_fa
 }
 
 #[test]
-#[ignore = "long: part of make test-all"]
 fn only_a_stall_longer_than_early_failover_timeout_causes_a_failover() {
     const TIMEOUT: Duration = Duration::from_secs(20);
     // More than twice as long as an early failover takes with the default timeout.

@@ -16,7 +16,6 @@ fn await_early_failover(cluster: &Cluster) {
 
 /// The scenario of `pgherd demo`.
 #[test]
-#[ignore = "long: part of make test-all"]
 fn a_dead_primary_is_not_reported_as_running_while_its_member_key_remains() {
     let mut cluster = prepare(3, 0);
     start_all(&mut cluster, "");
@@ -58,7 +57,6 @@ fn a_dead_primary_is_not_reported_as_running_while_its_member_key_remains() {
 }
 
 #[test]
-#[ignore = "long: part of make test-all"]
 fn no_reinitialization_is_recommended_before_the_default_rewind() {
     let mut cluster = cluster(3);
     configure(&cluster, json!({"synchronous_mode": true}));

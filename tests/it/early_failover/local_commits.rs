@@ -41,7 +41,6 @@ fn the_recovery_continues_if_a_role_was_just_set_to_local_commits() {
 }
 
 #[test]
-#[ignore = "long: part of make test-all"]
 fn the_recovery_continues_if_alter_system_has_just_set_local_commits() {
     let statements = [
         "ALTER SYSTEM SET synchronous_commit = off",

@@ -68,13 +68,11 @@ fn deaths(mode: &Value, standbys: usize) {
 }
 
 #[test]
-#[ignore = "long: part of make test-all"]
 fn failures_in_synchronous_mode_lose_no_data() {
     deaths(&json!(true), 1);
 }
 
 #[test]
-#[ignore = "long: part of make test-all"]
 fn failures_in_quorum_mode_lose_no_data() {
     deaths(&json!("quorum"), 2);
 }
@@ -127,7 +125,6 @@ fn slow_leader_network(leader: &Node) {
 }
 
 #[test]
-#[ignore = "long: part of make test-all"]
 fn a_healthy_leader_is_not_replaced() {
     let (mut cluster, leader) = cluster_with(&json!("quorum"), 2);
     cluster.nodes[leader].sql("CREATE TABLE ledger (id bigint PRIMARY KEY)");

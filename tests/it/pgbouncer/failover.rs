@@ -37,13 +37,11 @@ fn lose_leader_with_full_pool(arrange: fn(&Node)) {
 }
 
 #[test]
-#[ignore = "long: part of make test-all"]
 fn a_pool_full_of_dead_connections_is_emptied() {
     lose_leader_with_full_pool(|_| {});
 }
 
 #[test]
-#[ignore = "long: part of make test-all"]
 fn a_wildcard_pool_full_of_dead_connections_is_emptied() {
     lose_leader_with_full_pool(use_wildcard);
 }

@@ -148,7 +148,6 @@ impl Scenario {
 }
 
 #[test]
-#[ignore = "long: part of make test-all"]
 fn a_logical_consumer_misses_nothing_through_switchovers_and_deaths_and_replicas_are_restarted_once()
  {
     let (switchovers, deaths) = (

@@ -25,7 +25,6 @@ fn await_sweep(node: &Node, stray: &str) {
 }
 
 #[test]
-#[ignore = "long: part of make test-all"]
 fn an_ignored_slot_is_neither_dropped_nor_moved_nor_reported_through_a_switchover() {
     let mut cluster = started(prepared(2));
     let old = cluster.await_primary();

@@ -7,7 +7,6 @@ use std::time::Duration;
 const SOON: Duration = Duration::from_secs(30);
 
 #[test]
-#[ignore = "long: part of make test-all"]
 fn a_logical_slot_is_created_soon_after_the_restart_that_enables_it() {
     let cluster = started(Cluster::prepare(1, options()));
     let node = &cluster.nodes[0];

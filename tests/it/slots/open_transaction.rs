@@ -72,7 +72,6 @@ fn read(node: &Node) -> Vec<String> {
 }
 
 #[test]
-#[ignore = "long: part of make test-all"]
 fn a_consumer_misses_nothing_although_a_transaction_was_open_where_decoding_begins() {
     let mut cluster = prepared(2);
     cluster.nodes[0].start();

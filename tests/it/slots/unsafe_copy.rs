@@ -37,7 +37,6 @@ fn without_feedback(cluster: &Cluster) -> usize {
 }
 
 #[test]
-#[ignore = "long: part of make test-all"]
 fn a_node_without_a_safe_copy_is_promoted_only_by_a_failover_and_reports_it() {
     let cluster = prepared(3);
     // pg3 cascades from pg2.

@@ -96,7 +96,6 @@ async fn archived(dir: &TestDir) -> TestPostgres {
 }
 
 #[tokio::test]
-#[ignore = "long: part of make test-all"]
 async fn a_cluster_is_restored_to_a_restore_point_and_gets_the_configured_roles() {
     let dir = TestDir::new();
     let a = archived(&dir).await;
@@ -186,7 +185,6 @@ async fn a_cluster_is_restored_to_a_restore_point_and_gets_the_configured_roles(
 }
 
 #[tokio::test]
-#[ignore = "long: part of make test-all"]
 async fn existing_recovery_conf_can_be_kept_and_an_unconfigured_superuser_password_is_preserved() {
     let dir = TestDir::new();
     let a = archived(&dir).await;

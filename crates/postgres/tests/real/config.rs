@@ -343,7 +343,6 @@ async fn a_server_starts_with_a_sufficient_limit_for_its_replication_origins() {
 }
 
 #[tokio::test]
-#[ignore = "long: part of make test-all"]
 async fn a_lower_value_must_be_applied_on_the_primary_first() {
     let dir = TestDir::new();
     let a = primary(&dir, "a1").await;
@@ -391,7 +390,6 @@ async fn a_lower_value_must_be_applied_on_the_primary_first() {
 }
 
 #[tokio::test]
-#[ignore = "long: part of make test-all"]
 async fn paused_replay_is_not_resumed_and_the_too_low_parameter_is_reported() {
     if major_version() < 14 {
         eprintln!("skipped: this version shuts a standby down where later ones pause replay");

@@ -108,7 +108,6 @@ async fn tls_is_used_for_queries_and_replication_when_the_server_requires_it() {
 }
 
 #[tokio::test]
-#[ignore = "long: part of make test-all"]
 async fn passwords_and_agent_statements_are_not_recorded_and_both_password_methods_work() {
     for encryption in ["md5", "scram-sha-256"] {
         let dir = TestDir::new();

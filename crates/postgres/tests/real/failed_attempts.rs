@@ -456,7 +456,6 @@ async fn a_failed_delta_restore_that_relocates_a_tablespace_does_not_block_the_n
 }
 
 #[tokio::test]
-#[ignore = "long: part of make test-all"]
 async fn a_failed_bootstrap_empties_a_wal_volume() {
     let dir = TestDir::new();
     let mut own = options("a1", dir.path());

@@ -706,7 +706,6 @@ async fn end_is_found_by_recovery(it: &TestPostgres) -> Lsn {
 }
 
 #[tokio::test]
-#[ignore = "long: part of make test-all"]
 async fn an_interrupted_clone_is_detected_cleaned_up_and_repeated() {
     let dir = TestDir::new();
     let a = primary(&dir, "a1").await;

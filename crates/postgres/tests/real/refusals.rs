@@ -129,7 +129,6 @@ async fn the_agent_can_connect_despite_too_many_clients() {
 }
 
 #[tokio::test]
-#[ignore = "long: part of make test-all"]
 async fn a_standby_recovers_its_password_file_and_reports_why_it_is_not_streaming() {
     let dir = TestDir::new();
     let a = primary(&dir, "a1").await;

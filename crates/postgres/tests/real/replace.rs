@@ -251,7 +251,6 @@ async fn a_cancelled_replacement_keeps_the_old_data_directory() {
 }
 
 #[tokio::test]
-#[ignore = "long: part of make test-all"]
 async fn a_base_backup_from_a_source_that_hangs_fails_and_keeps_the_old_data_directory() {
     let dir = TestDir::new();
     let a = primary(&dir, "a1").await;

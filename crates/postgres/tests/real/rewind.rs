@@ -78,7 +78,6 @@ async fn a_rewound_server_does_not_wait_for_client_writes() {
 }
 
 #[tokio::test]
-#[ignore = "long: part of make test-all"]
 async fn unreadable_files_on_the_leader_are_reported_before_anything_is_changed() {
     let scene = Scene::new(End::InOrder, |_| ()).await;
     let leaders = scene.b.server.options().data_dir.clone();
@@ -270,7 +269,6 @@ fn lose_wal(scene: &Scene) {
 }
 
 #[tokio::test]
-#[ignore = "long: part of make test-all"]
 async fn missing_wal_comes_from_the_archive() {
     // The second round has a pg_rewind that cannot fetch it, as before version 13.
     let old = r#"for a do shift; [ "$a" = --restore-target-wal ] || set -- "$@" "$a"; done"#;
@@ -284,7 +282,6 @@ async fn missing_wal_comes_from_the_archive() {
 }
 
 #[tokio::test]
-#[ignore = "long: part of make test-all"]
 async fn unavailable_wal_leaves_the_data_directory_unchanged() {
     let scene = Scene::new(End::InOrder, |options| archiving(options, false)).await;
     lose_wal(&scene);
@@ -294,7 +291,6 @@ async fn unavailable_wal_leaves_the_data_directory_unchanged() {
 }
 
 #[tokio::test]
-#[ignore = "long: part of make test-all"]
 async fn unarchived_wal_is_archived_before_the_rewind() {
     for closed in [false, true] {
         let scene = Scene::new(End::Killed, |options| archiving(options, false)).await;

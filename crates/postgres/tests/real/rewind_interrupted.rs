@@ -24,7 +24,6 @@ const DAMAGE: &str = ": > \"$data/global/pg_filenode.map\"; ";
 const HANG: &str = "sleep 1000";
 
 #[tokio::test]
-#[ignore = "long: part of make test-all"]
 async fn a_pg_rewind_that_fails_before_any_change_leaves_the_data_directory_intact() {
     let nonsense = [("nonsense".to_owned(), None)].to_vec();
     let scene = Scene::new(End::InOrder, |options| {
@@ -40,7 +39,6 @@ async fn a_pg_rewind_that_fails_before_any_change_leaves_the_data_directory_inta
 }
 
 #[tokio::test]
-#[ignore = "long: part of make test-all"]
 async fn a_pg_rewind_that_fails_in_the_middle_is_repeated() {
     let scene = Scene::new(End::Killed, |_| ()).await;
     scene.before_pg_rewind(&format!(
@@ -87,7 +85,6 @@ fn hanging(state_dir: &Path) -> PidFd {
 }
 
 #[tokio::test]
-#[ignore = "long: part of make test-all"]
 async fn a_cancelled_rewind_is_repeated_unless_nothing_was_changed() {
     let scene = Scene::new(End::InOrder, |_| ()).await;
     for (script, changed) in [(HANG.to_owned(), false), (format!("{DAMAGE}{HANG}"), true)] {
@@ -165,7 +162,6 @@ async fn after_the_death_of_the_agent(script: &str) -> Scene {
 }
 
 #[tokio::test]
-#[ignore = "long: part of make test-all"]
 async fn a_rewind_whose_agent_died_is_known_to_the_next_agent() {
     let scene = after_the_death_of_the_agent(&format!("{DAMAGE}{HANG}")).await;
     scene.is_refused().await;
@@ -175,7 +171,6 @@ async fn a_rewind_whose_agent_died_is_known_to_the_next_agent() {
 }
 
 #[tokio::test]
-#[ignore = "long: part of make test-all"]
 async fn a_rewind_whose_agent_died_before_anything_was_changed_is_forgotten() {
     let scene = after_the_death_of_the_agent(HANG).await;
     scene.is_as_it_was(ControlState::ShutDown).await;
@@ -192,7 +187,6 @@ async fn damaged() -> Scene {
 }
 
 #[tokio::test]
-#[ignore = "long: part of make test-all"]
 async fn reinitialization_clears_the_interrupted_rewind() {
     let scene = damaged().await;
     fs::remove_dir_all(&scene.a.server.options().data_dir).unwrap();
@@ -243,7 +237,6 @@ async fn a_crash_during_the_directory_swap_is_recovered() {
 }
 
 #[tokio::test]
-#[ignore = "long: part of make test-all"]
 async fn a_rewind_is_not_repeated_after_a_machine_crash_or_a_leader_change() {
     let scene = damaged().await;
     assert!(
@@ -272,7 +265,6 @@ async fn a_rewind_is_not_repeated_after_a_machine_crash_or_a_leader_change() {
 }
 
 #[tokio::test]
-#[ignore = "long: part of make test-all"]
 async fn a_rewind_interrupted_in_its_last_steps_is_completed() {
     let scene = Scene::new(End::InOrder, |_| ()).await;
     let real = pgherd_testkit::postgres::options("x", scene.dir.path())
@@ -332,7 +324,6 @@ fn pg_rewind_of(data_dir: &Path) -> Option<i32> {
 }
 
 #[tokio::test]
-#[ignore = "long: part of make test-all"]
 async fn a_real_pg_rewind_that_is_cancelled_in_the_middle_is_repeated() {
     let scene = Scene::new(End::Killed, |_| ()).await;
     let stalled = Stalled::on(&scene.b, "global/zz");
@@ -358,7 +349,6 @@ async fn a_real_pg_rewind_that_is_cancelled_in_the_middle_is_repeated() {
 }
 
 #[tokio::test]
-#[ignore = "long: part of make test-all"]
 async fn a_rewind_from_a_source_that_hangs_fails_and_is_repeated() {
     let scene = Scene::new(End::Killed, |_| ()).await;
     let proxy = Proxy::start(scene.b.upstream().port);
