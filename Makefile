@@ -85,6 +85,18 @@ image: dist
 # Test suites: `make test SUITE=x` is `make test-x`.
 .PHONY: $(addprefix test-,$(SUITES))
 
+# `prepare-x` builds what suite x needs, so that the nightly suite can time the tests alone.
+.PHONY: $(addprefix prepare-,$(SUITES))
+
+$(addprefix test-,$(SUITES)): test-%: prepare-%
+$(addprefix prepare-,alerts backups chaos disks managed manual net): debug
+$(addprefix prepare-,api compat restore stores ui upgrade watchdog): build
+prepare-image prepare-packages: dist
+prepare-long prepare-versions prepare-walk: deps
+	$(CARGO) test --workspace --no-run
+prepare-explore:
+	$(CARGO) build -p pgherd-sim --bin explore
+
 test-default test-extended: test-%: deps
 	$(test_env) sh scripts/test $*
 
@@ -92,7 +104,7 @@ test-all: test-default
 	@$(MAKE) --no-print-directory test-extended
 
 test-nightly:
-	@python3 scripts/test-nightly $(if $(DEADLINE),--deadline $(DEADLINE)) $(NIGHTLY)
+	@python3 scripts/test-nightly $(if $(DEADLINE),--deadline $(DEADLINE)) $(if $(AGAIN),--again) $(NIGHTLY)
 
 # For the hosted workflow, which runs each suite in its own job.
 .PHONY: nightly-list nightly-report
@@ -104,34 +116,35 @@ nightly-report:
 	@python3 scripts/test-nightly --report $(NIGHTLY)
 
 test-explore:
-	$(CARGO) run -q -p pgherd-sim --bin explore -- --seeds $(SEEDS)
+	$(TARGET)/debug/explore --seeds $(SEEDS) $(if $(FROM),--from $(FROM)) \
+		$(if $(STORE),--store $(STORE)) $(if $(OPERATIONS),--operations)
 
-test-long: deps
+test-long:
 	CARGO="$(CARGO)" SEEDS=$(call seeds_or,200000) sh scripts/test-long
 
-test-walk: deps
+test-walk:
 	$(test_env) PGHERD_WALK_LOGS=$(CURDIR)/target/walk PGHERD_WALK_STEPS=$(or $(STEPS),300) \
 		PGHERD_WALK_SEEDS="$(call seeds_or,1 2 3 4 5)" \
 		$(CARGO) test --workspace --test it -- --nocapture walk::an_operators_year
 
-test-versions: deps
+test-versions:
 	CARGO="$(CARGO)" sh scripts/test-versions
 
-test-packages: dist
+test-packages:
 	sh scripts/install-deps cpio debootstrap dpkg-dev rpm
 	sh tests/packages/run $(packaged)
 
-test-image: dist
+test-image:
 	sh scripts/install-deps buildah debootstrap dpkg-dev
 	sh tests/packages/image $(packaged)
 
-test-alerts test-disks test-managed: test-%: debug
+test-alerts test-disks test-managed: test-%:
 	$(test_env) sh scripts/test-system $* --program $(TARGET)/debug/pgherd
 
-test-backups test-manual test-net: test-%: debug
-	sh scripts/test-system $* --program $(TARGET)/debug/pgherd $(if $(PART),--only $(PART))
+test-backups test-manual test-net: test-%:
+	sh scripts/test-system $* --program $(TARGET)/debug/pgherd
 
-test-chaos: debug
+test-chaos:
 	$(test_env) sh scripts/test-system chaos --program $(TARGET)/debug/pgherd \
 		$(if $(MINUTES),--minutes $(MINUTES)) $(if $(SEED),--seed $(SEED)) \
 		$(if $(MODE),--mode $(MODE)) $(if $(STORE),--store $(STORE)) $(if $(LOAD),--load $(LOAD))
@@ -148,10 +161,10 @@ test-smoke: test-contract
 	$(CARGO) test --workspace --test it --no-run
 	$(test_env) sh scripts/test-system smoke --program $(TARGET)/debug/pgherd
 
-test-stores: test-contract build
+test-stores: $(if $(PART),,test-contract)
 	$(test_env) sh scripts/test-system stores --program $(TARGET)/release/pgherd
 
-test-api test-compat test-restore test-ui test-upgrade test-watchdog: test-%: build
+test-api test-compat test-restore test-ui test-upgrade test-watchdog: test-%:
 	sh scripts/test-system $* --program $(TARGET)/release/pgherd
 
 # Benchmarks: `make bench NAME=x` is `make bench-x`.

@@ -34,8 +34,8 @@ jobs:
       matrix:
         suite: ${{ fromJSON(needs.list.outputs.suites) }}
     runs-on: ubuntu-latest
-    # Longer than every deadline in scripts/test-nightly.
-    timeout-minutes: 270
+    # The limit of a hosted job. Each part has its own deadline in scripts/test-nightly.
+    timeout-minutes: 360
     # The container of ci.yml.
     container:
       image: rust:1-bookworm

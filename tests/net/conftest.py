@@ -16,17 +16,9 @@ pytest.register_assert_rewrite(f"{__package__}.support")
 
 from .support import DYNAMIC, wait_for_writes  # noqa: E402
 
-PARTS = ("nodes", "etcd", "addresses", "early", "names", "clients", "haproxy", "pgbouncer", "store", "workers", "tls", "copies", "sites", "zookeeper")
-
 
 def pytest_addoption(parser: pytest.Parser) -> None:
-    parser.addoption("--only", choices=PARTS, help="run one part of the suite")
     parser.addoption("--address-within", type=float, metavar="SECONDS", help="fail if a new primary gets its virtual IP address later after its first write")
-
-
-def pytest_collection_modifyitems(config: pytest.Config, items: list[pytest.Item]) -> None:
-    if part := config.getoption("only"):
-        items[:] = [item for item in items if item.path.stem == f"test_{part}"]
 
 
 @pytest.fixture(scope="module")
