@@ -1,6 +1,6 @@
 //! The managed store with databases. `store_membership` tests it without them.
 
-use crate::support::{assert_nothing_lost, options, send};
+use crate::support::{assert_nothing_lost, options};
 use pgherd_testkit::cluster::{Cluster, ClusterOptions, PATIENCE};
 use pgherd_testkit::eventually::eventually_blocking;
 use pgherd_testkit::managed_store::listing;
