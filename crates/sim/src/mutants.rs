@@ -41,7 +41,6 @@
 //! TakeoverRecordIgnored     S5, S3       on Kubernetes, only the leader object names the leader
 //! ```
 
-use crate::explore::Summary;
 use crate::faults::Fault;
 use crate::scenario::Setup;
 use crate::store::{Store, StoreFault};
@@ -324,10 +323,5 @@ impl InjectedBug {
             Self::Kernel(Mutant::SlotsOneByOne) => setup.with_slot().with_second_slot(),
             Self::Kernel(_) | Self::BlindToWal => setup,
         }
-    }
-
-    /// Runs up to `seeds` seeds, and stops at the first that detects the bug.
-    pub fn hunt(self, seeds: u64) -> Summary {
-        crate::explore::explore(1..seeds + 1, 1, |seed| self.setup(seed))
     }
 }

@@ -1,5 +1,8 @@
 //! Random runs, regression seeds, scenarios and injected bugs.
 
+#[path = "runs/injected_bugs.rs"]
+mod injected_bugs;
+
 use pgherd_sim::checkers::exemptions::Baseline;
 use pgherd_sim::explore::{explore, run};
 use pgherd_sim::faults::Fault;
@@ -8,13 +11,12 @@ use pgherd_sim::scenario::Setup;
 use pgherd_sim::store::Store;
 use pgherd_sim::{mutants, new_connections, scenario_file};
 use std::path::{Path, PathBuf};
-use std::sync::atomic::{AtomicUsize, Ordering::Relaxed};
 
 fn scenarios() -> PathBuf {
     Path::new(env!("CARGO_MANIFEST_DIR")).join("scenarios")
 }
 
-/// The first seeds of the four `explore` runs. A suite that includes those runs can skip this module.
+/// The first seeds of the ranges that the nightly suite explores.
 mod explore_sample {
     use super::*;
 
@@ -220,33 +222,6 @@ fn runs_are_deterministic() {
         };
         assert_eq!(once(), once());
     }
-}
-
-#[test]
-#[ignore = "long: part of make test-all"]
-fn every_injected_bug_is_detected_and_the_same_seeds_pass_without_it() {
-    let next = AtomicUsize::new(0);
-    let check_remaining = || {
-        while let Some((name, injected)) = mutants::ALL.get(next.fetch_add(1, Relaxed)) {
-            let hunt = injected.hunt(3000);
-            assert!(
-                !hunt.failures.is_empty(),
-                "{name} was not detected in {} runs",
-                hunt.runs
-            );
-            let healthy = explore(1..hunt.runs + 1, 1, |seed| injected.healthy(seed));
-            assert!(
-                healthy.failures.is_empty(),
-                "{name}: runs without the bug failed: {:?}",
-                healthy.failures
-            );
-        }
-    };
-    std::thread::scope(|scope| {
-        for _ in 0..std::thread::available_parallelism().map_or(1, usize::from) {
-            scope.spawn(check_remaining);
-        }
-    });
 }
 
 /// `UPDATE_EXPECT=1` regenerates the transcripts.
