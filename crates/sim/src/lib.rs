@@ -22,6 +22,7 @@ pub mod disk_restore;
 pub mod disks;
 pub mod early;
 pub mod etcd;
+pub mod expected_failures;
 pub mod explore;
 pub mod faults;
 pub mod foreign_receiver;
