@@ -6,6 +6,7 @@ import os
 import secrets
 import signal
 import ssl
+import shutil
 import subprocess
 from collections.abc import Sequence
 from pathlib import Path
@@ -169,6 +170,8 @@ class Pod(Node):
     """A member whose agent finds the API server and its token as it does in a container."""
 
     cluster: "PodCluster"
+    # Set by bind_token().
+    _account_dir: Path | None = None
 
     @property
     def pod_ip(self) -> str:
@@ -177,7 +180,19 @@ class Pod(Node):
 
     def in_container(self, command: Sequence[Argument]) -> list[Argument]:
         environment = [f"KUBERNETES_SERVICE_HOST={self.cluster.server.rest.address}", f"KUBERNETES_SERVICE_PORT={self.cluster.server.rest.port}"]
-        return ["unshare", "--mount", "sh", "-c", MOUNT_SERVICE_ACCOUNT, self.cluster.account_dir, "env", *environment, *command]
+        return ["unshare", "--mount", "sh", "-c", MOUNT_SERVICE_ACCOUNT, self._account_dir or self.cluster.account_dir, "env", *environment, *command]
+
+    def create(self) -> None:
+        metadata = {"name": self.name, "labels": LABELS | {"cluster-name": self.cluster.scope}}
+        spec = {"serviceAccountName": ACCOUNT, "nodeName": f"host-{self.name}", "containers": [{"name": "postgres", "image": "unused"}]}
+        self.cluster.namespace.create({"apiVersion": "v1", "kind": "Pod", "metadata": metadata, "spec": spec})
+        self.cluster.namespace.patch(f"pods/{self.name}/status", {"status": {"podIP": self.pod_ip}})
+
+    def bind_token(self) -> None:
+        """Gives the next agent a token that the deletion of its Pod revokes, as a kubelet does."""
+        self._account_dir = self.home / "serviceaccount"
+        shutil.copytree(self.cluster.account_dir, self._account_dir)
+        (self._account_dir / "token").write_text(self.cluster.token_bound_to("Pod", self.name))
 
     def agent_command(self) -> list[Argument]:
         return self.in_container(super().agent_command())
@@ -220,16 +235,16 @@ class PodCluster(Cluster):
                 manifest["rules"].append({"apiGroups": [""], "resources": ["services"], "verbs": ["create"]})
             self.namespace.create(manifest)
         for node in self.pods:
-            metadata = {"name": node.name, "labels": LABELS | {"cluster-name": self.scope}}
-            spec = {"serviceAccountName": ACCOUNT, "nodeName": f"host-{node.name}", "containers": [{"name": "postgres", "image": "unused"}]}
-            self.namespace.create({"apiVersion": "v1", "kind": "Pod", "metadata": metadata, "spec": spec})
-            self.namespace.patch(f"pods/{node.name}/status", {"status": {"podIP": node.pod_ip}})
+            node.create()
+
+    def token_bound_to(self, kind: str, name: str) -> str:
+        request = {"spec": {"expirationSeconds": 7200, "boundObjectRef": {"apiVersion": "v1", "kind": kind, "name": name}}}
+        return self.server.rest.post(self.namespace.path(f"serviceaccounts/{ACCOUNT}/token"), request).expect(201).json()["status"]["token"]
 
     def issue_token(self, secret: str) -> None:
         """Replaces the token file as a kubelet does. Deleting `secret` revokes the new token."""
         self.namespace.create({"apiVersion": "v1", "kind": "Secret", "metadata": {"name": secret}})
-        request = {"spec": {"expirationSeconds": 7200, "boundObjectRef": {"apiVersion": "v1", "kind": "Secret", "name": secret}}}
-        self.token = self.server.rest.post(self.namespace.path(f"serviceaccounts/{ACCOUNT}/token"), request).expect(201).json()["status"]["token"]
+        self.token = self.token_bound_to("Secret", secret)
         (self.account_dir / "token.new").write_text(self.token)
         (self.account_dir / "token.new").rename(self.account_dir / "token")
         self.kubeconfig.write_text(json.dumps({

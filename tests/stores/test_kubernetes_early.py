@@ -39,7 +39,7 @@ class TestConfigMaps:
     def test_three_members(self, new_cluster, pgherd):
         fail_over(new_cluster, [pgherd] * 3)
 
-    def test_the_primarys_pod_is_force_deleted(self, new_cluster, pgherd):
+    def test_the_pod_of_a_failed_primary_is_force_deleted(self, new_cluster, pgherd):
         with new_cluster("deleted", products=[pgherd] * 3, dynamic=CONFIGURATION) as cluster:
             cluster.bootstrap()
             old, standby = cluster.leader(), cluster.wait_for_synchronous_standby()
