@@ -4,9 +4,9 @@ import dataclasses
 import json
 import os
 import secrets
+import shutil
 import signal
 import ssl
-import shutil
 import subprocess
 from collections.abc import Sequence
 from pathlib import Path
