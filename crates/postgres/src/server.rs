@@ -26,6 +26,7 @@ pub(crate) mod monitoring;
 pub(crate) mod next_start;
 pub(crate) mod programs;
 pub(crate) mod scripts;
+pub(crate) mod server_binary;
 pub(crate) mod session;
 pub(crate) mod session_defaults;
 pub(crate) mod settings_mark;

@@ -7,7 +7,7 @@
 
 use crate::config_files::render;
 use crate::process::error::Outcome;
-use crate::server::Postgres;
+use crate::server::{Postgres, server_binary};
 use crate::settings::units;
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::PoisonError;
@@ -60,8 +60,8 @@ impl Postgres {
             .checked
             .lock()
             .unwrap_or_else(PoisonError::into_inner);
-        // Another major version accepts other parameters.
-        let key = (self.options.current_bin_dir(), wanted.clone());
+        // Another release accepts other parameters.
+        let key = (server_binary::id(&self.options), wanted.clone());
         if let Some((_, usable)) = checked.iter().find(|(known, _)| *known == key) {
             return Ok(usable.clone());
         }
@@ -142,9 +142,7 @@ fn check(server: &Postgres, parameters: &BTreeMap<String, String>) -> Outcome<Ch
             .arg(format!("--config-file={}", file.display()));
         c.args(READABLE_MESSAGES);
     };
-    let output = server
-        .options
-        .run_short("postgres", arguments, PARAMETER_CHECK_TIMEOUT);
+    let output = server_binary::run(&server.options, arguments, PARAMETER_CHECK_TIMEOUT);
     let _ = std::fs::remove_file(&file);
     let output = output?;
     if output.success {

@@ -1,14 +1,15 @@
 //! State shared by the writers of PostgreSQL's configuration files: operations, configuration
 //! changes and the sync manager. Each of them generates the complete files.
 
+use crate::server::server_binary::BinaryId;
 use crate::server::settings_mark::SettingsMark;
 use pgherd_log_once::LogOnce;
 use std::collections::{BTreeMap, VecDeque};
 use std::sync::atomic::AtomicBool;
 use std::sync::{Mutex, MutexGuard, PoisonError};
 
-/// The directory of the binary that checked, and the parameters.
-type Checked = (Option<std::path::PathBuf>, Parameters);
+/// The binary that checked, and the parameters.
+type Checked = (Option<BinaryId>, Parameters);
 type Parameters = BTreeMap<String, String>;
 
 #[derive(Debug, Default)]
