@@ -29,7 +29,7 @@ def test_a_healthy_cluster_passes(cluster: UpgradeCluster) -> None:
 def test_a_view_on_a_removed_column(cluster: UpgradeCluster) -> None:
     """`pg_upgrade --check` accepts this view."""
     cluster.leader().query("CREATE VIEW checkpoints AS SELECT checkpoints_timed FROM pg_stat_bgwriter")
-    check(cluster, "checkpoints_timed")
+    check(cluster, "checkpoints_timed", f"latest minor release of PostgreSQL {NEW}")
     check(cluster, "checkpoints_timed", command=UPGRADE)
     cluster.leader().query("DROP VIEW checkpoints")
 

@@ -101,7 +101,13 @@ pub(super) fn run(
     let stopwatch = Stopwatch::start();
     let upgraded = tools
         .pg_upgrade(&record, &old, &new)
-        .map_err(|error| error.with_context("the rehearsal failed"));
+        .map_err(|error| match error {
+            OperationError::Failed(cause) => OperationError::failed(format!(
+                "the rehearsal failed: {cause}; hint: {}",
+                schema_hint(to)
+            )),
+            other => other,
+        });
     if let Some(warnings) = findings.check(upgraded)? {
         findings.notes.extend(warnings);
         findings.estimate_ms = Some(millis(stopwatch.elapsed()) + OTHER_STEPS_MS);
@@ -154,14 +160,21 @@ fn restore_like_pg_upgrade(tools: &Tools<'_>, record: &Record, dir: &Path) -> Ou
     let context = statement.map(|(_, it)| format!(" (in {})", it.trim().trim_end_matches(';')));
     let hint = match error.starts_with("role \"") {
         true => {
-            "a dropped role may have created an extension; create the extension again, or correct the rows that this query finds in each database: SELECT pg_describe_object(classoid, objoid, objsubid) FROM pg_init_privs WHERE initprivs::text ~ '[{,/][0-9]+[=,}]'"
+            "a dropped role may have created an extension; create the extension again, or correct the rows that this query finds in each database: SELECT pg_describe_object(classoid, objoid, objsubid) FROM pg_init_privs WHERE initprivs::text ~ '[{,/][0-9]+[=,}]'".to_owned()
         }
-        false => "change or drop the object",
+        false => schema_hint(to),
     };
     Err(OperationError::failed(format!(
         "pg_upgrade would fail to restore the schema: {error}{}; hint: {hint}",
         context.unwrap_or_default()
     )))
+}
+
+/// A minor release can add to the schema what earlier releases of a later major version reject.
+fn schema_hint(to: u32) -> String {
+    format!(
+        "install the latest minor release of PostgreSQL {to}; if the error remains, change or drop the object"
+    )
 }
 
 /// Starts a scratch cluster, runs `psql` and stops the cluster. Returns the output of `psql`.
