@@ -106,6 +106,29 @@ def test_a_logical_slot_from_17_delivers_every_row(scratch_dir: Path, pgherd: Pr
             wait_until("the subscriber has every row", lambda: primary.query(rows, **subscriber) == primary.query(rows), 30)
 
 
+def test_a_logical_slot_with_a_plugin_that_must_be_allowed(scratch_dir: Path, pgherd: Product) -> None:
+    """The new version knows `output_plugin_libraries`, and the old one does not. Under another name, the plugin is not allowed by default."""
+    plugin = "$libdir/test_decoding"
+    dynamic = DYNAMIC | {"postgresql": {"parameters": {"wal_level": "logical"}}}
+    with Cluster17(scratch_dir, pgherd, dynamic, size=2) as cluster:
+        primary = cluster.bootstrap()
+        primary.query(f"SELECT pg_create_logical_replication_slot('changes', '{plugin}')")
+        command = [installed(NEW) / "pg_recvlogical", "--dbname", primary.conninfo(), "--slot=changes", "--start", "--file=-", "--fsync-interval=1"]
+        consumer = spawn(command, scratch_dir / "consumer.log")
+        try:
+            wait_until("the slot is active", lambda: primary.scalar("SELECT active FROM pg_replication_slots WHERE slot_name = 'changes'"))
+            check(cluster, "changes", "output_plugin_libraries")
+
+            cluster.patch_config({"postgresql": {"parameters": {"output_plugin_libraries": f'pgoutput, "{plugin}"'}}})
+            wait_until("all members have the parameter", lambda: all("ignoring parameter output_plugin" in node.log() for node in cluster.nodes))
+            cluster.run(*UPGRADE, "--keep", "none")
+            cluster.wait_settled(NEW).query("INSERT INTO ledger VALUES (-7)")
+            wait_until("the consumer receives the row", lambda: "id[bigint]:-7" in (scratch_dir / "consumer.log").read_text())
+        finally:
+            consumer.kill()
+            consumer.wait()
+
+
 def test_more_subscriptions_than_18_allows_by_default(scratch_dir: Path, pgherd: Product) -> None:
     dynamic = DYNAMIC | {"postgresql": {"parameters": {"max_replication_slots": 20}}}
     with Cluster17(scratch_dir, pgherd, dynamic, size=2) as cluster:

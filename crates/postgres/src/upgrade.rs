@@ -23,6 +23,7 @@ mod finish;
 mod layout;
 mod link;
 mod losses;
+mod output_plugins;
 mod places;
 pub(crate) mod record;
 mod rehearsal;

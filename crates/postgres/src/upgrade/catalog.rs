@@ -32,7 +32,8 @@ const SERVER: &str = "SELECT pg_catalog.json_build_object(
         WHERE pg_catalog.starts_with(entry, 'session_preload_libraries=')),
     'others', (SELECT pg_catalog.json_object_agg(name, setting) FROM pg_catalog.pg_settings WHERE name IN (
         'data_checksums', 'wal_segment_size', 'restore_command', 'recovery_min_apply_delay',
-        'session_preload_libraries', 'archive_command', 'archive_library', 'max_active_replication_origins')))";
+        'session_preload_libraries', 'archive_command', 'archive_library', 'max_active_replication_origins',
+        'output_plugin_libraries')))";
 
 pub(super) const DATABASES: &str = "SELECT pg_catalog.to_json(ARRAY(SELECT datname
     FROM pg_catalog.pg_database WHERE datallowconn AND datconnlimit <> -2))";
@@ -166,6 +167,12 @@ pub(super) struct Slot {
     pub synced: bool,
 }
 
+/// The entries of a parameter that lists libraries.
+pub(super) fn library_names(list: &str) -> impl Iterator<Item = &str> {
+    let names = list.split(',').map(|it| it.trim().trim_matches('"'));
+    names.filter(|it| !it.is_empty())
+}
+
 impl Catalog {
     pub async fn read(server: &Postgres) -> Outcome<Self> {
         let mut catalog: Self = query(server, &server.current().database, SERVER).await?;
@@ -191,9 +198,8 @@ impl Catalog {
         let preloaded = lists
             .into_iter()
             .chain(catalog.role_libraries.iter().map(String::as_str))
-            .flat_map(|list| list.split(','))
-            .map(|it| it.trim().trim_matches('"').to_owned())
-            .filter(|it| !it.is_empty());
+            .flat_map(library_names)
+            .map(str::to_owned);
         let more: Vec<_> = preloaded
             .chain(catalog.slots.iter().filter_map(|it| it.plugin.clone()))
             .collect();

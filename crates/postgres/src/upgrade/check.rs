@@ -5,7 +5,7 @@ use super::findings::{ERROR_BYTES_MAX, Findings, NOTE_BYTES_MAX, listed, shorten
 use super::places::{Places, create_dir};
 use super::record::Record;
 use super::tools::Tools;
-use super::{bundle, cleanup, layout, losses, rehearsal, subscriptions};
+use super::{bundle, cleanup, layout, losses, output_plugins, rehearsal, subscriptions};
 use crate::config_files::{auto_conf, debian};
 use crate::process::control::OperationControl;
 use crate::process::error::{OperationError, Outcome};
@@ -71,7 +71,12 @@ async fn find(tools: &Tools<'_>, from: u32, scope: Scope, findings: &mut Finding
             "the bootstrap superuser cannot log in, which pg_upgrade requires; hint: grant it LOGIN",
         ));
     };
+    let allowed_plugins = match scope.is_leader {
+        true => output_plugins::check(server, &catalog, (from, to), findings)?,
+        false => None,
+    };
     Record::update(server, |record| {
+        record.allowed_plugins = allowed_plugins;
         record.origin_limit = Some(subscriptions::origin_limit(server, &catalog));
         (record.install_user, record.parameters) = (install_user, catalog.parameters.clone())
     })?;

@@ -20,6 +20,8 @@ pub(super) struct Record {
     pub parameters: BTreeMap<String, String>,
     /// `max_active_replication_origins`, which the old version may not know.
     pub origin_limit: Option<usize>,
+    /// `output_plugin_libraries`, for the new version only.
+    pub allowed_plugins: Option<String>,
     /// The directories of the new version in the tablespaces were created by this upgrade.
     pub owns_tablespaces: bool,
     /// Whatever is at the path of the staged data directory was not created by this upgrade.

@@ -1,5 +1,6 @@
 //! Runs `initdb`, `pg_upgrade` and other binaries, with servers that only pgherd can reach.
 
+use super::output_plugins::ALLOWED_PLUGINS;
 use super::places::{create_dir, work_dir};
 use super::record::Record;
 use super::subscriptions::{ORIGIN_LIMIT, ORIGIN_LIMIT_SINCE};
@@ -145,6 +146,16 @@ impl Tools<'_> {
             }
             _ => sandbox.options(version),
         };
+        // The options pass through two shells, so a list of names needs a file.
+        let (new_config, mut parameters) = (sandbox.0.join("new.conf"), record.parameters.clone());
+        if let Some(plugins) = &record.allowed_plugins {
+            parameters.insert(ALLOWED_PLUGINS.to_owned(), plugins.clone());
+        }
+        write_private(
+            &new_config,
+            &render(&parameters),
+            self.server.options.run_as,
+        )?;
         let output = self.run(to, "pg_upgrade", |command| {
             command.args([
                 "--link",
@@ -170,7 +181,11 @@ impl Tools<'_> {
             command.args(["--old-options", &options(from)]);
             command.args([
                 "--new-options",
-                &format!("{} -c archive_mode=off", options(to)),
+                &format!(
+                    "{} -c archive_mode=off -c config_file={}",
+                    options(to),
+                    new_config.display()
+                ),
             ]);
         })?;
         if output.success {
