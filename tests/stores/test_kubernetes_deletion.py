@@ -31,16 +31,18 @@ def running(cluster):
         yield cluster
 
 
-def replace_pod(cluster, old):
-    """Returns the new Pod, whose volume is empty."""
-    cluster.namespace.delete(f"pods/{old.name}?gracePeriodSeconds=0")
+def force_delete(cluster, pod):
+    cluster.namespace.delete(f"pods/{pod.name}?gracePeriodSeconds=0")
+
+
+def start_replacement(cluster, old):
+    """The volume of the new Pod is empty."""
     new = cluster.node_type(cluster, "replacement", old.product, old.host)
     new.name = old.name
     cluster.nodes.append(new)
     new.create()
     new.write_config()
     new.start()
-    return new
 
 
 class TestForceDeletion:
@@ -51,10 +53,12 @@ class TestForceDeletion:
         with running(new_cluster("fenced", products=[pgherd] * 3, dynamic=CONFIGURATION)) as cluster:
             old, *standbys = cluster.nodes
             with cluster.writing_everywhere() as writers:
-                replace_pod(cluster, old)
+                force_delete(cluster, old)
+                start_replacement(cluster, old)
                 wait_for_commit(writers, *standbys)
-                wait_until("the former primary is read-only", lambda: not is_writable(old))
-            assert old.running and not old.rest.healthy("/primary")
+                # The API server caches a token for 10 s. An agent that sees its replacement in that time
+                # shuts down; otherwise it demotes PostgreSQL.
+                wait_until("the former primary is stopped or read-only", lambda: not old.postgres_pids() or not is_writable(old))
             assert not missing_rows(cluster.leader().conninfo(), writers.acks())
 
     def test_in_failsafe_mode_no_standby_is_promoted_until_the_primary_stops(self, new_cluster, pgherd):
@@ -62,8 +66,9 @@ class TestForceDeletion:
             old, *standbys = cluster.nodes
             wait_until("all members are in the failsafe key", lambda: len(old.rest.get("/failsafe").expect(200).json()) == 3)
             with cluster.writing_everywhere() as writers:
-                replace_pod(cluster, old)
-                wait_until("the token is revoked", lambda: old.rest.get("/patroni").json().get("failsafe_mode_is_active"))
+                force_delete(cluster, old)
+                wait_until("the token is revoked", lambda: "HTTP 401" in old.log_file.read_text())
+                start_replacement(cluster, old)
                 wait_for_commit(writers, old, after=time.monotonic() + 2 * CONFIGURATION["ttl"])
                 assert not any(map(is_writable, standbys))
                 old.kill()
