@@ -24,12 +24,9 @@ fn detecting_seed(name: &str, bug: InjectedBug) -> u64 {
     let detects = |seed: &u64| run(bug.setup(*seed), false).failure.is_some();
     stored_seed(name).filter(detects).unwrap_or_else(|| {
         // Unlike `eprintln!`, this is also shown when the test passes.
-        let hint = "store the result with UPDATE_EXPECT=1";
-        writeln!(
-            std::io::stderr(),
-            "searching for a seed that detects {name}; hint: {hint}"
-        )
-        .unwrap();
+        let notice =
+            format!("searching for a seed that detects {name}; UPDATE_EXPECT=1 stores it\n");
+        std::io::stderr().write_all(notice.as_bytes()).unwrap();
         let found = (1..=SEARCHED_SEEDS).find(detects);
         found.unwrap_or_else(|| panic!("{name} was not detected in {SEARCHED_SEEDS} runs"))
     })
