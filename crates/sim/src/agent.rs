@@ -186,6 +186,7 @@ impl World {
         for command in commands {
             self.execute(n, command);
         }
+        self.probe_dcs(n);
     }
 
     fn persist(&mut self, n: usize, records: Records) {

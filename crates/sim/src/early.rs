@@ -3,7 +3,7 @@
 
 use crate::network::End;
 use crate::new_connections::ConnectFailure;
-use crate::node::PeerAccess;
+use crate::node::{Agent, PeerAccess};
 use crate::postgres::Proc;
 use crate::world::{Ev, World};
 use pgherd_kernel::simulation::{EarlyFault, Mutant};
@@ -12,6 +12,8 @@ use pgherd_types::{Contact, FencingVote, Reach};
 use pgherd_types::{Lsn, MemberName, PeerTarget, Revision};
 
 const CONTACT_TIMEOUT_MS: u64 = 500;
+/// The interval between the coordinator's probes of the DCS, and the timeout of each.
+const DCS_PROBE_MS: u64 = 1_000;
 /// How often a voter checks whether its WAL receiver has exited.
 const VOTE_POLL_INTERVAL_MS: u64 = 20;
 
@@ -59,6 +61,26 @@ pub struct EarlyRound {
 impl World {
     pub(crate) fn injected(&self, fault: EarlyFault) -> bool {
         self.setup.mutant == Some(Mutant::Early(fault))
+    }
+
+    /// Like the coordinator, reads the DCS with a short timeout while the kernel needs to know
+    /// whether it is reachable.
+    pub(crate) fn probe_dcs(&mut self, n: usize) {
+        let (now, since, inc) = (self.now, self.local(n), self.nodes[n].inc);
+        let agent = self.nodes[n].agent.as_mut();
+        let is_due =
+            |it: &&mut Box<Agent>| it.dcs_probe_at <= now && it.kernel.commits_are_blocked();
+        let Some(agent) = agent.filter(is_due) else {
+            return;
+        };
+        let until = now + DCS_PROBE_MS;
+        agent.dcs_probe_at = until;
+        if self.etcd.frozen_until < until && self.net.both(End::Node(n), End::Etcd) {
+            return self.read(n);
+        }
+        let fact = Box::new(Observation::DcsLost { since });
+        self.push(until, Ev::Turn { n, inc, fact });
+        self.push(until, Ev::Hint { n, inc });
     }
 
     pub fn contact_member(&mut self, n: usize, member: MemberName) {

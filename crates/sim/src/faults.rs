@@ -39,6 +39,11 @@ pub enum Fault {
     StalledIsolation,
     /// New connections between the node and the other members fail, while existing ones work.
     NewConnections(ConnectFailure),
+    /// Every node is isolated (scenarios and dedicated runs only).
+    NetworkOutage,
+    /// etcd has no quorum. Afterwards every lease has its full TTL, so the leader lock outlasts the
+    /// fence deadline (scenarios and dedicated runs only).
+    EtcdQuorumLoss,
     /// etcd is unresponsive.
     EtcdFreeze,
     /// etcd elects a new leader. It is briefly unresponsive, and every lease is reset to its full
@@ -272,6 +277,8 @@ impl Fault {
                 Self::PoolerFreeze,
                 Self::LongTransaction,
                 Self::DcsRolledBack,
+                Self::NetworkOutage,
+                Self::EtcdQuorumLoss,
             ])
             .chain(Store::Consul.faults().iter().copied())
             .chain(Store::Kubernetes.faults().iter().copied())
@@ -423,6 +430,15 @@ impl World {
                 let slow = self.rng.range(100, 2000);
                 self.net.slow.push((index, End::Node(n), slow));
                 self.push(over, end);
+            }
+            Fault::NetworkOutage => {
+                for n in 0..self.nodes.len() {
+                    self.cut(index, Fault::Isolation, n, over);
+                }
+            }
+            Fault::EtcdQuorumLoss => {
+                self.etcd.change_leader(over);
+                self.etcd.frozen_until = over;
             }
             Fault::EtcdFreeze => self.etcd.frozen_until = over,
             Fault::EtcdLeaderChange => {

@@ -20,6 +20,7 @@ pub mod dcs_rollback;
 pub mod digest;
 pub mod disk_restore;
 pub mod disks;
+pub mod disturbances;
 pub mod early;
 pub mod etcd;
 pub mod expected_failures;

@@ -102,6 +102,8 @@ pub struct Agent {
     pub sync_busy_until: u64,
     /// When the monitor retries a connection that PostgreSQL has rejected.
     pub refused_poll_at: u64,
+    /// The coordinator's next probe of the DCS is not sent before this time.
+    pub dcs_probe_at: u64,
     /// Probes in progress.
     pub rounds: Vec<Round>,
     /// The round of failsafe requests in progress.
@@ -140,6 +142,7 @@ impl Agent {
             alarm_queued: u64::MAX,
             sync_busy_until: 0,
             refused_poll_at: 0,
+            dcs_probe_at: 0,
             rounds: Vec::new(),
             failsafe_round: None,
             early: Vec::new(),

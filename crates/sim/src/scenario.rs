@@ -22,6 +22,7 @@
 //!
 //! One member is never tagged `nofailover` or `nostream`, and `replicatefrom` never forms a cycle.
 
+use crate::disturbances::CostLimit;
 use crate::faults::{self, Fault, FaultTarget, PlannedFault};
 use crate::mutants::InjectedBug;
 use crate::operations::workload::Workload;
@@ -67,6 +68,8 @@ pub struct Setup {
     pub has_user_slot: bool,
     /// A rolling restart or a major upgrade.
     pub operation: Option<Workload>,
+    /// Set in runs with a single fault.
+    pub cost_limit: Option<CostLimit>,
 }
 
 /// `ttl`, `loop_wait`, `retry_timeout` and the length of the fault period, in seconds.
@@ -353,6 +356,7 @@ impl Setup {
             first_leader: None,
             has_user_slot: false,
             operation: None,
+            cost_limit: None,
         }
     }
 }

@@ -516,7 +516,9 @@ impl World {
                 node.release_abandoned_address(self.now);
             }
             self.check();
-            let ends_early = self.setup.random_failures || self.setup.operation.is_some();
+            let ends_early = self.setup.random_failures
+                || self.setup.operation.is_some()
+                || self.setup.cost_limit.is_some();
             if ticks && ends_early && self.settled() {
                 break;
             }

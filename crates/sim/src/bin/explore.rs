@@ -6,6 +6,7 @@
 //! the faults chosen for that injected bug. `explore --scenario FILE` prints the transcript of a
 //! scenario. `--store consul` or `--store kubernetes` runs the seeds on that store. `--operations`
 //! runs rolling restarts and major upgrades; `--like RestoredTimelineIgnored` runs restores.
+//! `--disturbances` runs single faults on all stores.
 
 use pgherd_sim::checkers::exemptions::Baseline;
 use pgherd_sim::expected_failures;
@@ -54,13 +55,16 @@ fn main() {
         Store::named(name).unwrap_or_else(|| usage_error(&format!("--store {name}")))
     });
     let operations = arguments.iter().any(|it| it == "--operations");
-    if operations && (store != Store::Etcd || injected.or(like).is_some()) {
-        usage_error("--operations with --store, --mutant or --like");
+    let disturbances = arguments.iter().any(|it| it == "--disturbances");
+    let is_focused = disturbances || injected.or(like).is_some();
+    if operations && (store != Store::Etcd || is_focused) {
+        usage_error("--operations with --store, --disturbances, --mutant or --like");
     }
     let setup = |seed| match (injected, like) {
         (Some(injected), _) => injected.setup(seed),
         (None, Some(injected)) => injected.healthy(seed),
         (None, None) if operations => Setup::with_operation(seed),
+        (None, None) if disturbances => Setup::disturbed(seed),
         (None, None) => Setup::draw(seed).on(store),
     };
     if let Some(seed) = number("--seed") {
@@ -88,7 +92,7 @@ fn main() {
         number("--failures").unwrap_or(5) as usize + expected_failures::ALL.len(),
         setup,
     );
-    if !operations && injected.or(like).is_none() {
+    if !operations && !is_focused {
         summary.failures.retain(|(seed, failure)| {
             let expected = expected_failures::find(store, *seed, failure);
             if let Some(expected) = expected {
@@ -100,7 +104,7 @@ fn main() {
     print(&summary, began.elapsed());
     let missing = if operations && seeds >= OPERATIONS_COVERAGE_MIN_SEEDS {
         summary.missing(workload::must_happen())
-    } else if seeds < coverage_min_seeds(store) || injected.or(like).is_some() {
+    } else if seeds < coverage_min_seeds(store) || is_focused {
         Vec::new()
     } else {
         never_happened(&summary, store)
@@ -108,10 +112,10 @@ fn main() {
     for what in &missing {
         println!("NEVER HAPPENED: {what}");
     }
-    let overused = match injected.or(like) {
-        Some(_) => Vec::new(),
-        None if operations => summary.overused_exemptions(Baseline::Operations),
-        None => summary.overused_exemptions(store.into()),
+    let overused = match (is_focused, operations) {
+        (true, _) => Vec::new(),
+        (false, true) => summary.overused_exemptions(Baseline::Operations),
+        (false, false) => summary.overused_exemptions(store.into()),
     };
     for what in &overused {
         println!("EXEMPTION TOO FREQUENT: {what}; see crates/sim/src/checkers/exemptions.rs");
@@ -123,7 +127,7 @@ fn main() {
 
 fn usage_error(what: &str) -> ! {
     eprintln!(
-        "explore: invalid argument: {what}\nusage: explore --seeds N [--from S] [--failures N] [--operations | --store NAME | --mutant NAME | --like NAME] | --seed X [..] | --scenario FILE"
+        "explore: invalid argument: {what}\nusage: explore --seeds N [--from S] [--failures N] [--operations | --disturbances | --store NAME | --mutant NAME | --like NAME] | --seed X [..] | --scenario FILE"
     );
     std::process::exit(2)
 }
@@ -157,7 +161,7 @@ fn print(summary: &Summary, took: std::time::Duration) {
     );
     for (seed, failure) in &summary.failures {
         println!(
-            "FAILED seed {seed} {failure}\n  replay: cargo run -p pgherd-sim --bin explore -- --seed {seed} (with the same --operations, --store, --mutant or --like option)"
+            "FAILED seed {seed} {failure}\n  replay: cargo run -p pgherd-sim --bin explore -- --seed {seed} (with the same --operations, --disturbances, --store, --mutant or --like option)"
         );
     }
 }

@@ -41,7 +41,7 @@ impl World {
             _ => {}
         }
         if serving.is_none() && self.now > due {
-            if self.needs_manual_failover() {
+            if self.setup.cost_limit.is_none() && self.needs_manual_failover() {
                 self.incomparable = true;
                 self.note_exemption(Exemption::ManualFailoverNeeded);
                 return self.trace.count("happened:no member is eligible");
@@ -323,7 +323,9 @@ impl World {
     /// Why node `n` need not replicate from the leader.
     fn recovery_exemption(&self, n: usize, leader: usize) -> Option<Exemption> {
         let is_read_only = !self.nodes[n].pg.may_be_writable();
-        if self.needs_operator_decision(n, leader) {
+        if self.setup.cost_limit.is_some() {
+            None
+        } else if self.needs_operator_decision(n, leader) {
             Some(Exemption::ForgottenTimeline)
         } else if is_read_only && self.has_foreign_data(n) {
             Some(Exemption::ForeignData)

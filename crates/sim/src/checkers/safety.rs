@@ -22,6 +22,7 @@ impl World {
         self.check_commits_continue();
         self.check_poolers();
         self.check_operation();
+        self.check_cost();
     }
 
     /// S1: at most one server can acknowledge a commit.
