@@ -168,6 +168,22 @@ class Network:
                     repairs.callback(self._ip, sender, "rule", "del", *priority)
             yield
 
+    @contextlib.contextmanager
+    def lossy(self, host: str, percent: int) -> Iterator[None]:
+        """Drops random packets on a host's link, in both directions. Requires nftables."""
+
+        def nft(name: str, script: str) -> None:
+            subprocess.run(self.command(name, ["nft", script]), check=True)
+
+        with contextlib.ExitStack() as repairs:
+            # The receiver drops them, because a sender would notice and retransmit immediately.
+            for receiver in self.addresses:
+                source = "" if receiver == host else f"ip saddr {self.addresses[host]}"
+                rule = f"iifname eth0 {source} numgen random mod 100 < {percent} drop"
+                nft(receiver, f"table inet loss {{ chain input {{ type filter hook input priority 0; {rule}; }}; }}")
+                repairs.callback(nft, receiver, "delete table inet loss")
+            yield
+
     def _add_namespace(self, host: str) -> None:
         ip("netns", "add", self.namespace(host))
         self._cleanup.callback(ip, "netns", "del", self.namespace(host))

@@ -7,7 +7,7 @@ import shutil
 import signal
 import subprocess
 import time
-from collections.abc import Callable, Collection, Iterable, Sequence
+from collections.abc import Callable, Collection, Iterable, Iterator, Sequence
 from pathlib import Path
 
 from harness.wait import wait_until
@@ -94,6 +94,18 @@ def freeze_all(find: Callable[[], Collection[int]]) -> None:
     while new := set(find()) - frozen:
         signal_all(new, signal.SIGSTOP)
         frozen |= new
+
+
+@contextlib.contextmanager
+def frozen(find: Callable[[], Collection[int]]) -> Iterator[None]:
+    """Freezes processes for the duration of the block. Those that were already stopped remain so."""
+    stopped = find_processes(lambda process: b"\nState:\tT" in (process / "status").read_bytes())
+    freeze_all(find)
+    try:
+        yield
+    finally:
+        # Youngest first, so as not to undo a SIGSTOP that a resumed agent sends to its server.
+        signal_all(sorted(set(find()) - stopped, reverse=True), signal.SIGCONT)
 
 
 def cpu_seconds(pid: int) -> float:
