@@ -9,7 +9,7 @@ SUITES = default extended all contract explore nightly long walk versions packag
 	alerts api backups chaos compat disks managed manual net restore smoke stores ui upgrade watchdog
 # Every suite that .ci/run omits, or those in ONLY.
 NIGHTLY = $(or $(ONLY),$(filter-out default extended all contract smoke nightly,$(SUITES)))
-BENCHMARKS = failover handover early idle api etcd outage layouts pgbouncer
+BENCHMARKS = failover handover early idle api etcd outage layouts disturbances pgbouncer
 FORMATS = deb rpm archive image
 
 # Tests with real servers wait for capacity (crates/testkit/src/capacity.rs), so this is only an
@@ -183,7 +183,7 @@ bench-early: deps build
 bench-idle: deps dist
 	MALLOC_ARENA_MAX=1 sh bench/run --only idle --pgherd $(packaged)
 
-bench-api bench-etcd bench-layouts: bench-%: deps build
+bench-api bench-disturbances bench-etcd bench-layouts: bench-%: deps build
 	PROGRAM=$*.py sh bench/run
 
 bench-outage: deps build
