@@ -55,6 +55,8 @@ enum Mutant {
     AtOnce,
     /// A violated guarantee is repaired in PostgreSQL only, so that the key appears valid.
     ViolationHidden,
+    /// Failed standbys are removed from the key before their replacement has caught up.
+    ClearedBeforeExchange,
 }
 
 fn step(mode: Mode, mutant: Mutant, s: &World) -> Step<u8> {
@@ -120,14 +122,26 @@ fn step(mode: Mode, mutant: Mutant, s: &World) -> Step<u8> {
             s.guarantee.voters.len(),
             s.guarantee.voters.clone(),
         )),
+        (Mutant::ClearedBeforeExchange, Step::Waits(_))
+            if !s.guarantee.voters.is_empty() && s.guarantee.voters.is_disjoint(&s.active) =>
+        {
+            Step::QuorumGuarantee {
+                quorum: 0,
+                voters: BTreeSet::new(),
+            }
+        }
         (_, step) => step,
     }
 }
 
-/// Does the step endanger a commit?
-fn danger(model: &Model, s: &World, step: &Step<u8>) -> Option<&'static str> {
+/// Does the step endanger a commit, or needlessly leave no standby that may be promoted?
+fn danger(model: &Model, mode: Mode, s: &World, step: &Step<u8>) -> Option<&'static str> {
+    let has_replacement = s.guarantee.leader == Some(s.me) && !chosen(mode, s).is_empty();
     let kept = model.kept(s);
     match step {
+        Step::QuorumGuarantee { voters, .. } if voters.is_empty() && kept && has_replacement => {
+            Some("the key is emptied although a standby could replace its voters")
+        }
         Step::QuorumGuarantee { quorum, voters } => {
             let key = QuorumGuarantee {
                 leader: Some(s.me),
@@ -154,7 +168,7 @@ fn first_danger(mode: Mode, mutant: Mutant) -> Option<String> {
     model::every_state(mode == Mode::On, |s| {
         seen += 1;
         let step = step(mode, mutant, s);
-        fault = danger(&model, s, &step).map(|what| format!("{what}: {step:?} in {s:?}"));
+        fault = danger(&model, mode, s, &step).map(|what| format!("{what}: {step:?} in {s:?}"));
         fault.is_none()
     });
     println!("{mode:?} {mutant:?}: {seen} states");
@@ -180,6 +194,8 @@ fn injected_bugs_are_detected() {
         (Mode::On, Mutant::NoProof),
         (Mode::On, Mutant::AtOnce),
         (Mode::On, Mutant::ViolationHidden),
+        (Mode::On, Mutant::ClearedBeforeExchange),
+        (Mode::Quorum, Mutant::ClearedBeforeExchange),
         (Mode::Quorum, Mutant::NamesFirstWhenRemoving),
         (Mode::Quorum, Mutant::KeyFirstWhenAdding),
         (Mode::Quorum, Mutant::LowerBeforeRaise),
@@ -195,13 +211,17 @@ fn injected_bugs_are_detected() {
     }
 }
 
+/// The standbys that should be synchronous.
+fn chosen(mode: Mode, s: &World) -> &BTreeSet<u8> {
+    match mode {
+        Mode::On => &s.picked,
+        Mode::Quorum => &s.active,
+    }
+}
+
 /// Is this the target state of the mode?
 fn settled(mode: Mode, s: &World) -> bool {
-    let chosen = if mode == Mode::On {
-        &s.picked
-    } else {
-        &s.active
-    };
+    let chosen = chosen(mode, s);
     let number = if mode == Mode::On {
         chosen.len()
     } else {
@@ -261,14 +281,10 @@ fn run(mode: Mode, s: &mut World) -> Result<usize, String> {
 
 #[test]
 fn every_state_converges_in_a_few_steps() {
-    for (mode, limit) in [(Mode::On, 9), (Mode::Quorum, 9)] {
+    for (mode, limit) in [(Mode::On, 9), (Mode::Quorum, 10)] {
         let (mut longest, mut runs) = (0, 0_u64);
         model::every_state(mode == Mode::On, |s| {
-            let no_standby = if mode == Mode::On {
-                s.picked.is_empty()
-            } else {
-                s.active.is_empty()
-            };
+            let no_standby = chosen(mode, s).is_empty();
             // Skip equivalent states: a change in PostgreSQL discards proofs, strict mode matters
             // only without standbys, and one foreign leader is enough.
             let same =

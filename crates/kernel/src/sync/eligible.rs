@@ -221,15 +221,6 @@ fn pick(view: &SyncView, candidates: &[Candidate<'_>]) -> (SyncNames, usize) {
         picked.push(successor);
         wanted += 1;
     }
-    // A quorum standby is replaced only by a proven one, or the key could allow no promotion.
-    let is_proven = |it: &Candidate<'_>| view.ready.is_proven(&it.row.name, it.row.pid);
-    let preferred = || available().filter(|it| is_preferred(it));
-    if mode == SyncMode::Quorum && preferred().next().is_some() && !preferred().any(is_proven) {
-        let names = view.names.as_ref();
-        let is_listed =
-            |it: &Candidate<'_>| names.is_some_and(|all| all.names.contains(&it.row.name));
-        picked.extend(available().filter(|it| !is_preferred(it) && is_listed(it)));
-    }
     (
         picked.iter().map(|it| it.row.name.clone()).collect(),
         wanted,

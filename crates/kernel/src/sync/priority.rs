@@ -3,8 +3,9 @@
 //! Every standby in the key has every acknowledged commit, so PostgreSQL waits for all of them and
 //! the quorum is 0. A standby is added to `synchronous_standby_names` first, and to the key once it
 //! has caught up; it is removed from the key first. A standby that is being replaced stays until
-//! its replacement has caught up. The number and the names change in separate steps, because the
-//! walsenders do not reload them simultaneously; commits wait slightly longer as a result.
+//! its replacement has caught up, and the last one does so even if it has failed. The number and
+//! the names change in separate steps, because the walsenders do not reload them simultaneously;
+//! commits wait slightly longer as a result.
 
 use super::state::{Awaited, State, Step, Waits, clear_guarantee};
 use alloc::collections::BTreeSet;
@@ -18,7 +19,7 @@ pub fn next<T: Ord + Clone>(s: &State<T>) -> Step<T> {
     if s.picked.is_empty() {
         return s.without_standby();
     }
-    if s.guarantee.quorum > 0 || !s.holds() {
+    if !s.holds() {
         return Step::QuorumGuarantee {
             quorum: 0,
             voters: caught_up(s),
@@ -26,6 +27,9 @@ pub fn next<T: Ord + Clone>(s: &State<T>) -> Step<T> {
     }
     let voters = &s.guarantee.voters;
     let kept: BTreeSet<T> = voters.intersection(&s.active).cloned().collect();
+    if s.guarantee.quorum > 0 || (kept.is_empty() && !voters.is_empty()) {
+        return s.exchange(&s.picked);
+    }
     if kept != *voters {
         return Step::QuorumGuarantee {
             quorum: 0,

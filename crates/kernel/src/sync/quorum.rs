@@ -23,12 +23,9 @@ pub fn next<T: Ord + Clone>(s: &State<T>) -> Step<T> {
     if !s.holds() {
         return repair(s);
     }
-    let (want, voters) = match aim(s) {
-        Ok(aim) => aim,
-        Err(step) => return step,
-    };
+    let (want, voters) = aim(s);
     if want == s.waits {
-        return settle(s);
+        return settle(s, s.active.clone());
     }
     reach(s, want, voters)
 }
@@ -55,31 +52,15 @@ fn repair<T: Ord + Clone>(s: &State<T>) -> Step<T> {
 /// The next `synchronous_standby_names`, and the voters to use if the key has to change first.
 type Aim<T> = (Waits<T>, BTreeSet<T>);
 
-fn aim<T: Ord + Clone>(s: &State<T>) -> Result<Aim<T>, Step<T>> {
-    let wanted = s.wanted.max(1).min(s.active.len());
-    let (number, names) = (s.waits.number, &s.waits.names);
-    let last = (Waits::of(wanted, s.active.clone()), s.active.clone());
-    let alive = s.alive();
-    if !names.is_empty() && alive.is_empty() {
-        return if s.guarantee.voters.is_empty() {
-            Ok(last)
-        } else {
-            Err(clear_guarantee())
-        };
+fn aim<T: Ord + Clone>(s: &State<T>) -> Aim<T> {
+    let (wanted, alive, voters) = (s.wanted.max(1), s.alive(), &s.guarantee.voters);
+    if voters.is_empty() || alive.is_empty() || alive == s.waits.names {
+        return (Waits::of(wanted, s.active.clone()), s.active.clone());
     }
-    if s.guarantee.voters.is_empty() || names.is_empty() {
-        return Ok(last);
-    }
-    if alive.len() < names.len() {
-        let voters = s
-            .guarantee
-            .voters
-            .intersection(&s.active)
-            .cloned()
-            .collect();
-        return Ok((Waits::of(number.max(wanted), alive), voters));
-    }
-    Ok(last)
+    (
+        Waits::of(s.waits.number.max(wanted), alive),
+        voters & &s.active,
+    )
 }
 
 /// Changes PostgreSQL if the current key allows it, and otherwise first writes a key that does. If
@@ -95,12 +76,16 @@ fn reach<T: Ord + Clone>(s: &State<T>, want: Waits<T>, voters: BTreeSet<T>) -> S
     if s.allows(&needed) {
         return s.change(want);
     }
-    s.guarantee_or_clear(s.least_quorum(&voters, Some(&needed)), voters)
+    match s.least_quorum(&voters, Some(&needed)) {
+        quorum if quorum < voters.len() => Step::QuorumGuarantee { quorum, voters },
+        // The listed standbys must catch up before the key can allow for further ones.
+        _ if !s.waits.blocked && s.alive() == s.waits.names => settle(s, s.alive()),
+        _ => s.exchange(&s.active),
+    }
 }
 
-/// PostgreSQL is in its target state. Lowers the quorum as standbys catch up.
-fn settle<T: Ord + Clone>(s: &State<T>) -> Step<T> {
-    let voters = s.active.clone();
+/// PostgreSQL lists exactly these voters. Lowers the quorum as they catch up.
+fn settle<T: Ord + Clone>(s: &State<T>, voters: BTreeSet<T>) -> Step<T> {
     let quorum = s.least_quorum(&voters, None);
     if quorum >= voters.len() {
         return Step::Await(Awaited::Proof);

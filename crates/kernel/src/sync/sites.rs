@@ -133,14 +133,17 @@ mod tests {
     #[test]
     fn a_local_quorum_standby_stays_until_a_remote_one_has_caught_up() {
         let mut view = cluster(SyncMode::Quorum, CrossSite::PreferRemote, &["a2", "b1"]);
-        let names = StandbyNames::read("ANY 1 (a2,b1)");
-        view.names = Some(names.clone());
-        assert_eq!(picked(&view), "a2,b1");
+        let names = StandbyNames::read("ANY 2 (a2,b1)");
+        (view.key, view.names) = (key(4, "a1", 0, &["a2"]), Some(names.clone()));
+        assert_eq!(next_step(&view), SyncStep::ForceWal);
         for row in &mut view.rows {
             row.sync_state = SyncState::Quorum;
         }
         view.ready.observe(&names, view.position, &view.rows);
-        assert_eq!(picked(&view), "b1");
+        let SyncStep::WriteKey(write) = next_step(&view) else {
+            panic!("the standbys are not exchanged");
+        };
+        assert_eq!(write.standbys, ["b1".into()].into());
     }
 
     #[test]

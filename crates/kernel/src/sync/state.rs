@@ -224,6 +224,20 @@ impl<T: Ord + Clone> State<T> {
             clear_guarantee()
         }
     }
+    /// Replaces all voters by `replacements` in one write. Commits wait for both until a replacement
+    /// has caught up, so the key always lets a standby be promoted.
+    pub(super) fn exchange(&self, replacements: &BTreeSet<T>) -> Step<T> {
+        let all = &self.guarantee.voters | replacements;
+        let waits = Waits::of(all.len(), all);
+        let voters = replacements & &self.proven;
+        if waits != self.waits {
+            self.change(waits)
+        } else if voters.is_empty() {
+            Step::Await(Awaited::Proof)
+        } else {
+            Step::QuorumGuarantee { quorum: 0, voters }
+        }
+    }
     /// The active standbys that PostgreSQL waits for.
     pub(super) fn alive(&self) -> BTreeSet<T> {
         self.waits

@@ -114,9 +114,10 @@ fn from_priority_to_quorum_and_back() {
     assert_eq!(
         play(&mut v),
         [
-            write(0, "", Some(5)),
+            set("2 (b,c)"),
+            write(0, "b", Some(5)),
+            set("2 (b)"),
             set("b"),
-            write(0, "b", Some(6)),
             SyncStep::Nothing
         ]
     );

@@ -84,7 +84,13 @@ fn step_sequences() {
         ("bc", "bc", "b", "b", "K(b) P(2,b) P(1,b)"),
         ("bc", "bc", "bc", "b", "K(b) P(2,b) P(1,b)"),
         ("b", "b", "-", "-", "K(-) P(0,-)"),
-        ("b", "b", "c", "c", "K(-) P(1,c) proof K(c)"),
+        (
+            "b",
+            "b",
+            "c",
+            "c",
+            "P(2,b) P(2,bc) proof K(c) P(2,c) P(1,c)",
+        ),
         ("-", "b", "-", "-", "P(0,-)"),
         ("-", "b", "c", "c", "P(1,c) proof K(c)"),
         ("b", "bc", "bc", "b", "P(2,b) P(1,b)"),
@@ -117,11 +123,11 @@ fn an_absent_or_foreign_key_is_replaced_by_an_empty_guarantee() {
 }
 
 #[test]
-fn a_key_from_quorum_mode_is_cleared_first() {
+fn a_key_from_quorum_mode_stays_until_a_standby_has_every_commit() {
     let mut s = world("bc", "bc", "bc", "bc");
     s.guarantee.quorum = 1;
     s.waits.number = 1;
-    assert_eq!(play(s), "K(-) P(2,bc) proof K(bc)");
+    assert_eq!(play(s), "P(2,bc) proof K(bc)");
 }
 
 #[test]
@@ -138,7 +144,10 @@ fn strict_mode_keeps_the_last_standbys_until_another_connects() {
         "the guarantee was violated"
     );
     assert_eq!(play(strict("-", "-", "-")), "P(1,-) standby");
-    assert_eq!(play(strict("b", "b", "c")), "K(-) P(1,c) proof K(c)");
+    assert_eq!(
+        play(strict("b", "b", "c")),
+        "P(2,b) P(2,bc) proof K(c) P(2,c) P(1,c)"
+    );
     // After a promotion PostgreSQL waits for all voters; the first one that streams is enough.
     assert_eq!(play(strict("bc", "bc", "c")), "K(c) P(2,c) P(1,c)");
     assert_eq!(

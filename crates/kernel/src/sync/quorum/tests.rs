@@ -144,14 +144,14 @@ fn the_quorum_is_lowered_only_after_a_proof() {
 
 /// Adding standbys is interrupted, and then two standbys fail.
 #[test]
-fn the_guarantee_is_cleared_if_no_other_step_is_safe() {
+fn the_last_voter_stays_until_its_replacement_has_caught_up() {
     assert_eq!(
         play(world("aa 0,b 3,bcd 3 c 1"), true),
-        "K(0,-) P(1,c) K(0,c)"
+        "P(3,bc) P(2,bc) K(0,c) P(2,c) P(1,c)"
     );
     assert_eq!(
         play(world("aa 0,b 1,b 1 c 1"), true),
-        "K(0,-) P(1,c) K(0,c)"
+        "P(2,b) P(2,bc) K(0,c) P(2,c) P(1,c)"
     );
     assert_eq!(play(world("aa 7,bc 1,bc 1 bc 1"), true), "K(1,bc)");
 }
@@ -204,6 +204,6 @@ fn the_grace_period_keeps_standbys_until_any_standby_connects() {
     assert_eq!(next(&reconnect_grace("aa 0,- 0,- 0 - 1")), Step::Done);
     assert_eq!(
         play(reconnect_grace("aa 0,b 1,b 0 d 1"), true),
-        "K(0,-) P(1,d) K(0,d)"
+        "P(2,b) P(2,bd) K(0,d) P(2,d) P(1,d)"
     );
 }
