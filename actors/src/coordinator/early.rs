@@ -137,7 +137,7 @@ impl Coordinator {
     /// take over. Load balancers must learn that quickly, and the next regular read may be many
     /// seconds away.
     pub(super) fn probe_dcs(&mut self, ctx: &mut Context<Self>) {
-        let matters = self.kernel.commits_are_blocked() || self.dcs_probe == DcsProbe::Failed;
+        let matters = self.kernel.needs_dcs_probe() || self.dcs_probe == DcsProbe::Failed;
         if self.dcs_probe == DcsProbe::Pending || !matters {
             return;
         }
@@ -209,10 +209,10 @@ impl Handler<EarlyResponse> for Coordinator {
                 fencing_votes,
             },
         };
-        let was_blocked = self.kernel.commits_are_blocked();
+        let was_blocked = self.kernel.needs_dcs_probe();
         self.turn(Observation::Early(fact), ctx);
         // Probe the DCS as soon as commits become blocked, then once a second.
-        if !was_blocked && self.kernel.commits_are_blocked() {
+        if !was_blocked && self.kernel.needs_dcs_probe() {
             self.probe_dcs(ctx);
         }
     }

@@ -15,6 +15,7 @@ pub mod lease;
 pub mod local_wal;
 pub mod network;
 pub mod operator_requests;
+pub mod outages;
 pub mod peers;
 pub mod promotion;
 pub mod replica_address;

@@ -31,6 +31,7 @@
 pub mod duty;
 mod eligible;
 mod fencing_vote;
+mod grace;
 pub mod identity;
 mod memory;
 mod observed;

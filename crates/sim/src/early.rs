@@ -68,8 +68,7 @@ impl World {
     pub(crate) fn probe_dcs(&mut self, n: usize) {
         let (now, since, inc) = (self.now, self.local(n), self.nodes[n].inc);
         let agent = self.nodes[n].agent.as_mut();
-        let is_due =
-            |it: &&mut Box<Agent>| it.dcs_probe_at <= now && it.kernel.commits_are_blocked();
+        let is_due = |it: &&mut Box<Agent>| it.dcs_probe_at <= now && it.kernel.needs_dcs_probe();
         let Some(agent) = agent.filter(is_due) else {
             return;
         };

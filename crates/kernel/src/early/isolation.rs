@@ -24,14 +24,15 @@
 //! 2 s if it is one of two members, and otherwise after 4 s. If all its commits wait, it is stopped
 //! only after half of `ttl`, as in failsafe mode.
 
-use super::available::{available, has_older_agent, supports_challenges};
+use super::available::{available, has_older_agent, is_available, supports_challenges};
 use super::memory::EarlyStep;
 use crate::View;
 use crate::state::server_history::Condition;
 use alloc::vec::Vec;
 use core::time::Duration;
 use pgherd_types::{
-    Cluster, Instant, Member, PeerTarget, RunningServer, StandbyNames, SyncKey, SyncName, millis,
+    Cluster, Instant, Member, PeerTarget, RunningServer, StandbyNames, SyncKey, SyncMode, SyncName,
+    millis,
 };
 
 /// How long the isolation must last before the primary acts on it.
@@ -62,7 +63,8 @@ const LOCK_CONFIRMATION_MAX_AGE: Duration = Duration::from_secs(1);
 /// whether the DCS and the other members are still reachable.
 pub fn commits_are_blocked(view: &View) -> bool {
     let keys = view.cluster.get().and_then(|it| available(view, it).ok());
-    keys.is_some_and(|(_, key)| blocked_since(view, key).is_some())
+    view.early.unacknowledged_since.is_some()
+        || keys.is_some_and(|(_, key)| blocked_since(view, key).is_some())
 }
 
 /// Since when too few standbys have been acknowledging WAL, or responding to probes.
@@ -161,7 +163,11 @@ fn in_contact_until(
 
 /// While commits are blocked: when to poll the members on whether they suspect this primary.
 pub fn poll(view: &View, now: Instant) -> Option<(Instant, EarlyStep)> {
-    if !(view.may_be_writable() && view.key_is_ours() && commits_are_blocked(view)) {
+    if !(view.may_be_writable()
+        && view.key_is_ours()
+        && commits_are_blocked(view)
+        && is_available(view))
+    {
         return None;
     }
     let members = view.cluster.get()?.members.values();
@@ -219,7 +225,8 @@ impl View {
         let names = StandbyNames::read(&running.sync.names);
         let responsive = self.sync.responsive_standbys(running, at);
         let listed = names.names.intersection(&responsive).count();
-        let commits_are_blocked = !running.in_recovery && listed < names.number as usize;
+        let is_synchronous = !running.in_recovery && self.settings.sync_mode() != SyncMode::Off;
+        let commits_are_blocked = is_synchronous && listed < names.number as usize;
         self.early.unacknowledged_since = if commits_are_blocked {
             self.early.unacknowledged_since.or(Some(at))
         } else {

@@ -41,6 +41,9 @@ impl View {
             Contact::Refused if streams_from(self, &member) => Contact::Silent,
             other => other,
         };
+        if contact == Contact::Responded && self.key_is_ours() {
+            self.outages.voter_responded(now);
+        }
         self.early
             .apply(EarlyFact::Contacted { member, contact }, now);
     }

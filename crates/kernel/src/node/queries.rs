@@ -222,8 +222,9 @@ impl Node {
         early::own_fencing_vote(&self.view)
     }
 
-    /// Whether too few standbys respond for this primary to acknowledge a commit.
-    pub fn commits_are_blocked(&self) -> bool {
+    /// Whether the driver must read the DCS every second, with a short timeout. The next decision
+    /// depends on whether the DCS is reachable, and a regular read may take many seconds to fail.
+    pub fn needs_dcs_probe(&self) -> bool {
         early::commits_are_blocked(&self.view)
     }
 }

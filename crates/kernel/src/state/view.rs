@@ -14,6 +14,7 @@ use super::lease::{LeaderLock, LeaseView};
 use super::local_wal::LocalWal;
 use super::network::NetworkMemory;
 use super::operator_requests::OperatorRequests;
+use super::outages::Outages;
 use super::peers::Peers;
 use super::promotion::PromotionMemory;
 use super::replica_address::ReplicaAddressMemory;
@@ -227,6 +228,7 @@ pub struct View {
     pub disks: DiskMemory,
     /// The latency of the DCS and of the standbys.
     pub network: NetworkMemory,
+    pub outages: Outages,
     pub poolers: PoolerMemory,
     /// The watchdog is required and cannot be used.
     pub watchdog_failed: bool,

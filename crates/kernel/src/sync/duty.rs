@@ -368,10 +368,17 @@ mod tests {
             ..SyncKey::default()
         };
         let (mut view, now) = primary()
-            .with_view(|view| {
-                (view.settings.sync.mode, view.settings.loop_wait) = (SyncMode::On, Duration::ZERO)
+            .with_view(|view| view.settings.sync.mode = SyncMode::On)
+            .with_cluster(|cluster| {
+                cluster.sync = SyncSeen::Valid(key);
+                cluster
+                    .members
+                    .get_mut(&"c".into())
+                    .unwrap()
+                    .doc
+                    .tags
+                    .nosync = true;
             })
-            .with_cluster(|cluster| cluster.sync = SyncSeen::Valid(key))
             .with_server(|server| server.sync.names = "c".into())
             .build();
         assert_eq!(

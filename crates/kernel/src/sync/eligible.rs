@@ -2,7 +2,7 @@
 
 use super::ready::{StandbyRow, SyncState};
 use super::sites;
-use super::view::{Presence, SyncMember, SyncView, may_be_chosen};
+use super::view::{SyncMember, SyncView, may_be_chosen};
 use alloc::vec::Vec;
 use core::cmp::Reverse;
 use pgherd_types::{Lsn, SyncMode, SyncName, SyncNames};
@@ -80,12 +80,7 @@ fn candidate<'a>(
     let member = view.members.get(&row.name)?;
     let is_allowed = view.site_allows(&row.name);
     let stays = is_allowed && stays.contains(&row.name);
-    let is_present = match member.presence {
-        Presence::Running | Presence::SeenRecently => true,
-        Presence::Gone => chosen.contains(&row.name),
-        Presence::NotRunning => false,
-    };
-    let is_eligible = is_present
+    let is_eligible = (member.presence.is_running() || chosen.contains(&row.name))
         && row.name != view.me
         && row.name.is_usable()
         && !row.unresponsive
@@ -148,7 +143,7 @@ fn cascades(view: &SyncView, member: &SyncMember) -> bool {
         let Some(next) = view.members.get(source) else {
             return false;
         };
-        if matches!(next.presence, Presence::NotRunning | Presence::Gone) {
+        if !next.presence.is_running() {
             return false;
         }
         if view.rows.iter().any(|row| row.name == *source) {
@@ -190,7 +185,7 @@ fn rank(
     };
     let name = Reverse(row.name.clone());
     (
-        member.presence != Presence::Gone,
+        member.presence.is_running(),
         member.sync_priority,
         row.sync_state.max(least),
         *lsn,
@@ -208,8 +203,11 @@ fn pick(view: &SyncView, candidates: &[Candidate<'_>]) -> (SyncNames, usize) {
     }
     let mut picked: Vec<&Candidate<'_>> = Vec::new();
     for candidate in available() {
-        let joins_quorum =
-            !candidate.member.nofailover && is_preferred(candidate) && !view.balances_sites();
+        // A failover would need the vote of its agent.
+        let joins_quorum = candidate.member.presence.is_running()
+            && !candidate.member.nofailover
+            && is_preferred(candidate)
+            && !view.balances_sites();
         if picked.len() < wanted || (mode == SyncMode::Quorum && joins_quorum) {
             picked.push(candidate);
         }

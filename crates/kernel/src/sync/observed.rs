@@ -1,5 +1,6 @@
 //! Builds the planner's input from this node's view.
 
+use super::grace;
 use super::view::{Presence, SyncMember, SyncView, may_be_chosen};
 use crate::View;
 use alloc::collections::BTreeMap;
@@ -18,9 +19,6 @@ impl View {
     pub fn sync_view(&self, now: Instant) -> Option<SyncView> {
         let (cluster, running) = (self.cluster.get()?, self.postgres.get()?.running()?);
         let (memory, at) = (&self.sync, self.postgres.when()?);
-        let reconnect_grace = memory
-            .primary_since
-            .is_some_and(|since| now < since + self.settings.loop_wait);
         let user_names = StandbyNames::read(&running.sync.user_names);
         let names = StandbyNames::read(&running.sync.names);
         let mut planned = SyncView {
@@ -52,7 +50,7 @@ impl View {
             members: self.sync_members(now),
             position: running.position().unwrap_or_default(),
             ready: memory.ready.clone(),
-            reconnect_grace,
+            reconnect_grace: false,
             switched_over_from: (self.leader_change.loss.as_ref())
                 .filter(|loss| loss.cause == FailoverCause::Switchover)
                 .map(|loss| SyncName::from(&loss.leader)),
@@ -65,7 +63,8 @@ impl View {
         {
             planned.settings.mode = SyncMode::On;
         }
-        planned.reconnect_grace |= self.expects_replacement(&planned, now);
+        planned.reconnect_grace =
+            grace::applies(self, &planned, now) || self.expects_replacement(&planned, now);
         Some(planned)
     }
 

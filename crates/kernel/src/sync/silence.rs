@@ -7,6 +7,9 @@
 //! so that an idle primary does not write forever. Later failures are detected by
 //! `wal_sender_timeout` and the member keys.
 //!
+//! If all standbys are lost together, the primary itself was probably isolated. When the first one
+//! responds again, the others get their full time.
+//!
 //! A standby whose member key has expired stays synchronous while it streams, because all member
 //! keys expire together after a DCS outage.
 
@@ -23,9 +26,13 @@ const UNACKNOWLEDGED_WAL_TIMEOUT: Duration = Duration::from_secs(5);
 /// A reply is forced after this long without one. By default, standbys reply every 10 s.
 const STANDBY_REPLY_TIMEOUT: Duration = Duration::from_secs(15);
 
-/// The state of each standby connection, by walsender PID.
 #[derive(Clone, Debug, Default)]
-pub struct Responsiveness(BTreeMap<u32, Connection>);
+pub struct Responsiveness {
+    /// By walsender PID.
+    connections: BTreeMap<u32, Connection>,
+    /// By name, because a standby that keeps reconnecting may still make no progress.
+    progress: BTreeMap<SyncName, (Lsn, Instant)>,
+}
 
 #[derive(Clone, Copy, Debug)]
 struct Connection {
@@ -45,7 +52,7 @@ impl Responsiveness {
     pub fn observe(&mut self, primary: &RunningServer, at: Instant) {
         let names = StandbyNames::read(&primary.sync.names).names;
         let connection = |sender: &WalSender| {
-            let before = self.0.get(&sender.pid);
+            let before = self.connections.get(&sender.pid);
             let position = acknowledged_lsn(&primary.sync, sender).unwrap_or_default();
             let stalled = before
                 .and_then(|before| before.behind)
@@ -69,7 +76,43 @@ impl Responsiveness {
                 },
             )
         };
-        self.0 = primary.walsenders.iter().map(connection).collect();
+        let connections = primary.walsenders.iter().map(connection).collect();
+        let were_all_lost = self.are_all_lost();
+        self.connections = connections;
+        let outage_has_ended = were_all_lost && !self.are_all_lost();
+        for sender in primary
+            .walsenders
+            .iter()
+            .filter(|it| it.state == "streaming")
+        {
+            let name = SyncName::from(sender.application_name.as_str());
+            let Some(connection) = self
+                .connections
+                .get_mut(&sender.pid)
+                .filter(|_| names.contains(&name))
+            else {
+                continue;
+            };
+            if outage_has_ended {
+                (connection.behind, connection.lost_at) =
+                    (connection.behind.map(|(position, _)| (position, at)), None);
+            }
+            if let Some(position) = acknowledged_lsn(&primary.sync, sender) {
+                let last = self.progress.entry(name).or_insert((position, at));
+                if position > last.0 || connection.behind.is_none() {
+                    *last = (position, at);
+                }
+            }
+        }
+    }
+
+    fn are_all_lost(&self) -> bool {
+        self.connections.values().all(|it| it.lost_at.is_some())
+    }
+
+    /// When a synchronous standby last had all WAL, or made progress.
+    pub fn alive_at(&self, name: &SyncName) -> Option<Instant> {
+        self.progress.get(name).map(|(_, at)| *at)
     }
 
     /// Called after `observe`.
@@ -81,7 +124,7 @@ impl Responsiveness {
     ) {
         for sender in &primary.walsenders {
             if self.is_unresponsive(sender, commits_wait_since, at)
-                && let Some(connection) = self.0.get_mut(&sender.pid)
+                && let Some(connection) = self.connections.get_mut(&sender.pid)
             {
                 connection.lost_at = connection.behind.map(|(position, _)| position);
             }
@@ -90,13 +133,15 @@ impl Responsiveness {
 
     /// Is the reply of any synchronous standby overdue?
     pub fn has_overdue_reply(&self) -> bool {
-        self.0.values().any(|connection| connection.reply_overdue)
+        self.connections
+            .values()
+            .any(|connection| connection.reply_overdue)
     }
 
     /// Records that WAL was written to force the overdue replies.
     pub fn reply_forced(&mut self) {
         for connection in self
-            .0
+            .connections
             .values_mut()
             .filter(|connection| connection.reply_overdue)
         {
@@ -115,7 +160,7 @@ impl Responsiveness {
             behind: Some((_, since)),
             lost_at,
             ..
-        }) = self.0.get(&sender.pid)
+        }) = self.connections.get(&sender.pid)
         else {
             return false;
         };
@@ -151,6 +196,7 @@ mod tests {
         let sender = WalSender {
             application_name: "b".into(),
             pid: 7,
+            state: "streaming".into(),
             flushed: Some(Lsn(standby)),
             replied_ms_ago: Some(replied_s * 1000),
             ..WalSender::default()
@@ -214,6 +260,24 @@ mod tests {
         assert!(is_lost(900, Some(at(10)), 11));
         assert!(is_lost(900, None, 12));
         assert!(!is_lost(950, None, 13));
+    }
+
+    #[test]
+    fn after_an_isolation_the_standbys_need_not_respond_at_the_same_moment() {
+        let mut tracker = Responsiveness::default();
+        let mut is_lost = |other, now_s| {
+            let mut primary = primary(900, 0);
+            primary.walsenders.push(WalSender {
+                pid: 8,
+                flushed: Some(Lsn(other)),
+                ..WalSender::default()
+            });
+            tracker.observe(&primary, at(now_s));
+            tracker.record_losses(&primary, Some(at(10)), at(now_s));
+            tracker.is_unresponsive(&primary.walsenders[0], Some(at(10)), at(now_s))
+        };
+        assert!(!is_lost(900, 10) && is_lost(900, 11));
+        assert!(!is_lost(1000, 12) && is_lost(1000, 13));
     }
 
     #[test]

@@ -14,11 +14,18 @@ pub enum Presence {
     /// The member key has expired within the grace period. All keys expire together after a DCS
     /// outage.
     SeenRecently,
-    /// The member key has been missing for longer. The member stays synchronous while it streams,
-    /// but is not newly chosen.
+    /// The member key has been missing for longer.
     Gone,
     /// The member key shows a state other than `running`.
     NotRunning,
+}
+
+impl Presence {
+    /// Any other member is not newly chosen. While it streams, it stays synchronous until another
+    /// standby can replace it.
+    pub(super) fn is_running(self) -> bool {
+        matches!(self, Self::Running | Self::SeenRecently)
+    }
 }
 
 /// A member and its last known tags.
@@ -83,8 +90,7 @@ pub struct SyncView {
     /// The proven standbys. [`ReadyMemory::observe`] must have been called with the same `names`
     /// and `rows`.
     pub ready: ReadyMemory,
-    /// PostgreSQL was promoted or started less than `loop_wait` ago. Listed standbys are given time
-    /// to connect, unless a replacement is already connected.
+    /// Listed standbys are given time to connect, unless a replacement is already connected.
     pub reconnect_grace: bool,
     /// The last leader, if it has handed over in a switchover.
     pub switched_over_from: Option<SyncName>,

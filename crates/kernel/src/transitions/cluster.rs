@@ -20,7 +20,7 @@ impl View {
             // A more recent read has already been applied.
             return;
         }
-        self.dcs_lost_since = None;
+        self.dcs_responded(now);
         // The DCS supersedes the positions exchanged in failsafe mode.
         (self.slots.leader_positions, self.slots.member_positions) = (None, BTreeMap::new());
         self.operation_read(&cluster, now);

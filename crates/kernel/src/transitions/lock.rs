@@ -12,11 +12,17 @@ use pgherd_types::{
 };
 
 impl View {
+    pub(super) fn dcs_responded(&mut self, now: Instant) {
+        if self.dcs_lost_since.take().is_some() {
+            self.outages.dcs_regained(now);
+        }
+    }
+
     /// Begins a term of leadership, and discards the state left from earlier terms.
     pub(super) fn leader_acquired(&mut self, grant: LeaseGrant, now: Instant) {
         response(&mut self.requests.acquire, now, true);
         self.requests.note_outcome(LOCK, None, now);
-        self.dcs_lost_since = None;
+        self.dcs_responded(now);
         self.leadership.acquired();
         self.leader_lease.clear();
         self.note_election();
@@ -130,7 +136,7 @@ impl View {
         response(&mut self.requests.renew, now, true);
         self.requests.note_outcome(LEASE, None, now);
         self.move_completed(now, true);
-        self.dcs_lost_since = None;
+        self.dcs_responded(now);
         if self
             .lease
             .current

@@ -38,6 +38,7 @@ impl View {
             .observed(&state, self.cluster.get().map(Arc::as_ref));
         let position = state.serving().and_then(|running| running.position());
         self.upstream.position_observed(position);
+        self.outages.postgres_observed(at);
         self.sync.observed(state.running(), at);
         self.unreplicated
             .observed(&state, self.sync.commits_wait_since());

@@ -1,5 +1,6 @@
 use super::super::testing::{key, row, streaming, view};
 use super::*;
+use crate::sync::Presence;
 use pgherd_types::StandbyNames;
 
 fn shown<'a>(names: impl IntoIterator<Item = &'a SyncName>) -> String {

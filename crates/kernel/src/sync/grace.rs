@@ -1,0 +1,50 @@
+//! How long commits wait for a missing standby that no other one can replace.
+//!
+//! Continuing without it gives up both durability and automatic failover, so that needs far stronger
+//! evidence than an exchange ([`super::silence`]). A standby that has requested its removal is not
+//! waited for.
+
+use super::view::{SyncView, may_be_chosen};
+use crate::View;
+use core::time::Duration;
+use pgherd_types::{Instant, SyncName};
+
+/// For a standby in the `sync` key. A shorter `ttl` or a longer `early_failover_timeout` replaces
+/// it, because each states how long a member may be unresponsive.
+const LAST_STANDBY_TIMEOUT: Duration = Duration::from_secs(10);
+/// For a standby that is not in the key yet, and may first need a rewind.
+pub(super) const NEW_STANDBY_TIMEOUT: Duration = Duration::from_secs(3);
+
+/// Is a synchronous standby missing that may still return?
+pub(super) fn applies(view: &View, planned: &SyncView, now: Instant) -> bool {
+    let is_awaited = |name: &SyncName| {
+        let mut rows = planned.rows.iter();
+        let streams = rows.any(|it| it.name == *name && it.lsn.is_some() && !it.unresponsive);
+        let is_wanted = planned.members.get(name).is_none_or(may_be_chosen);
+        is_wanted && !streams && deadline(view, planned, name).is_some_and(|it| now < it)
+    };
+    planned.chosen().iter().any(is_awaited)
+}
+
+fn deadline(view: &View, planned: &SyncView, name: &SyncName) -> Option<Instant> {
+    let settings = &view.settings;
+    let timeout = match planned.key.active() {
+        Some(key) if key.standbys.contains(name) => LAST_STANDBY_TIMEOUT
+            .min(settings.ttl)
+            .max(settings.early_failover_timeout),
+        _ => NEW_STANDBY_TIMEOUT,
+    };
+    let since = view
+        .sync
+        .responsiveness
+        .alive_at(name)
+        .or(view.sync.primary_since)?;
+    // The time begins again after this node's own outage, unless such outages keep recurring.
+    let resumed_at = view.outages.ended_at().unwrap_or(since);
+    let outage = resumed_at.since(since).min(settings.ttl);
+    // TCP doubles its retransmission timeout, so a connection can stay silent for as long again.
+    Some(since + outage + timeout.max(outage * 3 / 2))
+}
+
+#[cfg(test)]
+mod tests;

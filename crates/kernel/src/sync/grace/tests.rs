@@ -1,0 +1,104 @@
+use crate::Observation;
+use crate::sync::{SyncStep, next_step, testing::key};
+use crate::testing::*;
+use pgherd_types::*;
+use std::sync::Arc;
+use std::time::Duration;
+
+/// The only synchronous standby, `b`, is not connected.
+fn leader() -> Case {
+    primary()
+        .with_view(|view| view.settings.sync.mode = SyncMode::On)
+        .with_cluster(|cluster| cluster.sync = key(7, "a", 0, &["b"]))
+        .with_server(|server| (server.sync.names, server.sync.managed) = ("b".into(), true))
+}
+
+#[derive(Clone, Copy, PartialEq)]
+enum Leader {
+    Healthy,
+    Frozen,
+    WithoutDcs,
+}
+
+/// `state` describes the leader in each second.
+fn dropped_after_s(case: Case, state: impl Fn(u64) -> Leader) -> Option<u64> {
+    let (mut view, start) = case.build();
+    (0..100)
+        .filter(|it| state(*it) != Leader::Frozen)
+        .find(|second| {
+            let at = start.mono + Duration::from_secs(*second);
+            let now = Now { mono: at, ..start };
+            let postgres = PostgresState {
+                observed_at: at,
+                ..view.postgres.get().unwrap().as_ref().clone()
+            };
+            view.apply(Observation::Postgres(Arc::new(postgres)), now);
+            if state(*second) == Leader::WithoutDcs {
+                view.apply(Observation::DcsLost { since: at }, now);
+                return false;
+            }
+            let cluster = view.cluster.get().unwrap().clone();
+            view.apply(
+                Observation::Cluster {
+                    cluster,
+                    read_at: at,
+                },
+                now,
+            );
+            matches!(
+                next_step(&view.sync_view(at).unwrap()),
+                SyncStep::WriteKey(_)
+            )
+        })
+}
+
+#[test]
+fn the_last_standby_is_dropped_after_ten_seconds_or_the_configured_tolerance() {
+    let after = |case| dropped_after_s(case, |_| Leader::Healthy);
+    let seconds = Duration::from_secs;
+    assert_eq!(
+        after(leader().with_view(|it| it.settings.loop_wait = seconds(1))),
+        Some(10)
+    );
+    assert_eq!(
+        after(leader().with_view(|it| it.settings.ttl = seconds(5))),
+        Some(5)
+    );
+    assert_eq!(
+        after(leader().with_view(|it| it.settings.early_failover_timeout = seconds(15))),
+        Some(15)
+    );
+}
+
+#[test]
+fn a_standby_that_has_requested_its_removal_is_not_waited_for() {
+    let leaving =
+        leader().with_cluster(|it| it.members.get_mut(&"b".into()).unwrap().doc.tags.nosync = true);
+    assert_eq!(dropped_after_s(leaving, |_| Leader::Healthy), Some(0));
+}
+
+#[test]
+fn the_leaders_own_outage_is_not_counted() {
+    for outage in [Leader::Frozen, Leader::WithoutDcs] {
+        let after = |end| {
+            dropped_after_s(leader(), |second| {
+                if (1..end).contains(&second) {
+                    outage
+                } else {
+                    Leader::Healthy
+                }
+            })
+        };
+        assert_eq!(after(4), Some(14));
+        assert_eq!(after(14), Some(35), "TCP retransmits after 25 s");
+    }
+}
+
+#[test]
+fn recurring_outages_do_not_block_commits_forever() {
+    let flapping = |second| match second % 4 {
+        0 => Leader::WithoutDcs,
+        _ => Leader::Healthy,
+    };
+    assert_eq!(dropped_after_s(leader(), flapping), Some(75));
+}
