@@ -12,6 +12,9 @@
 //! queried every second instead, and must have all WAL that the connection has acknowledged. The
 //! member key is the weakest evidence, and never overrules the agent or PostgreSQL.
 //!
+//! A query that fails while the connection is stalled too indicates a network outage, not another
+//! receiver, and a stalled connection acknowledges nothing.
+//!
 //! A foreign WAL receiver that connects under a member's name may have acknowledged commits in
 //! place of any listed standby. The leader reduces the key to itself, removes the name from the
 //! parameter, and requires new proofs from the other standbys.
@@ -94,6 +97,10 @@ struct Claim {
     server: Option<ServerReport>,
     /// The last query of the member's PostgreSQL.
     query: Option<ServerQuery>,
+    /// Since when the connection has lacked WAL without making progress.
+    behind_since: Option<Instant>,
+    /// When that had last lasted too long for WAL in transit.
+    stalled_at: Option<Instant>,
 }
 
 #[derive(Copy, Clone, Debug)]
@@ -135,10 +142,7 @@ impl Identities {
             };
             let known = before.get(&connection.name).is_some_and(is_same);
             let claim = match known.then(|| before.remove(&connection.name)).flatten() {
-                Some(claim) => Claim {
-                    connection: connection.clone(),
-                    ..claim
-                },
+                Some(claim) => claim.observed(connection, position, at),
                 None => Claim {
                     connection: connection.clone(),
                     contested,
@@ -149,6 +153,8 @@ impl Identities {
                     attempts: None,
                     server: None,
                     query: None,
+                    behind_since: None,
+                    stalled_at: None,
                 },
             };
             self.claims.insert(connection.name.clone(), claim);
@@ -296,6 +302,7 @@ impl Identities {
         };
         query.is_pending = false;
         claim.server = Some(match position {
+            None if claim.stalled_at >= Some(sent_at.minus(SERVER_QUERY_INTERVAL)) => return,
             None => ServerReport::Unavailable,
             Some(position) if position < query.acknowledged => ServerReport::Behind,
             Some(position) if position > claim.wal_at_connect => ServerReport::Receives,
@@ -305,6 +312,23 @@ impl Identities {
 }
 
 impl Claim {
+    fn observed(self, connection: &Connection, position: Lsn, at: Instant) -> Self {
+        let acknowledged = connection.acknowledged;
+        let since = self
+            .behind_since
+            .filter(|_| acknowledged == self.connection.acknowledged);
+        let is_stalled = since.is_some_and(|since| at >= since + SERVER_QUERY_DELAY);
+        Self {
+            connection: connection.clone(),
+            behind_since: (acknowledged < position).then(|| since.unwrap_or(at)),
+            stalled_at: is_stalled.then_some(at).or(self.stalled_at),
+            server: self
+                .server
+                .filter(|it| !is_stalled || *it != ServerReport::Unavailable),
+            ..self
+        }
+    }
+
     fn is_confirmed(&self) -> bool {
         self.agent == Some(AgentReport::Confirms)
     }

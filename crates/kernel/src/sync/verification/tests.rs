@@ -14,6 +14,8 @@ struct Leader {
     view: View,
     postgres: PostgresState,
     now: Now,
+    /// The receiver acknowledges nothing beyond this position.
+    stalled_at: Option<Lsn>,
 }
 
 impl Leader {
@@ -39,6 +41,7 @@ impl Leader {
             view,
             postgres,
             now,
+            stalled_at: None,
         }
     }
 
@@ -47,7 +50,7 @@ impl Leader {
         let Server::Running(server) = &mut self.postgres.server else {
             panic!("PostgreSQL is not running");
         };
-        let flushed = Some(server.flushed);
+        let flushed = self.stalled_at.or(Some(server.flushed));
         let walsender = |pid: &u32| WalSender {
             application_name: "c".into(),
             state: "streaming".into(),
@@ -317,4 +320,18 @@ fn a_health_check_from_before_the_connection_confirms_nothing() {
         .receives(streams_from("a"))
         .observes(&[7]);
     assert!(!leader.is_verified() && !leader.excludes_member());
+}
+
+#[test]
+fn a_network_outage_during_the_verification_does_not_exclude_the_member() {
+    let mut leader = Leader::new(SyncMode::On);
+    leader.stalled_at = Some(Lsn(1));
+    leader.observes(&[7]).probes(silent()).observes(&[7]);
+    assert!(!leader.queries(None).queries(None).excludes_member());
+    leader.stalled_at = None;
+    assert!(!leader.queries(None).excludes_member());
+    assert!(
+        leader.queries(None).excludes_member(),
+        "only the receiver responds"
+    );
 }
