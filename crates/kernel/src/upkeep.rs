@@ -701,6 +701,7 @@ fn is_awaited(written: &MemberDoc, doc: &MemberDoc) -> bool {
         || written.heartbeat != doc.heartbeat
         || written.failsafe_ack != doc.failsafe_ack
         || written.failsafe_releases != doc.failsafe_releases
+        || written.shutting_down != doc.shutting_down
         || written.poolers != doc.poolers
         || written.operation != doc.operation
 }

@@ -180,6 +180,8 @@ pub struct MemberDoc {
     pub commits_wait: bool,
     /// pgherd extension: after a rollback of the DCS, the member does not use a restored lock.
     pub detects_rollback: bool,
+    /// pgherd extension: the agent is stopping PostgreSQL in order to exit.
+    pub shutting_down: bool,
     /// pgherd extension: the member's replication slot. The default is [`MemberName::slot_name`].
     pub slot: Option<String>,
     /// pgherd extension: the fingerprints of the certificates that the REST API may present. There

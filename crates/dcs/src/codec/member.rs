@@ -126,6 +126,7 @@ fn fields(document: &Fields<'_>, faults: &mut Faults) -> MemberDoc {
             .and_then(|releases| Deserialize::deserialize(releases).ok())
             .unwrap_or_default(),
         commits_wait: is_true("pgherd_commits_wait"),
+        shutting_down: is_true("pgherd_shutting_down"),
         detects_rollback: is_true("pgherd_detects_rollback"),
         certificates: certificates(document.get("pgherd_certificates")),
         poolers: poolers(document, faults),
@@ -313,6 +314,10 @@ pub fn encode_member(doc: &MemberDoc) -> Vec<u8> {
     put(
         "pgherd_detects_rollback",
         doc.detects_rollback.then_some(Value::Bool(true)),
+    );
+    put(
+        "pgherd_shutting_down",
+        doc.shutting_down.then_some(Value::Bool(true)),
     );
     put(
         "pgherd_replay_held_up",

@@ -39,6 +39,7 @@ fn full_member() -> MemberDoc {
         ineligible: None,
         commits_wait: false,
         detects_rollback: false,
+        shutting_down: false,
         supports_challenges: false,
         heartbeat: None,
         failsafe_hold: false,

@@ -8,6 +8,8 @@
 //! - The members are those in the `failsafe` key. A member that is not listed does not stand for
 //!   election. A member whose own key has expired stays listed for `ttl + loop_wait`: after an
 //!   outage all keys expire together, and the leader must not forget a potential candidate.
+//! - A member that stops cleanly is removed at once, because the DCS may lose its quorum with that
+//!   machine. A leader that is stopping too removes no member, so that any can be elected later.
 //! - If the last write of the `failsafe` key is unconfirmed, the leader needs acknowledgements from
 //!   the members of both versions.
 //! - A member writes its acknowledgement to disk (`failsafe_acks` in the state directory) before it
@@ -73,6 +75,7 @@ pub fn members(view: &View, cluster: &Cluster, now: Instant) -> Topology {
         .peers
         .last_seen()
         .filter(|(_, at)| now < *at + view.settings.ttl + view.settings.loop_wait)
+        .filter(|(name, _)| !view.peers.has_left(name) || view.shutdown.is_some())
         .filter_map(|(name, _)| Some((name.clone(), view.peers.api_url(name)?.clone())))
         .collect();
     let key = cluster.sync.active().filter(|_| !view.me.unique_names);

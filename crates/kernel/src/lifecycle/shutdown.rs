@@ -4,15 +4,19 @@
 
 use crate::leader::archiving::archiving;
 use crate::poolers::pause::{Pausing, pause_first};
+use crate::state::failsafe::listed_members;
 use crate::steps::release_once;
 use crate::sync::duty;
 use crate::verdict::Verdict;
 use crate::{Action, LeaderLock, Reason, View, poolers, status};
 use core::time::Duration;
-use pgherd_types::{Instant, Operation, Server, ServerPhase, StatusKey, StopMode};
+use pgherd_types::{Instant, Member, Operation, Server, ServerPhase, StatusKey, StopMode};
 
 /// How long publishing the state `stopped` in the member key may delay the exit.
 const FINAL_STATUS_TIMEOUT: Duration = Duration::from_secs(2);
+
+/// For a former leader, this includes the promotion of its successor.
+const FAILSAFE_REMOVAL_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// The least time that a former leader with poolers waits for another member to acquire the lock.
 const ELECTION_TIMEOUT_MIN: Duration = Duration::from_secs(5);
@@ -87,6 +91,10 @@ pub fn shut_down(view: &View, now: Instant) -> Verdict {
         let step = "waiting for the next leader to resume PgBouncer clients";
         return Verdict::hold_until(Reason::ShuttingDown { step }, until);
     }
+    if let Some(until) = awaits_failsafe_removal(view).filter(|until| now < *until) {
+        let step = "waiting for the leader to remove this member from the failsafe key";
+        return Verdict::hold_until(Reason::ShuttingDown { step }, until);
+    }
     if final_status_pending(view, now) {
         return Verdict::hold_until(
             Reason::ShuttingDown {
@@ -140,8 +148,32 @@ fn clients_wait_until(view: &View, now: Instant) -> Option<Instant> {
     } else {
         return None;
     };
-    let stopped_at = view.ended.as_ref().map(|it| it.at).max(view.shutdown)?;
-    Some(stopped_at + timeout).filter(|until| now < *until)
+    Some(stopped_at(view)? + timeout).filter(|until| now < *until)
+}
+
+/// The machine may also run a member of the DCS. If the quorum is lost with it, the primary can
+/// continue only if it needs no failsafe acknowledgement from here.
+fn awaits_failsafe_removal(view: &View) -> Option<Instant> {
+    let cluster = view
+        .cluster
+        .get()
+        .filter(|_| view.dcs_lost_since.is_none())?;
+    listed_members(&view.settings, cluster)?.get(&view.me.name)?;
+    let stays =
+        |it: &&Member| it.name != view.me.name && it.doc.pgherd.is_some() && !it.doc.shutting_down;
+    let mut others = cluster.members.values().filter(stays);
+    // Strict mode keeps its last standby in both keys, and commits wait for it to restart.
+    let is_needed = view.settings.sync.strict && others.clone().count() < 2;
+    let is_expected = match cluster.leader.as_ref().filter(|it| it.name != view.me.name) {
+        Some(leader) => others.any(|it| it.name == leader.name),
+        None => view.leadership.has_released() && others.any(|it| it.doc.tags.allows_promotion()),
+    };
+    let until = stopped_at(view)? + FAILSAFE_REMOVAL_TIMEOUT;
+    (is_expected && !is_needed && view.settings.standby_cluster.is_none()).then_some(until)
+}
+
+fn stopped_at(view: &View) -> Option<Instant> {
+    view.ended.as_ref().map(|it| it.at).max(view.shutdown)
 }
 
 fn failed_to_stop(view: &View) -> bool {
@@ -164,12 +196,7 @@ fn last_position(view: &View) -> Option<StatusKey> {
 /// The member key does not show `stopped` yet, the DCS is reachable, and the timeout has not
 /// elapsed.
 fn final_status_pending(view: &View, now: Instant) -> bool {
-    let deadline = view
-        .ended
-        .as_ref()
-        .map(|e| e.at)
-        .max(view.shutdown)
-        .map(|at| at + FINAL_STATUS_TIMEOUT);
+    let deadline = stopped_at(view).map(|at| at + FINAL_STATUS_TIMEOUT);
     let is_published = view
         .requests
         .published_member()
@@ -202,6 +229,37 @@ mod tests {
             matches!(decision.role, Action::Release(Some(status)) if status.optime == Lsn(900))
         );
         check(shutting_down(replica()), "Stop Fast", "ShuttingDown");
+    }
+
+    #[test]
+    fn a_member_leaves_the_failsafe_key_before_it_exits() {
+        let waits = |listed: &[&str], leader_stops| {
+            let case = replica().stopped().with_cluster(|cluster| {
+                cluster.failsafe = Some(
+                    listed
+                        .iter()
+                        .map(|it| ((*it).into(), String::new()))
+                        .collect(),
+                );
+                let leader = &mut cluster.members.get_mut(&"b".into()).unwrap().doc;
+                (leader.pgherd, leader.shutting_down) = (Some("1".into()), leader_stops);
+            });
+            let case = shutting_down(case).with_view(|it| it.settings.failsafe_mode = true);
+            super::awaits_failsafe_removal(&case.build().0).is_some()
+        };
+        assert!(waits(&["a", "b"], false));
+        assert!(!waits(&["b"], false) && !waits(&["a", "b"], true));
+
+        let is_listed = |leader: Case| {
+            let (view, now) = leader
+                .with_cluster(|it| {
+                    it.members.get_mut(&"b".into()).unwrap().doc.shutting_down = true
+                })
+                .build();
+            crate::leader::failsafe::members(&view, view.cluster.get().unwrap(), now.mono)
+                .contains_key(&"b".into())
+        };
+        assert!(!is_listed(primary()) && is_listed(shutting_down(primary())));
     }
 
     #[test]

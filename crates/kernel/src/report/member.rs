@@ -99,6 +99,7 @@ pub(crate) fn member_doc(view: &View, verdict: &Verdict, now: Instant) -> Option
         failsafe_ack: None,
         failsafe_releases: Default::default(),
         detects_rollback: true,
+        shutting_down: view.shutdown.is_some() && !view.settings.pause,
         commits_wait: view.settings.sync_mode() != SyncMode::Off && view.server.commits_wait(),
         slot: Some(view.me.slot_name()),
         certificates: view.me.certificates.clone(),

@@ -27,6 +27,7 @@ struct Peer {
     /// The last timeline in its member key, and when that was first read.
     published_on: Option<(Timeline, Instant)>,
     seen_at: Instant,
+    shutting_down: bool,
 }
 
 #[derive(Clone, Debug, Default)]
@@ -63,6 +64,11 @@ impl Peers {
 
     pub fn api_url(&self, name: &MemberName) -> Option<&String> {
         self.known.get(name)?.api_url.as_ref()
+    }
+
+    /// Whether the member has announced a clean stop, and has not started since.
+    pub fn has_left(&self, name: &MemberName) -> bool {
+        self.known.get(name).is_some_and(|peer| peer.shutting_down)
     }
 
     pub fn site(&self, name: &MemberName) -> Option<&str> {
@@ -109,7 +115,7 @@ impl Peers {
 
     pub fn member_read(&mut self, member: &Member, now: Instant) {
         let peer = self.known.entry(member.name.clone()).or_default();
-        peer.seen_at = now;
+        (peer.seen_at, peer.shutting_down) = (now, member.doc.shutting_down);
         peer.site.clone_from(&member.doc.site);
         if let Some(timeline) = member.doc.timeline {
             let known = peer.published_on.filter(|(on, _)| *on == timeline);
