@@ -15,6 +15,8 @@ pub struct Metrics {
     leader: Option<MemberName>,
     /// A switchover, failover or revert was requested since this leader was elected.
     was_requested: bool,
+    /// That leader has announced a clean stop.
+    leader_has_left: bool,
     fenced: bool,
     sync_waits: SyncWaits,
 }
@@ -27,6 +29,14 @@ impl Metrics {
                 self.counts.readings.add(now.mono.since(*read_at));
                 let awaits_revert =
                     cluster.is_reverting() && self.leader.as_ref() != kept_standby(cluster);
+                if let Some(last) = self.leader.as_ref().and_then(|it| cluster.members.get(it)) {
+                    // Its agent may restart before the election has ended.
+                    self.leader_has_left = last.doc.shutting_down
+                        || (self.leader_has_left
+                            && cluster
+                                .leader_member()
+                                .is_none_or(|it| it.name != last.name));
+                }
                 self.was_requested |= cluster.manual().is_some() || awaits_revert;
                 if let Some(leader) = &cluster.leader {
                     self.led_by(&leader.name);
@@ -58,14 +68,14 @@ impl Metrics {
         }
         // the first leader that this agent sees is not a change
         if self.leader.replace(leader.clone()).is_some() {
-            let count = if self.was_requested {
+            let count = if self.was_requested || self.leader_has_left {
                 &mut self.counts.planned_leader_changes
             } else {
                 &mut self.counts.failovers
             };
             *count += 1;
         }
-        self.was_requested = false;
+        (self.was_requested, self.leader_has_left) = (false, false);
     }
 
     pub fn decided(&mut self, is_fencing: bool) {

@@ -7,6 +7,7 @@
 
 use crate::View;
 use alloc::vec::Vec;
+use pgherd_types::postgres::ControlState;
 use pgherd_types::{Cluster, ControlData, RunningServer, StatusKey, Timeline};
 
 /// How many timelines each list in the key holds.
@@ -63,6 +64,17 @@ pub(crate) fn of_stopped(view: &View, published: &StatusKey, control: &ControlDa
         published_by,
         padding: view.server.wal_padding(),
         ..published.clone()
+    }
+}
+
+/// The status that is written when the lock is released. After a clean shutdown of the primary, it
+/// states that no WAL follows its position.
+pub(crate) fn of_release(view: &View, published: &StatusKey, control: &ControlData) -> StatusKey {
+    let status = of_stopped(view, published, control);
+    let is_final = control.state == ControlState::ShutDown;
+    StatusKey {
+        ended_on: is_final.then(|| control.wal_timeline()),
+        ..status
     }
 }
 

@@ -12,6 +12,8 @@ pub const FAILOVERS_MAX: usize = 16;
 #[serde(rename_all = "snake_case")]
 pub enum FailoverCause {
     Switchover,
+    /// The leader's agent has handed over in order to exit.
+    Shutdown,
     ManualFailover,
     LeaseExpired,
     EarlyFailover,
@@ -25,12 +27,16 @@ pub enum FailoverCause {
 impl FailoverCause {
     /// An operator has requested the change.
     pub const fn is_planned(self) -> bool {
-        matches!(self, Self::Switchover | Self::ManualFailover)
+        matches!(
+            self,
+            Self::Switchover | Self::Shutdown | Self::ManualFailover
+        )
     }
 
     pub const fn text(self) -> &'static str {
         match self {
             Self::Switchover => "a switchover was requested",
+            Self::Shutdown => "the leader's service was stopped",
             Self::ManualFailover => "a manual failover was requested",
             Self::LeaseExpired => "the leader's lease expired",
             Self::EarlyFailover => {
@@ -109,7 +115,7 @@ fn seconds(ms: Option<u64>) -> String {
 impl fmt::Display for FailoverSummary {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let (kind, first_phase) = match self.cause {
-            FailoverCause::Switchover => ("switchover", "shutdown"),
+            FailoverCause::Switchover | FailoverCause::Shutdown => ("switchover", "shutdown"),
             _ => ("failover", "detection"),
         };
         let (former, leader, timeline) = (&self.former, &self.leader, self.timeline);

@@ -82,6 +82,7 @@ fn leader(
         let asked_for = after.manual().is_some() || before.is_reverting() || after.is_reverting();
         let mut data = json!({"leader": was.as_str(), "asked_for": asked_for});
         if let Some(loss) = status.leader_loss.as_ref().filter(|it| it.leader == *was) {
+            data["asked_for"] = (asked_for || loss.cause.is_planned()).into();
             data["cause"] = json!(loss.cause);
             data["cause_text"] = loss.cause.text().into();
         }

@@ -51,7 +51,7 @@ pub fn archiving(view: &View, running: &RunningOperation, now: Instant) -> Optio
                 CandidateSearch::Able(_) => release_once(
                     view,
                     now,
-                    Some(status::of_stopped(view, &cluster.status, control)),
+                    Some(status::of_release(view, &cluster.status, control)),
                     reason,
                 ),
                 CandidateSearch::Probing(step) => Verdict { reason, ..*step },

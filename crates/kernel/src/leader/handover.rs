@@ -121,7 +121,7 @@ fn await_successor(
     };
     match successor(view, cluster, control, &search, now) {
         CandidateSearch::Able(_) => {
-            let status = final_status(view, cluster, control);
+            let status = status::of_release(view, &cluster.status, control);
             release_once(view, now, Some(status), reason)
                 .with_update_on_release(ViewUpdate::StepsDown)
         }
@@ -220,14 +220,6 @@ pub(crate) fn probe_again(
         CandidateSearch::Able(_) | CandidateSearch::NoCandidate(_) => {
             Verdict::hold_until(reason, now + search.interval)
         }
-    }
-}
-
-/// The status that is written when the lock is released: no WAL follows its position.
-fn final_status(view: &View, cluster: &Cluster, control: &ControlData) -> StatusKey {
-    StatusKey {
-        ended_on: Some(control.wal_timeline()),
-        ..status::of_stopped(view, &cluster.status, control)
     }
 }
 

@@ -37,9 +37,12 @@ pub fn return_after_failover(view: &View, cluster: &Cluster, now: Instant) -> Op
     let change = &view.leader_change;
     let (failover, loss) = (change.summary.as_ref()?, change.loss.as_ref()?);
     let site = view.peers.site(&failover.former)?;
-    let is_failure = matches!(
+    let is_involuntary = matches!(
         failover.cause,
-        FailoverCause::LeaseExpired | FailoverCause::EarlyFailover | FailoverCause::SteppedDown
+        FailoverCause::LeaseExpired
+            | FailoverCause::EarlyFailover
+            | FailoverCause::SteppedDown
+            | FailoverCause::Shutdown
     );
     // This includes the request that is made here, even after it has been refused.
     let was_requested = view.history.request_seen_at() >= Some(loss.noticed_at);
@@ -50,7 +53,7 @@ pub fn return_after_failover(view: &View, cluster: &Cluster, now: Instant) -> Op
         && cluster.operation.is_none();
     let has_left_site = view.me.site.as_deref().is_some_and(|own| own != site);
     let is_recent = now < loss.noticed_at + RETURN_TIMEOUT;
-    if !(is_failure && has_left_site && is_recent && is_steady) || was_requested {
+    if !(is_involuntary && has_left_site && is_recent && is_steady) || was_requested {
         return None;
     }
     let is_ready = |member: &&Member| {

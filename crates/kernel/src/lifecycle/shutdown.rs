@@ -190,7 +190,7 @@ fn last_position(view: &View) -> Option<StatusKey> {
         .get()
         .map(|c| c.status.clone())
         .unwrap_or_default();
-    Some(status::of_stopped(view, &known, control))
+    Some(status::of_release(view, &known, control))
 }
 
 /// The member key does not show `stopped` yet, the DCS is reachable, and the timeout has not

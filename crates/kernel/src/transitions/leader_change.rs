@@ -166,6 +166,7 @@ fn cause(
     // Patroni writes no end marker. On ZooKeeper it releases the lock by closing its session.
     let is_patroni_switchover = last_known.is_some_and(|it| it.doc.pgherd.is_none())
         && request.is_some_and(|it| it.kind() == HandoverKind::Switchover);
+    let is_shutdown = last_known.is_some_and(|it| it.doc.shutting_down);
     let has_released =
         was_handed_over || (key.name == view.me.name && view.leadership.has_released());
     if !has_released && !is_patroni_switchover {
@@ -185,6 +186,7 @@ fn cause(
     match request.map(FailoverKey::kind) {
         Some(HandoverKind::Switchover) => FailoverCause::Switchover,
         Some(_) => FailoverCause::ManualFailover,
+        None if is_shutdown => FailoverCause::Shutdown,
         // This node has missed the reads that showed the request, if there was one.
         None if is_replaced => FailoverCause::Unknown,
         None if has_released || !was_serving => FailoverCause::SteppedDown,

@@ -286,3 +286,18 @@ fn a_switchover_from_patroni_is_not_reported_as_a_vanished_lock() {
         switchover(cluster);
     }));
 }
+
+#[test]
+fn a_stop_of_the_leaders_service_is_a_switchover() {
+    let mut standby = Standby::with_lease_left(25);
+    standby.reads(10, |it| leader(it).shutting_down = true);
+    standby.reads(100, |it| {
+        (it.leader, it.status.ended_on) = (None, Some(Timeline(1)))
+    });
+    assert!(standby.cause().is_planned());
+    let text = standby.is_promoted(PUBLISHED, 2).to_string();
+    assert!(
+        text.starts_with("switchover from b to a") && text.ends_with("no WAL was lost"),
+        "{text}"
+    );
+}
