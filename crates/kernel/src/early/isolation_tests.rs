@@ -280,10 +280,9 @@ fn a_stopped_primary_clears_the_sync_key_before_it_accepts_writes_again() {
     let reason = decide(&node.view, node.now).reason;
     assert_eq!(reason, crate::Reason::StartingReadOnlyWithLock);
 
-    let blocked = StandbyNames::blocked(SyncKind::First).to_string();
     node.observe(Server::Running(RunningServer {
         sync: SyncReport {
-            names: blocked,
+            names: "1 (b,c)".into(),
             ..sync_report()
         },
         streaming: false,

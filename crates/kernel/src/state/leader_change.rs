@@ -1,8 +1,8 @@
 //! The facts from which a failover is reported. The only decisions that depend on them concern
-//! sites ([`crate::leader::sites`]).
+//! sites ([`crate::leader::sites`]) and the first synchronous standbys.
 
 use alloc::collections::BTreeSet;
-use pgherd_types::{FailoverSummary, Instant, LeaderLoss, Lsn, MemberName, Timeline};
+use pgherd_types::{FailoverSummary, Instant, LeaderLoss, Lsn, MemberName, SyncNames, Timeline};
 
 #[derive(Clone, Debug, Default)]
 pub struct LeaderChange {
@@ -16,6 +16,8 @@ pub struct LeaderChange {
     pub elected_at: Option<Instant>,
     /// The members that responded when this node last probed them without holding the lock.
     pub survivors: BTreeSet<MemberName>,
+    /// The members that were known to be alive at this node's last promotion, and stream WAL.
+    pub expected_standbys: SyncNames,
     /// The promotion that began this node's current term as the leader.
     pub summary: Option<FailoverSummary>,
 }

@@ -198,7 +198,8 @@ fn pick(view: &SyncView, candidates: &[Candidate<'_>]) -> (SyncNames, usize) {
     let (mode, mut wanted) = (view.settings.mode, view.settings.wanted());
     let is_preferred = |it: &Candidate<'_>| view.site_prefers(&it.row.name);
     let available = || candidates.iter().filter(|it| it.may_be_chosen());
-    if mode == SyncMode::Off || (view.awaits_former_primary() && !available().any(is_preferred)) {
+    if mode == SyncMode::Off || (view.awaits_preferred_standby() && !available().any(is_preferred))
+    {
         return (SyncNames::new(), wanted);
     }
     let mut picked: Vec<&Candidate<'_>> = Vec::new();

@@ -6,8 +6,7 @@ use crate::View;
 use alloc::collections::BTreeMap;
 use core::time::Duration;
 use pgherd_types::{
-    Cluster, FailoverCause, Instant, MemberName, StandbyNames, SyncKey, SyncMode, SyncName,
-    SyncSeen, SyncSettings,
+    Cluster, Instant, StandbyNames, SyncKey, SyncName, SyncNames, SyncSeen, SyncSettings,
 };
 
 /// A standby that requests its removal is released after this time even without a replacement,
@@ -51,18 +50,12 @@ impl View {
             position: running.position().unwrap_or_default(),
             ready: memory.ready.clone(),
             reconnect_grace: false,
-            switched_over_from: (self.leader_change.loss.as_ref())
-                .filter(|loss| loss.cause == FailoverCause::Switchover)
-                .map(|loss| SyncName::from(&loss.leader)),
+            expected: match memory.primary_since {
+                Some(since) if now >= since + grace::NEW_STANDBY_TIMEOUT => SyncNames::new(),
+                _ => self.leader_change.expected_standbys.clone(),
+            },
             no_commits_yet: running.in_recovery,
         };
-        // Mode `on` promotes without waiting for the former members of the key, unless it is strict.
-        if running.in_recovery
-            && (planned.settings.mode, planned.settings.strict) == (SyncMode::Quorum, false)
-            && self.is_sole_survivor(cluster)
-        {
-            planned.settings.mode = SyncMode::On;
-        }
         planned.reconnect_grace =
             grace::applies(self, &planned, now) || self.expects_replacement(&planned, now);
         Some(planned)
@@ -86,20 +79,6 @@ impl View {
             },
             other => other.clone(),
         }
-    }
-
-    /// After an early failover, the `sync` key may list no standby but the failed primary.
-    fn is_sole_survivor(&self, cluster: &Cluster) -> bool {
-        let is_listed = |name: &MemberName| {
-            cluster
-                .sync
-                .active()
-                .is_some_and(|key| key.standbys.contains(&SyncName::from(name)))
-        };
-        let mut listed = cluster.members.values().filter(|it| is_listed(&it.name));
-        self.leadership.took_over_on().is_some()
-            && cluster.members.values().any(|it| cluster.is_deposed(it))
-            && listed.all(|it| cluster.is_deposed(it))
     }
 
     /// A synchronous standby that requests its removal is kept briefly if a replacement is expected

@@ -5,12 +5,11 @@
 //! writes it one cycle later. Comparing the revision on which the election was based stops a second
 //! candidate, and a returning old leader no longer finds a key that lets it win alone. This is safe
 //! for three reasons: this node won under the old key, so it has every acknowledged commit; the new
-//! key guarantees exactly what the old one did about the other members, less those that
-//! `synchronous_cross_site` excludes; and PostgreSQL waits for as many of them as that guarantee
-//! requires.
+//! key guarantees no more than the old one did about the other members; and PostgreSQL waits for as
+//! many of them as that guarantee requires.
 //!
-//! With `prefer_remote` or `remote_only`, the only voter after a switchover between sites is the
-//! former primary, which has every commit.
+//! The first commits wait for a standby whenever one is known to be alive, and for one in a
+//! preferred site if possible. [`super::grace`] limits that wait, except in strict mode.
 
 use super::plan::{
     SyncStep, Waiting, guarantee, invalidate_in_doubt_write, key_write, names_of, switched_off,
@@ -49,37 +48,44 @@ fn initial_state(
     view: &SyncView,
     old: &QuorumGuarantee<SyncName>,
 ) -> (StandbyNames, usize, SyncNames) {
-    let mode = view.settings.mode;
-    // The key names that member as its leader until it is rewritten, and then as its only voter.
-    let has_all_commits = |former: &&SyncName| {
-        old.leader.as_ref() == Some(former) || (old.quorum == 0 && old.voters.contains(former))
-    };
-    if let Some(former) = view.remote_former_primary().filter(has_all_commits) {
-        let voters = SyncNames::from([former.clone()]);
-        return (names_of(mode, Waits::of(1, voters.clone())), 0, voters);
-    }
-    let others: SyncNames = old
-        .voters
-        .iter()
-        .chain(&old.leader)
+    let (mode, strict) = (view.settings.mode, view.settings.strict);
+    let is_preferred = |name: &SyncName| view.site_prefers(name);
+    let has_preferred = view.expected_standbys().any(is_preferred);
+    let is_suitable = |name: &SyncName| is_preferred(name) || !has_preferred;
+    let expected: SyncNames = view
+        .expected_standbys()
+        .filter(|it| is_suitable(it))
+        .cloned()
+        .collect();
+    let members = old.voters.iter().chain(&old.leader);
+    let others: SyncNames = members
         .filter(|name| **name != view.me && view.site_allows(name))
         .cloned()
         .collect();
-    // This node is no longer a voter, but a commit also needs one acknowledgement less.
-    let number = others.len().saturating_sub(old.quorum);
-    match (mode, view.settings.strict) {
-        (SyncMode::Quorum, _) if number > 0 => (
-            names_of(mode, Waits::of(number, others.clone())),
-            old.quorum,
-            others,
-        ),
-        (SyncMode::On | SyncMode::Off, true) if number > 0 && old.quorum == 0 => {
-            (names_of(mode, Waits::of(number, others.clone())), 0, others)
-        }
-        // The old key guarantees nothing about any single standby.
-        (_, true) => (names_of(mode, Waits::blocked()), 0, SyncNames::new()),
-        (_, false) => (StandbyNames::none(), 0, SyncNames::new()),
+    let guaranteeing = |quorum, voters: SyncNames| {
+        let waits = Waits::of(voters.len() - quorum, voters.clone());
+        (names_of(mode, waits), quorum, voters)
+    };
+
+    // This node and the former leader swap places in the old key.
+    let can_swap = match mode {
+        SyncMode::Quorum => strict || !others.is_disjoint(&expected),
+        SyncMode::On | SyncMode::Off => strict && old.quorum == 0,
+    };
+    if can_swap && old.quorum < others.len() && others.iter().all(is_suitable) {
+        return guaranteeing(old.quorum, others);
     }
+    let mut current = &others & &expected;
+    current.retain(|name| old.quorum == 0 || old.leader.as_ref() == Some(name));
+    if !current.is_empty() {
+        return guaranteeing(0, current);
+    }
+    // No expected standby is known to have every commit.
+    let waits = match expected.is_empty() && strict {
+        true => Waits::blocked(),
+        false => Waits::of(1, expected),
+    };
+    (names_of(mode, waits), 0, SyncNames::new())
 }
 
 #[cfg(test)]
@@ -124,7 +130,15 @@ mod tests {
     }
 
     fn promoted(mode: SyncMode, strict: bool, key: SyncSeen) -> Vec<String> {
+        promoted_beside(&[], mode, strict, key)
+    }
+
+    fn promoted_beside(alive: &[&str], mode: SyncMode, strict: bool, key: SyncSeen) -> Vec<String> {
         let mut view = view("b", mode);
+        for name in alive {
+            view.members.entry((*name).into()).or_default();
+            view.expected.insert((*name).into());
+        }
         (view.settings.strict, view.key, view.names) =
             (strict, key, Some(StandbyNames::read("old")));
         play(view)
@@ -132,7 +146,7 @@ mod tests {
 
     #[test]
     fn quorum() {
-        let of = |key| promoted(SyncMode::Quorum, false, key);
+        let of = |key| promoted_beside(&["a"], SyncMode::Quorum, false, key);
         assert_eq!(
             of(key(4, "a", 1, &["b", "c"])),
             ["names ANY 1 (a,c)", "key b 1 a,c"]
@@ -148,10 +162,11 @@ mod tests {
             ["names ANY 1 (a,c)"],
             "the key already names this node"
         );
+        let of = |key| promoted(SyncMode::Quorum, false, key);
         assert_eq!(
-            of(key(4, "a", 3, &["b", "c"])),
+            of(key(4, "a", 0, &["b"])),
             ["names ", "key b 0 "],
-            "the old key guarantees nothing"
+            "no standby has survived"
         );
         assert_eq!(of(SyncSeen::Absent), ["names ", "key b 0 "]);
         assert_eq!(
@@ -182,6 +197,14 @@ mod tests {
             promoted(SyncMode::On, true, key(4, "a", 1, &["b", "c"])),
             [blocked.as_str(), "key b 0 "]
         );
+    }
+
+    #[test]
+    fn the_first_commits_wait_for_a_standby_that_is_alive() {
+        let beside =
+            |alive: &[_]| promoted_beside(alive, SyncMode::On, false, key(4, "a", 0, &["b"]));
+        assert_eq!(beside(&["c"]), ["names c", "key b 0 "]);
+        assert_eq!(beside(&["a", "c"]), ["names a", "key b 0 a"]);
     }
 
     #[test]

@@ -1,7 +1,7 @@
 //! Applies `synchronous_cross_site` to the choice of synchronous standbys. It only restricts and
 //! orders them, so the quorum guarantee does not depend on sites.
 
-use super::view::{SyncView, may_be_chosen};
+use super::view::SyncView;
 use alloc::collections::BTreeMap;
 use alloc::vec::Vec;
 use pgherd_types::{CrossSite, SyncName};
@@ -21,26 +21,10 @@ impl SyncView {
         mode.prefers(self.site.as_deref(), self.site_of(name))
     }
 
-    /// The former primary of a switchover, if it is a standby that keeps commits in two sites. It
-    /// has every commit and is about to connect, unlike one that has failed.
-    pub(super) fn remote_former_primary(&self) -> Option<&SyncName> {
-        let is_wanted = matches!(
-            self.settings.cross_site,
-            CrossSite::PreferRemote | CrossSite::RemoteOnly
-        );
-        let former = self
-            .switched_over_from
-            .as_ref()
-            .filter(|it| **it != self.me)?;
-        let member = self.members.get(former)?;
-        (is_wanted && self.site.is_some() && self.site_prefers(former) && may_be_chosen(member))
-            .then_some(former)
-    }
-
-    /// Whether commits still wait for that member, so that no local standby may replace it yet.
-    pub(super) fn awaits_former_primary(&self) -> bool {
-        let listed = self.names.as_ref().zip(self.remote_former_primary());
-        self.reconnect_grace && listed.is_some_and(|(names, it)| names.names.contains(it))
+    /// Whether commits wait for a standby in a preferred site that is about to connect, so that no
+    /// other standby may replace it yet.
+    pub(super) fn awaits_preferred_standby(&self) -> bool {
+        self.reconnect_grace && self.expected_standbys().any(|it| self.site_prefers(it))
     }
 
     pub(super) fn balances_sites(&self) -> bool {
@@ -169,7 +153,7 @@ mod tests {
             let mut view = cluster(mode, CrossSite::PreferRemote, &["a2", "b1"]);
             view.rows.truncate(1);
             view.key = key(4, "b1", 0, &["a1", "a2"]);
-            view.switched_over_from = Some("b1".into());
+            view.expected = ["a2".into(), "b1".into()].into();
             let SyncStep::SetNames(names) = before_promotion(&view) else {
                 panic!("the names are set first");
             };

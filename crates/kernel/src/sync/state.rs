@@ -252,10 +252,11 @@ impl<T: Ord + Clone> State<T> {
     /// No standby is available. The guarantee is cleared before PostgreSQL acknowledges commits
     /// without a standby.
     pub(super) fn without_standby(&self) -> Step<T> {
-        if self.strict {
+        let is_guarantee_empty = self.guarantee.voters.is_empty();
+        let expects_standby = self.reconnect_grace && !self.waits.names.is_empty();
+        if self.strict && !(is_guarantee_empty && expects_standby) {
             return self.block_commits();
         }
-        let is_guarantee_empty = self.guarantee.voters.is_empty();
         if is_guarantee_empty && self.is_asynchronous() {
             return Step::Done;
         }

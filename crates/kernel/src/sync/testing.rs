@@ -18,7 +18,7 @@ pub fn key(mod_revision: i64, leader: &str, quorum: u32, standbys: &[&str]) -> S
 /// A primary at 1000 without key, names, members and connections.
 pub fn view(me: &str, mode: SyncMode) -> SyncView {
     SyncView {
-        switched_over_from: None,
+        expected: Default::default(),
         foreign: Default::default(),
         me: me.into(),
         site: None,

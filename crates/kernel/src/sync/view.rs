@@ -92,13 +92,28 @@ pub struct SyncView {
     pub ready: ReadyMemory,
     /// Listed standbys are given time to connect, unless a replacement is already connected.
     pub reconnect_grace: bool,
-    /// The last leader, if it has handed over in a switchover.
-    pub switched_over_from: Option<SyncName>,
+    /// Just before and after a promotion: the members that are known to be alive.
+    pub expected: SyncNames,
     /// This primary cannot have acknowledged a commit yet. False unless proven.
     pub no_commits_yet: bool,
 }
 
 impl SyncView {
+    /// The expected members that can become synchronous standbys of this primary.
+    pub(super) fn expected_standbys(&self) -> impl Iterator<Item = &SyncName> {
+        self.expected.iter().filter(|name| {
+            let is_direct = |it: &SyncMember| {
+                it.replicate_from
+                    .as_ref()
+                    .is_none_or(|source| !self.expected.contains(source))
+            };
+            let member = self.members.get(name);
+            name.is_usable()
+                && self.site_allows(name)
+                && member.is_some_and(|it| may_be_chosen(it) && is_direct(it))
+        })
+    }
+
     /// The standbys listed in `synchronous_standby_names` or in the key.
     pub(super) fn chosen(&self) -> SyncNames {
         let names = self.names.iter().flat_map(|names| &names.names);

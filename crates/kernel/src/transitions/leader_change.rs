@@ -6,7 +6,7 @@ use crate::state::view::View;
 use pgherd_types::{
     Cluster, FailoverCause, FailoverKey, FailoverSummary, HandoverKind, Instant, LeaderKey,
     LeaderLoss, Lsn, Member, MemberName, Now, Role, RunningServer, Schedule, ServerPhase, SyncMode,
-    Timeline, WalLoss, millis,
+    SyncName, SyncNames, Timeline, WalLoss, millis,
 };
 
 /// What the probes of an early failover have shown about the leader.
@@ -119,6 +119,7 @@ impl View {
             self.leader_change.outage = None;
         } else if server.in_recovery {
             self.leader_change.elected_at.get_or_insert(now.mono);
+            self.leader_change.expected_standbys = expected_standbys(self, cluster);
         } else if let Some(timeline) = server.timeline {
             let outage = self.leader_change.outage.take();
             if let Some(elected_at) = self.leader_change.elected_at.take() {
@@ -128,6 +129,28 @@ impl View {
             }
         }
     }
+}
+
+/// The key of a failed member remains for up to `ttl`, so after a failure of the leader only a
+/// response shows who is alive. After a switchover, the former primary is about to restart.
+fn expected_standbys(view: &View, cluster: &Cluster) -> SyncNames {
+    let change = &view.leader_change;
+    let loss = change.outage.as_ref().map(|outage| &outage.loss);
+    let is_alive = |name: &MemberName| match loss {
+        Some(loss) if !loss.cause.is_planned() => change.survivors.contains(name),
+        Some(loss) if loss.leader == *name => true,
+        _ => cluster
+            .members
+            .get(name)
+            .is_some_and(|it| it.doc.state == ServerPhase::Running.as_str()),
+    };
+    let streams = |name: &SyncName| view.sync.tags.get(name).is_some_and(|it| !it.nostream);
+    let names = view.peers.last_seen().map(|(name, _)| name);
+    names
+        .filter(|name| is_alive(name) && !view.peers.has_left(name))
+        .map(SyncName::from)
+        .filter(streams)
+        .collect()
 }
 
 /// Whether the member key shows a running primary or standby leader.

@@ -138,7 +138,10 @@ impl Protocol {
         );
         ready.forced(); // A standby that has received all WAL has also reported it.
         SyncView {
-            switched_over_from: None,
+            expected: (0..NODES)
+                .filter(|it| node.role == Role::Elected && *it != me)
+                .map(name)
+                .collect(),
             foreign: Default::default(),
             me: name(me),
             settings: self.settings(),

@@ -5,7 +5,6 @@ use pgherd_kernel::sync::{ReadyMemory, SyncStep, SyncView, before_promotion};
 use pgherd_types::{
     Lsn, Revision, StandbyNames, SyncKey, SyncMode, SyncName, SyncNames, SyncSeen, SyncSettings,
 };
-use std::collections::BTreeMap;
 
 fn names(mask: u8) -> SyncNames {
     (0..5)
@@ -21,9 +20,9 @@ fn mask<'a>(names: impl IntoIterator<Item = &'a SyncName>) -> u8 {
         .sum()
 }
 
-fn view(settings: SyncSettings, key: SyncKey) -> SyncView {
+fn view(settings: SyncSettings, key: SyncKey, expected: SyncNames) -> SyncView {
     SyncView {
-        switched_over_from: None,
+        expected,
         foreign: Default::default(),
         me: "n0".into(),
         settings,
@@ -32,7 +31,10 @@ fn view(settings: SyncSettings, key: SyncKey) -> SyncView {
         names: Some(StandbyNames::none()),
         user_names: StandbyNames::none(),
         rows: Vec::new(),
-        members: BTreeMap::new(),
+        members: names(0b11110)
+            .into_iter()
+            .map(|it| (it, Default::default()))
+            .collect(),
         position: Lsn(1),
         ready: ReadyMemory::default(),
         reconnect_grace: true,
@@ -96,16 +98,18 @@ fn no_promotion_loses_an_acknowledged_commit() {
             standbys,
         };
         let earlier = !lost_under(&key); // This node has these commits, or it would not have won.
-        for (mode, strict) in [SyncMode::On, SyncMode::Quorum]
+        for ((mode, strict), alive) in [SyncMode::On, SyncMode::Quorum]
             .into_iter()
             .flat_map(|m| [(m, false), (m, true)])
+            .flat_map(|it| (0..16).map(move |alive| (it, alive << 1)))
         {
             let settings = SyncSettings {
                 mode,
                 strict,
                 ..SyncSettings::default()
             };
-            let (first, names) = prepare_promotion(view(settings, key.clone()), earlier);
+            let (first, names) =
+                prepare_promotion(view(settings, key.clone(), names(alive)), earlier);
             assert_eq!(first.leader, Some("n0".into()));
             assert_eq!(
                 lost_under(&first) & acknowledged(&names),
@@ -117,7 +121,7 @@ fn no_promotion_loses_an_acknowledged_commit() {
                 "waits for itself: {names}"
             );
             assert!(
-                !strict || !names.is_none(),
+                (!strict && alive == 0) || !names.is_none(),
                 "runs without a synchronous standby: {key:?}"
             );
             assert!(

@@ -151,7 +151,7 @@ prop_compose! {
             position: Lsn(100),
             ready,
             reconnect_grace,
-            switched_over_from: None,
+            expected: Default::default(),
             no_commits_yet,
         }
     }

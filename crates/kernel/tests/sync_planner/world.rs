@@ -253,6 +253,7 @@ impl World {
         // The end-of-recovery record: a standby that has received it is on the new timeline.
         node.at.1 += 1;
         self.promoted = true;
+        self.view.expected.clear();
         if self.view.key.active().is_none() {
             self.acknowledged = node.at; // Earlier commits were not covered by any guarantee.
         }
@@ -317,6 +318,7 @@ impl World {
                 self.view.key.clone(),
                 self.view.settings,
             );
+            self.view.expected = peers.into_iter().map(|peer| peer.name).collect();
             self.nodes
                 .iter_mut()
                 .for_each(|node| node.connected = false);
@@ -453,7 +455,7 @@ impl World {
 
 fn fresh_view(me: SyncName, key: SyncSeen, settings: SyncSettings) -> SyncView {
     SyncView {
-        switched_over_from: None,
+        expected: Default::default(),
         foreign: Default::default(),
         me,
         settings,

@@ -450,7 +450,17 @@ fn a_renamed_member_is_recognized_by_its_former_name_in_the_key() {
 
 #[test]
 fn the_key_is_rewritten_before_a_renamed_member_is_promoted() {
-    let case = key(mode(replica().locked(), SyncMode::Quorum), "old", 1, &["c"]);
+    let case = key(
+        mode(
+            replica()
+                .with_server(|server| server.sync.names = "ANY 1 (b,c)".into())
+                .locked(),
+            SyncMode::Quorum,
+        ),
+        "old",
+        1,
+        &["c"],
+    );
     let decision = check(
         case.with_view(|v| v.me.former_name = Some("old".into())),
         "Write ReserveTimeline",
