@@ -4,7 +4,7 @@
 //!
 //! Every deadline is also sent to the guard process, which outlives the agent and stops PostgreSQL
 //! if the agent does not. This thread also owns the watchdog device, which is armed with the fence
-//! and pinged at each lease renewal.
+//! and pinged at each lease renewal, and it suspends an isolated primary.
 //!
 //! A second thread writes the lease record next to the data directory, for the next agent. It is
 //! separate because a hung disk must not block the fence.
@@ -58,6 +58,7 @@ struct FenceInput {
     /// The agent is shutting down, and the guard process must exit with it.
     leaving: bool,
     stand_in: StandInOrder,
+    suspends: bool,
 }
 
 /// The coordinator's handle of the fence.
@@ -82,6 +83,11 @@ impl FenceHandle {
             .change(|input| (input.order, input.granted_ttl) = (order, granted_ttl));
         self.record
             .change(|record| record.leader_grant = leader_grant);
+    }
+
+    /// Suspends or resumes the processes of PostgreSQL. The deadline applies in either state.
+    pub fn suspend_postgres(&self, suspends: bool) {
+        self.input.change(|input| input.suspends = suspends);
     }
 
     /// Waits until this lease is in the lease record, or with `None` until the record is removed.
@@ -143,6 +149,7 @@ impl FenceHandle {
             granted_ttl: Some(None),
             leaving: true,
             stand_in: StandInOrder::Off,
+            suspends: false,
         });
         self.record.change(|record| record.leader_grant = kept);
     }
@@ -192,6 +199,7 @@ pub fn start(
         granted_ttl: None,
         leaving: false,
         stand_in: StandInOrder::Keep,
+        suspends: false,
     })?;
     let (paused, unmanaged) = (is_paused(&record_path), is_unmanaged(&record_path));
     let found = Record {
@@ -230,6 +238,7 @@ pub fn start(
         alarm,
         fencer,
         stopped: false,
+        is_suspended: false,
         survivors: Vec::new(),
         watchdog,
         link,
@@ -246,6 +255,7 @@ struct Fence {
     fencer: Fencer,
     /// The immediate stop was already sent.
     stopped: bool,
+    is_suspended: bool,
     /// Processes that survived SIGKILL. They are blocked in disk I/O, possibly for a long time.
     survivors: Vec<i32>,
     watchdog: WatchdogKeeper,
@@ -258,6 +268,7 @@ impl Fence {
         loop {
             let input = self.input.get();
             let act_again_at = self.act(input.order);
+            self.set_suspended(input.suspends);
             let watch_again_at = input.granted_ttl.and_then(|ttl| {
                 self.watchdog
                     .tend(input.order, ttl, pgherd_clock::boottime())
@@ -305,6 +316,19 @@ impl Fence {
                 self.kill();
                 Some(pgherd_clock::boottime() + KILL_RETRY_INTERVAL)
             }
+        }
+    }
+
+    fn set_suspended(&mut self, suspends: bool) {
+        match (
+            std::mem::replace(&mut self.is_suspended, suspends),
+            suspends,
+        ) {
+            (false, true) if self.fencer.suspend() => log::warn!(
+                "suspended PostgreSQL because this primary is isolated; sessions stay open"
+            ),
+            (true, false) if self.fencer.resume() => log::info!("resumed PostgreSQL"),
+            _ => {}
         }
     }
 

@@ -81,7 +81,6 @@ pub fn inherit(
         }
         forget_promotion(server);
     }
-    pgherd_postgres::resume_shutdown(&server.options().data_dir);
     let writable = may_be_writable(server);
     let unmanaged = match server_without_record(server, &record_path, shared.is_some())? {
         Some(Unmanaged::Recently) if !writable || paused => None,
@@ -132,6 +131,7 @@ pub fn inherit(
         }
         _ => FenceOrder::Disarmed,
     };
+    server.killer().resume();
     let lease_is_valid = leader_grant.is_some_and(|leader_grant| {
         matches!(order_of(leader_grant, now), FenceOrder::Armed { stop_at, .. } if now < stop_at)
     });

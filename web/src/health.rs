@@ -228,7 +228,7 @@ fn fact_age_max(status: &NodeStatus) -> Duration {
 }
 
 pub fn is_running(status: &NodeStatus, now: Instant) -> bool {
-    status.phase == ServerPhase::Running && server(status, now).is_some()
+    status.phase == ServerPhase::Running && !status.is_suspended && server(status, now).is_some()
 }
 
 fn is_usable_replica(

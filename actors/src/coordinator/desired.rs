@@ -24,6 +24,7 @@ impl Coordinator {
     pub(super) fn maintain(&mut self, desired: Desired) {
         let Desired {
             addresses,
+            suspends_postgres,
             forbids_primary,
             leads_standby_cluster,
             in_store_recovery,
@@ -32,6 +33,7 @@ impl Coordinator {
             synchronized_standby_slots,
             poolers,
         } = desired;
+        self.fence.suspend_postgres(suspends_postgres);
         self.addresses.order(addresses, self.kernel.settings().ttl);
         let was_forbidden = replace(&mut self.sent.forbids_primary, forbids_primary);
         if forbids_primary && !was_forbidden {

@@ -209,10 +209,10 @@ impl Handler<EarlyResponse> for Coordinator {
                 fencing_votes,
             },
         };
-        let was_blocked = self.kernel.needs_dcs_probe();
+        let was_needed = self.kernel.needs_dcs_probe();
         self.turn(Observation::Early(fact), ctx);
-        // Probe the DCS as soon as commits become blocked, then once a second.
-        if !was_blocked && self.kernel.needs_dcs_probe() {
+        // Do not wait for an observation of PostgreSQL, which may be suspended.
+        if !was_needed || self.dcs_probe == DcsProbe::Failed {
             self.probe_dcs(ctx);
         }
     }

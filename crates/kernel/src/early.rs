@@ -23,7 +23,9 @@ pub(crate) use available::{has_older_agent, is_available};
 pub use available::{obstacle, remedy};
 pub use duty::{Due, due, reach};
 pub use heartbeat::heartbeat;
-pub use isolation::{awaits_confirmation, commits_are_blocked, isolated_at, poll, stop_deadline};
+pub use isolation::{
+    awaits_confirmation, can_suspend, commits_are_blocked, isolated_at, must_not_serve, poll,
+};
 pub use memory::{EarlyFact, EarlyMemory, EarlyStep, OwnFencingVote};
 pub use resignation::{replaces_recovery, resignation};
 pub use voting::{may_vote, own_fencing_vote, receiver_stopped_since};

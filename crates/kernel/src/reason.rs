@@ -82,8 +82,8 @@ pub enum Reason {
     /// The primary is demoting itself after `retry_timeout` without the DCS, as configured by
     /// `dcs_outage_demote`.
     DemotedEarly,
-    /// With `early_failover`, the primary is stopped because it can reach neither the DCS nor the
-    /// required synchronous standbys.
+    /// With `early_failover`, the primary is suspended or stopped because it can reach neither the
+    /// DCS nor the required synchronous standbys.
     Isolated,
     /// The DCS is unreachable, and failsafe mode keeps the primary running.
     FailsafeActive {

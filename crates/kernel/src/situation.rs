@@ -105,7 +105,7 @@ impl<'v> Situation<'v> {
         if view.may_be_writable() && lock == LeaderLock::NotHeld && must_be_fenced {
             return Self::Unfenced;
         }
-        if early::stop_deadline(view).is_some_and(|at| at <= now.mono) {
+        if early::must_not_serve(view, now.mono) {
             return Self::Isolated;
         }
         if view.shutdown.is_some() {

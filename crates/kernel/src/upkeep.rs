@@ -105,7 +105,7 @@ impl<'v> UpkeepPlanner<'v> {
             Some((_, step)) => self.upkeep.early.push(step),
             None => {}
         }
-        if let Some(at) = early::stop_deadline(self.view).filter(|at| self.now < *at) {
+        if let Some(at) = early::isolated_at(self.view).filter(|at| self.now < *at) {
             self.wake(at);
         }
     }

@@ -65,7 +65,6 @@ pub use operations::stop::{StopPreparation, stop_fast, stop_fast_after, stop_imm
 pub use operations::timeline_gaps::GapArchiver;
 pub use process::control::{GuardedUntil, OperationControl, WatchdogGate};
 pub use process::error::{OperationError, Outcome};
-pub use process::fast_shutdown::resume_shutdown;
 pub use process::fencer::Fencer;
 pub use process::kill::{Killer, StillAlive};
 pub use process::{

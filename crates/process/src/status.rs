@@ -63,6 +63,7 @@ pub struct Stat {
     parent: i32,
     pub start_ticks: u64,
     pub sleeps: bool,
+    pub is_suspended: bool,
 }
 
 impl Stat {
@@ -77,6 +78,7 @@ impl Stat {
         }
         Some(Self {
             sleeps: state == "S",
+            is_suspended: state == "T",
             parent: fields.get(1)?.parse().ok()?,
             start_ticks: fields.get(19)?.parse().ok()?,
         })

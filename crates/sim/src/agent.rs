@@ -166,6 +166,7 @@ impl World {
         } = ready;
         self.persist(n, persist);
         self.nodes[n].fence = fence;
+        self.pg_set_suspended(n, desired.suspends_postgres);
         self.nodes[n].claim_address(desired.addresses.primary, now.mono);
         if let Some(breach) = status.breach.filter(|_| self.setup.mutant.is_none()) {
             self.fail(format!(

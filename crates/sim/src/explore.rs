@@ -161,6 +161,8 @@ pub fn explore_on_all_cores(
 /// runs prove nothing about a path that they never exercised.
 const MUST_HAPPEN: &[&str] = &[
     "fault:reply lost after effect",
+    "happened:PostgreSQL resumed",
+    "happened:PostgreSQL suspended",
     "happened:WAL forced",
     "happened:WAL restored from the archive",
     "happened:a commit waited",

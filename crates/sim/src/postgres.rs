@@ -197,6 +197,8 @@ pub struct Postgres {
     pub sync: SyncRep,
     /// The server hangs until this simulation time.
     pub stalled_until: u64,
+    /// The agent has suspended the server, which therefore keeps hanging.
+    pub is_suspended: bool,
     /// Until this simulation time the server rejects the agent's connections but serves its
     /// clients.
     pub refuses_until: u64,

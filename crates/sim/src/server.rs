@@ -15,6 +15,9 @@ use std::sync::Arc;
 const BULK_LOAD_BYTES: u64 = 256 << 20;
 const BULK_LOAD_RECOVERY_MS: u64 = 2_500;
 
+/// How long a resumed server may take to run again.
+const RESUME_MS: u64 = 20;
+
 /// How a server exited.
 #[derive(Copy, Clone, PartialEq, Eq, Debug)]
 pub enum ExitKind {
@@ -276,6 +279,26 @@ impl World {
                     exit_kind: ExitKind::Clean,
                 },
             );
+        }
+    }
+
+    /// SIGSTOP or SIGCONT.
+    pub fn pg_set_suspended(&mut self, n: usize, is_suspended: bool) {
+        let pg = &mut self.nodes[n].pg;
+        if pg.alive() && std::mem::replace(&mut pg.is_suspended, is_suspended) != is_suspended {
+            let what = if is_suspended { "suspended" } else { "resumed" };
+            self.trace.count(&format!("happened:PostgreSQL {what}"));
+            self.trace
+                .line(self.now, || format!("n{}    PostgreSQL is {what}", n + 1));
+        }
+    }
+
+    pub fn prolong_suspensions(&mut self) {
+        for pg in self.nodes.iter_mut().map(|node| &mut node.pg) {
+            pg.is_suspended &= pg.alive();
+            if pg.is_suspended {
+                pg.stalled_until = pg.stalled_until.max(self.now + RESUME_MS);
+            }
         }
     }
 

@@ -511,6 +511,7 @@ impl World {
                 ));
             }
             let ticks = matches!(queued.ev, Ev::Client);
+            self.prolong_suspensions();
             self.handle(queued.ev);
             for node in &mut self.nodes {
                 node.release_abandoned_address(self.now);

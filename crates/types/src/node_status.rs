@@ -72,6 +72,8 @@ pub struct NodeStatus {
     pub is_fast_shutdown: bool,
     /// The shutdown is part of a handover to another member.
     pub hands_over: bool,
+    /// The agent has suspended the processes of an isolated primary.
+    pub is_suspended: bool,
     pub scheduled_restart: Option<ScheduledRestart>,
     /// The primary is running without the DCS on the failsafe acknowledgements of all members.
     pub failsafe_active: bool,

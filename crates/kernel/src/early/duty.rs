@@ -2,7 +2,6 @@
 
 use super::available::available;
 use super::heartbeat::confirms_failure;
-use super::isolation::isolated_at;
 use super::memory::{ELECTION_BACKOFF, EarlyStep, LEADER_PROBE_INTERVAL, SUSPECT_PROBE_INTERVAL};
 use super::traffic::streams_from;
 use super::voting::{may_vote, own_fencing_vote, receiver_stopped_since, revoke_vote};
@@ -83,9 +82,6 @@ pub fn due(view: &View, at: Now) -> Due {
     let (mut due, now) = (Due::default(), at.mono);
     if view.key_is_ours() {
         probe_voters(view, now, &mut due);
-        if let Some(at) = isolated_at(view).filter(|at| now < *at) {
-            due.wake(at);
-        }
         return due;
     }
     let is_standby = view

@@ -2,37 +2,24 @@
 //! standbys that a commit needs cannot acknowledge commits, and may already have been replaced.
 //!
 //! Such a primary polls the members, because a takeover needs enough that suspect it. If a
-//! takeover is possible, `/primary` returns 503, the virtual IP address is removed, and PostgreSQL
-//! is stopped. To detect this quickly, the primary reads the DCS every second while too few
-//! standbys respond. PostgreSQL detects unresponsive standbys only when a commit waits for them, so
-//! the agent also probes the voters every second.
+//! takeover is possible, `/primary` returns 503, the virtual IP address is removed, and the
+//! processes of PostgreSQL are suspended. To detect this quickly, the primary reads the DCS every
+//! second while too few standbys respond. PostgreSQL detects unresponsive standbys only when a
+//! commit waits for them, so the agent also probes the voters every second.
 //!
-//! The stop is an immediate shutdown, because nothing gentler is both complete and safe:
-//!
-//! - Terminating a session that waits for a standby makes its commit visible to other sessions.
-//! - A smart shutdown leaves sessions, apply workers and other background workers running.
-//! - The checkpoint of a fast shutdown may remove WAL that `pg_rewind` needs.
-//!
-//! Unless enough members are in contact to rule out a takeover, the primary fails `/primary` and
-//! removes its virtual IP address after 1 s, and stops PostgreSQL after 1 s or
-//! `early_failover_timeout`. In failsafe mode it waits for at least half of `ttl` if every commit
-//! waits for a standby, because it could not start again without the DCS. If its agent is dead or
-//! frozen, the normal fence deadline applies.
-//!
-//! If no majority can suspect the primary, a takeover needs a challenge. The loss of a voter's host
-//! together with the leader of the DCS looks the same. The primary therefore fails `/primary` after
-//! 2 s if it is one of two members, and otherwise after 4 s. If all its commits wait, it is stopped
-//! only after half of `ttl`, as in failsafe mode.
+//! The server resumes once the DCS or the members rule out a takeover. If the lock is lost or the
+//! fence deadline passes, it is killed without having run again. Nothing else is reversible, stops
+//! readers and background workers too, and keeps a commit that waits for a standby invisible.
 
 use super::available::{available, has_older_agent, is_available, supports_challenges};
-use super::memory::EarlyStep;
-use crate::View;
+use super::memory::{EarlyStep, VOTER_PROBE_INTERVAL};
 use crate::state::server_history::Condition;
+use crate::{LeaderLock, View};
 use alloc::vec::Vec;
 use core::time::Duration;
 use pgherd_types::{
-    Cluster, Instant, Member, PeerTarget, RunningServer, StandbyNames, SyncKey, SyncMode, SyncName,
-    millis,
+    Cluster, Instant, Member, PeerTarget, RunningServer, Server, StandbyNames, SyncKey, SyncMode,
+    SyncName, millis,
 };
 
 /// How long the isolation must last before the primary acts on it.
@@ -77,72 +64,66 @@ fn blocked_since(view: &View, key: &SyncKey) -> Option<Instant> {
     evidence.into_iter().flatten().min()
 }
 
-/// When load balancers should stop routing clients to this primary, if nothing changes.
+/// The time after which this primary may have been replaced without noticing it, if nothing changes.
+/// No member takes over while the failsafe acknowledgements of all members are valid.
 pub fn isolated_at(view: &View) -> Option<Instant> {
     let Some(cluster) = view.cluster.get() else {
         // A restarted agent knows no members that could rule out a takeover.
         let blocked_since = view.early.unacknowledged_since?;
         return (view.may_be_succeeded_early()).then(|| blocked_since + ISOLATION_DELAY);
     };
-    // With more members, this delay applies only while the primary is in contact with some of them.
-    // They may all be partitioned from a voter that reaches the DCS.
-    let challenged_delay = match cluster.members.len() {
-        ..=2 => ISOLATION_DELAY + CHALLENGE_TIME,
-        _ => challenged_delay(view, ISOLATION_DELAY).min(DCS_ELECTION_TIME),
-    };
-    replaceable_at(view, ISOLATION_DELAY, challenged_delay)
-}
-
-/// When PostgreSQL is stopped if nothing changes. An outage that the voters are configured to
-/// tolerate must not cause a crash recovery either.
-///
-/// A stopped primary needs the DCS to start again, which would defeat failsafe mode. In that mode
-/// the members get half the lease time to respond, unless a statement can succeed without them.
-pub fn stop_deadline(view: &View) -> Option<Instant> {
-    let settings = &view.settings;
-    let delay = match settings.failsafe_mode && acknowledges_nothing(view) {
-        true => settings.ttl / 2,
-        false => ISOLATION_DELAY,
-    };
-    let delay = delay.max(settings.early_failover_timeout);
-    replaceable_at(view, delay, challenged_delay(view, delay))
-        .filter(|_| view.may_be_writable() && view.key_is_ours())
-}
-
-fn acknowledges_nothing(view: &View) -> bool {
-    view.server.commits_wait() && !view.unreplicated.are_stranded()
-}
-
-/// What replaces `delay` if only a challenge could lead to a takeover.
-fn challenged_delay(view: &View, delay: Duration) -> Duration {
-    match acknowledges_nothing(view) {
-        true => delay.max(view.settings.ttl / 2),
-        false => delay + CHALLENGE_TIME,
-    }
-}
-
-/// The time after which this primary may have been replaced without noticing it. No member takes
-/// over while the failsafe acknowledgements of all members are valid. `delay` applies to a takeover
-/// by a majority, and `challenged_delay` to one after a challenge.
-fn replaceable_at(view: &View, delay: Duration, challenged_delay: Duration) -> Option<Instant> {
-    let cluster = view.cluster.get()?;
     let (_, key) = available(view, cluster).ok()?;
     let blocked_since = blocked_since(view, key)?;
     let since = view.dcs_lost_since?.max(blocked_since);
     let members = in_contact_until(view, cluster, |_| true);
     let by_majority = members
         .get(cluster.members.len() / 2)
-        .map(|until| until.unwrap_or_default().max(since + delay));
-    let by_challenge = supports_challenges(cluster).then(|| since + challenged_delay);
+        .map(|until| until.unwrap_or_default().max(since + ISOLATION_DELAY));
+    let by_challenge =
+        supports_challenges(cluster).then(|| since + challenged_delay(view, cluster));
     let at = by_majority.into_iter().chain(by_challenge).min()?;
     let voters = in_contact_until(view, cluster, |name| key.standbys.contains(name));
     let awaits_poll = view.contacts.poll_completed_at() < Some(blocked_since);
     let protections = [
+        // The voters may have begun to count one probe earlier.
+        Some((blocked_since + view.settings.early_failover_timeout).minus(VOTER_PROBE_INTERVAL)),
         awaits_poll.then(|| blocked_since + FIRST_POLL_TIMEOUT),
         view.lease.kept_until(),
         voters.get(key.quorum as usize).copied().flatten(),
     ];
     Some(protections.into_iter().flatten().fold(at, Instant::max))
+}
+
+/// The delay if only a challenge could lead to a takeover. With more than two members, the primary
+/// is then in contact with some, and the likely cause is the loss of a voter's host together with
+/// the leader of the DCS.
+fn challenged_delay(view: &View, cluster: &Cluster) -> Duration {
+    match cluster.members.len() > 2 && acknowledges_nothing(view) {
+        true => DCS_ELECTION_TIME,
+        false => ISOLATION_DELAY + CHALLENGE_TIME,
+    }
+}
+
+fn acknowledges_nothing(view: &View) -> bool {
+    view.server.commits_wait() && !view.unreplicated.are_stranded()
+}
+
+/// Whether PostgreSQL must not serve clients. A stop of the whole cluster isolates its last member,
+/// which still gets a clean shutdown if that cannot lose a commit.
+pub fn must_not_serve(view: &View, now: Instant) -> bool {
+    isolated_at(view).is_some_and(|at| at <= now)
+        && view.may_be_writable()
+        && view.lock(now) != LeaderLock::NotHeld
+        && !(view.shutdown.is_some() && acknowledges_nothing(view))
+}
+
+/// An operation or a shutdown could not complete on a suspended server.
+pub fn can_suspend(view: &View) -> bool {
+    let has_postmaster = view
+        .postgres
+        .get()
+        .is_some_and(|it| it.server != Server::Orphaned);
+    has_postmaster && view.operation.is_none() && view.shutdown.is_none()
 }
 
 /// Until when each of the selected members cannot take part in a takeover, earliest first.
@@ -216,6 +197,15 @@ impl View {
         let keys = cluster.and_then(|it| available(self, it).ok());
         let since = keys.and_then(|(_, key)| blocked_since(self, key));
         self.contacts.set_isolated_since(since);
+
+        let awaits_stop =
+            self.lock(now) == LeaderLock::NotHeld && self.may_be_writable() && !self.settings.pause;
+        if must_not_serve(self, now) && can_suspend(self) {
+            self.server.suspend();
+            self.unreplicated.primary_suspended();
+        } else if !must_not_serve(self, now) && !awaits_stop {
+            self.server.resume(now);
+        }
     }
 
     /// Records whether as many standbys are responsive as a commit on this primary needs. If not,

@@ -1,4 +1,4 @@
-//! An isolated primary: when it is stopped, and how it returns.
+//! An isolated primary: when it is suspended, and how it returns.
 
 use super::*;
 use crate::testing::*;
@@ -68,16 +68,13 @@ impl Leader {
         decision
     }
 
-    /// Runs until the primary is stopped, for up to 10 s. Every poll gets these responses.
-    fn stopped_after_ms(&mut self, responses: &[(&str, Reach)]) -> Option<u64> {
+    /// Runs until the primary is suspended, for up to 10 s. Every poll gets these responses.
+    fn suspended_after_ms(&mut self, responses: &[(&str, Reach)]) -> Option<u64> {
         for elapsed_ms in (0..10_000).step_by(100) {
             let decision = self.decide();
-            if let crate::Action::Start { id, .. } = decision.role {
-                assert_eq!(name_of(&decision.role), "Stop Immediate");
+            assert_eq!(decision.role, crate::Action::Hold);
+            if self.view.server.is_suspended() {
                 assert_eq!(decision.reason.id(), "CutOff");
-                self.observe(Server::Stopped);
-                let end = OperationEnd::Done;
-                self.apply(Observation::OperationFinished { id, end });
                 return Some(elapsed_ms);
             }
             for step in decision.upkeep.early {
@@ -121,62 +118,48 @@ impl Leader {
 }
 
 #[test]
-fn the_primary_is_stopped_only_if_a_majority_could_replace_it() {
+fn the_primary_is_suspended_only_if_a_majority_could_replace_it() {
     use Reach::{No, NotLeader, Unknown, Yes};
-    let after = |responses: &[_]| Leader::without_dcs(leader()).stopped_after_ms(responses);
+    let after = |responses: &[_]| Leader::without_dcs(leader()).suspended_after_ms(responses);
     assert_eq!(after(&[]), Some(1_000));
     assert_eq!(after(&[("c", No)]), Some(1_000));
     assert_eq!(after(&[("b", No), ("c", No)]), Some(1_000));
     assert_eq!(after(&[("b", NotLeader), ("c", NotLeader)]), Some(1_000));
     assert_eq!(after(&[("c", Yes)]), None);
     assert_eq!(after(&[("b", No), ("c", Unknown)]), None);
-    assert_eq!(Leader::of(leader()).stopped_after_ms(&[]), None);
+    assert_eq!(Leader::of(leader()).suspended_after_ms(&[]), None);
 }
 
 #[test]
 fn a_primary_that_only_a_challenge_could_replace_outlasts_an_election_in_the_dcs() {
     let three = || {
-        leader()
-            .with_view(|view| view.settings.ttl = Duration::from_secs(18))
-            .with_cluster(|cluster| {
-                let members = cluster.members.values_mut();
-                members.for_each(|it| it.doc.supports_challenges = true);
-            })
+        leader().with_cluster(|cluster| {
+            let members = cluster.members.values_mut();
+            members.for_each(|it| it.doc.supports_challenges = true);
+        })
     };
     let two = || three().with_cluster(|it| drop(it.members.remove(&"c".into())));
-    let after = |case, responses: &[_]| Leader::without_dcs(case).stopped_after_ms(responses);
+    let after = |case, responses: &[_]| Leader::without_dcs(case).suspended_after_ms(responses);
     assert_eq!(after(three(), &[]), Some(1_000));
-    assert_eq!(after(three(), &[("c", Reach::Yes)]), Some(9_000));
-    assert_eq!(after(two(), &[]), Some(9_000));
+    assert_eq!(after(three(), &[("c", Reach::Yes)]), Some(4_000));
+    assert_eq!(after(two(), &[]), Some(2_000));
     assert_eq!(after(two(), &[("b", Reach::Yes)]), None);
-    let local = two().with_server(|it| it.sync.local_commits = vec![LocalCommits::Unknown]);
-    assert_eq!(after(local, &[]), Some(2_000));
-}
-
-#[test]
-fn a_primary_that_is_partitioned_together_with_a_member_fails_its_health_check() {
-    let mut node = Leader::without_dcs(leader().with_cluster(|cluster| {
-        let members = cluster.members.values_mut();
-        members.for_each(|it| it.doc.supports_challenges = true);
-    }));
-    let since = node.now.mono;
-    assert_eq!(node.stopped_after_ms(&[("c", Reach::Yes)]), None);
-    let expected = since + Duration::from_secs(4);
-    assert_eq!(isolated_at(&node.view), Some(expected));
+    let local = three().with_server(|it| it.sync.local_commits = vec![LocalCommits::Unknown]);
+    assert_eq!(after(local, &[("c", Reach::Yes)]), Some(2_000));
 }
 
 #[test]
 fn a_voter_that_is_reachable_again_ends_the_isolation_only_if_it_has_not_taken_over() {
     let is_isolated_after = |response| {
-        let failsafe = leader().with_view(|view| view.settings.failsafe_mode = true);
-        let mut node = Leader::without_dcs(failsafe);
-        assert_eq!(node.stopped_after_ms(&[]), None);
+        let mut node = Leader::without_dcs(leader());
+        node.suspended_after_ms(&[]).unwrap();
         node.view.early.unacknowledged_since = None;
         assert!(isolated_at(&node.view).is_some_and(|at| at <= node.now.mono));
         let responses = [("b".into(), response)];
         node.view.contacts.poll_completed(&responses, node.now.mono);
         let is_isolated = isolated_at(&node.view).is_some_and(|at| at <= node.now.mono);
         node.decide();
+        assert_eq!(node.view.server.is_suspended(), is_isolated);
         assert_eq!(commits_are_blocked(&node.view), is_isolated);
         node.read_dcs(key(&["b"]));
         assert!(!commits_are_blocked(&node.view));
@@ -190,7 +173,7 @@ fn a_voter_that_is_reachable_again_ends_the_isolation_only_if_it_has_not_taken_o
 fn the_primary_waits_for_the_result_of_its_first_poll() {
     let node = Leader::without_dcs(leader());
     let deadline = node.now.mono + Duration::from_secs(3);
-    assert_eq!(stop_deadline(&node.view), Some(deadline));
+    assert_eq!(isolated_at(&node.view), Some(deadline));
 }
 
 #[test]
@@ -210,7 +193,7 @@ fn one_of_five_members_protects_the_primary_only_if_its_vote_is_needed() {
                 cluster.members.insert(name.into(), member);
             }
         });
-        Leader::without_dcs(five).stopped_after_ms(&[(name, Reach::Yes)])
+        Leader::without_dcs(five).suspended_after_ms(&[(name, Reach::Yes)])
     };
     assert_eq!((after("b"), after("c")), (None, Some(1_000)));
 }
@@ -225,34 +208,62 @@ fn a_standby_that_acknowledges_wal_is_in_contact_without_its_agent() {
             ..Default::default()
         }];
     });
-    let stopped_after = Leader::without_dcs(connected).stopped_after_ms(&[]);
-    assert_eq!(stopped_after, Some(2_000), "the observation has expired");
+    let suspended_after = Leader::without_dcs(connected).suspended_after_ms(&[]);
+    assert_eq!(suspended_after, Some(2_000), "the observation has expired");
 }
 
 #[test]
-fn an_outage_that_the_voters_tolerate_does_not_stop_the_primary() {
+fn an_outage_that_the_voters_tolerate_does_not_suspend_the_primary() {
     let timeout = Duration::from_secs(8);
     let patient = leader().with_view(|view| view.settings.early_failover_timeout = timeout);
-    let stopped_after = Leader::without_dcs(patient).stopped_after_ms(&[]);
-    assert_eq!(stopped_after, Some(8_000));
+    let suspended_after = Leader::without_dcs(patient).suspended_after_ms(&[]);
+    assert_eq!(suspended_after, Some(7_000));
 }
 
 #[test]
-fn failsafe_mode_postpones_the_stop_only_if_every_commit_waits() {
-    let failsafe = || leader().with_view(|view| view.settings.failsafe_mode = true);
-    let local = failsafe().with_server(|it| it.sync.local_commits = vec![LocalCommits::Unknown]);
-    let stopped_after = |case| Leader::without_dcs(case).stopped_after_ms(&[]);
-    assert_eq!(stopped_after(failsafe()), None);
-    assert_eq!(stopped_after(local), Some(1_000));
-    let mut restarted = Leader::without_dcs(failsafe());
-    restarted.view.unreplicated = crate::state::unreplicated::UnreplicatedCommits::Stranded;
-    assert_eq!(restarted.stopped_after_ms(&[]), Some(1_000));
+fn a_suspended_primary_resumes_when_the_dcs_confirms_its_lock() {
+    let mut node = Leader::without_dcs(leader());
+    node.suspended_after_ms(&[]).unwrap();
+    node.observe(Server::Unresponsive("timeout".into()));
+    node.read_dcs(key(&["b"]));
+    assert_eq!(node.decide().reason.id(), "LeaderWithLock");
+    assert!(!node.view.server.is_suspended() && !node.view.unreplicated.are_stranded());
+}
+
+#[test]
+fn a_suspended_primary_that_loses_its_lock_never_runs_again() {
+    let mut node = Leader::without_dcs(leader());
+    node.suspended_after_ms(&[]).unwrap();
+    node.view.lease.lose(node.now.mono);
+    node.view.dcs_lost_since = None;
+    assert_eq!(name_of(&node.decide().role), "Stop Immediate");
+    assert!(node.view.server.is_suspended());
+    node.observe(Server::Stopped);
+    node.decide();
+    assert!(!node.view.server.is_suspended() && node.view.unreplicated.are_stranded());
+}
+
+#[test]
+fn a_suspended_primary_gets_a_clean_shutdown_only_if_every_commit_waits() {
+    let shutdown = |case| {
+        let mut node = Leader::without_dcs(case);
+        node.suspended_after_ms(&[]).unwrap();
+        node.apply(Observation::ShutdownRequested);
+        (
+            name_of(&node.decide().role),
+            node.view.server.is_suspended(),
+        )
+    };
+    assert_eq!(shutdown(leader()), ("Stop Fast".into(), false));
+    let local = leader().with_server(|it| it.sync.local_commits = vec![LocalCommits::Unknown]);
+    assert_eq!(shutdown(local), ("Stop Immediate".into(), true));
 }
 
 #[test]
 fn a_stopped_primary_stays_down_without_the_dcs_even_after_its_lease() {
     let mut node = Leader::without_dcs(leader());
-    node.stopped_after_ms(&[]);
+    node.suspended_after_ms(&[]);
+    node.observe(Server::Stopped);
     assert_eq!(node.decide().reason.id(), "CutOff");
     node.now.mono = node.now.mono + node.view.settings.ttl;
     assert_eq!(node.decide().reason.id(), "CutOff");
@@ -262,7 +273,8 @@ fn a_stopped_primary_stays_down_without_the_dcs_even_after_its_lease() {
 #[test]
 fn failsafe_acknowledgements_do_not_allow_a_start_with_stranded_commits() {
     let mut node = Leader::without_dcs(leader());
-    node.stopped_after_ms(&[]);
+    node.suspended_after_ms(&[]);
+    node.observe(Server::Stopped);
     node.view.lease.agreed = Some(crate::state::lease::AcknowledgedRound {
         requested_at: node.now.mono,
         ttl_ms: 30_000,
@@ -275,7 +287,8 @@ fn failsafe_acknowledgements_do_not_allow_a_start_with_stranded_commits() {
 #[test]
 fn a_stopped_primary_clears_the_sync_key_before_it_accepts_writes_again() {
     let mut node = Leader::without_dcs(leader());
-    node.stopped_after_ms(&[]);
+    node.suspended_after_ms(&[]);
+    node.observe(Server::Stopped);
     node.read_dcs(key(&["b"]));
     let reason = decide(&node.view, node.now).reason;
     assert_eq!(reason, crate::Reason::StartingReadOnlyWithLock);

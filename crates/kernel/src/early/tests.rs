@@ -714,7 +714,7 @@ fn a_leader_without_the_dcs_resigns_once_it_has_been_fenced() {
 }
 
 #[test]
-fn a_leader_partitioned_from_etcd_and_its_standbys_stops_early() {
+fn a_leader_partitioned_from_etcd_and_its_standbys_stops_serving() {
     let mut node = Harness::of(leader());
     node.view.contacts.poll_completed(&[], node.now.mono);
     node.view.apply(
@@ -736,9 +736,9 @@ fn a_leader_partitioned_from_etcd_and_its_standbys_stops_early() {
         AddressClaim::Absent,
         "another member may have taken over"
     );
-    assert_eq!(decide(&node.view, at(999)).role, Action::Hold);
+    assert_ne!(decide(&node.view, at(999)).reason.id(), "CutOff");
     let decision = decide(&node.view, at(1_000));
-    assert_eq!(name_of(&decision.role), "Stop Immediate");
+    assert_eq!(decision.role, Action::Hold);
     assert_eq!(decision.reason.id(), "CutOff");
 }
 

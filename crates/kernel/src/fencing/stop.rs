@@ -3,7 +3,7 @@
 
 use crate::state::update::ViewUpdate;
 use crate::verdict::Verdict;
-use crate::{Action, Reason, View};
+use crate::{Action, Reason, View, early};
 use pgherd_types::{Instant, Operation, Server, StopMode};
 
 /// Cancels the running operation and stops PostgreSQL. The fence thread enforces the same deadline
@@ -43,6 +43,9 @@ pub fn unfenced(view: &View, now: Instant) -> Verdict {
 /// The lease is still valid, but the voters may have taken over (`early::isolation`). Commits may
 /// have begun to wait since the last observation.
 pub fn isolated(view: &View, now: Instant) -> Verdict {
+    if early::can_suspend(view) {
+        return Verdict::hold(Reason::Isolated);
+    }
     Verdict::act(unfenced(view, now).role, Reason::Isolated).with_update(ViewUpdate::StrandsCommits)
 }
 

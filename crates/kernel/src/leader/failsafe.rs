@@ -60,7 +60,7 @@ pub const FAILSAFE_ACK_TIMEOUT: Duration = Duration::from_secs(2);
 /// The delay before a failed round is retried.
 const FAILSAFE_RETRY_INTERVAL: Duration = Duration::from_millis(500);
 
-/// How long before an isolated primary is stopped its first round starts.
+/// How long before an isolated primary is suspended its first round starts.
 const ISOLATION_ROUND_LEAD: Duration = Duration::from_millis(500);
 
 /// Keeps the member key small. Further members are released in turn.
@@ -109,8 +109,8 @@ pub fn question(view: &View, cluster: &Cluster, now: Instant) -> Option<(Instant
         },
         _ => {
             let usual = lost_since + view.settings.retry_timeout.min(usable / 4);
-            // A leader that is also partitioned from its standbys would be stopped before the usual
-            // time. The round must complete before that.
+            // A leader that is also partitioned from its standbys would be suspended before the
+            // usual time. The round must complete before that.
             early::isolated_at(view).map_or(usual, |at| usual.min(at.minus(ISOLATION_ROUND_LEAD)))
         }
     };

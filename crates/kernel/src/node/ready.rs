@@ -31,6 +31,8 @@ pub struct Ready {
 #[derive(Clone, PartialEq, Debug)]
 pub struct Desired {
     pub addresses: AddressClaims,
+    /// No process of PostgreSQL may run, because another member may have been promoted.
+    pub suspends_postgres: bool,
     /// A server that is started manually must not accept writes.
     pub forbids_primary: bool,
     /// PostgreSQL needs the parameters of a standby leader.
@@ -72,6 +74,7 @@ impl Ready {
             fence: view.fence_order(now),
             desired: Desired {
                 addresses: view.address_claims(now),
+                suspends_postgres: view.server.is_suspended(),
                 forbids_primary: view.forbids_primary(now),
                 leads_standby_cluster: member::role(view, now) == Role::StandbyLeader,
                 in_store_recovery: (view.cluster.get())

@@ -174,8 +174,8 @@ impl Reason {
             }
             Self::Isolated => f.write_str(
                 "could not reach the DCS or the required synchronous standbys, so another \
-                 member may have been promoted; stopping PostgreSQL until the DCS is \
-                 accessible; hint: check the network of this host",
+                 member may have been promoted; PostgreSQL serves no clients until that is \
+                 ruled out; hint: check the network of this host",
             ),
             // Patroni's wording, which monitoring tools match.
             Self::FailsafeActive { refused_by, .. } if refused_by.is_empty() => f.write_str(

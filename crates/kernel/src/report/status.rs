@@ -44,6 +44,7 @@ pub fn of(view: &View, reason: &Reason, now: Now) -> NodeStatus {
             == Some(&Operation::Stop {
                 mode: StopMode::Fast,
             }),
+        is_suspended: view.server.is_suspended(),
         hands_over: view.leadership.handover().is_some(),
         scheduled_restart: view.operator.scheduled_restart().cloned(),
         failsafe_active: view.dcs_lost_since.is_some() && view.lease.agreed(now.mono),

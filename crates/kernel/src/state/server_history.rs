@@ -57,6 +57,8 @@ pub struct ServerHistory {
     moved_at: Option<Instant>,
     wal_padding: Option<WalPadding>,
     commits_wait: bool,
+    is_suspended: bool,
+    resumed_at: Option<Instant>,
 }
 
 impl ServerHistory {
@@ -103,7 +105,29 @@ impl ServerHistory {
         self.commits_wait
     }
 
+    /// The agent has suspended the processes of an isolated primary.
+    pub fn is_suspended(&self) -> bool {
+        self.is_suspended
+    }
+
+    pub fn suspend(&mut self) {
+        self.is_suspended = true;
+    }
+
+    pub fn resume(&mut self, now: Instant) {
+        if core::mem::take(&mut self.is_suspended) {
+            self.resumed_at = Some(now);
+        }
+    }
+
+    /// An observation of a suspended server can show nothing but its exit.
+    pub fn is_masked_by_suspension(&self, state: &PostgresState) -> bool {
+        let has_exited = matches!(state.server, Server::Stopped | Server::Orphaned);
+        !has_exited && (self.is_suspended || Some(state.observed_at) < self.resumed_at)
+    }
+
     pub fn observed(&mut self, state: &PostgresState, operation_runs: bool) {
+        self.is_suspended &= state.server != Server::Stopped;
         self.commits_wait = match state.serving() {
             Some(it) => it.sync.waits_for_standbys() && it.sync.local_commits.is_empty(),
             None => self.commits_wait && !state.crashed_with_local_commits,

@@ -43,6 +43,13 @@ impl UnreplicatedCommits {
         };
     }
 
+    /// Commits may have begun to wait since the last observation.
+    pub fn primary_suspended(&mut self) {
+        if *self == Self::Absent {
+            *self = Self::Waiting;
+        }
+    }
+
     /// The commits are safe if the `sync` key lets no other member be promoted.
     pub fn check_key(&mut self, cluster: &Cluster, me: &MemberName) {
         let key = cluster.sync.active();

@@ -272,8 +272,7 @@ impl View {
         let Some(postgres) = self.postgres.get() else {
             return false;
         };
-        // A voter took over in an early failover and has released the lock again. PostgreSQL may be
-        // down by now, because an isolated primary stops.
+        // A voter took over in an early failover and has released the lock again.
         let names_another = cluster
             .sync
             .active()

@@ -16,7 +16,10 @@ use pgherd_types::{
 impl View {
     pub(super) fn postgres_observed(&mut self, state: Arc<PostgresState>) {
         let at = state.observed_at;
-        if self.postgres.is_newer_than(at) || self.shows_private_server(&state) {
+        if self.postgres.is_newer_than(at)
+            || self.shows_private_server(&state)
+            || self.server.is_masked_by_suspension(&state)
+        {
             return;
         }
         match &state.server {

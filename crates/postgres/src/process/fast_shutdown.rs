@@ -5,10 +5,10 @@
 //! client. For a repeated `INSERT ... ON CONFLICT DO NOTHING`, that is an acknowledgement of a row
 //! that no standby has. The backends are therefore suspended until all of them have the signal.
 
-use crate::process::{PidFileStatus, Postmaster, find_postmaster, title};
+use crate::process::kill::signal_children;
+use crate::process::{Postmaster, title};
 use pgherd_process::{PidFd, descendants, parent, proc_files, sleep_number};
 use rustix::process::Signal;
-use std::path::Path;
 use std::time::{Duration, Instant};
 
 /// The postmaster flushes `postmaster.pid` before it signals its children.
@@ -24,7 +24,7 @@ pub(crate) fn request(postmaster: &Postmaster, gives_up: impl Fn() -> bool) -> b
         return true;
     };
     let children = children(postmaster);
-    signal(postmaster, &children, Signal::STOP);
+    signal_children(postmaster.pid, &children, Signal::STOP);
     await_suspension(&children);
     let _ = process.signal(Signal::INT);
     let started_at = Instant::now();
@@ -34,19 +34,8 @@ pub(crate) fn request(postmaster: &Postmaster, gives_up: impl Fn() -> bool) -> b
             return false;
         }
     }
-    signal(postmaster, &children, Signal::CONT);
+    signal_children(postmaster.pid, &children, Signal::CONT);
     true
-}
-
-/// Resumes the backends if the previous agent exited while they were suspended, before or after it
-/// had requested the shutdown.
-pub fn resume_shutdown(data_dir: &Path) {
-    let postmaster = find_postmaster(data_dir);
-    if let Some(postmaster) =
-        postmaster.filter(|it| matches!(it.status, PidFileStatus::Ready | PidFileStatus::Stopping))
-    {
-        signal(&postmaster, &children(&postmaster), Signal::CONT);
-    }
 }
 
 /// The logging collector must keep running. The postmaster logs the request before it signals its
@@ -56,16 +45,6 @@ pub(crate) fn children(postmaster: &Postmaster) -> Vec<i32> {
     let mut found = descendants(postmaster.pid);
     found.retain(|pid| parent(*pid) == Some(postmaster.pid) && !is_logger(*pid));
     found
-}
-
-/// A server can have more children than this process may have open files, so no pidfd is kept.
-fn signal(postmaster: &Postmaster, children: &[i32], signal: Signal) {
-    for pid in children {
-        let process = PidFd::open(*pid).ok();
-        if let Some(process) = process.filter(|_| parent(*pid) == Some(postmaster.pid)) {
-            let _ = process.signal(signal);
-        }
-    }
 }
 
 /// A process stops only when it is next scheduled. If SIGTERM has arrived by then, it takes that

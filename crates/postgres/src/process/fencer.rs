@@ -8,7 +8,6 @@
 //! from the memory of the process, which may be blocked on a page fault.
 
 use crate::process::kill::{StillAlive, Target, kill_all};
-use rustix::process::Signal;
 use std::path::{Path, PathBuf};
 use std::sync::mpsc::{Receiver, SyncSender, sync_channel};
 use std::time::{Duration, Instant};
@@ -50,9 +49,19 @@ impl Fencer {
         }
     }
 
-    /// Sends SIGQUIT to the postmaster. Returns true if there was one.
+    /// Begins an immediate shutdown. Returns true if there was a postmaster.
     pub fn stop_immediate(&mut self) -> bool {
-        self.find().signal_postmaster(Signal::QUIT)
+        self.find().stop_immediate()
+    }
+
+    /// Suspends all server processes. Returns true if there was a postmaster.
+    pub fn suspend(&mut self) -> bool {
+        self.find().suspend()
+    }
+
+    /// Returns true if there was a postmaster.
+    pub fn resume(&mut self) -> bool {
+        self.find().resume()
     }
 
     /// Is any process of the data directory alive?

@@ -2,7 +2,7 @@
 //! synchronous and needs no runtime, so the fence thread can do it while the rest of pgherd hangs.
 
 use crate::process::{Directory, Postmaster, find_postmaster, server_processes};
-use pgherd_process::{PidFd, descendants, parent};
+use pgherd_process::{PidFd, Stat, descendants, parent};
 use rustix::process::Signal;
 use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant};
@@ -29,7 +29,12 @@ impl Killer {
     /// Sends SIGQUIT to the postmaster, which then terminates its children immediately. Does not
     /// wait for that. Returns true if there was a postmaster.
     pub fn stop_immediate(&self) -> bool {
-        self.signal_postmaster(Signal::QUIT)
+        Target::find(&self.data_dir).stop_immediate()
+    }
+
+    /// Resumes the processes that a previous agent has left suspended.
+    pub fn resume(&self) {
+        Target::find(&self.data_dir).resume();
     }
 
     /// Signals the postmaster, if there is one. Returns true if the signal was sent.
@@ -79,6 +84,36 @@ impl Target {
             .is_some_and(|(_, postmaster)| postmaster.signal(signal).is_ok())
     }
 
+    /// A suspended server would handle SIGQUIT only after resuming, so it is killed instead.
+    pub(crate) fn stop_immediate(&self) -> bool {
+        let stat = self.open_postmaster().and_then(|(pid, _)| Stat::read(pid));
+        match stat.is_some_and(|it| it.is_suspended) {
+            true => !self.kill().is_empty(),
+            false => self.signal_postmaster(Signal::QUIT),
+        }
+    }
+
+    /// Suspends the postmaster, and then its children. The second pass finds a child that was being
+    /// started. Returns true if there was a postmaster.
+    pub(crate) fn suspend(&self) -> bool {
+        let has_postmaster = self.signal_postmaster(Signal::STOP);
+        self.signal_children(Signal::STOP);
+        self.signal_children(Signal::STOP);
+        has_postmaster
+    }
+
+    /// The postmaster resumes last, so its state shows whether any child may be suspended.
+    pub(crate) fn resume(&self) -> bool {
+        self.signal_children(Signal::CONT);
+        self.signal_postmaster(Signal::CONT)
+    }
+
+    fn signal_children(&self, signal: Signal) {
+        if let Some((pid, _)) = self.open_postmaster() {
+            signal_children(pid, &descendants(pid), signal);
+        }
+    }
+
     pub(crate) fn is_alive(&self) -> bool {
         !self.directory.server_processes().is_empty()
     }
@@ -106,6 +141,17 @@ impl Target {
             killed.extend(kill_if(pid, || self.directory.has_server_process(pid)));
         }
         killed
+    }
+}
+
+/// Signals those of `pids` that are children of the postmaster. A server can have more children
+/// than this process may have open files, so no pidfd is kept.
+pub(crate) fn signal_children(postmaster: i32, pids: &[i32], signal: Signal) {
+    for pid in pids {
+        let process = PidFd::open(*pid).ok();
+        if let Some(process) = process.filter(|_| parent(*pid) == Some(postmaster)) {
+            let _ = process.signal(signal);
+        }
     }
 }
 
