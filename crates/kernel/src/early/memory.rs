@@ -116,6 +116,8 @@ struct Probes {
     first_failure_at: Option<Instant>,
     /// The result of the last probe, and when it arrived.
     last: Option<(Contact, Instant)>,
+    /// No member has responded to the last poll about these failures.
+    is_isolated: bool,
     /// Lasts only as long as the probes of the leader fail.
     challenge: Option<Challenge>,
 }
@@ -378,6 +380,13 @@ impl EarlyMemory {
             EarlyFact::MembersPolled { round, responses } => {
                 if let Some(ask) = self.members.as_mut().filter(|ask| ask.what == round) {
                     ask.responded(now, true);
+                    // Probes that failed while no member responded may reflect this node's outage.
+                    let is_isolated = responses.is_empty() && self.probes.failures() > 0;
+                    let was_isolated =
+                        core::mem::replace(&mut self.probes.is_isolated, is_isolated);
+                    if was_isolated && !responses.is_empty() {
+                        self.probes.clear_failures();
+                    }
                     self.reached = responses;
                 }
             }
@@ -467,7 +476,7 @@ impl Probes {
     }
 
     fn clear_failures(&mut self) {
-        (self.refusals, self.timeouts) = (0, 0);
+        (self.refusals, self.timeouts, self.is_isolated) = (0, 0, false);
         (self.refused_at, self.failing_since, self.challenge) = (None, None, None);
     }
 }

@@ -1,4 +1,5 @@
 mod challenges;
+mod outages;
 
 use super::available::{Unavailable, available};
 use super::*;
