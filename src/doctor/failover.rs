@@ -27,6 +27,14 @@ pub async fn check(
         );
         return report.add("failover", exists.then_some(problem));
     };
+    for Member { name, doc, .. } in cluster.members.values() {
+        if let Some(stall) = doc.stall {
+            report.note(
+                "stall",
+                printable(&format!("the last failover replaced {name}, but {stall}")),
+            );
+        }
+    }
     let mut members = responsive.to_vec();
     members.extend(cluster.members.get(&settings.name));
     // The leader has the most recent WAL positions.

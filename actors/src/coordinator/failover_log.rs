@@ -58,13 +58,24 @@ impl FailoverLog {
     }
 }
 
-fn loss_line(LeaderLoss { leader, cause, .. }: &LeaderLoss) -> (Level, String) {
+fn loss_line(
+    LeaderLoss {
+        leader,
+        cause,
+        stall,
+        ..
+    }: &LeaderLoss,
+) -> (Level, String) {
     let text = cause.text();
     if cause.is_planned() {
         let line = format!("{leader} has released the leader lock: {text}");
         (Level::Info, line)
     } else {
-        (Level::Warn, format!("the leader {leader} was lost: {text}"))
+        let stall = stall.map(|it| format!("; {it}")).unwrap_or_default();
+        (
+            Level::Warn,
+            format!("the leader {leader} was lost: {text}{stall}"),
+        )
     }
 }
 
@@ -116,6 +127,7 @@ mod tests {
                 leader,
                 cause,
                 noticed_at,
+                stall: None,
             })
             .0
         };

@@ -56,6 +56,35 @@ pub struct LeaderLoss {
     pub leader: MemberName,
     pub cause: FailoverCause,
     pub noticed_at: Instant,
+    /// Known only to the former leader itself.
+    pub stall: Option<Stall>,
+}
+
+/// A primary was replaced in an early failover, and then responded again within its lease.
+#[derive(Copy, Clone, PartialEq, Eq, Debug)]
+pub struct Stall {
+    /// The time without contact to the synchronous standbys. It includes one probe interval.
+    pub ms: u64,
+}
+
+impl Stall {
+    /// The value of `early_failover_timeout` that would have avoided the failover.
+    pub const fn tolerated_by_s(self) -> u64 {
+        self.ms.div_ceil(1000) + 1
+    }
+}
+
+impl fmt::Display for Stall {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(
+            f,
+            "it was only stalled or unreachable for about {}.{} s; hint: `pgherd edit-config -s \
+             early_failover_timeout={}` tolerates that, and delays every early failover as long",
+            self.ms / 1000,
+            self.ms % 1000 / 100,
+            self.tolerated_by_s()
+        )
+    }
 }
 
 /// Whether the new primary lacks WAL that the former primary had written.

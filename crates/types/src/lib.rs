@@ -58,7 +58,7 @@ pub use counts::{Counts, Times};
 pub use dcs_survey::DcsSurvey;
 pub use disk::{Disk, DiskError, DiskSpace, DiskTrouble, DiskUse, Inodes};
 pub use early::{Contact, EarlyReport, FencingVote, RESIGNATION_HEADER, Reach, Resignation};
-pub use failover::{FAILOVERS_MAX, FailoverCause, FailoverSummary, LeaderLoss, WalLoss};
+pub use failover::{FAILOVERS_MAX, FailoverCause, FailoverSummary, LeaderLoss, Stall, WalLoss};
 pub use instant::{Instant, Now, WallTime, millis};
 pub use lag::{Lag, StandbyLag};
 pub use lease::{FenceDue, FenceOrder, LeaseGrant, LeaseId};

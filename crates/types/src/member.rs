@@ -182,6 +182,9 @@ pub struct MemberDoc {
     pub detects_rollback: bool,
     /// pgherd extension: the agent is stopping PostgreSQL in order to exit.
     pub shutting_down: bool,
+    /// pgherd extension: the stall of this member that caused the last failover, unless
+    /// `early_failover_timeout` would tolerate it now.
+    pub stall: Option<crate::Stall>,
     /// pgherd extension: the member's replication slot. The default is [`MemberName::slot_name`].
     pub slot: Option<String>,
     /// pgherd extension: the fingerprints of the certificates that the REST API may present. There

@@ -85,6 +85,11 @@ fn leader(
             data["asked_for"] = (asked_for || loss.cause.is_planned()).into();
             data["cause"] = json!(loss.cause);
             data["cause_text"] = loss.cause.text().into();
+            if let Some(stall) = loss.stall {
+                data["stall_ms"] = stall.ms.into();
+                data["tolerated_by"] =
+                    format!("early_failover_timeout={}", stall.tolerated_by_s()).into();
+            }
         }
         happened.push(Happening::new("leader.lost", data));
     }

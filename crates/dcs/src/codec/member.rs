@@ -2,7 +2,7 @@
 
 use super::manual::{encode_scheduled_restart, scheduled_restart};
 use super::{Faults, TEXT_LIMIT_BYTES, json as parse, unsigned_integer};
-use pgherd_types::{CopyProgress, Lsn, MemberDoc, MemberPoolers, Role, Tags, Timeline};
+use pgherd_types::{CopyProgress, Lsn, MemberDoc, MemberPoolers, Role, Stall, Tags, Timeline};
 use serde::Deserialize;
 use serde_json::{Map, Value, json};
 use std::net::IpAddr;
@@ -126,6 +126,10 @@ fn fields(document: &Fields<'_>, faults: &mut Faults) -> MemberDoc {
             .and_then(|releases| Deserialize::deserialize(releases).ok())
             .unwrap_or_default(),
         commits_wait: is_true("pgherd_commits_wait"),
+        stall: document
+            .get("pgherd_stall_ms")
+            .and_then(Value::as_u64)
+            .map(|ms| Stall { ms }),
         shutting_down: is_true("pgherd_shutting_down"),
         detects_rollback: is_true("pgherd_detects_rollback"),
         certificates: certificates(document.get("pgherd_certificates")),
@@ -319,6 +323,7 @@ pub fn encode_member(doc: &MemberDoc) -> Vec<u8> {
         "pgherd_shutting_down",
         doc.shutting_down.then_some(Value::Bool(true)),
     );
+    put("pgherd_stall_ms", doc.stall.map(|it| it.ms.into()));
     put(
         "pgherd_replay_held_up",
         doc.replay_held_up.then_some(Value::Bool(true)),

@@ -40,6 +40,7 @@ fn full_member() -> MemberDoc {
         commits_wait: false,
         detects_rollback: false,
         shutting_down: false,
+        stall: None,
         supports_challenges: false,
         heartbeat: None,
         failsafe_hold: false,

@@ -99,6 +99,9 @@ pub(crate) fn member_doc(view: &View, verdict: &Verdict, now: Instant) -> Option
         failsafe_ack: None,
         failsafe_releases: Default::default(),
         detects_rollback: true,
+        stall: (view.leader_change.loss.as_ref())
+            .and_then(|loss| loss.stall)
+            .filter(|it| view.settings.early_failover_timeout.as_secs() < it.tolerated_by_s()),
         shutting_down: view.shutdown.is_some() && !view.settings.pause,
         commits_wait: view.settings.sync_mode() != SyncMode::Off && view.server.commits_wait(),
         slot: Some(view.me.slot_name()),

@@ -2,12 +2,16 @@
 //! sites ([`crate::leader::sites`]) and the first synchronous standbys.
 
 use alloc::collections::BTreeSet;
-use pgherd_types::{FailoverSummary, Instant, LeaderLoss, Lsn, MemberName, SyncNames, Timeline};
+use pgherd_types::{
+    FailoverSummary, Instant, LeaderLoss, Lsn, MemberName, Stall, SyncNames, Timeline,
+};
 
 #[derive(Clone, Debug, Default)]
 pub struct LeaderChange {
     /// The last loss of the leader lock by any member.
     pub loss: Option<LeaderLoss>,
+    /// The stall after which this primary has lost the lock, until a read shows the cause.
+    pub stall: Option<Stall>,
     /// Lasts until a leader serves again, even if members acquire and release the lock meanwhile.
     pub outage: Option<Outage>,
     /// Since when the leader's member key has shown that PostgreSQL is not running.

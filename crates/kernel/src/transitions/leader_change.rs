@@ -87,6 +87,11 @@ impl View {
             leader: key.name.clone(),
             cause,
             noticed_at: now.mono,
+            stall: self
+                .leader_change
+                .stall
+                .take()
+                .filter(|_| cause == FailoverCause::EarlyFailover),
         };
         let sync = before.sync.active();
         let former = before.members.get(&key.name).map(|member| &member.doc);

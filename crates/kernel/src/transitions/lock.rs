@@ -24,6 +24,7 @@ impl View {
         self.requests.note_outcome(LOCK, None, now);
         self.dcs_responded(now);
         self.leadership.acquired();
+        self.outages.term_began(now);
         self.leader_lease.clear();
         self.note_election();
         self.sync.refused = false;
@@ -292,6 +293,9 @@ impl View {
     }
 
     fn lose_lock(&mut self, now: Instant) {
+        if self.leads(now) && self.may_be_writable() {
+            self.leader_change.stall = self.outages.stall(now);
+        }
         self.lease.lose(now);
         self.leadership.lost();
         self.promotion.reset(Lsn(0));

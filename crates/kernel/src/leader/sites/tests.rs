@@ -39,6 +39,7 @@ fn returns_to(case: Case, cause: FailoverCause, change: fn(&mut View)) -> Option
         leader: "b".into(),
         cause,
         noticed_at: Instant::from_millis(59_000),
+        stall: None,
     });
     view.leader_change.summary = Some(FailoverSummary {
         at: now.wall,
