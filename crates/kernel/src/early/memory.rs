@@ -254,6 +254,13 @@ impl EarlyMemory {
         self.probes.has_resigned()
     }
 
+    /// A resignation applies to one revision of the `sync` key, unless the leader repeats it.
+    pub(crate) fn forget_resignation(&mut self) {
+        if self.probes.has_resigned() {
+            self.probes.clear_failures();
+        }
+    }
+
     pub(super) fn challenge(&self) -> Option<&Challenge> {
         self.probes.challenge.as_ref()
     }

@@ -1,9 +1,12 @@
 //! A leader whose agent responds is not suspected, even if it knows that its primary cannot serve.
 //! It therefore resigns in its response to the voters' probes, which they count as failed.
 //!
-//! A resignation is only an input to failure detection. It grants nothing, can be withdrawn at any
-//! time, and needs neither the DCS nor the disk. It only saves time, so a leader that may have
-//! unreplicated commits waits for its lease instead, and keeps them if it recovers meanwhile.
+//! A resignation is only an input to failure detection, and needs neither the DCS nor the disk. It
+//! only saves time, so a leader that may have unreplicated commits waits for its lease instead, and
+//! keeps them if it recovers meanwhile.
+//!
+//! The leader withdraws it by rewriting the `sync` key, and is not promoted before then. A takeover
+//! compares the same revision, so only one of the two succeeds.
 
 use super::available::is_available;
 use crate::View;

@@ -24,6 +24,8 @@ pub struct SyncMemory {
     /// Until the first read: this agent has its predecessor's lease, so a write that the
     /// predecessor has sent can still be applied.
     pub inherits_writes: bool,
+    /// When this leader last resigned, unless it has written the key since.
+    pub resigned_at: Option<Instant>,
     /// A requested `synchronous_standby_names` that is not yet known to be in effect. New sessions
     /// show the value before the checkpointer has reloaded it, and until then no commit waits.
     pub ordered: Option<StandbyNames>,

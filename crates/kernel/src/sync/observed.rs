@@ -32,7 +32,11 @@ impl View {
                 ..self.settings.sync
             },
             key: self.sync_key(cluster),
-            in_doubt: memory.in_doubt,
+            // A takeover that a resignation has invited may still be in flight.
+            in_doubt: match memory.resigned_at {
+                Some(_) => Some(cluster.sync.revision()),
+                None => memory.in_doubt,
+            },
             // A value set outside the agent's configuration file also belongs to the user.
             user_names: if running.sync.managed {
                 user_names

@@ -75,6 +75,13 @@ impl View {
         duty::key_read(self, &cluster, now);
         self.poolers.heard = poolers::heard(self, &cluster, read_at);
         self.early.cluster_read(&cluster, read_at);
+        if self
+            .cluster
+            .get()
+            .is_some_and(|before| before.sync.revision() != cluster.sync.revision())
+        {
+            self.early.forget_resignation();
+        }
         self.heartbeats_read(&cluster, now);
         self.suspend_if_vote_unknown(&cluster, now);
         if self.upstream_came_back(&cluster) {
@@ -210,6 +217,7 @@ impl View {
             DcsWrite::Sync(_) | DcsWrite::DropSync { .. } => {
                 self.sync.in_doubt = None;
                 if let Some(request) = self.requests.writes.get(write.key()) {
+                    self.sync.resigned_at.take_if(|at| *at <= request.at);
                     self.dcs_rollback.repaired(request.at, Duration::ZERO);
                 }
             }

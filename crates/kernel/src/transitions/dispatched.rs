@@ -1,7 +1,7 @@
 //! Records the requests of a decision before they are sent, so that the same facts do not cause the
 //! same request twice.
 
-use crate::early::EarlyStep;
+use crate::early::{self, EarlyStep};
 use crate::election::ballot;
 use crate::operator::validation;
 use crate::poolers::{self, Checkpoint};
@@ -58,6 +58,9 @@ impl View {
         self.note_poolers(decision, now);
         self.note_upkeep(decision, now);
         self.record_isolation(now);
+        if early::resignation(self, now).is_some() {
+            self.sync.resigned_at = Some(now);
+        }
     }
 
     /// A pooler pause lasts as long as decisions need it and, once the shutdown has begun, until a

@@ -44,3 +44,44 @@ fn a_replaced_primary_reports_the_length_of_its_stall() {
         "{text}"
     );
 }
+
+#[test]
+fn a_leader_that_has_resigned_rewrites_the_sync_key_before_its_promotion() {
+    use crate::sync::{SyncStep, before_promotion, duty::dcs_write};
+    let demoted = leader()
+        .with_server(|it| (it.in_recovery, it.sync.names) = (true, "ANY 1 (b)".into()))
+        .with_control(|it| it.standby_signal = true);
+    let mut node = Harness::of(demoted.with_view(|it| it.settings.sync.strict = true));
+    let step = |node: &Harness| before_promotion(&node.view.sync_view(node.now.mono).unwrap());
+    assert_eq!(step(&node), SyncStep::Nothing);
+    node.view.apply(
+        Observation::DcsLost {
+            since: node.now.mono,
+        },
+        node.now,
+    );
+    node.now.mono = node.now.mono + node.view.settings.ttl;
+    let mut decision = decide(&node.view, node.now);
+    node.view.dispatched(&decision, node.now);
+    node.reads(|_| {});
+    let write = dcs_write(&step(&node)).expect("the key is rewritten");
+    decision.role = Action::Write(write.clone());
+    node.view.dispatched(&decision, node.now);
+    node.view.apply(Observation::Written(write), node.now);
+    assert_eq!(step(&node), SyncStep::Nothing);
+}
+
+#[test]
+fn a_new_revision_of_the_sync_key_withdraws_a_resignation() {
+    let mut node = Harness::of(voter());
+    node.probe_leader(&[Contact::Resigned; 2]);
+    assert!(suspects(&node));
+    node.reads(|cluster| {
+        if let SyncSeen::Valid(key) = &mut cluster.sync {
+            key.mod_revision = Revision::new(8);
+        }
+    });
+    assert!(!suspects(&node));
+    node.probe_leader(&[Contact::Resigned]);
+    assert!(!suspects(&node), "one response may have been in transit");
+}
