@@ -15,16 +15,21 @@ pub enum Replication {
 const UNSPECIFIED: &str = "
     # synchronous_mode: true     # no data loss in a failover; commits wait for a standby";
 
-const SYNCHRONOUS: &str = "
-    synchronous_mode: true       # no data loss in a failover; commits wait for a standby
+const PRIORITY: &str = "
+    synchronous_mode: true       # no data loss in a failover; commits wait for a standby";
+
+/// With several standbys, a stalled one then blocks no commit.
+const QUORUM: &str = "
+    synchronous_mode: quorum     # no data loss in a failover; commits wait for any one standby";
+
+const FAILSAFE: &str = "
     failsafe_mode: true          # stay writable during a store outage, if all members respond";
 
 /// Without early failover, the lease determines the downtime.
 const ASYNCHRONOUS: &str = "
     ttl: 10                      # seconds until a failed primary is replaced
     loop_wait: 2
-    retry_timeout: 3
-    failsafe_mode: true          # stay writable during a store outage, if all members respond";
+    retry_timeout: 3";
 
 /// `remote_only` would leave the survivors of a lost site without a synchronous standby.
 const CROSS_SITE: &str = "
@@ -40,11 +45,12 @@ impl Replication {
     }
 
     /// Lines of `bootstrap.dcs`, each preceded by a line break.
-    pub fn dynamic_configuration(self) -> &'static str {
+    pub fn dynamic_configuration(self, databases: usize) -> String {
         match self {
-            Self::Unspecified => UNSPECIFIED,
-            Self::Synchronous => SYNCHRONOUS,
-            Self::Asynchronous => ASYNCHRONOUS,
+            Self::Unspecified => UNSPECIFIED.to_owned(),
+            Self::Synchronous if databases > 2 => [QUORUM, FAILSAFE].concat(),
+            Self::Synchronous => [PRIORITY, FAILSAFE].concat(),
+            Self::Asynchronous => [ASYNCHRONOUS, FAILSAFE].concat(),
         }
     }
 

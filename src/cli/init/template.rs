@@ -89,7 +89,7 @@ bootstrap:
                 .collect(),
             None => "  initdb:\n    - encoding: UTF8\n    - data-checksums\n".to_owned(),
         },
-        replication = plan.replication.dynamic_configuration(),
+        replication = plan.replication.dynamic_configuration(plan.databases.len()),
         cross_site = plan.replication.cross_site(machine.site.is_some()),
     )
 }
@@ -163,6 +163,10 @@ mod tests {
         assert_eq!(
             dynamic(&plan("a", None).unwrap()),
             json!([null, null, null])
+        );
+        assert_eq!(
+            dynamic(&plan("a,b,c", None).unwrap()),
+            json!(["quorum", true, null])
         );
         let mut plan = plan("a,b", Some("w")).unwrap();
         assert_eq!(dynamic(&plan), json!([true, true, null]));
