@@ -39,6 +39,10 @@ pub struct ClusterArguments {
     /// Replicate asynchronously: commits do not wait for a standby, and a failover can lose them.
     #[arg(long = "async", requires = "cluster", conflicts_with = "join")]
     asynchronous: bool,
+    /// Keep a primary that is frozen or unreachable for up to this time (at most 300), as during a
+    /// live migration. Every failover after a power loss takes at least as long.
+    #[arg(long, requires = "cluster", conflicts_with = "join", value_name = "SECONDS", value_parser = clap::value_parser!(u16).range(..=300))]
+    tolerate_stalls: Option<u16>,
     /// Configure this machine from a join token, which is read from standard input.
     #[arg(long, group = "cluster")]
     join: bool,
@@ -87,6 +91,7 @@ pub fn init(file: Option<&Path>, arguments: &ClusterArguments) -> Result<(), Str
     if arguments.asynchronous {
         plan.replication = Replication::Asynchronous;
     }
+    plan.tolerated_stall_s = arguments.tolerate_stalls.or(plan.tolerated_stall_s);
     plan.backup = arguments.backups.backup()?.or(plan.backup);
     plan.from_backup = arguments.backups.source()?.or(plan.from_backup);
     plan.port = arguments.port.unwrap_or(plan.port);
@@ -103,7 +108,7 @@ pub fn init(file: Option<&Path>, arguments: &ClusterArguments) -> Result<(), Str
     if let Err(cause) = wire::check_etcd_binary(Path::new("etcd")) {
         eprintln!("warning: {cause}");
     }
-    if let Some(consequences) = plan.replication.consequences() {
+    if let Some(consequences) = plan.replication.consequences(plan.tolerated_stall_s) {
         eprintln!("{consequences}\n");
     }
     print_next_steps(&plan, &machine, file);

@@ -41,6 +41,8 @@ pub struct Plan {
     pub major: Option<u32>,
     #[serde(default)]
     pub replication: Replication,
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub tolerated_stall_s: Option<u16>,
     pub secret: String,
     pub api_password: String,
     pub superuser_password: String,
@@ -103,6 +105,7 @@ impl Plan {
                 1 => Replication::Unspecified,
                 _ => Replication::Synchronous,
             },
+            tolerated_stall_s: None,
             secret: Secret::generate().expose().to_owned(),
             api_password: passwords::generate()?,
             superuser_password: passwords::generate()?,

@@ -1,5 +1,6 @@
 //! The replication mode of a new cluster: its dynamic configuration, and what it means for commits.
 
+use pgherd_types::Settings;
 use serde::{Deserialize, Serialize};
 
 #[derive(Clone, Copy, PartialEq, Eq, Default, Serialize, Deserialize)]
@@ -26,10 +27,12 @@ const FAILSAFE: &str = "
     failsafe_mode: true          # stay writable during a store outage, if all members respond";
 
 /// Without early failover, the lease determines the downtime.
-const ASYNCHRONOUS: &str = "
-    ttl: 10                      # seconds until a failed primary is replaced
-    loop_wait: 2
-    retry_timeout: 3";
+const ASYNCHRONOUS_TTL_S: u64 = 10;
+const ASYNCHRONOUS_LOOP_WAIT_S: u64 = 2;
+/// How long an early failover takes without `early_failover_timeout`.
+const STALL_MIN_S: u64 = 2;
+/// After a stall, the store may have to elect a leader before the lease can be renewed.
+const STORE_RECOVERY_S: u64 = 5;
 
 /// `remote_only` would leave the survivors of a lost site without a synchronous standby.
 const CROSS_SITE: &str = "
@@ -50,11 +53,35 @@ impl Replication {
             Self::Unspecified => UNSPECIFIED.to_owned(),
             Self::Synchronous if databases > 2 => [QUORUM, FAILSAFE].concat(),
             Self::Synchronous => [PRIORITY, FAILSAFE].concat(),
-            Self::Asynchronous => [ASYNCHRONOUS, FAILSAFE].concat(),
+            Self::Asynchronous => format!(
+                "\n    loop_wait: {ASYNCHRONOUS_LOOP_WAIT_S}\n    retry_timeout: 3{FAILSAFE}"
+            ),
         }
     }
 
-    pub fn consequences(self) -> Option<String> {
+    /// A stall can begin just before a renewal, and fencing takes the last tenth of the lease.
+    fn ttl_s(self, tolerated_stall_s: Option<u16>) -> u64 {
+        let defaults = Settings::default();
+        let (ttl_s, loop_wait_s) = match self {
+            Self::Asynchronous => (ASYNCHRONOUS_TTL_S, ASYNCHRONOUS_LOOP_WAIT_S),
+            _ => (defaults.ttl.as_secs(), defaults.loop_wait.as_secs()),
+        };
+        let needed_s = u64::from(tolerated_stall_s.unwrap_or(0)) + loop_wait_s + STORE_RECOVERY_S;
+        ttl_s.max((needed_s * 10).div_ceil(9))
+    }
+
+    /// Further lines of `bootstrap.dcs`.
+    pub fn timeouts(self, tolerated_stall_s: Option<u16>) -> String {
+        let ttl_s = Some(self.ttl_s(tolerated_stall_s))
+            .filter(|it| *it != Settings::default().ttl.as_secs());
+        let ttl = ttl_s.map(|it| format!("\n    ttl: {it:<24}# seconds until the lease expires"));
+        let early = tolerated_stall_s.map(|it| {
+            format!("\n    early_failover_timeout: {it:<5}# seconds that the primary may stall")
+        });
+        ttl.into_iter().chain(early).collect()
+    }
+
+    pub fn consequences(self, tolerated_stall_s: Option<u16>) -> Option<String> {
         let commits = match self {
             Self::Unspecified => return None,
             Self::Synchronous => {
@@ -64,12 +91,18 @@ impl Replication {
             }
             Self::Asynchronous => {
                 "Replication is asynchronous: commits do not wait for a standby, so a failover can\n\
-                 lose the most recent ones. A failed host is replaced after about 10 seconds (ttl)."
+                 lose the most recent ones."
             }
         };
+        let failover_s = match self {
+            Self::Asynchronous => self.ttl_s(tolerated_stall_s),
+            _ => STALL_MIN_S.max(tolerated_stall_s.unwrap_or(0).into()),
+        };
         Some(format!(
-            "{commits}\nFailsafe mode keeps the primary writable during a store outage, if all \
-             members respond."
+            "{commits}\n\
+             A primary that fails or stalls is replaced after about {failover_s} seconds \
+             (--tolerate-stalls).\n\
+             Failsafe mode keeps the primary writable during a store outage, if all members respond."
         ))
     }
 }

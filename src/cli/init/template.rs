@@ -75,7 +75,7 @@ fn bootstrap(plan: &Plan, machine: &Machine) -> String {
 # Only this member creates the database, and reads this section only then. Afterwards, change the
 # dynamic configuration with `pgherd edit-config`.
 bootstrap:
-  dcs:{replication}{cross_site}
+  dcs:{replication}{timeouts}{cross_site}
     postgresql:
       use_pg_rewind: true        # rewind a diverged former primary; its WAL is saved first
       parameters:
@@ -90,6 +90,7 @@ bootstrap:
             None => "  initdb:\n    - encoding: UTF8\n    - data-checksums\n".to_owned(),
         },
         replication = plan.replication.dynamic_configuration(plan.databases.len()),
+        timeouts = plan.replication.timeouts(plan.tolerated_stall_s),
         cross_site = plan.replication.cross_site(machine.site.is_some()),
     )
 }
@@ -172,6 +173,12 @@ mod tests {
         assert_eq!(dynamic(&plan), json!([true, true, null]));
         plan.replication = Replication::Asynchronous;
         assert_eq!(dynamic(&plan), json!([null, true, 10]));
+        plan.tolerated_stall_s = Some(10);
+        assert_eq!(dynamic(&plan), json!([null, true, 19]));
+        plan.replication = Replication::Synchronous;
+        assert_eq!(dynamic(&plan), json!([true, true, null]));
+        plan.tolerated_stall_s = Some(30);
+        assert_eq!(dynamic(&plan), json!([true, true, 50]));
     }
 
     #[test]
