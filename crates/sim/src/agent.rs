@@ -39,6 +39,8 @@ const REFUSED_POLL_MS: u64 = 1_000;
 pub enum ProbeResponse {
     /// The status, and the age of the peer's last health check in milliseconds.
     Status(PeerStatus, u64),
+    /// The agent responds, but its server is not running.
+    NoPosition,
     /// The response was rejected for this reason.
     Unusable(String),
 }
@@ -757,8 +759,9 @@ impl World {
     fn published_status(&self, peer: usize) -> Option<ProbeResponse> {
         let agent = self.nodes[peer].agent.as_ref()?;
         let state = agent.kernel.postgres()?;
-        // A member without a running server reports no position.
-        state.serving()?;
+        if state.serving().is_none() {
+            return Some(ProbeResponse::NoPosition);
+        }
         let age_ms = self.local(peer).since(state.observed_at).as_millis() as u64;
         let mut status = agent.kernel.peer_status(self.clocks(peer));
         status.safe_slots = status.safe_slots.filter(|_| self.has_logical_slot());
@@ -792,6 +795,9 @@ impl World {
                     observed_at,
                     ..status
                 });
+            }
+            Some(ProbeResponse::NoPosition) => {
+                *recorded = PeerResponse::Silent(PeerResponse::NO_POSITION.to_owned())
             }
             Some(ProbeResponse::Unusable(cause)) => *recorded = PeerResponse::Unreadable(cause),
             None => {}

@@ -61,6 +61,18 @@ mod explore_sample {
 }
 
 #[test]
+fn a_single_fault_costs_no_more_than_it_must() {
+    let summary = explore(1..301, 3, Setup::disturbed);
+    assert!(summary.failures.is_empty(), "{:#?}", summary.failures);
+    let expected = [
+        "happened:PostgreSQL resumed",
+        "happened:resignation, dcs_unreachable",
+        "happened:early failover",
+    ];
+    assert_eq!(summary.missing(expected.map(str::to_owned)), [""; 0]);
+}
+
+#[test]
 fn leaders_resign_for_every_cause_without_a_violation() {
     let summary = explore(1..401, 3, Setup::resigning);
     assert!(summary.failures.is_empty(), "{:#?}", summary.failures);

@@ -3,6 +3,7 @@
 use super::available::available;
 use super::heartbeat::confirms_failure;
 use super::memory::{ELECTION_BACKOFF, EarlyStep, LEADER_PROBE_INTERVAL, SUSPECT_PROBE_INTERVAL};
+use super::resignation::awaits_dcs_read;
 use super::traffic::streams_from;
 use super::voting::{may_vote, own_fencing_vote, receiver_stopped_since, revoke_vote};
 use crate::election::backoff::is_in_preferred_site;
@@ -140,6 +141,7 @@ pub fn due(view: &View, at: Now) -> Due {
     if let Ok((leader, key)) = available
         && view.early.suspects(&leader.name, &view.settings)
         && view.dcs_lost_since.is_none()
+        && !awaits_dcs_read(view)
     {
         Candidate {
             view,

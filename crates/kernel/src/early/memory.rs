@@ -254,6 +254,12 @@ impl EarlyMemory {
         self.probes.has_resigned()
     }
 
+    pub(super) fn leader_resigned_since(&self) -> Option<Instant> {
+        self.probes
+            .failing_since
+            .filter(|_| self.probes.has_resigned())
+    }
+
     /// A resignation applies to one revision of the `sync` key, unless the leader repeats it.
     pub(crate) fn forget_resignation(&mut self) {
         if self.probes.has_resigned() {

@@ -7,6 +7,9 @@
 //!
 //! The leader withdraws it by rewriting the `sync` key, and is not promoted before then. A takeover
 //! compares the same revision, so only one of the two succeeds.
+//!
+//! An outage of the DCS alone must not move the primary. A voter therefore accepts a resignation
+//! only after a read of the DCS, and not while it shares the outage.
 
 use super::available::is_available;
 use crate::View;
@@ -26,6 +29,11 @@ pub fn resignation(view: &View, now: Instant) -> Option<Resignation> {
         let is_down = is_stopping || !view.may_be_writable();
         (is_down && replaces_recovery(view, now)).then_some(Resignation::SlowRecovery)
     }
+}
+
+/// Whether this voter has not read the DCS since its leader resigned.
+pub fn awaits_dcs_read(view: &View) -> bool {
+    view.cluster.when() < view.early.leader_resigned_since()
 }
 
 /// Whether an early failover should replace the crash recovery. No member takes over while its

@@ -39,6 +39,7 @@ impl View {
     pub(crate) fn member_contacted(&mut self, member: MemberName, contact: Contact, now: Instant) {
         let contact = match contact {
             Contact::Refused if streams_from(self, &member) => Contact::Silent,
+            Contact::Resigned if self.shares_dcs_outage(now) => Contact::Responded,
             other => other,
         };
         if contact == Contact::Responded && self.key_is_ours() {

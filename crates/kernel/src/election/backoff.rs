@@ -5,6 +5,8 @@
 //! acquire the lock. The backoff ends 4 s after the leader was lost, because a preferred member
 //! that has not acquired the lock by then has a reason that the others cannot see.
 //!
+//! After an outage of the whole DCS, the former leader comes first.
+//!
 //! Each member reports `pgherd.candidacy` in `GET /patroni`, so that the others do not wait for it
 //! in vain. The field is absent for an ordinary candidate.
 //!
@@ -21,8 +23,8 @@ use crate::sync::Ballot;
 use crate::{Reason, View};
 use core::cmp::Ordering;
 use pgherd_types::{
-    Candidacy, FailoverKey, Instant, Lsn, MemberName, PeerReport, PeerResponse, PeerStatus,
-    RunningServer, SyncName, Timeline,
+    Candidacy, FailoverCause, FailoverKey, Instant, Lsn, MemberName, PeerReport, PeerResponse,
+    PeerStatus, RunningServer, SyncName, Timeline,
 };
 
 /// The inputs to the order of precedence.
@@ -45,6 +47,9 @@ pub fn has_precedence(
     reports: &[PeerReport],
     now: Instant,
 ) -> Option<Reason> {
+    if let Some(former) = leader_before_outage(view, reports, now).filter(|_| request.is_none()) {
+        return (*former != view.me.name).then(|| Reason::DeferringToPeer { to: former.clone() });
+    }
     let candidacy = recent_candidacy(view, now);
     let ours = (running.timeline, running.position().unwrap_or_default());
     let election_backoff = ElectionBackoff {
@@ -61,6 +66,30 @@ pub fn has_precedence(
         }
         PeerResponse::Status(_) | PeerResponse::Silent(_) | PeerResponse::Unreadable(_) => None,
     })
+}
+
+/// The leader that has lost its lock in an outage of the whole DCS, if its agent responds. It may
+/// still be reconnecting, or starting PostgreSQL.
+fn leader_before_outage<'v>(
+    view: &'v View,
+    reports: &[PeerReport],
+    now: Instant,
+) -> Option<&'v MemberName> {
+    let loss = view.leader_change.loss.as_ref()?;
+    let has_expired = matches!(
+        loss.cause,
+        FailoverCause::LeaseExpired | FailoverCause::LockRemoved
+    );
+    let responds = |report: &PeerReport| match &report.response {
+        PeerResponse::Status(_) => true,
+        PeerResponse::Silent(cause) => cause == PeerResponse::NO_POSITION,
+        PeerResponse::Unreadable(_) => false,
+    };
+    let is_alive = loss.leader == view.me.name
+        || reports
+            .iter()
+            .any(|it| it.name == loss.leader && responds(it));
+    (has_expired && is_alive && view.shares_dcs_outage(now)).then_some(&loss.leader)
 }
 
 fn is_eligible(status: &PeerStatus) -> bool {

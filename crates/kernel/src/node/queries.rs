@@ -225,6 +225,6 @@ impl Node {
     /// Whether the driver must read the DCS every second, with a short timeout. The next decision
     /// depends on whether the DCS is reachable, and a regular read may take many seconds to fail.
     pub fn needs_dcs_probe(&self) -> bool {
-        early::commits_are_blocked(&self.view)
+        early::commits_are_blocked(&self.view) || early::awaits_dcs_read(&self.view)
     }
 }

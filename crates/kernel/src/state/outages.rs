@@ -49,6 +49,10 @@ impl Outages {
         })
     }
 
+    pub fn dcs_regained_at(&self) -> Option<Instant> {
+        self.dcs_regained_at
+    }
+
     pub fn dcs_regained(&mut self, now: Instant) {
         self.dcs_regained_at = Some(now);
     }

@@ -39,6 +39,9 @@ use pgherd_types::{
     SystemId, Tags, UpgradeRecord, Upstream,
 };
 
+/// How much later than its peers a member may reach a DCS that has recovered.
+const DCS_RECONNECT_TIME: Duration = Duration::from_secs(3);
+
 /// The identity and local configuration of this node.
 #[derive(Clone, Debug, Default)]
 pub struct Me {
@@ -401,6 +404,12 @@ impl View {
         let applies =
             settings.dcs_outage_demote_early && !settings.pause && !settings.failsafe_mode;
         Some(self.dcs_lost_since.filter(|_| applies)? + settings.retry_timeout)
+    }
+    /// Whether an outage of the DCS affects this node, or has ended so recently that another member
+    /// may still be waiting for a request to time out.
+    pub(crate) fn shares_dcs_outage(&self, now: Instant) -> bool {
+        let is_recent = |at| now < at + self.settings.retry_timeout + DCS_RECONNECT_TIME;
+        self.dcs_lost_since.is_some() || self.outages.dcs_regained_at().is_some_and(is_recent)
     }
     /// The error of the last operation, if it failed.
     pub fn last_failure(&self) -> Option<&str> {

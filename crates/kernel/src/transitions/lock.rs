@@ -15,6 +15,7 @@ impl View {
     pub(super) fn dcs_responded(&mut self, now: Instant) {
         if self.dcs_lost_since.take().is_some() {
             self.outages.dcs_regained(now);
+            self.early.forget_resignation();
         }
     }
 

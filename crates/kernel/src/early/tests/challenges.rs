@@ -91,6 +91,7 @@ fn an_older_leader_is_not_challenged() {
 fn a_resignation_needs_no_challenge() {
     let mut node = Harness::of(pair());
     node.probe_leader(&[Contact::Resigned; 2]);
+    node.reads(|_| {});
     node.poll_members(&[]);
     assert!(round_of(&node.after(10)).is_some());
 }

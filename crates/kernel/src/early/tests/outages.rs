@@ -85,3 +85,26 @@ fn a_new_revision_of_the_sync_key_withdraws_a_resignation() {
     node.probe_leader(&[Contact::Resigned]);
     assert!(!suspects(&node), "one response may have been in transit");
 }
+
+#[test]
+fn after_a_shared_dcs_outage_the_leader_has_time_to_reconnect() {
+    let mut node = Harness::of(voter());
+    node.probe_leader(&[Contact::Resigned; 2]);
+    node.after(1);
+    assert_eq!(
+        node.members_round, None,
+        "the outage may not have been noticed yet"
+    );
+    node.view.apply(
+        Observation::DcsLost {
+            since: node.now.mono,
+        },
+        node.now,
+    );
+    node.reads(|_| {});
+    assert!(!suspects(&node));
+    node.probe_leader(&[Contact::Resigned; 26]);
+    assert!(!suspects(&node));
+    node.probe_leader(&[Contact::Resigned]);
+    assert!(suspects(&node), "only the leader is still partitioned");
+}
