@@ -115,8 +115,8 @@ fn agent_report(view: &View, report: &PeerReport, now: Instant) -> AgentReport {
             match status.streams.unwrap_or(key_shows_streaming) && from_here {
                 // The member may stream under another name, beside a receiver that uses its own.
                 true if status.recovery_parameters_outdated => AgentReport::Unavailable,
-                // An older health check may describe a connection that has since been replaced.
-                true if Some(status.observed_at) < since => AgentReport::Unavailable,
+                // An older health check describes an earlier connection, or its absence.
+                _ if Some(status.observed_at) < since => AgentReport::Unavailable,
                 true => AgentReport::Confirms,
                 false => AgentReport::Denies,
             }
