@@ -23,8 +23,8 @@ use crate::sync::Ballot;
 use crate::{Reason, View};
 use core::cmp::Ordering;
 use pgherd_types::{
-    Candidacy, FailoverCause, FailoverKey, Instant, Lsn, MemberName, PeerReport, PeerResponse,
-    PeerStatus, RunningServer, SyncName, Timeline,
+    Candidacy, FailoverKey, Instant, Lsn, MemberName, PeerReport, PeerResponse, PeerStatus,
+    RunningServer, SyncName, Timeline,
 };
 
 /// The inputs to the order of precedence.
@@ -76,20 +76,18 @@ fn leader_before_outage<'v>(
     now: Instant,
 ) -> Option<&'v MemberName> {
     let loss = view.leader_change.loss.as_ref()?;
-    let has_expired = matches!(
-        loss.cause,
-        FailoverCause::LeaseExpired | FailoverCause::LockRemoved
-    );
     let responds = |report: &PeerReport| match &report.response {
-        PeerResponse::Status(_) => true,
+        PeerResponse::Status(it) => matches!(it.candidacy, Candidacy::Runs | Candidacy::Barred),
         PeerResponse::Silent(cause) => cause == PeerResponse::NO_POSITION,
         PeerResponse::Unreadable(_) => false,
     };
-    let is_alive = loss.leader == view.me.name
-        || reports
+    let is_willing = match loss.leader == view.me.name {
+        true => recent_candidacy(view, now) == Candidacy::Runs,
+        false => reports
             .iter()
-            .any(|it| it.name == loss.leader && responds(it));
-    (has_expired && is_alive && view.shares_dcs_outage(now)).then_some(&loss.leader)
+            .any(|it| it.name == loss.leader && responds(it)),
+    };
+    (is_willing && !loss.cause.is_planned() && view.shares_dcs_outage(now)).then_some(&loss.leader)
 }
 
 fn is_eligible(status: &PeerStatus) -> bool {
