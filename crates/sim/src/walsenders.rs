@@ -92,6 +92,9 @@ impl World {
                     end,
                 },
             );
+        } else {
+            // TCP retransmits the reply.
+            self.nodes[n].pg.replied_at = 0;
         }
     }
 
