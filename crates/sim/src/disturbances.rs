@@ -13,6 +13,7 @@ use std::time::Duration;
 const SETTLED_AT: u64 = 45_000;
 const TOLERANCE: Duration = Duration::from_secs(10);
 const TOLERATED_MS_MAX: u64 = 8_000;
+const ISOLATION_NOTICED_MS: u64 = 3_000;
 
 const STALLS: [Fault; 7] = [
     Fault::Isolation,
@@ -77,11 +78,13 @@ impl Setup {
             CostLimit::Restart => (pick(rng, &DCS_OUTAGES), long),
             CostLimit::Failover => (pick(rng, &[&STALLS[..], &FAILURES].concat()), long),
         };
-        // No member can take over during an outage of the whole network.
-        if limit == CostLimit::Pause && fault != Fault::NetworkOutage {
+        let (at, lasts) = (SETTLED_AT + rng.below(10_000), rng.range(500, lasts_max));
+        // Without a tolerance, standbys that have found each other unreachable too do not take over.
+        if limit == CostLimit::Pause
+            && (fault != Fault::NetworkOutage || lasts < ISOLATION_NOTICED_MS)
+        {
             settings.early_failover_timeout = TOLERANCE;
         }
-        let (at, lasts) = (SETTLED_AT + rng.below(10_000), rng.range(500, lasts_max));
         let heal_at = at + lasts + 1;
         Self {
             store: pick(
