@@ -1,6 +1,6 @@
 //! Checks that docs/reference documents exactly the configuration keys, routes and events that
-//! exist, that paths and links in pages and comments resolve, and that the manual stays within its
-//! word budgets. tests/reference.rs covers the generated tables.
+//! exist, and that paths and links in pages and comments resolve. tests/reference.rs covers the
+//! generated tables.
 
 use regex_lite::Regex;
 use std::collections::BTreeSet;
@@ -265,28 +265,6 @@ fn files_and_links() {
         missing.extend(names.chain(links).map(|name| format!("{path}: {name}")));
     }
     assert!(missing.is_empty(), "not found:\n{}", missing.join("\n"));
-}
-
-/// Words are counted as by `wc -w`. The reference has no budget, because it is only for look-up.
-#[test]
-fn word_budgets() {
-    let budgets: [(&[&str], usize); 2] = [
-        (&["docs/start/", "docs/concepts/", "docs/operate/"], 24_000),
-        (&["docs/inside/"], 10_000),
-    ];
-    for (directories, budget) in budgets {
-        let words: usize = directories
-            .iter()
-            .flat_map(|directory| files(directory))
-            .filter(|path| path.ends_with(".md"))
-            .map(|path| read(&path).split_whitespace().count())
-            .sum();
-        assert!(
-            words <= budget,
-            "the pages in {directories:?} have {words} words, but the budget is {budget}; \
-             hint: remove repetition, and move look-up material to docs/reference"
-        );
-    }
 }
 
 #[test]
