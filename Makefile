@@ -117,7 +117,7 @@ nightly-report:
 
 test-explore:
 	$(TARGET)/debug/explore --seeds $(SEEDS) $(if $(FROM),--from $(FROM)) \
-		$(if $(STORE),--store $(STORE)) $(if $(OPERATIONS),--operations)
+		$(if $(STORE),--store $(STORE)) $(if $(OPERATIONS),--operations) $(if $(DISTURBANCES),--disturbances)
 
 test-long:
 	CARGO="$(CARGO)" SEEDS=$(call seeds_or,200000) sh scripts/test-long
