@@ -168,7 +168,7 @@ fn put_counts(page: &mut Page, status: &NodeStatus) {
         ),
         (
             "pgherd_planned_leader_changes_total",
-            "Leader changes caused by a switchover or manual failover.",
+            "Leader changes caused by a switchover, a manual failover or a stop of the leader's service.",
             counts.planned_leader_changes,
         ),
         (
