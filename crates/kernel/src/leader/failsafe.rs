@@ -8,8 +8,9 @@
 //! - The members are those in the `failsafe` key. A member that is not listed does not stand for
 //!   election. A member whose own key has expired stays listed for `ttl + loop_wait`: after an
 //!   outage all keys expire together, and the leader must not forget a potential candidate.
-//! - A member that stops cleanly is removed at once, because the DCS may lose its quorum with that
-//!   machine. A leader that is stopping too removes no member, so that any can be elected later.
+//! - In a synchronous mode, a member that stops cleanly is removed at once, because the DCS may lose
+//!   its quorum with that machine. An asynchronous standby stays, because it is still a candidate
+//!   when it returns. So does every member if the leader is stopping too.
 //! - If the last write of the `failsafe` key is unconfirmed, the leader needs acknowledgements from
 //!   the members of both versions.
 //! - A member writes its acknowledgement to disk (`failsafe_acks` in the state directory) before it
@@ -71,11 +72,12 @@ const RELEASES_MAX: usize = 16;
 /// The listed address is the one for which the `sync` key vouches ([`crate::election::copies`]). The
 /// entry of a synchronous standby therefore stays until it has caught up at a new address.
 pub fn members(view: &View, cluster: &Cluster, now: Instant) -> Topology {
+    let keeps_stopped = view.settings.sync_mode() == SyncMode::Off || view.shutdown.is_some();
     let mut members: Topology = view
         .peers
         .last_seen()
         .filter(|(_, at)| now < *at + view.settings.ttl + view.settings.loop_wait)
-        .filter(|(name, _)| !view.peers.has_left(name) || view.shutdown.is_some())
+        .filter(|(name, _)| keeps_stopped || !view.peers.has_left(name))
         .filter_map(|(name, _)| Some((name.clone(), view.peers.api_url(name)?.clone())))
         .collect();
     let key = cluster.sync.active().filter(|_| !view.me.unique_names);

@@ -10,7 +10,9 @@ use crate::sync::duty;
 use crate::verdict::Verdict;
 use crate::{Action, LeaderLock, Reason, View, poolers, status};
 use core::time::Duration;
-use pgherd_types::{Instant, Member, Operation, Server, ServerPhase, StatusKey, StopMode};
+use pgherd_types::{
+    Instant, Member, Operation, Server, ServerPhase, StatusKey, StopMode, SyncMode,
+};
 
 /// How long publishing the state `stopped` in the member key may delay the exit.
 const FINAL_STATUS_TIMEOUT: Duration = Duration::from_secs(2);
@@ -169,7 +171,7 @@ fn awaits_failsafe_removal(view: &View) -> Option<Instant> {
         None => view.leadership.has_released() && others.any(|it| it.doc.tags.allows_promotion()),
     };
     let until = stopped_at(view)? + FAILSAFE_REMOVAL_TIMEOUT;
-    (is_expected && !is_needed && view.settings.standby_cluster.is_none()).then_some(until)
+    (is_expected && !is_needed && view.settings.sync_mode() != SyncMode::Off).then_some(until)
 }
 
 fn stopped_at(view: &View) -> Option<Instant> {
@@ -233,6 +235,8 @@ mod tests {
 
     #[test]
     fn a_member_leaves_the_failsafe_key_before_it_exits() {
+        let synchronous =
+            |case: Case| case.with_view(|it| it.settings.sync.mode = super::SyncMode::On);
         let waits = |listed: &[&str], leader_stops| {
             let case = replica().stopped().with_cluster(|cluster| {
                 cluster.failsafe = Some(
@@ -245,7 +249,7 @@ mod tests {
                 (leader.pgherd, leader.shutting_down) = (Some("1".into()), leader_stops);
             });
             let case = shutting_down(case).with_view(|it| it.settings.failsafe_mode = true);
-            super::awaits_failsafe_removal(&case.build().0).is_some()
+            super::awaits_failsafe_removal(&synchronous(case).build().0).is_some()
         };
         assert!(waits(&["a", "b"], false));
         assert!(!waits(&["b"], false) && !waits(&["a", "b"], true));
@@ -259,7 +263,12 @@ mod tests {
             crate::leader::failsafe::members(&view, view.cluster.get().unwrap(), now.mono)
                 .contains_key(&"b".into())
         };
-        assert!(!is_listed(primary()) && is_listed(shutting_down(primary())));
+        assert!(!is_listed(synchronous(primary())));
+        assert!(is_listed(shutting_down(synchronous(primary()))));
+        assert!(
+            is_listed(primary()),
+            "an asynchronous standby stays a candidate"
+        );
     }
 
     #[test]
