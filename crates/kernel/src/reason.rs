@@ -222,7 +222,7 @@ pub enum Reason {
     },
     /// This node defers to the candidate of a switchover or manual failover.
     DeferringToCandidate { candidate: MemberName },
-    /// This node recently stepped down or failed as the leader, and defers to another member.
+    /// This node defers to another member after stepping down, or to the leader before a DCS outage.
     DeferringToPeer { to: MemberName },
     /// This node is still receiving WAL, so it delays the leader election for up to
     /// `primary_race_backoff`.

@@ -270,7 +270,7 @@ impl Reason {
             Self::DeferringToPeer { to } => write!(
                 f,
                 "following a different leader because i am not the healthiest node: this node \
-                 recently stepped down and defers to {to}"
+                 defers to {to}"
             ),
             Self::WalStillArrives { me } => write!(
                 f,
