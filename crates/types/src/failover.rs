@@ -79,7 +79,8 @@ impl fmt::Display for Stall {
         write!(
             f,
             "it was only stalled or unreachable for about {}.{} s; hint: `pgherd edit-config -s \
-             early_failover_timeout={}` tolerates that, and delays every early failover as long",
+             early_failover_timeout={}` tolerates that if the lease (ttl) outlasts the stall, and \
+             delays every early failover as long",
             self.ms / 1000,
             self.ms % 1000 / 100,
             self.tolerated_by_s()
