@@ -142,7 +142,8 @@ impl DcsRollback {
             if position_decreased || (read.precedes(known) && !is_known) {
                 self.won_election = false;
                 self.notice(cluster, known.timeline, true, now);
-            } else if let Some(timeline) = newly_reported(before, cluster, me) {
+            }
+            if let Some(timeline) = newly_reported(before, cluster, me) {
                 self.notice(cluster, timeline.max(read.timeline), false, now);
             }
         }
