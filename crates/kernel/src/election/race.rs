@@ -3,8 +3,8 @@
 //! The candidate probes every member that the agent has seen since it started, because a member
 //! whose key has expired may still be alive, and may be the primary. A member with a key has 2 s to
 //! respond. A member without one has 300 ms, so that a dead host does not delay the failover. If
-//! this node's own key has expired too, the DCS was probably unreachable for all members, and each
-//! has 2 s.
+//! this node has just lost the DCS or its own key too, the DCS was probably unreachable for all
+//! members, and each has 2 s.
 //!
 //! - A response from a primary ends the election.
 //! - The candidate defers to a member with more WAL, and probes it again after 1 s in case it has
@@ -589,7 +589,8 @@ fn election_peers(view: &View, cluster: &Cluster, now: Instant) -> Vec<PeerTarge
 /// be the primary. After a DCS outage all keys have expired, so every member gets the full timeout,
 /// in case a busy one has the last commits.
 pub(crate) fn peers_to_probe(view: &View, cluster: &Cluster, now: Instant) -> Vec<PeerTarget> {
-    let all_expired = view.lease.expired_recently(view.settings.ttl, now);
+    let all_expired =
+        view.lease.expired_recently(view.settings.ttl, now) || view.shares_dcs_outage(now);
     let alive = |name: &MemberName| all_expired || cluster.members.contains_key(name);
     let target = |(name, api_url): (&MemberName, &String)| PeerTarget {
         name: name.clone(),
@@ -643,6 +644,15 @@ mod tests {
         assert_eq!(max_timeout(None), Some(300));
         assert_eq!(max_timeout(Some(30_000)), Some(300), "a ttl ago");
         assert_eq!(max_timeout(Some(30_001)), Some(2000));
+    }
+
+    #[test]
+    fn a_member_without_a_key_is_waited_for_after_a_dcs_outage() {
+        let (mut view, now) = replica().with_cluster(|c| c.members.clear()).build();
+        once_seen(&mut view, "b");
+        view.outages.dcs_regained(now.mono);
+        let peers = super::peers_to_probe(&view, view.cluster.get().unwrap(), now.mono);
+        assert_eq!(peers[0].timeout_ms, 2000);
     }
 
     #[test]
