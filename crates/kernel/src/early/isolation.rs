@@ -108,13 +108,24 @@ fn acknowledges_nothing(view: &View) -> bool {
     view.server.commits_wait() && !view.unreplicated.are_stranded()
 }
 
-/// Whether PostgreSQL must not serve clients. A stop of the whole cluster isolates its last member,
-/// which still gets a clean shutdown if that cannot lose a commit.
+/// A stop of the whole cluster isolates its last member, which still gets a clean shutdown. On a
+/// replaced primary, the checkpoint would remove WAL that its rewind needs.
+fn stops_with_cluster(view: &View) -> bool {
+    let mut others = view
+        .peers
+        .last_seen()
+        .filter(|(name, _)| **name != view.me.name);
+    view.shutdown.is_some()
+        && acknowledges_nothing(view)
+        && (!view.server.is_suspended() || others.all(|(name, _)| view.peers.has_left(name)))
+}
+
+/// Whether PostgreSQL must not serve clients.
 pub fn must_not_serve(view: &View, now: Instant) -> bool {
     isolated_at(view).is_some_and(|at| at <= now)
         && view.may_be_writable()
         && view.lock(now) != LeaderLock::NotHeld
-        && !(view.shutdown.is_some() && acknowledges_nothing(view))
+        && !stops_with_cluster(view)
 }
 
 /// An operation or a shutdown could not complete on a suspended server.

@@ -244,19 +244,25 @@ fn a_suspended_primary_that_loses_its_lock_never_runs_again() {
 }
 
 #[test]
-fn a_suspended_primary_gets_a_clean_shutdown_only_if_every_commit_waits() {
-    let shutdown = |case| {
+fn a_suspended_primary_gets_a_clean_shutdown_only_as_the_last_member() {
+    let shutdown = |case, others_have_left| {
         let mut node = Leader::without_dcs(case);
         node.suspended_after_ms(&[]).unwrap();
+        let members = node.view.cluster.get().unwrap().members.clone();
+        for mut member in members.into_values() {
+            member.doc.shutting_down = others_have_left;
+            node.view.peers.member_read(&member, node.now.mono);
+        }
         node.apply(Observation::ShutdownRequested);
         (
             name_of(&node.decide().role),
             node.view.server.is_suspended(),
         )
     };
-    assert_eq!(shutdown(leader()), ("Stop Fast".into(), false));
+    assert_eq!(shutdown(leader(), false), ("Stop Immediate".into(), true));
+    assert_eq!(shutdown(leader(), true), ("Stop Fast".into(), false));
     let local = leader().with_server(|it| it.sync.local_commits = vec![LocalCommits::Unknown]);
-    assert_eq!(shutdown(local), ("Stop Immediate".into(), true));
+    assert_eq!(shutdown(local, true), ("Stop Immediate".into(), true));
 }
 
 #[test]
