@@ -57,6 +57,16 @@ fn of_replication(observed: &Observed, local_commits: &[LocalCommits]) -> Verdic
         (true, Some(_)) if settings.sync.strict => {
             safe("commits wait until a synchronous standby is available")
         }
+        (true, Some(_))
+            if observed
+                .sync_key()
+                .is_some_and(|it| !it.standbys.is_empty()) =>
+        {
+            at_risk(
+                "no synchronous standby is available; commits wait until it returns, is replaced or \
+             is dropped",
+            )
+        }
         (true, Some(_)) => {
             at_risk("no synchronous standby is available, so commits may exist only on the primary")
         }
