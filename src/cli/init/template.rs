@@ -80,7 +80,7 @@ bootstrap:
       use_pg_rewind: true        # rewind a diverged former primary; its WAL is saved first
       parameters:
         password_encryption: scram-sha-256
-        restart_after_crash: 'off'   # pgherd restarts it, without exposing unreplicated commits
+        restart_after_crash: 'off'   # pgherd restarts it, after checking for blocked commits
 {source}",
         source = match &plan.from_backup {
             Some(section) => block(&json!({"from_backup": section}))
