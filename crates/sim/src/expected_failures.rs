@@ -14,12 +14,7 @@ pub struct ExpectedFailure {
     pub cause: &'static str,
 }
 
-pub const ALL: &[ExpectedFailure] = &[ExpectedFailure {
-    store: Store::ZooKeeper,
-    seed: 1478,
-    invariant: "L2",
-    cause: "a promoted standby cluster reuses a timeline ID that another member has replayed",
-}];
+pub const ALL: &[ExpectedFailure] = &[];
 
 /// The entry for a failed run of `Setup::draw(seed).on(store)`.
 pub fn find(store: Store, seed: u64, failure: &str) -> Option<&'static ExpectedFailure> {
