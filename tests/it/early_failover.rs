@@ -6,6 +6,7 @@ mod former_primary;
 mod local_commits;
 mod new_connections;
 mod resignation;
+mod short_outages;
 mod under_load;
 mod voter_restart;
 
@@ -106,24 +107,19 @@ fn a_frozen_node_is_replaced_before_its_lease_expires() {
 }
 
 #[test]
-fn an_isolated_primary_fails_its_health_check_and_stops_before_its_lease_expires() {
+fn an_isolated_primary_fails_its_health_check_before_its_lease_expires() {
     let (mut cluster, old) = cluster_with(&json!("quorum"), 2);
     let writer = cluster.write();
     let node = &cluster.nodes[old];
     let mark = node.log_mark();
-    node.cut_etcd();
-    node.pg_link.cut();
-    node.rest_link.cut();
+    node.isolate();
     eventually(PATIENCE, "the health check fails", || {
         (node.check("/primary") == Some(503)).then_some(())
     });
     node.await_reason(mark, "CutOff");
     assert_eq!(node.reason_since(mark, "FencedLeaseRanOut"), None);
     let new = await_successor(&writer, old);
-    let node = &cluster.nodes[old];
-    node.heal_etcd();
-    node.pg_link.heal();
-    node.rest_link.heal();
+    cluster.nodes[old].reconnect();
     assert_eq!(
         cluster.await_complete(),
         new,

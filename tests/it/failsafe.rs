@@ -133,3 +133,15 @@ fn a_new_standby_takes_over_without_waiting_for_the_ttl() {
     let promoted = &cluster.nodes[freeze_until_replaced(&cluster)];
     assert_eq!(promoted.sql("SELECT count(*) FROM ledger"), ["100"]);
 }
+
+#[test]
+fn a_stopped_standby_is_not_needed_during_a_dcs_outage() {
+    let (mut cluster, primary, writer) = prepared(2);
+    enable_sync_mode(&cluster, &writer);
+    assert!(cluster.nodes[1 - primary].terminate().success());
+    let mark = cluster.nodes[primary].log_mark();
+    cluster.etcd[0].kill();
+    cluster.nodes[primary].await_reason(mark, "FailsafeActive");
+    cluster.await_acks(&writer, 20);
+    assert_undisturbed(&writer.stop());
+}

@@ -183,6 +183,12 @@ pub fn freeze_until_replaced(cluster: &Cluster) -> usize {
     promoted
 }
 
+pub fn await_suspension(node: &Node) {
+    let postmaster = node.postmaster().expect("a running server");
+    pgherd_testkit::process::await_stopped(postmaster.unsigned_abs());
+    assert_eq!(node.postmaster(), Some(postmaster), "it has not exited");
+}
+
 /// Does the text contain this name, path or number as a whole? `pg1` is not found in `pg10`.
 pub fn mentions(text: &str, term: &str) -> bool {
     let is_word = |c: Option<char>| c.is_some_and(char::is_alphanumeric);

@@ -59,6 +59,16 @@ fn a_replica_takes_over_at_the_release_of_the_key() {
     );
 
     let new = cluster.await_primary();
+    let summary = await_event(&cluster.nodes[new], "failover.completed", |_| true);
+    assert_eq!(
+        [&summary["cause"], &summary["wal_loss"]],
+        ["shutdown", "none"]
+    );
+    await_metric(
+        &cluster.nodes[new],
+        "pgherd_planned_leader_changes_total",
+        |count| count == 1.0,
+    );
     cluster.await_acks(&writer, 20);
     let acks = writer.stop();
     let rows: BTreeSet<i64> = cluster.nodes[new]

@@ -61,7 +61,7 @@ def test_standby_reboots_while_the_witness_is_down(scratch_dir: Path, pgherd: Pr
     assert (impact.primary, impact.sessions_lost) == ("kept", 0)
 
 
-@both_layouts
+@pytest.mark.parametrize("databases", [3, pytest.param(2, marks=pytest.mark.smoke)], ids=["three", "witness"])
 def test_tolerated_stall_terminates_no_session(scratch_dir: Path, pgherd: Product, databases: int) -> None:
     impact = survive(scratch_dir, pgherd, databases, link_outage(8), "--tolerate-stalls", "10")
     assert (impact.primary, impact.sessions_lost) == ("kept", 0)

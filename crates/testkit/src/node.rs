@@ -331,6 +331,18 @@ impl Node {
     pub fn heal_etcd(&self) {
         self.etcd_links.iter().for_each(Proxy::heal);
     }
+    /// Partitions this node from etcd, and closes the other members' connections to it.
+    pub fn isolate(&self) {
+        self.cut_etcd();
+        self.pg_link.cut();
+        self.rest_link.cut();
+    }
+    /// Ends the partition of `isolate`.
+    pub fn reconnect(&self) {
+        self.rest_link.heal();
+        self.pg_link.heal();
+        self.heal_etcd();
+    }
 
     /// The response that a client receives, from the agent or from its stand-in. A frozen agent is
     /// not queried, because the request would hang.

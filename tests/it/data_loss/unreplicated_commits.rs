@@ -42,27 +42,23 @@ fn an_isolated_primary_shows_no_commit_that_a_failover_could_lose() {
     let mut cluster = strict_cluster(3);
     start_for_early_failover(&mut cluster, "quorum");
     let primary = &cluster.nodes[0];
-    primary.sql("ALTER ROLE postgres SET session_preload_libraries = auto_explain");
+    primary.sql("CREATE UNLOGGED TABLE cache AS SELECT 1");
     std::thread::scope(|scope| {
-        // Without the DCS no standby takes over, which the primary cannot know.
-        cluster.nodes.iter().for_each(Node::cut_etcd);
         primary.pg_link.cut();
         let first_attempt = scope.spawn(|| primary.try_sql(&insert(101)));
         await_waiting_commit(primary);
+        // Without the DCS no standby takes over, which the primary cannot know.
+        cluster.nodes.iter().for_each(Node::cut_etcd);
         primary.rest_link.cut();
-        first_attempt.join().unwrap().expect_err("no standby");
-    });
-    eventually(PATIENCE, "PostgreSQL has stopped", || {
-        assert!(primary.try_sql(&insert(101)).is_err(), "a visible commit");
-        (!primary.postgres_is_alive()).then_some(())
-    });
+        await_suspension(primary);
 
-    primary.heal_etcd();
-    assert_repeated_safely(&cluster, 101);
-
-    cluster.nodes.iter().for_each(Node::heal_etcd);
-    primary.pg_link.heal();
-    primary.rest_link.heal();
+        primary.heal_etcd();
+        assert_rows(primary, 1..=100);
+        assert!(!first_attempt.is_finished(), "no standby has the commit");
+        cluster.nodes.iter().for_each(Node::reconnect);
+        assert_eq!(first_attempt.join().unwrap(), Ok(Vec::new()));
+    });
+    assert_eq!(primary.sql("TABLE cache"), ["1"]);
     await_sync_standbys(&cluster, &["pg2", "pg3"]);
     assert_eq!(cluster.await_complete(), 0);
     for standby in cluster.others(0) {
@@ -203,7 +199,7 @@ fn session<'s>(
 }
 
 #[test]
-fn a_stalled_standby_during_a_dcs_outage_disturbs_no_session_while_a_member_is_in_contact() {
+fn a_stalled_standby_during_a_dcs_outage_terminates_no_session() {
     let mut cluster = Cluster::prepare(3, long_lease());
     bootstrap_with(&cluster, &json!({"failsafe_mode": true}));
     start_for_early_failover(&mut cluster, "on");
@@ -219,7 +215,6 @@ fn a_stalled_standby_during_a_dcs_outage_disturbs_no_session_while_a_member_is_i
     standby.freeze_node();
     std::thread::scope(|scope| {
         let commit = scope.spawn(|| primary.try_sql(&insert(101)));
-        await_blocked_commit(primary, 6);
         // The standby could be taking over on the other side of a partition.
         await_check(503);
         standby.thaw_node();
@@ -255,16 +250,13 @@ fn the_subscription_of_an_isolated_primary_moves_to_its_successor() {
     ));
     await_query(&publisher, "SELECT active FROM pg_replication_slots");
 
-    old.cut_etcd();
-    old.pg_link.cut();
-    old.rest_link.cut();
+    old.isolate();
     let new = eventually(PATIENCE, "a standby is promoted", || {
         cluster.nodes[1..].iter().find(|node| is_writable(node))
     });
-    eventually(REACTION_TIMEOUT, "the old primary has stopped", || {
-        (!old.postgres_is_alive()).then_some(())
-    });
+    await_suspension(old);
     insert_rows(&publisher, 101..=200);
+    old.reconnect();
     await_query(new, "SELECT count(*) = 200 FROM ledger");
 }
 
