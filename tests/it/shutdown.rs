@@ -59,7 +59,7 @@ fn a_replica_takes_over_at_the_release_of_the_key() {
     );
 
     let new = cluster.await_primary();
-    let summary = await_event(&cluster.nodes[new], "failover.completed", |_| true);
+    let summary = &await_event(&cluster.nodes[new], "failover.completed", |_| true)["data"];
     assert_eq!(
         [&summary["cause"], &summary["wal_loss"]],
         ["shutdown", "none"]

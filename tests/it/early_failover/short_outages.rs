@@ -48,8 +48,8 @@ fn a_replaced_primary_reports_its_stall() {
     let former = &cluster.nodes[0];
     former.thaw_node();
     let event = await_event(former, "leader.lost", |it| it["leader"] == "pg1");
-    assert!(event["stall_ms"].as_u64() > Some(1500), "{event}");
-    let setting = event["tolerated_by"].as_str().unwrap();
+    assert!(event["data"]["stall_ms"].as_u64() > Some(1500), "{event}");
+    let setting = event["data"]["tolerated_by"].as_str().unwrap();
     let configuration = std::fs::read_to_string(former.config()).unwrap();
     eventually(PATIENCE, "doctor names the setting", || {
         let (_, report) = doctor(former, &configuration, 0o600);
@@ -60,16 +60,17 @@ fn a_replaced_primary_reports_its_stall() {
 /// The standbys reach the DCS first, and find the lock of a leader that has resigned.
 #[test]
 fn a_dcs_outage_ends_with_one_promotion_of_the_same_member() {
-    let mut cluster = Cluster::prepare(3, long_lease());
-    let settings = json!({"dcs_outage_demote": "retry_timeout", "synchronous_mode_strict": true});
-    bootstrap_with(&cluster, &settings);
+    let mut cluster = Cluster::prepare(3, short_lease_options());
+    bootstrap_with(&cluster, &json!({"synchronous_mode_strict": true}));
     start_for_early_failover(&mut cluster, "on");
-    cluster.nodes.iter().for_each(Node::cut_etcd);
+    cluster.etcd[0].kill();
     await_query(&cluster.nodes[0], "SELECT pg_is_in_recovery()");
-    for standby in &cluster.nodes[1..] {
-        standby.heal_etcd();
+    cluster.nodes[0].cut_etcd();
+    let marks: Vec<_> = cluster.nodes.iter().map(Node::log_mark).collect();
+    cluster.etcd[0].restart();
+    for (standby, mark) in cluster.nodes.iter().zip(marks).skip(1) {
+        standby.await_reason(mark, "Following");
     }
-    await_renewal(&cluster.nodes[1]);
     cluster.nodes[0].heal_etcd();
     assert_eq!(cluster.await_complete(), 0);
     assert_eq!(timeline(&cluster.nodes[0]), 2);
