@@ -88,6 +88,9 @@ class Node:
     def postmaster_pid(self) -> int:
         return int((self.data_dir / "postmaster.pid").read_text().splitlines()[0])
 
+    def is_postgres_suspended(self) -> bool:
+        return "State:\tT" in Path(f"/proc/{self.postmaster_pid()}/status").read_text()
+
     def postgres_pids(self) -> set[int]:
         def matches(process: Path) -> bool:
             return os.readlink(process / "cwd").startswith(str(self.data_dir)) and os.readlink(process / "exe").endswith("postgres")

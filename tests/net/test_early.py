@@ -64,7 +64,7 @@ def test_primary_and_asynchronous_replica_are_partitioned(cluster: NetworkCluste
         first = wait_for_writes(writers, standby, start)
         assert early_failover_count(standby) == count + 1
         failed_at = wait_for_failed_health_check(cluster, primary)
-        assert primary.query("SELECT pg_is_in_recovery()") == [(False,)], "the health check failed only with the stop of PostgreSQL"
+        wait_until("PostgreSQL is suspended before the lease expires", primary.is_postgres_suspended)
     print(f"\nfirst write after {first.at - start:.1f} s; the old primary failed /primary after {failed_at - start:.1f} s")
     assert cluster.wait_healthy() is standby
     assert writers.acks(primary.name, since=first.at) == []
@@ -84,7 +84,6 @@ def test_idle_primary_is_isolated(cluster: NetworkCluster, writers: Writers, pri
 
 
 def enable_failsafe_mode(cluster: NetworkCluster, writers: Writers, primary: Node) -> None:
-    """An isolated primary then keeps running for half of `ttl`."""
     patch_config(primary, {"failsafe_mode": True})
     wait_until("all members are in the topology", lambda: all(len(node.rest.get("/failsafe").expect(200).json()) == 3 for node in cluster.nodes))
     wait_for_writes(writers, primary)
@@ -118,5 +117,5 @@ def test_agent_of_a_deposed_primary_is_restarted(cluster: NetworkCluster, writer
         with entered(cluster.network.namespace(primary.name)):
             wait_until("the new agent observes the primary", lambda: primary.rest.get("/patroni").json()["state"] == "running")
         wait_for_failed_health_check(cluster, primary)
-        assert primary.query("SELECT pg_is_in_recovery()", host=str(primary.home)) == [(False,)], "the health check failed only with the lease"
+        wait_until("PostgreSQL is suspended before the lease expires", primary.is_postgres_suspended)
     assert cluster.wait_healthy() is new

@@ -27,7 +27,7 @@ from .support import assert_undisturbed, early_failover_count, early_failover_co
 
 pytestmark = pytest.mark.scenario
 
-# As `pgherd init --site` generates it, with the default ttl, loop_wait and retry_timeout.
+# As `pgherd init --site` generates it for two databases, with the default ttl, loop_wait and retry_timeout.
 DYNAMIC = {"synchronous_mode": True, "failsafe_mode": True, "synchronous_cross_site": "prefer_remote", "postgresql": {"use_pg_rewind": True}}
 # The limit for the write downtime of a failover, in seconds. Only an idle machine can verify one.
 WRITES_WITHIN = float(os.environ.get("PGHERD_TEST_WRITES_WITHIN_S", "inf"))
