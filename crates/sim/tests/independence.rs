@@ -16,6 +16,7 @@ const READERS: &[&str] = &[
     "failsafe_request",
     "fencing_vote_due",
     "observe_receiver_exit",
+    "probe_dcs",
     "published_status",
     "request",
     "start_operation",
