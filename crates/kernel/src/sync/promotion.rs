@@ -75,9 +75,8 @@ fn initial_state(
     if can_swap && old.quorum < others.len() && others.iter().all(is_suitable) {
         return guaranteeing(old.quorum, others);
     }
-    let mut current = &others & &expected;
-    current.retain(|name| old.quorum == 0 || old.leader.as_ref() == Some(name));
-    if !current.is_empty() {
+    let current = &others & &expected;
+    if old.quorum == 0 && !current.is_empty() {
         return guaranteeing(0, current);
     }
     // No expected standby is known to have every commit.
