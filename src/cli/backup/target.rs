@@ -7,6 +7,7 @@ use jiff::tz::TimeZone;
 use jiff::{Timestamp, Zoned};
 use pgherd_types::{Lsn, RecoveryEnd, RestoreTarget, Timeline};
 use serde_json::{Map, Value, json};
+use std::collections::BTreeSet;
 
 #[derive(Args)]
 #[command(group = ArgGroup::new("target"))]
@@ -28,25 +29,74 @@ pub struct TargetArguments {
 /// A local time that daylight saving time skips or repeats is refused.
 fn parse_time(text: &str, local: &TimeZone) -> Result<Zoned, String> {
     let text = text.trim();
-    let text = text
-        .strip_suffix(" UTC")
-        .map_or_else(|| text.to_owned(), |it| format!("{it}Z"));
+    let is_abbreviation = |word: &str| word.bytes().all(|it| it.is_ascii_alphabetic());
+    // PostgreSQL's log puts a space before the zone.
+    let text = match text.rsplit_once(' ') {
+        Some((time, "UTC" | "GMT" | "Z")) => format!("{time}Z"),
+        Some((time, zone)) if zone.starts_with(['+', '-']) => format!("{time}{zone}"),
+        Some((time, zone)) if is_abbreviation(zone) => {
+            return with_abbreviation(civil_time(time)?, zone, local);
+        }
+        _ => text.to_owned(),
+    };
     if let Ok(time) = text.parse::<Timestamp>() {
         let offset = Pieces::parse(&text)
             .ok()
             .and_then(|it| it.to_numeric_offset());
         return Ok(time.to_zoned(offset.map_or(TimeZone::UTC, TimeZone::fixed)));
     }
-    let civil = text
-        .parse::<DateTime>()
-        .ok()
-        .filter(|_| text.contains(':') && !text.contains('['));
-    let civil = civil.ok_or("must be a date and a time, such as \"2030-01-01 12:00:00+01\"")?;
-    let zoned = local.to_ambiguous_zoned(civil).unambiguous();
+    let zoned = local.to_ambiguous_zoned(civil_time(&text)?).unambiguous();
     zoned.map_err(|_| {
         "is skipped or repeated by daylight saving time; hint: add an offset, such as +01"
             .to_owned()
     })
+}
+
+fn civil_time(text: &str) -> Result<DateTime, &'static str> {
+    let has_zone = |it: Pieces<'_>| it.offset().is_some() || it.time_zone_annotation().is_some();
+    let is_civil = text.contains(':') && !Pieces::parse(text).is_ok_and(has_zone);
+    let time = text.parse().ok().filter(|_| is_civil);
+    time.ok_or("must be a date and a time, such as \"2030-01-01 12:00:00+01\"")
+}
+
+/// The local zone decides if it uses the abbreviation. Otherwise all zones that use it at that time
+/// must agree, which `CST` and `IST` do not.
+fn with_abbreviation(time: DateTime, name: &str, local: &TimeZone) -> Result<Zoned, String> {
+    let offset_in = |zone: TimeZone| {
+        let meanings = zone.to_ambiguous_timestamp(time);
+        let instants = [meanings.earlier(), meanings.later()];
+        let mut found = instants
+            .into_iter()
+            .flatten()
+            .map(|it| zone.to_offset_info(it));
+        found.find_map(|it| {
+            it.abbreviation()
+                .eq_ignore_ascii_case(name)
+                .then(|| it.offset())
+        })
+    };
+    let zones = jiff::tz::db().available();
+    let offsets: BTreeSet<_> = match offset_in(local.clone()) {
+        Some(offset) => [offset].into(),
+        None => zones
+            .filter_map(|it| offset_in(TimeZone::get(it.as_str()).ok()?))
+            .collect(),
+    };
+    match Vec::from_iter(offsets).as_slice() {
+        [offset] => time
+            .to_zoned(TimeZone::fixed(*offset))
+            .map_err(|e| e.to_string()),
+        [] => Err(format!(
+            "no time zone uses {name} at that time; hint: replace it with an offset, such as +01"
+        )),
+        several => {
+            let offsets: Vec<_> = several.iter().map(ToString::to_string).collect();
+            Err(format!(
+                "{name} is ambiguous; hint: replace it with {}",
+                offsets.join(" or ")
+            ))
+        }
+    }
 }
 
 impl TargetArguments {
@@ -125,6 +175,12 @@ mod tests {
             "2030-07-01 12:00:00+00",
             "2030-07-01T12:00:00Z",
             "2030-07-01 12:00:00 UTC",
+            "2030-07-01 12:00:00.000 GMT",
+            "2030-07-01 13:00:00.000 CET",
+            "2030-07-01 14:00:00.000 CEST",
+            "2030-07-01 07:00:00.000 EST",
+            "2030-07-01 09:00:00.000 -03",
+            "2030-07-01 17:45:00.000 +0545",
         ] {
             assert_eq!(
                 parsed(text).as_deref(),
@@ -138,6 +194,9 @@ mod tests {
             "2030-03-31 02:30",
             "2030-07-01 12:00[UTC]",
             "yesterday",
+            "2030-07-01 12:00 IST",
+            "2030-07-01 12:00 XYZ",
+            "2030-07-01 12:00+05 CET",
         ] {
             assert_eq!(parsed(text), None, "{text}");
         }
