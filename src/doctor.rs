@@ -161,6 +161,7 @@ pub async fn diagnose(path: &Path, settings: &NodeSettings, report: &mut Report)
     report.add("pgbouncer", pgbouncer::check(settings, cluster).await);
     report.add("clock", clock::check(settings).await);
     report.add("data_directory", data::check(&node));
+    report.add("backups", backup::check_version(&node.options));
     let api = members::Api::new(settings);
     agent::check(&node, &api, cluster, report).await;
     if node.is_agent_user {

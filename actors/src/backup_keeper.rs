@@ -310,6 +310,9 @@ impl BackupKeeper {
         let work = on_thread(move |_| take_backup(&server, kind, expiry, &control));
         ctx.spawn(work.into_actor(self).map(move |result, keeper, ctx| {
             let took = boottime().since(began_at);
+            for warning in result.iter().flatten() {
+                log::warn!("{warning}");
+            }
             let error = keeper.attempts.end(result, boottime());
             match &error {
                 None => log::info!("the backup has completed in {} s", took.as_secs()),

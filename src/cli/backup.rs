@@ -172,6 +172,9 @@ async fn take(session: &Session<'_>, leader: &Member, is_full: bool) -> Outcome 
                 leader.name
             ))
         })?;
+        for warning in &attempt.warnings {
+            session.console.warn(&printable(warning));
+        }
         let line = match (attempt.state, attempt.percent) {
             (AttemptState::Done, _) => break,
             (AttemptState::Failed, _) => {

@@ -1,7 +1,8 @@
-//! Reports the problems that the members have found with the backups.
+//! Checks the installed pgBackRest, and reports the problems that the members have found with the backups.
 
 use super::{Problem, Report};
 use pgherd_messages::operation_progress::backup_problems;
+use pgherd_postgres::{PostgresOptions, require_backup_support};
 use pgherd_types::Cluster;
 
 pub fn check(cluster: &Cluster, report: &mut Report) {
@@ -17,4 +18,19 @@ pub fn check(cluster: &Cluster, report: &mut Report) {
             )
         });
     report.add("backups", problems);
+}
+
+pub fn check_version(options: &PostgresOptions) -> Option<Problem> {
+    let repository = options.backup.as_ref()?;
+    let version = options.version_of_programs().ok()?;
+    let major = version
+        .split(|c: char| !c.is_ascii_digit())
+        .next()?
+        .parse()
+        .ok()?;
+    let cause = require_backup_support(repository, major).err()?.to_string();
+    Some(Problem::from_hinted(
+        &cause,
+        "check the installation of pgBackRest",
+    ))
 }

@@ -101,6 +101,7 @@ impl Attempts {
             state: AttemptState::Waiting,
             percent: None,
             error: None,
+            warnings: Vec::new(),
         });
         id
     }
@@ -149,8 +150,9 @@ impl Attempts {
     }
 
     /// Returns the error.
-    pub fn end(&mut self, result: Result<(), String>, now: Instant) -> Option<String> {
+    pub fn end(&mut self, result: Result<Vec<String>, String>, now: Instant) -> Option<String> {
         let cancellation = self.running.take().and_then(|it| it.cancellation);
+        let warnings = result.clone().unwrap_or_default();
         let error = result
             .err()
             .map(|cause| cancellation.map_or(cause, str::to_owned));
@@ -160,7 +162,7 @@ impl Attempts {
             } else {
                 AttemptState::Done
             };
-            attempt.error.clone_from(&error);
+            (attempt.error, attempt.warnings) = (error.clone(), warnings);
         }
         self.failures = if error.is_some() {
             self.failures + 1

@@ -93,6 +93,11 @@ impl BackupKeeper {
             }
             Duty::Primary(..) => found.extend(self.problems_of_primary()),
         }
+        let warnings = self.survey().map(|it| it.warnings.join("; "));
+        found.push((
+            BackupProblem::BACKUP_WARNING,
+            warnings.filter(|it| !it.is_empty()),
+        ));
         found
             .into_iter()
             .filter_map(|(id, text)| Some(BackupProblem::new(id, &text?)))

@@ -63,6 +63,9 @@ pub struct BackupAttempt {
     pub percent: Option<u8>,
     #[schema(required)]
     pub error: Option<String>,
+    /// The warnings of pgBackRest.
+    #[serde(default)]
+    pub warnings: Vec<String>,
 }
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize, ToSchema)]

@@ -71,6 +71,7 @@ pub use process::{
     Alive, PidFileStatus, Postmaster, alive, find_postmaster, is_server_name, server_processes,
 };
 pub use repository::catalog::Backup;
+pub use repository::version::require_support as require_backup_support;
 pub use repository::{require_pgbackrest, time_text};
 pub use server::Postgres;
 pub use server::archiving::only_archives;

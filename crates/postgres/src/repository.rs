@@ -1,13 +1,16 @@
 //! Runs pgBackRest for one repository, and interprets its contents.
 //!
 //! - `catalog` is the list of backups, and `archive` the index of the archived WAL.
+//! - `output` parses the messages of a command, and `version` checks the installed binary.
 //! - `records` reads commits from the archive.
 //! - `resolve` turns an operator's target into a backup, a timeline and a WAL position.
 
 pub(crate) mod archive;
 pub(crate) mod catalog;
+pub(crate) mod output;
 pub(crate) mod records;
 pub(crate) mod resolve;
+pub(crate) mod version;
 
 use crate::config_files::passfile;
 use crate::data_dir::tool::one_time_password;
@@ -16,14 +19,21 @@ use crate::process::environment::prefer_password_file;
 use crate::process::error::{OperationError, Outcome, Tried};
 use crate::server::Postgres;
 use crate::server::connection::Address;
+use crate::server::control_data::major_version;
 use crate::server::files;
 use crate::server::session::own_address;
+use crate::server::session_defaults;
 use crate::server::state_dir::{make_parents, write_private};
 use crate::settings::backup::{PROGRAM, RepositoryOptions};
 use crate::settings::options::PostgresOptions;
+use output::Output;
+use rustix::fs::{MemfdFlags, memfd_create};
+use std::collections::BTreeSet;
+use std::os::fd::AsRawFd;
 use std::os::unix::process::CommandExt;
 use std::path::{Path, PathBuf};
 use std::process::Command;
+use std::sync::{Mutex, PoisonError};
 use std::time::Duration;
 
 /// The limit for a command that transfers at most one WAL segment, or lists the repository.
@@ -48,6 +58,16 @@ pub(crate) struct Repository<'a> {
     /// Holds the generated configuration, logs and temporary files.
     pub work: PathBuf,
     pub control: &'a OperationControl,
+    /// The warnings of all commands. Those that the caller does not take are logged.
+    warnings: Mutex<BTreeSet<String>>,
+}
+
+impl Drop for Repository<'_> {
+    fn drop(&mut self) {
+        for warning in self.take_warnings() {
+            log::warn!("{warning}");
+        }
+    }
 }
 
 impl<'a> Repository<'a> {
@@ -71,6 +91,7 @@ impl<'a> Repository<'a> {
             postgres,
             work,
             control,
+            warnings: Mutex::default(),
         })
     }
 
@@ -89,9 +110,21 @@ impl<'a> Repository<'a> {
         )
     }
 
-    /// Only errors are printed, so the output of a successful command is its result.
+    pub fn take_warnings(&self) -> Vec<String> {
+        let mut warnings = self.warnings.lock().unwrap_or_else(PoisonError::into_inner);
+        std::mem::take(&mut *warnings).into_iter().collect()
+    }
+
+    /// Collects the warnings in the output of a command.
+    pub fn parse(&self, text: &str) -> Output {
+        let output = Output::parse(text);
+        let mut warnings = self.warnings.lock().unwrap_or_else(PoisonError::into_inner);
+        warnings.extend(output.warnings.iter().cloned());
+        output
+    }
+
     pub fn command(&self, name: &str) -> Command {
-        self.verbose_command(name, "error")
+        self.verbose_command(name, "warn")
     }
 
     pub fn verbose_command(&self, name: &str, log_level: &str) -> Command {
@@ -132,6 +165,8 @@ impl<'a> Repository<'a> {
         if passfile::write(&file, "*", port, &user, superuser, options.run_as)? {
             command.env("PGPASSFILE", file);
         }
+        let defaults = session_defaults::of_tools(major_version(&options.data_dir));
+        command.env("PGOPTIONS", session_defaults::as_options(defaults));
         prefer_password_file(command);
         Ok(())
     }
@@ -145,10 +180,14 @@ impl<'a> Repository<'a> {
 
     /// Runs a short command, and returns its output. `what` completes "could not …".
     pub fn run(&self, command: Command, what: &str) -> Outcome<String> {
-        let log = self.temporary()?;
-        let output = self.run_logged(command, what, &log, SHORT_TIMEOUT);
-        let _ = std::fs::remove_file(log);
-        output
+        self.run_within(SHORT_TIMEOUT, command, what)
+    }
+
+    /// The output is kept in memory, because the disk may be full.
+    pub fn run_within(&self, timeout: Duration, command: Command, what: &str) -> Outcome<String> {
+        let memory = memfd_create(PROGRAM, MemfdFlags::CLOEXEC).tried(|| what.to_owned())?;
+        let log = format!("/proc/self/fd/{}", memory.as_raw_fd());
+        self.run_logged(command, what, log.as_ref(), timeout)
     }
 
     pub fn run_logged(
@@ -161,17 +200,15 @@ impl<'a> Repository<'a> {
         let context = format!("could not {what} (repository {})", self.options.location);
         let ran =
             (self.postgres).run_within(timeout, PROGRAM, command, log, self.control, |_| Ok(()));
-        let output = ran.map_err(|e| e.with_context(&context))?;
-        if output.success {
-            return Ok(output.stderr);
+        let ended = ran.map_err(|e| e.with_context(&context))?;
+        let output = self.parse(&ended.stderr);
+        match ended.success {
+            true => Ok(output.result),
+            false => Err(OperationError::failed(format!(
+                "{context}: {}",
+                output.error()
+            ))),
         }
-        let error = output.stderr.find("ERROR").map(|at| &output.stderr[at..]);
-        let lines = error.unwrap_or(&output.stderr).lines().take(3);
-        let lines: Vec<_> = lines.map(str::trim).collect();
-        Err(OperationError::failed(format!(
-            "{context}: {}",
-            lines.join(" ")
-        )))
     }
 
     pub fn run_json<T: serde::de::DeserializeOwned>(
@@ -180,8 +217,9 @@ impl<'a> Repository<'a> {
         what: &str,
     ) -> Outcome<T> {
         command.args(["--repo=1", "--output=json"]);
-        serde_json::from_str(&self.run(command, what)?)
-            .tried(|| format!("{what} with this version of pgBackRest"))
+        // pgBackRest quotes an encrypted file without escaping its control characters.
+        let text = self.run(command, what)?.replace(char::is_control, "");
+        serde_json::from_str(&text).tried(|| format!("{what} with this version of pgBackRest"))
     }
 
     /// Downloads an archived file. pgBackRest selects the archive by the control file in `data_dir`.
@@ -211,6 +249,7 @@ impl<'a> Repository<'a> {
             "--reset-recovery-option",
             "--reset-db-include",
             "--reset-db-exclude",
+            "--reset-archive-mode",
         ];
         let mapping =
             |(oid, path): &(u32, PathBuf)| format!("--tablespace-map={oid}={}", path.display());

@@ -64,7 +64,8 @@ impl BackupProblem {
     pub const BACKUP_FAILED: &str = "backup_failed";
     pub const BACKUP_OVERDUE: &str = "backup_overdue";
     pub const RETENTION_UNSET: &str = "retention_unset";
-    pub const IDS: [&str; 7] = [
+    pub const BACKUP_WARNING: &str = "backup_warning";
+    pub const IDS: [&str; 8] = [
         Self::REPOSITORY_FAILING,
         Self::REPOSITORY_DIFFERS,
         Self::ARCHIVE_FAILING,
@@ -72,6 +73,7 @@ impl BackupProblem {
         Self::BACKUP_FAILED,
         Self::BACKUP_OVERDUE,
         Self::RETENTION_UNSET,
+        Self::BACKUP_WARNING,
     ];
 
     /// The member key has a limited size, so a long text is cut.

@@ -102,12 +102,10 @@ impl<'a> RecoveredCopy<'a> {
             "--tablespace-map-all={}",
             dir.join("tablespaces").display()
         ));
-        repository.run_logged(
-            command,
-            "restore the backup",
-            &repository.temporary()?,
-            Duration::MAX,
-        )?;
+        repository.run_within(Duration::MAX, command, "restore the backup")?;
+        for warning in repository.take_warnings() {
+            report(format!("warning: {warning}"));
+        }
         let until = resolved
             .last_kept_at
             .map(|at| format!(", written at {}", crate::repository::time_text(at)));

@@ -8,6 +8,7 @@ use crate::process::error::{OperationError, Outcome};
 use crate::repository::archive::History;
 use crate::repository::catalog::{Backup, Catalog};
 use crate::repository::resolve::Contents;
+use crate::repository::version::require_support;
 use crate::repository::{Repository, path_argument};
 use crate::server::Postgres;
 use crate::server::control_data::major_version;
@@ -45,6 +46,8 @@ pub struct Survey {
     pub full_backups: usize,
     /// Why another cluster seems to use the stanza.
     pub foreign_timeline: Option<String>,
+    /// About pgBackRest's version and configuration.
+    pub warnings: Vec<String>,
 }
 
 /// Writes pgBackRest's configuration, which PostgreSQL needs from its start.
@@ -69,7 +72,42 @@ pub fn request_archive(server: &Postgres, is_wanted: bool) -> Outcome<()> {
 }
 
 pub fn of_standby(server: &Postgres, control: &OperationControl) -> Outcome<Survey> {
-    let catalog = Repository::of(server, control)?.catalog()?;
+    with_warnings(server, control, list)
+}
+
+/// The warnings precede an error, because they are its likely cause.
+fn with_warnings(
+    server: &Postgres,
+    control: &OperationControl,
+    survey: impl FnOnce(&Repository<'_>) -> Outcome<Survey>,
+) -> Outcome<Survey> {
+    let repository = Repository::of(server, control)?;
+    let (surveyed, mut warnings) = (survey(&repository), repository.take_warnings());
+    let major = major_version(&server.options.data_dir).unwrap_or(0);
+    warnings.extend(
+        require_support(repository.options, major)
+            .err()
+            .map(|e| e.to_string()),
+    );
+    let is_set = |name| repository.options.value("archive-push", name).is_some();
+    if ["repo2-path", "repo2-type", "repo2-host"]
+        .into_iter()
+        .any(is_set)
+    {
+        warnings.push("pgherd takes and expires backups only in repo1, but WAL is also archived to repo2; hint: schedule its backups yourself".to_owned());
+    }
+    match surveyed {
+        Ok(survey) => Ok(Survey { warnings, ..survey }),
+        Err(e) if warnings.is_empty() => Err(e),
+        Err(e) => Err(OperationError::failed(format!(
+            "{}; {e}",
+            warnings.join("; ")
+        ))),
+    }
+}
+
+fn list(repository: &Repository<'_>) -> Outcome<Survey> {
+    let catalog = repository.catalog()?;
     Ok(Survey {
         full_backups: catalog.as_ref().map_or(0, |it| it.full_backups),
         backups: catalog.map(|it| it.backups).unwrap_or_default(),
@@ -83,13 +121,17 @@ pub fn of_primary(
     timeline: Timeline,
     control: &OperationControl,
 ) -> Outcome<Survey> {
-    let (repository, dir) = (Repository::of(server, control)?, &server.options.data_dir);
+    with_warnings(server, control, |it| maintain(server, it, timeline))
+}
+
+fn maintain(server: &Postgres, repository: &Repository<'_>, timeline: Timeline) -> Outcome<Survey> {
+    let dir = &server.options.data_dir;
     if repository.catalog()?.is_none() {
-        change_stanza(server, &repository, "stanza-create")?;
+        change_stanza(server, repository, "stanza-create")?;
     }
     let rows = timeline_files::history(dir, timeline);
     let ancestors: Vec<_> = rows.iter().map(|it| (it.timeline, it.switch_lsn)).collect();
-    let mut contents = Contents::read(&repository, dir)?;
+    let mut contents = Contents::read(repository, dir)?;
     // The timeline can be older than the stanza, and no recovery can follow it without its history.
     let archived = contents.archive.timelines.get(&timeline);
     if !rows.is_empty() && archived.is_none_or(|it| it.created_at.is_none()) {
@@ -97,13 +139,13 @@ pub fn of_primary(
             &contents,
             &dir.join(format!("pg_wal/{:08X}.history", timeline.0)),
         )?;
-        contents = Contents::read(&repository, dir)?;
+        contents = Contents::read(repository, dir)?;
     }
     if fill_gaps(
         &contents,
         &contents.archive.history_with(timeline, &ancestors),
     )? {
-        contents = Contents::read(&repository, dir)?;
+        contents = Contents::read(repository, dir)?;
     }
     let history = contents.archive.history_with(timeline, &ancestors);
     Ok(Survey {

@@ -44,13 +44,13 @@ fn log_path(server: &Postgres) -> PathBuf {
     server.options.backup_dir().join("backup.log")
 }
 
-/// The caller must cancel a backup whose [`progress`] has stopped.
+/// Returns pgBackRest's warnings. The caller must cancel a backup whose [`progress`] has stopped.
 pub fn take(
     server: &Postgres,
     kind: BackupKind,
     expiry: Expiry,
     control: &OperationControl,
-) -> Outcome<()> {
+) -> Outcome<Vec<String>> {
     let repository = Repository::of(server, control)?;
     let mut command = repository.verbose_command("backup", "detail");
     repository.connect(&mut command, server)?;
@@ -67,9 +67,8 @@ pub fn take(
             &format!("--repo1-retention-full={count}"),
         ]),
     };
-    repository
-        .run_logged(command, "take the backup", &log_path(server), Duration::MAX)
-        .map(drop)
+    repository.run_logged(command, "take the backup", &log_path(server), Duration::MAX)?;
+    Ok(repository.take_warnings())
 }
 
 /// Returns once all WAL up to now is in the repository.

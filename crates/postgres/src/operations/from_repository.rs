@@ -29,6 +29,7 @@ use std::time::{Duration, Instant};
 /// A new primary archives its history file within this time.
 const HISTORY_TIMEOUT: Duration = Duration::from_secs(10);
 const HISTORY_POLL_INTERVAL: Duration = Duration::from_millis(500);
+const RESTORE_LOG: &str = "backup/restore.log";
 const LAST_CLONE: &str = "last_clone";
 /// The parameters with which a copy would use the archive of its source.
 const ARCHIVE_PARAMETERS: [&str; 6] = [
@@ -64,7 +65,9 @@ pub(crate) fn overwrite(
     let located = |it: &Tablespace| (it.oid, own_location(server, &parts, it));
     let tablespaces: Vec<_> = in_backup.iter().map(located).collect();
     let mut arguments = repository.options.arguments(&repository.work);
-    arguments.extend(["--log-level-console=warn", "restore", "--delta"].map(str::to_owned));
+    let logging = ["--log-level-console=warn", "--no-log-timestamp"];
+    arguments.extend(logging.map(str::to_owned));
+    arguments.extend(["restore", "--delta", "--reset-tablespace-map-all"].map(str::to_owned));
     arguments.extend(repository.restore_arguments(label, dir, &tablespaces));
     let tool = Tool {
         what: format!("the restore of the backup {label}"),
@@ -72,9 +75,11 @@ pub(crate) fn overwrite(
         arguments,
         env: Vec::new(),
         operation,
-        log: "backup/restore.log".to_owned(),
+        log: RESTORE_LOG.to_owned(),
     };
     tool.run(server, repository.control)?;
+    let log = files::read(&server.state.path().join(RESTORE_LOG))?.unwrap_or_default();
+    repository.parse(&String::from_utf8_lossy(&log));
     own_files::restore_with_configuration(server)
 }
 

@@ -94,7 +94,9 @@ impl Repository<'_> {
         let mut command = self.command("repo-get");
         command.args(["--repo=1", path]);
         let text = self.run(command, "read a timeline history file")?;
-        write_private(&cached, &text, self.postgres.run_as).map(|()| text)
+        // The disk may be full.
+        let _ = write_private(&cached, &text, self.postgres.run_as);
+        Ok(text)
     }
 }
 

@@ -213,10 +213,20 @@ impl Repository<'_> {
             return Ok(Some(stanza));
         }
         let status = stanza.repo.first().map_or(&stanza.status, |it| &it.status);
+        let is_garbled = ["[FormatError]", "[CryptoError]"]
+            .iter()
+            .any(|it| status.message.starts_with(it));
+        let hint = match is_garbled {
+            true => {
+                "the passphrase may be missing or wrong; check repo1-cipher-type and repo1-cipher-pass"
+            }
+            false => "check the section backup, and access to the storage",
+        };
+        let cause = status.message.lines().next().unwrap_or_default();
         Err(OperationError::failed(format!(
-            "could not read the repository {}: {}; hint: check the section backup, and access to the storage",
+            "could not read the repository {}: {}; hint: {hint}",
             self.options.location,
-            status.message.lines().next().unwrap_or_default()
+            cause.trim_end_matches(':')
         )))
     }
 }

@@ -109,25 +109,9 @@ impl PostgresOptions {
         timeout: Duration,
     ) -> Outcome<ProgramOutput> {
         let mut command = self.command(tool);
-        command
-            .env("LANG", "C")
-            .env("LC_ALL", "C")
-            .stdout(Stdio::piped())
-            .stderr(Stdio::piped());
+        command.env("LANG", "C").env("LC_ALL", "C");
         configure(&mut command);
-        let mut child = command
-            .spawn()
-            .tried(|| format!("run {tool} (check postgresql.bin_dir)"))?;
-        let stdout = read_in_background(child.stdout.take());
-        let stderr = read_in_background(child.stderr.take());
-        let ended = wait_or_kill(&mut child, timeout, None);
-        let stdout = stdout.join().unwrap_or_default();
-        let stderr = stderr.join().unwrap_or_default();
-        Ok(ProgramOutput {
-            success: ended?.success(),
-            stdout,
-            stderr,
-        })
+        run_piped(tool, &mut command, timeout)
     }
 
     /// Runs a long command until it exits or the operation is cancelled. Its messages go to the
@@ -176,6 +160,28 @@ impl PostgresOptions {
             stderr,
         })
     }
+}
+
+/// Runs a short command, and collects both of its outputs.
+pub(crate) fn run_piped(
+    tool: &str,
+    command: &mut Command,
+    timeout: Duration,
+) -> Outcome<ProgramOutput> {
+    command.stdout(Stdio::piped()).stderr(Stdio::piped());
+    let mut child = command
+        .spawn()
+        .tried(|| format!("run {tool} (check postgresql.bin_dir)"))?;
+    let stdout = read_in_background(child.stdout.take());
+    let stderr = read_in_background(child.stderr.take());
+    let ended = wait_or_kill(&mut child, timeout, None);
+    let stdout = stdout.join().unwrap_or_default();
+    let stderr = stderr.join().unwrap_or_default();
+    Ok(ProgramOutput {
+        success: ended?.success(),
+        stdout,
+        stderr,
+    })
 }
 
 /// Sets English messages. Times, numbers and the encoding keep the locale of pgherd's environment.

@@ -147,6 +147,47 @@ impl RepositoryOptions {
         Some(text)
     }
 
+    /// The value that pgBackRest uses for an option of this command, unless it is the default.
+    pub(crate) fn value(&self, command: &str, name: &str) -> Option<String> {
+        let variable = format!("PGBACKREST_{}", name.to_uppercase().replace('-', "_"));
+        let (text, stanza) = (self.effective_text(), &self.stanza);
+        let in_section = |header: String| {
+            let mut is_within = false;
+            text.lines().map(str::trim).find_map(|line| {
+                if line.starts_with('[') {
+                    is_within = line == header;
+                }
+                let (key, value) = line.split_once('=')?;
+                (is_within && key.trim() == name).then(|| value.trim().to_owned())
+            })
+        };
+        let headers = [stanza, "global"].map(|it| [format!("[{it}:{command}]"), format!("[{it}]")]);
+        let in_files = || headers.into_iter().flatten().find_map(in_section);
+        std::env::var(variable).ok().or_else(in_files)
+    }
+
+    fn effective_text(&self) -> String {
+        let Location::ConfigFile(file) = &self.location else {
+            return self.config_text(Path::new("")).unwrap_or_default();
+        };
+        let entries = file
+            .with_file_name("conf.d")
+            .read_dir()
+            .into_iter()
+            .flatten()
+            .flatten();
+        let included = entries
+            .map(|it| it.path())
+            .filter(|it| it.extension().is_some_and(|it| it == "conf"));
+        let read = |path| {
+            String::from_utf8_lossy(&std::fs::read(path).unwrap_or_default()).into_owned() + "\n"
+        };
+        std::iter::once(file.clone())
+            .chain(included)
+            .map(read)
+            .collect()
+    }
+
     /// The arguments that select the repository.
     pub(crate) fn arguments(&self, work: &Path) -> Vec<String> {
         let file = self.config_file(work);

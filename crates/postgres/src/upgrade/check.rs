@@ -9,6 +9,7 @@ use super::{bundle, cleanup, layout, losses, output_plugins, rehearsal, subscrip
 use crate::config_files::{auto_conf, debian};
 use crate::process::control::OperationControl;
 use crate::process::error::{OperationError, Outcome};
+use crate::repository::version::require_support;
 use crate::server::Postgres;
 use pgherd_types::Stage;
 
@@ -62,6 +63,9 @@ async fn find(tools: &Tools<'_>, from: u32, scope: Scope, findings: &mut Finding
     losses::of_replication(server, &catalog, from, scope, findings);
     subscriptions::check(server, &catalog, from, scope, findings);
     findings.check(debian::require_compatible(server, to))?;
+    if let Some(repository) = &server.options.backup {
+        findings.check(require_support(repository, to))?;
+    }
     layout::check(server, &places, catalog.bytes, findings)?;
     for version in [from, to] {
         binaries(server, version)?;
