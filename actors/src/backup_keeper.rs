@@ -17,9 +17,11 @@ use pgherd_messages::backup_keeper::{QueryBackups, RequestBackup};
 use pgherd_messages::cluster_requests::Reply;
 use pgherd_messages::coordinator::BackupReported;
 use pgherd_messages::events::{EventInput, EventSink};
+use pgherd_messages::operation_progress::active_restore;
 use pgherd_postgres::{
     ArchiverTrouble, Expiry, OperationControl, Outcome, Postgres, Survey, archive_now,
-    archiver_trouble, request_archive, survey_as_primary, survey_as_standby, take_backup,
+    archiver_trouble, create_repository, expect_repository, expire_backups, request_archive,
+    survey_as_primary, survey_as_standby, survey_without_primary, take_backup,
 };
 use pgherd_types::{
     BackupKind, BackupReport, Instant, MemberName, NodeStatus, Role, Server, SystemId, Timeline,
@@ -39,6 +41,7 @@ const REFRESH_TIMEOUT: Duration = Duration::from_secs(10);
 /// A standby that has not streamed for this long reads the archive. No failover takes as long once
 /// the cluster has a leader again.
 const ARCHIVE_REQUEST_DELAY: Duration = Duration::from_secs(10);
+const NOT_PRIMARY: &str = "only a running primary takes backups; hint: see pgherd list";
 
 pub struct BackupKeeper {
     server: Arc<Postgres>,
@@ -87,6 +90,8 @@ struct Surveyed {
     ended_at: Instant,
     /// The latest backup that the leader had published before.
     leaders_label: Option<String>,
+    /// No primary was running, so this member has reported in its place.
+    is_substitute: bool,
     result: Result<Survey, String>,
 }
 
@@ -109,6 +114,20 @@ impl Duty {
             _ => Self::Standby,
         }
     }
+}
+
+fn is_running(status: &NodeStatus) -> bool {
+    status
+        .postgres
+        .as_ref()
+        .is_some_and(|it| it.running().is_some())
+}
+
+fn has_primary(status: &NodeStatus) -> bool {
+    status
+        .cluster
+        .as_ref()
+        .is_some_and(|(it, _)| it.running_primary().is_some())
 }
 
 fn leaders_label(status: &NodeStatus) -> Option<String> {
@@ -151,16 +170,13 @@ impl BackupKeeper {
             (self.duty, self.survey, self.archiver) = (duty, None, None);
             self.attempts.abandon();
         }
-        let is_running = status
-            .postgres
-            .as_ref()
-            .is_some_and(|it| it.running().is_some());
+        let is_running = is_running(&status);
         let is_primary = matches!(duty, Duty::Primary(..));
         self.watch_stream(&status, now);
         if is_primary && is_running && now >= self.archiver_checked_at + ARCHIVER_CHECK_INTERVAL {
             self.check_archiver(ctx);
         }
-        let can_survey = duty == Duty::Standby || (is_primary && is_running);
+        let can_survey = duty == Duty::Standby || (is_primary && (is_running || self.is_outdated));
         if can_survey && self.surveying_since.is_none() && self.is_survey_due(&status, now) {
             self.begin_survey(&status, ctx);
         }
@@ -177,6 +193,7 @@ impl BackupKeeper {
         match &last.result {
             Err(_) => now >= last.ended_at + SURVEY_RETRY_INTERVAL,
             Ok(_) if now >= last.ended_at + SURVEY_INTERVAL || wants_archive => true,
+            Ok(_) if last.is_substitute => has_primary(status),
             Ok(_) if self.duty == Duty::Standby => {
                 let may_be_repaired =
                     last.lacks_leaders_backup() && now >= last.ended_at + SURVEY_RETRY_INTERVAL;
@@ -194,12 +211,20 @@ impl BackupKeeper {
         let (server, duty, began_at) = (self.server.clone(), self.duty, boottime());
         (self.surveying_since, self.is_outdated) = (Some(began_at), false);
         let leaders_label = leaders_label(status);
+        let (timeline, leader_has_backup) = (self.timeline(), leaders_label.is_some());
+        let is_substitute = timeline.is_none() && (duty != Duty::Standby || !has_primary(status));
         let work = async move {
-            let Duty::Primary(_, timeline) = duty else {
-                return (
-                    None,
-                    on_thread(move |control| survey_as_standby(&server, control)).await,
-                );
+            let Some(timeline) = timeline else {
+                let survey = on_thread(move |control| {
+                    if leader_has_backup {
+                        expect_repository(&server)?;
+                    }
+                    match is_substitute {
+                        true => survey_without_primary(&server, control),
+                        false => survey_as_standby(&server, control),
+                    }
+                });
+                return (None, survey.await);
             };
             let archiver = archiver_trouble(&server).await.ok();
             (
@@ -224,6 +249,7 @@ impl BackupKeeper {
                             began_at,
                             ended_at,
                             leaders_label,
+                            is_substitute,
                             result,
                         });
                         keeper.after_survey(ctx);
@@ -251,19 +277,45 @@ impl BackupKeeper {
         }
         self.attempts
             .backup_found(survey.backups.last().map(|it| it.finished_at));
-        // A revert, or a second restore, may need the oldest backup.
-        let cluster = self.status.load().cluster.clone();
-        let is_restoring =
-            cluster.is_some_and(|(it, _)| it.restore().is_some_and(|it| !it.phase.has_ended()));
-        let expiry = if is_restoring {
-            Expiry::None
-        } else {
-            Expiry::of(&self.server, survey)
-        };
+        if surveyed.is_substitute {
+            return self.attempts.refuse_request(NOT_PRIMARY);
+        }
+        let expiry = self.expiry().unwrap_or(Expiry::None);
         let scheduled = self.scheduled(now).filter(|_| !self.is_outdated);
         if let Some((kind, control)) = self.attempts.begin(scheduled, now) {
             self.take(kind, expiry, control, ctx);
         }
+    }
+
+    /// The timeline of this member, if it is the running primary.
+    fn timeline(&self) -> Option<Timeline> {
+        match self.duty {
+            Duty::Primary(_, timeline) if is_running(&self.status.load()) => Some(timeline),
+            _ => None,
+        }
+    }
+
+    /// The retention that applies, or why nothing may be expired.
+    fn expiry(&self) -> Result<Expiry, &'static str> {
+        let status = self.status.load();
+        let (cluster, _) = status
+            .cluster
+            .as_ref()
+            .ok_or("the DCS has not been read yet")?;
+        if active_restore(cluster).is_some() {
+            return Err(
+                "a restore is in progress, and may need the oldest backup; hint: run pgherd restore --finish first",
+            );
+        }
+        if self.timeline().is_none() && !self.survey.as_ref().is_some_and(|it| it.is_substitute) {
+            return Err("while a primary is running, only it expires backups");
+        }
+        let survey = self
+            .survey()
+            .ok_or("the repository cannot be read; hint: see pgherd backup list")?;
+        Some(Expiry::of(&self.server, survey))
+            .filter(|it| *it != Expiry::None)
+            .ok_or(report::RETENTION_UNSET)
     }
 
     /// The backup that the repository lacks, and since when. Without a usable one, any is due at once.
@@ -307,7 +359,8 @@ impl BackupKeeper {
             json!({"kind": kind}),
         ));
         let (server, began_at) = (self.server.clone(), boottime());
-        let work = on_thread(move |_| take_backup(&server, kind, expiry, &control));
+        let retention = (expiry, self.timeline());
+        let work = on_thread(move |_| take_backup(&server, kind, retention, &control));
         ctx.spawn(work.into_actor(self).map(move |result, keeper, ctx| {
             let took = boottime().since(began_at);
             for warning in result.iter().flatten() {
@@ -451,30 +504,52 @@ impl Handler<QueryBackups> for BackupKeeper {
 }
 
 impl Handler<RequestBackup> for BackupKeeper {
-    type Result = ResponseFuture<Reply>;
+    type Result = ResponseActFuture<Self, Reply>;
     fn handle(&mut self, request: RequestBackup, ctx: &mut Self::Context) -> Self::Result {
         self.tick(ctx);
-        let reply = match request {
-            _ if !matches!(self.duty, Duty::Primary(..)) => Reply::new(
-                409,
-                "only a running primary takes backups; hint: see pgherd list",
-            ),
-            RequestBackup::Take(kind) => {
+        let (server, timeline) = (self.server.clone(), self.timeline());
+        let reply = match (request, self.expiry()) {
+            (RequestBackup::Expire, Err(cause)) => Reply::new(409, cause),
+            (RequestBackup::Expire, Ok(expiry)) => {
+                return self.reply_after(move |control| {
+                    Ok(match expire_backups(&server, expiry, timeline, control)?.as_slice() {
+                        [] => "no full backup is beyond the retention; hint: lower backup.retention with pgherd edit-config".to_owned(),
+                        labels => format!("expired {}, with the dependent backups and WAL", labels.join(", ")),
+                    })
+                });
+            }
+            _ if !matches!(self.duty, Duty::Primary(..)) => Reply::new(409, NOT_PRIMARY),
+            (RequestBackup::Take(kind), _) => {
                 let id = Some(self.attempts.request(kind));
                 self.is_outdated = true;
                 self.tick(ctx);
                 Reply::new(202, json!(ClusterOperationAccepted { id }).to_string())
             }
-            RequestBackup::ArchiveWal => {
-                let server = self.server.clone();
-                return Box::pin(async move {
-                    match on_thread(move |control| archive_now(&server, control)).await {
-                        Ok(()) => Reply::new(200, "the current WAL is archived"),
-                        Err(cause) => Reply::new(503, cause),
-                    }
+            (RequestBackup::ArchiveWal, _) => {
+                return self.reply_after(move |control| {
+                    archive_now(&server, control).map(|()| "the current WAL is archived".to_owned())
+                });
+            }
+            (RequestBackup::CreateRepository, _) => {
+                return self.reply_after(move |control| {
+                    create_repository(&server, control)
+                        .map(|()| "the repository is prepared".to_owned())
                 });
             }
         };
-        Box::pin(std::future::ready(reply))
+        Box::pin(fut::ready(reply))
+    }
+}
+
+impl BackupKeeper {
+    /// `work` changes the repository, and returns the text of the reply.
+    fn reply_after(
+        &self,
+        work: impl FnOnce(&OperationControl) -> Outcome<String> + Send + 'static,
+    ) -> ResponseActFuture<Self, Reply> {
+        Box::pin(on_thread(work).into_actor(self).map(|result, keeper, _| {
+            keeper.is_outdated = true;
+            result.map_or_else(|cause| Reply::new(503, cause), |text| Reply::new(200, text))
+        }))
     }
 }

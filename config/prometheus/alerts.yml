@@ -141,8 +141,15 @@ groups:
           summary: "The major upgrade of cluster {{ $labels.scope }} has been unconfirmed or unfinished for a day"
           remedy: "Run `pgherd upgrade` to see its phase, and `pgherd upgrade --confirm` to upgrade the standby that was kept on the old version."
 
+      - alert: PgherdBackupDamaged
+        expr: pgherd_backup_problem{problem="backup_damaged"} == 1
+        labels: {severity: critical}
+        annotations:
+          summary: "The latest backup of cluster {{ $labels.scope }} has found damaged pages on the primary"
+          remedy: "`pgherd status` names the file, and the clean backup that is retained."
+
       - alert: PgherdBackupProblem
-        expr: pgherd_backup_problem == 1
+        expr: pgherd_backup_problem{problem!="backup_damaged"} == 1
         for: 5m
         labels: {severity: warning}
         annotations:

@@ -1,4 +1,4 @@
-//! `backup`: takes a backup, lists the backups, or verifies the latest one.
+//! `backup`: takes a backup, lists or expires the backups, or verifies the latest one.
 
 pub mod copy;
 pub mod target;
@@ -13,7 +13,7 @@ use pgherd_api::backup::{AttemptState, BackupEntry, BackupStatus};
 use pgherd_api::cluster_operation::ClusterOperationAccepted;
 use pgherd_api::requests::{BackupRequest, BackupRequestKind};
 use pgherd_api_client::{Request, Response, printable};
-use pgherd_types::{Cluster, Member};
+use pgherd_types::{BackupProblem, Cluster, Member};
 use serde_json::{Value, json};
 use std::path::PathBuf;
 use std::time::Duration;
@@ -30,6 +30,9 @@ pub struct BackupArguments {
     /// Copy all files, not only those that have changed since the last backup.
     #[arg(long)]
     full: bool,
+    /// Start again with an empty repository, after the backups in it were lost.
+    #[arg(long)]
+    create_repository: bool,
     #[command(subcommand)]
     command: Option<BackupCommand>,
 }
@@ -40,6 +43,8 @@ enum BackupCommand {
     List(ClusterArguments<ListArguments>),
     /// Restore the latest backup into a scratch directory, replay the archive, and check the result.
     Verify(ClusterArguments<VerifyArguments>),
+    /// Remove the backups beyond the retention now, without taking a new one.
+    Expire(Connection),
 }
 
 #[derive(Args)]
@@ -61,6 +66,7 @@ impl BackupArguments {
         match &self.command {
             Some(BackupCommand::List(own)) => own.connection.or(&self.connection),
             Some(BackupCommand::Verify(own)) => own.connection.or(&self.connection),
+            Some(BackupCommand::Expire(own)) => own.or(&self.connection),
             None => self.connection.clone(),
         }
     }
@@ -69,8 +75,8 @@ impl BackupArguments {
 pub async fn backup(session: &Session<'_>, arguments: &BackupArguments) -> Outcome {
     let scope = session.scope(None)?;
     match &arguments.command {
-        Some(_) if arguments.full => Err(Stop::Usage(
-            "--full applies only to taking a backup".to_owned(),
+        Some(_) if arguments.full || arguments.create_repository => Err(Stop::Usage(
+            "--full and --create-repository apply only to taking a backup".to_owned(),
         )),
         Some(BackupCommand::Verify(own)) => {
             copy::verify(session, &scope, own.own.scratch.as_deref()).await
@@ -78,13 +84,18 @@ pub async fn backup(session: &Session<'_>, arguments: &BackupArguments) -> Outco
         Some(BackupCommand::List(own)) => {
             list(session, &session.cluster(&scope).await?, own.own.json).await
         }
+        Some(BackupCommand::Expire(_)) => expire(session, &session.cluster(&scope).await?).await,
         None => {
-            take(
-                session,
-                leader(&session.cluster(&scope).await?)?,
-                arguments.full,
-            )
-            .await
+            let cluster = session.cluster(&scope).await?;
+            if arguments.create_repository {
+                request(
+                    session,
+                    leader(&cluster)?,
+                    BackupRequestKind::CreateRepository,
+                )
+                .await?;
+            }
+            take(session, leader(&cluster)?, arguments.full).await
         }
     }
 }
@@ -196,10 +207,15 @@ async fn take(session: &Session<'_>, leader: &Member, is_full: bool) -> Outcome 
         }
         tokio::time::sleep(POLL_INTERVAL).await;
     }
-    let latest = status(session, leader, "/backup?look=now")
-        .await?
-        .backups
-        .pop();
+    let mut status = status(session, leader, "/backup?look=now").await?;
+    if let Some(damage) = status
+        .problems
+        .iter()
+        .find(|it| it.id == BackupProblem::BACKUP_DAMAGED)
+    {
+        return Err(Stop::Error(printable(&damage.text)));
+    }
+    let latest = status.backups.pop();
     session.console.print(latest.map_or_else(
         || "The backup is complete.".to_owned(),
         |it| {
@@ -214,20 +230,32 @@ async fn take(session: &Session<'_>, leader: &Member, is_full: bool) -> Outcome 
     Ok(Verdict::Done)
 }
 
-/// Without a leader, any member can list the backups.
-async fn list(session: &Session<'_>, cluster: &Cluster, is_json: bool) -> Outcome {
-    let member = leader(cluster).or_else(|e| {
+/// Without a leader, any member can list and expire the backups.
+fn responsible(cluster: &Cluster) -> Result<&Member, Stop> {
+    leader(cluster).or_else(|e| {
         cluster
             .members
             .values()
             .find(|it| it.doc.backup.is_some())
             .ok_or(e)
-    })?;
-    let status = status(session, member, "/backup?look=now").await?;
+    })
+}
+
+async fn expire(session: &Session<'_>, cluster: &Cluster) -> Outcome {
+    let member = responsible(cluster)?;
+    // The member decides from its last reading of the repository.
+    status(session, member, "/backup?look=now").await?;
+    let response = request(session, member, BackupRequestKind::Expire).await?;
+    session.console.print(printable(&response.body))?;
+    Ok(Verdict::Done)
+}
+
+async fn list(session: &Session<'_>, cluster: &Cluster, is_json: bool) -> Outcome {
+    let status = status(session, responsible(cluster)?, "/backup?look=now").await?;
     let is_unreadable = status
         .problems
         .iter()
-        .any(|it| it.id == pgherd_types::BackupProblem::REPOSITORY_FAILING);
+        .any(|it| it.id == BackupProblem::REPOSITORY_FAILING);
     session.console.print(if is_json {
         json!(status).to_string()
     } else {
@@ -253,7 +281,7 @@ fn text(status: &BackupStatus) -> String {
     let row = |it: &BackupEntry| {
         let cells = [
             it.label.clone(),
-            it.kind.as_str().to_owned(),
+            it.kind.as_str().to_owned() + if it.damaged { ", damaged" } else { "" },
             it.finished_at.clone(),
             it.timeline.to_string(),
             size(it.bytes),

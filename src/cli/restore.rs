@@ -239,7 +239,7 @@ fn findings(restore: &Restore, zone: &TimeZone) -> Vec<String> {
         Some(name) => format!("on {name}, which stays stopped until --finish"),
         None => "only in the repository".to_owned(),
     };
-    vec![
+    let lines = [
         line(
             "recovers",
             &format!(
@@ -249,7 +249,9 @@ fn findings(restore: &Restore, zone: &TimeZone) -> Vec<String> {
         ),
         line("discards", &discarded),
         line("keeps", &format!("the current data {kept}")),
-    ]
+    ];
+    let warnings = found.warnings.iter().map(|it| line("warning", it));
+    lines.into_iter().chain(warnings).collect()
 }
 
 fn progress(cluster: &Cluster, restore: &Restore) -> Vec<String> {

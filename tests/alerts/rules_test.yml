@@ -190,6 +190,7 @@ tests:
       - {series: 'pgherd_backup_latest_seconds{scope="healthy", name="pg1"}', values: 0x1500}
       - {series: 'pgherd_restore_phase{scope="healthy", name="pg1", phase="restoring"}', values: 1x30 stale}
       - {series: 'pgherd_backup_problem{scope="gap", name="pg1", problem="archive_gap"}', values: 1x1500}
+      - {series: 'pgherd_backup_problem{scope="damaged", name="pg1", problem="backup_damaged"}', values: 1x1500}
       - {series: 'pgherd_backup_latest_seconds{scope="old", name="pg1"}', values: -700000x1500}
       - {series: 'pgherd_restore_phase{scope="hung", name="pg1", phase="restoring"}', values: 1x1500}
       - {series: 'pgherd_restore_phase{scope="forgotten", name="pg1", phase="unconfirmed"}', values: 1x1500}
@@ -197,6 +198,7 @@ tests:
       - expr: 'count by (alertname, scope) (max_over_time(ALERTS{alertstate="firing"}[25h]))'
         eval_time: 25h
         exp_samples:
+          - {labels: '{alertname="PgherdBackupDamaged", scope="damaged"}', value: 1}
           - {labels: '{alertname="PgherdBackupProblem", scope="gap"}', value: 1}
           - {labels: '{alertname="PgherdBackupTooOld", scope="old"}', value: 1}
           - {labels: '{alertname="PgherdRestoreBlocksWrites", scope="hung"}', value: 1}

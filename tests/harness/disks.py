@@ -119,7 +119,7 @@ class MemoryDisk:
     def __init__(self, path: Path, size_bytes: int) -> None:
         self.path = path
         self._size_bytes = size_bytes
-        path.mkdir()
+        path.mkdir(exist_ok=True)
         options = f"size={size_bytes},mode=700"
         subprocess.run(["mount", "-t", "tmpfs", "-o", options, "pgherd-test", path], check=True)
         shutil.chown(path, "postgres", "postgres")

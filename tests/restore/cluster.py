@@ -1,13 +1,16 @@
 """The cluster of the upgrade suite, with a repository and a pgBackRest that can be made to hang."""
 
+import contextlib
 import os
 import shutil
 import time
+from collections.abc import Iterator
 from datetime import datetime, timedelta
 from pathlib import Path
 
 from harness.clients import Writers, missing_rows
 from harness.config import Config
+from harness.disks import MemoryDisk
 from harness.products import Product
 from harness.wait import wait_until
 from upgrade.binaries import OLD
@@ -41,6 +44,14 @@ class BackupNode(UpgradeNode):
     def problems(self) -> set[str]:
         return {problem["id"] for problem in self.backups()["problems"]}
 
+    def write_segment(self) -> str:
+        """Completes a WAL segment, and returns its name."""
+        self.query("UPDATE accounts SET balance = balance + 1 WHERE id = 1")
+        return self.scalar("SELECT pg_walfile_name(pg_switch_wal())")
+
+    def full_backups(self) -> list[str]:
+        return [backup["label"] for backup in self.backups()["backups"] if backup["kind"] == "full"]
+
     def has_table(self, name: str) -> bool:
         return self.scalar(f"SELECT to_regclass('{name}') IS NOT NULL")
 
@@ -71,6 +82,22 @@ class BackupCluster(UpgradeCluster):
         primary = super().bootstrap()
         self.run("backup")
         return primary
+
+    def is_archived(self, segment: str) -> bool:
+        return any(self.repository.glob(f"archive/test/*/*/{segment}-*.zst"))
+
+    @contextlib.contextmanager
+    def unmounted_repository(self) -> Iterator[None]:
+        with MemoryDisk(self.repository, 1 << 20):
+            yield
+
+    def wait_for_status(self, *words: str) -> None:
+        def reported() -> bool:
+            output = " ".join(self.cli("status").stdout.split())
+            assert all(word in output for word in words), output
+            return True
+
+        wait_until(f"status reports {words}", reported, 120, 1)
 
     def restore(self) -> Config:
         return self.json_key("operation").get("restore", {})

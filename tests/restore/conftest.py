@@ -6,6 +6,7 @@ from pathlib import Path
 import pytest
 
 from harness.products import Product
+from upgrade.cluster import ASYNCHRONOUS
 
 from .cluster import BackupCluster
 
@@ -13,5 +14,13 @@ from .cluster import BackupCluster
 @pytest.fixture
 def cluster(scratch_dir: Path, pgherd: Product) -> Iterator[BackupCluster]:
     with BackupCluster(scratch_dir, pgherd) as cluster:
+        cluster.bootstrap()
+        yield cluster
+
+
+@pytest.fixture
+def single(scratch_dir: Path, pgherd: Product) -> Iterator[BackupCluster]:
+    """A cluster with one member."""
+    with BackupCluster(scratch_dir, pgherd, ASYNCHRONOUS, 1) as cluster:
         cluster.bootstrap()
         yield cluster

@@ -37,14 +37,9 @@ def test_only_the_primary_follows_the_schedule_and_repeats_an_interrupted_backup
 
 def test_a_failing_archive_and_a_gap_are_reported(cluster: BackupCluster) -> None:
     primary = cluster.leader()
-
-    def write_segment() -> str:
-        primary.query("UPDATE accounts SET balance = balance + 1 WHERE id = 1")
-        return primary.scalar("SELECT pg_walfile_name(pg_switch_wal())")
-
     (archive,) = cluster.repository.glob("archive/test/*/0000000100000000")
     archive.chmod(0o500)
-    write_segment()
+    primary.write_segment()
     wait_until("the failure is reported", lambda: "archive_failing" in primary.problems(), 180, 1)
     wait_until("status reports it", lambda: "archiv" in cluster.cli("status").stdout, 30, 1)
     assert "archiv" in cluster.cli("doctor").stdout
@@ -52,9 +47,9 @@ def test_a_failing_archive_and_a_gap_are_reported(cluster: BackupCluster) -> Non
     archive.chmod(0o750)
     wait_until("the archive works again", lambda: not primary.problems(), 180, 1)
 
-    lost = write_segment()
+    lost = primary.write_segment()
     for _ in range(2):
-        last = write_segment()
+        last = primary.write_segment()
     wait_until("the segments are archived", lambda: list(archive.glob(f"{last}-*")))
     (primary.wal_dir / lost).unlink(missing_ok=True)
     next(archive.glob(f"{lost}-*")).unlink()
@@ -129,6 +124,7 @@ def test_a_copy_writes_only_into_its_own_directory(cluster: BackupCluster) -> No
 def test_the_loss_of_all_backups_is_reported(cluster: BackupCluster) -> None:
     for directory in list(cluster.repository.iterdir()):
         directory.rename(cluster.home / f"lost-{directory.name}")
+    cluster.run("backup", "--create-repository")
     wait_until("the loss is reported", lambda: "repository_differs" in cluster.leader().problems(), 60, 1)
     wait_until("a new backup exists", lambda: cluster.leader().backups()["recoverable"], 120, 1)
     assert "all backups had disappeared" in cluster.cli("status").stdout

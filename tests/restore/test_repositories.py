@@ -89,7 +89,7 @@ def test_a_stanza_that_is_younger_than_the_timeline(cluster: BackupCluster) -> N
     cluster.switch_over()
     for directory in list(cluster.repository.iterdir()):
         directory.rename(cluster.home / f"former-{directory.name}")
-    wait_until("a new backup exists", lambda: cluster.leader().backups()["recoverable"], 120, 1)
+    cluster.run("backup", "--create-repository")
     command = cluster.mark("a")
     cluster.mark("b")
     cluster.run("backup", "verify")

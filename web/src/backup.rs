@@ -55,7 +55,13 @@ pub(crate) async fn request(
         None | Some(Some("incremental")) => RequestBackup::Take(BackupKind::Incremental),
         Some(Some("full")) => RequestBackup::Take(BackupKind::Full),
         Some(Some("wal")) => RequestBackup::ArchiveWal,
-        Some(_) => return Err(bad("kind must be full, incremental or wal")),
+        Some(Some("expire")) => RequestBackup::Expire,
+        Some(Some("create_repository")) => RequestBackup::CreateRepository,
+        Some(_) => {
+            return Err(bad(
+                "kind must be full, incremental, wal, expire or create_repository",
+            ));
+        }
     };
     require_section(requests)?;
     let reply = ask(requests, |r| &r.backup, request, REQUEST_TIMEOUT).await?;

@@ -1,13 +1,13 @@
 //! What the keeper publishes: its report in the member key, and the body of `GET /backup`.
 
 use super::{BackupKeeper, Duty, latest_starts};
-use pgherd_api::backup::{BackupEntry, BackupStatus, NextBackup, RecoverablePeriod};
-use pgherd_api::summary::{Level, Problem};
+use pgherd_api::backup::{BackupEntry, BackupStatus, NextBackup, RecoverablePeriod, level};
+use pgherd_api::summary::Problem;
 use pgherd_clock::{boottime, wall};
 use pgherd_messages::coordinator::BackupReported;
 use pgherd_messages::events::EventInput;
 use pgherd_messages::operation_progress::timestamp;
-use pgherd_postgres::{ArchiverTrouble, Backup, Expiry, Survey, time_text};
+use pgherd_postgres::{ArchiverTrouble, Backup, Expiry, REPOSITORY_FULL, Survey, time_text};
 use pgherd_types::{BackupProblem, BackupReport, LatestBackup};
 use serde_json::json;
 use std::time::Duration;
@@ -18,9 +18,32 @@ const SURVEY_DURATION_MAX: Duration = Duration::from_secs(150);
 const OVERDUE_AFTER_MS: i64 = 600_000;
 /// A gap that a later backup has bridged, or the loss of all backups, is reported for this long.
 const GAP_REPORT_MS: i64 = 86_400_000;
+pub(super) const RETENTION_UNSET: &str = "no backup is expired, because the repository has more full backups than the default retains; hint: run pgherd edit-config -s backup.retention=NUMBER";
+
+fn damage(survey: &Survey) -> Option<String> {
+    let (files, label) = (
+        survey.damaged_files.as_ref()?,
+        &survey.backups.last()?.label,
+    );
+    let more = match files.len() {
+        0 | 1 => String::new(),
+        count => format!(" and {} more", count - 1),
+    };
+    let (kept, repair) = match survey.usable.as_ref().filter(|it| !it.is_damaged) {
+        Some(clean) => (
+            format!("the clean backup {} is retained", clean.label),
+            ", or run pgherd restore --to-latest",
+        ),
+        None => ("no clean backup reaches the current data".to_owned(), ""),
+    };
+    Some(format!(
+        "the backup {label} has found damaged pages on the primary, in the file {}{more}; {kept}; hint: switch over to an intact standby and reinitialize the former primary{repair}; then run pgherd backup --full",
+        files.first().map_or("?", String::as_str)
+    ))
+}
 
 impl BackupKeeper {
-    fn survey(&self) -> Option<&Survey> {
+    pub(super) fn survey(&self) -> Option<&Survey> {
         self.survey.as_ref()?.result.as_ref().ok()
     }
 
@@ -77,7 +100,18 @@ impl BackupKeeper {
         let hung = is_hung
             .then(|| "the backup repository does not respond; hint: check its storage".to_owned());
         let failing = self.survey.as_ref().and_then(|it| it.result.clone().err());
-        let mut found = vec![(BackupProblem::REPOSITORY_FAILING, hung.or(failing))];
+        let full = self
+            .survey()
+            .filter(|it| it.is_full)
+            .map(|_| REPOSITORY_FULL.to_owned());
+        let mut found = vec![
+            (BackupProblem::REPOSITORY_FAILING, hung.or(failing)),
+            (
+                BackupProblem::BACKUP_DAMAGED,
+                self.survey().and_then(damage),
+            ),
+            (BackupProblem::REPOSITORY_FULL, full),
+        ];
         match self.duty {
             Duty::None => {}
             Duty::Standby => {
@@ -126,8 +160,8 @@ impl BackupKeeper {
         let overdue = self.due(now).and_then(|(_, since)| since);
         let overdue =
             overdue.filter(|at| now.0 > at.0 + OVERDUE_AFTER_MS && self.attempts.is_idle());
-        let expires_nothing = survey.is_some_and(|it| Expiry::of(&self.server, it) == Expiry::None);
-        let retention = "no backup is expired, because the repository has more full backups than the default retains; hint: run pgherd edit-config -s backup.retention=NUMBER";
+        let expires_nothing = self.attempts.is_idle()
+            && survey.is_some_and(|it| Expiry::of(&self.server, it) == Expiry::None);
         [
             (
                 BackupProblem::REPOSITORY_DIFFERS,
@@ -152,7 +186,7 @@ impl BackupKeeper {
             ),
             (
                 BackupProblem::RETENTION_UNSET,
-                expires_nothing.then(|| retention.to_owned()),
+                expires_nothing.then(|| RETENTION_UNSET.to_owned()),
             ),
         ]
     }
@@ -167,6 +201,7 @@ impl BackupKeeper {
             timeline: it.timeline.0,
             bytes: it.bytes,
             stored_bytes: it.stored_bytes,
+            damaged: it.is_damaged,
         };
         let period = |(from, to): &_| RecoverablePeriod {
             from: timestamp(*from),
@@ -176,7 +211,7 @@ impl BackupKeeper {
             .filter(|_| matches!(self.duty, Duty::Primary(..)))
             .and_then(latest_starts);
         let next = starts.and_then(|(full_at, any_at)| schedule.next(full_at, any_at));
-        let problem = |it: BackupProblem| Problem::new(&it.id, Level::Warning, it.text);
+        let problem = |it: BackupProblem| Problem::new(&it.id, level(&it.id), it.text);
         BackupStatus {
             repository: self
                 .server

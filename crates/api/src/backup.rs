@@ -1,12 +1,20 @@
 //! The responses of `/backup` and `/restore`. Times are in RFC 3339 format.
 
 use crate::schemas;
-use crate::summary::Problem;
-use pgherd_types::{BackupKind, MemberName, RestorePhase};
+use crate::summary::{Level, Problem};
+use pgherd_types::{BackupKind, BackupProblem, MemberName, RestorePhase};
 use serde::{Deserialize, Serialize};
 use utoipa::ToSchema;
 
-/// The repository as the responding member sees it. Only the primary reports more than the backups.
+/// The severity of a backup problem.
+pub fn level(id: &str) -> Level {
+    match id {
+        BackupProblem::BACKUP_DAMAGED => Level::Critical,
+        _ => Level::Warning,
+    }
+}
+
+/// The repository as the responding member sees it. While a primary runs, a standby reports only the backups.
 #[derive(Clone, PartialEq, Debug, Default, Serialize, Deserialize, ToSchema)]
 pub struct BackupStatus {
     pub repository: String,
@@ -34,6 +42,9 @@ pub struct BackupEntry {
     pub bytes: u64,
     /// What the backup has added to the repository.
     pub stored_bytes: u64,
+    /// The backup has pages with an invalid checksum.
+    #[serde(default)]
+    pub damaged: bool,
 }
 
 #[derive(Clone, PartialEq, Debug, Serialize, Deserialize, ToSchema)]

@@ -65,7 +65,8 @@ document! {
     }
 
     pub struct BackupRequest {
-        /// The default is `incremental`. `wal` only archives the current WAL.
+        /// The default is `incremental`. `wal` only archives the current WAL, `expire` applies the
+        /// retention, and `create_repository` replaces a lost repository.
         kind?: Option<BackupRequestKind>,
     }
 
@@ -126,6 +127,8 @@ pub enum BackupRequestKind {
     Full,
     Incremental,
     Wal,
+    Expire,
+    CreateRepository,
 }
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize, ToSchema)]

@@ -20,4 +20,8 @@ pub enum RequestBackup {
     Take(BackupKind),
     /// The reply follows once all WAL up to the request is archived.
     ArchiveWal,
+    /// Any member accepts this while no primary is running.
+    Expire,
+    /// Creates the stanza although it has existed before.
+    CreateRepository,
 }

@@ -38,6 +38,9 @@ use std::time::Duration;
 
 /// The limit for a command that transfers at most one WAL segment, or lists the repository.
 pub(crate) const SHORT_TIMEOUT: Duration = Duration::from_secs(120);
+pub const REPOSITORY_FULL: &str = "the backup repository has no free space; hint: enlarge it, or lower backup.retention with pgherd edit-config and run pgherd backup expire";
+/// Less may not suffice for one WAL segment.
+const FREE_BYTES_MIN: u64 = 16 << 20;
 /// The libpq keywords of the superuser that pgBackRest gets as environment variables.
 const KEYWORDS: [&str; 4] = ["sslmode", "sslcert", "sslkey", "sslrootcert"];
 
@@ -108,6 +111,15 @@ impl<'a> Repository<'a> {
             server.options.backup_dir(),
             control,
         )
+    }
+
+    /// Known only for a directory.
+    pub fn is_full(&self) -> bool {
+        let free = self
+            .options
+            .directory()
+            .and_then(|it| (self.postgres.free_bytes)(&it).ok());
+        free.is_some_and(|it| it < FREE_BYTES_MIN)
     }
 
     pub fn take_warnings(&self) -> Vec<String> {

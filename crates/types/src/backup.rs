@@ -65,7 +65,9 @@ impl BackupProblem {
     pub const BACKUP_OVERDUE: &str = "backup_overdue";
     pub const RETENTION_UNSET: &str = "retention_unset";
     pub const BACKUP_WARNING: &str = "backup_warning";
-    pub const IDS: [&str; 8] = [
+    pub const BACKUP_DAMAGED: &str = "backup_damaged";
+    pub const REPOSITORY_FULL: &str = "repository_full";
+    pub const IDS: [&str; 10] = [
         Self::REPOSITORY_FAILING,
         Self::REPOSITORY_DIFFERS,
         Self::ARCHIVE_FAILING,
@@ -74,6 +76,8 @@ impl BackupProblem {
         Self::BACKUP_OVERDUE,
         Self::RETENTION_UNSET,
         Self::BACKUP_WARNING,
+        Self::BACKUP_DAMAGED,
+        Self::REPOSITORY_FULL,
     ];
 
     /// The member key has a limited size, so a long text is cut.

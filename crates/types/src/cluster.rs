@@ -153,6 +153,13 @@ impl Cluster {
     pub fn restore(&self) -> Option<&crate::Restore> {
         self.operation.as_ref()?.restore()
     }
+    /// The leader, if its member key shows a running primary.
+    pub fn running_primary(&self) -> Option<&Member> {
+        self.leader_member().filter(|it| {
+            it.doc.role == Some(crate::Role::Primary)
+                && it.doc.state == crate::ServerPhase::Running.as_str()
+        })
+    }
     /// A revert moves the leader lock on request, but without a `failover` key.
     pub fn is_reverting(&self) -> bool {
         self.upgrade()

@@ -122,6 +122,8 @@ pub struct RestoreFindings {
     pub current_backup: Option<String>,
     /// The highest timeline in the archive.
     pub highest_timeline: Timeline,
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub warnings: Vec<String>,
 }
 
 #[derive(Clone, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]

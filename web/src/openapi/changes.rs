@@ -97,17 +97,20 @@ pub fn described(change: Operation) -> Described {
             cluster_operation(),
         ),
         Operation::Backup => changing(
-            "Take a backup, or archive the current WAL",
+            "Take a backup, archive the current WAL, or maintain the repository",
             Some((Body::of::<BackupRequest>(), false)),
             vec![
-                text_response(200, "the current WAL is archived"),
+                text_response(200, "the request is completed"),
                 (
                     202,
                     "the backup was requested",
                     Payload::json::<ClusterOperationAccepted>(),
                 ),
                 text_response(404, "this member has no backup section"),
-                text_response(409, "this member is not a running primary"),
+                text_response(
+                    409,
+                    "this member is not a running primary, or nothing may be expired",
+                ),
             ],
         ),
         Operation::Restore => changing(

@@ -1,12 +1,13 @@
 //! The part of the summary that concerns backups.
 
+use pgherd_api::backup::level;
 use pgherd_api::summary::{Answer, Level, Problem, Verdict};
 use pgherd_messages::operation_progress::{backup_problems, timestamp};
 use pgherd_types::Cluster;
 
 pub fn problems(cluster: &Cluster) -> impl Iterator<Item = Problem> {
     let problem = |(member, id, text): (&pgherd_types::MemberName, &str, &str)| {
-        Problem::new(id, Level::Warning, format!("{member}: {text}")).of(member.as_str())
+        Problem::new(id, level(id), format!("{member}: {text}")).of(member.as_str())
     };
     backup_problems(cluster).into_iter().map(problem)
 }
@@ -23,11 +24,10 @@ pub fn verdict(cluster: &Cluster) -> Option<Verdict> {
     let latest = report.and_then(|it| it.latest.as_ref());
     let running = report.and_then(|it| it.running);
     let problem = problems(cluster).next();
-    let level = if problem.is_some() {
-        Level::Warning
-    } else {
-        Level::Ok
-    };
+    let level = problems(cluster)
+        .map(|it| it.level)
+        .max()
+        .unwrap_or(Level::Ok);
     let (answer, text) = match (latest, report.and_then(|it| it.recoverable_from), problem) {
         (Some(latest), Some(from), _) => (
             Answer::Yes,

@@ -63,6 +63,11 @@ pub fn check(
             .usable_backup(&contents.catalog)
             .map(|it| it.label.clone()),
         highest_timeline: contents.archive.highest_timeline,
+        warnings: resolved
+            .warning()
+            .into_iter()
+            .chain(repository.take_warnings())
+            .collect(),
         ..RestoreFindings::default()
     };
     count_discarded(&contents, &current, &resolved, &mut findings)?;

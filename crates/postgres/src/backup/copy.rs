@@ -60,6 +60,8 @@ pub struct RecoveredCopy<'a> {
     control: &'a OperationControl,
     has_created_dir: bool,
     is_kept: bool,
+    /// The latest backup, if it is damaged.
+    damaged_backup: Option<String>,
 }
 
 impl<'a> RecoveredCopy<'a> {
@@ -75,19 +77,22 @@ impl<'a> RecoveredCopy<'a> {
                 "the configuration has no backup section; hint: run the command on a member",
             )
         })?;
-        let copy = Self {
+        let mut copy = Self {
             has_created_dir: claim(options, dir)?,
             options: options.for_directory(&options.data_dir),
             dir,
             port: request.port,
             control,
             is_kept: false,
+            damaged_backup: None,
         };
         let repository = Repository::open(source, options, dir.join("pgbackrest"), control)?;
         let contents = Contents::read(&repository, &options.data_dir)?;
         let resolved = contents.resolve(request.target, request.complete_until)?;
         require_space(options, dir, resolved.backup.bytes)?;
         require_known_tablespaces(&contents, &resolved)?;
+        let latest = contents.catalog.backups.last();
+        copy.damaged_backup = latest.filter(|it| it.is_damaged).map(|it| it.label.clone());
         let point = &resolved.point;
         report(format!(
             "restoring the backup {} ({} MB)",
@@ -103,7 +108,11 @@ impl<'a> RecoveredCopy<'a> {
             dir.join("tablespaces").display()
         ));
         repository.run_within(Duration::MAX, command, "restore the backup")?;
-        for warning in repository.take_warnings() {
+        for warning in resolved
+            .warning()
+            .into_iter()
+            .chain(repository.take_warnings())
+        {
             report(format!("warning: {warning}"));
         }
         let until = resolved
@@ -226,6 +235,16 @@ impl<'a> RecoveredCopy<'a> {
 
     /// Checks all tables and B-tree indexes. Returns false if this version has no `pg_amcheck`.
     pub fn check(&self) -> Outcome<bool> {
+        let was_checked = self.run_amcheck()?;
+        match &self.damaged_backup {
+            Some(label) => Err(OperationError::failed(format!(
+                "the recovery has succeeded, but the latest backup {label} has damaged pages; hint: see pgherd backup list"
+            ))),
+            None => Ok(was_checked),
+        }
+    }
+
+    fn run_amcheck(&self) -> Outcome<bool> {
         if major_version(&self.data_dir()) < Some(AMCHECK_SINCE) {
             return Ok(false);
         }

@@ -1,12 +1,13 @@
 //! Prepares the repository for the primary, and reports what can be recovered from it.
 
+use super::{expire, stanza};
 use crate::config_files::restore_command;
 use crate::data_dir::timeline_files;
 use crate::operations::from_repository::{likely_backup, require_unused_repository};
 use crate::process::control::OperationControl;
 use crate::process::error::{OperationError, Outcome};
 use crate::repository::archive::History;
-use crate::repository::catalog::{Backup, Catalog};
+use crate::repository::catalog::Backup;
 use crate::repository::resolve::Contents;
 use crate::repository::version::require_support;
 use crate::repository::{Repository, path_argument};
@@ -44,6 +45,11 @@ pub struct Survey {
     pub gap: Option<(String, WallTime)>,
     /// Includes those of earlier major versions.
     pub full_backups: usize,
+    /// Those that count toward the retention.
+    pub counted_backups: usize,
+    /// The files with invalid pages, if the latest backup is damaged.
+    pub damaged_files: Option<Vec<String>>,
+    pub is_full: bool,
     /// Why another cluster seems to use the stanza.
     pub foreign_timeline: Option<String>,
     /// About pgBackRest's version and configuration.
@@ -73,6 +79,20 @@ pub fn request_archive(server: &Postgres, is_wanted: bool) -> Outcome<()> {
 
 pub fn of_standby(server: &Postgres, control: &OperationControl) -> Outcome<Survey> {
     with_warnings(server, control, list)
+}
+
+/// Reports what the primary would, while the cluster has none.
+pub fn without_primary(server: &Postgres, control: &OperationControl) -> Outcome<Survey> {
+    with_warnings(server, control, |repository| {
+        if repository.catalog()?.is_none() {
+            return Ok(Survey::default());
+        }
+        let contents = Contents::read(repository, &server.options.data_dir)?;
+        summarize(
+            &contents,
+            &contents.archive.history(contents.archive.latest_timeline()),
+        )
+    })
 }
 
 /// The warnings precede an error, because they are its likely cause.
@@ -109,7 +129,7 @@ fn with_warnings(
 fn list(repository: &Repository<'_>) -> Outcome<Survey> {
     let catalog = repository.catalog()?;
     Ok(Survey {
-        full_backups: catalog.as_ref().map_or(0, |it| it.full_backups),
+        full_backups: catalog.as_ref().map_or(0, |it| it.full_backups().count()),
         backups: catalog.map(|it| it.backups).unwrap_or_default(),
         ..Survey::default()
     })
@@ -127,10 +147,10 @@ pub fn of_primary(
 fn maintain(server: &Postgres, repository: &Repository<'_>, timeline: Timeline) -> Outcome<Survey> {
     let dir = &server.options.data_dir;
     if repository.catalog()?.is_none() {
-        change_stanza(server, repository, "stanza-create")?;
+        stanza::create_if_new(server, repository)?;
     }
+    stanza::expect(server)?;
     let rows = timeline_files::history(dir, timeline);
-    let ancestors: Vec<_> = rows.iter().map(|it| (it.timeline, it.switch_lsn)).collect();
     let mut contents = Contents::read(repository, dir)?;
     // The timeline can be older than the stanza, and no recovery can follow it without its history.
     let archived = contents.archive.timelines.get(&timeline);
@@ -141,52 +161,14 @@ fn maintain(server: &Postgres, repository: &Repository<'_>, timeline: Timeline) 
         )?;
         contents = Contents::read(repository, dir)?;
     }
-    if fill_gaps(
-        &contents,
-        &contents.archive.history_with(timeline, &ancestors),
-    )? {
+    if fill_gaps(&contents, &contents.archive.history_in(dir, timeline))? {
         contents = Contents::read(repository, dir)?;
     }
-    let history = contents.archive.history_with(timeline, &ancestors);
+    let history = contents.archive.history_in(dir, timeline);
     Ok(Survey {
         foreign_timeline: contents.archive.foreign_timeline(timeline),
-        ..summarize(&contents.catalog, &history)
+        ..summarize(&contents, &history)?
     })
-}
-
-fn change_stanza(server: &Postgres, repository: &Repository<'_>, name: &str) -> Outcome<()> {
-    let mut command = repository.command(name);
-    repository.connect(&mut command, server)?;
-    repository.run(command, "prepare the stanza")?;
-    log::info!(
-        "prepared the stanza {} in the repository {}",
-        repository.options.stanza,
-        repository.options.location
-    );
-    Ok(())
-}
-
-/// After a major upgrade or its revert from the version `from`. A standby only verifies the result.
-pub(crate) fn follow_upgrade(
-    server: &Postgres,
-    is_primary: bool,
-    from: u32,
-    control: &OperationControl,
-) -> Outcome<()> {
-    let repository = Repository::of(server, control)?;
-    match repository.catalog()? {
-        None if is_primary => change_stanza(server, &repository, "stanza-create")?,
-        Some(it)
-            if is_primary
-                && it.major_version == from
-                && major_version(&server.options.data_dir) != Some(from) =>
-        {
-            change_stanza(server, &repository, "stanza-upgrade")?;
-        }
-        _ => {}
-    }
-    let system_id = crate::operations::rewind::system_id(server)?;
-    repository.catalog_of(Some(system_id)).map(drop)
 }
 
 /// A standby marks all WAL as archived, so its promotion leaves out what the former primary had not
@@ -228,11 +210,19 @@ fn push(contents: &Contents<'_>, file: &Path) -> Outcome<()> {
         .map(drop)
 }
 
-fn summarize(catalog: &Catalog, history: &History<'_>) -> Survey {
+fn summarize(contents: &Contents<'_>, history: &History<'_>) -> Outcome<Survey> {
+    let (catalog, repository) = (&contents.catalog, contents.repository);
+    let damaged = catalog.backups.last().filter(|it| it.is_damaged);
+    let details = damaged
+        .map(|it| repository.details(&it.label))
+        .transpose()?;
     let mut survey = Survey {
         backups: catalog.backups.clone(),
         usable: history.usable_backup(catalog).cloned(),
-        full_backups: catalog.full_backups,
+        full_backups: catalog.full_backups().count(),
+        counted_backups: expire::counted(catalog, history).len(),
+        damaged_files: details.map(|it| it.damaged_files),
+        is_full: repository.is_full(),
         ..Survey::default()
     };
     let mut covered_until = None;
@@ -254,7 +244,7 @@ fn summarize(catalog: &Catalog, history: &History<'_>) -> Survey {
         }
         covered_until = Some(end);
     }
-    survey
+    Ok(survey)
 }
 
 /// Why the primary's WAL does not reach the repository, if it does not.

@@ -1,12 +1,11 @@
 //! Takes a backup of the local primary.
 
-use super::survey::Survey;
+use super::expire::{self, Expiry};
 use crate::process::control::OperationControl;
-use crate::process::error::Outcome;
-use crate::repository::Repository;
+use crate::process::error::{OperationError, Outcome};
+use crate::repository::{REPOSITORY_FULL, Repository};
 use crate::server::Postgres;
-use crate::settings::backup::{DEFAULT_RETENTION, Location};
-use pgherd_types::BackupKind;
+use pgherd_types::{BackupKind, Timeline};
 use std::fs::File;
 use std::os::unix::fs::FileExt;
 use std::path::PathBuf;
@@ -14,31 +13,6 @@ use std::time::Duration;
 
 /// The last lines of the log have the progress.
 const LOG_TAIL_BYTES: u64 = 4096;
-
-/// What happens to old backups after a successful one.
-#[derive(Copy, Clone, PartialEq, Eq, Debug)]
-pub enum Expiry {
-    None,
-    /// As pgBackRest's configuration says.
-    Configured,
-    /// This many full backups are retained.
-    Retain(u32),
-}
-
-impl Expiry {
-    /// The default must not remove backups that were taken under another policy.
-    pub fn of(server: &Postgres, survey: &Survey) -> Self {
-        let is_default = server.options.backup.as_ref().is_some_and(|it| {
-            !matches!(it.location, Location::ConfigFile(_))
-                && !it.options.contains_key("repo1-retention-full")
-        });
-        match server.dynamic().backup.retention {
-            Some(count) => Self::Retain(count),
-            None if is_default && survey.full_backups > DEFAULT_RETENTION as usize => Self::None,
-            None => Self::Configured,
-        }
-    }
-}
 
 fn log_path(server: &Postgres) -> PathBuf {
     server.options.backup_dir().join("backup.log")
@@ -48,7 +22,7 @@ fn log_path(server: &Postgres) -> PathBuf {
 pub fn take(
     server: &Postgres,
     kind: BackupKind,
-    expiry: Expiry,
+    (expiry, timeline): (Expiry, Option<Timeline>),
     control: &OperationControl,
 ) -> Outcome<Vec<String>> {
     let repository = Repository::of(server, control)?;
@@ -59,15 +33,19 @@ pub fn take(
         BackupKind::Differential => "--type=diff",
         BackupKind::Incremental => "--type=incr",
     });
-    match expiry {
-        Expiry::None => command.arg("--no-expire-auto"),
-        Expiry::Configured => &mut command,
-        Expiry::Retain(count) => command.args([
-            "--repo1-retention-full-type=count",
-            &format!("--repo1-retention-full={count}"),
-        ]),
+    command.arg("--no-expire-auto");
+    match repository.run_logged(command, "take the backup", &log_path(server), Duration::MAX) {
+        Err(OperationError::Failed(cause)) if repository.is_full() => {
+            expire::remove_unfinished(&repository)?;
+            return Err(OperationError::failed(format!(
+                "{REPOSITORY_FULL}; {cause}"
+            )));
+        }
+        taken => taken?,
     };
-    repository.run_logged(command, "take the backup", &log_path(server), Duration::MAX)?;
+    if repository.options.value("backup", "expire-auto").as_deref() != Some("n") {
+        expire::run(&repository, expiry, timeline)?;
+    }
     Ok(repository.take_warnings())
 }
 

@@ -46,6 +46,8 @@ pub async fn bootstrap(server: &Postgres, control: &OperationControl) -> Outcome
         keep_failed(server, &server.real_data_dir(), &is_data)?;
         in_place::forget(server)?;
     }
+    // The state directory may be left from another cluster.
+    let _ = fs::remove_file(server.options.known_stanza_file());
     interrupted::begin(server, "bootstrap")?;
     let staging = server.staging();
     let created = match create(server, &staging, control).await {

@@ -185,10 +185,10 @@ impl ReplicaPlan {
     fn choose(catalog: &Catalog, archive: &Archive, timeline: Timeline) -> Outcome<Self> {
         let backup = archive.history(timeline).usable_backup(catalog);
         let backup = backup
-            .filter(|_| archive.latest_timeline() == timeline)
+            .filter(|it| !it.is_damaged && archive.latest_timeline() == timeline)
             .ok_or_else(|| {
                 OperationError::failed(format!(
-                    "the repository has no backup with complete WAL up to timeline {timeline}"
+                    "the repository has no undamaged backup with complete WAL up to timeline {timeline}"
                 ))
             })?;
         Ok(Self {

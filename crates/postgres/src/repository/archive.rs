@@ -10,6 +10,7 @@ use crate::server::state_dir::write_private;
 use pgherd_types::{Lsn, Timeline, WallTime};
 use serde::Deserialize;
 use std::collections::BTreeMap;
+use std::path::Path;
 
 #[derive(Debug)]
 pub(crate) struct Archive {
@@ -189,8 +190,15 @@ impl Archive {
         self.history_with(timeline, ancestors.unwrap_or_default())
     }
 
+    /// The history of a timeline in this data directory, whose file may not be archived yet.
+    pub fn history_in(&self, data_dir: &Path, timeline: Timeline) -> History<'_> {
+        let rows = timeline_files::history(data_dir, timeline);
+        let ancestors: Vec<_> = rows.iter().map(|it| (it.timeline, it.switch_lsn)).collect();
+        self.history_with(timeline, &ancestors)
+    }
+
     /// A recovery may record an ancestor that it has not reached, so the positions can decrease.
-    pub fn history_with(&self, timeline: Timeline, ancestors: &[(Timeline, Lsn)]) -> History<'_> {
+    fn history_with(&self, timeline: Timeline, ancestors: &[(Timeline, Lsn)]) -> History<'_> {
         let mut spans = vec![Span {
             timeline,
             from: Lsn(0),
@@ -290,16 +298,17 @@ impl History<'_> {
         catalog.backups.iter().filter(contains).collect()
     }
 
-    /// The latest backup, if all WAL since then is archived.
+    /// The latest backup since which all WAL is archived. A damaged one is the last resort.
     pub fn usable_backup<'c>(&self, catalog: &'c Catalog) -> Option<&'c Backup> {
-        let is_archived = |it: &&Backup| {
+        let has_wal = |it: &&Backup| {
             self.file(self.archive.files.number_at(it.start_lsn))
                 .is_some()
+                && self.gap(it.start_lsn).is_none()
         };
-        self.backups(catalog)
-            .pop()
-            .filter(is_archived)
-            .filter(|it| self.gap(it.start_lsn).is_none())
+        let usable = || self.backups(catalog).into_iter().filter(has_wal);
+        usable()
+            .rfind(|it| !it.is_damaged)
+            .or_else(|| usable().next_back())
     }
 
     /// Up to where both histories have the same WAL.

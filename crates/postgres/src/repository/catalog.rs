@@ -1,14 +1,18 @@
 //! The backups of a stanza, from `pgbackrest info`.
 
 use super::Repository;
+use crate::data_dir::wal_files::number_in;
 use crate::process::error::{OperationError, Outcome};
 use pgherd_types::{BackupKind, Lsn, SystemId, Timeline, WallTime};
 use serde::Deserialize;
+use serde::de::IgnoredAny;
+use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
 
 /// The status codes of `info`.
 const NO_STANZA: [u32; 2] = [1, 3];
 const READABLE: [u32; 2] = [0, 2];
+const DEFAULT_SEGMENT_BYTES: u64 = 16 << 20;
 
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Backup {
@@ -25,6 +29,8 @@ pub struct Backup {
     pub bytes: u64,
     /// What this backup has added to the repository.
     pub stored_bytes: u64,
+    /// pgBackRest has copied a page with an invalid checksum.
+    pub is_damaged: bool,
 }
 
 impl Backup {
@@ -43,8 +49,18 @@ pub(crate) struct Catalog {
     pub archive_id: String,
     /// The oldest first.
     pub backups: Vec<Backup>,
-    /// The number of full backups of all systems, to which retention applies.
-    pub full_backups: usize,
+    /// The backups of earlier systems, to which retention also applies. The oldest first.
+    pub earlier_backups: Vec<Backup>,
+    /// The size of a WAL segment, derived from the backups' positions and file names.
+    pub segment_bytes: u64,
+}
+
+impl Catalog {
+    /// Of all systems, the oldest first.
+    pub fn full_backups(&self) -> impl Iterator<Item = &Backup> {
+        let all = self.earlier_backups.iter().chain(&self.backups);
+        all.filter(|it| it.kind == BackupKind::Full)
+    }
 }
 
 #[derive(Deserialize)]
@@ -86,8 +102,19 @@ struct BackupInfo {
     /// Absent for an offline backup.
     lsn: Option<Interval<String>>,
     info: Sizes,
-    /// Only with `--set`.
+    error: Option<bool>,
+    /// The backups whose files it needs.
+    reference: Option<Vec<String>>,
+    #[serde(flatten)]
+    details: Details,
+}
+
+/// What `info` reports only for a single backup.
+#[derive(Deserialize)]
+pub(crate) struct Details {
     tablespace: Option<Vec<Tablespace>>,
+    #[serde(rename = "error-list", default)]
+    pub damaged_files: Vec<String>,
 }
 
 #[derive(Deserialize)]
@@ -139,7 +166,13 @@ impl BackupInfo {
             stop_lsn: lsn.stop.parse().ok()?,
             bytes: self.info.size,
             stored_bytes: self.info.repository.delta,
+            is_damaged: self.error == Some(true),
         })
+    }
+
+    fn has_segment_size(&self, bytes: u64) -> bool {
+        let start = self.backup().zip(self.archive.start.as_ref());
+        start.is_none_or(|(it, name)| number_in(name, bytes) == Some(it.start_lsn.0 / bytes))
     }
 }
 
@@ -152,20 +185,27 @@ impl Repository<'_> {
         let Some(system) = stanza.db.iter().max_by_key(|it| it.id) else {
             return Ok(None);
         };
-        let own = stanza
-            .backup
-            .iter()
-            .filter(|it| it.database.id == system.id);
-        let full = stanza
-            .backup
-            .iter()
-            .filter(|it| it.kind == BackupKind::Full);
+        // `info` also lists a backup whose files were removed by hand.
+        let mut command = self.command("repo-ls");
+        command.arg(format!("backup/{}", self.options.stanza));
+        let stored: BTreeMap<String, IgnoredAny> = self.run_json(command, "list the backups")?;
+        let is_complete = |it: &&BackupInfo| {
+            let mut needed = it.reference.iter().flatten().chain([&it.label]);
+            needed.all(|label| stored.contains_key(label))
+        };
+        let complete = stanza.backup.iter().filter(is_complete);
+        let (own, earlier): (Vec<_>, Vec<_>) = complete.partition(|it| it.database.id == system.id);
+        let mut sizes = [DEFAULT_SEGMENT_BYTES]
+            .into_iter()
+            .chain((20..=30).map(|bits| 1 << bits));
+        let segment_bytes = sizes.find(|bytes| own.iter().all(|it| it.has_segment_size(*bytes)));
         Ok(Some(Catalog {
             system_id: SystemId(system.system_id),
             major_version: system.version.parse().unwrap_or(0),
             archive_id: format!("{}-{}", system.version, system.id),
-            backups: own.filter_map(BackupInfo::backup).collect(),
-            full_backups: full.count(),
+            backups: own.into_iter().filter_map(BackupInfo::backup).collect(),
+            earlier_backups: earlier.into_iter().filter_map(BackupInfo::backup).collect(),
+            segment_bytes: segment_bytes.unwrap_or(DEFAULT_SEGMENT_BYTES),
         }))
     }
 
@@ -188,6 +228,10 @@ impl Repository<'_> {
 
     /// The tablespaces in a backup. Fails if the backup no longer exists.
     pub fn tablespaces(&self, label: &str) -> Outcome<Vec<Tablespace>> {
+        Ok(self.details(label)?.tablespace.unwrap_or_default())
+    }
+
+    pub fn details(&self, label: &str) -> Outcome<Details> {
         let backups = self
             .info(Some(label))?
             .map(|it| it.backup)
@@ -196,7 +240,7 @@ impl Repository<'_> {
         let backup = backup.ok_or_else(|| {
             OperationError::failed(format!("the backup {label} no longer exists"))
         })?;
-        Ok(backup.tablespace.unwrap_or_default())
+        Ok(backup.details)
     }
 
     /// `info` succeeds even if it cannot read the repository.

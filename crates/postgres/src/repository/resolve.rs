@@ -41,17 +41,27 @@ pub(crate) struct Resolved {
     pub last_kept_at: Option<WallTime>,
 }
 
+impl Resolved {
+    pub fn warning(&self) -> Option<String> {
+        self.backup.is_damaged.then(|| {
+            format!(
+                "the backup {} has damaged pages, and no clean one reaches the target",
+                self.backup.label
+            )
+        })
+    }
+}
+
 impl<'a> Contents<'a> {
-    /// Fails unless the stanza belongs to the system in `data_dir`.
+    /// Fails unless the stanza belongs to the system in `data_dir`, if that has a valid control file.
     pub fn read(repository: &'a Repository<'a>, data_dir: &'a Path) -> Outcome<Self> {
-        let options = repository.postgres.for_directory(data_dir);
-        let control = ControlFile::read_at(&options, data_dir).map_err(OperationError::Failed)?;
-        let system_id = control
-            .text("Database system identifier")
-            .ok()
-            .and_then(|it| it.parse().ok());
-        let catalog = repository.catalog_of(system_id.map(SystemId))?;
-        let files = WalFiles::by(&options, &control).map_err(OperationError::Failed)?;
+        let control = ControlFile::read_at(repository.postgres, data_dir).ok();
+        let number = |key| control.as_ref()?.text(key).ok()?.parse().ok();
+        let catalog = repository.catalog_of(number("Database system identifier").map(SystemId))?;
+        let files = WalFiles {
+            dir: data_dir.join("pg_wal"),
+            segment: number("Bytes per WAL segment").unwrap_or(catalog.segment_bytes),
+        };
         let archive = repository.archive(&catalog, files)?;
         Ok(Self {
             repository,
@@ -345,11 +355,13 @@ impl<'a> Contents<'a> {
             record.start
         };
         let backups = history.backups(&self.catalog);
-        let backup = *backups
-            .iter()
-            .rfind(|it| it.stop_lsn <= end)
-            .ok_or_else(|| too_early(&backups))?;
         let last = files.number_at(Lsn(record.end.0 - 1));
+        let earlier = || backups.iter().filter(|it| it.stop_lsn <= end);
+        let clean =
+            earlier().rfind(|it| !it.is_damaged && history.first_missing(it.start_lsn) > last);
+        let backup = *clean
+            .or(earlier().next_back())
+            .ok_or_else(|| too_early(&backups))?;
         let missing = history.first_missing(backup.start_lsn);
         if missing <= last {
             return Err(refused(format!(

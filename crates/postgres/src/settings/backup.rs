@@ -166,6 +166,17 @@ impl RepositoryOptions {
         std::env::var(variable).ok().or_else(in_files)
     }
 
+    /// `None` unless the repository is a directory on this machine.
+    pub(crate) fn directory(&self) -> Option<PathBuf> {
+        let value = |name| self.value("backup", name);
+        let is_local = value("repo1-host").is_none()
+            && matches!(
+                value("repo1-type").as_deref(),
+                None | Some("posix" | "cifs")
+            );
+        value("repo1-path").filter(|_| is_local).map(PathBuf::from)
+    }
+
     fn effective_text(&self) -> String {
         let Location::ConfigFile(file) = &self.location else {
             return self.config_text(Path::new("")).unwrap_or_default();
@@ -228,6 +239,11 @@ impl PostgresOptions {
     /// The directory of pgherd's files for its own repository.
     pub(crate) fn backup_dir(&self) -> PathBuf {
         self.state_dir().join("backup")
+    }
+
+    /// Names the stanza that is known to have existed.
+    pub(crate) fn known_stanza_file(&self) -> PathBuf {
+        self.backup_dir().join("known_stanza")
     }
 
     /// `None` without a `backup` section.

@@ -7,7 +7,7 @@
 
 use super::places::{create_dir, work_dir};
 use super::record::Record;
-use crate::backup::survey::follow_upgrade;
+use crate::backup::stanza::follow_upgrade;
 use crate::config_files::reload::{Reload, reload_config, rewrite_in_background};
 use crate::data_dir::wal_files::WalFiles;
 use crate::operations::rewind::system_id;

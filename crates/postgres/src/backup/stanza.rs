@@ -1,0 +1,82 @@
+//! Creates and upgrades the stanza.
+//!
+//! An unmounted repository looks like a new one. Each member therefore records that the stanza has
+//! existed, and then creates it again only on request.
+
+use crate::process::control::OperationControl;
+use crate::process::error::{OperationError, Outcome};
+use crate::repository::Repository;
+use crate::server::control_data::major_version;
+use crate::server::{Postgres, files};
+
+/// The file and its contents. Another location in the configuration is a new repository.
+fn record(server: &Postgres) -> (std::path::PathBuf, String) {
+    let options = server.options.backup.iter();
+    let text = options.map(|it| format!("{} {}\n", it.stanza, it.location));
+    (server.options.known_stanza_file(), text.collect())
+}
+
+fn is_expected(server: &Postgres) -> Outcome<bool> {
+    let (file, text) = record(server);
+    Ok(files::read(&file)?.as_deref() == Some(text.as_bytes()))
+}
+
+/// Records that this member or the leader has seen the stanza.
+pub fn expect(server: &Postgres) -> Outcome<()> {
+    let (file, text) = record(server);
+    match is_expected(server)? {
+        true => Ok(()),
+        false => server.state.write(&file, &text),
+    }
+}
+
+/// On an operator's request. An existing stanza of this cluster is left unchanged.
+pub fn create(server: &Postgres, control: &OperationControl) -> Outcome<()> {
+    change_stanza(server, &Repository::of(server, control)?, "stanza-create")
+}
+
+/// Called on the primary if the stanza is missing.
+pub(super) fn create_if_new(server: &Postgres, repository: &Repository<'_>) -> Outcome<()> {
+    match is_expected(server)? {
+        true => Err(OperationError::failed(format!(
+            "the backups have disappeared from the repository {}; hint: check that it is mounted; if they are lost, run pgherd backup --create-repository",
+            repository.options.location
+        ))),
+        false => change_stanza(server, repository, "stanza-create"),
+    }
+}
+
+fn change_stanza(server: &Postgres, repository: &Repository<'_>, name: &str) -> Outcome<()> {
+    let mut command = repository.command(name);
+    repository.connect(&mut command, server)?;
+    repository.run(command, "prepare the stanza")?;
+    log::info!(
+        "prepared the stanza {} in the repository {}",
+        repository.options.stanza,
+        repository.options.location
+    );
+    Ok(())
+}
+
+/// After a major upgrade or its revert from the version `from`. A standby only verifies the result.
+pub(crate) fn follow_upgrade(
+    server: &Postgres,
+    is_primary: bool,
+    from: u32,
+    control: &OperationControl,
+) -> Outcome<()> {
+    let repository = Repository::of(server, control)?;
+    match repository.catalog()? {
+        None if is_primary => create_if_new(server, &repository)?,
+        Some(it)
+            if is_primary
+                && it.major_version == from
+                && major_version(&server.options.data_dir) != Some(from) =>
+        {
+            change_stanza(server, &repository, "stanza-upgrade")?;
+        }
+        _ => {}
+    }
+    let system_id = crate::operations::rewind::system_id(server)?;
+    repository.catalog_of(Some(system_id)).map(drop)
+}
