@@ -6,22 +6,19 @@
 
 mod attempts;
 mod report;
+mod requests;
 
 use actix::prelude::*;
 use arc_swap::ArcSwap;
 use attempts::Attempts;
-use pgherd_api::backup::BackupStatus;
-use pgherd_api::cluster_operation::ClusterOperationAccepted;
 use pgherd_clock::{boottime, wall};
-use pgherd_messages::backup_keeper::{QueryBackups, RequestBackup};
-use pgherd_messages::cluster_requests::Reply;
 use pgherd_messages::coordinator::BackupReported;
 use pgherd_messages::events::{EventInput, EventSink};
 use pgherd_messages::operation_progress::active_restore;
 use pgherd_postgres::{
-    ArchiverTrouble, Expiry, OperationControl, Outcome, Postgres, Survey, archive_now,
-    archiver_trouble, create_repository, expect_repository, expire_backups, request_archive,
-    survey_as_primary, survey_as_standby, survey_without_primary, take_backup,
+    ArchiverTrouble, Expiry, OperationControl, Outcome, Postgres, Survey, archiver_trouble,
+    expect_repository, request_archive, survey_as_primary, survey_as_standby,
+    survey_without_primary, take_backup,
 };
 use pgherd_types::{
     BackupKind, BackupReport, Instant, MemberName, NodeStatus, Role, Server, SystemId, Timeline,
@@ -36,8 +33,6 @@ const TICK: Duration = Duration::from_secs(1);
 const SURVEY_INTERVAL: Duration = Duration::from_secs(300);
 const SURVEY_RETRY_INTERVAL: Duration = Duration::from_secs(10);
 const ARCHIVER_CHECK_INTERVAL: Duration = Duration::from_secs(10);
-/// How long a request waits for a new survey.
-const REFRESH_TIMEOUT: Duration = Duration::from_secs(10);
 /// A standby that has not streamed for this long reads the archive. No failover takes as long once
 /// the cluster has a leader again.
 const ARCHIVE_REQUEST_DELAY: Duration = Duration::from_secs(10);
@@ -479,77 +474,5 @@ impl Actor for BackupKeeper {
     fn started(&mut self, ctx: &mut Self::Context) {
         ctx.set_mailbox_capacity(crate::mailbox::MAILBOX_CAPACITY);
         ctx.run_interval(TICK, Self::tick);
-    }
-}
-
-impl Handler<QueryBackups> for BackupKeeper {
-    type Result = ResponseActFuture<Self, BackupStatus>;
-    fn handle(&mut self, query: QueryBackups, ctx: &mut Self::Context) -> Self::Result {
-        let (asked_at, mut surveyed) = (boottime(), self.surveyed.subscribe());
-        let waits = query.refreshes && self.duty != Duty::None;
-        if waits {
-            self.is_outdated = true;
-            self.tick(ctx);
-        }
-        let refreshed = async move {
-            let is_recent = surveyed.wait_for(|began_at| !waits || *began_at >= asked_at);
-            let _ = tokio::time::timeout(REFRESH_TIMEOUT, is_recent).await;
-        };
-        Box::pin(
-            refreshed
-                .into_actor(self)
-                .map(|(), keeper, _| keeper.document()),
-        )
-    }
-}
-
-impl Handler<RequestBackup> for BackupKeeper {
-    type Result = ResponseActFuture<Self, Reply>;
-    fn handle(&mut self, request: RequestBackup, ctx: &mut Self::Context) -> Self::Result {
-        self.tick(ctx);
-        let (server, timeline) = (self.server.clone(), self.timeline());
-        let reply = match (request, self.expiry()) {
-            (RequestBackup::Expire, Err(cause)) => Reply::new(409, cause),
-            (RequestBackup::Expire, Ok(expiry)) => {
-                return self.reply_after(move |control| {
-                    Ok(match expire_backups(&server, expiry, timeline, control)?.as_slice() {
-                        [] => "no full backup is beyond the retention; hint: lower backup.retention with pgherd edit-config".to_owned(),
-                        labels => format!("expired {}, with the dependent backups and WAL", labels.join(", ")),
-                    })
-                });
-            }
-            _ if !matches!(self.duty, Duty::Primary(..)) => Reply::new(409, NOT_PRIMARY),
-            (RequestBackup::Take(kind), _) => {
-                let id = Some(self.attempts.request(kind));
-                self.is_outdated = true;
-                self.tick(ctx);
-                Reply::new(202, json!(ClusterOperationAccepted { id }).to_string())
-            }
-            (RequestBackup::ArchiveWal, _) => {
-                return self.reply_after(move |control| {
-                    archive_now(&server, control).map(|()| "the current WAL is archived".to_owned())
-                });
-            }
-            (RequestBackup::CreateRepository, _) => {
-                return self.reply_after(move |control| {
-                    create_repository(&server, control)
-                        .map(|()| "the repository is prepared".to_owned())
-                });
-            }
-        };
-        Box::pin(fut::ready(reply))
-    }
-}
-
-impl BackupKeeper {
-    /// `work` changes the repository, and returns the text of the reply.
-    fn reply_after(
-        &self,
-        work: impl FnOnce(&OperationControl) -> Outcome<String> + Send + 'static,
-    ) -> ResponseActFuture<Self, Reply> {
-        Box::pin(on_thread(work).into_actor(self).map(|result, keeper, _| {
-            keeper.is_outdated = true;
-            result.map_or_else(|cause| Reply::new(503, cause), |text| Reply::new(200, text))
-        }))
     }
 }

@@ -10,6 +10,7 @@ use crate::process::control::OperationControl;
 use crate::process::error::{OperationError, Outcome};
 use crate::repository::Repository;
 use crate::server::Postgres;
+use crate::server::archive_status;
 use crate::server::control_data::ControlFile;
 use pgherd_dynamic_config::Parameters;
 use pgherd_types::{Bound, RestorePoint, RestoreStep, Timeline};
@@ -34,7 +35,7 @@ pub async fn run_step(
 
 fn archive_tail(server: &Postgres, control: &OperationControl) -> Outcome<()> {
     let report = ready_wal::archive(server, |_| true, control)?;
-    match ready_wal::ready(&server.options.data_dir).first() {
+    match archive_status::ready(&server.options.data_dir).first() {
         Some(file) => {
             let cause = report
                 .failed

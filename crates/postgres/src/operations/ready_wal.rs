@@ -6,12 +6,12 @@ use crate::operations::shell;
 use crate::process::control::OperationControl;
 use crate::process::error::{OperationError, Outcome, Tried};
 use crate::server::Postgres;
+use crate::server::archive_status::ready;
 use crate::server::control_data::{ControlFile, major_version};
 use crate::server::file_modes::write_server_file;
 use pgherd_types::Timeline;
 use std::fs;
 use std::io::ErrorKind;
-use std::path::Path;
 use std::time::{Duration, Instant};
 
 /// Timeout for one file.
@@ -210,30 +210,6 @@ fn log_report(report: &Report) {
             report.left
         );
     }
-}
-
-/// The sorted names of the existing files with the status `.ready`.
-pub(crate) fn ready(data_dir: &Path) -> Vec<String> {
-    let wal = data_dir.join("pg_wal");
-    let entries = fs::read_dir(wal.join("archive_status"))
-        .into_iter()
-        .flatten()
-        .flatten();
-    let name = |entry: fs::DirEntry| {
-        Some(
-            entry
-                .file_name()
-                .to_str()?
-                .strip_suffix(".ready")?
-                .to_owned(),
-        )
-    };
-    let mut names: Vec<String> = entries
-        .filter_map(name)
-        .filter(|name| wal.join(name).is_file())
-        .collect();
-    names.sort();
-    names
 }
 
 /// The timeline of a history file; `None` for any other file.

@@ -7,11 +7,12 @@
 //! PostgreSQL's archiver, which `archive_library` and asynchronous archive commands require.
 
 use crate::data_dir::timeline_files;
-use crate::operations::{ready_wal, shell};
+use crate::operations::shell;
 use crate::process::control::OperationControl;
 use crate::process::error::{OperationError, Outcome, Tried};
 use crate::process::{find_postmaster, server_processes, title};
 use crate::server::Postgres;
+use crate::server::archive_status;
 use crate::server::archiving::is_process;
 use crate::server::control_data::starts_in_recovery;
 use crate::server::file_modes::write_server_file;
@@ -147,7 +148,7 @@ fn fill(
 /// began in the same segment, the archive has another file of that name, and would block all later
 /// WAL forever. No recovery reads the file, because the new timeline's first segment has its records.
 fn withdraw_refused_partial(server: &Postgres) -> Outcome<()> {
-    let ready = ready_wal::ready(&server.options.data_dir).into_iter();
+    let ready = archive_status::ready(&server.options.data_dir).into_iter();
     for name in ready.filter(|name| name.ends_with(".partial")) {
         let file = WalFile { server, name };
         if !file.wait_for_archiver()? {
