@@ -5,6 +5,7 @@
 //! primary. Every access to the repository has its own thread, and no other actor waits for it.
 
 mod attempts;
+mod backlog;
 mod report;
 mod requests;
 
@@ -57,6 +58,8 @@ pub struct BackupKeeper {
     emptied_at: Option<WallTime>,
     archiver: Option<ArchiverTrouble>,
     archiver_checked_at: Instant,
+    /// Why the WAL of this former primary is not archived.
+    backlog_failure: Option<String>,
     attempts: Attempts,
     /// Since when this standby has not been streaming from a leader, until it may read the archive.
     stream: Stream,
@@ -151,6 +154,7 @@ impl BackupKeeper {
             emptied_at: None,
             archiver: None,
             archiver_checked_at: Instant::default(),
+            backlog_failure: None,
             attempts: Attempts::default(),
             stream: Stream::Unknown,
             leader: None,
@@ -394,7 +398,8 @@ impl BackupKeeper {
         let check = async move { archiver_trouble(&server).await };
         ctx.spawn(check.into_actor(self).map(move |result, keeper, _| {
             if let (Ok(trouble), true) = (result, keeper.duty == duty) {
-                keeper.is_outdated |= trouble != keeper.archiver;
+                let kind = |it: &Option<ArchiverTrouble>| it.as_ref().map(std::mem::discriminant);
+                keeper.is_outdated |= kind(&trouble) != kind(&keeper.archiver);
                 keeper.archiver = trouble;
             }
         }));
@@ -474,5 +479,7 @@ impl Actor for BackupKeeper {
     fn started(&mut self, ctx: &mut Self::Context) {
         ctx.set_mailbox_capacity(crate::mailbox::MAILBOX_CAPACITY);
         ctx.run_interval(TICK, Self::tick);
+        self.protect_backlog(ctx);
+        self.archive_backlog(ctx);
     }
 }

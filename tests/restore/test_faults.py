@@ -87,7 +87,6 @@ def test_a_hung_repository_delays_neither_a_switchover_nor_a_failover(cluster: B
         cluster.wait_until_eligible(successor)
         cluster.run("switchover", "--candidate", successor.name, "--force")
         cluster.wait_for_writes(writers)
-        # The former primary rejoins only when it has archived its WAL.
         former.binaries.release("all")
         cluster.wait_settled(OLD)
         former.binaries.hold("all")

@@ -104,6 +104,10 @@ impl BackupKeeper {
             .survey()
             .filter(|it| it.is_full)
             .map(|_| REPOSITORY_FULL.to_owned());
+        let archiver = self
+            .archiver
+            .clone()
+            .map(|(ArchiverTrouble::NotConfigured(text) | ArchiverTrouble::Failing(text))| text);
         let mut found = vec![
             (BackupProblem::REPOSITORY_FAILING, hung.or(failing)),
             (
@@ -111,6 +115,10 @@ impl BackupKeeper {
                 self.survey().and_then(damage),
             ),
             (BackupProblem::REPOSITORY_FULL, full),
+            (
+                BackupProblem::ARCHIVE_FAILING,
+                archiver.or(self.backlog_failure.clone()),
+            ),
         ];
         match self.duty {
             Duty::None => {}
@@ -138,12 +146,8 @@ impl BackupKeeper {
             .collect()
     }
 
-    fn problems_of_primary(&self) -> [(&'static str, Option<String>); 6] {
+    fn problems_of_primary(&self) -> [(&'static str, Option<String>); 5] {
         let (now, survey) = (wall(), self.survey());
-        let archiver = self
-            .archiver
-            .clone()
-            .map(|(ArchiverTrouble::NotConfigured(text) | ArchiverTrouble::Failing(text))| text);
         let gap = survey.and_then(|survey| {
             let (segment, at) = survey.gap.as_ref()?;
             let consequence = match survey.usable {
@@ -167,7 +171,6 @@ impl BackupKeeper {
                 BackupProblem::REPOSITORY_DIFFERS,
                 emptied.or_else(|| survey?.foreign_timeline.clone()),
             ),
-            (BackupProblem::ARCHIVE_FAILING, archiver),
             (BackupProblem::ARCHIVE_GAP, gap),
             (
                 BackupProblem::BACKUP_FAILED,

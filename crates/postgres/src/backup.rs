@@ -1,12 +1,13 @@
 //! Backups and point-in-time recovery with pgBackRest (docs/reference/backups.md).
 //!
 //! - `stanza` prepares the repository, and `survey` inspects it.
-//! - `archiver` watches the primary's archiver.
+//! - `archiver` watches the primary's archiver, and `backlog` archives what that has left.
 //! - `take` runs a backup, and `expire` removes old ones.
 //! - `check` finds the target of a restore, and `in_place` carries out its steps.
 //! - `copy` recovers a backup in another directory.
 
 pub(crate) mod archiver;
+pub(crate) mod backlog;
 pub(crate) mod check;
 pub(crate) mod copy;
 pub(crate) mod expire;

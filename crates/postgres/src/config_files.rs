@@ -41,6 +41,7 @@ pub(crate) use crate::config_files::recovery_section::Recovery;
 use crate::config_files::recovery_section::section;
 use crate::process::error::{Outcome, Tried};
 use crate::server::Postgres;
+use crate::server::archive_status;
 use crate::server::control_data;
 use crate::server::file_modes::write_server_file;
 use crate::server::files;
@@ -225,6 +226,13 @@ pub(crate) fn parameters(
         .value(config, major_version, own_text)
     {
         all.insert(waited_slots::PARAMETER.to_owned(), slots);
+    }
+    // The waiting segments of a former primary get a second link (`operations/unarchived_wal.rs`).
+    if !is_primary
+        && server.options.backup.is_some()
+        && !archive_status::ready_segments(dir).is_empty()
+    {
+        all.insert("wal_recycle".to_owned(), "off".to_owned());
     }
     // A staged directory is configured with the paths it will have once it is installed.
     let final_paths = ConfigPaths::of(server);

@@ -30,6 +30,7 @@ mod sql;
 mod upgrade;
 
 pub use backup::archiver::{ArchiverTrouble, archiver_trouble};
+pub use backup::backlog::{archive as archive_backlog, protect as protect_backlog};
 pub use backup::check::check as check_restore;
 pub use backup::copy::{CopyRequest, RecoveredCopy};
 pub use backup::expire::{Expiry, expire as expire_backups};

@@ -234,6 +234,20 @@ impl<'a> Repository<'a> {
         serde_json::from_str(&text).tried(|| format!("{what} with this version of pgBackRest"))
     }
 
+    /// Archives a file. This needs no data directory, and the limit of the queue does not drop it.
+    pub fn push(&self, file: &Path) -> Outcome<()> {
+        let mut command = self.command("archive-push");
+        command
+            .args([
+                "--no-archive-async",
+                "--reset-archive-push-queue-max",
+                "--reset-pg1-path",
+            ])
+            .arg(file);
+        self.run(command, &format!("archive {}", file.display()))
+            .map(drop)
+    }
+
     /// Downloads an archived file. pgBackRest selects the archive by the control file in `data_dir`.
     pub fn fetch(&self, name: &str, to: &Path, data_dir: &Path) -> Outcome<()> {
         let mut command = self.command("archive-get");

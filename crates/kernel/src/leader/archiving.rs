@@ -3,7 +3,7 @@
 //!
 //! No transaction can commit any more, so a slow `archive_command` need not delay the successor.
 //! The leader lock is released as soon as a successor has the checkpoint. Archiving continues for
-//! up to 30 minutes, and then the node rejoins as a standby. Releasing the lock earlier, when the
+//! a limited time, and then the node rejoins as a standby. Releasing the lock earlier, when the
 //! shutdown is requested, would be unsafe because backends can still commit.
 //!
 //! If this node remains the leader, archiving is interrupted: immediately if no successor has the

@@ -14,7 +14,9 @@ const ARCHIVER: &str = "\
         COALESCE(pg_catalog.current_setting('archive_library', true), ''), \
         (SELECT extract(epoch FROM pg_catalog.now() - pg_catalog.min(modification))::bigint \
             FROM pg_catalog.pg_ls_archive_statusdir() WHERE name LIKE '%.ready'), \
-        CASE WHEN last_failed_time > COALESCE(last_archived_time, '-infinity') THEN last_failed_wal END \
+        CASE WHEN last_failed_time > COALESCE(last_archived_time, '-infinity') THEN last_failed_wal END, \
+        (SELECT pg_catalog.count(*) FROM pg_catalog.pg_ls_archive_statusdir() WHERE name ~ '^[0-9A-F]+.ready$') \
+            * pg_catalog.pg_size_bytes(pg_catalog.current_setting('wal_segment_size')) \
     FROM pg_catalog.pg_stat_archiver";
 
 /// Why the primary's WAL does not reach the repository, if it does not.
@@ -38,8 +40,13 @@ pub async fn archiver_trouble(server: &Postgres) -> Outcome<Option<ArchiverTroub
     let waited_s = column(3).and_then(|it| it.parse::<u64>().ok()).unwrap_or(0);
     let not_configured = |text: &str| Some(ArchiverTrouble::NotConfigured(text.to_owned()));
     let failing = |state: String| {
+        let outlook = outlook(
+            server,
+            column(5).and_then(|it| it.parse().ok()).unwrap_or(0),
+            waited_s,
+        );
         Some(ArchiverTrouble::Failing(format!(
-            "WAL archiving {state}, so WAL accumulates and recent commits cannot be restored; hint: see PostgreSQL's log"
+            "WAL archiving {state}, so recent commits cannot be restored, and {outlook}; hint: see PostgreSQL's log"
         )))
     };
     Ok(match column(4) {
@@ -58,4 +65,26 @@ pub async fn archiver_trouble(server: &Postgres) -> Outcome<Option<ArchiverTroub
         }
         _ => None,
     })
+}
+
+/// Assumes that WAL keeps arriving at the rate at which the waiting bytes have.
+fn outlook(server: &Postgres, waiting_bytes: u64, waited_s: u64) -> String {
+    let options = &server.options;
+    let free = (options.free_bytes)(&options.data_dir.join("pg_wal")).ok();
+    let limit = options.backup.as_ref().and_then(|it| it.queue_limit());
+    let until_limit = limit.map(|it| (it.saturating_sub(waiting_bytes), "WAL will be dropped"));
+    let first = free
+        .map(|it| (it, "the WAL volume will be full"))
+        .into_iter()
+        .chain(until_limit)
+        .min();
+    let Some((bytes, event)) = first.filter(|_| waiting_bytes > 0) else {
+        return "WAL accumulates".to_owned();
+    };
+    match bytes.saturating_mul(waited_s) / waiting_bytes / 60 {
+        0..2 => format!("{event} in less than 2 minutes"),
+        minutes @ 2..120 => format!("{event} in about {minutes} minutes"),
+        minutes @ 120..2880 => format!("{event} in about {} hours", minutes / 60),
+        minutes => format!("{event} in about {} days", minutes / 1440),
+    }
 }

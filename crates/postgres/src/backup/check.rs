@@ -38,7 +38,8 @@ pub fn check(
         .control_data(dir, 0)
         .map_err(OperationError::Failed)?
         .wal_timeline();
-    if fill_gaps(&contents, &contents.archive.history(timeline))? {
+    let history = contents.archive.history(timeline);
+    if fill_gaps(&contents, &history, history.last_segment().unwrap_or(0))? {
         contents = Contents::read(&repository, dir)?;
     }
     if let (Some(cause), None) = (contents.archive.foreign_timeline(timeline), target.timeline) {

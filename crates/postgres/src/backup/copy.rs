@@ -87,7 +87,8 @@ impl<'a> RecoveredCopy<'a> {
             damaged_backup: None,
         };
         let repository = Repository::open(source, options, dir.join("pgbackrest"), control)?;
-        let contents = Contents::read(&repository, &options.data_dir)?;
+        let mut contents = Contents::read(&repository, &options.data_dir)?;
+        contents.archive.omit_premature(&contents.catalog);
         let resolved = contents.resolve(request.target, request.complete_until)?;
         require_space(options, dir, resolved.backup.bytes)?;
         require_known_tablespaces(&contents, &resolved)?;

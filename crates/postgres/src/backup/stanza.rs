@@ -73,6 +73,8 @@ pub(crate) fn follow_upgrade(
                 && it.major_version == from
                 && major_version(&server.options.data_dir) != Some(from) =>
         {
+            // Afterwards the stanza refuses the old version's WAL. The keeper reports a failure.
+            let _ = super::backlog::archive(server, control);
             change_stanza(server, &repository, "stanza-upgrade")?;
         }
         _ => {}

@@ -3,15 +3,17 @@
 use super::{expire, stanza};
 use crate::config_files::restore_command;
 use crate::data_dir::timeline_files;
+use crate::data_dir::wal_files::{WalFiles, number_in};
 use crate::operations::from_repository::{likely_backup, require_unused_repository};
 use crate::process::control::OperationControl;
 use crate::process::error::{OperationError, Outcome};
+use crate::repository::Repository;
 use crate::repository::archive::History;
 use crate::repository::catalog::Backup;
 use crate::repository::resolve::Contents;
 use crate::repository::version::require_support;
-use crate::repository::{Repository, path_argument};
 use crate::server::Postgres;
+use crate::server::archive_status;
 use crate::server::control_data::major_version;
 use crate::settings::backup::BackupSource;
 use crate::settings::options::PostgresOptions;
@@ -77,6 +79,7 @@ pub fn without_primary(server: &Postgres, control: &OperationControl) -> Outcome
         summarize(
             &contents,
             &contents.archive.history(contents.archive.latest_timeline()),
+            0,
         )
     })
 }
@@ -137,29 +140,46 @@ fn maintain(server: &Postgres, repository: &Repository<'_>, timeline: Timeline) 
     }
     stanza::expect(server)?;
     let rows = timeline_files::history(dir, timeline);
+    // Read before the listing, which must then have all earlier segments.
+    let next = next_to_archive(server, timeline)?;
     let mut contents = Contents::read(repository, dir)?;
     // The timeline can be older than the stanza, and no recovery can follow it without its history.
     let archived = contents.archive.timelines.get(&timeline);
-    if !rows.is_empty() && archived.is_none_or(|it| it.created_at.is_none()) {
-        push(
-            &contents,
-            &dir.join(format!("pg_wal/{:08X}.history", timeline.0)),
-        )?;
-        contents = Contents::read(repository, dir)?;
+    let name = format!("{:08X}.history", timeline.0);
+    let lacks_history = !rows.is_empty() && archived.is_none_or(|it| it.created_at.is_none());
+    if !repository.is_full() {
+        if lacks_history {
+            repository.push(&dir.join("pg_wal").join(name))?;
+        }
+        if fill_gaps(&contents, &contents.archive.history_in(dir, timeline), next)? || lacks_history
+        {
+            contents = Contents::read(repository, dir)?;
+        }
     }
-    if fill_gaps(&contents, &contents.archive.history_in(dir, timeline))? {
-        contents = Contents::read(repository, dir)?;
-    }
-    let history = contents.archive.history_in(dir, timeline);
+    contents.archive.omit_premature(&contents.catalog);
     Ok(Survey {
         foreign_timeline: contents.archive.foreign_timeline(timeline),
-        ..summarize(&contents, &history)?
+        ..summarize(&contents, &contents.archive.history_in(dir, timeline), next)?
     })
+}
+
+/// The first segment that the primary does not regard as archived.
+fn next_to_archive(server: &Postgres, timeline: Timeline) -> Outcome<u64> {
+    let (dir, files) = (
+        &server.options.data_dir,
+        WalFiles::of(&server.options).map_err(OperationError::Failed)?,
+    );
+    let mut written = files.written()?.into_iter();
+    let current = written.rfind(|it| it.0 == timeline).map_or(0, |it| it.1);
+    let ready = archive_status::ready_segments(dir).into_iter();
+    Ok(ready
+        .filter_map(|it| number_in(&it, files.segment))
+        .fold(current, u64::min))
 }
 
 /// A standby marks all WAL as archived, so its promotion leaves out what the former primary had not
 /// archived yet. Returns whether anything was added.
-pub(crate) fn fill_gaps(contents: &Contents<'_>, history: &History<'_>) -> Outcome<bool> {
+pub(crate) fn fill_gaps(contents: &Contents<'_>, history: &History<'_>, end: u64) -> Outcome<bool> {
     let files = &contents.archive.files;
     let Some(oldest) = history
         .backups(&contents.catalog)
@@ -168,14 +188,15 @@ pub(crate) fn fill_gaps(contents: &Contents<'_>, history: &History<'_>) -> Outco
     else {
         return Ok(false);
     };
-    let end = files
-        .number_at(history.tip().from)
-        .max(history.last_segment().unwrap_or(0));
     let mut has_added = false;
-    for number in (files.number_at(oldest)..end).filter(|it| history.file(*it).is_none()) {
+    // The former primary may be archiving the same segments in ascending order.
+    for number in (files.number_at(oldest)..end)
+        .rev()
+        .filter(|it| history.file(*it).is_none())
+    {
         let timeline = history.timeline_of(number);
         if files.is_written(timeline, number) {
-            push(contents, &files.path(timeline, number))?;
+            contents.repository.push(&files.path(timeline, number))?;
             log::info!(
                 "archived the missing WAL segment {}",
                 files.name(timeline, number)
@@ -186,17 +207,8 @@ pub(crate) fn fill_gaps(contents: &Contents<'_>, history: &History<'_>) -> Outco
     Ok(has_added)
 }
 
-fn push(contents: &Contents<'_>, file: &Path) -> Outcome<()> {
-    let mut command = contents.repository.command("archive-push");
-    command.args([&path_argument(contents.data_dir), "--no-archive-async"]);
-    command.arg(file);
-    contents
-        .repository
-        .run(command, "archive a missing WAL file")
-        .map(drop)
-}
-
-fn summarize(contents: &Contents<'_>, history: &History<'_>) -> Outcome<Survey> {
+/// The segments before `next` should be archived.
+fn summarize(contents: &Contents<'_>, history: &History<'_>, next: u64) -> Outcome<Survey> {
     let (catalog, repository) = (&contents.catalog, contents.repository);
     let damaged = catalog.backups.last().filter(|it| it.is_damaged);
     let details = damaged
@@ -204,7 +216,10 @@ fn summarize(contents: &Contents<'_>, history: &History<'_>) -> Outcome<Survey> 
         .transpose()?;
     let mut survey = Survey {
         backups: catalog.backups.clone(),
-        usable: history.usable_backup(catalog).cloned(),
+        usable: history
+            .usable_backup(catalog)
+            .filter(|it| history.first_missing(it.start_lsn) >= next)
+            .cloned(),
         full_backups: catalog.full_backups().count(),
         counted_backups: expire::counted(catalog, history).len(),
         damaged_files: details.map(|it| it.damaged_files),
@@ -225,7 +240,8 @@ fn summarize(contents: &Contents<'_>, history: &History<'_>) -> Outcome<Survey> 
         survey
             .ranges
             .extend(until.map(|until| (backup.consistent_at(), until)));
-        if let Some(segment) = history.gap(backup.start_lsn) {
+        if end < next || history.gap(backup.start_lsn).is_some() {
+            let segment = history.archive.files.name(history.timeline_of(end), end);
             survey.gap = Some((segment, until.unwrap_or(backup.finished_at)));
         }
         covered_until = Some(end);

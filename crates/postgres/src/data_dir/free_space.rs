@@ -158,3 +158,9 @@ pub(crate) fn used_bytes(dir: &Path) -> u64 {
     }
     sum
 }
+
+/// The free space of this directory's volume that a copy must leave to PostgreSQL.
+pub(crate) fn reserve_bytes(dir: &Path) -> u64 {
+    let size = rustix::fs::statvfs(dir).map_or(0, |it| it.f_blocks.saturating_mul(it.f_frsize));
+    (size / 10).clamp(256 << 20, 4 << 30)
+}

@@ -54,7 +54,7 @@ fn path(options: &PostgresOptions) -> PathBuf {
 }
 
 /// Is there a marker, valid or not?
-fn exists(options: &PostgresOptions) -> Outcome<bool> {
+pub(crate) fn exists(options: &PostgresOptions) -> Outcome<bool> {
     files::entry_exists(&path(options))
 }
 

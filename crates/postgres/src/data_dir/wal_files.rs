@@ -5,6 +5,7 @@ use crate::server::control_data::ControlFile;
 use crate::server::files;
 use crate::settings::options::PostgresOptions;
 use pgherd_types::{Lsn, Timeline};
+use std::collections::BTreeSet;
 use std::fs::File;
 use std::io::{ErrorKind, Read};
 use std::path::{Path, PathBuf};
@@ -80,6 +81,21 @@ impl WalFiles {
     /// unreadable file may contain WAL.
     pub fn is_written(&self, timeline: Timeline, number: u64) -> bool {
         !matches!(self.first_page(timeline, number), Ok(None))
+    }
+
+    /// The segments with WAL, in order.
+    pub fn written(&self) -> Outcome<BTreeSet<(Timeline, u64)>> {
+        let entries = files::entries(&self.dir)?.into_iter();
+        Ok(entries
+            .filter_map(|it| self.written_as(it.file_name().to_str()?))
+            .collect())
+    }
+
+    /// The timeline and number of the segment with this file name, if it contains WAL.
+    pub fn written_as(&self, name: &str) -> Option<(Timeline, u64)> {
+        let (timeline, number) = (timeline_in(name)?, number_in(name, self.segment)?);
+        self.is_written(timeline, number)
+            .then_some((timeline, number))
     }
 
     /// The last segment with WAL, beginning with segment `first`; `None` if `first` has no WAL.
@@ -162,6 +178,10 @@ pub(crate) fn number_in(name: &str, segment: u64) -> Option<u64> {
     }
     let number = |part: &str| u64::from_str_radix(part, 16).ok();
     Some(number(&name[8..16])? * ((1 << 32) / segment.max(1)) + number(&name[16..])?)
+}
+
+pub(crate) fn timeline_in(name: &str) -> Option<Timeline> {
+    u32::from_str_radix(name.get(..8)?, 16).ok().map(Timeline)
 }
 
 #[cfg(test)]

@@ -17,6 +17,7 @@ use crate::operations::from_repository;
 use crate::operations::initdb;
 use crate::operations::private_server::PrivateServer;
 use crate::operations::roles::{self, Password};
+use crate::operations::unarchived_wal;
 use crate::process::control::OperationControl;
 use crate::process::error::{OperationError, Outcome, Tried};
 use crate::server::Postgres;
@@ -48,6 +49,7 @@ pub async fn bootstrap(server: &Postgres, control: &OperationControl) -> Outcome
     }
     // The state directory may be left from another cluster.
     let _ = fs::remove_file(server.options.known_stanza_file());
+    unarchived_wal::stop_background_archiver(server);
     interrupted::begin(server, "bootstrap")?;
     let staging = server.staging();
     let created = match create(server, &staging, control).await {

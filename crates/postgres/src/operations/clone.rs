@@ -19,6 +19,7 @@ use crate::data_dir::wal_gap;
 use crate::data_dir::{interrupted, operation_marker};
 use crate::operations::basebackup;
 use crate::operations::from_repository::{self, ReplicaPlan};
+use crate::operations::unarchived_wal;
 use crate::process::control::OperationControl;
 use crate::process::error::{OperationError, Outcome};
 use crate::repository::Repository;
@@ -102,6 +103,7 @@ async fn create(
         debian::require_compatible(server, version)?;
     }
     let _binaries = version.map(|it| server.options.clone_version(it));
+    unarchived_wal::save_waiting(server);
     interrupted::begin(server, "clone")?;
     let created = try_in_order(server, from, &methods, replace, control).await;
     operation_marker::finish(server)?;

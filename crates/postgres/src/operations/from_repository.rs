@@ -170,7 +170,8 @@ impl ReplicaPlan {
                 dir: Default::default(),
                 segment,
             };
-            let archive = repository.archive(&catalog, files)?;
+            let mut archive = repository.archive(&catalog, files)?;
+            archive.omit_premature(&catalog);
             if archive.latest_timeline() >= timeline
                 || catalog.backups.is_empty()
                 || Instant::now() >= deadline

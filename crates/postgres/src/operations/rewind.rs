@@ -13,10 +13,12 @@ use crate::operations::pg_rewind::{PgRewind, Plan, segment_bytes};
 use crate::operations::ready_wal;
 use crate::operations::single_user;
 use crate::operations::source_files;
+use crate::operations::unarchived_wal;
 use crate::process::control::OperationControl;
 use crate::process::error::{OperationError, Outcome, Tried};
 use crate::process::server_processes;
 use crate::server::Postgres;
+use crate::server::archive_status;
 use crate::server::control_data::ControlFile;
 use pgherd_types::postgres::ControlState;
 use pgherd_types::{SystemId, Timeline, Upstream};
@@ -132,11 +134,14 @@ fn rewind_intact(
     control: &OperationControl,
 ) -> Outcome<()> {
     config_files::write(server, Recovery::Keep)?;
-    ready_wal::archive(
-        server,
-        |timeline: Timeline| source_state.has_timeline(timeline),
-        control,
-    )?;
+    let is_saved = unarchived_wal::save_waiting(server);
+    if !is_saved {
+        ready_wal::archive(
+            server,
+            |timeline: Timeline| source_state.has_timeline(timeline),
+            control,
+        )?;
+    }
     if !single_user::was_shut_down_cleanly(control_state(server)?) {
         single_user::recover(server, control)?;
     }
@@ -156,6 +161,7 @@ fn rewind_intact(
         );
         return Ok(());
     };
+    unarchived_wal::unlink_for_rewind(server, checkpoint)?;
     diverged_wal::save(server, system_id(server)?, divergence, control)?;
     if let Some(checkpoint) = checkpoint {
         saved_wal::save(server, checkpoint, segment_bytes(server)?, control)?;
@@ -165,7 +171,17 @@ fn rewind_intact(
     // The preceding steps took a while, and the leader may have changed.
     let source_state = source.prepare(system_id(server)?, control)?;
     rewind_marker::note_files(server, source_state.timeline())?;
-    program.run(control)
+    program.run(control)?;
+    // pg_rewind has copied the status of the segments that the source is archiving.
+    let dir = &server.options.data_dir;
+    let copied = if is_saved {
+        archive_status::ready(dir)
+    } else {
+        Vec::new()
+    };
+    copied
+        .iter()
+        .try_for_each(|name| archive_status::mark_done(dir, name))
 }
 
 /// Repeats an interrupted rewind. pg_rewind does not copy complete files again, so they must come

@@ -2,6 +2,7 @@
 
 use crate::config_files::waited_slots;
 use crate::operations::crash_restart;
+use crate::operations::unarchived_wal;
 use crate::operations::waiting_workers::WaitingWorkers;
 use crate::operations::wal_receivers::WalReceivers;
 use crate::process::control::OperationControl;
@@ -37,6 +38,8 @@ const PREPARED_CHECKPOINT_MAX_AGE: Duration = Duration::from_secs(75);
 /// Time allowed for archiving after the shutdown checkpoint, unless the stop is escalated. A file
 /// that is not archived now is missing from the archive until this server is a primary again.
 const ARCHIVE_TIMEOUT: Duration = Duration::from_secs(1800);
+/// The same if the agent archives the remaining files itself.
+const BACKLOG_TIMEOUT: Duration = Duration::from_secs(30);
 const STOP_POLL_INTERVAL: Duration = Duration::from_millis(10);
 
 /// Stops PostgreSQL with SIGQUIT. After two seconds, or at once when the stop is escalated, every
@@ -237,7 +240,11 @@ pub async fn stop_fast_after(
         }
         let is_overdue = match archives_since {
             None => started_at.elapsed() >= timeout,
-            Some(since) => since.elapsed() >= ARCHIVE_TIMEOUT,
+            Some(since) => {
+                since.elapsed() >= ARCHIVE_TIMEOUT
+                    || (since.elapsed() >= BACKLOG_TIMEOUT
+                        && !unarchived_wal::waiting(server).is_empty())
+            }
         };
         if control.hurries() > 0 || control.check_cancelled().is_err() || is_overdue {
             log::warn!(

@@ -3,7 +3,7 @@
 use super::Repository;
 use super::catalog::{Backup, Catalog};
 use crate::data_dir::timeline_files;
-use crate::data_dir::wal_files::{WalFiles, number_in};
+use crate::data_dir::wal_files::{WalFiles, number_in, timeline_in};
 use crate::process::error::Outcome;
 use crate::server::files;
 use crate::server::state_dir::write_private;
@@ -11,6 +11,9 @@ use pgherd_types::{Lsn, Timeline, WallTime};
 use serde::Deserialize;
 use std::collections::BTreeMap;
 use std::path::Path;
+
+/// A working archiver uploads a segment sooner than this.
+const UPLOAD_MS_MAX: i64 = 60_000;
 
 #[derive(Debug)]
 pub(crate) struct Archive {
@@ -101,10 +104,6 @@ impl Repository<'_> {
     }
 }
 
-fn timeline_in(name: &str) -> Option<Timeline> {
-    u32::from_str_radix(name.get(..8)?, 16).ok().map(Timeline)
-}
-
 impl Archive {
     fn new(files: WalFiles) -> Self {
         Self {
@@ -149,6 +148,22 @@ impl Archive {
                     is_partial,
                 },
             );
+        }
+    }
+
+    /// A parallel archiver may complete segments out of order. Omits the recent ones that follow a
+    /// missing one, so that this is not taken for a gap.
+    pub fn omit_premature(&mut self, catalog: &Catalog) {
+        let (timeline, now) = (self.latest_timeline(), pgherd_clock::wall());
+        let history = self.history(timeline);
+        let missing = history
+            .backups(catalog)
+            .pop()
+            .map(|it| history.first_missing(it.stop_lsn));
+        if let Some((missing, found)) = missing.zip(self.timelines.get_mut(&timeline)) {
+            found
+                .segments
+                .retain(|number, it| *number < missing || it.archived_at.0 + UPLOAD_MS_MAX < now.0);
         }
     }
 

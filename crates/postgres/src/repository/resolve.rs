@@ -258,7 +258,7 @@ impl<'a> Contents<'a> {
             .or(is_cut.then(|| files.name(tip, files.number_at(end))));
         if let Some(segment) = missing {
             return Err(refused(format!(
-                "the WAL segment {segment} is missing or unreadable, so the archive has a gap after about {}; hint: choose an earlier target, or one after the next backup",
+                "the WAL segment {segment} is missing or unreadable, so the archive has a gap after about {}; hint: --to-lsn {end} recovers up to the gap; or choose a target after the next backup",
                 time_text(archived_at)
             )));
         }

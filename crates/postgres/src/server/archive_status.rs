@@ -1,7 +1,9 @@
-//! Reads `pg_wal/archive_status`.
+//! Reads and changes `pg_wal/archive_status`.
 
+use crate::process::error::Outcome;
+use crate::server::files;
 use std::fs;
-use std::path::Path;
+use std::path::{Path, PathBuf};
 
 /// The sorted names of the existing files with the status `.ready`.
 pub(crate) fn ready(data_dir: &Path) -> Vec<String> {
@@ -25,4 +27,23 @@ pub(crate) fn ready(data_dir: &Path) -> Vec<String> {
         .collect();
     names.sort();
     names
+}
+
+/// Like `ready`, without history, backup and partial files.
+pub(crate) fn ready_segments(data_dir: &Path) -> Vec<String> {
+    ready(data_dir)
+        .into_iter()
+        .filter(|it| !it.contains('.'))
+        .collect()
+}
+
+/// `status` is `ready` or `done`.
+pub(crate) fn path(data_dir: &Path, name: &str, status: &str) -> PathBuf {
+    data_dir.join(format!("pg_wal/archive_status/{name}.{status}"))
+}
+
+/// Lets PostgreSQL remove a file that is ready. This needs no disk space.
+pub(crate) fn mark_done(data_dir: &Path, name: &str) -> Outcome<()> {
+    let [ready, done] = ["ready", "done"].map(|it| path(data_dir, name, it));
+    files::if_present(&ready, fs::rename(&ready, done)).map(drop)
 }

@@ -13,6 +13,14 @@ pub const REPLICA_METHOD: &str = "repository";
 pub(crate) const DEFAULT_RETENTION: u32 = 2;
 /// A standby that waits for a hung repository does not stream.
 const RESTORE_TIMEOUT_S: u32 = 60;
+/// One process with the default compression falls far behind a bulk load.
+const ARCHIVING: [(&str, &str); 3] = [
+    ("archive-async", "y"),
+    ("compress-level", "1"),
+    ("process-max", "4"),
+];
+/// The subdirectory for WAL that the agent has yet to archive (`operations/unarchived_wal.rs`).
+pub(crate) const UNARCHIVED: &str = "unarchived";
 const DEFAULT_REGION: &str = "us-east-1";
 
 #[derive(Clone, PartialEq, Eq, Debug)]
@@ -144,6 +152,14 @@ impl RepositoryOptions {
         for (name, value) in all {
             let _ = writeln!(text, "{name}={value}");
         }
+        let is_chosen = |name: &str| {
+            self.options.contains_key(name)
+                || (name == "compress-level" && self.options.contains_key("compress-type"))
+        };
+        text.push_str("[global:archive-push]\n");
+        for (name, value) in ARCHIVING.iter().filter(|(name, _)| !is_chosen(name)) {
+            let _ = writeln!(text, "{name}={value}");
+        }
         Some(text)
     }
 
@@ -164,6 +180,16 @@ impl RepositoryOptions {
         let headers = [stanza, "global"].map(|it| [format!("[{it}:{command}]"), format!("[{it}]")]);
         let in_files = || headers.into_iter().flatten().find_map(in_section);
         std::env::var(variable).ok().or_else(in_files)
+    }
+
+    /// `archive-push-queue-max` in bytes.
+    pub(crate) fn queue_limit(&self) -> Option<u64> {
+        let text = self
+            .value("archive-push", "archive-push-queue-max")?
+            .to_lowercase();
+        let digits = text.trim_end_matches(char::is_alphabetic);
+        let power = "bkmgtp".find(text[digits.len()..].chars().next().unwrap_or('b'))?;
+        digits.parse::<u64>().ok()?.checked_mul(1 << (10 * power))
     }
 
     /// `None` unless the repository is a directory on this machine.

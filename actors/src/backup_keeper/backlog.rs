@@ -1,0 +1,29 @@
+//! Looks after the WAL that PostgreSQL has not archived. The local part runs separately, because the
+//! other one may hang with the repository.
+
+use super::{BackupKeeper, on_thread};
+use actix::prelude::*;
+use pgherd_postgres::{archive_backlog, protect_backlog};
+use std::time::Duration;
+
+const INTERVAL: Duration = Duration::from_secs(2);
+
+impl BackupKeeper {
+    /// A segment that could not be saved is archived from `pg_wal`, or reported as a gap.
+    pub(super) fn protect_backlog(&mut self, ctx: &mut Context<Self>) {
+        let server = self.server.clone();
+        let work = on_thread(move |_| protect_backlog(&server));
+        ctx.spawn(work.into_actor(self).map(|_, _, ctx| {
+            ctx.run_later(INTERVAL, Self::protect_backlog);
+        }));
+    }
+
+    pub(super) fn archive_backlog(&mut self, ctx: &mut Context<Self>) {
+        let server = self.server.clone();
+        let work = on_thread(move |control| archive_backlog(&server, control));
+        ctx.spawn(work.into_actor(self).map(|result, keeper, ctx| {
+            keeper.backlog_failure = result.err();
+            ctx.run_later(INTERVAL, Self::archive_backlog);
+        }));
+    }
+}

@@ -1,0 +1,120 @@
+//! Preserves the WAL that a former primary has not archived, so that it need not wait for the
+//! repository of the section `backup`. `backup/backlog.rs` archives it later.
+//!
+//! A standby, a rewind, a clone and a restore all remove that WAL. It is therefore linked into the
+//! state directory, or copied if that is on another volume. A link needs no time and no space, but
+//! nothing may overwrite the file: the standby recycles no WAL meanwhile (`config_files.rs`).
+
+use crate::data_dir::free_space::reserve_bytes;
+use crate::data_dir::moving::{copy_file, flush_parent};
+use crate::data_dir::wal_files::WalFiles;
+use crate::operations::shell;
+use crate::process::error::{OperationError, Outcome, Tried};
+use crate::process::title;
+use crate::repository::path_argument;
+use crate::server::state_dir::make_parents;
+use crate::server::{Postgres, archive_status, files};
+use crate::settings::backup::UNARCHIVED;
+use pgherd_process::PidFd;
+use pgherd_types::Lsn;
+use rustix::process::Signal;
+use std::fs;
+use std::os::unix::fs::MetadataExt;
+use std::path::{Path, PathBuf};
+use std::sync::{Mutex, PoisonError};
+
+/// An operation and the backup keeper would use the same temporary file.
+static SAVING: Mutex<()> = Mutex::new(());
+
+pub(crate) fn dir(server: &Postgres) -> PathBuf {
+    server.options.backup_dir().join(UNARCHIVED)
+}
+
+/// Whether the archiving of the section `backup` is in effect.
+pub(crate) fn is_own_archiving(server: &Postgres) -> bool {
+    let has = |name, value: &str| shell::setting(server, name).is_ok_and(|it| it == value);
+    let command = server.options.own_archive_command();
+    command.is_some_and(|it| has("archive_command", &it) && has("archive_mode", "on"))
+}
+
+/// The segments that wait for pgherd's own `archive_command`, the oldest first.
+pub(crate) fn waiting(server: &Postgres) -> Vec<String> {
+    let ready = (server.options.backup.as_ref())
+        .map(|_| archive_status::ready_segments(&server.options.data_dir));
+    ready
+        .filter(|it| !it.is_empty() && is_own_archiving(server))
+        .unwrap_or_default()
+}
+
+/// Preserves a file under the name that it will have in the archive.
+pub(crate) fn save(server: &Postgres, file: &Path, name: &str) -> Outcome<()> {
+    let _one_writer = SAVING.lock().unwrap_or_else(PoisonError::into_inner);
+    let (dir, to) = (dir(server), dir(server).join(name));
+    make_parents(&to, server.options.run_as)?;
+    if files::exists(&to)? {
+        return Ok(());
+    }
+    if fs::hard_link(file, &to).is_ok() {
+        return flush_parent(&to);
+    }
+    match (server.options.free_bytes)(&dir).is_ok_and(|free| free < reserve_bytes(&dir)) {
+        true => Err(OperationError::failed(format!(
+            "could not save the unarchived WAL file {name}: {} has too little free space",
+            dir.display()
+        ))),
+        false => copy_file(server, file, &to),
+    }
+}
+
+/// Called before the data directory of a stopped server is changed. Returns whether the agent
+/// will archive all waiting segments.
+pub(crate) fn save_waiting(server: &Postgres) -> bool {
+    stop_background_archiver(server);
+    let (names, wal) = (waiting(server), server.options.data_dir.join("pg_wal"));
+    let saved = names
+        .iter()
+        .try_for_each(|name| save(server, &wal.join(name), name));
+    saved.inspect_err(|e| log::warn!("{e}")).is_ok() && is_own_archiving(server)
+}
+
+/// pgBackRest's asynchronous processes outlive the server, and could read a half-written segment.
+/// Their acknowledgements would also apply to another file of the same name.
+pub(crate) fn stop_background_archiver(server: &Postgres) {
+    if server.options.backup.is_none() {
+        return;
+    }
+    let own = format!("{} ", path_argument(&server.options.data_dir));
+    let is_archiver = |it: String| it.contains(&own) && it.contains(" archive-push:");
+    let entries = files::entries(Path::new("/proc")).unwrap_or_default();
+    for pid in entries
+        .iter()
+        .filter_map(|it| it.file_name().to_str()?.parse().ok())
+    {
+        if let Ok(process) = PidFd::open(pid)
+            && title(pid).is_some_and(is_archiver)
+        {
+            let _ = process.signal(Signal::KILL);
+        }
+    }
+    let _ = fs::remove_dir_all(server.options.backup_dir().join("spool"));
+}
+
+/// `pg_rewind` overwrites files in place. It gets its own copies of the linked segments that it
+/// reads, which are those from `checkpoint` on.
+pub(crate) fn unlink_for_rewind(server: &Postgres, checkpoint: Option<Lsn>) -> Outcome<()> {
+    if files::entries(&dir(server))?.is_empty() {
+        return Ok(());
+    }
+    let wal = WalFiles::of(&server.options).map_err(OperationError::Failed)?;
+    for (timeline, number) in wal.written()? {
+        let file = wal.path(timeline, number);
+        if files::metadata(&file)?.is_none_or(|it| it.nlink() == 1) {
+            continue;
+        }
+        match checkpoint.is_some_and(|it| number + 1 < wal.number_at(it)) {
+            true => fs::remove_file(&file).tried(|| format!("remove {}", file.display()))?,
+            false => copy_file(server, &file, &file)?,
+        }
+    }
+    Ok(())
+}
