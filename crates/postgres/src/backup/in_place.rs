@@ -62,7 +62,7 @@ async fn recover(
     repository.tablespaces(&point.backup)?;
     interrupted::begin(server, OPERATION)?;
     let recovered = async {
-        own_files::save(server)?;
+        own_files::save_with_logs(server)?;
         let work = in_place::begin_restore(server)?;
         match overwrite_and_replay(server, &repository, point, timeline).await {
             Ok(()) => work.succeeded(server),

@@ -9,7 +9,7 @@
 use crate::config_files::config_paths::{ConfigPaths, is_generated};
 use crate::data_dir::moving::{Selection, copy_file, flush_parent, is_for_wal};
 use crate::data_dir::outside::links;
-use crate::data_dir::replaced_data::free_name;
+use crate::data_dir::replaced_data::{free_name, remove_plainly};
 use crate::data_dir::tree::{Tree, remove_if, remove_server_files};
 use crate::process::error::{OperationError, Outcome, Tried};
 use crate::server::control_data::{is_empty, major_version};
@@ -138,6 +138,20 @@ pub(crate) fn save(server: &Postgres) -> Outcome<()> {
     Ok(())
 }
 
+/// Like `save`, with the server logs, which an operator needs to find the target of a restore.
+pub(crate) fn save_with_logs(server: &Postgres) -> Outcome<()> {
+    save(server)?;
+    let (dir, config) = (server.real_data_dir(), server.config());
+    for (path, kind) in Tree::read(&dir, |it| Entry::of(it.as_os_str()) == Entry::Other)?.files {
+        if kind.is_file() && is_server_log(&config.parameters, &path) {
+            let to = saved_dir(server).join(&path);
+            make_parents(&to, server.options.run_as)?;
+            move_file(server, &dir.join(&path), &to)?;
+        }
+    }
+    Ok(())
+}
+
 /// Preserves the unrecognized files among the selected entries of the data directory, which are
 /// about to be removed. They do not return.
 pub(crate) fn set_aside(server: &Postgres, selects: Selection<'_>) -> Outcome<()> {
@@ -216,14 +230,21 @@ pub(crate) fn restore(server: &Postgres) -> Outcome<()> {
     Ok(())
 }
 
-/// Like `restore`, but the saved configuration files replace those of a restored backup.
+/// Like `restore`, after a backup was restored. The member's configuration files and links replace
+/// those of the backup, and the files that the backup lacks return to their places.
 pub(crate) fn restore_with_configuration(server: &Postgres) -> Outcome<()> {
     let (dir, saved) = (server.real_data_dir(), saved_dir(server));
     for (path, kind) in Tree::read(&saved, |it| Entry::of(it.as_os_str()) == Entry::Other)?.files {
-        let is_configuration = kind.is_file() && path.extension().is_some_and(|it| it == "conf");
-        if is_configuration && !is_behind_link(&dir, &path) {
-            let restored = dir.join(&path);
-            files::if_present(&restored, fs::remove_file(&restored))?;
+        let restored = dir.join(&path);
+        let takes_precedence = kind.is_symlink() || path.extension().is_some_and(|it| it == "conf");
+        let is_wanted = takes_precedence || !files::entry_exists(&restored)?;
+        if is_wanted && restored.parent().is_some_and(Path::is_dir) && !is_behind_link(&dir, &path)
+        {
+            // pgBackRest restores a linked directory as a copy.
+            if kind.is_symlink() && restored.is_dir() {
+                remove_plainly(&restored)?;
+            }
+            move_file(server, &saved.join(&path), &restored)?;
         }
     }
     restore(server)
@@ -253,7 +274,11 @@ fn merge(server: &Postgres, old: &Path, new: &Path) -> Outcome<Vec<PathBuf>> {
     remove_if(old, |path| {
         let (from, to) = (old.join(path), new.join(path));
         let is_saved = || old != saved && is_duplicate(&from, &saved.join(path));
-        if is_replaceable(server, old, path) || is_duplicate(&from, &to) || is_saved() {
+        let is_saved_log = old == saved && is_server_log(&server.config().parameters, path);
+        if (is_replaceable(server, old, path) && !is_saved_log)
+            || is_duplicate(&from, &to)
+            || is_saved()
+        {
             return Ok(true);
         }
         let top = path.iter().next().unwrap_or_default();
@@ -264,6 +289,7 @@ fn merge(server: &Postgres, old: &Path, new: &Path) -> Outcome<Vec<PathBuf>> {
                 Entry::Other => {
                     let is_wanted = missing.iter().any(|name| name == top)
                         || credentials.contains(path)
+                        || is_saved_log
                         || (is_configuration && is_missing);
                     is_wanted && !is_behind_link(new, path)
                 }

@@ -209,7 +209,7 @@ async fn by_repository(
 ) -> Outcome<()> {
     let (repository, dir) = (Repository::of(server, control)?, &server.options.data_dir);
     let plan = ReplicaPlan::find(server, from, &repository).await?;
-    own_files::save(server)?;
+    own_files::save_with_logs(server)?;
     let work = in_place::begin_restore(server)?;
     let created = from_repository::overwrite(server, &repository, &plan.label, "clone")
         .and_then(|()| plan.prepare_recovery(server, &repository))
