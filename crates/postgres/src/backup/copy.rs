@@ -5,6 +5,7 @@
 
 use super::check::require_space;
 use crate::config_files::render;
+use crate::data_dir::free_space::reserve_bytes;
 use crate::data_dir::outside::links;
 use crate::operations::from_repository::recovery_parameters;
 use crate::operations::start::READY_POLL_INTERVAL;
@@ -26,6 +27,7 @@ use std::fs;
 use std::ops::ControlFlow::{Break, Continue};
 use std::os::unix::fs::{DirBuilderExt, PermissionsExt};
 use std::path::{Path, PathBuf};
+use std::sync::mpsc::{self, RecvTimeoutError};
 use std::time::Duration;
 
 /// The longest path of a Unix socket's directory.
@@ -39,6 +41,9 @@ const LIMITS: [(&str, &str); 2] = [
 ];
 /// They may have been higher at some time between the backup and now.
 const LIMIT_MIN: u32 = 200;
+/// How much replayed WAL a copy retains.
+const WAL_SEGMENTS: u64 = 16;
+const SPACE_CHECK_INTERVAL: Duration = Duration::from_millis(50);
 const AMCHECK_SINCE: u32 = 14;
 
 pub struct CopyRequest<'a> {
@@ -108,7 +113,7 @@ impl<'a> RecoveredCopy<'a> {
             "--tablespace-map-all={}",
             dir.join("tablespaces").display()
         ));
-        repository.run_within(Duration::MAX, command, "restore the backup")?;
+        copy.within_space(|| repository.run_within(Duration::MAX, command, "restore the backup"))?;
         for warning in resolved
             .warning()
             .into_iter()
@@ -125,7 +130,14 @@ impl<'a> RecoveredCopy<'a> {
             point.timeline,
             until.unwrap_or_default()
         ));
-        copy.recover(recovery_parameters(&repository, point, &copy.data_dir())?)?;
+        let mut parameters = recovery_parameters(&repository, point, &copy.data_dir())?;
+        let wal_size = format!(
+            "{}MB",
+            (contents.archive.files.segment >> 20) * WAL_SEGMENTS
+        );
+        parameters
+            .extend(["min_wal_size", "max_wal_size"].map(|it| (it.to_owned(), wal_size.clone())));
+        copy.within_space(|| copy.recover(parameters))?;
         // The generated configuration has the credentials of the repository.
         fs::remove_dir_all(&repository.work)
             .tried(|| format!("remove {}", repository.work.display()))?;
@@ -134,6 +146,32 @@ impl<'a> RecoveredCopy<'a> {
 
     pub fn data_dir(&self) -> PathBuf {
         self.dir.join("data")
+    }
+
+    /// Cancels the work before it fills the volume, which the member's own server may be using.
+    fn within_space<T>(&self, work: impl FnOnce() -> Outcome<T>) -> Outcome<T> {
+        let (reserve, (running, ended)) = (reserve_bytes(self.dir), mpsc::channel::<()>());
+        let watch = move || {
+            while ended.recv_timeout(SPACE_CHECK_INTERVAL) == Err(RecvTimeoutError::Timeout) {
+                if (self.options.free_bytes)(self.dir).is_ok_and(|free| free < reserve) {
+                    self.control.cancel();
+                    return true;
+                }
+            }
+            false
+        };
+        std::thread::scope(|scope| {
+            let (watcher, result) = (scope.spawn(watch), work());
+            drop(running);
+            match watcher.join().unwrap_or_default() {
+                true => Err(OperationError::failed(format!(
+                    "the copy was abandoned, because less than {} MB were left in {}; hint: use a directory on another volume",
+                    reserve >> 20,
+                    self.dir.display()
+                ))),
+                false => result,
+            }
+        })
     }
 
     fn recover(&self, mut parameters: Parameters) -> Outcome<()> {
@@ -236,7 +274,7 @@ impl<'a> RecoveredCopy<'a> {
 
     /// Checks all tables and B-tree indexes. Returns false if this version has no `pg_amcheck`.
     pub fn check(&self) -> Outcome<bool> {
-        let was_checked = self.run_amcheck()?;
+        let was_checked = self.within_space(|| self.run_amcheck())?;
         match &self.damaged_backup {
             Some(label) => Err(OperationError::failed(format!(
                 "the recovery has succeeded, but the latest backup {label} has damaged pages; hint: see pgherd backup list"
