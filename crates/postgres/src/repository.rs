@@ -2,7 +2,7 @@
 //!
 //! - `catalog` is the list of backups, and `archive` the index of the archived WAL.
 //! - `output` parses the messages of a command, and `version` checks the installed binary.
-//! - `records` reads commits from the archive.
+//! - `records` reads commits from the archive, and `skeleton` the control file from a backup.
 //! - `resolve` turns an operator's target into a backup, a timeline and a WAL position.
 
 pub(crate) mod archive;
@@ -10,6 +10,7 @@ pub(crate) mod catalog;
 pub(crate) mod output;
 pub(crate) mod records;
 pub(crate) mod resolve;
+pub(crate) mod skeleton;
 pub(crate) mod version;
 
 use crate::config_files::passfile;

@@ -14,10 +14,12 @@ use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::thread::JoinHandle;
-use std::time::Instant;
+use std::time::{Duration, Instant};
 
 /// The server of `verify` has only a socket in its own directory, so any port is free.
 const VERIFY_PORT: u16 = 5432;
+/// Most targets are archived already, so a slow archiver must not delay the copy for long.
+const ARCHIVE_TIMEOUT: Duration = Duration::from_secs(15);
 
 pub async fn verify(session: &Session<'_>, scope: &str, scratch: Option<&Path>) -> Outcome {
     let (options, began_at) = (local_options(session, scope)?, Instant::now());
@@ -91,7 +93,12 @@ fn local_options(session: &Session<'_>, scope: &str) -> Result<PostgresOptions, 
         Stop::error("this command needs the valid configuration file of a member; hint: run it on a member, and see pgherd check")
     })?;
     let options = postgres_options(&settings);
-    let owner = options.data_dir.metadata().map(|it| it.uid());
+    let state_dir = || state_dir_for(&options.data_dir, options.state_dir.as_deref()).metadata();
+    let owner = options
+        .data_dir
+        .metadata()
+        .or_else(|_| state_dir())
+        .map(|it| it.uid());
     match owner.ok() == Some(rustix::process::geteuid().as_raw()) {
         true => Ok(options),
         false => Err(Stop::Error(format!(
@@ -112,7 +119,15 @@ async fn archive_current_wal(session: &Session<'_>, scope: &str) -> Option<WallT
         )
         .await
     };
-    match archived.await {
+    let late = |_| {
+        Err(Stop::error(
+            "WAL archiving is behind; hint: see pgherd status",
+        ))
+    };
+    match tokio::time::timeout(ARCHIVE_TIMEOUT, archived)
+        .await
+        .unwrap_or_else(late)
+    {
         Ok(_) => return Some(asked_at),
         Err(Stop::Error(cause)) => session
             .console

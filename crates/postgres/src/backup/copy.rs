@@ -97,6 +97,7 @@ impl<'a> RecoveredCopy<'a> {
         let resolved = contents.resolve(request.target, request.complete_until)?;
         require_space(options, dir, resolved.backup.bytes)?;
         require_known_tablespaces(&contents, &resolved)?;
+        copy.options = options.for_version(contents.catalog.major_version);
         let latest = contents.catalog.backups.last();
         copy.damaged_backup = latest.filter(|it| it.is_damaged).map(|it| it.label.clone());
         let point = &resolved.point;
@@ -211,12 +212,12 @@ impl<'a> RecoveredCopy<'a> {
         let mut all: Parameters = fixed
             .map(|(name, value)| (name.to_owned(), value.to_owned()))
             .into();
-        let read =
-            |dir: &Path| ControlFile::read_at(&self.options, dir).map_err(OperationError::Failed);
-        let controls = [read(&self.options.data_dir)?, read(&self.data_dir())?];
+        let controls =
+            [&self.options.data_dir, &data_dir].map(|it| ControlFile::read_at(&self.options, it));
         for (name, key) in LIMITS {
             let values = controls
                 .iter()
+                .flatten()
                 .filter_map(|it| it.text(key).ok()?.parse().ok());
             all.insert(
                 name.to_owned(),

@@ -54,7 +54,8 @@ pub fn prepare(server: &Postgres) -> Outcome<()> {
             .to_string_lossy()
             .starts_with("temporary.")
         {
-            let _ = std::fs::remove_file(entry.path());
+            let _ = std::fs::remove_file(entry.path())
+                .or_else(|_| std::fs::remove_dir_all(entry.path()));
         }
     }
     Ok(())

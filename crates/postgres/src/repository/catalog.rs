@@ -115,6 +115,14 @@ pub(crate) struct Details {
     tablespace: Option<Vec<Tablespace>>,
     #[serde(rename = "error-list", default)]
     pub damaged_files: Vec<String>,
+    /// Without the templates.
+    #[serde(rename = "database-ref", default)]
+    pub databases: Vec<Database>,
+}
+
+#[derive(Deserialize)]
+pub(crate) struct Database {
+    pub oid: u32,
 }
 
 #[derive(Deserialize)]

@@ -8,6 +8,7 @@
 use super::archive::{Archive, History};
 use super::catalog::{Backup, Catalog};
 use super::records::{Kind, Record};
+use super::skeleton::Skeleton;
 use super::{Repository, time_text};
 use crate::data_dir::wal_files::WalFiles;
 use crate::process::error::{OperationError, Outcome};
@@ -15,8 +16,9 @@ use crate::server::control_data::ControlFile;
 use pgherd_types::{
     Bound, Lsn, RecoveryEnd, RestorePoint, RestoreTarget, SystemId, Timeline, WallTime,
 };
+use std::cell::OnceCell;
 use std::ops::ControlFlow::{Break, Continue};
-use std::path::Path;
+use std::path::{Path, PathBuf};
 
 /// The search for a time begins with the segments that were archived this long before it. Another
 /// clock in the repository only makes it longer.
@@ -29,8 +31,9 @@ pub(crate) struct Contents<'a> {
     pub repository: &'a Repository<'a>,
     pub catalog: Catalog,
     pub archive: Archive,
-    /// Has a control file of the stanza's system.
     pub data_dir: &'a Path,
+    /// Restored on first use; `None` if `data_dir` has a valid control file.
+    skeleton: Option<OnceCell<Skeleton>>,
 }
 
 pub(crate) struct Resolved {
@@ -68,6 +71,7 @@ impl<'a> Contents<'a> {
             catalog,
             archive,
             data_dir,
+            skeleton: control.is_none().then(OnceCell::new),
         })
     }
 
@@ -77,7 +81,27 @@ impl<'a> Contents<'a> {
         from: Lsn,
         visit: impl FnMut(Record) -> std::ops::ControlFlow<()>,
     ) -> Outcome<()> {
-        self.repository.scan(history, self.data_dir, from, visit)
+        self.repository
+            .scan(history, &self.system_dir()?, from, visit)
+    }
+
+    /// A directory with a control file of the stanza's system.
+    pub fn system_dir(&self) -> Outcome<PathBuf> {
+        let Some(cell) = &self.skeleton else {
+            return Ok(self.data_dir.to_owned());
+        };
+        if let Some(skeleton) = cell.get() {
+            return Ok(skeleton.data_dir());
+        }
+        let [oldest, latest] = [self.catalog.backups.first(), self.catalog.backups.last()];
+        let restore = |backup: Option<&Backup>| {
+            Skeleton::restore(
+                self.repository,
+                &backup.ok_or_else(|| too_early(&[]))?.label,
+            )
+        };
+        let skeleton = restore(latest).or_else(|_| restore(oldest))?;
+        Ok(cell.get_or_init(|| skeleton).data_dir())
     }
 
     /// `complete_until` is a time up to which every commit is known to be archived.

@@ -2,6 +2,7 @@
 //! signal files.
 
 use crate::process::error::Outcome;
+use crate::process::find_postmaster;
 use crate::server::files;
 use crate::server::programs::ProgramOutput;
 use crate::settings::options::PostgresOptions;
@@ -38,6 +39,13 @@ impl ControlFile {
             .map_err(|e| e.to_string())?;
         if !output.success {
             return Err(format!("pg_controldata failed: {}", output.quote()));
+        }
+        // A running server may have been writing the file, and repairs it at its next checkpoint.
+        let is_damaged = [&output.stdout, &output.stderr]
+            .iter()
+            .any(|it| it.contains("CRC checksum does not match"));
+        if is_damaged && find_postmaster(data_dir).is_none() {
+            return Err("the control file is damaged, or belongs to another major version; hint: run pgherd reinit, or pgherd restore --to-latest if no member is intact".to_owned());
         }
         Ok(Self::parse(&output))
     }
