@@ -21,7 +21,7 @@ use pgherd_messages::postgres_operator::{Busy, OperatorCommand, StartOperation};
 use pgherd_messages::responder::Responder;
 use pgherd_postgres::{
     GuardedUntil, Observer, OperationControl, Postgres, RoleCheck, StopPreparation, WatchdogGate,
-    check_restore,
+    check_restore, switch_wal,
 };
 use pgherd_types::{Operation, OperationEnd, OperationId, StopMode, UpgradeStep};
 use std::sync::Arc;
@@ -349,10 +349,18 @@ impl Handler<OperatorCommand> for PostgresOperator {
             OperatorCommand::RunUpgradeTask(task, responder) => {
                 self.run_upgrade_task(task, responder)
             }
-            OperatorCommand::CheckRestore(target, responder) => {
+            OperatorCommand::CheckRestore(query, responder) => {
                 let server = self.server.clone();
-                let check = on_thread(move |control| check_restore(&server, &target, control));
-                actix_rt::spawn(async { responder.respond(check.await) });
+                actix_rt::spawn(async move {
+                    let until = match query.without_primary {
+                        true => None,
+                        false => switch_wal(&server).await,
+                    };
+                    responder.respond(
+                        on_thread(move |control| check_restore(&server, &query, until, control))
+                            .await,
+                    )
+                });
             }
             OperatorCommand::ConnectToUpstream => {
                 let server = self.server.clone();

@@ -12,7 +12,7 @@ use jiff::tz::TimeZone;
 use pgherd_api::requests::{RestoreAction, RestoreRequest};
 use pgherd_api_client::{Request, printable};
 use pgherd_messages::operation_progress::report;
-use pgherd_types::{Cluster, ClusterOperation, Restore, RestorePhase, Role, WallTime};
+use pgherd_types::{Cluster, ClusterOperation, Restore, RestorePhase, RestoreTarget, WallTime};
 use serde_json::{Value, json};
 use std::collections::BTreeSet;
 use std::path::PathBuf;
@@ -140,6 +140,9 @@ impl Command<'_> {
         let arguments = self.arguments;
         let body = |is_check| {
             let mut fields = arguments.target.fields();
+            if arguments.target.to_latest {
+                fields.insert("to_latest".to_owned(), Value::Bool(true));
+            }
             fields.insert("check".to_owned(), Value::Bool(is_check));
             fields.extend(
                 arguments
@@ -189,6 +192,12 @@ impl Command<'_> {
             let Some(restore) = operation.restore() else {
                 return Ok(None);
             };
+            let is_own = arguments.target.is_given() || arguments.revert;
+            let restore = restore
+                .ended_correction
+                .as_deref()
+                .filter(|_| is_own)
+                .unwrap_or(restore);
             let result = result(cluster, operation, restore, arguments.revert);
             let findings = findings(restore, &zone)
                 .into_iter()
@@ -224,7 +233,16 @@ fn findings(restore: &Restore, zone: &TimeZone) -> Vec<String> {
         .last_kept_at
         .map(|at| format!(", written at {}", time(at)))
         .unwrap_or_default();
+    let is_lossless = restore.target == RestoreTarget::default() && !restore.without_primary;
+    let end = match is_lossless {
+        true => "the primary's shutdown".to_owned(),
+        false => format!("{} on timeline {}{written}", point.lsn, point.timeline),
+    };
     let discarded = match (found.first_discarded_at, found.is_count_partial) {
+        _ if is_lossless => "nothing".to_owned(),
+        (None, false) if restore.without_primary => {
+            "no commit that the archive or a running member has".to_owned()
+        }
         (Some(at), is_partial) => format!(
             "{}{} commit{} since {}, and all further ones",
             if is_partial { "at least " } else { "" },
@@ -237,18 +255,20 @@ fn findings(restore: &Restore, zone: &TimeZone) -> Vec<String> {
     };
     let kept = match &restore.kept {
         Some(name) => format!("on {name}, which stays stopped until --finish"),
+        None if restore.keeps_all => {
+            "on every member; the standbys stay stopped until --finish".to_owned()
+        }
         None => "only in the repository".to_owned(),
     };
+    let is_correction = restore.abandoned_timeline.is_some() && restore.errors.is_empty();
+    let data = if is_correction { "original" } else { "current" };
     let lines = [
         line(
             "recovers",
-            &format!(
-                "the backup {}, up to {} on timeline {}{written}",
-                point.backup, point.lsn, point.timeline
-            ),
+            &format!("the backup {}, up to {end}", point.backup),
         ),
         line("discards", &discarded),
-        line("keeps", &format!("the current data {kept}")),
+        line("keeps", &format!("the {data} data {kept}")),
     ];
     let warnings = found.warnings.iter().map(|it| line("warning", it));
     lines.into_iter().chain(warnings).collect()
@@ -277,12 +297,13 @@ fn progress(cluster: &Cluster, restore: &Restore) -> Vec<String> {
     let is_away = restore.phase.pauses_writes() && !cluster.members.contains_key(leader);
     let away = is_away.then(|| {
         let option = match restore.phase {
-            RestorePhase::Reverting => " --from-repository",
-            _ => "",
+            RestorePhase::Reverting => "--revert --from-repository",
+            RestorePhase::Restoring if !restore.is_revertible() => "again",
+            _ => "--revert",
         };
         line(
             "warning",
-            &format!("{leader} is down; hint: start it, or run pgherd restore --revert{option}"),
+            &format!("{leader} is down; hint: start it, or run pgherd restore {option}"),
         )
     });
     let errors = restore.errors.iter().map(|it| line("error", it));
@@ -297,11 +318,14 @@ fn result(
     wants_revert: bool,
 ) -> Option<(String, Verdict)> {
     let restored = operation.restored.map(|it| it.timeline);
-    let primary = cluster.leader_member().filter(|it| {
-        it.doc.role == Some(Role::Primary)
-            && it.doc.state == "running"
-            && it.doc.timeline >= restored
-    });
+    let primary = cluster
+        .running_primary()
+        .filter(|it| it.doc.timeline >= restored);
+    let otherwise = if restore.is_revertible() {
+        "`--revert`"
+    } else {
+        "restore to another target"
+    };
     let undone = if wants_revert {
         Verdict::Done
     } else {
@@ -315,13 +339,24 @@ fn result(
             "The cluster cannot be restored.".to_owned(),
             Verdict::Exit(1),
         ),
+        RestorePhase::Aborted
+            if restore.timeline.is_some() && !(restore.without_primary && restore.keeps_all) =>
+        {
+            (
+                format!(
+                    "The restore has failed after overwriting the data on {}. Correct the cause, and run it again.",
+                    restore.leader
+                ),
+                Verdict::Exit(1),
+            )
+        }
         RestorePhase::Aborted => (
             "The restore was aborted, and no data was changed.".to_owned(),
             undone,
         ),
         RestorePhase::Unconfirmed => (
             format!(
-                "{} serves the restored data. Check it, and run `pgherd restore --finish` or `--revert`.",
+                "{} serves the restored data. Check it, and run `pgherd restore --finish` or {otherwise}.",
                 primary?.name
             ),
             Verdict::Done,

@@ -17,7 +17,7 @@ use std::time::Duration;
 const QUERY_TIMEOUT: Duration = Duration::from_secs(15);
 /// pgBackRest waits for the archiver for a minute.
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(130);
-const TARGETS: [&str; 3] = ["to_time", "to_name", "to_lsn"];
+const TARGETS: [&str; 4] = ["to_time", "to_name", "to_lsn", "to_latest"];
 /// PostgreSQL's limit for the name of a restore point.
 const NAME_BYTES_MAX: usize = 63;
 
@@ -75,13 +75,14 @@ pub(crate) async fn request(
 pub fn restore_document(cluster: &Cluster) -> Option<RestoreStatus> {
     let operation = cluster.operation.as_ref()?;
     let restore = operation.restore()?;
+    let last = restore.ended_correction.as_deref().unwrap_or(restore);
     Some(RestoreStatus {
         id: operation.id,
         phase: restore.phase,
-        check: restore.check_only,
+        check: last.check_only,
         leader: restore.leader.clone(),
         kept: restore.kept.clone(),
-        findings: restore.findings.as_ref().map(|it| RestoreFindings {
+        findings: last.findings.as_ref().map(|it| RestoreFindings {
             backup: it.point.backup.clone(),
             timeline: it.point.timeline.0,
             lsn: it.point.lsn.to_string(),
@@ -90,7 +91,7 @@ pub fn restore_document(cluster: &Cluster) -> Option<RestoreStatus> {
             discarded: it.discarded,
             count_is_partial: it.is_count_partial,
         }),
-        errors: restore.errors.clone(),
+        errors: last.errors.clone(),
     })
 }
 
@@ -137,7 +138,7 @@ fn recovery_end(fields: &Map<String, Value>) -> Result<RecoveryEnd, Response> {
         .filter_map(|key| Some((key, fields.get(key)?.as_str())));
     let (Some((key, text)), None) = (given.next(), given.next()) else {
         return Err(bad(
-            "exactly one of to_time, to_name and to_lsn is required",
+            "exactly one of to_time, to_name, to_lsn and to_latest is required",
         ));
     };
     let text = text.unwrap_or_default();
@@ -147,6 +148,8 @@ fn recovery_end(fields: &Map<String, Value>) -> Result<RecoveryEnd, Response> {
             .ok_or_else(|| {
                 bad("to_time must be a timestamp with an offset, such as 2030-01-01T12:00:00Z")
             }),
+        "to_latest" if flag(fields, key)? => Ok(RecoveryEnd::Latest),
+        "to_latest" => Err(bad("to_latest must be true")),
         "to_lsn" => text
             .parse()
             .map(RecoveryEnd::Lsn)

@@ -3,16 +3,30 @@
 
 use super::{BackupKeeper, on_thread};
 use actix::prelude::*;
-use pgherd_postgres::{archive_backlog, protect_backlog};
+use pgherd_postgres::{archive_backlog, discard_kept_data, protect_backlog};
+use pgherd_types::RestorePhase;
 use std::time::Duration;
 
 const INTERVAL: Duration = Duration::from_secs(2);
 
 impl BackupKeeper {
-    /// A segment that could not be saved is archived from `pg_wal`, or reported as a gap.
+    /// A segment that could not be saved is archived from `pg_wal`, or reported as a gap. The data
+    /// that a finished restore has kept is removed here, too.
     pub(super) fn protect_backlog(&mut self, ctx: &mut Context<Self>) {
         let server = self.server.clone();
-        let work = on_thread(move |_| protect_backlog(&server));
+        let cluster = self.status.load().cluster.clone();
+        let is_finished = cluster.is_some_and(|(it, _)| {
+            it.restore()
+                .is_some_and(|it| it.phase == RestorePhase::Done)
+        });
+        let work = on_thread(move |_| {
+            let protected = protect_backlog(&server);
+            if is_finished {
+                discard_kept_data(&server)
+            } else {
+                protected
+            }
+        });
         ctx.spawn(work.into_actor(self).map(|_, _, ctx| {
             ctx.run_later(INTERVAL, Self::protect_backlog);
         }));

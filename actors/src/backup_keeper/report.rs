@@ -62,6 +62,7 @@ impl BackupKeeper {
                 .and_then(|it| Some(it.usable.as_ref().and(it.ranges.last())?.0)),
             running: self.attempts.running(),
             problems: self.problems(),
+            ..BackupReport::default()
         };
         if report == self.published {
             return;

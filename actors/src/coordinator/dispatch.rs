@@ -321,7 +321,7 @@ impl Coordinator {
     }
 
     /// Every access to the repository has its own time limit.
-    fn check_restore(&self, id: u64, target: pgherd_types::RestoreTarget, ctx: &mut Context<Self>) {
+    fn check_restore(&self, id: u64, target: pgherd_types::RestoreQuery, ctx: &mut Context<Self>) {
         let request = crate::mailbox::request(&self.links.operator, move |responder| {
             OperatorCommand::CheckRestore(target, responder)
         });

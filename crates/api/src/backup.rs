@@ -88,6 +88,7 @@ pub enum AttemptState {
     Failed,
 }
 
+/// After a correction that was only checked or aborted, `check`, `findings` and `errors` describe it.
 #[derive(Clone, PartialEq, Debug, Serialize, ToSchema)]
 pub struct RestoreStatus {
     pub id: u64,

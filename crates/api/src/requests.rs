@@ -77,6 +77,8 @@ document! {
         /// The name of a restore point.
         to_name?: Option<String>,
         to_lsn?: Option<String>,
+        /// Recover all WAL.
+        to_latest?: Option<bool>,
         /// The default is the timeline that was current at the target.
         timeline?: Option<u64>,
         /// Only run the check.

@@ -7,7 +7,7 @@
 //! - `request` validates an operator's request, and returns the new value of the key.
 //! - `member_steps` are the steps on one member that the operations share.
 //! - `restore_request`, `restore_phases` and `restore_member` do the same for a restore as the
-//!   files of an upgrade.
+//!   files of an upgrade. `restore_without_primary` has the first phase of such a restore.
 //! - `rolling_restart` contains both sides of a rolling restart.
 //! - `upgrade_phases` advances a major upgrade, `upgrade_checks` finds its obstacles, and
 //!   `upgrade_keep` selects the standby that stays on the old version.
@@ -19,6 +19,7 @@ pub mod request;
 pub(crate) mod restore_member;
 mod restore_phases;
 mod restore_request;
+mod restore_without_primary;
 pub(crate) mod rolling_restart;
 mod upgrade_checks;
 mod upgrade_keep;
@@ -37,7 +38,7 @@ use crate::verdict::Verdict;
 use crate::{LeaderLock, View};
 use core::time::Duration;
 use pgherd_types::{
-    DcsWrite, Instant, MemberProgress, Plan, RestorePhase, RestoreTarget, UpgradePhase, UpgradeTask,
+    DcsWrite, Instant, MemberProgress, Plan, RestorePhase, RestoreQuery, UpgradePhase, UpgradeTask,
 };
 
 /// How often timeouts are checked while an operation is in progress.
@@ -48,7 +49,7 @@ pub(crate) const CHECK_INTERVAL: Duration = Duration::from_millis(250);
 pub(crate) struct Due {
     pub write: Option<DcsWrite>,
     pub task: Option<UpgradeTask>,
-    pub restore_check: Option<(u64, RestoreTarget)>,
+    pub restore_check: Option<(u64, RestoreQuery)>,
     /// Other members are waiting for the next observation of PostgreSQL.
     pub observe: bool,
     pub next: Option<Instant>,

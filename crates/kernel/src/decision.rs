@@ -75,7 +75,7 @@ pub struct Upkeep {
     /// Work for a major upgrade that runs beside PostgreSQL.
     pub upgrade_task: Option<UpgradeTask>,
     /// The ID of a restore, and the target to look up in the repository.
-    pub restore_check: Option<(u64, pgherd_types::RestoreTarget)>,
+    pub restore_check: Option<(u64, pgherd_types::RestoreQuery)>,
     /// The results of operator requests that have completed.
     pub responses: Vec<(RequestId, NodeRequestResult)>,
 }

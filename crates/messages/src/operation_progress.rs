@@ -80,7 +80,9 @@ pub fn upgrade_errors<'c>(cluster: &'c Cluster, member: &MemberName) -> &'c [Str
 pub fn is_planned_stop(cluster: &Cluster, member: &MemberName) -> bool {
     use ServerPhase::{Crashed, StartFailed, StopFailed};
     if let Some(restore) = active_restore(cluster) {
-        return restore.phase.pauses_writes() || kept_standby(cluster) == Some(member);
+        return restore.phase.pauses_writes()
+            || (restore.keeps_all && !restore.check_only && restore.leader != *member)
+            || kept_standby(cluster) == Some(member);
     }
     let Some(upgrade) = active_upgrade(cluster).filter(|it| it.phase != UpgradePhase::Checking)
     else {
@@ -102,7 +104,9 @@ pub fn is_planned_stop(cluster: &Cluster, member: &MemberName) -> bool {
 
 /// The standby that is stopped with the previous data, or is about to be.
 pub fn kept_standby(cluster: &Cluster) -> Option<&MemberName> {
-    if let Some(restore) = active_restore(cluster).filter(|it| it.phase != RestorePhase::Checking) {
+    if let Some(restore) = active_restore(cluster)
+        .filter(|it| it.phase != RestorePhase::Checking || it.corrected.is_some())
+    {
         return restore.kept.as_ref();
     }
     let upgrade = active_upgrade(cluster).filter(|it| it.phase != UpgradePhase::Checking)?;
@@ -144,6 +148,9 @@ pub fn describe(cluster: &Cluster) -> Option<String> {
                 (RestorePhase::Unconfirmed, Some(kept)) => format!(
                     "; {kept} keeps the previous data until pgherd restore --finish or --revert"
                 ),
+                (RestorePhase::Unconfirmed, None) if !restore.is_revertible() => {
+                    "; run pgherd restore --finish, or restore to another target".to_owned()
+                }
                 (RestorePhase::Unconfirmed, None) => {
                     "; run pgherd restore --finish or --revert".to_owned()
                 }

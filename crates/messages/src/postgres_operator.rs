@@ -57,7 +57,7 @@ pub enum OperatorCommand {
     PrepareStop(Responder<()>),
     /// Runs beside any operation.
     CheckRestore(
-        pgherd_types::RestoreTarget,
+        pgherd_types::RestoreQuery,
         Responder<Result<pgherd_types::RestoreFindings, String>>,
     ),
     /// Runs beside any operation. The response follows `UpgradeRecorded`.

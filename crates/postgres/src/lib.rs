@@ -31,7 +31,7 @@ mod upgrade;
 
 pub use backup::archiver::{ArchiverTrouble, archiver_trouble};
 pub use backup::backlog::{archive as archive_backlog, protect as protect_backlog};
-pub use backup::check::check as check_restore;
+pub use backup::check::{check as check_restore, switch_wal};
 pub use backup::copy::{CopyRequest, RecoveredCopy};
 pub use backup::expire::{Expiry, expire as expire_backups};
 pub use backup::in_place::run_step as run_restore_step;
@@ -51,6 +51,7 @@ pub use config_files::reload::{apply_dynamic, reload_config};
 pub use config_files::sync_names::apply as apply_sync;
 pub use config_files::write_check::unwritable_reason;
 pub use data_dir::contents::observe_data_directory;
+pub use data_dir::in_place::kept::discard as discard_kept_data;
 pub use data_dir::segment_check::run_if_requested as check_restored_segment;
 pub use data_dir::tool::words as command_words;
 pub use data_dir::wal_end::{wal_end, wal_end_on_disk};

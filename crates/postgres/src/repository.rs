@@ -24,8 +24,8 @@ use crate::server::control_data::major_version;
 use crate::server::files;
 use crate::server::session::own_address;
 use crate::server::session_defaults;
-use crate::server::state_dir::{make_parents, write_private};
-use crate::settings::backup::{PROGRAM, RepositoryOptions};
+use crate::server::state_dir::{make_parents, set_owner, write_private};
+use crate::settings::backup::{PROGRAM, RepositoryOptions, UNARCHIVED};
 use crate::settings::options::PostgresOptions;
 use output::Output;
 use rustix::fs::{MemfdFlags, memfd_create};
@@ -249,8 +249,12 @@ impl<'a> Repository<'a> {
             .map(drop)
     }
 
-    /// Downloads an archived file. pgBackRest selects the archive by the control file in `data_dir`.
+    /// Copies a saved or an archived file. pgBackRest selects the archive by the control file in
+    /// `data_dir`.
     pub fn fetch(&self, name: &str, to: &Path, data_dir: &Path) -> Outcome<()> {
+        if std::fs::copy(self.work.join(UNARCHIVED).join(name), to).is_ok() {
+            return set_owner(to, self.postgres.run_as);
+        }
         let mut command = self.command("archive-get");
         command
             .args([&path_argument(data_dir), "--no-archive-async", name])

@@ -269,7 +269,7 @@ impl World {
     fn execute(&mut self, n: usize, command: Command) {
         let (now, inc) = (self.now, self.nodes[n].inc);
         match command {
-            Command::CheckRestore { id, .. } => self.check_restore(n, id),
+            Command::CheckRestore { id, target } => self.check_restore(n, id, &target),
             Command::RunUpgradeTask(task) => self.begin_upgrade_task(n, task),
             Command::RenewLease { prove_leader } => self.call(n, Kind::Renew(prove_leader)),
             Command::MoveLease { prove_leader, ttl } => {

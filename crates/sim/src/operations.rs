@@ -13,7 +13,7 @@ use crate::checkers::operations::Epoch;
 use crate::faults::{FaultTarget, PlannedFault};
 use crate::world::{Ev, World};
 use pgherd_kernel::plan_operation;
-use pgherd_types::{Keep, MemberName, OperationRequest, Plan, Upgrade};
+use pgherd_types::{Cluster, Keep, MemberName, OperationRequest, Plan, Upgrade};
 use workload::{ANY_STANDBY, Moment, Trigger, Victim};
 
 /// The progress of the workload. Times are simulation time.
@@ -32,6 +32,7 @@ pub struct OperationRun {
     ending_due_at: Option<u64>,
     /// That request was accepted.
     pub was_ended: bool,
+    was_corrected: bool,
     /// The number of triggers that have fired.
     fired: usize,
     /// When the last of their faults ends.
@@ -61,10 +62,23 @@ impl World {
             && !run.was_ended
             && run.ending_due_at.is_some_and(|at| at <= self.now)
         {
-            self.operation.was_ended = self.request_operation(&ending.request.clone());
+            if workload.corrects && !run.was_corrected {
+                self.correct_restore(&workload.request.clone());
+            } else {
+                self.operation.was_ended = self.request_operation(&ending.request.clone());
+            }
         }
         if self.setup.random_failures && self.setup.seed % 2 == 1 {
             self.replace_ended_upgrade();
+        }
+    }
+
+    /// The ending is due again once the restore is unconfirmed for the second time.
+    fn correct_restore(&mut self, request: &OperationRequest) {
+        self.operation.was_corrected = true;
+        if self.request_operation(request) {
+            self.trace.count("happened:restore corrected");
+            self.operation.ending_due_at = None;
         }
     }
 
@@ -125,8 +139,17 @@ impl World {
 
     /// Returns whether the request was accepted.
     fn request_operation(&mut self, request: &OperationRequest) -> bool {
-        let (cluster, wall) = (&self.etcd.cluster, self.clocks(0).wall);
-        let planned = plan_operation(cluster, &self.setup.settings, request, wall);
+        let (mut cluster, wall) = (Cluster::clone(&self.etcd.cluster), self.clocks(0).wall);
+        if cluster.operation.is_none()
+            && self
+                .setup
+                .operation
+                .as_ref()
+                .is_some_and(|it| it.without_primary)
+        {
+            cluster.leader = None;
+        }
+        let planned = plan_operation(&cluster, &self.setup.settings, request, wall);
         let Some(operation) = planned.ok().filter(|_| self.etcd.frozen_until <= self.now) else {
             return false;
         };

@@ -38,6 +38,8 @@ pub struct BackupReport {
     pub running: Option<BackupKind>,
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub problems: Vec<BackupProblem>,
+    /// The agent knows restores without a primary, to the end of the WAL, and corrections.
+    pub knows_all_restores: bool,
 }
 
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]

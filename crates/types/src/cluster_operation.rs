@@ -142,6 +142,9 @@ pub struct MemberProgress {
     /// in other phases, and from a release that does not report it.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub is_ready: Option<bool>,
+    /// Restore without a primary: how far this member can recover.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub wal_end: Option<(crate::Timeline, Lsn)>,
 }
 
 /// What a member has completed, in order.

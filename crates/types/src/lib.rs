@@ -84,8 +84,8 @@ pub use postgres::{
 };
 pub use progress::{CopyKind, CopyProgress};
 pub use restore::{
-    Bound, RecoveryEnd, Restore, RestoreFindings, RestorePhase, RestorePoint, RestoreStep,
-    RestoreTarget, RestoredTimeline,
+    Bound, RecoveryEnd, Restore, RestoreFindings, RestorePhase, RestorePoint, RestoreQuery,
+    RestoreStep, RestoreTarget, RestoredTimeline,
 };
 pub use revision::{ChangeIndex, Revision};
 pub use settings::{RewindPolicy, Settings};

@@ -70,7 +70,7 @@ pub struct RestoreTarget {
 #[derive(Clone, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum RecoveryEnd {
-    /// The last commit in the archive.
+    /// The end of the WAL.
     #[default]
     Latest,
     /// The last commit up to this time, in microseconds since the Unix epoch.
@@ -107,6 +107,15 @@ pub enum Bound {
     ArchiveEnd,
 }
 
+/// What a member must look up in the repository.
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub struct RestoreQuery {
+    pub target: RestoreTarget,
+    /// As in [`Restore`].
+    pub without_primary: bool,
+    pub keeps_all: bool,
+}
+
 /// The result of the check.
 #[derive(Clone, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
 #[serde(default)]
@@ -124,6 +133,12 @@ pub struct RestoreFindings {
     pub highest_timeline: Timeline,
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub warnings: Vec<String>,
+    /// Without a primary: the end of the WAL in the archive and on this member.
+    #[serde(skip)]
+    pub wal_end: Option<ShutdownCheckpoint>,
+    /// Without a primary: why this member cannot reach the target. One with more WAL may.
+    #[serde(skip)]
+    pub obstacle: Option<String>,
 }
 
 #[derive(Clone, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
@@ -138,14 +153,32 @@ pub struct Restore {
     pub kept: Option<MemberName>,
     /// Set once the check has passed.
     pub findings: Option<RestoreFindings>,
-    /// Set once the primary has stopped.
+    /// Set once the primary has stopped. Without a primary, it is the end of the WAL.
     pub shutdown: Option<ShutdownCheckpoint>,
-    /// The timeline that the work creates. In a revert it is `None` until the lock is acquired.
+    /// The timeline that the work creates. It is `None` until the lock is acquired.
     pub timeline: Option<Timeline>,
     /// The highest timeline that earlier work of this operation may have created.
     pub abandoned_timeline: Option<Timeline>,
     /// The obstacles, or why the restore was aborted or is reverted automatically.
     pub errors: Vec<String>,
+    /// No primary was running at the request. The member with the most WAL does the work.
+    pub without_primary: bool,
+    /// Every member keeps its data until the restore is finished, because none is known to work.
+    pub keeps_all: bool,
+    /// The restore that this one corrects. It applies again if this one ends before `restoring`.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub corrected: Option<Box<Self>>,
+    /// A correction that was only checked, or aborted.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub ended_correction: Option<Box<Self>>,
+}
+
+impl Restore {
+    /// False if no working data has preceded the restore.
+    pub fn is_revertible(&self) -> bool {
+        self.kept.is_some()
+            || (self.findings.as_ref()).is_some_and(|it| it.current_backup.is_some())
+    }
 }
 
 /// The timeline that the last restore or its revert has created. It is higher than every earlier
@@ -159,12 +192,19 @@ pub struct RestoredTimeline {
 /// Work that needs PostgreSQL to be stopped, and leaves it stopped.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub enum RestoreStep {
-    /// Archive the WAL that the primary has not archived before its shutdown.
+    /// Save the WAL that the primary has not archived before its shutdown.
     ArchiveTail,
     /// Overwrite the data directory with a backup, recover it, and create this timeline.
     Recover {
         point: RestorePoint,
         timeline: Timeline,
+    },
+    /// Like `Recover`, without a primary. The unarchived WAL is saved first, and with `keeps_data`
+    /// the data directory is moved aside.
+    Replace {
+        point: RestorePoint,
+        timeline: Timeline,
+        keeps_data: bool,
     },
     /// Continue the kept data on this timeline.
     Resume { timeline: Timeline },

@@ -21,6 +21,9 @@ pub struct TargetArguments {
     /// Recover the WAL records that begin before this position.
     #[arg(long, group = "target", value_name = "LSN", value_parser = |text: &str| text.parse::<Lsn>().map_err(|_| "must be a WAL position, such as 0/3000148"))]
     to_lsn: Option<Lsn>,
+    /// Recover all WAL, for example after the data files were damaged.
+    #[arg(long, group = "target")]
+    pub to_latest: bool,
     /// Follow the history of this timeline [default: the one that was current at the target].
     #[arg(long, requires = "target", value_name = "NUMBER", value_parser = clap::value_parser!(u32).range(1..))]
     timeline: Option<u32>,
@@ -101,7 +104,7 @@ fn with_abbreviation(time: DateTime, name: &str, local: &TimeZone) -> Result<Zon
 
 impl TargetArguments {
     pub fn is_given(&self) -> bool {
-        self.target().end != RecoveryEnd::Latest
+        self.to_latest || self.target().end != RecoveryEnd::Latest
     }
 
     pub fn target(&self) -> RestoreTarget {

@@ -1,7 +1,7 @@
 //! Validates an operator's request against the cluster, and plans the operation.
 
 use super::upgrade_state::lineage;
-use super::{restore_request, upgrade_keep};
+use super::{restore_phases, restore_request, upgrade_keep};
 use alloc::borrow::ToOwned;
 use alloc::string::String;
 use alloc::vec::Vec;
@@ -63,15 +63,21 @@ pub fn plan(
             keep,
             check_only,
         } => {
-            let (leader, wanted) = (leader_for_new(cluster)?, (target, keep, *check_only));
-            Plan::Restore(restore_request::begin(cluster, settings, leader, wanted)?)
+            if active.is_none_or(|it| it.restore().is_none()) {
+                require_idle(cluster)?;
+            }
+            Plan::Restore(restore_request::begin(
+                cluster,
+                settings,
+                (target, keep, *check_only),
+            )?)
         }
         OperationRequest::EndRestore(ending) => {
             let found = active.and_then(|it| Some((it, it.restore()?)));
             let (operation, restore) = found.ok_or("no restore is in progress")?;
             let ended = restore_request::end(cluster, operation.id, restore, *ending)?;
             refuse_paused_revert(settings, ended.phase == RestorePhase::Reverting)?;
-            return Ok(operation.continued(Plan::Restore(ended)));
+            return Ok(operation.continued(Plan::Restore(restore_phases::settled(ended))));
         }
         OperationRequest::AbortRestart => {
             let found = active.and_then(|it| Some((it, it.restart()?)));
@@ -116,6 +122,13 @@ fn refuse_paused_revert(settings: &Settings, is_revert: bool) -> Result<(), Stri
 
 /// The leader, if a new operation can begin.
 fn leader_for_new(cluster: &Cluster) -> Result<&Member, String> {
+    require_idle(cluster)?;
+    cluster
+        .leader_member()
+        .ok_or_else(|| "the cluster has no leader".to_owned())
+}
+
+fn require_idle(cluster: &Cluster) -> Result<(), String> {
     if let Some(active) = cluster.operation.as_ref().filter(|it| it.is_active()) {
         let hint = match active.upgrade().map(|it| it.phase) {
             Some(UpgradePhase::Unconfirmed) => "confirm or revert it",
@@ -133,9 +146,7 @@ fn leader_for_new(cluster: &Cluster) -> Result<&Member, String> {
             member.name
         ));
     }
-    cluster
-        .leader_member()
-        .ok_or_else(|| "the cluster has no leader".to_owned())
+    Ok(())
 }
 
 fn standbys<'c>(

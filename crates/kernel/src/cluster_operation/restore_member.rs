@@ -2,7 +2,8 @@
 //! no other rule starts PostgreSQL or runs for leader.
 
 use super::member_steps::{abandon_data, acquire_when_free, step_down, stop, stop_at};
-use super::restore_phases::{abort, abort_cause, ended, has_archived, result};
+use super::restore_phases::{abort, abort_cause, ended, has_archived, result, up_to};
+use super::restore_without_primary::{self as without_primary, is_in_first_phase, stops_all};
 use super::upgrade_state::{has_missed, stopped_at};
 use crate::poolers::pause::{Pausing, pause_first};
 use crate::state::update::ViewUpdate;
@@ -12,8 +13,8 @@ use crate::{Reason, View};
 use alloc::borrow::ToOwned;
 use alloc::vec::Vec;
 use pgherd_types::{
-    Bound, Cluster, ClusterOperation, Instant, MemberProgress, Operation, Restore, RestorePhase,
-    RestorePoint, RestoreStep, Stage,
+    Cluster, ClusterOperation, DataDirectory, Instant, MemberProgress, Operation, Restore,
+    RestorePhase, RestoreStep, ShutdownCheckpoint, Stage,
 };
 
 const fn reason(step: &'static str) -> Reason {
@@ -31,6 +32,10 @@ pub(super) fn verdict(view: &View, now: Instant) -> Option<Verdict> {
     let verdict = operation.restore().and_then(|restore| {
         let is_worker = restore.leader == view.me.name;
         match restore.phase {
+            _ if stops_all(restore) => Some(
+                step_down(view, reason, now)
+                    .unwrap_or_else(|| wait("looking for the member with the most WAL")),
+            ),
             RestorePhase::Stopping if is_worker => {
                 stop_primary(view, cluster, operation, restore, now)
             }
@@ -48,15 +53,21 @@ pub(super) fn verdict(view: &View, now: Instant) -> Option<Verdict> {
                 let step = step.or_else(|| step_down(view, reason, now));
                 Some(step.unwrap_or_else(|| wait("waiting for the commit")))
             }
-            RestorePhase::Unconfirmed if is_kept(view, restore) && view.precedes_restore() => Some(
+            _ if keeps_previous_data(view, restore) => Some(
                 step_down(view, reason, now).unwrap_or(Verdict::hold(Reason::KeepsPreviousData)),
             ),
             _ => None,
         }
     });
     verdict.or_else(|| {
+        // A data directory that becomes unusable later is not the restore's to replace.
+        let was_damaged = operation.restore().is_some_and(|it| {
+            matches!(it.phase, RestorePhase::Unconfirmed | RestorePhase::Done)
+                && view.cluster_operation.has_witnessed(operation.id)
+                && is_damaged(view, it)
+        });
         // A clone from an older backup is still replaying towards the restored timeline.
-        let is_outdated = view.precedes_restore() && !view.restored.has_cloned();
+        let is_outdated = (view.precedes_restore() || was_damaged) && !view.restored.has_cloned();
         is_outdated.then(|| abandon_data(view, ViewUpdate::ReinitializationFromLeader, reason, now))
     })
 }
@@ -65,13 +76,36 @@ fn is_kept(view: &View, restore: &Restore) -> bool {
     restore.kept.as_ref() == Some(&view.me.name)
 }
 
+fn is_damaged(view: &View, restore: &Restore) -> bool {
+    let data = view.postgres.get().map(|it| &it.data);
+    matches!(data, Some(DataDirectory::Unusable(_))) && restore.leader != view.me.name
+}
+
+/// Whether this member stays stopped beside the restored primary.
+fn keeps_previous_data(view: &View, restore: &Restore) -> bool {
+    let has_previous = match restore.keeps_all {
+        true => {
+            (view.precedes_restore() || is_damaged(view, restore)) && !view.restored.has_cloned()
+        }
+        false => is_kept(view, restore) && view.precedes_restore(),
+    };
+    has_previous && (restore.phase == RestorePhase::Unconfirmed || restore.corrected.is_some())
+}
+
+/// The checkpoint at which this member must be stopped for a revert.
+fn kept_at(view: &View, restore: &Restore) -> Option<ShutdownCheckpoint> {
+    let original = restore.corrected.as_deref().unwrap_or(restore);
+    original.shutdown.filter(|_| has_to_keep(view, restore))
+}
+
 /// Without a kept standby, every standby has the previous data until the commit, so that a failed
 /// recovery does not depend on the repository.
 fn has_to_keep(view: &View, restore: &Restore) -> bool {
     let is_uncommitted = matches!(
         restore.phase,
         RestorePhase::Keeping | RestorePhase::Restoring
-    );
+    ) && restore.abandoned_timeline.is_none()
+        && !restore.without_primary;
     is_kept(view, restore)
         || (restore.kept.is_none() && is_uncommitted && restore.leader != view.me.name)
 }
@@ -130,14 +164,14 @@ fn archive_tail(
         run(
             view,
             RestoreStep::ArchiveTail,
-            "archiving the last WAL",
+            "saving the unarchived WAL",
             now,
         )
     }
 }
 
 fn keep(view: &View, restore: &Restore, now: Instant) -> Option<Verdict> {
-    let shutdown = restore.shutdown.filter(|_| has_to_keep(view, restore));
+    let shutdown = kept_at(view, restore);
     let shutdown = shutdown.filter(|it| view.system_id() == Some(it.system_id));
     stop_at(view, shutdown?, reason, now)
 }
@@ -162,29 +196,36 @@ fn step(view: &View, restore: &Restore) -> Option<RestoreStep> {
     let (timeline, findings) = (restore.timeline?, restore.findings.as_ref()?);
     let point = match restore.phase {
         _ if restore.leader != view.me.name => return None,
+        RestorePhase::Restoring if restore.without_primary => {
+            return Some(RestoreStep::Replace {
+                point: findings.point.clone(),
+                timeline,
+                keeps_data: restore.keeps_all,
+            });
+        }
         RestorePhase::Restoring => findings.point.clone(),
         RestorePhase::Reverting if is_kept(view, restore) => {
             return Some(RestoreStep::Resume { timeline });
         }
-        RestorePhase::Reverting => RestorePoint {
-            backup: findings.current_backup.clone()?,
-            timeline: restore.shutdown?.timeline,
-            lsn: restore.shutdown?.lsn,
-            bound: Bound::ArchiveEnd,
-            substitute: None,
-        },
+        RestorePhase::Reverting => up_to(restore.shutdown?, findings.current_backup.clone()?),
         _ => return None,
     };
     Some(RestoreStep::Recover { point, timeline })
 }
 
-/// Whether the running step has become pointless.
-pub(crate) fn is_obsolete(view: &View, running: &RestoreStep) -> bool {
+/// Whether the running operation has become pointless. A damaged server may never finish starting.
+pub(crate) fn is_obsolete(view: &View, running: &Operation) -> bool {
     let restore = view.cluster.get().and_then(|it| it.restore());
-    restore.is_none_or(|it| match running {
-        RestoreStep::ArchiveTail => it.phase != RestorePhase::Keeping,
-        _ => step(view, it).as_ref() != Some(running),
-    })
+    match running {
+        Operation::PointInTime(RestoreStep::ArchiveTail) => {
+            restore.is_none_or(|it| it.phase != RestorePhase::Keeping)
+        }
+        Operation::PointInTime(running) => {
+            restore.is_none_or(|it| step(view, it).as_ref() != Some(running))
+        }
+        Operation::StartPrimary | Operation::StartReplica { .. } => restore.is_some_and(stops_all),
+        _ => false,
+    }
 }
 
 /// A standby reports `Stopped` for as long as it has exactly the previous data.
@@ -197,10 +238,13 @@ pub(super) fn progress(
     if restore.phase.has_ended() {
         return None;
     }
+    if is_in_first_phase(restore) {
+        return Some(without_primary::progress(view, id));
+    }
     let failure = ended(view).and_then(|(_, end, _)| end.failure());
     let mut errors: Vec<_> = failure.map(ToOwned::to_owned).into_iter().collect();
     let mut stage = Stage::Waiting;
-    if let Some(shutdown) = restore.shutdown.filter(|_| has_to_keep(view, restore)) {
+    if let Some(shutdown) = kept_at(view, restore) {
         let is_idle = view.operation.is_none() && view.operator.pending().is_none();
         // The member key outlives the agent, which a revert needs.
         if is_idle && view.shutdown.is_none() && stopped_at(view) == Some(shutdown) {

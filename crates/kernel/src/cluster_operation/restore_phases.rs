@@ -3,8 +3,10 @@
 //! Until `restoring`, no data has changed, and every surprise aborts the restore. From then on only
 //! the member in `leader` may hold the lock. Its work leaves a cleanly stopped primary on a new,
 //! highest timeline, which the commit records. A revert is the same work with the previous data as
-//! its result, and ends with the same commit.
+//! its result, and ends with the same commit. A correction passes through the same phases as the
+//! first restore, but a revert still returns to the data from before that one.
 
+use super::restore_without_primary::{self as without_primary, is_in_first_phase};
 use super::upgrade_state::{report, stopped_at};
 use crate::View;
 use crate::state::cluster_operation::RestoreCheck;
@@ -14,25 +16,35 @@ use alloc::string::String;
 use alloc::{format, vec};
 use core::time::Duration;
 use pgherd_types::{
-    Cluster, ClusterOperation, DcsWrite, Instant, MemberName, Operation, OperationEnd, Plan,
-    Restore, RestorePhase, RestoreStep, RestoreTarget, RestoredTimeline, Server,
-    ShutdownCheckpoint, Stage, SyncNames, SyncWrite, SystemChange, Timeline,
+    Bound, Cluster, ClusterOperation, DcsWrite, Instant, MemberName, Operation, OperationEnd, Plan,
+    RecoveryEnd, Restore, RestorePhase, RestorePoint, RestoreQuery, RestoreStep, RestoredTimeline,
+    Server, ShutdownCheckpoint, Stage, SyncNames, SyncWrite, SystemChange, Timeline,
 };
 
 /// The limit for pausing the clients and stopping the primary, in addition to `ttl`.
 const STOPPING_TIMEOUT: Duration = Duration::from_secs(120);
-/// How long clients wait for the kept standby and for the last WAL to be archived.
+/// How long clients wait for the kept standby and for the unarchived WAL to be saved.
 const KEEPING_TIMEOUT: Duration = Duration::from_secs(60);
 /// One failure may be transient. After this many, the restore is reverted.
 const RECOVERY_FAILURES_MAX: u32 = 2;
 
 /// The target that this member must look up in the repository now.
-pub(super) fn due_check(view: &View, restore: &Restore, now: Instant) -> Option<RestoreTarget> {
-    let is_due = restore.phase == RestorePhase::Checking
-        && restore.leader == view.me.name
-        && view.leads(now)
-        && view.cluster_operation.restore_check == RestoreCheck::NotBegun;
-    is_due.then(|| restore.target.clone())
+pub(super) fn due_check(view: &View, restore: &Restore, now: Instant) -> Option<RestoreQuery> {
+    let is_due = match is_in_first_phase(restore) {
+        true => without_primary::may_check(view, restore),
+        false => {
+            restore.phase == RestorePhase::Checking
+                && restore.leader == view.me.name
+                && view.leads(now)
+        }
+    };
+    (is_due && view.cluster_operation.restore_check == RestoreCheck::NotBegun).then(|| {
+        RestoreQuery {
+            target: restore.target.clone(),
+            without_primary: restore.without_primary,
+            keeps_all: restore.keeps_all,
+        }
+    })
 }
 
 /// This member's next write. Only the leader advances the restore, but any member can abort it.
@@ -45,6 +57,12 @@ pub(super) fn advance(
 ) -> Option<DcsWrite> {
     if let Some(cause) = abort_cause(view, cluster, operation.id, restore, now) {
         return Some(abort(operation, restore, cause));
+    }
+    if is_in_first_phase(restore) {
+        return Some(write(
+            operation,
+            without_primary::advance(view, cluster, operation.id, restore)?,
+        ));
     }
     if restore.leader != view.me.name || !view.leads(now) || view.operation.is_some() {
         return None;
@@ -62,13 +80,15 @@ pub(super) fn advance(
         RestorePhase::Keeping if is_kept(cluster, operation.id, restore) && has_archived(view) => {
             Restore {
                 timeline: Some(unused_timeline(view, cluster, restore)),
-                ..next(RestorePhase::Restoring)
+                ..restoring(restore)?
             }
         }
-        RestorePhase::Reverting if restore.timeline.is_none() => Restore {
-            timeline: Some(unused_timeline(view, cluster, restore)),
-            ..restore.clone()
-        },
+        RestorePhase::Restoring | RestorePhase::Reverting if restore.timeline.is_none() => {
+            Restore {
+                timeline: Some(unused_timeline(view, cluster, restore)),
+                ..restore.clone()
+            }
+        }
         RestorePhase::Restoring | RestorePhase::Reverting => match result(view, restore) {
             Some(result) => return Some(commit(view, cluster, operation, restore, result)),
             None => after_failure(view, cluster, operation.id, restore)?,
@@ -79,7 +99,59 @@ pub(super) fn advance(
 }
 
 fn write(operation: &ClusterOperation, restore: Restore) -> DcsWrite {
-    DcsWrite::Operation(Box::new(operation.continued(Plan::Restore(restore))))
+    DcsWrite::Operation(Box::new(
+        operation.continued(Plan::Restore(settled(restore))),
+    ))
+}
+
+/// A correction that ends early yields to the corrected restore, and one that proceeds replaces it.
+pub(super) fn settled(mut restore: Restore) -> Restore {
+    let phase = restore.phase;
+    match restore.corrected.take_if(|_| !phase.can_abort()) {
+        Some(corrected) if phase.has_ended() => Restore {
+            ended_correction: Some(Box::new(restore)),
+            ..*corrected
+        },
+        _ => Restore {
+            ended_correction: None,
+            ..restore
+        },
+    }
+}
+
+/// The state with which `restoring` begins after the primary's shutdown.
+fn restoring(restore: &Restore) -> Option<Restore> {
+    let (mut findings, shutdown, target) = (
+        restore.findings.clone()?,
+        restore.shutdown?,
+        &restore.target,
+    );
+    // Clients have continued to commit since the check.
+    if target.end == RecoveryEnd::Latest && target.timeline.is_none_or(|it| it == shutdown.timeline)
+    {
+        findings.point = up_to(shutdown, findings.point.backup);
+    }
+    let original = restore.corrected.as_deref().unwrap_or(restore);
+    findings
+        .current_backup
+        .clone_from(&original.findings.as_ref()?.current_backup);
+    Some(Restore {
+        phase: RestorePhase::Restoring,
+        findings: Some(findings),
+        shutdown: original.shutdown,
+        ..restore.clone()
+    })
+}
+
+/// The recovery of all WAL of a primary that was shut down.
+pub(super) fn up_to(shutdown: ShutdownCheckpoint, backup: String) -> RestorePoint {
+    RestorePoint {
+        backup,
+        timeline: shutdown.timeline,
+        lsn: shutdown.lsn,
+        bound: Bound::ArchiveEnd,
+        substitute: None,
+    }
 }
 
 pub(super) fn abort(operation: &ClusterOperation, restore: &Restore, cause: String) -> DcsWrite {
@@ -103,6 +175,10 @@ pub(super) fn abort_cause(
     if !restore.phase.can_abort() {
         return None;
     }
+    if restore.without_primary {
+        return unsuitable(view)
+            .or_else(|| without_primary::abort_cause(view, cluster, restore, now));
+    }
     if cluster.leader.as_ref().is_none_or(|it| it.name != *leader) {
         return Some(format!("{leader} has lost the leader lock"));
     }
@@ -118,13 +194,8 @@ pub(super) fn abort_cause(
         _ => false,
     };
     let is_standby = postgres.control().is_none_or(|it| it.standby_signal);
-    if !view.me.transactions {
-        Some(format!(
-            "a restore in place needs transactions, which {} lacks; hint: use --into, or pgherd init --from-backup",
-            view.me.store
-        ))
-    } else if view.settings.pause {
-        Some("maintenance mode was turned on".to_owned())
+    if let Some(cause) = unsuitable(view) {
+        Some(cause)
     } else if view.shutdown.is_some() {
         Some(format!("the agent of {leader} was stopped"))
     } else if is_standby || (has_changed && view.operation.is_none()) {
@@ -138,6 +209,19 @@ pub(super) fn abort_cause(
     }
 }
 
+fn unsuitable(view: &View) -> Option<String> {
+    if !view.me.transactions {
+        Some(format!(
+            "a restore in place needs transactions, which {} lacks; hint: use --into, or pgherd init --from-backup",
+            view.me.store
+        ))
+    } else if view.settings.pause {
+        Some("maintenance mode was turned on".to_owned())
+    } else {
+        None
+    }
+}
+
 fn keeping_failure(
     view: &View,
     cluster: &Cluster,
@@ -146,11 +230,11 @@ fn keeping_failure(
     now: Instant,
 ) -> Option<String> {
     if let Some(cause) = ended(view).and_then(|(_, end, _)| end.failure()) {
-        return Some(format!("could not archive the last WAL: {cause}"));
+        return Some(format!("could not save the unarchived WAL: {cause}"));
     }
     let is_overdue = now >= view.cluster_operation.since() + KEEPING_TIMEOUT;
     if is_overdue && !has_archived(view) {
-        return Some("the last WAL was not archived in time".to_owned());
+        return Some("the unarchived WAL was not saved in time".to_owned());
     }
     let kept = restore.kept.as_ref()?;
     match report(cluster, id, kept).and_then(|it| it.errors.first()) {
@@ -188,7 +272,7 @@ fn after_check(view: &View, restore: &Restore) -> Option<Restore> {
         return None;
     };
     let result = result.clone().and_then(|findings| {
-        match restore.kept.is_none() && findings.current_backup.is_none() {
+        match restore.kept.is_none() && restore.corrected.is_none() && findings.current_backup.is_none() {
             true => Err("the current data would be lost, because the repository has a gap in its WAL; hint: run pgherd backup first".to_owned()),
             false => Ok(findings),
         }
@@ -231,9 +315,16 @@ fn after_failure(view: &View, cluster: &Cluster, id: u64, restore: &Restore) -> 
     let gives_up = restore.phase == RestorePhase::Restoring && failures >= RECOVERY_FAILURES_MAX;
     let cause = end.failure().filter(|_| gives_up)?;
     let restore = with_intact_standby(cluster, id, restore);
+    let next = match restore.is_revertible() {
+        true => reverting(&restore, restore.kept.as_ref().unwrap_or(&restore.leader)),
+        false => Restore {
+            phase: RestorePhase::Aborted,
+            ..restore
+        },
+    };
     Some(Restore {
         errors: vec![format!("{}: {cause}", view.me.name)],
-        ..reverting(&restore, restore.kept.as_ref().unwrap_or(&restore.leader))
+        ..next
     })
 }
 
@@ -273,10 +364,10 @@ fn commit(
         RestorePhase::Reverting => RestorePhase::Reverted,
         _ => RestorePhase::Unconfirmed,
     };
-    let next = Restore {
+    let next = settled(Restore {
         phase,
         ..restore.clone()
-    };
+    });
     let restored = Some(RestoredTimeline {
         system_id: result.system_id,
         timeline: result.timeline,

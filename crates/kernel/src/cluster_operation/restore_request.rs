@@ -3,11 +3,12 @@
 use super::restore_phases::{reverting, with_intact_standby};
 use super::upgrade_state::report;
 use alloc::borrow::ToOwned;
+use alloc::boxed::Box;
 use alloc::string::String;
 use alloc::{format, vec};
 use pgherd_types::{
-    Cluster, Keep, Member, MemberName, Restore, RestoreEnding, RestorePhase, RestoreTarget,
-    Settings, Stage, SyncMode,
+    Cluster, Keep, Member, MemberName, RecoveryEnd, Restore, RestoreEnding, RestorePhase,
+    RestoreTarget, Settings, Stage, SyncMode,
 };
 
 const WITHOUT_KEPT: &str = "with --keep none, the current data survives only in the repository";
@@ -15,7 +16,6 @@ const WITHOUT_KEPT: &str = "with --keep none, the current data survives only in 
 pub(super) fn begin(
     cluster: &Cluster,
     settings: &Settings,
-    leader: &Member,
     (target, keep, check_only): (&RestoreTarget, &Keep, bool),
 ) -> Result<Restore, String> {
     if settings.pause {
@@ -30,12 +30,87 @@ pub(super) fn begin(
             member.name
         ));
     }
-    Ok(Restore {
+    let (primary, active) = (
+        cluster.running_primary(),
+        cluster.restore().filter(|it| !it.phase.has_ended()),
+    );
+    let is_older = |member: &&Member| {
+        member
+            .doc
+            .backup
+            .as_ref()
+            .is_some_and(|it| !it.knows_all_restores)
+    };
+    if let Some(member) = cluster.members.values().find(is_older)
+        && (primary.is_none() || active.is_some() || target.end == RecoveryEnd::Latest)
+    {
+        return Err(format!(
+            "{} runs an older pgherd, which cannot take part in this restore; hint: upgrade its agent",
+            member.name
+        ));
+    }
+    let leader = primary
+        .or(cluster.members.values().next())
+        .ok_or("no member is running")?;
+    let new = Restore {
+        phase: match primary.is_none() && !check_only {
+            true => RestorePhase::Stopping,
+            false => RestorePhase::Checking,
+        },
         target: target.clone(),
         check_only,
         leader: leader.name.clone(),
-        kept: kept(cluster, settings, leader, keep)?,
+        without_primary: primary.is_none(),
         ..Restore::default()
+    };
+    match (active, primary, keep) {
+        (Some(active), ..) => correction(cluster, active, new),
+        (None, Some(_), _) => Ok(Restore {
+            kept: kept(cluster, settings, leader, keep)?,
+            ..new
+        }),
+        (None, None, Keep::Member(_)) => {
+            Err("without a primary, every member keeps its data; hint: omit --keep".to_owned())
+        }
+        (None, None, _) => Ok(Restore {
+            keeps_all: *keep == Keep::Default,
+            ..new
+        }),
+    }
+}
+
+/// A second restore corrects the target of an unconfirmed one, or takes over from a member that was
+/// lost during one that cannot be reverted. What was kept remains so.
+fn correction(cluster: &Cluster, active: &Restore, mut new: Restore) -> Result<Restore, String> {
+    let is_orphaned = !active.is_revertible() && !cluster.members.contains_key(&active.leader);
+    match (active.phase, new.without_primary) {
+        (RestorePhase::Unconfirmed, false) => {
+            // These targets would otherwise be looked up in the restored history.
+            if matches!(new.target.end, RecoveryEnd::Latest | RecoveryEnd::Lsn(_)) {
+                new.target.timeline = new.target.timeline.or(active.shutdown.map(|it| it.timeline));
+            }
+        }
+        (RestorePhase::Restoring, true) if is_orphaned => {}
+        _ => return Err("a restore is in progress, and no primary serves its data; hint: wait for it, or run pgherd restore --finish or --revert".to_owned()),
+    }
+    if let Some(kept) = active
+        .kept
+        .as_ref()
+        .filter(|it| !cluster.members.contains_key(*it))
+    {
+        return Err(format!(
+            "{kept}, which keeps the previous data, is down; hint: start it, or run pgherd restore --finish"
+        ));
+    }
+    Ok(Restore {
+        kept: active.kept.clone(),
+        keeps_all: active.keeps_all,
+        abandoned_timeline: active.timeline.max(active.abandoned_timeline),
+        corrected: Some(Box::new(Restore {
+            ended_correction: None,
+            ..active.clone()
+        })),
+        ..new
     })
 }
 
@@ -92,6 +167,7 @@ pub(super) fn end(
             ..restore.clone()
         }),
         RestoreEnding::Revert if to_intact.kept.is_some() => to_kept(cluster, id, &to_intact),
+_ if !restore.is_revertible() => Err("there is no working data to return to; hint: run pgherd restore again, with another target".to_owned()),
         RestoreEnding::Revert | RestoreEnding::RevertFromRepository => {
             from_repository(cluster, restore)
         }

@@ -1,4 +1,5 @@
 use super::request::plan;
+use crate::state::cluster_operation::RestoreCheck;
 use crate::testing::*;
 use pgherd_types::postgres::ControlState;
 use pgherd_types::*;
@@ -203,4 +204,85 @@ fn until_the_commit_a_revert_uses_a_standby_that_was_not_to_be_kept() {
     };
     assert_eq!(worker(RestorePhase::Restoring), Some("b".into()));
     assert_eq!(worker(RestorePhase::Unconfirmed), None);
+}
+
+fn changed(case: Case, change: impl FnOnce(&mut Restore)) -> Case {
+    case.with_cluster(|c| {
+        if let Some(Plan::Restore(restore)) = c.operation.as_mut().map(|it| &mut it.plan) {
+            change(restore);
+        }
+    })
+}
+
+fn without_primary(case: Case, phase: RestorePhase) -> Case {
+    changed(restoring(case, ("b", "c"), phase), |it| {
+        (it.kept, it.without_primary, it.keeps_all) = (None, true, true)
+    })
+}
+
+#[test]
+fn without_a_primary_the_member_with_the_most_wal_does_the_work() {
+    let worker =
+        |others: Option<u64>| {
+            let case = without_primary(replica().unlocked().stopped(), RestorePhase::Stopping)
+                .with_cluster(|c| {
+                    for member in c.members.values_mut() {
+                        let end = if member.name.as_str() == "a" {
+                            Some(5)
+                        } else {
+                            others
+                        };
+                        let wal_end = end.map(|it| (Timeline(1), Lsn(it)));
+                        member.doc.operation = Some(MemberProgress {
+                            id: ID,
+                            wal_end,
+                            ..MemberProgress::default()
+                        });
+                    }
+                });
+            let findings = RestoreFindings {
+                wal_end: Some(shutdown()),
+                ..RestoreFindings::default()
+            };
+            match operation_write(case.with_view(|v| {
+                v.cluster_operation.restore_check = RestoreCheck::Ended(Ok(findings))
+            }))? {
+                DcsWrite::Operation(it) => it.restore().map(|it| (it.leader.clone(), it.phase)),
+                _ => None,
+            }
+        };
+    assert_eq!(worker(Some(4)), Some(("a".into(), RestorePhase::Restoring)));
+    assert_eq!((worker(Some(6)), worker(None)), (None, None));
+}
+
+#[test]
+fn damage_after_a_finished_restore_is_left_to_the_operator() {
+    let damaged = |phase| {
+        let mut case = without_primary(replica().stopped(), phase);
+        case.postgres.data = DataDirectory::Unusable("damaged".into());
+        case
+    };
+    check(
+        damaged(RestorePhase::Unconfirmed),
+        "Hold",
+        "KeepsPreviousData",
+    );
+    check(damaged(RestorePhase::Done), "Hold", "DataUnusable");
+}
+
+#[test]
+fn an_aborted_correction_leaves_the_restore_unconfirmed() {
+    let correcting = |case| {
+        changed(
+            restoring(case, ("b", "a"), RestorePhase::Unconfirmed),
+            |it| {
+                (it.corrected, it.phase) = (Some(it.clone().into()), RestorePhase::Checking);
+            },
+        )
+    };
+    check(correcting(replica().stopped()), "Hold", "KeepsPreviousData");
+    assert_eq!(
+        reverted(correcting(replica())).unwrap().phase,
+        RestorePhase::Unconfirmed
+    );
 }

@@ -32,10 +32,14 @@ pub(super) fn check(
         Operation::PointInTime(_) if postgres.server != Server::Stopped => {
             Err(("S6", "restoring the data directory of a running server"))
         }
-        Operation::PointInTime(RestoreStep::Recover { .. }) if !is_expendable => Err((
-            "S6",
-            "overwriting a data directory that the restore must keep",
-        )),
+        Operation::PointInTime(RestoreStep::Recover { .. } | RestoreStep::Replace { .. })
+            if !is_expendable =>
+        {
+            Err((
+                "S6",
+                "overwriting a data directory that the restore must keep",
+            ))
+        }
         _ => Ok(()),
     }
 }

@@ -36,8 +36,7 @@ pub fn busy(view: &View, running: &RunningOperation, now: Instant) -> Verdict {
             Reason::Upgrading { step: "aborting" },
         );
     }
-    if matches!(&running.operation, Operation::PointInTime(step) if !running.cancelled && restore_member::is_obsolete(view, step))
-    {
+    if !running.cancelled && restore_member::is_obsolete(view, &running.operation) {
         return Verdict::act(
             Action::Cancel(running.id),
             Reason::PointInTimeRecovery { step: "cancelling" },

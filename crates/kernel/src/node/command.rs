@@ -130,10 +130,10 @@ pub enum Command {
 
     /// No other task or step of the upgrade is running.
     RunUpgradeTask(pgherd_types::UpgradeTask),
-    /// Archive the current WAL, and look up the target of the restore with this ID.
+    /// Look up the target of the restore with this ID.
     CheckRestore {
         id: u64,
-        target: pgherd_types::RestoreTarget,
+        target: pgherd_types::RestoreQuery,
     },
 
     /// An operator's request has completed.

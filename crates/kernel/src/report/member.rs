@@ -113,7 +113,14 @@ pub(crate) fn member_doc(view: &View, verdict: &Verdict, now: Instant) -> Option
         standbys: view.standby_lags.published(),
         runs_operations: true,
         operation: None,
-        backup: view.me.backup.clone(),
+        backup: view
+            .me
+            .backup
+            .clone()
+            .map(|report| pgherd_types::BackupReport {
+                knows_all_restores: true,
+                ..report
+            }),
     })
 }
 

@@ -2,14 +2,16 @@
 
 use alloc::string::String;
 use pgherd_types::{
-    ClusterOperation, Instant, Plan, RestoreFindings, RestorePhase, UpgradePhase, UpgradeTask,
+    ClusterOperation, Instant, Plan, Restore, RestoreFindings, RestorePhase, UpgradePhase,
+    UpgradeTask,
 };
 
 #[derive(Clone, Debug, Default)]
 pub struct OperationMemory {
     /// The step of the operation, and when this agent first saw it.
     position: Option<(Position, Instant)>,
-    /// The upgrade that this agent has followed from its first phase on.
+    /// The upgrade that this agent has followed from its first phase on, or the restore that it has
+    /// seen while the members still had their damaged data.
     witnessed: Option<u64>,
     /// This member's step of a rolling restart.
     pub restart: Option<OwnRestart>,
@@ -81,6 +83,13 @@ impl OperationMemory {
         }
         if let Some(Position::Upgrade(id, UpgradePhase::Checking, _)) = position {
             self.witnessed = Some(id);
+        }
+        let precedes_clones = |it: &Restore| match it.phase {
+            RestorePhase::Restoring => it.without_primary,
+            phase => phase == RestorePhase::Unconfirmed && it.keeps_all,
+        };
+        if let Some(operation) = operation.filter(|it| it.restore().is_some_and(precedes_clones)) {
+            self.witnessed = Some(operation.id);
         }
         self.restart = None;
         self.position = position.map(|position| (position, now));

@@ -1,19 +1,22 @@
-//! The check of a restore: archives the current WAL, finds the target, and counts what is discarded.
+//! The check of a restore: finds the target in the archived and the local WAL, and counts what is
+//! discarded.
 
-use super::survey::fill_gaps;
-use super::take::archive_now;
 use crate::data_dir::free_space::used_bytes;
 use crate::data_dir::outside::externals;
 use crate::operations::from_repository::require_separate_state;
 use crate::process::control::OperationControl;
 use crate::process::error::{OperationError, Outcome, Tried};
 use crate::repository::Repository;
+use crate::repository::archive::local::Tail;
 use crate::repository::records::Kind;
 use crate::repository::resolve::{Contents, Resolved};
 use crate::server::Postgres;
-use crate::server::control_data::ControlFile;
+use crate::server::control_data::{ControlFile, is_empty};
+use crate::server::session::STATEMENT_TIMEOUT;
 use crate::settings::options::PostgresOptions;
-use pgherd_types::{RestoreFindings, RestoreTarget, WallTime};
+use crate::settings::paths::{is_fixed, mounts_within};
+use crate::sql::queries;
+use pgherd_types::{RestoreFindings, RestoreQuery, ShutdownCheckpoint, Timeline, WallTime};
 use std::ops::ControlFlow::{Break, Continue};
 use std::path::Path;
 use std::time::{Duration, Instant};
@@ -22,57 +25,136 @@ use std::time::{Duration, Instant};
 const COUNT_TIMEOUT: Duration = Duration::from_secs(2);
 /// Space for the WAL of the recovery.
 const SPARE_BYTES: u64 = 256 << 20;
+/// Without archiving, the shutdown would not complete the segment with the last commits.
+const SWITCH: &str = "SELECT pg_catalog.pg_switch_wal() WHERE pg_catalog.current_setting('archive_command') NOT IN ('', '(disabled)')";
 
+/// Completes the primary's current segment. Returns a time up to which every commit is in such a one.
+pub async fn switch_wal(server: &Postgres) -> Option<WallTime> {
+    let (now, session) = (pgherd_clock::wall(), queries::open(server).await.ok()?);
+    let switched = session.rows(SWITCH, STATEMENT_TIMEOUT).await;
+    switched.ok()?.first().map(|_| now)
+}
+
+/// `complete_until` is the result of [`switch_wal`].
 pub fn check(
     server: &Postgres,
-    target: &RestoreTarget,
+    query: &RestoreQuery,
+    complete_until: Option<WallTime>,
     control: &OperationControl,
 ) -> Outcome<RestoreFindings> {
     require_separate_state(server)?;
-    let (dir, began_at) = (&server.options.data_dir, pgherd_clock::wall());
-    archive_now(server, control)?;
     let repository = Repository::of(server, control)?;
-    let mut contents = Contents::read(&repository, dir)?;
-    let file = ControlFile::read(&server.options).map_err(OperationError::Failed)?;
-    let timeline = file
-        .control_data(dir, 0)
-        .map_err(OperationError::Failed)?
-        .wal_timeline();
-    let history = contents.archive.history(timeline);
-    if fill_gaps(&contents, &history, history.last_segment().unwrap_or(0))? {
-        contents = Contents::read(&repository, dir)?;
+    if query.without_primary {
+        return without_primary(server, &repository, query);
     }
-    if let (Some(cause), None) = (contents.archive.foreign_timeline(timeline), target.timeline) {
+    if complete_until.is_none() {
+        return Err(OperationError::failed(
+            "the primary does not respond, or WAL archiving is off; hint: see pgherd status",
+        ));
+    }
+    let contents = Contents::with_local_wal(&repository, Tail::Ignored)?;
+    let file =
+        ControlFile::read(&server.options).and_then(|it| it.control_data(contents.data_dir, 0));
+    let timeline = file.map_err(OperationError::Failed)?.wal_timeline();
+    if let (Some(cause), None) = (
+        contents.archive.foreign_timeline(timeline),
+        query.target.timeline,
+    ) {
         return Err(OperationError::failed(cause));
     }
-    let resolved = contents.resolve(target, Some(began_at))?;
-    let parts = externals(&server.real_data_dir())?
-        .into_iter()
-        .filter(|it| !it.is_wal());
-    let reusable =
-        used_bytes(&server.real_data_dir()) + parts.map(|it| used_bytes(&it.place)).sum::<u64>();
-    require_space(
-        &server.options,
-        dir,
-        resolved.backup.bytes.saturating_sub(reusable),
+    let current = contents
+        .archive
+        .history(timeline)
+        .usable_backup(&contents.catalog);
+    Ok(RestoreFindings {
+        current_backup: current.map(|it| it.label.clone()),
+        ..find(server, &contents, query, (timeline, complete_until))?
+    })
+}
+
+/// Fails only if it is unknown how much WAL this member has.
+fn without_primary(
+    server: &Postgres,
+    repository: &Repository<'_>,
+    query: &RestoreQuery,
+) -> Outcome<RestoreFindings> {
+    let contents = Contents::with_local_wal(repository, Tail::Partial)?;
+    let timeline = contents.archive.latest_timeline();
+    let history = contents.archive.history(timeline);
+    let mut lsn = contents
+        .archive
+        .files
+        .begin_of(history.last_segment().unwrap_or(0));
+    contents.scan(&history, lsn, |record| {
+        lsn = record.end;
+        Continue(())
+    })?;
+    let found = find(server, &contents, query, (timeline, None));
+    Ok(RestoreFindings {
+        wal_end: Some(ShutdownCheckpoint {
+            system_id: contents.catalog.system_id,
+            timeline,
+            lsn,
+        }),
+        obstacle: found.as_ref().err().map(ToString::to_string),
+        ..found.unwrap_or_default()
+    })
+}
+
+fn find(
+    server: &Postgres,
+    contents: &Contents<'_>,
+    query: &RestoreQuery,
+    (timeline, complete_until): (Timeline, Option<WallTime>),
+) -> Outcome<RestoreFindings> {
+    let resolved = contents.resolve(&query.target, complete_until)?;
+    require_place(
+        server,
+        resolved.backup.bytes,
+        query.without_primary && query.keeps_all,
     )?;
-    let current = contents.archive.history(timeline);
     let mut findings = RestoreFindings {
         point: resolved.point.clone(),
         last_kept_at: resolved.last_kept_at,
-        current_backup: current
-            .usable_backup(&contents.catalog)
-            .map(|it| it.label.clone()),
         highest_timeline: contents.archive.highest_timeline,
         warnings: resolved
             .warning()
             .into_iter()
-            .chain(repository.take_warnings())
+            .chain(contents.repository.take_warnings())
             .collect(),
         ..RestoreFindings::default()
     };
-    count_discarded(&contents, &current, &resolved, &mut findings)?;
+    count_discarded(
+        contents,
+        &contents.archive.history(timeline),
+        &resolved,
+        &mut findings,
+    )?;
     Ok(findings)
+}
+
+/// Checks that the backup can be restored over the data directory, or beside it.
+fn require_place(server: &Postgres, bytes: u64, is_beside: bool) -> Outcome<()> {
+    let dir = server.real_data_dir();
+    let existing = dir.ancestors().find(|it| it.exists()).unwrap_or(&dir);
+    if !is_beside || is_empty(&dir).unwrap_or(false) {
+        let parts = externals(&dir)?.into_iter().filter(|it| !it.is_wal());
+        let reusable = used_bytes(&dir) + parts.map(|it| used_bytes(&it.place)).sum::<u64>();
+        return require_space(&server.options, existing, bytes.saturating_sub(reusable));
+    }
+    let movable = match is_fixed(&dir) || !mounts_within(&dir).is_empty() {
+        true => Err(OperationError::failed(format!(
+            "{} cannot be renamed, or contains a mount point",
+            dir.display()
+        ))),
+        false => require_space(&server.options, existing, bytes),
+    };
+    movable.map_err(|e| {
+        OperationError::failed(format!(
+            "{} cannot keep its data: {e}; --keep none overwrites it",
+            server.options.name
+        ))
+    })
 }
 
 fn count_discarded(

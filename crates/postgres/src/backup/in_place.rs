@@ -1,16 +1,18 @@
 //! The steps of a restore on the member that becomes the primary. Its private server archives
 //! nothing, so an attempt that is never committed leaves no trace in the repository.
 
-use crate::data_dir::staging::require_replaceable;
+use crate::data_dir::outside::{External, known_externals};
+use crate::data_dir::staging::{is_vacant, require_replaceable};
 use crate::data_dir::wal_files::WalFiles;
 use crate::data_dir::{in_place, interrupted, operation_marker, own_files, timeline_files};
 use crate::operations::from_repository::{overwrite, recovery_parameters, require_separate_state};
-use crate::operations::{bootstrap, ready_wal, restored};
+use crate::operations::{bootstrap, restored, unarchived_wal};
 use crate::process::control::OperationControl;
 use crate::process::error::{OperationError, Outcome};
 use crate::repository::Repository;
+use crate::repository::archive::local::Tail;
+use crate::repository::resolve::Contents;
 use crate::server::Postgres;
-use crate::server::archive_status;
 use crate::server::control_data::ControlFile;
 use pgherd_dynamic_config::Parameters;
 use pgherd_types::{Bound, RestorePoint, RestoreStep, Timeline};
@@ -25,35 +27,43 @@ pub async fn run_step(
 ) -> Outcome<()> {
     server.require_stopped()?;
     match step {
-        RestoreStep::ArchiveTail => archive_tail(server, control),
+        RestoreStep::ArchiveTail => save_wal(server, Tail::Ignored, control),
         RestoreStep::Recover { point, timeline } => {
-            recover(server, point, *timeline, control).await
+            unarchived_wal::save_waiting(server);
+            recover(server, (point, *timeline), false, control).await
+        }
+        RestoreStep::Replace {
+            point,
+            timeline,
+            keeps_data,
+        } => {
+            let has_data = !is_vacant(server)?;
+            if has_data {
+                save_wal(server, Tail::Partial, control)?;
+            }
+            recover(server, (point, *timeline), *keeps_data && has_data, control).await
         }
         RestoreStep::Resume { timeline } => resume(server, *timeline, control),
     }
 }
 
-fn archive_tail(server: &Postgres, control: &OperationControl) -> Outcome<()> {
-    let report = ready_wal::archive(server, |_| true, control)?;
-    match archive_status::ready(&server.options.data_dir).first() {
-        Some(file) => {
-            let cause = report
-                .failed
-                .first()
-                .map_or("archiving is off", |(_, cause)| cause);
-            Err(OperationError::failed(format!(
-                "{file} is not archived: {cause}"
-            )))
-        }
-        None => Ok(()),
-    }
+/// The recovery reads the saved files, and the agent archives them in the background.
+fn save_wal(server: &Postgres, tail: Tail, control: &OperationControl) -> Outcome<()> {
+    unarchived_wal::stop_background_archiver(server);
+    let repository = Repository::of(server, control)?;
+    let Contents { archive, .. } = Contents::with_local_wal(&repository, tail)?;
+    let mut unsaved = archive
+        .local
+        .iter()
+        .filter(|(_, file)| file.starts_with(&archive.files.dir));
+    unsaved.try_for_each(|(name, file)| unarchived_wal::save(server, file, name))
 }
 
 /// Until this has succeeded, the data directory counts as empty.
 async fn recover(
     server: &Postgres,
-    point: &RestorePoint,
-    timeline: Timeline,
+    (point, timeline): (&RestorePoint, Timeline),
+    keeps_data: bool,
     control: &OperationControl,
 ) -> Outcome<()> {
     let repository = Repository::of(server, control)?;
@@ -63,13 +73,23 @@ async fn recover(
     interrupted::begin(server, OPERATION)?;
     let recovered = async {
         own_files::save_with_logs(server)?;
-        let work = in_place::begin_restore(server)?;
-        match overwrite_and_replay(server, &repository, point, timeline).await {
+        let parts = known_externals(server, &server.real_data_dir())?;
+        let work = in_place::begin_restore(server, !keeps_data)?;
+        match overwrite_and_replay(server, &repository, (point, timeline), &parts).await {
+            Ok(()) if keeps_data => work.succeeded_keeping(server),
             Ok(()) => work.succeeded(server),
-            Err(e) => server
-                .kill_all()
-                .and_then(|()| work.failed(server))
-                .and(Err(e)),
+            Err(e) => {
+                server.kill_all()?;
+                // The member's own files may be in the new directory, which is removed.
+                if keeps_data {
+                    own_files::save_with_logs(server)?;
+                }
+                work.failed(server)?;
+                if keeps_data {
+                    own_files::restore(server)?;
+                }
+                Err(e)
+            }
         }
     };
     let recovered = recovered.await;
@@ -79,12 +99,12 @@ async fn recover(
 async fn overwrite_and_replay(
     server: &Postgres,
     repository: &Repository<'_>,
-    point: &RestorePoint,
-    timeline: Timeline,
+    (point, timeline): (&RestorePoint, Timeline),
+    parts: &[External],
 ) -> Outcome<()> {
     let (dir, control) = (&server.options.data_dir, repository.control);
     log::info!("restoring the backup {}", point.backup);
-    overwrite(server, repository, &point.backup, OPERATION)?;
+    overwrite(server, repository, &point.backup, parts, OPERATION)?;
     log::info!(
         "replaying WAL up to {} on timeline {}",
         point.lsn,

@@ -180,7 +180,7 @@ fn next_to_archive(server: &Postgres, timeline: Timeline) -> Outcome<u64> {
 
 /// A standby marks all WAL as archived, so its promotion leaves out what the former primary had not
 /// archived yet. Returns whether anything was added.
-pub(crate) fn fill_gaps(contents: &Contents<'_>, history: &History<'_>, end: u64) -> Outcome<bool> {
+fn fill_gaps(contents: &Contents<'_>, history: &History<'_>, end: u64) -> Outcome<bool> {
     let files = &contents.archive.files;
     let Some(oldest) = history
         .backups(&contents.catalog)

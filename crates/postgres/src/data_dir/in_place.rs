@@ -5,6 +5,7 @@
 //! aside, and moves them back if the method fails.
 
 mod delta;
+pub(crate) mod kept;
 
 use crate::data_dir::attempt::{Attempt, LastServer, created};
 use crate::data_dir::copy_layout::removal;
@@ -66,11 +67,11 @@ pub(crate) struct InPlace {
     pub is_own_restore: bool,
 }
 
-/// Like `begin` with `keep_data`, for a restore from the repository of the section `backup`.
-pub(crate) fn begin_restore(server: &Postgres) -> Outcome<InPlace> {
+/// Like `begin`, for a restore from the repository of the section `backup`.
+pub(crate) fn begin_restore(server: &Postgres, is_delta: bool) -> Outcome<InPlace> {
     let work = InPlace {
         is_own_restore: true,
-        ..begin(server, true, false)?
+        ..begin(server, is_delta, false)?
     };
     work.write(server).map(|()| work)
 }
@@ -168,6 +169,14 @@ impl InPlace {
 
     /// Called after the method has succeeded. Removes the previous contents.
     pub fn succeeded(&self, server: &Postgres) -> Outcome<()> {
+        self.complete(server)?;
+        for (place, replaced) in &self.replaced {
+            own_files::retire(server, replaced, place);
+        }
+        Ok(())
+    }
+
+    fn complete(&self, server: &Postgres) -> Outcome<()> {
         rewind_marker::remove(server)?;
         let external_wal = self
             .replaced
@@ -186,9 +195,6 @@ impl InPlace {
         forget(server)?;
         outside::save(&server.options);
         remove_stray_files(server);
-        for (place, replaced) in &self.replaced {
-            own_files::retire(server, replaced, place);
-        }
         Ok(())
     }
 

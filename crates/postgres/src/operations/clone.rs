@@ -210,8 +210,9 @@ async fn by_repository(
     let (repository, dir) = (Repository::of(server, control)?, &server.options.data_dir);
     let plan = ReplicaPlan::find(server, from, &repository).await?;
     own_files::save_with_logs(server)?;
-    let work = in_place::begin_restore(server)?;
-    let created = from_repository::overwrite(server, &repository, &plan.label, "clone")
+    let parts = outside::known_externals(server, &server.real_data_dir())?;
+    let work = in_place::begin_restore(server, true)?;
+    let created = from_repository::overwrite(server, &repository, &plan.label, &parts, "clone")
         .and_then(|()| plan.prepare_recovery(server, &repository))
         .and_then(|()| set_up(server, dir, Some(from)));
     match created {

@@ -46,23 +46,23 @@ const SOURCE: &str = "SELECT system_identifier || ' ' || pg_catalog.pg_size_byte
     FROM pg_catalog.pg_control_system(), pg_catalog.pg_control_checkpoint()";
 
 /// Replaces the files that differ from the backup. The member's own files must have been saved, and
-/// the directory marked as incomplete.
+/// the directory marked as incomplete. `parts` are the member's WAL directory and tablespaces.
 pub(crate) fn overwrite(
     server: &Postgres,
     repository: &Repository<'_>,
     label: &str,
+    parts: &[External],
     operation: &'static str,
 ) -> Outcome<()> {
     let dir = &server.options.data_dir;
     // The replay of `CREATE TABLESPACE` would adopt the files that are there now.
     let in_backup = repository.tablespaces(label)?;
-    let parts = known_externals(server, &server.real_data_dir())?;
-    for part in &parts {
+    for part in parts {
         if !part.is_wal() && !in_backup.iter().any(|it| it.has_link(&part.link)) {
             clear(&part.place, false)?;
         }
     }
-    let located = |it: &Tablespace| (it.oid, own_location(server, &parts, it));
+    let located = |it: &Tablespace| (it.oid, own_location(server, parts, it));
     let tablespaces: Vec<_> = in_backup.iter().map(located).collect();
     let mut arguments = repository.options.arguments(&repository.work);
     let logging = ["--log-level-console=warn", "--no-log-timestamp"];
@@ -268,12 +268,13 @@ pub(crate) fn bootstrap(
         "restoring the backup {likely} from the repository {}",
         source.repository.location
     );
-    overwrite(server, &repository, &likely, "bootstrap")?;
+    let parts = || known_externals(server, &server.real_data_dir());
+    overwrite(server, &repository, &likely, &parts()?, "bootstrap")?;
     let point = Contents::read(&repository, dir)?
         .resolve(&source.target, None)?
         .point;
     if point.backup != likely {
-        overwrite(server, &repository, &point.backup, "bootstrap")?;
+        overwrite(server, &repository, &point.backup, &parts()?, "bootstrap")?;
     }
     detach(server, dir)?;
     log::info!(

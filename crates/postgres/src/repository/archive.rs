@@ -1,5 +1,7 @@
 //! An index of the archived WAL: the timelines, their history and their segments.
 
+pub(crate) mod local;
+
 use super::Repository;
 use super::catalog::{Backup, Catalog};
 use crate::data_dir::timeline_files;
@@ -10,7 +12,7 @@ use crate::server::state_dir::write_private;
 use pgherd_types::{Lsn, Timeline, WallTime};
 use serde::Deserialize;
 use std::collections::BTreeMap;
-use std::path::Path;
+use std::path::{Path, PathBuf};
 
 /// A working archiver uploads a segment sooner than this.
 const UPLOAD_MS_MAX: i64 = 60_000;
@@ -23,6 +25,8 @@ pub(crate) struct Archive {
     pub timelines: BTreeMap<Timeline, ArchivedTimeline>,
     /// Including them.
     pub highest_timeline: Timeline,
+    /// The files that only this member has, by their names in the archive.
+    pub local: BTreeMap<String, PathBuf>,
 }
 
 #[derive(Default, Debug)]
@@ -110,6 +114,7 @@ impl Archive {
             files,
             timelines: BTreeMap::new(),
             highest_timeline: Timeline(1),
+            local: BTreeMap::new(),
         }
     }
 
@@ -128,19 +133,26 @@ impl Archive {
 
     /// pgBackRest appends a hyphen and a checksum to the name.
     fn add_segment(&mut self, name: &str, archived_at: WallTime) {
-        let Some((name, _)) = name.split_once('-').filter(|_| !name.ends_with(".tmp")) else {
-            return;
-        };
+        if let Some((name, _)) = name.split_once('-').filter(|_| !name.ends_with(".tmp")) {
+            self.insert_segment(name, archived_at);
+        }
+    }
+
+    /// Returns whether the segment is new, or replaces a partial one.
+    fn insert_segment(&mut self, name: &str, archived_at: WallTime) -> bool {
         let complete = name.strip_suffix(".partial").unwrap_or(name);
-        let (Some(timeline), Some(number)) =
-            (timeline_in(name), number_in(complete, self.files.segment))
+        let Some((timeline, number)) =
+            timeline_in(name).zip(number_in(complete, self.files.segment))
         else {
-            return;
+            return false;
         };
         self.highest_timeline = self.highest_timeline.max(timeline);
         let is_partial = complete != name;
         let segments = &mut self.timelines.entry(timeline).or_default().segments;
-        if !is_partial || !segments.contains_key(&number) {
+        let is_new = segments
+            .get(&number)
+            .is_none_or(|it| it.is_partial && !is_partial);
+        if is_new {
             segments.insert(
                 number,
                 Segment {
@@ -149,6 +161,7 @@ impl Archive {
                 },
             );
         }
+        is_new
     }
 
     /// A parallel archiver may complete segments out of order. Omits the recent ones that follow a

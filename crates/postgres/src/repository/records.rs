@@ -46,10 +46,13 @@ impl Repository<'_> {
         let (file, fetched) = (self.temporary()?, RefCell::new(Ok(())));
         let mut reader = WalReader::new(history.archive.files.segment, |number| {
             let _ = std::fs::remove_file(&file);
-            match history
-                .file(number)
-                .map(|(name, _)| self.fetch(&name, &file, data_dir))
-            {
+            let name = history.file(number).map(|(name, _)| name);
+            // A local file is copied, because it is removed once it is archived.
+            let local = name.as_ref().and_then(|it| history.archive.local.get(it));
+            if local.is_some_and(|it| std::fs::copy(it, &file).is_ok()) {
+                return file.clone();
+            }
+            match name.map(|name| self.fetch(&name, &file, data_dir)) {
                 Some(Ok(())) => return file.clone(),
                 Some(error) => *fetched.borrow_mut() = error,
                 None => {}

@@ -5,6 +5,7 @@
 //! to it. PostgreSQL itself would continue up to the next commit, and so replay the removal of files
 //! by a `DROP DATABASE`.
 
+use super::archive::local::Tail;
 use super::archive::{Archive, History};
 use super::catalog::{Backup, Catalog};
 use super::records::{Kind, Record};
@@ -13,6 +14,7 @@ use super::{Repository, time_text};
 use crate::data_dir::wal_files::WalFiles;
 use crate::process::error::{OperationError, Outcome};
 use crate::server::control_data::ControlFile;
+use crate::settings::backup::UNARCHIVED;
 use pgherd_types::{
     Bound, Lsn, RecoveryEnd, RestorePoint, RestoreTarget, SystemId, Timeline, WallTime,
 };
@@ -73,6 +75,18 @@ impl<'a> Contents<'a> {
             data_dir,
             skeleton: control.is_none().then(OnceCell::new),
         })
+    }
+
+    /// The member's own repository, with the WAL that it has not archived yet.
+    pub fn with_local_wal(repository: &'a Repository<'a>, tail: Tail) -> Outcome<Self> {
+        let mut contents = Self::read(repository, &repository.postgres.data_dir)?;
+        let saved = repository.work.join(UNARCHIVED);
+        contents.archive.add_local(
+            (&saved, contents.data_dir),
+            contents.catalog.system_id,
+            tail,
+        )?;
+        Ok(contents)
     }
 
     pub fn scan(
@@ -213,6 +227,13 @@ impl<'a> Contents<'a> {
             Some(_) => {}
             None => self.require_complete(history, backup, search.end, at, complete_until)?,
         }
+        // Prepared transactions may follow the last commit.
+        if let Some(last) = search
+            .last
+            .filter(|it| time == i64::MAX && it.start >= backup.stop_lsn)
+        {
+            return self.point(history, &last, Bound::After, search.kept.map(|(_, at)| at));
+        }
         match (search.kept, search.consistent) {
             (Some((record, at)), _) if record.start >= backup.stop_lsn => {
                 self.point(history, &record, Bound::After, Some(at))
@@ -239,7 +260,7 @@ impl<'a> Contents<'a> {
             ..Search::default()
         };
         self.scan(history, from, |record| {
-            search.end = record.end;
+            (search.end, search.last) = (record.end, Some(record.clone()));
             if record.start >= backup.stop_lsn && search.consistent.is_none() {
                 search.consistent = Some(record.clone());
             }
@@ -423,6 +444,7 @@ struct Search {
     later: Option<Lsn>,
     /// The first record after the end of the backup.
     consistent: Option<Record>,
+    last: Option<Record>,
     end: Lsn,
 }
 

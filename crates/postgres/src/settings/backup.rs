@@ -254,8 +254,14 @@ impl RepositoryOptions {
 
     /// For a recovery that has no other source of WAL.
     pub(crate) fn restore_command(&self, work: &Path, data_dir: &Path) -> String {
+        let saved = work
+            .join(UNARCHIVED)
+            .display()
+            .to_string()
+            .replace('%', "%%");
         format!(
-            "{} archive-get %f \"%p\"",
+            "cp {}/%f \"%p\" 2>/dev/null || {} --no-archive-async archive-get %f \"%p\"",
+            shlex::try_quote(&saved).unwrap_or_default(),
             self.shell_command(work, data_dir)
         )
     }
@@ -280,9 +286,9 @@ impl PostgresOptions {
 
     /// For a standby. PostgreSQL would shut down at an exit code above 125.
     pub(crate) fn own_restore_command(&self) -> Option<String> {
-        let command = (self.backup.as_ref()?).restore_command(&self.backup_dir(), &self.data_dir);
+        let command = (self.backup.as_ref()?).shell_command(&self.backup_dir(), &self.data_dir);
         Some(format!(
-            "timeout -k 5 {RESTORE_TIMEOUT_S} {command} || exit 1"
+            "timeout -k 5 {RESTORE_TIMEOUT_S} {command} archive-get %f \"%p\" || exit 1"
         ))
     }
 }

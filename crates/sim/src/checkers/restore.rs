@@ -3,21 +3,26 @@
 
 use crate::operations::workload::Moment;
 use crate::world::World;
-use pgherd_types::{OperationRequest, RestoreEnding, RestorePhase};
+use pgherd_types::{OperationRequest, RecoveryEnd, RestoreEnding, RestorePhase};
 use std::mem::take;
 
 impl World {
-    /// Notes that node `n` has committed the restore or its revert. T3: a revert returns every
-    /// commit from before the restore, in every mode.
+    /// Notes that node `n` has committed the restore or its revert. T3: a revert, and a restore to the
+    /// end of the WAL, return every commit from before the restore, in every mode.
     pub fn restore_committed(&mut self, n: usize) {
         let left = take(&mut self.ledger);
         self.ledger.commits = left.commits;
         let previous = self.operation.restore.previous.take().unwrap_or(left);
         let (data, cluster) = (self.nodes[n].pg.data.as_ref(), &self.etcd.cluster);
         let timeline = cluster.restored_timeline();
-        let is_revert = (cluster.restore()).is_some_and(|it| it.phase == RestorePhase::Reverted);
-        if is_revert && data.is_none_or(|it| !previous.is_within(it)) {
-            self.fail(format!("T3: the revert on n{} loses commits", n + 1));
+        // Without a primary, a member that is down may have had the last commits.
+        let is_lossless = cluster.restore().is_some_and(|it| {
+            let is_complete = !(it.keeps_all && self.setup.random_failures);
+            it.phase == RestorePhase::Reverted
+                || (it.target.end == RecoveryEnd::Latest && is_complete)
+        });
+        if is_lossless && data.is_none_or(|it| !previous.is_within(it)) {
+            self.fail(format!("T3: the recovery on n{} loses commits", n + 1));
         }
         if timeline <= self.checks.made.keys().next_back().copied() {
             self.fail("S4: the restored timeline is not the highest".to_owned());
@@ -47,7 +52,9 @@ impl World {
         }
         let previous = run.previous.as_ref().unwrap_or(&self.ledger);
         if let Some(n) = self.kept()
-            && (is_replacing || restore.phase == RestorePhase::Unconfirmed)
+            && (is_replacing
+                || restore.corrected.is_some()
+                || restore.phase == RestorePhase::Unconfirmed)
             && (self.nodes[n].pg.data.as_ref()).is_none_or(|it| !previous.is_within(it))
         {
             self.fail(format!("T3: n{} has not kept the previous data", n + 1));

@@ -10,8 +10,9 @@ use crate::world::{Ev, World};
 use pgherd_kernel::Observation;
 use pgherd_types::postgres::ControlState;
 use pgherd_types::{
-    HistoryRow, Keep, Lsn, OperationEnd, OperationRequest, RestoreEnding, RestoreFindings,
-    RestorePhase, RestorePoint, RestoreStep, RestoreTarget, Timeline,
+    HistoryRow, Keep, Lsn, OperationEnd, OperationRequest, RecoveryEnd, RestoreEnding,
+    RestoreFindings, RestorePhase, RestorePoint, RestoreQuery, RestoreStep, RestoreTarget,
+    ShutdownCheckpoint, Timeline,
 };
 use std::sync::Arc;
 
@@ -36,7 +37,12 @@ const ENDS: [RestorePhase; 3] = [
 pub fn must_happen() -> impl Iterator<Item = String> {
     let moments = PHASES.into_iter().chain(ENDS).map(Moment::Restore);
     let moments = moments.chain([Moment::Work(Work::Recover), Moment::SystemChangeSent]);
-    let others = ["reached:Restore(Aborted)", "happened:kept data resumed"];
+    let others = [
+        "reached:Restore(Aborted)",
+        "happened:kept data resumed",
+        "happened:restore without a primary",
+        "happened:restore corrected",
+    ];
     moments
         .map(|it| format!("fault at:{it:?}"))
         .chain(others.map(str::to_owned))
@@ -76,6 +82,7 @@ impl Setup {
             ),
             _ => (RestoreEnding::Revert, &moments[4..], &ENDS[..2]),
         };
+        let without_primary = end == RestoreEnding::Finish && seed.is_multiple_of(2);
         let ending = ending(rng, OperationRequest::EndRestore(end), at);
         let mut passed = moments[..4].to_vec();
         passed.extend([
@@ -84,12 +91,35 @@ impl Setup {
             moments[4],
         ]);
         passed.extend(later.iter().copied().map(Moment::Restore));
+        if without_primary {
+            passed.retain(|it| {
+                !matches!(
+                    it,
+                    Moment::Restore(RestorePhase::Checking | RestorePhase::Keeping)
+                )
+            });
+        }
+        let corrects = seed.is_multiple_of(3) && ending.moment == moments[4];
+        if corrects {
+            passed.splice(
+                passed.len() - later.len()..passed.len() - later.len(),
+                moments,
+            );
+        }
         let request = OperationRequest::Restore {
-            target: RestoreTarget::default(),
-            keep,
+            target: RestoreTarget {
+                end: if seed.is_multiple_of(5) {
+                    RecoveryEnd::Latest
+                } else {
+                    RecoveryEnd::Time(0)
+                },
+                timeline: None,
+            },
+            keep: if without_primary { Keep::Default } else { keep },
             check_only: false,
         };
         let mut workload = Workload::new(request, Some(ending));
+        (workload.without_primary, workload.corrects) = (without_primary, corrects);
         workload.earliest_at = setup.operation.map_or(0, |it| it.earliest_at);
         if setup.random_failures {
             workload.triggers = triggers(rng, &passed, setup.settings.ttl.as_millis() as u64);
@@ -129,18 +159,27 @@ impl Data {
 }
 
 impl World {
-    /// The target is anywhere in the primary's history.
-    pub fn check_restore(&mut self, n: usize, id: u64) {
-        let result = match self.nodes[n].pg.data.clone() {
+    /// The target is anywhere in the history from before the first restore.
+    pub fn check_restore(&mut self, n: usize, id: u64, query: &RestoreQuery) {
+        let original = self.operation.restore.archived.clone();
+        let result = match original.or(self.nodes[n].pg.data.clone()) {
             Some(data) if !self.random_failure(FAILURE_PERMILLE / 4) => {
-                let lsn = Lsn(self.rng.range(FIRST_LSN, data.wal_end));
+                let lsn = Lsn(match query.target.end {
+                    RecoveryEnd::Latest => data.wal_end,
+                    _ => self.rng.range(FIRST_LSN, data.wal_end),
+                });
                 Ok(RestoreFindings {
                     point: RestorePoint {
                         timeline: data.timeline_at(lsn),
                         lsn,
                         ..RestorePoint::default()
                     },
-                    current_backup: Some(String::new()),
+                    current_backup: (!query.without_primary).then(String::new),
+                    wal_end: Some(ShutdownCheckpoint {
+                        system_id: data.system,
+                        timeline: data.timeline,
+                        lsn: Lsn(data.wal_end),
+                    }),
                     highest_timeline: data.timeline,
                     ..RestoreFindings::default()
                 })
@@ -159,7 +198,10 @@ impl World {
         }
         let took = match step {
             RestoreStep::ArchiveTail => self.rng.range(5, 500),
-            RestoreStep::Resume { .. } => self.begin_work(n, Work::Recover),
+            // An interrupted replacement moves the previous data back.
+            RestoreStep::Resume { .. } | RestoreStep::Replace { .. } => {
+                self.begin_work(n, Work::Recover)
+            }
             RestoreStep::Recover { .. } => {
                 self.nodes[n].pg.data = None;
                 self.data_changed();
@@ -175,14 +217,29 @@ impl World {
         if is_cancelled {
             return self.op_ends(n, OperationEnd::Cancelled);
         }
-        if self.random_failure(FAILURE_PERMILLE) {
+        // A failed correction without a way back needs another request, which this operator does not make.
+        let is_last_resort = matches!(step, RestoreStep::Recover { .. })
+            && self
+                .etcd
+                .cluster
+                .restore()
+                .is_some_and(|it| !it.is_revertible());
+        if !is_last_resort && self.random_failure(FAILURE_PERMILLE) {
             return self.op_ends(n, OperationEnd::Failed("injected failure".to_owned()));
         }
         let local = self.nodes[n].pg.data.clone();
         let forked = match step {
             RestoreStep::ArchiveTail => {
-                self.operation.restore.archived = local;
+                let run = &mut self.operation.restore;
+                run.archived = run.timeline.and(run.archived.take()).or(local);
                 None
+            }
+            RestoreStep::Replace {
+                point, timeline, ..
+            } => {
+                self.trace.count("happened:restore without a primary");
+                self.operation.restore.archived.clone_from(&local);
+                local.map(|it| it.forked(point.lsn, *timeline))
             }
             RestoreStep::Recover { point, timeline } => {
                 let archived = self.operation.restore.archived.as_ref();

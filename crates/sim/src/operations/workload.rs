@@ -170,6 +170,10 @@ pub struct Workload {
     pub pending: Vec<(usize, u32)>,
     pub ending: Option<Ending>,
     pub triggers: Vec<Trigger>,
+    /// The restore is planned as if no primary were running. One that does is the worst case.
+    pub without_primary: bool,
+    /// The restore is requested once more before its ending.
+    pub corrects: bool,
 }
 
 impl Setup {
@@ -221,6 +225,8 @@ impl Workload {
             pending: Vec::new(),
             ending,
             triggers: Vec::new(),
+            without_primary: false,
+            corrects: false,
         }
     }
 }

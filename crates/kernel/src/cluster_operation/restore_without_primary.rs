@@ -1,0 +1,112 @@
+//! The first phase of a restore in a cluster without a running primary.
+//!
+//! The commits that are not archived may be on any member. Every member therefore stops, looks up
+//! the target with its own WAL, and reports where that ends. The member with the most WAL then
+//! enters `restoring` as the restore's leader. A check does the same without stopping anything.
+
+use super::upgrade_state::report;
+use crate::View;
+use crate::state::cluster_operation::RestoreCheck;
+use alloc::borrow::ToOwned;
+use alloc::format;
+use alloc::string::String;
+use core::time::Duration;
+use pgherd_types::{
+    Cluster, Initialize, Instant, MemberProgress, Restore, RestorePhase, Server, Stage,
+};
+
+/// No election takes place meanwhile. The search for a restore point may read the whole archive.
+const TIMEOUT: Duration = Duration::from_secs(1800);
+
+pub(super) fn is_in_first_phase(restore: &Restore) -> bool {
+    restore.without_primary && restore.phase.can_abort()
+}
+
+pub(super) fn stops_all(restore: &Restore) -> bool {
+    is_in_first_phase(restore) && (!restore.check_only || restore.corrected.is_some())
+}
+
+/// The WAL of a stopped server is final.
+pub(super) fn may_check(view: &View, restore: &Restore) -> bool {
+    let is_stopped = view
+        .postgres
+        .get()
+        .is_some_and(|it| it.server == Server::Stopped);
+    restore.check_only || (is_stopped && view.operation.is_none())
+}
+
+pub(super) fn progress(view: &View, id: u64) -> MemberProgress {
+    let (stage, wal_end) = match &view.cluster_operation.restore_check {
+        RestoreCheck::Ended(Ok(found)) => (Stage::Checked, found.wal_end),
+        _ => (Stage::Waiting, None),
+    };
+    MemberProgress {
+        id,
+        stage,
+        wal_end: wal_end.map(|it| (it.timeline, it.lsn)),
+        ..MemberProgress::default()
+    }
+}
+
+pub(super) fn abort_cause(
+    view: &View,
+    cluster: &Cluster,
+    restore: &Restore,
+    now: Instant,
+) -> Option<String> {
+    let (name, replaced) = (
+        &view.me.name,
+        restore.corrected.as_ref().map(|it| &it.leader),
+    );
+    if let RestoreCheck::Ended(Err(cause)) = &view.cluster_operation.restore_check {
+        Some(format!("{name}: {cause}"))
+    } else if let Some(worker) = replaced.filter(|it| cluster.members.contains_key(*it)) {
+        Some(format!(
+            "{worker} has returned, and continues the previous restore"
+        ))
+    } else if !view.failsafe.is_released() && view.active_failsafe_ack(now).is_some() {
+        Some("a primary may be running in failsafe mode; hint: restore its access to the DCS, or stop it".to_owned())
+    } else {
+        (now >= view.cluster_operation.since() + TIMEOUT)
+            .then(|| "not all members have checked the target in time".to_owned())
+    }
+}
+
+/// The next state, if all members have reported and this one has the most WAL.
+pub(super) fn advance(
+    view: &View,
+    cluster: &Cluster,
+    id: u64,
+    restore: &Restore,
+) -> Option<Restore> {
+    let RestoreCheck::Ended(Ok(findings)) = &view.cluster_operation.restore_check else {
+        return None;
+    };
+    let mut best = None;
+    for member in cluster.members.values() {
+        let wal_end = report(cluster, id, &member.name)?.wal_end?;
+        best = best.max(Some((
+            wal_end,
+            member.doc.tags.allows_promotion(),
+            &member.name,
+        )));
+    }
+    if *best?.2 != view.me.name || (cluster.leader.is_some() && !restore.check_only) {
+        return None;
+    }
+    let is_foreign = cluster.initialize != Some(Initialize::Done(findings.wal_end?.system_id));
+    let foreign = is_foreign.then(|| "the backups do not belong to the system in the DCS; hint: use pgherd init --from-backup".to_owned());
+    let obstacle = foreign.or(findings.obstacle.clone());
+    Some(Restore {
+        phase: match obstacle {
+            _ if restore.check_only => RestorePhase::Checked,
+            Some(_) => RestorePhase::Aborted,
+            None => RestorePhase::Restoring,
+        },
+        leader: view.me.name.clone(),
+        findings: obstacle.is_none().then(|| findings.clone()),
+        shutdown: findings.wal_end,
+        errors: obstacle.into_iter().collect(),
+        ..restore.clone()
+    })
+}

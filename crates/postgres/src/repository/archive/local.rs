@@ -1,0 +1,86 @@
+//! Adds a member's unarchived WAL to the index, so that a restore need not wait for the archiver.
+
+use super::Archive;
+use crate::data_dir::wal_files::{system_id_in, timeline_in};
+use crate::process::error::Outcome;
+use crate::server::{archive_status, files};
+use pgherd_types::{SystemId, WallTime};
+use std::os::unix::fs::MetadataExt;
+use std::path::Path;
+
+/// What the last, incomplete segment in `pg_wal` is.
+#[derive(Copy, Clone, PartialEq, Eq)]
+pub(crate) enum Tail {
+    /// A primary has switched to it, and will continue it or has only its shutdown checkpoint there.
+    Ignored,
+    /// The end of a crashed server's WAL.
+    Partial,
+}
+
+impl Archive {
+    /// `saved` has files under their names in the archive.
+    pub fn add_local(
+        &mut self,
+        (saved, data_dir): (&Path, &Path),
+        system_id: SystemId,
+        tail: Tail,
+    ) -> Outcome<()> {
+        for entry in files::entries(saved)? {
+            self.add_file(&entry.file_name().to_string_lossy(), &entry.path())?;
+        }
+        let mut written = self.files.written()?;
+        written.retain(|(timeline, number)| {
+            system_id_in(&self.files.path(*timeline, *number))
+                .is_ok_and(|it| it == Some(system_id.0))
+        });
+        let Some((tip, last)) = written.last().copied() else {
+            return Ok(());
+        };
+        let name = format!("{:08X}.history", tip.0);
+        self.add_file(&name, &self.files.dir.join(&name))?;
+        let history = self.history(tip);
+        written.retain(|(timeline, number)| history.timeline_of(*number) == *timeline);
+        for span in history.spans {
+            let name = format!("{:08X}.history", span.timeline.0);
+            self.add_file(&name, &self.files.dir.join(&name))?;
+        }
+        for (timeline, number) in written {
+            let (name, path) = (
+                self.files.name(timeline, number),
+                self.files.path(timeline, number),
+            );
+            let has = |status| archive_status::path(data_dir, &name, status).exists();
+            // A standby also marks the incomplete end of a timeline as done.
+            if number < last || has("ready") || (tail == Tail::Ignored && has("done")) {
+                self.add_file(&name, &path)?;
+            } else if tail == Tail::Partial {
+                self.add_file(&format!("{name}.partial"), &path)?;
+            }
+        }
+        Ok(())
+    }
+
+    /// A file that the index already has is skipped.
+    fn add_file(&mut self, name: &str, path: &Path) -> Outcome<()> {
+        let Some((timeline, metadata)) = timeline_in(name).zip(files::metadata(path)?) else {
+            return Ok(());
+        };
+        let at = WallTime(metadata.mtime() * 1000);
+        let is_new = if name.ends_with(".history") {
+            let is_new = self
+                .timelines
+                .get(&timeline)
+                .is_none_or(|it| it.created_at.is_none());
+            if let Some(text) = files::read(path)?.filter(|_| is_new) {
+                self.add_history(name, &String::from_utf8_lossy(&text), at);
+            }
+            is_new
+        } else {
+            self.insert_segment(name, at)
+        };
+        if is_new {
+            self.local.insert(name.to_owned(), path.to_owned());
+        }
+        Ok(())
+    }
+}
