@@ -35,11 +35,13 @@ pub use backup::check::{check as check_restore, switch_wal};
 pub use backup::copy::{CopyRequest, RecoveredCopy};
 pub use backup::expire::{Expiry, expire as expire_backups};
 pub use backup::in_place::run_step as run_restore_step;
+pub use backup::source::{
+    SourceReport, inspect as inspect_backup_source, require_unused as require_unused_repository,
+};
 pub use backup::stanza::{create as create_repository, expect as expect_repository};
 pub use backup::survey::{
-    Survey, check_source as check_backup_source, of_primary as survey_as_primary,
-    of_standby as survey_as_standby, prepare as prepare_backups, request_archive,
-    without_primary as survey_without_primary,
+    Survey, of_primary as survey_as_primary, of_standby as survey_as_standby,
+    prepare as prepare_backups, request_archive, without_primary as survey_without_primary,
 };
 pub use backup::take::{archive_now, progress as backup_progress, take as take_backup};
 pub use config_files::cache_file::{cached_config, cached_dynamic};

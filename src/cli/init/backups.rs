@@ -3,8 +3,12 @@
 use crate::cli::backup::target::TargetArguments;
 use clap::Args;
 use pgherd_agent::wire::postgres_options;
+use pgherd_api_client::printable;
 use pgherd_node_config::NodeSettings;
-use pgherd_postgres::{Location, check_backup_source, require_pgbackrest};
+use pgherd_postgres::{
+    Location, OperationError, SourceReport, inspect_backup_source, require_pgbackrest,
+    require_unused_repository,
+};
 use serde_json::{Map, Value, json};
 use std::os::unix::fs::{DirBuilderExt, MetadataExt};
 use std::os::unix::process::CommandExt;
@@ -20,13 +24,17 @@ const S3_VARIABLES: [(&str, &str); 5] = [
     ("AWS_CA_BUNDLE", "repo1-storage-ca-file"),
 ];
 
+const PASSPHRASE: &str = "PGHERD_BACKUP_PASSPHRASE";
+const SOURCE_PASSPHRASE: &str = "PGHERD_FROM_BACKUP_PASSPHRASE";
+
 #[derive(Args)]
 pub struct BackupArguments {
     /// Take scheduled backups into this repository: a directory that all members share, or
-    /// `s3://BUCKET/PATH`.
+    /// `s3://BUCKET/PATH`. They are encrypted if `PGHERD_BACKUP_PASSPHRASE` is set.
     #[arg(long, requires = "cluster", conflicts_with = "join", value_name = "REPOSITORY", value_parser = Location::parse)]
     backup: Option<Location>,
-    /// Create the cluster from the backups in this repository, which is only read.
+    /// Create the cluster from the backups in this repository, which is only read. If it is
+    /// encrypted, set `PGHERD_FROM_BACKUP_PASSPHRASE`.
     #[arg(long, requires = "cluster", conflicts_with = "join", value_name = "REPOSITORY", value_parser = Location::parse)]
     from_backup: Option<Location>,
     /// The name of the cluster that has taken these backups [default: the name of the new cluster].
@@ -48,7 +56,7 @@ impl BackupArguments {
     pub fn backup(&self) -> Result<Option<Value>, String> {
         self.backup
             .as_ref()
-            .map(|it| section(it).map(Value::Object))
+            .map(|it| section(it, PASSPHRASE).map(Value::Object))
             .transpose()
     }
 
@@ -57,7 +65,7 @@ impl BackupArguments {
         let Some(location) = &self.from_backup else {
             return Ok(None);
         };
-        let mut section = section(location)?;
+        let mut section = section(location, SOURCE_PASSPHRASE)?;
         section.extend(
             self.from_cluster
                 .clone()
@@ -65,14 +73,22 @@ impl BackupArguments {
         );
         section.extend(self.target.fields());
         if let Some(time) = self.target.time_text() {
-            eprintln!("The cluster will be recovered to {time}.");
+            eprintln!("The recovery target is {time}.");
         }
         Ok(Some(Value::Object(section)))
     }
 }
 
-fn section(location: &Location) -> Result<Map<String, Value>, String> {
+fn section(location: &Location, passphrase_variable: &str) -> Result<Map<String, Value>, String> {
     let mut section = Map::from_iter([("repository".to_owned(), json!(location.to_string()))]);
+    let mut options = Map::new();
+    if let Some(value) = std::env::var_os(passphrase_variable) {
+        let passphrase = value.to_str().filter(|it| !it.trim().is_empty());
+        let passphrase = passphrase
+            .ok_or_else(|| format!("{passphrase_variable} is empty, or not valid UTF-8"))?;
+        options.insert("repo1-cipher-type".to_owned(), json!("aes-256-cbc"));
+        options.insert("repo1-cipher-pass".to_owned(), json!(passphrase));
+    }
     if matches!(location, Location::S3 { .. }) {
         let variable = |(name, option): (&str, &str)| {
             Some((
@@ -80,29 +96,37 @@ fn section(location: &Location) -> Result<Map<String, Value>, String> {
                 json!(std::env::var(name).ok().filter(|it| !it.is_empty())?),
             ))
         };
-        let mut options: Map<_, _> = S3_VARIABLES.into_iter().filter_map(variable).collect();
+        options.extend(S3_VARIABLES.into_iter().filter_map(variable));
         if !options.contains_key("repo1-s3-key") || !options.contains_key("repo1-s3-key-secret") {
             return Err("an S3 repository needs AWS_ACCESS_KEY_ID and AWS_SECRET_ACCESS_KEY; hint: export them and use sudo -E, or add the section backup by hand".to_owned());
         }
         if options.contains_key("repo1-s3-endpoint") {
             options.insert("repo1-s3-uri-style".to_owned(), json!("path"));
         }
+    }
+    if !options.is_empty() {
         section.insert("options".to_owned(), Value::Object(options));
     }
     Ok(section)
 }
 
-/// Checks the repositories on this machine. Returns the major version of the source, if there is one.
-pub fn check(settings: &NodeSettings, owner: Option<(u32, u32)>) -> Result<Option<u32>, String> {
+/// Checks the repositories on this machine, and describes the source if there is one. A member that
+/// joins may find the stanza of its own cluster.
+pub fn check(
+    settings: &NodeSettings,
+    owner: Option<(u32, u32)>,
+    joins: bool,
+) -> Result<Option<SourceReport>, String> {
     if let Some(backup) = &settings.backup {
         require_pgbackrest().map_err(|e| e.to_string())?;
         if let Location::Directory(dir) = &backup.location {
             require_writable(dir, owner)?;
         }
     }
-    let Some(source) = &settings.bootstrap.from_backup else {
+    let source = settings.bootstrap.from_backup.as_ref();
+    if source.is_none() && (joins || settings.backup.is_none()) {
         return Ok(None);
-    };
+    }
     let work = std::env::temp_dir().join(format!("pgherd-init-{}", std::process::id()));
     let created = std::fs::DirBuilder::new().mode(0o700).create(&work);
     let owned = created
@@ -112,9 +136,37 @@ pub fn check(settings: &NodeSettings, owner: Option<(u32, u32)>) -> Result<Optio
         run_as: owner,
         ..postgres_options(settings)
     };
-    let checked = check_backup_source(&options, source, &work);
+    let explain = |error: OperationError, variable| {
+        error.to_string().replace(
+            "check repo1-cipher-type and repo1-cipher-pass",
+            &format!("export {variable}, and use sudo -E"),
+        )
+    };
+    let checked = require_unused_repository(&options, &work)
+        .map_err(|e| explain(e, PASSPHRASE))
+        .and_then(|()| {
+            let report = source.map(|it| inspect_backup_source(&options, it, &work));
+            report
+                .transpose()
+                .map_err(|e| explain(e, SOURCE_PASSPHRASE))
+        });
     let _ = std::fs::remove_dir_all(&work);
-    checked.map(Some).map_err(|e| e.to_string())
+    checked
+}
+
+pub fn print_source(report: &SourceReport) {
+    for line in &report.lines {
+        eprintln!("{}", printable(line));
+    }
+    eprintln!(
+        "The parameters of the latest backup are carried over to bootstrap.dcs. Not carried over:"
+    );
+    for line in &report.omitted {
+        eprintln!("  - {}", printable(line));
+    }
+    eprintln!(
+        "Subscriptions start disabled. If this cluster replaces its source, run the statements that the agent logs at its first start.\n"
+    );
 }
 
 /// pgBackRest creates the last missing directories itself.

@@ -10,6 +10,7 @@ use crate::cli::installed_postgres;
 use clap::{ArgGroup, Args};
 use pgherd_agent::wire;
 use pgherd_node_config::{Source, environment};
+use pgherd_postgres::require_backup_support;
 use std::io::{BufRead, ErrorKind, IsTerminal, Read};
 use std::net::{TcpListener, UdpSocket};
 use std::path::{Path, PathBuf};
@@ -192,7 +193,15 @@ fn database_text(
     let (major, text) = generate(plan, plan.major)?;
     let settings = source(&text).load().map_err(invalid)?.settings;
     // A backup determines the version.
-    let major = backups::check(&settings, user.owner)?.unwrap_or(major);
+    let report = backups::check(&settings, user.owner, arguments.join)?;
+    let major = report.as_ref().map_or(major, |it| it.major_version);
+    if let Some(repository) = &settings.backup {
+        require_backup_support(repository, major).map_err(|e| e.to_string())?;
+    }
+    if let Some(report) = report {
+        backups::print_source(&report);
+        plan.source_parameters = report.parameters;
+    }
     let (_, text) = generate(plan, Some(major))?;
     plan.major = Some(major);
     let data_dir = settings.postgresql.data_dir;

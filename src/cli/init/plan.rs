@@ -11,6 +11,7 @@ use pgherd_node_config::address::{HostPort, host_port, is_wildcard};
 use pgherd_tls::PostgresCa;
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
+use std::collections::BTreeMap;
 
 const REST_PORT: u16 = 8008;
 /// The digit is the version of the format. A binary that would ignore `ca_key` must reject the
@@ -55,6 +56,9 @@ pub struct Plan {
     /// The section `bootstrap.from_backup`.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub from_backup: Option<Value>,
+    /// Known only on the machine that restores the backup.
+    #[serde(skip)]
+    pub source_parameters: BTreeMap<String, String>,
 }
 
 impl Machine {
@@ -113,6 +117,7 @@ impl Plan {
             ca_key: Some(PostgresCa::generate().map_err(|e| e.to_string())?),
             backup: None,
             from_backup: None,
+            source_parameters: BTreeMap::new(),
         };
         plan.check_layout().map(|()| plan)
     }

@@ -70,6 +70,8 @@ fn tls(ca_key: &str) -> String {
 }
 
 fn bootstrap(plan: &Plan, machine: &Machine) -> String {
+    let parameter =
+        |(name, value): (&String, &String)| format!("        {}: {}\n", text(name), text(value));
     format!(
         "
 # Only this member creates the database, and reads this section only then. Afterwards, change the
@@ -81,7 +83,12 @@ bootstrap:
       parameters:
         password_encryption: scram-sha-256
         restart_after_crash: 'off'   # pgherd restarts it, after checking for blocked commits
-{source}",
+{parameters}{source}",
+        parameters = plan
+            .source_parameters
+            .iter()
+            .map(parameter)
+            .collect::<String>(),
         source = match &plan.from_backup {
             Some(section) => block(&json!({"from_backup": section}))
                 .lines()

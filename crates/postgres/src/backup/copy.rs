@@ -122,15 +122,7 @@ impl<'a> RecoveredCopy<'a> {
         {
             report(format!("warning: {warning}"));
         }
-        let until = resolved
-            .last_kept_at
-            .map(|at| format!(", written at {}", crate::repository::time_text(at)));
-        report(format!(
-            "replaying WAL up to {} on timeline {}{}",
-            point.lsn,
-            point.timeline,
-            until.unwrap_or_default()
-        ));
+        report(format!("replaying WAL up to {resolved}"));
         let mut parameters = recovery_parameters(&repository, point, &copy.data_dir())?;
         let wal_size = format!(
             "{}MB",

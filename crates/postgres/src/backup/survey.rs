@@ -4,7 +4,6 @@ use super::{expire, stanza};
 use crate::config_files::restore_command;
 use crate::data_dir::timeline_files;
 use crate::data_dir::wal_files::{WalFiles, number_in};
-use crate::operations::from_repository::{likely_backup, require_unused_repository};
 use crate::process::control::OperationControl;
 use crate::process::error::{OperationError, Outcome};
 use crate::repository::Repository;
@@ -15,10 +14,7 @@ use crate::repository::version::require_support;
 use crate::server::Postgres;
 use crate::server::archive_status;
 use crate::server::control_data::major_version;
-use crate::settings::backup::BackupSource;
-use crate::settings::options::PostgresOptions;
 use pgherd_types::{Timeline, WallTime};
-use std::path::Path;
 
 /// The repository as one member sees it. A standby only lists the backups.
 #[derive(Clone, Debug, Default)]
@@ -248,13 +244,4 @@ fn summarize(contents: &Contents<'_>, history: &History<'_>, next: u64) -> Outco
         covered_until = Some(end);
     }
     Ok(survey)
-}
-
-/// Checks a source before a cluster is configured with it. `work` is an empty directory.
-pub fn check_source(options: &PostgresOptions, source: &BackupSource, work: &Path) -> Outcome<u32> {
-    let control = OperationControl::new(None);
-    require_unused_repository(options, work.to_owned(), &control)?;
-    let catalog = Repository::open(&source.repository, options, work.to_owned(), &control)?
-        .catalog_of(None)?;
-    likely_backup(&catalog, &source.target.end).map(|_| catalog.major_version)
 }

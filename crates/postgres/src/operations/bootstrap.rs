@@ -15,7 +15,7 @@ use crate::data_dir::{interrupted, operation_marker};
 use crate::operations::custom_bootstrap;
 use crate::operations::from_repository;
 use crate::operations::initdb;
-use crate::operations::private_server::PrivateServer;
+use crate::operations::private_server::{NO_SUBSCRIPTIONS, PrivateServer};
 use crate::operations::roles::{self, Password};
 use crate::operations::unarchived_wal;
 use crate::process::control::OperationControl;
@@ -103,13 +103,13 @@ async fn with_roles(
     let options = server.current();
     let superuser = options.user_of(&options.superuser);
     let first = options.user_of(&login.credentials);
-    let private = PrivateServer::start(
-        server,
-        dir,
-        &[&first, &superuser],
-        !login.unflushed,
-        control,
-    )?;
+    let is_restored = !is_new || options.from_backup.is_some();
+    let overrides = [
+        login.unflushed.then_some(("fsync", "off")),
+        is_restored.then_some(NO_SUBSCRIPTIONS),
+    ];
+    let overrides: Vec<_> = overrides.into_iter().flatten().collect();
+    let private = PrivateServer::start(server, dir, &[&first, &superuser], &overrides, control)?;
     set_up(server, &private, login, &superuser, is_new, control).await?;
     private.stop()?;
     if login.unflushed {
@@ -161,6 +161,9 @@ async fn set_up(
     };
     roles::make_superuser(&session, superuser, &script_password).await?;
     if is_new {
+        if server.current().from_backup.is_some() {
+            from_repository::detach_subscriptions(&session).await?;
+        }
         log_encoding(&session).await;
         run_script(server, private, superuser, &script_password, control)?;
     }

@@ -10,7 +10,7 @@ use crate::data_dir::tree::Tree;
 use crate::data_dir::{copy_layout, own_files, timeline_files};
 use crate::operations::restored;
 use crate::process::control::OperationControl;
-use crate::process::error::{OperationError, Outcome};
+use crate::process::error::{OperationError, Outcome, Tried};
 use crate::repository::Repository;
 use crate::repository::archive::Archive;
 use crate::repository::catalog::{Catalog, Tablespace};
@@ -18,6 +18,7 @@ use crate::repository::resolve::{Contents, too_early};
 use crate::server::control_data::major_version;
 use crate::server::entries::Entry;
 use crate::server::file_modes::write_server_file;
+use crate::server::session::{STATEMENT_TIMEOUT, Session};
 use crate::server::{Postgres, files};
 use crate::settings::backup::{BackupSource, PROGRAM};
 use crate::settings::options::PostgresOptions;
@@ -40,6 +41,10 @@ const ARCHIVE_PARAMETERS: [&str; 6] = [
     "recovery_end_command",
     "restore_command",
 ];
+const DETACH_SUBSCRIPTIONS: &str = "UPDATE pg_subscription s SET subenabled = false, subslotname = NULL \
+    FROM pg_subscription former, pg_database d WHERE former.oid = s.oid AND d.oid = s.subdbid AND former.subslotname IS NOT NULL \
+    RETURNING d.datname, format('ALTER SUBSCRIPTION %I SET (slot_name = %L);', s.subname, former.subslotname) \
+    || CASE WHEN former.subenabled THEN format(' ALTER SUBSCRIPTION %I ENABLE;', s.subname) ELSE '' END";
 const SOURCE: &str = "SELECT system_identifier || ' ' || pg_catalog.pg_size_bytes(pg_catalog.current_setting('wal_segment_size')) \
     || ' ' || CASE WHEN pg_catalog.pg_is_in_recovery() THEN pg_catalog.to_hex(timeline_id) \
     ELSE pg_catalog.substr(pg_catalog.pg_walfile_name(pg_catalog.pg_current_wal_lsn()), 1, 8) END \
@@ -270,25 +275,50 @@ pub(crate) fn bootstrap(
     );
     let parts = || known_externals(server, &server.real_data_dir());
     overwrite(server, &repository, &likely, &parts()?, "bootstrap")?;
-    let point = Contents::read(&repository, dir)?
-        .resolve(&source.target, None)?
-        .point;
+    let mut contents = Contents::read(&repository, dir)?;
+    contents.archive.omit_premature(&contents.catalog);
+    let resolved = contents.resolve(&source.target, None)?;
+    let point = &resolved.point;
+    if let Some(warning) = resolved.warning() {
+        log::warn!("{warning}");
+    }
     if point.backup != likely {
         overwrite(server, &repository, &point.backup, &parts()?, "bootstrap")?;
     }
     detach(server, dir)?;
-    log::info!(
-        "recovering the backup {} to {} on timeline {}",
-        point.backup,
-        point.lsn,
-        point.timeline
-    );
+    log::info!("recovering the backup {} up to {resolved}", point.backup);
     restored::replay(
         server,
-        recovery_parameters(&repository, &point, dir)?,
+        recovery_parameters(&repository, point, dir)?,
         None,
         control,
-    )
+    )?;
+    let prepared = files::entries(&dir.join("pg_twophase"))?.len();
+    let limit = server
+        .config()
+        .controlled
+        .get("max_prepared_transactions")
+        .and_then(|it| it.parse().ok());
+    match prepared > limit.unwrap_or(0) {
+        true => Err(OperationError::failed(format!(
+            "the recovered data has {prepared} prepared transactions; hint: raise max_prepared_transactions in bootstrap.dcs.postgresql.parameters, and restart the agent"
+        ))),
+        false => Ok(()),
+    }
+}
+
+/// The publisher cannot tell a copy from its source. Without the name of the slot, even
+/// `DROP SUBSCRIPTION` leaves that alone.
+pub(crate) async fn detach_subscriptions(session: &Session) -> Outcome<()> {
+    let rows = session.rows(DETACH_SUBSCRIPTIONS, STATEMENT_TIMEOUT).await;
+    for row in rows.tried(|| "disable the subscriptions".to_owned())? {
+        log::warn!(
+            "a subscription in the database {} was disabled, because the source cluster may still use its slot; hint: if this cluster replaces the source, run {}",
+            row.get(0).unwrap_or_default(),
+            row.get(1).unwrap_or_default()
+        );
+    }
+    Ok(())
 }
 
 /// All copies have the system identifier of their source, so pgBackRest would let them share a stanza.
@@ -302,7 +332,7 @@ pub(crate) fn require_unused_repository(
     };
     match Repository::open(own, options, work, control)?.catalog()? {
         Some(_) => Err(OperationError::failed(format!(
-            "the repository {} already has the stanza {}, but a cluster that is created from a backup needs a new one; hint: choose another repository for its own backups",
+            "the repository {} already has the stanza {}, which belongs to another cluster; hint: choose another repository for the backups of the new one",
             own.location, own.stanza
         ))),
         None => Ok(()),
@@ -310,7 +340,7 @@ pub(crate) fn require_unused_repository(
 }
 
 /// Fails if the list of backups already shows that the target cannot be reached.
-pub(crate) fn likely_backup(catalog: &Catalog, end: &RecoveryEnd) -> Outcome<String> {
+fn likely_backup(catalog: &Catalog, end: &RecoveryEnd) -> Outcome<String> {
     let backups: Vec<_> = catalog.backups.iter().collect();
     let found = backups.iter().rfind(|backup| match end {
         RecoveryEnd::Time(time) => backup.started_at <= WallTime(time / 1000),

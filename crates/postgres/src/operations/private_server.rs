@@ -33,6 +33,8 @@ pub(crate) struct PrivateServer<'a> {
     hba: PathBuf,
 }
 
+/// Restored data must not consume changes from a publisher before it is in service.
+pub(crate) const NO_SUBSCRIPTIONS: (&str, &str) = ("max_logical_replication_workers", "0");
 const MAX_PREPARED: &str = "max_prepared_transactions";
 
 /// Even without hot standby, replay needs room for the prepared transactions of the backup's server.
@@ -48,16 +50,14 @@ fn max_prepared_transactions(server: &Postgres, dir: &Path) -> u32 {
 }
 
 impl<'a> PrivateServer<'a> {
-    /// Starts the server and waits until it accepts connections of these roles. Without `fsync` the
-    /// caller must flush the data directory after shutdown.
+    /// Starts the server and waits until it accepts connections of these roles.
     pub fn start(
         server: &'a Postgres,
         dir: &Path,
         roles: &[&str],
-        fsync: bool,
+        overrides: &[(&str, &str)],
         control: &OperationControl,
     ) -> Outcome<Self> {
-        let overrides: &[(&str, &str)] = if fsync { &[] } else { &[("fsync", "off")] };
         // The method `md5` also accepts passwords that are stored for SCRAM, so it works with each
         // value of `password_encryption`.
         let line = |role: &&str| format!("local all {} md5\n", identifier(role));
@@ -83,6 +83,7 @@ impl<'a> PrivateServer<'a> {
         // replay.
         let prepared = max_prepared_transactions(server, dir).to_string();
         let overrides = [
+            NO_SUBSCRIPTIONS,
             ("hot_standby", "off"),
             (MAX_PREPARED, prepared.as_str()),
             ("recovery_target_action", "promote"),

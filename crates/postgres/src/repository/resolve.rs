@@ -46,6 +46,21 @@ pub(crate) struct Resolved {
     pub last_kept_at: Option<WallTime>,
 }
 
+/// Where the recovery ends.
+impl std::fmt::Display for Resolved {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        write!(f, "{} on timeline {}", self.point.lsn, self.point.timeline)?;
+        match self.last_kept_at {
+            Some(at) => write!(f, ", written at {}", time_text(at)),
+            None => write!(
+                f,
+                ", written at or after {}",
+                time_text(self.backup.finished_at)
+            ),
+        }
+    }
+}
+
 impl Resolved {
     pub fn warning(&self) -> Option<String> {
         self.backup.is_damaged.then(|| {
