@@ -235,7 +235,10 @@ impl BackupKeeper {
             work.into_actor(self)
                 .map(move |(archiver, result), keeper, ctx| {
                     keeper.surveying_since = None;
-                    if let Ok(survey) = &result {
+                    // Only the primary has made sure that the stanza exists.
+                    if let Ok(survey) = &result
+                        && (timeline.is_some() || survey.full_backups > 0)
+                    {
                         let has_backups = survey.full_backups > 0;
                         if std::mem::replace(&mut keeper.had_backups, has_backups) && !has_backups {
                             keeper.emptied_at = Some(pgherd_clock::wall());

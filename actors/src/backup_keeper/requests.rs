@@ -18,11 +18,9 @@ impl Handler<QueryBackups> for BackupKeeper {
     type Result = ResponseActFuture<Self, BackupStatus>;
     fn handle(&mut self, query: QueryBackups, ctx: &mut Self::Context) -> Self::Result {
         let (asked_at, mut surveyed) = (boottime(), self.surveyed.subscribe());
+        self.is_outdated |= query.refreshes;
+        self.tick(ctx);
         let waits = query.refreshes && self.duty != Duty::None;
-        if waits {
-            self.is_outdated = true;
-            self.tick(ctx);
-        }
         let refreshed = async move {
             let is_recent = surveyed.wait_for(|began_at| !waits || *began_at >= asked_at);
             let _ = tokio::time::timeout(REFRESH_TIMEOUT, is_recent).await;

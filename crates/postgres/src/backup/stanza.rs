@@ -37,12 +37,18 @@ pub fn create(server: &Postgres, control: &OperationControl) -> Outcome<()> {
 
 /// Called on the primary if the stanza is missing.
 pub(super) fn create_if_new(server: &Postgres, repository: &Repository<'_>) -> Outcome<()> {
+    require_new(server, repository)?;
+    change_stanza(server, repository, "stanza-create")
+}
+
+/// Fails if the missing stanza has existed before.
+pub(super) fn require_new(server: &Postgres, repository: &Repository<'_>) -> Outcome<()> {
     match is_expected(server)? {
         true => Err(OperationError::failed(format!(
             "the backups have disappeared from the repository {}; hint: check that it is mounted; if they are lost, run pgherd backup --create-repository",
             repository.options.location
         ))),
-        false => change_stanza(server, repository, "stanza-create"),
+        false => Ok(()),
     }
 }
 

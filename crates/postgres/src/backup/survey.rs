@@ -70,7 +70,7 @@ pub fn of_standby(server: &Postgres, control: &OperationControl) -> Outcome<Surv
 pub fn without_primary(server: &Postgres, control: &OperationControl) -> Outcome<Survey> {
     with_warnings(server, control, |repository| {
         if repository.catalog()?.is_none() {
-            return Ok(Survey::default());
+            return stanza::require_new(server, repository).map(|()| Survey::default());
         }
         let contents = Contents::read(repository, &server.options.data_dir)?;
         summarize(
