@@ -1,0 +1,103 @@
+"""What pgherd reports about the backups must be true, and retention must keep the usable ones."""
+
+import shutil
+from pathlib import Path
+
+import pytest
+
+from harness.disks import MemoryDisk
+from harness.products import Product
+from harness.wait import wait_until
+from upgrade.binaries import OLD
+from upgrade.cluster import ASYNCHRONOUS, CHECK
+
+from .cluster import FINISH, BackupCluster
+
+
+@pytest.mark.smoke
+def test_a_damaged_page_is_reported_and_never_copied(scratch_dir: Path, pgherd: Product) -> None:
+    with BackupCluster(scratch_dir, pgherd, ASYNCHRONOUS | {"backup": {"retention": 1}}, 2) as cluster:
+        primary = cluster.bootstrap()
+        (standby,), (clean,), file = cluster.others(primary), primary.full_backups(), primary.scalar("SELECT pg_relation_filepath('accounts')")
+        primary.query("ALTER TABLE accounts SET (autovacuum_enabled = off); CHECKPOINT")
+        with (primary.data_dir / file).open("r+b") as table:
+            table.seek(16000)
+            table.write(b"damage")
+        assert "invalid page checksum" in cluster.run("backup", "--full", exit_code=1)
+        cluster.wait_for_status("CRITICAL", file)
+        assert "damaged" in cluster.run("backup", "list")
+        assert clean in primary.full_backups()
+        cluster.run("reinit", cluster.scope, standby.name, "--wait", "--force")
+        cluster.wait_settled(OLD)
+        assert standby.scalar("SELECT count(balance) FROM accounts") == 10000
+
+        with cluster.writers() as writers:
+            cluster.run("restore", "--to-latest", "--force")
+            cluster.run(*FINISH)
+            cluster.wait_settled(OLD)
+            cluster.assert_same_data(writers)
+        cluster.run("backup")
+        assert not primary.problems()
+
+
+def test_an_unmounted_repository_is_not_created_again(single: BackupCluster) -> None:
+    (node,) = single.nodes
+    with single.unmounted_repository():
+        node.restart_agent()
+        single.wait_settled(OLD)
+        assert "mounted" in single.run("backup", exit_code=1)
+        single.wait_for_status("--create-repository")
+        assert not list(single.repository.iterdir())
+    wait_until("the backups are back", lambda: node.backups()["recoverable"] and not node.problems(), 120, 1)
+
+
+def test_a_backup_whose_files_were_removed_is_replaced(single: BackupCluster) -> None:
+    (label,) = single.leader().full_backups()
+    shutil.rmtree(single.repository / "backup/test" / label)
+    assert label not in single.run("backup", "list")
+    wait_until("a new backup exists", single.leader().full_backups, 120, 1)
+    single.run("backup", "verify")
+
+
+def test_retention_ignores_backups_on_abandoned_timelines(single: BackupCluster) -> None:
+    (node,), command = single.nodes, single.mark("a")
+    (first,) = node.full_backups()
+    single.run("backup", "--full")
+    single.run(*command, "--keep", "none")
+    single.run(*FINISH)
+    single.run("backup", "--full")
+    assert first in node.full_backups() and not node.problems()
+    single.run("backup", "--full")
+    assert len(node.full_backups()) == 2
+
+
+@pytest.mark.smoke
+def test_a_full_repository_can_be_freed(scratch_dir: Path, pgherd: Product) -> None:
+    cluster = BackupCluster(scratch_dir, pgherd, ASYNCHRONOUS, 1)
+    with MemoryDisk(cluster.repository, 200 << 20) as disk, cluster:
+        primary = cluster.bootstrap()
+        cluster.run("backup", "--full")
+        older, newer = primary.full_backups()
+        disk.fill()
+        segment = primary.write_segment()
+        assert "pgherd backup expire" in cluster.run("backup", "list")
+        cluster.run("edit-config", "-s", "backup.retention=1", "--force")
+        assert older in cluster.run("backup", "expire")
+        assert primary.full_backups() == [newer]
+        wait_until("archiving has resumed", lambda: primary.write_segment() and cluster.is_archived(segment), 90, 1)
+
+
+def test_settings_work_or_are_reported(scratch_dir: Path, pgherd: Product) -> None:
+    cluster = BackupCluster(scratch_dir, pgherd, ASYNCHRONOUS, 1)
+    cluster.backup["options"] = {"repo1-retention-ful": 9, "archive-mode": "off", "tablespace-map-all": "/nonexistent"}
+    with cluster:
+        primary = cluster.bootstrap()
+        cluster.wait_for_status("repo1-retention-ful")
+        cluster.run(*cluster.mark("a"), "--keep", "none")
+        cluster.run(*FINISH)
+        assert "pgBackRest 2.55" in cluster.run(*CHECK, exit_code=1)
+        primary.query("ALTER ROLE postgres SET idle_session_timeout = 100")
+        assert "repo1-retention-ful" in cluster.run("backup", "--full")
+        primary.overrides = {"backup": {"options": {"repo1-host": "127.0.0.1"}}}
+        primary.write_config()
+        assert "repo1-host needs pgBackRest 2.55" in cluster.cli("doctor").stdout

@@ -1,0 +1,160 @@
+"""Restores without a working primary, corrections of the target, and clusters from a backup."""
+
+import os
+import shutil
+import subprocess
+from pathlib import Path
+
+import pytest
+import yaml
+
+from harness.config import Config
+from harness.host import free_port
+from harness.products import Product
+from harness.wait import wait_until
+from upgrade.binaries import NEW, OLD, installed
+from upgrade.cluster import ASYNCHRONOUS, make_directory, merged, write_file
+
+from .cluster import FINISH, REVERT, BackupCluster
+
+LATEST = ("restore", "--to-latest", "--force")
+
+
+def damage_control_files(cluster: BackupCluster) -> None:
+    for node, content in zip(cluster.nodes, (bytes(8192), b"", b"x" * 8192), strict=False):
+        node.kill()
+        (node.data_dir / "global/pg_control").write_bytes(content)
+    cluster.start()
+    wait_until(
+        "all members report their damage",
+        lambda: all(cluster.json_key(f"members/{node.name}").get("role") == "uninitialized" for node in cluster.nodes) and not cluster.key("leader"),
+    )
+
+
+@pytest.mark.smoke
+def test_a_restore_without_a_primary_has_every_commit(scratch_dir: Path, pgherd: Product) -> None:
+    with BackupCluster(scratch_dir, pgherd, ASYNCHRONOUS, 2) as cluster:
+        primary = cluster.bootstrap()
+        cluster.stop_member(*cluster.others(primary))
+        primary.binaries.hold("archive-push")
+        too_early = cluster.mark("a")
+        primary.write_segment()
+        cluster.mark("b")
+        damage_control_files(cluster)
+        primary.binaries.release("archive-push")
+        assert "Recoverable:" in cluster.run("backup", "list")
+        cluster.run("backup", "verify")
+        assert "earliest" in cluster.run("restore", "--to-time", "2020-01-01 00:00:00.000 CET", "--force", exit_code=1)
+        assert "can be reached" in cluster.run(*LATEST, "--check")
+        cluster.run(*too_early)
+        assert not primary.has_table("b")
+        assert "no working data" in cluster.run(*REVERT, exit_code=1)
+        cluster.run(*LATEST)
+        (damaged,) = primary.home.glob("data.old.*")
+        assert (damaged / "global/pg_control").read_bytes() == bytes(8192)
+        assert not (cluster.nodes[1].data_dir / "global/pg_control").read_bytes()
+        cluster.run(*FINISH)
+        cluster.assert_tables("a", "b")
+        wait_until("the damaged data is removed", lambda: not (damaged / "base").exists())
+
+
+def test_a_failed_restore_returns_the_damaged_data(single: BackupCluster) -> None:
+    (node,), inode = single.nodes, single.leader().inode()
+    file = node.data_dir / node.scalar("SELECT pg_relation_filepath('accounts')")
+    damage_control_files(single)
+    for bundle in single.repository.glob("backup/test/*/bundle/*"):
+        bundle.chmod(0)
+    single.run(*LATEST, exit_code=1)
+    for bundle in single.repository.glob("backup/test/*/bundle/*"):
+        bundle.chmod(0o600)
+    node.overrides = {"postgresql": {"parameters": {"shared_preload_libraries": "missing"}}}
+    node.restart_agent()
+    wait_until("the agent is back", lambda: single.key(f"members/{node.name}") and node.rest.healthy("/restore"))
+    assert "aborted" in single.run(*LATEST, exit_code=1)
+    assert file.stat().st_ino == inode
+
+
+def test_another_member_takes_over_from_one_that_dies_during_the_restore(cluster: BackupCluster) -> None:
+    cluster.mark("a")
+    cluster.wait_for_replay()
+    damage_control_files(cluster)
+    for node in cluster.nodes:
+        node.binaries.hold("--delta")
+    with cluster.background(*LATEST):
+        cluster.wait_for_phase("restoring")
+        worker = wait_until("a member has the lock", cluster.leader)
+        worker.binaries.wait_until_held("--delta")
+        worker.kill()
+    for node in cluster.nodes:
+        node.binaries.release("--delta")
+    wait_until("its keys have expired", lambda: not cluster.key(f"members/{worker.name}"))
+    cluster.run(*LATEST)
+    worker.start()
+    wait_until("it keeps its data", lambda: "KeepsPreviousData" in worker.rest.get("/explain").text)
+    cluster.run(*FINISH)
+    cluster.assert_tables("a")
+
+
+def test_a_second_restore_corrects_the_target_and_keeps_the_original_data(cluster: BackupCluster) -> None:
+    primary = cluster.leader()
+    log = write_file(primary.data_dir / "log/postgresql-Mon.log", "before the backup")
+    write_file(primary.data_dir / "dumps/old.sql", "text")
+    cluster.run("backup")
+    first, second, _ = (cluster.mark(table) for table in "abc")
+    own = [write_file(path, "DROP TABLE") for path in (log, log.with_name("postgresql-Tue.log"), primary.data_dir / "dumps/new.sql")]
+    cluster.run(*first)
+    assert [path.read_text() for path in own] == ["DROP TABLE"] * 3
+    cluster.wait_restored()
+    assert "restore point" in cluster.run("restore", "--to-name", "unknown", "--force", exit_code=1)
+    assert "can be reached" in cluster.run(*second, "--check")
+    cluster.run(*second)
+    assert [cluster.wait_restored().has_table(table) for table in "abc"] == [True, True, False]
+    cluster.run(*REVERT)
+    cluster.assert_tables("a", "b", "c")
+
+
+def init(home: Path, pgherd: Product, *options: object, **variables: str) -> tuple[str, Config]:
+    """Returns the messages of `pgherd init`, and the file if it has written one."""
+    file = home / "generated.yml"
+    file.unlink(missing_ok=True)
+    command = [*pgherd.cli, "init", file, "--scope", "test", "--members", "n1=127.0.0.1", "--port", free_port(), *options]
+    result = subprocess.run([*map(str, command)], capture_output=True, text=True, env=os.environ | variables, check=False, timeout=120)
+    assert file.exists() == (result.returncode == 0), result.stderr
+    return result.stderr, yaml.safe_load(file.read_text()) if file.exists() else {}
+
+
+@pytest.mark.smoke
+def test_a_copy_has_the_parameters_of_its_source_but_not_its_subscriptions(scratch_dir: Path, pgherd: Product) -> None:
+    parameters = {"max_prepared_transactions": "5", "max_connections": "150", "shared_preload_libraries": "pg_stat_statements", "wal_level": "logical"}
+    dynamic = merged(ASYNCHRONOUS, {"maximum_lag_on_failover": 7, "postgresql": {"parameters": parameters}})
+    source = BackupCluster(make_directory(scratch_dir / "source"), pgherd, dynamic, 1)
+    source.backup = init(scratch_dir, pgherd, "--backup", source.repository, PGHERD_BACKUP_PASSPHRASE="hidden words")[1]["backup"]
+    source.nodes[0].overrides = {"postgresql": {"parameters": {"timezone": "Asia/Tokyo"}}}
+    with source:
+        primary = source.bootstrap()
+        # The source is its own publisher.
+        primary.query("CREATE PUBLICATION feed")
+        primary.query("SELECT pg_create_logical_replication_slot('feed', 'pgoutput')")
+        primary.query(f"CREATE SUBSCRIPTION feed CONNECTION $${primary.conninfo()}$$ PUBLICATION feed WITH (create_slot = false)")
+        primary.query("BEGIN; CREATE TABLE a (); PREPARE TRANSACTION 'a'")
+        primary.rest.request("POST", "/backup", {"kind": "wal"}).expect(200)
+        primary.kill()
+    shutil.rmtree(primary.tablespace)
+
+    assert "already has the stanza" in init(scratch_dir, pgherd, "--backup", source.repository, PGHERD_BACKUP_PASSPHRASE="hidden words")[0]
+    assert "pgBackRest 2.55" in init(scratch_dir, pgherd, "--backup", source.home / "new", "--bin-dir", installed(NEW))[0]
+    assert "PGHERD_FROM_BACKUP_PASSPHRASE" in init(scratch_dir, pgherd, "--from-backup", source.repository)[0]
+    output, generated = init(scratch_dir, pgherd, "--from-backup", source.repository, PGHERD_FROM_BACKUP_PASSPHRASE="hidden words")
+    assert "written at" in output and "maximum_lag_on_failover" in output and "hidden" not in output
+
+    copy = BackupCluster(make_directory(scratch_dir / "copy"), pgherd, ASYNCHRONOUS, 1)
+    copy.nodes[0].overrides = {"bootstrap": generated["bootstrap"]}
+    with copy:
+        copy.start()
+        node = copy.wait_settled(OLD)
+        assert {name: node.scalar(f"SHOW {name}") for name in (*parameters, "timezone")} == parameters | {"timezone": "Asia/Tokyo"}
+        assert node.query("SELECT subenabled, subslotname FROM pg_subscription") == [(False, None)]
+        assert "apply worker" not in (node.store_dir.parent / "postgres.log").read_text()
+        assert "ALTER SUBSCRIPTION feed ENABLE" in node.log() and "written at" in node.log()
+        node.query("COMMIT PREPARED 'a'")
+        copy.assert_tables("a")
