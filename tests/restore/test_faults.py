@@ -9,7 +9,7 @@ from upgrade.binaries import OLD
 from .cluster import FINISH, REVERT, Accident, BackupCluster
 
 # The command of pgBackRest that hangs in each phase.
-HELD_COMMANDS = {"checking": "archive-get", "keeping": "archive-push", "restoring": "restore"}
+HELD_COMMANDS = {"checking": "repo-ls", "keeping": "archive-push", "restoring": "restore"}
 
 
 @pytest.mark.parametrize("phase", ["checking", "stopping", "keeping", "restoring", "unconfirmed"])
@@ -32,6 +32,7 @@ def test_all_agents_are_killed(cluster: BackupCluster, phase: str) -> None:
         for command in HELD_COMMANDS.values():
             primary.binaries.release(command)
         cluster.start()
+        wait_until("the agents are back", lambda: all(node.rest.healthy("/restore") for node in cluster.nodes))
         if cluster.wait_for_phase("unconfirmed", "aborted") == "aborted":
             assert phase in ("checking", "stopping", "keeping")
             assert not cluster.wait_settled(OLD).has_table("accounts")

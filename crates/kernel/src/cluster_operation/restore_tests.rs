@@ -1,5 +1,4 @@
 use super::request::plan;
-use crate::state::cluster_operation::RestoreCheck;
 use crate::testing::*;
 use pgherd_types::postgres::ControlState;
 use pgherd_types::*;
@@ -222,35 +221,34 @@ fn without_primary(case: Case, phase: RestorePhase) -> Case {
 
 #[test]
 fn without_a_primary_the_member_with_the_most_wal_does_the_work() {
-    let worker =
-        |others: Option<u64>| {
-            let case = without_primary(replica().unlocked().stopped(), RestorePhase::Stopping)
-                .with_cluster(|c| {
-                    for member in c.members.values_mut() {
-                        let end = if member.name.as_str() == "a" {
-                            Some(5)
-                        } else {
-                            others
-                        };
-                        let wal_end = end.map(|it| (Timeline(1), Lsn(it)));
-                        member.doc.operation = Some(MemberProgress {
-                            id: ID,
-                            wal_end,
-                            ..MemberProgress::default()
-                        });
-                    }
-                });
-            let findings = RestoreFindings {
-                wal_end: Some(shutdown()),
-                ..RestoreFindings::default()
-            };
-            match operation_write(case.with_view(|v| {
-                v.cluster_operation.restore_check = RestoreCheck::Ended(Ok(findings))
-            }))? {
-                DcsWrite::Operation(it) => it.restore().map(|it| (it.leader.clone(), it.phase)),
-                _ => None,
-            }
+    let worker = |others: Option<u64>| {
+        let case = without_primary(replica().unlocked().stopped(), RestorePhase::Stopping)
+            .with_cluster(|c| {
+                for member in c.members.values_mut() {
+                    let end = if member.name.as_str() == "a" {
+                        Some(5)
+                    } else {
+                        others
+                    };
+                    let wal_end = end.map(|it| (Timeline(1), Lsn(it)));
+                    member.doc.operation = Some(MemberProgress {
+                        id: ID,
+                        wal_end,
+                        ..MemberProgress::default()
+                    });
+                }
+            });
+        let findings = RestoreFindings {
+            wal_end: Some(shutdown()),
+            ..RestoreFindings::default()
         };
+        let (mut view, now) = case.build();
+        view.cluster_operation.restore_checked(ID, Ok(findings));
+        match super::due(&view, now.mono).write? {
+            DcsWrite::Operation(it) => it.restore().map(|it| (it.leader.clone(), it.phase)),
+            _ => None,
+        }
+    };
     assert_eq!(worker(Some(4)), Some(("a".into(), RestorePhase::Restoring)));
     assert_eq!((worker(Some(6)), worker(None)), (None, None));
 }
