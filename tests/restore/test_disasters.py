@@ -113,6 +113,21 @@ def test_a_second_restore_corrects_the_target_and_keeps_the_original_data(cluste
     cluster.assert_tables("a", "b", "c")
 
 
+def test_the_restored_primary_is_lost_before_it_has_archived_a_segment(single: BackupCluster) -> None:
+    (node,) = single.nodes
+    single.mark("a")
+    damage_control_files(single)
+    single.run(*LATEST)
+    for pattern in ("00000002.history", "*/*.partial-*.zst"):
+        wait_until(f"{pattern} is archived", lambda pattern=pattern: list(single.repository.glob(f"archive/test/*/{pattern}")))
+    node.kill()
+    for segment in (*node.wal_dir.glob("000000020*"), *single.repository.glob("archive/test/*/*/000000020*")):
+        segment.unlink()
+    damage_control_files(single)
+    single.run(*LATEST)
+    single.assert_tables("a")
+
+
 def init(home: Path, pgherd: Product, *options: object, **variables: str) -> tuple[str, Config]:
     """Returns the messages of `pgherd init`, and the file if it has written one."""
     file = home / "generated.yml"

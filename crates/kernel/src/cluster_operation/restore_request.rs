@@ -90,6 +90,7 @@ fn correction(cluster: &Cluster, active: &Restore, mut new: Restore) -> Result<R
                 new.target.timeline = new.target.timeline.or(active.shutdown.map(|it| it.timeline));
             }
         }
+(RestorePhase::Unconfirmed, true) if !active.is_revertible() => {}
         (RestorePhase::Restoring, true) if is_orphaned => {}
         _ => return Err("a restore is in progress, and no primary serves its data; hint: wait for it, or run pgherd restore --finish or --revert".to_owned()),
     }

@@ -56,7 +56,11 @@ pub(super) fn abort_cause(
 ) -> Option<String> {
     let (name, replaced) = (
         &view.me.name,
-        restore.corrected.as_ref().map(|it| &it.leader),
+        restore
+            .corrected
+            .as_ref()
+            .filter(|it| it.phase == RestorePhase::Restoring)
+            .map(|it| &it.leader),
     );
     if let RestoreCheck::Ended(Err(cause)) = &view.cluster_operation.restore_check {
         Some(format!("{name}: {cause}"))

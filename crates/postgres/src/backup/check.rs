@@ -80,7 +80,7 @@ fn without_primary(
 ) -> Outcome<RestoreFindings> {
     let contents = Contents::with_local_wal(repository, Tail::Partial)?;
     let timeline = contents.archive.latest_timeline();
-    let history = contents.archive.history(timeline);
+    let history = contents.archive.recorded_history(timeline);
     let mut lsn = contents
         .archive
         .files
@@ -126,7 +126,7 @@ fn find(
     };
     count_discarded(
         contents,
-        &contents.archive.history(timeline),
+        &contents.archive.recorded_history(timeline),
         &resolved,
         &mut findings,
     )?;

@@ -218,6 +218,20 @@ impl Archive {
         self.history_with(timeline, ancestors.unwrap_or_default())
     }
 
+    /// Like `history`, but it ends at the promotion if that primary has archived no segment. Its
+    /// parent's last file then has the last commits.
+    pub fn recorded_history(&self, timeline: Timeline) -> History<'_> {
+        let mut history = self.history(timeline);
+        let has_wal = |span: &Span| {
+            self.timelines
+                .get(&span.timeline)
+                .is_some_and(|it| !it.segments.is_empty())
+        };
+        let last = history.spans.iter().rposition(has_wal);
+        history.spans.truncate(last.unwrap_or(0) + 1);
+        history
+    }
+
     /// The history of a timeline in this data directory, whose file may not be archived yet.
     pub fn history_in(&self, data_dir: &Path, timeline: Timeline) -> History<'_> {
         let rows = timeline_files::history(data_dir, timeline);
@@ -286,6 +300,7 @@ impl History<'_> {
             self.archive.segment(timeline, number)?,
         );
         match segment.is_partial {
+            _ if self.archive.files.begin_of(number) >= self.tip().to => None,
             false => Some((name, segment)),
             true => (timeline == self.tip().timeline).then(|| (format!("{name}.partial"), segment)),
         }

@@ -66,7 +66,9 @@ impl Repository<'_> {
                 record.end,
                 kind(reader.head()).unwrap_or(Kind::Other),
             );
-            if start >= from && visit(Record { start, end, kind }).is_break() {
+            if start >= history.tip().to
+                || (start >= from && visit(Record { start, end, kind }).is_break())
+            {
                 break;
             }
         }

@@ -148,7 +148,7 @@ impl<'a> Contents<'a> {
         let latest = target.timeline.unwrap_or(self.archive.latest_timeline());
         match &target.end {
             RecoveryEnd::Latest => self.at_time(
-                &self.archive.history(latest),
+                &self.archive.recorded_history(latest),
                 i64::MAX,
                 Some(WallTime(i64::MAX)),
             ),
@@ -156,10 +156,14 @@ impl<'a> Contents<'a> {
                 let timeline = target
                     .timeline
                     .map_or_else(|| self.timeline_at(*time), Ok)?;
-                self.at_time(&self.archive.history(timeline), *time, complete_until)
+                self.at_time(
+                    &self.archive.recorded_history(timeline),
+                    *time,
+                    complete_until,
+                )
             }
             RecoveryEnd::Name(name) => self.at_name(name, target.timeline),
-            RecoveryEnd::Lsn(lsn) => self.at_lsn(&self.archive.history(latest), *lsn),
+            RecoveryEnd::Lsn(lsn) => self.at_lsn(&self.archive.recorded_history(latest), *lsn),
         }
     }
 
@@ -309,7 +313,7 @@ impl<'a> Contents<'a> {
         let others = self.archive.timelines.values().flat_map(|it| &it.ancestors);
         let continued_at = others
             .filter(|(timeline, _)| *timeline == tip)
-            .map(|(_, lsn)| *lsn)
+            .map(|(_, lsn)| history.tip().to.min(*lsn))
             .max();
         let is_cut =
             continued_at > Some(files.begin_of(last + 1)) || files.number_at(end) + 1 < last;
@@ -323,7 +327,8 @@ impl<'a> Contents<'a> {
             )));
         }
         let known_until = complete_until.unwrap_or(archived_at).max(archived_at);
-        match tip < self.archive.latest_timeline() || target <= known_until {
+        let has_ended = tip < self.archive.latest_timeline() && history.tip().to == Lsn(u64::MAX);
+        match has_ended || target <= known_until {
             true => Ok(()),
             false => Err(refused(format!(
                 "the archive ends at {}; hint: choose an earlier target",
