@@ -128,6 +128,15 @@ def test_the_restored_primary_is_lost_before_it_has_archived_a_segment(single: B
     single.assert_tables("a")
 
 
+def test_an_earlier_backup_replaces_one_with_a_damaged_file(single: BackupCluster) -> None:
+    single.run("backup", "--full")
+    single.mark("a")
+    max(single.repository.glob("backup/test/latest/bundle/*"), key=lambda path: path.stat().st_size).write_bytes(b"truncated")
+    damage_control_files(single)
+    single.run(*LATEST)
+    single.assert_tables("a")
+
+
 def init(home: Path, pgherd: Product, *options: object, **variables: str) -> tuple[str, Config]:
     """Returns the messages of `pgherd init`, and the file if it has written one."""
     file = home / "generated.yml"

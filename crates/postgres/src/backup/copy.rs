@@ -114,7 +114,14 @@ impl<'a> RecoveredCopy<'a> {
             "--tablespace-map-all={}",
             dir.join("tablespaces").display()
         ));
-        copy.within_space(|| repository.run_within(Duration::MAX, command, "restore the backup"))?;
+        copy.within_space(|| {
+            let restored = repository.run_within(Duration::MAX, command, "restore the backup");
+            restored.map_err(|e| {
+                OperationError::failed(format!(
+                    "{e}; hint: if its files are damaged, run pgherd backup --full"
+                ))
+            })
+        })?;
         for warning in resolved
             .warning()
             .into_iter()

@@ -5,7 +5,9 @@ use crate::data_dir::outside::{External, known_externals};
 use crate::data_dir::staging::{is_vacant, require_replaceable};
 use crate::data_dir::wal_files::WalFiles;
 use crate::data_dir::{in_place, interrupted, operation_marker, own_files, timeline_files};
-use crate::operations::from_repository::{overwrite, recovery_parameters, require_separate_state};
+use crate::operations::from_repository::{
+    overwrite_for, recovery_parameters, require_separate_state,
+};
 use crate::operations::{bootstrap, restored, unarchived_wal};
 use crate::process::control::OperationControl;
 use crate::process::error::{OperationError, Outcome};
@@ -103,8 +105,13 @@ async fn overwrite_and_replay(
     parts: &[External],
 ) -> Outcome<()> {
     let (dir, control) = (&server.options.data_dir, repository.control);
-    log::info!("restoring the backup {}", point.backup);
-    overwrite(server, repository, &point.backup, parts, OPERATION)?;
+    overwrite_for(
+        server,
+        &Contents::with_local_wal(repository, Tail::Ignored)?,
+        point,
+        parts,
+        OPERATION,
+    )?;
     log::info!(
         "replaying WAL up to {} on timeline {}",
         point.lsn,

@@ -14,7 +14,7 @@ use crate::process::error::{OperationError, Outcome, Tried};
 use crate::repository::Repository;
 use crate::repository::archive::Archive;
 use crate::repository::catalog::{Catalog, Tablespace};
-use crate::repository::resolve::{Contents, too_early};
+use crate::repository::resolve::Contents;
 use crate::server::control_data::major_version;
 use crate::server::entries::Entry;
 use crate::server::file_modes::write_server_file;
@@ -23,7 +23,7 @@ use crate::server::{Postgres, files};
 use crate::settings::backup::{BackupSource, PROGRAM};
 use crate::settings::options::PostgresOptions;
 use pgherd_dynamic_config::Parameters;
-use pgherd_types::{Bound, RecoveryEnd, RestorePoint, SystemId, Timeline, Upstream, WallTime};
+use pgherd_types::{BackupKind, Bound, RestorePoint, SystemId, Timeline, Upstream};
 use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant};
 
@@ -86,6 +86,37 @@ pub(crate) fn overwrite(
     let log = files::read(&server.state.path().join(RESTORE_LOG))?.unwrap_or_default();
     repository.parse(&String::from_utf8_lossy(&log));
     own_files::restore_with_configuration(server)
+}
+
+/// Like `overwrite`, for a recovery to `point`. A damaged file in the repository is noticed only now,
+/// so the earlier full backups with complete WAL are tried, too.
+pub(crate) fn overwrite_for(
+    server: &Postgres,
+    contents: &Contents<'_>,
+    point: &RestorePoint,
+    parts: &[External],
+    operation: &'static str,
+) -> Outcome<()> {
+    let attempt = |label: &str| {
+        log::info!("restoring the backup {label}");
+        overwrite(server, contents.repository, label, parts, operation)
+    };
+    let history = contents.archive.history(point.timeline);
+    let mut backups = history.backups(&contents.catalog).into_iter().rev();
+    let needed = backups
+        .find(|it| it.label == point.backup)
+        .map(|it| history.first_missing(it.start_lsn));
+    let mut earlier = backups.filter(|it| {
+        it.kind == BackupKind::Full
+            && !it.is_damaged
+            && Some(history.first_missing(it.start_lsn)) >= needed
+    });
+    let mut result = attempt(&point.backup);
+    while let (Err(OperationError::Failed(cause)), Some(next)) = (&result, earlier.next()) {
+        log::warn!("{cause}; trying an earlier backup");
+        result = attempt(&next.label);
+    }
+    result
 }
 
 /// Members can have a tablespace in different locations: the present one, or else the one that
@@ -254,9 +285,6 @@ fn parse_source(text: &str) -> Option<(SystemId, u64, Timeline)> {
 }
 
 /// Restores and recovers the backup of another cluster in the empty data directory.
-///
-/// The archive can be read only with a control file, so a likely backup is restored first. If the
-/// target needs another one, only the difference is transferred.
 pub(crate) fn bootstrap(
     server: &Postgres,
     source: &BackupSource,
@@ -268,13 +296,6 @@ pub(crate) fn bootstrap(
     );
     require_unused_repository(&server.options, server.options.backup_dir(), control)?;
     let repository = Repository::open(&source.repository, &server.options, work, control)?;
-    let likely = likely_backup(&repository.catalog_of(None)?, &source.target.end)?;
-    log::info!(
-        "restoring the backup {likely} from the repository {}",
-        source.repository.location
-    );
-    let parts = || known_externals(server, &server.real_data_dir());
-    overwrite(server, &repository, &likely, &parts()?, "bootstrap")?;
     let mut contents = Contents::read(&repository, dir)?;
     contents.archive.omit_premature(&contents.catalog);
     let resolved = contents.resolve(&source.target, None)?;
@@ -282,11 +303,10 @@ pub(crate) fn bootstrap(
     if let Some(warning) = resolved.warning() {
         log::warn!("{warning}");
     }
-    if point.backup != likely {
-        overwrite(server, &repository, &point.backup, &parts()?, "bootstrap")?;
-    }
+    let parts = known_externals(server, &server.real_data_dir())?;
+    overwrite_for(server, &contents, point, &parts, "bootstrap")?;
     detach(server, dir)?;
-    log::info!("recovering the backup {} up to {resolved}", point.backup);
+    log::info!("replaying WAL up to {resolved}");
     restored::replay(
         server,
         recovery_parameters(&repository, point, dir)?,
@@ -337,19 +357,6 @@ pub(crate) fn require_unused_repository(
         ))),
         None => Ok(()),
     }
-}
-
-/// Fails if the list of backups already shows that the target cannot be reached.
-fn likely_backup(catalog: &Catalog, end: &RecoveryEnd) -> Outcome<String> {
-    let backups: Vec<_> = catalog.backups.iter().collect();
-    let found = backups.iter().rfind(|backup| match end {
-        RecoveryEnd::Time(time) => backup.started_at <= WallTime(time / 1000),
-        RecoveryEnd::Lsn(lsn) => backup.stop_lsn <= *lsn,
-        RecoveryEnd::Latest | RecoveryEnd::Name(_) => true,
-    });
-    found
-        .map(|it| it.label.clone())
-        .ok_or_else(|| too_early(&backups))
 }
 
 /// Removes everything with which the restored configuration refers to the archive of its source.

@@ -472,7 +472,7 @@ fn refused(cause: String) -> OperationError {
     OperationError::failed(format!("the target cannot be reached: {cause}"))
 }
 
-pub(crate) fn too_early(backups: &[&Backup]) -> OperationError {
+fn too_early(backups: &[&Backup]) -> OperationError {
     refused(match backups.first() {
         Some(oldest) => format!(
             "the earliest recoverable time is {}; hint: see pgherd backup list",
