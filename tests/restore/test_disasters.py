@@ -5,6 +5,7 @@ import shutil
 import subprocess
 from pathlib import Path
 
+import psycopg
 import pytest
 import yaml
 
@@ -134,6 +135,19 @@ def test_an_earlier_backup_replaces_one_with_a_damaged_file(single: BackupCluste
     max(single.repository.glob("backup/test/latest/bundle/*"), key=lambda path: path.stat().st_size).write_bytes(b"truncated")
     damage_control_files(single)
     single.run(*LATEST)
+    single.assert_tables("a")
+
+
+def test_a_primary_that_rejects_every_connection_is_restored(single: BackupCluster) -> None:
+    (node,) = single.nodes
+    single.mark("a")
+    node.query("CHECKPOINT")
+    (node.data_dir / "global/1262").write_bytes(b"x" * 8192)
+    single.cli("restart", single.scope, "--force")
+    with pytest.raises(psycopg.OperationalError, match="invalid page"):
+        node.connect()
+    wait_until("the primary counts as running", lambda: single.json_key(f"members/{node.name}").get("state") == "running")
+    single.run(*LATEST, "--keep", "none")
     single.assert_tables("a")
 
 

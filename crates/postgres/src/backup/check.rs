@@ -4,6 +4,7 @@
 use crate::data_dir::free_space::used_bytes;
 use crate::data_dir::outside::externals;
 use crate::operations::from_repository::require_separate_state;
+use crate::operations::unarchived_wal::is_own_archiving;
 use crate::process::control::OperationControl;
 use crate::process::error::{OperationError, Outcome, Tried};
 use crate::repository::Repository;
@@ -35,7 +36,7 @@ pub async fn switch_wal(server: &Postgres) -> Option<WallTime> {
     switched.ok()?.first().map(|_| now)
 }
 
-/// `complete_until` is the result of [`switch_wal`].
+/// `complete_until` is the result of [`switch_wal`]. A damaged primary may reject that connection.
 pub fn check(
     server: &Postgres,
     query: &RestoreQuery,
@@ -47,12 +48,12 @@ pub fn check(
     if query.without_primary {
         return without_primary(server, &repository, query);
     }
-    if complete_until.is_none() {
+    if complete_until.is_none() && !is_own_archiving(server) {
         return Err(OperationError::failed(
-            "the primary does not respond, or WAL archiving is off; hint: see pgherd status",
+            "WAL archiving is off; hint: see pgherd status",
         ));
     }
-    let contents = Contents::with_local_wal(&repository, Tail::Ignored)?;
+    let contents = Contents::with_local_wal(&repository, Tail::Continued)?;
     let file =
         ControlFile::read(&server.options).and_then(|it| it.control_data(contents.data_dir, 0));
     let timeline = file.map_err(OperationError::Failed)?.wal_timeline();

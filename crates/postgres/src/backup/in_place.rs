@@ -3,7 +3,7 @@
 
 use crate::data_dir::outside::{External, known_externals};
 use crate::data_dir::staging::{is_vacant, require_replaceable};
-use crate::data_dir::wal_files::WalFiles;
+use crate::data_dir::wal_files::{FIRST_PAGE_HEADER, WalFiles};
 use crate::data_dir::{in_place, interrupted, operation_marker, own_files, timeline_files};
 use crate::operations::from_repository::{
     overwrite_for, recovery_parameters, require_separate_state,
@@ -17,7 +17,7 @@ use crate::repository::resolve::Contents;
 use crate::server::Postgres;
 use crate::server::control_data::ControlFile;
 use pgherd_dynamic_config::Parameters;
-use pgherd_types::{Bound, RestorePoint, RestoreStep, Timeline};
+use pgherd_types::{Bound, ControlData, RestorePoint, RestoreStep, Timeline};
 
 const OPERATION: &str = "restore";
 
@@ -29,7 +29,10 @@ pub async fn run_step(
 ) -> Outcome<()> {
     server.require_stopped()?;
     match step {
-        RestoreStep::ArchiveTail => save_wal(server, Tail::Ignored, control),
+        RestoreStep::ArchiveTail => {
+            require_switched(server)?;
+            save_wal(server, Tail::Ignored, control)
+        }
         RestoreStep::Recover { point, timeline } => {
             unarchived_wal::save_waiting(server);
             recover(server, (point, *timeline), false, control).await
@@ -46,6 +49,15 @@ pub async fn run_step(
             recover(server, (point, *timeline), *keeps_data && has_data, control).await
         }
         RestoreStep::Resume { timeline } => resume(server, *timeline, control),
+    }
+}
+
+/// A primary that archives begins a new segment for its shutdown checkpoint.
+fn require_switched(server: &Postgres) -> Outcome<()> {
+    let files = WalFiles::of(&server.options).map_err(OperationError::Failed)?;
+    match control_data(server)?.redo_lsn.0 % files.segment == FIRST_PAGE_HEADER {
+        true => Ok(()),
+        false => Err(OperationError::failed("WAL archiving was off")),
     }
 }
 
@@ -134,14 +146,14 @@ fn require_reached(server: &Postgres, point: &RestorePoint) -> Outcome<()> {
     let wanted = match point.bound {
         Bound::ArchiveEnd => files.begin_of(files.number_at(point.lsn)),
         // The end of the previous record may precede the header of a page.
-        Bound::Before | Bound::After => pgherd_types::Lsn(
-            point
-                .lsn
-                .0
-                .saturating_sub(crate::data_dir::wal_files::FIRST_PAGE_HEADER),
-        ),
+        Bound::Before | Bound::After => {
+            pgherd_types::Lsn(point.lsn.0.saturating_sub(FIRST_PAGE_HEADER))
+        }
     };
-    let history = timeline_files::history(&server.options.data_dir, own_timeline(server)?);
+    let history = timeline_files::history(
+        &server.options.data_dir,
+        control_data(server)?.wal_timeline(),
+    );
     let reached = history.last().map(|row| row.switch_lsn).unwrap_or_default();
     match reached >= wanted {
         true => Ok(()),
@@ -152,16 +164,16 @@ fn require_reached(server: &Postgres, point: &RestorePoint) -> Outcome<()> {
     }
 }
 
-fn own_timeline(server: &Postgres) -> Outcome<Timeline> {
+fn control_data(server: &Postgres) -> Outcome<ControlData> {
     let file = ControlFile::read(&server.options);
     let control = file.and_then(|it| it.control_data(&server.options.data_dir, 0));
-    Ok(control.map_err(OperationError::Failed)?.wal_timeline())
+    control.map_err(OperationError::Failed)
 }
 
 /// The archive has the timelines of the restored cluster, so only `pg_wal` is read. After an
 /// interruption, the timeline may exist already.
 fn resume(server: &Postgres, timeline: Timeline, control: &OperationControl) -> Outcome<()> {
-    let current = own_timeline(server)?;
+    let current = control_data(server)?.wal_timeline();
     if current >= timeline {
         return restored::replay(server, Parameters::new(), None, control);
     }

@@ -11,7 +11,9 @@ use std::path::Path;
 /// What the last, incomplete segment in `pg_wal` is.
 #[derive(Copy, Clone, PartialEq, Eq)]
 pub(crate) enum Tail {
-    /// A primary has switched to it, and will continue it or has only its shutdown checkpoint there.
+    /// A running primary completes it at its shutdown.
+    Continued,
+    /// It has only the shutdown checkpoint.
     Ignored,
     /// The end of a crashed server's WAL.
     Partial,
@@ -49,9 +51,8 @@ impl Archive {
                 self.files.name(timeline, number),
                 self.files.path(timeline, number),
             );
-            let has = |status| archive_status::path(data_dir, &name, status).exists();
-            // A standby also marks the incomplete end of a timeline as done.
-            if number < last || has("ready") || (tail == Tail::Ignored && has("done")) {
+            let is_ready = archive_status::path(data_dir, &name, "ready").exists();
+            if number < last || is_ready || tail == Tail::Continued {
                 self.add_file(&name, &path)?;
             } else if tail == Tail::Partial {
                 self.add_file(&format!("{name}.partial"), &path)?;
