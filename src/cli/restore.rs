@@ -239,7 +239,7 @@ fn findings(restore: &Restore, zone: &TimeZone) -> Vec<String> {
         false => format!("{} on timeline {}{written}", point.lsn, point.timeline),
     };
     let discarded = match (found.first_discarded_at, found.is_count_partial) {
-        _ if is_lossless => "nothing".to_owned(),
+        _ if is_lossless => "no commit".to_owned(),
         (None, false) if restore.without_primary => {
             "no commit that the archive or a running member has".to_owned()
         }

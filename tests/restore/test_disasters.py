@@ -103,7 +103,7 @@ def test_a_second_restore_corrects_the_target_and_keeps_the_original_data(cluste
     cluster.run("backup")
     first, second, _ = (cluster.mark(table) for table in "abc")
     own = [write_file(path, "DROP TABLE") for path in (log, log.with_name("postgresql-Tue.log"), primary.data_dir / "dumps/new.sql")]
-    cluster.run(*first)
+    assert "unlogged tables will be empty" in cluster.run(*first)
     assert [path.read_text() for path in own] == ["DROP TABLE"] * 3
     cluster.wait_restored()
     assert "restore point" in cluster.run("restore", "--to-name", "unknown", "--force", exit_code=1)
@@ -175,6 +175,7 @@ def test_a_copy_has_the_parameters_of_its_source_but_not_its_subscriptions(scrat
         primary.query("SELECT pg_create_logical_replication_slot('feed', 'pgoutput')")
         primary.query(f"CREATE SUBSCRIPTION feed CONNECTION $${primary.conninfo()}$$ PUBLICATION feed WITH (create_slot = false)")
         primary.query("BEGIN; CREATE TABLE a (); PREPARE TRANSACTION 'a'")
+        assert "logical replication slots (1)" in source.run(*LATEST, "--check", "--keep", "none")
         primary.rest.request("POST", "/backup", {"kind": "wal"}).expect(200)
         primary.kill()
     shutil.rmtree(primary.tablespace)

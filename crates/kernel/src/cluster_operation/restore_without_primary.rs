@@ -35,8 +35,12 @@ pub(super) fn may_check(view: &View, restore: &Restore) -> bool {
     restore.check_only || (is_stopped && view.operation.is_none())
 }
 
+/// A member that can reach the target reports `Checked`, which decides between equal positions.
 pub(super) fn progress(view: &View, id: u64) -> MemberProgress {
     let (stage, wal_end) = match &view.cluster_operation.restore_check {
+        RestoreCheck::Ended(Ok(found)) if found.obstacle.is_some() => {
+            (Stage::Waiting, found.wal_end)
+        }
         RestoreCheck::Ended(Ok(found)) => (Stage::Checked, found.wal_end),
         _ => (Stage::Waiting, None),
     };
@@ -88,9 +92,9 @@ pub(super) fn advance(
     };
     let mut best = None;
     for member in cluster.members.values() {
-        let wal_end = report(cluster, id, &member.name)?.wal_end?;
+        let report = report(cluster, id, &member.name)?;
         best = best.max(Some((
-            wal_end,
+            (report.wal_end?, report.stage),
             member.doc.tags.allows_promotion(),
             &member.name,
         )));
@@ -101,6 +105,16 @@ pub(super) fn advance(
     let is_foreign = cluster.initialize != Some(Initialize::Done(findings.wal_end?.system_id));
     let foreign = is_foreign.then(|| "the backups do not belong to the system in the DCS; hint: use pgherd init --from-backup".to_owned());
     let obstacle = foreign.or(findings.obstacle.clone());
+    let mut findings = findings.clone();
+    let synchronous = cluster
+        .sync
+        .active()
+        .map(|it| it.members())
+        .unwrap_or_default();
+    let absent = synchronous
+        .iter()
+        .filter(|it| !cluster.members.contains_key(it.member()));
+    findings.warnings.extend(absent.map(|name| format!("{name} is down, and may have acknowledged commits that this restore lacks; hint: start its agent first")));
     Some(Restore {
         phase: match obstacle {
             _ if restore.check_only => RestorePhase::Checked,

@@ -13,13 +13,15 @@ use crate::repository::records::Kind;
 use crate::repository::resolve::{Contents, Resolved};
 use crate::server::Postgres;
 use crate::server::control_data::{ControlFile, is_empty};
+use crate::server::files;
 use crate::server::session::STATEMENT_TIMEOUT;
 use crate::settings::options::PostgresOptions;
 use crate::settings::paths::{is_fixed, mounts_within};
+use crate::slots::state_file;
 use crate::sql::queries;
 use pgherd_types::{RestoreFindings, RestoreQuery, ShutdownCheckpoint, Timeline, WallTime};
 use std::ops::ControlFlow::{Break, Continue};
-use std::path::Path;
+use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant};
 
 /// Counting the discarded commits delays the restore by at most this time.
@@ -121,6 +123,7 @@ fn find(
         warnings: resolved
             .warning()
             .into_iter()
+            .chain(losses(&server.options.data_dir))
             .chain(contents.repository.take_warnings())
             .collect(),
         ..RestoreFindings::default()
@@ -132,6 +135,33 @@ fn find(
         &mut findings,
     )?;
     Ok(findings)
+}
+
+/// What a data directory has, but no backup.
+fn losses(dir: &Path) -> impl Iterator<Item = String> {
+    let list = |dir: PathBuf| {
+        files::entries(&dir)
+            .unwrap_or_default()
+            .into_iter()
+            .map(|it| it.path())
+    };
+    let is_logical = |slot: &PathBuf| {
+        std::fs::read(slot.join("state")).is_ok_and(|it| state_file::is_logical(&it))
+    };
+    let slots = list(dir.join("pg_replslot")).filter(is_logical).count();
+    let tablespaces = list(dir.join("pg_tblspc"))
+        .flat_map(list)
+        .chain([dir.join("base")]);
+    let has_unlogged = tablespaces
+        .flat_map(list)
+        .flat_map(list)
+        .any(|it| it.to_string_lossy().ends_with("_init"));
+    let found = [
+        (slots > 0).then(|| format!("logical replication slots ({slots}) will be lost with their pending changes; hint: let their consumers catch up first, or synchronize them again")),
+        has_unlogged.then(|| "unlogged tables will be empty".to_owned()),
+        (dir.join("pg_wal").is_symlink() && !dir.join("pg_wal").exists()).then(|| "the WAL directory is missing, so its commits are not recovered, and pg_wal will be inside the data directory; hint: check that it is mounted".to_owned()),
+    ];
+    found.into_iter().flatten()
 }
 
 /// Checks that the backup can be restored over the data directory, or beside it.
