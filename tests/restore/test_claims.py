@@ -24,7 +24,7 @@ def test_a_damaged_page_is_reported_and_never_copied(scratch_dir: Path, pgherd: 
             table.seek(16000)
             table.write(b"damage")
         assert "invalid page checksum" in cluster.run("backup", "--full", exit_code=1)
-        cluster.wait_for_status("CRITICAL", file)
+        cluster.wait_for_status("CRITICAL", file, f"reinitialize {primary.name}")
         assert "damaged" in cluster.run("backup", "list")
         assert clean in primary.full_backups()
         cluster.run("reinit", cluster.scope, standby.name, "--wait", "--force")

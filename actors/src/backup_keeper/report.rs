@@ -21,10 +21,8 @@ const GAP_REPORT_MS: i64 = 86_400_000;
 pub(super) const RETENTION_UNSET: &str = "no backup is expired, because the repository has more full backups than the default retains; hint: run pgherd edit-config -s backup.retention=NUMBER";
 
 fn damage(survey: &Survey) -> Option<String> {
-    let (files, label) = (
-        survey.damaged_files.as_ref()?,
-        &survey.backups.last()?.label,
-    );
+    let ((member, files), label) = (survey.damage.as_ref()?, &survey.backups.last()?.label);
+    let member = member.as_deref().unwrap_or("its source");
     let more = match files.len() {
         0 | 1 => String::new(),
         count => format!(" and {} more", count - 1),
@@ -32,12 +30,12 @@ fn damage(survey: &Survey) -> Option<String> {
     let (kept, repair) = match survey.usable.as_ref().filter(|it| !it.is_damaged) {
         Some(clean) => (
             format!("the clean backup {} is retained", clean.label),
-            ", or run pgherd restore --to-latest",
+            "; if no member is intact, run pgherd restore --to-latest",
         ),
         None => ("no clean backup reaches the current data".to_owned(), ""),
     };
     Some(format!(
-        "the backup {label} has found damaged pages on the primary, in the file {}{more}; {kept}; hint: switch over to an intact standby and reinitialize the former primary{repair}; then run pgherd backup --full",
+        "the backup {label} has found damaged pages on {member}, in the file {}{more}; {kept}; hint: reinitialize {member}, after a switchover if it is the primary{repair}; then run pgherd backup --full",
         files.first().map_or("?", String::as_str)
     ))
 }

@@ -8,7 +8,7 @@ use crate::process::control::OperationControl;
 use crate::process::error::{OperationError, Outcome};
 use crate::repository::Repository;
 use crate::repository::archive::History;
-use crate::repository::catalog::Backup;
+use crate::repository::catalog::{Backup, MEMBER};
 use crate::repository::resolve::Contents;
 use crate::repository::version::require_support;
 use crate::server::Postgres;
@@ -31,8 +31,8 @@ pub struct Survey {
     pub full_backups: usize,
     /// Those that count toward the retention.
     pub counted_backups: usize,
-    /// The files with invalid pages, if the latest backup is damaged.
-    pub damaged_files: Option<Vec<String>>,
+    /// If the latest backup is damaged: the member that took it, and the files with invalid pages.
+    pub damage: Option<(Option<String>, Vec<String>)>,
     pub is_full: bool,
     /// Why another cluster seems to use the stanza.
     pub foreign_timeline: Option<String>,
@@ -219,7 +219,7 @@ fn summarize(contents: &Contents<'_>, history: &History<'_>, next: u64) -> Outco
             .cloned(),
         full_backups: catalog.full_backups().count(),
         counted_backups: expire::counted(catalog, history).len(),
-        damaged_files: details.map(|it| it.damaged_files),
+        damage: details.map(|mut it| (it.annotation.remove(MEMBER), it.damaged_files)),
         is_full: repository.is_full(),
         ..Survey::default()
     };

@@ -3,6 +3,7 @@
 use super::expire::{self, Expiry};
 use crate::process::control::OperationControl;
 use crate::process::error::{OperationError, Outcome};
+use crate::repository::catalog::MEMBER;
 use crate::repository::{REPOSITORY_FULL, Repository};
 use crate::server::Postgres;
 use pgherd_types::{BackupKind, Timeline};
@@ -34,6 +35,7 @@ pub fn take(
         BackupKind::Incremental => "--type=incr",
     });
     command.arg("--no-expire-auto");
+    command.arg(format!("--annotation={MEMBER}={}", server.options.name));
     match repository.run_logged(command, "take the backup", &log_path(server), Duration::MAX) {
         Err(OperationError::Failed(cause)) if repository.is_full() => {
             expire::remove_unfinished(&repository)?;

@@ -9,6 +9,8 @@ use serde::de::IgnoredAny;
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
 
+/// The annotation that names the member on which a backup was taken.
+pub(crate) const MEMBER: &str = "member";
 /// The status codes of `info`.
 const NO_STANZA: [u32; 2] = [1, 3];
 const READABLE: [u32; 2] = [0, 2];
@@ -115,6 +117,8 @@ pub(crate) struct Details {
     tablespace: Option<Vec<Tablespace>>,
     #[serde(rename = "error-list", default)]
     pub damaged_files: Vec<String>,
+    #[serde(default)]
+    pub annotation: BTreeMap<String, String>,
     /// Without the templates.
     #[serde(rename = "database-ref", default)]
     pub databases: Vec<Database>,
