@@ -72,7 +72,12 @@ fn outlook(server: &Postgres, waiting_bytes: u64, waited_s: u64) -> String {
     let options = &server.options;
     let free = (options.free_bytes)(&options.data_dir.join("pg_wal")).ok();
     let limit = options.backup.as_ref().and_then(|it| it.queue_limit());
-    let until_limit = limit.map(|it| (it.saturating_sub(waiting_bytes), "WAL will be dropped"));
+    let until_limit = limit.map(|it| {
+        (
+            it.saturating_sub(waiting_bytes),
+            "WAL is dropped whenever it exceeds archive-push-queue-max, next",
+        )
+    });
     let first = free
         .map(|it| (it, "the WAL volume will be full"))
         .into_iter()
