@@ -274,7 +274,7 @@ fn after_check(view: &View, restore: &Restore) -> Option<Restore> {
     let result = result.clone().and_then(|findings| {
         match restore.kept.is_none() && restore.corrected.is_none() && findings.current_backup.is_none() {
             true => Err("the current data would be lost, because the repository has a gap in its WAL; hint: run pgherd backup first".to_owned()),
-            false => Ok(findings),
+            false => Ok(*findings),
         }
     });
     let phase = match result {

@@ -105,7 +105,7 @@ pub(super) fn advance(
     let is_foreign = cluster.initialize != Some(Initialize::Done(findings.wal_end?.system_id));
     let foreign = is_foreign.then(|| "the backups do not belong to the system in the DCS; hint: use pgherd init --from-backup".to_owned());
     let obstacle = foreign.or(findings.obstacle.clone());
-    let mut findings = findings.clone();
+    let mut findings = findings.as_ref().clone();
     let synchronous = cluster
         .sync
         .active()

@@ -1,5 +1,6 @@
 //! What this agent remembers about the cluster operation. None of it has to survive a restart.
 
+use alloc::boxed::Box;
 use alloc::string::String;
 use pgherd_types::{
     ClusterOperation, Instant, Plan, Restore, RestoreFindings, RestorePhase, UpgradePhase,
@@ -34,7 +35,7 @@ pub enum RestoreCheck {
     #[default]
     NotBegun,
     Running,
-    Ended(Result<RestoreFindings, String>),
+    Ended(Result<Box<RestoreFindings>, String>),
 }
 
 #[derive(Copy, Clone, PartialEq, Eq, Debug)]
@@ -107,7 +108,7 @@ impl OperationMemory {
     /// The check of an earlier restore may end late.
     pub fn restore_checked(&mut self, id: u64, result: Result<RestoreFindings, String>) {
         if self.position.is_some_and(|(known, _)| known.id() == id) {
-            self.restore_check = RestoreCheck::Ended(result);
+            self.restore_check = RestoreCheck::Ended(result.map(Box::new));
         }
     }
 

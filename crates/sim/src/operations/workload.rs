@@ -172,7 +172,7 @@ pub struct Workload {
     pub triggers: Vec<Trigger>,
     /// The restore is planned as if no primary were running. One that does is the worst case.
     pub without_primary: bool,
-    /// The restore is requested once more before its ending.
+    /// The restore is requested again before its ending.
     pub corrects: bool,
 }
 
