@@ -9,7 +9,7 @@ from harness.disks import MemoryDisk
 from harness.products import Product
 from harness.wait import wait_until
 from upgrade.binaries import OLD
-from upgrade.cluster import ASYNCHRONOUS, CHECK
+from upgrade.cluster import ASYNCHRONOUS, CHECK, make_directory
 
 from .cluster import FINISH, BackupCluster
 
@@ -49,6 +49,16 @@ def test_an_unmounted_repository_is_not_created_again(single: BackupCluster) -> 
         single.wait_for_status("--create-repository")
         assert not list(single.repository.iterdir())
     wait_until("the backups are back", lambda: node.backups()["recoverable"] and not node.problems(), 120, 1)
+
+
+def test_the_repository_is_changed_member_by_member(cluster: BackupCluster) -> None:
+    cluster.backup = {"repository": str(make_directory(cluster.home / "new"))}
+    for standby in cluster.others(cluster.leader()):
+        assert standby.backups()["backups"]
+        standby.restart_agent()
+        wait_until("the difference is reported", lambda standby=standby: "repository_differs" in standby.problems())
+    cluster.wait_settled(OLD)
+    wait_until("the new repository has a backup", cluster.switch_over().full_backups, 120, 1)
 
 
 def test_a_backup_whose_files_were_removed_is_replaced(single: BackupCluster) -> None:

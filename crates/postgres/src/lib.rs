@@ -38,7 +38,7 @@ pub use backup::in_place::run_step as run_restore_step;
 pub use backup::source::{
     SourceReport, inspect as inspect_backup_source, require_unused as require_unused_repository,
 };
-pub use backup::stanza::{create as create_repository, expect as expect_repository};
+pub use backup::stanza::{create as create_repository, expect_unless_moved as expect_repository};
 pub use backup::survey::{
     Survey, of_primary as survey_as_primary, of_standby as survey_as_standby,
     prepare as prepare_backups, request_archive, without_primary as survey_without_primary,

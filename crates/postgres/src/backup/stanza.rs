@@ -21,8 +21,16 @@ fn is_expected(server: &Postgres) -> Outcome<bool> {
     Ok(files::read(&file)?.as_deref() == Some(text.as_bytes()))
 }
 
-/// Records that this member or the leader has seen the stanza.
-pub fn expect(server: &Postgres) -> Outcome<()> {
+/// The leader has backups. They are in another repository if this member's location has changed.
+pub fn expect_unless_moved(server: &Postgres) -> Outcome<()> {
+    match files::exists(&server.options.known_stanza_file())? {
+        true => Ok(()),
+        false => expect(server),
+    }
+}
+
+/// Records that the stanza exists.
+pub(super) fn expect(server: &Postgres) -> Outcome<()> {
     let (file, text) = record(server);
     match is_expected(server)? {
         true => Ok(()),

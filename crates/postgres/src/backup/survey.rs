@@ -63,7 +63,7 @@ pub fn request_archive(server: &Postgres, is_wanted: bool) -> Outcome<()> {
 }
 
 pub fn of_standby(server: &Postgres, control: &OperationControl) -> Outcome<Survey> {
-    with_warnings(server, control, list)
+    with_warnings(server, control, |it| list(server, it))
 }
 
 /// Reports what the primary would, while the cluster has none.
@@ -112,8 +112,11 @@ fn with_warnings(
     }
 }
 
-fn list(repository: &Repository<'_>) -> Outcome<Survey> {
+fn list(server: &Postgres, repository: &Repository<'_>) -> Outcome<Survey> {
     let catalog = repository.catalog()?;
+    if catalog.is_some() {
+        stanza::expect(server)?;
+    }
     Ok(Survey {
         full_backups: catalog.as_ref().map_or(0, |it| it.full_backups().count()),
         backups: catalog.map(|it| it.backups).unwrap_or_default(),
