@@ -70,13 +70,18 @@ def test_a_backup_whose_files_were_removed_is_replaced(single: BackupCluster) ->
 
 
 def test_retention_ignores_backups_on_abandoned_timelines(single: BackupCluster) -> None:
-    (node,), command = single.nodes, single.mark("a")
+    (node,) = single.nodes
+    single.backup["options"] = {"repo1-retention-archive": 2}
+    node.restart_agent()
+    single.wait_settled(OLD)
+    early, _, command = single.mark("a"), node.write_segment(), single.mark("b")
     (first,) = node.full_backups()
     single.run("backup", "--full")
     single.run(*command, "--keep", "none")
     single.run(*FINISH)
     single.run("backup", "--full")
     assert first in node.full_backups() and not node.problems()
+    single.run(*early, "--check", "--keep", "none")
     single.run("backup", "--full")
     assert len(node.full_backups()) == 2
 

@@ -91,6 +91,8 @@ pub(super) fn run(
     command.arg("--repo=1");
     if let Some(retention) = retention {
         let mut counted = counted(catalog, &history).into_iter().rev();
+        let has_unusable = counted.len() < catalog.full_backups().count()
+            || catalog.backups.iter().any(|it| it.is_damaged);
         let since = pgherd_clock::wall().0 - i64::from(retention) * DAY_MS;
         let oldest = match is_in_days {
             true => counted.find(|it| it.finished_at.0 < since),
@@ -99,6 +101,13 @@ pub(super) fn run(
         let kept = catalog
             .full_backups()
             .skip_while(|it| oldest.is_some_and(|oldest| oldest != *it));
+        // pgBackRest would also count the unusable backups toward the retention of WAL.
+        if has_unusable {
+            command.args([
+                "--reset-repo1-retention-archive",
+                "--reset-repo1-retention-archive-type",
+            ]);
+        }
         command.arg("--repo1-retention-full-type=count");
         command.arg(format!("--repo1-retention-full={}", kept.count().max(1)));
     }
