@@ -170,6 +170,9 @@ def test_a_copy_has_the_parameters_of_its_source_but_not_its_subscriptions(scrat
     source.nodes[0].overrides = {"postgresql": {"parameters": {"timezone": "Asia/Tokyo"}}}
     with source:
         primary = source.bootstrap()
+        primary.query("ALTER SYSTEM SET ssl = on")
+        primary.query("ALTER SYSTEM SET ssl_cert_file = '/nonexistent/server.crt'")
+        source.run("backup")
         # The source is its own publisher.
         primary.query("CREATE PUBLICATION feed")
         primary.query("SELECT pg_create_logical_replication_slot('feed', 'pgoutput')")

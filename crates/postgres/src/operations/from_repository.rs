@@ -1,6 +1,8 @@
 //! Fills the data directory from a pgBackRest repository: for a replica, for a restore of the
 //! cluster, and for the bootstrap of a copy.
 
+use crate::config_files::config_paths::is_generated;
+use crate::config_files::recovery_target::setting;
 use crate::config_files::{ARCHIVE_LIBRARY_SINCE, restore_command};
 use crate::data_dir::outside::{External, known_externals};
 use crate::data_dir::replaced_data::clear;
@@ -359,18 +361,43 @@ pub(crate) fn require_unused_repository(
     }
 }
 
-/// Removes everything with which the restored configuration refers to the archive of its source.
+/// Removes everything with which the restored configuration refers to the archive or to the
+/// machine of its source.
 fn detach(server: &Postgres, dir: &Path) -> Outcome<()> {
     let cache = dir.join("patroni.dynamic.json");
     files::if_present(&cache, std::fs::remove_file(&cache))?;
     let tree = Tree::read(dir, |it| Entry::of(it.as_os_str()) != Entry::Data)?;
     for (path, kind) in tree.files {
         if kind.is_file() && path.to_string_lossy().contains(".conf") {
+            let missing = with_missing_paths(&dir.join(&path))?;
             let is_unwanted = |name: &str| {
-                ARCHIVE_PARAMETERS.contains(&name.strip_prefix("pgherd.suspended_").unwrap_or(name))
+                missing
+                    .iter()
+                    .any(|it| it == name || (name == "ssl" && it.starts_with("ssl_")))
+                    || ARCHIVE_PARAMETERS
+                        .contains(&name.strip_prefix("pgherd.suspended_").unwrap_or(name))
             };
             crate::config_files::auto_conf::remove_from(server, dir, &dir.join(path), is_unwanted)?;
         }
     }
     Ok(())
+}
+
+/// The parameters in a configuration file whose files or directories do not exist on this machine.
+fn with_missing_paths(file: &Path) -> Outcome<Vec<String>> {
+    let text = files::read(file)?.unwrap_or_default();
+    let mut missing = Vec::new();
+    for (name, value) in String::from_utf8_lossy(&text).lines().filter_map(setting) {
+        let is_path = ["_file", "_dir", "_directory"]
+            .iter()
+            .any(|it| name.ends_with(it));
+        if is_path && value.starts_with('/') && !Path::new(&value).exists() && !is_generated(&text)
+        {
+            log::warn!(
+                "{name} is not carried over from the backup, because {value} does not exist"
+            );
+            missing.push(name);
+        }
+    }
+    Ok(missing)
 }
