@@ -179,15 +179,20 @@ def test_a_copy_has_the_parameters_of_its_source_but_not_its_subscriptions(scrat
         primary.query(f"CREATE SUBSCRIPTION feed CONNECTION $${primary.conninfo()}$$ PUBLICATION feed WITH (create_slot = false)")
         primary.query("BEGIN; CREATE TABLE a (); PREPARE TRANSACTION 'a'")
         assert "logical replication slots (1)" in source.run(*LATEST, "--check", "--keep", "none")
+        interrupted = primary.write_segment() and primary.write_segment()
         primary.rest.request("POST", "/backup", {"kind": "wal"}).expect(200)
         primary.kill()
+    # The source was lost long ago, while it was archiving two segments.
+    next(source.repository.glob(f"archive/test/*/*/{interrupted}-*")).unlink()
+    for segment in source.repository.glob("archive/test/*/*/*"):
+        os.utime(segment, (0, segment.stat().st_mtime - 3600))
     shutil.rmtree(primary.tablespace)
 
     assert "already has the stanza" in init(scratch_dir, pgherd, "--backup", source.repository, PGHERD_BACKUP_PASSPHRASE="hidden words")[0]
     assert "pgBackRest 2.55" in init(scratch_dir, pgherd, "--backup", source.home / "new", "--bin-dir", installed(NEW))[0]
     assert "PGHERD_FROM_BACKUP_PASSPHRASE" in init(scratch_dir, pgherd, "--from-backup", source.repository)[0]
     output, generated = init(scratch_dir, pgherd, "--from-backup", source.repository, PGHERD_FROM_BACKUP_PASSPHRASE="hidden words")
-    assert "written at" in output and "maximum_lag_on_failover" in output and "hidden" not in output
+    assert "written at" in output and interrupted in output and "maximum_lag_on_failover" in output and "hidden" not in output
 
     copy = BackupCluster(make_directory(scratch_dir / "copy"), pgherd, ASYNCHRONOUS, 1)
     copy.nodes[0].overrides = {"bootstrap": generated["bootstrap"]}

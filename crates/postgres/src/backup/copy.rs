@@ -93,7 +93,7 @@ impl<'a> RecoveredCopy<'a> {
         };
         let repository = Repository::open(source, options, dir.join("pgbackrest"), control)?;
         let mut contents = Contents::read(&repository, &options.data_dir)?;
-        contents.archive.omit_premature(&contents.catalog);
+        let omitted = contents.archive.omit_premature(&contents.catalog);
         let resolved = contents.resolve(request.target, request.complete_until)?;
         require_space(options, dir, resolved.backup.bytes)?;
         require_known_tablespaces(&contents, &resolved)?;
@@ -125,6 +125,7 @@ impl<'a> RecoveredCopy<'a> {
         for warning in resolved
             .warning()
             .into_iter()
+            .chain(omitted)
             .chain(repository.take_warnings())
         {
             report(format!("warning: {warning}"));

@@ -68,7 +68,7 @@ pub fn inspect(
     let control = OperationControl::new(None);
     let repository = Repository::open(&source.repository, options, work.to_owned(), &control)?;
     let mut contents = Contents::read(&repository, work)?;
-    contents.archive.omit_premature(&contents.catalog);
+    let omitted = contents.archive.omit_premature(&contents.catalog);
     let major_version = contents.catalog.major_version;
     require_support(&source.repository, major_version)?;
     let resolved = contents.resolve(&source.target, None)?;
@@ -84,6 +84,7 @@ pub fn inspect(
     let warnings = resolved
         .warning()
         .into_iter()
+        .chain(omitted)
         .chain(repository.take_warnings());
     report
         .lines

@@ -299,10 +299,10 @@ pub(crate) fn bootstrap(
     require_unused_repository(&server.options, server.options.backup_dir(), control)?;
     let repository = Repository::open(&source.repository, &server.options, work, control)?;
     let mut contents = Contents::read(&repository, dir)?;
-    contents.archive.omit_premature(&contents.catalog);
+    let omitted = contents.archive.omit_premature(&contents.catalog);
     let resolved = contents.resolve(&source.target, None)?;
     let point = &resolved.point;
-    if let Some(warning) = resolved.warning() {
+    for warning in resolved.warning().into_iter().chain(omitted) {
         log::warn!("{warning}");
     }
     let parts = known_externals(server, &server.real_data_dir())?;

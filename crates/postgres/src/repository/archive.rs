@@ -164,20 +164,21 @@ impl Archive {
         is_new
     }
 
-    /// A parallel archiver may complete segments out of order. Omits the recent ones that follow a
-    /// missing one, so that this is not taken for a gap.
-    pub fn omit_premature(&mut self, catalog: &Catalog) {
-        let (timeline, now) = (self.latest_timeline(), pgherd_clock::wall());
+    /// A parallel archiver completes segments out of order, and may be interrupted. If only its last
+    /// uploads follow a missing segment, they are omitted, and the result describes that.
+    pub fn omit_premature(&mut self, catalog: &Catalog) -> Option<String> {
+        let timeline = self.latest_timeline();
         let history = self.history(timeline);
-        let missing = history
-            .backups(catalog)
-            .pop()
-            .map(|it| history.first_missing(it.stop_lsn));
-        if let Some((missing, found)) = missing.zip(self.timelines.get_mut(&timeline)) {
-            found
-                .segments
-                .retain(|number, it| *number < missing || it.archived_at.0 + UPLOAD_MS_MAX < now.0);
-        }
+        let missing = history.first_missing(history.backups(catalog).pop()?.stop_lsn);
+        let name = self.files.name(history.timeline_of(missing), missing);
+        let segments = &mut self.timelines.get_mut(&timeline)?.segments;
+        let times = segments.range(missing..).map(|(_, it)| it.archived_at.0);
+        (times.clone().max()? - times.min()? <= UPLOAD_MS_MAX).then(|| {
+            let count = segments.split_off(&missing).len();
+            format!(
+                "the WAL segment {name} is not archived, so the {count} after it cannot be replayed"
+            )
+        })
     }
 
     pub fn latest_timeline(&self) -> Timeline {
