@@ -386,13 +386,13 @@ fn detach(server: &Postgres, dir: &Path) -> Outcome<()> {
 /// The parameters in a configuration file whose files or directories do not exist on this machine.
 fn with_missing_paths(file: &Path) -> Outcome<Vec<String>> {
     let text = files::read(file)?.unwrap_or_default();
+    let is_users = file.ends_with("postgresql.auto.conf") || !is_generated(&text);
     let mut missing = Vec::new();
     for (name, value) in String::from_utf8_lossy(&text).lines().filter_map(setting) {
         let is_path = ["_file", "_dir", "_directory"]
             .iter()
             .any(|it| name.ends_with(it));
-        if is_path && value.starts_with('/') && !Path::new(&value).exists() && !is_generated(&text)
-        {
+        if is_path && value.starts_with('/') && !Path::new(&value).exists() && is_users {
             log::warn!(
                 "{name} is not carried over from the backup, because {value} does not exist"
             );
