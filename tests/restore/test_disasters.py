@@ -151,6 +151,21 @@ def test_a_primary_that_rejects_every_connection_is_restored(single: BackupClust
     single.assert_tables("a")
 
 
+def test_a_copy_spares_the_tablespaces_of_a_source_on_the_same_machine(single: BackupCluster, pgherd: Product) -> None:
+    primary = single.leader()
+    location = make_directory(primary.home / ("long" * 50))
+    primary.query(f"CREATE TABLESPACE later LOCATION '{location}'")
+    primary.query("CREATE TABLE a () TABLESPACE later")
+    primary.rest.request("POST", "/backup", {"kind": "wal"}).expect(200)
+    copy = BackupCluster(make_directory(single.home / "copy"), pgherd, ASYNCHRONOUS, 1)
+    (node,) = copy.nodes
+    mapping = {"tablespace-mapping": f"{primary.tablespace}={node.tablespace}"}
+    node.overrides = {"bootstrap": {"from_backup": single.backup}, "postgresql": {"basebackup": [mapping]}}
+    with copy:
+        copy.start()
+        wait_until("the bootstrap is refused", lambda: f"would overwrite the tablespace {location}" in node.log())
+
+
 def init(home: Path, pgherd: Product, *options: object, **variables: str) -> tuple[str, Config]:
     """Returns the messages of `pgherd init`, and the file if it has written one."""
     file = home / "generated.yml"

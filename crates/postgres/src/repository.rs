@@ -4,9 +4,11 @@
 //! - `output` parses the messages of a command, and `version` checks the installed binary.
 //! - `records` reads commits from the archive, and `skeleton` the control file from a backup.
 //! - `resolve` turns an operator's target into a backup, a timeline and a WAL position.
+//! - `copy_plan` does so for a copy.
 
 pub(crate) mod archive;
 pub(crate) mod catalog;
+pub(crate) mod copy_plan;
 pub(crate) mod output;
 pub(crate) mod records;
 pub(crate) mod resolve;

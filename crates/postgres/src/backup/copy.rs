@@ -14,8 +14,7 @@ use crate::process::error::{OperationError, Outcome, Tried};
 use crate::process::kill::Killer;
 use crate::process::{PidFileStatus, find_postmaster};
 use crate::repository::Repository;
-use crate::repository::records::Kind;
-use crate::repository::resolve::{Contents, Resolved};
+use crate::repository::copy_plan::CopyPlan;
 use crate::server::control_data::{ControlFile, major_version};
 use crate::server::programs::tail;
 use crate::server::state_dir::write_private;
@@ -23,8 +22,8 @@ use crate::server::{KILL_TIMEOUT, files};
 use crate::settings::options::PostgresOptions;
 use pgherd_dynamic_config::Parameters;
 use pgherd_types::{RestoreTarget, WallTime};
+use std::collections::BTreeSet;
 use std::fs;
-use std::ops::ControlFlow::{Break, Continue};
 use std::os::unix::fs::{DirBuilderExt, PermissionsExt};
 use std::path::{Path, PathBuf};
 use std::sync::mpsc::{self, RecvTimeoutError};
@@ -92,11 +91,19 @@ impl<'a> RecoveredCopy<'a> {
             damaged_backup: None,
         };
         let repository = Repository::open(source, options, dir.join("pgbackrest"), control)?;
-        let mut contents = Contents::read(&repository, &options.data_dir)?;
-        let omitted = contents.archive.omit_premature(&contents.catalog);
-        let resolved = contents.resolve(request.target, request.complete_until)?;
+        let plan = CopyPlan::find(
+            &repository,
+            &options.data_dir,
+            request.target,
+            request.complete_until,
+        )?;
+        let (contents, resolved) = (&plan.contents, &plan.resolved);
         require_space(options, dir, resolved.backup.bytes)?;
-        require_known_tablespaces(&contents, &resolved)?;
+        if !plan.replayed_tablespaces()?.is_empty() {
+            return Err(OperationError::failed(
+                "a tablespace was created after the backup, and its replay could overwrite this member's files; hint: choose a target after the next backup, or use pgherd init --from-backup on another machine",
+            ));
+        }
         copy.options = options.for_version(contents.catalog.major_version);
         let latest = contents.catalog.backups.last();
         copy.damaged_backup = latest.filter(|it| it.is_damaged).map(|it| it.label.clone());
@@ -122,11 +129,7 @@ impl<'a> RecoveredCopy<'a> {
                 ))
             })
         })?;
-        for warning in resolved
-            .warning()
-            .into_iter()
-            .chain(omitted)
-            .chain(repository.take_warnings())
+        for warning in BTreeSet::from_iter(plan.warnings.iter().chain(&repository.take_warnings()))
         {
             report(format!("warning: {warning}"));
         }
@@ -399,32 +402,4 @@ fn claim(options: &PostgresOptions, dir: &Path) -> Outcome<bool> {
     private
         .tried(|| format!("create {}", dir.display()))
         .map(|()| is_new)
-}
-
-/// The replay of `CREATE TABLESPACE` uses the original location, and would overwrite the files of the
-/// running member there.
-fn require_known_tablespaces(contents: &Contents<'_>, resolved: &Resolved) -> Outcome<()> {
-    let in_backup = contents.repository.tablespaces(&resolved.point.backup)?;
-    let is_new = |(link, _): &(PathBuf, PathBuf)| {
-        link.starts_with("pg_tblspc") && !in_backup.iter().any(|it| it.has_link(link))
-    };
-    // The search cannot read a segment that has a substitute.
-    let is_unknown =
-        resolved.point.substitute.is_some() && links(contents.data_dir)?.iter().any(is_new);
-    let mut is_replayed = false;
-    let history = contents.archive.history(resolved.point.timeline);
-    contents.scan(&history, resolved.backup.start_lsn, |record| {
-        is_replayed = record.start < resolved.end && record.kind == Kind::CreateTablespace;
-        if is_replayed || record.end >= resolved.end {
-            Break(())
-        } else {
-            Continue(())
-        }
-    })?;
-    match is_replayed || is_unknown {
-        true => Err(OperationError::failed(
-            "a tablespace was created after the backup, and its replay could overwrite this member's files; hint: choose a target after the next backup, or use pgherd init --from-backup on another machine",
-        )),
-        false => Ok(()),
-    }
 }

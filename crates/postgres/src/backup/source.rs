@@ -7,7 +7,7 @@ use crate::operations::from_repository::require_unused_repository;
 use crate::process::control::OperationControl;
 use crate::process::error::Outcome;
 use crate::repository::Repository;
-use crate::repository::resolve::Contents;
+use crate::repository::copy_plan::CopyPlan;
 use crate::repository::version::require_support;
 use crate::server::files;
 use crate::settings::backup::BackupSource;
@@ -67,11 +67,13 @@ pub fn inspect(
 ) -> Outcome<SourceReport> {
     let control = OperationControl::new(None);
     let repository = Repository::open(&source.repository, options, work.to_owned(), &control)?;
-    let mut contents = Contents::read(&repository, work)?;
-    let omitted = contents.archive.omit_premature(&contents.catalog);
-    let major_version = contents.catalog.major_version;
+    let major_version = repository.catalog_of(None)?.major_version;
     require_support(&source.repository, major_version)?;
-    let resolved = contents.resolve(&source.target, None)?;
+    let CopyPlan {
+        contents,
+        resolved,
+        warnings,
+    } = CopyPlan::find(&repository, work, &source.target, None)?;
     let mut report = SourceReport {
         major_version,
         lines: vec![format!(
@@ -81,14 +83,9 @@ pub fn inspect(
         ..SourceReport::default()
     };
     report.read_configuration(&options.for_version(major_version), &contents.system_dir()?)?;
-    let warnings = resolved
-        .warning()
-        .into_iter()
-        .chain(omitted)
-        .chain(repository.take_warnings());
     report
         .lines
-        .extend(warnings.map(|it| format!("warning: {it}")));
+        .extend(warnings.iter().map(|it| format!("warning: {it}")));
     Ok(report)
 }
 

@@ -18,8 +18,8 @@ const RESOURCE_MANAGER_AT: usize = 17;
 const CHECKSUM_AT: usize = 20;
 const XLOG_SWITCH: u8 = 0x40;
 const ALIGNMENT: u64 = 8;
-/// Enough for the time of a commit, and for the name of a restore point.
-const HEAD_BYTES: usize = 128;
+/// Enough for the time of a commit, the name of a restore point, and the location of a tablespace.
+const HEAD_BYTES: usize = 1088;
 
 /// `XLP_FIRST_IS_CONTRECORD`: the page begins with the rest of a record.
 const CONTINUES_RECORD: u16 = 0x1;

@@ -16,6 +16,7 @@ use crate::process::error::{OperationError, Outcome, Tried};
 use crate::repository::Repository;
 use crate::repository::archive::Archive;
 use crate::repository::catalog::{Catalog, Tablespace};
+use crate::repository::copy_plan::CopyPlan;
 use crate::repository::resolve::Contents;
 use crate::server::control_data::major_version;
 use crate::server::entries::Entry;
@@ -298,15 +299,14 @@ pub(crate) fn bootstrap(
     );
     require_unused_repository(&server.options, server.options.backup_dir(), control)?;
     let repository = Repository::open(&source.repository, &server.options, work, control)?;
-    let mut contents = Contents::read(&repository, dir)?;
-    let omitted = contents.archive.omit_premature(&contents.catalog);
-    let resolved = contents.resolve(&source.target, None)?;
-    let point = &resolved.point;
-    for warning in resolved.warning().into_iter().chain(omitted) {
+    let plan = CopyPlan::find(&repository, dir, &source.target, None)?;
+    let (resolved, point) = (&plan.resolved, &plan.resolved.point);
+    for warning in &plan.warnings {
         log::warn!("{warning}");
     }
     let parts = known_externals(server, &server.real_data_dir())?;
-    overwrite_for(server, &contents, point, &parts, "bootstrap")?;
+    require_unused_tablespaces(server, &plan, &parts)?;
+    overwrite_for(server, &plan.contents, point, &parts, "bootstrap")?;
     detach(server, dir)?;
     log::info!("replaying WAL up to {resolved}");
     restored::replay(
@@ -327,6 +327,33 @@ pub(crate) fn bootstrap(
         ))),
         false => Ok(()),
     }
+}
+
+/// The source may be running on this machine.
+fn require_unused_tablespaces(
+    server: &Postgres,
+    plan: &CopyPlan<'_>,
+    parts: &[External],
+) -> Outcome<()> {
+    let prefix = format!("PG_{}_", plan.contents.catalog.major_version);
+    let restored = plan
+        .contents
+        .repository
+        .tablespaces(&plan.resolved.point.backup)?;
+    let restored = restored.iter().map(|it| own_location(server, parts, it));
+    for location in restored.chain(plan.replayed_tablespaces()?) {
+        for entry in files::entries(&location)? {
+            if entry.file_name().to_string_lossy().starts_with(&prefix)
+                && !files::entries(&entry.path())?.is_empty()
+            {
+                return Err(OperationError::failed(format!(
+                    "the recovery would overwrite the tablespace {}; hint: use another machine, or remove it if no cluster uses it",
+                    entry.path().display()
+                )));
+            }
+        }
+    }
+    Ok(())
 }
 
 /// The publisher cannot tell a copy from its source. Without the name of the slot, even

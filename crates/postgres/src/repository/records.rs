@@ -6,7 +6,9 @@ use crate::data_dir::wal_reader::{RECORD_HEADER, WalReader, field};
 use crate::process::error::Outcome;
 use pgherd_types::Lsn;
 use std::cell::RefCell;
+use std::ffi::OsStr;
 use std::ops::ControlFlow;
+use std::os::unix::ffi::OsStrExt;
 use std::path::{Path, PathBuf};
 
 /// Microseconds from the Unix epoch to PostgreSQL's.
@@ -29,7 +31,7 @@ pub(crate) struct Record {
 pub(crate) enum Kind {
     Commit(i64),
     RestorePoint(i64, String),
-    CreateTablespace,
+    CreateTablespace(PathBuf),
     Other,
 }
 
@@ -92,7 +94,10 @@ fn kind(head: &[u8]) -> Option<Kind> {
             let name = data.get(8..)?.split(|byte| *byte == 0).next()?;
             Kind::RestorePoint(time(data)?, String::from_utf8_lossy(name).into_owned())
         }
-        CREATE_TABLESPACE => Kind::CreateTablespace,
+        CREATE_TABLESPACE => {
+            let location = main_data(head)?.get(4..)?.split(|byte| *byte == 0).next()?;
+            Kind::CreateTablespace(OsStr::from_bytes(location).into())
+        }
         _ => return None,
     })
 }
