@@ -1,4 +1,4 @@
-//! Checks the installed pgBackRest, and reports the problems that the members have found with the backups.
+//! Checks the installed pgBackRest, and reports the members' problems with the backups.
 
 use super::{Problem, Report};
 use pgherd_messages::operation_progress::backup_problems;

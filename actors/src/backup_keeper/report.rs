@@ -154,11 +154,17 @@ impl BackupKeeper {
                 Some(_) => "the time until the next backup cannot be restored",
                 None => "nothing later can be restored until the next backup",
             };
-            Some(format!("the archive lacks the WAL segment {segment}, written after {}; {consequence}; hint: see pgherd backup list", time_text(*at)))
+            Some(format!(
+                "the archive lacks the WAL segment {segment}, written after {}; {consequence}; hint: see pgherd backup list",
+                time_text(*at)
+            ))
         });
         let emptied = self.emptied_at.filter(|at| now.0 <= at.0 + GAP_REPORT_MS);
         let emptied = emptied.map(|at| {
-            format!("all backups had disappeared from the repository at {}, so nothing earlier can be restored; hint: check that it is mounted", time_text(at))
+            format!(
+                "all backups had disappeared from the repository at {}, so nothing earlier can be restored; hint: check that it is mounted",
+                time_text(at)
+            )
         });
         let overdue = self.due(now).and_then(|(_, since)| since);
         let overdue =

@@ -42,10 +42,18 @@ impl Handler<RequestBackup> for BackupKeeper {
             (RequestBackup::Expire, Err(cause)) => Reply::new(409, cause),
             (RequestBackup::Expire, Ok(expiry)) => {
                 return self.reply_after(move |control| {
-                    Ok(match expire_backups(&server, expiry, timeline, control)?.as_slice() {
-                        [] => "no full backup is beyond the retention; hint: lower backup.retention with pgherd edit-config".to_owned(),
-                        labels => format!("expired {}, with the dependent backups and WAL", labels.join(", ")),
-                    })
+                    Ok(
+                        match expire_backups(&server, expiry, timeline, control)?.as_slice() {
+                            [] => {
+                                "no full backup is beyond the retention; hint: lower backup.retention with pgherd edit-config"
+                                    .to_owned()
+                            }
+                            labels => format!(
+                                "expired {}, with the dependent backups and WAL",
+                                labels.join(", ")
+                            ),
+                        },
+                    )
                 });
             }
             _ if !matches!(self.duty, Duty::Primary(..)) => Reply::new(409, NOT_PRIMARY),

@@ -14,7 +14,8 @@ pub fn level(id: &str) -> Level {
     }
 }
 
-/// The repository as the responding member sees it. While a primary runs, a standby reports only the backups.
+/// The repository as the responding member sees it. While a primary runs, a standby reports only
+/// the backups.
 #[derive(Clone, PartialEq, Debug, Default, Serialize, Deserialize, ToSchema)]
 pub struct BackupStatus {
     pub repository: String,

@@ -7,7 +7,8 @@
 //! - `request` validates an operator's request, and returns the new value of the key.
 //! - `member_steps` are the steps on one member that the operations share.
 //! - `restore_request`, `restore_phases` and `restore_member` do the same for a restore as the
-//!   files of an upgrade. `restore_without_primary` has the first phase of such a restore.
+//!   files of an upgrade. `restore_without_primary` selects the member that restores a damaged
+//!   cluster.
 //! - `rolling_restart` contains both sides of a rolling restart.
 //! - `upgrade_phases` advances a major upgrade, `upgrade_checks` finds its obstacles, and
 //!   `upgrade_keep` selects the standby that stays on the old version.

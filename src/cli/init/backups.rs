@@ -98,7 +98,9 @@ fn section(location: &Location, passphrase_variable: &str) -> Result<Map<String,
         };
         options.extend(S3_VARIABLES.into_iter().filter_map(variable));
         if !options.contains_key("repo1-s3-key") || !options.contains_key("repo1-s3-key-secret") {
-            return Err("an S3 repository needs AWS_ACCESS_KEY_ID and AWS_SECRET_ACCESS_KEY; hint: export them and use sudo -E, or add the section backup by hand".to_owned());
+            return Err(
+                "an S3 repository needs AWS_ACCESS_KEY_ID and AWS_SECRET_ACCESS_KEY; hint: export them and use sudo -E, or add the section backup by hand".to_owned(),
+            );
         }
         if options.contains_key("repo1-s3-endpoint") {
             options.insert("repo1-s3-uri-style".to_owned(), json!("path"));

@@ -272,8 +272,13 @@ fn after_check(view: &View, restore: &Restore) -> Option<Restore> {
         return None;
     };
     let result = result.clone().and_then(|findings| {
-        match restore.kept.is_none() && restore.corrected.is_none() && findings.current_backup.is_none() {
-            true => Err("the current data would be lost, because the repository has a gap in its WAL; hint: run pgherd backup first".to_owned()),
+        match restore.kept.is_none()
+            && restore.corrected.is_none()
+            && findings.current_backup.is_none()
+        {
+            true => {
+                Err("the current data would be lost, because the repository has a gap in its WAL; hint: run pgherd backup first".to_owned())
+            }
             false => Ok(*findings),
         }
     });

@@ -87,12 +87,19 @@ fn correction(cluster: &Cluster, active: &Restore, mut new: Restore) -> Result<R
         (RestorePhase::Unconfirmed, false) => {
             // These targets would otherwise be looked up in the restored history.
             if matches!(new.target.end, RecoveryEnd::Latest | RecoveryEnd::Lsn(_)) {
-                new.target.timeline = new.target.timeline.or(active.shutdown.map(|it| it.timeline));
+                new.target.timeline = new
+                    .target
+                    .timeline
+                    .or(active.shutdown.map(|it| it.timeline));
             }
         }
-(RestorePhase::Unconfirmed, true) if !active.is_revertible() => {}
+        (RestorePhase::Unconfirmed, true) if !active.is_revertible() => {}
         (RestorePhase::Restoring, true) if is_orphaned => {}
-        _ => return Err("a restore is in progress, and no primary serves its data; hint: wait for it, or run pgherd restore --finish or --revert".to_owned()),
+        _ => {
+            return Err(
+                "a restore is in progress, and no primary serves its data; hint: wait for it, or run pgherd restore --finish or --revert".to_owned(),
+            );
+        }
     }
     if let Some(kept) = active
         .kept
@@ -168,7 +175,9 @@ pub(super) fn end(
             ..restore.clone()
         }),
         RestoreEnding::Revert if to_intact.kept.is_some() => to_kept(cluster, id, &to_intact),
-_ if !restore.is_revertible() => Err("there is no working data to return to; hint: run pgherd restore again, with another target".to_owned()),
+        _ if !restore.is_revertible() => {
+            Err("there is no working data to return to; hint: run pgherd restore again, with another target".to_owned())
+        }
         RestoreEnding::Revert | RestoreEnding::RevertFromRepository => {
             from_repository(cluster, restore)
         }

@@ -103,7 +103,8 @@ pub(super) fn advance(
         return None;
     }
     let is_foreign = cluster.initialize != Some(Initialize::Done(findings.wal_end?.system_id));
-    let foreign = is_foreign.then(|| "the backups do not belong to the system in the DCS; hint: use pgherd init --from-backup".to_owned());
+    let foreign = is_foreign
+        .then(|| "the backups do not belong to the system in the DCS; hint: use pgherd init --from-backup".to_owned());
     let obstacle = foreign.or(findings.obstacle.clone());
     let mut findings = findings.as_ref().clone();
     let synchronous = cluster
@@ -114,7 +115,11 @@ pub(super) fn advance(
     let absent = synchronous
         .iter()
         .filter(|it| !cluster.members.contains_key(it.member()));
-    findings.warnings.extend(absent.map(|name| format!("{name} is down, and may have acknowledged commits that this restore lacks; hint: start its agent first")));
+    findings.warnings.extend(
+        absent.map(|name| {
+            format!("{name} is down, and may have acknowledged commits that this restore lacks; hint: start its agent first")
+        }),
+    );
     Some(Restore {
         phase: match obstacle {
             _ if restore.check_only => RestorePhase::Checked,

@@ -157,9 +157,12 @@ fn losses(dir: &Path) -> impl Iterator<Item = String> {
         .flat_map(list)
         .any(|it| it.to_string_lossy().ends_with("_init"));
     let found = [
-        (slots > 0).then(|| format!("logical replication slots ({slots}) will be lost with their pending changes; hint: let their consumers catch up first, or synchronize them again")),
+        (slots > 0)
+            .then(|| format!("logical replication slots ({slots}) will be lost with their pending changes; hint: let their consumers catch up first, or synchronize them again")),
         has_unlogged.then(|| "unlogged tables will be empty".to_owned()),
-        (dir.join("pg_wal").is_symlink() && !dir.join("pg_wal").exists()).then(|| "the WAL directory is missing, so its commits are not recovered, and pg_wal will be inside the data directory; hint: check that it is mounted".to_owned()),
+        (dir.join("pg_wal").is_symlink() && !dir.join("pg_wal").exists()).then(|| {
+            "the WAL directory is missing, so its commits are not recovered, and pg_wal will be inside the data directory; hint: check that it is mounted".to_owned()
+        }),
     ];
     found.into_iter().flatten()
 }

@@ -100,7 +100,8 @@ fn with_warnings(
         .into_iter()
         .any(is_set)
     {
-        warnings.push("pgherd takes and expires backups only in repo1, but WAL is also archived to repo2; hint: schedule its backups yourself".to_owned());
+        warnings
+            .push("pgherd takes and expires backups only in repo1, but WAL is also archived to repo2; hint: schedule its backups yourself".to_owned());
     }
     match surveyed {
         Ok(survey) => Ok(Survey { warnings, ..survey }),

@@ -45,7 +45,9 @@ impl ControlFile {
             .iter()
             .any(|it| it.contains("CRC checksum does not match"));
         if is_damaged && find_postmaster(data_dir).is_none() {
-            return Err("the control file is damaged, or belongs to another major version; hint: run pgherd reinit, or pgherd restore --to-latest if no member is intact".to_owned());
+            return Err(
+                "the control file is damaged, or belongs to another major version; hint: run pgherd reinit, or pgherd restore --to-latest if no member is intact".to_owned(),
+            );
         }
         Ok(Self::parse(&output))
     }

@@ -217,7 +217,8 @@ impl World {
         if is_cancelled {
             return self.op_ends(n, OperationEnd::Cancelled);
         }
-        // A failed correction without a way back needs another request, which this operator does not make.
+        // A failed correction without a way back needs another request, which this operator
+        // does not make.
         let is_last_resort = matches!(step, RestoreStep::Recover { .. })
             && self
                 .etcd
