@@ -59,6 +59,19 @@ def test_a_restore_without_a_primary_has_every_commit(scratch_dir: Path, pgherd:
         wait_until("the damaged data is removed", lambda: not (damaged / "base").exists())
 
 
+@pytest.mark.parametrize("options", [(), ("--keep", "none")], ids=["keep", "overwrite"])
+def test_the_wal_directory_outlives_the_data_directory(single: BackupCluster, options: tuple[str, ...]) -> None:
+    (node,) = single.nodes
+    wait_until("the agent knows the tablespace", lambda: str(node.tablespace) in (node.store_dir.parent / "outside").read_text())
+    single.mark("a")
+    node.kill()
+    shutil.rmtree(node.data_dir)
+    node.start()
+    wait_until("the member reports its loss", lambda: single.json_key(f"members/{node.name}").get("role") == "uninitialized")
+    single.run(*LATEST, *options)
+    single.assert_tables("a")
+
+
 def test_a_failed_restore_returns_the_damaged_data(single: BackupCluster) -> None:
     (node,), inode = single.nodes, single.leader().inode()
     file = node.data_dir / node.scalar("SELECT pg_relation_filepath('accounts')")

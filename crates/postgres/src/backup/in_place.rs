@@ -2,7 +2,7 @@
 //! nothing, so an attempt that is never committed leaves no trace in the repository.
 
 use crate::data_dir::outside::{External, known_externals};
-use crate::data_dir::staging::{is_vacant, require_replaceable};
+use crate::data_dir::staging::require_replaceable;
 use crate::data_dir::wal_files::{FIRST_PAGE_HEADER, WalFiles};
 use crate::data_dir::{in_place, interrupted, operation_marker, own_files, timeline_files};
 use crate::operations::from_repository::{
@@ -14,8 +14,8 @@ use crate::process::error::{OperationError, Outcome};
 use crate::repository::Repository;
 use crate::repository::archive::local::Tail;
 use crate::repository::resolve::Contents;
-use crate::server::Postgres;
-use crate::server::control_data::ControlFile;
+use crate::server::control_data::{ControlFile, is_incomplete};
+use crate::server::{Postgres, files};
 use pgherd_dynamic_config::Parameters;
 use pgherd_types::{Bound, ControlData, RestorePoint, RestoreStep, Timeline};
 
@@ -42,7 +42,8 @@ pub async fn run_step(
             timeline,
             keeps_data,
         } => {
-            let has_data = !is_vacant(server)?;
+            // An empty data directory may have left its WAL and tablespaces.
+            let has_data = !is_incomplete(&server.options)?;
             if has_data {
                 save_wal(server, Tail::Partial, control)?;
             }
@@ -65,7 +66,7 @@ fn require_switched(server: &Postgres) -> Outcome<()> {
 fn save_wal(server: &Postgres, tail: Tail, control: &OperationControl) -> Outcome<()> {
     unarchived_wal::stop_background_archiver(server);
     let repository = Repository::of(server, control)?;
-    let Contents { archive, .. } = Contents::with_local_wal(&repository, tail)?;
+    let Contents { archive, .. } = Contents::with_local_wal(server, &repository, tail)?;
     let mut unsaved = archive
         .local
         .iter()
@@ -88,18 +89,20 @@ async fn recover(
     let recovered = async {
         own_files::save_with_logs(server)?;
         let parts = known_externals(server, &server.real_data_dir())?;
-        let work = in_place::begin_restore(server, !keeps_data)?;
+        // pgBackRest overwrites nothing without this file.
+        let is_delta = !keeps_data && files::exists(&server.options.data_dir.join("PG_VERSION"))?;
+        let work = in_place::begin_restore(server, is_delta)?;
         match overwrite_and_replay(server, &repository, (point, timeline), &parts).await {
             Ok(()) if keeps_data => work.succeeded_keeping(server),
             Ok(()) => work.succeeded(server),
             Err(e) => {
                 server.kill_all()?;
                 // The member's own files may be in the new directory, which is removed.
-                if keeps_data {
+                if !is_delta {
                     own_files::save_with_logs(server)?;
                 }
                 work.failed(server)?;
-                if keeps_data {
+                if !is_delta {
                     own_files::restore(server)?;
                 }
                 Err(e)
@@ -119,7 +122,7 @@ async fn overwrite_and_replay(
     let (dir, control) = (&server.options.data_dir, repository.control);
     overwrite_for(
         server,
-        &Contents::with_local_wal(repository, Tail::Ignored)?,
+        &Contents::with_local_wal(server, repository, Tail::Ignored)?,
         point,
         parts,
         OPERATION,
