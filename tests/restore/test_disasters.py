@@ -59,16 +59,19 @@ def test_a_restore_without_a_primary_has_every_commit(scratch_dir: Path, pgherd:
         wait_until("the damaged data is removed", lambda: not (damaged / "base").exists())
 
 
-@pytest.mark.parametrize("options", [(), ("--keep", "none")], ids=["keep", "overwrite"])
-def test_the_wal_directory_outlives_the_data_directory(single: BackupCluster, options: tuple[str, ...]) -> None:
+@pytest.mark.parametrize("case", ["removed", "overwritten", "new_volume"])
+def test_the_wal_directory_outlives_the_data_directory(single: BackupCluster, case: str) -> None:
     (node,) = single.nodes
     wait_until("the agent knows the tablespace", lambda: str(node.tablespace) in (node.store_dir.parent / "outside").read_text())
     single.mark("a")
     node.kill()
     shutil.rmtree(node.data_dir)
+    if case == "new_volume":
+        make_directory(node.data_dir)
+        shutil.rmtree(node.tablespace)
     node.start()
     wait_until("the member reports its loss", lambda: single.json_key(f"members/{node.name}").get("role") == "uninitialized")
-    single.run(*LATEST, *options)
+    single.run(*LATEST, *(("--keep", "none") if case == "overwritten" else ()))
     single.assert_tables("a")
 
 

@@ -55,7 +55,7 @@ pub fn check(
             "WAL archiving is off; hint: see pgherd status",
         ));
     }
-    let contents = Contents::with_local_wal(server, &repository, Tail::Continued)?;
+    let contents = Contents::with_local_wal(&repository, Tail::Continued)?;
     let file =
         ControlFile::read(&server.options).and_then(|it| it.control_data(contents.data_dir, 0));
     let timeline = file.map_err(OperationError::Failed)?.wal_timeline();
@@ -81,7 +81,7 @@ fn without_primary(
     repository: &Repository<'_>,
     query: &RestoreQuery,
 ) -> Outcome<RestoreFindings> {
-    let contents = Contents::with_local_wal(server, repository, Tail::Partial)?;
+    let contents = Contents::with_local_wal(repository, Tail::Partial)?;
     let timeline = contents.archive.latest_timeline();
     let history = contents.archive.recorded_history(timeline);
     let mut lsn = contents

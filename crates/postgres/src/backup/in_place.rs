@@ -66,7 +66,7 @@ fn require_switched(server: &Postgres) -> Outcome<()> {
 fn save_wal(server: &Postgres, tail: Tail, control: &OperationControl) -> Outcome<()> {
     unarchived_wal::stop_background_archiver(server);
     let repository = Repository::of(server, control)?;
-    let Contents { archive, .. } = Contents::with_local_wal(server, &repository, tail)?;
+    let Contents { archive, .. } = Contents::with_local_wal(&repository, tail)?;
     let mut unsaved = archive
         .local
         .iter()
@@ -122,7 +122,7 @@ async fn overwrite_and_replay(
     let (dir, control) = (&server.options.data_dir, repository.control);
     overwrite_for(
         server,
-        &Contents::with_local_wal(server, repository, Tail::Ignored)?,
+        &Contents::with_local_wal(repository, Tail::Ignored)?,
         point,
         parts,
         OPERATION,

@@ -228,6 +228,13 @@ pub(crate) fn known_externals(server: &Postgres, dir: &Path) -> Outcome<Vec<Exte
     Ok(all)
 }
 
+/// The last known external WAL directory. It is only safe to read, because the data directory may
+/// have been replaced since.
+pub(crate) fn recorded_wal(options: &PostgresOptions) -> Outcome<Option<PathBuf>> {
+    let mut parts = Record::read(options)?.parts.into_iter();
+    Ok(parts.find(External::is_wal).map(|it| it.place))
+}
+
 /// Fails if external parts remain of contents that have left the data directory. An operator may
 /// have moved those contents elsewhere, where they still need these parts. A reinitialization
 /// (`replace`) may have been requested before the move, so it spares those of a renamed directory.

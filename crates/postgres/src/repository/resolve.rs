@@ -11,10 +11,9 @@ use super::catalog::{Backup, Catalog};
 use super::records::{Kind, Record};
 use super::skeleton::Skeleton;
 use super::{Repository, time_text};
-use crate::data_dir::outside::known_externals;
+use crate::data_dir::outside::recorded_wal;
 use crate::data_dir::wal_files::WalFiles;
 use crate::process::error::{OperationError, Outcome};
-use crate::server::Postgres;
 use crate::server::control_data::ControlFile;
 use crate::settings::backup::UNARCHIVED;
 use pgherd_types::{
@@ -95,15 +94,13 @@ impl<'a> Contents<'a> {
     }
 
     /// The member's own repository, with the WAL that it has not archived yet.
-    pub fn with_local_wal(
-        server: &Postgres,
-        repository: &'a Repository<'a>,
-        tail: Tail,
-    ) -> Outcome<Self> {
+    pub fn with_local_wal(repository: &'a Repository<'a>, tail: Tail) -> Outcome<Self> {
         let mut contents = Self::read(repository, &repository.postgres.data_dir)?;
-        let parts = known_externals(server, &server.real_data_dir())?;
-        if let Some(wal) = parts.into_iter().find(|it| it.is_wal()) {
-            contents.archive.files.dir = wal.place;
+        let wal = &mut contents.archive.files.dir;
+        if !wal.exists()
+            && let Some(recorded) = recorded_wal(repository.postgres)?
+        {
+            *wal = recorded;
         }
         let saved = repository.work.join(UNARCHIVED);
         contents.archive.add_local(
