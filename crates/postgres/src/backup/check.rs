@@ -31,7 +31,8 @@ const SPARE_BYTES: u64 = 256 << 20;
 /// Without archiving, the shutdown would not complete the segment with the last commits.
 const SWITCH: &str = "SELECT pg_catalog.pg_switch_wal() WHERE pg_catalog.current_setting('archive_command') NOT IN ('', '(disabled)')";
 
-/// Completes the primary's current segment. Returns a time up to which every commit is in such a one.
+/// Completes the primary's current segment. Every commit up to the returned time is then in a
+/// complete segment.
 pub async fn switch_wal(server: &Postgres) -> Option<WallTime> {
     let (now, session) = (pgherd_clock::wall(), queries::open(server).await.ok()?);
     let switched = session.rows(SWITCH, STATEMENT_TIMEOUT).await;

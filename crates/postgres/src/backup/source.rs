@@ -90,7 +90,7 @@ pub fn inspect(
 }
 
 impl SourceReport {
-    /// `postgresql.base.conf` and `postgresql.auto.conf` are restored as they are.
+    /// `postgresql.base.conf` and `postgresql.auto.conf` come with the restored files.
     fn read_configuration(&mut self, options: &PostgresOptions, dir: &Path) -> Outcome<()> {
         let dynamic = cached_dynamic(dir).unwrap_or_default();
         let mut all = DynamicConfig::first(&dynamic)
