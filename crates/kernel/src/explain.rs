@@ -270,7 +270,7 @@ fn response_of(view: &View, member: &Member, now: Now) -> PeerResponse {
 }
 
 fn own_status(view: &View, now: Now) -> PeerResponse {
-    match view.postgres.get().and_then(|postgres| postgres.serving()) {
+    match view.serving() {
         Some(_) => PeerResponse::Status(PeerStatus {
             // The other members are evaluated with the default candidacy too.
             candidacy: Candidacy::default(),

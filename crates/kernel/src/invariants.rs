@@ -82,11 +82,7 @@ pub fn check(view: &View, decision: &Decision, now: Now) -> Result<(), Breach> {
             return breach("S5", "promoting before the sync key names this node");
         }
         if let Operation::Promote { timeline, .. } = operation {
-            let mine = view
-                .postgres
-                .get()
-                .and_then(|p| p.serving())
-                .and_then(|r| r.timeline);
+            let mine = view.serving().and_then(|r| r.timeline);
             if view.leadership.reservation() != Some(*timeline)
                 || mine.is_some_and(|mine| *timeline <= mine)
             {
@@ -137,7 +133,7 @@ pub fn check(view: &View, decision: &Decision, now: Now) -> Result<(), Breach> {
         return breach("S2", "acquiring a lock that is already held");
     }
     // A node that takes its own lock again is the former holder.
-    let standby = view.postgres.get().and_then(|postgres| postgres.serving());
+    let standby = view.serving();
     if decision.role == Action::Acquire
         && !vanished
         && standby.is_some_and(|server| server.in_recovery)

@@ -65,7 +65,7 @@ fn newest_position(view: &View, cluster: &Cluster) -> Lsn {
     let published = members
         .filter(|it| it.doc.timeline == timeline)
         .map(position);
-    let running = view.postgres.get().and_then(|postgres| postgres.serving());
+    let running = view.serving();
     let own = running
         .filter(|it| it.timeline == timeline)
         .and_then(|it| it.position());

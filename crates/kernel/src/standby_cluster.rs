@@ -183,11 +183,7 @@ pub fn former_primary(view: &View, now: Instant) -> Option<Verdict> {
 /// A restored configuration may predate the promotion of this cluster, whose commits the remote
 /// primary does not have.
 fn may_rewind(view: &View) -> bool {
-    let rewindable = view
-        .postgres
-        .get()
-        .and_then(|p| p.control())
-        .is_some_and(|control| control.rewindable);
+    let rewindable = view.control().is_some_and(|control| control.rewindable);
     view.settings.rewind.use_pg_rewind == Some(true)
         && rewindable
         && view.remote().is_some()

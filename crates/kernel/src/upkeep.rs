@@ -549,7 +549,7 @@ impl<'v> UpkeepPlanner<'v> {
 
     fn slots(&mut self) {
         let view = self.view;
-        let running = view.postgres.get().and_then(|p| p.running());
+        let running = view.running();
         let (Some(cluster), Some(running), Some(observed_at)) =
             (view.cluster.get(), running, view.postgres.when())
         else {
@@ -636,11 +636,7 @@ impl<'v> UpkeepPlanner<'v> {
 
     fn watch_standbys(&mut self) {
         let view = self.view;
-        let primary = view
-            .postgres
-            .get()
-            .and_then(|p| p.running())
-            .is_some_and(|r| !r.in_recovery);
+        let primary = view.running().is_some_and(|r| !r.in_recovery);
         if view.settings.sync_mode() == SyncMode::Off
             || !primary
             || !view.leads(self.now)
@@ -670,7 +666,7 @@ impl<'v> UpkeepPlanner<'v> {
 }
 
 fn has_lost_wal(view: &View) -> bool {
-    let running = view.postgres.get().and_then(|postgres| postgres.serving());
+    let running = view.serving();
     let known = view.cluster.get().zip(running);
     known.is_some_and(|(cluster, running)| lost_wal::of_leader(view, cluster, running).is_some())
 }
@@ -684,7 +680,7 @@ fn begins_to_stream(view: &View, now: Instant) -> bool {
         );
         follows && ended.end == OperationEnd::Done && now < ended.at + STREAMING_START_WINDOW
     });
-    let running = view.postgres.get().and_then(|p| p.running());
+    let running = view.running();
     let synchronous = view.settings.sync_mode() != SyncMode::Off;
     synchronous
         && begins

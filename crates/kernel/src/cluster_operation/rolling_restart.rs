@@ -63,7 +63,7 @@ fn old_server(view: &View) -> Option<(&OwnRestart, &RunningServer)> {
         .restart
         .as_ref()
         .filter(|it| !it.is_skipped && it.error.is_none())?;
-    let running = view.postgres.get()?.running()?;
+    let running = view.running()?;
     (running.postmaster_start_time == own.old_postmaster).then_some((own, running))
 }
 
@@ -101,7 +101,7 @@ fn has_caught_up(view: &View, restart: &RollingRestart, running: &RunningServer)
 pub(crate) fn progress(view: &View) -> Option<MemberProgress> {
     let (restart, _) = own_step(view)?;
     let own = view.cluster_operation.restart.as_ref()?;
-    let running = view.postgres.get()?.running();
+    let running = view.running();
     let is_idle = view.operation.is_none() && view.operator.pending().is_none();
     let restarted = running.filter(|it| is_idle && it.postmaster_start_time != own.old_postmaster);
     // A server that cannot start with the new configuration is started with the previous one.
@@ -132,7 +132,7 @@ pub(super) fn advance(
     restart: &RollingRestart,
     now: Instant,
 ) -> Option<DcsWrite> {
-    let running = view.postgres.get()?.serving().filter(|_| view.leads(now))?;
+    let running = view.serving().filter(|_| view.leads(now))?;
     let write = |restart| {
         Some(DcsWrite::Operation(Box::new(
             operation.continued(Plan::Restart(restart)),

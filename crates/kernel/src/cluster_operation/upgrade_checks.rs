@@ -28,7 +28,7 @@ pub(super) fn results(
     upgrade: &Upgrade,
     now: Instant,
 ) -> Option<Upgrade> {
-    let running = view.postgres.get()?.running()?;
+    let running = view.running()?;
     let own = record(view, id).filter(|it| it.stage == Stage::Checked)?;
     let mut errors = of_cluster(view, cluster);
     let mut member_notes = vec![(&view.me.name, &own.notes)];

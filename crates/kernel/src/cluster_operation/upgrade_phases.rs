@@ -153,7 +153,7 @@ pub(super) fn abort_cause(
 
 /// The leader of a standby cluster is reported as an obstacle instead.
 fn is_standby(view: &View) -> bool {
-    let control = view.postgres.get().and_then(|it| it.control());
+    let control = view.control();
     view.settings.standby_cluster.is_none() && control.is_some_and(|it| it.standby_signal)
 }
 
@@ -164,7 +164,7 @@ fn after_checks(
     upgrade: &Upgrade,
     now: Instant,
 ) -> Option<Upgrade> {
-    let primary = view.postgres.get()?.running()?;
+    let primary = view.running()?;
     let planned = upgrade_keep::reconsider(cluster, &view.settings, upgrade, primary);
     if planned != *upgrade {
         return Some(planned);
@@ -306,7 +306,7 @@ fn accepts_commits(view: &View, upgrade: &Upgrade, now: Instant) -> bool {
         .converted
         .as_ref()
         .is_some_and(|it| view.system_id() == Some(it.system_id));
-    let running = view.postgres.get().and_then(|it| it.running());
+    let running = view.running();
     let is_overdue = now >= view.cluster_operation.since() + LINK_TIMEOUT;
     is_new && running.is_some_and(|it| !it.in_recovery && (has_standbys(it) || is_overdue))
 }
@@ -322,7 +322,7 @@ fn has_standbys(primary: &RunningServer) -> bool {
 /// The upgrade with the leader's warnings, once only the kept standby has anything left to do.
 fn finished(view: &View, id: u64, upgrade: &Upgrade) -> Upgrade {
     let mut warnings = record(view, id).map_or_else(Vec::new, |it| it.warnings.clone());
-    let primary = view.postgres.get().and_then(|it| it.running());
+    let primary = view.running();
     if primary.is_some_and(|it| !has_standbys(it)) {
         warnings.push("commits are waiting for synchronous standbys that are not streaming; hint: see pgherd list".to_owned());
     }

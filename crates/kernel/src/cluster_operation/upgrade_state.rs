@@ -123,7 +123,7 @@ pub(super) fn is_ready(view: &View, upgrade: &Upgrade) -> bool {
 fn start_failure(view: &View) -> Option<String> {
     let last = view.ended.as_ref().filter(|it| it.is_failed_start())?;
     let cause = last.end.failure()?;
-    let is_down = view.postgres.get()?.serving().is_none();
+    let is_down = view.serving().is_none();
     is_down.then(|| {
         format!("{cause}; hint: correct the cause, and the upgrade continues automatically")
     })
@@ -192,7 +192,7 @@ pub(super) fn progress(
         None => record.stage,
     };
     let mut notes = record.notes;
-    let standby = view.postgres.get().and_then(|it| it.running());
+    let standby = view.running();
     let standby = standby.filter(|it| it.in_recovery && upgrade.phase == UpgradePhase::Checking);
     if let Some((standby, cluster)) = standby.zip(view.cluster.get()) {
         notes.extend(foreign_standbys(cluster, standby).take(FOREIGN_STANDBYS_MAX));

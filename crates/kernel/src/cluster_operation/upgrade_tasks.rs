@@ -30,7 +30,7 @@ pub(super) fn due(view: &View, cluster: &Cluster, now: Instant) -> Option<Upgrad
     let awaits_archive = record
         .archive_pending
         .is_some_and(|it| is_in_force(cluster, it) || is_restored(view, cluster, it));
-    let running = view.postgres.get()?.running();
+    let running = view.running();
     let operation = view.operation.as_ref().map(|it| &it.operation);
     // The start of a standby may be waiting for WAL from the suspended archive.
     let may_finish = matches!(operation, None | Some(Operation::StartReplica { .. }));

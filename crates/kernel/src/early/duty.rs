@@ -85,11 +85,7 @@ pub fn due(view: &View, at: Now) -> Due {
         probe_voters(view, now, &mut due);
         return due;
     }
-    let is_standby = view
-        .postgres
-        .get()
-        .and_then(|postgres| postgres.serving())
-        .is_some_and(|serving| serving.in_recovery);
+    let is_standby = view.serving().is_some_and(|serving| serving.in_recovery);
     // A vote must also be revoked if PostgreSQL is down or was promoted manually.
     let takes_part = is_standby || view.early.fencing_vote.is_some();
     let Some(cluster) = view.cluster.get().filter(|_| takes_part) else {

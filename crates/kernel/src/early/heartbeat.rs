@@ -32,7 +32,7 @@ pub fn heartbeat(view: &View, now: Instant) -> (Option<u64>, Option<Instant>) {
 
 fn challenges(view: &View, cluster: &Cluster) -> bool {
     let early = &view.early;
-    let is_running = view.postgres.get().is_some_and(|it| it.serving().is_some());
+    let is_running = view.serving().is_some();
     early.suspects(early.probed_leader(), &view.settings)
         && is_running
         && supports_challenges(cluster)

@@ -24,7 +24,7 @@ use pgherd_types::{
 
 /// Is this standby's WAL receiver connected to `member`?
 pub(super) fn streams_from(view: &View, member: &MemberName) -> bool {
-    let standby = view.postgres.get().and_then(|postgres| postgres.serving());
+    let standby = view.serving();
     standby.is_some_and(|standby| is_upstream(view, standby, member))
 }
 

@@ -29,11 +29,7 @@ pub fn may_vote(view: &View, revision: Revision, leader: &MemberName, now: Insta
             key.name == *leader && sync.mod_revision == revision && sync.standbys.contains(&me)
         }) && !copies::has_moved(view, cluster, &view.me.name)
     };
-    let is_standby = view
-        .postgres
-        .get()
-        .and_then(|postgres| postgres.running())
-        .is_some_and(|running| running.in_recovery);
+    let is_standby = view.running().is_some_and(|running| running.in_recovery);
     view.cluster
         .get()
         .is_some_and(|cluster| is_voter_of(cluster))

@@ -57,7 +57,7 @@ pub fn rule(
 /// has every acknowledged commit ([`crate::state::skipped_timelines`]).
 pub(crate) fn skipped_timeline(view: &View) -> Option<Timeline> {
     let cluster = view.cluster.get()?;
-    let standby = view.postgres.get()?.serving().filter(|it| it.in_recovery)?;
+    let standby = view.serving().filter(|it| it.in_recovery)?;
     let ballot = rule(view, cluster, None).ok()??;
     let is_forced = cluster.manual().is_some_and(|key| key.leader.is_none());
     let is_proof = !ballot.remembered

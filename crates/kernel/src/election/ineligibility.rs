@@ -59,7 +59,7 @@ pub(crate) fn suspended_archive(view: &View) -> Option<Ineligible> {
         record.stage < Stage::Switched && record.archive_pending == Some(view.system_id()?);
     let is_about_to_resume = view.cluster_operation.failure.is_none()
         && !cluster.operation.as_ref().is_some_and(|it| it.is_active());
-    let lacks_wal = view.postgres.get()?.serving()?.position() < Some(cluster.status.optime);
+    let lacks_wal = view.serving()?.position() < Some(cluster.status.optime);
     (is_copy && !view.cluster_operation.has_streamed && (is_about_to_resume || lacks_wal))
         .then_some(Ineligible {
             reason: Reason::ArchiveSuspended,

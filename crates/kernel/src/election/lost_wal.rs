@@ -87,7 +87,7 @@ impl View {
     /// position. Its new timeline would win the next election, so the WAL must reach that position
     /// first.
     pub(crate) fn note_failed_promotion(&mut self) {
-        let control = self.postgres.get().and_then(|postgres| postgres.control());
+        let control = self.control();
         let timeline = control.map(ControlData::wal_timeline);
         if self.promotion.last_attempt.is_some() && timeline == self.leadership.reservation() {
             let floor = complete_records_end(self.promotion.elected_at_lsn);

@@ -295,7 +295,7 @@ impl Election<'_> {
 
 /// This node's response to a probe by another member.
 pub fn own_status(view: &View, now: Now) -> PeerStatus {
-    let running = view.postgres.get().and_then(|postgres| postgres.serving());
+    let running = view.serving();
     PeerStatus {
         safe_slots: Some(slots::safe(view, now.mono)),
         candidacy: candidacy(view, now),

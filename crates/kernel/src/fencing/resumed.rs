@@ -81,7 +81,7 @@ pub fn acquire_lock(view: &View, until: Instant, now: Instant) -> Verdict {
             .as_ref()
             .is_some_and(|key| key.lease.is_some())
     };
-    let verdict = match view.postgres.get().and_then(|p| p.serving()) {
+    let verdict = match view.serving() {
         Some(_) if view.cluster.get().is_some_and(has_lease) => {
             Verdict::hold(Reason::AwaitingProof)
         }

@@ -26,7 +26,7 @@ const ACQUIRE_TIMEOUT: Duration = Duration::from_secs(3);
 impl View {
     /// The primary that no agent manages yet, if there is one.
     pub fn unmanaged_primary(&self) -> Option<&RunningServer> {
-        let serving = self.postgres.get()?.serving()?;
+        let serving = self.serving()?;
         (self.unmanaged.is_some() && !serving.in_recovery).then_some(serving)
     }
 
@@ -65,11 +65,7 @@ impl View {
 
     /// A standby with the cluster's system identifier is a member, and is managed from then on.
     pub(crate) fn join_cluster(&mut self) {
-        let standby = self
-            .postgres
-            .get()
-            .and_then(|p| p.serving())
-            .is_some_and(|serving| serving.in_recovery);
+        let standby = self.serving().is_some_and(|serving| serving.in_recovery);
         let registered = self
             .cluster
             .get()

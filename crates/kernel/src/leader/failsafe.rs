@@ -169,7 +169,7 @@ pub fn releases(view: &View, cluster: &Cluster, now: Instant) -> BTreeMap<Member
     let renewed_at = view.lease.leader.map(|proof| proof.grant.sent_at);
     let needs_only_lease =
         view.leads(now) && renewed_at >= Some(view.began) && view.requests.failsafe.is_none();
-    let server = view.postgres.get().and_then(|it| it.serving());
+    let server = view.serving();
     let runs_primary =
         server.is_some_and(|it| !it.in_recovery || view.settings.standby_cluster.is_some());
     let members = cluster.members.values();

@@ -109,7 +109,7 @@ pub fn elected(view: &View, cluster: &Cluster, running: &RunningServer, now: Ins
     }
     let mine = running
         .timeline
-        .or_else(|| Some(view.postgres.get()?.control()?.checkpoint_timeline))
+        .or_else(|| Some(view.control()?.checkpoint_timeline))
         .unwrap_or(Timeline(1));
     let Some(timeline) = view
         .leadership

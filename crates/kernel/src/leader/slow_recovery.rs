@@ -50,7 +50,7 @@ fn await_takeover(view: &View, now: Instant) -> Option<Verdict> {
 /// it by default, and a failover must not turn a crash into a member that needs an operator.
 fn can_rejoin(view: &View) -> bool {
     let policy = view.settings.rewind;
-    let control = view.postgres.get().and_then(|it| it.control());
+    let control = view.control();
     let is_rewound = policy.use_pg_rewind == Some(true) && control.is_some_and(|it| it.rewindable);
     is_rewound || policy.replace_on_divergence
 }

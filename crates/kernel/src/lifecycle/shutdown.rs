@@ -186,7 +186,7 @@ fn failed_to_stop(view: &View) -> bool {
 
 /// The position of the shutdown checkpoint, against which the other members measure their lag.
 fn last_position(view: &View) -> Option<StatusKey> {
-    let control = view.postgres.get()?.control()?;
+    let control = view.control()?;
     let known = view
         .cluster
         .get()

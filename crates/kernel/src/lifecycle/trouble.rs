@@ -18,7 +18,7 @@ pub fn unusable(view: &View, cause: &str, now: Instant) -> Verdict {
     let reason = Reason::DataUnusable {
         cause: cause.to_owned(),
     };
-    let serves = view.postgres.get().is_some_and(|p| p.serving().is_some());
+    let serves = view.serving().is_some();
     if view.leads(now) && !serves {
         release_once(view, now, None, reason)
     } else {
@@ -66,11 +66,7 @@ fn starting_standby(
     server: &Server,
     now: Instant,
 ) -> Option<Verdict> {
-    let control = view
-        .postgres
-        .get()?
-        .control()
-        .filter(|control| control.standby_signal)?;
+    let control = view.control().filter(|control| control.standby_signal)?;
     let wanted = upstream::wanted(view, cluster).filter(|_| *server == Server::Starting)?;
     let leader = cluster.leader_member()?;
     if let (None, Standing::Diverged(found)) = (

@@ -79,7 +79,7 @@ pub fn validate(view: &View, request: &NodeRequest, now: Instant) -> Result<(), 
 
 /// Why the running server would fail to restart with its current configuration, if it would.
 pub fn refuses_restart(view: &View) -> Option<&str> {
-    view.postgres.get()?.running()?.refuses_restart.as_deref()
+    view.running()?.refuses_restart.as_deref()
 }
 
 /// Checks that no operation or other request is in progress.
@@ -102,14 +102,14 @@ pub fn not_busy(view: &View) -> Result<(), NodeRequestResult> {
 
 /// Whether the operation is a promotion that has already made PostgreSQL writable.
 pub(crate) fn has_promoted(view: &View, running: &RunningOperation) -> bool {
-    let serving = view.postgres.get().and_then(|p| p.serving());
+    let serving = view.serving();
     matches!(running.operation, Operation::Promote { .. })
         && serving.is_some_and(|server| !server.in_recovery)
 }
 
 /// Whether all conditions of a restart hold.
 pub fn filter_holds(view: &View, filter: &RestartFilter, now: Instant) -> bool {
-    let running = view.postgres.get().and_then(|p| p.running());
+    let running = view.running();
     let role = crate::report::member::role(view, now);
     let same = |wanted: Role| wanted == role || (wanted == Role::Primary && role == Role::Promoted);
     filter.role.is_none_or(same)
@@ -129,7 +129,7 @@ pub fn due(view: &View, now: pgherd_types::Now) -> Option<&ScheduledRestart> {
 /// Whether the restart was scheduled for the running postmaster. After another restart it is no
 /// longer needed.
 pub fn same_server(view: &View, restart: &ScheduledRestart) -> bool {
-    let running = view.postgres.get().and_then(|p| p.running());
+    let running = view.running();
     let known = !restart.postmaster_start_time.is_empty();
     running.is_none_or(|r| !known || r.postmaster_start_time == restart.postmaster_start_time)
 }

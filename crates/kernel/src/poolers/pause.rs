@@ -24,11 +24,7 @@ pub(crate) enum Pausing {
 /// The next step towards pausing the clients of this primary.
 pub(crate) fn pause_first(view: &View, now: Instant) -> Pausing {
     let serves = poolers::serving(view, now).is_some_and(|target| target.member == view.me.name);
-    let is_primary = view
-        .postgres
-        .get()
-        .and_then(|postgres| postgres.serving())
-        .is_some_and(|server| !server.in_recovery);
+    let is_primary = view.serving().is_some_and(|server| !server.in_recovery);
     if !serves || !is_primary || !poolers::exist(view) || view.dcs_lost_since.is_some() {
         return Pausing::Done;
     }

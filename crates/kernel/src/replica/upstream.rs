@@ -59,7 +59,7 @@ fn is_standby_of(view: &View, cluster: &Cluster, source: &Member, leader: &Membe
     };
     let leader_is_promoted =
         leader.doc.role == Some(Role::Primary) && leader.doc.timeline >= latest;
-    let standby = view.postgres.get().and_then(|postgres| postgres.serving());
+    let standby = view.serving();
     let is_attached = standby.is_some_and(|standby| standby.upstream == source.doc.endpoint());
     (leader_is_promoted && source.doc.timeline >= latest)
         || (is_attached && view.history.previous_leader() != Some(&source.name))

@@ -238,7 +238,7 @@ fn server_trouble(postgres: &PostgresState) -> Option<String> {
 /// A stalled write in PostgreSQL, or else the first disk problem.
 fn disk_trouble(view: &View) -> Option<String> {
     let mut troubles = view.disks.found.iter().filter_map(Disk::trouble);
-    let running = view.postgres.get().and_then(|postgres| postgres.running());
+    let running = view.running();
     let stuck_write = running.and_then(|running| running.stuck_write.clone());
     stuck_write.or_else(|| troubles.next().map(|(_, text)| text))
 }
@@ -280,10 +280,7 @@ pub fn leads_until(view: &View, now: Instant) -> Option<Instant> {
     };
     let leaves = view.shutdown.is_some() && !view.settings.pause;
     let stops = phase(view) == ServerPhase::Stopping;
-    let serves = view
-        .postgres
-        .get()
-        .is_some_and(|postgres| postgres.serving().is_some());
+    let serves = view.serving().is_some();
     let hands_over = view.leadership.handover().is_some() && !serves;
     // A restarted agent has only its recorded lease, which an early failover does not wait for.
     let may_be_replaced = view.may_be_succeeded_early()

@@ -62,7 +62,7 @@ fn keeps_logical(view: &View, cluster: &Cluster, name: &MemberName, tags: &Tags)
 /// Are there synchronized copies of managed slots? Only PostgreSQL can drop them, and it does so
 /// only while slot synchronization is running, which requires `hot_standby_feedback`.
 fn has_synced_copies(view: &View) -> bool {
-    let running = view.postgres.get().and_then(|p| p.running());
+    let running = view.running();
     running.is_some_and(|running| running.slots.iter().any(|slot| slot.synced && slot.managed))
 }
 
@@ -110,7 +110,7 @@ pub fn feedback(view: &View) -> Option<bool> {
 /// standby, and not while local failover slots conflict: the slots of a former primary are dropped
 /// first. `None` while unknown.
 pub fn can_sync_natively(view: &View) -> Option<bool> {
-    let (running, cluster) = (view.postgres.get()?.running()?, view.cluster.get()?);
+    let (running, cluster) = (view.running()?, view.cluster.get()?);
     let has_conflict = running
         .slots
         .iter()

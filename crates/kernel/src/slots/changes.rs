@@ -185,12 +185,7 @@ impl Planner<'_> {
     /// recreated slot starts at the last checkpoint, so the slot's owner must have passed that
     /// checkpoint first.
     fn holds_back_vacuum(&self, slot: &SeenSlot, wanted: &WantedSlot) -> bool {
-        let checkpoint = self
-            .view
-            .postgres
-            .get()
-            .and_then(|p| p.control())
-            .map(|control| control.checkpoint_lsn);
+        let checkpoint = self.view.control().map(|control| control.checkpoint_lsn);
         let past = wanted
             .at
             .zip(checkpoint)

@@ -9,7 +9,7 @@ use alloc::{borrow::ToOwned, string::String, vec::Vec};
 use pgherd_types::{Cluster, Instant, RunningServer, SeenSlot, SlotKind, SlotNote};
 
 pub fn notes(view: &View, now: Instant) -> Vec<SlotNote> {
-    let running = view.postgres.get().and_then(|p| p.running());
+    let running = view.running();
     let (Some(cluster), Some(running)) = (view.cluster.get(), running) else {
         return Vec::new();
     };

@@ -43,11 +43,7 @@ pub fn status(view: &View, cluster: &Cluster, running: &RunningServer, now: Inst
 
 /// The slot positions that this primary includes in its failsafe requests.
 pub fn positions_for_failsafe(view: &View, now: Instant) -> BTreeMap<String, Lsn> {
-    let running = view
-        .postgres
-        .get()
-        .and_then(|p| p.running())
-        .filter(|running| !running.in_recovery);
+    let running = view.running().filter(|running| !running.in_recovery);
     let known = view.cluster.get().zip(running);
     known
         .map(|(cluster, running)| status(view, cluster, running, now).slots)

@@ -95,11 +95,7 @@ pub fn required_slots(settings: &Settings, cluster: &Cluster) -> BTreeSet<String
 /// Like `required_slots`, but includes the local slots if this node is the primary.
 pub fn needed(view: &View, cluster: &Cluster) -> BTreeSet<String> {
     let mut slots = required_slots(&view.settings, cluster);
-    let ours = view
-        .postgres
-        .get()
-        .and_then(|p| p.running())
-        .filter(|r| !r.in_recovery);
+    let ours = view.running().filter(|r| !r.in_recovery);
     let has = |name: &String| {
         ours.is_some_and(|r| {
             r.slots
@@ -202,7 +198,7 @@ pub(super) fn unsafe_in_promotion(
 
 /// The logical slots that are safe to use when this node is the primary.
 pub fn safe(view: &View, now: Instant) -> BTreeSet<String> {
-    let running = view.postgres.get().and_then(|p| p.running());
+    let running = view.running();
     let (Some(cluster), Some(running)) = (view.cluster.get(), running) else {
         return BTreeSet::new();
     };
@@ -226,7 +222,7 @@ impl View {
     pub(crate) fn note_unsafe_slots(&mut self, now: Instant) {
         // A server that rejects the agent's connection reports no slots, so none is considered
         // safe.
-        let serving = self.postgres.get().and_then(|p| p.serving());
+        let serving = self.serving();
         let (Some(cluster), Some(serving)) = (self.cluster.get(), serving) else {
             return;
         };

@@ -28,7 +28,7 @@ use pgherd_types::{
 
 /// The slots to list; `None` if the parameter is not managed or the state is unknown.
 pub fn waited_for(view: &View, now: Instant) -> Option<BTreeSet<String>> {
-    let (cluster, running) = (view.cluster.get()?, view.postgres.get()?.running()?);
+    let (cluster, running) = (view.cluster.get()?, view.running()?);
     let settings = &view.settings;
     if !settings.slots.consumers_wait
         || !settings.use_slots

@@ -34,9 +34,9 @@ use alloc::{string::String, vec::Vec};
 use core::net::IpAddr;
 use core::time::Duration;
 use pgherd_types::{
-    BackupReport, Cluster, FailoverKey, Instant, LeaseGrant, LeaseId, MemberName, Operation,
-    OperationEnd, OperationId, PostgresState, RevisionGuard, Settings, StoreDescription, SyncName,
-    SystemId, Tags, UpgradeRecord, Upstream,
+    BackupReport, Cluster, ControlData, FailoverKey, Instant, LeaseGrant, LeaseId, MemberName,
+    Operation, OperationEnd, OperationId, PostgresState, RevisionGuard, RunningServer, Settings,
+    StoreDescription, SyncName, SystemId, Tags, UpgradeRecord, Upstream,
 };
 
 /// How much later than its peers a member may reach a DCS that has recovered.
@@ -276,9 +276,22 @@ impl View {
         }
     }
 
+    /// The local server, if it serves clients, even if it rejects the agent's connections.
+    pub fn serving(&self) -> Option<&RunningServer> {
+        self.postgres.get()?.serving()
+    }
+    /// The local server, if the agent can query it.
+    pub fn running(&self) -> Option<&RunningServer> {
+        self.postgres.get()?.running()
+    }
+    /// The control file of the local data directory.
+    pub fn control(&self) -> Option<&ControlData> {
+        self.postgres.get()?.control()
+    }
+
     /// The state of the leader lock.
     pub fn lock(&self, now: Instant) -> LeaderLock {
-        let serves = || self.postgres.get().is_some_and(|p| p.serving().is_some());
+        let serves = || self.serving().is_some();
         if planted!(self, PromoteWithoutLock)
             && self.history.leaderless_since().is_some()
             && serves()
@@ -438,7 +451,7 @@ impl View {
     }
     /// The system identifier of the local data directory.
     pub fn system_id(&self) -> Option<SystemId> {
-        Some(self.postgres.get()?.control()?.system_id)
+        Some(self.control()?.system_id)
     }
     /// Whether the local data directory has not reached the timeline that the last restore has
     /// created. It then has commits that were discarded, or lacks ones that were restored.
@@ -486,7 +499,7 @@ impl View {
     pub(crate) fn prefers_failover_to_recovery(&self, now: Instant) -> bool {
         let settings = &self.settings;
         let is_allowed = settings.primary_start_timeout.is_none() && !settings.pause;
-        let control = self.postgres.get().and_then(|it| it.control());
+        let control = self.control();
         is_allowed
             && control.is_some_and(|control| self.crash_recovery.is_slow(control, now))
             && self.leads(now)

@@ -26,7 +26,7 @@ pub const STEP_TIMEOUT: Duration = Duration::from_secs(3);
 
 /// The step that is due now; `None` means waiting for new observations.
 pub fn due(view: &View, now: Instant) -> Option<SyncStep> {
-    let (cluster, running) = (view.cluster.get()?, view.postgres.get()?.running()?);
+    let (cluster, running) = (view.cluster.get()?, view.running()?);
     let standby_leader = running.in_recovery && view.settings.standby_cluster.is_some();
     if !view.leads(now)
         || view.operation.is_some()
@@ -194,11 +194,7 @@ pub fn ordered(apply: &SyncApply) -> Option<StandbyNames> {
 
 /// Members that cannot be synchronous because a foreign WAL receiver uses the same name.
 pub fn duplicate_names(view: &View, now: Instant) -> SyncNames {
-    let primary = view
-        .postgres
-        .get()
-        .and_then(|postgres| postgres.running())
-        .is_some_and(|r| !r.in_recovery);
+    let primary = view.running().is_some_and(|r| !r.in_recovery);
     if view.settings.sync_mode() == SyncMode::Off || !primary || !view.leads(now) {
         return SyncNames::new();
     }
@@ -239,11 +235,7 @@ pub fn awaits_sync_release(view: &View, since: Instant, now: Instant) -> Option<
 /// Can commits wait for this standby? They can if the current leader's `sync` key lists it, or if a
 /// pgherd leader publishes a `synchronous_standby_names` that does.
 pub fn is_waited_for(view: &View) -> bool {
-    let standby = view
-        .postgres
-        .get()
-        .and_then(|p| p.running())
-        .is_some_and(|running| running.in_recovery);
+    let standby = view.running().is_some_and(|running| running.in_recovery);
     let Some(cluster) = view
         .cluster
         .get()

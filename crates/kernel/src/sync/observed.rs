@@ -16,7 +16,7 @@ const REPLACEMENT_STANDBY_TIMEOUT: Duration = Duration::from_secs(6);
 impl View {
     /// The planner's input; `None` until both the DCS and PostgreSQL have been observed.
     pub fn sync_view(&self, now: Instant) -> Option<SyncView> {
-        let (cluster, running) = (self.cluster.get()?, self.postgres.get()?.running()?);
+        let (cluster, running) = (self.cluster.get()?, self.running()?);
         let (memory, at) = (&self.sync, self.postgres.when()?);
         let user_names = StandbyNames::read(&running.sync.user_names);
         let names = StandbyNames::read(&running.sync.names);

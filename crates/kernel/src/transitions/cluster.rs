@@ -120,7 +120,7 @@ impl View {
             return;
         };
         self.history.timeline_seen(Some(rollback.timeline));
-        let Some(server) = self.postgres.get().and_then(|it| it.serving()) else {
+        let Some(server) = self.serving() else {
             return;
         };
         let leader = cluster.leader_member();
@@ -165,11 +165,7 @@ impl View {
 
     /// Whether the member key of the upstream has just changed to `running`.
     fn upstream_came_back(&self, cluster: &Cluster) -> bool {
-        let running = self
-            .postgres
-            .get()
-            .and_then(|p| p.serving())
-            .filter(|running| running.in_recovery);
+        let running = self.serving().filter(|running| running.in_recovery);
         let Some(upstream) = running.and_then(|running| running.upstream.as_ref()) else {
             return false;
         };
@@ -226,11 +222,7 @@ impl View {
                 self.skipped_timelines.reserved_after(*seen);
                 // A standby reserves the timeline for its promotion. A primary only records its
                 // current timeline.
-                let is_primary = self
-                    .postgres
-                    .get()
-                    .and_then(|p| p.serving())
-                    .is_some_and(|r| !r.in_recovery);
+                let is_primary = self.serving().is_some_and(|r| !r.in_recovery);
                 self.leadership.reserve((!is_primary).then_some(*timeline));
             }
             _ => {}

@@ -59,7 +59,7 @@ impl View {
 
     /// Zero if PostgreSQL is not a running standby, or its position is unknown.
     pub(super) fn standby_position(&self) -> Lsn {
-        let standby = self.postgres.get().and_then(|postgres| postgres.serving());
+        let standby = self.serving();
         let position = standby
             .filter(|it| it.in_recovery)
             .and_then(RunningServer::position);
@@ -77,7 +77,7 @@ impl View {
     ) {
         self.leader_acquired(grant, now);
         self.early.reset();
-        let standby = self.postgres.get().and_then(|postgres| postgres.serving());
+        let standby = self.serving();
         self.leadership
             .took_over(standby.and_then(|standby| standby.timeline));
         let Some(before) = self.cluster.get() else {

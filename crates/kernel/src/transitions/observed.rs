@@ -86,15 +86,11 @@ impl View {
             Observation::Certificates(fingerprints) => self.me.certificates = fingerprints,
             Observation::NodeRequested { id, request } => self.requested(id, request, now),
             Observation::FailsafeAcknowledged { to, slots } => {
-                self.slots.leader_positions =
-                    self.postgres
-                        .get()
-                        .and_then(|p| p.running())
-                        .map(|running| LeaderPositions {
-                            leader: to.clone(),
-                            timeline: running.timeline,
-                            slots,
-                        });
+                self.slots.leader_positions = self.running().map(|running| LeaderPositions {
+                    leader: to.clone(),
+                    timeline: running.timeline,
+                    slots,
+                });
                 self.failsafe.acknowledge(to, self.settings.ttl, now);
             }
             Observation::FailsafeAcksReceived {

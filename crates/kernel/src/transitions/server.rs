@@ -141,7 +141,7 @@ impl View {
         if running.in_recovery || running.position().is_some() {
             self.wal.primary_checked(is_verified);
         }
-        let before = self.postgres.get().and_then(|p| p.serving());
+        let before = self.serving();
         if before.is_none_or(|before| before.position() != running.position()) {
             self.server.moved(at);
         }
@@ -166,7 +166,7 @@ impl View {
     /// If PostgreSQL is serving after a failed start, it was started manually. The failure must not
     /// affect the next start.
     fn forget_failed_start(&mut self) {
-        if self.operation.is_none() && self.postgres.get().is_some_and(|p| p.serving().is_some()) {
+        if self.operation.is_none() && self.serving().is_some() {
             self.ended.take_if(|ended| ended.is_failed_start());
         }
     }
