@@ -11,7 +11,6 @@ use alloc::string::String;
 use core::time::Duration;
 use pgherd_types::{
     Cluster, DataDirectory, DcsWrite, MemberName, Now, Operation, OperationId, Role, Server,
-    StopMode,
 };
 
 /// A violated invariant.
@@ -221,9 +220,7 @@ fn is_being_fenced(view: &View, decision: &Decision) -> bool {
 pub fn safe_decision(view: &View, decision: Decision, breach: &Breach) -> Decision {
     let stop = Action::Start {
         id: OperationId(view.requests.last_operation + 1),
-        operation: Operation::Stop {
-            mode: StopMode::Immediate,
-        },
+        operation: Operation::IMMEDIATE_STOP,
         fence: None,
     };
     let role = match (breach.id, view.operation.is_some()) {

@@ -30,7 +30,6 @@ use crate::{Reason, View, status};
 use pgherd_types::postgres::ControlState;
 use pgherd_types::{
     Cluster, ControlData, DcsWrite, Instant, Now, Operation, Role, RunningServer, StandbyCluster,
-    StopMode,
 };
 
 /// The standby leader follows the remote primary, or only the archive if no host is configured.
@@ -95,9 +94,7 @@ pub fn leave(view: &View, running: &RunningServer, now: Instant) -> Option<Verdi
 /// Demotes the primary of a cluster that has become a standby cluster. It shuts down cleanly, so
 /// that the other cluster can receive all its WAL, and keeps the lock.
 pub fn demote(view: &View, now: Instant) -> Verdict {
-    let stop = Operation::Stop {
-        mode: StopMode::Fast,
-    };
+    let stop = Operation::FAST_STOP;
     start_unless_failing(view, now, stop, Reason::DemotingToStandbyCluster)
 }
 
@@ -143,12 +140,7 @@ pub fn down_with_lock(
 pub fn stop_if_diverged(view: &View, running: &RunningServer, now: Instant) -> Option<Verdict> {
     view.settings.standby_cluster.as_ref()?;
     let found = forked(running).filter(|_| may_rewind(view))?;
-    let (stop, known) = (
-        Operation::Stop {
-            mode: StopMode::Fast,
-        },
-        ViewUpdate::Diverged(found.clone()),
-    );
+    let (stop, known) = (Operation::FAST_STOP, ViewUpdate::Diverged(found.clone()));
     Some(Verdict::start(view, now, stop, Reason::Diverged(found)).with_update(known))
 }
 

@@ -6,7 +6,7 @@ use crate::verdict::Verdict;
 use crate::{Action, Reason};
 use alloc::{borrow::ToOwned, vec::Vec};
 use core::time::Duration;
-use pgherd_types::{DcsWrite, Instant, Operation, PeerTarget, StopMode};
+use pgherd_types::{DcsWrite, Instant, Operation, PeerTarget};
 
 /// Maximum delay between attempts at a failing operation.
 const BACKOFF_MAX: Duration = Duration::from_secs(30);
@@ -128,14 +128,7 @@ pub fn release_once(
     reason: Reason,
 ) -> Verdict {
     if view.may_be_writable() && !view.settings.pause && view.operation.is_none() {
-        return start_unless_failing(
-            view,
-            now,
-            Operation::Stop {
-                mode: StopMode::Immediate,
-            },
-            reason,
-        );
+        return start_unless_failing(view, now, Operation::IMMEDIATE_STOP, reason);
     }
     let timeout = view.settings.retry_timeout;
     if view.requests.lock_request_pending(now, timeout) {

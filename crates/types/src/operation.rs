@@ -94,6 +94,13 @@ pub enum Operation {
 }
 
 impl Operation {
+    pub const FAST_STOP: Self = Self::Stop {
+        mode: StopMode::Fast,
+    };
+    pub const IMMEDIATE_STOP: Self = Self::Stop {
+        mode: StopMode::Immediate,
+    };
+
     /// Whether only the holder of the leader lock may run the operation.
     pub const fn needs_lock(&self) -> bool {
         matches!(self, Self::StartPrimary | Self::Promote { .. })

@@ -6,7 +6,7 @@ use crate::steps::{acquire_once, release_once, start_unless_failing};
 use crate::verdict::Verdict;
 use crate::{LeaderLock, Reason, View};
 use core::time::Duration;
-use pgherd_types::{Cluster, Instant, Operation, Server, ShutdownCheckpoint, StopMode};
+use pgherd_types::{Cluster, Instant, Operation, Server, ShutdownCheckpoint};
 
 /// How often a standby checks whether it has replayed the shutdown checkpoint.
 const REPLAY_POLL_INTERVAL: Duration = Duration::from_millis(200);
@@ -19,9 +19,7 @@ pub(super) fn stop(view: &View, reason: Describe, now: Instant) -> Option<Verdic
     view.postgres
         .get()
         .filter(|it| it.server != Server::Stopped)?;
-    let stop = Operation::Stop {
-        mode: StopMode::Fast,
-    };
+    let stop = Operation::FAST_STOP;
     Some(
         start_unless_failing(view, now, stop, reason("stopping PostgreSQL"))
             .with_update(ViewUpdate::StopsForOperation),

@@ -51,7 +51,7 @@ mod tests {
     use crate::state::view::RunningOperation;
     use crate::testing::*;
     use pgherd_types::postgres::ControlState;
-    use pgherd_types::{Instant, Operation, OperationId, Server, StopMode};
+    use pgherd_types::{Instant, Operation, OperationId, Server};
 
     fn forbids(case: Case) -> bool {
         let (view, now) = case.build();
@@ -98,9 +98,7 @@ mod tests {
             });
             view.forbids_primary(now.mono)
         };
-        assert!(during(Operation::Stop {
-            mode: StopMode::Fast
-        }));
+        assert!(during(Operation::FAST_STOP));
         assert!(!during(Operation::StartReplica { upstream: None }));
     }
 }

@@ -4,7 +4,7 @@
 use crate::state::update::ViewUpdate;
 use crate::verdict::Verdict;
 use crate::{Action, Reason, View, early};
-use pgherd_types::{Instant, Operation, Server, StopMode};
+use pgherd_types::{Instant, Operation, Server};
 
 /// Cancels the running operation and stops PostgreSQL. The fence thread enforces the same deadline
 /// independently of this rule.
@@ -24,14 +24,7 @@ pub fn unfenced(view: &View, now: Instant) -> Verdict {
             },
         ),
         None => {
-            let stop = Verdict::start(
-                view,
-                now,
-                Operation::Stop {
-                    mode: StopMode::Immediate,
-                },
-                reason,
-            );
+            let stop = Verdict::start(view, now, Operation::IMMEDIATE_STOP, reason);
             Verdict {
                 fences: true,
                 ..stop
@@ -76,9 +69,7 @@ pub fn orphaned(view: &View, now: Instant) -> Verdict {
     Verdict::start(
         view,
         now,
-        Operation::Stop {
-            mode: StopMode::Immediate,
-        },
+        Operation::IMMEDIATE_STOP,
         Reason::OrphanedBackends,
     )
 }

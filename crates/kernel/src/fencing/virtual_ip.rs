@@ -68,7 +68,7 @@ mod tests {
     use crate::state::leadership::Handover;
     use crate::state::view::RunningOperation;
     use crate::testing::*;
-    use pgherd_types::{ControlData, Operation, OperationId, Promotion, StopMode, Timeline};
+    use pgherd_types::{ControlData, Operation, OperationId, Promotion, Timeline};
 
     fn claims(case: Case) -> AddressClaims {
         let (view, now) = case.build();
@@ -208,9 +208,7 @@ mod tests {
         let stops = primary().with_view(|v| {
             v.operation = Some(RunningOperation {
                 id: OperationId(1),
-                operation: Operation::Stop {
-                    mode: StopMode::Fast,
-                },
+                operation: Operation::FAST_STOP,
                 since: Instant::default(),
                 cancelled: false,
             })

@@ -104,9 +104,7 @@ mod tests {
 
     /// The leader is being stopped; its shutdown checkpoint was seen `seen_ms` after boot.
     fn archiving(seen_ms: u64) -> Case {
-        let operation = Operation::Stop {
-            mode: StopMode::Fast,
-        };
+        let operation = Operation::FAST_STOP;
         let running = RunningOperation {
             id: ID,
             operation,

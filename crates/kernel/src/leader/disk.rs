@@ -446,9 +446,7 @@ mod tests {
 
     #[test]
     fn an_operation_that_hangs_with_the_disk_does_not_keep_the_lease() {
-        let stop = Operation::Stop {
-            mode: StopMode::Immediate,
-        };
+        let stop = Operation::IMMEDIATE_STOP;
         for operation in [stop, Operation::StartPrimary] {
             let case = || running_since(with_candidate(hangs(30_000)), operation.clone(), 50_000);
             assert!(!renews(&check(case(), "Hold", "DiskHangs")));

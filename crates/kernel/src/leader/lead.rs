@@ -11,7 +11,7 @@ use crate::verdict::Verdict;
 use crate::{LeaderLock, Reason, View, standby_cluster};
 use core::time::Duration;
 use pgherd_types::{
-    Cluster, DcsWrite, Initialize, Instant, Now, Operation, RunningServer, StopMode, Timeline,
+    Cluster, DcsWrite, Initialize, Instant, Now, Operation, RunningServer, Timeline,
 };
 
 /// Failed promotions after which the lock is released to another member.
@@ -35,14 +35,7 @@ pub fn leading(view: &View, cluster: &Cluster, running: &RunningServer, at: Now)
             });
         };
         if now >= early_at {
-            return Verdict::start(
-                view,
-                now,
-                Operation::Stop {
-                    mode: StopMode::Fast,
-                },
-                Reason::DemotedEarly,
-            );
+            return Verdict::start(view, now, Operation::FAST_STOP, Reason::DemotedEarly);
         }
         return Verdict::hold_until(
             Reason::LeaderHoldsWithoutDcs {
@@ -53,9 +46,7 @@ pub fn leading(view: &View, cluster: &Cluster, running: &RunningServer, at: Now)
         );
     }
     if view.watchdog_failed && !view.settings.pause {
-        let stop = Operation::Stop {
-            mode: StopMode::Immediate,
-        };
+        let stop = Operation::IMMEDIATE_STOP;
         return start_unless_failing(view, now, stop, Reason::WatchdogLostWhileLeading);
     }
     if let Some(verdict) = disk::hangs(view, now) {

@@ -12,7 +12,7 @@ use alloc::vec::Vec;
 use core::time::Duration;
 use pgherd_types::{
     Cluster, ControlData, Instant, Operation, PeerResponse, PeerTarget, Role, RunningServer,
-    StatusKey, StopMode, Timeline,
+    StatusKey, Timeline,
 };
 
 /// How long a standby may take to report its position.
@@ -81,9 +81,7 @@ pub fn running(
     if running.in_recovery {
         return Some(release(view, cluster, lost, None, now));
     }
-    let stop = Operation::Stop {
-        mode: StopMode::Immediate,
-    };
+    let stop = Operation::IMMEDIATE_STOP;
     Some(start_unless_failing(view, now, stop, lost.reason()).with_update(ViewUpdate::WalLost))
 }
 

@@ -13,7 +13,7 @@ use crate::{Action, Reason, View};
 use alloc::{borrow::ToOwned, string::String};
 use core::time::Duration;
 use pgherd_types::{
-    Candidacy, DiskUse, HandoverKind, Instant, MemberName, Operation, PeerResponse, StopMode,
+    Candidacy, DiskUse, HandoverKind, Instant, MemberName, Operation, PeerResponse,
 };
 
 /// How often a degraded leader without a successor searches again.
@@ -125,9 +125,7 @@ pub fn step_down(view: &View, cause: Cause, now: Instant) -> Option<Verdict> {
 
 /// Begins a handover with a fast shutdown.
 pub fn begin_handover(view: &View, handover: Handover, now: Instant) -> Verdict {
-    let stop = Operation::Stop {
-        mode: StopMode::Fast,
-    };
+    let stop = Operation::FAST_STOP;
     let kind = handover.kind();
     start_unless_failing(view, now, stop, Reason::HandingOver { kind })
         .with_update(ViewUpdate::Handover(handover))
@@ -138,9 +136,7 @@ fn leave(view: &View, method: Method, reason: Reason, now: Instant) -> Verdict {
         (Method::Handover, _) => begin_handover(view, Handover::FailedDisk, now),
         (Method::Abort, Some(start)) => Verdict::act(Action::Cancel(start.id), reason),
         (Method::Abort, None) => {
-            let stop = Operation::Stop {
-                mode: StopMode::Immediate,
-            };
+            let stop = Operation::IMMEDIATE_STOP;
             start_unless_failing(view, now, stop, reason).with_update(ViewUpdate::Aborts)
         }
         (Method::Release, _) => {

@@ -498,14 +498,7 @@ mod tests {
 
     #[test]
     fn a_reinitialized_replica_and_the_former_leader_of_a_switchover_are_started() {
-        let copied = |case: Case| {
-            case.ended(
-                Operation::Stop {
-                    mode: StopMode::Fast,
-                },
-                OperationEnd::Done,
-            )
-        };
+        let copied = |case: Case| case.ended(Operation::FAST_STOP, OperationEnd::Done);
         check(paused(copied(replica().stopped())), "Hold", "Paused");
         let ordered = |case: Case| paused(copied(case)).with_view(|v| v.operator.owe_start());
         check(

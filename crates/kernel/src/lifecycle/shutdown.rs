@@ -273,14 +273,7 @@ mod tests {
 
     #[test]
     fn the_agent_exits_once_its_state_is_published_or_the_dcs_is_unreachable() {
-        let done = |case: Case| {
-            case.ended(
-                Operation::Stop {
-                    mode: StopMode::Fast,
-                },
-                OperationEnd::Done,
-            )
-        };
+        let done = |case: Case| case.ended(Operation::FAST_STOP, OperationEnd::Done);
         let decision = check(
             shutting_down(done(replica().stopped())),
             "Hold",

@@ -8,7 +8,7 @@ use crate::sync::duty;
 use crate::verdict::Verdict;
 use crate::{Reason, View, poolers};
 use alloc::borrow::ToOwned;
-use pgherd_types::{Instant, Operation, ScheduledRestart, StopMode, SyncMode};
+use pgherd_types::{Instant, Operation, ScheduledRestart, SyncMode};
 
 /// Stops PostgreSQL. The rule for a stopped server then starts it again.
 pub fn restart(view: &View, now: Instant) -> Verdict {
@@ -26,14 +26,7 @@ pub fn restart(view: &View, now: Instant) -> Verdict {
                 .with_update(ViewUpdate::RestartCalledOff(cause));
         }
     }
-    Verdict::start(
-        view,
-        now,
-        Operation::Stop {
-            mode: StopMode::Fast,
-        },
-        Reason::Restarting,
-    )
+    Verdict::start(view, now, Operation::FAST_STOP, Reason::Restarting)
 }
 
 /// Begins a scheduled restart that is due, if its conditions still hold.

@@ -31,9 +31,7 @@ use crate::verdict::Verdict;
 use crate::{Reason, View};
 use alloc::borrow::ToOwned;
 use core::time::Duration;
-use pgherd_types::{
-    Cluster, ControlData, Instant, Member, MemberName, Operation, StopMode, Upstream,
-};
+use pgherd_types::{Cluster, ControlData, Instant, Member, MemberName, Operation, Upstream};
 
 /// Failed `pg_rewind` attempts after which the member may be reinitialized.
 const REWINDS_MAX: u32 = 3;
@@ -58,9 +56,7 @@ pub fn stop_once_confirmed(view: &View, found: Diverged, now: Instant) -> Verdic
         .map_or(now, |(_, since)| *since);
     let fresh_from = since + DIVERGENCE_CONFIRMATION_DELAY;
     if view.cluster.when() >= Some(fresh_from) && view.postgres.when() >= Some(fresh_from) {
-        let stop = Operation::Stop {
-            mode: StopMode::Fast,
-        };
+        let stop = Operation::FAST_STOP;
         let update = ViewUpdate::Diverged(found.clone());
         return start_unless_failing(view, now, stop, Reason::Diverged(found)).with_update(update);
     }

@@ -6,7 +6,7 @@ use crate::state::operator_requests::PendingRequest;
 use crate::steps::start_unless_failing;
 use crate::verdict::Verdict;
 use crate::{Reason, View};
-use pgherd_types::{Cluster, Instant, Operation, Server, StopMode};
+use pgherd_types::{Cluster, Instant, Operation, Server};
 
 /// Stops PostgreSQL and replaces the data directory with a clone.
 pub fn reinitialize(view: &View, cluster: &Cluster, now: Instant) -> Verdict {
@@ -24,14 +24,7 @@ pub fn reinitialize(view: &View, cluster: &Cluster, now: Instant) -> Verdict {
         .get()
         .is_none_or(|p| p.server != Server::Stopped)
     {
-        return Verdict::start(
-            view,
-            now,
-            Operation::Stop {
-                mode: StopMode::Immediate,
-            },
-            Reason::Reinitializing,
-        );
+        return Verdict::start(view, now, Operation::IMMEDIATE_STOP, Reason::Reinitializing);
     }
     let Some(source) = Source::choose(view, cluster, *from_leader) else {
         return Verdict::hold(Reason::WaitingForLeaderToBootstrap);

@@ -10,7 +10,7 @@ use alloc::{
     string::{String, ToString},
 };
 use pgherd_types::node_status::ReasonText;
-use pgherd_types::{EarlyReport, NodeStatus, Now, Operation, StopMode};
+use pgherd_types::{EarlyReport, NodeStatus, Now, Operation};
 
 /// Prefix of every status line in maintenance mode. Patroni's tools match it.
 const PAUSE: &str = "PAUSE: ";
@@ -40,10 +40,7 @@ pub fn of(view: &View, reason: &Reason, now: Now) -> NodeStatus {
         system_id: view.system_id(),
         timeline,
         operation: operation.map(Operation::name),
-        is_fast_shutdown: operation
-            == Some(&Operation::Stop {
-                mode: StopMode::Fast,
-            }),
+        is_fast_shutdown: operation == Some(&Operation::FAST_STOP),
         is_suspended: view.server.is_suspended(),
         hands_over: view.leadership.handover().is_some(),
         scheduled_restart: view.operator.scheduled_restart().cloned(),

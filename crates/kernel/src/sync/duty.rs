@@ -501,9 +501,7 @@ mod tests {
         view.requests.sync = Some((1, TrackedRequest::new(SyncApply::ForceWal, now.mono)));
         assert_eq!(due(&view, now.mono), None);
         let id = pgherd_types::OperationId(1);
-        let operation = pgherd_types::Operation::Stop {
-            mode: pgherd_types::StopMode::Immediate,
-        };
+        let operation = pgherd_types::Operation::IMMEDIATE_STOP;
         view.operation = Some(crate::state::view::RunningOperation {
             id,
             operation,

@@ -245,12 +245,7 @@ fn handing_over(case: Case) -> Case {
     let case = with_request(case, Some("a"), None, None);
     case.stopped()
         .with_control(|c| (c.checkpoint_lsn, c.state) = (Lsn(1000), ControlState::ShutDown))
-        .ended(
-            Operation::Stop {
-                mode: StopMode::Fast,
-            },
-            OperationEnd::Done,
-        )
+        .ended(Operation::FAST_STOP, OperationEnd::Done)
         .with_view(|v| {
             v.leadership
                 .begin_handover(request.map_or(Handover::FailedDisk, Handover::Requested))

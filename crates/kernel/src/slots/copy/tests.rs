@@ -304,12 +304,7 @@ fn slots_are_installed_before_the_first_start_after_a_clone_or_rewind() {
         );
     }
     check(
-        made(
-            Operation::Stop {
-                mode: pgherd_types::StopMode::Fast,
-            },
-            OperationEnd::Done,
-        ),
+        made(Operation::FAST_STOP, OperationEnd::Done),
         "Start StartReplica",
         "StartingAsSecondary",
     );
