@@ -28,7 +28,9 @@ use crate::election::{
 };
 use crate::situation::Situation;
 use crate::state::failsafe::listed_members;
-use crate::state::peers::PeerRound;
+use crate::state::peers::{
+    FRESHNESS_TIMEOUT, PROBE_INTERVAL, PROBE_TIMEOUT_MS, PeerRound, ROUND_MAX_AGE,
+};
 use crate::steps::{acquire_once, probe_once};
 use crate::sync::Ballot;
 use crate::verdict::Verdict;
@@ -44,18 +46,13 @@ use pgherd_types::{
 /// How long peer responses are used. A node that is not first then probes again, because the member
 /// ahead of it may have failed.
 const PEER_STATUS_MAX_AGE: Duration = Duration::from_secs(1);
-/// How long the election requires positions that were sampled after the leader was lost.
-const FRESHNESS_TIMEOUT: Duration = Duration::from_secs(2);
 /// How long after the loss of the leader a node defers to equally advanced members. This is enough
 /// for a slow node that has to wait for an unresponsive member. A member that has not acquired the
 /// lock by then is assumed to be unable to.
 const ELECTION_BACKOFF_MAX: Duration = Duration::from_secs(4);
-/// Delay before a peer with a stale response is probed again.
-const PEER_RETRY_INTERVAL: Duration = Duration::from_millis(50);
-/// Delay after an unusable response. It is longer because each attempt logs an error.
+/// Delay after an unusable response. It is long because each attempt logs an error.
 const UNREADABLE_PEER_RETRY_INTERVAL: Duration = Duration::from_millis(500);
-/// Response timeouts for a peer whose member key exists, and for one whose key has expired.
-const LIVE_PEER_TIMEOUT_MS: u64 = 2000;
+/// The response timeout for a peer whose member key has expired.
 const EXPIRED_PEER_TIMEOUT_MS: u64 = 300;
 
 /// One step of the election: checks this node's eligibility, compares its position with the other
@@ -98,7 +95,7 @@ pub fn race(view: &View, cluster: &Cluster, running: &RunningServer, at: Now) ->
                 Reason::AskingPeers,
             ),
             Some(round) if copies::original_may_run(view, cluster, &round.reports) => {
-                let expires_at = round.requested_at + probe_validity();
+                let expires_at = round.requested_at + ROUND_MAX_AGE;
                 Verdict::hold_until(Reason::NotInFailsafeTopology, expires_at)
             }
             Some(_) => acquire_once(view, now, Reason::Acquiring),
@@ -225,7 +222,7 @@ impl Election<'_> {
             },
             Rank::Undecided(peer) => self.probe_again(
                 Reason::AwaitingPeerPosition { peer },
-                self.responses.requested_at + PEER_RETRY_INTERVAL,
+                self.responses.requested_at + PROBE_INTERVAL,
             ),
             // The missing WAL may have arrived here in the meantime.
             Rank::NotFirst(reason) => self
@@ -370,9 +367,9 @@ fn is_ineligible(view: &View, cluster: &Cluster, running: &RunningServer, at: No
 
 /// The responses to a recent probe that was sent after the leader was lost.
 fn responses(view: &View, lost_at: Instant, now: Instant) -> Option<&PeerRound> {
-    view.peers.round().filter(|round| {
-        round.requested_at >= lost_at && now < round.requested_at + probe_validity()
-    })
+    view.peers
+        .round()
+        .filter(|round| round.requested_at >= lost_at && now < round.requested_at + ROUND_MAX_AGE)
 }
 
 /// Probes the other members concurrently with the local health check, since neither depends on the
@@ -388,11 +385,6 @@ fn observe_and_probe(
         return Verdict::hold(Reason::AwaitingOwnPosition).after_observation();
     }
     probe_once(view, peers, now, Reason::AwaitingOwnPosition).after_observation()
-}
-
-/// Responses remain valid for one second after the timeout of the slowest peer.
-fn probe_validity() -> Duration {
-    PEER_STATUS_MAX_AGE + Duration::from_millis(LIVE_PEER_TIMEOUT_MS)
 }
 
 /// A manual failover promotes its candidate regardless of its position: the operator has accepted
@@ -578,7 +570,7 @@ fn election_peers(view: &View, cluster: &Cluster, now: Instant) -> Vec<PeerTarge
             peers.push(PeerTarget {
                 name: name.clone(),
                 api_url: api_url.clone(),
-                timeout_ms: LIVE_PEER_TIMEOUT_MS,
+                timeout_ms: PROBE_TIMEOUT_MS,
             });
         }
     }
@@ -596,7 +588,7 @@ pub(crate) fn peers_to_probe(view: &View, cluster: &Cluster, now: Instant) -> Ve
         name: name.clone(),
         api_url: api_url.clone(),
         timeout_ms: if alive(name) {
-            LIVE_PEER_TIMEOUT_MS
+            PROBE_TIMEOUT_MS
         } else {
             EXPIRED_PEER_TIMEOUT_MS
         },

@@ -1,6 +1,7 @@
 //! Searches for a member that could become the leader, before the present leader steps down.
 
 use crate::election::requirements::{Obstacle, Received, Requirements, is_synchronous};
+use crate::state::peers::{PROBE_TIMEOUT_MS, ROUND_MAX_AGE};
 use crate::steps::probe_once;
 use crate::verdict::Verdict;
 use crate::{Reason, View};
@@ -11,15 +12,10 @@ use alloc::{
     string::{String, ToString},
     vec::Vec,
 };
-use core::time::Duration;
 use pgherd_types::{
     Cluster, FailoverKey, HandoverKind, Instant, Lsn, MemberName, PeerReport, PeerResponse,
     PeerTarget, millis,
 };
-
-/// Older responses are ignored.
-const CANDIDATE_STATUS_MAX_AGE: Duration = Duration::from_secs(3);
-const CANDIDATE_PROBE_TIMEOUT_MS: u64 = 2000;
 
 /// The requirements for a successor.
 #[derive(Clone, PartialEq, Debug)]
@@ -76,7 +72,7 @@ pub fn find(
     if targets.is_empty() {
         return CandidateSearch::NoCandidate(no_candidate_cause(cluster, wanted));
     }
-    let fresh = |at: Instant| at >= wanted.requested_after && now < at + CANDIDATE_STATUS_MAX_AGE;
+    let fresh = |at: Instant| at >= wanted.requested_after && now < at + ROUND_MAX_AGE;
     let Some(round) = view
         .peers
         .round()
@@ -175,7 +171,7 @@ fn members(view: &View, cluster: &Cluster, wanted: &CandidateCriteria<'_>) -> Ve
         Some(PeerTarget {
             name: member.name.clone(),
             api_url,
-            timeout_ms: CANDIDATE_PROBE_TIMEOUT_MS,
+            timeout_ms: PROBE_TIMEOUT_MS,
         })
     };
     allowed.filter_map(to_target).collect()

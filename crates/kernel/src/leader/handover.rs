@@ -8,8 +8,9 @@
 use crate::election::requirements::Received;
 use crate::leader::candidates::{CandidateCriteria, CandidateSearch, find};
 use crate::leader::disk;
-use crate::leader::switchover::{SUCCESSOR_PROBE_INTERVAL, clear, release_obstacle};
+use crate::leader::switchover::{clear, release_obstacle};
 use crate::state::leadership::Handover;
+use crate::state::peers::PROBE_INTERVAL;
 use crate::state::server_history::Condition;
 use crate::state::update::ViewUpdate;
 use crate::state::view::RunningOperation;
@@ -117,7 +118,7 @@ fn await_successor(
         only: handover.request().and_then(|key| key.candidate.as_ref()),
         allow_asynchronous: kind == HandoverKind::ManualFailover,
         since: stop_began_at(view, now),
-        interval: SUCCESSOR_PROBE_INTERVAL,
+        interval: PROBE_INTERVAL,
     };
     match successor(view, cluster, control, &search, now) {
         CandidateSearch::Able(_) => {

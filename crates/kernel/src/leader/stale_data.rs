@@ -2,7 +2,7 @@
 //! primary. It releases the leader lock, so that a member with that WAL is promoted.
 
 use crate::election::lost_wal::{self, LostWal};
-use crate::state::peers::PeerRound;
+use crate::state::peers::{FRESHNESS_TIMEOUT, PROBE_INTERVAL, PROBE_TIMEOUT_MS, PeerRound};
 use crate::state::server_history::Condition;
 use crate::state::update::ViewUpdate;
 use crate::steps::{probe_once, release_once, start_unless_failing};
@@ -15,11 +15,6 @@ use pgherd_types::{
     StatusKey, Timeline,
 };
 
-/// How long a standby may take to report its position.
-const PROBE_TIMEOUT_MS: u64 = 2000;
-/// How long standbys that report an outdated position are probed again, and how often.
-const FRESHNESS_TIMEOUT: Duration = Duration::from_secs(2);
-const PROBE_INTERVAL: Duration = Duration::from_millis(50);
 /// If the end of the local WAL is still unknown after this time, PostgreSQL is started. Its
 /// position is compared with the published one when it runs.
 const WAL_SCAN_TIMEOUT: Duration = Duration::from_secs(30);

@@ -22,6 +22,7 @@ use crate::leader::sites;
 use crate::leader::step_down::begin_handover;
 use crate::poolers::pause::{Pausing, pause_first};
 use crate::state::leadership::Handover;
+use crate::state::peers::PROBE_INTERVAL;
 use crate::state::requests::RELEASE;
 use crate::state::update::ViewUpdate;
 use crate::steps::{release_once, write_once};
@@ -37,8 +38,6 @@ use pgherd_types::{
 /// How long the leader waits before the shutdown for a candidate to start streaming. PostgreSQL
 /// retries the connection every 5 s.
 pub const CONNECT_TIMEOUT: Duration = Duration::from_secs(10);
-/// Interval between probes while the leader waits for a candidate, before or after the shutdown.
-pub const SUCCESSOR_PROBE_INTERVAL: Duration = Duration::from_millis(50);
 
 /// The leader's next step for a switchover or failover request. `None` if there is nothing to do.
 pub fn requested(
@@ -85,7 +84,7 @@ pub fn requested(
         let reason = Reason::AwaitingCandidate {
             candidate: key.candidate.clone(),
         };
-        let fresh_since = requested_after.max(at.minus(SUCCESSOR_PROBE_INTERVAL));
+        let fresh_since = requested_after.max(at.minus(PROBE_INTERVAL));
         return Some(
             match find(
                 view,
@@ -98,7 +97,7 @@ pub fn requested(
             ) {
                 CandidateSearch::Probing(step) => Verdict { reason, ..*step },
                 CandidateSearch::Able(_) | CandidateSearch::NoCandidate(_) => {
-                    Verdict::hold_until(reason, at + SUCCESSOR_PROBE_INTERVAL)
+                    Verdict::hold_until(reason, at + PROBE_INTERVAL)
                 }
             },
         );

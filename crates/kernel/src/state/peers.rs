@@ -5,7 +5,17 @@
 
 use alloc::collections::BTreeMap;
 use alloc::{string::String, vec::Vec};
+use core::time::Duration;
 use pgherd_types::{Instant, Member, MemberName, PeerReport, PeerResponse, Role, Timeline};
+
+/// How long a member with a member key may take to respond to a probe.
+pub const PROBE_TIMEOUT_MS: u64 = 2000;
+/// A round remains valid for one second after the timeout of the slowest member.
+pub const ROUND_MAX_AGE: Duration = Duration::from_millis(PROBE_TIMEOUT_MS + 1000);
+/// For this long after a primary is lost, only positions that were sampled since are accepted.
+pub const FRESHNESS_TIMEOUT: Duration = Duration::from_secs(2);
+/// The interval between probes while a decision waits for a newer position.
+pub const PROBE_INTERVAL: Duration = Duration::from_millis(50);
 
 /// The result of one round of peer probes.
 #[derive(Clone, PartialEq, Debug)]
