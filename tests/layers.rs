@@ -21,6 +21,7 @@ const FOLDERS: &[(&str, &[&str])] = &[
         &[
             "sync",
             "slots",
+            "lineage",
             "election",
             "early",
             "report",

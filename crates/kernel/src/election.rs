@@ -13,10 +13,6 @@ pub mod ballot;
 pub mod copies;
 pub mod former_primary;
 pub mod ineligibility;
-pub mod lost_databases;
-#[cfg(test)]
-mod lost_databases_tests;
-pub mod lost_wal;
 pub mod race;
 pub mod ranking;
 pub mod requirements;

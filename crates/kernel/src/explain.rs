@@ -10,13 +10,13 @@
 //! result.
 
 use crate::election::race;
-use crate::election::unreadable::{position, status_from_member_key};
+use crate::election::unreadable::status_from_member_key;
 use crate::same_moment::aligned;
 use crate::state::disks::DiskMemory;
 use crate::state::failsafe::{FailsafeAcks, FailsafeMemory};
 use crate::state::leader_lease::LeaderLease;
 use crate::state::leadership::Leadership;
-use crate::state::local_wal::LocalWal;
+use crate::state::lineage::LocalWal;
 use crate::state::peers::Peers;
 use crate::state::promotion::PromotionMemory;
 use crate::state::requests::TrackedRequests;
@@ -364,7 +364,7 @@ fn server(member: &Member) -> Server {
         "running" => Server::Running(RunningServer {
             in_recovery: true,
             timeline: doc.timeline,
-            received: position(member),
+            received: member.position(),
             replayed: doc.replay_lsn.unwrap_or_default(),
             streaming: doc.replication_state.as_deref() == Some("streaming"),
             ..RunningServer::default()

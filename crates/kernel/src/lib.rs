@@ -54,6 +54,7 @@ mod fencing;
 mod invariants;
 mod leader;
 mod lifecycle;
+mod lineage;
 #[cfg(feature = "simulation")]
 mod mutant;
 mod node;

@@ -6,7 +6,7 @@
 mod id;
 mod message;
 
-use crate::state::local_wal::Diverged;
+use crate::state::lineage::Diverged;
 use crate::sync::Bar;
 use alloc::{string::String, vec::Vec};
 use pgherd_types::{DiskUse, HandoverKind, Lsn, MemberName, SystemId, Timeline};

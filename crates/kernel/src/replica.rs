@@ -4,7 +4,6 @@ pub mod blocked_replay;
 pub mod bootstrap;
 pub mod dcs_unreachable;
 pub mod diverged;
-pub mod divergence;
 pub mod follow;
 pub mod lacks_wal;
 pub mod reinitialize;

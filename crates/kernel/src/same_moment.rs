@@ -5,10 +5,9 @@
 //! written in between as lag. The prediction uses the lag that each upstream has measured instead.
 
 use crate::View;
-use crate::election::unreadable::position;
 use crate::state::view::Seen;
 use alloc::sync::Arc;
-use pgherd_types::{Cluster, Lsn, Now, PostgresState, Server};
+use pgherd_types::{Cluster, Lsn, Member, Now, PostgresState, Server};
 
 /// A standby that receives WAL within this time keeps up. Which of these standbys is ahead changes
 /// with every commit, so they are treated as equally advanced.
@@ -64,7 +63,7 @@ fn newest_position(view: &View, cluster: &Cluster) -> Lsn {
     let members = cluster.members.values();
     let published = members
         .filter(|it| it.doc.timeline == timeline)
-        .map(position);
+        .map(Member::position);
     let running = view.serving();
     let own = running
         .filter(|it| it.timeline == timeline)

@@ -22,7 +22,7 @@
 
 use crate::leader::switchover;
 use crate::replica::{diverged, upstream};
-use crate::state::local_wal::Diverged;
+use crate::state::lineage::Diverged;
 use crate::state::update::ViewUpdate;
 use crate::steps::{start_unless_failing, write_once};
 use crate::verdict::Verdict;

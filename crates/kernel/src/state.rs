@@ -12,7 +12,7 @@ pub mod leader_change;
 pub mod leader_lease;
 pub mod leadership;
 pub mod lease;
-pub mod local_wal;
+pub mod lineage;
 pub mod network;
 pub mod operator_requests;
 pub mod outages;

@@ -1,7 +1,7 @@
 //! The base fixture for rule tests: node `a` of a healthy cluster (`a`, `b`, `c`), one minute after
 //! boot. Each case overrides one detail and asserts the action and its reason.
 
-use crate::state::local_wal::Diverged;
+use crate::state::lineage::Diverged;
 use crate::state::server_history::ServedAs;
 use crate::state::view::Me;
 use crate::{Action, Decision, Observation, View, decide, invariants};

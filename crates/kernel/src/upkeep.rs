@@ -1,9 +1,9 @@
 //! Routine work that accompanies the decision about the role: lease renewal, the member key, the
 //! leader's keys, observations of PostgreSQL, slots and synchronous replication.
 
-use crate::election::lost_wal;
 use crate::election::race;
 use crate::leader::failsafe;
+use crate::lineage::lost_wal;
 use crate::operator::validation;
 use crate::report::history;
 use crate::report::member::{checkpoint_pending, member_doc};

@@ -256,6 +256,15 @@ pub struct Member {
 }
 
 impl Member {
+    /// The furthest position in the member key; zero if it has none.
+    pub fn position(&self) -> Lsn {
+        let doc = &self.doc;
+        doc.receive_lsn
+            .max(doc.replay_lsn)
+            .max(doc.xlog_location)
+            .unwrap_or_default()
+    }
+
     /// The name of the member's replication slot.
     pub fn slot_name(&self) -> String {
         self.doc

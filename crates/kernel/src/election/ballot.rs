@@ -1,8 +1,9 @@
 //! The leader election in a synchronous mode. Only a node that is certain to have every
 //! acknowledged commit may be promoted; the `sync` key determines which nodes qualify.
 
+use crate::election::backoff;
 use crate::election::ranking::{Order, Rank, awaits_position, counts, recent_candidacy};
-use crate::election::{backoff, lost_wal, unreadable};
+use crate::lineage::lost_wal;
 use crate::sync::{Ballot, Bar, Count, Peer, RaceRule, may_race, votes};
 use crate::{Reason, View};
 use alloc::vec::Vec;
@@ -79,7 +80,7 @@ fn as_substitute(cluster: &Cluster, seen: &SyncSeen) -> Option<Ballot> {
         .filter(|it| key.has_member(&SyncName::from(&it.name)))
         .peekable();
     let is_excluded = |it: &Member| {
-        let position = unreadable::position(it);
+        let position = it.position();
         it.doc.ineligible.is_some()
             || lost_wal::of_member(cluster, &it.name, it.doc.timeline, position).is_some()
     };

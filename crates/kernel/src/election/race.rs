@@ -23,9 +23,8 @@
 use crate::election::ineligibility::{self, Ineligible};
 use crate::election::ranking::{Rank, own_server, rank, recent_candidacy};
 use crate::election::requirements::{Obstacle, Received, Requirements};
-use crate::election::{
-    after_handover, after_rollback, backoff, ballot, copies, lost_wal, unreadable,
-};
+use crate::election::{after_handover, after_rollback, backoff, ballot, copies, unreadable};
+use crate::lineage::lost_wal;
 use crate::situation::Situation;
 use crate::state::failsafe::listed_members;
 use crate::state::peers::{

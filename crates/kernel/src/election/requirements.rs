@@ -3,7 +3,7 @@
 //! itself before an election. All use this module, so that none rejects a member that another has
 //! approved.
 
-use super::lost_databases::abandoned_for;
+use crate::lineage::timelines::abandoned_for;
 use alloc::collections::BTreeSet;
 use alloc::{borrow::ToOwned, string::String, vec::Vec};
 use core::fmt;

@@ -7,8 +7,8 @@ use crate::Reason;
 use alloc::borrow::Cow;
 use alloc::{string::String, vec::Vec};
 use pgherd_types::{
-    Candidacy, Cluster, Instant, Lsn, Member, MemberName, PeerReport, PeerResponse, PeerStatus,
-    Role, ServerPhase,
+    Candidacy, Cluster, Instant, Member, MemberName, PeerReport, PeerResponse, PeerStatus, Role,
+    ServerPhase,
 };
 
 /// The promotable members whose responses are unreadable, with the causes; `None` if there are
@@ -65,7 +65,7 @@ pub fn status_from_member_key(member: &Member, observed_at: Instant) -> Result<P
     }
     Ok(PeerStatus {
         is_primary: matches!(doc.role, Some(Role::Primary | Role::Promoted)),
-        position: position(member),
+        position: member.position(),
         timeline: doc.timeline,
         streams: None,
         recovery_parameters_outdated: false,
@@ -80,13 +80,4 @@ pub fn status_from_member_key(member: &Member, observed_at: Instant) -> Result<P
         failsafe_ack_ms: 0,
         observed_at,
     })
-}
-
-/// The furthest position in a member's key.
-pub fn position(member: &Member) -> Lsn {
-    let doc = &member.doc;
-    doc.receive_lsn
-        .max(doc.replay_lsn)
-        .max(doc.xlog_location)
-        .unwrap_or_default()
 }

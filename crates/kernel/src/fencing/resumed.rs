@@ -6,7 +6,7 @@
 //! Meanwhile the fence is armed with a deadline that is shorter than the time for which candidates
 //! wait for a response.
 
-use crate::election::lost_databases::requires_election;
+use crate::lineage::timelines::requires_election;
 use crate::steps::acquire_once;
 use crate::verdict::Verdict;
 use crate::{LeaderLock, Reason, View};

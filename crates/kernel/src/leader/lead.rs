@@ -1,8 +1,8 @@
 //! This node holds the leader lock and PostgreSQL is running.
 
 use crate::election::ineligibility::{AWAITING_CONNECTION, cannot_set_sync_standbys};
-use crate::election::lost_databases::unused_timeline;
 use crate::leader::{disk, sites, stale_data, switchover};
+use crate::lineage::timelines::unused_timeline;
 use crate::replica::blocked_replay;
 use crate::state::update::ViewUpdate;
 use crate::steps::{reacquire, refusal, release_once, start_unless_failing, write_once};

@@ -1,7 +1,7 @@
-//! A leader whose data directory has lost WAL ([`crate::election::lost_wal`]) does not serve as the
+//! A leader whose data directory has lost WAL ([`crate::lineage::lost_wal`]) does not serve as the
 //! primary. It releases the leader lock, so that a member with that WAL is promoted.
 
-use crate::election::lost_wal::{self, LostWal};
+use crate::lineage::lost_wal::{self, LostWal};
 use crate::state::peers::{FRESHNESS_TIMEOUT, PROBE_INTERVAL, PROBE_TIMEOUT_MS, PeerRound};
 use crate::state::server_history::Condition;
 use crate::state::update::ViewUpdate;

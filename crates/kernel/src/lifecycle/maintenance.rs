@@ -15,10 +15,10 @@
 //! primary in exactly the situations for which the mode exists, such as restoring the DCS from a
 //! backup.
 
-use crate::election::lost_databases::requires_election;
 use crate::election::race;
 use crate::leader::lead;
 use crate::lifecycle::recover;
+use crate::lineage::timelines::requires_election;
 use crate::replica::upstream;
 use crate::state::operator_requests::PendingRequest;
 use crate::state::server_history::Condition;

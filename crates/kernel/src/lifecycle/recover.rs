@@ -18,8 +18,8 @@
 
 use crate::leader::step_down::{Cause, step_down};
 use crate::leader::{disk, handover, slow_recovery, stale_data};
+use crate::lineage::divergence::{Standing, of_stopped};
 use crate::replica::diverged::{diverged, half_rewound};
-use crate::replica::divergence::{Standing, of_stopped};
 use crate::replica::follow::copy_slots;
 use crate::replica::upstream;
 use crate::state::update::ViewUpdate;

@@ -2,8 +2,8 @@
 
 use crate::leader::step_down::{Cause, step_down};
 use crate::leader::{disk, slow_recovery};
+use crate::lineage::divergence::{Standing, of_stopped};
 use crate::replica::diverged::stop_once_confirmed;
-use crate::replica::divergence::{Standing, of_stopped};
 use crate::replica::{lacks_wal, upstream};
 use crate::state::server_history::Condition;
 use crate::steps::{release_once, start_unless_failing};

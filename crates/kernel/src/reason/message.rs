@@ -2,7 +2,7 @@
 //! tools match them.
 
 use super::Reason;
-use crate::state::local_wal::Diverged;
+use crate::state::lineage::Diverged;
 use crate::sync::Bar;
 use alloc::{
     borrow::ToOwned,

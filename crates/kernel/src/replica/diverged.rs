@@ -24,7 +24,7 @@
 //! stopped only if information that is at least 1 s newer confirms the divergence.
 
 use crate::replica::source::Source;
-use crate::state::local_wal::Diverged;
+use crate::state::lineage::Diverged;
 use crate::state::update::ViewUpdate;
 use crate::steps::{release_once, start_unless_failing};
 use crate::verdict::Verdict;

@@ -1,7 +1,7 @@
 //! PostgreSQL is running as a standby, and another member is the leader.
 
+use crate::lineage::divergence::{Standing, of_running, still_suspected};
 use crate::replica::diverged::{stop_once_confirmed, suspected};
-use crate::replica::divergence::{Standing, of_running, still_suspected};
 use crate::replica::upstream::{differs, wanted_upstream};
 use crate::replica::{blocked_replay, lacks_wal};
 use crate::slots::copy::CopyStep;

@@ -428,7 +428,7 @@ fn a_promotion_skips_the_timelines_on_which_other_members_followed_the_source() 
             view.apply(Observation::Cluster { cluster, read_at }, now);
         }
         view.settings.standby_cluster = None;
-        crate::election::lost_databases::unused_timeline(&view, &cluster, Timeline(1))
+        crate::lineage::timelines::unused_timeline(&view, &cluster, Timeline(1))
     };
     assert_eq!(next_timeline(standby(replica())), Timeline(4));
     assert_eq!(next_timeline(replica()), Timeline(2));

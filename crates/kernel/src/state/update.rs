@@ -1,7 +1,7 @@
 //! The changes that a rule can make to the view.
 
 use super::leadership::Handover;
-use super::local_wal::Diverged;
+use super::lineage::Diverged;
 use super::upstream::Detour;
 use alloc::string::String;
 use pgherd_types::RefusedRequest;

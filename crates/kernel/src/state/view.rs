@@ -11,7 +11,7 @@ use super::leader_change::LeaderChange;
 use super::leader_lease::LeaderLease;
 use super::leadership::Leadership;
 use super::lease::{LeaderLock, LeaseView};
-use super::local_wal::LocalWal;
+use super::lineage::LocalWal;
 use super::network::NetworkMemory;
 use super::operator_requests::OperatorRequests;
 use super::outages::Outages;

@@ -1,7 +1,7 @@
 //! The progress of a cluster operation.
 
 use crate::cluster_operation::rolling_restart;
-use crate::state::local_wal::LocalWal;
+use crate::state::lineage::LocalWal;
 use crate::state::skipped_timelines::SkippedTimelines;
 use crate::state::view::View;
 use alloc::borrow::ToOwned;

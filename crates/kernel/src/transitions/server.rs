@@ -1,6 +1,6 @@
 //! Observations of PostgreSQL and its disks, and the results of operations.
 
-use crate::election::lost_wal;
+use crate::lineage::lost_wal;
 use crate::state::server_history::Condition;
 use crate::state::server_history::ServedAs;
 use crate::state::unreplicated::UnreplicatedCommits;

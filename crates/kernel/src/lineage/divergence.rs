@@ -3,7 +3,7 @@
 //! leader's history exactly up to S (PostgreSQL manual, "Timelines").
 
 use crate::View;
-use crate::state::local_wal::Diverged;
+use crate::state::lineage::Diverged;
 use alloc::string::String;
 use pgherd_types::{Cluster, ControlData, Lsn, Member, Role, RunningServer, Timeline};
 

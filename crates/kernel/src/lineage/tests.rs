@@ -1,4 +1,4 @@
-use super::lost_databases::{abandoned_for, unused_timeline};
+use super::timelines::{abandoned_for, unused_timeline};
 use crate::testing::*;
 use pgherd_types::*;
 

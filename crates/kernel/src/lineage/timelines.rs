@@ -52,7 +52,7 @@ pub(crate) fn requires_election(view: &View, cluster: &Cluster, timeline: Timeli
 
 /// If this WAL position was abandoned by a recovery, the timeline that the cluster continued on. A
 /// gap in the timeline IDs identifies the recovery.
-pub(super) fn abandoned_for(
+pub(crate) fn abandoned_for(
     cluster: &Cluster,
     timeline: Timeline,
     position: Lsn,

@@ -2,10 +2,10 @@
 //! disk was restored from a snapshot. Member name, lease and timeline are unchanged then. Only
 //! positions show it: those that the primary published, and those that its standbys received.
 
-use crate::election::unreadable;
 use crate::{Reason, View};
 use pgherd_types::{
-    Cluster, ControlData, Lsn, MemberName, PeerReport, PeerResponse, RunningServer, Timeline,
+    Cluster, ControlData, Lsn, Member, MemberName, PeerReport, PeerResponse, RunningServer,
+    Timeline,
 };
 
 /// The smallest size of a WAL page, and a divisor of all others.
@@ -147,7 +147,7 @@ pub(crate) fn highest_flushed(
     let members = cluster.members.values();
     let in_member_keys = members
         .filter(|member| member.doc.timeline == Some(timeline))
-        .map(unreadable::position);
+        .map(Member::position);
     let probed = reports.iter().filter_map(|report| match &report.response {
         PeerResponse::Status(status) => {
             (status.timeline == Some(timeline)).then_some(status.position)
