@@ -16,7 +16,7 @@ use crate::state::disks::DiskMemory;
 use crate::state::failsafe::{FailsafeAcks, FailsafeMemory};
 use crate::state::leader_lease::LeaderLease;
 use crate::state::leadership::Leadership;
-use crate::state::lineage::LocalWal;
+use crate::state::lineage::LineageMemory;
 use crate::state::peers::Peers;
 use crate::state::promotion::PromotionMemory;
 use crate::state::requests::TrackedRequests;
@@ -332,7 +332,7 @@ fn become_member(view: &mut View, member: &Member, now: Now) {
         view.failsafe.release();
     }
     view.server = ServerHistory::default();
-    view.wal = LocalWal::default();
+    view.lineage = LineageMemory::default();
     view.disks = DiskMemory::default();
 }
 

@@ -1,7 +1,93 @@
-//! The relation of a data directory to the cluster's history.
+//! Does a data directory belong to the cluster's current history?
+//!
+//! | [`Lineage`] | Election | Start | Repair |
+//! | --- | --- | --- | --- |
+//! | current | eligible | yes | none |
+//! | lacks WAL | not trusted with commits | as a standby | streaming |
+//! | diverged | ranks behind | not beside a leader | by the rewind policy |
+//! | superseded by a recovery | manual only | as if diverged | as if diverged |
+//! | superseded by a restore | never | no | reinitialization |
+//! | unknown | by its position | a former primary waits | none |
+//!
+//! The functions here need only the keys. [`divergence`] compares the local WAL with the history of
+//! a leader, and [`timelines`] keeps the IDs unique on which all of this relies.
 
 pub mod divergence;
 pub mod lost_wal;
+pub mod timelines;
+
+use crate::View;
+use crate::state::lineage::Diverged;
+use lost_wal::LostWal;
+use pgherd_types::{Cluster, Lsn, MemberName, Timeline, TimelineCause};
+
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub enum Lineage {
+    /// All WAL is part of the history, although the member may lag.
+    Current,
+    /// The WAL ends before a position that this member had flushed.
+    LacksWal(LostWal),
+    /// Some WAL is not part of the leader's history.
+    Diverged(Diverged),
+    /// An operator has continued the cluster on this timeline, with other data.
+    Superseded(Timeline, TimelineCause),
+    /// Undetermined so far. Holds the cause.
+    Unknown(&'static str),
+}
+
+/// Classifies the position that a member reports.
+pub fn of_member(
+    cluster: &Cluster,
+    name: &MemberName,
+    timeline: Option<Timeline>,
+    end: Lsn,
+) -> Lineage {
+    let lost = lost_wal::of_member(cluster, name, timeline, end);
+    superseded(cluster, timeline, end)
+        .or(lost.map(Lineage::LacksWal))
+        .unwrap_or(Lineage::Current)
+}
+
+/// Classifies the local data directory. A loss of WAL is remembered, because the next leader
+/// overwrites the published position while the `sync` key may still list this node.
+pub fn of_local(view: &View, cluster: &Cluster) -> Lineage {
+    if let Some(restored) = cluster
+        .restored_timeline()
+        .filter(|_| precedes_restore(view))
+    {
+        return Lineage::Superseded(restored, TimelineCause::Restore);
+    }
+    let Some(running) = view.serving().filter(|_| !view.system_id_changed(cluster)) else {
+        return Lineage::Unknown("the keys cannot be compared with the local WAL");
+    };
+    let lost = running.position().zip(view.lineage.lost_position());
+    let lost = lost.map(|(end, (_, flushed))| LostWal { end, flushed });
+    superseded(
+        cluster,
+        running.timeline,
+        running.position().unwrap_or_default(),
+    )
+    .or(lost.map(Lineage::LacksWal))
+    .unwrap_or(Lineage::Current)
+}
+
+fn superseded(cluster: &Cluster, timeline: Option<Timeline>, end: Lsn) -> Option<Lineage> {
+    let by = timelines::abandoned_for(cluster, timeline?, end)?;
+    Some(Lineage::Superseded(by, TimelineCause::StoreRecovery))
+}
+
+/// Whether the local data directory has not reached the timeline that the last restore has
+/// created. It then has commits that were discarded, or lacks ones that were restored.
+pub fn precedes_restore(view: &View) -> bool {
+    let precedes = || {
+        let (cluster, postgres) = (view.cluster.get()?, view.postgres.get()?);
+        let (restored, control) = (cluster.operation.as_ref()?.restored?, postgres.control()?);
+        let running = postgres.serving().and_then(|it| it.timeline);
+        let ours = running.max(Some(control.wal_timeline()));
+        Some(restored.system_id == control.system_id && ours < cluster.restored_timeline())
+    };
+    precedes() == Some(true) && !planted!(view, RestoredTimelineIgnored)
+}
+
 #[cfg(test)]
 mod tests;
-pub mod timelines;

@@ -21,21 +21,19 @@
 //! independently, a member that moves between them is recognized as diverged by its history.
 
 use crate::leader::switchover;
+use crate::lineage::divergence;
 use crate::replica::{diverged, upstream};
-use crate::state::lineage::Diverged;
 use crate::state::update::ViewUpdate;
 use crate::steps::{start_unless_failing, write_once};
 use crate::verdict::Verdict;
 use crate::{Reason, View, status};
 use pgherd_types::postgres::ControlState;
-use pgherd_types::{
-    Cluster, ControlData, DcsWrite, Instant, Now, Operation, Role, RunningServer, StandbyCluster,
-};
+use pgherd_types::{Cluster, ControlData, DcsWrite, Instant, Now, Operation, Role, RunningServer};
 
 /// The standby leader follows the remote primary, or only the archive if no host is configured.
 pub fn leading(view: &View, cluster: &Cluster, running: &RunningServer, at: Now) -> Verdict {
     let now = at.mono;
-    if let Some(found) = forked(running) {
+    if let Some(found) = divergence::from_source(running) {
         // The data directory is rewound only after this node has released the lock.
         return if may_rewind(view) {
             diverged::release(view, found, now)
@@ -107,7 +105,12 @@ pub fn down_with_lock(
     control: &ControlData,
     now: Instant,
 ) -> Verdict {
-    if let Some(found) = view.wal.diverged().cloned().filter(|_| may_rewind(view)) {
+    if let Some(found) = view
+        .lineage
+        .diverged()
+        .cloned()
+        .filter(|_| may_rewind(view))
+    {
         return diverged::release(view, found, now);
     }
     let was_primary = !control.standby_signal && control.state == ControlState::ShutDown;
@@ -139,7 +142,7 @@ pub fn down_with_lock(
 /// Stops a standby that has diverged from the remote primary, if `pg_rewind` may repair it.
 pub fn stop_if_diverged(view: &View, running: &RunningServer, now: Instant) -> Option<Verdict> {
     view.settings.standby_cluster.as_ref()?;
-    let found = forked(running).filter(|_| may_rewind(view))?;
+    let found = divergence::from_source(running).filter(|_| may_rewind(view))?;
     let (stop, known) = (Operation::FAST_STOP, ViewUpdate::Diverged(found.clone()));
     Some(Verdict::start(view, now, stop, Reason::Diverged(found)).with_update(known))
 }
@@ -147,7 +150,11 @@ pub fn stop_if_diverged(view: &View, running: &RunningServer, now: Instant) -> O
 /// Rewinds a stopped server that has diverged from the remote primary and does not hold the lock.
 pub fn rewind_if_diverged(view: &View, now: Instant) -> Option<Verdict> {
     view.settings.standby_cluster.as_ref()?;
-    let found = view.wal.diverged().cloned().filter(|_| may_rewind(view))?;
+    let found = view
+        .lineage
+        .diverged()
+        .cloned()
+        .filter(|_| may_rewind(view))?;
     let from = view.remote()?;
     let leader = from.member.clone();
     Some(diverged::rewinding(
@@ -180,26 +187,6 @@ fn may_rewind(view: &View) -> bool {
         && rewindable
         && view.remote().is_some()
         && !view.dcs_rollback.was_noticed()
-}
-
-/// Detects a server that has replayed its timeline beyond the switch point in the remote primary's
-/// history.
-fn forked(running: &RunningServer) -> Option<Diverged> {
-    let (newest, ended) = running.forked_at?;
-    let timeline = running.timeline?;
-    let text = format!(
-        "diverged: timeline {timeline} ended at {ended} in the history of {}, but this node has \
-         replayed up to {}",
-        StandbyCluster::REMOTE,
-        running.replayed
-    );
-    (running.replayed > ended).then_some(Diverged {
-        timeline,
-        leader_timeline: newest,
-        end: None,
-        text,
-        remark: None,
-    })
 }
 
 #[cfg(test)]

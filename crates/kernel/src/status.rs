@@ -32,7 +32,7 @@ pub(crate) fn of_running(view: &View, cluster: &Cluster, running: &RunningServer
             view,
             cluster,
             &cluster.status.abandoned_timelines,
-            view.skipped_timelines.abandoned(),
+            view.lineage.abandoned(),
         ),
         // If this leader fails before its promotion, the next election is the first one again.
         recovery: cluster

@@ -195,7 +195,7 @@ impl Case {
         });
         let grant = self.view.lease.current.unwrap();
         self.view.lease.prove(grant, Instant::from_millis(58_001));
-        self.view.wal.primary_checked(true);
+        self.view.lineage.primary_checked(true);
         self.view.promotion.approved = true;
         self
     }
@@ -375,7 +375,7 @@ pub fn diverged(ours: u32, theirs: u32, end: Option<u64>) -> Diverged {
 
 pub fn suspected(case: Case, ours: u32, theirs: u32, since_ms: u64) -> Case {
     case.with_view(|v| {
-        v.wal.suspect(
+        v.lineage.suspect(
             Some(&diverged(ours, theirs, None)),
             Instant::from_millis(since_ms),
         )

@@ -23,6 +23,16 @@ impl fmt::Display for Timeline {
     }
 }
 
+/// An event after which data from earlier timelines must not become the primary again.
+#[derive(Copy, Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+pub enum TimelineCause {
+    /// A restore in place, or its revert.
+    Restore,
+    /// The first promotion after `pgherd store recover`.
+    StoreRecovery,
+}
+
 /// A finished timeline: a row of the `history` key or of a timeline history file. Its JSON form is
 /// an array of three to five items.
 #[derive(Clone, PartialEq, Eq, Debug)]

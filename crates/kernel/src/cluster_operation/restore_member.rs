@@ -5,6 +5,7 @@ use super::member_steps::{abandon_data, acquire_when_free, step_down, stop, stop
 use super::restore_phases::{abort, abort_cause, ended, has_archived, result, up_to};
 use super::restore_without_primary::{self as without_primary, is_in_first_phase, stops_all};
 use super::upgrade_state::{has_missed, stopped_at};
+use crate::lineage::precedes_restore;
 use crate::poolers::pause::{Pausing, pause_first};
 use crate::state::update::ViewUpdate;
 use crate::steps::{start_unless_failing, write_once};
@@ -67,7 +68,7 @@ pub(super) fn verdict(view: &View, now: Instant) -> Option<Verdict> {
                 && is_damaged(view, it)
         });
         // A clone from an older backup is still replaying towards the restored timeline.
-        let is_outdated = (view.precedes_restore() || was_damaged) && !view.restored.has_cloned();
+        let is_outdated = (precedes_restore(view) || was_damaged) && !view.lineage.has_cloned();
         is_outdated.then(|| abandon_data(view, ViewUpdate::ReinitializationFromLeader, reason, now))
     })
 }
@@ -84,10 +85,8 @@ fn is_damaged(view: &View, restore: &Restore) -> bool {
 /// Whether this member stays stopped beside the restored primary.
 fn keeps_previous_data(view: &View, restore: &Restore) -> bool {
     let has_previous = match restore.keeps_all {
-        true => {
-            (view.precedes_restore() || is_damaged(view, restore)) && !view.restored.has_cloned()
-        }
-        false => is_kept(view, restore) && view.precedes_restore(),
+        true => (precedes_restore(view) || is_damaged(view, restore)) && !view.lineage.has_cloned(),
+        false => is_kept(view, restore) && precedes_restore(view),
     };
     has_previous && (restore.phase == RestorePhase::Unconfirmed || restore.corrected.is_some())
 }

@@ -110,8 +110,8 @@ fn a_member_with_the_previous_data_never_runs_for_leader() {
 #[test]
 fn a_clone_of_an_older_backup_runs_but_is_not_promoted() {
     let (mut view, now) = restoring(replica().unlocked(), ("b", "c"), RestorePhase::Done).build();
-    view.restored.timeline_read(Some(RESTORED), now.mono);
-    view.restored.cloned(now.mono);
+    view.lineage.restore_read(Some(RESTORED), now.mono);
+    view.lineage.cloned(now.mono);
     let decision = crate::decide(&view, now);
     assert_eq!(decision.role, crate::Action::Hold);
     assert!(matches!(

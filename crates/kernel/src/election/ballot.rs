@@ -4,6 +4,7 @@
 use crate::election::backoff;
 use crate::election::ranking::{Order, Rank, awaits_position, counts, recent_candidacy};
 use crate::lineage::lost_wal;
+use crate::lineage::{self, Lineage};
 use crate::sync::{Ballot, Bar, Count, Peer, RaceRule, may_race, votes};
 use crate::{Reason, View};
 use alloc::vec::Vec;
@@ -55,7 +56,12 @@ pub fn rule(
 }
 
 /// The last reserved timeline, if this node is on an earlier one and its election proves that it
-/// has every acknowledged commit ([`crate::state::skipped_timelines`]).
+/// has every acknowledged commit.
+///
+/// Every leader writes the `sync` key before its promotion, so the winner of the next synchronous
+/// election has all commits that were acknowledged on that leader's timeline. If the winner is still
+/// on an earlier one, there were none. This holds only for the last reserved timeline: an earlier
+/// one may have been skipped by a manual failover.
 pub(crate) fn skipped_timeline(view: &View) -> Option<Timeline> {
     let cluster = view.cluster.get()?;
     let standby = view.serving().filter(|it| it.in_recovery)?;
@@ -82,7 +88,10 @@ fn as_substitute(cluster: &Cluster, seen: &SyncSeen) -> Option<Ballot> {
     let is_excluded = |it: &Member| {
         let position = it.position();
         it.doc.ineligible.is_some()
-            || lost_wal::of_member(cluster, &it.name, it.doc.timeline, position).is_some()
+            || matches!(
+                lineage::of_member(cluster, &it.name, it.doc.timeline, position),
+                Lineage::LacksWal(_)
+            )
     };
     let is_needed = listed.peek().is_some() && listed.all(is_excluded);
     is_needed.then(|| Ballot {

@@ -2,6 +2,7 @@
 //! publishes them, so that the leader chooses another synchronous standby and an operator sees them
 //! in time.
 
+use crate::lineage::precedes_restore;
 use crate::{Reason, View};
 use pgherd_types::{Cluster, Instant, Stage, SyncMode};
 
@@ -24,8 +25,8 @@ pub(crate) fn always(view: &View, cluster: &Cluster, now: Instant) -> Option<Ine
         .map(|at| at + view.settings.ttl);
     let (reason, until) = if view.watchdog_failed {
         (Reason::WatchdogUnusable, None)
-    } else if view.precedes_restore() {
-        let step = match view.restored.has_cloned() {
+    } else if precedes_restore(view) {
+        let step = match view.lineage.has_cloned() {
             true => "replaying the WAL up to the restored timeline",
             false => "the data directory is from before the restore",
         };

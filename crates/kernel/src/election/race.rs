@@ -24,7 +24,7 @@ use crate::election::ineligibility::{self, Ineligible};
 use crate::election::ranking::{Rank, own_server, rank, recent_candidacy};
 use crate::election::requirements::{Obstacle, Received, Requirements};
 use crate::election::{after_handover, after_rollback, backoff, ballot, copies, unreadable};
-use crate::lineage::lost_wal;
+use crate::lineage::{self, Lineage};
 use crate::situation::Situation;
 use crate::state::failsafe::listed_members;
 use crate::state::peers::{
@@ -524,7 +524,7 @@ fn behind(
         return None;
     }
     if (synchronous || view.rollback().is_some())
-        && let Some(lost) = lost_wal::of_candidate(view, running)
+        && let Lineage::LacksWal(lost) = lineage::of_local(view, cluster)
     {
         return Some(lost.reason());
     }

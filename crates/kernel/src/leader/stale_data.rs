@@ -26,7 +26,7 @@ pub fn before_start(
     control: &ControlData,
     now: Instant,
 ) -> Option<Verdict> {
-    if view.wal.primary_verified() || view.settings.pause || view.system_id_changed(cluster) {
+    if view.lineage.primary_verified() || view.settings.pause || view.system_id_changed(cluster) {
         return None;
     }
     let stopped_since = view.server.since(Condition::Stopped).unwrap_or(now);

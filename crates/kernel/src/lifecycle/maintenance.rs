@@ -18,7 +18,7 @@
 use crate::election::race;
 use crate::leader::lead;
 use crate::lifecycle::recover;
-use crate::lineage::timelines::requires_election;
+use crate::lineage::timelines::{may_resume, requires_election};
 use crate::replica::upstream;
 use crate::state::operator_requests::PendingRequest;
 use crate::state::server_history::Condition;
@@ -119,7 +119,7 @@ fn start_again(view: &View, cluster: &Cluster, control: &ControlData, now: Insta
         Some(PendingRequest::Restart { failed: None, .. })
     );
     let lost_key = view.lock(now) == LeaderLock::NotHeld && !view.key_is_ours();
-    if restarts && lost_key && recover::may_resume(cluster, control) {
+    if restarts && lost_key && may_resume(cluster, control) {
         if view.dcs_lost_since.is_some() {
             return Verdict::hold(Reason::DcsNotAccessible);
         }

@@ -18,7 +18,9 @@
 
 use crate::leader::step_down::{Cause, step_down};
 use crate::leader::{disk, handover, slow_recovery, stale_data};
-use crate::lineage::divergence::{Standing, of_stopped};
+use crate::lineage::Lineage;
+use crate::lineage::divergence::of_stopped;
+use crate::lineage::timelines::may_resume;
 use crate::replica::diverged::{diverged, half_rewound};
 use crate::replica::follow::copy_slots;
 use crate::replica::upstream;
@@ -201,15 +203,6 @@ fn fail_over(view: &View, now: Instant) -> Option<Verdict> {
     }
 }
 
-/// Whether no member can have been promoted since this data directory was a primary. Timelines are
-/// unique, so it suffices that no newer one has been reserved or recorded.
-pub(crate) fn may_resume(cluster: &Cluster, control: &ControlData) -> bool {
-    !control.standby_signal
-        && cluster
-            .latest_timeline()
-            .is_none_or(|latest| latest <= control.wal_timeline())
-}
-
 /// Only after a bootstrap by this process may the lock be acquired before PostgreSQL has been seen
 /// running.
 fn just_bootstrapped(view: &View, cluster: &Cluster, control: &ControlData) -> bool {
@@ -237,9 +230,9 @@ fn start_without_upstream(view: &View, now: Instant) -> Verdict {
 /// diverged from that leader starts without an upstream.
 fn without_dcs(view: &View, cluster: &Cluster, control: &ControlData, now: Instant) -> Verdict {
     let may_follow = |leader: &&Member| match of_stopped(view, cluster, leader, control) {
-        Standing::OnHistory => true,
-        Standing::Unknown(_) => control.standby_signal,
-        Standing::Diverged(_) => false,
+        Lineage::Current | Lineage::LacksWal(_) => true,
+        Lineage::Unknown(_) => control.standby_signal,
+        Lineage::Diverged(_) | Lineage::Superseded(..) => false,
     };
     let last_known = || {
         upstream::wanted(view, cluster)
@@ -287,12 +280,12 @@ fn rejoin(
         });
     };
     match of_stopped(view, cluster, member, control) {
-        Standing::Diverged(found) => diverged(view, cluster, member, control, found, now),
-        Standing::Unknown(cause) if !control.standby_signal => {
+        Lineage::Diverged(found) => diverged(view, cluster, member, control, found, now),
+        Lineage::Unknown(cause) if !control.standby_signal => {
             standby_cluster::former_primary(view, now)
                 .unwrap_or_else(|| Verdict::hold(Reason::DivergenceUnknown { cause }))
         }
-        Standing::Unknown(_) | Standing::OnHistory => {
+        _ => {
             let upstream = member.upstream();
             let copy = upstream
                 .as_ref()

@@ -2,7 +2,7 @@
 
 use crate::leader::step_down::{Cause, step_down};
 use crate::leader::{disk, slow_recovery};
-use crate::lineage::divergence::{Standing, of_stopped};
+use crate::lineage::{Lineage, divergence::of_stopped};
 use crate::replica::diverged::stop_once_confirmed;
 use crate::replica::{lacks_wal, upstream};
 use crate::state::server_history::Condition;
@@ -69,7 +69,7 @@ fn starting_standby(
     let control = view.control().filter(|control| control.standby_signal)?;
     let wanted = upstream::wanted(view, cluster).filter(|_| *server == Server::Starting)?;
     let leader = cluster.leader_member()?;
-    if let (None, Standing::Diverged(found)) = (
+    if let (None, Lineage::Diverged(found)) = (
         view.dcs_lost_since,
         of_stopped(view, cluster, leader, control),
     ) {

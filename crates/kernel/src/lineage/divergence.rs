@@ -2,21 +2,13 @@
 //! `history` key, never timeline numbers alone: a timeline that ended at position S is part of the
 //! leader's history exactly up to S (PostgreSQL manual, "Timelines").
 
+use super::Lineage;
 use crate::View;
 use crate::state::lineage::Diverged;
 use alloc::string::String;
-use pgherd_types::{Cluster, ControlData, Lsn, Member, Role, RunningServer, Timeline};
-
-/// The relation of the local WAL to the leader's history.
-#[derive(Clone, PartialEq, Eq, Debug)]
-pub enum Standing {
-    /// All local WAL is part of the history.
-    OnHistory,
-    /// Some local WAL is not part of the history.
-    Diverged(Diverged),
-    /// Undetermined so far. Holds the cause.
-    Unknown(&'static str),
-}
+use pgherd_types::{
+    Cluster, ControlData, Lsn, Member, Role, RunningServer, StandbyCluster, Timeline,
+};
 
 /// Checks a running standby. One that streams from the leader has not diverged, because PostgreSQL
 /// verifies that before it sends WAL. The timeline must be that of the WAL position; the control
@@ -26,15 +18,15 @@ pub fn of_running(
     cluster: &Cluster,
     leader: &Member,
     running: &RunningServer,
-) -> Standing {
+) -> Lineage {
     let streams_from_leader = running.streaming
         && running.upstream.is_some()
         && running.upstream == leader.doc.endpoint();
     match (running.timeline, running.position()) {
-        _ if streams_from_leader => Standing::OnHistory,
+        _ if streams_from_leader => Lineage::Current,
         (Some(timeline), Some(end)) => compare_history(view, cluster, leader, timeline, end, false),
-        (None, _) => Standing::Unknown("the local timeline is not known yet"),
-        (_, None) => Standing::Unknown("the end of the local WAL is not known yet"),
+        (None, _) => Lineage::Unknown("the local timeline is not known yet"),
+        (_, None) => Lineage::Unknown("the end of the local WAL is not known yet"),
     }
 }
 
@@ -45,7 +37,7 @@ pub fn still_suspected<'a>(
     leader: &Member,
     running: &RunningServer,
 ) -> Option<&'a Diverged> {
-    let (found, _) = view.wal.suspected()?;
+    let (found, _) = view.lineage.suspected()?;
     let same = (running.timeline, leader.doc.timeline)
         == (Some(found.timeline), Some(found.leader_timeline));
     (same && cluster_state_is_stale(view)).then_some(found)
@@ -64,9 +56,9 @@ pub fn of_stopped(
     cluster: &Cluster,
     leader: &Member,
     control: &ControlData,
-) -> Standing {
+) -> Lineage {
     if let Some(found) = known_divergence(view, cluster, leader, control) {
-        return Standing::Diverged(found);
+        return Lineage::Diverged(found);
     }
     if control.standby_signal {
         let timeline = control
@@ -83,7 +75,7 @@ pub fn of_stopped(
     }
     match control.wal_end {
         Some(end) => compare_history(view, cluster, leader, control.wal_timeline(), end, true),
-        None => Standing::Unknown("the end of the local WAL is not known yet"),
+        None => Lineage::Unknown("the end of the local WAL is not known yet"),
     }
 }
 
@@ -106,11 +98,11 @@ fn known_divergence(
         None => cluster.timeline_reserved <= Some(found.leader_timeline),
     };
     let on_history = |found: &Diverged, end| {
-        compare_history(view, cluster, leader, found.timeline, end, false) == Standing::OnHistory
+        compare_history(view, cluster, leader, found.timeline, end, false) == Lineage::Current
     };
     let holds = |found: &Diverged| !found.end.is_some_and(|end| on_history(found, end));
     let same = |found: &Diverged| same_leader(found) && control.wal_timeline() <= found.timeline;
-    view.wal
+    view.lineage
         .diverged()
         .cloned()
         .filter(|found| same(found) && holds(found))
@@ -130,17 +122,17 @@ fn compare_history(
     ours: Timeline,
     end: Lsn,
     was_primary: bool,
-) -> Standing {
+) -> Lineage {
     let (Some(Role::Primary), Some(theirs)) = (leader.doc.role, leader.doc.timeline) else {
-        return Standing::Unknown("the leader has not finished its promotion");
+        return Lineage::Unknown("the leader has not finished its promotion");
     };
     if view.rollback().is_some() {
-        return Standing::Unknown(
+        return Lineage::Unknown(
             "the DCS has gone back in time, and may name the wrong leader and history",
         );
     }
     let diverged = |text: String| {
-        Standing::Diverged(Diverged {
+        Lineage::Diverged(Diverged {
             timeline: ours,
             leader_timeline: theirs,
             end: Some(end),
@@ -152,16 +144,16 @@ fn compare_history(
         .timeline_reserved
         .is_some_and(|reserved| theirs < reserved);
     if promotion_pending && leader.doc.pgherd.is_some() {
-        return Standing::Unknown("the leader has not finished its promotion");
+        return Lineage::Unknown("the leader has not finished its promotion");
     }
     if ours > theirs {
         if cluster_state_is_stale(view) {
-            return Standing::Unknown(
+            return Lineage::Unknown(
                 "the cluster state is older than the last observation of this server",
             );
         }
         if is_missing_from_dcs(view, cluster, ours) {
-            return Standing::Unknown(
+            return Lineage::Unknown(
                 "the DCS no longer records the local timeline and names a leader on an older one, as after a restore from a backup",
             );
         }
@@ -178,31 +170,59 @@ fn compare_history(
                 "diverged: timeline {ours} was written both by this node, up to {end}, and by the leader {}",
                 leader.name
             )),
-            _ => Standing::OnHistory,
+            _ => Lineage::Current,
         };
     }
     let Some(rows) = &cluster.history else {
-        return Standing::Unknown("the leader has not written its history yet");
+        return Lineage::Unknown("the leader has not written its history yet");
     };
     match rows.iter().find(|row| row.timeline == ours) {
-        Some(row) if end <= row.switch_lsn => Standing::OnHistory,
+        Some(row) if end <= row.switch_lsn => Lineage::Current,
         Some(row) => diverged(format!(
             "diverged: timeline {ours} ended at {} in the leader's history, but this node has WAL up to {end}",
             row.switch_lsn
         )),
         // `max_timelines_history` has removed the row. PostgreSQL has the whole history, and
         // refuses to stream if the WAL has diverged.
-        None if rows.first().is_some_and(|oldest| ours < oldest.timeline) => Standing::OnHistory,
+        None if rows.first().is_some_and(|oldest| ours < oldest.timeline) => Lineage::Current,
         // A pgherd leader publishes its timeline only after `history` is complete. Patroni may not
         // have written the key yet.
         None if leader.doc.pgherd.is_none()
             && rows.last().is_none_or(|row| row.timeline < ours) =>
         {
-            Standing::Unknown("the leader has not written its history yet")
+            Lineage::Unknown("the leader has not written its history yet")
         }
         None => diverged(format!(
             "diverged: timeline {ours} is not in the history of the leader {}",
             leader.name
         )),
     }
+}
+
+/// Detects a server that has replayed its timeline beyond the switch point in the remote primary's
+/// history.
+pub fn from_source(running: &RunningServer) -> Option<Diverged> {
+    let (newest, ended) = running.forked_at?;
+    let timeline = running.timeline?;
+    let text = format!(
+        "diverged: timeline {timeline} ended at {ended} in the history of {}, but this node has \
+         replayed up to {}",
+        StandbyCluster::REMOTE,
+        running.replayed
+    );
+    (running.replayed > ended).then_some(Diverged {
+        timeline,
+        leader_timeline: newest,
+        end: None,
+        text,
+        remark: None,
+    })
+}
+
+/// The rewind policy applies to the tail of a timeline that the leader continued, and to a timeline
+/// without acknowledged commits. Any other holds all the commits of another primary's term.
+pub fn is_covered_by_policy(cluster: &Cluster, found: &Diverged) -> bool {
+    let mut ancestors = cluster.history.iter().flatten();
+    ancestors.any(|row| row.timeline == found.timeline)
+        || cluster.status.abandoned_timelines.contains(&found.timeline)
 }

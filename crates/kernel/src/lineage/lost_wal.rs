@@ -15,7 +15,7 @@ const INCOMPLETE_RECORD_BYTES_MAX: u64 = 1 << 20;
 
 /// The local WAL ends before a position that this node had flushed.
 #[derive(Copy, Clone, PartialEq, Eq, Debug)]
-pub(crate) struct LostWal {
+pub struct LostWal {
     pub end: Lsn,
     pub flushed: Lsn,
 }
@@ -74,14 +74,6 @@ pub(crate) fn of_running(
     )
 }
 
-/// Checks a standby before an election. The next leader overwrites the published position, but the
-/// `sync` key may list this node as if it still had every commit.
-pub(crate) fn of_candidate(view: &View, running: &RunningServer) -> Option<LostWal> {
-    let (_, flushed) = view.wal.lost_position()?;
-    let end = running.position()?;
-    Some(LostWal { end, flushed })
-}
-
 impl View {
     /// A promotion that failed after recovery had ended may have stopped below the elected
     /// position. Its new timeline would win the next election, so the WAL must reach that position
@@ -91,7 +83,8 @@ impl View {
         let timeline = control.map(ControlData::wal_timeline);
         if self.promotion.last_attempt.is_some() && timeline == self.leadership.reservation() {
             let floor = complete_records_end(self.promotion.elected_at_lsn);
-            self.wal.lost(timeline.map(|timeline| (timeline, floor)));
+            self.lineage
+                .lost(timeline.map(|timeline| (timeline, floor)));
         }
     }
 
@@ -109,14 +102,15 @@ impl View {
         let Some((timeline, end)) = local else {
             return;
         };
-        if self.settings.pause || self.system_id_changed(cluster) || self.wal.primary_verified() {
-            self.wal.lost(None);
+        if self.settings.pause || self.system_id_changed(cluster) || self.lineage.primary_verified()
+        {
+            self.lineage.lost(None);
         } else if let Some(lost) = of_member(cluster, &self.me.name, Some(timeline), end) {
             let published_on = cluster.status.published_by.as_ref().map(|(_, on)| *on);
-            self.wal
+            self.lineage
                 .lost(published_on.map(|timeline| (timeline, lost.flushed)));
         } else {
-            self.wal.reached((timeline, end));
+            self.lineage.reached((timeline, end));
         }
     }
 }

@@ -16,7 +16,7 @@
 //! database reports a timeline that is not higher than its own.
 
 use crate::View;
-use pgherd_types::{Cluster, Lsn, MemberName, StoreRecovery, Timeline};
+use pgherd_types::{Cluster, ControlData, Lsn, MemberName, StoreRecovery, Timeline};
 
 /// More promotions than a survivor is likely to have missed. PostgreSQL may run `restore_command`
 /// once for each.
@@ -65,4 +65,13 @@ pub(crate) fn abandoned_for(
         let has_diverged = (timeline, position) > (row.timeline, row.switch_lsn) && timeline < next;
         (is_recovery && has_diverged).then_some(next)
     })
+}
+
+/// Whether no member can have been promoted since this data directory was a primary. Timelines are
+/// unique, so it suffices that no newer one has been reserved or recorded.
+pub(crate) fn may_resume(cluster: &Cluster, control: &ControlData) -> bool {
+    !control.standby_signal
+        && cluster
+            .latest_timeline()
+            .is_none_or(|latest| latest <= control.wal_timeline())
 }

@@ -2,6 +2,7 @@
 
 use crate::View;
 use crate::cluster_operation;
+use crate::lineage::precedes_restore;
 use crate::state::operator_requests::PendingRequest;
 use crate::state::view::{FinishedOperation, RunningOperation};
 use alloc::borrow::ToOwned;
@@ -22,7 +23,7 @@ pub fn validate(view: &View, request: &NodeRequest, now: Instant) -> Result<(), 
             if cluster_operation::verdict(view, now).is_some() {
                 let cluster = view.cluster.get();
                 let is_restore =
-                    view.precedes_restore() || cluster.is_some_and(|it| it.restore().is_some());
+                    precedes_restore(view) || cluster.is_some_and(|it| it.restore().is_some());
                 let what = if is_restore {
                     "restore"
                 } else {

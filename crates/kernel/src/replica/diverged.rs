@@ -23,6 +23,7 @@
 //! file can show an older one. The keys in etcd are not all updated together, so a standby is
 //! stopped only if information that is at least 1 s newer confirms the divergence.
 
+use crate::lineage::divergence::is_covered_by_policy;
 use crate::replica::source::Source;
 use crate::state::lineage::Diverged;
 use crate::state::update::ViewUpdate;
@@ -50,7 +51,7 @@ const NO_LEADER_ADDRESS: &str = "waiting for the leader to publish its address";
 /// A running server appears to have diverged. It is stopped once later observations confirm that.
 pub fn stop_once_confirmed(view: &View, found: Diverged, now: Instant) -> Verdict {
     let since = view
-        .wal
+        .lineage
         .suspected()
         .filter(|(before, _)| before.is_same(&found))
         .map_or(now, |(_, since)| *since);
@@ -180,14 +181,6 @@ pub fn diverged(
         }
         Some(from) => rewind(view, leader, from, found, failed, now),
     }
-}
-
-/// The rewind policy applies to the tail of a timeline that the leader continued, and to a timeline
-/// without acknowledged commits. Any other holds all the commits of another primary's term.
-fn is_covered_by_policy(cluster: &Cluster, found: &Diverged) -> bool {
-    let mut ancestors = cluster.history.iter().flatten();
-    ancestors.any(|row| row.timeline == found.timeline)
-        || cluster.status.abandoned_timelines.contains(&found.timeline)
 }
 
 /// Rewinds once the source's control file shows its new timeline. A failing rewind is retried

@@ -1,6 +1,7 @@
 //! PostgreSQL is running as a standby, and another member is the leader.
 
-use crate::lineage::divergence::{Standing, of_running, still_suspected};
+use crate::lineage::Lineage;
+use crate::lineage::divergence::{of_running, still_suspected};
 use crate::replica::diverged::{stop_once_confirmed, suspected};
 use crate::replica::upstream::{differs, wanted_upstream};
 use crate::replica::{blocked_replay, lacks_wal};
@@ -40,11 +41,11 @@ pub fn follow(view: &View, cluster: &Cluster, running: &RunningServer, now: Inst
         .postgres
         .get()
         .is_some_and(|postgres| postgres.running().is_none());
-    let standing = of_running(view, cluster, member, running);
-    match (standing, still_suspected(view, member, running)) {
+    let lineage = of_running(view, cluster, member, running);
+    match (lineage, still_suspected(view, member, running)) {
         _ if rejects_agent => {}
-        (Standing::Diverged(found), _) => return stop_once_confirmed(view, found, now),
-        (Standing::Unknown(_), Some(found)) => return suspected(found.clone()),
+        (Lineage::Diverged(found), _) => return stop_once_confirmed(view, found, now),
+        (Lineage::Unknown(_), Some(found)) => return suspected(found.clone()),
         _ => {}
     }
     let held_up = || blocked_replay::held_up(view, cluster, running, now);
@@ -277,12 +278,12 @@ mod tests {
         check(promoted_elsewhere(isolated(), 1000), "Hold", "Following");
         let (view, decision) = proven(promoted_elsewhere(isolated(), 999), 1, 2).decide();
         assert_eq!(name_of(&decision.role), "Stop Fast");
-        let found = view.wal.diverged().expect("the divergence is recorded");
+        let found = view.lineage.diverged().expect("the divergence is recorded");
         let again = || {
             let found = found.clone();
             promoted_elsewhere(isolated(), 999)
                 .stopped()
-                .with_view(|v| v.wal.divergence_confirmed(found))
+                .with_view(|v| v.lineage.divergence_confirmed(found))
         };
         check(again(), "Hold", "Diverged");
         let on_new_timeline =
@@ -309,7 +310,7 @@ mod tests {
             (name_of(&decision.role).as_str(), decision.reason.id()),
             ("Hold", "CheckingDivergence")
         );
-        assert!(view.wal.suspected().is_some() && view.wal.diverged().is_none());
+        assert!(view.lineage.suspected().is_some() && view.lineage.diverged().is_none());
         check(
             suspected(case(), 1, 2, 59_001),
             "Hold",
@@ -318,7 +319,10 @@ mod tests {
         check(suspected(case(), 1, 2, 59_000), "Stop Fast", "Diverged");
         // The history was incomplete when the suspicion arose.
         let (view, _) = proven(promoted_elsewhere(isolated(), 1000), 1, 2).decide();
-        assert!(view.wal.suspected().is_none(), "the suspicion is cleared");
+        assert!(
+            view.lineage.suspected().is_none(),
+            "the suspicion is cleared"
+        );
     }
 
     #[test]
@@ -326,7 +330,7 @@ mod tests {
         let reserved = |timeline| {
             promoted_elsewhere(replica(), 1000)
                 .stopped()
-                .with_view(|v| v.wal.divergence_confirmed(diverged(1, 2, Some(1001))))
+                .with_view(|v| v.lineage.divergence_confirmed(diverged(1, 2, Some(1001))))
                 .with_cluster(|c| {
                     c.members.get_mut(&"b".into()).unwrap().doc.timeline = None;
                     c.timeline_reserved = Some(pgherd_types::Timeline(timeline));
@@ -340,7 +344,7 @@ mod tests {
     fn a_divergence_that_the_history_disproves_does_not_prevent_a_start() {
         let stopped = |switch, end| {
             let case = promoted_elsewhere(replica(), switch).stopped();
-            case.with_view(|v| v.wal.divergence_confirmed(diverged(1, 2, Some(end))))
+            case.with_view(|v| v.lineage.divergence_confirmed(diverged(1, 2, Some(end))))
         };
         check(stopped(1000, 1001), "Hold", "Diverged");
         check(

@@ -361,8 +361,8 @@ fn a_member_that_diverged_from_the_remote_primary_is_rewound() {
     let (view, _) = may_rewind(forked(standby(replica().unlocked()), 999)).decide();
     let down = |case: Case| {
         may_rewind(standby(case.stopped())).with_view(|v| {
-            v.wal
-                .divergence_confirmed(view.wal.diverged().unwrap().clone())
+            v.lineage
+                .divergence_confirmed(view.lineage.diverged().unwrap().clone())
         })
     };
     let decision = check(down(replica().unlocked()), "Start Rewind", "Rewinding");

@@ -1,7 +1,6 @@
-//! What is known to be wrong with the local WAL: it has diverged from the leader's history, or it
-//! ends before a position that this node had flushed.
+//! What this agent remembers about the local data directory for [`crate::lineage`].
 
-use alloc::string::String;
+use alloc::{string::String, vec::Vec};
 use pgherd_types::{Instant, Lsn, Timeline};
 
 /// The local WAL has diverged from the leader's history.
@@ -27,14 +26,20 @@ impl Diverged {
 }
 
 #[derive(Clone, Debug, Default)]
-pub struct LocalWal {
+pub struct LineageMemory {
     primary_verified: bool,
     lost_position: Option<(Timeline, Lsn)>,
     diverged: Option<Diverged>,
     suspected: Option<(Diverged, Instant)>,
+    /// The timeline of the last restore, and when it was first read.
+    restore: Option<(Timeline, Instant)>,
+    has_cloned: bool,
+    /// The last reserved timeline when this node entered a synchronous election from an earlier one.
+    skipped: Option<Timeline>,
+    abandoned: Vec<Timeline>,
 }
 
-impl LocalWal {
+impl LineageMemory {
     /// This agent has seen PostgreSQL run as the primary, so the data directory is not an older
     /// copy.
     pub fn primary_verified(&self) -> bool {
@@ -88,5 +93,38 @@ impl LocalWal {
     /// The data directory was rewound or replaced, or it follows a different history.
     pub fn divergence_resolved(&mut self) {
         self.diverged = None;
+    }
+
+    pub fn restore_read(&mut self, timeline: Option<Timeline>, now: Instant) {
+        if timeline != self.restore.map(|(known, _)| known) {
+            (self.restore, self.has_cloned) = (timeline.map(|it| (it, now)), false);
+        }
+    }
+
+    /// A clone that began at this time has completed.
+    pub fn cloned(&mut self, since: Instant) {
+        self.has_cloned = self.restore.is_some_and(|(_, at)| at <= since);
+    }
+
+    /// Whether the data directory was cloned after the last restore. If the agent restarts before
+    /// the clone has reached the restored timeline, it is only cloned again.
+    pub fn has_cloned(&self) -> bool {
+        self.has_cloned
+    }
+
+    /// The timelines that this node has proven to be without acknowledged commits.
+    pub fn abandoned(&self) -> &[Timeline] {
+        &self.abandoned
+    }
+
+    pub fn election_entered(&mut self, skipped: Option<Timeline>) {
+        self.skipped = skipped;
+    }
+
+    /// This node has reserved the timeline after `previous`, whose primary can no longer resume.
+    pub fn reserved_after(&mut self, previous: Option<Timeline>) {
+        let skipped = self.skipped.take();
+        self.abandoned
+            .extend(skipped.filter(|_| skipped == previous));
     }
 }

@@ -11,7 +11,7 @@ use super::leader_change::LeaderChange;
 use super::leader_lease::LeaderLease;
 use super::leadership::Leadership;
 use super::lease::{LeaderLock, LeaseView};
-use super::lineage::LocalWal;
+use super::lineage::LineageMemory;
 use super::network::NetworkMemory;
 use super::operator_requests::OperatorRequests;
 use super::outages::Outages;
@@ -19,9 +19,7 @@ use super::peers::Peers;
 use super::promotion::PromotionMemory;
 use super::replica_address::ReplicaAddressMemory;
 use super::requests::TrackedRequests;
-use super::restored::RestoredMemory;
 use super::server_history::ServerHistory;
-use super::skipped_timelines::SkippedTimelines;
 use super::standby_lags::StandbyLags;
 use super::unreplicated::UnreplicatedCommits;
 use super::upstream::UpstreamMemory;
@@ -195,7 +193,6 @@ pub struct View {
     pub leader_change: LeaderChange,
     pub peers: Peers,
     pub cluster_operation: OperationMemory,
-    pub restored: RestoredMemory,
 
     // The leader lock.
     pub lease: LeaseView,
@@ -203,7 +200,6 @@ pub struct View {
     pub leader_lease: LeaderLease,
     pub leadership: Leadership,
     pub promotion: PromotionMemory,
-    pub skipped_timelines: SkippedTimelines,
     pub failsafe: FailsafeMemory,
     /// The early failover state, including this node's fencing vote.
     pub early: EarlyMemory,
@@ -216,7 +212,7 @@ pub struct View {
     pub unmanaged: Option<Unmanaged>,
     pub server: ServerHistory,
     pub crash_recovery: CrashRecoveryMemory,
-    pub wal: LocalWal,
+    pub lineage: LineageMemory,
     pub upstream: UpstreamMemory,
     /// The running operation.
     pub operation: Option<RunningOperation>,
@@ -452,18 +448,6 @@ impl View {
     /// The system identifier of the local data directory.
     pub fn system_id(&self) -> Option<SystemId> {
         Some(self.control()?.system_id)
-    }
-    /// Whether the local data directory has not reached the timeline that the last restore has
-    /// created. It then has commits that were discarded, or lacks ones that were restored.
-    pub(crate) fn precedes_restore(&self) -> bool {
-        let precedes = || {
-            let (cluster, postgres) = (self.cluster.get()?, self.postgres.get()?);
-            let (restored, control) = (cluster.operation.as_ref()?.restored?, postgres.control()?);
-            let running = postgres.serving().and_then(|it| it.timeline);
-            let ours = running.max(Some(control.wal_timeline()));
-            Some(restored.system_id == control.system_id && ours < cluster.restored_timeline())
-        };
-        precedes() == Some(true) && !planted!(self, RestoredTimelineIgnored)
     }
     /// Whether a running operation makes PostgreSQL writable.
     pub fn becomes_writable(&self) -> bool {

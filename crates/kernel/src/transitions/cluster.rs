@@ -219,7 +219,7 @@ impl View {
             }
             DcsWrite::SetFailover { .. } => self.switchover_requested(now),
             DcsWrite::ReserveTimeline { timeline, seen } => {
-                self.skipped_timelines.reserved_after(*seen);
+                self.lineage.reserved_after(*seen);
                 // A standby reserves the timeline for its promotion. A primary only records its
                 // current timeline.
                 let is_primary = self.serving().is_some_and(|r| !r.in_recovery);
@@ -264,7 +264,7 @@ impl View {
             .settings_changed(&self.settings, &settings, now);
         if self.settings.standby_cluster != settings.standby_cluster {
             // The divergence was relative to an upstream that no longer applies.
-            self.wal.divergence_resolved();
+            self.lineage.divergence_resolved();
         }
         self.settings = settings;
     }

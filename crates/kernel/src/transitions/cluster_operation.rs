@@ -1,8 +1,7 @@
 //! The progress of a cluster operation.
 
 use crate::cluster_operation::rolling_restart;
-use crate::state::lineage::LocalWal;
-use crate::state::skipped_timelines::SkippedTimelines;
+use crate::state::lineage::LineageMemory;
 use crate::state::view::View;
 use alloc::borrow::ToOwned;
 use alloc::string::String;
@@ -22,7 +21,7 @@ impl View {
         if has_other_system || was_restored {
             self.forget_other_system();
         }
-        self.restored.timeline_read(restored, now);
+        self.lineage.restore_read(restored, now);
     }
 
     /// A clone of another standby may have copied data from before a restore.
@@ -33,7 +32,7 @@ impl View {
             operation => *operation == Operation::Restore,
         };
         if is_current {
-            self.restored.cloned(since);
+            self.lineage.cloned(since);
         }
     }
 
@@ -43,8 +42,7 @@ impl View {
         self.history.forget_timelines();
         self.peers.forget_timelines();
         self.leadership.reserve(None);
-        self.wal = LocalWal::default();
-        self.skipped_timelines = SkippedTimelines::default();
+        self.lineage = LineageMemory::default();
     }
 
     pub(super) fn note_restart_turn(&mut self) {

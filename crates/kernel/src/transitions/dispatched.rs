@@ -106,7 +106,7 @@ impl View {
             Some(ViewUpdate::SuspectsDivergence(found)) => Some(found),
             _ => None,
         };
-        self.wal.suspect(suspected, now);
+        self.lineage.suspect(suspected, now);
         let Some(update) = update else { return };
         match update {
             ViewUpdate::Handover(handover) => {
@@ -152,9 +152,9 @@ impl View {
             ViewUpdate::LeavesForCopy => self.slots.copies.release_requested_at = Some(now),
             ViewUpdate::SlotCopyNotNeeded => self.slots.copies.clear_pending(),
             ViewUpdate::Detours(detour) => self.upstream.begin_detour(detour.clone()),
-            ViewUpdate::Diverged(found) => self.wal.divergence_confirmed(found.clone()),
+            ViewUpdate::Diverged(found) => self.lineage.divergence_confirmed(found.clone()),
             ViewUpdate::StrandsCommits => self.unreplicated = UnreplicatedCommits::Stranded,
-            ViewUpdate::WalLost => self.wal.primary_checked(false),
+            ViewUpdate::WalLost => self.lineage.primary_checked(false),
             ViewUpdate::SuspectsDivergence(_)
             | ViewUpdate::RequestsCheckpoint
             | ViewUpdate::PausesPoolers => {}
@@ -168,7 +168,7 @@ impl View {
         self.leadership.lock_requested();
         if self.lock(now) == LeaderLock::NotHeld {
             self.dcs_rollback.election_entered();
-            self.skipped_timelines
+            self.lineage
                 .election_entered(ballot::skipped_timeline(self));
         }
     }

@@ -139,7 +139,7 @@ impl View {
             && cluster.is_some_and(|it| lost_wal::of_running(self, it, running).is_none());
         // An unknown position neither verifies a primary nor shows a loss.
         if running.in_recovery || running.position().is_some() {
-            self.wal.primary_checked(is_verified);
+            self.lineage.primary_checked(is_verified);
         }
         let before = self.serving();
         if before.is_none_or(|before| before.position() != running.position()) {
@@ -185,7 +185,7 @@ impl View {
         }
         match (&running.operation, &end) {
             (Operation::Rewind { .. } | Operation::Clone { .. }, OperationEnd::Done) => {
-                self.wal.divergence_resolved();
+                self.lineage.divergence_resolved();
                 self.unreplicated = UnreplicatedCommits::Absent;
             }
             (Operation::Upgrade(step), end) => self.upgrade_step_finished(step, end, now),

@@ -9,7 +9,7 @@ use pgherd_types::*;
 fn restarted() -> Case {
     let case = primary()
         .stopped()
-        .with_view(|view| view.wal.primary_checked(false));
+        .with_view(|view| view.lineage.primary_checked(false));
     case.with_control(|control| {
         (control.wal_end, control.wal_extent) = (Some(Lsn(1000)), Some(Lsn(1000)))
     })
@@ -37,11 +37,12 @@ fn synchronous(case: Case) -> Case {
 #[test]
 fn a_primary_that_rejects_the_agent_has_lost_wal_only_if_its_position_shows_it() {
     for was_verified in [true, false] {
-        let case =
-            || published(primary(), 5000).with_view(|view| view.wal.primary_checked(was_verified));
+        let case = || {
+            published(primary(), 5000).with_view(|view| view.lineage.primary_checked(was_verified))
+        };
         let unknown = || case().with_server(|it| it.flushed = Lsn(0)).refusing();
         check(unknown(), "Hold", "LeaderWithLock");
-        assert_eq!(unknown().build().0.wal.primary_verified(), was_verified);
+        assert_eq!(unknown().build().0.lineage.primary_verified(), was_verified);
         check(case().refusing(), "Stop Immediate", "WalLost");
     }
 }
@@ -150,7 +151,7 @@ fn restored_data_stays_ineligible_after_another_leader_has_published_its_positio
     let (restored, _) = published(restarted(), 5000).build();
     let candidate = |timeline| {
         let case = synchronous(replica().unlocked()).peers(vec![("b", silent()), ("c", silent())]);
-        case.with_view(|view| view.wal.lost(restored.wal.lost_position()))
+        case.with_view(|view| view.lineage.lost(restored.lineage.lost_position()))
             .with_server(|server| server.timeline = Some(Timeline(timeline)))
     };
     check(candidate(1), "Hold", "WalLost");
@@ -181,7 +182,7 @@ fn a_promotion_that_ended_below_the_elected_position_is_not_repeated() {
             .with_control(|control| control.min_recovery_timeline = Timeline(2))
             .ended(promote, OperationEnd::Failed("lost WAL".into()))
             .with_view(|view| {
-                view.wal.primary_checked(false);
+                view.lineage.primary_checked(false);
                 view.leadership.reserve(Some(Timeline(2)));
                 view.promotion.reset(Lsn(5000));
                 view.promotion
@@ -190,7 +191,7 @@ fn a_promotion_that_ended_below_the_elected_position_is_not_repeated() {
         let (view, decision) = failed.decide();
         assert!(matches!(decision.role, Action::Release(_)));
         synchronous(replica().unlocked())
-            .with_view(|candidate| candidate.wal.lost(view.wal.lost_position()))
+            .with_view(|candidate| candidate.lineage.lost(view.lineage.lost_position()))
             .with_server(|it| (it.timeline, it.received) = (Some(Timeline(2)), Lsn(end)))
     };
     check(after_promotion_to(1200), "Hold", "WalLost");
