@@ -62,6 +62,7 @@ mod observation;
 mod operator;
 mod poolers;
 mod reason;
+mod registry;
 mod replica;
 mod report;
 mod same_moment;

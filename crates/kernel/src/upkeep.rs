@@ -11,7 +11,7 @@ use crate::state::requests::TrackedRequest;
 use crate::state::update::ViewUpdate;
 use crate::sync::{SyncStep, Waiting, duty, verification};
 use crate::verdict::Verdict;
-use crate::{Action, Upkeep, View, cluster_operation, early, poolers, slots};
+use crate::{Action, Upkeep, View, cluster_operation, early, poolers, registry, slots};
 use alloc::boxed::Box;
 use core::time::Duration;
 use pgherd_types::{
@@ -493,7 +493,7 @@ impl<'v> UpkeepPlanner<'v> {
         if !self.view.settings.failsafe_mode {
             return;
         }
-        let members = failsafe::members(self.view, cluster, self.now);
+        let members = registry::members_to_list(self.view, cluster, self.now);
         if cluster.failsafe.as_ref() != Some(&members) {
             self.write(DcsWrite::Failsafe(members));
         }

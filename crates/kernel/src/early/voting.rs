@@ -15,9 +15,8 @@
 
 use super::available::{available, disabled_by};
 use super::memory::OwnFencingVote;
-use crate::election::copies;
 use crate::sync::FencingVote;
-use crate::{LeaderLock, View};
+use crate::{LeaderLock, View, registry};
 use pgherd_types::{Instant, MemberName, Operation, OperationEnd, Revision, SyncName, SyncWrite};
 
 /// May this node give a fencing vote for this revision of the `sync` key? It must suspect the
@@ -27,7 +26,7 @@ pub fn may_vote(view: &View, revision: Revision, leader: &MemberName, now: Insta
     let is_voter_of = |cluster| {
         available(view, cluster).is_ok_and(|(key, sync)| {
             key.name == *leader && sync.mod_revision == revision && sync.standbys.contains(&me)
-        }) && !copies::has_moved(view, cluster, &view.me.name)
+        }) && !registry::has_moved(view, cluster, &view.me.name)
     };
     let is_standby = view.running().is_some_and(|running| running.in_recovery);
     view.cluster

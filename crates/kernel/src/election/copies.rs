@@ -3,7 +3,7 @@
 //! failsafe acknowledgements.
 //!
 //! A copy is indistinguishable from a member that has moved: both have another address than the
-//! `failsafe` key lists, until a leader lists the new one ([`crate::leader::failsafe::members`]).
+//! `failsafe` key lists, until a leader lists the new one ([`crate::registry`]).
 //! The name of a moved member therefore proves nothing, and neither does the silence of the listed
 //! address. An election needs positive evidence:
 //!
@@ -17,35 +17,14 @@
 
 use crate::election::ballot;
 use crate::election::ranking::Order;
-use crate::state::failsafe::{Topology, listed_members};
+use crate::registry::{has_moved, listed_elsewhere, trusted_addresses};
 use crate::sync::{Ballot, Count, votes};
 use crate::{Reason, View};
-use alloc::{string::String, vec::Vec};
+use alloc::vec::Vec;
 use pgherd_types::{
     Cluster, Instant, Lsn, MemberName, PeerReport, PeerResponse, PeerStatus, RunningServer,
     SyncName, Timeline,
 };
-
-/// A standby leader does not maintain the `failsafe` key, and accepts no commits.
-fn registered<'c>(view: &View, cluster: &'c Cluster) -> Option<&'c Topology> {
-    listed_members(&view.settings, cluster).filter(|_| view.settings.standby_cluster.is_none())
-}
-
-/// The `failsafe` key, if it lists another address for this node's name.
-pub(super) fn listed_elsewhere<'c>(view: &View, cluster: &'c Cluster) -> Option<&'c Topology> {
-    let is_elsewhere = |url: &String| *url != view.me.api_url;
-    registered(view, cluster).filter(|it| it.get(&view.me.name).is_some_and(is_elsewhere))
-}
-
-/// Whether the node that now has this name may be a copy.
-pub(crate) fn has_moved(view: &View, cluster: &Cluster, name: &MemberName) -> bool {
-    let listed = registered(view, cluster).and_then(|members| members.get(name));
-    let current = match *name == view.me.name {
-        true => Some(&view.me.api_url),
-        false => view.peers.api_url(name),
-    };
-    !view.me.unique_names && listed.zip(current).is_some_and(|(listed, it)| listed != it)
-}
 
 /// Whether this node has moved while a primary may be running without the DCS. This also prevents a
 /// manual failover. A response under this node's name can be its own, but not if it is from a
@@ -73,7 +52,7 @@ pub(super) fn objection(
     reports: &[PeerReport],
     lost_at: Instant,
 ) -> Option<Reason> {
-    let listed = registered(view, cluster)?;
+    let listed = trusted_addresses(view, cluster)?;
     let moved = listed.keys().filter(|it| has_moved(view, cluster, it));
     let moved: Vec<MemberName> = moved.cloned().collect();
     if moved.is_empty() {

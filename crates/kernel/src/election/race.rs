@@ -25,15 +25,15 @@ use crate::election::ranking::{Rank, own_server, rank, recent_candidacy};
 use crate::election::requirements::{Obstacle, Received, Requirements};
 use crate::election::{after_handover, after_rollback, backoff, ballot, copies, unreadable};
 use crate::lineage::{self, Lineage};
+use crate::registry::listed_members;
 use crate::situation::Situation;
-use crate::state::failsafe::listed_members;
 use crate::state::peers::{
     FRESHNESS_TIMEOUT, PROBE_INTERVAL, PROBE_TIMEOUT_MS, PeerRound, ROUND_MAX_AGE,
 };
 use crate::steps::{acquire_once, probe_once};
 use crate::sync::Ballot;
 use crate::verdict::Verdict;
-use crate::{Reason, View, slots, standby_cluster};
+use crate::{Reason, View, registry, slots, standby_cluster};
 use alloc::collections::BTreeSet;
 use alloc::{string::String, vec::Vec};
 use core::time::Duration;
@@ -84,7 +84,7 @@ pub fn race(view: &View, cluster: &Cluster, running: &RunningServer, at: Now) ->
     }
     if is_failover_to_this_node(view, request) {
         return match responses {
-            _ if copies::listed_elsewhere(view, cluster).is_none() => {
+            _ if registry::listed_elsewhere(view, cluster).is_none() => {
                 acquire_once(view, now, Reason::Acquiring)
             }
             None => probe_once(
@@ -559,13 +559,13 @@ fn behind(
 /// them.
 fn election_peers(view: &View, cluster: &Cluster, now: Instant) -> Vec<PeerTarget> {
     let mut peers = peers_to_probe(view, cluster, now);
-    let may_be_copy = copies::listed_elsewhere(view, cluster).is_some();
+    let may_be_copy = registry::listed_elsewhere(view, cluster).is_some();
     for (name, api_url) in listed_members(&view.settings, cluster)
         .into_iter()
         .flatten()
     {
         let is_unknown = peers.iter().all(|peer| peer.name != *name);
-        if copies::has_moved(view, cluster, name) || (may_be_copy && is_unknown) {
+        if registry::has_moved(view, cluster, name) || (may_be_copy && is_unknown) {
             peers.push(PeerTarget {
                 name: name.clone(),
                 api_url: api_url.clone(),

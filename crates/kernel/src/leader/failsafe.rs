@@ -5,12 +5,7 @@
 //! The leader measures `ttl` from before its request, and each member from its response. A complete
 //! round therefore sets the same fence deadline as a lease renewal.
 //!
-//! - The members are those in the `failsafe` key. A member that is not listed does not stand for
-//!   election. A member whose own key has expired stays listed for `ttl + loop_wait`: after an
-//!   outage all keys expire together, and the leader must not forget a potential candidate.
-//! - In a synchronous mode, a member that stops cleanly is removed at once, because the DCS may lose
-//!   its quorum with that machine. An asynchronous standby stays, because it is still a candidate
-//!   when it returns. So does every member if the leader is stopping too.
+//! - The members are those in the [`crate::registry`].
 //! - If the last write of the `failsafe` key is unconfirmed, the leader needs acknowledgements from
 //!   the members of both versions.
 //! - A member writes its acknowledgement to disk (`failsafe_acks` in the state directory) before it
@@ -66,32 +61,6 @@ const ISOLATION_ROUND_LEAD: Duration = Duration::from_millis(500);
 
 /// Keeps the member key small. Further members are released in turn.
 const RELEASES_MAX: usize = 16;
-
-/// The members to list in the `failsafe` key, including those whose member key expired recently.
-///
-/// The listed address is the one for which the `sync` key vouches ([`crate::election::copies`]). The
-/// entry of a synchronous standby therefore stays until it has caught up at a new address.
-pub fn members(view: &View, cluster: &Cluster, now: Instant) -> Topology {
-    let keeps_stopped = view.settings.sync_mode() == SyncMode::Off || view.shutdown.is_some();
-    let mut members: Topology = view
-        .peers
-        .last_seen()
-        .filter(|(_, at)| now < *at + view.settings.ttl + view.settings.loop_wait)
-        .filter(|(name, _)| keeps_stopped || !view.peers.has_left(name))
-        .filter_map(|(name, _)| Some((name.clone(), view.peers.api_url(name)?.clone())))
-        .collect();
-    let key = cluster.sync.active().filter(|_| !view.me.unique_names);
-    for (name, api_url) in cluster.failsafe.iter().flatten() {
-        let sync_name = SyncName::from(name);
-        let is_current =
-            members.contains_key(name) && view.sync.identities.has_caught_up(&sync_name);
-        if key.is_some_and(|it| it.has_member(&sync_name)) && !is_current {
-            members.insert(name.clone(), api_url.clone());
-        }
-    }
-    members.insert(view.me.name.clone(), view.me.api_url.clone());
-    members
-}
 
 /// During a DCS outage: when the next round is due, and which members it includes. Rounds are
 /// frequent enough that a failed one can be retried before the fence deadline.

@@ -4,7 +4,7 @@
 
 use crate::leader::archiving::archiving;
 use crate::poolers::pause::{Pausing, pause_first};
-use crate::state::failsafe::listed_members;
+use crate::registry::listed_members;
 use crate::steps::release_once;
 use crate::sync::duty;
 use crate::verdict::Verdict;
@@ -260,7 +260,7 @@ mod tests {
                     it.members.get_mut(&"b".into()).unwrap().doc.shutting_down = true
                 })
                 .build();
-            crate::leader::failsafe::members(&view, view.cluster.get().unwrap(), now.mono)
+            crate::registry::members_to_list(&view, view.cluster.get().unwrap(), now.mono)
                 .contains_key(&"b".into())
         };
         assert!(!is_listed(synchronous(primary())));

@@ -4,16 +4,10 @@
 use alloc::collections::BTreeMap;
 use alloc::{string::String, vec::Vec};
 use core::time::Duration;
-use pgherd_types::{Cluster, Instant, LeaderKey, LeaseId, MemberDoc, MemberName, Settings};
+use pgherd_types::{Instant, LeaderKey, LeaseId, MemberDoc, MemberName};
 
 /// Members and their API URLs, as stored in the `failsafe` key.
 pub type Topology = BTreeMap<MemberName, String>;
-
-/// The members that must acknowledge a primary for it to continue without the DCS.
-pub fn listed_members<'c>(settings: &Settings, cluster: &'c Cluster) -> Option<&'c Topology> {
-    let listed = cluster.failsafe.as_ref();
-    listed.filter(|members| settings.failsafe_mode && !members.is_empty())
-}
 
 /// A failsafe acknowledgement by this node, which keeps it out of elections.
 #[derive(Clone, PartialEq, Eq, Debug)]

@@ -1,8 +1,7 @@
 //! This node is `a`, at position 1000. The lost leader is `b`.
 
-use crate::leader::failsafe;
 use crate::testing::*;
-use crate::{Action, decide};
+use crate::{Action, decide, registry};
 use pgherd_types::*;
 
 const ELECTED: &str = "Acquiring";
@@ -241,7 +240,7 @@ fn the_leader_lists_the_new_address_of_a_synchronous_standby_once_it_has_caught_
         let case = synchronous(listed(primary(), "c"), "a", 0, standbys)
             .with_server(|s| s.walsenders.extend(flushed.map(sender)));
         let (view, now) = case.build();
-        let members = failsafe::members(&view, view.cluster.get().unwrap(), now.mono);
+        let members = registry::members_to_list(&view, view.cluster.get().unwrap(), now.mono);
         members[&"c".into()] == "http://c:8008/patroni"
     };
     assert!(is_relisted(&["b"], None) && is_relisted(&["c"], Some(1000)));

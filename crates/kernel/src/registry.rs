@@ -1,0 +1,70 @@
+//! The members that a leader has registered, and their addresses. The list is stored in the
+//! `failsafe` key, and is maintained only with `failsafe_mode`. Three rules read it:
+//!
+//! - Only a registered member may be promoted.
+//! - A primary without the DCS therefore needs the acknowledgements of exactly these members
+//!   ([`crate::leader::failsafe`]).
+//! - A member at another address may be a copy ([`crate::election::copies`]).
+
+use crate::View;
+use crate::state::failsafe::Topology;
+use alloc::string::String;
+use pgherd_types::{Cluster, Instant, MemberName, Settings, SyncMode, SyncName};
+
+/// The registered members; `None` if registration is not required.
+pub fn listed_members<'c>(settings: &Settings, cluster: &'c Cluster) -> Option<&'c Topology> {
+    let listed = cluster.failsafe.as_ref();
+    listed.filter(|members| settings.failsafe_mode && !members.is_empty())
+}
+
+/// The members that the leader registers. One whose key has expired stays for `ttl + loop_wait`:
+/// after an outage all keys expire together, and the leader must not forget a potential candidate.
+///
+/// In a synchronous mode, a member that stops cleanly is removed at once, because the DCS may lose
+/// its quorum with that machine. An asynchronous standby stays, because it is still a candidate when
+/// it returns. So does every member if the leader is stopping too.
+///
+/// The listed address is the one for which the `sync` key vouches ([`crate::election::copies`]). The
+/// entry of a synchronous standby therefore stays until it has caught up at a new address.
+pub fn members_to_list(view: &View, cluster: &Cluster, now: Instant) -> Topology {
+    let keeps_stopped = view.settings.sync_mode() == SyncMode::Off || view.shutdown.is_some();
+    let mut members: Topology = view
+        .peers
+        .last_seen()
+        .filter(|(_, at)| now < *at + view.settings.ttl + view.settings.loop_wait)
+        .filter(|(name, _)| keeps_stopped || !view.peers.has_left(name))
+        .filter_map(|(name, _)| Some((name.clone(), view.peers.api_url(name)?.clone())))
+        .collect();
+    let key = cluster.sync.active().filter(|_| !view.me.unique_names);
+    for (name, api_url) in cluster.failsafe.iter().flatten() {
+        let sync_name = SyncName::from(name);
+        let is_current =
+            members.contains_key(name) && view.sync.identities.has_caught_up(&sync_name);
+        if key.is_some_and(|it| it.has_member(&sync_name)) && !is_current {
+            members.insert(name.clone(), api_url.clone());
+        }
+    }
+    members.insert(view.me.name.clone(), view.me.api_url.clone());
+    members
+}
+
+/// A standby leader does not maintain the `failsafe` key, and accepts no commits.
+pub fn trusted_addresses<'c>(view: &View, cluster: &'c Cluster) -> Option<&'c Topology> {
+    listed_members(&view.settings, cluster).filter(|_| view.settings.standby_cluster.is_none())
+}
+
+/// The `failsafe` key, if it lists another address for this node's name.
+pub fn listed_elsewhere<'c>(view: &View, cluster: &'c Cluster) -> Option<&'c Topology> {
+    let is_elsewhere = |url: &String| *url != view.me.api_url;
+    trusted_addresses(view, cluster).filter(|it| it.get(&view.me.name).is_some_and(is_elsewhere))
+}
+
+/// Whether the node that now has this name may be a copy.
+pub fn has_moved(view: &View, cluster: &Cluster, name: &MemberName) -> bool {
+    let listed = trusted_addresses(view, cluster).and_then(|members| members.get(name));
+    let current = match *name == view.me.name {
+        true => Some(&view.me.api_url),
+        false => view.peers.api_url(name),
+    };
+    !view.me.unique_names && listed.zip(current).is_some_and(|(listed, it)| listed != it)
+}
