@@ -22,6 +22,7 @@ const FOLDERS: &[(&str, &[&str])] = &[
             "sync",
             "slots",
             "lineage",
+            "eligibility",
             "election",
             "early",
             "report",

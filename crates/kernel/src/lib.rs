@@ -49,6 +49,7 @@ mod decide;
 mod decision;
 mod early;
 mod election;
+mod eligibility;
 mod explain;
 mod fencing;
 mod invariants;
@@ -83,7 +84,9 @@ mod verdict;
 
 pub use cluster_operation::request::plan as plan_operation;
 pub use early::EarlyFact;
-pub use election::requirements::{NoCandidate, Obstacle, Received, Requirements, is_synchronous};
+pub use eligibility::requirements::{
+    NoCandidate, Obstacle, Received, Requirements, is_synchronous,
+};
 pub use explain::{Candidate, Prediction};
 pub use invariants::Breach;
 pub use node::{

@@ -7,7 +7,7 @@
 //! removed by the next leader. A leader that crashed may have written more WAL than `status` shows,
 //! so in that case `status` has no end marker.
 
-use crate::election::ballot;
+use crate::eligibility::synchronous;
 use crate::steps::acquire_once;
 use crate::verdict::Verdict;
 use crate::{Reason, View};
@@ -39,7 +39,7 @@ pub fn to_candidate(
     }
     let skips_election = no_promotion_since(view, cluster, ended_on)
         && has_all_wal(view, cluster, running, ended_on)
-        && ballot::rule(view, cluster, request).is_ok();
+        && synchronous::ballot(view, cluster, request).is_ok();
     skips_election.then(|| acquire_once(view, now, Reason::Acquiring))
 }
 

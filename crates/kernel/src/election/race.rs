@@ -20,10 +20,11 @@
 //! With `primary_race_backoff`, a standby that is still receiving WAL waits for up to that time,
 //! because the old primary may be alive.
 
-use crate::election::ineligibility::{self, Ineligible};
 use crate::election::ranking::{Rank, own_server, rank, recent_candidacy};
-use crate::election::requirements::{Obstacle, Received, Requirements};
 use crate::election::{after_handover, after_rollback, backoff, ballot, copies, unreadable};
+use crate::eligibility::conditions::{self, Ineligible};
+use crate::eligibility::requirements::{Obstacle, Received, Requirements};
+use crate::eligibility::synchronous;
 use crate::lineage::{self, Lineage};
 use crate::registry::listed_members;
 use crate::situation::Situation;
@@ -105,7 +106,7 @@ pub fn race(view: &View, cluster: &Cluster, running: &RunningServer, at: Now) ->
     if running.position().is_none() {
         return observe_and_probe(view, cluster, responses, now);
     }
-    let ballot = match ballot::rule(view, cluster, request) {
+    let ballot = match synchronous::ballot(view, cluster, request) {
         Ok(ballot) => ballot,
         Err(reason) => return Verdict::hold_until(reason, now + PEER_STATUS_MAX_AGE),
     };
@@ -358,7 +359,7 @@ fn is_ineligible(view: &View, cluster: &Cluster, running: &RunningServer, at: No
     if is_failover_to_this_node(view, request) {
         return false;
     }
-    match ballot::rule(view, cluster, request) {
+    match synchronous::ballot(view, cluster, request) {
         Ok(ballot) => behind(view, cluster, running, ballot.is_some()).is_some(),
         Err(_) => true,
     }
@@ -420,7 +421,7 @@ fn barred(view: &View, cluster: &Cluster, now: Instant) -> Option<Verdict> {
     if cluster.initialize == Some(Initialize::Garbage) {
         return Some(Verdict::hold(Reason::InitializeIsGarbage));
     }
-    if let Some(ineligible) = ineligibility::always(view, cluster, now) {
+    if let Some(ineligible) = conditions::always(view, cluster, now) {
         return Some(excluded(ineligible));
     }
     // A primary in failsafe mode does not contact this node, so the others may have acknowledged a
@@ -436,8 +437,7 @@ fn backoff(view: &View, request: Option<&FailoverKey>, now: Instant) -> Option<I
     let requested_at = view.history.request_seen_at();
     let is_first_attempt = is_failover_to_this_node(view, request)
         && requested_at.is_some_and(|at| !view.promotion.has_failed_since(at));
-    let delay =
-        ineligibility::backoff(view, now).or_else(|| ineligibility::suspended_archive(view));
+    let delay = conditions::backoff(view, now).or_else(|| conditions::suspended_archive(view));
     delay.filter(|_| !is_first_attempt)
 }
 

@@ -13,7 +13,7 @@
 //! If `initialize` holds a different system identifier, or another member is the leader, the agent
 //! exits with status 1. A server that no agent has managed is left running in that case.
 
-use crate::election::ballot;
+use crate::eligibility::synchronous;
 use crate::state::view::Unmanaged;
 use crate::{Seen, View};
 use core::time::Duration;
@@ -98,7 +98,7 @@ pub fn has_other_possible_leader(view: &View, cluster: &Cluster) -> bool {
     let could = |(name, member): (&pgherd_types::MemberName, &pgherd_types::Member)| {
         *name != view.me.name && member.lease.is_some() && member.doc.tags.allows_promotion()
     };
-    leads || cluster.members.iter().any(could) || ballot::rule(view, cluster, None).is_err()
+    leads || cluster.members.iter().any(could) || synchronous::ballot(view, cluster, None).is_err()
 }
 
 #[cfg(test)]

@@ -1,6 +1,6 @@
 //! Searches for a member that could become the leader, before the present leader steps down.
 
-use crate::election::requirements::{Obstacle, Received, Requirements, is_synchronous};
+use crate::eligibility::requirements::{Obstacle, Received, Requirements, is_synchronous};
 use crate::state::peers::{PROBE_TIMEOUT_MS, ROUND_MAX_AGE};
 use crate::steps::probe_once;
 use crate::verdict::Verdict;

@@ -1,6 +1,6 @@
 //! This node holds the leader lock and PostgreSQL is running.
 
-use crate::election::ineligibility::{AWAITING_CONNECTION, cannot_set_sync_standbys};
+use crate::eligibility::conditions::{AWAITING_CONNECTION, cannot_set_sync_standbys};
 use crate::leader::{disk, sites, stale_data, switchover};
 use crate::lineage::timelines::unused_timeline;
 use crate::replica::blocked_replay;

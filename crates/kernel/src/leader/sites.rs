@@ -4,7 +4,7 @@
 //! An election never prefers a site to WAL, and in a synchronous mode the only eligible member may
 //! be remote. The new primary then hands over to a survivor in the former primary's site.
 
-use crate::election::requirements::is_synchronous;
+use crate::eligibility::requirements::is_synchronous;
 use crate::steps::write_once;
 use crate::verdict::Verdict;
 use crate::{Reason, View};

@@ -6,8 +6,8 @@
 //! leader but low for another member, and the flush lag of every standby is high.
 
 use crate::View;
-use crate::election::requirements::{Received, Requirements, is_synchronous};
 use crate::election::unreadable::status_from_member_key;
+use crate::eligibility::requirements::{Received, Requirements, is_synchronous};
 use crate::state::network::NetworkMemory;
 use alloc::collections::BTreeSet;
 use alloc::vec::Vec;
