@@ -84,9 +84,8 @@ mod verdict;
 
 pub use cluster_operation::request::plan as plan_operation;
 pub use early::EarlyFact;
-pub use eligibility::requirements::{
-    NoCandidate, Obstacle, Received, Requirements, is_synchronous,
-};
+pub use eligibility::facts::Received;
+pub use eligibility::requirements::{NoCandidate, Obstacle, Requirements, is_synchronous};
 pub use explain::{Candidate, Prediction};
 pub use invariants::Breach;
 pub use node::{

@@ -145,6 +145,10 @@ impl Cluster {
             .as_ref()
             .is_some_and(|key| key.lease.is_none() && key.name == *member)
     }
+    /// The `operation` key also keeps the last operation after its end.
+    pub fn has_active_operation(&self) -> bool {
+        self.operation.as_ref().is_some_and(|it| it.is_active())
+    }
     /// The major upgrade that is in progress, or was the last operation.
     pub fn upgrade(&self) -> Option<&Upgrade> {
         self.operation.as_ref()?.upgrade()

@@ -210,6 +210,11 @@ pub struct MemberDoc {
 }
 
 impl MemberDoc {
+    /// Whether the member key shows no condition of the kernel's eligibility table.
+    pub fn is_eligible(&self) -> bool {
+        self.tags.allows_promotion() && self.ineligible.is_none()
+    }
+
     /// Host and port of `conn_url`; the port is 5432 if the URL has none.
     pub fn endpoint(&self) -> Option<(String, u16)> {
         Self::endpoint_of(self.conn_url.as_deref()?)

@@ -3,8 +3,8 @@
 
 use crate::election::backoff;
 use crate::election::ranking::{Order, Rank, awaits_position, counts, recent_candidacy};
+use crate::eligibility::facts::Facts;
 use crate::eligibility::synchronous::{self, names};
-use crate::lineage::lost_wal;
 use crate::sync::{Ballot, Bar, Count, Peer, votes};
 use crate::{Reason, View};
 use alloc::vec::Vec;
@@ -95,7 +95,7 @@ pub(super) fn voters(view: &View, reports: &[PeerReport], lost_at: Instant) -> V
     reports
         .iter()
         .filter_map(status)
-        .filter(|(name, status)| status.observed_at >= lost_at && !has_lost_wal(view, name, status))
+        .filter(|(name, status)| status.observed_at >= lost_at && may_vote(view, name, status))
         .map(|response| peer(&response))
         .collect()
 }
@@ -107,11 +107,9 @@ fn status(report: &PeerReport) -> Option<(MemberName, PeerStatus)> {
     }
 }
 
-/// The vote of a former primary that has lost WAL does not show who has every commit.
-fn has_lost_wal(view: &View, name: &MemberName, status: &PeerStatus) -> bool {
+fn may_vote(view: &View, name: &MemberName, status: &PeerStatus) -> bool {
     let cluster = view.cluster.get();
-    cluster
-        .is_some_and(|it| lost_wal::of_member(it, name, status.timeline, status.position).is_some())
+    cluster.is_some_and(|it| Facts::reported(&view.settings, it, name, status).votes())
 }
 
 /// Whether this peer is a last resort that defers to this node regardless of its position.
@@ -169,8 +167,6 @@ fn peer((name, status): &(MemberName, PeerStatus)) -> Peer {
         position: status.position,
         timeline: status.timeline,
         in_recovery: !status.is_primary,
-        // An unusable watchdog prevents a promotion, but the position is as reliable as any other.
-        limited: status.priority <= 0,
     }
 }
 

@@ -20,12 +20,12 @@
 //! With `primary_race_backoff`, a standby that is still receiving WAL waits for up to that time,
 //! because the old primary may be alive.
 
-use crate::election::ranking::{Rank, own_server, rank, recent_candidacy};
+use crate::election::ranking::{Rank, rank, recent_candidacy};
 use crate::election::{after_handover, after_rollback, backoff, ballot, copies, unreadable};
-use crate::eligibility::conditions::{self, Ineligible};
-use crate::eligibility::requirements::{Obstacle, Received, Requirements};
+use crate::eligibility::conditions::failsafe_ack;
+use crate::eligibility::facts::Facts;
 use crate::eligibility::synchronous;
-use crate::lineage::{self, Lineage};
+use crate::eligibility::table::Override;
 use crate::registry::listed_members;
 use crate::situation::Situation;
 use crate::state::peers::{
@@ -35,12 +35,11 @@ use crate::steps::{acquire_once, probe_once};
 use crate::sync::Ballot;
 use crate::verdict::Verdict;
 use crate::{Reason, View, registry, slots, standby_cluster};
-use alloc::collections::BTreeSet;
 use alloc::{string::String, vec::Vec};
 use core::time::Duration;
 use pgherd_types::{
-    Candidacy, Cluster, FailoverKey, Initialize, Instant, Lsn, MemberName, Now, PeerReport,
-    PeerStatus, PeerTarget, RunningServer, Schedule, millis,
+    Candidacy, Cluster, FailoverKey, Instant, MemberName, Now, PeerReport, PeerStatus, PeerTarget,
+    RunningServer, Schedule, millis,
 };
 
 /// How long peer responses are used. A node that is not first then probes again, because the member
@@ -59,15 +58,15 @@ const EXPIRED_PEER_TIMEOUT_MS: u64 = 300;
 /// members, and acquires the leader lock.
 pub fn race(view: &View, cluster: &Cluster, running: &RunningServer, at: Now) -> Verdict {
     let now = at.mono;
-    let held_back = barred(view, cluster, now)
-        .or_else(|| failsafe_hold(view, cluster, now))
+    let request = request_in_force(view, cluster, at);
+    let facts = Facts::local(view, cluster, request, now);
+    let held_back = facts
+        .obstacle(Override::No)
         .or_else(|| standby_cluster::stop_if_diverged(view, running, now))
         .or_else(|| awaits_fence(view, now));
     if let Some(verdict) = held_back {
         return verdict;
     }
-
-    let request = request_in_force(view, cluster, at);
     if let Some(verdict) = after_handover::to_candidate(view, cluster, running, request, now) {
         return verdict;
     }
@@ -80,10 +79,10 @@ pub fn race(view: &View, cluster: &Cluster, running: &RunningServer, at: Now) ->
     if !observed_since_the_loss {
         return observe_and_probe(view, cluster, responses, now);
     }
-    if let Some(backoff) = backoff(view, request, now) {
-        return excluded(backoff);
+    if let Some(verdict) = facts.obstacle(Override::Once) {
+        return verdict;
     }
-    if is_failover_to_this_node(view, request) {
+    if facts.is_forced() {
         return match responses {
             _ if registry::listed_elsewhere(view, cluster).is_none() => {
                 acquire_once(view, now, Reason::Acquiring)
@@ -106,11 +105,8 @@ pub fn race(view: &View, cluster: &Cluster, running: &RunningServer, at: Now) ->
     if running.position().is_none() {
         return observe_and_probe(view, cluster, responses, now);
     }
-    let ballot = match synchronous::ballot(view, cluster, request) {
-        Ok(ballot) => ballot,
-        Err(reason) => return Verdict::hold_until(reason, now + PEER_STATUS_MAX_AGE),
-    };
-    if let Some(until) = wal_still_arrives(view, running, lost_at, now) {
+    let ballot = synchronous::ballot(view, cluster, request);
+    if let (Ok(_), Some(until)) = (&ballot, wal_still_arrives(view, running, lost_at, now)) {
         return Verdict::hold_until(
             Reason::WalStillArrives {
                 me: view.me.name.clone(),
@@ -118,7 +114,7 @@ pub fn race(view: &View, cluster: &Cluster, running: &RunningServer, at: Now) ->
             until,
         );
     }
-    if let Some(reason) = behind(view, cluster, running, ballot.is_some()) {
+    if let Some(Verdict { reason, .. }) = facts.obstacle(Override::Yes) {
         return Verdict::hold_until(reason, now + PEER_STATUS_MAX_AGE);
     }
 
@@ -138,7 +134,7 @@ pub fn race(view: &View, cluster: &Cluster, running: &RunningServer, at: Now) ->
             cluster,
             running,
             request,
-            ballot,
+            ballot: ballot.unwrap_or_default(),
             others,
             responses,
             lost_at,
@@ -294,18 +290,30 @@ impl Election<'_> {
 pub fn own_status(view: &View, now: Now) -> PeerStatus {
     let running = view.serving();
     PeerStatus {
+        is_primary: running.is_some_and(|running| !running.in_recovery),
+        position: running
+            .and_then(|running| running.position())
+            .unwrap_or_default(),
+        timeline: running.and_then(|running| running.timeline),
+        streams: running.map(|running| running.streaming && running.upstream.is_some()),
+        upstream: running.and_then(|running| running.upstream.clone()),
+        recovery_parameters_outdated: running.is_some_and(|it| it.recovery_parameters_outdated),
+        priority: view.me.tags.priority(),
         safe_slots: Some(slots::safe(view, now.mono)),
+        watchdog_failed: view.watchdog_failed,
         candidacy: candidacy(view, now),
         failsafe_ack_ms: failsafe_ack_until(view, now.mono)
             .map_or(0, |until| millis(now.mono.until(until))),
-        ..own_server(view, running)
+        observed_at: view.postgres.when().unwrap_or_default(),
     }
 }
 
 /// Whether this node would acquire the lock if the cluster had no leader. It is published so that
-/// no member waits for one that is ineligible or is itself deferring. A failsafe acknowledgement
-/// does not bar a node, because it expires soon and the node may have the most WAL.
+/// no member waits for one that is ineligible or is itself deferring.
 pub fn candidacy(view: &View, at: Now) -> Candidacy {
+    let is_barred = |cluster| {
+        Facts::local(view, cluster, request_in_force(view, cluster, at), at.mono).is_barred()
+    };
     match Situation::of(view, at) {
         Situation::Leaving
         | Situation::Unusable(_)
@@ -313,55 +321,31 @@ pub fn candidacy(view: &View, at: Now) -> Candidacy {
         | Situation::Foreign { .. }
         | Situation::Unregistered(..)
         | Situation::ReplicaWithoutDcs(..) => Candidacy::Barred,
-        Situation::Race(cluster, running) | Situation::Following(cluster, running)
-            if is_ineligible(view, cluster, running, at) =>
-        {
-            Candidacy::Barred
-        }
-        Situation::ReplicationSuspended(cluster, postgres)
-            if postgres
-                .serving()
-                .is_none_or(|running| is_ineligible(view, cluster, running, at)) =>
+        Situation::ReplicationSuspended(..) if view.serving().is_none() => Candidacy::Barred,
+        Situation::Race(cluster, _)
+        | Situation::Following(cluster, _)
+        | Situation::ReplicationSuspended(cluster, _)
+            if is_barred(cluster) =>
         {
             Candidacy::Barred
         }
         _ => match recent_candidacy(view, at.mono) {
-            Candidacy::Runs if honors_failsafe_ack(view, at.mono) => Candidacy::SteppedDown,
+            // Equally advanced members need not wait for the end of an acknowledgement.
+            Candidacy::Runs if failsafe_ack_until(view, at.mono).is_some() => {
+                Candidacy::SteppedDown
+            }
             candidacy => candidacy,
         },
     }
-}
-
-/// Such a node will not run for leader for a while, so equally advanced members need not defer to
-/// it.
-fn honors_failsafe_ack(view: &View, now: Instant) -> bool {
-    failsafe_ack_until(view, now).is_some()
 }
 
 /// Until when a failsafe acknowledgement prevents this node from acquiring the lock. A leader needs
 /// to know this before it hands over.
 pub fn failsafe_ack_until(view: &View, now: Instant) -> Option<Instant> {
     match view.cluster.get() {
-        Some(cluster) => failsafe_hold(view, cluster, now)?.again_at,
+        Some(cluster) => failsafe_ack(&Facts::local(view, cluster, None, now))?.again_at,
         // An agent that has started during an outage gives acknowledgements, too.
         None => view.active_failsafe_ack(now).map(|(_, until)| until),
-    }
-}
-
-fn is_ineligible(view: &View, cluster: &Cluster, running: &RunningServer, at: Now) -> bool {
-    if barred(view, cluster, at.mono).is_some() {
-        return true;
-    }
-    let request = request_in_force(view, cluster, at);
-    if backoff(view, request, at.mono).is_some() {
-        return true;
-    }
-    if is_failover_to_this_node(view, request) {
-        return false;
-    }
-    match synchronous::ballot(view, cluster, request) {
-        Ok(ballot) => behind(view, cluster, running, ballot.is_some()).is_some(),
-        Err(_) => true,
     }
 }
 
@@ -387,12 +371,6 @@ fn observe_and_probe(
     probe_once(view, peers, now, Reason::AwaitingOwnPosition).after_observation()
 }
 
-/// A manual failover promotes its candidate regardless of its position: the operator has accepted
-/// the data loss.
-fn is_failover_to_this_node(view: &View, request: Option<&FailoverKey>) -> bool {
-    request.is_some_and(|key| key.leader.is_none() && key.candidate.as_ref() == Some(&view.me.name))
-}
-
 /// The manual request that currently applies. A scheduled request applies once it is due, with a
 /// tolerance of `loop_wait` for clock skew.
 pub(crate) fn request_in_force<'c>(
@@ -413,41 +391,6 @@ pub(crate) fn request_in_force<'c>(
     })
 }
 
-/// Conditions that make this node ineligible regardless of the other members' positions.
-fn barred(view: &View, cluster: &Cluster, now: Instant) -> Option<Verdict> {
-    if !view.me.tags.allows_promotion() {
-        return Some(Verdict::hold(Reason::NotAllowedToPromote));
-    }
-    if cluster.initialize == Some(Initialize::Garbage) {
-        return Some(Verdict::hold(Reason::InitializeIsGarbage));
-    }
-    if let Some(ineligible) = conditions::always(view, cluster, now) {
-        return Some(excluded(ineligible));
-    }
-    // A primary in failsafe mode does not contact this node, so the others may have acknowledged a
-    // primary that this node does not know about.
-    listed_members(&view.settings, cluster)
-        .filter(|members| !members.contains_key(&view.me.name))
-        .map(|_| Verdict::hold(Reason::NotInFailsafeTopology))
-}
-
-/// The request for a manual failover remains until a promotion succeeds, so it skips the backoff
-/// only for its first attempt.
-fn backoff(view: &View, request: Option<&FailoverKey>, now: Instant) -> Option<Ineligible> {
-    let requested_at = view.history.request_seen_at();
-    let is_first_attempt = is_failover_to_this_node(view, request)
-        && requested_at.is_some_and(|at| !view.promotion.has_failed_since(at));
-    let delay = conditions::backoff(view, now).or_else(|| conditions::suspended_archive(view));
-    delay.filter(|_| !is_first_attempt)
-}
-
-fn excluded(Ineligible { reason, until }: Ineligible) -> Verdict {
-    Verdict {
-        again_at: until,
-        ..Verdict::hold(reason)
-    }
-}
-
 /// The former primary may still accept writes. A manual failover waits, too.
 fn awaits_fence(view: &View, now: Instant) -> Option<Verdict> {
     let deadline = view.former_fence_deadline()?;
@@ -462,32 +405,6 @@ fn awaits_fence(view: &View, now: Instant) -> Option<Verdict> {
     } else {
         Verdict::hold(reason).after_observation()
     })
-}
-
-/// A primary that has lost the DCS continues if all members acknowledge it, and each of them then
-/// stays out of elections until the leader releases it, or for `ttl`. An acknowledgement is honored
-/// even if failsafe mode has been disabled since. A newly started agent does not know which
-/// acknowledgements its predecessor gave.
-fn failsafe_hold(view: &View, cluster: &Cluster, now: Instant) -> Option<Verdict> {
-    if view.failsafe.is_released() {
-        return None;
-    }
-    if let Some((to, until)) = view.active_failsafe_ack(now) {
-        return Some(Verdict::hold_until(
-            Reason::FailsafeAcknowledged { to: to.clone() },
-            until,
-        ));
-    }
-    let has_others =
-        listed_members(&view.settings, cluster).is_some_and(|members| members.len() > 1);
-    let unknown_acks_expire_at = view.failsafe.acks().known_since + view.settings.ttl;
-    if has_others && now < unknown_acks_expire_at {
-        return Some(Verdict::hold_until(
-            Reason::FailsafeAckUnknown,
-            unknown_acks_expire_at,
-        ));
-    }
-    None
 }
 
 /// If WAL still arrives although the leader key is gone, the old primary may be alive, and the
@@ -510,47 +427,6 @@ fn wal_still_arrives(
         Some(ends_at.min(now + PEER_STATUS_MAX_AGE))
     } else {
         None
-    }
-}
-
-/// Why this node is too far behind to be promoted, if it is.
-fn behind(
-    view: &View,
-    cluster: &Cluster,
-    running: &RunningServer,
-    synchronous: bool,
-) -> Option<Reason> {
-    if view.system_id_changed(cluster) {
-        return None;
-    }
-    if (synchronous || view.rollback().is_some())
-        && let Lineage::LacksWal(lost) = lineage::of_local(view, cluster)
-    {
-        return Some(lost.reason());
-    }
-    let requirements = Requirements {
-        settings: &view.settings,
-        cluster,
-        // A synchronous standby has every acknowledged commit, however large its lag.
-        received: if synchronous {
-            Received::UpTo(Lsn(0))
-        } else {
-            Received::CloseTo(cluster.status.optime)
-        },
-        slots: BTreeSet::new(),
-        operator_override: true,
-    };
-    match requirements.obstacle_of(&own_server(view, Some(running)))? {
-        Obstacle::Lag { bytes } => Some(Reason::LagTooLarge {
-            lag_bytes: bytes,
-            limit_bytes: view.settings.maximum_lag_on_failover,
-        }),
-        Obstacle::OldTimeline { latest } => Some(Reason::TimelineBehind {
-            ours: running.timeline,
-            latest,
-        }),
-        // The caller waits for an unknown position, and `barred` has checked the other obstacles.
-        _ => None,
     }
 }
 

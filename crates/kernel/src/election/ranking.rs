@@ -102,26 +102,6 @@ pub(crate) fn awaits_position(status: &PeerStatus, stale_before: Instant) -> boo
     allows_promotion(status) && status.position.is_zero() && stale_before > Instant::default()
 }
 
-/// The status of this node's server, in the form that peers report.
-pub(crate) fn own_server(view: &View, running: Option<&RunningServer>) -> PeerStatus {
-    PeerStatus {
-        is_primary: running.is_some_and(|running| !running.in_recovery),
-        position: running
-            .and_then(|running| running.position())
-            .unwrap_or_default(),
-        timeline: running.and_then(|running| running.timeline),
-        streams: running.map(|running| running.streaming && running.upstream.is_some()),
-        upstream: running.and_then(|running| running.upstream.clone()),
-        recovery_parameters_outdated: running.is_some_and(|it| it.recovery_parameters_outdated),
-        priority: view.me.tags.priority(),
-        safe_slots: None,
-        watchdog_failed: view.watchdog_failed,
-        candidacy: Candidacy::default(),
-        failsafe_ack_ms: 0,
-        observed_at: view.postgres.when().unwrap_or_default(),
-    }
-}
-
 /// The permanent logical slots, and which of them are safe on this node.
 pub(crate) struct Slots {
     needed: BTreeSet<String>,

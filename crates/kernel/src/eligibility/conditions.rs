@@ -1,86 +1,189 @@
-//! Conditions on this node that prevent its promotion, whatever its WAL position. The node
-//! publishes them, so that the leader chooses another synchronous standby and an operator sees them
-//! in time.
+//! The conditions of the eligibility table. If one applies, it returns its reason, and when it ends
+//! automatically. The first paragraph of each comment appears in the manual.
 
-use crate::lineage::precedes_restore;
+use super::facts::{Facts, Received};
+use super::synchronous;
+use crate::lineage::Lineage;
+use crate::lineage::lost_wal::LostWal;
+use crate::registry::listed_members;
+use crate::verdict::Verdict;
 use crate::{Reason, View};
-use pgherd_types::{Cluster, Instant, Stage, SyncMode};
+use pgherd_types::{Cluster, Initialize, Stage, SyncMode, Timeline, TimelineCause};
 
 /// The pending step of a standby that cannot be promoted while it rejects the agent's connections.
-pub(crate) const AWAITING_CONNECTION: &str =
-    "waiting for PostgreSQL to accept connections from the agent";
+pub const AWAITING_CONNECTION: &str = "waiting for PostgreSQL to accept connections from the agent";
 
-/// Why this node cannot be promoted.
-pub(crate) struct Ineligible {
-    pub reason: Reason,
-    /// When the condition ends automatically.
-    pub until: Option<Instant>,
+/// The member has the tag `nofailover`, or `failover_priority: 0`.
+pub fn tags(it: &Facts) -> Option<Verdict> {
+    (it.priority <= 0).then(|| Verdict::hold(Reason::NotAllowedToPromote))
 }
 
-/// A condition that also applies to a manual failover.
-pub(crate) fn always(view: &View, cluster: &Cluster, now: Instant) -> Option<Ineligible> {
-    let refused_until = view
-        .leadership
-        .promotion_vetoed_at()
-        .map(|at| at + view.settings.ttl);
-    let (reason, until) = if view.watchdog_failed {
-        (Reason::WatchdogUnusable, None)
-    } else if precedes_restore(view) {
-        let step = match view.lineage.has_cloned() {
-            true => "replaying the WAL up to the restored timeline",
-            false => "the data directory is from before the restore",
-        };
-        (Reason::PointInTimeRecovery { step }, None)
-    } else if cannot_set_sync_standbys(view, cluster) {
-        let step = AWAITING_CONNECTION;
-        (Reason::PreparingSynchronous { step }, None)
-    } else if refused_until > Some(now) {
-        (Reason::PromotionRefusedLately, refused_until)
-    } else {
-        return None;
+/// The `initialize` key is invalid.
+pub fn unknown_system(it: &Facts) -> Option<Verdict> {
+    it.local?;
+    let is_invalid = it.cluster.initialize == Some(Initialize::Garbage);
+    is_invalid.then(|| Verdict::hold(Reason::InitializeIsGarbage))
+}
+
+/// A required watchdog is unusable.
+pub fn watchdog(it: &Facts) -> Option<Verdict> {
+    it.watchdog_failed
+        .then(|| Verdict::hold(Reason::WatchdogUnusable))
+}
+
+/// The data directory has not reached the timeline of the last restore.
+pub fn before_restore(it: &Facts) -> Option<Verdict> {
+    let step = match it.local.is_some_and(|(view, _)| view.lineage.has_cloned()) {
+        true => "replaying the WAL up to the restored timeline",
+        false => "the data directory is from before the restore",
     };
-    Some(Ineligible { reason, until })
+    matches!(it.lineage(), Lineage::Superseded(_, TimelineCause::Restore))
+        .then(|| Verdict::hold(Reason::PointInTimeRecovery { step }))
 }
 
-/// The delay after failed promotions. A manual failover overrides it once.
-pub(crate) fn backoff(view: &View, now: Instant) -> Option<Ineligible> {
-    let (failures, until) = view.promotion.backoff(view.settings.ttl, now)?;
-    Some(Ineligible {
-        reason: Reason::PromotionBackoff { failures },
-        until: Some(until),
-    })
+/// In a synchronous mode, PostgreSQL rejects the agent's connections.
+pub fn rejects_agent(it: &Facts) -> Option<Verdict> {
+    let (view, _) = it.local?;
+    let step = AWAITING_CONNECTION;
+    cannot_set_sync_standbys(view, it.cluster)
+        .then(|| Verdict::hold(Reason::PreparingSynchronous { step }))
 }
 
-/// A backup of an upgraded cluster is restored with a suspended `restore_command`, and a promotion
-/// would discard the archived WAL. If `after_upgrade` keeps failing, only a standby that is known to
-/// lack WAL waits for it. A standby that has streamed never waits. A manual failover overrides this.
-pub(crate) fn suspended_archive(view: &View) -> Option<Ineligible> {
-    let (record, cluster) = (&view.me.upgrade, view.cluster.get()?);
+/// `pre_promote` has failed within the last `ttl` seconds.
+pub fn vetoed(it: &Facts) -> Option<Verdict> {
+    let (view, now) = it.local?;
+    let until = view.leadership.promotion_vetoed_at()? + it.settings.ttl;
+    (now < until).then(|| Verdict::hold_until(Reason::PromotionRefusedLately, until))
+}
+
+/// In failsafe mode, no leader has registered the member.
+///
+/// The others may have acknowledged a primary that this member does not know about.
+pub fn unregistered(it: &Facts) -> Option<Verdict> {
+    it.local?;
+    let is_listed = listed_members(it.settings, it.cluster)?.contains_key(it.name);
+    (!is_listed).then(|| Verdict::hold(Reason::NotInFailsafeTopology))
+}
+
+/// The member has given a failsafe acknowledgement, or may have before its agent started.
+///
+/// This lasts until the leader releases it, or for `ttl`, even if failsafe mode has been disabled.
+pub fn failsafe_ack(it: &Facts) -> Option<Verdict> {
+    let (view, now) = it.local?;
+    if view.failsafe.is_released() {
+        return None;
+    }
+    if let Some((to, until)) = view.active_failsafe_ack(now) {
+        return Some(Verdict::hold_until(
+            Reason::FailsafeAcknowledged { to: to.clone() },
+            until,
+        ));
+    }
+    let has_others =
+        listed_members(it.settings, it.cluster).is_some_and(|members| members.len() > 1);
+    let unknown_acks_expire_at = view.failsafe.acks().known_since + view.settings.ttl;
+    if has_others && now < unknown_acks_expire_at {
+        return Some(Verdict::hold_until(
+            Reason::FailsafeAckUnknown,
+            unknown_acks_expire_at,
+        ));
+    }
+    None
+}
+
+/// PostgreSQL has just failed as the primary. The delay doubles from 1 s up to `ttl`.
+pub fn failed_promotion(it: &Facts) -> Option<Verdict> {
+    let (view, now) = it.local?;
+    let (failures, until) = view.promotion.backoff(it.settings.ttl, now)?;
+    let reason = Reason::PromotionBackoff { failures };
+    Some(Verdict::hold_until(reason, until))
+}
+
+/// A backup of an upgraded cluster was restored, and `restore_command` is still suspended.
+///
+/// A promotion would discard the archived WAL. If `after_upgrade` keeps failing, only a standby that
+/// is known to lack WAL waits for it. A standby that has streamed never waits.
+pub fn suspended_archive(it: &Facts) -> Option<Verdict> {
+    let (view, _) = it.local?;
+    let record = &view.me.upgrade;
     let is_copy =
         record.stage < Stage::Switched && record.archive_pending == Some(view.system_id()?);
-    let is_about_to_resume = view.cluster_operation.failure.is_none()
-        && !cluster.operation.as_ref().is_some_and(|it| it.is_active());
-    let lacks_wal = view.serving()?.position() < Some(cluster.status.optime);
+    let is_about_to_resume =
+        view.cluster_operation.failure.is_none() && !it.cluster.has_active_operation();
+    let lacks_wal = view.serving()?.position() < Some(it.cluster.status.optime);
     (is_copy && !view.cluster_operation.has_streamed && (is_about_to_resume || lacks_wal))
-        .then_some(Ineligible {
-            reason: Reason::ArchiveSuspended,
-            until: None,
-        })
+        .then(|| Verdict::hold(Reason::ArchiveSuspended))
 }
 
-/// What the member key reports. The tags are not included, because they are published anyway.
-pub(crate) fn published(view: &View, now: Instant) -> Option<Reason> {
-    let cluster = view.cluster.get().filter(|_| !view.leads(now))?;
-    let ineligible = always(view, cluster, now).or_else(|| backoff(view, now));
-    let disk_failed = view.disks.is_unfit(&view.settings, now);
-    ineligible
-        .map(|ineligible| ineligible.reason)
-        .or(disk_failed.then_some(Reason::DiskUnfitForPrimary))
+/// The `sync` key does not admit the member.
+pub fn not_synchronous(it: &Facts) -> Option<Verdict> {
+    let (view, _) = it.local?;
+    let (bar, members) = synchronous::ballot(view, it.cluster, it.request).err()?;
+    Some(Verdict::hold(Reason::NotSynchronous { bar, members }))
+}
+
+/// In a synchronous mode or after a rollback of the DCS, the member has lost WAL that it once had.
+pub fn lost_wal(it: &Facts) -> Option<Verdict> {
+    let Lineage::LacksWal(LostWal { end, flushed }) = it.lineage() else {
+        return None;
+    };
+    let is_rolled_back = it.local.is_some_and(|(view, _)| view.rollback().is_some());
+    (is_rolled_back || it.is_synchronous()).then(|| Verdict::hold(Reason::WalLost { end, flushed }))
+}
+
+/// The lag exceeds `maximum_lag_on_failover`, except in a synchronous election.
+pub fn lag(it: &Facts) -> Option<Verdict> {
+    let (lag_bytes, limit_bytes) = match it.received {
+        Received::Anything => return None,
+        // The winner has every acknowledged commit, however large its lag.
+        _ if it.local.is_some() && it.is_synchronous() => return None,
+        Received::UpTo(needed) => (needed.ahead_of(it.position), 0),
+        Received::CloseTo(leader) => {
+            let padding = it.cluster.status.padding;
+            let padding = padding.map_or(0, |padding| padding.between(it.position, leader));
+            let lag = leader.ahead_of(it.position).saturating_sub(padding);
+            (lag, it.settings.maximum_lag_on_failover)
+        }
+    };
+    let reason = Reason::LagTooLarge {
+        lag_bytes,
+        limit_bytes,
+    };
+    (lag_bytes > limit_bytes && !it.position.is_zero()).then(|| Verdict::hold(reason))
+}
+
+/// With `check_timeline`, the member is not on the latest timeline.
+///
+/// This does not apply to a standby cluster, whose timelines are those of its source.
+pub fn old_timeline(it: &Facts) -> Option<Verdict> {
+    let is_checked = it.settings.check_timeline
+        && it.settings.standby_cluster.is_none()
+        && it.received != Received::Anything;
+    let last = it.cluster.history.as_ref().filter(|_| is_checked)?.last();
+    let latest = last.map_or(Timeline(1), |row| row.timeline.next());
+    let ours = it.timeline;
+    (ours < Some(latest)).then(|| Verdict::hold(Reason::TimelineBehind { ours, latest }))
+}
+
+/// A recovery of the managed store has left this database behind.
+pub fn before_recovery(it: &Facts) -> Option<Verdict> {
+    let Lineage::Superseded(latest, TimelineCause::StoreRecovery) = it.lineage() else {
+        return None;
+    };
+    let ours = it.timeline;
+    Some(Verdict::hold(Reason::TimelineBehind { ours, latest }))
+}
+
+/// A disk is full, failing or unresponsive. The member is promoted only as a last resort.
+pub fn unfit_disk(it: &Facts) -> Option<Verdict> {
+    let (view, now) = it.local?;
+    let is_unfit = view.disks.is_unfit(it.settings, now);
+    is_unfit.then(|| Verdict::hold(Reason::DiskUnfitForPrimary))
 }
 
 /// In a synchronous mode, `synchronous_standby_names` must be verified before a promotion. That is
 /// impossible on a server that rejects the agent's connections.
-pub(crate) fn cannot_set_sync_standbys(view: &View, cluster: &Cluster) -> bool {
+pub fn cannot_set_sync_standbys(view: &View, cluster: &Cluster) -> bool {
     let synchronous =
         view.settings.sync_mode() != SyncMode::Off || cluster.sync.revision().is_some();
     let postgres = view.postgres.get();

@@ -1,27 +1,15 @@
-//! Determines whether a member can take over. The leader checks the other members before it steps
-//! down, the REST API checks the candidate before it forwards a request, and a standby checks
-//! itself before an election. All use this module, so that none rejects a member that another has
-//! approved.
+//! Determines whether another member can take over. The leader checks the members before it steps
+//! down, and the REST API checks the candidate before it forwards a request.
 
-use crate::lineage::timelines::abandoned_for;
+use super::facts::{Facts, Received};
+use super::table::{Override, Row};
 use alloc::collections::BTreeSet;
 use alloc::{borrow::ToOwned, string::String, vec::Vec};
 use core::fmt;
 use pgherd_types::{
-    Candidacy, Cluster, Lsn, MemberName, PeerReport, PeerResponse, PeerStatus, Settings, SyncMode,
-    SyncName, Timeline,
+    Candidacy, Cluster, MemberName, PeerReport, PeerResponse, PeerStatus, Settings, SyncMode,
+    SyncName,
 };
-
-/// How much WAL a member must have received.
-#[derive(Copy, Clone, PartialEq, Eq, Debug)]
-pub enum Received {
-    /// All WAL up to this position.
-    UpTo(Lsn),
-    /// Within `maximum_lag_on_failover` of this leader position.
-    CloseTo(Lsn),
-    /// No minimum. The cluster has no leader, and an operator chooses among the available members.
-    Anything,
-}
 
 /// The requirements for taking over.
 #[derive(Clone, Debug)]
@@ -45,10 +33,8 @@ pub enum Obstacle {
     NoPosition,
     /// The response is unusable.
     Unreadable(String),
-    /// The `nofailover` or `failover_priority` tag forbids promotion.
-    NotAllowed,
-    /// A required watchdog is unusable.
-    WatchdogFailed,
+    /// A row of the eligibility table applies. Holds its summary.
+    Ineligible(&'static str),
     /// PostgreSQL is not in recovery.
     NotStandby,
     /// The member reports that it would not acquire the leader lock.
@@ -56,11 +42,6 @@ pub enum Obstacle {
     /// The member has given a failsafe acknowledgement, or may have before its agent started, and
     /// stays out of elections for this long.
     FailsafeAckActive { seconds: u64 },
-    /// The member has received too little WAL.
-    Lag { bytes: u64 },
-    /// The member has WAL that a recovery of the store abandoned or, with `check_timeline`, is not
-    /// on the cluster's latest timeline.
-    OldTimeline { latest: Timeline },
     /// The consumers of these logical slots could not resume.
     LacksSlots(Vec<String>),
     /// PostgreSQL has just started. This condition is transient.
@@ -73,8 +54,7 @@ impl fmt::Display for Obstacle {
             Self::NotReachable => f.write_str("is not reachable"),
             Self::NoPosition => f.write_str("reports no WAL position (is PostgreSQL running?)"),
             Self::Unreadable(cause) => write!(f, "returned an unusable response: {cause}"),
-            Self::NotAllowed => f.write_str("is not allowed to promote"),
-            Self::WatchdogFailed => f.write_str("is not watchdog capable"),
+            Self::Ineligible(summary) => f.write_str(summary),
             Self::NotStandby => f.write_str("is not a standby"),
             Self::CannotLead => {
                 f.write_str("is currently not eligible for promotion (see pgherd explain)")
@@ -83,8 +63,6 @@ impl fmt::Display for Obstacle {
                 f,
                 "may have given a failsafe acknowledgement and becomes eligible in {seconds} s"
             ),
-            Self::Lag { .. } => f.write_str("exceeds maximum replication lag"),
-            Self::OldTimeline { .. } => f.write_str("is behind the cluster's timeline"),
             Self::LacksSlots(slots) => {
                 write!(f, "has no safe copy of logical slots: {}", slots.join(", "))
             }
@@ -129,7 +107,7 @@ impl Requirements<'_> {
     ) -> Result<Vec<MemberName>, NoCandidate> {
         let (mut able, mut others) = (Vec::new(), Vec::new());
         for PeerReport { name, response } in reports {
-            match self.obstacle(response) {
+            match self.obstacle(name, response) {
                 None => able.push(name.clone()),
                 Some(cause) => others.push((name.clone(), cause)),
             }
@@ -144,9 +122,9 @@ impl Requirements<'_> {
     }
 
     /// Why the member that gave this response cannot take over.
-    pub fn obstacle(&self, response: &PeerResponse) -> Option<Obstacle> {
+    fn obstacle(&self, name: &MemberName, response: &PeerResponse) -> Option<Obstacle> {
         match response {
-            PeerResponse::Status(status) => self.obstacle_of(status),
+            PeerResponse::Status(status) => self.obstacle_of(name, status),
             PeerResponse::Unreadable(cause) => Some(Obstacle::Unreadable(cause.clone())),
             PeerResponse::Silent(cause) if cause == PeerResponse::NO_POSITION => {
                 Some(Obstacle::NoPosition)
@@ -156,15 +134,18 @@ impl Requirements<'_> {
     }
 
     /// Why a member with this status cannot take over.
-    pub fn obstacle_of(&self, member: &PeerStatus) -> Option<Obstacle> {
-        if member.priority <= 0 {
-            return Some(Obstacle::NotAllowed);
-        }
-        if member.watchdog_failed {
-            return Some(Obstacle::WatchdogFailed);
-        }
-        if self.received == Received::Anything {
-            return None;
+    fn obstacle_of(&self, name: &MemberName, member: &PeerStatus) -> Option<Obstacle> {
+        let facts = Facts {
+            received: self.received,
+            ..Facts::reported(self.settings, self.cluster, name, member)
+        };
+        let ineligible = |manual| {
+            let (Row { summary, .. }, _) = facts.find(|row| row.manual == manual)?;
+            Some(Obstacle::Ineligible(summary))
+        };
+        let unconditional = ineligible(Override::No);
+        if unconditional.is_some() || self.received == Received::Anything {
+            return unconditional;
         }
         if member.is_primary {
             return Some(Obstacle::NotStandby);
@@ -177,15 +158,8 @@ impl Requirements<'_> {
                 seconds: member.failsafe_ack_ms.div_ceil(1000),
             });
         }
-        if let Some(bytes) = self.lag(member.position) {
-            return Some(Obstacle::Lag { bytes });
-        }
-        if let Some(latest) = self
-            .required_timeline()
-            .filter(|latest| member.timeline < Some(*latest))
-            .or_else(|| abandoned_for(self.cluster, member.timeline?, member.position))
-        {
-            return Some(Obstacle::OldTimeline { latest });
+        if let Some(obstacle) = ineligible(Override::Yes) {
+            return Some(obstacle);
         }
         let lacks = member.lacks(&self.slots);
         if !lacks.is_empty() {
@@ -197,33 +171,6 @@ impl Requirements<'_> {
             .position
             .is_zero()
             .then_some(Obstacle::PositionUnknown)
-    }
-
-    /// The lag in bytes, if it exceeds the limit.
-    fn lag(&self, position: Lsn) -> Option<u64> {
-        let (bytes, allowed) = match self.received {
-            Received::UpTo(needed) => (needed.ahead_of(position), 0),
-            Received::CloseTo(leader) => {
-                let padding = self.cluster.status.padding;
-                let padding = padding.map_or(0, |padding| padding.between(position, leader));
-                let lag = leader.ahead_of(position).saturating_sub(padding);
-                (lag, self.settings.maximum_lag_on_failover)
-            }
-            Received::Anything => return None,
-        };
-        (bytes > allowed && !position.is_zero()).then_some(bytes)
-    }
-
-    /// With `check_timeline`, the cluster's latest timeline. The check does not apply to a standby
-    /// cluster, whose timelines are those of its source.
-    fn required_timeline(&self) -> Option<Timeline> {
-        let checked = self.settings.check_timeline && self.settings.standby_cluster.is_none();
-        let history = self.cluster.history.as_ref().filter(|_| checked)?;
-        Some(
-            history
-                .last()
-                .map_or(Timeline(1), |row| row.timeline.next()),
-        )
     }
 }
 
@@ -249,7 +196,7 @@ fn votes_needed(settings: &Settings, cluster: &Cluster) -> Option<u32> {
 mod tests {
     use super::*;
     use crate::testing::{responded, said, silent};
-    use pgherd_types::HistoryRow;
+    use pgherd_types::{HistoryRow, Lsn, Timeline};
 
     fn judge(
         change: impl FnOnce(&mut Settings, &mut Cluster, &mut PeerStatus),
@@ -268,7 +215,7 @@ mod tests {
             operator_override: false,
         };
         requirements
-            .obstacle_of(&member)
+            .obstacle_of(&"b".into(), &member)
             .map_or_else(|| "able".to_owned(), |cause| cause.to_string())
     }
 
@@ -361,9 +308,12 @@ mod tests {
         };
         let stopped = PeerResponse::Silent(PeerResponse::NO_POSITION.to_owned());
         let unreachable = PeerResponse::Silent("connection refused".to_owned());
-        assert_eq!(requirements.obstacle(&stopped), Some(Obstacle::NoPosition));
         assert_eq!(
-            requirements.obstacle(&unreachable),
+            requirements.obstacle(&"b".into(), &stopped),
+            Some(Obstacle::NoPosition)
+        );
+        assert_eq!(
+            requirements.obstacle(&"b".into(), &unreachable),
             Some(Obstacle::NotReachable)
         );
     }

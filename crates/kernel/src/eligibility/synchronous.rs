@@ -1,18 +1,18 @@
 //! Whether the `sync` key admits this node to an election.
 
+use crate::View;
 use crate::lineage::{self, Lineage};
 use crate::sync::{Ballot, Bar, RaceRule, may_race};
-use crate::{Reason, View};
 use alloc::vec::Vec;
 use pgherd_types::{Cluster, FailoverKey, Member, MemberName, SyncKey, SyncName, SyncSeen};
 
-/// The ballot that this node must win, `None` for an asynchronous election, or the reason why it is
-/// not eligible.
+/// The ballot that this node must win, or `None` for an asynchronous election. The error has the
+/// cause, and the members that the key admits.
 pub fn ballot(
     view: &View,
     cluster: &Cluster,
     manual: Option<&FailoverKey>,
-) -> Result<Option<Ballot>, Reason> {
+) -> Result<Option<Ballot>, (Bar, Vec<MemberName>)> {
     if view.system_id_changed(cluster) || view.rollback().is_some() {
         // The key describes another data directory or the past, so it guarantees nothing.
         return Ok(None);
@@ -25,24 +25,16 @@ pub fn ballot(
     );
     match may_race(&seen, known.as_ref(), view.settings.sync_mode(), &me) {
         RaceRule::Asynchronous => Ok(None),
-        RaceRule::Barred(bar) => {
-            as_substitute(cluster, &seen)
-                .map(Some)
-                .ok_or_else(|| Reason::NotSynchronous {
-                    bar,
-                    members: names(last),
-                })
-        }
+        RaceRule::Barred(bar) => as_substitute(cluster, &seen)
+            .map(Some)
+            .ok_or_else(|| (bar, names(last))),
         // The candidate of a switchover must have every commit of the former leader.
         RaceRule::Ballot(ballot)
             if manual.is_some_and(|key| key.leader.is_some())
                 && !ballot.key.has_member(&me)
                 && as_substitute(cluster, &seen).is_none() =>
         {
-            Err(Reason::NotSynchronous {
-                bar: Bar::NotListed,
-                members: names(Some(&ballot.key)),
-            })
+            Err((Bar::NotListed, names(Some(&ballot.key))))
         }
         RaceRule::Ballot(ballot) => Ok(Some(ballot)),
     }

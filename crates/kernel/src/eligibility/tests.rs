@@ -13,11 +13,11 @@ fn alone(case: Case) -> Case {
 #[test]
 fn a_restored_backup_is_not_promoted_before_its_archive_is_resumed() {
     let is_delayed = |stage, has_streamed| {
-        let (mut view, _) = replica().build();
+        let (mut view, now) = replica().build();
         view.me.upgrade.stage = stage;
         view.me.upgrade.archive_pending = Some(crate::testing::SYSTEM);
         view.cluster_operation.has_streamed = has_streamed;
-        super::conditions::suspended_archive(&view).is_some()
+        crate::election::race::candidacy(&view, now) == pgherd_types::Candidacy::Barred
     };
     assert!(is_delayed(pgherd_types::Stage::Checked, false));
     assert!(!is_delayed(pgherd_types::Stage::Checked, true));

@@ -1,6 +1,7 @@
 //! Searches for a member that could become the leader, before the present leader steps down.
 
-use crate::eligibility::requirements::{Obstacle, Received, Requirements, is_synchronous};
+use crate::eligibility::facts::Received;
+use crate::eligibility::requirements::{Obstacle, Requirements, is_synchronous};
 use crate::state::peers::{PROBE_TIMEOUT_MS, ROUND_MAX_AGE};
 use crate::steps::probe_once;
 use crate::verdict::Verdict;
@@ -136,7 +137,7 @@ fn no_candidate_cause(cluster: &Cluster, wanted: &CandidateCriteria<'_>) -> Stri
     match cluster.members.get(name).map(|member| &member.doc) {
         None => format!("member {name} does not exist"),
         Some(doc) if !doc.tags.allows_promotion() => {
-            format!("Member {name} {}", Obstacle::NotAllowed)
+            format!("Member {name} is not allowed to promote by its tags")
         }
         Some(doc) if doc.api_url.is_none() => format!("Member {name} {}", Obstacle::NotReachable),
         Some(_) => format!("member {name} is not a synchronous standby"),

@@ -5,7 +5,7 @@
 //! only then release the leader lock and publish the final position in one transaction. If no
 //! successor has the checkpoint, this node remains the leader.
 
-use crate::eligibility::requirements::Received;
+use crate::eligibility::facts::Received;
 use crate::leader::candidates::{CandidateCriteria, CandidateSearch, find};
 use crate::leader::disk;
 use crate::leader::switchover::{clear, release_obstacle};

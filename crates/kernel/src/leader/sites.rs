@@ -63,8 +63,7 @@ pub fn return_after_failover(view: &View, cluster: &Cluster, now: Instant) -> Op
             && doc.role == Some(Role::Replica)
             && doc.timeline == Some(failover.timeline)
             && doc.replication_state.as_deref() == Some("streaming")
-            && doc.tags.allows_promotion()
-            && doc.ineligible.is_none()
+            && doc.is_eligible()
             && !doc.failsafe_hold
             && is_synchronous(&view.settings, cluster, &member.name)
     };

@@ -1,6 +1,6 @@
 //! The status that this node publishes: its member key, its role and its state.
 
-use crate::eligibility::conditions;
+use crate::eligibility::table;
 use crate::report::{history, progress, slow_network};
 use crate::state::operator_requests::PendingRequest;
 use crate::state::requests::{LEASE, LOCK, RELEASE};
@@ -78,7 +78,7 @@ pub(crate) fn member_doc(view: &View, verdict: &Verdict, now: Instant) -> Option
             .or_else(|| disk_trouble(view))
             .or_else(|| slow_network::warning(view, now).map(SlowNetwork::to_string))
             .map(shortened),
-        ineligible: conditions::published(view, now)
+        ineligible: table::published(view, now)
             .map(|reason| reason.message(&view.me.store).to_string()),
         dcs_rollback: view
             .rollback()

@@ -7,7 +7,8 @@
 
 use crate::View;
 use crate::election::unreadable::status_from_member_key;
-use crate::eligibility::requirements::{Received, Requirements, is_synchronous};
+use crate::eligibility::facts::Received;
+use crate::eligibility::requirements::{Requirements, is_synchronous};
 use crate::state::network::NetworkMemory;
 use alloc::collections::BTreeSet;
 use alloc::vec::Vec;

@@ -94,8 +94,6 @@ pub struct Peer {
     /// timeline is on an abandoned branch. A peer with an unknown timeline has no vote.
     pub timeline: Option<Timeline>,
     pub in_recovery: bool,
-    /// The peer's tags forbid its promotion: it has no vote, and no member defers to it.
-    pub limited: bool,
 }
 
 #[derive(Clone, PartialEq, Eq, Debug)]
@@ -130,7 +128,7 @@ pub fn votes(
         Some(_) => (peer.timeline, peer.position) > (timeline, position),
         None => peer.position > position,
     };
-    let counts = |peer: &&Peer| peer.name != *me && !peer.limited && !peer.position.is_zero();
+    let counts = |peer: &&Peer| peer.name != *me && !peer.position.is_zero();
     let peers = || peers.iter().filter(counts);
     let votes = |peer: &&Peer| peer.in_recovery && peer.timeline.is_some() && !ahead(peer);
     let level = peers()

@@ -218,7 +218,6 @@ impl Protocol {
                 .last()
                 .map(|timeline| Timeline((*timeline).into())),
             in_recovery: cluster.nodes[node].role != Role::Primary,
-            limited: false,
         };
         let others = (0..NODES).filter(|node| *node != me && response & 1 << node != 0);
         let peers: Vec<Peer> = others

@@ -274,7 +274,6 @@ impl World {
             position: Lsn(node.at.1),
             timeline: Some(timeline(node)),
             in_recovery: true,
-            limited: false,
         };
         let peers: Vec<Peer> = self
             .nodes

@@ -98,7 +98,6 @@ fn peer(name: &str, position: u64) -> Peer {
         position: Lsn(position),
         timeline: Some(Timeline(2)),
         in_recovery: true,
-        limited: false,
     }
 }
 
@@ -128,15 +127,6 @@ fn members_that_are_not_ahead_count_as_votes() {
         ("b", vec![peer("c", 99), peer("d", 99)], 2, true),
         ("b", vec![peer("c", 0)], 0, false),
         ("b", vec![peer("x", 99)], 0, false),
-        (
-            "b",
-            vec![Peer {
-                limited: true,
-                ..peer("c", 99)
-            }],
-            0,
-            false,
-        ),
         (
             "b",
             vec![Peer {

@@ -1,0 +1,98 @@
+//! What the eligibility table knows about a member.
+
+use super::synchronous;
+use crate::View;
+use crate::lineage::{self, Lineage};
+use pgherd_types::{
+    Cluster, FailoverKey, Instant, Lsn, MemberName, PeerStatus, Settings, SyncMode, Timeline,
+};
+
+/// How much WAL a member must have received.
+#[derive(Copy, Clone, PartialEq, Eq, Debug)]
+pub enum Received {
+    /// All WAL up to this position.
+    UpTo(Lsn),
+    /// Within `maximum_lag_on_failover` of this leader position.
+    CloseTo(Lsn),
+    /// No minimum. The cluster has no leader, and an operator chooses among the available members.
+    Anything,
+}
+
+#[derive(Copy, Clone)]
+pub struct Facts<'a> {
+    pub settings: &'a Settings,
+    pub cluster: &'a Cluster,
+    pub name: &'a MemberName,
+    pub priority: i32,
+    pub watchdog_failed: bool,
+    pub timeline: Option<Timeline>,
+    /// Zero if unknown.
+    pub position: Lsn,
+    pub received: Received,
+    /// The manual request that applies.
+    pub request: Option<&'a FailoverKey>,
+    /// Set if the member is this node. Some conditions are known only to the member itself.
+    pub local: Option<(&'a View, Instant)>,
+}
+
+impl<'a> Facts<'a> {
+    pub fn local(
+        view: &'a View,
+        cluster: &'a Cluster,
+        request: Option<&'a FailoverKey>,
+        now: Instant,
+    ) -> Self {
+        let server = view.serving();
+        Self {
+            settings: &view.settings,
+            cluster,
+            name: &view.me.name,
+            priority: view.me.tags.priority(),
+            watchdog_failed: view.watchdog_failed,
+            timeline: server.and_then(|it| it.timeline),
+            position: server.and_then(|it| it.position()).unwrap_or_default(),
+            received: match view.system_id_changed(cluster) {
+                true => Received::Anything,
+                false => Received::CloseTo(cluster.status.optime),
+            },
+            request,
+            local: Some((view, now)),
+        }
+    }
+
+    /// Another member, according to its response to a probe.
+    pub fn reported(
+        settings: &'a Settings,
+        cluster: &'a Cluster,
+        name: &'a MemberName,
+        status: &PeerStatus,
+    ) -> Self {
+        Self {
+            settings,
+            cluster,
+            name,
+            priority: status.priority,
+            watchdog_failed: status.watchdog_failed,
+            timeline: status.timeline,
+            position: status.position,
+            received: Received::Anything,
+            request: None,
+            local: None,
+        }
+    }
+
+    pub(super) fn lineage(&self) -> Lineage {
+        match self.local {
+            Some((view, _)) => lineage::of_local(view, self.cluster),
+            None => lineage::of_member(self.cluster, self.name, self.timeline, self.position),
+        }
+    }
+
+    /// Whether the election relies on the `sync` key.
+    pub(super) fn is_synchronous(&self) -> bool {
+        match self.local {
+            Some((view, _)) => synchronous::ballot(view, self.cluster, self.request) != Ok(None),
+            None => self.settings.sync_mode() != SyncMode::Off,
+        }
+    }
+}
