@@ -57,7 +57,7 @@ pub(crate) struct Due {
 }
 
 pub(crate) fn due(view: &View, now: Instant) -> Due {
-    let Some(cluster) = view.cluster.get().filter(|_| view.dcs_lost_since.is_none()) else {
+    let Some(cluster) = view.reachable_cluster() else {
         return Due::default();
     };
     let operation = cluster.operation.as_ref().filter(|it| it.is_active());

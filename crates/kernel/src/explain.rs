@@ -196,10 +196,7 @@ fn leaderless(
         seen.members.remove(lost);
     }
     seen.members.retain(|_, member| !is_in(member, lost_site));
-    let others = cluster
-        .members
-        .values()
-        .filter(|member| member.name != *name);
+    let others = cluster.other_members(name);
     let report = |member: &Member| {
         let response = if lost.as_ref() == Some(&member.name) || is_in(member, lost_site) {
             PeerResponse::Silent("assumed to have failed".to_owned())
@@ -366,7 +363,7 @@ fn server(member: &Member) -> Server {
             timeline: doc.timeline,
             received: member.position(),
             replayed: doc.replay_lsn.unwrap_or_default(),
-            streaming: doc.replication_state.as_deref() == Some("streaming"),
+            streaming: doc.is_streaming(),
             ..RunningServer::default()
         }),
         "starting" | "restarting" => Server::Starting,

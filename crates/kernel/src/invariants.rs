@@ -10,7 +10,7 @@ use crate::{Action, Decision, LeaderLock, View};
 use alloc::string::String;
 use core::time::Duration;
 use pgherd_types::{
-    Cluster, DataDirectory, DcsWrite, MemberName, Now, Operation, OperationId, Role, Server,
+    Cluster, DataDirectory, DcsWrite, MemberName, Now, Operation, OperationId, Role,
 };
 
 /// A violated invariant.
@@ -54,11 +54,7 @@ pub fn check(view: &View, decision: &Decision, now: Now) -> Result<(), Breach> {
         if matches!(
             operation,
             Operation::Clone { replace: true, .. } | Operation::Rewind { .. }
-        ) && (held_until.is_some()
-            || view
-                .postgres
-                .get()
-                .is_none_or(|p| p.server != Server::Stopped))
+        ) && (held_until.is_some() || !view.is_stopped())
         {
             return breach(
                 "S6",
@@ -178,7 +174,7 @@ pub fn check(view: &View, decision: &Decision, now: Now) -> Result<(), Breach> {
 fn is_deposed_primary(view: &View, name: &MemberName) -> bool {
     view.cluster.get().is_some_and(|cluster| {
         let role = cluster.members.get(name).and_then(|member| member.doc.role);
-        let holds_lock = cluster.leader.as_ref().is_some_and(|key| key.name == *name);
+        let holds_lock = cluster.is_led_by(name);
         matches!(role, Some(Role::Primary | Role::Promoted)) && !holds_lock
     })
 }
@@ -190,11 +186,7 @@ fn resumes(view: &View, now: Now) -> bool {
         .history
         .resumed_at()
         .is_some_and(|at| now.mono < at + Duration::from_secs(2));
-    let others = |c: &Cluster| {
-        c.leader
-            .as_ref()
-            .is_some_and(|key| key.name != view.me.name)
-    };
+    let others = |c: &Cluster| c.other_leader(&view.me.name).is_some();
     just_resumed && view.cluster.get().is_some_and(|cluster| !others(cluster))
 }
 

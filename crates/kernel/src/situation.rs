@@ -127,11 +127,7 @@ impl<'v> Situation<'v> {
             return Self::Unmanaged(running);
         }
         // Without a leader to clone from, the existing data directory is kept.
-        let led_by_another = |c: &&Arc<Cluster>| {
-            c.leader
-                .as_ref()
-                .is_some_and(|leader| leader.name != view.me.name)
-        };
+        let led_by_another = |c: &&Arc<Cluster>| c.other_leader(&view.me.name).is_some();
         if let (Some(PendingRequest::Reinitialize { .. }), Some(cluster)) = (
             view.operator.pending(),
             view.cluster.get().filter(led_by_another),

@@ -124,6 +124,21 @@ impl Cluster {
         members.filter(move |member| member.doc.site.as_deref() == Some(site))
     }
 
+    /// All members but this one.
+    pub fn other_members<'c>(
+        &'c self,
+        name: &MemberName,
+    ) -> impl DoubleEndedIterator<Item = &'c Member> + Clone {
+        self.members.values().filter(move |it| it.name != *name)
+    }
+    /// Whether the leader key names this member.
+    pub fn is_led_by(&self, name: &MemberName) -> bool {
+        self.leader.as_ref().is_some_and(|key| key.name == *name)
+    }
+    /// The leader key, unless it names this member.
+    pub fn other_leader(&self, name: &MemberName) -> Option<&LeaderKey> {
+        self.leader.as_ref().filter(|key| key.name != *name)
+    }
     /// The member that holds the leader lock, if its member key exists.
     pub fn leader_member(&self) -> Option<&Member> {
         self.members.get(&self.leader.as_ref()?.name)

@@ -2,7 +2,7 @@
 
 use crate::{
     BackupReport, CopyProgress, LeaseId, Lsn, MemberPoolers, MemberProgress, ScheduledRestart,
-    StandbyLag, Tags, Timeline, Upstream, kept_name,
+    ServerPhase, StandbyLag, Tags, Timeline, Upstream, kept_name,
 };
 use serde::{Deserialize, Serialize};
 use std::borrow::Cow;
@@ -210,6 +210,14 @@ pub struct MemberDoc {
 }
 
 impl MemberDoc {
+    pub fn is_running(&self) -> bool {
+        self.state == ServerPhase::Running.as_str()
+    }
+
+    pub fn is_streaming(&self) -> bool {
+        self.replication_state.as_deref() == Some("streaming")
+    }
+
     /// Whether the member key shows no condition of the kernel's eligibility table.
     pub fn is_eligible(&self) -> bool {
         self.tags.allows_promotion() && self.ineligible.is_none()

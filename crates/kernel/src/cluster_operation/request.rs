@@ -153,7 +153,7 @@ fn standbys<'c>(
     cluster: &'c Cluster,
     leader: &'c Member,
 ) -> impl DoubleEndedIterator<Item = &'c Member> {
-    cluster.members.values().filter(|it| it.name != leader.name)
+    cluster.other_members(&leader.name)
 }
 
 /// Standbys come first, and the leader switches over to one of them. A lowered limit reverses the

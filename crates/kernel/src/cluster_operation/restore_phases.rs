@@ -179,7 +179,7 @@ pub(super) fn abort_cause(
         return unsuitable(view)
             .or_else(|| without_primary::abort_cause(view, cluster, restore, now));
     }
-    if cluster.leader.as_ref().is_none_or(|it| it.name != *leader) {
+    if !cluster.is_led_by(leader) {
         return Some(format!("{leader} has lost the leader lock"));
     }
     if *leader != view.me.name {

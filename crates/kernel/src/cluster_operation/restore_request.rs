@@ -129,9 +129,8 @@ fn kept(
     leader: &Member,
     keep: &Keep,
 ) -> Result<Option<MemberName>, String> {
-    let standbys = || cluster.members.values().filter(|it| it.name != leader.name);
-    let mut streaming =
-        standbys().filter(|it| it.doc.replication_state.as_deref() == Some("streaming"));
+    let standbys = || cluster.other_members(&leader.name);
+    let mut streaming = standbys().filter(|it| it.doc.is_streaming());
     let kept = match keep {
         Keep::None => return Ok(None),
         Keep::Member(name) => streaming

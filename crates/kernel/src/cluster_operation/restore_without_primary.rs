@@ -11,9 +11,7 @@ use alloc::borrow::ToOwned;
 use alloc::format;
 use alloc::string::String;
 use core::time::Duration;
-use pgherd_types::{
-    Cluster, Initialize, Instant, MemberProgress, Restore, RestorePhase, Server, Stage,
-};
+use pgherd_types::{Cluster, Initialize, Instant, MemberProgress, Restore, RestorePhase, Stage};
 
 /// No election takes place meanwhile. The search for a restore point may read the whole archive.
 const TIMEOUT: Duration = Duration::from_secs(1800);
@@ -28,10 +26,7 @@ pub(super) fn stops_all(restore: &Restore) -> bool {
 
 /// The WAL of a stopped server is final.
 pub(super) fn may_check(view: &View, restore: &Restore) -> bool {
-    let is_stopped = view
-        .postgres
-        .get()
-        .is_some_and(|it| it.server == Server::Stopped);
+    let is_stopped = view.is_stopped();
     restore.check_only || (is_stopped && view.operation.is_none())
 }
 

@@ -74,9 +74,7 @@ pub(crate) fn is_due(view: &View, now: Instant) -> bool {
         return false;
     };
     let has_other_leader = view
-        .cluster
-        .get()
-        .and_then(|it| it.leader.as_ref())
+        .leader_key()
         .is_some_and(|key| key.name != view.me.name);
     let is_ready = match view.leads(now) {
         true => !step.switches_over,

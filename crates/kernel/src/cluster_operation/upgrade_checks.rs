@@ -44,7 +44,7 @@ pub(super) fn results(
         let is_running = cluster
             .members
             .get(name)
-            .is_some_and(|it| it.doc.state == ServerPhase::Running.as_str());
+            .is_some_and(|it| it.doc.is_running());
         match report(cluster, id, name)
             .filter(|it| it.stage == Stage::Checked || !it.errors.is_empty())
         {

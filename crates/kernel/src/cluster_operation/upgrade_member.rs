@@ -139,10 +139,7 @@ fn prepare_standby(
     upgrade: &Upgrade,
     now: Instant,
 ) -> Option<Verdict> {
-    let has_other_leader = cluster
-        .leader
-        .as_ref()
-        .is_some_and(|key| key.name != upgrade.leader);
+    let has_other_leader = cluster.other_leader(&upgrade.leader).is_some();
     let shutdown = upgrade
         .shutdown
         .filter(|_| upgrade.phase.precedes_commit() && !has_other_leader)?;

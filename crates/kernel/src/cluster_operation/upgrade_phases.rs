@@ -114,11 +114,7 @@ pub(super) fn abort_cause(
     if !upgrade.phase.precedes_commit() {
         return None;
     }
-    if cluster
-        .leader
-        .as_ref()
-        .is_none_or(|key| key.name != *leader)
-    {
+    if !cluster.is_led_by(leader) {
         return Some(format!("{leader} has lost the leader lock"));
     }
     if *leader != view.me.name {

@@ -9,8 +9,8 @@ use alloc::vec::Vec;
 use core::time::Duration;
 use pgherd_types::{
     Cluster, ClusterOperation, DcsWrite, Initialize, Instant, Lineage, MemberName, MemberProgress,
-    Plan, RunningServer, Server, ShutdownCheckpoint, Stage, SyncKey, SystemId, Upgrade,
-    UpgradePhase, UpgradeRecord,
+    Plan, RunningServer, ShutdownCheckpoint, Stage, SyncKey, SystemId, Upgrade, UpgradePhase,
+    UpgradeRecord,
 };
 
 /// How long a standby may take to replay the shutdown checkpoint.
@@ -90,20 +90,13 @@ pub(super) fn lineage(cluster: &Cluster) -> Option<Lineage> {
 
 /// The checkpoint at which this member's server has stopped cleanly.
 pub(super) fn stopped_at(view: &View) -> Option<ShutdownCheckpoint> {
-    let postgres = view
-        .postgres
-        .get()
-        .filter(|it| it.server == Server::Stopped)?;
-    ShutdownCheckpoint::of(postgres.control()?)
+    ShutdownCheckpoint::of(view.control().filter(|_| view.is_stopped())?)
 }
 
 /// Whether this standby has failed to stop at the primary's shutdown checkpoint in time.
 pub(super) fn has_missed(view: &View, shutdown: ShutdownCheckpoint, now: Instant) -> bool {
     let memory = &view.cluster_operation;
-    let is_stopped = view
-        .postgres
-        .get()
-        .is_some_and(|it| it.server == Server::Stopped);
+    let is_stopped = view.is_stopped();
     let is_over =
         (is_stopped && memory.has_restarted_replay) || now >= memory.since() + REPLAY_TIMEOUT;
     is_over && view.operation.is_none() && stopped_at(view) != Some(shutdown)

@@ -81,10 +81,7 @@ pub fn revoke_vote(view: &View) -> Option<SyncWrite> {
         leader,
         at,
     } = view.early.fencing_vote.as_ref()?;
-    let cluster = view
-        .cluster
-        .get()
-        .filter(|_| view.dcs_lost_since.is_none())?;
+    let cluster = view.reachable_cluster()?;
     let key = cluster
         .sync
         .active()

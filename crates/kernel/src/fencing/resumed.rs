@@ -56,10 +56,7 @@ fn no_other_leader_since(view: &View) -> bool {
     };
     // The key may name this node under the lease of the previous agent, which this agent is about
     // to renew.
-    let no_other_leader = cluster
-        .leader
-        .as_ref()
-        .is_none_or(|key| key.name == view.me.name);
+    let no_other_leader = cluster.other_leader(&view.me.name).is_none();
     let ours = postgres
         .serving()
         .and_then(|running| running.timeline)

@@ -43,11 +43,7 @@ pub fn isolated(view: &View, now: Instant) -> Verdict {
 }
 
 fn cause(view: &View) -> Reason {
-    let other = view
-        .cluster
-        .get()
-        .and_then(|c| c.leader.as_ref())
-        .filter(|_| !view.key_is_ours());
+    let other = view.leader_key().filter(|_| !view.key_is_ours());
     match other {
         Some(leader) => Reason::FencedWithoutLock {
             leader: Some(leader.name.clone()),

@@ -46,11 +46,7 @@ impl View {
     /// The guard process is armed with the current lease before the leader key can be attached to
     /// it.
     pub(crate) fn order_while_adopting(&self, now: Instant) -> FenceOrder {
-        let asked = self
-            .requests
-            .acquire
-            .as_ref()
-            .is_some_and(|request| request.pending(now, self.settings.retry_timeout));
+        let asked = self.is_acquiring(now);
         match self.lease.current.filter(|_| asked) {
             Some(grant) => self.lease.order_on(&grant),
             None => FenceOrder::Disarmed,
@@ -91,10 +87,7 @@ pub fn has_other_possible_leader(view: &View, cluster: &Cluster) -> bool {
         // The cluster has a different system identifier.
         return false;
     }
-    let leads = cluster
-        .leader
-        .as_ref()
-        .is_some_and(|leader| leader.name != view.me.name);
+    let leads = cluster.other_leader(&view.me.name).is_some();
     let could = |(name, member): (&pgherd_types::MemberName, &pgherd_types::Member)| {
         *name != view.me.name && member.lease.is_some() && member.doc.tags.allows_promotion()
     };

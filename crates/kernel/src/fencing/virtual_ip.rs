@@ -54,10 +54,7 @@ fn leads_until(view: &View, now: Instant) -> Option<Instant> {
 }
 
 fn has_other_leader(view: &View) -> bool {
-    let leader = view
-        .cluster
-        .get()
-        .and_then(|cluster| cluster.leader.as_ref());
+    let leader = view.leader_key();
     leader.is_some_and(|leader| leader.name != view.me.name)
 }
 

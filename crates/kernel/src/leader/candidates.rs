@@ -152,10 +152,7 @@ fn covers_all(reports: &[PeerReport], targets: &[PeerTarget]) -> bool {
 
 /// All other members that have an API URL and whose tags allow promotion.
 fn members(view: &View, cluster: &Cluster, wanted: &CandidateCriteria<'_>) -> Vec<PeerTarget> {
-    let others = cluster
-        .members
-        .values()
-        .filter(|member| member.name != view.me.name);
+    let others = cluster.other_members(&view.me.name);
     let synchronous = |name: &MemberName| {
         wanted.allow_asynchronous || is_synchronous(&view.settings, cluster, name)
     };

@@ -152,7 +152,7 @@ pub fn releases(view: &View, cluster: &Cluster, now: Instant) -> BTreeMap<Member
 /// Whether the DCS is reachable and shows that another member has succeeded `requester`. An
 /// acknowledgement would keep a deposed primary running, and this node out of the next election.
 pub fn is_deposed(view: &View, requester: &MemberName) -> bool {
-    let Some(cluster) = view.cluster.get().filter(|_| view.dcs_lost_since.is_none()) else {
+    let Some(cluster) = view.reachable_cluster() else {
         return false;
     };
     let sync = cluster.sync.active();
@@ -169,11 +169,7 @@ pub fn is_deposed(view: &View, requester: &MemberName) -> bool {
 /// be about to become the leader.
 pub fn may_acknowledge(view: &View, now: Instant) -> bool {
     let leads = view.lock(now) != LeaderLock::NotHeld || view.key_is_ours();
-    let is_acquiring = view
-        .requests
-        .acquire
-        .as_ref()
-        .is_some_and(|request| request.pending(now, view.settings.retry_timeout));
+
     let unknown = view.requests.acquire.as_ref().is_some_and(|request| {
         // An acquisition with an unknown outcome may still turn out to have succeeded.
         matches!(request.response, Some((at, false)) if now < at + view.settings.ttl)
@@ -183,7 +179,7 @@ pub fn may_acknowledge(view: &View, now: Instant) -> bool {
         && !view.may_be_writable()
         && !view.becomes_writable()
         && !leads
-        && !is_acquiring
+        && !view.is_acquiring(now)
         && !unknown
 }
 

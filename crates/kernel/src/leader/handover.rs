@@ -50,11 +50,7 @@ impl<'v> Phase<'v> {
             let control = shutdown_checkpoint(view, running).filter(|_| !running.cancelled);
             return control.map_or(Self::ShuttingDown, Self::AwaitingSuccessor);
         }
-        let stopped = view
-            .postgres
-            .get()
-            .filter(|it| it.server == Server::Stopped);
-        match stopped.and_then(|postgres| postgres.control()) {
+        match view.control().filter(|_| view.is_stopped()) {
             Some(control) if control.state == ControlState::ShutDown => {
                 Self::AwaitingSuccessor(control)
             }

@@ -62,7 +62,7 @@ pub fn return_after_failover(view: &View, cluster: &Cluster, now: Instant) -> Op
             && change.survivors.contains(&member.name)
             && doc.role == Some(Role::Replica)
             && doc.timeline == Some(failover.timeline)
-            && doc.replication_state.as_deref() == Some("streaming")
+            && doc.is_streaming()
             && doc.is_eligible()
             && !doc.failsafe_hold
             && is_synchronous(&view.settings, cluster, &member.name)

@@ -10,7 +10,7 @@ use pgherd_types::{Initialize, Now, RunningServer, SystemId};
 /// The next step of the adoption.
 pub fn adopt(view: &View, running: &RunningServer, at: Now) -> Verdict {
     let now = at.mono;
-    let Some(cluster) = view.cluster.get().filter(|_| view.dcs_lost_since.is_none()) else {
+    let Some(cluster) = view.reachable_cluster() else {
         let unreachable = view.dcs_lost_since.is_some();
         return Verdict::hold(if unreachable {
             Reason::ServingUnmanaged

@@ -7,7 +7,7 @@
 use crate::verdict::Verdict;
 use crate::{Reason, View};
 use core::time::Duration;
-use pgherd_types::{Cluster, Instant, Operation, ServerPhase, SyncMode, SyncName};
+use pgherd_types::{Cluster, Instant, Operation, SyncMode, SyncName};
 
 const DELAY_MAX: Duration = Duration::from_secs(10);
 
@@ -48,9 +48,9 @@ fn delay(view: &View, crashes: u32) -> Duration {
 
 /// Whether an election or a commit may be waiting for this standby.
 fn is_needed(view: &View, cluster: &Cluster) -> bool {
-    let leader_runs = cluster.leader_member().is_some_and(|leader| {
-        leader.name != view.me.name && leader.doc.state == ServerPhase::Running.as_str()
-    });
+    let leader_runs = cluster
+        .leader_member()
+        .is_some_and(|leader| leader.name != view.me.name && leader.doc.is_running());
     let is_requested = cluster.manual().is_some_and(|key| key.schedule.is_none());
     let is_strict = view.settings.sync_mode() != SyncMode::Off && view.settings.sync.strict;
     let commits_wait = cluster.sync.active().map_or(is_strict, |key| {

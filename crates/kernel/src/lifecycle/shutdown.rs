@@ -30,12 +30,8 @@ pub fn shut_down(view: &View, now: Instant) -> Verdict {
     if view.settings.pause && view.operation.is_none() {
         return Verdict::act(Action::Exit, Reason::LeftPaused);
     }
-    let runs = || {
-        view.postgres
-            .get()
-            .is_none_or(|p| p.server != Server::Stopped)
-    };
-    if view.is_left_running() && view.operation.is_none() && runs() {
+
+    if view.is_left_running() && view.operation.is_none() && !view.is_stopped() {
         return Verdict::act(Action::Exit, Reason::LeftUnmanaged);
     }
     if let Some(running) = &view.operation {
@@ -123,19 +119,13 @@ fn has_possible_successor(view: &View) -> bool {
 /// Only this agent can point its poolers at the next leader, and extend the pause of the other
 /// members' poolers. It does not wait if the whole cluster is being stopped.
 fn clients_wait_until(view: &View, now: Instant) -> Option<Instant> {
-    let cluster = view
-        .cluster
-        .get()
-        .filter(|_| view.dcs_lost_since.is_none())?;
+    let cluster = view.reachable_cluster()?;
     let route = poolers::route(view, now).filter(|_| view.poolers.settings.count > 0);
     let routes_here = route.is_some_and(|route| route.target.member == view.me.name);
     if !routes_here && poolers::current(view, now).is_none() {
         return None;
     }
-    let mut others = cluster
-        .members
-        .values()
-        .filter(|it| it.name != view.me.name);
+    let mut others = cluster.other_members(&view.me.name);
     let timeout = if cluster
         .leader_member()
         .is_some_and(|it| it.name != view.me.name)
@@ -156,17 +146,14 @@ fn clients_wait_until(view: &View, now: Instant) -> Option<Instant> {
 /// The machine may also run a member of the DCS. If the quorum is lost with it, the primary can
 /// continue only if it needs no failsafe acknowledgement from here.
 fn awaits_failsafe_removal(view: &View) -> Option<Instant> {
-    let cluster = view
-        .cluster
-        .get()
-        .filter(|_| view.dcs_lost_since.is_none())?;
+    let cluster = view.reachable_cluster()?;
     listed_members(&view.settings, cluster)?.get(&view.me.name)?;
     let stays =
         |it: &&Member| it.name != view.me.name && it.doc.pgherd.is_some() && !it.doc.shutting_down;
     let mut others = cluster.members.values().filter(stays);
     // Strict mode keeps its last standby in both keys, and commits wait for it to restart.
     let is_needed = view.settings.sync.strict && others.clone().count() < 2;
-    let is_expected = match cluster.leader.as_ref().filter(|it| it.name != view.me.name) {
+    let is_expected = match cluster.other_leader(&view.me.name) {
         Some(leader) => others.any(|it| it.name == leader.name),
         None => view.leadership.has_released() && others.any(|it| it.doc.tags.allows_promotion()),
     };

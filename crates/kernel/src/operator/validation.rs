@@ -61,11 +61,7 @@ pub fn validate(view: &View, request: &NodeRequest, now: Instant) -> Result<(), 
         }
         NodeRequest::CancelRestart => Ok(()),
         NodeRequest::Reinitialize { force, .. } => {
-            let leader = view
-                .cluster
-                .get()
-                .and_then(|c| c.leader.as_ref())
-                .ok_or(NodeRequestResult::NoLeader)?;
+            let leader = view.leader_key().ok_or(NodeRequestResult::NoLeader)?;
             if leader.name == view.me.name || view.leads(now) {
                 return Err(NodeRequestResult::IsLeader);
             }
@@ -208,10 +204,7 @@ impl View {
         match request {
             NodeRequest::Restart(request) => {
                 self.operator.begin_restart(Some(id), request.timeout, now);
-                let down = self
-                    .postgres
-                    .get()
-                    .is_some_and(|p| p.server == Server::Stopped);
+                let down = self.is_stopped();
                 // A stopped server needs no shutdown, and earlier start attempts are disregarded.
                 if down {
                     self.operator.server_stopped(now);

@@ -29,7 +29,7 @@ pub fn serving(view: &View, now: Instant) -> Option<PoolerTarget> {
     let leader = view.cluster.get()?.leader_member()?;
     let serves = leader.name != view.me.name
         && leader.doc.role.is_some_and(leads)
-        && leader.doc.state == ServerPhase::Running.as_str();
+        && leader.doc.is_running();
     target(&leader.name, leader.doc.endpoint()).filter(|_| serves)
 }
 
@@ -62,9 +62,9 @@ fn has_stepped_down(view: &View, name: &MemberName) -> bool {
     let Some(cluster) = view.cluster.get() else {
         return false;
     };
-    let holds_lock = cluster.leader.as_ref().is_some_and(|key| key.name == *name);
+    let holds_lock = cluster.is_led_by(name);
     cluster.members.get(name).is_some_and(|member| {
-        let runs = member.doc.state == ServerPhase::Running.as_str();
+        let runs = member.doc.is_running();
         !runs || (!holds_lock && member.doc.role != Some(Role::Primary))
     })
 }

@@ -62,17 +62,12 @@ pub fn before_promotion(view: &View, running: &RunningServer, now: Instant) -> O
 
 /// The number of standbys that are not running, or that also need a restart and sort first by name.
 fn standbys_ahead(view: &View, cluster: &Cluster) -> usize {
-    let is_leader = |member: &Member| {
-        cluster
-            .leader
-            .as_ref()
-            .is_some_and(|leader| leader.name == member.name)
-    };
+    let is_leader = |member: &Member| cluster.is_led_by(&member.name);
     let others = cluster
         .members
         .values()
         .filter(|member| member.name != view.me.name && !is_leader(member));
-    let is_running = |member: &Member| member.doc.state == "running";
+    let is_running = |member: &Member| member.doc.is_running();
     others
         .filter(|member| {
             !is_running(member) || (member.doc.replay_held_up && member.name < view.me.name)

@@ -130,12 +130,7 @@ pub fn unregistered(
         None if view.unmanaged.is_some() && control.standby_signal => {
             Verdict::hold(Reason::PrimaryHasNoAgent)
         }
-        None if control.standby_signal
-            && view
-                .postgres
-                .get()
-                .is_some_and(|p| p.server == Server::Stopped) =>
-        {
+        None if control.standby_signal && view.is_stopped() => {
             Verdict::hold(Reason::UnregisteredStandby)
         }
         None => {

@@ -37,10 +37,7 @@ pub fn follow(view: &View, cluster: &Cluster, running: &RunningServer, now: Inst
     }
     // If the server rejects the agent's connections, its slots are unknown and its timeline is
     // uncertain.
-    let rejects_agent = view
-        .postgres
-        .get()
-        .is_some_and(|postgres| postgres.running().is_none());
+    let rejects_agent = view.running().is_none();
     let lineage = of_running(view, cluster, member, running);
     match (lineage, still_suspected(view, member, running)) {
         _ if rejects_agent => {}

@@ -6,7 +6,7 @@ use crate::state::operator_requests::PendingRequest;
 use crate::steps::start_unless_failing;
 use crate::verdict::Verdict;
 use crate::{Reason, View};
-use pgherd_types::{Cluster, Instant, Operation, Server};
+use pgherd_types::{Cluster, Instant, Operation};
 
 /// Stops PostgreSQL and replaces the data directory with a clone.
 pub fn reinitialize(view: &View, cluster: &Cluster, now: Instant) -> Verdict {
@@ -19,11 +19,7 @@ pub fn reinitialize(view: &View, cluster: &Cluster, now: Instant) -> Verdict {
     if let Some(verdict) = await_sync_release(view, now) {
         return verdict;
     }
-    if view
-        .postgres
-        .get()
-        .is_none_or(|p| p.server != Server::Stopped)
-    {
+    if !view.is_stopped() {
         return Verdict::start(view, now, Operation::IMMEDIATE_STOP, Reason::Reinitializing);
     }
     let Some(source) = Source::choose(view, cluster, *from_leader) else {

@@ -48,7 +48,7 @@ impl Source {
         // A base backup of a leader that is still in recovery covers only the replayed WAL.
         let leader = cluster
             .leader_member()
-            .filter(|leader| leader.doc.state == "running")
+            .filter(|leader| leader.doc.is_running())
             .filter(|leader| !is_synchronous || leader.doc.role == Some(Role::Primary))
             .and_then(Member::upstream);
         let mut sources: Vec<_> = replicas.into_iter().map(|from| (from, false)).collect();
@@ -101,7 +101,7 @@ fn clonefrom_replicas(view: &View, cluster: &Cluster) -> Vec<Upstream> {
         // A replica that is not on the leader's timeline may never reach it.
         (leader_timeline.is_none() || m.doc.timeline == leader_timeline)
             && m.doc.tags.clonefrom
-            && m.doc.state == "running"
+            && m.doc.is_running()
             && m.name != view.me.name
             && Some(&m.name) != leader
     };

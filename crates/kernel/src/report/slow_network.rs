@@ -87,16 +87,14 @@ fn better_member(
 /// The possible switchover candidates, according to their member keys. Lag is ignored, because the
 /// keys are too stale to measure it and the switchover checks it anyway.
 fn successors(view: &View, cluster: &Cluster) -> Vec<MemberName> {
-    let streams = |member: &&Member| member.doc.replication_state.as_deref() == Some("streaming");
+    let streams = |member: &&Member| member.doc.is_streaming();
     let report = |member: &Member| PeerReport {
         name: member.name.clone(),
         response: status_from_member_key(member, Instant::default())
             .map_or_else(PeerResponse::Silent, PeerResponse::Status),
     };
     let reports: Vec<_> = cluster
-        .members
-        .values()
-        .filter(|member| member.name != view.me.name)
+        .other_members(&view.me.name)
         .filter(|member| is_synchronous(&view.settings, cluster, &member.name))
         .filter(streams)
         .map(report)

@@ -82,7 +82,7 @@ fn early_report(view: &View) -> Option<EarlyReport> {
     if !view.settings.allows_early_failover() && vote.is_none() {
         return None;
     }
-    let leader = view.cluster.get().and_then(|it| it.leader.as_ref());
+    let leader = view.leader_key();
     Some(EarlyReport {
         suspects: leader
             .filter(|leader| view.early.suspects(&leader.name, &view.settings))

@@ -93,16 +93,11 @@ pub fn feedback(view: &View) -> Option<bool> {
     if keeps_logical(view, cluster, &me.name, &me.tags) || has_synced_copies(view) {
         return Some(true);
     }
-    let feeds = cluster
-        .members
-        .values()
-        .filter(|member| member.name != me.name)
-        .any(|member| {
-            let chain = upstream_chain(cluster, &member.name, &member.doc.tags);
-            let passes =
-                chain.is_some_and(|chain| chain.iter().any(|passed| passed.name == me.name));
-            passes && keeps_logical(view, cluster, &member.name, &member.doc.tags)
-        });
+    let feeds = cluster.other_members(&me.name).any(|member| {
+        let chain = upstream_chain(cluster, &member.name, &member.doc.tags);
+        let passes = chain.is_some_and(|chain| chain.iter().any(|passed| passed.name == me.name));
+        passes && keeps_logical(view, cluster, &member.name, &member.doc.tags)
+    });
     Some(feeds)
 }
 

@@ -18,10 +18,7 @@ pub(super) fn changes(
     wants: &WantedSlots,
     now: Instant,
 ) -> SlotTarget {
-    let led_by_another = cluster
-        .leader
-        .as_ref()
-        .is_some_and(|leader| leader.name != view.me.name);
+    let led_by_another = cluster.other_leader(&view.me.name).is_some();
     let drops = !view.settings.pause && view.dcs_lost_since.is_none();
     let on_leaders_branch = cluster.leader_member().is_some_and(|leader| {
         leader.doc.timeline.is_some() && leader.doc.timeline == running.timeline

@@ -180,20 +180,13 @@ fn standbys_ahead(view: &View, cluster: &Cluster) -> u32 {
 
 /// Is there a member that commits could wait for instead?
 fn has_streaming_replacement(view: &View, cluster: &Cluster) -> bool {
-    let is_leader = |name: &MemberName| {
-        cluster
-            .leader
-            .as_ref()
-            .is_some_and(|leader| leader.name == *name)
-    };
+    let is_leader = |name: &MemberName| cluster.is_led_by(name);
     let mut others = cluster
         .members
         .values()
         .filter(|member| member.name != view.me.name && !is_leader(&member.name));
     others.any(|Member { doc, .. }| {
-        doc.state == "running"
-            && doc.replication_state.as_deref() == Some("streaming")
-            && doc.tags.sync_rank() > 0
+        doc.is_running() && doc.is_streaming() && doc.tags.sync_rank() > 0
     })
 }
 

@@ -87,14 +87,11 @@ fn allows_promotion(view: &View, cluster: &Cluster, name: &MemberName) -> bool {
 
 /// Will `member` stream from this standby after its promotion?
 fn will_stream_from_here(view: &View, cluster: &Cluster, member: &Member) -> bool {
-    let is_leader = cluster
-        .leader
-        .as_ref()
-        .is_some_and(|leader| leader.name == member.name);
+    let is_leader = cluster.is_led_by(&member.name);
     let elsewhere =
         |from: &str| from != view.me.name.as_str() && cluster.members.contains_key(&from.into());
     !is_leader
-        && member.doc.state == "running"
+        && member.doc.is_running()
         && !member
             .doc
             .tags
@@ -115,7 +112,7 @@ fn has_grace(view: &View, member: &Member, slot: &SeenSlot, now: Instant) -> boo
         .replicatefrom
         .as_deref()
         .is_none_or(|from| from == view.me.name.as_str());
-    last_seen && fed_here && member.doc.state == "running"
+    last_seen && fed_here && member.doc.is_running()
 }
 
 /// The standbys in the `sync` key, in the current `synchronous_standby_names` and in a pending

@@ -112,11 +112,7 @@ impl Finder<'_> {
             .replicatefrom
             .as_deref()
             .filter(|from| *from != member.name.as_str());
-        let leads = self
-            .cluster
-            .leader
-            .as_ref()
-            .is_some_and(|leader| leader.name == member.name);
+        let leads = self.cluster.is_led_by(&member.name);
         match from {
             _ if !self.is_default_upstream && leads => false,
             Some(from) if from == me.as_str() => true,

@@ -11,7 +11,7 @@ use super::disks::DiskTimeouts;
 use super::view::View;
 use alloc::vec::Vec;
 use core::time::Duration;
-use pgherd_types::{Instant, MemberDoc, ServerPhase, SyncName};
+use pgherd_types::{Instant, MemberDoc, SyncName};
 
 /// A standby normally publishes the loss of its primary well within this time.
 const STANDBY_REPORT_TIME: Duration = Duration::from_secs(1);
@@ -27,7 +27,7 @@ impl View {
 
     /// Like [`Self::all_commits_wait`], but after a crash the standbys must have checked again.
     pub(crate) fn failover_keeps_all_commits(&self) -> bool {
-        let streams = |doc: &MemberDoc| doc.replication_state.as_deref() == Some("streaming");
+        let streams = |doc: &MemberDoc| doc.is_streaming();
         let is_outdated = self.crash_recovery.since().is_some()
             && self.running_sync_standbys().into_iter().any(streams);
         self.all_commits_wait() && !is_outdated
@@ -64,7 +64,7 @@ impl View {
         members
             .filter(|member| key.standbys.contains(&SyncName::from(&member.name)))
             .map(|member| &member.doc)
-            .filter(|doc| doc.state == ServerPhase::Running.as_str())
+            .filter(|doc| doc.is_running())
             .collect()
     }
 }

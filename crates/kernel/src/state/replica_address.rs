@@ -43,11 +43,8 @@ pub fn includes_any(held: &[IpAddr], addresses: &[IpAddr]) -> bool {
 
 /// Patroni members are excluded because they do not manage virtual IP addresses.
 fn serves_reads(member: &Member, cluster: &Cluster) -> bool {
-    let leads = cluster
-        .leader
-        .as_ref()
-        .is_some_and(|leader| leader.name == member.name);
+    let leads = cluster.is_led_by(&member.name);
     let doc = &member.doc;
-    let serves = doc.state == "running" && doc.role == Some(Role::Replica);
+    let serves = doc.is_running() && doc.role == Some(Role::Replica);
     serves && !leads && doc.pgherd.is_some() && !doc.tags.noloadbalance
 }

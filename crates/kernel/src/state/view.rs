@@ -32,9 +32,9 @@ use alloc::{string::String, vec::Vec};
 use core::net::IpAddr;
 use core::time::Duration;
 use pgherd_types::{
-    BackupReport, Cluster, ControlData, FailoverKey, Instant, LeaseGrant, LeaseId, MemberName,
-    Operation, OperationEnd, OperationId, PostgresState, RevisionGuard, RunningServer, Settings,
-    StoreDescription, SyncName, SystemId, Tags, UpgradeRecord, Upstream,
+    BackupReport, Cluster, ControlData, FailoverKey, Instant, LeaderKey, LeaseGrant, LeaseId,
+    MemberName, Operation, OperationEnd, OperationId, PostgresState, RevisionGuard, RunningServer,
+    Server, Settings, StoreDescription, SyncName, SystemId, Tags, UpgradeRecord, Upstream,
 };
 
 /// How much later than its peers a member may reach a DCS that has recovered.
@@ -280,9 +280,22 @@ impl View {
     pub fn running(&self) -> Option<&RunningServer> {
         self.postgres.get()?.running()
     }
+    /// Whether PostgreSQL was last observed without any process.
+    pub fn is_stopped(&self) -> bool {
+        let postgres = self.postgres.get();
+        postgres.is_some_and(|it| it.server == Server::Stopped)
+    }
     /// The control file of the local data directory.
     pub fn control(&self) -> Option<&ControlData> {
         self.postgres.get()?.control()
+    }
+    /// The cluster as last read, unless the DCS has become unreachable since.
+    pub fn reachable_cluster(&self) -> Option<&Arc<Cluster>> {
+        self.cluster.get().filter(|_| self.dcs_lost_since.is_none())
+    }
+    /// The leader key as last read.
+    pub fn leader_key(&self) -> Option<&LeaderKey> {
+        self.cluster.get()?.leader.as_ref()
     }
 
     /// The state of the leader lock.
@@ -302,9 +315,14 @@ impl View {
     pub fn leads(&self, now: Instant) -> bool {
         matches!(self.lock(now), LeaderLock::Held { .. })
     }
+    /// Whether a request to acquire the leader lock is pending.
+    pub fn is_acquiring(&self, now: Instant) -> bool {
+        let request = self.requests.acquire.as_ref();
+        request.is_some_and(|it| it.pending(now, self.settings.retry_timeout))
+    }
     /// Whether the leader key, as last read, is attached to this node's lease.
     pub fn key_is_ours(&self) -> bool {
-        let leader = self.cluster.get().and_then(|c| c.leader.as_ref());
+        let leader = self.leader_key();
         leader.is_some_and(|l| {
             l.name == self.me.name
                 && l.lease.is_some()

@@ -101,8 +101,7 @@ fn agent_report(view: &View, report: &PeerReport, now: Instant) -> AgentReport {
         .cluster
         .get()
         .and_then(|it| it.members.get(&report.name));
-    let key_shows_streaming =
-        member.is_some_and(|it| it.doc.replication_state.as_deref() == Some("streaming"));
+    let key_shows_streaming = member.is_some_and(|it| it.doc.is_streaming());
     let since = view
         .sync
         .identities

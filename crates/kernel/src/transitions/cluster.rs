@@ -10,8 +10,7 @@ use alloc::string::String;
 use alloc::sync::Arc;
 use core::time::Duration;
 use pgherd_types::{
-    Cluster, DcsError, DcsWrite, Instant, LeaderKey, Role, ServerPhase, Settings, SyncMode,
-    SyncName, SyncWrite,
+    Cluster, DcsError, DcsWrite, Instant, LeaderKey, Role, Settings, SyncMode, SyncName, SyncWrite,
 };
 
 impl View {
@@ -47,11 +46,7 @@ impl View {
         self.retain_slots(&cluster, now);
         // This node's own election resets nothing: it is promoted with the slots that were safe
         // under the previous leader.
-        if let Some(leader) = cluster
-            .leader
-            .as_ref()
-            .filter(|leader| leader.name != self.me.name)
-        {
+        if let Some(leader) = cluster.other_leader(&self.me.name) {
             self.slots.readiness.set_leader(&leader.name);
             let published = cluster
                 .leader_member()
@@ -99,10 +94,7 @@ impl View {
         if !core::mem::take(&mut self.early.record_is_missing) || has_older_agent(cluster) {
             return;
         }
-        let leader = cluster
-            .leader
-            .as_ref()
-            .filter(|key| key.name != self.me.name);
+        let leader = cluster.other_leader(&self.me.name);
         let key = cluster
             .sync
             .active()
@@ -138,7 +130,7 @@ impl View {
     }
 
     fn leader_read(&mut self, leader: &LeaderKey, now: Instant) {
-        let before = self.cluster.get().and_then(|it| it.leader.as_ref());
+        let before = self.leader_key();
         let is_new = before.is_none_or(|before| before.name != leader.name);
         if is_new && leader.name != self.me.name && self.lease.leader.is_none() {
             self.leadership.term_ended(now);
@@ -150,11 +142,7 @@ impl View {
     }
 
     fn members_read(&mut self, cluster: &Cluster, now: Instant) {
-        for member in cluster
-            .members
-            .values()
-            .filter(|it| it.name != self.me.name)
-        {
+        for member in cluster.other_members(&self.me.name) {
             self.peers.member_read(member, now);
             self.sync.member_read(member, now);
             if !member.doc.tags.nostream {
@@ -171,10 +159,7 @@ impl View {
         };
         let runs = |cluster: &Cluster| {
             let mut members = cluster.members.values().map(|member| &member.doc);
-            members.any(|doc| {
-                doc.state == ServerPhase::Running.as_str()
-                    && doc.endpoint().as_ref() == Some(upstream)
-            })
+            members.any(|doc| doc.is_running() && doc.endpoint().as_ref() == Some(upstream))
         };
         runs(cluster) && self.cluster.get().is_some_and(|before| !runs(before))
     }
@@ -252,11 +237,7 @@ impl View {
     }
 
     pub(super) fn take_settings(&mut self, settings: Settings, now: Instant) {
-        let leader_lease = self
-            .cluster
-            .get()
-            .and_then(|c| c.leader.as_ref())
-            .and_then(|leader| leader.lease);
+        let leader_lease = self.leader_key().and_then(|leader| leader.lease);
         if settings.ttl < self.settings.ttl {
             self.failsafe.ttl_lowered(self.settings.ttl, leader_lease);
         }

@@ -26,7 +26,7 @@ impl View {
 
     /// A clone of another standby may have copied data from before a restore.
     pub(super) fn data_copied(&mut self, operation: &Operation, since: Instant) {
-        let leader = self.cluster.get().and_then(|it| it.leader.as_ref());
+        let leader = self.leader_key();
         let is_current = match operation {
             Operation::Clone { from, .. } => leader.is_some_and(|it| it.name == from.member),
             operation => *operation == Operation::Restore,

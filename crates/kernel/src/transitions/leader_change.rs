@@ -5,8 +5,8 @@ use crate::state::leader_change::Outage;
 use crate::state::view::View;
 use pgherd_types::{
     Cluster, FailoverCause, FailoverKey, FailoverSummary, HandoverKind, Instant, LeaderKey,
-    LeaderLoss, Lsn, Member, MemberName, Now, Role, RunningServer, Schedule, ServerPhase, SyncMode,
-    SyncName, SyncNames, Timeline, WalLoss, millis,
+    LeaderLoss, Lsn, Member, MemberName, Now, Role, RunningServer, Schedule, SyncMode, SyncName,
+    SyncNames, Timeline, WalLoss, millis,
 };
 
 /// What the probes of an early failover have shown about the leader.
@@ -147,7 +147,7 @@ fn expected_standbys(view: &View, cluster: &Cluster) -> SyncNames {
         _ => cluster
             .members
             .get(name)
-            .is_some_and(|it| it.doc.state == ServerPhase::Running.as_str()),
+            .is_some_and(|it| it.doc.is_running()),
     };
     let streams = |name: &SyncName| view.sync.tags.get(name).is_some_and(|it| !it.nostream);
     let names = view.peers.last_seen().map(|(name, _)| name);
@@ -160,8 +160,7 @@ fn expected_standbys(view: &View, cluster: &Cluster) -> SyncNames {
 
 /// Whether the member key shows a running primary or standby leader.
 fn serves(member: &Member) -> bool {
-    member.doc.state == ServerPhase::Running.as_str()
-        && matches!(member.doc.role, Some(Role::Primary | Role::StandbyLeader))
+    member.doc.is_running() && matches!(member.doc.role, Some(Role::Primary | Role::StandbyLeader))
 }
 
 /// The DCS does not report why a key disappeared, so the cause is inferred from the other keys and
