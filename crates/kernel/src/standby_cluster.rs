@@ -24,7 +24,7 @@ use crate::leader::switchover;
 use crate::lineage::divergence;
 use crate::replica::{diverged, upstream};
 use crate::state::update::ViewUpdate;
-use crate::steps::{start_unless_failing, write_once};
+use crate::steps::{set_upstream, start_unless_failing, write_once};
 use crate::verdict::Verdict;
 use crate::{Reason, View, status};
 use pgherd_types::postgres::ControlState;
@@ -58,12 +58,7 @@ pub fn follow_remote(view: &View, running: &RunningServer, now: Instant) -> Verd
             me: view.me.name.clone(),
         });
     }
-    start_unless_failing(
-        view,
-        now,
-        Operation::Follow { upstream },
-        Reason::PromotedToStandbyLeader,
-    )
+    set_upstream(view, now, upstream, Reason::PromotedToStandbyLeader)
 }
 
 /// Before its promotion, a standby detaches from any upstream that may still send WAL from the
@@ -83,10 +78,8 @@ pub fn leave(view: &View, running: &RunningServer, now: Instant) -> Option<Verdi
     let harmless = !view.history.was_standby_cluster()
         && (view.peers.role_at(upstream) == Some(Some(Role::Primary))
             || (view.peers.was_primary_at(upstream) && has_ended));
-    let leave = Operation::Follow { upstream: None };
-    (!harmless).then(|| {
-        start_unless_failing(view, now, leave, Reason::LeavingRemotePrimary).after_observation()
-    })
+    (!harmless)
+        .then(|| set_upstream(view, now, None, Reason::LeavingRemotePrimary).after_observation())
 }
 
 /// Demotes the primary of a cluster that has become a standby cluster. It shuts down cleanly, so

@@ -6,7 +6,7 @@ use crate::verdict::Verdict;
 use crate::{Action, Reason};
 use alloc::{borrow::ToOwned, vec::Vec};
 use core::time::Duration;
-use pgherd_types::{DcsWrite, Instant, Operation, PeerTarget};
+use pgherd_types::{DcsWrite, Instant, Operation, PeerTarget, Upstream};
 
 /// Maximum delay between attempts at a failing operation.
 const BACKOFF_MAX: Duration = Duration::from_secs(30);
@@ -36,6 +36,23 @@ pub(crate) fn is_same_kind(a: &Operation, b: &Operation) -> bool {
     }
 }
 
+/// Waits if this operation is backing off after a failure.
+pub fn await_retry(
+    view: &View,
+    now: Instant,
+    operation: &Operation,
+    what: &'static str,
+) -> Option<Verdict> {
+    let (failures, until) = backoff(view, operation).filter(|(_, until)| now < *until)?;
+    let cause = view.last_failure().unwrap_or_default().to_owned();
+    let reason = Reason::WaitingBeforeRetry {
+        what,
+        failures,
+        cause,
+    };
+    Some(Verdict::hold_until(reason, until))
+}
+
 /// Starts an operation unless it is backing off after a failure.
 pub fn start_unless_failing(
     view: &View,
@@ -43,20 +60,26 @@ pub fn start_unless_failing(
     operation: Operation,
     reason: Reason,
 ) -> Verdict {
-    match backoff(view, &operation) {
-        Some((failures, until)) if now < until => {
-            let cause = view.last_failure().unwrap_or_default().to_owned();
-            Verdict::hold_until(
-                Reason::WaitingBeforeRetry {
-                    what: operation.description(),
-                    failures,
-                    cause,
-                },
-                until,
-            )
-        }
-        _ => Verdict::start(view, now, operation, reason),
-    }
+    await_retry(view, now, &operation, operation.description())
+        .unwrap_or_else(|| Verdict::start(view, now, operation, reason))
+}
+
+/// Makes the running standby replicate from this upstream, or from none.
+pub fn set_upstream(
+    view: &View,
+    now: Instant,
+    upstream: Option<Upstream>,
+    reason: Reason,
+) -> Verdict {
+    start_unless_failing(view, now, Operation::Follow { upstream }, reason)
+}
+
+/// Makes the running standby replicate the leader's WAL from this upstream.
+pub fn follow_leader(view: &View, now: Instant, upstream: Upstream) -> Verdict {
+    let leader = view.leader_key().map(|key| key.name.clone());
+    let leader = leader.unwrap_or_default();
+    let reason = Reason::ChangingUpstream { leader };
+    set_upstream(view, now, Some(upstream), reason)
 }
 
 /// Requests a DCS write on which the next step depends. Waits instead if the write is pending, was

@@ -62,6 +62,11 @@ impl Verdict {
             reason,
         )
     }
+    /// Decides again at this time at the latest.
+    pub fn again_by(mut self, at: Instant) -> Self {
+        self.again_at = Some(self.again_at.map_or(at, |known| known.min(at)));
+        self
+    }
     pub fn with_update(self, update: ViewUpdate) -> Self {
         Self {
             update: Some(update),

@@ -172,8 +172,7 @@ impl Election<'_> {
             return self.probe_again(reason, again_at.min(fresh_required_until));
         }
         if copies::original_may_run(self.view, self.cluster, &self.responses.reports) {
-            let again_at = self.responses.requested_at + PEER_STATUS_MAX_AGE;
-            return self.probe_again(Reason::NotInFailsafeTopology, again_at);
+            return self.retry(Reason::NotInFailsafeTopology);
         }
         let mut reports =
             unreadable::with_member_key_fallback(self.cluster, &self.responses.reports);
@@ -188,7 +187,7 @@ impl Election<'_> {
         };
         if let Some(reason) = after_rollback::unrecorded_timeline(self.view, self.cluster, self.now)
         {
-            return self.probe_again(reason, self.responses.requested_at + PEER_STATUS_MAX_AGE);
+            return self.retry(reason);
         }
         let rank = match (self.view.rollback(), &self.ballot) {
             (Some(rollback), _) => after_rollback::rank(
@@ -211,9 +210,7 @@ impl Election<'_> {
         };
         match rank {
             Rank::First => match self.objection() {
-                Some(reason) => {
-                    self.probe_again(reason, self.responses.requested_at + PEER_STATUS_MAX_AGE)
-                }
+                Some(reason) => self.retry(reason),
                 None => self.acquire_or_defer(&reports),
             },
             Rank::Undecided(peer) => self.probe_again(
@@ -221,9 +218,7 @@ impl Election<'_> {
                 self.responses.requested_at + PROBE_INTERVAL,
             ),
             // The missing WAL may have arrived here in the meantime.
-            Rank::NotFirst(reason) => self
-                .probe_again(reason, self.responses.requested_at + PEER_STATUS_MAX_AGE)
-                .after_observation(),
+            Rank::NotFirst(reason) => self.retry(reason).after_observation(),
         }
     }
 
@@ -265,17 +260,13 @@ impl Election<'_> {
         if self.now < backoff_ends_at
             && let Some(reason) = deferral()
         {
-            let verdict =
-                self.probe_again(reason, self.responses.requested_at + PEER_STATUS_MAX_AGE);
-            let again_at = verdict
-                .again_at
-                .map_or(backoff_ends_at, |at| at.min(backoff_ends_at));
-            return Verdict {
-                again_at: Some(again_at),
-                ..verdict
-            };
+            return self.retry(reason).again_by(backoff_ends_at);
         }
         acquire_once(self.view, self.now, Reason::Acquiring)
+    }
+
+    fn retry(&self, reason: Reason) -> Verdict {
+        self.probe_again(reason, self.responses.requested_at + PEER_STATUS_MAX_AGE)
     }
 
     fn probe_again(&self, reason: Reason, at: Instant) -> Verdict {

@@ -88,10 +88,7 @@ pub fn acquire_lock(view: &View, until: Instant, now: Instant) -> Verdict {
         }
         None => Verdict::hold(Reason::StillStarting),
     };
-    Verdict {
-        again_at: Some(verdict.again_at.map_or(until, |at| at.min(until))),
-        ..verdict
-    }
+    verdict.again_by(until)
 }
 
 #[cfg(test)]

@@ -10,8 +10,8 @@
 //! checkpoint, and after 60 s during a restart. PostgreSQL archives the remaining files after it
 //! starts.
 
-use crate::leader::candidates::CandidateSearch;
-use crate::leader::handover::{self, Search};
+use crate::leader::candidates::{CandidateCriteria, CandidateSearch, find, probe_again};
+use crate::leader::handover;
 use crate::state::server_history::Condition;
 use crate::state::view::RunningOperation;
 use crate::steps::release_once;
@@ -24,7 +24,7 @@ use pgherd_types::Instant;
 /// archiving resumes after startup.
 const ARCHIVE_TIMEOUT: Duration = Duration::from_secs(60);
 /// How often a leader whose agent is exiting probes for a successor.
-const SHUTDOWN_SUCCESSOR_SEARCH_INTERVAL: Duration = Duration::from_secs(1);
+const SEARCH_INTERVAL: Duration = Duration::from_secs(1);
 
 /// The leader's next step while this shutdown is archiving. `None`: keep waiting.
 pub fn archiving(view: &View, running: &RunningOperation, now: Instant) -> Option<Verdict> {
@@ -40,29 +40,23 @@ pub fn archiving(view: &View, running: &RunningOperation, now: Instant) -> Optio
         let reason = Reason::ShuttingDown {
             step: "releasing the leader lock while PostgreSQL archives WAL",
         };
-        let search = Search {
-            only: None,
-            allow_asynchronous: false,
-            since: view.server.since(Condition::Archiving)?,
-            interval: SHUTDOWN_SUCCESSOR_SEARCH_INTERVAL,
-        };
-        return Some(
-            match handover::successor(view, cluster, control, &search, now) {
-                CandidateSearch::Able(_) => release_once(
-                    view,
-                    now,
-                    Some(status::of_release(view, &cluster.status, control)),
-                    reason,
-                ),
-                CandidateSearch::Probing(step) => Verdict { reason, ..*step },
-                CandidateSearch::NoCandidate(_) => {
-                    let reason = Reason::ShuttingDown {
-                        step: "waiting for PostgreSQL to finish archiving WAL",
-                    };
-                    handover::probe_again(view, cluster, control, &search, reason, now)
-                }
-            },
-        );
+        let since = view.server.since(Condition::Archiving)?;
+        let wanted = CandidateCriteria::after_shutdown(None, control, since);
+        return Some(match find(view, cluster, &wanted, now) {
+            CandidateSearch::Able(_) => release_once(
+                view,
+                now,
+                Some(status::of_release(view, &cluster.status, control)),
+                reason,
+            ),
+            CandidateSearch::Probing(step) => Verdict { reason, ..*step },
+            CandidateSearch::NoCandidate(_) => {
+                let reason = Reason::ShuttingDown {
+                    step: "waiting for PostgreSQL to finish archiving WAL",
+                };
+                probe_again(view, cluster, wanted, SEARCH_INTERVAL, reason, now)
+            }
+        });
     }
     handover::advance(view, now).or_else(|| interrupt_after_timeout(view, running, now))
 }

@@ -13,9 +13,10 @@ use alloc::{
     string::{String, ToString},
     vec::Vec,
 };
+use core::time::Duration;
 use pgherd_types::{
-    Cluster, FailoverKey, HandoverKind, Instant, Lsn, MemberName, PeerReport, PeerResponse,
-    PeerTarget, millis,
+    Cluster, ControlData, FailoverKey, HandoverKind, Instant, Lsn, MemberName, PeerReport,
+    PeerResponse, PeerTarget, millis,
 };
 
 /// The requirements for a successor.
@@ -48,6 +49,20 @@ impl<'a> CandidateCriteria<'a> {
             received: Received::CloseTo(leader_at),
             slots: key.is_some(),
             requested_after,
+        }
+    }
+
+    /// The criteria after a clean shutdown. The site and the slots were checked before it.
+    pub fn after_shutdown(
+        key: Option<&'a FailoverKey>,
+        control: &ControlData,
+        requested_after: Instant,
+    ) -> Self {
+        Self {
+            site: None,
+            received: Received::UpTo(control.checkpoint_lsn),
+            slots: false,
+            ..Self::by(key, control.checkpoint_lsn, requested_after)
         }
     }
 }
@@ -106,6 +121,24 @@ pub fn find(
     match requirements.able(&reports, wanted.only.is_some()) {
         Ok(able) => CandidateSearch::Able(able),
         Err(no_candidate) => CandidateSearch::NoCandidate(no_candidate.to_string()),
+    }
+}
+
+/// Repeats the search once the last responses are older than `interval`.
+pub fn probe_again(
+    view: &View,
+    cluster: &Cluster,
+    mut wanted: CandidateCriteria<'_>,
+    interval: Duration,
+    reason: Reason,
+    now: Instant,
+) -> Verdict {
+    wanted.requested_after = wanted.requested_after.max(now.minus(interval));
+    match find(view, cluster, &wanted, now) {
+        CandidateSearch::Probing(step) => Verdict { reason, ..*step },
+        CandidateSearch::Able(_) | CandidateSearch::NoCandidate(_) => {
+            Verdict::hold_until(reason, now + interval)
+        }
     }
 }
 

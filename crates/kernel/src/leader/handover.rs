@@ -5,8 +5,7 @@
 //! only then release the leader lock and publish the final position in one transaction. If no
 //! successor has the checkpoint, this node remains the leader.
 
-use crate::eligibility::facts::Received;
-use crate::leader::candidates::{CandidateCriteria, CandidateSearch, find};
+use crate::leader::candidates::{CandidateCriteria, CandidateSearch, find, probe_again};
 use crate::leader::disk;
 use crate::leader::switchover::{clear, release_obstacle};
 use crate::state::leadership::Handover;
@@ -20,9 +19,7 @@ use crate::{Action, Reason, View, status};
 use alloc::{borrow::ToOwned, string::String};
 use core::time::Duration;
 use pgherd_types::postgres::ControlState;
-use pgherd_types::{
-    Cluster, ControlData, HandoverKind, Instant, MemberName, Operation, Server, StatusKey,
-};
+use pgherd_types::{Cluster, ControlData, Instant, Operation, Server, StatusKey};
 
 /// How long after the shutdown the leader waits for a successor to have the shutdown checkpoint.
 const SUCCESSOR_TIMEOUT: Duration = Duration::from_secs(5);
@@ -110,13 +107,9 @@ fn await_successor(
     if let Some(cause) = release_obstacle(view, now).filter(|_| handover.request().is_some()) {
         return abandon(view, cluster, handover, cause, now);
     }
-    let search = Search {
-        only: handover.request().and_then(|key| key.candidate.as_ref()),
-        allow_asynchronous: kind == HandoverKind::ManualFailover,
-        since: stop_began_at(view, now),
-        interval: PROBE_INTERVAL,
-    };
-    match successor(view, cluster, control, &search, now) {
+    let since = stop_began_at(view, now);
+    let wanted = CandidateCriteria::after_shutdown(handover.request(), control, since);
+    match find(view, cluster, &wanted, now) {
         CandidateSearch::Able(_) => {
             let status = status::of_release(view, &cluster.status, control);
             release_once(view, now, Some(status), reason)
@@ -127,7 +120,7 @@ fn await_successor(
             abandon(view, cluster, handover, cause, now)
         }
         CandidateSearch::NoCandidate(_) => {
-            probe_again(view, cluster, control, &search, reason, now)
+            probe_again(view, cluster, wanted, PROBE_INTERVAL, reason, now)
         }
     }
 }
@@ -145,79 +138,6 @@ fn stop_began_at(view: &View, now: Instant) -> Instant {
     let running = view.operation.as_ref().map(|running| running.since);
     let ended = view.ended.as_ref().map(|ended| ended.since);
     running.or(ended).unwrap_or(now)
-}
-
-/// Parameters of the search for a successor.
-pub(crate) struct Search<'a> {
-    /// The only acceptable successor, if the request names one.
-    pub only: Option<&'a MemberName>,
-    /// An asynchronous standby is acceptable, because the operator has accepted the risk.
-    pub allow_asynchronous: bool,
-    /// Responses to earlier probes are ignored.
-    pub since: Instant,
-    /// Interval between probes.
-    pub interval: Duration,
-}
-
-impl<'a> Search<'a> {
-    fn wanted(&self, control: &ControlData, requested_after: Instant) -> CandidateCriteria<'a> {
-        let received = Received::UpTo(control.checkpoint_lsn);
-        // The slots were checked before the shutdown.
-        CandidateCriteria {
-            only: self.only,
-            site: None,
-            allow_asynchronous: self.allow_asynchronous,
-            received,
-            slots: false,
-            requested_after,
-        }
-    }
-    fn fresh_since(&self, now: Instant) -> Instant {
-        self.since.max(now.minus(self.interval))
-    }
-}
-
-/// Finds the members that have received the shutdown checkpoint, according to the last responses.
-pub(crate) fn successor(
-    view: &View,
-    cluster: &Cluster,
-    control: &ControlData,
-    search: &Search<'_>,
-    now: Instant,
-) -> CandidateSearch {
-    let last_probe_at = view
-        .peers
-        .round()
-        .map(|round| round.requested_at)
-        .filter(|at| *at >= search.since);
-    find(
-        view,
-        cluster,
-        &search.wanted(control, last_probe_at.unwrap_or(search.fresh_since(now))),
-        now,
-    )
-}
-
-/// Repeats the probe after no member had the shutdown checkpoint.
-pub(crate) fn probe_again(
-    view: &View,
-    cluster: &Cluster,
-    control: &ControlData,
-    search: &Search<'_>,
-    reason: Reason,
-    now: Instant,
-) -> Verdict {
-    match find(
-        view,
-        cluster,
-        &search.wanted(control, search.fresh_since(now)),
-        now,
-    ) {
-        CandidateSearch::Probing(step) => Verdict { reason, ..*step },
-        CandidateSearch::Able(_) | CandidateSearch::NoCandidate(_) => {
-            Verdict::hold_until(reason, now + search.interval)
-        }
-    }
 }
 
 /// Abandons the handover, usually because no member is known to have all WAL. Keeping the current leader is
@@ -238,10 +158,7 @@ fn abandon(
         Some(running) => Verdict::act(Action::Cancel(running.id), reason),
         None => Verdict::start(view, now, Operation::StartPrimary, reason),
     };
-    Verdict {
-        update: Some(ViewUpdate::HandoverAbandoned),
-        ..step
-    }
+    step.with_update(ViewUpdate::HandoverAbandoned)
 }
 
 #[cfg(test)]

@@ -17,7 +17,7 @@
 //! than 1.5 times `loop_wait` is discarded. A failed request is removed rather than retried, so
 //! that the cluster does not switch over unexpectedly later.
 
-use crate::leader::candidates::{CandidateCriteria, CandidateSearch, find};
+use crate::leader::candidates::{CandidateCriteria, CandidateSearch, find, probe_again};
 use crate::leader::sites;
 use crate::leader::step_down::begin_handover;
 use crate::poolers::pause::{Pausing, pause_first};
@@ -84,23 +84,8 @@ pub fn requested(
         let reason = Reason::AwaitingCandidate {
             candidate: key.candidate.clone(),
         };
-        let fresh_since = requested_after.max(at.minus(PROBE_INTERVAL));
-        return Some(
-            match find(
-                view,
-                cluster,
-                &CandidateCriteria {
-                    requested_after: fresh_since,
-                    ..wanted
-                },
-                at,
-            ) {
-                CandidateSearch::Probing(step) => Verdict { reason, ..*step },
-                CandidateSearch::Able(_) | CandidateSearch::NoCandidate(_) => {
-                    Verdict::hold_until(reason, at + PROBE_INTERVAL)
-                }
-            },
-        );
+        let verdict = probe_again(view, cluster, wanted, PROBE_INTERVAL, reason, at);
+        return Some(verdict);
     }
     match found {
         CandidateSearch::Probing(step) => Some(*step),

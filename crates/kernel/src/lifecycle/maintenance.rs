@@ -22,11 +22,11 @@ use crate::lineage::timelines::{may_resume, requires_election};
 use crate::replica::upstream;
 use crate::state::operator_requests::PendingRequest;
 use crate::state::server_history::Condition;
-use crate::steps::{acquire_once, reacquire, release_once};
+use crate::steps::{acquire_once, follow_leader, reacquire, release_once};
 use crate::verdict::Verdict;
 use crate::{LeaderLock, Reason, View, standby_cluster};
 use pgherd_types::{
-    Cluster, ControlData, Initialize, Instant, Now, Operation, PostgresState, RunningServer, Server,
+    Cluster, ControlData, Initialize, Instant, Now, PostgresState, RunningServer, Server,
 };
 
 /// The next step in maintenance mode.
@@ -103,10 +103,7 @@ fn stopped(view: &View, cluster: &Cluster, control: &ControlData, now: Instant) 
     }
     let until = view.server.since(Condition::Stopped).unwrap_or(now) + view.settings.loop_wait;
     match now < until {
-        true => Verdict {
-            again_at: Some(until),
-            ..reason
-        },
+        true => reason.again_by(until),
         false => release_once(view, now, None, Reason::ReleasedBecauseStopped),
     }
 }
@@ -210,20 +207,7 @@ fn standby(view: &View, cluster: &Cluster, running: &RunningServer, at: Now) -> 
         LeaderLock::NotHeld => match upstream::wanted(view, cluster) {
             // The other recovery parameters are left to the operator.
             Some(upstream) if upstream::is_elsewhere(running, &upstream) => {
-                let leader = cluster
-                    .leader
-                    .as_ref()
-                    .map(|key| key.name.clone())
-                    .unwrap_or_default();
-                let operation = Operation::Follow {
-                    upstream: Some(upstream),
-                };
-                crate::steps::start_unless_failing(
-                    view,
-                    now,
-                    operation,
-                    Reason::ChangingUpstream { leader },
-                )
+                follow_leader(view, now, upstream)
             }
             _ => hold(view, "no action"),
         },

@@ -35,7 +35,7 @@ use core::time::Duration;
 use pgherd_types::postgres::ControlState;
 use pgherd_types::{
     Cluster, ControlData, DcsWrite, Initialize, Instant, LeaderKey, Member, Operation,
-    OperationEnd, SyncNames, SyncWrite,
+    OperationEnd, SyncNames, SyncWrite, Upstream,
 };
 
 /// How long this node waits for a successor after releasing the lock.
@@ -216,14 +216,12 @@ fn just_bootstrapped(view: &View, cluster: &Cluster, control: &ControlData) -> b
 /// Starts a standby without an upstream in this cluster. In a standby cluster it follows the remote
 /// primary.
 fn start_without_upstream(view: &View, now: Instant) -> Verdict {
-    start_unless_failing(
-        view,
-        now,
-        Operation::StartReplica {
-            upstream: view.remote(),
-        },
-        Reason::StartingAsSecondary,
-    )
+    start_standby(view, view.remote(), now)
+}
+
+fn start_standby(view: &View, upstream: Option<Upstream>, now: Instant) -> Verdict {
+    let start = Operation::StartReplica { upstream };
+    start_unless_failing(view, now, start, Reason::StartingAsSecondary)
 }
 
 /// Without the DCS, a standby follows the last known leader. A data directory that may have
@@ -239,12 +237,7 @@ fn without_dcs(view: &View, cluster: &Cluster, control: &ControlData, now: Insta
             .filter(|_| cluster.leader_member().is_some_and(|it| may_follow(&it)))
     };
     let upstream = view.remote().or_else(last_known);
-    start_unless_failing(
-        view,
-        now,
-        Operation::StartReplica { upstream },
-        Reason::StartingAsSecondary,
-    )
+    start_standby(view, upstream, now)
 }
 
 /// The cluster has no leader. A node that has just handed over waits briefly, so that it does not
@@ -293,12 +286,7 @@ fn rejoin(
             if let Some(copy) = copy {
                 return copy_slots(view, copy, now);
             }
-            start_unless_failing(
-                view,
-                now,
-                Operation::StartReplica { upstream },
-                Reason::StartingAsSecondary,
-            )
+            start_standby(view, upstream, now)
         }
     }
 }

@@ -6,7 +6,7 @@ use crate::lineage::{Lineage, divergence::of_stopped};
 use crate::replica::diverged::stop_once_confirmed;
 use crate::replica::{lacks_wal, upstream};
 use crate::state::server_history::Condition;
-use crate::steps::{release_once, start_unless_failing};
+use crate::steps::{follow_leader, release_once};
 use crate::verdict::Verdict;
 use crate::{Reason, View};
 use alloc::borrow::ToOwned;
@@ -35,10 +35,7 @@ pub fn not_serving(view: &View, cluster: &Cluster, server: &Server, now: Instant
     if let (true, Some(since)) = (view.leads(now), view.server.since(Condition::Unresponsive)) {
         let deadline = since + view.settings.ttl;
         if now < deadline {
-            return Verdict {
-                again_at: Some(deadline),
-                ..Verdict::hold(not_serving_reason(view, server))
-            };
+            return Verdict::hold(not_serving_reason(view, server)).again_by(deadline);
         }
         if let Some(verdict) = step_down(view, Cause::Unresponsive, now) {
             return verdict;
@@ -83,17 +80,7 @@ fn starting_standby(
         _ => None,
     };
     if followed != Some(&wanted) {
-        let reason = Reason::ChangingUpstream {
-            leader: leader.name.clone(),
-        };
-        return Some(start_unless_failing(
-            view,
-            now,
-            Operation::Follow {
-                upstream: Some(wanted),
-            },
-            reason,
-        ));
+        return Some(follow_leader(view, now, wanted));
     }
     lacks_wal::starting(view, cluster, leader, now).filter(|_| view.dcs_lost_since.is_none())
 }

@@ -36,10 +36,7 @@ pub fn scheduled(view: &View, restart: &ScheduledRestart, now: Instant) -> Verdi
             cause: cause.to_owned(),
         };
         let hold = Verdict::hold_until(reason, now + core::time::Duration::from_millis(1));
-        return Verdict {
-            update: Some(ViewUpdate::ScheduleDropped),
-            ..hold
-        };
+        return hold.with_update(ViewUpdate::ScheduleDropped);
     }
     if validation::same_server(view, restart)
         && validation::filter_holds(view, &restart.request.filter, now)
@@ -50,10 +47,7 @@ pub fn scheduled(view: &View, restart: &ScheduledRestart, now: Instant) -> Verdi
             Reason::ScheduledRestartNotNeeded,
             now + core::time::Duration::from_millis(1),
         );
-        Verdict {
-            update: Some(ViewUpdate::ScheduleDropped),
-            ..hold
-        }
+        hold.with_update(ViewUpdate::ScheduleDropped)
     }
 }
 
@@ -69,10 +63,7 @@ pub fn begin(view: &View, begun: ViewUpdate, now: Instant) -> Verdict {
             now + core::time::Duration::from_millis(1),
         )
     };
-    Verdict {
-        update: Some(begun),
-        ..verdict
-    }
+    verdict.with_update(begun)
 }
 
 /// A synchronous standby is released before it stops, so that no commit waits for it.

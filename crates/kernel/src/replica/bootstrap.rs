@@ -2,10 +2,9 @@
 //! cluster, or wait.
 
 use crate::replica::source::{Source, is_in_sync_key};
-use crate::steps::{release_once, start_unless_failing, write_once};
+use crate::steps::{await_retry, release_once, start_unless_failing, write_once};
 use crate::verdict::Verdict;
 use crate::{Reason, View};
-use alloc::borrow::ToOwned;
 use pgherd_types::{Cluster, ControlData, DcsWrite, Initialize, Instant, Operation, Server};
 
 /// The data directory is empty.
@@ -56,20 +55,8 @@ fn claim(view: &View, now: Instant) -> Verdict {
     if view.lease.current.is_none() {
         return Verdict::hold(Reason::BootstrapRace);
     }
-    if let Some((failures, until)) = crate::steps::backoff(view, &initial_operation(view))
-        && now < until
-    {
-        let cause = view.last_failure().unwrap_or_default().to_owned();
-        return Verdict::hold_until(
-            Reason::WaitingBeforeRetry {
-                what: "bootstrap",
-                failures,
-                cause,
-            },
-            until,
-        );
-    }
-    write_once(view, now, DcsWrite::ClaimInitialize, Reason::BootstrapRace)
+    await_retry(view, now, &initial_operation(view), "bootstrap")
+        .unwrap_or_else(|| write_once(view, now, DcsWrite::ClaimInitialize, Reason::BootstrapRace))
 }
 
 /// This node owns the `initialize` key. After a failure it removes the key, so that another node

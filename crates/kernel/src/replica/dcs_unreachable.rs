@@ -1,32 +1,16 @@
 //! The DCS is unreachable and this node is not the leader.
 
 use crate::replica::upstream;
-use crate::steps::start_unless_failing;
+use crate::steps::follow_leader;
 use crate::verdict::Verdict;
 use crate::{Reason, View};
-use pgherd_types::{Cluster, Instant, Operation, RunningServer};
+use pgherd_types::{Cluster, Instant, RunningServer};
 
 /// Without knowing the current leader, a standby neither runs for leader nor changes its upstream.
 /// A standby without an upstream follows the last known leader.
 pub fn standby(view: &View, cluster: &Cluster, running: &RunningServer, now: Instant) -> Verdict {
-    let leader = cluster
-        .leader
-        .as_ref()
-        .filter(|_| running.upstream.is_none());
-    match (leader, upstream::wanted(view, cluster)) {
-        (Some(leader), Some(wanted)) => {
-            let reason = Reason::ChangingUpstream {
-                leader: leader.name.clone(),
-            };
-            start_unless_failing(
-                view,
-                now,
-                Operation::Follow {
-                    upstream: Some(wanted),
-                },
-                reason,
-            )
-        }
+    match upstream::wanted(view, cluster) {
+        Some(wanted) if running.upstream.is_none() => follow_leader(view, now, wanted),
         _ => Verdict::hold(Reason::DcsNotAccessible),
     }
 }

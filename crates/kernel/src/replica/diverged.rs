@@ -206,10 +206,7 @@ fn rewind(
     {
         let cause = view.last_failure().unwrap_or_default();
         let remark = Some(format!("pg_rewind failed {failed} times: {cause}"));
-        return Verdict {
-            again_at: Some(until),
-            ..report(Diverged { remark, ..found })
-        };
+        return report(Diverged { remark, ..found }).again_by(until);
     }
     rewinding(view, operation, leader.name.clone(), found, now)
 }

@@ -7,7 +7,7 @@ use crate::replica::upstream::{differs, wanted_upstream};
 use crate::replica::{blocked_replay, lacks_wal};
 use crate::slots::copy::CopyStep;
 use crate::state::update::ViewUpdate;
-use crate::steps::start_unless_failing;
+use crate::steps::follow_leader;
 use crate::verdict::Verdict;
 use crate::{Reason, View, slots, standby_cluster};
 use alloc::vec::Vec;
@@ -51,17 +51,7 @@ pub fn follow(view: &View, cluster: &Cluster, running: &RunningServer, now: Inst
         return verdict;
     }
     match wanted_upstream(view, cluster, member) {
-        Some(wanted) if differs(running, &wanted) => {
-            let reason = Reason::ChangingUpstream { leader };
-            start_unless_failing(
-                view,
-                now,
-                Operation::Follow {
-                    upstream: Some(wanted),
-                },
-                reason,
-            )
-        }
+        Some(wanted) if differs(running, &wanted) => follow_leader(view, now, wanted),
         _ => {
             let copy =
                 || slots::copy::needed_copy(view, cluster, running, &member.upstream()?, now);
@@ -105,10 +95,7 @@ fn copy_slots_when_ready(
         CopyStep::Wait(until, reason) => Verdict::hold_until(reason, until),
         CopyStep::Record(update, reason) => {
             let soon = Verdict::hold_until(reason, now + Duration::from_millis(1));
-            Verdict {
-                update: Some(update),
-                ..soon
-            }
+            soon.with_update(update)
         }
     }
 }

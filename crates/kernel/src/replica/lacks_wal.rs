@@ -9,12 +9,12 @@ use crate::replica::upstream::{self, is_avoided};
 use crate::state::server_history::Condition;
 use crate::state::update::ViewUpdate;
 use crate::state::upstream::Detour;
-use crate::steps::start_unless_failing;
+use crate::steps::set_upstream;
 use crate::verdict::Verdict;
 use crate::{Reason, View};
 use alloc::string::String;
 use core::time::Duration;
-use pgherd_types::{Cluster, Instant, Member, Operation, RunningServer};
+use pgherd_types::{Cluster, Instant, Member, RunningServer};
 
 /// A standby without progress for this long is assumed to have no source of WAL.
 const NO_PROGRESS_TIMEOUT: Duration = Duration::from_secs(10);
@@ -84,22 +84,12 @@ fn handle_removed_wal(
         upstream: around.name.clone(),
         leader: leader.name.clone(),
     };
-    let follow = start_unless_failing(
-        view,
-        now,
-        Operation::Follow {
-            upstream: leader.upstream(),
-        },
-        reason,
-    );
+    let follow = set_upstream(view, now, leader.upstream(), reason);
     let detour = ViewUpdate::Detours(Detour {
         around: around.name.clone(),
         until,
     });
-    is_current_upstream.then_some(Verdict {
-        update: Some(detour),
-        ..follow
-    })
+    is_current_upstream.then_some(follow.with_update(detour))
 }
 
 /// Reinitialization loses nothing: the leader has all of this standby's data, and only lacks the
@@ -115,10 +105,7 @@ fn reinitialize(view: &View, leader: &Member, deadline: Instant, now: Instant) -
         return Some(Verdict::hold_until(reason, deadline));
     }
     let soon = Verdict::hold_until(reason, now + Duration::from_millis(1));
-    Some(Verdict {
-        update: Some(ViewUpdate::ReinitializationNeeded),
-        ..soon
-    })
+    Some(soon.with_update(ViewUpdate::ReinitializationNeeded))
 }
 
 #[cfg(test)]

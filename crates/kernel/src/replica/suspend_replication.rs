@@ -2,7 +2,7 @@
 //! no WAL from the old leader and its data directory is not replaced or rewound.
 
 use crate::early::receiver_stopped_since;
-use crate::steps::start_unless_failing;
+use crate::steps::{set_upstream, start_unless_failing};
 use crate::verdict::Verdict;
 use crate::{Reason, View};
 use pgherd_types::{Cluster, Instant, Operation, PostgresState, Server};
@@ -31,10 +31,7 @@ pub fn suspend_replication(
             let start = Operation::StartReplica { upstream: None };
             start_unless_failing(view, now, start, reason)
         }
-        _ if may_receive => {
-            let follow = Operation::Follow { upstream: None };
-            start_unless_failing(view, now, follow, reason)
-        }
+        _ if may_receive => set_upstream(view, now, None, reason),
         _ => Verdict::hold(reason),
     }
 }
