@@ -235,6 +235,10 @@ impl Case {
         change(&mut self.cluster);
         self
     }
+    pub fn with_member(mut self, name: &str, change: impl FnOnce(&mut MemberDoc)) -> Self {
+        change(&mut self.cluster.members.get_mut(&name.into()).unwrap().doc);
+        self
+    }
     pub fn with_view(mut self, change: impl FnOnce(&mut View)) -> Self {
         change(&mut self.view);
         self
@@ -281,14 +285,7 @@ impl Case {
             postgres,
             now,
         } = self;
-        let read_at = now.mono;
-        view.apply(
-            Observation::Cluster {
-                cluster: Arc::new(cluster),
-                read_at,
-            },
-            now,
-        );
+        view.read(Arc::new(cluster), now);
         let postgres = Arc::new(postgres);
         view.apply(Observation::Postgres(postgres.clone()), now);
         // The members have confirmed the replication connections of the case.
@@ -452,4 +449,29 @@ pub fn check(case: Case, action: &str, reason: &str) -> Decision {
         (action, reason)
     );
     decision
+}
+
+impl View {
+    /// Applies a read of the cluster that began just now.
+    pub fn read(&mut self, cluster: Arc<Cluster>, now: Now) {
+        let read_at = now.mono;
+        self.apply(Observation::Cluster { cluster, read_at }, now);
+    }
+}
+
+/// Moves the monotonic clock, but not the wall clock.
+pub trait Clock {
+    fn after(self, time: Duration) -> Self;
+    fn at_ms(self, ms: u64) -> Self;
+}
+
+impl Clock for Now {
+    fn after(self, time: Duration) -> Self {
+        let mono = self.mono + time;
+        Self { mono, ..self }
+    }
+    fn at_ms(self, ms: u64) -> Self {
+        let mono = Instant::from_millis(ms);
+        Self { mono, ..self }
+    }
 }

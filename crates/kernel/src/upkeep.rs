@@ -713,19 +713,10 @@ mod tests {
     fn a_standby_reconnects_immediately_when_its_upstream_is_back() {
         let (mut view, now) = replica().build();
         let mut see = |ms, state: &str| {
-            let now = Now {
-                mono: now.mono + Duration::from_millis(ms),
-                ..now
-            };
+            let now = now.after(Duration::from_millis(ms));
             let mut cluster = view.cluster.get().unwrap().as_ref().clone();
             cluster.members.get_mut(&"b".into()).unwrap().doc.state = state.to_owned();
-            view.apply(
-                Observation::Cluster {
-                    cluster: std::sync::Arc::new(cluster),
-                    read_at: now.mono,
-                },
-                now,
-            );
+            view.read(std::sync::Arc::new(cluster), now);
             let decision = decide(&view, now);
             view.dispatched(&decision, now);
             decision.upkeep.reconnect
@@ -1057,13 +1048,7 @@ mod tests {
         let mut cluster = view.cluster.get().unwrap().as_ref().clone();
         cluster.leader.as_mut().unwrap().lease = Some(LeaseId::new(123));
         let later = at(61_000);
-        view.apply(
-            Observation::Cluster {
-                cluster: std::sync::Arc::new(cluster),
-                read_at: later.mono,
-            },
-            later,
-        );
+        view.read(std::sync::Arc::new(cluster), later);
         assert_eq!(view.failsafe_ack_duration(), Duration::from_secs(5));
     }
 }

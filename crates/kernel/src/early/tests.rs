@@ -138,9 +138,7 @@ impl Harness {
         let mut cluster = self.view.cluster.get().unwrap().as_ref().clone();
         change(&mut cluster);
         self.now.mono = self.now.mono + Duration::from_millis(1);
-        let (cluster, read_at) = (Arc::new(cluster), self.now.mono);
-        self.view
-            .apply(Observation::Cluster { cluster, read_at }, self.now);
+        self.view.read(Arc::new(cluster), self.now);
     }
 }
 

@@ -1,8 +1,8 @@
 //! `b` was the leader on timeline 2. The restored keys are from timeline 1, when `a` was the leader.
 
+use crate::View;
 use crate::state::dcs_rollback::{DcsProgress, DcsRollback};
 use crate::testing::*;
-use crate::{Observation, View};
 use alloc::sync::Arc;
 use pgherd_types::{
     Cluster, DcsWrite, FailoverKey, HistoryRow, Instant, Lsn, PeerResponse, PeerStatus, Revision,
@@ -53,8 +53,7 @@ fn read(view: &mut View, change: impl FnOnce(&mut Cluster)) {
     now.mono = Instant::from_millis(61_000);
     let mut cluster = Cluster::clone(view.cluster.get().unwrap());
     change(&mut cluster);
-    let (cluster, read_at) = (Arc::new(cluster), now.mono);
-    view.apply(Observation::Cluster { cluster, read_at }, now);
+    view.read(Arc::new(cluster), now);
 }
 
 #[test]

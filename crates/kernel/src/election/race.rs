@@ -860,9 +860,7 @@ mod tests {
                 .peers(vec![("b", silent()), ("c", refused)]);
             let case =
                 case.with_view(move |v| v.history.election_begins(Instant::from_millis(lost_ms)));
-            case.with_cluster(move |c| {
-                c.members.get_mut(&"c".into()).unwrap().doc.receive_lsn = Some(Lsn(position));
-            })
+            case.with_member("c", |doc| doc.receive_lsn = Some(Lsn(position)))
         };
         let decision = check(case(58_001, 900), "Hold", "PeersUnreadable");
         assert_eq!(

@@ -43,9 +43,7 @@ fn every_condition_is_published_in_the_member_key() {
 
 #[test]
 fn the_leader_ranks_an_ineligible_standby_like_one_with_nofailover() {
-    let case = primary().with_cluster(|cluster| {
-        cluster.members.get_mut(&"c".into()).unwrap().doc.ineligible = Some("no watchdog".into());
-    });
+    let case = primary().with_member("c", |doc| doc.ineligible = Some("no watchdog".into()));
     let (view, now) = case.build();
     let members = view.sync_view(now.mono).unwrap().members;
     let ranked_last = |name| members[&SyncName::from(name)].nofailover;

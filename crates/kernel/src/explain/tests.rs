@@ -91,9 +91,7 @@ fn every_cause_of_ineligibility_is_reported() {
         "a:!WatchdogUnusable b:leads LeaderWithLock c:Acquiring",
         "the watchdog state of other members is unknown"
     );
-    let down = following(1000, 1000).with_cluster(|cluster| {
-        cluster.members.get_mut(&"c".into()).unwrap().doc.state = "stopped".into()
-    });
+    let down = following(1000, 1000).with_member("c", |doc| doc.state = "stopped".into());
     assert_eq!(
         now(down),
         "a:Acquiring b:leads LeaderWithLock c:!Ineligible"
@@ -234,9 +232,7 @@ fn real_lag_decides_the_prediction() {
 
 #[test]
 fn the_outdated_key_of_a_former_primary_blocks_no_member() {
-    let case = following(1000, 2000).with_cluster(|cluster| {
-        cluster.members.get_mut(&"c".into()).unwrap().doc.role = Some(Role::Primary);
-    });
+    let case = following(1000, 2000).with_member("c", |doc| doc.role = Some(Role::Primary));
     assert_eq!(
         now(case),
         "a:Acquiring b:leads LeaderWithLock c:!Ineligible"

@@ -104,10 +104,7 @@ mod tests {
             .with_view(|v| (v.settings.pause, v.lease.leader) = (true, None))
             .build();
         view.apply(Observation::Settings(Settings::default()), now);
-        let now = Now {
-            mono: now.mono + Duration::from_millis(after_ms),
-            ..now
-        };
+        let now = now.after(Duration::from_millis(after_ms));
         let decision = decide(&view, now);
         assert_eq!(invariants::check(&view, &decision, now), Ok(()));
         (

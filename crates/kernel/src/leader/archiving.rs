@@ -210,20 +210,14 @@ mod tests {
             Observation::ReleaseRefused(DcsError::OutcomeUnknown("no answer".into())),
             now,
         );
-        let later = Now {
-            mono: now.mono + Duration::from_secs(2),
-            ..now
-        };
+        let later = now.after(Duration::from_secs(2));
         assert_eq!(
             name_of(&decide(&view, later).role),
             "Release",
             "the outcome of the release is unknown"
         );
         view.apply(Observation::LeaderReleased, later);
-        let much_later = Now {
-            mono: now.mono + Duration::from_secs(600),
-            ..now
-        };
+        let much_later = now.after(Duration::from_secs(600));
         assert_eq!(decide(&view, much_later).role, Action::Hold);
     }
 

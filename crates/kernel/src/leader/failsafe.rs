@@ -367,8 +367,7 @@ mod tests {
             let mut cluster = Cluster::clone(view.cluster.get().unwrap());
             let leader = cluster.members.get_mut(&"b".into()).unwrap();
             leader.doc.failsafe_releases = [(member.into(), released)].into();
-            let (cluster, read_at) = (cluster.into(), now.mono);
-            view.apply(Observation::Cluster { cluster, read_at }, now);
+            view.read(cluster.into(), now);
             crate::election::race::failsafe_ack_until(&view, now.mono).is_some()
         };
         assert!(is_held_after(58_000, "a", 57_000));

@@ -507,17 +507,8 @@ mod tests {
                 timeline_reserved,
                 ..view.cluster.get().unwrap().as_ref().clone()
             };
-            let now = Now {
-                mono: now.mono + Duration::from_millis(1),
-                ..now
-            };
-            view.apply(
-                Observation::Cluster {
-                    cluster: std::sync::Arc::new(cluster),
-                    read_at: now.mono,
-                },
-                now,
-            );
+            let now = now.after(Duration::from_millis(1));
+            view.read(std::sync::Arc::new(cluster), now);
             name_of(&decide(&view, now).role)
         };
         let reserved = |timeline| reserved_for(primary(), timeline);

@@ -121,9 +121,7 @@ mod tests {
     fn a_standby_that_the_cluster_needs_is_restarted_immediately() {
         let looping = || crashed(6, 1, 0);
         restarts(looping().unlocked());
-        restarts(looping().with_cluster(|cluster| {
-            cluster.members.get_mut(&"b".into()).unwrap().doc.state = "crashed".into();
-        }));
+        restarts(looping().with_member("b", |doc| doc.state = "crashed".into()));
         restarts(looping().with_cluster(|cluster| {
             cluster.failover = Some(FailoverKey {
                 candidate: Some("a".into()),

@@ -311,10 +311,7 @@ mod tests {
     fn a_dcs_outage_does_not_demote_the_primary() {
         let (mut view, now) = paused(primary()).build();
         view.apply(Observation::DcsLost { since: now.mono }, now);
-        let later = Now {
-            mono: now.mono + std::time::Duration::from_secs(600),
-            ..now
-        };
+        let later = now.after(std::time::Duration::from_secs(600));
         let decision = crate::decide(&view, later);
         assert_eq!(name_of(&decision.role), "Hold");
         assert_eq!(invariants::check(&view, &decision, later), Ok(()));

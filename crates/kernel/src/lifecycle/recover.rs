@@ -298,8 +298,8 @@ mod tests {
     use crate::testing::*;
     use pgherd_types::postgres::ControlState;
     use pgherd_types::{
-        ControlData, DataDirectory, Instant, LeaseId, Lsn, Now, Operation, OperationEnd,
-        PostgresState, Role, Server, Timeline,
+        ControlData, DataDirectory, Instant, LeaseId, Lsn, Operation, OperationEnd, PostgresState,
+        Role, Server, Timeline,
     };
     use std::time::Duration;
 
@@ -469,10 +469,7 @@ mod tests {
     #[test]
     fn a_crash_observed_in_several_steps_is_counted_once() {
         let (mut view, now) = primary().build();
-        let at = |ms| Now {
-            mono: Instant::from_millis(ms),
-            ..now
-        };
+        let at = |ms| now.at_ms(ms);
         let state = view.postgres.get().unwrap().as_ref().clone();
         for (ms, server) in [
             (60_100, Server::Starting),
@@ -568,9 +565,8 @@ mod tests {
 
     #[test]
     fn it_waits_for_the_leader_to_finish_its_promotion() {
-        let case = former_primary(1000, Some(1000)).with_cluster(|c| {
-            c.members.get_mut(&"b".into()).unwrap().doc.role = Some(Role::Replica);
-        });
+        let case =
+            former_primary(1000, Some(1000)).with_member("b", |doc| doc.role = Some(Role::Replica));
         check(case, "Hold", "DivergenceUnknown");
         let case = former_primary(1000, Some(1000)).with_cluster(|c| c.history = None);
         check(case, "Hold", "DivergenceUnknown");

@@ -243,9 +243,7 @@ mod tests {
 
         let is_listed = |leader: Case| {
             let (view, now) = leader
-                .with_cluster(|it| {
-                    it.members.get_mut(&"b".into()).unwrap().doc.shutting_down = true
-                })
+                .with_member("b", |doc| doc.shutting_down = true)
                 .build();
             crate::registry::members_to_list(&view, view.cluster.get().unwrap(), now.mono)
                 .contains_key(&"b".into())

@@ -400,7 +400,7 @@ mod tests {
         );
         let clonefrom_replica = |from_leader| {
             let case = requested(replica().stopped(), reinit(from_leader));
-            case.with_cluster(|c| c.members.get_mut(&"c".into()).unwrap().doc.tags.clonefrom = true)
+            case.with_member("c", |doc| doc.tags.clonefrom = true)
         };
         let from = |case: Case| match check(case, "Start Clone", "Cloning").role {
             Action::Start {

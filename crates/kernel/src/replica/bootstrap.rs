@@ -246,7 +246,7 @@ mod tests {
         check(replica().empty(), "Start Clone", "Cloning");
         let clonefrom_replica = replica()
             .empty()
-            .with_cluster(|c| c.members.get_mut(&"c".into()).unwrap().doc.tags.clonefrom = true);
+            .with_member("c", |doc| doc.tags.clonefrom = true);
         let decision = check(clonefrom_replica, "Start Clone", "Cloning");
         assert_eq!(
             decision.reason,
@@ -268,9 +268,9 @@ mod tests {
                 is_synchronous: false
             }
         );
-        let starting = replica().empty().with_cluster(|c| {
-            c.members.get_mut(&"b".into()).unwrap().doc.state = "starting".into()
-        });
+        let starting = replica()
+            .empty()
+            .with_member("b", |doc| doc.state = "starting".into());
         check(starting, "Hold", "WaitingForLeaderToBootstrap");
         check(
             replica().empty().led_by("b", None),

@@ -320,9 +320,7 @@ mod tests {
             let case = may_rewind(former_primary(1000, Some(5000)))
                 .with_view(|v| v.settings.rewind.replace_on_divergence = true)
                 .with_control(|c| c.checkpoint_timeline = Timeline(ours))
-                .with_cluster(|c| {
-                    c.members.get_mut(&"b".into()).unwrap().doc.timeline = Some(Timeline(leaders));
-                });
+                .with_member("b", |doc| doc.timeline = Some(Timeline(leaders)));
             let decision = check(case, "Hold", "Diverged");
             assert!(decision.reason.to_string().contains("pgherd reinit"));
         }

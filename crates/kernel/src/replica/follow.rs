@@ -215,13 +215,7 @@ mod tests {
             now.mono = now.mono + std::time::Duration::from_millis(ms);
             if read {
                 let cluster = view.cluster.get().unwrap().clone();
-                view.apply(
-                    Observation::Cluster {
-                        cluster,
-                        read_at: now.mono,
-                    },
-                    now,
-                );
+                view.read(cluster, now);
             } else {
                 let state = view.postgres.get().unwrap().as_ref().clone();
                 view.apply(

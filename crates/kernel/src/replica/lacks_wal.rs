@@ -129,9 +129,7 @@ mod tests {
     fn a_cascading_standby_uses_the_leader_until_its_source_has_the_required_wal() {
         let cascades = |case: Case| {
             case.with_view(|v| v.me.tags.replicatefrom = Some("c".into()))
-                .with_cluster(|c| {
-                    c.members.get_mut(&"c".into()).unwrap().doc.xlog_location = Some(Lsn(2000))
-                })
+                .with_member("c", |doc| doc.xlog_location = Some(Lsn(2000)))
         };
         let (view, decision) = cascades(lacks("c")).decide();
         assert_eq!(

@@ -204,9 +204,8 @@ mod tests {
 
     #[test]
     fn a_member_of_the_sync_key_waits_until_the_leader_is_promoted() {
-        let case = wiped(SyncMode::On, key("b", "a")).with_cluster(|c| {
-            c.members.get_mut(&"b".into()).unwrap().doc.role = Some(Role::Replica);
-        });
+        let case = wiped(SyncMode::On, key("b", "a"))
+            .with_member("b", |doc| doc.role = Some(Role::Replica));
         check(case, "Hold", "WaitingForLeaderToBootstrap");
     }
 

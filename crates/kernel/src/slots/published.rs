@@ -160,13 +160,7 @@ mod tests {
             .wanted_at
             .insert("gone".into(), Instant::from_millis(29_999));
         let cluster = view.cluster.get().unwrap().clone();
-        view.apply(
-            crate::Observation::Cluster {
-                cluster: cluster.clone(),
-                read_at: now.mono,
-            },
-            now,
-        );
+        view.read(cluster.clone(), now);
         let retained = status(&view, &cluster, &server(false), now.mono).retain_slots;
         assert_eq!(
             retained,

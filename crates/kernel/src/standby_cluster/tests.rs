@@ -174,10 +174,7 @@ fn a_primary_shuts_down_cleanly_publishes_its_final_position_and_keeps_the_lock(
 fn the_fence_of_a_primary_does_not_wait_for_its_demotion() {
     let (mut view, now) = standby(primary()).build();
     view.apply(Observation::DcsLost { since: now.mono }, now);
-    let late = Now {
-        mono: now.mono + Duration::from_secs(60),
-        ..now
-    };
+    let late = now.after(Duration::from_secs(60));
     assert_eq!(name_of(&crate::decide(&view, late).role), "Stop Immediate");
 }
 
@@ -424,8 +421,7 @@ fn a_promotion_skips_the_timelines_on_which_other_members_followed_the_source() 
         // The member publishes no timeline while it is being rewound.
         for timeline in [Some(Timeline(3)), None] {
             cluster.members.get_mut(&"c".into()).unwrap().doc.timeline = timeline;
-            let (cluster, read_at) = (cluster.clone().into(), now.mono);
-            view.apply(Observation::Cluster { cluster, read_at }, now);
+            view.read(cluster.clone().into(), now);
         }
         view.settings.standby_cluster = None;
         crate::lineage::timelines::unused_timeline(&view, &cluster, Timeline(1))
@@ -439,8 +435,7 @@ fn the_standby_leader_reserves_the_timeline_on_which_a_member_follows_the_source
     let (mut view, now) = follows_remote(standby(replica().locked())).build();
     let mut cluster = Cluster::clone(view.cluster.get().unwrap());
     cluster.members.get_mut(&"c".into()).unwrap().doc.timeline = Some(Timeline(3));
-    let (cluster, read_at) = (cluster.into(), now.mono);
-    view.apply(Observation::Cluster { cluster, read_at }, now);
+    view.read(cluster.into(), now);
     let (timeline, seen) = (Timeline(3), None);
     let writes = crate::decide(&view, now).upkeep.writes;
     assert!(writes.contains(&DcsWrite::ReserveTimeline { timeline, seen }));

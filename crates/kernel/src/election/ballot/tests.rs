@@ -125,13 +125,7 @@ fn an_invalid_or_deleted_sync_key_makes_no_member_eligible() {
         let (mut view, now) = responses(lost(SyncMode::On, 0, &["c"]), silent()).build();
         let mut cluster = view.cluster.get().unwrap().as_ref().clone();
         cluster.sync = sync;
-        view.apply(
-            Observation::Cluster {
-                cluster: cluster.into(),
-                read_at: now.mono,
-            },
-            now,
-        );
+        view.read(cluster.into(), now);
         decide(&view, now)
     };
     for (sync, fragment) in [
@@ -310,9 +304,8 @@ fn a_synchronous_standby_is_released_before_it_stops() {
     assert!(decision.upkeep.writes.iter().any(nosync));
     check(shutting_down(listed(&["c"])), "Stop Fast", "ShuttingDown");
     let waited_for = |names: &'static str| {
-        shutting_down(listed(&["c"])).with_cluster(move |c| {
-            c.members.get_mut(&"b".into()).unwrap().doc.sync_names = Some(names.to_owned());
-        })
+        shutting_down(listed(&["c"]))
+            .with_member("b", |doc| doc.sync_names = Some(names.to_owned()))
     };
     check(waited_for("2 (a,c)"), "Hold", "AwaitingSyncRelease");
     check(waited_for("c"), "Stop Fast", "ShuttingDown");
@@ -398,15 +391,9 @@ fn a_primary_in_a_synchronous_mode_plans_one_step_at_a_time() {
         again.upkeep.sync.is_none() && again.upkeep.writes.iter().all(|w| w.key() != "sync"),
         "{again:?}"
     );
-    let later = Now {
-        mono: now.mono + Duration::from_millis(200),
-        ..now
-    };
+    let later = now.after(Duration::from_millis(200));
     view.apply(Observation::SyncAligned { round, ok: false }, later);
-    let much_later = Now {
-        mono: now.mono + Duration::from_millis(1300),
-        ..now
-    };
+    let much_later = now.after(Duration::from_millis(1300));
     let mut state = view.postgres.get().unwrap().as_ref().clone();
     state.observed_at = much_later.mono;
     view.apply(Observation::Postgres(state.into()), much_later);

@@ -70,8 +70,7 @@ fn a_witness_is_a_pgherd_standby_at_its_listed_address() {
     assert_eq!(outcome(election("ac"), silent(), responded(900)), UNPROVEN);
     let is_down = election("a").with_view(|v| v.history.election_begins(Instant::default()));
     assert_eq!(outcome(is_down, silent(), responded(0)), UNPROVEN);
-    let runs_patroni =
-        election("a").with_cluster(|c| c.members.get_mut(&"c".into()).unwrap().doc.pgherd = None);
+    let runs_patroni = election("a").with_member("c", |doc| doc.pgherd = None);
     assert_eq!(outcome(runs_patroni, silent(), responded(900)), UNPROVEN);
 }
 
@@ -80,8 +79,7 @@ fn an_acknowledgement_in_a_response_or_a_member_key_bars_a_moved_candidate() {
     assert_eq!(outcome(election(""), silent(), acknowledging()), ELECTED);
     let in_response = outcome(election("a"), responded(1), acknowledging());
     assert_eq!(in_response, ORIGINAL_MAY_RUN);
-    let published = election("a")
-        .with_cluster(|c| c.members.get_mut(&"c".into()).unwrap().doc.failsafe_ack = Some(7));
+    let published = election("a").with_member("c", |doc| doc.failsafe_ack = Some(7));
     assert_eq!(outcome(published, responded(1), silent()), ORIGINAL_MAY_RUN);
 }
 

@@ -63,9 +63,7 @@ impl Standby {
 
     fn reads(&mut self, change: impl FnOnce(&mut Cluster)) -> &mut Self {
         change(&mut self.cluster);
-        let (cluster, read_at) = (Arc::new(self.cluster.clone()), self.now.mono);
-        self.view
-            .apply(Observation::Cluster { cluster, read_at }, self.now);
+        self.view.read(Arc::new(self.cluster.clone()), self.now);
         self
     }
 

@@ -121,10 +121,7 @@ fn the_handover_waits_until_the_candidate_is_streaming() {
         let (view, now) = case(Some("c"), connecting(position)).build();
         let decision = decide(&view, now);
         assert_eq!(decision.reason.id(), "AwaitingCandidate");
-        let later = Now {
-            mono: now.mono + CONNECT_TIMEOUT,
-            ..now
-        };
+        let later = now.after(CONNECT_TIMEOUT);
         assert_ne!(
             decide(&view, later).reason.id(),
             "AwaitingCandidate",
@@ -133,8 +130,7 @@ fn the_handover_waits_until_the_candidate_is_streaming() {
     }
     check(case(Some("c"), responded(1000)), "Stop Fast", "HandingOver");
     let archive = case(Some("c"), connecting(1000));
-    let archive =
-        archive.with_cluster(|c| c.members.get_mut(&"c".into()).unwrap().doc.tags.nostream = true);
+    let archive = archive.with_member("c", |doc| doc.tags.nostream = true);
     check(archive, "Stop Fast", "HandingOver");
 }
 
@@ -154,17 +150,8 @@ fn responses_to_an_earlier_request_are_ignored() {
         failover: Some(key),
         ..view.cluster.get().unwrap().as_ref().clone()
     };
-    let now = Now {
-        mono: now.mono + Duration::from_millis(500),
-        ..now
-    };
-    view.apply(
-        crate::Observation::Cluster {
-            cluster: std::sync::Arc::new(again),
-            read_at: now.mono,
-        },
-        now,
-    );
+    let now = now.after(Duration::from_millis(500));
+    view.read(std::sync::Arc::new(again), now);
     assert_eq!(name_of(&decide(&view, now).role), "Probe");
 }
 
@@ -267,10 +254,7 @@ fn the_lock_is_released_only_when_a_successor_has_the_shutdown_checkpoint() {
     let short = || handing_over(primary()).peers(vec![("b", silent()), ("c", responded(999))]);
     check(short(), "Hold", "HandingOver");
     let (view, now) = short().build();
-    let later = Now {
-        mono: now.mono + SUCCESSOR_TIMEOUT,
-        ..now
-    };
+    let later = now.after(SUCCESSOR_TIMEOUT);
     assert_eq!(
         name_of(&decide(&view, later).role),
         "Probe",
@@ -295,10 +279,7 @@ fn slow_responses_do_not_prevent_abandoning_the_handover() {
     let (mut view, now) = handing_over(primary())
         .with_cluster(|c| c.failover = None)
         .build();
-    let at = |ms| Now {
-        mono: now.mono + Duration::from_millis(ms),
-        ..now
-    };
+    let at = |ms| now.after(Duration::from_millis(ms));
     let mut rounds = 0;
     let abandoned = (0..100).find(|second| {
         let now = at(second * 2000);
@@ -376,13 +357,7 @@ fn a_key_that_disappears_after_a_release_request_is_not_reacquired() {
         leader: None,
         ..view.cluster.get().unwrap().as_ref().clone()
     };
-    view.apply(
-        crate::Observation::Cluster {
-            cluster: std::sync::Arc::new(cluster),
-            read_at: now.mono,
-        },
-        now,
-    );
+    view.read(std::sync::Arc::new(cluster), now);
     assert_eq!(view.lock(now.mono), crate::LeaderLock::NotHeld);
     let waits = decide(&view, now);
     assert_eq!(

@@ -17,10 +17,6 @@ fn in_sites(case: Case, own: &str) -> Case {
     })
 }
 
-fn with_member(case: Case, name: &str, change: impl FnOnce(&mut MemberDoc)) -> Case {
-    case.with_cluster(|c| change(&mut c.members.get_mut(&name.into()).unwrap().doc))
-}
-
 /// The candidate of the request that the leader writes.
 fn requested(view: &View, now: Now) -> Option<MemberName> {
     match crate::decide(view, now).role {
@@ -72,7 +68,7 @@ fn after_a_failover_the_primary_returns_to_a_survivor_in_the_former_site() {
         |c| c.timeline = Some(Timeline(0)),
     ];
     for change in changes {
-        assert_eq!(after_failure(with_member(away(), "c", change)), None);
+        assert_eq!(after_failure(away().with_member("c", change)), None);
     }
 }
 
@@ -99,9 +95,7 @@ fn the_primary_returns_only_once_and_only_soon_after_a_failure() {
 #[test]
 fn the_leader_chooses_the_candidate_of_a_switchover_in_the_requested_site() {
     let candidate = |leader: Option<&str>, site: &str| {
-        let case = with_member(in_sites(primary(), "own"), "b", |b| {
-            b.site = Some("away".into())
-        });
+        let case = in_sites(primary(), "own").with_member("b", |b| b.site = Some("away".into()));
         let case = with_request(case, leader, None)
             .with_cluster(|c| c.failover.as_mut().unwrap().site = Some(site.into()));
         let responses = vec![("b", responded(1000)), ("c", responded(1000))];
@@ -128,6 +122,6 @@ fn in_an_election_the_site_ranks_after_the_position_and_before_the_priority() {
     check(case("away", 1000, 1), "Hold", "PeerInPreferredSite");
     check(case("away", 999, 1), "Acquire", "Acquiring");
     check(case("home", 1000, 2), "Hold", "PeerPreferred");
-    let remote = with_member(case("home", 1000, 2), "c", |c| c.site = None);
+    let remote = case("home", 1000, 2).with_member("c", |c| c.site = None);
     check(remote, "Acquire", "Acquiring");
 }

@@ -74,14 +74,7 @@ fn a_standby_with_more_wal_makes_the_leader_release_the_lock_and_publish_that_po
 fn published_positions_apply_when_no_standby_responds() {
     let unreachable = || restarted().peers(vec![("c", silent())]);
     check(published(unreachable(), 5000), "Release", "WalLost");
-    let in_member_key = unreachable().with_cluster(|cluster| {
-        cluster
-            .members
-            .get_mut(&"c".into())
-            .unwrap()
-            .doc
-            .receive_lsn = Some(Lsn(5000));
-    });
+    let in_member_key = unreachable().with_member("c", |doc| doc.receive_lsn = Some(Lsn(5000)));
     check(in_member_key, "Release", "WalLost");
 }
 

@@ -35,10 +35,7 @@ fn one_pooler() -> PoolerSettings {
 }
 
 fn after(now: Now, ms: u64) -> Now {
-    Now {
-        mono: now.mono + Duration::from_millis(ms),
-        ..now
-    }
+    now.after(Duration::from_millis(ms))
 }
 
 /// Runs one decision cycle. A requested checkpoint completes immediately.
@@ -63,8 +60,7 @@ fn turn(view: &mut View, now: Now) -> Decision {
 fn change_cluster(view: &mut View, now: Now, change: impl FnOnce(&mut Cluster)) {
     let mut cluster = view.cluster.get().unwrap().as_ref().clone();
     change(&mut cluster);
-    let (cluster, read_at) = (Arc::new(cluster), now.mono);
-    view.apply(Observation::Cluster { cluster, read_at }, now);
+    view.read(Arc::new(cluster), now);
 }
 
 fn response(view: &View, busy: &[&str], failed: &[&str]) -> PauseResponse {

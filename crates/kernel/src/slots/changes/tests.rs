@@ -235,8 +235,7 @@ fn a_standbys_logical_slot_follows_the_leaders() {
     );
     let leader_on = |timeline: Option<u32>| {
         let timeline = timeline.map(pgherd_types::Timeline);
-        let case = replica()
-            .with_cluster(|c| c.members.get_mut(&"b".into()).unwrap().doc.timeline = timeline);
+        let case = replica().with_member("b", |doc| doc.timeline = timeline);
         steps(at(with_cdc(case), "cdc", 900), vec![cdc(800)])
     };
     assert_eq!(

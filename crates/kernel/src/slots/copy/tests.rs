@@ -118,13 +118,7 @@ fn a_slot_published_shortly_afterwards_is_copied_with_the_others() {
             .iter()
             .map(|name| ((*name).to_owned(), Lsn(900)))
             .collect();
-        view.apply(
-            Observation::Cluster {
-                cluster: std::sync::Arc::new(cluster),
-                read_at: at(ms).mono,
-            },
-            at(ms),
-        );
+        view.read(std::sync::Arc::new(cluster), at(ms));
     };
     let mut published = view.clone();
     publish(&mut published, &["one", "two"], 3_000);
@@ -396,13 +390,7 @@ fn a_synchronous_standby_restarts_last_and_only_after_its_release() {
         sync: listed(&["c"]),
         ..view.cluster.get().unwrap().as_ref().clone()
     };
-    view.apply(
-        Observation::Cluster {
-            cluster: std::sync::Arc::new(cluster),
-            read_at: at(8_300).mono,
-        },
-        at(8_300),
-    );
+    view.read(std::sync::Arc::new(cluster), at(8_300));
     assert_eq!(step(&mut view, 8_300), "one from b");
     assert!(
         crate::report::member::tags(&view).nosync,

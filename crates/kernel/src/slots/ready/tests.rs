@@ -245,13 +245,7 @@ fn a_leader_change_or_restart_resets_slot_safety() {
     let mut led = ready();
     let mut cluster = led.cluster.get().unwrap().as_ref().clone();
     cluster.leader = None;
-    led.apply(
-        Observation::Cluster {
-            cluster: Arc::new(cluster.clone()),
-            read_at: at(5).mono,
-        },
-        at(5),
-    );
+    led.read(Arc::new(cluster.clone()), at(5));
     assert_eq!(
         cause(&led, at(5)),
         None,
@@ -262,22 +256,10 @@ fn a_leader_change_or_restart_resets_slot_safety() {
         lease: Some(pgherd_types::LeaseId::new(3)),
     };
     cluster.leader = Some(leader("a"));
-    led.apply(
-        Observation::Cluster {
-            cluster: Arc::new(cluster.clone()),
-            read_at: at(6).mono,
-        },
-        at(6),
-    );
+    led.read(Arc::new(cluster.clone()), at(6));
     assert_eq!(cause(&led, at(6)), None, "this node has won the election");
     cluster.leader = Some(leader("c"));
-    led.apply(
-        Observation::Cluster {
-            cluster: Arc::new(cluster),
-            read_at: at(6).mono,
-        },
-        at(6),
-    );
+    led.read(Arc::new(cluster), at(6));
     assert!(cause(&led, at(6)).is_some());
 }
 

@@ -35,7 +35,7 @@ fn tagged(case: Case, name: &'static str, change: impl FnOnce(&mut pgherd_types:
 /// `c` streams from `b`, which is a standby.
 fn cascading(case: Case) -> Case {
     let case = tagged(case, "c", |tags| tags.replicatefrom = Some("b".into()));
-    case.with_cluster(|c| c.members.get_mut(&"b".into()).unwrap().doc.role = Some(Role::Replica))
+    case.with_member("b", |doc| doc.role = Some(Role::Replica))
 }
 fn at_once(case: Case) -> Case {
     case.with_view(|v| v.settings.member_slots_ttl = Duration::ZERO)
@@ -206,9 +206,8 @@ fn a_slot_name_collision_is_reported() {
 fn positions_come_from_status_and_from_cascading_members_keys() {
     let known = |case: Case| case.with_cluster(|c| _ = c.status.slots.insert("c".into(), Lsn(500)));
     assert_eq!(of(known(primary())).slots["c"].at, Some(Lsn(500)));
-    let wants = of(cascading(known(primary())).with_cluster(|c| {
-        c.members.get_mut(&"c".into()).unwrap().doc.xlog_location = Some(Lsn(700));
-    }));
+    let wants =
+        of(cascading(known(primary())).with_member("c", |doc| doc.xlog_location = Some(Lsn(700))));
     assert_eq!(
         (wants.slots["c"].at, wants.slots["c"].used_here),
         (Some(Lsn(700)), Some(false))

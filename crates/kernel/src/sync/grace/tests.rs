@@ -72,8 +72,7 @@ fn the_last_standby_is_dropped_after_ten_seconds_or_the_configured_tolerance() {
 
 #[test]
 fn a_standby_that_has_requested_its_removal_is_not_waited_for() {
-    let leaving =
-        leader().with_cluster(|it| it.members.get_mut(&"b".into()).unwrap().doc.tags.nosync = true);
+    let leaving = leader().with_member("b", |doc| doc.tags.nosync = true);
     assert_eq!(dropped_after_s(leaving, |_| Leader::Healthy), Some(0));
 }
 
