@@ -62,8 +62,7 @@ pub fn race(view: &View, cluster: &Cluster, running: &RunningServer, at: Now) ->
     let facts = Facts::local(view, cluster, request, now);
     let held_back = facts
         .obstacle(Override::No)
-        .or_else(|| standby_cluster::stop_if_diverged(view, running, now))
-        .or_else(|| awaits_fence(view, now));
+        .or_else(|| standby_cluster::stop_if_diverged(view, running, now));
     if let Some(verdict) = held_back {
         return verdict;
     }
@@ -105,17 +104,12 @@ pub fn race(view: &View, cluster: &Cluster, running: &RunningServer, at: Now) ->
     if running.position().is_none() {
         return observe_and_probe(view, cluster, responses, now);
     }
-    let ballot = synchronous::ballot(view, cluster, request);
-    if let (Ok(_), Some(until)) = (&ballot, wal_still_arrives(view, running, lost_at, now)) {
-        return Verdict::hold_until(
-            Reason::WalStillArrives {
-                me: view.me.name.clone(),
-            },
-            until,
-        );
-    }
     if let Some(Verdict { reason, .. }) = facts.obstacle(Override::Yes) {
         return Verdict::hold_until(reason, now + PEER_STATUS_MAX_AGE);
+    }
+    if let Some(until) = wal_still_arrives(view, running, lost_at, now) {
+        let me = view.me.name.clone();
+        return Verdict::hold_until(Reason::WalStillArrives { me }, until);
     }
 
     let others = election_peers(view, cluster, now);
@@ -134,7 +128,7 @@ pub fn race(view: &View, cluster: &Cluster, running: &RunningServer, at: Now) ->
             cluster,
             running,
             request,
-            ballot: ballot.unwrap_or_default(),
+            ballot: synchronous::ballot(view, cluster, request).unwrap_or_default(),
             others,
             responses,
             lost_at,
@@ -379,22 +373,6 @@ pub(crate) fn request_in_force<'c>(
         None => true,
         Some(Schedule::At { at, .. }) => at.0 <= now.wall.0.saturating_add(tolerance_ms),
         Some(Schedule::Garbage(_)) => false,
-    })
-}
-
-/// The former primary may still accept writes. A manual failover waits, too.
-fn awaits_fence(view: &View, now: Instant) -> Option<Verdict> {
-    let deadline = view.former_fence_deadline()?;
-    let reason = Reason::AwaitingFence {
-        holder: view.former_lock_holder().cloned(),
-        left_s: now.until(deadline).as_secs(),
-        is_unexpected: view.lock_was_removed(),
-    };
-    let is_early = view.leader_lease.vanished().is_some_and(|lock| lock.early);
-    Some(if is_early && now < deadline {
-        Verdict::hold_until(reason, deadline)
-    } else {
-        Verdict::hold(reason).after_observation()
     })
 }
 

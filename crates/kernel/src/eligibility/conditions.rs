@@ -91,6 +91,23 @@ pub fn failsafe_ack(it: &Facts) -> Option<Verdict> {
     None
 }
 
+/// The lock has vanished without expiring, and its holder may still accept writes.
+pub fn unfenced_primary(it: &Facts) -> Option<Verdict> {
+    let (view, now) = it.local?;
+    let deadline = view.former_fence_deadline()?;
+    let reason = Reason::AwaitingFence {
+        holder: view.former_lock_holder().cloned(),
+        left_s: now.until(deadline).as_secs(),
+        is_unexpected: view.lock_was_removed(),
+    };
+    let is_early = view.leader_lease.vanished().is_some_and(|lock| lock.early);
+    Some(if is_early && now < deadline {
+        Verdict::hold_until(reason, deadline)
+    } else {
+        Verdict::hold(reason).after_observation()
+    })
+}
+
 /// PostgreSQL has just failed as the primary. The delay doubles from 1 s up to `ttl`.
 pub fn failed_promotion(it: &Facts) -> Option<Verdict> {
     let (view, now) = it.local?;

@@ -21,6 +21,7 @@ const TABLE: &[Row] = {
         row(vetoed,            Bars,   No,   true,  true,  "was refused by pre_promote"),
         row(unregistered,      Bars,   No,   true,  false, "is not in the failsafe key"),
         row(failsafe_ack,      Delays, No,   true,  false, "may have given a failsafe acknowledgement"),
+        row(unfenced_primary,  Delays, No,   true,  false, "waits for the fencing of the former primary"),
         row(failed_promotion,  Bars,   Once, true,  true,  "has just failed as the primary"),
         row(suspended_archive, Bars,   Once, true,  false, "has not replayed the WAL archive"),
         row(not_synchronous,   Bars,   Yes,  true,  false, "is not a synchronous standby"),
