@@ -50,7 +50,7 @@ pub fn return_after_failover(view: &View, cluster: &Cluster, now: Instant) -> Op
         && view.settings.standby_cluster.is_none()
         && view.dcs_lost_since.is_none()
         && cluster.manual().is_none()
-        && cluster.operation.is_none();
+        && !cluster.has_active_operation();
     let has_left_site = view.me.site.as_deref().is_some_and(|own| own != site);
     let is_recent = now < loss.noticed_at + RETURN_TIMEOUT;
     if !(is_involuntary && has_left_site && is_recent && is_steady) || was_requested {

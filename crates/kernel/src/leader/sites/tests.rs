@@ -125,3 +125,27 @@ fn in_an_election_the_site_ranks_after_the_position_and_before_the_priority() {
     let remote = case("home", 1000, 2).with_member("c", |c| c.site = None);
     check(remote, "Acquire", "Acquiring");
 }
+
+#[test]
+fn only_an_active_operation_prevents_the_return() {
+    let returns = |phase| {
+        let plan = Plan::Restart(RollingRestart {
+            phase,
+            steps: Vec::new(),
+            step: 0,
+            pending_only: false,
+            position: Lsn(0),
+            error: None,
+        });
+        let operation = ClusterOperation {
+            id: 1,
+            plan,
+            lineage: None,
+            restored: None,
+            revision: None,
+        };
+        let case = in_sites(primary(), "away").with_cluster(|c| c.operation = Some(operation));
+        returns_to(case, FailoverCause::LeaseExpired, |_| ()).is_some()
+    };
+    assert!(returns(RestartPhase::Done) && !returns(RestartPhase::Restarting));
+}
