@@ -87,7 +87,7 @@ pub fn recent_candidacy(view: &View, now: Instant) -> Candidacy {
     }
 }
 
-/// A peer that may not be promoted, or whose position is unknown, neither blocks nor votes.
+/// A peer that may not be promoted, or whose position is unknown, does not block a candidate.
 pub(crate) fn counts(status: &PeerStatus) -> bool {
     allows_promotion(status) && !status.position.is_zero()
 }

@@ -13,7 +13,7 @@ const TABLE: &[Row] = {
     use {Effect::*, Override::*};
     &[
         //  condition          effect  manual votes published, summary
-        row(tags,              Bars,   No,   false, false, "is not allowed to promote by its tags"),
+        row(tags,              Bars,   No,   true,  false, "is not allowed to promote by its tags"),
         row(unknown_system,    Bars,   No,   true,  false, "cannot verify its system identifier"),
         row(watchdog,          Bars,   No,   true,  true,  "is not watchdog capable"),
         row(before_restore,    Bars,   No,   true,  true,  "has data from before the restore"),

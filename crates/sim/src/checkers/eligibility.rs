@@ -90,7 +90,6 @@ impl World {
             Some(key) => {
                 let votes = |m: &usize| {
                     key.has_member(&SyncName::from(&self.nodes[*m].me.name))
-                        && allows_promotion(*m)
                         && self.held(*m).is_some()
                         && !self.lacks_published_wal(*m)
                         && self.held(*m) <= self.held(n)

@@ -222,7 +222,14 @@ impl World {
         };
         let responds = |m: usize| self.nodes[m].peer_access == PeerAccess::Normal;
         let votes = |m: &usize| {
-            *m != n && member(*m) && responds(*m) && is_ready(*m) && self.held(*m) <= self.held(n)
+            let only_votes = !self.nodes[*m].me.tags.allows_promotion()
+                && self.nodes[*m].pg.refuses_until <= self.now
+                && self.responds_to_probe(*m, n);
+            *m != n
+                && member(*m)
+                && responds(*m)
+                && (is_ready(*m) || only_votes)
+                && self.held(*m) <= self.held(n)
         };
         let enough = (0..self.nodes.len()).filter(votes).count() >= key.quorum as usize;
         // With a quorum of 0 every member of the key has every commit, and so has any standby with

@@ -557,3 +557,19 @@ fn an_election_does_not_wait_for_the_position_of_a_crashed_last_resort() {
     check(recovering(Candidacy::Runs), "Hold", "AwaitingPeerPosition");
     check(recovering(Candidacy::LastResort), "Acquire", "Acquiring");
 }
+
+#[test]
+fn a_member_with_nofailover_votes() {
+    let case = responses(
+        lost(SyncMode::Quorum, 1, &["a", "c"]),
+        with_nofailover(1000),
+    );
+    check(case, "Acquire", "Acquiring");
+}
+
+fn with_nofailover(position: u64) -> PeerResponse {
+    PeerResponse::Status(PeerStatus {
+        priority: 0,
+        ..said(position)
+    })
+}
