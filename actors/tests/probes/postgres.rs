@@ -290,6 +290,7 @@ async fn an_operation_is_cancelled_only_by_its_own_id() {
         member: "x".into(),
         host: "127.0.0.1".to_owned(),
         port: unresponsive.local_addr().unwrap().port(),
+        has_slot: true,
     };
     submit(
         &operator,

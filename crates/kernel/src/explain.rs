@@ -92,7 +92,8 @@ fn evaluate(view: &View, lost_site: Option<&str>, now: Now) -> Vec<Candidate> {
                         },
                         other => other,
                     };
-                    (decision.role == Action::Acquire, reason)
+                    let catches_up = matches!(reason, Reason::CatchingUp { .. });
+                    (decision.role == Action::Acquire || catches_up, reason)
                 }
             };
             Candidate {

@@ -196,6 +196,8 @@ pub enum Reason {
     PeersUnreadable { peers: Vec<(MemberName, String)> },
     /// This node does not run for leader because another member is still running as a primary.
     PrimaryStillAlive { peer: MemberName },
+    /// This candidate streams the WAL that it lacks from a member that cannot be promoted.
+    CatchingUp { peer: MemberName },
     /// This node defers to a member that has more WAL.
     PeerAhead {
         peer: MemberName,

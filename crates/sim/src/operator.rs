@@ -166,6 +166,7 @@ impl World {
                     .filter(|data| !alive || data.standby_signal)
                 {
                     data.standby_signal = true;
+                    data.omits_slot = upstream.as_ref().is_some_and(|it| !it.has_slot);
                     let before = std::mem::replace(&mut data.upstream, upstream.map(endpoint));
                     data.has_manual_conninfo = false;
                     // The adopted server reloads its configuration, which restarts its receiver.
@@ -239,6 +240,7 @@ impl World {
         let Some(data) = pg.data.as_mut().filter(|_| recovers && pg.in_recovery) else {
             return self.op_ends(n, OperationEnd::Failed("no running standby".to_owned()));
         };
+        data.omits_slot = upstream.as_ref().is_some_and(|it| !it.has_slot);
         let upstream = std::mem::replace(&mut data.upstream, upstream.map(endpoint));
         data.has_manual_conninfo = false;
         if let Some(late_by) = late_by.filter(|_| pg.unread.is_none()) {

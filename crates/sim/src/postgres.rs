@@ -55,6 +55,8 @@ pub struct Data {
     pub names: Option<StandbyNames>,
     /// `primary_conninfo` was not written by an agent, and lacks the member's `application_name`.
     pub has_manual_conninfo: bool,
+    /// `primary_slot_name` is empty, even with `use_slots`.
+    pub omits_slot: bool,
     /// The padding of the last forced segment switch.
     pub padding: Option<WalPadding>,
     /// After a major upgrade, the data directory from which the tables were linked.
@@ -81,6 +83,7 @@ impl Data {
             wal_end_found: false,
             names: None,
             has_manual_conninfo: false,
+            omits_slot: false,
             padding: None,
             upgraded_from: None,
         }
@@ -374,7 +377,7 @@ impl Postgres {
                 .map(|name| seen_slot(name, end))
                 .chain(data.logical.seen_logical(self.native, standby))
                 .collect(),
-            recovery_parameters_outdated: standby && data.has_manual_conninfo,
+            recovery_parameters_outdated: standby && (data.has_manual_conninfo || data.omits_slot),
             slots_gone: BTreeSet::new(),
             walsenders: Vec::new(),
             sync: Default::default(),

@@ -513,7 +513,7 @@ impl World {
             |it: &Sender| it.standby == n && it.peer == Peer::Foreign { uses_slot: true };
         let slot_is_free = there.slots.contains(&ours.me.name.slot_name())
             && !theirs.pg.sync.senders.iter().any(is_taken);
-        let slot = !self.setup.settings.use_slots || slot_is_free;
+        let slot = !self.setup.settings.use_slots || here.omits_slot || slot_is_free;
         serves && slot && self.net.both(End::Node(n), End::Node(upstream)) && here.is_within(there)
     }
 

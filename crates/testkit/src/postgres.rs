@@ -220,6 +220,7 @@ impl TestPostgres {
             member: options.name.clone(),
             host: options.connect_host.clone(),
             port: options.connect_port,
+            has_slot: true,
         }
     }
     /// Runs SQL as a client.

@@ -292,6 +292,7 @@ impl Member {
             member: self.name.clone(),
             host,
             port,
+            has_slot: true,
         })
     }
 }

@@ -16,6 +16,8 @@ pub struct Upstream {
     pub host: String,
     /// Port of the member's `conn_url`.
     pub port: u16,
+    /// False if the server keeps no replication slot for this node, even with `use_slots`.
+    pub has_slot: bool,
 }
 
 /// How PostgreSQL is stopped.

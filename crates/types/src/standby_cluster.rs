@@ -23,6 +23,7 @@ impl StandbyCluster {
             member: MemberName(Self::REMOTE.to_owned()),
             host,
             port: self.port,
+            has_slot: true,
         })
     }
 }

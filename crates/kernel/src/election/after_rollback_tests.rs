@@ -247,3 +247,11 @@ fn a_leader_that_cannot_detect_a_rollback_does_not_end_it() {
     };
     assert!(lasts(false) && !lasts(true));
 }
+
+#[test]
+fn a_member_with_nofailover_and_the_most_wal_passes_it_on() {
+    let mut ahead = said(2000);
+    (ahead.priority, ahead.timeline) = (0, Some(Timeline(2)));
+    let case = election(on_timeline_2(1000), PeerResponse::Status(ahead));
+    check(case, "Start Follow", "CatchingUp");
+}

@@ -21,7 +21,9 @@
 //! because the old primary may be alive.
 
 use crate::election::ranking::{Rank, rank, recent_candidacy};
-use crate::election::{after_handover, after_rollback, backoff, ballot, copies, unreadable};
+use crate::election::{
+    after_handover, after_rollback, backoff, ballot, catch_up, copies, unreadable,
+};
 use crate::eligibility::conditions::failsafe_ack;
 use crate::eligibility::facts::Facts;
 use crate::eligibility::synchronous;
@@ -31,7 +33,7 @@ use crate::situation::Situation;
 use crate::state::peers::{
     FRESHNESS_TIMEOUT, PROBE_INTERVAL, PROBE_TIMEOUT_MS, PeerRound, ROUND_MAX_AGE,
 };
-use crate::steps::{acquire_once, probe_once};
+use crate::steps::{acquire_once, probe_once, set_upstream};
 use crate::sync::Ballot;
 use crate::verdict::Verdict;
 use crate::{Reason, View, registry, slots, standby_cluster};
@@ -212,8 +214,22 @@ impl Election<'_> {
                 self.responses.requested_at + PROBE_INTERVAL,
             ),
             // The missing WAL may have arrived here in the meantime.
-            Rank::NotFirst(reason) => self.retry(reason).after_observation(),
+            Rank::NotFirst(reason) => self
+                .catch_up()
+                .unwrap_or_else(|| self.retry(reason))
+                .after_observation(),
         }
+    }
+
+    fn catch_up(&self) -> Option<Verdict> {
+        let reports = &self.responses.reports;
+        let source = catch_up::source(self.view, self.cluster, self.running, reports)?;
+        let peer = source.member.clone();
+        let reason = Reason::CatchingUp { peer };
+        if self.running.upstream == Some((source.host.clone(), source.port)) {
+            return Some(self.retry(reason));
+        }
+        Some(set_upstream(self.view, self.now, Some(source), reason))
     }
 
     /// A member key that stands in for an unusable response shows no acknowledgement, so only real

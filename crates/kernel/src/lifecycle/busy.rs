@@ -167,6 +167,7 @@ mod tests {
                 member: from.into(),
                 host: from.into(),
                 port: 5432,
+                has_slot: true,
             });
             let (operation, since) = (
                 Operation::StartReplica { upstream },

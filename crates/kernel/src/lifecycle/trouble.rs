@@ -169,6 +169,7 @@ mod tests {
                 member: from.into(),
                 host: from.into(),
                 port: 5432,
+                has_slot: true,
             });
             let started = Operation::StartReplica { upstream };
             replica()

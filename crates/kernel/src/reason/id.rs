@@ -74,6 +74,7 @@ impl Reason {
             Self::AwaitingPeerPosition { .. } => "AwaitingPeerPosition",
             Self::PeersUnreadable { .. } => "PeersUnreadable",
             Self::PrimaryStillAlive { .. } => "PrimaryStillAlive",
+            Self::CatchingUp { .. } => "CatchingUp",
             Self::PeerAhead { .. } => "PeerAhead",
             Self::PeerHasSlots { .. } => "PeerHasSlots",
             Self::PeerInPreferredSite { .. } => "PeerInPreferredSite",

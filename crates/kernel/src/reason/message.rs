@@ -519,6 +519,11 @@ impl Reason {
                 "Primary ({peer}) is still alive; hint: check whether it has lost access to \
                  {store} or was started manually"
             ),
+            Self::CatchingUp { peer } => write!(
+                f,
+                "leader race: streaming the missing WAL from {peer}, which cannot be promoted; \
+                 hint: if this does not end, see the PostgreSQL log"
+            ),
             Self::PeerAhead { peer, theirs, ours } => write!(
                 f,
                 "following a different leader because i am not the healthiest node: Wal \

@@ -246,6 +246,7 @@ mod tests {
             member: "b".into(),
             host: "b".into(),
             port: 5432,
+            has_slot: true,
         };
         let mut case = case.ended(
             Operation::Rewind { from },

@@ -182,6 +182,7 @@ mod tests {
                 member: "b".into(),
                 host: "b".into(),
                 port: 5432,
+                has_slot: true,
             });
             case.ended(Operation::StartReplica { upstream }, OperationEnd::Done)
         };

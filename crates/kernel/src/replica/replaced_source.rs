@@ -52,6 +52,7 @@ mod tests {
             member: "b".into(),
             host: "b".into(),
             port: 5432,
+            has_slot: true,
         }
     }
 

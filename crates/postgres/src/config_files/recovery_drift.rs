@@ -51,6 +51,7 @@ pub(crate) fn find(
         member: MemberName::default(),
         host,
         port,
+        has_slot: true,
     };
     let mut wanted = users_file::recovery_parameters(server, &ConfigPaths::of(server));
     wanted.extend(standby_parameters(

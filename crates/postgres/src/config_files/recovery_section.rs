@@ -110,6 +110,7 @@ pub(crate) fn kept_upstream(old: &str) -> Option<Option<Upstream>> {
         member: MemberName::default(),
         host,
         port,
+        has_slot: true,
     }))
 }
 
@@ -172,7 +173,7 @@ pub(crate) fn standby_parameters(
         .as_ref()
         .filter(|section| section.is_remote(&upstream.host, upstream.port));
     let slot = match remote {
-        None => config.use_slots.then(|| server.slot_name()),
+        None => (config.use_slots && upstream.has_slot).then(|| server.slot_name()),
         Some(remote) => remote.slot.clone(),
     };
     // Among the hosts of another cluster only the primary has the slot.

@@ -152,6 +152,7 @@ mod tests {
             member: "b".into(),
             host: "127.0.0.1".to_owned(),
             port: 1,
+            has_slot: true,
         };
         let environment = |password: Option<&str>| {
             let credentials = Credentials {

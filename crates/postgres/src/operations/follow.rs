@@ -84,6 +84,10 @@ async fn restart(
 
 /// The parameters that differ from their values for this upstream; `None` if that is unknown.
 async fn drift(server: &Postgres, upstream: &Upstream) -> Option<(DriftInputs, Vec<String>)> {
+    if !upstream.has_slot {
+        // The missing slot must count as outdated once there is a leader to follow.
+        return None;
+    }
     let session = queries::reuse_or_open(server).await.ok()?;
     let in_force = recovery_parameters::in_force(&session).await.ok()?;
     let inputs = DriftInputs::new(server, in_force);

@@ -111,6 +111,7 @@ impl Tools<'_> {
             member: options.name.clone(),
             host,
             port,
+            has_slot: true,
         };
         let login = ToolLogin::write(self.server, &own, "upgrade", &options.superuser, &[])?;
         let server_version = major_version(&options.data_dir);

@@ -348,6 +348,7 @@ async fn maker() {
         member: "a1".into(),
         host: "127.0.0.1".to_owned(),
         port: 1,
+        has_slot: true,
     };
     let _ = clone_from(&b.server, &from, true, &free()).await;
 }

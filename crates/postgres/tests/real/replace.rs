@@ -297,6 +297,7 @@ async fn replacer() {
         member: "a1".into(),
         host: "127.0.0.1".to_owned(),
         port,
+        has_slot: true,
     };
     let b = TestPostgres::open(own).unwrap();
     let _ = clone_from(&b.server, &from, true, &free()).await;

@@ -226,5 +226,6 @@ pub fn upstream_at(port: u16) -> Upstream {
         member: "b1".into(),
         host: "127.0.0.1".to_owned(),
         port,
+        has_slot: true,
     }
 }

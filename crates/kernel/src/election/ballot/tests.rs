@@ -573,3 +573,15 @@ fn with_nofailover(position: u64) -> PeerResponse {
         ..said(position)
     })
 }
+
+#[test]
+fn the_best_candidate_fetches_the_wal_that_a_quorum_needs_from_an_ineligible_member() {
+    let case = |quorum| lost(SyncMode::Quorum, quorum, &["a", "c"]);
+    let ahead = |case| responses(case, with_nofailover(2000));
+    check(ahead(case(1)), "Start Follow", "CatchingUp");
+    check(ahead(case(0)), "Acquire", "Acquiring");
+    let attached = case(1).with_server(|it| it.upstream = Some(("c".into(), 5432)));
+    check(ahead(attached), "Hold", "CatchingUp");
+    let both = vec![("b", responded(1500)), ("c", with_nofailover(2000))];
+    check(case(1).peers(both), "Hold", "QuorumNotReached");
+}

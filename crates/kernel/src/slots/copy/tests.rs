@@ -265,6 +265,7 @@ fn slots_are_installed_before_the_first_start_after_a_clone_or_rewind() {
         member: "b".into(),
         host: "b".into(),
         port: 5432,
+        has_slot: true,
     };
     let made = |operation, end| {
         known(alone(case()), &["one"])

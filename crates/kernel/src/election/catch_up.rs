@@ -1,0 +1,38 @@
+//! An election can require WAL that only an ineligible member has: for a quorum, or after a rollback
+//! of the DCS. The best candidate then streams it from that member, and wins afterwards.
+
+use crate::View;
+use crate::eligibility::facts::Facts;
+use pgherd_types::{Candidacy, Cluster, PeerReport, PeerResponse, Role, RunningServer, Upstream};
+
+/// The member to stream from. There is none if an eligible member is ahead, because it could be
+/// promoted below the new position. WAL of another timeline may not continue the local WAL.
+pub(super) fn source(
+    view: &View,
+    cluster: &Cluster,
+    running: &RunningServer,
+    reports: &[PeerReport],
+) -> Option<Upstream> {
+    let ours = (Some(running.timeline?), running.position()?);
+    let mut best = None;
+    for PeerReport { name, response } in reports {
+        let PeerResponse::Status(status) = response else {
+            continue;
+        };
+        if !status.is_primary && (status.timeline, status.position) <= ours {
+            continue;
+        }
+        let facts = Facts::reported(&view.settings, cluster, name, status);
+        let is_barred = status.candidacy == Candidacy::Barred || facts.is_barred();
+        if status.is_primary || status.timeline != ours.0 || !is_barred {
+            return None;
+        }
+        best = best.max(facts.votes().then_some((status.position, name)));
+    }
+    let member = cluster.members.get(best?.1)?;
+    let may_stream = member.doc.role == Some(Role::Replica) && !view.me.tags.nostream;
+    may_stream.then_some(Upstream {
+        has_slot: false,
+        ..member.upstream()?
+    })
+}
