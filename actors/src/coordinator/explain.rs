@@ -70,17 +70,13 @@ impl Coordinator {
     }
 
     fn explained_member(&self, candidate: Candidate) -> ExplainedMember {
-        let Candidate {
-            name,
-            leads,
-            could_lead,
-            reason,
-        } = candidate;
         ExplainedMember {
-            name: name.0.into(),
-            leads,
-            could_lead,
-            reason: self.reason_text(&reason),
+            name: candidate.name.as_str().into(),
+            leads: candidate.leads,
+            could_lead: candidate.could_lead,
+            reason: self.reason_text(&candidate.reason),
+            outranked: candidate.is_outranked().then_some(true),
+            obstacle: candidate.obstacle.map(Into::into),
         }
     }
 

@@ -77,6 +77,10 @@ document! {
         leads: bool,
         could_lead: bool,
         reason: ExplainedReason,
+        /// True if the member is eligible, but ranks behind another.
+        outranked?: Option<bool>,
+        /// A short form of the reason why the member is not eligible, to follow its name.
+        obstacle?: Option<String>,
     }
 }
 

@@ -11,6 +11,7 @@
 
 use crate::election::race;
 use crate::election::unreadable::status_from_member_key;
+use crate::eligibility::facts::Facts;
 use crate::same_moment::aligned;
 use crate::state::disks::DiskMemory;
 use crate::state::failsafe::{FailsafeAcks, FailsafeMemory};
@@ -46,6 +47,23 @@ pub struct Candidate {
     pub could_lead: bool,
     /// The reason for the member's decision.
     pub reason: Reason,
+    /// The summary of the row of the eligibility table that gives this reason.
+    pub obstacle: Option<&'static str>,
+}
+
+impl Candidate {
+    /// Whether the member is eligible, but ranks behind another.
+    pub fn is_outranked(&self) -> bool {
+        matches!(
+            self.reason,
+            Reason::PeerAhead { .. }
+                | Reason::PeerHasSlots { .. }
+                | Reason::PeerInPreferredSite { .. }
+                | Reason::PeerPreferred { .. }
+                | Reason::DeferringToCandidate { .. }
+                | Reason::DeferringToPeer { .. }
+        )
+    }
 }
 
 /// What each member would decide if the leader failed now. The leader itself is listed but not
@@ -72,45 +90,46 @@ fn evaluate(view: &View, lost_site: Option<&str>, now: Now) -> Vec<Candidate> {
         return Vec::new();
     };
     let leader = leader(view, cluster, now);
-    let evaluate = |name: &MemberName| match &leader {
-        Some(leader) if leader == name => leading(view, name, now),
-        _ => {
-            let member = cluster.members.get(name).filter(|_| *name != view.me.name);
-            let obstacle = member.and_then(|member| match cluster.is_deposed(member) {
-                true => Some(DEPOSED.to_owned()),
-                false => member.doc.ineligible.clone(),
-            });
-            let (could_lead, reason) = match obstacle {
-                Some(cause) => (false, Reason::Ineligible { cause }),
-                None => {
-                    let decision =
-                        decide(&leaderless(&aligned, cluster, name, lost_site, now), now);
-                    let reason = match decision.reason {
-                        // The member's next action does not explain why it is not a candidate.
-                        Reason::StartingAsSecondary => Reason::Ineligible {
-                            cause: "PostgreSQL is not running".to_owned(),
-                        },
-                        other => other,
-                    };
-                    let catches_up = matches!(reason, Reason::CatchingUp { .. });
-                    (decision.role == Action::Acquire || catches_up, reason)
-                }
-            };
-            Candidate {
-                name: name.clone(),
-                leads: false,
-                could_lead,
-                reason,
-            }
-        }
+    let evaluate = |member: &Member| match &leader {
+        Some(leader) if *leader == member.name => leading(view, leader, now),
+        _ => standby(&aligned, cluster, member, lost_site, now),
     };
-    cluster
-        .members
-        .values()
-        .filter(|member| !is_in(member, lost_site))
-        .take(MEMBERS_MAX)
-        .map(|member| evaluate(&member.name))
-        .collect()
+    let members = cluster.members.values().filter(|it| !is_in(it, lost_site));
+    members.take(MEMBERS_MAX).map(evaluate).collect()
+}
+
+fn standby(
+    view: &View,
+    cluster: &Arc<Cluster>,
+    member: &Member,
+    lost_site: Option<&str>,
+    now: Now,
+) -> Candidate {
+    let name = &member.name;
+    let published = match cluster.is_deposed(member) {
+        _ if *name == view.me.name => None,
+        true => Some(DEPOSED.to_owned()),
+        false => member.doc.ineligible.clone(),
+    };
+    let assumed = leaderless(view, cluster, name, lost_site, now);
+    let reason = match (published, decide(&assumed, now).reason) {
+        (Some(cause), _) => Reason::Ineligible { cause },
+        // The member's next action does not explain why it is not a candidate.
+        (None, Reason::StartingAsSecondary) => Reason::Ineligible {
+            cause: "PostgreSQL is not running".to_owned(),
+        },
+        (None, reason) => reason,
+    };
+    let could_lead = matches!(reason, Reason::Acquiring | Reason::CatchingUp { .. });
+    let row = Facts::local(&assumed, cluster, None, now.mono).find(|_| true);
+    let row = row.filter(|(_, verdict)| verdict.reason == reason);
+    Candidate {
+        name: name.clone(),
+        leads: false,
+        could_lead,
+        reason,
+        obstacle: row.map(|(row, _)| row.summary),
+    }
 }
 
 /// A decision that is not executed.
@@ -173,6 +192,7 @@ fn leading(view: &View, name: &MemberName, now: Now) -> Candidate {
         leads: true,
         could_lead: true,
         reason,
+        obstacle: None,
     }
 }
 

@@ -7,16 +7,6 @@ use pgherd_api::explain::{ExplainedMember, Explanation};
 use pgherd_api::summary::{Answer, Level, Verdict};
 use pgherd_types::{Upgrade, UpgradePhase};
 
-/// The reasons of members that are eligible but rank behind another member.
-const OUTRANKED: [&str; 6] = [
-    "PeerInPreferredSite",
-    "PeerAhead",
-    "PeerHasSlots",
-    "PeerPreferred",
-    "CandidateGoesFirst",
-    "GivesWay",
-];
-
 pub fn verdict(observed: &Observed, prediction: Option<&Explanation>) -> Verdict {
     let is_needed = observed.serving_leader().is_none() && observed.planned_pause().is_none();
     let level = match is_needed {
@@ -118,7 +108,7 @@ fn successors<'a>(observed: &'a Observed<'a>, prediction: &Explanation) -> Vec<&
     };
     let winners = available(|member| member.could_lead);
     match winners.is_empty() && prediction.members.iter().any(|it| it.could_lead) {
-        true => available(|member| OUTRANKED.contains(&member.reason.id.as_str())),
+        true => available(|member| member.outranked == Some(true)),
         false => winners,
     }
 }
@@ -139,16 +129,16 @@ fn no_successor(observed: &Observed, prediction: &Explanation) -> String {
     let cause = |predicted: &ExplainedMember| {
         let member = observed.member(predicted.name.as_str());
         let cause = member.and_then(|member| unavailability(observed, member));
-        // The kernel's messages are written in the first person, for the member's own log.
-        let cause = cause.unwrap_or_else(|| match predicted.reason.id.as_str() {
-            "NotAllowedToPromote" => "excluded by its tags".to_owned(),
-            "LagTooLarge" => "lag exceeds maximum_lag_on_failover".to_owned(),
+        let name = &predicted.name;
+        match (cause, &predicted.obstacle) {
+            (Some(cause), _) => format!("{name}: {cause}"),
+            // The reason is written in the first person, for the member's own log.
+            (None, Some(obstacle)) => format!("{name} {obstacle}"),
             _ if observed.sync_key().is_some() && member.is_some_and(is_asynchronous) => {
-                "not a synchronous standby".to_owned()
+                format!("{name} is not a synchronous standby")
             }
-            _ => predicted.reason.text.to_string(),
-        });
-        format!("{}: {cause}", predicted.name)
+            _ => format!("{name}: {}", predicted.reason.text),
+        }
     };
     let causes: Vec<_> = prediction.members.iter().map(cause).collect();
     format!("no replica can take over ({})", causes.join("; "))
