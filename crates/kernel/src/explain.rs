@@ -12,6 +12,7 @@
 use crate::election::race;
 use crate::election::unreadable::status_from_member_key;
 use crate::eligibility::facts::Facts;
+use crate::eligibility::table;
 use crate::same_moment::aligned;
 use crate::state::disks::DiskMemory;
 use crate::state::failsafe::{FailsafeAcks, FailsafeMemory};
@@ -120,6 +121,9 @@ fn standby(
         },
         (None, reason) => reason,
     };
+    // The hypothetical view has no failed requests.
+    let own = table::published(view, now.mono).filter(|_| *name == view.me.name);
+    let reason = own.unwrap_or(reason);
     let could_lead = matches!(reason, Reason::Acquiring | Reason::CatchingUp { .. });
     let row = Facts::local(&assumed, cluster, None, now.mono).find(|_| true);
     let row = row.filter(|(_, verdict)| verdict.reason == reason);

@@ -1,7 +1,6 @@
 //! Building blocks of the rules. Each one requests a step unless it is pending or backing off.
 
 use crate::View;
-use crate::state::requests::{LEASE, LOCK};
 use crate::verdict::Verdict;
 use crate::{Action, Reason};
 use alloc::{borrow::ToOwned, vec::Vec};
@@ -112,9 +111,7 @@ pub fn refusal(view: &View, key: &'static str, now: Instant) -> Option<Reason> {
 /// Acquires the leader lock, unless a lock request is pending or was recently refused.
 pub fn acquire_once(view: &View, now: Instant, reason: Reason) -> Verdict {
     let timeout = view.settings.retry_timeout;
-    let cause = [LOCK, LEASE]
-        .into_iter()
-        .find_map(|key| view.requests.refusal(key, now));
+    let cause = view.requests.lock_refusal(now);
     let refused = Reason::AcquireRefused {
         cause: cause.map(ToOwned::to_owned),
     };

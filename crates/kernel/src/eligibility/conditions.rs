@@ -191,6 +191,13 @@ pub fn before_recovery(it: &Facts) -> Option<Verdict> {
     Some(Verdict::hold(Reason::TimelineBehind { ours, latest }))
 }
 
+/// The DCS refuses the member's requests for the free leader lock. The member keeps trying.
+pub fn lock_refused(it: &Facts) -> Option<Verdict> {
+    let (view, now) = it.local.filter(|_| it.cluster.leader.is_none())?;
+    let cause = Some(view.requests.lock_refusal(now)?.into());
+    Some(Verdict::hold(Reason::AcquireRefused { cause }))
+}
+
 /// A disk is full, failing or unresponsive. The member is promoted only as a last resort.
 pub fn unfit_disk(it: &Facts) -> Option<Verdict> {
     let (view, now) = it.local?;

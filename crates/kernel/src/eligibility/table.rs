@@ -29,6 +29,7 @@ const TABLE: &[Row] = {
         row(lag,               Bars,   Yes,  true,  false, "exceeds maximum replication lag"),
         row(old_timeline,      Bars,   Yes,  true,  false, "is behind the cluster's timeline"),
         row(before_recovery,   Bars,   Yes,  true,  false, "is behind the cluster's timeline"),
+        row(lock_refused,      Warns,  Yes,  true,  true,  "cannot acquire the leader lock"),
         row(unfit_disk,        Warns,  Yes,  true,  true,  "has a disk problem"),
     ]
 };

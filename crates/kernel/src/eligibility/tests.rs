@@ -100,3 +100,15 @@ fn segment_padding_is_not_lag() {
     check(lagging(8192), "Acquire", "Acquiring");
     check(lagging(2 << 20), "Hold", "LagTooLarge");
 }
+
+#[test]
+fn a_member_whose_acquisition_is_refused_keeps_trying_but_is_no_successor() {
+    let case = alone(replica()).with_cluster(|it| drop(it.members.remove(&"b".into())));
+    let (mut view, now) = case.build();
+    assert!(crate::explain::successors(&view, now)[0].could_lead);
+    let denied = pgherd_types::DcsError::Denied("permission denied".into());
+    view.apply(crate::Observation::AcquireRefused(denied), now);
+    assert_eq!(crate::decide(&view, now).role, crate::Action::Acquire);
+    assert!(!crate::explain::successors(&view, now)[0].could_lead);
+    assert!(super::table::published(&view, now.mono).is_some());
+}

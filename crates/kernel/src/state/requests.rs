@@ -176,6 +176,10 @@ impl TrackedRequests {
         let mut refusals = self.refusals(now);
         refusals.find(|(it, _)| *it == key).map(|(_, cause)| cause)
     }
+    /// Why the DCS has refused the leader lock, or the lease that it needs.
+    pub fn lock_refusal(&self, now: Instant) -> Option<&str> {
+        self.refusal(LOCK, now).or(self.refusal(LEASE, now))
+    }
     pub fn round_begins(&mut self, round: u64) {
         self.last_round = self.last_round.max(round);
     }
