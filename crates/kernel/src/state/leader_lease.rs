@@ -11,7 +11,7 @@
 
 use crate::state::requests::{REQUEST_RETRY_INTERVAL, TrackedRequest};
 use core::time::Duration;
-use pgherd_types::{Cluster, Instant, LeaseId, MemberName, Settings};
+use pgherd_types::{Cluster, Instant, LeaseId, Member, MemberName, Role, Settings};
 
 /// The lease is read again this long before it would expire.
 const READ_AHEAD: Duration = Duration::from_secs(1);
@@ -106,6 +106,12 @@ impl LeaderLease {
             }),
             (state @ (State::Clear | State::Vanished(_)), None) => state,
         };
+        // An expiry would have removed the primary's member key, too.
+        if let State::Vanished(lock @ VanishedLock { early: false, .. }) = &mut self.0
+            && let Some(primary) = apparent_primary(cluster, me)
+        {
+            (lock.holder, lock.early) = (Some(primary), true);
+        }
     }
 
     /// Which lease to read, and the latest time for that.
@@ -177,6 +183,15 @@ impl LeaderLease {
             });
         }
     }
+}
+
+/// Another member whose key shows a primary that no promotion has replaced.
+fn apparent_primary(cluster: &Cluster, me: &MemberName) -> Option<(MemberName, LeaseId)> {
+    let is_latest = |timeline| Some(timeline) >= cluster.latest_timeline();
+    let primary = cluster.other_members(me).find(|Member { doc, .. }| {
+        doc.role == Some(Role::Primary) && doc.is_running() && doc.timeline.is_none_or(is_latest)
+    })?;
+    Some((primary.name.clone(), primary.lease?))
 }
 
 impl Watched {

@@ -32,6 +32,8 @@ pub struct LockEvidence {
     vanished_at: Option<Instant>,
     /// The keys have since shown that the holder accepts no writes.
     stop_was_published: bool,
+    /// The agent did not see the lock expire, and a member key showed the last primary afterwards.
+    primary_key_remained: bool,
 }
 
 impl LockEvidence {
@@ -57,7 +59,19 @@ impl LockEvidence {
                 };
             }
         } else if is_first || self.holder.is_some() || self.vanished_at.is_some() {
+            let is_new = self.vanished_at.is_none();
             self.vanished_at.get_or_insert(now);
+            let primary = cluster.other_members(me).find(|it| {
+                let is_replaced =
+                    it.doc.timeline.is_some() && it.doc.timeline < cluster.latest_timeline();
+                it.doc.role == Some(Role::Primary) && it.doc.is_running() && !is_replaced
+            });
+            if let Some(primary) = primary
+                && is_new
+                && (self.lasts_until.is_none() || self.missed_expiry())
+            {
+                (self.holder, self.primary_key_remained) = (Some(primary.name.clone()), true);
+            }
             self.stop_was_published |= self.shows_stop(cluster);
         }
     }
@@ -81,7 +95,7 @@ impl LockEvidence {
     /// The lock disappeared before its lease could expire.
     fn shows_early_loss(&self) -> bool {
         let times = self.vanished_at.zip(self.lasts_until);
-        times.is_some_and(|(at, until)| at + CLOCK_TOLERANCE < until)
+        self.primary_key_remained || times.is_some_and(|(at, until)| at + CLOCK_TOLERANCE < until)
     }
 
     /// The last reading of the lease was outdated when the lock disappeared.

@@ -226,3 +226,13 @@ fn a_standby_cluster_waits_after_a_revocation_too() {
     standby.reads(lease_ends);
     assert!(standby.view.former_fence_deadline().is_some());
 }
+
+#[test]
+fn a_restarted_standby_waits_for_a_primary_whose_member_key_has_outlived_the_lock() {
+    let restarted = || replica().unlocked().with_server(|it| it.streaming = false);
+    let mut standby = Standby::of(restarted());
+    assert!(standby.after_ms(29_999).observes().awaits_fence());
+    assert!(!standby.after_ms(1).observes().awaits_fence());
+    let deposed = restarted().with_cluster(|it| it.timeline_reserved = Some(Timeline(2)));
+    assert!(!Standby::of(deposed).awaits_fence());
+}
