@@ -17,6 +17,15 @@ pub fn listed_members<'c>(settings: &Settings, cluster: &'c Cluster) -> Option<&
     listed.filter(|members| settings.failsafe_mode && !members.is_empty())
 }
 
+/// What the leader must write. A standby cluster needs no list, but one that remains from its time
+/// as a primary cluster still restricts the election.
+pub fn update(view: &View, cluster: &Cluster, now: Instant) -> Option<Topology> {
+    let is_needed = view.settings.standby_cluster.is_none() || cluster.failsafe.is_some();
+    (view.settings.failsafe_mode && is_needed)
+        .then(|| members_to_list(view, cluster, now))
+        .filter(|members| cluster.failsafe.as_ref() != Some(members))
+}
+
 /// The members that the leader registers. One whose key has expired stays for `ttl + loop_wait`:
 /// after an outage all keys expire together, and the leader must not forget a potential candidate.
 ///
@@ -48,7 +57,7 @@ pub fn members_to_list(view: &View, cluster: &Cluster, now: Instant) -> Topology
     members
 }
 
-/// A standby leader does not maintain the `failsafe` key, and accepts no commits.
+/// The addresses at which a name is trusted. A standby cluster has no commits that a copy could lose.
 pub fn trusted_addresses<'c>(view: &View, cluster: &'c Cluster) -> Option<&'c Topology> {
     listed_members(&view.settings, cluster).filter(|_| view.settings.standby_cluster.is_none())
 }

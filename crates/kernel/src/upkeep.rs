@@ -442,8 +442,8 @@ impl<'v> UpkeepPlanner<'v> {
         if view.dcs_lost_since.is_some() {
             return;
         }
-        if !serving.in_recovery {
-            self.failsafe_topology(cluster);
+        if let Some(members) = registry::update(view, cluster, self.now) {
+            self.write(DcsWrite::Failsafe(members));
         }
         // `status` ties the timeline keys to a system identifier, so `timeline` is corrected before
         // it.
@@ -485,17 +485,6 @@ impl<'v> UpkeepPlanner<'v> {
         }
         if !cluster.config.as_ref().is_some_and(|config| config.valid) {
             self.repair_config();
-        }
-    }
-
-    /// Keeps the `failsafe` key up to date while the DCS is reachable.
-    fn failsafe_topology(&mut self, cluster: &Cluster) {
-        if !self.view.settings.failsafe_mode {
-            return;
-        }
-        let members = registry::members_to_list(self.view, cluster, self.now);
-        if cluster.failsafe.as_ref() != Some(&members) {
-            self.write(DcsWrite::Failsafe(members));
         }
     }
 

@@ -440,3 +440,16 @@ fn the_standby_leader_reserves_the_timeline_on_which_a_member_follows_the_source
     let writes = crate::decide(&view, now).upkeep.writes;
     assert!(writes.contains(&DcsWrite::ReserveTimeline { timeline, seen }));
 }
+
+#[test]
+fn the_standby_leader_of_a_demoted_cluster_registers_new_members() {
+    let registers = |key| {
+        let case = follows_remote(standby(replica().locked()))
+            .with_view(|v| v.settings.failsafe_mode = true)
+            .with_cluster(|c| c.failsafe = key);
+        let mut writes = case.decide().1.upkeep.writes.into_iter();
+        writes.any(|it| matches!(it, DcsWrite::Failsafe(members) if members.len() == 3))
+    };
+    assert!(registers(Some([("a".into(), "url".into())].into())));
+    assert!(!registers(None));
+}
