@@ -1,7 +1,7 @@
 //! The members that a leader has registered, and their addresses. The list is stored in the
 //! `failsafe` key, and is maintained only with `failsafe_mode`. Three rules read it:
 //!
-//! - Only a registered member may be promoted.
+//! - Only a registered member may be promoted, or votes in an election.
 //! - A primary without the DCS therefore needs the acknowledgements of exactly these members
 //!   ([`crate::leader::failsafe`]).
 //! - A member at another address may be a copy ([`crate::election::copies`]).
@@ -33,26 +33,35 @@ pub fn update(view: &View, cluster: &Cluster, now: Instant) -> Option<Topology> 
 /// its quorum with that machine. An asynchronous standby stays, because it is still a candidate when
 /// it returns. So does every member if the leader is stopping too.
 ///
-/// The listed address is the one for which the `sync` key vouches ([`crate::election::copies`]). The
-/// entry of a synchronous standby therefore stays until it has caught up at a new address.
+/// The listed address is the one for which the `sync` key vouches. The entry of a synchronous standby
+/// is therefore added or changed only once that standby has caught up.
 pub fn members_to_list(view: &View, cluster: &Cluster, now: Instant) -> Topology {
     let keeps_stopped = view.settings.sync_mode() == SyncMode::Off || view.shutdown.is_some();
-    let mut members: Topology = view
-        .peers
-        .last_seen()
-        .filter(|(_, at)| now < *at + view.settings.ttl + view.settings.loop_wait)
-        .filter(|(name, _)| keeps_stopped || !view.peers.has_left(name))
-        .filter_map(|(name, _)| Some((name.clone(), view.peers.api_url(name)?.clone())))
-        .collect();
-    let key = cluster.sync.active().filter(|_| !view.me.unique_names);
-    for (name, api_url) in cluster.failsafe.iter().flatten() {
+    let listed = trusted_addresses(view, cluster).filter(|_| !view.me.unique_names);
+    let address = |name: &MemberName| {
         let sync_name = SyncName::from(name);
-        let is_current =
-            members.contains_key(name) && view.sync.identities.has_caught_up(&sync_name);
-        if key.is_some_and(|it| it.has_member(&sync_name)) && !is_current {
-            members.insert(name.clone(), api_url.clone());
+        let is_synchronous = cluster
+            .sync
+            .active()
+            .is_some_and(|it| it.has_member(&sync_name));
+        let has_left = view.peers.has_left(name) && !keeps_stopped;
+        match listed.filter(|_| is_synchronous) {
+            Some(listed) if has_left || !view.sync.identities.has_caught_up(&sync_name) => {
+                listed.get(name)
+            }
+            _ => view.peers.api_url(name).filter(|_| !has_left),
         }
-    }
+    };
+    // An agent that has just started cannot know since when a listed member has been absent.
+    let unseen = listed
+        .into_iter()
+        .flatten()
+        .map(|(name, _)| (name, view.began));
+    let mut members: Topology = unseen
+        .chain(view.peers.last_seen())
+        .filter(|(_, at)| now < *at + view.settings.ttl + view.settings.loop_wait)
+        .filter_map(|(name, _)| Some((name.clone(), address(name)?.clone())))
+        .collect();
     members.insert(view.me.name.clone(), view.me.api_url.clone());
     members
 }

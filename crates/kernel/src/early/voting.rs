@@ -15,6 +15,7 @@
 
 use super::available::{available, disabled_by};
 use super::memory::OwnFencingVote;
+use crate::eligibility::facts::Facts;
 use crate::sync::FencingVote;
 use crate::{LeaderLock, View, registry};
 use pgherd_types::{Instant, MemberName, Operation, OperationEnd, Revision, SyncName, SyncWrite};
@@ -27,6 +28,7 @@ pub fn may_vote(view: &View, revision: Revision, leader: &MemberName, now: Insta
         available(view, cluster).is_ok_and(|(key, sync)| {
             key.name == *leader && sync.mod_revision == revision && sync.standbys.contains(&me)
         }) && !registry::has_moved(view, cluster, &view.me.name)
+            && Facts::local(view, cluster, None, now).votes()
     };
     let is_standby = view.running().is_some_and(|running| running.in_recovery);
     view.cluster

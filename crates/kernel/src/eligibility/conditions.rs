@@ -60,7 +60,6 @@ pub fn vetoed(it: &Facts) -> Option<Verdict> {
 ///
 /// The others may have acknowledged a primary that this member does not know about.
 pub fn unregistered(it: &Facts) -> Option<Verdict> {
-    it.local?;
     let is_listed = listed_members(it.settings, it.cluster)?.contains_key(it.name);
     (!is_listed).then(|| Verdict::hold(Reason::NotInFailsafeTopology))
 }

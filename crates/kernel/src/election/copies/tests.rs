@@ -244,3 +244,23 @@ fn the_leader_lists_the_new_address_of_a_synchronous_standby_once_it_has_caught_
     assert!(is_relisted(&["b"], None) && is_relisted(&["c"], Some(1000)));
     assert!(!is_relisted(&["c"], None) && !is_relisted(&["c"], Some(999)));
 }
+
+#[test]
+fn a_dead_standby_leaves_the_list_although_strict_mode_keeps_it_in_the_sync_key() {
+    let case = || synchronous(listed(primary(), ""), "a", 0, &["c"]);
+    let is_listed = |case: Case, ms| {
+        let (view, now) = case.build();
+        let cluster = view.cluster.get().unwrap();
+        registry::members_to_list(&view, cluster, now.at_ms(ms).mono).contains_key(&"c".into())
+    };
+    assert!(is_listed(case(), 99_999) && !is_listed(case(), 100_000));
+
+    // When it returns, it is not trusted before it has caught up.
+    let remove = |it: &mut Cluster| drop(it.failsafe.as_mut().unwrap().remove(&"c".into()));
+    assert!(!is_listed(case().with_cluster(remove), 60_000));
+    let quorum = synchronous(election(""), "b", 1, &["a", "c"]).with_cluster(remove);
+    assert_eq!(
+        outcome(quorum, silent(), responded(900)),
+        "QuorumNotReached"
+    );
+}
