@@ -19,7 +19,7 @@ pub mod timelines;
 use crate::View;
 use crate::state::lineage::Diverged;
 use lost_wal::LostWal;
-use pgherd_types::{Cluster, Lsn, MemberName, Timeline, TimelineCause};
+use pgherd_types::{Cluster, Initialize, Lsn, MemberName, Timeline, TimelineCause};
 
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub enum Lineage {
@@ -71,22 +71,24 @@ pub fn of_local(view: &View, cluster: &Cluster) -> Lineage {
     .unwrap_or(Lineage::Current)
 }
 
+/// After a recovery of the store, only the survivors' WAL leads to the new timeline.
 fn superseded(cluster: &Cluster, timeline: Option<Timeline>, end: Lsn) -> Option<Lineage> {
-    let by = timelines::abandoned_for(cluster, timeline?, end)?;
-    Some(Lineage::Superseded(by, TimelineCause::StoreRecovery))
+    let (origin, timeline) = (cluster.origin(TimelineCause::StoreRecovery)?, timeline?);
+    let (parent, switch_lsn) = origin.parent?;
+    let is_continued = timeline >= origin.timeline || (timeline == parent && end <= switch_lsn);
+    (!is_continued).then_some(Lineage::Superseded(origin.timeline, origin.cause))
 }
 
 /// Whether the local data directory has not reached the timeline that the last restore has
 /// created. It then has commits that were discarded, or lacks ones that were restored.
 pub fn precedes_restore(view: &View) -> bool {
-    let precedes = || {
-        let (cluster, postgres) = (view.cluster.get()?, view.postgres.get()?);
-        let (restored, control) = (cluster.operation.as_ref()?.restored?, postgres.control()?);
-        let running = postgres.serving().and_then(|it| it.timeline);
-        let ours = running.max(Some(control.wal_timeline()));
-        Some(restored.system_id == control.system_id && ours < cluster.restored_timeline())
+    let (Some(cluster), Some(control)) = (view.cluster.get(), view.control()) else {
+        return false;
     };
-    precedes() == Some(true) && !planted!(view, RestoredTimelineIgnored)
+    let running = view.serving().and_then(|it| it.timeline);
+    cluster.initialize == Some(Initialize::Done(control.system_id))
+        && running.max(Some(control.wal_timeline())) < cluster.restored_timeline()
+        && !planted!(view, RestoredTimelineIgnored)
 }
 
 #[cfg(test)]

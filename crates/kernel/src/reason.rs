@@ -301,6 +301,9 @@ pub enum Reason {
     PointInTimeRecovery { step: &'static str },
     /// This standby stays stopped with the data from before a restore, until that is finished or reverted.
     KeepsPreviousData,
+    /// This member stays stopped, because its data is from before a restore that the `operation` key
+    /// no longer describes.
+    DataPrecedesRestore,
     /// This standby stays stopped on the old major version until the upgrade is confirmed or reverted.
     KeptOnOldVersion { version: u32 },
     /// This node cannot be promoted because its replication lag exceeds `maximum_lag_on_failover`.

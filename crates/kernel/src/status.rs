@@ -6,6 +6,7 @@
 //! synchronous standbys do not block the first election.
 
 use crate::View;
+use crate::lineage::timelines;
 use alloc::vec::Vec;
 use pgherd_types::postgres::ControlState;
 use pgherd_types::{Cluster, ControlData, RunningServer, StatusKey, Timeline};
@@ -34,6 +35,7 @@ pub(crate) fn of_running(view: &View, cluster: &Cluster, running: &RunningServer
             &cluster.status.abandoned_timelines,
             view.lineage.abandoned(),
         ),
+        origins: timelines::origins(view, cluster, running),
         // If this leader fails before its promotion, the next election is the first one again.
         recovery: cluster
             .status

@@ -2,7 +2,8 @@
 
 use crate::{
     ChangeIndex, ClusterOperation, FailoverKey, FailoverSummary, HistoryRow, LeaseId, Lsn, Member,
-    MemberName, Revision, Role, ServerPhase, SyncSeen, SystemId, Timeline, Upgrade, WalPadding,
+    MemberName, Revision, Role, ServerPhase, SyncSeen, SystemId, Timeline, TimelineCause,
+    TimelineOrigin, Upgrade, WalPadding,
 };
 use std::collections::BTreeMap;
 
@@ -57,6 +58,8 @@ pub struct StatusKey {
     /// The most recent timelines that no leader continued and that have no acknowledged commit,
     /// oldest first.
     pub abandoned_timelines: Vec<Timeline>,
+    /// The last timeline that began for each cause.
+    pub origins: Vec<TimelineOrigin>,
     /// Written by `pgherd store recover`, and removed by the first primary.
     pub recovery: Option<Box<StoreRecovery>>,
 }
@@ -187,10 +190,18 @@ impl Cluster {
                 .restore()
                 .is_some_and(|it| it.phase == crate::RestorePhase::Reverting)
     }
-    /// The timeline that the last restore of the current system has created.
+    /// The last timeline of the current system that began for this cause, according to `status`.
+    pub fn origin(&self, cause: TimelineCause) -> Option<TimelineOrigin> {
+        let origin = self.status.origins.iter().find(|it| it.cause == cause)?;
+        (self.initialize == Some(Initialize::Done(self.status.system?))).then_some(*origin)
+    }
+    /// The timeline that the last restore of the current system has created. Two keys record it.
     pub fn restored_timeline(&self) -> Option<Timeline> {
-        let restored = self.operation.as_ref()?.restored?;
-        (self.initialize == Some(Initialize::Done(restored.system_id))).then_some(restored.timeline)
+        let committed = self.operation.as_ref().and_then(|it| it.restored);
+        let committed =
+            committed.filter(|it| self.initialize == Some(Initialize::Done(it.system_id)));
+        let published = self.origin(TimelineCause::Restore).map(|it| it.timeline);
+        published.max(committed.map(|it| it.timeline))
     }
     /// Whether this member stays on the old version in the major upgrade that is in progress.
     pub fn keeps_on_old_version(&self, member: &MemberName) -> bool {

@@ -101,7 +101,7 @@ pub use sync::{
     SyncSettings,
 };
 pub use tags::Tags;
-pub use timeline::{HistoryRow, Timeline, TimelineCause};
+pub use timeline::{HistoryRow, Timeline, TimelineCause, TimelineOrigin};
 pub use upgrade::{
     Converted, ShutdownCheckpoint, Upgrade, UpgradePhase, UpgradeRecord, UpgradeStep, UpgradeTask,
     WaitedFor,

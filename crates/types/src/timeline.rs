@@ -33,6 +33,16 @@ pub enum TimelineCause {
     StoreRecovery,
 }
 
+/// Why a timeline began.
+#[derive(Copy, Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
+pub struct TimelineOrigin {
+    pub timeline: Timeline,
+    pub cause: TimelineCause,
+    /// The parent timeline and its switch point, if standbys may continue from there.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub parent: Option<(Timeline, Lsn)>,
+}
+
 /// A finished timeline: a row of the `history` key or of a timeline history file. Its JSON form is
 /// an array of three to five items.
 #[derive(Clone, PartialEq, Eq, Debug)]

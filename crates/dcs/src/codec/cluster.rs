@@ -3,7 +3,10 @@
 use super::member::decode_member;
 use super::{Complaint, Faults, failovers, manual, scalars};
 use crate::Layout;
-use pgherd_types::{ChangeIndex, Cluster, LeaderKey, LeaseId, Lsn, Member, MemberName, Revision};
+use pgherd_types::{
+    ChangeIndex, Cluster, LeaderKey, LeaseId, Lsn, Member, MemberName, Revision, TimelineCause,
+    TimelineOrigin,
+};
 
 /// A key as the DCS stores it.
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
@@ -90,7 +93,28 @@ pub fn cluster(layout: &Layout, revision: i64, keys: &[KeyValue]) -> (Cluster, V
     {
         cluster.status.optime = legacy_position(kv);
     }
+    if cluster.status.origins.is_empty() {
+        cluster.status.origins.extend(legacy_recovery(&cluster));
+    }
     (cluster, complaints)
+}
+
+/// A leader of an earlier release writes no origins. Only the IDs that it has skipped show a recovery
+/// of the store, until the next leader of this release records it.
+fn legacy_recovery(cluster: &Cluster) -> Option<TimelineOrigin> {
+    const SKIPPED_MIN: u32 = 32;
+    let (_, mut timeline) = *cluster.status.published_by.as_ref()?;
+    for row in cluster.history.as_ref()?.iter().rev() {
+        if timeline.0.saturating_sub(row.timeline.0) > SKIPPED_MIN {
+            return Some(TimelineOrigin {
+                timeline,
+                cause: TimelineCause::StoreRecovery,
+                parent: Some((row.timeline, row.switch_lsn)),
+            });
+        }
+        timeline = row.timeline;
+    }
+    None
 }
 
 /// True if [`cluster`] decodes this key, which is named without the cluster's prefix.

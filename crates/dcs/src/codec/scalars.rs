@@ -17,6 +17,7 @@ const ENDED_ON: &str = "pgherd_ended_on";
 const PUBLISHED_BY: &str = "pgherd_published_by";
 const PADDING: &str = "pgherd_padding";
 const EARLY_FAILOVERS: &str = "pgherd_early_failovers";
+const ORIGINS: &str = "pgherd_origins";
 const RECOVERY: &str = "pgherd_recovery";
 const ABANDONED_TIMELINES: &str = "pgherd_abandoned_timelines";
 
@@ -74,6 +75,7 @@ pub(super) fn status(value: &[u8], faults: &mut Faults) -> StatusKey {
         padding: own_field(&document, PADDING).map(|(start, end)| WalPadding { start, end }),
         early_failovers: timelines(&document, EARLY_FAILOVERS),
         abandoned_timelines: timelines(&document, ABANDONED_TIMELINES),
+        origins: own_field(&document, ORIGINS).unwrap_or_default(),
         recovery: own_field(&document, RECOVERY),
     }
 }
@@ -171,6 +173,9 @@ pub fn encode_status(status: &StatusKey) -> Vec<u8> {
     }
     if let Some(WalPadding { start, end }) = status.padding {
         document.insert(PADDING.into(), serde_json::json!([start, end]));
+    }
+    if !status.origins.is_empty() {
+        document.insert(ORIGINS.into(), serde_json::json!(status.origins));
     }
     if let Some(recovery) = &status.recovery {
         document.insert(RECOVERY.into(), serde_json::json!(recovery));

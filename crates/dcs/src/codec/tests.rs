@@ -606,3 +606,25 @@ fn sites_are_read_and_written_under_patronis_names() {
     let members = clean("members/a", r#"{"state":"running","site":"dc1"}"#);
     assert_eq!(members.members_in("dc1").count(), 1);
 }
+
+#[test]
+fn a_recovery_by_an_earlier_release_is_read_from_the_history_and_then_recorded() {
+    let status = |current: u32| {
+        let layout = crate::Layout::new("service", "main", "a".into());
+        let status = format!(r#"{{"pgherd_published_by":["a",{current}]}}"#);
+        let keys =
+            [("status", status.as_str()), ("history", r#"[[1,100,""]]"#)].map(|(name, value)| {
+                KeyValue {
+                    key: layout.key(name).into(),
+                    value: value.into(),
+                    ..KeyValue::default()
+                }
+            });
+        cluster(&layout, 1, &keys).0.status
+    };
+    assert_eq!(status(33).origins, []);
+    let recorded = text(encode_status(&status(34)));
+    let origins = r#""pgherd_origins":[{"timeline":34,"cause":"store_recovery","parent":[1,100]}]"#;
+    assert!(recorded.contains(origins), "{recorded}");
+    assert_eq!(clean("status", &recorded).status, status(34));
+}

@@ -47,6 +47,7 @@ const STATUS: DcsWrite = DcsWrite::Status(StatusKey {
     padding: None,
     early_failovers: Vec::new(),
     abandoned_timelines: Vec::new(),
+    origins: Vec::new(),
     recovery: None,
     site: None,
 });

@@ -29,7 +29,15 @@ fn wait(step: &'static str) -> Verdict {
 /// The next step; `None` if the ordinary rules apply.
 pub(super) fn verdict(view: &View, now: Instant) -> Option<Verdict> {
     let cluster = view.cluster.get()?;
-    let operation = cluster.operation.as_ref()?;
+    let operation = cluster.operation.as_ref();
+    let Some(operation) = operation
+        .filter(|it| it.restored.is_some() || it.restore().is_some_and(|_| it.is_active()))
+    else {
+        // The key was lost, so this may be the data that was kept for a revert.
+        let keep = Verdict::hold(Reason::DataPrecedesRestore);
+        let is_outdated = precedes_restore(view) && !view.lineage.has_cloned();
+        return is_outdated.then(|| step_down(view, reason, now).unwrap_or(keep));
+    };
     let verdict = operation.restore().and_then(|restore| {
         let is_worker = restore.leader == view.me.name;
         match restore.phase {

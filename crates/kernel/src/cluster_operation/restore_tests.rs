@@ -284,3 +284,13 @@ fn an_aborted_correction_leaves_the_restore_unconfirmed() {
         RestorePhase::Unconfirmed
     );
 }
+
+#[test]
+fn data_from_before_a_restore_stays_excluded_and_intact_without_the_operation_key() {
+    let (leader, _) = restoring(primary(), ("a", "b"), RestorePhase::Done).build();
+    let status = crate::status::of_running(&leader, leader.cluster.get().unwrap(), &server(false));
+    let returned = || replica().with_cluster(|it| it.status = status.clone());
+    check(returned().unlocked(), "Stop Fast", "PointInTimeRecovery");
+    let stopped = check(returned().stopped(), "Hold", "DataPrecedesRestore");
+    assert_eq!(stopped.update, None);
+}

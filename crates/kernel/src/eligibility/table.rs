@@ -16,7 +16,7 @@ const TABLE: &[Row] = {
         row(tags,              Bars,   No,   true,  false, "is not allowed to promote by its tags"),
         row(unknown_system,    Bars,   No,   true,  false, "cannot verify its system identifier"),
         row(watchdog,          Bars,   No,   true,  true,  "is not watchdog capable"),
-        row(before_restore,    Bars,   No,   true,  true,  "has data from before the restore"),
+        row(before_restore,    Bars,   No,   false, true,  "has data from before the restore"),
         row(rejects_agent,     Bars,   No,   true,  true,  "cannot query its PostgreSQL"),
         row(vetoed,            Bars,   No,   true,  true,  "was refused by pre_promote"),
         row(unregistered,      Bars,   No,   false, false, "is not in the failsafe key"),
@@ -28,7 +28,7 @@ const TABLE: &[Row] = {
         row(lost_wal,          Bars,   Yes,  false, false, "has lost WAL"),
         row(lag,               Bars,   Yes,  true,  false, "exceeds maximum replication lag"),
         row(old_timeline,      Bars,   Yes,  true,  false, "is behind the cluster's timeline"),
-        row(before_recovery,   Bars,   Yes,  true,  false, "is behind the cluster's timeline"),
+        row(before_recovery,   Bars,   Yes,  false, false, "is behind the cluster's timeline"),
         row(lock_refused,      Warns,  Yes,  true,  true,  "cannot acquire the leader lock"),
         row(unfit_disk,        Warns,  Yes,  true,  true,  "has a disk problem"),
     ]

@@ -7,7 +7,7 @@ use crate::View;
 use crate::state::lineage::Diverged;
 use alloc::string::String;
 use pgherd_types::{
-    Cluster, ControlData, Lsn, Member, Role, RunningServer, StandbyCluster, Timeline,
+    Cluster, ControlData, Lsn, Member, Role, RunningServer, StandbyCluster, Timeline, TimelineCause,
 };
 
 /// Checks a running standby. One that streams from the leader has not diverged, because PostgreSQL
@@ -176,11 +176,17 @@ fn compare_history(
     let Some(rows) = &cluster.history else {
         return Lineage::Unknown("the leader has not written its history yet");
     };
+    let recovery = cluster.origin(TimelineCause::StoreRecovery);
+    let is_left_behind =
+        recovery.is_some_and(|it| ours < it.timeline && Some((ours, end)) > it.parent);
     match rows.iter().find(|row| row.timeline == ours) {
         Some(row) if end <= row.switch_lsn => Lineage::Current,
         Some(row) => diverged(format!(
             "diverged: timeline {ours} ended at {} in the leader's history, but this node has WAL up to {end}",
             row.switch_lsn
+        )),
+        None if is_left_behind => diverged(format!(
+            "diverged: the cluster has left timeline {ours} in a recovery of the store"
         )),
         // `max_timelines_history` has removed the row. PostgreSQL has the whole history, and
         // refuses to stream if the WAL has diverged.

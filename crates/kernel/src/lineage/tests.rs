@@ -1,4 +1,4 @@
-use super::timelines::{abandoned_for, unused_timeline};
+use super::timelines::unused_timeline;
 use crate::testing::*;
 use pgherd_types::*;
 
@@ -45,23 +45,37 @@ fn a_paused_primary_takes_the_lock_after_a_recovery_only_if_no_database_can_be_a
     check(case(&["a", "b", "absent"], 1), "Hold", "Paused");
 }
 
-#[test]
-fn only_wal_that_a_recovery_has_abandoned_bars_a_member() {
-    let is_barred = |current, timeline, position| {
-        let mut cluster = Cluster {
-            history: Some(vec![HistoryRow {
-                timeline: Timeline(1),
-                switch_lsn: Lsn(100),
-                reason: "no recovery target specified".into(),
-                at: None,
-                new_leader: None,
-            }]),
-            ..Cluster::default()
-        };
-        cluster.status.published_by = Some(("a".into(), Timeline(current)));
-        abandoned_for(&cluster, Timeline(timeline), Lsn(position)).is_some()
+/// A recovery has continued timeline 1 at 1000 as timeline 34, and `history` no longer shows that.
+fn long_after_a_recovery(case: Case) -> Case {
+    let (first, _) = primary()
+        .with_cluster(|it| it.status.recovery = recovery(&["a", "b"], &["b"]))
+        .build();
+    let mut case = promoted_elsewhere(case, 1000);
+    let promoted = RunningServer {
+        timeline: Some(Timeline(34)),
+        history: case.cluster.history.clone().unwrap(),
+        ..server(false)
     };
-    assert!(is_barred(34, 2, 50) && is_barred(34, 1, 101));
-    assert!(!is_barred(34, 1, 100) && !is_barred(34, 34, 200));
-    assert!(!is_barred(2, 1, 101));
+    case.cluster.status =
+        crate::status::of_running(&first, first.cluster.get().unwrap(), &promoted);
+    case.cluster.history.as_mut().unwrap()[0].timeline = Timeline(34);
+    case.with_member("b", |doc| doc.timeline = Some(Timeline(35)))
+}
+
+#[test]
+fn a_lost_database_stays_excluded_after_the_history_was_pruned() {
+    let election = |timeline, end| {
+        long_after_a_recovery(replica())
+            .unlocked()
+            .with_server(|it| (it.timeline, it.received) = (Some(Timeline(timeline)), Lsn(end)))
+            .peers(vec![("b", silent()), ("c", silent())])
+    };
+    check(election(2, 1000), "Hold", "TimelineBehind");
+    check(election(1, 1001), "Hold", "TimelineBehind");
+    check(election(1, 1000), "Acquire", "Acquiring");
+    check(election(34, 2000), "Acquire", "Acquiring");
+    let stopped = primary()
+        .stopped()
+        .with_control(|it| it.wal_end = Some(Lsn(1001)));
+    check(long_after_a_recovery(stopped), "Hold", "Diverged");
 }

@@ -1,11 +1,9 @@
-//! The databases that a recovery of the managed store has left behind. One may return with a higher
-//! WAL position or timeline than the survivors had, and still lack every later commit.
+//! Chooses the ID of a new timeline, and records why it began.
 //!
-//! The cluster therefore continues only through a promotion, to a timeline above any that such a
-//! database may have used. That also makes it the latest timeline in a WAL archive.
-//!
-//! If such a database returns, it has diverged, and is not elected automatically while `history`
-//! records the skipped timeline IDs.
+//! A database that a recovery of the managed store has left behind may return with a higher WAL
+//! position or timeline than the survivors had, and still lack every later commit. The cluster
+//! therefore continues only through a promotion, to a timeline above any that such a database may
+//! have used. That also makes it the latest timeline in a WAL archive.
 //!
 //! A survivor may have diverged from a lost timeline that is in the WAL archive. PostgreSQL would
 //! refuse to start, so for this election the agent starts it on its own timeline. If the archive
@@ -16,7 +14,11 @@
 //! database reports a timeline that is not higher than its own.
 
 use crate::View;
-use pgherd_types::{Cluster, ControlData, Lsn, MemberName, StoreRecovery, Timeline};
+use alloc::vec::Vec;
+use pgherd_types::{
+    Cluster, ControlData, MemberName, RunningServer, StoreRecovery, Timeline, TimelineCause,
+    TimelineOrigin,
+};
 
 /// More promotions than a survivor is likely to have missed. PostgreSQL may run `restore_command`
 /// once for each.
@@ -50,21 +52,32 @@ pub(crate) fn requires_election(view: &View, cluster: &Cluster, timeline: Timeli
     (cluster.status.recovery.as_ref()).is_some_and(|it| !it.databases.iter().all(is_not_ahead))
 }
 
-/// If this WAL position was abandoned by a recovery, the timeline that the cluster continued on. A
-/// gap in the timeline IDs identifies the recovery.
-pub(crate) fn abandoned_for(
+/// What the leader publishes. The first primary after a recovery of the store records its own
+/// timeline, in the write that removes the announcement of the recovery.
+pub(crate) fn origins(
+    view: &View,
     cluster: &Cluster,
-    timeline: Timeline,
-    position: Lsn,
-) -> Option<Timeline> {
-    let rows = cluster.history.as_ref()?;
-    let current = cluster.status.published_by.as_ref().map(|(_, it)| *it);
-    let successors = rows.iter().skip(1).map(|row| row.timeline).chain(current);
-    rows.iter().zip(successors).find_map(|(row, next)| {
-        let is_recovery = next.0.saturating_sub(row.timeline.0) > SKIPPED_TIMELINES;
-        let has_diverged = (timeline, position) > (row.timeline, row.switch_lsn) && timeline < next;
-        (is_recovery && has_diverged).then_some(next)
-    })
+    running: &RunningServer,
+) -> Vec<TimelineOrigin> {
+    let origin = |timeline: Option<Timeline>, cause, parent| {
+        Some(TimelineOrigin {
+            timeline: timeline?,
+            cause,
+            parent,
+        })
+    };
+    let restore = origin(cluster.restored_timeline(), TimelineCause::Restore, None);
+    let recovery = match running.history.last() {
+        Some(row) if cluster.status.recovery.is_some() && !running.in_recovery => {
+            let parent = Some((row.timeline, row.switch_lsn));
+            origin(running.timeline, TimelineCause::StoreRecovery, parent)
+        }
+        _ => cluster.origin(TimelineCause::StoreRecovery),
+    };
+    let origins = restore.into_iter().chain(recovery);
+    origins
+        .filter(|_| !view.system_id_changed(cluster))
+        .collect()
 }
 
 /// Whether no member can have been promoted since this data directory was a primary. Timelines are

@@ -105,6 +105,7 @@ impl Reason {
             Self::PostponingPromotion => "PostponingPromotion",
             Self::Upgrading { .. } => "Upgrading",
             Self::PointInTimeRecovery { .. } => "PointInTimeRecovery",
+            Self::DataPrecedesRestore => "DataPrecedesRestore",
             Self::KeepsPreviousData => "KeepsPreviousData",
             Self::KeptOnOldVersion { .. } => "KeptOnOldVersion",
             Self::AwaitingSyncRelease => "AwaitingSyncRelease",

@@ -607,6 +607,10 @@ impl Reason {
             ),
             Self::Upgrading { step } => write!(f, "major upgrade: {step}"),
             Self::PointInTimeRecovery { step } => write!(f, "restore: {step}"),
+            Self::DataPrecedesRestore => f.write_str(
+                "the data directory is from before a restore, and the operation key no longer \
+                 shows whether it is needed; hint: to discard the data, run pgherd reinit",
+            ),
             Self::KeepsPreviousData => f.write_str("keeping the previous data until pgherd restore --finish or --revert"),
             Self::KeptOnOldVersion { version } => write!(
                 f,

@@ -208,6 +208,7 @@ fn trouble(view: &View, reason: &Reason) -> Option<String> {
         | Reason::DataUnusable { .. }
         | Reason::StartHeldUp { .. }
         | Reason::CrashBackoff { .. }
+        | Reason::DataPrecedesRestore
         | Reason::WalRemoved { .. }
         | Reason::WalLost { .. }
         | Reason::DcsRolledBack { .. }
