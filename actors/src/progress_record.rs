@@ -1,7 +1,7 @@
 //! Records how far the cluster's keys have advanced, so that an agent that starts after the DCS was
 //! restored from a backup still notices the rollback.
 
-use pgherd_kernel::DcsProgress;
+use pgherd_kernel::{ClusterRole, DcsProgress};
 use pgherd_log_once::LogOnce;
 use pgherd_state_file::StateFile;
 use pgherd_types::{SystemId, Timeline};
@@ -12,7 +12,8 @@ use std::path::Path;
 use tokio::sync::watch;
 
 /// The first line has the system identifier, the highest reserved timeline and, if the `sync` key
-/// exists, its revision. The second is a JSON array of the members' names.
+/// exists, its revision. It may end with the cluster's role. The second is a JSON array of the
+/// members' names.
 #[derive(Clone, Debug)]
 pub struct ProgressRecord {
     file: StateFile,
@@ -35,6 +36,11 @@ impl ProgressRecord {
             timeline: Timeline(words.next()?.parse().ok()?),
             sync: words.next().and_then(|word| word.parse().ok()),
             members: members.iter().map(|name| name.as_str().into()).collect(),
+            role: match numbers.rsplit(' ').next() {
+                Some("standby") => ClusterRole::Standby,
+                Some("restored") => ClusterRole::Restored,
+                _ => ClusterRole::Primary,
+            },
         })
     }
 
@@ -45,11 +51,16 @@ impl ProgressRecord {
         let sync = progress
             .sync
             .map_or_else(String::new, |it| format!(" {it}"));
+        let role = match progress.role {
+            ClusterRole::Primary => "",
+            ClusterRole::Standby => " standby",
+            ClusterRole::Restored => " restored",
+        };
         let (system, timeline) = (progress.system.0, progress.timeline.0);
         let members = progress.members.iter().map(|name| name.member().0.as_str());
         let members: Value = members.collect();
         self.file
-            .write(format!("{system} {timeline}{sync}\n{members}\n"))
+            .write(format!("{system} {timeline}{sync}{role}\n{members}\n"))
     }
 
     /// Writes every new value of the returned channel in the background. Nothing waits for the
@@ -89,14 +100,20 @@ mod tests {
         let dir = std::env::temp_dir().join(format!("pgherd-progress-{}", std::process::id()));
         fs::create_dir(&dir).unwrap();
         let record = ProgressRecord::new(&dir);
-        let progress = |sync| DcsProgress {
+        let progress = |sync, role| DcsProgress {
+            role,
             system: SystemId(7),
             timeline: Timeline(2),
             sync,
             members: ["pg 1".into(), "pg2".into()].into(),
         };
         let revision = Some(Revision::new(40));
-        for written in [Some(progress(None)), Some(progress(revision)), None] {
+        for written in [
+            Some(progress(None, ClusterRole::Primary)),
+            Some(progress(None, ClusterRole::Standby)),
+            Some(progress(revision, ClusterRole::Restored)),
+            None,
+        ] {
             record.write(written.clone()).unwrap();
             assert_eq!(record.read(), written);
         }

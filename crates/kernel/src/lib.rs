@@ -96,7 +96,7 @@ pub use observation::Observation;
 pub use poolers::{CHECKPOINT_TIMEOUT, Change, PauseFailures};
 pub use reason::Reason;
 pub use slots::required_slots;
-pub use state::dcs_rollback::DcsProgress;
+pub use state::dcs_rollback::{ClusterRole, DcsProgress};
 pub use state::failsafe::{FailsafeAck, FailsafeAcks};
 pub use state::lease::{LeaderLock, LeaseView};
 pub use state::peers::PeerRound;

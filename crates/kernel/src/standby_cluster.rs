@@ -23,6 +23,7 @@
 use crate::leader::switchover;
 use crate::lineage::divergence;
 use crate::replica::{diverged, upstream};
+use crate::state::dcs_rollback::ClusterRole;
 use crate::state::update::ViewUpdate;
 use crate::steps::{set_upstream, start_unless_failing, write_once};
 use crate::verdict::Verdict;
@@ -179,7 +180,8 @@ fn may_rewind(view: &View) -> bool {
     view.settings.rewind.use_pg_rewind == Some(true)
         && rewindable
         && view.remote().is_some()
-        && !view.dcs_rollback.was_noticed()
+        && view.dcs_rollback.role() != ClusterRole::Restored
+        && view.dcs_rollback.current().is_none()
 }
 
 #[cfg(test)]

@@ -30,6 +30,7 @@ fn restored(case: Case) -> Case {
         system: SYSTEM,
         timeline: Timeline(2),
         sync: None,
+        role: Default::default(),
         members: ["a".into(), "b".into(), "c".into()].into(),
     };
     unaware(case)

@@ -453,3 +453,22 @@ fn the_standby_leader_of_a_demoted_cluster_registers_new_members() {
     assert!(registers(Some([("a".into(), "url".into())].into())));
     assert!(!registers(None));
 }
+
+#[test]
+fn a_cluster_that_a_restored_dcs_has_demoted_is_not_rewound_after_an_agent_restart() {
+    let rewinds = |before: Case| {
+        let (mut view, now) = before
+            .with_cluster(|it| it.timeline_reserved = Some(Timeline(2)))
+            .build();
+        let mut restarted = may_rewind(standby(forked(replica(), 500)));
+        view.apply(Observation::Settings(restarted.view.settings.clone()), now);
+        view.read(restarted.cluster.clone().into(), now);
+        view.dcs_rollback.repaired(now.mono, Duration::ZERO);
+        view.read(restarted.cluster.clone().into(), now);
+        let record = view.dcs_rollback.progress().cloned();
+        restarted.view.dcs_rollback = crate::state::dcs_rollback::DcsRollback::new(record);
+        restarted.decide().1.reason.id() == "Diverged"
+    };
+    assert!(!rewinds(replica()));
+    assert!(rewinds(standby(replica())), "it was never promoted");
+}

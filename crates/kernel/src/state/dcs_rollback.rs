@@ -27,11 +27,23 @@ pub struct DcsProgress {
     pub sync: Option<Revision>,
     /// The members that had a key or were in the `sync` key. The restored keys may not show them.
     pub members: BTreeSet<SyncName>,
+    pub role: ClusterRole,
+}
+
+/// Where the cluster's latest WAL came from.
+#[derive(Copy, Clone, PartialEq, Eq, Debug, Default)]
+pub enum ClusterRole {
+    #[default]
+    Primary,
+    /// From the source of a standby cluster. This lasts until a promotion is complete.
+    Standby,
+    /// From its own primary, but the configuration is restored, and may predate its promotion.
+    Restored,
 }
 
 impl DcsProgress {
     /// `None` while the keys describe no system, or are changing from one system to another.
-    fn of(cluster: &Cluster) -> Option<Self> {
+    fn of(cluster: &Cluster, role: ClusterRole) -> Option<Self> {
         let Some(Initialize::Done(system)) = cluster.initialize else {
             return None;
         };
@@ -42,6 +54,7 @@ impl DcsProgress {
             timeline: reserved_timeline(cluster),
             sync: cluster.sync.revision(),
             members: members(cluster),
+            role,
         })
     }
 
@@ -93,9 +106,30 @@ impl DcsRollback {
         self.current.as_ref()
     }
 
-    /// Whether this agent has noticed any rollback, even one that has been repaired.
-    pub fn was_noticed(&self) -> bool {
-        self.last_noticed_at.is_some()
+    pub fn role(&self) -> ClusterRole {
+        self.progress().map(|it| it.role).unwrap_or_default()
+    }
+
+    /// After a reinitialization, this member has no commits of its own to protect.
+    pub fn data_replaced(&mut self) {
+        if let Some(progress) = &mut self.progress
+            && progress.role == ClusterRole::Restored
+        {
+            progress.role = ClusterRole::Standby;
+        }
+    }
+
+    /// Must follow [`Self::cluster_read`].
+    pub fn role_read(&mut self, is_standby_cluster: bool, has_primary: bool) {
+        let Some(DcsProgress { role, .. }) = &mut self.progress else {
+            return;
+        };
+        *role = match (*role, &self.current) {
+            (ClusterRole::Primary, Some(_)) => ClusterRole::Restored,
+            (ClusterRole::Primary, None) if is_standby_cluster => ClusterRole::Standby,
+            (_, None) if has_primary && !is_standby_cluster => ClusterRole::Primary,
+            (unchanged, _) => unchanged,
+        };
     }
 
     /// Whether a key that was first read at this time may have come from the backup.
@@ -119,7 +153,7 @@ impl DcsRollback {
         me: &MemberName,
         now: Instant,
     ) {
-        let progress = DcsProgress::of(cluster);
+        let progress = DcsProgress::of(cluster, self.role());
         let both = self.progress.as_ref().zip(progress.as_ref());
         let is_same_system = both.is_some_and(|(known, read)| known.system == read.system);
         if !is_same_system || self.is_repaired_by_another(cluster, me) {

@@ -108,6 +108,9 @@ impl View {
         let before = self.cluster.get().map(Arc::as_ref);
         self.dcs_rollback
             .cluster_read(before, cluster, &self.me.name, now);
+        let is_standby_cluster = self.settings.standby_cluster.is_some();
+        self.dcs_rollback
+            .role_read(is_standby_cluster, cluster.running_primary().is_some());
         let Some(rollback) = self.dcs_rollback.current() else {
             return;
         };
