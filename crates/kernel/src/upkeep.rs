@@ -3,7 +3,7 @@
 
 use crate::election::race;
 use crate::leader::failsafe;
-use crate::lineage::lost_wal;
+use crate::lineage::{lost_wal, timelines};
 use crate::operator::validation;
 use crate::report::history;
 use crate::report::member::{checkpoint_pending, member_doc};
@@ -469,7 +469,7 @@ impl<'v> UpkeepPlanner<'v> {
         }
         // The timeline came from a custom bootstrap, from a member that makes no reservations, or
         // from the source of a standby cluster. No later promotion may reuse its number.
-        let followed = (view.history.source_timeline()).filter(|_| serving.in_recovery);
+        let followed = timelines::of_source(view).filter(|_| serving.in_recovery);
         if let Some(timeline) = serving
             .timeline
             .max(followed)

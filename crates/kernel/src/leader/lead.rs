@@ -1,11 +1,14 @@
 //! This node holds the leader lock and PostgreSQL is running.
 
+use crate::election::race::peers_to_probe;
 use crate::eligibility::conditions::{AWAITING_CONNECTION, cannot_set_sync_standbys};
 use crate::leader::{disk, sites, stale_data, switchover};
-use crate::lineage::timelines::unused_timeline;
+use crate::lineage::timelines::{follows_source, unused_timeline};
 use crate::replica::blocked_replay;
 use crate::state::update::ViewUpdate;
-use crate::steps::{reacquire, refusal, release_once, start_unless_failing, write_once};
+use crate::steps::{
+    probe_once, reacquire, refusal, release_once, start_unless_failing, write_once,
+};
 use crate::sync::{SyncStep, duty};
 use crate::verdict::Verdict;
 use crate::{LeaderLock, Reason, View, standby_cluster};
@@ -107,6 +110,12 @@ pub fn elected(view: &View, cluster: &Cluster, running: &RunningServer, now: Ins
         .reservation()
         .filter(|reserved| *reserved > mine)
     else {
+        // A member key may be `loop_wait` old.
+        let peers = peers_to_probe(view, cluster, now);
+        let probed_at = view.peers.round().map(|round| round.requested_at);
+        if follows_source(view) && !peers.is_empty() && probed_at < view.leader_change.elected_at {
+            return probe_once(view, peers, now, Reason::AskingPeers);
+        }
         let timeline = unused_timeline(view, cluster, mine);
         let write = DcsWrite::ReserveTimeline {
             timeline,

@@ -14,6 +14,7 @@
 //! database reports a timeline that is not higher than its own.
 
 use crate::View;
+use crate::state::dcs_rollback::ClusterRole;
 use alloc::vec::Vec;
 use pgherd_types::{
     Cluster, ControlData, MemberName, RunningServer, StoreRecovery, Timeline, TimelineCause,
@@ -30,9 +31,19 @@ pub(crate) fn unused_timeline(view: &View, cluster: &Cluster, mine: Timeline) ->
     let accepts_loss = |it: &&StoreRecovery| !it.lost.is_empty() || cluster.manual().is_some();
     let recovery = cluster.status.recovery.as_deref().filter(accepts_loss);
     let skipped = recovery.map_or(0, |it| skipped(&view.me.name, it));
-    let seen = (view.history.highest_timeline()).max(view.history.source_timeline());
+    let seen = view.history.highest_timeline().max(of_source(view));
     let highest = seen.unwrap_or(mine).max(mine);
     Timeline(highest.0.saturating_add(skipped)).next()
+}
+
+/// The source of a standby cluster reserves no IDs in this DCS, so only the members know them.
+pub(crate) fn follows_source(view: &View) -> bool {
+    view.dcs_rollback.role() == ClusterRole::Standby
+}
+
+/// The highest timeline on which another member has followed that source.
+pub(crate) fn of_source(view: &View) -> Option<Timeline> {
+    follows_source(view).then(|| view.peers.highest_timeline())?
 }
 
 /// Each database skips a different number of IDs, because two survivors may each be recovered

@@ -472,3 +472,22 @@ fn a_cluster_that_a_restored_dcs_has_demoted_is_not_rewound_after_an_agent_resta
     assert!(!rewinds(replica()));
     assert!(rewinds(standby(replica())), "it was never promoted");
 }
+
+#[test]
+fn a_promotion_skips_a_timeline_that_a_member_has_replayed_but_not_published() {
+    let case =
+        standby(replica().locked()).with_server(|it| (it.upstream, it.streaming) = (None, false));
+    let (mut view, now) = case.build();
+    view.apply(Observation::Settings(Settings::default()), now);
+    assert_eq!(name_of(&crate::decide(&view, now).role), "Probe");
+    let mut status = said(1000);
+    status.timeline = Some(Timeline(2));
+    let (name, response) = ("c".into(), PeerResponse::Status(status));
+    view.peers
+        .responded(now.mono, vec![PeerReport { name, response }]);
+    let timeline = Timeline(3);
+    assert_eq!(
+        crate::decide(&view, now).reason,
+        crate::Reason::ReservingTimeline { timeline }
+    );
+}

@@ -8,7 +8,6 @@ pub struct ClusterHistory {
     /// The previous leader, and when it was seen to have lost the lock.
     previous_leader: Option<(MemberName, Instant)>,
     highest_timeline: Option<Timeline>,
-    source_timeline: Option<Timeline>,
     /// The revision of the `failover` key, and when it was first seen.
     request: Option<(Revision, Instant)>,
     was_standby_cluster: bool,
@@ -35,12 +34,6 @@ impl ClusterHistory {
     /// The highest timeline ever seen. A DCS restored from a backup may not record it.
     pub fn highest_timeline(&self) -> Option<Timeline> {
         self.highest_timeline
-    }
-
-    /// The highest timeline on which a member followed the source of a standby cluster. The source
-    /// reserves no IDs in this DCS.
-    pub fn source_timeline(&self) -> Option<Timeline> {
-        self.source_timeline
     }
 
     /// When the current request for a switchover or failover was first seen.
@@ -75,12 +68,7 @@ impl ClusterHistory {
 
     /// The cluster has another system identifier, whose timelines begin at 1.
     pub fn forget_timelines(&mut self) {
-        (self.highest_timeline, self.source_timeline) = (None, None);
-    }
-
-    pub fn standby_cluster_read(&mut self, cluster: &Cluster) {
-        let timelines = cluster.members.values().map(|member| member.doc.timeline);
-        self.source_timeline = timelines.fold(self.source_timeline, Option::max);
+        self.highest_timeline = None;
     }
 
     pub fn timeline_seen(&mut self, timeline: Option<Timeline>) {

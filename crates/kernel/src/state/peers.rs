@@ -117,6 +117,12 @@ impl Peers {
         })
     }
 
+    /// The highest timeline that a member has last published or reported.
+    pub fn highest_timeline(&self) -> Option<Timeline> {
+        let of = |peer: &Peer| peer.responded_on.max(peer.published_on.map(|(on, _)| on));
+        self.known.values().filter_map(of).max()
+    }
+
     pub fn forget_timelines(&mut self) {
         for peer in self.known.values_mut() {
             peer.responded_on = None;

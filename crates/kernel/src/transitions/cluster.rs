@@ -25,9 +25,7 @@ impl View {
         self.operation_read(&cluster, now);
         self.history
             .cluster_read(self.cluster.get().map(Arc::as_ref), &cluster, now);
-        if self.settings.standby_cluster.is_some() {
-            self.history.standby_cluster_read(&cluster);
-        }
+
         self.check_rollback(&cluster, now);
         self.check_lock_against(&cluster, read_at, now);
         if let Some(leader) = &cluster.leader {
