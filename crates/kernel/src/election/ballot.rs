@@ -13,14 +13,14 @@ use pgherd_types::{
     Timeline,
 };
 
-/// The last reserved timeline, if this node is on an earlier one and its election proves that it
-/// has every acknowledged commit.
+/// The timeline of this node and the last reserved one, if its election proves that this node has
+/// every acknowledged commit.
 ///
 /// Every leader writes the `sync` key before its promotion, so the winner of the next synchronous
 /// election has all commits that were acknowledged on that leader's timeline. If the winner is still
 /// on an earlier one, there were none. This holds only for the last reserved timeline: an earlier
 /// one may have been skipped by a manual failover.
-pub(crate) fn skipped_timeline(view: &View) -> Option<Timeline> {
+pub(crate) fn proof(view: &View) -> Option<(Timeline, Option<Timeline>)> {
     let cluster = view.cluster.get()?;
     let standby = view.serving().filter(|it| it.in_recovery)?;
     let ballot = synchronous::ballot(view, cluster, None).ok()??;
@@ -30,8 +30,7 @@ pub(crate) fn skipped_timeline(view: &View) -> Option<Timeline> {
         && view.server.commits_wait()
         && !view.settings.pause
         && view.settings.standby_cluster.is_none();
-    let (ours, reserved) = (standby.timeline?, cluster.timeline_reserved?);
-    (is_proof && ours < reserved).then_some(reserved)
+    is_proof.then_some((standby.timeline?, cluster.timeline_reserved))
 }
 
 /// Ranks this node against the responses. A position sampled before the leader was lost is not a

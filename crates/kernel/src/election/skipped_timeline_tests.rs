@@ -49,3 +49,11 @@ fn only_a_synchronous_election_proves_that_a_skipped_timeline_has_no_commit() {
         assert_eq!(abandoned(case), []);
     }
 }
+
+#[test]
+fn fencing_votes_also_cover_a_timeline_that_was_reserved_during_the_takeover() {
+    let unaware = || election().with_cluster(|cluster| cluster.timeline_reserved = None);
+    assert_eq!(abandoned(unaware()), []);
+    let takeover = unaware().with_view(|view| view.leadership.took_over(Some(Timeline(1))));
+    assert_eq!(abandoned(takeover), [Timeline(2)]);
+}

@@ -232,3 +232,10 @@ pub fn is_covered_by_policy(cluster: &Cluster, found: &Diverged) -> bool {
     ancestors.any(|row| row.timeline == found.timeline)
         || cluster.status.abandoned_timelines.contains(&found.timeline)
 }
+
+/// Whether a leader has proven that no commit in the diverged WAL that waited for a standby was
+/// acknowledged.
+pub fn has_no_acknowledged_commit(cluster: &Cluster, found: &Diverged) -> bool {
+    cluster.status.early_failovers.contains(&found.timeline)
+        || cluster.status.abandoned_timelines.contains(&found.timeline)
+}

@@ -23,7 +23,7 @@
 //! file can show an older one. The keys in etcd are not all updated together, so a standby is
 //! stopped only if information that is at least 1 s newer confirms the divergence.
 
-use crate::lineage::divergence::is_covered_by_policy;
+use crate::lineage::divergence::{has_no_acknowledged_commit, is_covered_by_policy};
 use crate::replica::source::Source;
 use crate::state::lineage::Diverged;
 use crate::state::update::ViewUpdate;
@@ -133,10 +133,7 @@ pub fn diverged(
         let remark = Some(UNKNOWN_TIMELINE.to_owned());
         return report(Diverged { remark, ..found });
     }
-    // After an early failover, no commit in the diverged WAL that waited for a standby was
-    // acknowledged.
-    let by_default =
-        cluster.status.early_failovers.contains(&found.timeline) || control.rewind_interrupted;
+    let by_default = has_no_acknowledged_commit(cluster, &found) || control.rewind_interrupted;
     // A new leader publishes its history before `status`, which records how it took over.
     let may_be_early = view.settings.allows_early_failover()
         && leader.doc.early_failover
@@ -430,5 +427,14 @@ mod tests {
             "Diverged",
         );
         assert!(waits.reason.to_string().contains(super::NO_SOURCE));
+    }
+
+    #[test]
+    fn a_timeline_without_acknowledged_commits_is_rewound_by_default() {
+        let case = former_primary(1000, Some(5000))
+            .with_control(|c| c.checkpoint_timeline = Timeline(2))
+            .with_member("b", |doc| doc.timeline = Some(Timeline(3)))
+            .with_cluster(|c| c.status.abandoned_timelines = vec![Timeline(2)]);
+        check(case, "Start Rewind", "Rewinding");
     }
 }

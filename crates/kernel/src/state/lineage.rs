@@ -34,8 +34,8 @@ pub struct LineageMemory {
     /// The timeline of the last restore, and when it was first read.
     restore: Option<(Timeline, Instant)>,
     has_cloned: bool,
-    /// The last reserved timeline when this node entered a synchronous election from an earlier one.
-    skipped: Option<Timeline>,
+    /// This node's timeline and the last reserved one, when it won a synchronous election.
+    proof: Option<(Timeline, Option<Timeline>)>,
     abandoned: Vec<Timeline>,
 }
 
@@ -117,14 +117,17 @@ impl LineageMemory {
         &self.abandoned
     }
 
-    pub fn election_entered(&mut self, skipped: Option<Timeline>) {
-        self.skipped = skipped;
+    pub fn election_entered(&mut self, proof: Option<(Timeline, Option<Timeline>)>) {
+        self.proof = proof;
     }
 
     /// This node has reserved the timeline after `previous`, whose primary can no longer resume.
-    pub fn reserved_after(&mut self, previous: Option<Timeline>) {
-        let skipped = self.skipped.take();
-        self.abandoned
-            .extend(skipped.filter(|_| skipped == previous));
+    /// Unlike an election, fencing votes also rule out commits after the positions were compared.
+    pub fn reserved_after(&mut self, previous: Option<Timeline>, took_over: bool) {
+        if let Some((ours, reserved)) = self.proof.take()
+            && (took_over || reserved == previous)
+        {
+            self.abandoned.extend(previous.filter(|it| ours < *it));
+        }
     }
 }

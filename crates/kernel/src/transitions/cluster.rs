@@ -205,7 +205,8 @@ impl View {
             }
             DcsWrite::SetFailover { .. } => self.switchover_requested(now),
             DcsWrite::ReserveTimeline { timeline, seen } => {
-                self.lineage.reserved_after(*seen);
+                let took_over = self.leadership.took_over_on().is_some();
+                self.lineage.reserved_after(*seen, took_over);
                 // A standby reserves the timeline for its promotion. A primary only records its
                 // current timeline.
                 let is_primary = self.serving().is_some_and(|r| !r.in_recovery);

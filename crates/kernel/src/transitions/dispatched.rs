@@ -168,8 +168,7 @@ impl View {
         self.leadership.lock_requested();
         if self.lock(now) == LeaderLock::NotHeld {
             self.dcs_rollback.election_entered();
-            self.lineage
-                .election_entered(ballot::skipped_timeline(self));
+            self.lineage.election_entered(ballot::proof(self));
         }
     }
 

@@ -221,7 +221,8 @@ impl World {
             return false;
         };
         let oldest_row = cluster.history.as_ref().and_then(|rows| rows.first());
-        let by_default = cluster.status.early_failovers.contains(&timeline);
+        let by_default = cluster.status.early_failovers.contains(&timeline)
+            || cluster.status.abandoned_timelines.contains(&timeline);
         let is_repaired =
             policy.use_pg_rewind.unwrap_or(by_default) || policy.replace_on_divergence;
         !is_repaired || oldest_row.is_some_and(|row| timeline < row.timeline)

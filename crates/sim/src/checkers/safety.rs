@@ -309,8 +309,11 @@ impl World {
         let timeline = self.held(n).map(|(timeline, _)| timeline);
         let after_early_failover =
             timeline.is_some_and(|it| self.checks.early_failovers.contains(&it));
+        let abandoned = &self.etcd.cluster.status.abandoned_timelines;
         match self.setup.settings.rewind.use_pg_rewind {
             Some(true) => {}
+            // The check above has verified that it has no guaranteed commit.
+            None if timeline.is_some_and(|it| abandoned.contains(&it)) => {}
             None if after_early_failover => self.trace.count("happened:rewind by default"),
             None | Some(false) => self.fail(format!(
                 "S6: n{} rewinds although use_pg_rewind does not allow it",
