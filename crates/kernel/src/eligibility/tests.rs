@@ -103,7 +103,8 @@ fn segment_padding_is_not_lag() {
 
 #[test]
 fn a_member_whose_acquisition_is_refused_keeps_trying_but_is_no_successor() {
-    let case = alone(replica()).with_cluster(|it| drop(it.members.remove(&"b".into())));
+    let case =
+        alone(replica()).with_cluster(|it| it.members.retain(|name, _| name.as_str() == "a"));
     let (mut view, now) = case.build();
     assert!(crate::explain::successors(&view, now)[0].could_lead);
     let denied = pgherd_types::DcsError::Denied("permission denied".into());

@@ -479,8 +479,8 @@ fn a_member_outside_the_key_stands_in_for_an_ineligible_one_with_no_more_wal() {
     check(case(Some("refused"), barred(1000)), "Acquire", "Acquiring");
     check(
         case(Some("refused"), barred(1001)),
-        "Hold",
-        "NotSynchronous",
+        "Start Follow",
+        "CatchingUp",
     );
     check(case(Some("refused"), silent()), "Hold", "NotSynchronous");
     check(case(None, responded(1000)), "Hold", "NotSynchronous");
@@ -522,7 +522,7 @@ fn a_standby_with_an_unusable_watchdog_votes() {
         lost(SyncMode::Quorum, 1, &["a", "c"]).peers(vec![("b", silent()), ("c", without_watchdog)])
     };
     check(case(1000), "Acquire", "Acquiring");
-    check(case(1001), "Hold", "QuorumNotReached");
+    check(case(1001), "Start Follow", "CatchingUp");
 }
 
 #[test]
