@@ -3,7 +3,7 @@
 use crate::election::race::peers_to_probe;
 use crate::eligibility::conditions::{AWAITING_CONNECTION, cannot_set_sync_standbys};
 use crate::leader::{disk, sites, stale_data, switchover};
-use crate::lineage::timelines::{follows_source, unused_timeline};
+use crate::lineage::timelines::{self, follows_source, unused_timeline};
 use crate::replica::blocked_replay;
 use crate::state::update::ViewUpdate;
 use crate::steps::{
@@ -105,11 +105,8 @@ pub fn elected(view: &View, cluster: &Cluster, running: &RunningServer, now: Ins
         .timeline
         .or_else(|| Some(view.control()?.checkpoint_timeline))
         .unwrap_or(Timeline(1));
-    let Some(timeline) = view
-        .leadership
-        .reservation()
-        .filter(|reserved| *reserved > mine)
-    else {
+    let used = timelines::of_source(view).map_or(mine, |it| it.max(mine));
+    let Some(timeline) = view.leadership.reservation().filter(|it| *it > used) else {
         // A member key may be `loop_wait` old.
         let peers = peers_to_probe(view, cluster, now);
         let probed_at = view.peers.round().map(|round| round.requested_at);

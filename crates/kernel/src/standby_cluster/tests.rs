@@ -438,7 +438,10 @@ fn the_standby_leader_reserves_the_timeline_on_which_a_member_follows_the_source
     view.read(cluster.into(), now);
     let (timeline, seen) = (Timeline(3), None);
     let writes = crate::decide(&view, now).upkeep.writes;
-    assert!(writes.contains(&DcsWrite::ReserveTimeline { timeline, seen }));
+    let write = DcsWrite::ReserveTimeline { timeline, seen };
+    assert!(writes.contains(&write));
+    view.apply(Observation::Written(write), now);
+    assert_eq!(view.leadership.reservation(), None, "not for a promotion");
 }
 
 #[test]

@@ -207,10 +207,10 @@ impl View {
             DcsWrite::ReserveTimeline { timeline, seen } => {
                 let took_over = self.leadership.took_over_on().is_some();
                 self.lineage.reserved_after(*seen, took_over);
-                // A standby reserves the timeline for its promotion. A primary only records its
-                // current timeline.
-                let is_primary = self.serving().is_some_and(|r| !r.in_recovery);
-                self.leadership.reserve((!is_primary).then_some(*timeline));
+                // A primary or a standby leader only records a timeline that is in use.
+                let is_record = self.serving().is_some_and(|it| !it.in_recovery)
+                    || self.settings.standby_cluster.is_some();
+                self.leadership.reserve((!is_record).then_some(*timeline));
             }
             _ => {}
         }
