@@ -51,6 +51,16 @@ pub(crate) struct Rejection {
     pub maybe_applied: bool,
 }
 
+impl Failure<Rejection> {
+    /// The request has had no effect.
+    pub const fn rejected(error: DcsError) -> Self {
+        Self::Refused(Rejection {
+            error,
+            maybe_applied: false,
+        })
+    }
+}
+
 impl From<Failure<Rejection>> for DcsError {
     fn from(failure: Failure<Rejection>) -> Self {
         match failure {

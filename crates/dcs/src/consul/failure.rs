@@ -92,7 +92,7 @@ pub(super) fn from_response(url: &str, status: u16, body: &[u8]) -> Failure {
     if is_temporary && !is_denial(&text) && !text.contains(INVALID_TTL) {
         Failure::outcome_unknown(cause)
     } else {
-        refused(DcsError::Denied(cause))
+        Failure::rejected(DcsError::Denied(cause))
     }
 }
 
@@ -102,14 +102,7 @@ pub(super) fn is_denial(text: &str) -> bool {
 
 pub(super) fn permission_denied(what: &str) -> Failure {
     let cause = format!("Consul denied permission to {what}");
-    refused(DcsError::Denied(with_hint(cause, PERMISSION_DENIED)))
-}
-
-pub(super) const fn refused(error: DcsError) -> Failure {
-    Failure::Refused(Rejection {
-        error,
-        maybe_applied: false,
-    })
+    Failure::rejected(DcsError::Denied(with_hint(cause, PERMISSION_DENIED)))
 }
 
 fn with_hint(cause: String, error: &str) -> String {

@@ -3,7 +3,7 @@
 
 use super::Consul;
 use super::client::Request;
-use super::failure::{self, Failure};
+use super::failure::Failure;
 use super::heartbeat::{self, Heartbeat};
 use super::view::Snapshot;
 use super::wire::{self, Operation, SessionInfo};
@@ -81,7 +81,7 @@ impl Sessions {
 }
 
 const fn lease_expired() -> Failure {
-    failure::refused(DcsError::LeaseExpired)
+    Failure::rejected(DcsError::LeaseExpired)
 }
 
 impl Consul {
@@ -287,7 +287,7 @@ impl Consul {
         }
         let snapshot = self.read_snapshot(deadline).await?;
         if let Some(error) = Writer::new(self).leader_key_error(snapshot.key(&leader_key), lease) {
-            return Err(failure::refused(error));
+            return Err(Failure::rejected(error));
         }
         // A server that is still starting may have denied that this session exists.
         if let Some(holder) = snapshot

@@ -40,12 +40,6 @@ impl KeyStore for Kubernetes {
         txn: &Txn,
         deadline: Instant,
     ) -> Result<Commit, failure::Failure<Rejection>> {
-        let reject = |error| {
-            failure::Failure::Refused(Rejection {
-                error,
-                maybe_applied: false,
-            })
-        };
         let mut changes = Vec::new();
         let mut claim = None;
         for (key, change) in &txn.changes {
@@ -53,7 +47,10 @@ impl KeyStore for Kubernetes {
             if let Change::Put(bytes, lease) = change {
                 value = std::str::from_utf8(bytes).ok();
                 if let Some(lease) = *lease {
-                    let ttl_s = self.ttl_s(lease, deadline).await.map_err(reject)?;
+                    let ttl_s = self
+                        .ttl_s(lease, deadline)
+                        .await
+                        .map_err(failure::Failure::rejected)?;
                     claim = Some(record::claim(lease, ttl_s, &self.timestamps.next()));
                 }
             }
@@ -63,7 +60,9 @@ impl KeyStore for Kubernetes {
         let id = homes.first().cloned().flatten();
         let Some(id) = id.filter(|id| homes.iter().all(|home| home.as_ref() == Some(id))) else {
             let cause = "Kubernetes cannot change these keys in one request";
-            return Err(reject(DcsError::Denied(cause.to_owned())));
+            return Err(failure::Failure::rejected(DcsError::Denied(
+                cause.to_owned(),
+            )));
         };
         let needs_lock = txn.conditions.iter().any(|(key, condition)| {
             self.relative(key) == "leader" && matches!(condition, Condition::Lease(_))
@@ -82,7 +81,7 @@ impl KeyStore for Kubernetes {
             false => needs_lock && self.lock().is_some_and(|lock| lock.pending),
         };
         if is_refused {
-            return Err(reject(DcsError::Conflict));
+            return Err(failure::Failure::rejected(DcsError::Conflict));
         }
         let (mut patch, revision) = self.patch_for(&id, &changes);
         if changes.iter().any(|(key, _)| *key == "initialize") {

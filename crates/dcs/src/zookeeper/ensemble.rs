@@ -165,7 +165,7 @@ impl Ensemble {
         let handshake = async {
             let mut connection = Connection::open(socket, &address.host, options, session).await?;
             if connection.session.timeout_ms == 0 {
-                return Ok(Err(failure::refused(DcsError::LeaseExpired)));
+                return Ok(Err(Failure::rejected(DcsError::LeaseExpired)));
             }
             for credential in &options.credentials {
                 let code = connection.authenticate(credential).await?;

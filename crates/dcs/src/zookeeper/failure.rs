@@ -56,16 +56,9 @@ pub(super) fn from_code(code: Code, subject: &str) -> Failure {
         -125 => "the quota is exceeded; hint: see `zkCli.sh listquota`".to_owned(),
         _ => format!("error {code}"),
     };
-    refused(DcsError::Denied(format!(
+    Failure::rejected(DcsError::Denied(format!(
         "ZooKeeper rejected {subject}: {cause}"
     )))
-}
-
-pub(super) const fn refused(error: DcsError) -> Failure {
-    Failure::Refused(Rejection {
-        error,
-        maybe_applied: false,
-    })
 }
 
 pub(super) fn invalid_response() -> io::Error {

@@ -131,7 +131,7 @@ impl ZooKeeper {
             Some(file) => file.find(lease.as_i64()).await.map_err(Failure::not_sent)?,
             None => None,
         };
-        let key = recorded.ok_or(failure::refused(DcsError::LeaseExpired))?;
+        let key = recorded.ok_or(Failure::rejected(DcsError::LeaseExpired))?;
         Ok(self.add_session(key, None))
     }
 
@@ -203,7 +203,7 @@ impl ZooKeeper {
             ),
             Ok(_) => {
                 self.sessions.borrow_mut().remove(&lease);
-                failure::refused(DcsError::LeaseExpired)
+                Failure::rejected(DcsError::LeaseExpired)
             }
             Err(failure) => failure,
         }

@@ -107,7 +107,7 @@ fn check_size(path: &str, value: &[u8]) -> Result<(), Failure> {
     if value.len() <= VALUE_LIMIT_BYTES {
         return Ok(());
     }
-    Err(failure::refused(DcsError::Denied(format!(
+    Err(Failure::rejected(DcsError::Denied(format!(
         "the value of {path} has {} bytes, but ZooKeeper's limit is {VALUE_LIMIT_BYTES}",
         value.len()
     ))))
