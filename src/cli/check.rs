@@ -9,6 +9,7 @@ use pgherd_agent::wire;
 use pgherd_dcs::is_loopback;
 use pgherd_node_config::{NodeSettings, Source};
 use pgherd_postgres::{ParameterReport, validate_changed_parameters, validate_local_parameters};
+use pgherd_types::HostPort;
 use serde_json::{Value, json};
 use std::path::{Path, PathBuf};
 use std::process::ExitCode;
@@ -236,7 +237,7 @@ fn loopback_addresses(settings: &NodeSettings) -> Vec<String> {
     let loopback = addresses
         .into_iter()
         .filter(|(_, address)| is_loopback(&address.host));
-    let warning = |(key, address): (&str, &pgherd_node_config::address::HostPort)| {
+    let warning = |(key, address): (&str, &HostPort)| {
         format!(
             "{key}: {address} is a loopback address; hint: use an address that the other members can reach"
         )

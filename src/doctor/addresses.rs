@@ -2,10 +2,10 @@
 
 use super::{Problem, other_members};
 use pgherd_dcs::is_loopback;
-use pgherd_node_config::address::{HostPort, host_port};
+use pgherd_node_config::address::host_port;
 use pgherd_node_config::store::Store;
 use pgherd_node_config::{NodeSettings, WitnessSettings};
-use pgherd_types::Cluster;
+use pgherd_types::{Cluster, HostPort};
 use std::time::Duration;
 use tokio::net::lookup_host;
 use tokio::time::timeout;

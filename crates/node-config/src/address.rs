@@ -1,25 +1,7 @@
 //! Parsing of `host:port` addresses.
 
-use std::fmt;
+use pgherd_types::HostPort;
 use std::net::Ipv6Addr;
-
-/// An address to connect to, or to listen on.
-#[derive(Clone, PartialEq, Eq, Debug)]
-pub struct HostPort {
-    /// A name or an address. IPv6 addresses have no brackets here.
-    pub host: String,
-    pub port: u16,
-}
-
-impl fmt::Display for HostPort {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        if self.host.contains(':') {
-            write!(f, "[{}]:{}", self.host, self.port)
-        } else {
-            write!(f, "{}:{}", self.host, self.port)
-        }
-    }
-}
 
 /// Parses `host:port`, `[v6]:port`, `v6:port`, `:port`, or a bare `host` if there is a default
 /// port. The host may be empty.

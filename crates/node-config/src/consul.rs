@@ -1,7 +1,7 @@
 //! `consul`: the local Consul agent, its credentials, and service registration. The environment
 //! variables of Consul's own tools provide the defaults.
 
-use super::address::{HostPort, host_port};
+use super::address::host_port;
 use super::error::SettingsError;
 use super::secret::Secret;
 use super::section::{Section, boolean};
@@ -9,6 +9,7 @@ use super::{files, identity, paths};
 use pgherd_dcs::consul::{self, Consistency, ConsulServer, Service};
 use pgherd_dcs::{Backend, ClientTls, Endpoint, Token};
 use pgherd_tls::{ClientFiles, IdentityFiles};
+use pgherd_types::HostPort;
 use std::path::{Path, PathBuf};
 
 const DEFAULT_HOST: &str = "127.0.0.1";

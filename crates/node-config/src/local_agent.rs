@@ -3,7 +3,7 @@
 use super::identity::Identity;
 use super::section::Section;
 use super::{address, paths, restapi};
-use pgherd_types::MemberName;
+use pgherd_types::{HostPort, MemberName};
 use std::path::PathBuf;
 
 #[derive(Clone, PartialEq, Eq, Debug)]
@@ -11,7 +11,7 @@ pub struct LocalAgent {
     pub name: MemberName,
     /// As in the member key.
     pub api_url: String,
-    pub address: address::HostPort,
+    pub address: HostPort,
     /// The certificate of the REST API.
     pub certificate: Option<PathBuf>,
 }

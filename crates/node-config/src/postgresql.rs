@@ -1,6 +1,6 @@
 //! `postgresql`: the PostgreSQL server of this node.
 
-use super::address::{HostPort, host_port};
+use super::address::host_port;
 use super::bootstrap::{UNUSABLE_COMMAND, options};
 use super::error::SettingsError;
 use super::restapi::connect_address;
@@ -11,7 +11,7 @@ use super::{identity, managed_tls, paths};
 use pgherd_actors::wiring::LocalPolicy;
 use pgherd_dynamic_config::{CallbackCommands, LocalScripts, Overlay, RoleClass, socket_warning};
 use pgherd_postgres::{ManagedTls, ReplicaMethod, VERSION_PLACEHOLDER, command_words};
-use pgherd_types::CallbackAction;
+use pgherd_types::{CallbackAction, HostPort};
 use std::collections::BTreeMap;
 use std::path::PathBuf;
 use std::time::Duration;

@@ -1,11 +1,12 @@
 //! `restapi`: the addresses, the access rules and the certificates of the REST API.
 
-use super::address::{HostPort, host_port, is_wildcard};
+use super::address::{host_port, is_wildcard};
 use super::error::SettingsError;
 use super::secret::Secret;
 use super::section::Section;
 use super::tls;
 use pgherd_tls::{Issuer, ServerFiles};
+use pgherd_types::HostPort;
 use pgherd_web::{AllHeaders, ExtraHeaders, ServerTokens};
 
 #[derive(Clone, PartialEq, Eq, Debug)]

@@ -1,6 +1,6 @@
 //! `store`: the etcd cluster that pgherd runs itself.
 
-use super::address::{HostPort, host_port, is_wildcard};
+use super::address::{host_port, is_wildcard};
 use super::ctl::Ctl;
 use super::error::SettingsError;
 use super::paths;
@@ -8,7 +8,7 @@ use super::restapi::RestApi;
 use super::section::Section;
 use pgherd_managed_store::{Access, Agent, DEFAULT_PORT, MemberOptions, Secret};
 use pgherd_tls::{ClientFiles, Issuer};
-use pgherd_types::MemberName;
+use pgherd_types::{HostPort, MemberName};
 use serde_json::{Value, json};
 use std::path::{Path, PathBuf};
 

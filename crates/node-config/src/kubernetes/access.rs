@@ -1,7 +1,6 @@
 //! Finds the API server and the credentials: the Pod's service account, or else a kubeconfig file.
 
 use super::kubeconfig;
-use crate::address::HostPort;
 use crate::error::SettingsError;
 use crate::secret::Secret;
 use crate::section::Section;
@@ -9,6 +8,7 @@ use crate::{files, paths};
 use pgherd_dcs::kubernetes::{self, Credentials};
 use pgherd_dcs::{Endpoint, Token};
 use pgherd_tls::ClientFiles;
+use pgherd_types::HostPort;
 use std::path::{Path, PathBuf};
 
 const SERVICE_ACCOUNT_DIR: &str = "/var/run/secrets/kubernetes.io/serviceaccount";
