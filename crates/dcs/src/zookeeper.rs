@@ -33,7 +33,7 @@ mod view;
 mod watch;
 mod wire;
 
-pub use options::{Acl, Address, Credential, PERMISSIONS, SharedServer, ZooKeeperServer};
+pub use options::{Acl, Credential, PERMISSIONS, SharedServer, ZooKeeperServer};
 
 use crate::conditional::Writer;
 use crate::layout::Layout;

@@ -4,9 +4,10 @@ use super::address::host_port;
 use super::error::SettingsError;
 use super::section::Section;
 use super::{identity, paths};
-use pgherd_dcs::zookeeper::{Acl, Address, Credential, PERMISSIONS, ZooKeeperServer};
+use pgherd_dcs::zookeeper::{Acl, Credential, PERMISSIONS, ZooKeeperServer};
 use pgherd_dcs::{Backend, ClientTls};
 use pgherd_tls::{ClientFiles, IdentityFiles, Password};
+use pgherd_types::HostPort;
 use serde_json::Value;
 
 const DEFAULT_PORT: u16 = 2181;
@@ -14,7 +15,7 @@ const TLS_KEYS: [&str; 5] = ["cacert", "cert", "key", "key_password", "verify"];
 
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct ZooKeeper {
-    pub addresses: Vec<Address>,
+    pub addresses: Vec<HostPort>,
     /// The path that precedes the namespace. It is empty, or begins with `/`.
     pub chroot: String,
     pub tls: Option<ClientFiles>,
@@ -26,7 +27,7 @@ pub struct ZooKeeper {
 impl ZooKeeper {
     /// The addresses as text, for messages.
     pub fn names(&self) -> String {
-        let names: Vec<_> = self.addresses.iter().map(Address::to_string).collect();
+        let names: Vec<_> = self.addresses.iter().map(HostPort::to_string).collect();
         names.join(", ")
     }
 
@@ -71,7 +72,7 @@ pub fn read(section: Section) -> Result<ZooKeeper, SettingsError> {
 }
 
 /// Parses `host[:port],...[/chroot]`.
-fn hosts(text: &str) -> Result<(Vec<Address>, String), String> {
+fn hosts(text: &str) -> Result<(Vec<HostPort>, String), String> {
     if text.contains('@') || text.contains("://") {
         let message = "must be host:port without a scheme or credentials; hint: set \
                        zookeeper.use_ssl or zookeeper.auth_data";
@@ -87,8 +88,7 @@ fn hosts(text: &str) -> Result<(Vec<Address>, String), String> {
         if address.host.is_empty() || address.host.contains(char::is_whitespace) {
             return Err(format!("{item:?} is not host:port"));
         }
-        let (host, port) = (address.host, address.port);
-        addresses.push(Address { host, port });
+        addresses.push(address);
     }
     if addresses.is_empty() {
         return Err("must list at least one server".to_owned());

@@ -5,11 +5,11 @@
 
 use super::connection::Connection;
 use super::failure::{self, Failure};
-use super::options::{Address, SharedServer, ZooKeeperServer};
+use super::options::{SharedServer, ZooKeeperServer};
 use super::resolver::Resolver;
 use super::wire::{Operation, Outcome, Request, Response, SessionKey};
 use pgherd_clock::{boottime, left_until};
-use pgherd_types::{DcsError, Instant};
+use pgherd_types::{DcsError, HostPort, Instant};
 use std::cell::{Cell, RefCell};
 use std::collections::BTreeMap;
 use std::io::{self, ErrorKind};
@@ -28,7 +28,7 @@ pub(super) const AUXILIARY_TIMEOUT_MS: u32 = 3_600_000;
 /// A connection and the choice of its server.
 pub(super) struct Link {
     pub connection: Connection,
-    address: Address,
+    address: HostPort,
     turn: usize,
     options: Arc<ZooKeeperServer>,
 }
@@ -155,7 +155,7 @@ impl Ensemble {
     /// The inner error is a refusal of the session or of the credentials.
     async fn open(
         &self,
-        address: &Address,
+        address: &HostPort,
         round: usize,
         options: &ZooKeeperServer,
         session: SessionKey,
@@ -185,7 +185,7 @@ impl Ensemble {
     }
 
     /// A name may stand for several servers, so each round begins with another of its addresses.
-    async fn dial(&self, to: &Address, round: usize, deadline: Instant) -> io::Result<TcpStream> {
+    async fn dial(&self, to: &HostPort, round: usize, deadline: Instant) -> io::Result<TcpStream> {
         let timeout = self.timeout.get().min(left_until(deadline));
         let addresses = self.resolver.resolve(to, timeout).await?;
         let limit = (self.timeout.get() / 2).min(TCP_TIMEOUT_MAX);

@@ -2,6 +2,7 @@
 
 use crate::http::tls::ClientTls;
 use arc_swap::ArcSwap;
+use pgherd_types::HostPort;
 use std::fmt;
 use std::sync::Arc;
 
@@ -22,7 +23,7 @@ pub type SharedServer = Arc<ArcSwap<ZooKeeperServer>>;
 #[derive(Clone, PartialEq, Debug)]
 pub struct ZooKeeperServer {
     /// In the order in which they are tried.
-    pub addresses: Vec<Address>,
+    pub addresses: Vec<HostPort>,
     tls: Option<ClientTls>,
     pub credentials: Vec<Credential>,
     /// For every node that pgherd creates.
@@ -31,7 +32,7 @@ pub struct ZooKeeperServer {
 
 impl ZooKeeperServer {
     /// Without TLS and credentials. Every client has all permissions on new nodes.
-    pub fn new(addresses: Vec<Address>) -> Self {
+    pub fn new(addresses: Vec<HostPort>) -> Self {
         Self {
             addresses,
             tls: None,
@@ -56,23 +57,6 @@ impl ZooKeeperServer {
 
     pub fn shared(self) -> SharedServer {
         Arc::new(ArcSwap::from_pointee(self))
-    }
-}
-
-/// The client port of a server.
-#[derive(Clone, PartialEq, Eq, Debug)]
-pub struct Address {
-    /// A name or an IP address, without brackets.
-    pub host: String,
-    pub port: u16,
-}
-
-impl fmt::Display for Address {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        match self.host.contains(':') {
-            true => write!(f, "[{}]:{}", self.host, self.port),
-            false => write!(f, "{}:{}", self.host, self.port),
-        }
     }
 }
 

@@ -1,7 +1,7 @@
 //! Remembers the IP addresses of the servers. Every renewal opens a connection, and must not fail
 //! because DNS is slow or down.
 
-use super::options::Address;
+use pgherd_types::HostPort;
 use std::cell::RefCell;
 use std::collections::BTreeMap;
 use std::io;
@@ -26,7 +26,7 @@ struct Lookups {
 
 impl Resolver {
     /// Returns at least one address. A lookup continues after the timeout, for later calls.
-    pub async fn resolve(&self, of: &Address, timeout: Duration) -> io::Result<Vec<SocketAddr>> {
+    pub async fn resolve(&self, of: &HostPort, timeout: Duration) -> io::Result<Vec<SocketAddr>> {
         if let Ok(address) = of.host.parse() {
             return Ok(vec![SocketAddr::new(address, of.port)]);
         }
@@ -37,7 +37,7 @@ impl Resolver {
 
     async fn resolve_with(
         &self,
-        of: &Address,
+        of: &HostPort,
         lookup: impl Future<Output = io::Result<Vec<SocketAddr>>> + Send + 'static,
         timeout: Duration,
     ) -> io::Result<Vec<SocketAddr>> {
@@ -101,7 +101,7 @@ mod tests {
     #[actix_rt::test]
     async fn the_last_addresses_are_used_while_dns_fails_or_hangs() {
         let (resolver, timeout) = (Resolver::default(), Duration::from_secs(60));
-        let name = Address {
+        let name = HostPort {
             host: "zk1".to_owned(),
             port: 2181,
         };

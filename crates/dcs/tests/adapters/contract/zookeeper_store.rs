@@ -2,9 +2,10 @@
 
 use super::{Server, Store};
 use crate::common::Client;
-use pgherd_dcs::zookeeper::{Address, ZooKeeperServer};
+use pgherd_dcs::zookeeper::ZooKeeperServer;
 use pgherd_dcs::{Backend, DcsOptions};
 use pgherd_testkit::zookeeper::ZooKeeper;
+use pgherd_types::HostPort;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU32, Ordering};
 
@@ -15,7 +16,7 @@ pub struct ZooKeeperStore {
 
 /// The configuration for servers on these ports of the loopback interface.
 pub fn servers(ports: impl IntoIterator<Item = u16>) -> ZooKeeperServer {
-    let address = |port| Address {
+    let address = |port| HostPort {
         host: "127.0.0.1".to_owned(),
         port,
     };
