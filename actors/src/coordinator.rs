@@ -19,7 +19,7 @@ mod slot_log;
 mod slow_network;
 mod sync_log;
 
-pub use config::{ConfigTree, LocalPolicy};
+pub use config::ConfigTree;
 pub use dispatch::Links;
 
 use crate::address_keeper::AddressHandle;

@@ -25,7 +25,6 @@
 use crate::backup_keeper::BackupKeeper;
 use crate::callbacks::{Announce, Callbacks};
 use crate::cluster_requests::{ClusterRequests, SharedDcs};
-pub use crate::coordinator::LocalPolicy;
 use crate::coordinator::{ConfigTree, Coordinator, CoordinatorParts, Links};
 pub use crate::dcs_watcher::Refusal;
 use crate::dcs_watcher::{DcsWatcher, WatcherOptions};
@@ -67,7 +66,7 @@ use pgherd_messages::pooler_keeper::{FinishPoolers, TendPoolers};
 use pgherd_messages::postgres_operator::OperatorCommand;
 use pgherd_pgbouncer::PgbouncerOptions;
 use pgherd_postgres::{Observer, Postgres};
-use pgherd_types::{LeaseId, NodeStatus, Settings};
+use pgherd_types::{LeaseId, LocalPolicy, NodeStatus, Settings};
 use std::path::PathBuf;
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;

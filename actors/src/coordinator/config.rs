@@ -3,34 +3,8 @@
 //! behavior.
 
 use pgherd_dynamic_config::DynamicConfig;
-use pgherd_types::{Cluster, Revision, RewindPolicy, Settings, StoreDescription};
+use pgherd_types::{Cluster, LocalPolicy, Revision, Settings, StoreDescription};
 use std::sync::Arc;
-
-/// Local policy for a diverged data directory. It overrides the dynamic configuration.
-#[derive(Copy, Clone, PartialEq, Eq, Debug, Default)]
-pub struct LocalPolicy {
-    /// `use_pg_rewind`.
-    pub use_pg_rewind: Option<bool>,
-    /// `remove_data_directory_on_rewind_failure`.
-    pub replace_on_failure: Option<bool>,
-    /// `remove_data_directory_on_diverged_timelines`.
-    pub replace_on_divergence: Option<bool>,
-}
-
-impl LocalPolicy {
-    /// The settings of the dynamic configuration, overridden by the local ones.
-    pub fn over(self, settings: Settings) -> Settings {
-        let shared = settings.rewind;
-        let rewind = RewindPolicy {
-            use_pg_rewind: self.use_pg_rewind.or(shared.use_pg_rewind),
-            replace_on_failure: self.replace_on_failure.unwrap_or(shared.replace_on_failure),
-            replace_on_divergence: self
-                .replace_on_divergence
-                .unwrap_or(shared.replace_on_divergence),
-        };
-        Settings { rewind, ..settings }
-    }
-}
 
 /// The configuration in use.
 pub struct ConfigTree {
@@ -118,6 +92,7 @@ impl ConfigTree {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use pgherd_types::RewindPolicy;
 
     #[test]
     fn the_local_rewind_policy_overrides_the_dynamic_configuration() {

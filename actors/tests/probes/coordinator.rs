@@ -6,7 +6,7 @@ mod slow_network;
 use actix::prelude::*;
 use pgherd_actors::address_keeper::AddressHandle;
 use pgherd_actors::callbacks::Announce;
-use pgherd_actors::coordinator::{ConfigTree, Coordinator, CoordinatorParts, Links, LocalPolicy};
+use pgherd_actors::coordinator::{ConfigTree, Coordinator, CoordinatorParts, Links};
 use pgherd_actors::failsafe_record::FailsafeRecord;
 use pgherd_actors::fence_keeper::{self, FenceHandle, Watch};
 use pgherd_actors::peer_client::SharedPeers;
@@ -23,12 +23,12 @@ use pgherd_messages::events::EventSink;
 use pgherd_messages::postgres_operator::{OperatorCommand, StartOperation};
 use pgherd_postgres::Fencer;
 use pgherd_testkit::eventually::PATIENCE;
-use pgherd_types::Instant;
 use pgherd_types::{
     Cluster, DataDirectory, FenceOrder, Initialize, LeaderKey, LeaseId, Member, MemberDoc,
     MemberName, NodeRequest, Operation, OperationEnd, OperationId, PostgresState, RestartRequest,
     Role, Server, Settings, SystemId, Tags, Timeline,
 };
+use pgherd_types::{Instant, LocalPolicy};
 use pgherd_watchdog::{Watchdog, WatchdogMode, WatchdogOptions};
 use std::any::Any;
 use std::collections::BTreeSet;

@@ -90,7 +90,7 @@ pub use restore::{
     RestoreStep, RestoreTarget, RestoredTimeline,
 };
 pub use revision::{ChangeIndex, Revision};
-pub use settings::{RewindPolicy, Settings};
+pub use settings::{LocalPolicy, RewindPolicy, Settings};
 pub use site::CrossSite;
 pub use slot::{
     Decoding, LeaderSlots, PermanentSlot, SeenSlot, SlotChange, SlotComparison, SlotFault,

@@ -3,7 +3,6 @@
 //! Every field of the configuration types is classified here, and an unclassified field is a
 //! compile error. `settings_owner` must apply every field that is listed as reloadable.
 
-use pgherd_actors::wiring::LocalPolicy;
 use pgherd_dcs::kubernetes::{LeaderAddress, Objects, RoleLabels};
 use pgherd_managed_store::MemberOptions;
 use pgherd_node_config::bootstrap::Bootstrap;
@@ -20,6 +19,7 @@ use pgherd_node_config::zookeeper::ZooKeeper;
 use pgherd_node_config::{Dcs, NodeSettings, WitnessSettings};
 use pgherd_postgres::{BootstrapMethod, ReplicaMethod};
 use pgherd_tls::{ServerFiles as TlsFiles, ServerIdentity};
+use pgherd_types::LocalPolicy;
 use std::collections::BTreeSet;
 
 /// Names of YAML keys. They are constants, so they cannot contain a configured value.
