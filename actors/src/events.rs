@@ -17,7 +17,7 @@ mod position;
 mod store;
 mod webhooks;
 
-pub use webhooks::{Webhook, run as run_webhook};
+pub use webhooks::run as run_webhook;
 
 use changes::{Changes, Happening};
 use pgherd_api::events::CloudEvent;

@@ -4,10 +4,10 @@
 
 use super::position::Position;
 use hmac::{Hmac, KeyInit, Mac};
-use pgherd_messages::events::{Event, EventFeed, Events, Kinds};
-use pgherd_tls::{ClientConfig, ClientFiles, TlsError};
+use pgherd_messages::events::{Event, EventFeed, Events};
+use pgherd_messages::webhook::Webhook;
+use pgherd_tls::ClientConfig;
 use sha2::Sha256;
-use std::fmt;
 use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Duration;
@@ -22,51 +22,6 @@ const TRIES_MAX: u32 = 20;
 const BATCH: usize = 64;
 /// The header with the signature of the body.
 const SIGNATURE: &str = "X-Pgherd-Signature";
-
-#[derive(Clone, PartialEq, Eq)]
-pub struct Webhook {
-    /// The position in `events.webhooks`, which identifies the webhook in messages.
-    pub index: usize,
-    /// `http://host:port/path` or `https://…`. The path and the query are secret.
-    pub url: String,
-    pub kinds: Kinds,
-    /// The key of the signature.
-    pub secret: Option<String>,
-    /// CA certificates for verifying the receiver. Defaults to the system trust store.
-    pub cacert: Option<PathBuf>,
-}
-
-impl Webhook {
-    /// The TLS configuration for an https URL. Reads files.
-    pub fn tls(&self) -> Result<Option<Arc<ClientConfig>>, TlsError> {
-        let files = ClientFiles {
-            authorities: self.cacert.clone(),
-            ..ClientFiles::default()
-        };
-        self.url
-            .starts_with("https:")
-            .then(|| files.read()?.config())
-            .transpose()
-    }
-}
-
-/// Omits the path and the query, which are the credentials of many chat services.
-impl fmt::Display for Webhook {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let (_, address) = self.url.split_once("://").unwrap_or_default();
-        let host = address.split(['/', '?', '#']).next().unwrap_or_default();
-        write!(f, "events.webhooks[{}] ({host})", self.index)
-    }
-}
-
-impl fmt::Debug for Webhook {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.debug_struct("Webhook")
-            .field("name", &self.to_string())
-            .field("kinds", &self.kinds)
-            .finish_non_exhaustive()
-    }
-}
 
 /// The result of an attempt.
 #[derive(Clone, PartialEq, Eq, Debug)]
@@ -188,7 +143,7 @@ fn signature(secret: &str, body: &str) -> String {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use pgherd_messages::events::EventId;
+    use pgherd_messages::events::{EventId, Kinds};
     use std::io::{Read, Write};
     use std::net::TcpListener;
 

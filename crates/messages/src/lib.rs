@@ -23,3 +23,4 @@ pub mod responder;
 pub mod slot_manager;
 pub mod store_manager;
 pub mod sync_manager;
+pub mod webhook;

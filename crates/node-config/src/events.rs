@@ -3,8 +3,8 @@
 use super::error::SettingsError;
 use super::paths;
 use super::section::{Section, items};
-use pgherd_actors::events::Webhook;
 use pgherd_messages::events::Kinds;
+use pgherd_messages::webhook::Webhook;
 
 const WEBHOOKS_MAX: usize = 16;
 

@@ -15,10 +15,10 @@ use super::{
     backup, consul, etcd3, events, kubernetes, paths, pgbouncer, tags, virtual_ip, watchdog,
     zookeeper,
 };
-use pgherd_actors::events::Webhook;
 use pgherd_dcs::etcd::EtcdApi;
 use pgherd_dcs::{Backend, DcsOptions};
 use pgherd_managed_store::MemberOptions;
+use pgherd_messages::webhook::Webhook;
 use pgherd_pgbouncer::PgbouncerOptions;
 use pgherd_postgres::RepositoryOptions;
 use pgherd_types::{MemberName, Tags, VirtualIp};

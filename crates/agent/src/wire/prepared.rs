@@ -2,10 +2,10 @@
 //! modifies anything.
 
 use super::tls::{self, Certificates};
-use pgherd_actors::events::Webhook;
 use pgherd_dcs::DcsOptions;
+use pgherd_messages::webhook::Webhook;
 use pgherd_node_config::NodeSettings;
-use pgherd_tls::ClientConfig;
+use pgherd_tls::{ClientConfig, ClientFiles, TlsError};
 use std::sync::Arc;
 
 /// The TLS configuration is for webhooks with https.
@@ -25,13 +25,21 @@ impl Prepared {
         let dcs = settings.dcs_options(settings.dcs.backend()?);
         let certificates = Certificates::read(settings)?;
         tls::warn(settings);
-        let prepared =
-            |webhook: &Webhook| Ok((webhook.clone(), webhook.tls().map_err(|e| e.to_string())?));
-        let webhooks: Result<_, String> = settings.webhooks.iter().map(prepared).collect();
+        let webhooks: Result<_, _> = settings.webhooks.iter().map(prepare_webhook).collect();
         Ok(Self {
             dcs,
             certificates,
             webhooks: webhooks.map_err(|e| format!("events.webhooks: {e}"))?,
         })
     }
+}
+
+fn prepare_webhook(webhook: &Webhook) -> Result<PreparedWebhook, TlsError> {
+    let files = ClientFiles {
+        authorities: webhook.cacert.clone(),
+        ..ClientFiles::default()
+    };
+    let is_https = webhook.url.starts_with("https:");
+    let tls = is_https.then(|| files.read()?.config()).transpose()?;
+    Ok((webhook.clone(), tls))
 }
