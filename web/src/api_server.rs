@@ -6,7 +6,7 @@
 
 use crate::auth::{Access, AccessOptions, SharedAccess};
 use crate::connection::{self, ListenerTls, SharedTls};
-use crate::headers::{AllHeaders, SharedHeaders};
+use crate::headers::SharedHeaders;
 use crate::listener::bind_sockets;
 use crate::operations::State;
 use crate::operations::background::Background;
@@ -24,6 +24,7 @@ use actix_service::{IntoServiceFactory, ServiceFactoryExt, fn_service, map_confi
 use actix_web::dev::AppConfig;
 use actix_web::{App, web};
 use arc_swap::{ArcSwap, ArcSwapOption};
+use pgherd_api::headers::AllHeaders;
 use pgherd_messages::events::EventFeed;
 use pgherd_messages::store_manager::ManagedStore;
 use std::io;

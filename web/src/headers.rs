@@ -1,109 +1,22 @@
-//! Configured headers that are added to every response, including `Server`.
+//! Adds the configured headers to responses.
 
 use actix_web::HttpResponse;
-use actix_web::http::header::{self, HeaderName, HeaderValue};
 use arc_swap::ArcSwap;
-use pgherd_types::COMPATIBLE_VERSION;
+use pgherd_api::headers::AllHeaders;
 use std::sync::Arc;
-
-/// Headers that describe the body. A wrong value would break every client.
-const RESERVED: &[HeaderName] = &[
-    header::CONTENT_LENGTH,
-    header::TRANSFER_ENCODING,
-    header::CONNECTION,
-    header::CONTENT_TYPE,
-    header::UPGRADE,
-];
-
-/// The header `Server`.
-#[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
-pub enum ServerTokens {
-    /// No header.
-    #[default]
-    Original,
-    /// `Patroni/4.1.4`.
-    Minimal,
-    /// `Patroni`.
-    ProductOnly,
-}
-
-#[derive(Clone, PartialEq, Eq, Debug, Default)]
-pub struct ExtraHeaders(Vec<(HeaderName, HeaderValue)>);
-
-#[derive(Clone, PartialEq, Eq, Debug, Default)]
-pub struct AllHeaders {
-    /// `http_extra_headers`, and the name of the server.
-    pub every: ExtraHeaders,
-    /// `https_extra_headers`. They override `http_extra_headers`.
-    pub encrypted: ExtraHeaders,
-}
 
 pub type SharedHeaders = Arc<ArcSwap<AllHeaders>>;
 
-impl AllHeaders {
-    pub fn add_to(&self, response: &mut HttpResponse, encrypted: bool) {
-        self.every.add_to(response);
-        if encrypted {
-            self.encrypted.add_to(response);
-        }
+pub fn add_headers(response: &mut HttpResponse, headers: &AllHeaders, encrypted: bool) {
+    for (name, value) in headers.iter(encrypted) {
+        response.headers_mut().insert(name.clone(), value.clone());
     }
-
-    /// True if `Access-Control-Allow-Origin` is configured with exactly this origin.
-    pub fn allows_origin(&self, origin: &str) -> bool {
-        let mut headers = self.every.0.iter().chain(&self.encrypted.0);
-        headers.any(|(name, value)| name == header::ACCESS_CONTROL_ALLOW_ORIGIN && value == origin)
-    }
-}
-
-impl ExtraHeaders {
-    /// The error names the header but not its value, which may be secret.
-    pub fn new(pairs: &[(String, String)], tokens: ServerTokens) -> Result<Self, String> {
-        let server = match tokens {
-            ServerTokens::Original => None,
-            ServerTokens::Minimal => Some(format!("Patroni/{COMPATIBLE_VERSION}")),
-            ServerTokens::ProductOnly => Some("Patroni".to_owned()),
-        };
-        let server = server.map(|server| ("server".to_owned(), server));
-        server
-            .iter()
-            .chain(pairs)
-            .map(|(name, value)| checked(name, value))
-            .collect::<Result<_, _>>()
-            .map(Self)
-    }
-
-    /// The names and values, including `Server`.
-    pub fn pairs(&self) -> Vec<(String, String)> {
-        let text = |value: &HeaderValue| String::from_utf8_lossy(value.as_bytes()).into_owned();
-        self.0
-            .iter()
-            .map(|(name, value)| (name.to_string(), text(value)))
-            .collect()
-    }
-
-    pub fn add_to(&self, response: &mut HttpResponse) {
-        for (name, value) in &self.0 {
-            response.headers_mut().insert(name.clone(), value.clone());
-        }
-    }
-}
-
-fn checked(name: &str, value: &str) -> Result<(HeaderName, HeaderValue), String> {
-    let parsed: HeaderName = name
-        .parse()
-        .map_err(|_| format!("{name}: not a valid header name"))?;
-    if RESERVED.contains(&parsed) {
-        return Err(format!("{name}: pgherd sets this header itself"));
-    }
-    let value = value
-        .parse()
-        .map_err(|_| format!("{name}: not a valid header value"))?;
-    Ok((parsed, value))
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
+    use pgherd_api::headers::{ExtraHeaders, ServerTokens};
 
     fn of(name: &str, value: &str) -> Result<ExtraHeaders, String> {
         ExtraHeaders::new(
@@ -117,9 +30,11 @@ mod tests {
         let mut response = HttpResponse::Ok()
             .insert_header(("X-Frame-Options", "old"))
             .body("{}");
-        of("x-frame-options", "SAMEORIGIN")
-            .unwrap()
-            .add_to(&mut response);
+        let all = AllHeaders {
+            every: of("x-frame-options", "SAMEORIGIN").unwrap(),
+            ..AllHeaders::default()
+        };
+        add_headers(&mut response, &all, false);
         assert_eq!(
             response.headers().get("X-Frame-Options").unwrap(),
             "SAMEORIGIN"
@@ -134,22 +49,8 @@ mod tests {
             encrypted: of("X", "sealed").unwrap(),
         };
         for (encrypted, value) in [(false, "plain"), (true, "sealed")] {
-            all.add_to(&mut response, encrypted);
+            add_headers(&mut response, &all, encrypted);
             assert_eq!(response.headers().get_all("x").collect::<Vec<_>>(), [value]);
         }
-    }
-
-    #[test]
-    fn invalid_and_reserved_headers_are_rejected() {
-        for (name, value) in [
-            ("a b", "x"),
-            ("", "x"),
-            ("Content-Length", "7"),
-            ("x", "a\r\nb: c"),
-            ("connection", "close"),
-        ] {
-            assert!(of(name, value).is_err(), "{name}");
-        }
-        assert!(!of("x", "secret\n").unwrap_err().contains("secret"));
     }
 }

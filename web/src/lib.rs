@@ -48,7 +48,6 @@ pub mod worker;
 pub use api_server::{ApiOptions, ApiServer, ChangeAccess, ChangeHeaders, ChangeTls, StopServing};
 pub use auth::{AccessOptions, BasicLogin};
 pub use connection::ListenerTls;
-pub use headers::{AllHeaders, ExtraHeaders, ServerTokens};
 pub use listener::try_to_listen;
 pub use requests::{Requests, SharedRequests};
 pub use stand_in::StandInState;

@@ -2,8 +2,8 @@
 //! WebSocket to any address that it can reach, and names the page's site in the `Origin` header.
 //! Other clients do not send the header.
 
-use crate::headers::AllHeaders;
 use actix_web::http::header::{self, HeaderMap};
+use pgherd_api::headers::AllHeaders;
 
 /// True if a browser sent the request on behalf of a page from another origin.
 pub fn is_foreign(request: &HeaderMap, configured: &AllHeaders) -> bool {
@@ -39,7 +39,7 @@ pub fn is_foreign(request: &HeaderMap, configured: &AllHeaders) -> bool {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::headers::{ExtraHeaders, ServerTokens};
+    use pgherd_api::headers::{ExtraHeaders, ServerTokens};
 
     fn foreign(head: &str, configured: &AllHeaders) -> bool {
         let mut headers = HeaderMap::new();

@@ -3,6 +3,7 @@
 //! same status as GET.
 
 use crate::connection::Client;
+use crate::headers::add_headers;
 use crate::health::{self, Verdict};
 use crate::operations::{self, Operation, State};
 use crate::query::Parameters;
@@ -228,10 +229,11 @@ async fn serve(
         None => respond(&request, payload, &state).await,
     };
     addressee::sign(&request, &mut response, &state.status.load());
-    state
-        .headers
-        .load()
-        .add_to(&mut response, Client::of(&request).encrypted);
+    add_headers(
+        &mut response,
+        &state.headers.load(),
+        Client::of(&request).encrypted,
+    );
     response
 }
 

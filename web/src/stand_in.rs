@@ -6,7 +6,7 @@
 //! closed without a response.
 
 use crate::connection::{self, Client};
-use crate::headers::AllHeaders;
+use crate::headers::add_headers;
 use crate::health::passes_on_primary;
 use crate::query::Parameters;
 use crate::reading::Reading;
@@ -14,6 +14,7 @@ use crate::response::Response;
 use crate::routes::{first_segment, is_reading};
 use actix_web::http::{StatusCode, header};
 use actix_web::{HttpRequest, HttpResponse, web};
+use pgherd_api::headers::AllHeaders;
 use pgherd_api::status::StandInStatus;
 use pgherd_messages::node::STAND_IN_HEADER;
 use pgherd_types::MEMBER_HEADER;
@@ -59,7 +60,7 @@ async fn serve(
     let mut response = response
         .with_header(STAND_IN_HEADER, "true".to_owned())
         .respond(&request);
-    headers.add_to(&mut response, Client::of(&request).encrypted);
+    add_headers(&mut response, &headers, Client::of(&request).encrypted);
     response
 }
 

@@ -1,7 +1,7 @@
 //! The REST API of a witness. It has no database, so every role check fails.
 
 use crate::connection::{Client, SharedTls};
-use crate::headers::SharedHeaders;
+use crate::headers::{SharedHeaders, add_headers};
 use crate::operations::body;
 use crate::reading::Reading;
 use crate::response::Response;
@@ -33,7 +33,7 @@ async fn serve(
     let response = respond(&request, payload, &witness).await;
     let mut response = response.unwrap_or_else(|error| error).respond(&request);
     let headers = witness.headers.load();
-    headers.add_to(&mut response, Client::of(&request).encrypted);
+    add_headers(&mut response, &headers, Client::of(&request).encrypted);
     response
 }
 

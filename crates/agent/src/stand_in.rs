@@ -3,15 +3,13 @@
 //! until the fence deadline (docs/inside/fencing.md).
 
 use actix::Actor;
+use pgherd_api::headers::{AllHeaders, ExtraHeaders, ServerTokens};
 use pgherd_clock::{boottime, left_until, sleep_until};
 use pgherd_guard::StandIn;
 use pgherd_postgres::{PidFileStatus, Postmaster, find_postmaster, server_responds};
 use pgherd_process::PidFd;
 use pgherd_tls::ServerMaterial;
-use pgherd_web::{
-    AllHeaders, ApiOptions, ApiServer, ExtraHeaders, ListenerTls, ServerTokens, StandInState,
-    StopServing,
-};
+use pgherd_web::{ApiOptions, ApiServer, ListenerTls, StandInState, StopServing};
 use serde::{Deserialize, Serialize};
 use std::io;
 use std::path::Path;

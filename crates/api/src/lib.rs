@@ -17,6 +17,7 @@ pub mod early;
 pub mod events;
 pub mod explain;
 mod field;
+pub mod headers;
 mod lenient;
 pub mod operations;
 pub mod requests;

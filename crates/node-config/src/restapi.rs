@@ -5,9 +5,9 @@ use super::error::SettingsError;
 use super::secret::Secret;
 use super::section::Section;
 use super::tls;
+use pgherd_api::headers::{AllHeaders, ExtraHeaders, ServerTokens};
 use pgherd_tls::{Issuer, ServerFiles};
 use pgherd_types::HostPort;
-use pgherd_web::{AllHeaders, ExtraHeaders, ServerTokens};
 
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct BasicCredentials {

@@ -1,6 +1,7 @@
 //! Loading of complete configurations, valid and invalid.
 
 use super::*;
+use pgherd_api::headers::{ExtraHeaders, ServerTokens};
 use pgherd_dcs::etcd::EtcdApi;
 use pgherd_watchdog::{WatchdogDriver, WatchdogMode};
 use std::path::PathBuf;
@@ -949,7 +950,7 @@ fn webhooks_and_headers_are_read() {
     let pair = ("X-Frame-Options".to_owned(), "DENY".to_owned());
     assert_eq!(
         Ok(headers.every),
-        pgherd_web::ExtraHeaders::new(&[pair], pgherd_web::ServerTokens::Minimal)
+        ExtraHeaders::new(&[pair], ServerTokens::Minimal)
     );
     let error = restapi("http_extra_headers: {Content-Length: 7}")
         .unwrap_err()

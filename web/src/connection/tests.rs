@@ -4,11 +4,11 @@
 use crate::api_server::{ApiOptions, ApiServer, ChangeTls};
 use crate::auth::AccessOptions;
 use crate::connection::ListenerTls;
-use crate::headers::{AllHeaders, ExtraHeaders, ServerTokens};
 use crate::requests::SharedRequests;
 use crate::status::tests::primary;
 use actix::Actor;
 use arc_swap::ArcSwap;
+use pgherd_api::headers::{AllHeaders, ExtraHeaders, ServerTokens};
 use pgherd_messages::events::EventFeed;
 use pgherd_tls::{ClientFiles, IdentityFiles, ServerFiles, VerifyClient};
 use rcgen::{BasicConstraints, CertificateParams, CertifiedIssuer, DnType, IsCa, KeyPair};
