@@ -9,6 +9,7 @@ use super::session::{Connection, Session};
 use super::table::{Align, Column, Table};
 use awc::http::Method;
 use clap::{Args, Subcommand};
+use pgherd_api::assessment::size;
 use pgherd_api::backup::{AttemptState, BackupEntry, BackupStatus};
 use pgherd_api::cluster_operation::ClusterOperationAccepted;
 use pgherd_api::requests::{BackupRequest, BackupRequestKind};
@@ -319,8 +320,4 @@ fn text(status: &BackupStatus) -> String {
         .chain(lines)
         .collect::<Vec<_>>()
         .join("\n")
-}
-
-fn size(bytes: u64) -> String {
-    pgherd_web::summary::size(bytes)
 }

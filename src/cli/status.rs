@@ -11,12 +11,12 @@ use clap::{Args, ValueEnum};
 use futures_util::StreamExt;
 use futures_util::future::join;
 use futures_util::stream::FuturesUnordered;
+use pgherd_api::assessment::without_cluster;
 use pgherd_api::cluster::ClusterMember;
 use pgherd_api::status::Status;
 use pgherd_api::summary::{self, Answer, Level, Problem, Summary};
 use pgherd_api_client::{Request, printable};
 use pgherd_types::Member;
-use pgherd_web::summary::without_cluster;
 use serde_json::{Value, json};
 use std::time::Duration;
 

@@ -2,7 +2,7 @@
 //! request and the time. All load balancer routing is decided here.
 
 use crate::query::Parameters;
-use crate::synchronous;
+use pgherd_api::assessment::synchronous;
 use pgherd_types::node_status::NodeStatus;
 use pgherd_types::{Instant, RunningServer, ServerPhase};
 use std::time::Duration;

@@ -41,7 +41,6 @@ mod stand_in;
 pub mod status;
 mod store;
 pub mod summary;
-pub mod synchronous;
 mod witness;
 pub mod worker;
 

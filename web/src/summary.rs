@@ -13,13 +13,8 @@ mod failover_time;
 mod health;
 mod local_commits;
 mod observed;
-mod store;
 #[cfg(test)]
 mod tests;
-
-pub use assess::without_cluster;
-pub use observed::size;
-pub(crate) use store::election_obstacle;
 
 use crate::operations::State;
 use crate::requests::ask;

@@ -10,6 +10,7 @@
 #[macro_use]
 mod document;
 
+pub mod assessment;
 pub mod backup;
 pub mod cluster;
 pub mod cluster_operation;

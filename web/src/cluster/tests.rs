@@ -3,7 +3,8 @@
 use super::*;
 use crate::status::tests::{NOW, cluster, measure_lag, replica};
 use pgherd_types::{
-    FailoverKey, HistoryRow, MemberDoc, RestartRequest, SyncKey, SyncSeen, WallTime,
+    FailoverKey, HistoryRow, Lsn, MemberDoc, RestartRequest, ScheduledRestart, SyncKey, SyncMode,
+    SyncSeen, Timeline, WallTime,
 };
 use serde_json::{Value, json};
 use std::sync::Arc;

@@ -2,16 +2,15 @@
 
 use super::departures::Departures;
 use super::observed::{Observed, ObservedMember};
-use super::{
-    backup, cluster_operation, data_loss, failover, failover_time, health, local_commits, store,
-};
+use super::{backup, cluster_operation, data_loss, failover, failover_time, health, local_commits};
 use crate::site_loss::Placement;
 use pgherd_api::Field;
+use pgherd_api::assessment::{store, without_cluster};
 use pgherd_api::cluster::ClusterMember;
 use pgherd_api::explain::Explanation;
 use pgherd_api::summary::{
     Answer, DEPARTED, DepartedMember, Level, PresentMember, Problem, SitesSummary, Summary,
-    SummaryMember, Verdict,
+    SummaryMember,
 };
 use pgherd_messages::member_survey::Survey;
 use pgherd_messages::store_manager::StoreStatus;
@@ -147,37 +146,4 @@ fn present_member(
             false => Field::or_null(observed.upstream(member).map(str::to_owned)),
         },
     }))
-}
-
-/// The summary if nothing is known about the databases. `name` is the reporting agent.
-pub fn without_cluster(
-    (scope, name): (&str, &str),
-    cause: &str,
-    store: Option<&StoreStatus>,
-) -> Summary {
-    let mut problems = vec![Problem::new("dcs_unreachable", Level::Critical, cause).of(name)];
-    store::add_problems(store, &mut problems);
-    let unknown = |text: &str| Verdict::new(Level::Critical, Answer::Unknown, text);
-    let failover = match store.and_then(store::obstacle) {
-        Some(obstacle) => Verdict::new(Level::Critical, Answer::No, obstacle),
-        None => unknown(cause),
-    };
-    Summary {
-        name: name.to_owned(),
-        scope: scope.to_owned(),
-        level: Level::Critical,
-        health: unknown(&problems[0].text),
-        failover,
-        failover_time: None,
-        data_loss: unknown(cause),
-        local_commits: Vec::new(),
-        store: store.map(store::summary),
-        sites: None,
-        backups: None,
-        problems,
-        pause: false,
-        operation: None,
-        members: Vec::new(),
-        failovers: Vec::new(),
-    }
 }

@@ -2,7 +2,7 @@
 //! is corrected here for members that have failed but whose keys have not expired yet.
 
 use super::observed::{Observed, ObservedMember, Pause, names};
-use super::store;
+use pgherd_api::assessment::store;
 use pgherd_api::explain::{ExplainedMember, Explanation};
 use pgherd_api::summary::{Answer, Level, Verdict};
 use pgherd_types::{Upgrade, UpgradePhase};

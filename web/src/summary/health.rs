@@ -2,9 +2,10 @@
 //! be a split-brain.
 
 use super::departures::Departures;
-use super::observed::{Observed, ObservedMember, names, size};
+use super::observed::{Observed, ObservedMember, names};
 use super::{backup, cluster_operation};
-use crate::synchronous::awaited;
+use pgherd_api::assessment::size;
+use pgherd_api::assessment::synchronous::awaited;
 use pgherd_api::summary::Level::{Critical, Warning};
 use pgherd_api::summary::{Answer, Level, Problem, Verdict};
 use pgherd_messages::member_survey::Probe;

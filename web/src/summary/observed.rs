@@ -176,14 +176,3 @@ impl<'a> ObservedMember<'a> {
 pub fn names<'a>(members: impl IntoIterator<Item = &'a ObservedMember<'a>>) -> Vec<&'a str> {
     members.into_iter().map(ObservedMember::name).collect()
 }
-
-/// A size with the units of `pg_size_pretty`.
-pub fn size(bytes: u64) -> String {
-    let unit = [("GB", 30), ("MB", 20), ("kB", 10)]
-        .into_iter()
-        .find(|(_, shift)| bytes >> shift > 0);
-    match unit {
-        Some((unit, shift)) => format!("{:.1} {unit}", bytes as f64 / (1u64 << shift) as f64),
-        None => format!("{bytes} bytes"),
-    }
-}

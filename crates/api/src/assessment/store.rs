@@ -1,7 +1,7 @@
 //! The managed store in the summary. Its health comes from `StoreStatus` and is not judged again.
 
-use pgherd_api::summary::{Answer, Level, Problem, StoreSummary, Verdict};
-use pgherd_messages::store_manager::{self, MemberState, StoreStatus};
+use crate::summary::{Answer, Level, Problem, StoreSummary, Verdict};
+use pgherd_membership::{MemberState, StoreStatus};
 
 /// Critical problems with which the store has a quorum, but cannot write the leader lock.
 const REJECTS_WRITES: [&str; 2] = ["store_full", "store_corrupt"];
@@ -57,7 +57,7 @@ pub fn depends_on(status: &StoreStatus, name: &str) -> bool {
         && members.any(|it| it.name == name && it.state == MemberState::Voter && it.healthy)
 }
 
-fn level(problem: &store_manager::Problem) -> Level {
+fn level(problem: &pgherd_membership::Problem) -> Level {
     match problem.critical {
         true => Level::Critical,
         false => Level::Warning,

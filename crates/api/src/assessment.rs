@@ -1,0 +1,53 @@
+//! Conclusions about a cluster that both the REST API and the command line draw. Commands need them
+//! when they read the DCS directly, or when no database node responds.
+
+pub mod members;
+pub mod store;
+pub mod synchronous;
+
+use crate::summary::{Answer, Level, Problem, Summary, Verdict};
+use pgherd_membership::StoreStatus;
+
+/// The summary if nothing is known about the databases. `name` is the reporting agent.
+pub fn without_cluster(
+    (scope, name): (&str, &str),
+    cause: &str,
+    store: Option<&StoreStatus>,
+) -> Summary {
+    let mut problems = vec![Problem::new("dcs_unreachable", Level::Critical, cause).of(name)];
+    store::add_problems(store, &mut problems);
+    let unknown = |text: &str| Verdict::new(Level::Critical, Answer::Unknown, text);
+    let failover = match store.and_then(store::obstacle) {
+        Some(obstacle) => Verdict::new(Level::Critical, Answer::No, obstacle),
+        None => unknown(cause),
+    };
+    Summary {
+        name: name.to_owned(),
+        scope: scope.to_owned(),
+        level: Level::Critical,
+        health: unknown(&problems[0].text),
+        failover,
+        failover_time: None,
+        data_loss: unknown(cause),
+        local_commits: Vec::new(),
+        store: store.map(store::summary),
+        sites: None,
+        backups: None,
+        problems,
+        pause: false,
+        operation: None,
+        members: Vec::new(),
+        failovers: Vec::new(),
+    }
+}
+
+/// A size with the units of `pg_size_pretty`.
+pub fn size(bytes: u64) -> String {
+    let unit = [("GB", 30), ("MB", 20), ("kB", 10)]
+        .into_iter()
+        .find(|(_, shift)| bytes >> shift > 0);
+    match unit {
+        Some((unit, shift)) => format!("{:.1} {unit}", bytes as f64 / (1u64 << shift) as f64),
+        None => format!("{bytes} bytes"),
+    }
+}
