@@ -1,5 +1,5 @@
-//! Enforces the layering: the files of some modules have no dependency cycle, and each directory
-//! of a crate imports only from lower ones.
+//! Enforces the layering: the files of some modules have no dependency cycle, each directory of
+//! a crate imports only from lower ones, and only the agent depends on the actors and the REST API.
 
 use regex_lite::Regex;
 use std::collections::{BTreeMap, BTreeSet};
@@ -175,6 +175,23 @@ fn needs(directory: &str) -> BTreeMap<String, BTreeSet<String>> {
         (module.clone(), needed.collect())
     };
     files.iter().map(needs).collect()
+}
+
+#[test]
+fn only_the_agent_depends_on_actors_and_web() {
+    let crates = fs::read_dir("crates").unwrap().map(|it| it.unwrap().path());
+    let crates = crates.chain([".", "actors", "web"].map(Into::into));
+    for directory in crates.filter(|it| !it.ends_with("agent")) {
+        let manifest = fs::read_to_string(directory.join("Cargo.toml")).unwrap();
+        let mut tables = manifest.split("\n[");
+        let dependencies = tables.find(|it| it.starts_with("dependencies]"));
+        for name in ["pgherd-actors", "pgherd-web"] {
+            assert!(
+                !dependencies.unwrap_or_default().contains(name),
+                "{directory:?} depends on {name}"
+            );
+        }
+    }
 }
 
 #[test]
