@@ -7,7 +7,8 @@ use pgherd_actors::mailbox::request;
 use pgherd_clock::boottime;
 use pgherd_dcs::etcd::{self, EtcdApi, EtcdServer};
 use pgherd_dcs::{
-    Backend, Capabilities, Dcs, DcsFuture, DcsOptions, Reading, Watch, WatchEnded, WatchEvent,
+    Backend, Capabilities, Dcs, DcsFuture, DcsLeases, DcsOptions, Reading, Watch, WatchEnded,
+    WatchEvent,
 };
 use pgherd_messages::coordinator::{ClusterObserved, DcsLost};
 use pgherd_messages::dcs_watcher::{ChangeTimes, DcsCommand, Renewed};
@@ -556,38 +557,6 @@ impl Dcs for Scripted {
         };
         Box::pin(async { Ok(reading) })
     }
-    fn grant(&self, ttl: Duration, _: Instant) -> DcsFuture<'_, Result<LeaseGrant, DcsError>> {
-        self.leases.set(self.leases.get() + 1);
-        let lease = LeaseId::new(self.leases.get());
-        let ttl_ms = u64::try_from(ttl.as_millis()).unwrap();
-        Box::pin(async move {
-            Ok(LeaseGrant {
-                lease,
-                sent_at: boottime(),
-                ttl_ms,
-                requested_ttl_ms: Some(ttl_ms),
-            })
-        })
-    }
-    fn renewal_is_valid(&self, _: LeaseId) -> bool {
-        !self.stale_renewal.take()
-    }
-    fn renew(
-        &self,
-        lease: LeaseId,
-        _: bool,
-        _: Instant,
-    ) -> DcsFuture<'_, Result<LeaseGrant, DcsError>> {
-        self.renewals.set(self.renewals.get() + 1);
-        Box::pin(async move {
-            Ok(LeaseGrant {
-                lease,
-                sent_at: boottime(),
-                ttl_ms: 60_000,
-                requested_ttl_ms: None,
-            })
-        })
-    }
     fn move_keys(
         &self,
         from: LeaseId,
@@ -598,16 +567,6 @@ impl Dcs for Scripted {
         self.moved.borrow_mut().push((from, to));
         let response = self.moves.borrow_mut().pop().unwrap_or(Ok(()));
         Box::pin(async { response })
-    }
-    fn leader_lease_remaining(
-        &self,
-        _: LeaseId,
-        _: Instant,
-    ) -> DcsFuture<'_, Result<Option<Duration>, DcsError>> {
-        Box::pin(std::future::ready(Ok(None)))
-    }
-    fn revoke(&self, _: LeaseId, _: Instant) -> DcsFuture<'_, ()> {
-        Box::pin(async {})
     }
     fn acquire(
         &self,
@@ -651,6 +610,51 @@ impl Dcs for Scripted {
     }
     fn index_seen(&self) -> ChangeIndex {
         self.cluster.borrow().index
+    }
+}
+
+impl DcsLeases for Scripted {
+    fn grant(&self, ttl: Duration, _: Instant) -> DcsFuture<'_, Result<LeaseGrant, DcsError>> {
+        self.leases.set(self.leases.get() + 1);
+        let lease = LeaseId::new(self.leases.get());
+        let ttl_ms = u64::try_from(ttl.as_millis()).unwrap();
+        Box::pin(async move {
+            Ok(LeaseGrant {
+                lease,
+                sent_at: boottime(),
+                ttl_ms,
+                requested_ttl_ms: Some(ttl_ms),
+            })
+        })
+    }
+    fn renew(
+        &self,
+        lease: LeaseId,
+        _: bool,
+        _: Instant,
+    ) -> DcsFuture<'_, Result<LeaseGrant, DcsError>> {
+        self.renewals.set(self.renewals.get() + 1);
+        Box::pin(async move {
+            Ok(LeaseGrant {
+                lease,
+                sent_at: boottime(),
+                ttl_ms: 60_000,
+                requested_ttl_ms: None,
+            })
+        })
+    }
+    fn renewal_is_valid(&self, _: LeaseId) -> bool {
+        !self.stale_renewal.take()
+    }
+    fn leader_lease_remaining(
+        &self,
+        _: LeaseId,
+        _: Instant,
+    ) -> DcsFuture<'_, Result<Option<Duration>, DcsError>> {
+        Box::pin(std::future::ready(Ok(None)))
+    }
+    fn revoke(&self, _: LeaseId, _: Instant) -> DcsFuture<'_, ()> {
+        Box::pin(async {})
     }
 }
 

@@ -31,13 +31,12 @@ use crate::port::{Capabilities, Dcs, DcsFuture, Reading, Watch, WatchEnded};
 use client::Client;
 use lease::Sessions;
 use pgherd_types::{
-    ChangeIndex, DcsError, DcsSurvey, DcsWrite, Instant, LeaseGrant, LeaseId, Revision,
-    RevisionGuard, StatusKey, StoreDescription, SyncWrite, TakeOver,
+    ChangeIndex, DcsError, DcsSurvey, DcsWrite, Instant, LeaseId, Revision, RevisionGuard,
+    StatusKey, StoreDescription, SyncWrite, TakeOver,
 };
 use service::Registrar;
 use std::cell::{Cell, RefCell};
 use std::rc::Rc;
-use std::time::Duration;
 use view::View;
 
 pub const CAPABILITIES: Capabilities = Capabilities {
@@ -86,25 +85,6 @@ impl Dcs for Consul {
     fn read(&self, deadline: Instant) -> DcsFuture<'_, Result<Reading, DcsError>> {
         Box::pin(self.read_cluster(deadline))
     }
-    fn grant(
-        &self,
-        ttl: Duration,
-        deadline: Instant,
-    ) -> DcsFuture<'_, Result<LeaseGrant, DcsError>> {
-        Box::pin(self.grant_lease(ttl, deadline))
-    }
-    fn renew(
-        &self,
-        lease: LeaseId,
-        prove_leader: bool,
-        deadline: Instant,
-    ) -> DcsFuture<'_, Result<LeaseGrant, DcsError>> {
-        Box::pin(async move {
-            let grant = self.renew_lease(lease, prove_leader, deadline).await?;
-            self.registrar.reconcile_in_background();
-            Ok(grant)
-        })
-    }
     fn move_keys(
         &self,
         from: LeaseId,
@@ -117,19 +97,6 @@ impl Dcs for Consul {
                 .move_our_keys(from, to, prove_leader, deadline)
                 .await
         })
-    }
-    fn renewal_is_valid(&self, lease: LeaseId) -> bool {
-        self.sessions.heartbeat_followed_renewal(lease)
-    }
-    fn leader_lease_remaining(
-        &self,
-        lease: LeaseId,
-        deadline: Instant,
-    ) -> DcsFuture<'_, Result<Option<Duration>, DcsError>> {
-        Box::pin(self.lease_remaining(lease, deadline))
-    }
-    fn revoke(&self, lease: LeaseId, deadline: Instant) -> DcsFuture<'_, ()> {
-        Box::pin(self.revoke_lease(lease, deadline))
     }
     fn acquire(
         &self,

@@ -37,12 +37,11 @@ use crate::etcd::{self, EtcdApi, SharedServer};
 use crate::layout::Layout;
 use crate::port::{Capabilities, Dcs, DcsFuture, Reading, Watch, WatchEnded};
 use pgherd_types::{
-    ChangeIndex, DcsError, DcsSurvey, DcsWrite, Instant, LeaseGrant, LeaseId, RevisionGuard,
-    StatusKey, StoreDescription,
+    ChangeIndex, DcsError, DcsSurvey, DcsWrite, Instant, LeaseId, RevisionGuard, StatusKey,
+    StoreDescription,
 };
 use reading::LastReading;
 use std::cell::{Cell, RefCell};
-use std::time::Duration;
 
 /// Must be created on the thread that uses it.
 pub(crate) struct Etcd2 {
@@ -77,21 +76,6 @@ impl Dcs for Etcd2 {
     fn read(&self, deadline: Instant) -> DcsFuture<'_, Result<Reading, DcsError>> {
         Box::pin(self.read_prefix(deadline))
     }
-    fn grant(
-        &self,
-        ttl: Duration,
-        deadline: Instant,
-    ) -> DcsFuture<'_, Result<LeaseGrant, DcsError>> {
-        Box::pin(self.grant_lease(ttl, deadline))
-    }
-    fn renew(
-        &self,
-        lease: LeaseId,
-        prove_leader: bool,
-        deadline: Instant,
-    ) -> DcsFuture<'_, Result<LeaseGrant, DcsError>> {
-        Box::pin(self.renew_lease(lease, prove_leader, deadline))
-    }
     fn move_keys(
         &self,
         from: LeaseId,
@@ -100,16 +84,6 @@ impl Dcs for Etcd2 {
         deadline: Instant,
     ) -> DcsFuture<'_, Result<(), DcsError>> {
         Box::pin(self.move_our_keys(from, to, prove_leader, deadline))
-    }
-    fn leader_lease_remaining(
-        &self,
-        _lease: LeaseId,
-        deadline: Instant,
-    ) -> DcsFuture<'_, Result<Option<Duration>, DcsError>> {
-        Box::pin(self.leader_key_remaining(deadline))
-    }
-    fn revoke(&self, lease: LeaseId, deadline: Instant) -> DcsFuture<'_, ()> {
-        Box::pin(self.revoke_lease(lease, deadline))
     }
     fn acquire(
         &self,

@@ -38,13 +38,12 @@ use crate::etcd::{self, EtcdApi, SharedServer};
 use crate::layout::Layout;
 use crate::port::{Capabilities, Dcs, DcsFuture, Reading, Watch, WatchEnded};
 use pgherd_types::{
-    ChangeIndex, DcsError, DcsSurvey, DcsWrite, Instant, LeaseGrant, LeaseId, Revision,
-    RevisionGuard, StatusKey, StoreDescription, SyncWrite, TakeOver,
+    ChangeIndex, DcsError, DcsSurvey, DcsWrite, Instant, LeaseId, Revision, RevisionGuard,
+    StatusKey, StoreDescription, SyncWrite, TakeOver,
 };
 use reading::KeyCache;
 use renewal::Renewals;
 use std::cell::RefCell;
-use std::time::Duration;
 use survey::{LeadershipMoves, RefusedRequests};
 
 /// Must be created on the thread that uses it.
@@ -81,21 +80,6 @@ impl Dcs for Etcd3 {
     fn read(&self, deadline: Instant) -> DcsFuture<'_, Result<Reading, DcsError>> {
         Box::pin(self.read_prefix(deadline))
     }
-    fn grant(
-        &self,
-        ttl: Duration,
-        deadline: Instant,
-    ) -> DcsFuture<'_, Result<LeaseGrant, DcsError>> {
-        Box::pin(self.grant_lease(ttl, deadline))
-    }
-    fn renew(
-        &self,
-        lease: LeaseId,
-        prove_leader: bool,
-        deadline: Instant,
-    ) -> DcsFuture<'_, Result<LeaseGrant, DcsError>> {
-        Box::pin(self.renew_lease(lease, prove_leader, deadline))
-    }
     fn move_keys(
         &self,
         from: LeaseId,
@@ -108,16 +92,6 @@ impl Dcs for Etcd3 {
                 .move_our_keys(from, to, prove_leader, deadline)
                 .await
         })
-    }
-    fn leader_lease_remaining(
-        &self,
-        lease: LeaseId,
-        deadline: Instant,
-    ) -> DcsFuture<'_, Result<Option<Duration>, DcsError>> {
-        Box::pin(self.lease_remaining(lease, deadline))
-    }
-    fn revoke(&self, lease: LeaseId, deadline: Instant) -> DcsFuture<'_, ()> {
-        Box::pin(self.revoke_lease(lease, deadline))
     }
     fn acquire(
         &self,
@@ -206,9 +180,6 @@ impl Dcs for Etcd3 {
         deadline: Instant,
     ) -> DcsFuture<'_, Result<DcsSurvey, DcsError>> {
         Box::pin(self.survey_etcd(leading, deadline))
-    }
-    fn renewal_is_valid(&self, lease: LeaseId) -> bool {
-        self.renewals.holds(lease)
     }
     fn watch_broke(&self) {
         self.client.transport.count_incident();

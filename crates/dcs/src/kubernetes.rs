@@ -47,7 +47,7 @@ use crate::layout::Layout;
 use crate::port::{Capabilities, Dcs, DcsFuture, Reading, Watch, WatchEnded};
 use object::{Id, Kind, Names};
 use pgherd_types::{
-    ChangeIndex, DcsError, DcsSurvey, DcsWrite, Instant, LeaseGrant, LeaseId, MemberName, Revision,
+    ChangeIndex, DcsError, DcsSurvey, DcsWrite, Instant, LeaseId, MemberName, Revision,
     RevisionGuard, StatusKey, StoreDescription, SyncWrite, TakeOver,
 };
 use std::cell::{Cell, RefCell};
@@ -163,21 +163,6 @@ impl Dcs for Rc<Kubernetes> {
             Ok(reading)
         })
     }
-    fn grant(
-        &self,
-        ttl: Duration,
-        deadline: Instant,
-    ) -> DcsFuture<'_, Result<LeaseGrant, DcsError>> {
-        Box::pin(self.grant_lease(ttl, deadline))
-    }
-    fn renew(
-        &self,
-        lease: LeaseId,
-        prove_leader: bool,
-        deadline: Instant,
-    ) -> DcsFuture<'_, Result<LeaseGrant, DcsError>> {
-        Box::pin(self.renew_lease(lease, prove_leader, deadline))
-    }
     fn move_keys(
         &self,
         from: LeaseId,
@@ -186,16 +171,6 @@ impl Dcs for Rc<Kubernetes> {
         deadline: Instant,
     ) -> DcsFuture<'_, Result<(), DcsError>> {
         Box::pin(self.move_to_lease(from, to, prove_leader, deadline))
-    }
-    fn leader_lease_remaining(
-        &self,
-        lease: LeaseId,
-        deadline: Instant,
-    ) -> DcsFuture<'_, Result<Option<Duration>, DcsError>> {
-        Box::pin(self.lock_remaining(lease, deadline))
-    }
-    fn revoke(&self, lease: LeaseId, deadline: Instant) -> DcsFuture<'_, ()> {
-        Box::pin(self.revoke_lease(lease, deadline))
     }
     fn acquire(
         &self,

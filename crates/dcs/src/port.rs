@@ -124,7 +124,7 @@ pub trait Watch {
 ///
 /// If the response to a write is lost, the key is read back. The result is
 /// [`DcsError::OutcomeUnknown`] only if that fails, too.
-pub trait Dcs {
+pub trait Dcs: DcsLeases {
     /// How messages refer to this DCS.
     fn description(&self) -> StoreDescription;
 
@@ -132,28 +132,6 @@ pub trait Dcs {
 
     /// Reads all keys of the cluster, linearizably.
     fn read(&self, deadline: Instant) -> DcsFuture<'_, Result<Reading, DcsError>>;
-
-    /// Creates a lease.
-    fn grant(
-        &self,
-        ttl: Duration,
-        deadline: Instant,
-    ) -> DcsFuture<'_, Result<LeaseGrant, DcsError>>;
-
-    /// Renews the lease. With `prove_leader` it also checks that the leader key is attached to the
-    /// lease. If the grant has a requested TTL, that replaces the original one, so that a lease which
-    /// the DCS had shortened can be replaced.
-    ///
-    /// - [`DcsError::LeaseExpired`]: the lease does not exist any more.
-    /// - [`DcsError::KeyMissing`]: there is no leader key, or it has this member's name and no
-    ///   lease.
-    /// - [`DcsError::Conflict`]: the leader key is attached to another lease.
-    fn renew(
-        &self,
-        lease: LeaseId,
-        prove_leader: bool,
-        deadline: Instant,
-    ) -> DcsFuture<'_, Result<LeaseGrant, DcsError>>;
 
     /// Moves the member key from one lease to another, and the leader key if it is attached to the
     /// old lease. Both keys move in one step.
@@ -172,23 +150,6 @@ pub trait Dcs {
         prove_leader: bool,
         deadline: Instant,
     ) -> DcsFuture<'_, Result<(), DcsError>>;
-
-    /// False if the DCS elected another leader since the last renewal of this lease. The former
-    /// leader may have confirmed a lease that has expired, so it must be renewed again.
-    fn renewal_is_valid(&self, _lease: LeaseId) -> bool {
-        true
-    }
-
-    /// The remaining time of the lease to which the leader key is attached, rounded down. `None` if
-    /// the lease does not exist. The lease may belong to another member, and is not renewed.
-    fn leader_lease_remaining(
-        &self,
-        lease: LeaseId,
-        deadline: Instant,
-    ) -> DcsFuture<'_, Result<Option<Duration>, DcsError>>;
-
-    /// Revokes a lease, which removes all keys attached to it.
-    fn revoke(&self, lease: LeaseId, deadline: Instant) -> DcsFuture<'_, ()>;
 
     /// Creates the leader key on this lease. This requires that no member holds the leader key, and
     /// that the `sync` key has not changed since this member decided to take over.
@@ -279,6 +240,48 @@ pub trait Dcs {
 
     /// The index in the latest response.
     fn index_seen(&self) -> ChangeIndex;
+}
+
+/// The requests of a [`Dcs`] that maintain leases.
+pub trait DcsLeases {
+    /// Creates a lease.
+    fn grant(
+        &self,
+        ttl: Duration,
+        deadline: Instant,
+    ) -> DcsFuture<'_, Result<LeaseGrant, DcsError>>;
+
+    /// Renews the lease. With `prove_leader` it also checks that the leader key is attached to the
+    /// lease. If the grant has a requested TTL, that replaces the original one, so that a lease which
+    /// the DCS had shortened can be replaced.
+    ///
+    /// - [`DcsError::LeaseExpired`]: the lease does not exist any more.
+    /// - [`DcsError::KeyMissing`]: there is no leader key, or it has this member's name and no
+    ///   lease.
+    /// - [`DcsError::Conflict`]: the leader key is attached to another lease.
+    fn renew(
+        &self,
+        lease: LeaseId,
+        prove_leader: bool,
+        deadline: Instant,
+    ) -> DcsFuture<'_, Result<LeaseGrant, DcsError>>;
+
+    /// False if the DCS elected another leader since the last renewal of this lease. The former
+    /// leader may have confirmed a lease that has expired, so it must be renewed again.
+    fn renewal_is_valid(&self, _lease: LeaseId) -> bool {
+        true
+    }
+
+    /// The remaining time of the lease to which the leader key is attached, rounded down. `None` if
+    /// the lease does not exist. The lease may belong to another member, and is not renewed.
+    fn leader_lease_remaining(
+        &self,
+        lease: LeaseId,
+        deadline: Instant,
+    ) -> DcsFuture<'_, Result<Option<Duration>, DcsError>>;
+
+    /// Revokes a lease, which removes all keys attached to it.
+    fn revoke(&self, lease: LeaseId, deadline: Instant) -> DcsFuture<'_, ()>;
 }
 
 pub(crate) fn no_transactions() -> DcsError {

@@ -42,15 +42,14 @@ use ensemble::{Ensemble, Slot};
 use heartbeat::LeaderTimer;
 use lease::Session;
 use pgherd_types::{
-    ChangeIndex, DcsError, DcsSurvey, DcsWrite, Instant, LeaseGrant, LeaseId, Revision,
-    RevisionGuard, StatusKey, StoreDescription, SyncWrite, TakeOver,
+    ChangeIndex, DcsError, DcsSurvey, DcsWrite, Instant, LeaseId, Revision, RevisionGuard,
+    StatusKey, StoreDescription, SyncWrite, TakeOver,
 };
 use session_file::SessionFile;
 use std::cell::{Cell, RefCell};
 use std::collections::BTreeMap;
 use std::path::Path;
 use std::rc::Rc;
-use std::time::Duration;
 use view::View;
 
 pub const CAPABILITIES: Capabilities = Capabilities {
@@ -106,21 +105,6 @@ impl Dcs for ZooKeeper {
     fn read(&self, deadline: Instant) -> DcsFuture<'_, Result<Reading, DcsError>> {
         Box::pin(self.read_cluster(deadline))
     }
-    fn grant(
-        &self,
-        ttl: Duration,
-        deadline: Instant,
-    ) -> DcsFuture<'_, Result<LeaseGrant, DcsError>> {
-        Box::pin(self.grant_lease(ttl, deadline))
-    }
-    fn renew(
-        &self,
-        lease: LeaseId,
-        prove_leader: bool,
-        deadline: Instant,
-    ) -> DcsFuture<'_, Result<LeaseGrant, DcsError>> {
-        Box::pin(self.renew_lease(lease, prove_leader, deadline))
-    }
     fn move_keys(
         &self,
         from: LeaseId,
@@ -132,16 +116,6 @@ impl Dcs for ZooKeeper {
             let writer = Writer::new(self);
             writer.move_our_keys(from, to, prove_leader, deadline).await
         })
-    }
-    fn leader_lease_remaining(
-        &self,
-        lease: LeaseId,
-        deadline: Instant,
-    ) -> DcsFuture<'_, Result<Option<Duration>, DcsError>> {
-        Box::pin(self.lease_remaining(lease, deadline))
-    }
-    fn revoke(&self, lease: LeaseId, deadline: Instant) -> DcsFuture<'_, ()> {
-        Box::pin(self.revoke_lease(lease, deadline))
     }
     fn acquire(
         &self,

@@ -14,10 +14,8 @@ use super::wire::{Guard, Node, Request};
 use crate::codec;
 use crate::conditional;
 use crate::emulated_lease::state::LastWrite;
-use crate::etcd::failure::Failure;
 use pgherd_clock::boottime;
 use pgherd_types::{DcsError, Instant, LeaseId, RevisionGuard, StatusKey};
-use std::time::Duration;
 
 /// Suppresses the removal of stray leader keys while an acquisition is in progress.
 struct Acquiring<'a>(&'a Etcd2);
@@ -36,19 +34,6 @@ impl Drop for Acquiring<'_> {
 }
 
 impl Etcd2 {
-    /// The v2 API rounds the remaining seconds of a key up.
-    pub(super) async fn leader_key_remaining(
-        &self,
-        deadline: Instant,
-    ) -> Result<Option<Duration>, DcsError> {
-        let snapshot = self.read_snapshot(deadline).await;
-        let snapshot = snapshot.map_err(Failure::into_dcs_error)?;
-        let ttl_s = snapshot
-            .get(&self.layout.key("leader"))
-            .and_then(|key| key.ttl);
-        Ok(ttl_s.map(|ttl_s| Duration::from_secs(u64::try_from(ttl_s - 1).unwrap_or(0))))
-    }
-
     pub(super) async fn acquire_leader(
         &self,
         lease: LeaseId,

@@ -11,6 +11,7 @@ use super::record::{self, CLAIM};
 use crate::conditional::Commit;
 use crate::emulated_lease::state::LeaseState;
 use crate::http::backoff::Backoff;
+use crate::port::{DcsFuture, DcsLeases};
 use pgherd_clock::{boottime, left_until};
 use pgherd_types::{DcsError, Instant, LeaseGrant, LeaseId, millis};
 use serde_json::Value;
@@ -22,22 +23,91 @@ pub(super) fn halfway_to(deadline: Instant) -> Instant {
     boottime() + left_until(deadline) / 2
 }
 
-impl Kubernetes {
-    pub(super) async fn grant_lease(
+impl DcsLeases for Rc<Kubernetes> {
+    fn grant(
         &self,
         ttl: Duration,
         deadline: Instant,
-    ) -> Result<LeaseGrant, DcsError> {
-        let (sent_at, ttl_s) = (boottime(), millis(ttl).div_ceil(1000).max(1));
-        self.list_all(deadline).await?;
-        Ok(LeaseGrant {
-            lease: self.leases.grant(ttl_s),
-            sent_at,
-            ttl_ms: ttl_s.saturating_mul(1000),
-            requested_ttl_ms: Some(millis(ttl)),
+    ) -> DcsFuture<'_, Result<LeaseGrant, DcsError>> {
+        Box::pin(async move {
+            let (sent_at, ttl_s) = (boottime(), millis(ttl).div_ceil(1000).max(1));
+            self.list_all(deadline).await?;
+            Ok(LeaseGrant {
+                lease: self.leases.grant(ttl_s),
+                sent_at,
+                ttl_ms: ttl_s.saturating_mul(1000),
+                requested_ttl_ms: Some(millis(ttl)),
+            })
         })
     }
 
+    fn renew(
+        &self,
+        lease: LeaseId,
+        prove_leader: bool,
+        deadline: Instant,
+    ) -> DcsFuture<'_, Result<LeaseGrant, DcsError>> {
+        Box::pin(async move {
+            let ttl_s = self.ttl_s(lease, deadline).await?;
+            let sent_at = boottime();
+            let result = if prove_leader {
+                if self.has_other_keys(lease) {
+                    self.in_background(async move |this, deadline| {
+                        let result = this.renew_other_keys(lease, ttl_s, deadline).await;
+                        this.warn_once("renew the member key", result);
+                    });
+                }
+                self.prove_lock(lease, ttl_s, deadline).await
+            } else if self.has_other_keys(lease) {
+                self.renew_other_keys(lease, ttl_s, deadline).await
+            } else {
+                let reachable = self.list(Kind::State, deadline).await;
+                reachable.map(drop).map_err(DcsError::from)
+            };
+            self.route_clients_soon(prove_leader && result.is_ok());
+            self.probe_pod_soon();
+            result.map(|()| LeaseGrant {
+                lease,
+                sent_at,
+                ttl_ms: ttl_s.saturating_mul(1000),
+                requested_ttl_ms: None,
+            })
+        })
+    }
+
+    fn leader_lease_remaining(
+        &self,
+        lease: LeaseId,
+        deadline: Instant,
+    ) -> DcsFuture<'_, Result<Option<Duration>, DcsError>> {
+        Box::pin(self.lock_remaining(lease, deadline))
+    }
+
+    /// A failure is harmless, because the keys expire.
+    fn revoke(&self, lease: LeaseId, deadline: Instant) -> DcsFuture<'_, ()> {
+        Box::pin(async move {
+            if self.leases.remove(lease).is_some() {
+                self.revoked.borrow_mut().insert(lease);
+            }
+            let unclaimed =
+                || Patch::from_iter(["initialize", CLAIM].map(|it| (it.into(), Value::Null)));
+            let removed = async {
+                self.list_all(deadline).await?;
+                self.release_where(lease, |_| true, deadline).await?;
+                self.change_claim(lease, unclaimed, deadline).await?;
+                match self.has_member_key(lease) {
+                    true => self.remove_own_member(deadline).await,
+                    false => Ok(()),
+                }
+            };
+            if let Err(cause) = removed.await {
+                log::debug!("could not remove the keys of lease {lease:x}: {cause}");
+            }
+        })
+    }
+}
+
+impl Kubernetes {
     /// Adopts the lease of a previous agent if this member's lock or Pod still has it.
     pub(super) async fn ttl_s(&self, lease: LeaseId, deadline: Instant) -> Result<u64, DcsError> {
         if let Some(ttl_s) = self.leases.with(lease, |state| state.ttl_s) {
@@ -52,38 +122,6 @@ impl Kubernetes {
         let ttl_s = record.ok_or(DcsError::LeaseExpired)?.ttl_s;
         self.leases.adopt(lease, LeaseState::new(ttl_s));
         Ok(ttl_s)
-    }
-
-    pub(super) async fn renew_lease(
-        self: &Rc<Self>,
-        lease: LeaseId,
-        prove_leader: bool,
-        deadline: Instant,
-    ) -> Result<LeaseGrant, DcsError> {
-        let ttl_s = self.ttl_s(lease, deadline).await?;
-        let sent_at = boottime();
-        let result = if prove_leader {
-            if self.has_other_keys(lease) {
-                self.in_background(async move |this, deadline| {
-                    let result = this.renew_other_keys(lease, ttl_s, deadline).await;
-                    this.warn_once("renew the member key", result);
-                });
-            }
-            self.prove_lock(lease, ttl_s, deadline).await
-        } else if self.has_other_keys(lease) {
-            self.renew_other_keys(lease, ttl_s, deadline).await
-        } else {
-            let reachable = self.list(Kind::State, deadline).await;
-            reachable.map(drop).map_err(DcsError::from)
-        };
-        self.route_clients_soon(prove_leader && result.is_ok());
-        self.probe_pod_soon();
-        result.map(|()| LeaseGrant {
-            lease,
-            sent_at,
-            ttl_ms: ttl_s.saturating_mul(1000),
-            requested_ttl_ms: None,
-        })
     }
 
     /// Retries a denied request, because an API server that has just started denies everything
@@ -168,26 +206,5 @@ impl Kubernetes {
             self.warn_once("renew the member key", moved);
         }
         Ok(())
-    }
-
-    /// A failure is harmless, because the keys expire.
-    pub(super) async fn revoke_lease(&self, lease: LeaseId, deadline: Instant) {
-        if self.leases.remove(lease).is_some() {
-            self.revoked.borrow_mut().insert(lease);
-        }
-        let unclaimed =
-            || Patch::from_iter(["initialize", CLAIM].map(|it| (it.into(), Value::Null)));
-        let removed = async {
-            self.list_all(deadline).await?;
-            self.release_where(lease, |_| true, deadline).await?;
-            self.change_claim(lease, unclaimed, deadline).await?;
-            match self.has_member_key(lease) {
-                true => self.remove_own_member(deadline).await,
-                false => Ok(()),
-            }
-        };
-        if let Err(cause) = removed.await {
-            log::debug!("could not remove the keys of lease {lease:x}: {cause}");
-        }
     }
 }

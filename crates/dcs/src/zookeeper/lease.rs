@@ -17,6 +17,7 @@ use super::{ZooKeeper, heartbeat, tree};
 use crate::codec::KeyValue;
 use crate::conditional::Writer;
 use crate::http::backoff::with_retries;
+use crate::port::{DcsFuture, DcsLeases};
 use pgherd_clock::boottime;
 use pgherd_types::{DcsError, Instant, LeaseGrant, LeaseId, millis};
 use std::cell::Cell;
@@ -46,26 +47,75 @@ impl Session {
     }
 }
 
-impl ZooKeeper {
-    pub(super) async fn grant_lease(
+impl DcsLeases for ZooKeeper {
+    fn grant(
         &self,
         ttl: Duration,
         deadline: Instant,
-    ) -> Result<LeaseGrant, DcsError> {
-        let grant = async || self.grant_once(ttl, deadline).await;
-        let grant = with_retries(deadline, grant).await?;
-        if let Some(file) = &self.session_file {
-            let sessions = self.sessions.borrow().clone();
-            let keys: Vec<_> = sessions.values().map(|it| it.key.get()).collect();
-            file.replace(&keys).await;
-        }
-        self.move_inherited_keys(grant.lease, deadline).await;
-        Ok(LeaseGrant {
-            requested_ttl_ms: Some(millis(ttl)),
-            ..grant
+    ) -> DcsFuture<'_, Result<LeaseGrant, DcsError>> {
+        Box::pin(async move {
+            let grant = async || self.grant_once(ttl, deadline).await;
+            let grant = with_retries(deadline, grant).await?;
+            if let Some(file) = &self.session_file {
+                let sessions = self.sessions.borrow().clone();
+                let keys: Vec<_> = sessions.values().map(|it| it.key.get()).collect();
+                file.replace(&keys).await;
+            }
+            self.move_inherited_keys(grant.lease, deadline).await;
+            Ok(LeaseGrant {
+                requested_ttl_ms: Some(millis(ttl)),
+                ..grant
+            })
         })
     }
 
+    fn renew(
+        &self,
+        lease: LeaseId,
+        prove_leader: bool,
+        deadline: Instant,
+    ) -> DcsFuture<'_, Result<LeaseGrant, DcsError>> {
+        Box::pin(async move {
+            let renew = async || self.renew_once(lease, deadline).await;
+            let (grant, leader) = with_retries(deadline, renew).await?;
+            if !prove_leader {
+                self.move_inherited_keys(lease, deadline).await;
+            }
+            // A new leader of the ensemble uses a session's original timeout. If the servers' limit
+            // was raised, only a new session gets the configured `ttl`.
+            let could_be_longer = grant.ttl_ms < self.ensemble.session_limit_ms().into();
+            match Writer::new(self).leader_key_error(leader.as_ref(), lease) {
+                Some(error) if prove_leader => Err(error),
+                _ => Ok(LeaseGrant {
+                    requested_ttl_ms: could_be_longer.then_some(grant.ttl_ms),
+                    ..grant
+                }),
+            }
+        })
+    }
+
+    fn leader_lease_remaining(
+        &self,
+        lease: LeaseId,
+        deadline: Instant,
+    ) -> DcsFuture<'_, Result<Option<Duration>, DcsError>> {
+        Box::pin(self.lease_remaining(lease, deadline))
+    }
+
+    /// A failure is harmless, because the session then expires.
+    fn revoke(&self, lease: LeaseId, deadline: Instant) -> DcsFuture<'_, ()> {
+        Box::pin(async move {
+            let session = self.sessions.borrow_mut().remove(&lease);
+            if let Some(session) = session {
+                let _ = self
+                    .call_on(&session, Request::CloseSession, deadline)
+                    .await;
+            }
+        })
+    }
+}
+
+impl ZooKeeper {
     async fn grant_once(&self, ttl: Duration, deadline: Instant) -> Result<LeaseGrant, Failure> {
         let requested = SessionKey {
             timeout_ms: u32::try_from(millis(ttl)).unwrap_or(u32::MAX),
@@ -133,29 +183,6 @@ impl ZooKeeper {
         };
         let key = recorded.ok_or(Failure::rejected(DcsError::LeaseExpired))?;
         Ok(self.add_session(key, None))
-    }
-
-    pub(super) async fn renew_lease(
-        &self,
-        lease: LeaseId,
-        prove_leader: bool,
-        deadline: Instant,
-    ) -> Result<LeaseGrant, DcsError> {
-        let renew = async || self.renew_once(lease, deadline).await;
-        let (grant, leader) = with_retries(deadline, renew).await?;
-        if !prove_leader {
-            self.move_inherited_keys(lease, deadline).await;
-        }
-        // A new leader of the ensemble uses a session's original timeout. If the servers' limit was
-        // raised, only a new session gets the configured `ttl`.
-        let could_be_longer = grant.ttl_ms < self.ensemble.session_limit_ms().into();
-        match Writer::new(self).leader_key_error(leader.as_ref(), lease) {
-            Some(error) if prove_leader => Err(error),
-            _ => Ok(LeaseGrant {
-                requested_ttl_ms: could_be_longer.then_some(grant.ttl_ms),
-                ..grant
-            }),
-        }
     }
 
     /// Also returns the leader key.
@@ -261,15 +288,5 @@ impl ZooKeeper {
             *link = Some(self.resume(session, deadline).await?);
         }
         self.ensemble.call(&mut link, &[request], deadline).await
-    }
-
-    /// A failure is harmless, because the session then expires.
-    pub(super) async fn revoke_lease(&self, lease: LeaseId, deadline: Instant) {
-        let session = self.sessions.borrow_mut().remove(&lease);
-        if let Some(session) = session {
-            let _ = self
-                .call_on(&session, Request::CloseSession, deadline)
-                .await;
-        }
     }
 }

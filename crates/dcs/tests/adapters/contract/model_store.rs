@@ -3,7 +3,9 @@
 
 use super::Store;
 use crate::common::{Client, boottime};
-use pgherd_dcs::{Capabilities, Dcs, DcsFuture, Reading, Watch, WatchEnded, WatchEvent, codec};
+use pgherd_dcs::{
+    Capabilities, Dcs, DcsFuture, DcsLeases, Reading, Watch, WatchEnded, WatchEvent, codec,
+};
 use pgherd_sim::etcd::{Etcd as Model, Reply, Request, next_revision};
 use pgherd_types::{
     ChangeIndex, Cluster, ConfigKey, DcsError, DcsWrite, Initialize, Instant, LeaseGrant, LeaseId,
@@ -158,38 +160,6 @@ impl Dcs for ModelClient {
             })
         })
     }
-    fn grant(&self, ttl: Duration, _: Instant) -> Response<'_, LeaseGrant> {
-        respond(move || {
-            let sent_at = boottime();
-            match self.send(Request::Grant(millis(ttl).next_multiple_of(1000)))? {
-                Reply::Granted(lease, ttl_ms) => Ok(LeaseGrant {
-                    lease,
-                    sent_at,
-                    ttl_ms,
-                    requested_ttl_ms: Some(millis(ttl)),
-                }),
-                other => panic!("{other:?}"),
-            }
-        })
-    }
-    fn renew(&self, lease: LeaseId, prove_leader: bool, _: Instant) -> Response<'_, LeaseGrant> {
-        respond(move || {
-            let sent_at = boottime();
-            let reply = self.send(Request::KeepAlive(lease))?;
-            if prove_leader {
-                self.send(Request::CompareLeader(lease))?;
-            }
-            match reply {
-                Reply::Ttl(ttl_ms) => Ok(LeaseGrant {
-                    lease,
-                    sent_at,
-                    ttl_ms,
-                    requested_ttl_ms: None,
-                }),
-                other => panic!("{other:?}"),
-            }
-        })
-    }
     fn move_keys(
         &self,
         from: LeaseId,
@@ -203,18 +173,6 @@ impl Dcs for ModelClient {
             }
             let read_at = self.index_seen();
             self.send(Request::MoveKeys { from, to, read_at }).map(drop)
-        })
-    }
-    fn leader_lease_remaining(&self, lease: LeaseId, _: Instant) -> Response<'_, Option<Duration>> {
-        respond(move || match self.send(Request::TimeToLive(lease))? {
-            Reply::Remaining(remaining) => Ok(remaining),
-            other => panic!("{other:?}"),
-        })
-    }
-    fn revoke(&self, lease: LeaseId, _: Instant) -> DcsFuture<'_, ()> {
-        Box::pin(async move {
-            self.store.model.borrow_mut().revoke(lease.as_i64());
-            self.store.served.notify_waiters();
         })
     }
     fn acquire(&self, lease: LeaseId, sync: RevisionGuard, _: Instant) -> Response<'_, ()> {
@@ -287,6 +245,53 @@ impl Dcs for ModelClient {
     }
     fn index_seen(&self) -> ChangeIndex {
         self.store.cluster().index
+    }
+}
+
+impl DcsLeases for ModelClient {
+    fn grant(&self, ttl: Duration, _: Instant) -> Response<'_, LeaseGrant> {
+        respond(move || {
+            let sent_at = boottime();
+            match self.send(Request::Grant(millis(ttl).next_multiple_of(1000)))? {
+                Reply::Granted(lease, ttl_ms) => Ok(LeaseGrant {
+                    lease,
+                    sent_at,
+                    ttl_ms,
+                    requested_ttl_ms: Some(millis(ttl)),
+                }),
+                other => panic!("{other:?}"),
+            }
+        })
+    }
+    fn renew(&self, lease: LeaseId, prove_leader: bool, _: Instant) -> Response<'_, LeaseGrant> {
+        respond(move || {
+            let sent_at = boottime();
+            let reply = self.send(Request::KeepAlive(lease))?;
+            if prove_leader {
+                self.send(Request::CompareLeader(lease))?;
+            }
+            match reply {
+                Reply::Ttl(ttl_ms) => Ok(LeaseGrant {
+                    lease,
+                    sent_at,
+                    ttl_ms,
+                    requested_ttl_ms: None,
+                }),
+                other => panic!("{other:?}"),
+            }
+        })
+    }
+    fn leader_lease_remaining(&self, lease: LeaseId, _: Instant) -> Response<'_, Option<Duration>> {
+        respond(move || match self.send(Request::TimeToLive(lease))? {
+            Reply::Remaining(remaining) => Ok(remaining),
+            other => panic!("{other:?}"),
+        })
+    }
+    fn revoke(&self, lease: LeaseId, _: Instant) -> DcsFuture<'_, ()> {
+        Box::pin(async move {
+            self.store.model.borrow_mut().revoke(lease.as_i64());
+            self.store.served.notify_waiters();
+        })
     }
 }
 
