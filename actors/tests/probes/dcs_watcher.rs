@@ -7,8 +7,8 @@ use pgherd_actors::mailbox::request;
 use pgherd_clock::boottime;
 use pgherd_dcs::etcd::{self, EtcdApi, EtcdServer};
 use pgherd_dcs::{
-    Backend, Capabilities, Dcs, DcsFuture, DcsLeases, DcsOptions, Reading, Watch, WatchEnded,
-    WatchEvent,
+    Backend, Capabilities, Dcs, DcsFuture, DcsLeases, DcsOptions, DcsWrites, Reading, Watch,
+    WatchEnded, WatchEvent,
 };
 use pgherd_messages::coordinator::{ClusterObserved, DcsLost};
 use pgherd_messages::dcs_watcher::{ChangeTimes, DcsCommand, Renewed};
@@ -557,42 +557,6 @@ impl Dcs for Scripted {
         };
         Box::pin(async { Ok(reading) })
     }
-    fn move_keys(
-        &self,
-        from: LeaseId,
-        to: LeaseId,
-        _: bool,
-        _: Instant,
-    ) -> DcsFuture<'_, Result<(), DcsError>> {
-        self.moved.borrow_mut().push((from, to));
-        let response = self.moves.borrow_mut().pop().unwrap_or(Ok(()));
-        Box::pin(async { response })
-    }
-    fn acquire(
-        &self,
-        _: LeaseId,
-        _: RevisionGuard,
-        _: Instant,
-    ) -> DcsFuture<'_, Result<(), DcsError>> {
-        Box::pin(async { Ok(()) })
-    }
-    fn release(
-        &self,
-        _: LeaseId,
-        _: Option<StatusKey>,
-        _: Instant,
-    ) -> DcsFuture<'_, Result<(), DcsError>> {
-        Box::pin(async { Ok(()) })
-    }
-    fn write(
-        &self,
-        _: Option<LeaseId>,
-        _: DcsWrite,
-        _: Instant,
-    ) -> DcsFuture<'_, Result<(), DcsError>> {
-        self.writes_hang.set(self.writes_hang.get() + 1);
-        Box::pin(std::future::pending())
-    }
     fn remove_all(&self, _: Instant) -> DcsFuture<'_, Result<(), DcsError>> {
         Box::pin(async { Ok(()) })
     }
@@ -655,6 +619,45 @@ impl DcsLeases for Scripted {
     }
     fn revoke(&self, _: LeaseId, _: Instant) -> DcsFuture<'_, ()> {
         Box::pin(async {})
+    }
+}
+
+impl DcsWrites for Scripted {
+    fn move_keys(
+        &self,
+        from: LeaseId,
+        to: LeaseId,
+        _: bool,
+        _: Instant,
+    ) -> DcsFuture<'_, Result<(), DcsError>> {
+        self.moved.borrow_mut().push((from, to));
+        let response = self.moves.borrow_mut().pop().unwrap_or(Ok(()));
+        Box::pin(async { response })
+    }
+    fn acquire(
+        &self,
+        _: LeaseId,
+        _: RevisionGuard,
+        _: Instant,
+    ) -> DcsFuture<'_, Result<(), DcsError>> {
+        Box::pin(async { Ok(()) })
+    }
+    fn release(
+        &self,
+        _: LeaseId,
+        _: Option<StatusKey>,
+        _: Instant,
+    ) -> DcsFuture<'_, Result<(), DcsError>> {
+        Box::pin(async { Ok(()) })
+    }
+    fn write(
+        &self,
+        _: Option<LeaseId>,
+        _: DcsWrite,
+        _: Instant,
+    ) -> DcsFuture<'_, Result<(), DcsError>> {
+        self.writes_hang.set(self.writes_hang.get() + 1);
+        Box::pin(std::future::pending())
     }
 }
 

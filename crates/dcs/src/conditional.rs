@@ -3,15 +3,18 @@
 //! - `txn` describes a write independently of the DCS.
 //! - `leader`, `writes` and `early` define the condition of each write.
 //! - `settle` retries a write until its outcome is known.
+//! - `transactional` provides all writes of an adapter whose DCS has multi-key transactions.
 
 mod early;
 mod leader;
 mod settle;
 mod system_change;
+mod transactional;
 mod txn;
 mod writes;
 
 pub(crate) use settle::CurrentKeys;
+pub(crate) use transactional::Transactional;
 pub(crate) use txn::{Change, Condition, Txn};
 
 use crate::codec::KeyValue;
@@ -70,7 +73,7 @@ impl From<Failure<Rejection>> for DcsError {
     }
 }
 
-/// Executes the writes of [`crate::Dcs`] on a store.
+/// Executes the writes of [`crate::DcsWrites`] on a store.
 pub(crate) struct Writer<'s, S> {
     store: &'s S,
     layout: &'s Layout,

@@ -25,15 +25,11 @@ mod wire;
 
 pub use options::{Consistency, ConsulServer, Service, SharedServer, endpoint};
 
-use crate::conditional::Writer;
 use crate::layout::Layout;
 use crate::port::{Capabilities, Dcs, DcsFuture, Reading, Watch, WatchEnded};
 use client::Client;
 use lease::Sessions;
-use pgherd_types::{
-    ChangeIndex, DcsError, DcsSurvey, DcsWrite, Instant, LeaseId, Revision, RevisionGuard,
-    StatusKey, StoreDescription, SyncWrite, TakeOver,
-};
+use pgherd_types::{ChangeIndex, DcsError, DcsSurvey, Instant, StoreDescription};
 use service::Registrar;
 use std::cell::{Cell, RefCell};
 use std::rc::Rc;
@@ -84,79 +80,6 @@ impl Dcs for Consul {
     }
     fn read(&self, deadline: Instant) -> DcsFuture<'_, Result<Reading, DcsError>> {
         Box::pin(self.read_cluster(deadline))
-    }
-    fn move_keys(
-        &self,
-        from: LeaseId,
-        to: LeaseId,
-        prove_leader: bool,
-        deadline: Instant,
-    ) -> DcsFuture<'_, Result<(), DcsError>> {
-        Box::pin(async move {
-            Writer::new(self)
-                .move_our_keys(from, to, prove_leader, deadline)
-                .await
-        })
-    }
-    fn acquire(
-        &self,
-        lease: LeaseId,
-        sync: RevisionGuard,
-        deadline: Instant,
-    ) -> DcsFuture<'_, Result<(), DcsError>> {
-        Box::pin(async move {
-            Writer::new(self)
-                .acquire_leader(lease, sync, deadline)
-                .await
-        })
-    }
-    fn take_over(
-        &self,
-        lease: LeaseId,
-        takeover: TakeOver,
-        deadline: Instant,
-    ) -> DcsFuture<'_, Result<Revision, DcsError>> {
-        Box::pin(async move {
-            let writer = Writer::new(self);
-            let revision = writer
-                .take_over_leadership(lease, &takeover, deadline)
-                .await?;
-            Ok(Revision::new(revision))
-        })
-    }
-    fn repeat_sync(
-        &self,
-        write: SyncWrite,
-        deadline: Instant,
-    ) -> DcsFuture<'_, Result<(), DcsError>> {
-        Box::pin(async move { Writer::new(self).rewrite_sync(&write, deadline).await })
-    }
-    fn release(
-        &self,
-        lease: LeaseId,
-        status: Option<StatusKey>,
-        deadline: Instant,
-    ) -> DcsFuture<'_, Result<(), DcsError>> {
-        Box::pin(self.release_lock(lease, status, deadline))
-    }
-    fn write(
-        &self,
-        lease: Option<LeaseId>,
-        write: DcsWrite,
-        deadline: Instant,
-    ) -> DcsFuture<'_, Result<(), DcsError>> {
-        Box::pin(async move {
-            let writer = Writer::new(self);
-            let DcsWrite::Member(doc) = &write else {
-                return writer.guarded_write(lease, write, deadline).await;
-            };
-            if let Some(ttl) = lease.and_then(|lease| self.sessions.ttl(lease)) {
-                self.registrar.describe(doc, ttl);
-            }
-            // The last write before the agent exits must not return before the deregistration.
-            let registered = self.registrar.reconcile(deadline);
-            tokio::join!(writer.guarded_write(lease, write, deadline), registered).0
-        })
     }
     fn remove_all(&self, deadline: Instant) -> DcsFuture<'_, Result<(), DcsError>> {
         Box::pin(self.remove_prefix(deadline))

@@ -32,15 +32,11 @@ mod wire;
 #[cfg(test)]
 mod golden_tests;
 
-use crate::conditional::Writer;
 use crate::etcd::client::Client;
 use crate::etcd::{self, EtcdApi, SharedServer};
 use crate::layout::Layout;
 use crate::port::{Capabilities, Dcs, DcsFuture, Reading, Watch, WatchEnded};
-use pgherd_types::{
-    ChangeIndex, DcsError, DcsSurvey, DcsWrite, Instant, LeaseId, Revision, RevisionGuard,
-    StatusKey, StoreDescription, SyncWrite, TakeOver,
-};
+use pgherd_types::{ChangeIndex, DcsError, DcsSurvey, Instant, StoreDescription};
 use reading::KeyCache;
 use renewal::Renewals;
 use std::cell::RefCell;
@@ -79,90 +75,6 @@ impl Dcs for Etcd3 {
     }
     fn read(&self, deadline: Instant) -> DcsFuture<'_, Result<Reading, DcsError>> {
         Box::pin(self.read_prefix(deadline))
-    }
-    fn move_keys(
-        &self,
-        from: LeaseId,
-        to: LeaseId,
-        prove_leader: bool,
-        deadline: Instant,
-    ) -> DcsFuture<'_, Result<(), DcsError>> {
-        Box::pin(async move {
-            Writer::new(self)
-                .move_our_keys(from, to, prove_leader, deadline)
-                .await
-        })
-    }
-    fn acquire(
-        &self,
-        lease: LeaseId,
-        sync: RevisionGuard,
-        deadline: Instant,
-    ) -> DcsFuture<'_, Result<(), DcsError>> {
-        Box::pin(async move {
-            match Writer::new(self)
-                .acquire_leader(lease, sync, deadline)
-                .await
-            {
-                Ok(()) => Ok(()),
-                Err(cause) => Err(self.confirm_lease_expired(cause, lease, deadline).await),
-            }
-        })
-    }
-    fn take_over(
-        &self,
-        lease: LeaseId,
-        takeover: TakeOver,
-        deadline: Instant,
-    ) -> DcsFuture<'_, Result<Revision, DcsError>> {
-        Box::pin(async move {
-            match Writer::new(self)
-                .take_over_leadership(lease, &takeover, deadline)
-                .await
-            {
-                Ok(revision) => Ok(Revision::new(revision)),
-                Err(cause) => Err(self.confirm_lease_expired(cause, lease, deadline).await),
-            }
-        })
-    }
-    fn repeat_sync(
-        &self,
-        write: SyncWrite,
-        deadline: Instant,
-    ) -> DcsFuture<'_, Result<(), DcsError>> {
-        Box::pin(async move { Writer::new(self).rewrite_sync(&write, deadline).await })
-    }
-    fn release(
-        &self,
-        lease: LeaseId,
-        status: Option<StatusKey>,
-        deadline: Instant,
-    ) -> DcsFuture<'_, Result<(), DcsError>> {
-        Box::pin(async move {
-            Writer::new(self)
-                .release_leader(lease, status, deadline)
-                .await
-        })
-    }
-    fn write(
-        &self,
-        lease: Option<LeaseId>,
-        write: DcsWrite,
-        deadline: Instant,
-    ) -> DcsFuture<'_, Result<(), DcsError>> {
-        Box::pin(async move {
-            match (
-                Writer::new(self)
-                    .guarded_write(lease, write, deadline)
-                    .await,
-                lease,
-            ) {
-                (Err(cause), Some(lease)) => {
-                    Err(self.confirm_lease_expired(cause, lease, deadline).await)
-                }
-                (response, _) => response,
-            }
-        })
     }
     fn remove_all(&self, deadline: Instant) -> DcsFuture<'_, Result<(), DcsError>> {
         Box::pin(self.remove_prefix(deadline))

@@ -44,7 +44,7 @@ pub use options::{
 use crate::conditional::Writer;
 use crate::emulated_lease::Leases;
 use crate::layout::Layout;
-use crate::port::{Capabilities, Dcs, DcsFuture, Reading, Watch, WatchEnded};
+use crate::port::{Capabilities, Dcs, DcsFuture, DcsWrites, Reading, Watch, WatchEnded};
 use object::{Id, Kind, Names};
 use pgherd_types::{
     ChangeIndex, DcsError, DcsSurvey, DcsWrite, Instant, LeaseId, MemberName, Revision,
@@ -163,6 +163,40 @@ impl Dcs for Rc<Kubernetes> {
             Ok(reading)
         })
     }
+    fn remove_all(&self, deadline: Instant) -> DcsFuture<'_, Result<(), DcsError>> {
+        Box::pin(self.remove_cluster(deadline))
+    }
+    fn watch(
+        &self,
+        after: Option<ChangeIndex>,
+        deadline: Instant,
+    ) -> DcsFuture<'_, Result<Box<dyn Watch>, WatchEnded>> {
+        Box::pin(self.open_watch(after, deadline))
+    }
+    /// The API server reveals nothing about its own health to a service account. The request
+    /// verifies the credentials.
+    fn survey(&self, _: bool, deadline: Instant) -> DcsFuture<'_, Result<DcsSurvey, DcsError>> {
+        Box::pin(async move {
+            if !self.api.has_accepted_credentials() {
+                self.list(Kind::State, deadline).await?;
+            }
+            let failures = Vec::from_iter(self.pod_failure());
+            Ok(DcsSurvey {
+                troubles: failures.clone(),
+                failures,
+                ..DcsSurvey::default()
+            })
+        })
+    }
+    fn login_refused(&self) -> Option<String> {
+        self.api.login_refused()
+    }
+    fn index_seen(&self) -> ChangeIndex {
+        self.cache.borrow().index()
+    }
+}
+
+impl DcsWrites for Rc<Kubernetes> {
     fn move_keys(
         &self,
         from: LeaseId,
@@ -238,36 +272,5 @@ impl Dcs for Rc<Kubernetes> {
                 }
             }
         })
-    }
-    fn remove_all(&self, deadline: Instant) -> DcsFuture<'_, Result<(), DcsError>> {
-        Box::pin(self.remove_cluster(deadline))
-    }
-    fn watch(
-        &self,
-        after: Option<ChangeIndex>,
-        deadline: Instant,
-    ) -> DcsFuture<'_, Result<Box<dyn Watch>, WatchEnded>> {
-        Box::pin(self.open_watch(after, deadline))
-    }
-    /// The API server reveals nothing about its own health to a service account. The request
-    /// verifies the credentials.
-    fn survey(&self, _: bool, deadline: Instant) -> DcsFuture<'_, Result<DcsSurvey, DcsError>> {
-        Box::pin(async move {
-            if !self.api.has_accepted_credentials() {
-                self.list(Kind::State, deadline).await?;
-            }
-            let failures = Vec::from_iter(self.pod_failure());
-            Ok(DcsSurvey {
-                troubles: failures.clone(),
-                failures,
-                ..DcsSurvey::default()
-            })
-        })
-    }
-    fn login_refused(&self) -> Option<String> {
-        self.api.login_refused()
-    }
-    fn index_seen(&self) -> ChangeIndex {
-        self.cache.borrow().index()
     }
 }

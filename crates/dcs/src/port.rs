@@ -21,7 +21,8 @@ pub type DcsFuture<'a, T> = Pin<Box<dyn Future<Output = T> + 'a>>;
 pub struct Capabilities {
     /// One atomic request can compare and write any keys, which a major upgrade requires.
     pub transactions: bool,
-    /// [`Dcs::take_over`] and [`Dcs::repeat_sync`] are supported, which early failover requires.
+    /// [`DcsWrites::take_over`] and [`DcsWrites::repeat_sync`] are supported, which early failover
+    /// requires.
     pub takeover: bool,
     /// The DCS itself tracks leases, so every client sees the same lease on a key. Otherwise the
     /// adapter emulates them, and another member's lease may be reported under a synthetic ID.
@@ -124,7 +125,7 @@ pub trait Watch {
 ///
 /// If the response to a write is lost, the key is read back. The result is
 /// [`DcsError::OutcomeUnknown`] only if that fails, too.
-pub trait Dcs: DcsLeases {
+pub trait Dcs: DcsLeases + DcsWrites {
     /// How messages refer to this DCS.
     fn description(&self) -> StoreDescription;
 
@@ -132,75 +133,6 @@ pub trait Dcs: DcsLeases {
 
     /// Reads all keys of the cluster, linearizably.
     fn read(&self, deadline: Instant) -> DcsFuture<'_, Result<Reading, DcsError>>;
-
-    /// Moves the member key from one lease to another, and the leader key if it is attached to the
-    /// old lease. Both keys move in one step.
-    ///
-    /// - [`DcsError::LeaseExpired`]: the new lease does not exist any more.
-    /// - [`DcsError::OutcomeUnknown`]: the keys may still move, as long as the new lease exists.
-    ///
-    /// With `prove_leader` the leader key must be attached to one of the two leases:
-    ///
-    /// - [`DcsError::KeyMissing`]: there is no leader key.
-    /// - [`DcsError::Conflict`]: the leader key is attached to a third lease.
-    fn move_keys(
-        &self,
-        from: LeaseId,
-        to: LeaseId,
-        prove_leader: bool,
-        deadline: Instant,
-    ) -> DcsFuture<'_, Result<(), DcsError>>;
-
-    /// Creates the leader key on this lease. This requires that no member holds the leader key, and
-    /// that the `sync` key has not changed since this member decided to take over.
-    ///
-    /// Success does not prove how long the lease still lasts.
-    fn acquire(
-        &self,
-        lease: LeaseId,
-        sync: RevisionGuard,
-        deadline: Instant,
-    ) -> DcsFuture<'_, Result<(), DcsError>>;
-
-    /// Takes over the leader key from an unresponsive leader and writes the `sync` key, in one
-    /// atomic step ([`TakeOver`] documents the conditions). Returns the new revision of the `sync`
-    /// key.
-    fn take_over(
-        &self,
-        _lease: LeaseId,
-        _takeover: TakeOver,
-        _deadline: Instant,
-    ) -> DcsFuture<'_, Result<Revision, DcsError>> {
-        Box::pin(ready(Err(no_transactions())))
-    }
-
-    /// Rewrites the `sync` key unchanged if it still has the revision `seen`. Every later
-    /// transaction that is conditional on that revision then fails.
-    fn repeat_sync(
-        &self,
-        _write: SyncWrite,
-        _deadline: Instant,
-    ) -> DcsFuture<'_, Result<(), DcsError>> {
-        Box::pin(ready(Err(no_transactions())))
-    }
-
-    /// Writes `status`, if given, and removes the leader key if it is attached to this lease. Also
-    /// removes a leader key that has this member's name and no lease.
-    fn release(
-        &self,
-        lease: LeaseId,
-        status: Option<StatusKey>,
-        deadline: Instant,
-    ) -> DcsFuture<'_, Result<(), DcsError>>;
-
-    /// Writes one key on the condition that [`DcsWrite`] documents. A write that needs a lease
-    /// fails with [`DcsError::LeaseExpired`] if there is none.
-    fn write(
-        &self,
-        lease: Option<LeaseId>,
-        write: DcsWrite,
-        deadline: Instant,
-    ) -> DcsFuture<'_, Result<(), DcsError>>;
 
     /// Removes every key of the cluster. A key that another client writes concurrently may remain.
     fn remove_all(&self, deadline: Instant) -> DcsFuture<'_, Result<(), DcsError>>;
@@ -282,6 +214,78 @@ pub trait DcsLeases {
 
     /// Revokes a lease, which removes all keys attached to it.
     fn revoke(&self, lease: LeaseId, deadline: Instant) -> DcsFuture<'_, ()>;
+}
+
+/// The conditional writes of a [`Dcs`].
+pub trait DcsWrites {
+    /// Moves the member key from one lease to another, and the leader key if it is attached to the
+    /// old lease. Both keys move in one step.
+    ///
+    /// - [`DcsError::LeaseExpired`]: the new lease does not exist any more.
+    /// - [`DcsError::OutcomeUnknown`]: the keys may still move, as long as the new lease exists.
+    ///
+    /// With `prove_leader` the leader key must be attached to one of the two leases:
+    ///
+    /// - [`DcsError::KeyMissing`]: there is no leader key.
+    /// - [`DcsError::Conflict`]: the leader key is attached to a third lease.
+    fn move_keys(
+        &self,
+        from: LeaseId,
+        to: LeaseId,
+        prove_leader: bool,
+        deadline: Instant,
+    ) -> DcsFuture<'_, Result<(), DcsError>>;
+
+    /// Creates the leader key on this lease. This requires that no member holds the leader key, and
+    /// that the `sync` key has not changed since this member decided to take over.
+    ///
+    /// Success does not prove how long the lease still lasts.
+    fn acquire(
+        &self,
+        lease: LeaseId,
+        sync: RevisionGuard,
+        deadline: Instant,
+    ) -> DcsFuture<'_, Result<(), DcsError>>;
+
+    /// Takes over the leader key from an unresponsive leader and writes the `sync` key, in one
+    /// atomic step ([`TakeOver`] documents the conditions). Returns the new revision of the `sync`
+    /// key.
+    fn take_over(
+        &self,
+        _lease: LeaseId,
+        _takeover: TakeOver,
+        _deadline: Instant,
+    ) -> DcsFuture<'_, Result<Revision, DcsError>> {
+        Box::pin(ready(Err(no_transactions())))
+    }
+
+    /// Rewrites the `sync` key unchanged if it still has the revision `seen`. Every later
+    /// transaction that is conditional on that revision then fails.
+    fn repeat_sync(
+        &self,
+        _write: SyncWrite,
+        _deadline: Instant,
+    ) -> DcsFuture<'_, Result<(), DcsError>> {
+        Box::pin(ready(Err(no_transactions())))
+    }
+
+    /// Writes `status`, if given, and removes the leader key if it is attached to this lease. Also
+    /// removes a leader key that has this member's name and no lease.
+    fn release(
+        &self,
+        lease: LeaseId,
+        status: Option<StatusKey>,
+        deadline: Instant,
+    ) -> DcsFuture<'_, Result<(), DcsError>>;
+
+    /// Writes one key on the condition that [`DcsWrite`] documents. A write that needs a lease
+    /// fails with [`DcsError::LeaseExpired`] if there is none.
+    fn write(
+        &self,
+        lease: Option<LeaseId>,
+        write: DcsWrite,
+        deadline: Instant,
+    ) -> DcsFuture<'_, Result<(), DcsError>>;
 }
 
 pub(crate) fn no_transactions() -> DcsError {

@@ -35,16 +35,12 @@ mod wire;
 
 pub use options::{Acl, Credential, PERMISSIONS, SharedServer, ZooKeeperServer};
 
-use crate::conditional::Writer;
 use crate::layout::Layout;
 use crate::port::{Capabilities, Dcs, DcsFuture, Reading, Watch, WatchEnded};
 use ensemble::{Ensemble, Slot};
 use heartbeat::LeaderTimer;
 use lease::Session;
-use pgherd_types::{
-    ChangeIndex, DcsError, DcsSurvey, DcsWrite, Instant, LeaseId, Revision, RevisionGuard,
-    StatusKey, StoreDescription, SyncWrite, TakeOver,
-};
+use pgherd_types::{ChangeIndex, DcsError, DcsSurvey, Instant, LeaseId, StoreDescription};
 use session_file::SessionFile;
 use std::cell::{Cell, RefCell};
 use std::collections::BTreeMap;
@@ -104,70 +100,6 @@ impl Dcs for ZooKeeper {
     }
     fn read(&self, deadline: Instant) -> DcsFuture<'_, Result<Reading, DcsError>> {
         Box::pin(self.read_cluster(deadline))
-    }
-    fn move_keys(
-        &self,
-        from: LeaseId,
-        to: LeaseId,
-        prove_leader: bool,
-        deadline: Instant,
-    ) -> DcsFuture<'_, Result<(), DcsError>> {
-        Box::pin(async move {
-            let writer = Writer::new(self);
-            writer.move_our_keys(from, to, prove_leader, deadline).await
-        })
-    }
-    fn acquire(
-        &self,
-        lease: LeaseId,
-        sync: RevisionGuard,
-        deadline: Instant,
-    ) -> DcsFuture<'_, Result<(), DcsError>> {
-        Box::pin(async move {
-            let writer = Writer::new(self);
-            writer.acquire_leader(lease, sync, deadline).await
-        })
-    }
-    fn take_over(
-        &self,
-        lease: LeaseId,
-        takeover: TakeOver,
-        deadline: Instant,
-    ) -> DcsFuture<'_, Result<Revision, DcsError>> {
-        Box::pin(async move {
-            let writer = Writer::new(self);
-            let taken = writer.take_over_leadership(lease, &takeover, deadline);
-            taken.await.map(Revision::new)
-        })
-    }
-    fn repeat_sync(
-        &self,
-        write: SyncWrite,
-        deadline: Instant,
-    ) -> DcsFuture<'_, Result<(), DcsError>> {
-        Box::pin(async move { Writer::new(self).rewrite_sync(&write, deadline).await })
-    }
-    fn release(
-        &self,
-        lease: LeaseId,
-        status: Option<StatusKey>,
-        deadline: Instant,
-    ) -> DcsFuture<'_, Result<(), DcsError>> {
-        Box::pin(async move {
-            let writer = Writer::new(self);
-            writer.release_leader(lease, status, deadline).await
-        })
-    }
-    fn write(
-        &self,
-        lease: Option<LeaseId>,
-        write: DcsWrite,
-        deadline: Instant,
-    ) -> DcsFuture<'_, Result<(), DcsError>> {
-        Box::pin(async move {
-            let writer = Writer::new(self);
-            writer.guarded_write(lease, write, deadline).await
-        })
     }
     fn remove_all(&self, deadline: Instant) -> DcsFuture<'_, Result<(), DcsError>> {
         Box::pin(self.remove_cluster(deadline))

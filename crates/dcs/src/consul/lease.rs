@@ -7,12 +7,14 @@ use super::failure::Failure;
 use super::heartbeat::{self, Heartbeat};
 use super::view::Snapshot;
 use super::wire::{self, Operation, SessionInfo};
-use crate::conditional::{Commit, Rejection, Writer};
+use crate::conditional::{Commit, Rejection, Transactional, Writer};
 use crate::emulated_lease::new_lease;
 use crate::http::backoff::with_retries;
 use crate::port::{DcsFuture, DcsLeases};
 use pgherd_clock::{boottime, left_until};
-use pgherd_types::{DcsError, Instant, LeaseGrant, LeaseId, MemberName, StatusKey, millis};
+use pgherd_types::{
+    DcsError, DcsWrite, Instant, LeaseGrant, LeaseId, MemberName, StatusKey, millis,
+};
 use serde_json::{Value, json};
 use std::cell::RefCell;
 use std::collections::BTreeMap;
@@ -173,6 +175,51 @@ impl DcsLeases for Consul {
                 let _ = self.client.send(&request, deadline).await;
             }
         })
+    }
+}
+
+impl Transactional for Consul {
+    /// If the session has ended, the leader key is already gone, but the other members still wait for
+    /// the heartbeat.
+    async fn release_lock(
+        &self,
+        lease: LeaseId,
+        status: Option<StatusKey>,
+        deadline: Instant,
+    ) -> Result<(), DcsError> {
+        let result = Writer::new(self)
+            .release_leader(lease, status, deadline)
+            .await;
+        let snapshot = self.view.borrow().last();
+        let is_own = snapshot
+            .heartbeat
+            .as_ref()
+            .is_some_and(|it| it.value.lease() == Some(lease));
+        if result == Err(DcsError::Conflict)
+            && is_own
+            && snapshot.entry(&self.layout.key("leader")).is_none()
+        {
+            self.delete_heartbeat(&snapshot, deadline).await?;
+        }
+        result
+    }
+
+    async fn write_key(
+        &self,
+        lease: Option<LeaseId>,
+        write: DcsWrite,
+        deadline: Instant,
+    ) -> Result<(), DcsError> {
+        let writer = Writer::new(self);
+        let DcsWrite::Member(doc) = &write else {
+            return writer.guarded_write(lease, write, deadline).await;
+        };
+        if let Some(ttl) = lease.and_then(|lease| self.sessions.ttl(lease)) {
+            self.registrar.describe(doc, ttl);
+        }
+        // The last write before the agent exits must not return before the deregistration.
+        let registered = self.registrar.reconcile(deadline);
+        tokio::join!(writer.guarded_write(lease, write, deadline), registered).0
     }
 }
 
@@ -338,31 +385,6 @@ impl Consul {
         Err(Failure::outcome_unknown(
             "the leader key changed during the renewal",
         ))
-    }
-
-    /// If the session has ended, the leader key is already gone, but the other members still wait for
-    /// the heartbeat.
-    pub(super) async fn release_lock(
-        &self,
-        lease: LeaseId,
-        status: Option<StatusKey>,
-        deadline: Instant,
-    ) -> Result<(), DcsError> {
-        let result = Writer::new(self)
-            .release_leader(lease, status, deadline)
-            .await;
-        let snapshot = self.view.borrow().last();
-        let is_own = snapshot
-            .heartbeat
-            .as_ref()
-            .is_some_and(|it| it.value.lease() == Some(lease));
-        if result == Err(DcsError::Conflict)
-            && is_own
-            && snapshot.entry(&self.layout.key("leader")).is_none()
-        {
-            self.delete_heartbeat(&snapshot, deadline).await?;
-        }
-        result
     }
 
     /// A member that starts later could otherwise wait for it. After a failure, the next renewal

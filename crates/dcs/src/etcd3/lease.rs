@@ -8,7 +8,7 @@
 use super::Etcd3;
 use super::renewal::Keepalive;
 use super::wire::{Framed, LeaseReply, parse};
-use crate::conditional::Writer;
+use crate::conditional::{Transactional, Writer};
 use crate::etcd::error::EtcdError;
 use crate::etcd::failure::Failure;
 use crate::http::backoff::Backoff;
@@ -134,6 +134,20 @@ impl DcsLeases for Etcd3 {
     }
 }
 
+impl Transactional for Etcd3 {
+    async fn confirm<T>(
+        &self,
+        result: Result<T, DcsError>,
+        lease: LeaseId,
+        deadline: Instant,
+    ) -> Result<T, DcsError> {
+        match result {
+            Err(error) => Err(self.confirm_lease_expired(error, lease, deadline).await),
+            applied => applied,
+        }
+    }
+}
+
 impl Etcd3 {
     async fn grant_once(&self, body: &str, deadline: Instant) -> Result<(i64, u64), Failure> {
         let reply = self.client.call("/lease/grant", body, deadline).await?;
@@ -210,7 +224,7 @@ impl Etcd3 {
 
     /// If etcd refused a request because the lease has expired, this checks that none of our keys
     /// is still attached to it.
-    pub(super) async fn confirm_lease_expired(
+    async fn confirm_lease_expired(
         &self,
         error: DcsError,
         lease: LeaseId,

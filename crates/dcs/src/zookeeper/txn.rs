@@ -20,7 +20,7 @@ use super::view;
 use super::wire::{self, ANY_VERSION, BAD_VERSION, NO_NODE, NODE_EXISTS};
 use super::wire::{Operation, Request, Step};
 use crate::codec::KeyValue;
-use crate::conditional::{Change, Commit, KeyStore, Txn};
+use crate::conditional::{Change, Commit, KeyStore, Transactional, Txn};
 use crate::layout::Layout;
 use pgherd_clock::boottime;
 use pgherd_types::{DcsError, Instant, LeaseId};
@@ -32,6 +32,8 @@ const VALUE_LIMIT_BYTES: usize = 1_000_000;
 const CONDITION_FAILED: Commit = Commit::ConditionFailed {
     maybe_done_before: false,
 };
+
+impl Transactional for ZooKeeper {}
 
 impl KeyStore for ZooKeeper {
     fn layout(&self) -> &Layout {

@@ -4,7 +4,8 @@
 use super::Store;
 use crate::common::{Client, boottime};
 use pgherd_dcs::{
-    Capabilities, Dcs, DcsFuture, DcsLeases, Reading, Watch, WatchEnded, WatchEvent, codec,
+    Capabilities, Dcs, DcsFuture, DcsLeases, DcsWrites, Reading, Watch, WatchEnded, WatchEvent,
+    codec,
 };
 use pgherd_sim::etcd::{Etcd as Model, Reply, Request, next_revision};
 use pgherd_types::{
@@ -160,65 +161,6 @@ impl Dcs for ModelClient {
             })
         })
     }
-    fn move_keys(
-        &self,
-        from: LeaseId,
-        to: LeaseId,
-        prove_leader: bool,
-        _: Instant,
-    ) -> Response<'_, ()> {
-        respond(move || {
-            if prove_leader && !self.holds_leader_key(to) {
-                self.send(Request::CompareLeader(from))?;
-            }
-            let read_at = self.index_seen();
-            self.send(Request::MoveKeys { from, to, read_at }).map(drop)
-        })
-    }
-    fn acquire(&self, lease: LeaseId, sync: RevisionGuard, _: Instant) -> Response<'_, ()> {
-        respond(
-            move || match self.send(Request::CreateLeader(lease, sync)) {
-                Err(DcsError::Conflict) if self.holds_leader_key(lease) => Ok(()),
-                result => result.map(drop),
-            },
-        )
-    }
-    fn take_over(&self, lease: LeaseId, takeover: TakeOver, _: Instant) -> Response<'_, Revision> {
-        respond(
-            move || match self.send(Request::TakeOver(lease, Arc::new(takeover), true))? {
-                Reply::TookOver(revision) => Ok(revision),
-                other => panic!("{other:?}"),
-            },
-        )
-    }
-    fn repeat_sync(&self, write: SyncWrite, _: Instant) -> Response<'_, ()> {
-        respond(move || {
-            let seen = write.seen.ok_or(DcsError::Conflict)?;
-            self.send(Request::RepeatSync(seen)).map(drop)
-        })
-    }
-    fn release(&self, lease: LeaseId, status: Option<StatusKey>, _: Instant) -> Response<'_, ()> {
-        respond(move || self.send(Request::Release(lease, status)).map(drop))
-    }
-    fn write(&self, lease: Option<LeaseId>, write: DcsWrite, _: Instant) -> Response<'_, ()> {
-        respond(move || {
-            // The model has no such checks, because the adapters make them before they send
-            // anything.
-            match &write {
-                DcsWrite::Config(text) if !is_json_object(text) => {
-                    return Err(DcsError::Denied("not a JSON object".into()));
-                }
-                DcsWrite::AdoptInitialize(_)
-                | DcsWrite::ReplaceConfig { .. }
-                | DcsWrite::SetFailover { .. }
-                | DcsWrite::Operation(_)
-                | DcsWrite::ClearFailover { .. } => {}
-                _ if lease.is_none() => return Err(DcsError::LeaseExpired),
-                _ => {}
-            }
-            self.send(Request::Write(lease, Arc::new(write))).map(drop)
-        })
-    }
     fn remove_all(&self, _: Instant) -> Response<'_, ()> {
         respond(|| {
             self.store.change(|cluster| {
@@ -291,6 +233,68 @@ impl DcsLeases for ModelClient {
         Box::pin(async move {
             self.store.model.borrow_mut().revoke(lease.as_i64());
             self.store.served.notify_waiters();
+        })
+    }
+}
+
+impl DcsWrites for ModelClient {
+    fn move_keys(
+        &self,
+        from: LeaseId,
+        to: LeaseId,
+        prove_leader: bool,
+        _: Instant,
+    ) -> Response<'_, ()> {
+        respond(move || {
+            if prove_leader && !self.holds_leader_key(to) {
+                self.send(Request::CompareLeader(from))?;
+            }
+            let read_at = self.index_seen();
+            self.send(Request::MoveKeys { from, to, read_at }).map(drop)
+        })
+    }
+    fn acquire(&self, lease: LeaseId, sync: RevisionGuard, _: Instant) -> Response<'_, ()> {
+        respond(
+            move || match self.send(Request::CreateLeader(lease, sync)) {
+                Err(DcsError::Conflict) if self.holds_leader_key(lease) => Ok(()),
+                result => result.map(drop),
+            },
+        )
+    }
+    fn take_over(&self, lease: LeaseId, takeover: TakeOver, _: Instant) -> Response<'_, Revision> {
+        respond(
+            move || match self.send(Request::TakeOver(lease, Arc::new(takeover), true))? {
+                Reply::TookOver(revision) => Ok(revision),
+                other => panic!("{other:?}"),
+            },
+        )
+    }
+    fn repeat_sync(&self, write: SyncWrite, _: Instant) -> Response<'_, ()> {
+        respond(move || {
+            let seen = write.seen.ok_or(DcsError::Conflict)?;
+            self.send(Request::RepeatSync(seen)).map(drop)
+        })
+    }
+    fn release(&self, lease: LeaseId, status: Option<StatusKey>, _: Instant) -> Response<'_, ()> {
+        respond(move || self.send(Request::Release(lease, status)).map(drop))
+    }
+    fn write(&self, lease: Option<LeaseId>, write: DcsWrite, _: Instant) -> Response<'_, ()> {
+        respond(move || {
+            // The model has no such checks, because the adapters make them before they send
+            // anything.
+            match &write {
+                DcsWrite::Config(text) if !is_json_object(text) => {
+                    return Err(DcsError::Denied("not a JSON object".into()));
+                }
+                DcsWrite::AdoptInitialize(_)
+                | DcsWrite::ReplaceConfig { .. }
+                | DcsWrite::SetFailover { .. }
+                | DcsWrite::Operation(_)
+                | DcsWrite::ClearFailover { .. } => {}
+                _ if lease.is_none() => return Err(DcsError::LeaseExpired),
+                _ => {}
+            }
+            self.send(Request::Write(lease, Arc::new(write))).map(drop)
         })
     }
 }
