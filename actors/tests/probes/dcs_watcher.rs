@@ -7,7 +7,8 @@ use pgherd_actors::mailbox::request;
 use pgherd_clock::boottime;
 use pgherd_dcs::etcd::{self, EtcdApi, EtcdServer};
 use pgherd_dcs::{
-    Backend, Capabilities, Dcs, DcsFuture, DcsOptions, Reading, Watch, WatchEnded, WatchEvent,
+    Backend, Capabilities, Dcs, DcsFuture, DcsLeases, DcsOptions, DcsWrites, Reading, Watch,
+    WatchEnded, WatchEvent,
 };
 use pgherd_messages::coordinator::{ClusterObserved, DcsLost};
 use pgherd_messages::dcs_watcher::{ChangeTimes, DcsCommand, Renewed};
@@ -556,6 +557,27 @@ impl Dcs for Scripted {
         };
         Box::pin(async { Ok(reading) })
     }
+    fn remove_all(&self, _: Instant) -> DcsFuture<'_, Result<(), DcsError>> {
+        Box::pin(async { Ok(()) })
+    }
+    fn watch(
+        &self,
+        _: Option<ChangeIndex>,
+        _: Instant,
+    ) -> DcsFuture<'_, Result<Box<dyn Watch>, WatchEnded>> {
+        self.watches.set(self.watches.get() + 1);
+        let watch: Box<dyn Watch> = Box::new(ScriptedWatch(
+            self.index_seen().0 - self.lag.get(),
+            self.news.take(),
+        ));
+        Box::pin(async { Ok(watch) })
+    }
+    fn index_seen(&self) -> ChangeIndex {
+        self.cluster.borrow().index
+    }
+}
+
+impl DcsLeases for Scripted {
     fn grant(&self, ttl: Duration, _: Instant) -> DcsFuture<'_, Result<LeaseGrant, DcsError>> {
         self.leases.set(self.leases.get() + 1);
         let lease = LeaseId::new(self.leases.get());
@@ -568,9 +590,6 @@ impl Dcs for Scripted {
                 requested_ttl_ms: Some(ttl_ms),
             })
         })
-    }
-    fn renewal_is_valid(&self, _: LeaseId) -> bool {
-        !self.stale_renewal.take()
     }
     fn renew(
         &self,
@@ -588,16 +607,8 @@ impl Dcs for Scripted {
             })
         })
     }
-    fn move_keys(
-        &self,
-        from: LeaseId,
-        to: LeaseId,
-        _: bool,
-        _: Instant,
-    ) -> DcsFuture<'_, Result<(), DcsError>> {
-        self.moved.borrow_mut().push((from, to));
-        let response = self.moves.borrow_mut().pop().unwrap_or(Ok(()));
-        Box::pin(async { response })
+    fn renewal_is_valid(&self, _: LeaseId) -> bool {
+        !self.stale_renewal.take()
     }
     fn leader_lease_remaining(
         &self,
@@ -608,6 +619,20 @@ impl Dcs for Scripted {
     }
     fn revoke(&self, _: LeaseId, _: Instant) -> DcsFuture<'_, ()> {
         Box::pin(async {})
+    }
+}
+
+impl DcsWrites for Scripted {
+    fn move_keys(
+        &self,
+        from: LeaseId,
+        to: LeaseId,
+        _: bool,
+        _: Instant,
+    ) -> DcsFuture<'_, Result<(), DcsError>> {
+        self.moved.borrow_mut().push((from, to));
+        let response = self.moves.borrow_mut().pop().unwrap_or(Ok(()));
+        Box::pin(async { response })
     }
     fn acquire(
         &self,
@@ -633,24 +658,6 @@ impl Dcs for Scripted {
     ) -> DcsFuture<'_, Result<(), DcsError>> {
         self.writes_hang.set(self.writes_hang.get() + 1);
         Box::pin(std::future::pending())
-    }
-    fn remove_all(&self, _: Instant) -> DcsFuture<'_, Result<(), DcsError>> {
-        Box::pin(async { Ok(()) })
-    }
-    fn watch(
-        &self,
-        _: Option<ChangeIndex>,
-        _: Instant,
-    ) -> DcsFuture<'_, Result<Box<dyn Watch>, WatchEnded>> {
-        self.watches.set(self.watches.get() + 1);
-        let watch: Box<dyn Watch> = Box::new(ScriptedWatch(
-            self.index_seen().0 - self.lag.get(),
-            self.news.take(),
-        ));
-        Box::pin(async { Ok(watch) })
-    }
-    fn index_seen(&self) -> ChangeIndex {
-        self.cluster.borrow().index
     }
 }
 

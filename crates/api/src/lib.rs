@@ -10,6 +10,7 @@
 #[macro_use]
 mod document;
 
+pub mod assessment;
 pub mod backup;
 pub mod cluster;
 pub mod cluster_operation;
@@ -17,6 +18,7 @@ pub mod early;
 pub mod events;
 pub mod explain;
 mod field;
+pub mod headers;
 mod lenient;
 pub mod operations;
 pub mod requests;

@@ -25,19 +25,14 @@ mod wire;
 
 pub use options::{Consistency, ConsulServer, Service, SharedServer, endpoint};
 
-use crate::conditional::Writer;
 use crate::layout::Layout;
 use crate::port::{Capabilities, Dcs, DcsFuture, Reading, Watch, WatchEnded};
 use client::Client;
 use lease::Sessions;
-use pgherd_types::{
-    ChangeIndex, DcsError, DcsSurvey, DcsWrite, Instant, LeaseGrant, LeaseId, Revision,
-    RevisionGuard, StatusKey, StoreDescription, SyncWrite, TakeOver,
-};
+use pgherd_types::{ChangeIndex, DcsError, DcsSurvey, Instant, StoreDescription};
 use service::Registrar;
 use std::cell::{Cell, RefCell};
 use std::rc::Rc;
-use std::time::Duration;
 use view::View;
 
 pub const CAPABILITIES: Capabilities = Capabilities {
@@ -85,111 +80,6 @@ impl Dcs for Consul {
     }
     fn read(&self, deadline: Instant) -> DcsFuture<'_, Result<Reading, DcsError>> {
         Box::pin(self.read_cluster(deadline))
-    }
-    fn grant(
-        &self,
-        ttl: Duration,
-        deadline: Instant,
-    ) -> DcsFuture<'_, Result<LeaseGrant, DcsError>> {
-        Box::pin(self.grant_lease(ttl, deadline))
-    }
-    fn renew(
-        &self,
-        lease: LeaseId,
-        prove_leader: bool,
-        deadline: Instant,
-    ) -> DcsFuture<'_, Result<LeaseGrant, DcsError>> {
-        Box::pin(async move {
-            let grant = self.renew_lease(lease, prove_leader, deadline).await?;
-            self.registrar.reconcile_in_background();
-            Ok(grant)
-        })
-    }
-    fn move_keys(
-        &self,
-        from: LeaseId,
-        to: LeaseId,
-        prove_leader: bool,
-        deadline: Instant,
-    ) -> DcsFuture<'_, Result<(), DcsError>> {
-        Box::pin(async move {
-            Writer::new(self)
-                .move_our_keys(from, to, prove_leader, deadline)
-                .await
-        })
-    }
-    fn renewal_is_valid(&self, lease: LeaseId) -> bool {
-        self.sessions.heartbeat_followed_renewal(lease)
-    }
-    fn leader_lease_remaining(
-        &self,
-        lease: LeaseId,
-        deadline: Instant,
-    ) -> DcsFuture<'_, Result<Option<Duration>, DcsError>> {
-        Box::pin(self.lease_remaining(lease, deadline))
-    }
-    fn revoke(&self, lease: LeaseId, deadline: Instant) -> DcsFuture<'_, ()> {
-        Box::pin(self.revoke_lease(lease, deadline))
-    }
-    fn acquire(
-        &self,
-        lease: LeaseId,
-        sync: RevisionGuard,
-        deadline: Instant,
-    ) -> DcsFuture<'_, Result<(), DcsError>> {
-        Box::pin(async move {
-            Writer::new(self)
-                .acquire_leader(lease, sync, deadline)
-                .await
-        })
-    }
-    fn take_over(
-        &self,
-        lease: LeaseId,
-        takeover: TakeOver,
-        deadline: Instant,
-    ) -> DcsFuture<'_, Result<Revision, DcsError>> {
-        Box::pin(async move {
-            let writer = Writer::new(self);
-            let revision = writer
-                .take_over_leadership(lease, &takeover, deadline)
-                .await?;
-            Ok(Revision::new(revision))
-        })
-    }
-    fn repeat_sync(
-        &self,
-        write: SyncWrite,
-        deadline: Instant,
-    ) -> DcsFuture<'_, Result<(), DcsError>> {
-        Box::pin(async move { Writer::new(self).rewrite_sync(&write, deadline).await })
-    }
-    fn release(
-        &self,
-        lease: LeaseId,
-        status: Option<StatusKey>,
-        deadline: Instant,
-    ) -> DcsFuture<'_, Result<(), DcsError>> {
-        Box::pin(self.release_lock(lease, status, deadline))
-    }
-    fn write(
-        &self,
-        lease: Option<LeaseId>,
-        write: DcsWrite,
-        deadline: Instant,
-    ) -> DcsFuture<'_, Result<(), DcsError>> {
-        Box::pin(async move {
-            let writer = Writer::new(self);
-            let DcsWrite::Member(doc) = &write else {
-                return writer.guarded_write(lease, write, deadline).await;
-            };
-            if let Some(ttl) = lease.and_then(|lease| self.sessions.ttl(lease)) {
-                self.registrar.describe(doc, ttl);
-            }
-            // The last write before the agent exits must not return before the deregistration.
-            let registered = self.registrar.reconcile(deadline);
-            tokio::join!(writer.guarded_write(lease, write, deadline), registered).0
-        })
     }
     fn remove_all(&self, deadline: Instant) -> DcsFuture<'_, Result<(), DcsError>> {
         Box::pin(self.remove_prefix(deadline))

@@ -36,13 +36,9 @@ use crate::etcd::client::Client;
 use crate::etcd::{self, EtcdApi, SharedServer};
 use crate::layout::Layout;
 use crate::port::{Capabilities, Dcs, DcsFuture, Reading, Watch, WatchEnded};
-use pgherd_types::{
-    ChangeIndex, DcsError, DcsSurvey, DcsWrite, Instant, LeaseGrant, LeaseId, RevisionGuard,
-    StatusKey, StoreDescription,
-};
+use pgherd_types::{ChangeIndex, DcsError, DcsSurvey, Instant, StoreDescription};
 use reading::LastReading;
 use std::cell::{Cell, RefCell};
-use std::time::Duration;
 
 /// Must be created on the thread that uses it.
 pub(crate) struct Etcd2 {
@@ -76,64 +72,6 @@ impl Dcs for Etcd2 {
     }
     fn read(&self, deadline: Instant) -> DcsFuture<'_, Result<Reading, DcsError>> {
         Box::pin(self.read_prefix(deadline))
-    }
-    fn grant(
-        &self,
-        ttl: Duration,
-        deadline: Instant,
-    ) -> DcsFuture<'_, Result<LeaseGrant, DcsError>> {
-        Box::pin(self.grant_lease(ttl, deadline))
-    }
-    fn renew(
-        &self,
-        lease: LeaseId,
-        prove_leader: bool,
-        deadline: Instant,
-    ) -> DcsFuture<'_, Result<LeaseGrant, DcsError>> {
-        Box::pin(self.renew_lease(lease, prove_leader, deadline))
-    }
-    fn move_keys(
-        &self,
-        from: LeaseId,
-        to: LeaseId,
-        prove_leader: bool,
-        deadline: Instant,
-    ) -> DcsFuture<'_, Result<(), DcsError>> {
-        Box::pin(self.move_our_keys(from, to, prove_leader, deadline))
-    }
-    fn leader_lease_remaining(
-        &self,
-        _lease: LeaseId,
-        deadline: Instant,
-    ) -> DcsFuture<'_, Result<Option<Duration>, DcsError>> {
-        Box::pin(self.leader_key_remaining(deadline))
-    }
-    fn revoke(&self, lease: LeaseId, deadline: Instant) -> DcsFuture<'_, ()> {
-        Box::pin(self.revoke_lease(lease, deadline))
-    }
-    fn acquire(
-        &self,
-        lease: LeaseId,
-        sync: RevisionGuard,
-        deadline: Instant,
-    ) -> DcsFuture<'_, Result<(), DcsError>> {
-        Box::pin(self.acquire_leader(lease, sync, deadline))
-    }
-    fn release(
-        &self,
-        lease: LeaseId,
-        status: Option<StatusKey>,
-        deadline: Instant,
-    ) -> DcsFuture<'_, Result<(), DcsError>> {
-        Box::pin(self.release_leader(lease, status, deadline))
-    }
-    fn write(
-        &self,
-        lease: Option<LeaseId>,
-        write: DcsWrite,
-        deadline: Instant,
-    ) -> DcsFuture<'_, Result<(), DcsError>> {
-        Box::pin(self.guarded_write(lease, write, deadline))
     }
     fn remove_all(&self, deadline: Instant) -> DcsFuture<'_, Result<(), DcsError>> {
         Box::pin(self.remove_prefix(deadline))

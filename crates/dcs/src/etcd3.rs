@@ -32,19 +32,14 @@ mod wire;
 #[cfg(test)]
 mod golden_tests;
 
-use crate::conditional::Writer;
 use crate::etcd::client::Client;
 use crate::etcd::{self, EtcdApi, SharedServer};
 use crate::layout::Layout;
 use crate::port::{Capabilities, Dcs, DcsFuture, Reading, Watch, WatchEnded};
-use pgherd_types::{
-    ChangeIndex, DcsError, DcsSurvey, DcsWrite, Instant, LeaseGrant, LeaseId, Revision,
-    RevisionGuard, StatusKey, StoreDescription, SyncWrite, TakeOver,
-};
+use pgherd_types::{ChangeIndex, DcsError, DcsSurvey, Instant, StoreDescription};
 use reading::KeyCache;
 use renewal::Renewals;
 use std::cell::RefCell;
-use std::time::Duration;
 use survey::{LeadershipMoves, RefusedRequests};
 
 /// Must be created on the thread that uses it.
@@ -81,115 +76,6 @@ impl Dcs for Etcd3 {
     fn read(&self, deadline: Instant) -> DcsFuture<'_, Result<Reading, DcsError>> {
         Box::pin(self.read_prefix(deadline))
     }
-    fn grant(
-        &self,
-        ttl: Duration,
-        deadline: Instant,
-    ) -> DcsFuture<'_, Result<LeaseGrant, DcsError>> {
-        Box::pin(self.grant_lease(ttl, deadline))
-    }
-    fn renew(
-        &self,
-        lease: LeaseId,
-        prove_leader: bool,
-        deadline: Instant,
-    ) -> DcsFuture<'_, Result<LeaseGrant, DcsError>> {
-        Box::pin(self.renew_lease(lease, prove_leader, deadline))
-    }
-    fn move_keys(
-        &self,
-        from: LeaseId,
-        to: LeaseId,
-        prove_leader: bool,
-        deadline: Instant,
-    ) -> DcsFuture<'_, Result<(), DcsError>> {
-        Box::pin(async move {
-            Writer::new(self)
-                .move_our_keys(from, to, prove_leader, deadline)
-                .await
-        })
-    }
-    fn leader_lease_remaining(
-        &self,
-        lease: LeaseId,
-        deadline: Instant,
-    ) -> DcsFuture<'_, Result<Option<Duration>, DcsError>> {
-        Box::pin(self.lease_remaining(lease, deadline))
-    }
-    fn revoke(&self, lease: LeaseId, deadline: Instant) -> DcsFuture<'_, ()> {
-        Box::pin(self.revoke_lease(lease, deadline))
-    }
-    fn acquire(
-        &self,
-        lease: LeaseId,
-        sync: RevisionGuard,
-        deadline: Instant,
-    ) -> DcsFuture<'_, Result<(), DcsError>> {
-        Box::pin(async move {
-            match Writer::new(self)
-                .acquire_leader(lease, sync, deadline)
-                .await
-            {
-                Ok(()) => Ok(()),
-                Err(cause) => Err(self.confirm_lease_expired(cause, lease, deadline).await),
-            }
-        })
-    }
-    fn take_over(
-        &self,
-        lease: LeaseId,
-        takeover: TakeOver,
-        deadline: Instant,
-    ) -> DcsFuture<'_, Result<Revision, DcsError>> {
-        Box::pin(async move {
-            match Writer::new(self)
-                .take_over_leadership(lease, &takeover, deadline)
-                .await
-            {
-                Ok(revision) => Ok(Revision::new(revision)),
-                Err(cause) => Err(self.confirm_lease_expired(cause, lease, deadline).await),
-            }
-        })
-    }
-    fn repeat_sync(
-        &self,
-        write: SyncWrite,
-        deadline: Instant,
-    ) -> DcsFuture<'_, Result<(), DcsError>> {
-        Box::pin(async move { Writer::new(self).rewrite_sync(&write, deadline).await })
-    }
-    fn release(
-        &self,
-        lease: LeaseId,
-        status: Option<StatusKey>,
-        deadline: Instant,
-    ) -> DcsFuture<'_, Result<(), DcsError>> {
-        Box::pin(async move {
-            Writer::new(self)
-                .release_leader(lease, status, deadline)
-                .await
-        })
-    }
-    fn write(
-        &self,
-        lease: Option<LeaseId>,
-        write: DcsWrite,
-        deadline: Instant,
-    ) -> DcsFuture<'_, Result<(), DcsError>> {
-        Box::pin(async move {
-            match (
-                Writer::new(self)
-                    .guarded_write(lease, write, deadline)
-                    .await,
-                lease,
-            ) {
-                (Err(cause), Some(lease)) => {
-                    Err(self.confirm_lease_expired(cause, lease, deadline).await)
-                }
-                (response, _) => response,
-            }
-        })
-    }
     fn remove_all(&self, deadline: Instant) -> DcsFuture<'_, Result<(), DcsError>> {
         Box::pin(self.remove_prefix(deadline))
     }
@@ -206,9 +92,6 @@ impl Dcs for Etcd3 {
         deadline: Instant,
     ) -> DcsFuture<'_, Result<DcsSurvey, DcsError>> {
         Box::pin(self.survey_etcd(leading, deadline))
-    }
-    fn renewal_is_valid(&self, lease: LeaseId) -> bool {
-        self.renewals.holds(lease)
     }
     fn watch_broke(&self) {
         self.client.transport.count_incident();

@@ -44,10 +44,10 @@ pub use options::{
 use crate::conditional::Writer;
 use crate::emulated_lease::Leases;
 use crate::layout::Layout;
-use crate::port::{Capabilities, Dcs, DcsFuture, Reading, Watch, WatchEnded};
+use crate::port::{Capabilities, Dcs, DcsFuture, DcsWrites, Reading, Watch, WatchEnded};
 use object::{Id, Kind, Names};
 use pgherd_types::{
-    ChangeIndex, DcsError, DcsSurvey, DcsWrite, Instant, LeaseGrant, LeaseId, MemberName, Revision,
+    ChangeIndex, DcsError, DcsSurvey, DcsWrite, Instant, LeaseId, MemberName, Revision,
     RevisionGuard, StatusKey, StoreDescription, SyncWrite, TakeOver,
 };
 use std::cell::{Cell, RefCell};
@@ -163,21 +163,40 @@ impl Dcs for Rc<Kubernetes> {
             Ok(reading)
         })
     }
-    fn grant(
-        &self,
-        ttl: Duration,
-        deadline: Instant,
-    ) -> DcsFuture<'_, Result<LeaseGrant, DcsError>> {
-        Box::pin(self.grant_lease(ttl, deadline))
+    fn remove_all(&self, deadline: Instant) -> DcsFuture<'_, Result<(), DcsError>> {
+        Box::pin(self.remove_cluster(deadline))
     }
-    fn renew(
+    fn watch(
         &self,
-        lease: LeaseId,
-        prove_leader: bool,
+        after: Option<ChangeIndex>,
         deadline: Instant,
-    ) -> DcsFuture<'_, Result<LeaseGrant, DcsError>> {
-        Box::pin(self.renew_lease(lease, prove_leader, deadline))
+    ) -> DcsFuture<'_, Result<Box<dyn Watch>, WatchEnded>> {
+        Box::pin(self.open_watch(after, deadline))
     }
+    /// The API server reveals nothing about its own health to a service account. The request
+    /// verifies the credentials.
+    fn survey(&self, _: bool, deadline: Instant) -> DcsFuture<'_, Result<DcsSurvey, DcsError>> {
+        Box::pin(async move {
+            if !self.api.has_accepted_credentials() {
+                self.list(Kind::State, deadline).await?;
+            }
+            let failures = Vec::from_iter(self.pod_failure());
+            Ok(DcsSurvey {
+                troubles: failures.clone(),
+                failures,
+                ..DcsSurvey::default()
+            })
+        })
+    }
+    fn login_refused(&self) -> Option<String> {
+        self.api.login_refused()
+    }
+    fn index_seen(&self) -> ChangeIndex {
+        self.cache.borrow().index()
+    }
+}
+
+impl DcsWrites for Rc<Kubernetes> {
     fn move_keys(
         &self,
         from: LeaseId,
@@ -186,16 +205,6 @@ impl Dcs for Rc<Kubernetes> {
         deadline: Instant,
     ) -> DcsFuture<'_, Result<(), DcsError>> {
         Box::pin(self.move_to_lease(from, to, prove_leader, deadline))
-    }
-    fn leader_lease_remaining(
-        &self,
-        lease: LeaseId,
-        deadline: Instant,
-    ) -> DcsFuture<'_, Result<Option<Duration>, DcsError>> {
-        Box::pin(self.lock_remaining(lease, deadline))
-    }
-    fn revoke(&self, lease: LeaseId, deadline: Instant) -> DcsFuture<'_, ()> {
-        Box::pin(self.revoke_lease(lease, deadline))
     }
     fn acquire(
         &self,
@@ -263,36 +272,5 @@ impl Dcs for Rc<Kubernetes> {
                 }
             }
         })
-    }
-    fn remove_all(&self, deadline: Instant) -> DcsFuture<'_, Result<(), DcsError>> {
-        Box::pin(self.remove_cluster(deadline))
-    }
-    fn watch(
-        &self,
-        after: Option<ChangeIndex>,
-        deadline: Instant,
-    ) -> DcsFuture<'_, Result<Box<dyn Watch>, WatchEnded>> {
-        Box::pin(self.open_watch(after, deadline))
-    }
-    /// The API server reveals nothing about its own health to a service account. The request
-    /// verifies the credentials.
-    fn survey(&self, _: bool, deadline: Instant) -> DcsFuture<'_, Result<DcsSurvey, DcsError>> {
-        Box::pin(async move {
-            if !self.api.has_accepted_credentials() {
-                self.list(Kind::State, deadline).await?;
-            }
-            let failures = Vec::from_iter(self.pod_failure());
-            Ok(DcsSurvey {
-                troubles: failures.clone(),
-                failures,
-                ..DcsSurvey::default()
-            })
-        })
-    }
-    fn login_refused(&self) -> Option<String> {
-        self.api.login_refused()
-    }
-    fn index_seen(&self) -> ChangeIndex {
-        self.cache.borrow().index()
     }
 }

@@ -21,7 +21,8 @@ pub type DcsFuture<'a, T> = Pin<Box<dyn Future<Output = T> + 'a>>;
 pub struct Capabilities {
     /// One atomic request can compare and write any keys, which a major upgrade requires.
     pub transactions: bool,
-    /// [`Dcs::take_over`] and [`Dcs::repeat_sync`] are supported, which early failover requires.
+    /// [`DcsWrites::take_over`] and [`DcsWrites::repeat_sync`] are supported, which early failover
+    /// requires.
     pub takeover: bool,
     /// The DCS itself tracks leases, so every client sees the same lease on a key. Otherwise the
     /// adapter emulates them, and another member's lease may be reported under a synthetic ID.
@@ -124,7 +125,7 @@ pub trait Watch {
 ///
 /// If the response to a write is lost, the key is read back. The result is
 /// [`DcsError::OutcomeUnknown`] only if that fails, too.
-pub trait Dcs {
+pub trait Dcs: DcsLeases + DcsWrites {
     /// How messages refer to this DCS.
     fn description(&self) -> StoreDescription;
 
@@ -133,6 +134,48 @@ pub trait Dcs {
     /// Reads all keys of the cluster, linearizably.
     fn read(&self, deadline: Instant) -> DcsFuture<'_, Result<Reading, DcsError>>;
 
+    /// Removes every key of the cluster. A key that another client writes concurrently may remain.
+    fn remove_all(&self, deadline: Instant) -> DcsFuture<'_, Result<(), DcsError>>;
+
+    /// Watches all keys of the cluster for changes after the index `after`, or from now on.
+    fn watch(
+        &self,
+        after: Option<ChangeIndex>,
+        deadline: Instant,
+    ) -> DcsFuture<'_, Result<Box<dyn Watch>, WatchEnded>>;
+
+    /// Called when a watch has failed. The DCS may have been restored from a backup in the
+    /// meantime, so cached keys must be read again.
+    fn watch_broke(&self) {}
+
+    /// Reads the state of the DCS itself: its members, its leader and its problems.
+    ///
+    /// `leading` is true on the leader of the PostgreSQL cluster. The leader of the DCS should then
+    /// run on another host.
+    fn survey(
+        &self,
+        _leading: bool,
+        _deadline: Instant,
+    ) -> DcsFuture<'_, Result<DcsSurvey, DcsError>> {
+        Box::pin(ready(Ok(DcsSurvey::default())))
+    }
+
+    /// How an operator keeps the leader of the DCS off the primary's host, if the adapter can.
+    fn move_leader_hint(&self) -> Option<&'static str> {
+        None
+    }
+
+    /// The error if the DCS rejects the credentials and has never accepted a request.
+    fn login_refused(&self) -> Option<String> {
+        None
+    }
+
+    /// The index in the latest response.
+    fn index_seen(&self) -> ChangeIndex;
+}
+
+/// The requests of a [`Dcs`] that maintain leases.
+pub trait DcsLeases {
     /// Creates a lease.
     fn grant(
         &self,
@@ -155,6 +198,26 @@ pub trait Dcs {
         deadline: Instant,
     ) -> DcsFuture<'_, Result<LeaseGrant, DcsError>>;
 
+    /// False if the DCS elected another leader since the last renewal of this lease. The former
+    /// leader may have confirmed a lease that has expired, so it must be renewed again.
+    fn renewal_is_valid(&self, _lease: LeaseId) -> bool {
+        true
+    }
+
+    /// The remaining time of the lease to which the leader key is attached, rounded down. `None` if
+    /// the lease does not exist. The lease may belong to another member, and is not renewed.
+    fn leader_lease_remaining(
+        &self,
+        lease: LeaseId,
+        deadline: Instant,
+    ) -> DcsFuture<'_, Result<Option<Duration>, DcsError>>;
+
+    /// Revokes a lease, which removes all keys attached to it.
+    fn revoke(&self, lease: LeaseId, deadline: Instant) -> DcsFuture<'_, ()>;
+}
+
+/// The conditional writes of a [`Dcs`].
+pub trait DcsWrites {
     /// Moves the member key from one lease to another, and the leader key if it is attached to the
     /// old lease. Both keys move in one step.
     ///
@@ -172,23 +235,6 @@ pub trait Dcs {
         prove_leader: bool,
         deadline: Instant,
     ) -> DcsFuture<'_, Result<(), DcsError>>;
-
-    /// False if the DCS elected another leader since the last renewal of this lease. The former
-    /// leader may have confirmed a lease that has expired, so it must be renewed again.
-    fn renewal_is_valid(&self, _lease: LeaseId) -> bool {
-        true
-    }
-
-    /// The remaining time of the lease to which the leader key is attached, rounded down. `None` if
-    /// the lease does not exist. The lease may belong to another member, and is not renewed.
-    fn leader_lease_remaining(
-        &self,
-        lease: LeaseId,
-        deadline: Instant,
-    ) -> DcsFuture<'_, Result<Option<Duration>, DcsError>>;
-
-    /// Revokes a lease, which removes all keys attached to it.
-    fn revoke(&self, lease: LeaseId, deadline: Instant) -> DcsFuture<'_, ()>;
 
     /// Creates the leader key on this lease. This requires that no member holds the leader key, and
     /// that the `sync` key has not changed since this member decided to take over.
@@ -240,45 +286,6 @@ pub trait Dcs {
         write: DcsWrite,
         deadline: Instant,
     ) -> DcsFuture<'_, Result<(), DcsError>>;
-
-    /// Removes every key of the cluster. A key that another client writes concurrently may remain.
-    fn remove_all(&self, deadline: Instant) -> DcsFuture<'_, Result<(), DcsError>>;
-
-    /// Watches all keys of the cluster for changes after the index `after`, or from now on.
-    fn watch(
-        &self,
-        after: Option<ChangeIndex>,
-        deadline: Instant,
-    ) -> DcsFuture<'_, Result<Box<dyn Watch>, WatchEnded>>;
-
-    /// Called when a watch has failed. The DCS may have been restored from a backup in the
-    /// meantime, so cached keys must be read again.
-    fn watch_broke(&self) {}
-
-    /// Reads the state of the DCS itself: its members, its leader and its problems.
-    ///
-    /// `leading` is true on the leader of the PostgreSQL cluster. The leader of the DCS should then
-    /// run on another host.
-    fn survey(
-        &self,
-        _leading: bool,
-        _deadline: Instant,
-    ) -> DcsFuture<'_, Result<DcsSurvey, DcsError>> {
-        Box::pin(ready(Ok(DcsSurvey::default())))
-    }
-
-    /// How an operator keeps the leader of the DCS off the primary's host, if the adapter can.
-    fn move_leader_hint(&self) -> Option<&'static str> {
-        None
-    }
-
-    /// The error if the DCS rejects the credentials and has never accepted a request.
-    fn login_refused(&self) -> Option<String> {
-        None
-    }
-
-    /// The index in the latest response.
-    fn index_seen(&self) -> ChangeIndex;
 }
 
 pub(crate) fn no_transactions() -> DcsError {

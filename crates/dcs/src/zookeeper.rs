@@ -33,24 +33,19 @@ mod view;
 mod watch;
 mod wire;
 
-pub use options::{Acl, Address, Credential, PERMISSIONS, SharedServer, ZooKeeperServer};
+pub use options::{Acl, Credential, PERMISSIONS, SharedServer, ZooKeeperServer};
 
-use crate::conditional::Writer;
 use crate::layout::Layout;
 use crate::port::{Capabilities, Dcs, DcsFuture, Reading, Watch, WatchEnded};
 use ensemble::{Ensemble, Slot};
 use heartbeat::LeaderTimer;
 use lease::Session;
-use pgherd_types::{
-    ChangeIndex, DcsError, DcsSurvey, DcsWrite, Instant, LeaseGrant, LeaseId, Revision,
-    RevisionGuard, StatusKey, StoreDescription, SyncWrite, TakeOver,
-};
+use pgherd_types::{ChangeIndex, DcsError, DcsSurvey, Instant, LeaseId, StoreDescription};
 use session_file::SessionFile;
 use std::cell::{Cell, RefCell};
 use std::collections::BTreeMap;
 use std::path::Path;
 use std::rc::Rc;
-use std::time::Duration;
 use view::View;
 
 pub const CAPABILITIES: Capabilities = Capabilities {
@@ -105,95 +100,6 @@ impl Dcs for ZooKeeper {
     }
     fn read(&self, deadline: Instant) -> DcsFuture<'_, Result<Reading, DcsError>> {
         Box::pin(self.read_cluster(deadline))
-    }
-    fn grant(
-        &self,
-        ttl: Duration,
-        deadline: Instant,
-    ) -> DcsFuture<'_, Result<LeaseGrant, DcsError>> {
-        Box::pin(self.grant_lease(ttl, deadline))
-    }
-    fn renew(
-        &self,
-        lease: LeaseId,
-        prove_leader: bool,
-        deadline: Instant,
-    ) -> DcsFuture<'_, Result<LeaseGrant, DcsError>> {
-        Box::pin(self.renew_lease(lease, prove_leader, deadline))
-    }
-    fn move_keys(
-        &self,
-        from: LeaseId,
-        to: LeaseId,
-        prove_leader: bool,
-        deadline: Instant,
-    ) -> DcsFuture<'_, Result<(), DcsError>> {
-        Box::pin(async move {
-            let writer = Writer::new(self);
-            writer.move_our_keys(from, to, prove_leader, deadline).await
-        })
-    }
-    fn leader_lease_remaining(
-        &self,
-        lease: LeaseId,
-        deadline: Instant,
-    ) -> DcsFuture<'_, Result<Option<Duration>, DcsError>> {
-        Box::pin(self.lease_remaining(lease, deadline))
-    }
-    fn revoke(&self, lease: LeaseId, deadline: Instant) -> DcsFuture<'_, ()> {
-        Box::pin(self.revoke_lease(lease, deadline))
-    }
-    fn acquire(
-        &self,
-        lease: LeaseId,
-        sync: RevisionGuard,
-        deadline: Instant,
-    ) -> DcsFuture<'_, Result<(), DcsError>> {
-        Box::pin(async move {
-            let writer = Writer::new(self);
-            writer.acquire_leader(lease, sync, deadline).await
-        })
-    }
-    fn take_over(
-        &self,
-        lease: LeaseId,
-        takeover: TakeOver,
-        deadline: Instant,
-    ) -> DcsFuture<'_, Result<Revision, DcsError>> {
-        Box::pin(async move {
-            let writer = Writer::new(self);
-            let taken = writer.take_over_leadership(lease, &takeover, deadline);
-            taken.await.map(Revision::new)
-        })
-    }
-    fn repeat_sync(
-        &self,
-        write: SyncWrite,
-        deadline: Instant,
-    ) -> DcsFuture<'_, Result<(), DcsError>> {
-        Box::pin(async move { Writer::new(self).rewrite_sync(&write, deadline).await })
-    }
-    fn release(
-        &self,
-        lease: LeaseId,
-        status: Option<StatusKey>,
-        deadline: Instant,
-    ) -> DcsFuture<'_, Result<(), DcsError>> {
-        Box::pin(async move {
-            let writer = Writer::new(self);
-            writer.release_leader(lease, status, deadline).await
-        })
-    }
-    fn write(
-        &self,
-        lease: Option<LeaseId>,
-        write: DcsWrite,
-        deadline: Instant,
-    ) -> DcsFuture<'_, Result<(), DcsError>> {
-        Box::pin(async move {
-            let writer = Writer::new(self);
-            writer.guarded_write(lease, write, deadline).await
-        })
     }
     fn remove_all(&self, deadline: Instant) -> DcsFuture<'_, Result<(), DcsError>> {
         Box::pin(self.remove_cluster(deadline))

@@ -15,6 +15,7 @@ pub mod dcs_survey;
 pub mod disk;
 pub mod early;
 pub mod failover;
+mod host_port;
 pub mod instant;
 pub mod kept_name;
 pub mod lag;
@@ -59,6 +60,7 @@ pub use dcs_survey::DcsSurvey;
 pub use disk::{Disk, DiskError, DiskSpace, DiskTrouble, DiskUse, Inodes};
 pub use early::{Contact, EarlyReport, FencingVote, RESIGNATION_HEADER, Reach, Resignation};
 pub use failover::{FAILOVERS_MAX, FailoverCause, FailoverSummary, LeaderLoss, Stall, WalLoss};
+pub use host_port::HostPort;
 pub use instant::{Instant, Now, WallTime, millis};
 pub use lag::{Lag, StandbyLag};
 pub use lease::{FenceDue, FenceOrder, LeaseGrant, LeaseId};
@@ -88,7 +90,7 @@ pub use restore::{
     RestoreStep, RestoreTarget, RestoredTimeline,
 };
 pub use revision::{ChangeIndex, Revision};
-pub use settings::{RewindPolicy, Settings};
+pub use settings::{LocalPolicy, RewindPolicy, Settings};
 pub use site::CrossSite;
 pub use slot::{
     Decoding, LeaderSlots, PermanentSlot, SeenSlot, SlotChange, SlotComparison, SlotFault,

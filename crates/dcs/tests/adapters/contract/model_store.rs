@@ -3,7 +3,10 @@
 
 use super::Store;
 use crate::common::{Client, boottime};
-use pgherd_dcs::{Capabilities, Dcs, DcsFuture, Reading, Watch, WatchEnded, WatchEvent, codec};
+use pgherd_dcs::{
+    Capabilities, Dcs, DcsFuture, DcsLeases, DcsWrites, Reading, Watch, WatchEnded, WatchEvent,
+    codec,
+};
 use pgherd_sim::etcd::{Etcd as Model, Reply, Request, next_revision};
 use pgherd_types::{
     ChangeIndex, Cluster, ConfigKey, DcsError, DcsWrite, Initialize, Instant, LeaseGrant, LeaseId,
@@ -158,6 +161,36 @@ impl Dcs for ModelClient {
             })
         })
     }
+    fn remove_all(&self, _: Instant) -> Response<'_, ()> {
+        respond(|| {
+            self.store.change(|cluster| {
+                *cluster = Cluster {
+                    index: cluster.index,
+                    ..Cluster::default()
+                }
+            });
+            Ok(())
+        })
+    }
+    fn watch(
+        &self,
+        after: Option<ChangeIndex>,
+        _: Instant,
+    ) -> DcsFuture<'_, Result<Box<dyn Watch>, WatchEnded>> {
+        let created_at = self.index_seen();
+        let watch: Box<dyn Watch> = Box::new(ModelWatch {
+            store: self.store.clone(),
+            created_at,
+            reported: after.unwrap_or(created_at),
+        });
+        Box::pin(ready(Ok(watch)))
+    }
+    fn index_seen(&self) -> ChangeIndex {
+        self.store.cluster().index
+    }
+}
+
+impl DcsLeases for ModelClient {
     fn grant(&self, ttl: Duration, _: Instant) -> Response<'_, LeaseGrant> {
         respond(move || {
             let sent_at = boottime();
@@ -190,6 +223,21 @@ impl Dcs for ModelClient {
             }
         })
     }
+    fn leader_lease_remaining(&self, lease: LeaseId, _: Instant) -> Response<'_, Option<Duration>> {
+        respond(move || match self.send(Request::TimeToLive(lease))? {
+            Reply::Remaining(remaining) => Ok(remaining),
+            other => panic!("{other:?}"),
+        })
+    }
+    fn revoke(&self, lease: LeaseId, _: Instant) -> DcsFuture<'_, ()> {
+        Box::pin(async move {
+            self.store.model.borrow_mut().revoke(lease.as_i64());
+            self.store.served.notify_waiters();
+        })
+    }
+}
+
+impl DcsWrites for ModelClient {
     fn move_keys(
         &self,
         from: LeaseId,
@@ -203,18 +251,6 @@ impl Dcs for ModelClient {
             }
             let read_at = self.index_seen();
             self.send(Request::MoveKeys { from, to, read_at }).map(drop)
-        })
-    }
-    fn leader_lease_remaining(&self, lease: LeaseId, _: Instant) -> Response<'_, Option<Duration>> {
-        respond(move || match self.send(Request::TimeToLive(lease))? {
-            Reply::Remaining(remaining) => Ok(remaining),
-            other => panic!("{other:?}"),
-        })
-    }
-    fn revoke(&self, lease: LeaseId, _: Instant) -> DcsFuture<'_, ()> {
-        Box::pin(async move {
-            self.store.model.borrow_mut().revoke(lease.as_i64());
-            self.store.served.notify_waiters();
         })
     }
     fn acquire(&self, lease: LeaseId, sync: RevisionGuard, _: Instant) -> Response<'_, ()> {
@@ -260,33 +296,6 @@ impl Dcs for ModelClient {
             }
             self.send(Request::Write(lease, Arc::new(write))).map(drop)
         })
-    }
-    fn remove_all(&self, _: Instant) -> Response<'_, ()> {
-        respond(|| {
-            self.store.change(|cluster| {
-                *cluster = Cluster {
-                    index: cluster.index,
-                    ..Cluster::default()
-                }
-            });
-            Ok(())
-        })
-    }
-    fn watch(
-        &self,
-        after: Option<ChangeIndex>,
-        _: Instant,
-    ) -> DcsFuture<'_, Result<Box<dyn Watch>, WatchEnded>> {
-        let created_at = self.index_seen();
-        let watch: Box<dyn Watch> = Box::new(ModelWatch {
-            store: self.store.clone(),
-            created_at,
-            reported: after.unwrap_or(created_at),
-        });
-        Box::pin(ready(Ok(watch)))
-    }
-    fn index_seen(&self) -> ChangeIndex {
-        self.store.cluster().index
     }
 }
 
