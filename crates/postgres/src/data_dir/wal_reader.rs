@@ -4,6 +4,7 @@
 
 use crate::data_dir::timeline_files;
 use crate::data_dir::wal_files::{FIRST_PAGE_HEADER, PAGE, PAGE_HEADER, WalFiles};
+use crc32c::crc32c_append;
 use pgherd_types::{Lsn, Timeline};
 use std::fs::File;
 use std::os::unix::fs::FileExt;
@@ -223,7 +224,7 @@ impl<'a> WalReader<'a> {
             Unreadable::Incomplete(IncompleteRecord { end, extent })
         };
         let mut header = Vec::with_capacity(RECORD_HEADER as usize);
-        let (mut checksum, mut bytes_left) = (!0, total_bytes);
+        let (mut checksum, mut bytes_left) = (0, total_bytes);
         self.head.clear();
         loop {
             let part = &self.page[offset as usize..PAGE.min(offset + bytes_left) as usize];
@@ -234,7 +235,7 @@ impl<'a> WalReader<'a> {
             if header.len() >= INFO_AT && !self.links_back(&header, start) {
                 return Err(Unreadable::NoRecord);
             }
-            checksum = crc32c(checksum, data);
+            checksum = crc32c_append(checksum, data);
             bytes_left -= part.len() as u64;
             page += PAGE;
             if bytes_left == 0 {
@@ -248,7 +249,7 @@ impl<'a> WalReader<'a> {
                 _ => return Err(incomplete(page)),
             };
         }
-        let checksum = !crc32c(checksum, &header[..CHECKSUM_AT]);
+        let checksum = crc32c_append(checksum, &header[..CHECKSUM_AT]);
         if checksum != u32::from_ne_bytes(field(&header, CHECKSUM_AT)) {
             return Err(incomplete(page));
         }
@@ -329,26 +330,3 @@ fn page_header_bytes(page: u64, segment: u64) -> u64 {
 pub(crate) fn field<const N: usize>(bytes: &[u8], offset: usize) -> [u8; N] {
     std::array::from_fn(|index| bytes[offset + index])
 }
-
-fn crc32c(mut checksum: u32, bytes: &[u8]) -> u32 {
-    for byte in bytes {
-        checksum = CRC32C_TABLE[usize::from(checksum as u8 ^ byte)] ^ (checksum >> 8);
-    }
-    checksum
-}
-
-static CRC32C_TABLE: [u32; 256] = {
-    const POLYNOMIAL: u32 = 0x82F6_3B78;
-    let mut table = [0; 256];
-    let mut byte = 0;
-    while byte < table.len() {
-        let (mut value, mut bit) = (byte as u32, 0);
-        while bit < 8 {
-            value = (value >> 1) ^ (POLYNOMIAL * (value & 1));
-            bit += 1;
-        }
-        table[byte] = value;
-        byte += 1;
-    }
-    table
-};
