@@ -4,41 +4,23 @@
 use super::console::Stop;
 use pgherd_node_config::encoding::read_text;
 use std::collections::HashMap;
-use std::fs::OpenOptions;
 use std::io::Write;
-use std::os::unix::fs::OpenOptionsExt;
-use std::path::{Path, PathBuf};
+use std::path::Path;
 use std::process::Command;
-
-/// A temporary file, removed when this is dropped.
-struct Draft(PathBuf);
-
-impl Drop for Draft {
-    fn drop(&mut self) {
-        let _ = std::fs::remove_file(&self.0);
-    }
-}
+use tempfile::TempPath;
 
 /// Returns the edited text.
 pub fn edit(variables: &HashMap<String, String>, scope: &str, text: &str) -> Result<String, Stop> {
-    let unusable = |path: &Path, e: std::io::Error| {
-        Stop::Error(format!(
-            "could not use temporary file {}: {e}",
-            path.display()
-        ))
-    };
     let program = program(variables)?;
-    let (path, mut file) = create(variables, scope).map_err(|(path, e)| unusable(&path, e))?;
-    let draft = Draft(path);
-    file.write_all(text.as_bytes())
-        .map_err(|e| unusable(&draft.0, e))?;
-    drop(file);
+    let directory = variables.get("TMPDIR").map_or("/tmp", String::as_str);
+    let draft = create(directory.as_ref(), scope, text)
+        .map_err(|e| Stop::Error(format!("could not create a temporary file: {e}")))?;
     // Run through a shell, because the variable may contain options.
     let status = Command::new("sh")
         .arg("-c")
         .arg(format!("{program} \"$1\""))
         .arg("sh")
-        .arg(&draft.0)
+        .arg(&draft)
         .status();
     match status {
         Ok(status) if status.success() => {}
@@ -49,7 +31,12 @@ pub fn edit(variables: &HashMap<String, String>, scope: &str, text: &str) -> Res
         }
         Err(e) => return Err(Stop::Error(format!("could not run editor {program}: {e}"))),
     }
-    read_text(&draft.0).map_err(|cause| unusable(&draft.0, std::io::Error::other(cause)))
+    read_text(&draft).map_err(|cause| {
+        Stop::Error(format!(
+            "could not use temporary file {}: {cause}",
+            draft.display()
+        ))
+    })
 }
 
 fn program(variables: &HashMap<String, String>) -> Result<String, Stop> {
@@ -71,27 +58,15 @@ fn program(variables: &HashMap<String, String>) -> Result<String, Stop> {
     })
 }
 
-/// Creates the file exclusively, because an existing one may have been planted by another user.
-fn create(
-    variables: &HashMap<String, String>,
-    scope: &str,
-) -> Result<(PathBuf, std::fs::File), (PathBuf, std::io::Error)> {
-    let directory = variables
-        .get("TMPDIR")
-        .map_or_else(|| PathBuf::from("/tmp"), PathBuf::from);
+fn create(directory: &Path, scope: &str, text: &str) -> std::io::Result<TempPath> {
     let scope: String = scope
         .chars()
         .filter(|c| c.is_alphanumeric() || "-_".contains(*c))
         .collect();
-    let now = pgherd_clock::boottime().as_millis();
-    let path = directory.join(format!("{scope}-config-{}-{now}.yaml", std::process::id()));
-    match OpenOptions::new()
-        .write(true)
-        .create_new(true)
-        .mode(0o600)
-        .open(&path)
-    {
-        Ok(file) => Ok((path, file)),
-        Err(e) => Err((path, e)),
-    }
+    let mut file = tempfile::Builder::new()
+        .prefix(&format!("{scope}-config-"))
+        .suffix(".yaml")
+        .tempfile_in(directory)?;
+    file.write_all(text.as_bytes())?;
+    Ok(file.into_temp_path())
 }

@@ -16,7 +16,6 @@ pub(crate) mod skeleton;
 pub(crate) mod version;
 
 use crate::config_files::passfile;
-use crate::data_dir::tool::one_time_password;
 use crate::process::control::OperationControl;
 use crate::process::environment::prefer_password_file;
 use crate::process::error::{OperationError, Outcome, Tried};
@@ -26,7 +25,7 @@ use crate::server::control_data::major_version;
 use crate::server::files;
 use crate::server::session::own_address;
 use crate::server::session_defaults;
-use crate::server::state_dir::{make_parents, set_owner, write_private};
+use crate::server::state_dir::{make_parents, private_temp_dir, set_owner, write_private};
 use crate::settings::backup::{PROGRAM, RepositoryOptions, UNARCHIVED};
 use crate::settings::options::PostgresOptions;
 use output::Output;
@@ -38,6 +37,7 @@ use std::path::{Path, PathBuf};
 use std::process::Command;
 use std::sync::{Mutex, PoisonError};
 use std::time::Duration;
+use tempfile::TempDir;
 
 /// The limit for a command that transfers at most one WAL segment, or lists the repository.
 pub(crate) const SHORT_TIMEOUT: Duration = Duration::from_secs(120);
@@ -186,11 +186,9 @@ impl<'a> Repository<'a> {
         Ok(())
     }
 
-    /// A path for a file that the caller removes.
-    pub fn temporary(&self) -> Outcome<PathBuf> {
-        Ok(self
-            .work
-            .join(format!("temporary.{}", &one_time_password()?[..12])))
+    /// The next agent removes a directory that a crash has left.
+    pub fn temporary(&self) -> Outcome<TempDir> {
+        private_temp_dir(&self.work, "temporary.", self.postgres.run_as)
     }
 
     /// Runs a short command, and returns its output. `what` completes "could not …".

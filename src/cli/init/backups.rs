@@ -10,7 +10,8 @@ use pgherd_postgres::{
     require_unused_repository,
 };
 use serde_json::{Map, Value, json};
-use std::os::unix::fs::{DirBuilderExt, MetadataExt};
+use std::fs::Permissions;
+use std::os::unix::fs::{MetadataExt, PermissionsExt};
 use std::os::unix::process::CommandExt;
 use std::path::Path;
 use std::process::Command;
@@ -129,11 +130,14 @@ pub fn check(
     if source.is_none() && (joins || settings.backup.is_none()) {
         return Ok(None);
     }
-    let work = std::env::temp_dir().join(format!("pgherd-init-{}", std::process::id()));
-    let created = std::fs::DirBuilder::new().mode(0o700).create(&work);
-    let owned = created
-        .and_then(|()| std::os::unix::fs::chown(&work, owner.map(|it| it.0), owner.map(|it| it.1)));
-    owned.map_err(|e| format!("could not create {}: {e}", work.display()))?;
+    let temporary = tempfile::Builder::new()
+        .prefix("pgherd-init-")
+        .permissions(Permissions::from_mode(0o700))
+        .tempdir()
+        .map_err(|e| format!("could not create a temporary directory: {e}"))?;
+    let work = temporary.path();
+    std::os::unix::fs::chown(work, owner.map(|it| it.0), owner.map(|it| it.1))
+        .map_err(|e| format!("could not change the owner of {}: {e}", work.display()))?;
     let options = pgherd_postgres::PostgresOptions {
         run_as: owner,
         ..postgres_options(settings)
@@ -144,16 +148,14 @@ pub fn check(
             &format!("export {variable}, and use sudo -E"),
         )
     };
-    let checked = require_unused_repository(&options, &work)
+    require_unused_repository(&options, work)
         .map_err(|e| explain(e, PASSPHRASE))
         .and_then(|()| {
-            let report = source.map(|it| inspect_backup_source(&options, it, &work));
+            let report = source.map(|it| inspect_backup_source(&options, it, work));
             report
                 .transpose()
                 .map_err(|e| explain(e, SOURCE_PASSPHRASE))
-        });
-    let _ = std::fs::remove_dir_all(&work);
-    checked
+        })
 }
 
 pub fn print_source(report: &SourceReport) {

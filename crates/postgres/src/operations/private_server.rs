@@ -11,14 +11,14 @@ use crate::process::{Alive, PidFileStatus, alive};
 use crate::server::connection::Address;
 use crate::server::control_data::ControlFile;
 use crate::server::session::{STATEMENT_TIMEOUT, Session, identifier};
-use crate::server::state_dir::{set_owner, write_private};
+use crate::server::state_dir::{private_temp_dir, write_private};
 use crate::server::{KILL_TIMEOUT, Postgres};
 use crate::settings::options::Credentials;
 use rustix::process::Signal;
-use std::fs::{self, DirBuilder};
-use std::os::unix::fs::DirBuilderExt;
+use std::fs;
 use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant};
+use tempfile::TempDir;
 
 /// The start without recovery, and the shutdown, take only a moment.
 const START_STOP_TIMEOUT: Duration = Duration::from_secs(60);
@@ -29,7 +29,8 @@ const SOCKET_PATH_MAX: usize = 107;
 pub(crate) struct PrivateServer<'a> {
     server: &'a Postgres,
     dir: PathBuf,
-    sockets: PrivateDir,
+    /// Holds the socket if the path of the state directory is too long for one.
+    sockets: Option<TempDir>,
     hba: PathBuf,
 }
 
@@ -101,13 +102,17 @@ impl<'a> PrivateServer<'a> {
         hba: &str,
         overrides: &[(&str, &str)],
     ) -> Outcome<(Self, Spawned)> {
-        let sockets = PrivateDir::new(server)?;
+        let state = server.state.path();
+        let sockets = (state.as_os_str().len() + "/.s.PGSQL.65535.lock".len() >= SOCKET_PATH_MAX)
+            .then(|| private_temp_dir(&std::env::temp_dir(), "pgherd-", server.options.run_as))
+            .transpose()?;
         let files =
             [PRIVATE_HBA_FILE, "bootstrap_ident.conf"].map(|name| server.state.path().join(name));
         write_private(&files[0], hba, server.options.run_as)?;
         write_private(&files[1], "", server.options.run_as)?;
         let text = |path: &Path| path.display().to_string();
-        let (hba, ident, directory) = (text(&files[0]), text(&files[1]), text(&sockets.0));
+        let (hba, ident) = (text(&files[0]), text(&files[1]));
+        let directory = text(sockets.as_ref().map_or(state, TempDir::path));
         let mut all = vec![
             ("listen_addresses", ""),
             ("unix_socket_directories", directory.as_str()),
@@ -131,14 +136,19 @@ impl<'a> PrivateServer<'a> {
 
     /// The directory of its socket.
     pub fn socket_directory(&self) -> &Path {
-        &self.sockets.0
+        self.sockets
+            .as_ref()
+            .map_or(self.server.state.path(), TempDir::path)
     }
 
     /// Connects with these credentials.
     pub async fn session(&self, login: &Credentials) -> Outcome<Session> {
         let mut options = self.server.options.clone();
         options.superuser = login.clone();
-        let address = Address::Socket(Some(self.sockets.0.clone()), options.listen_port);
+        let address = Address::Socket(
+            Some(self.socket_directory().to_owned()),
+            options.listen_port,
+        );
         let session = Session::open(&options, &address, STATEMENT_TIMEOUT).await;
         session.tried(|| "connect to the new cluster".to_owned())
     }
@@ -164,37 +174,5 @@ impl Drop for PrivateServer<'_> {
         }
         let _ = fs::remove_file(&self.hba);
         let _ = fs::remove_file(self.hba.with_file_name("bootstrap_ident.conf"));
-    }
-}
-
-/// A directory for the socket: the state directory, or a new one in the temporary directory if the
-/// path is too long.
-struct PrivateDir(PathBuf, bool);
-
-impl PrivateDir {
-    fn new(server: &Postgres) -> Outcome<Self> {
-        let state = server.state.path().to_owned();
-        if state.as_os_str().len() + "/.s.PGSQL.65535.lock".len() < SOCKET_PATH_MAX {
-            return Ok(Self(state, false));
-        }
-        let path = std::env::temp_dir().join(format!(
-            "pgherd-{}-{}",
-            std::process::id(),
-            pgherd_clock::boottime().as_millis()
-        ));
-        DirBuilder::new()
-            .mode(0o700)
-            .create(&path)
-            .tried(|| format!("create {}", path.display()))?;
-        set_owner(&path, server.options.run_as)?;
-        Ok(Self(path, true))
-    }
-}
-
-impl Drop for PrivateDir {
-    fn drop(&mut self) {
-        if self.1 {
-            let _ = fs::remove_dir_all(&self.0);
-        }
     }
 }

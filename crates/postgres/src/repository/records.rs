@@ -45,7 +45,8 @@ impl Repository<'_> {
         from: Lsn,
         mut visit: impl FnMut(Record) -> ControlFlow<()>,
     ) -> Outcome<()> {
-        let (file, fetched) = (self.temporary()?, RefCell::new(Ok(())));
+        let dir = self.temporary()?;
+        let (file, fetched) = (dir.path().join("segment"), RefCell::new(Ok(())));
         let mut reader = WalReader::new(history.archive.files.segment, |number| {
             let _ = std::fs::remove_file(&file);
             let name = history.file(number).map(|(name, _)| name);
@@ -75,7 +76,6 @@ impl Repository<'_> {
             }
         }
         drop(reader);
-        let _ = std::fs::remove_file(&file);
         fetched.into_inner()
     }
 }

@@ -7,12 +7,13 @@ use super::Repository;
 use crate::process::error::Outcome;
 use std::path::PathBuf;
 use std::time::Duration;
+use tempfile::TempDir;
 
 /// A sparse file is created for every relation.
 const TIMEOUT: Duration = Duration::from_secs(900);
 
 /// The files are removed when this value is dropped.
-pub(crate) struct Skeleton(PathBuf);
+pub(crate) struct Skeleton(TempDir);
 
 impl Skeleton {
     pub fn restore(repository: &Repository<'_>, label: &str) -> Outcome<Self> {
@@ -31,19 +32,13 @@ impl Skeleton {
         );
         command.arg(format!(
             "--tablespace-map-all={}",
-            skeleton.0.join("tablespaces").display()
+            skeleton.0.path().join("tablespaces").display()
         ));
         repository.run_within(TIMEOUT, command, &format!("read the backup {label}"))?;
         Ok(skeleton)
     }
 
     pub fn data_dir(&self) -> PathBuf {
-        self.0.join("data")
-    }
-}
-
-impl Drop for Skeleton {
-    fn drop(&mut self) {
-        let _ = std::fs::remove_dir_all(&self.0);
+        self.0.path().join("data")
     }
 }

@@ -9,11 +9,12 @@ use crate::settings::paths::{is_writable, state_dir};
 use pgherd_state_file::StateFile;
 use rustix::fs::{FlockOperation, flock};
 use rustix::io::Errno;
-use std::fs::{self, DirBuilder, File, OpenOptions};
+use std::fs::{self, DirBuilder, File, OpenOptions, Permissions};
 use std::io::{ErrorKind, Write};
-use std::os::unix::fs::{DirBuilderExt, OpenOptionsExt, chown};
+use std::os::unix::fs::{DirBuilderExt, OpenOptionsExt, PermissionsExt, chown};
 use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant};
+use tempfile::TempDir;
 
 /// This directory in the home directory contains state directories, each at the path of its data
 /// directory.
@@ -232,6 +233,21 @@ pub(crate) fn write_private(
         .private(owner)
         .write(content)
         .tried(|| format!("write {}", path.display()))
+}
+
+/// Creates a directory with a random name that only the server's user can enter.
+pub(crate) fn private_temp_dir(
+    parent: &Path,
+    prefix: &str,
+    owner: Option<(u32, u32)>,
+) -> Outcome<TempDir> {
+    let dir = tempfile::Builder::new()
+        .prefix(prefix)
+        .permissions(Permissions::from_mode(0o700))
+        .tempdir_in(parent)
+        .tried(|| "create a temporary directory".to_owned())?;
+    set_owner(dir.path(), owner)?;
+    Ok(dir)
 }
 
 /// Makes the server's user the owner of a path, if pgherd runs as another user.

@@ -190,7 +190,7 @@ fn run_psql(
     let options = format!(
         "{} {server_options} -c listen_addresses= -p {PORT} -k {}",
         sandbox.options(version),
-        sandbox.0.display()
+        sandbox.path().display()
     );
     let pg_ctl = |action: &[&str]| {
         tools.require(version, "pg_ctl", |it| {
@@ -213,7 +213,7 @@ fn run_psql(
         ]);
         // The schema's own defaults for databases and roles could make its restore fail.
         command.env("PGOPTIONS", as_options(of_tools(Some(version))));
-        command.arg("--host").arg(&sandbox.0).args(arguments);
+        command.arg("--host").arg(sandbox.path()).args(arguments);
     })?;
     pg_ctl(&["stop"])?;
     Ok(output)

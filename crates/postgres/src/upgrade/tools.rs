@@ -1,7 +1,7 @@
 //! Runs `initdb`, `pg_upgrade` and other binaries, with servers that only pgherd can reach.
 
 use super::output_plugins::ALLOWED_PLUGINS;
-use super::places::{create_dir, work_dir};
+use super::places::work_dir;
 use super::record::Record;
 use super::subscriptions::{ORIGIN_LIMIT, ORIGIN_LIMIT_SINCE};
 use crate::config_files::tool_login::ToolLogin;
@@ -14,7 +14,7 @@ use crate::server::control_data::major_version;
 use crate::server::programs::ProgramOutput;
 use crate::server::session::{default_socket_directory, own_address};
 use crate::server::session_defaults::{as_options, of_tools};
-use crate::server::state_dir::write_private;
+use crate::server::state_dir::{private_temp_dir, write_private};
 use pgherd_process::start_ticks;
 use pgherd_types::Upstream;
 use std::collections::BTreeMap;
@@ -22,6 +22,7 @@ use std::fs;
 use std::path::{Path, PathBuf};
 use std::process::Command;
 use std::time::Duration;
+use tempfile::TempDir;
 
 /// A schema with very many relations takes hours.
 const TIMEOUT: Duration = Duration::from_secs(12 * 3600);
@@ -147,7 +148,8 @@ impl Tools<'_> {
             _ => sandbox.options(version),
         };
         // The options pass through two shells, so a list of names needs a file.
-        let (new_config, mut parameters) = (sandbox.0.join("new.conf"), record.parameters.clone());
+        let (new_config, mut parameters) =
+            (sandbox.path().join("new.conf"), record.parameters.clone());
         if let Some(plugins) = &record.allowed_plugins {
             parameters.insert(ALLOWED_PLUGINS.to_owned(), plugins.clone());
         }
@@ -177,7 +179,7 @@ impl Tools<'_> {
                 .arg(new)
                 .arg("--new-bindir")
                 .arg(bin_dir(to));
-            command.arg("--socketdir").arg(&sandbox.0);
+            command.arg("--socketdir").arg(sandbox.path());
             command.args(["--old-options", &options(from)]);
             command.args([
                 "--new-options",
@@ -247,7 +249,7 @@ fn collect_reports(dir: &Path, details: &mut Vec<String>) {
 
 /// The configuration and the socket of private servers, in a directory that only the owner can
 /// enter. The member's own files may be outside the data directory, and would admit clients.
-pub(super) struct Sandbox(pub PathBuf);
+pub(super) struct Sandbox(TempDir);
 
 impl Sandbox {
     pub fn new(server: &Postgres, parameters: &BTreeMap<String, String>) -> Outcome<Self> {
@@ -262,33 +264,25 @@ impl Sandbox {
         let parent = Some(std::env::temp_dir())
             .filter(is_plain)
             .unwrap_or_else(|| "/tmp".into());
-        let path = parent.join(format!(
-            "pgherd-{}-{}",
-            std::process::id(),
-            pgherd_clock::boottime().as_millis()
-        ));
-        // Another user must not be able to supply the directory.
-        std::os::unix::fs::DirBuilderExt::mode(&mut fs::DirBuilder::new(), 0o700)
-            .create(&path)
-            .map_err(|error| {
-                OperationError::failed(format!("could not create {}: {error}", path.display()))
-            })?;
-        let sandbox = Self(path);
-        create_dir(server, &sandbox.0, 0o700)?;
+        let sandbox = Self(private_temp_dir(&parent, "pgherd-", server.options.run_as)?);
         for (name, text) in [
             ("postgresql.conf", render(parameters).as_str()),
             ("hba.conf", "local all all trust\n"),
             ("ident.conf", ""),
         ] {
-            write_private(&sandbox.0.join(name), text, server.options.run_as)?;
+            write_private(&sandbox.path().join(name), text, server.options.run_as)?;
         }
         Ok(sandbox)
+    }
+
+    pub fn path(&self) -> &Path {
+        self.0.path()
     }
 
     /// Only the command line takes precedence over `postgresql.auto.conf`. An empty `archive_command`
     /// retains the WAL that has not been archived.
     pub fn options(&self, version: u32) -> String {
-        let dir = self.0.display();
+        let dir = self.path().display();
         let library = if version >= ARCHIVE_LIBRARY_SINCE {
             " -c archive_library="
         } else {
@@ -299,11 +293,5 @@ impl Sandbox {
              -c archive_command={library} -c ssl=off -c logging_collector=off -c synchronous_standby_names= \
              -c max_logical_replication_workers=0 -c huge_pages=off -c shared_buffers=128MB"
         )
-    }
-}
-
-impl Drop for Sandbox {
-    fn drop(&mut self) {
-        let _ = fs::remove_dir_all(&self.0);
     }
 }

@@ -37,7 +37,7 @@ pub(super) fn run(tools: &Tools<'_>, places: &Places, record: &Record, dir: &Pat
         copy(server, &entry.path(), &dir.join(entry.file_name()))?;
     }
     let sandbox = Sandbox::new(server, &record.parameters)?;
-    let arguments = arguments(server, to, dir, &sandbox.0);
+    let arguments = arguments(server, to, dir, sandbox.path());
     let options = shlex::try_join(arguments.iter().map(String::as_str))
         .tried(|| "quote the options of postgres".to_owned())?;
     let output = tools.run(to, "pg_ctl", |command| {
