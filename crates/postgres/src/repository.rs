@@ -302,3 +302,6 @@ pub fn time_text(at: pgherd_types::WallTime) -> String {
     let time = jiff::Timestamp::from_millisecond(at.0).unwrap_or_default();
     time.strftime("%Y-%m-%d %H:%M:%S+00").to_string()
 }
+
+#[cfg(test)]
+mod tests;
