@@ -10,6 +10,7 @@ pub(crate) mod archive;
 pub(crate) mod catalog;
 pub(crate) mod copy_plan;
 pub(crate) mod output;
+mod push_lock;
 pub(crate) mod records;
 pub(crate) mod resolve;
 pub(crate) mod skeleton;
@@ -29,6 +30,7 @@ use crate::server::state_dir::{make_parents, private_temp_dir, set_owner, write_
 use crate::settings::backup::{PROGRAM, RepositoryOptions, UNARCHIVED};
 use crate::settings::options::PostgresOptions;
 use output::Output;
+use push_lock::PushLock;
 use rustix::fs::{MemfdFlags, memfd_create};
 use std::collections::BTreeSet;
 use std::os::fd::AsRawFd;
@@ -237,6 +239,7 @@ impl<'a> Repository<'a> {
 
     /// Archives a file. This needs no data directory, and the limit of the queue does not drop it.
     pub fn push(&self, file: &Path) -> Outcome<()> {
+        let _lock = PushLock::acquire(self, file)?;
         let mut command = self.command("archive-push");
         command
             .args([
