@@ -109,7 +109,7 @@ impl Repository<'_> {
 }
 
 impl Archive {
-    fn new(files: WalFiles) -> Self {
+    pub(super) fn new(files: WalFiles) -> Self {
         Self {
             files,
             timelines: BTreeMap::new(),

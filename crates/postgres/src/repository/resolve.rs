@@ -102,13 +102,14 @@ impl<'a> Contents<'a> {
         {
             *wal = recorded;
         }
-        let saved = repository.work.join(UNARCHIVED);
-        contents.archive.add_local(
-            (&saved, contents.data_dir),
-            contents.catalog.system_id,
-            tail,
-        )?;
+        contents.add_local(tail)?;
         Ok(contents)
+    }
+
+    fn add_local(&mut self, tail: Tail) -> Outcome<()> {
+        let saved = self.repository.work.join(UNARCHIVED);
+        self.archive
+            .add_local((&saved, self.data_dir), self.catalog.system_id, tail)
     }
 
     pub fn scan(
@@ -490,3 +491,6 @@ fn too_early(backups: &[&Backup]) -> OperationError {
         }
     })
 }
+
+#[cfg(test)]
+mod partial_tests;

@@ -7,12 +7,9 @@ use std::sync::mpsc;
 
 pub(super) fn with_repository(test: impl FnOnce(&Postgres, &Repository<'_>)) {
     let home = tempfile::tempdir().unwrap();
-    let server = Postgres::open(PostgresOptions::new(
-        "a".into(),
-        "s",
-        &home.path().join("data"),
-    ))
-    .unwrap();
+    let mut postgres = PostgresOptions::new("a".into(), "s", &home.path().join("data"));
+    postgres.free_bytes = |_| Ok(u64::MAX);
+    let server = Postgres::open(postgres).unwrap();
     let options = RepositoryOptions {
         location: Location::Directory(home.path().join("repository")),
         stanza: "s".to_owned(),
