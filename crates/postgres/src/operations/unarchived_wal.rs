@@ -7,6 +7,7 @@
 
 use crate::data_dir::free_space::reserve_bytes;
 use crate::data_dir::moving::{copy_file, flush_parent};
+use crate::data_dir::segment_copies::holds_more_wal;
 use crate::data_dir::wal_files::WalFiles;
 use crate::operations::shell;
 use crate::process::error::{OperationError, Outcome, Tried};
@@ -46,12 +47,14 @@ pub(crate) fn waiting(server: &Postgres) -> Vec<String> {
         .unwrap_or_default()
 }
 
-/// Preserves a file under the name that it will have in the archive.
+/// Preserves a file under the name that it will have in the archive. A partial segment replaces a
+/// shorter one.
 pub(crate) fn save(server: &Postgres, file: &Path, name: &str) -> Outcome<()> {
     let _one_writer = SAVING.lock().unwrap_or_else(PoisonError::into_inner);
     let (dir, to) = (dir(server), dir(server).join(name));
     make_parents(&to, server.options.run_as)?;
-    if files::exists(&to)? {
+    let has_grown = || holds_more_wal(file, &to).tried(|| format!("compare the copies of {name}"));
+    if files::exists(&to)? && !(name.ends_with(".partial") && has_grown()?) {
         return Ok(());
     }
     if fs::hard_link(file, &to).is_ok() {

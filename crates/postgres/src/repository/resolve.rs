@@ -12,8 +12,9 @@ use super::records::{Kind, Record};
 use super::skeleton::Skeleton;
 use super::{Repository, time_text};
 use crate::data_dir::outside::recorded_wal;
+use crate::data_dir::segment_copies::holds_more_wal;
 use crate::data_dir::wal_files::WalFiles;
-use crate::process::error::{OperationError, Outcome};
+use crate::process::error::{OperationError, Outcome, Tried};
 use crate::server::control_data::ControlFile;
 use crate::settings::backup::UNARCHIVED;
 use pgherd_types::{
@@ -108,8 +109,21 @@ impl<'a> Contents<'a> {
 
     fn add_local(&mut self, tail: Tail) -> Outcome<()> {
         let saved = self.repository.work.join(UNARCHIVED);
-        self.archive
-            .add_local((&saved, self.data_dir), self.catalog.system_id, tail)
+        let system_id = self.catalog.system_id;
+        let rival = self
+            .archive
+            .add_local((&saved, self.data_dir), system_id, tail)?;
+        let Some((name, local)) = rival else {
+            return Ok(());
+        };
+        // Either copy can be longer: this member may have lagged, or run since the copy was made.
+        let dir = self.repository.temporary()?;
+        let known = dir.path().join(&name);
+        self.repository.fetch(&name, &known, &self.system_dir()?)?;
+        if holds_more_wal(&local, &known).tried(|| format!("compare the copies of {name}"))? {
+            self.archive.replace_partial(&name, &local)?;
+        }
+        Ok(())
     }
 
     pub fn scan(

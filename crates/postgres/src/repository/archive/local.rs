@@ -6,7 +6,7 @@ use crate::process::error::Outcome;
 use crate::server::{archive_status, files};
 use pgherd_types::{SystemId, WallTime};
 use std::os::unix::fs::MetadataExt;
-use std::path::Path;
+use std::path::{Path, PathBuf};
 
 /// What the last, incomplete segment in `pg_wal` is.
 #[derive(Copy, Clone, PartialEq, Eq)]
@@ -20,13 +20,14 @@ pub(crate) enum Tail {
 }
 
 impl Archive {
-    /// `saved` has files under their names in the archive.
+    /// `saved` has files under their names in the archive. If the index already has a partial copy of
+    /// the last segment, returns its name and the local file, which the caller must compare.
     pub fn add_local(
         &mut self,
         (saved, data_dir): (&Path, &Path),
         system_id: SystemId,
         tail: Tail,
-    ) -> Outcome<()> {
+    ) -> Outcome<Option<(String, PathBuf)>> {
         for entry in files::entries(saved)? {
             self.add_file(&entry.file_name().to_string_lossy(), &entry.path())?;
         }
@@ -36,7 +37,7 @@ impl Archive {
                 .is_ok_and(|it| it == Some(system_id.0))
         });
         let Some((tip, last)) = written.last().copied() else {
-            return Ok(());
+            return Ok(None);
         };
         let name = format!("{:08X}.history", tip.0);
         self.add_file(&name, &self.files.dir.join(&name))?;
@@ -55,10 +56,28 @@ impl Archive {
             if number < last || is_ready || tail == Tail::Continued {
                 self.add_file(&name, &path)?;
             } else if tail == Tail::Partial {
-                self.add_file(&format!("{name}.partial"), &path)?;
+                let name = format!("{name}.partial");
+                if self
+                    .segment(timeline, number)
+                    .is_some_and(|it| it.is_partial)
+                {
+                    return Ok(Some((name, path)));
+                }
+                self.add_file(&name, &path)?;
             }
         }
-        Ok(())
+        Ok(None)
+    }
+
+    pub fn replace_partial(&mut self, name: &str, path: &Path) -> Outcome<()> {
+        if let Some((timeline, number)) = self.files.written_as(name.trim_end_matches(".partial")) {
+            self.timelines
+                .entry(timeline)
+                .or_default()
+                .segments
+                .remove(&number);
+        }
+        self.add_file(name, path)
     }
 
     /// A file that the index already has is skipped.
