@@ -1,9 +1,9 @@
 //! Clones another member with `pg_basebackup` and reports the progress.
 
+use crate::config_files::tool_login::ToolLogin;
 use crate::data_dir::flush;
 use crate::data_dir::operation_marker;
 use crate::observe::source_watch::unless_source_hangs;
-use crate::operations::replication_login::ReplicationLogin;
 use crate::process::control::OperationControl;
 use crate::process::error::{OperationError, Outcome};
 use crate::server::Postgres;
@@ -96,13 +96,16 @@ pub(crate) fn copy(
     control: &OperationControl,
 ) -> Outcome<()> {
     let settings = server.current();
-    let login = ReplicationLogin::write(server, from, "clone")?;
+    let source = server.options_for_source(&from.host, from.port);
+    let login = ToolLogin::write(server, from, "clone", &source.replication, &[])?;
     let mut command = settings.command("pg_basebackup");
     command
         .arg("--pgdata")
         .arg(into)
         .args(["-X", "stream", "--progress"]);
-    login.configure(&mut command);
+    command.args(["--no-password", "--dbname", &login.connection()]);
+    // A base backup runs no transaction and does not idle, so the version is irrelevant.
+    login.configure(&mut command, None);
     command.args(allowed(options));
     let pgherd_flushes = flush::is_done_by_pgherd(options);
     if pgherd_flushes {

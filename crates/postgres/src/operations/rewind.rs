@@ -34,7 +34,7 @@ pub fn rewind(server: &Postgres, from: &Upstream, control: &OperationControl) ->
     // The source is checked first, so that a data directory that cannot be rewound now is left
     // unchanged.
     let source_state = source.prepare(system_id(server)?, control)?;
-    source_files::require_readable(server, from, &source, control)?;
+    source_files::require_readable(&source, control)?;
     let found = rewind_marker::begin(server, &source.name)?;
     // pg_rewind may need older WAL than `pg_wal` has.
     restore_command::request_archive(server, true)?;

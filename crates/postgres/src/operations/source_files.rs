@@ -4,15 +4,16 @@
 //! for such files first.
 
 use crate::observe::rewind_source::Source;
-use crate::operations::special_files::special_files;
 use crate::process::control::OperationControl;
 use crate::process::error::{OperationError, Outcome};
-use crate::server::Postgres;
-use pgherd_types::Upstream;
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 /// The query reads a byte of each file, and there may be many WAL files.
 const FILE_CHECK_TIMEOUT: Duration = Duration::from_secs(120);
+/// If reading the empty files takes this much longer than reading all others, one is a pipe.
+const PIPE_TIMEOUT: Duration = Duration::from_secs(10);
+/// The key of an advisory lock: "pgherd" in ASCII.
+const PIPE_LOCK: i64 = 0x7067_6865_7264;
 /// An error names at most this many files.
 const NAMED_MAX: usize = 5;
 const UNREADABLE: &str = "unreadable|";
@@ -21,8 +22,8 @@ const EMPTY: &str = "empty|";
 /// Tries to read each file. Skips the files that pg_rewind does not copy, and those of tables,
 /// which PostgreSQL itself has written.
 ///
-/// A pipe looks like an empty file, so empty files are only read if `{reads_empty}` is true. The
-/// status files of the archiver are always empty and are read in any case.
+/// A pipe looks like an empty file, so a second pass with `{reads_empty}` reads only those. The
+/// status files of the archiver are always empty, and belong to the first pass.
 const LIST: &str = "SET client_min_messages = notice; DO $$
 DECLARE
   directories text[] := ARRAY['.'];
@@ -43,10 +44,10 @@ BEGIN
           SELECT * INTO found FROM pg_stat_file(path, true);
           IF found.isdir THEN
             directories := directories || path;
-          ELSIF found.size = 0 AND NOT {reads_empty} AND directory <> 'pg_wal/archive_status' THEN
-            RAISE NOTICE 'empty|%', path;
-          ELSE
+          ELSIF (found.size = 0 AND directory <> 'pg_wal/archive_status') = {reads_empty} THEN
             PERFORM pg_read_binary_file(path, 0, 1, true);
+          ELSIF found.size = 0 THEN
+            RAISE NOTICE 'empty|%', path;
           END IF;
         EXCEPTION WHEN OTHERS THEN
           RAISE NOTICE 'unreadable|%', SQLERRM;
@@ -59,13 +60,8 @@ BEGIN
 END $$";
 
 /// Fails if there is a file that pg_rewind could not read.
-pub(crate) fn require_readable(
-    server: &Postgres,
-    from: &Upstream,
-    source: &Source<'_>,
-    control: &OperationControl,
-) -> Outcome<()> {
-    let unreadable = match unreadable(server, from, source, control) {
+pub(crate) fn require_readable(source: &Source<'_>, control: &OperationControl) -> Outcome<()> {
+    let unreadable = match unreadable(source, control) {
         Err(OperationError::Failed(cause)) => {
             log::info!("could not determine whether pg_rewind can read all files: {cause}");
             return Ok(());
@@ -90,36 +86,31 @@ pub(crate) fn require_readable(
 }
 
 /// The problem with each such file.
-fn unreadable(
-    server: &Postgres,
-    from: &Upstream,
-    source: &Source<'_>,
-    control: &OperationControl,
-) -> Outcome<Vec<String>> {
-    let list = |reads_empty: &str| {
-        source.psql(
-            &LIST.replace("{reads_empty}", reads_empty),
-            FILE_CHECK_TIMEOUT,
-            control,
-        )
-    };
-    let output = list("false")?;
-    let unreadable = marked(&output, UNREADABLE);
-    if marked(&output, EMPTY).is_empty() {
+fn unreadable(source: &Source<'_>, control: &OperationControl) -> Outcome<Vec<String>> {
+    let list = |reads_empty: &str| LIST.replace("{reads_empty}", reads_empty);
+    let started_at = Instant::now();
+    let output = source.psql(&list("false"), FILE_CHECK_TIMEOUT, control)?;
+    let (unreadable, mut empty) = (marked(&output, UNREADABLE), marked(&output, EMPTY));
+    if !unreadable.is_empty() || empty.is_empty() {
         return Ok(unreadable);
     }
-    let special = match special_files(server, from, control) {
-        // The unreadable files are already a sufficient reason.
-        Err(OperationError::Failed(_)) if !unreadable.is_empty() => return Ok(unreadable),
-        other => other?,
-    };
-    if special.is_empty() {
-        return Ok(marked(&list("true")?, UNREADABLE));
+    // A session that opens a pipe cannot be terminated. Its lock keeps retries from adding more.
+    let (timeout, started_at) = (started_at.elapsed() + PIPE_TIMEOUT, Instant::now());
+    let statements = format!(
+        "SET lock_timeout = {}; SELECT pg_advisory_xact_lock({PIPE_LOCK}); {}",
+        2 * timeout.as_millis(),
+        list("true")
+    );
+    match source.psql(&statements, timeout, control) {
+        Err(OperationError::Failed(_)) if started_at.elapsed() >= timeout => {
+            empty.truncate(NAMED_MAX);
+            Ok(vec![format!(
+                "reading the empty files, such as {empty:?}, hangs; find the named pipe with \
+                 find -type p, and write to it to release the blocked session"
+            )])
+        }
+        output => Ok(marked(&output?, UNREADABLE)),
     }
-    let special = special
-        .iter()
-        .map(|path| format!("\"{path}\" is a pipe, a socket or a device"));
-    Ok(unreadable.into_iter().chain(special).collect())
 }
 
 /// The texts after this mark in the notices. They are paths, or errors such as `could not open file

@@ -87,6 +87,7 @@ async fn unreadable_files_on_the_leader_are_reported_before_anything_is_changed(
     let pipe = leaders.join("a pipe");
     assert!(
         Command::new("mkfifo")
+            .arg("--mode=666")
             .arg(&pipe)
             .status()
             .unwrap()
@@ -96,22 +97,30 @@ async fn unreadable_files_on_the_leader_are_reported_before_anything_is_changed(
     fs::write(&secret, "x").unwrap();
     fs::set_permissions(&secret, fs::Permissions::from_mode(0o0)).unwrap();
     let cause = scene.rewind().unwrap_err().to_string();
-    for part in ["some.sock", "\"a pipe\"", "mine/secret"] {
-        assert!(cause.contains(part), "{part}: {cause}");
-    }
-    scene.is_as_it_was(ControlState::ShutDown).await;
-    drop(listener);
-    fs::remove_file(&socket).unwrap();
-    fs::remove_file(&pipe).unwrap();
+    assert!(cause.contains("mine/secret"), "{cause}");
     // An empty file is harmless, unless it is also unreadable.
     fs::set_permissions(&secret, fs::Permissions::from_mode(0o600)).unwrap();
     fs::write(&secret, "").unwrap();
     fs::set_permissions(&secret, fs::Permissions::from_mode(0o0)).unwrap();
     let cause = scene.rewind().unwrap_err().to_string();
+    // Releases the session that has opened the pipe.
+    let mut writer = fs::File::options()
+        .read(true)
+        .write(true)
+        .open(&pipe)
+        .unwrap();
+    fs::remove_file(&pipe).unwrap();
+    writer.write_all(b"x").unwrap();
+    drop(writer);
+    assert!(cause.contains("\"a pipe\""), "{cause}");
+    let cause = scene.rewind().unwrap_err().to_string();
     assert!(
-        cause.contains("mine/secret") && !cause.contains("empty"),
+        cause.contains("mine/secret") && cause.contains("some.sock") && !cause.contains("empty"),
         "{cause}"
     );
+    scene.is_as_it_was(ControlState::ShutDown).await;
+    drop(listener);
+    fs::remove_file(&socket).unwrap();
     fs::remove_file(&secret).unwrap();
     scene.rewind().unwrap();
     scene.is_a_standby_of_the_leader().await;
