@@ -1,6 +1,7 @@
 //! Archives the WAL for which no archiver is responsible, in any role and without a running server.
 //! A cluster whose disks have filled during an outage of the repository recovers in this way.
 
+use super::in_place::control_data;
 use crate::data_dir::wal_files::{WalFiles, timeline_in};
 use crate::data_dir::{operation_marker, rewind_marker, timeline_files};
 use crate::operations::unarchived_wal;
@@ -9,7 +10,7 @@ use crate::process::error::{OperationError, Outcome};
 use crate::process::find_postmaster;
 use crate::repository::Repository;
 use crate::repository::resolve::Contents;
-use crate::server::control_data::{ControlFile, has_signal_file, is_incomplete};
+use crate::server::control_data::{has_signal_file, is_incomplete};
 use crate::server::entries::is_wal;
 use crate::server::{Postgres, archive_status, files};
 use crate::slots::state_file;
@@ -163,7 +164,7 @@ fn is_recycled(file: &Path, name: &str) -> Outcome<bool> {
 /// PostgreSQL removes archived WAL only at a checkpoint, which itself needs space. Standbys and
 /// `pg_rewind` can read the removed segments from the archive, but logical slots cannot.
 fn free_volume(server: &Postgres, control: &OperationControl) -> Outcome<()> {
-    let (options, dir) = (&server.options, &server.options.data_dir);
+    let dir = &server.options.data_dir;
     let is_idle = || {
         Ok::<_, OperationError>(
             owner(server)? == Owner::Agent && !files::exists(&dir.join("backup_label"))?,
@@ -172,8 +173,7 @@ fn free_volume(server: &Postgres, control: &OperationControl) -> Outcome<()> {
     if !is_idle()? || !is_full(server)? {
         return Ok(());
     }
-    let file = ControlFile::read(options).and_then(|it| it.control_data(dir, 0));
-    let mut needed = file.map_err(OperationError::Failed)?.redo_lsn;
+    let mut needed = control_data(server)?.redo_lsn;
     for slot in files::entries(&dir.join("pg_replslot"))? {
         let state =
             files::read(&slot.path().join("state"))?.filter(|it| state_file::is_logical(it));

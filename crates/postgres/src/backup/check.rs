@@ -1,6 +1,7 @@
 //! The check of a restore: finds the target in the archived and the local WAL, and counts what is
 //! discarded.
 
+use super::in_place::control_data;
 use crate::data_dir::free_space::used_bytes;
 use crate::data_dir::outside::externals;
 use crate::operations::from_repository::require_separate_state;
@@ -12,7 +13,7 @@ use crate::repository::archive::local::Tail;
 use crate::repository::records::Kind;
 use crate::repository::resolve::{Contents, Resolved};
 use crate::server::Postgres;
-use crate::server::control_data::{ControlFile, is_empty};
+use crate::server::control_data::is_empty;
 use crate::server::files;
 use crate::server::session::STATEMENT_TIMEOUT;
 use crate::settings::options::PostgresOptions;
@@ -57,9 +58,7 @@ pub fn check(
         ));
     }
     let contents = Contents::with_local_wal(&repository, Tail::Continued)?;
-    let file =
-        ControlFile::read(&server.options).and_then(|it| it.control_data(contents.data_dir, 0));
-    let timeline = file.map_err(OperationError::Failed)?.wal_timeline();
+    let timeline = control_data(server)?.wal_timeline();
     if let (Some(cause), None) = (
         contents.archive.foreign_timeline(timeline),
         query.target.timeline,

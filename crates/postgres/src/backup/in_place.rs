@@ -167,7 +167,7 @@ fn require_reached(server: &Postgres, point: &RestorePoint) -> Outcome<()> {
     }
 }
 
-fn control_data(server: &Postgres) -> Outcome<ControlData> {
+pub(super) fn control_data(server: &Postgres) -> Outcome<ControlData> {
     let file = ControlFile::read(&server.options);
     let control = file.and_then(|it| it.control_data(&server.options.data_dir, 0));
     control.map_err(OperationError::Failed)

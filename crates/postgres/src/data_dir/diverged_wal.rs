@@ -3,7 +3,7 @@
 //! state directory. Unlike the copy of `saved_wal.rs`, it outlives the rewind.
 
 use crate::data_dir::segment_copies::holds_more_wal;
-use crate::data_dir::wal_files::{WalFiles, number_in};
+use crate::data_dir::wal_files::WalFiles;
 use crate::process::control::OperationControl;
 use crate::process::error::{OperationError, Outcome, Tried};
 use crate::server::Postgres;
@@ -74,7 +74,7 @@ fn save_segments(
         segment: local.segment,
     };
     let _ = fs::remove_file(saved.dir.join(TEMPORARY_FILE));
-    let diverged = segments(&local, divergence);
+    let diverged = segments(&local, divergence)?;
     let (existing, missing): (Vec<Segment>, Vec<Segment>) = diverged
         .iter()
         .partition(|segment| segment.path(&saved).exists());
@@ -110,19 +110,16 @@ impl Segment {
 }
 
 /// The segments with WAL from the divergence on, without preallocated and recycled files.
-fn segments(files: &WalFiles, divergence: Divergence) -> Vec<Segment> {
-    let segment = |entry: DirEntry| {
-        let name = entry.file_name().into_string().ok()?;
-        let number = number_in(&name, files.segment)?;
-        let timeline = Timeline(u32::from_str_radix(&name[..8], 16).ok()?);
-        let is_diverged = timeline >= divergence.timeline
-            && number >= files.number_at(divergence.lsn)
-            && files.is_written(timeline, number);
-        is_diverged.then_some(Segment { number, timeline })
-    };
-    let mut segments: Vec<_> = entries(&files.dir).filter_map(segment).collect();
+fn segments(files: &WalFiles, divergence: Divergence) -> Outcome<Vec<Segment>> {
+    let first = files.number_at(divergence.lsn);
+    let mut segments: Vec<_> = files
+        .written()?
+        .into_iter()
+        .map(|(timeline, number)| Segment { number, timeline })
+        .filter(|it| it.timeline >= divergence.timeline && it.number >= first)
+        .collect();
     segments.sort();
-    segments
+    Ok(segments)
 }
 
 /// Removes the oldest other divergences as far as the limit requires. Returns how many of the
@@ -207,7 +204,7 @@ fn flush_parent(path: &Path) -> std::io::Result<()> {
 /// Logs one command for each run of consecutive segments, because `pg_waldump` reads a single
 /// timeline and stops at a gap.
 fn report(server: &Postgres, saved: &WalFiles, divergence: Divergence) -> Outcome<()> {
-    let mut segments = segments(saved, divergence);
+    let mut segments = segments(saved, divergence)?;
     let first = saved.number_at(divergence.lsn);
     if segments
         .first()

@@ -9,7 +9,7 @@
 use crate::data_dir::timeline_files;
 use crate::operations::shell;
 use crate::process::control::OperationControl;
-use crate::process::error::{OperationError, Outcome, Tried};
+use crate::process::error::{OperationError, Outcome};
 use crate::process::{find_postmaster, server_processes, title};
 use crate::server::Postgres;
 use crate::server::archive_status;
@@ -156,8 +156,7 @@ fn withdraw_refused_partial(server: &Postgres) -> Outcome<()> {
                 "the archive refuses {}, probably because an abandoned timeline has archived a file of that name; skipping it, because no recovery needs it",
                 file.name
             );
-            fs::rename(file.status("ready"), file.status("done"))
-                .tried(|| format!("skip {}", file.name))?;
+            archive_status::mark_done(&server.options.data_dir, &file.name)?;
         }
     }
     Ok(())
