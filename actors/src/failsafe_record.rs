@@ -103,9 +103,9 @@ mod tests {
 
     #[test]
     fn acknowledgements_survive_an_agent_restart_within_one_boot() {
-        let dir = std::env::temp_dir().join(format!("pgherd-promises-{}", std::process::id()));
-        fs::create_dir(&dir).unwrap();
-        let record = FailsafeRecord::new(&dir);
+        let temporary = tempfile::tempdir().unwrap();
+        let dir = temporary.path();
+        let record = FailsafeRecord::new(dir);
         assert_eq!(record.read(), None);
         let acknowledged = |ms| {
             let ack = |ms| FailsafeAck {
@@ -139,6 +139,5 @@ mod tests {
             fs::write(dir.join("promises"), damaged).unwrap();
             assert_eq!(record.read(), None, "{damaged:?}");
         }
-        fs::remove_dir_all(dir).unwrap();
     }
 }

@@ -503,7 +503,8 @@ mod tests {
 
     #[test]
     fn only_a_valid_record_of_this_boot_is_read_back() {
-        let path = std::env::temp_dir().join(format!("pgherd-record-{}", std::process::id()));
+        let temporary = tempfile::tempdir().unwrap();
+        let path = temporary.path().join("file");
         let sent_at = Instant::from_millis(1234);
         for requested_ttl_ms in [None, Some(20_000)] {
             let leader_grant = LeaseGrant {

@@ -495,11 +495,8 @@ mod tests {
             api_url: Some(url(api)),
             ..MemberDoc::default()
         };
-        let state_dir = std::env::temp_dir().join(format!(
-            "pgherd-name-{}-{api}-{recorded}",
-            std::process::id()
-        ));
-        std::fs::create_dir_all(&state_dir).unwrap();
+        let temporary = tempfile::tempdir().unwrap();
+        let state_dir = temporary.path().to_owned();
         let predecessor = Predecessor(state_dir.join("agent"));
         if recorded {
             predecessor.replace(
@@ -527,7 +524,6 @@ mod tests {
             doc,
         };
         let verdict = newcomer.reject_duplicate_name(&member, &predecessor).await;
-        std::fs::remove_dir_all(&state_dir).unwrap();
         verdict
     }
 
@@ -613,8 +609,8 @@ mod tests {
 
     #[test]
     fn a_former_name_is_remembered_as_long_as_the_sync_key_has_it() {
-        let state_dir = std::env::temp_dir().join(format!("pgherd-former-{}", std::process::id()));
-        std::fs::create_dir_all(&state_dir).unwrap();
+        let temporary = tempfile::tempdir().unwrap();
+        let state_dir = temporary.path().to_owned();
         let (record, peers) = (Predecessor(state_dir.join("agent")), SharedPeers::default());
         let starts = |name: &str, listed: &str| {
             let me = Me {
@@ -655,7 +651,6 @@ mod tests {
             None,
             "the name is no longer recorded"
         );
-        std::fs::remove_dir_all(&state_dir).unwrap();
     }
 
     #[actix_rt::test]

@@ -49,7 +49,8 @@ mod tests {
 
     #[test]
     fn configured_pager_receives_the_text() {
-        let seen = std::env::temp_dir().join(format!("pgherd-pager-{}", std::process::id()));
+        let temporary = tempfile::tempdir().unwrap();
+        let seen = temporary.path().join("file");
         let pager = format!("cat > '{}'", seen.display());
         let variables = HashMap::from([("PAGER".to_owned(), pager)]);
         show(&variables, "-a: 1\n+a: 2\n").unwrap();

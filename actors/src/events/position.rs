@@ -68,17 +68,16 @@ mod tests {
 
     #[actix_rt::test]
     async fn delivery_resumes_at_the_stored_position() {
-        let directory =
-            std::env::temp_dir().join(format!("pgherd-position-{}", std::process::id()));
-        std::fs::create_dir_all(&directory).unwrap();
-        let mut position = Position::read(&directory, "http://a/").await;
+        let temporary = tempfile::tempdir().unwrap();
+        let directory = temporary.path();
+        let mut position = Position::read(directory, "http://a/").await;
         assert_eq!(
             position.begin_after(7),
             7,
             "a new webhook starts with the next event"
         );
         position.write(9).await;
-        let again = Position::read(&directory, "http://a/").await;
+        let again = Position::read(directory, "http://a/").await;
         assert_eq!(
             (
                 again.begin_after(12),
@@ -88,9 +87,8 @@ mod tests {
             (9, 9, 0)
         );
         assert_eq!(
-            Position::read(&directory, "http://b/").await.begin_after(3),
+            Position::read(directory, "http://b/").await.begin_after(3),
             3
         );
-        std::fs::remove_dir_all(&directory).unwrap();
     }
 }

@@ -299,9 +299,8 @@ mod tests {
     async fn events_are_posted_in_order_until_accepted_or_rejected() {
         let feed = EventFeed::default();
         push(&feed, 1, "pgherd.leader.lost");
-        let directory =
-            std::env::temp_dir().join(format!("pgherd-webhooks-{}", std::process::id()));
-        std::fs::create_dir_all(&directory).unwrap();
+        let temporary = tempfile::tempdir().unwrap();
+        let directory = temporary.path().to_owned();
         let (url, received) = receiver(&[503, 200, 400, 200, 200]);
         let (kinds, secret) = (Kinds::read(["leader"]).unwrap(), Some("Jefe".into()));
         let webhook = Webhook {
@@ -358,6 +357,5 @@ mod tests {
             )),
             "{head}"
         );
-        std::fs::remove_dir_all(&directory).unwrap();
     }
 }

@@ -141,7 +141,8 @@ mod tests {
 
     #[test]
     fn send_does_not_block_on_a_full_socket() {
-        let path = std::env::temp_dir().join(format!("pgherd-notify-{}", std::process::id()));
+        let temporary = tempfile::tempdir().unwrap();
+        let path = temporary.path().join("file");
         let abstract_name = format!("pgherd-notify-{}", std::process::id());
         let named = UnixDatagram::bind(&path).unwrap();
         let address = SocketAddr::from_abstract_name(&abstract_name).unwrap();
@@ -160,6 +161,5 @@ mod tests {
             let len = receiver.recv(&mut bytes).unwrap();
             assert_eq!(&bytes[..len], b"READY=1");
         }
-        std::fs::remove_file(path).unwrap();
     }
 }

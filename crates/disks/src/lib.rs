@@ -90,13 +90,12 @@ impl Disks {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::testing::Directory;
     use rustix::fs::{CWD, Mode, mkfifoat};
 
     /// Opening a FIFO that has no reader blocks like a write to a hung disk.
     #[tokio::test]
     async fn a_write_that_hangs_is_reported_without_waiting_for_the_next_one() {
-        let directory = Directory::new("hangs");
+        let directory = tempfile::tempdir().unwrap();
         let file = directory.path().join("disk-check");
         mkfifoat(CWD, &file, Mode::RUSR | Mode::WUSR).unwrap();
         let mut disks =
@@ -120,31 +119,5 @@ mod tests {
             .unwrap();
         assert_eq!(found[0].unresponsive_from, None);
         assert!(found[0].error.is_some(), "a FIFO is not a regular file");
-    }
-}
-
-#[cfg(test)]
-mod testing {
-    use std::path::{Path, PathBuf};
-
-    /// An empty directory for one test, which is removed afterwards.
-    pub struct Directory(PathBuf);
-
-    impl Directory {
-        pub fn new(test: &str) -> Self {
-            let name = format!("pgherd-disks-{test}-{}", std::process::id());
-            let path = std::env::temp_dir().join(name);
-            std::fs::create_dir(&path).unwrap();
-            Self(path)
-        }
-        pub fn path(&self) -> &Path {
-            &self.0
-        }
-    }
-
-    impl Drop for Directory {
-        fn drop(&mut self) {
-            let _ = std::fs::remove_dir_all(&self.0);
-        }
     }
 }

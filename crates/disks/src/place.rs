@@ -57,13 +57,12 @@ fn device_of(path: &Path) -> io::Result<Option<u64>> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::testing::Directory;
     use std::fs::{create_dir_all, write};
     use std::os::unix::fs::symlink;
 
     #[test]
     fn the_state_directory_is_preferred() {
-        let directory = Directory::new("state");
+        let directory = tempfile::tempdir().unwrap();
         let (data_dir, state_dir) = (directory.path().join("pg"), directory.path().join("state"));
         assert_eq!(find(DiskUse::Data, &data_dir, &state_dir).unwrap(), None);
         create_dir_all(data_dir.join("pg_wal")).unwrap();
@@ -76,7 +75,7 @@ mod tests {
     /// `/proc` and `/sys` simulate separate file systems. The test does not write to them.
     #[test]
     fn a_separate_wal_file_system_is_probed_after_initialization() {
-        let directory = Directory::new("wal");
+        let directory = tempfile::tempdir().unwrap();
         let data_dir = directory.path().join("pg");
         create_dir_all(data_dir.join("global")).unwrap();
         symlink("/proc", data_dir.join("pg_wal")).unwrap();

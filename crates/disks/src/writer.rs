@@ -204,11 +204,10 @@ fn statistics(device: u64) -> PathBuf {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::testing::Directory;
 
     #[tokio::test]
     async fn a_write_leaves_an_empty_file_and_records_its_result() {
-        let directory = Directory::new("writer");
+        let directory = tempfile::tempdir().unwrap();
         let (data_dir, state_dir) = (directory.path().join("pg"), directory.path().join("state"));
         let mut writer = Writer::start(DiskUse::Data, &data_dir, &state_dir).unwrap();
         writer.begin();
@@ -249,7 +248,7 @@ mod tests {
 
     #[tokio::test]
     async fn a_failed_stat_is_reported_for_the_data_directory_only() {
-        let directory = Directory::new("stat");
+        let directory = tempfile::tempdir().unwrap();
         let data_dir = directory.path().join("pg");
         std::os::unix::fs::symlink(&data_dir, &data_dir).unwrap();
         for (holds, has_error) in [(DiskUse::Data, true), (DiskUse::Wal, false)] {

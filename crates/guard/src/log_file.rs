@@ -120,8 +120,8 @@ mod tests {
 
     #[test]
     fn a_hung_log_does_not_block_and_reports_dropped_lines() {
-        let path =
-            std::env::temp_dir().join(format!("pgherd-guard-log-hangs-{}", std::process::id()));
+        let temporary = tempfile::tempdir().unwrap();
+        let path = temporary.path().join("file");
         // Opening the FIFO blocks until it has a reader.
         mknodat(CWD, &path, FileType::Fifo, Mode::RUSR | Mode::WUSR, 0).unwrap();
         let log = Log::start(path.clone());
@@ -131,12 +131,12 @@ mod tests {
         let text = std::fs::read_to_string(&path).unwrap();
         let lost = sent - text.matches(": line").count();
         assert!(text.contains(&format!("lines dropped: {lost}\n")), "{text}");
-        std::fs::remove_file(&path).unwrap();
     }
 
     #[test]
     fn a_long_log_is_truncated() {
-        let path = std::env::temp_dir().join(format!("pgherd-guard-log-{}", std::process::id()));
+        let temporary = tempfile::tempdir().unwrap();
+        let path = temporary.path().join("file");
         let log = Log::start(path.clone());
         log.record(&"x".repeat(usize::try_from(LIMIT_BYTES).unwrap()));
         log.record("the last");
@@ -155,6 +155,5 @@ mod tests {
             "{}",
             text.len()
         );
-        std::fs::remove_file(&path).unwrap();
     }
 }

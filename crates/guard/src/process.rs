@@ -323,8 +323,8 @@ mod tests {
     #[test]
     fn the_deadline_is_enforced_when_every_file_hangs() {
         let _alone = ONE_AT_A_TIME.lock().unwrap_or_else(PoisonError::into_inner);
-        let data_dir =
-            std::env::temp_dir().join(format!("pgherd-guard-hangs-{}", std::process::id()));
+        let temporary = tempfile::tempdir().unwrap();
+        let data_dir = temporary.path().join("data");
         let state = pgherd_postgres::state_dir(&data_dir);
         std::fs::create_dir(&data_dir).unwrap();
         std::fs::create_dir(&state).unwrap();
@@ -358,15 +358,13 @@ mod tests {
             Some(Response::Accepted)
         );
         assert_eq!(guard.join().unwrap(), Ok(()));
-        std::fs::remove_dir_all(&data_dir).unwrap();
-        std::fs::remove_dir_all(&state).unwrap();
     }
 
     #[test]
     fn every_message_of_a_dead_agent_is_handled() {
         let _alone = ONE_AT_A_TIME.lock().unwrap_or_else(PoisonError::into_inner);
-        let state = std::env::temp_dir().join(format!("pgherd-guard-dead-{}", std::process::id()));
-        std::fs::create_dir(&state).unwrap();
+        let temporary = tempfile::tempdir().unwrap();
+        let state = temporary.path().to_owned();
         let post = Post {
             data_dir: state.join("data"),
             state_dir: state.clone(),
@@ -392,17 +390,13 @@ mod tests {
         assert_eq!(guard.watch.order(), armed(3));
         drop(guard);
         log.close();
-        let _ = std::fs::remove_dir_all(&state);
     }
 
     #[test]
     fn the_guard_is_exclusive_and_exits_only_when_disarmed_or_replaced() {
         let _alone = ONE_AT_A_TIME.lock().unwrap_or_else(PoisonError::into_inner);
-        let data_dir = std::env::temp_dir().join(format!(
-            "pgherd-guard-{}-{}",
-            std::process::id(),
-            "x".repeat(120)
-        ));
+        let temporary = tempfile::tempdir().unwrap();
+        let data_dir = temporary.path().join("x".repeat(120));
         let state = pgherd_postgres::state_dir(&data_dir);
         std::fs::create_dir(&state).unwrap();
         let post = Post {
@@ -447,6 +441,5 @@ mod tests {
             assert!(!place::socket_path(&state).exists());
             assert_eq!(place::holder(&state), None);
         }
-        std::fs::remove_dir_all(&state).unwrap();
     }
 }

@@ -85,8 +85,8 @@ mod tests {
 
     #[test]
     fn the_file_is_replaced_only_if_it_differs_and_has_the_marker() {
-        let directory = std::env::temp_dir().join(format!("pgherd-ini-{}", std::process::id()));
-        fs::create_dir_all(&directory).unwrap();
+        let temporary = tempfile::tempdir().unwrap();
+        let directory = temporary.path();
         let path = directory.join("databases.ini");
         let leader = PoolerTarget {
             member: "pg1".into(),
@@ -107,8 +107,7 @@ mod tests {
         assert_eq!(fs::read_to_string(&path).unwrap(), theirs);
         fs::write(&path, "\n").unwrap();
         assert_eq!(write(&path, &text), Ok(true));
-        let names = fs::read_dir(&directory).unwrap().count();
+        let names = fs::read_dir(directory).unwrap().count();
         assert_eq!(names, 1, "no temporary file remains");
-        fs::remove_dir_all(&directory).unwrap();
     }
 }

@@ -553,13 +553,12 @@ mod tests {
 
     #[test]
     fn links_to_an_inaccessible_directory_are_resolved() {
-        let temp = fs::canonicalize(std::env::temp_dir()).unwrap();
-        let home = temp.join(format!("pgherd-links-{}", std::process::id()));
+        let temporary = tempfile::tempdir().unwrap();
+        let home = fs::canonicalize(&temporary).unwrap();
         fs::create_dir_all(home.join("lib")).unwrap();
         std::os::unix::fs::symlink("../mnt/pg", home.join("lib/pg")).unwrap();
         std::os::unix::fs::symlink(home.join("volume"), home.join("mnt")).unwrap();
         let directory = Directory::of(&home.join("lib/pg/data"));
         assert_eq!(directory.path, home.join("volume/pg/data"));
-        fs::remove_dir_all(&home).unwrap();
     }
 }

@@ -7,14 +7,15 @@ use crate::process::await_stopped;
 use crate::service;
 use rustix::process::{Pid, Signal, kill_process};
 use serde_json::{Value, json};
-use std::path::{Path, PathBuf};
+use std::path::Path;
 use std::process::{Child, Stdio};
+use tempfile::TempDir;
 
 /// Has all permissions if ACLs are enabled.
 const MANAGEMENT_TOKEN: &str = "9f0c7a52-5d0e-4c39-8d67-0c4a3f1b2e01";
 
 pub struct Consul {
-    dir: PathBuf,
+    dir: TempDir,
     port: u16,
     child: Child,
 }
@@ -35,13 +36,12 @@ impl Consul {
 
     fn start_with(additional: Value) -> Self {
         let port = lasting_port();
-        let dir = std::env::temp_dir().join(format!("pgherd-consul-{}-{port}", std::process::id()));
-        std::fs::create_dir_all(&dir).expect("create a directory for Consul");
+        let dir = TempDir::with_prefix("pgherd-consul-").expect("create a directory for Consul");
         let configuration = json!({
             "server": true,
             "bootstrap": true,
             "node_name": "server",
-            "data_dir": dir.join("data"),
+            "data_dir": dir.path().join("data"),
             // Gossip needs UDP, which `lasting_port` occupies on 127.0.0.1.
             "bind_addr": "127.0.0.2",
             "client_addr": "127.0.0.1",
@@ -53,10 +53,10 @@ impl Consul {
             ("base.json", configuration),
             ("additional.json", additional),
         ] {
-            std::fs::write(dir.join(name), content.to_string()).expect("configure Consul");
+            std::fs::write(dir.path().join(name), content.to_string()).expect("configure Consul");
         }
         let consul = Self {
-            child: spawn(&dir),
+            child: spawn(dir.path()),
             dir,
             port,
         };
@@ -135,7 +135,7 @@ impl Consul {
     /// Restarts the server with the same data and ports, without waiting until it is ready.
     pub fn spawn_again(&mut self) {
         self.kill();
-        self.child = spawn(&self.dir);
+        self.child = spawn(self.dir.path());
     }
 
     fn signal(&self, signal: Signal) {
@@ -146,7 +146,6 @@ impl Consul {
 impl Drop for Consul {
     fn drop(&mut self) {
         self.kill();
-        let _ = std::fs::remove_dir_all(&self.dir);
     }
 }
 

@@ -12,8 +12,8 @@ use std::io::{Read, Write};
 use std::net::TcpStream;
 use std::path::{Path, PathBuf};
 use std::process::{Child, Command, Stdio};
-use std::sync::atomic::{AtomicU32, Ordering};
 use std::time::Duration;
+use tempfile::TempDir;
 
 /// Errors that etcd returns during a leader election.
 const WITHOUT_LEADER: [&str; 3] = [
@@ -30,7 +30,7 @@ fn program(name: &str) -> PathBuf {
 
 /// One etcd member.
 pub struct Etcd {
-    dir: PathBuf,
+    dir: TempDir,
     args: Vec<String>,
     host: String,
     client_port: u16,
@@ -80,14 +80,7 @@ impl Etcd {
         peers: &str,
     ) -> Self {
         let host = &setup.hosts[number];
-        static COUNTER: AtomicU32 = AtomicU32::new(0);
-        let unique = format!(
-            "pgherd-etcd-{}-{}",
-            std::process::id(),
-            COUNTER.fetch_add(1, Ordering::Relaxed)
-        );
-        let dir = std::env::temp_dir().join(unique);
-        std::fs::create_dir_all(&dir).expect("create a directory for etcd");
+        let dir = TempDir::with_prefix("pgherd-etcd-").expect("create a directory for etcd");
         let scheme = if setup.tls.is_some() { "https" } else { "http" };
         let (client, peer) = (
             format!("{scheme}://{host}:{client_port}"),
@@ -95,7 +88,7 @@ impl Etcd {
         );
         let options = [
             ("name", format!("m{number}")),
-            ("data-dir", dir.join("data").display().to_string()),
+            ("data-dir", dir.path().join("data").display().to_string()),
             ("listen-client-urls", client.clone()),
             ("advertise-client-urls", client),
             ("listen-peer-urls", peer.clone()),
@@ -109,7 +102,7 @@ impl Etcd {
             .chain(setup.args.iter().cloned())
             .chain(setup.tls.iter().flat_map(EtcdTls::args))
             .collect();
-        let child = spawn(&args, &dir);
+        let child = spawn(&args, dir.path());
         Self {
             dir,
             args,
@@ -153,7 +146,7 @@ impl Etcd {
         self.root = Some(format!("root:{password}"));
     }
     pub(crate) fn dir(&self) -> &Path {
-        &self.dir
+        self.dir.path()
     }
     /// The port for clients.
     pub fn port(&self) -> u16 {
@@ -176,7 +169,7 @@ impl Etcd {
     /// Restarts the member with the same data and ports, without waiting until it is ready.
     pub fn spawn_again(&mut self) {
         self.kill();
-        self.child = spawn(&self.args, &self.dir);
+        self.child = spawn(&self.args, self.dir.path());
     }
     /// Restarts the member and waits until it is ready.
     pub fn restart(&mut self) {
@@ -186,20 +179,20 @@ impl Etcd {
     /// Restarts the member with an empty data directory, as after a total data loss.
     pub fn restart_empty(&mut self) {
         self.kill();
-        std::fs::remove_dir_all(self.dir.join("data")).expect("remove etcd's data");
+        std::fs::remove_dir_all(self.dir.path().join("data")).expect("remove etcd's data");
         self.restart();
     }
 
     /// Saves a snapshot. The file is removed with this member.
     pub fn backup(&self) -> PathBuf {
-        let file = self.dir.join("backup");
+        let file = self.dir.path().join("backup");
         self.ctl(&["snapshot", "save", &file.display().to_string()]);
         file
     }
     /// Restores a single-member cluster from a snapshot, as in disaster recovery.
     pub fn restore(&mut self, backup: &Path) {
         self.kill();
-        let data = self.dir.join("data");
+        let data = self.dir.path().join("data");
         std::fs::remove_dir_all(&data).expect("remove etcd's data");
         let kept = [
             "--name=",
@@ -356,7 +349,7 @@ impl Etcd {
             assert!(
                 begun.elapsed() < PATIENCE,
                 "etcd (Debian package etcd-server) keeps exiting: {}",
-                std::fs::read_to_string(self.dir.join("log")).unwrap_or_default()
+                std::fs::read_to_string(self.dir.path().join("log")).unwrap_or_default()
             );
             std::thread::sleep(Duration::from_millis(100));
             self.spawn_again();
@@ -397,7 +390,6 @@ impl Etcd {
 impl Drop for Etcd {
     fn drop(&mut self) {
         self.kill();
-        let _ = std::fs::remove_dir_all(&self.dir);
     }
 }
 

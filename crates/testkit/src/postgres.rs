@@ -17,8 +17,8 @@ use std::os::unix::fs::{MetadataExt, PermissionsExt, chown, symlink};
 use std::path::{Path, PathBuf};
 use std::process::Command;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicU32, Ordering};
 use std::time::Duration;
+use tempfile::TempDir;
 use tokio_postgres::{Client, NoTls, SimpleQueryMessage};
 
 /// The distribution's directory of binaries, which is not in `PATH`.
@@ -49,7 +49,7 @@ pub fn run_as() -> Option<(u32, u32)> {
 
 /// A directory that the server user can write to. It is removed recursively on drop.
 #[derive(Debug)]
-pub struct TestDir(PathBuf);
+pub struct TestDir(TempDir);
 
 impl TestDir {
     pub fn new() -> Self {
@@ -59,38 +59,25 @@ impl TestDir {
         let device = |path: &Path| fs::metadata(path).ok().map(|it| it.dev());
         let mut places = ["/dev/shm", "/tmp"].into_iter().map(Path::new);
         let place =
-            places.find(|place| device(place).is_some_and(|it| Some(it) != device(&self.0)));
+            places.find(|place| device(place).is_some_and(|it| Some(it) != device(self.path())));
         Self::below(place.expect("/dev/shm or /tmp on another file system than TMPDIR"))
     }
     fn below(parent: &Path) -> Self {
-        static COUNT: AtomicU32 = AtomicU32::new(0);
-        let name = format!(
-            "pgherd-test-{}-{}",
-            std::process::id(),
-            COUNT.fetch_add(1, Ordering::Relaxed)
-        );
-        let path = parent.join(name);
-        fs::create_dir_all(&path).expect("a temporary directory");
-        fs::set_permissions(&path, fs::Permissions::from_mode(0o755)).expect("permissions");
+        let dir = TempDir::with_prefix_in("pgherd-test-", parent).expect("a temporary directory");
+        fs::set_permissions(&dir, fs::Permissions::from_mode(0o755)).expect("permissions");
         if let Some((uid, gid)) = run_as() {
-            chown(&path, Some(uid), Some(gid)).expect("chown");
+            chown(&dir, Some(uid), Some(gid)).expect("chown");
         }
-        Self(path)
+        Self(dir)
     }
     pub fn path(&self) -> &Path {
-        &self.0
+        self.0.path()
     }
 }
 
 impl Default for TestDir {
     fn default() -> Self {
         Self::new()
-    }
-}
-
-impl Drop for TestDir {
-    fn drop(&mut self) {
-        let _ = fs::remove_dir_all(&self.0);
     }
 }
 

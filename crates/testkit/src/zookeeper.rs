@@ -8,9 +8,10 @@ use crate::service;
 use rustix::process::{Pid, Signal, kill_process};
 use std::io::{Read, Write};
 use std::net::TcpStream;
-use std::path::{Path, PathBuf};
+use std::path::Path;
 use std::process::{Child, Stdio};
 use std::sync::{Arc, Mutex, Weak};
+use tempfile::TempDir;
 
 /// The only SASL login that the server accepts.
 pub const SASL_LOGIN: &str = "alice:sëcret";
@@ -20,7 +21,7 @@ const NO_NODE: i32 = -101;
 const ANY_VERSION: [u8; 4] = (-1_i32).to_be_bytes();
 
 pub struct ZooKeeper {
-    dir: PathBuf,
+    dir: TempDir,
     port: u16,
     child: Child,
 }
@@ -43,15 +44,14 @@ impl ZooKeeper {
     /// `additional` is appended to the configuration file.
     pub fn start_with(additional: &str) -> Self {
         let port = lasting_port();
-        let name = format!("pgherd-zookeeper-{}-{port}", std::process::id());
-        let dir = std::env::temp_dir().join(name);
-        std::fs::create_dir_all(&dir).expect("create a directory for ZooKeeper");
+        let dir =
+            TempDir::with_prefix("pgherd-zookeeper-").expect("create a directory for ZooKeeper");
         let configuration = format!(
             "tickTime=2000\ndataDir={}\nclientPortAddress=127.0.0.1\nclientPort={port}\n\
              admin.enableServer=false\nmaxClientCnxns=0\nforceSync=no\npreAllocSize=1024\n\
              authProvider.1=org.apache.zookeeper.server.auth.SASLAuthenticationProvider\n\
              {additional}\n",
-            dir.display()
+            dir.path().display()
         );
         let (user, password) = SASL_LOGIN.split_once(':').expect("user:password");
         let logins = format!(
@@ -59,9 +59,9 @@ impl ZooKeeper {
              user_{user}=\"{password}\"; }};"
         );
         for (name, content) in [("zoo.cfg", configuration), ("jaas.conf", logins)] {
-            std::fs::write(dir.join(name), content).expect("configure ZooKeeper");
+            std::fs::write(dir.path().join(name), content).expect("configure ZooKeeper");
         }
-        let child = spawn(&dir);
+        let child = spawn(dir.path());
         let server = Self { dir, port, child };
         eventually_blocking(PATIENCE, "ZooKeeper grants a session", || {
             Session::open(port).map(drop)
@@ -137,7 +137,7 @@ impl ZooKeeper {
 
     /// Appends to the configuration file, which the next start reads.
     pub fn configure(&self, additional: &str) {
-        let path = self.dir.join("zoo.cfg");
+        let path = self.dir.path().join("zoo.cfg");
         let text = std::fs::read_to_string(&path).expect("read the configuration");
         std::fs::write(path, format!("{text}{additional}\n")).expect("configure ZooKeeper");
     }
@@ -145,7 +145,7 @@ impl ZooKeeper {
     /// Restarts the server with the same data and ports, without waiting until it is ready.
     pub fn spawn_again(&mut self) {
         self.kill();
-        self.child = spawn(&self.dir);
+        self.child = spawn(self.dir.path());
     }
 
     fn signal(&self, signal: Signal) {
@@ -156,7 +156,6 @@ impl ZooKeeper {
 impl Drop for ZooKeeper {
     fn drop(&mut self) {
         self.kill();
-        let _ = std::fs::remove_dir_all(&self.dir);
     }
 }
 

@@ -47,9 +47,8 @@ mod tests {
 
     #[test]
     fn only_the_leaders_addresses_are_recorded() {
-        let state_dir =
-            std::env::temp_dir().join(format!("pgherd-virtual-ip-{}", std::process::id()));
-        std::fs::create_dir(&state_dir).unwrap();
+        let temporary = tempfile::tempdir().unwrap();
+        let state_dir = temporary.path();
         let ip = |address: &str, role| VirtualIp {
             address: address.parse().unwrap(),
             prefix_len: 24,
@@ -61,11 +60,10 @@ mod tests {
             ip("fd00::10", AddressRole::Primary),
         );
         let readers = ip("10.0.0.11", AddressRole::Replica);
-        write(&state_dir, &[v4.clone(), readers, v6.clone()]).unwrap();
-        assert_eq!(read(&state_dir), [v4, v6]);
-        write(&state_dir, &[]).unwrap();
-        write(&state_dir, &[]).unwrap();
-        assert_eq!(read(&state_dir), []);
-        std::fs::remove_dir_all(&state_dir).unwrap();
+        write(state_dir, &[v4.clone(), readers, v6.clone()]).unwrap();
+        assert_eq!(read(state_dir), [v4, v6]);
+        write(state_dir, &[]).unwrap();
+        write(state_dir, &[]).unwrap();
+        assert_eq!(read(state_dir), []);
     }
 }

@@ -86,8 +86,8 @@ mod tests {
 
     #[test]
     fn rotation_deletes_the_oldest_file() {
-        let directory =
-            std::env::temp_dir().join(format!("pgherd-log-file-{}", std::process::id()));
+        let temporary = tempfile::tempdir().unwrap();
+        let directory = temporary.path().to_owned();
         let options = FileOptions {
             directory: directory.join("new"),
             bytes: 12,
@@ -109,6 +109,5 @@ mod tests {
             ["six\n", "a long line\n", "three\nfour\n"]
         );
         assert_eq!(fs::read_dir(&options.directory).unwrap().count(), 3);
-        fs::remove_dir_all(&directory).unwrap();
     }
 }

@@ -81,14 +81,14 @@ mod tests {
 
     #[test]
     fn only_the_files_of_etcd_are_removed() {
-        let home = std::env::temp_dir().join(format!("pgherd-discard-{}", std::process::id()));
+        let temporary = tempfile::tempdir().unwrap();
+        let home = temporary.path();
         let path = home.join("pgherd-etcd");
         fs::create_dir_all(path.join("member/wal")).unwrap();
         fs::write(path.join("snapshot.db"), "keys").unwrap();
         discard(&path).unwrap();
         assert!(!path.exists());
-        let kept = fs::read_dir(&home).unwrap().next().unwrap().unwrap().path();
+        let kept = fs::read_dir(home).unwrap().next().unwrap().unwrap().path();
         assert!(kept.join("snapshot.db").exists() && !kept.join("member").exists());
-        fs::remove_dir_all(&home).unwrap();
     }
 }

@@ -60,8 +60,8 @@ mod tests {
     /// Opening a FIFO that has no reader blocks like a write to a hung disk.
     #[tokio::test]
     async fn a_process_is_killed_while_the_write_hangs() {
-        let directory = std::env::temp_dir().join(format!("pgherd-stall-{}", std::process::id()));
-        std::fs::create_dir(&directory).unwrap();
+        let temporary = tempfile::tempdir().unwrap();
+        let directory = temporary.path();
         let file = directory.join("disk-check");
         mkfifoat(CWD, &file, Mode::RUSR | Mode::WUSR).unwrap();
         let log = directory.join("log");
@@ -77,7 +77,7 @@ mod tests {
             exited = timeout(Duration::from_secs(180), exit) => exited.is_ok(),
         };
         let _reader = std::fs::File::open(&file).unwrap();
-        std::fs::remove_dir_all(&directory).unwrap();
+        std::fs::remove_dir_all(directory).unwrap();
         assert!(has_exited && etcd.was_killed());
     }
 }

@@ -53,18 +53,18 @@ mod tests {
 
     #[test]
     fn only_a_json_object_is_accepted() {
-        let dir = std::env::temp_dir().join(format!("pgherd-cache-{}", std::process::id()));
-        fs::create_dir_all(&dir).unwrap();
+        let temporary = tempfile::tempdir().unwrap();
+        let dir = temporary.path();
         let with = |text: &str| {
             fs::write(dir.join(NAME), text).unwrap();
-            cached_dynamic(&dir)
+            cached_dynamic(dir)
         };
         assert_eq!(with(r#"{"ttl":7}"#).as_deref(), Some(r#"{"ttl":7}"#));
         assert_eq!(
             (with("[1]"), with(""), with("{\"ttl\":")),
             (None, None, None)
         );
-        fs::remove_dir_all(&dir).unwrap();
-        assert_eq!(cached_dynamic(&dir), None);
+        fs::remove_dir_all(dir).unwrap();
+        assert_eq!(cached_dynamic(dir), None);
     }
 }

@@ -101,7 +101,8 @@ mod tests {
 
     #[test]
     fn a_missing_script_is_applied_only_where_a_reload_suffices() {
-        let dir = std::env::temp_dir().join(format!("pgherd-drift-{}", std::process::id()));
+        let temporary = tempfile::tempdir().unwrap();
+        let dir = temporary.path();
         let options = PostgresOptions::new("a".into(), "s", &dir.join("data"));
         let server = Postgres::open(options).unwrap();
         let command = "cp '/a/%f' %p";
@@ -113,6 +114,5 @@ mod tests {
         };
         assert_eq!(accepted(13), [true, true, true, false, false]);
         assert_eq!(accepted(14), [true, false, false, false, false]);
-        std::fs::remove_dir_all(&dir).unwrap();
     }
 }

@@ -169,9 +169,8 @@ mod tests {
 
     #[test]
     fn the_wrapper_returns_the_exit_code_of_the_command_until_the_archive_is_disabled() {
-        let dir =
-            std::env::temp_dir().join(format!("pgherd-restore-command-{}", std::process::id()));
-        fs::create_dir_all(&dir).unwrap();
+        let temporary = tempfile::tempdir().unwrap();
+        let dir = temporary.path();
         let server = Postgres::open(PostgresOptions::new(
             "a".into(),
             "s",
@@ -197,6 +196,5 @@ mod tests {
         assert_eq!(code("true"), Some(0));
         assert_eq!(for_standby(&server, ""), "");
         drop(server);
-        fs::remove_dir_all(&dir).unwrap();
     }
 }

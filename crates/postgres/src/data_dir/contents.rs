@@ -95,7 +95,8 @@ mod tests {
 
     #[test]
     fn an_unreadable_file_is_reported_instead_of_being_treated_as_missing() {
-        let home = std::env::temp_dir().join(format!("pgherd-contents-{}", std::process::id()));
+        let temporary = tempfile::tempdir().unwrap();
+        let home = temporary.path();
         let options = PostgresOptions::new("a".into(), "s", &home.join("data"));
         for file in [
             options.data_dir.join("PG_VERSION"),
@@ -111,7 +112,7 @@ mod tests {
                 matches!(&found, DataDirectory::Unusable(cause) if cause.contains(&expected)),
                 "{found:?}"
             );
-            fs::remove_dir_all(&home).unwrap();
+            fs::remove_dir_all(home).unwrap();
         }
     }
 }

@@ -116,22 +116,22 @@ mod tests {
 
     #[test]
     fn every_file_system_is_flushed_once_and_a_missing_directory_is_an_error() {
-        let directory = std::env::temp_dir().join(format!("pgherd-flush-{}", std::process::id()));
+        let temporary = tempfile::tempdir().unwrap();
+        let directory = temporary.path();
         fs::create_dir_all(directory.join("pg_wal")).unwrap();
-        let cause = data(&directory).unwrap_err().to_string();
+        let cause = data(directory).unwrap_err().to_string();
         assert!(cause.contains("tablespaces"), "{cause}");
         fs::create_dir_all(directory.join("pg_tblspc")).unwrap();
         std::os::unix::fs::symlink("/no/such/tablespace", directory.join("pg_tblspc/1")).unwrap();
-        let cause = data(&directory).unwrap_err().to_string();
+        let cause = data(directory).unwrap_err().to_string();
         assert!(cause.contains("pg_tblspc/1"), "{cause}");
         fs::remove_file(directory.join("pg_tblspc/1")).unwrap();
         std::os::unix::fs::symlink("/proc", directory.join("pg_tblspc/2")).unwrap();
-        data(&directory).unwrap();
+        data(directory).unwrap();
         let mut flushed = BTreeSet::new();
-        for place in places(&directory).unwrap() {
+        for place in places(directory).unwrap() {
             flush(&place, &mut flushed).unwrap();
         }
         assert_eq!(flushed.len(), 2, "the tablespace is on another file system");
-        fs::remove_dir_all(&directory).unwrap();
     }
 }

@@ -273,7 +273,8 @@ mod tests {
 
     #[test]
     fn contents_move_into_a_subdirectory_and_back_despite_interruptions() {
-        let dir = std::env::temp_dir().join(format!("pgherd-moving-{}", std::process::id()));
+        let temporary = tempfile::tempdir().unwrap();
+        let dir = temporary.path();
         for interrupted in [false, true] {
             fs::create_dir_all(dir.join("base/1")).unwrap();
             fs::create_dir_all(dir.join("lost+found")).unwrap();
@@ -284,8 +285,8 @@ mod tests {
                 fs::create_dir(dir.join(".pgherd.old.part")).unwrap();
                 fs::rename(dir.join("base"), dir.join(".pgherd.old.part/base")).unwrap();
             }
-            move_to_new(&dir, &old).unwrap();
-            assert_eq!(names(&dir), [".mine", ".pgherd.old", "lost+found"]);
+            move_to_new(dir, &old).unwrap();
+            assert_eq!(names(dir), [".mine", ".pgherd.old", "lost+found"]);
             assert_eq!(names(&old), ["PG_VERSION", "base"]);
 
             fs::create_dir_all(new.join("global")).unwrap();
@@ -295,24 +296,24 @@ mod tests {
             if interrupted {
                 fs::rename(new.join("global"), dir.join("global")).unwrap();
             }
-            move_to_new(&new, &dir).unwrap();
+            move_to_new(&new, dir).unwrap();
             assert_eq!(
-                names(&dir),
+                names(dir),
                 [".mine", ".pgherd.old", "PG_VERSION", "global", "lost+found"]
             );
             assert_eq!(
-                fs::metadata(&dir).unwrap().permissions().mode() & 0o777,
+                fs::metadata(dir).unwrap().permissions().mode() & 0o777,
                 0o750
             );
 
             // If one entry cannot be moved, none is.
-            let cause = move_to_new(&old, &dir).unwrap_err().to_string();
+            let cause = move_to_new(&old, dir).unwrap_err().to_string();
             assert!(
                 cause.contains("PG_VERSION") && cause.contains("exists"),
                 "{cause}"
             );
             assert_eq!(names(&old), ["PG_VERSION", "base"]);
-            fs::remove_dir_all(&dir).unwrap();
+            fs::remove_dir_all(dir).unwrap();
         }
     }
 }

@@ -439,8 +439,8 @@ mod tests {
 
     #[test]
     fn only_own_external_parts_are_known_after_the_data_directory_is_emptied() {
-        let dir = std::env::temp_dir().join(format!("pgherd-outside-{}", std::process::id()));
-        let _ = fs::remove_dir_all(&dir);
+        let temporary = tempfile::tempdir().unwrap();
+        let dir = temporary.path();
         for part in [
             "data/pg_tblspc",
             "data/global",
@@ -494,6 +494,5 @@ mod tests {
         // An unreadable segment may belong to another cluster.
         files::make_unreadable(&dir.join("wal/000000010000000000000002"));
         known_externals(&server, &dir.join("data")).unwrap_err();
-        fs::remove_dir_all(&dir).unwrap();
     }
 }

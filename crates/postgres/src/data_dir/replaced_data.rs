@@ -319,16 +319,10 @@ mod tests {
         began: Some(std::time::UNIX_EPOCH),
     };
 
-    fn temporary(name: &str) -> PathBuf {
-        let dir =
-            std::env::temp_dir().join(format!("pgherd-replaced-{name}-{}", std::process::id()));
-        fs::create_dir_all(&dir).unwrap();
-        dir
-    }
-
     #[test]
     fn the_number_of_kept_failed_bootstraps_is_limited_and_other_directories_are_never_removed() {
-        let dir = temporary("failed");
+        let home = tempfile::tempdir().unwrap();
+        let dir = home.path().to_owned();
         let server =
             Postgres::open(PostgresOptions::new("a".into(), "s", &dir.join("data"))).unwrap();
         let stranger = dir.join("data.failed.20200101T000000Z");
@@ -356,12 +350,12 @@ mod tests {
             keep_failed(&server, &dir.join("x"), &is_data).unwrap(),
             None
         );
-        fs::remove_dir_all(&dir).unwrap();
     }
 
     #[test]
     fn a_failed_bootstrap_does_not_take_other_files_in_its_wal_directory() {
-        let dir = temporary("shared-wal");
+        let home = tempfile::tempdir().unwrap();
+        let dir = home.path().to_owned();
         let server =
             Postgres::open(PostgresOptions::new("a".into(), "s", &dir.join("data"))).unwrap();
         for part in ["x", "wal"] {
@@ -373,7 +367,6 @@ mod tests {
             .unwrap()
             .unwrap();
         assert!(dir.join("wal/notes").exists());
-        fs::remove_dir_all(&dir).unwrap();
     }
 
     /// Creates a data directory with an external WAL directory and a tablespace. Returns the paths
@@ -408,7 +401,8 @@ mod tests {
 
     #[test]
     fn unrecognized_files_in_external_parts_are_moved_out_of_the_way() {
-        let dir = temporary("nested");
+        let home = tempfile::tempdir().unwrap();
+        let dir = home.path().to_owned();
         with_externals(&dir, &NESTED);
         remove_externals(&dir.join("data"), None, FIRST).unwrap();
         for part in ["wal", "space"] {
@@ -418,12 +412,13 @@ mod tests {
             };
             assert!(path.ends_with("notes") && path.to_string_lossy().starts_with(".pgherd."));
         }
-        fs::remove_dir_all(&dir).unwrap();
     }
 
     #[test]
     fn unrecognized_files_in_external_parts_outlive_their_failed_bootstrap() {
-        let (dir, data) = (temporary("pruned"), temporary("pruned").join("data"));
+        let home = tempfile::tempdir().unwrap();
+        let dir = home.path().to_owned();
+        let data = dir.join("data");
         let server = Postgres::open(PostgresOptions::new("a".into(), "s", &data)).unwrap();
         for attempt in 0..FAILED_MAX + 2 {
             Attempt::begin(&server).unwrap();
@@ -434,12 +429,13 @@ mod tests {
         let count = |name: &str| files.iter().filter(|(it, _)| it.ends_with(name)).count();
         assert_eq!((count("notes"), count("16384")), (2, FAILED_MAX));
         assert_eq!(count("000000010000000000000001"), FAILED_MAX);
-        fs::remove_dir_all(&dir).unwrap();
     }
 
     #[test]
     fn a_failed_bootstrap_inside_the_data_directory_is_removed_with_its_external_parts() {
-        let (dir, data) = (temporary("inside"), temporary("inside").join("data"));
+        let home = tempfile::tempdir().unwrap();
+        let dir = home.path().to_owned();
+        let data = dir.join("data");
         let server = Postgres::open(PostgresOptions::new("a".into(), "s", &data)).unwrap();
         Attempt::begin(&server).unwrap();
         with_externals(&dir, &[]);
@@ -454,12 +450,13 @@ mod tests {
         remove_stray_files(&server);
         let remaining: Vec<_> = kept[0].more.iter().map(|it| it.exists()).collect();
         assert_eq!(remaining, [false; 2]);
-        fs::remove_dir_all(&dir).unwrap();
     }
 
     #[test]
     fn external_parts_from_before_the_attempt_are_neither_cleared_nor_moved() {
-        let (dir, data) = (temporary("older"), temporary("older").join("data"));
+        let home = tempfile::tempdir().unwrap();
+        let dir = home.path().to_owned();
+        let data = dir.join("data");
         let server = Postgres::open(PostgresOptions::new("a".into(), "s", &data)).unwrap();
         let older = with_externals(&dir, &[]);
         let unknown = Attempt::latest(&server).unwrap();
@@ -469,12 +466,13 @@ mod tests {
         }
         keep_failed(&server, &data, &is_data).unwrap().unwrap();
         assert_eq!(older.map(|it| it.exists()), [true; 3]);
-        fs::remove_dir_all(&dir).unwrap();
     }
 
     #[test]
     fn a_cluster_that_a_method_has_moved_into_place_is_never_removed() {
-        let (dir, data) = (temporary("moved"), temporary("moved").join("data"));
+        let home = tempfile::tempdir().unwrap();
+        let dir = home.path().to_owned();
+        let data = dir.join("data");
         let server = Postgres::open(PostgresOptions::new("a".into(), "s", &data)).unwrap();
         fs::create_dir_all(server.staging().join("global")).unwrap();
         fs::write(server.staging().join("global/pg_control"), "").unwrap();
@@ -483,12 +481,12 @@ mod tests {
         let files = Tree::read(&dir, |_| true).unwrap().files;
         assert!(files.iter().any(|(it, _)| it.ends_with("pg_control")));
         assert!(!server.staging().exists() && kept_copies(&server).is_empty());
-        fs::remove_dir_all(&dir).unwrap();
     }
 
     #[test]
     fn a_failed_bootstrap_leaves_hidden_files_in_place() {
-        let dir = temporary("hidden");
+        let home = tempfile::tempdir().unwrap();
+        let dir = home.path().to_owned();
         let data = dir.join("data");
         let server = Postgres::open(PostgresOptions::new("a".into(), "s", &data)).unwrap();
         Attempt::begin(&server).unwrap();
@@ -503,12 +501,12 @@ mod tests {
         assert_eq!(own.map(|it| dir.join(it).exists()), [true; 3]);
         assert_eq!(created.map(|it| dir.join(it).exists()), [false; 2]);
         assert!(kept.join("pg_wal/000000010000000000000001").exists());
-        fs::remove_dir_all(&dir).unwrap();
     }
 
     #[test]
     fn only_own_external_parts_are_removed_with_a_data_directory() {
-        let dir = temporary("tree");
+        let home = tempfile::tempdir().unwrap();
+        let dir = home.path().to_owned();
         for part in [
             "data/pg_tblspc",
             "wal/others",
@@ -549,6 +547,5 @@ mod tests {
         for kept in ["wal/others", "space/PG_14_1", "used/PG_15_1"] {
             assert!(is_there(kept), "{kept}");
         }
-        fs::remove_dir_all(&dir).unwrap();
     }
 }

@@ -317,12 +317,13 @@ mod tests {
 
     #[test]
     fn the_fingerprint_detects_any_change_except_to_pgherds_own_files() {
-        let dir = std::env::temp_dir().join(format!("pgherd-fingerprint-{}", std::process::id()));
+        let temporary = tempfile::tempdir().unwrap();
+        let dir = temporary.path();
         for part in ["base/1", "pg_wal", "global"] {
             fs::create_dir_all(dir.join(part)).unwrap();
         }
         fs::write(dir.join("base/1/1259"), "page").unwrap();
-        let first = fingerprint(&dir).unwrap();
+        let first = fingerprint(dir).unwrap();
         for own in [
             "postgresql.conf",
             "pg_hba.conf.new",
@@ -330,7 +331,7 @@ mod tests {
             "pg_wal/000000010000000000000001",
         ] {
             fs::write(dir.join(own), "x").unwrap();
-            assert_eq!(fingerprint(&dir).unwrap(), first, "{own}");
+            assert_eq!(fingerprint(dir).unwrap(), first, "{own}");
         }
         let mut seen = vec![first];
         let changes: [&dyn Fn() -> io::Result<()>; 4] = [
@@ -341,10 +342,9 @@ mod tests {
         ];
         for change in changes {
             change().unwrap();
-            let now = fingerprint(&dir).unwrap();
+            let now = fingerprint(dir).unwrap();
             assert!(!seen.contains(&now));
             seen.push(now);
         }
-        fs::remove_dir_all(&dir).unwrap();
     }
 }

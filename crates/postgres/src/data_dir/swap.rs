@@ -166,9 +166,9 @@ mod tests {
 
     /// An old and a new data directory, WAL directory and tablespace, and their swap. The last two
     /// locations also contain unrelated files.
-    fn prepared(name: &str) -> (PathBuf, Swap) {
-        let dir = std::env::temp_dir().join(format!("pgherd-swap-{name}-{}", std::process::id()));
-        let _ = fs::remove_dir_all(&dir);
+    fn prepared() -> (tempfile::TempDir, PathBuf, Swap) {
+        let home = tempfile::tempdir().unwrap();
+        let dir = home.path().to_owned();
         for (data, wal, space) in [
             ("data", "wal", "space"),
             ("data.clone", "wal/.pgherd.wal.clone", "space/.pgherd.clone"),
@@ -214,7 +214,7 @@ mod tests {
             ("pg_wal".into(), dir.join("wal")),
             ("pg_tblspc/16400".into(), dir.join("space")),
         ];
-        (dir, Swap { parts, links })
+        (home, dir, Swap { parts, links })
     }
 
     fn names(dir: &Path) -> Vec<String> {
@@ -240,18 +240,17 @@ mod tests {
             names(&dir.join("space")),
             [".pgherd.clone", "PG_14_1", "PG_15_1"]
         );
-        fs::remove_dir_all(dir).unwrap();
     }
 
     #[test]
     fn an_interrupted_swap_is_completed_from_every_step() {
-        let (dir, swap) = prepared("whole");
+        let (_home, dir, swap) = prepared();
         let options = PostgresOptions::new("a".into(), "s", &dir.join("data"));
         execute(&Postgres::open(options).unwrap(), &swap).unwrap();
         assert_new(&dir);
         // Six moves and two links: the record alone, and after each of the moves.
         for steps in 0..=6 {
-            let (dir, swap) = prepared(&format!("after-{steps}"));
+            let (_home, dir, swap) = prepared();
             let options = PostgresOptions::new("a".into(), "s", &dir.join("data"));
             let server = Postgres::open(options.clone()).unwrap();
             server
@@ -275,7 +274,7 @@ mod tests {
 
     #[test]
     fn a_failed_swap_is_rolled_back() {
-        let (dir, mut swap) = prepared("undone");
+        let (_home, dir, mut swap) = prepared();
         let server =
             Postgres::open(PostgresOptions::new("a".into(), "s", &dir.join("data"))).unwrap();
         swap.parts[2].replaced = dir.join("no such directory").join("old");
@@ -289,12 +288,11 @@ mod tests {
             );
         }
         assert!(!record(&server).exists());
-        fs::remove_dir_all(&dir).unwrap();
     }
 
     #[test]
     fn a_swap_that_cannot_be_rolled_back_is_completed_by_the_next_agent() {
-        let (dir, swap) = prepared("stuck");
+        let (_home, dir, swap) = prepared();
         let open = || Postgres::open(PostgresOptions::new("a".into(), "s", &dir.join("data")));
         files::make_unreadable(&swap.parts[2].replaced);
         std::panic::catch_unwind(|| execute(&open().unwrap(), &swap)).unwrap_err();
@@ -306,7 +304,7 @@ mod tests {
 
     #[test]
     fn an_unreadable_new_directory_is_not_mistaken_for_a_completed_move() {
-        let (dir, mut swap) = prepared("unreadable");
+        let (_home, dir, mut swap) = prepared();
         let server =
             Postgres::open(PostgresOptions::new("a".into(), "s", &dir.join("data"))).unwrap();
         files::make_unreadable(&dir.join("unreadable"));
@@ -316,12 +314,11 @@ mod tests {
         for file in FILES {
             assert_eq!(fs::read_to_string(dir.join(file)).unwrap(), "data");
         }
-        fs::remove_dir_all(&dir).unwrap();
     }
 
     #[test]
     fn an_unreadable_record_of_an_operation_prevents_the_start_of_the_agent() {
-        let (dir, _) = prepared("records");
+        let (_home, dir, _) = prepared();
         let options = PostgresOptions::new("a".into(), "s", &dir.join("data"));
         drop(Postgres::open(options.clone()).unwrap());
         for name in ["exchange", "in_place", "operation", "rewind"] {
@@ -331,6 +328,5 @@ mod tests {
             assert!(cause.contains(&record.display().to_string()), "{cause}");
             fs::remove_file(&record).unwrap();
         }
-        fs::remove_dir_all(&dir).unwrap();
     }
 }

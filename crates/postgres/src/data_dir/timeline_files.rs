@@ -227,17 +227,13 @@ mod tests {
     use super::*;
 
     fn with_files(files: &[(u32, &str)], test: impl FnOnce(&Path)) {
-        let dir = std::env::temp_dir().join(format!(
-            "pgherd-timelines-{}-{:?}",
-            std::process::id(),
-            std::thread::current().id()
-        ));
+        let temporary = tempfile::tempdir().unwrap();
+        let dir = temporary.path();
         fs::create_dir_all(dir.join("pg_wal")).unwrap();
         for (n, text) in files {
-            fs::write(path(&dir, *n), text).unwrap();
+            fs::write(path(dir, *n), text).unwrap();
         }
-        test(&dir);
-        fs::remove_dir_all(&dir).unwrap();
+        test(dir);
     }
 
     fn skip(dir: &Path, present: u32, wanted: u32) -> Outcome<()> {

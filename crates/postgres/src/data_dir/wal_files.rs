@@ -190,13 +190,9 @@ mod tests {
 
     const SEGMENT: u64 = 1 << 20;
 
-    fn files(test: &str) -> WalFiles {
-        let dir =
-            std::env::temp_dir().join(format!("pgherd-wal-files-{test}-{}", std::process::id()));
-        let _ = std::fs::remove_dir_all(&dir);
-        std::fs::create_dir_all(&dir).unwrap();
+    fn files(home: &Path) -> WalFiles {
         WalFiles {
-            dir,
+            dir: home.to_owned(),
             segment: SEGMENT,
         }
     }
@@ -233,7 +229,8 @@ mod tests {
 
     #[test]
     fn preallocated_files_are_not_considered_written() {
-        let files = files("advance");
+        let home = tempfile::tempdir().unwrap();
+        let files = files(home.path());
         assert_eq!(files.last_written(Timeline(2), 5), Ok(None));
         write(&files, 5, 1, 5 * SEGMENT, 0);
         write(&files, 6, 2, 6 * SEGMENT, 0);
@@ -245,12 +242,12 @@ mod tests {
         // An I/O error must not be mistaken for the end of the WAL.
         files::make_unreadable(&files.path(Timeline(2), 7));
         files.last_written(Timeline(2), 5).unwrap_err();
-        std::fs::remove_dir_all(&files.dir).unwrap();
     }
 
     #[test]
     fn a_record_may_be_longer_than_a_segment() {
-        let files = files("long");
+        let home = tempfile::tempdir().unwrap();
+        let files = files(home.path());
         for (number, continued) in [
             (5, 0),
             (6, 100),
@@ -264,6 +261,5 @@ mod tests {
         let before = |number| files.record_begins_before(Timeline(2), number, 5);
         assert_eq!([6, 7, 8, 9, 10, 11].map(before), [5, 6, 6, 6, 6, 10]);
         assert_eq!(before(5), 5);
-        std::fs::remove_dir_all(&files.dir).unwrap();
     }
 }

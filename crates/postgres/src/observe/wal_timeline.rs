@@ -62,8 +62,8 @@ mod tests {
 
     #[test]
     fn the_newest_timeline_that_contains_the_wal_is_chosen() {
-        let dir = std::env::temp_dir().join(format!("pgherd-wal-timeline-{}", std::process::id()));
-        fs::create_dir_all(&dir).unwrap();
+        let temporary = tempfile::tempdir().unwrap();
+        let dir = temporary.path().to_owned();
         let files = WalFiles {
             dir,
             segment: 4 * PAGE,
@@ -97,6 +97,5 @@ mod tests {
             (found(begin), found(begin + 4 * PAGE + 1), found(0)),
             (None, None, None)
         );
-        fs::remove_dir_all(&files.dir).unwrap();
     }
 }

@@ -355,7 +355,8 @@ mod tests {
 
     #[test]
     fn the_start_of_copying_is_detected_across_partial_writes() {
-        let log = std::env::temp_dir().join(format!("pgherd-rewind-log-{}", std::process::id()));
+        let temporary = tempfile::tempdir().unwrap();
+        let log = temporary.path().join("file");
         let mut seen = 0;
         assert!(!has_begun(&log, &mut seen));
         for (text, begun) in [
@@ -366,7 +367,6 @@ mod tests {
             fs::write(&log, text).unwrap();
             assert_eq!(has_begun(&log, &mut seen), begun, "{text}");
         }
-        fs::remove_file(&log).unwrap();
     }
 
     #[test]

@@ -226,7 +226,8 @@ mod tests {
 
     #[test]
     fn only_existing_files_are_ready_and_history_files_are_recognized() {
-        let dir = std::env::temp_dir().join(format!("pgherd-ready-{}", std::process::id()));
+        let temporary = tempfile::tempdir().unwrap();
+        let dir = temporary.path();
         let status = dir.join("pg_wal/archive_status");
         fs::create_dir_all(&status).unwrap();
         for name in [
@@ -244,17 +245,17 @@ mod tests {
             "000000010000000000000003",
             "0000000A.history",
         ];
-        assert_eq!(ready(&dir), wanted);
+        assert_eq!(ready(dir), wanted);
         assert_eq!(
             wanted.map(history_timeline),
             [None, None, Some(Timeline(10))]
         );
-        fs::remove_dir_all(&dir).unwrap();
     }
 
     #[test]
     fn a_file_without_a_status_is_marked_as_archived_too() {
-        let dir = std::env::temp_dir().join(format!("pgherd-archived-{}", std::process::id()));
+        let temporary = tempfile::tempdir().unwrap();
+        let dir = temporary.path();
         let (data, status) = (dir.join("data"), dir.join("data/pg_wal/archive_status"));
         fs::create_dir_all(&status).unwrap();
         fs::write(status.join("000000010000000000000002.ready"), "").unwrap();
@@ -274,6 +275,5 @@ mod tests {
             );
         }
         drop(server);
-        fs::remove_dir_all(&dir).unwrap();
     }
 }

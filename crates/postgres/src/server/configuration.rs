@@ -157,7 +157,8 @@ mod tests {
 
     #[test]
     fn an_unchanged_configuration_is_not_merged_again() {
-        let dir = std::env::temp_dir().join(format!("pgherd-in-force-{}", std::process::id()));
+        let temporary = tempfile::tempdir().unwrap();
+        let dir = temporary.path();
         let server =
             Postgres::open(PostgresOptions::new("a".into(), "s", &dir.join("data"))).unwrap();
         let in_force = server.dynamic();
@@ -169,6 +170,5 @@ mod tests {
         let other = DynamicConfig::first(r#"{"ttl": 40}"#).unwrap();
         server.take_dynamic(Arc::new(other.clone()));
         assert_eq!(*server.dynamic(), other);
-        std::fs::remove_dir_all(&dir).unwrap();
     }
 }

@@ -71,8 +71,8 @@ mod tests {
 
     #[test]
     fn every_change_and_every_other_file_has_a_different_stamp() {
-        let home = std::env::temp_dir().join(format!("pgherd-control-{}", std::process::id()));
-        fs::create_dir_all(&home).unwrap();
+        let temporary = tempfile::tempdir().unwrap();
+        let home = temporary.path();
         let (path, other) = (home.join("a"), home.join("b"));
         fs::write(&path, "1").unwrap();
         let first = Stamp::of(&path).unwrap();
@@ -95,6 +95,5 @@ mod tests {
         };
         assert_ne!(within_one_tick, before);
         assert!(Stamp::of(&other).is_err());
-        fs::remove_dir_all(&home).unwrap();
     }
 }

@@ -256,7 +256,8 @@ mod tests {
 
     #[test]
     fn a_hung_or_cancelled_script_is_killed_with_its_descendants() {
-        let file = std::env::temp_dir().join(format!("pgherd-script-{}", std::process::id()));
+        let temporary = tempfile::tempdir().unwrap();
+        let file = temporary.path().join("file");
         for (patience_ms, check_cancelled) in [(5_000, true), (60_000, false)] {
             // A child, and a grandchild whose parent has exited.
             let text = format!(

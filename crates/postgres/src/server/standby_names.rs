@@ -142,14 +142,15 @@ mod tests {
     use super::*;
     use crate::settings::options::PostgresOptions;
 
-    fn state(name: &str) -> StateDir {
-        let dir = std::env::temp_dir().join(format!("pgherd-{name}-{}", std::process::id()));
+    fn state(home: &tempfile::TempDir) -> StateDir {
+        let dir = home.path().join("data");
         StateDir::open(&PostgresOptions::new("a".into(), "s", &dir)).unwrap()
     }
 
     #[test]
     fn the_value_set_by_the_agent_survives_a_restart() {
-        let state = state("names");
+        let home = tempfile::tempdir().unwrap();
+        let state = state(&home);
         let found = || StandbyNamesOwner::open(&state).map(|owner| owner.set_by_agent());
         assert_eq!(found(), Ok(None));
         for text in ["", "ANY 1 (\"a b\",c)"] {
@@ -171,12 +172,12 @@ mod tests {
                 .to_string()
                 .contains(state.path().to_str().unwrap())
         );
-        fs::remove_dir_all(state.path()).unwrap();
     }
 
     #[test]
     fn an_observation_during_a_change_reports_the_previous_value() {
-        let state = state("names-change");
+        let home = tempfile::tempdir().unwrap();
+        let state = state(&home);
         let owner = StandbyNamesOwner::open(&state).unwrap();
         let before = owner.moment();
         assert_eq!(owner.in_force(before, "a"), "a");
@@ -195,6 +196,5 @@ mod tests {
             ("a".to_owned(), "a".to_owned())
         );
         assert_eq!(owner.in_force(after, "b"), "b");
-        fs::remove_dir_all(state.path()).unwrap();
     }
 }

@@ -278,7 +278,8 @@ mod tests {
 
     #[test]
     fn a_long_log_is_truncated_and_appended_to() {
-        let dir = std::env::temp_dir().join(format!("pgherd-log-{}", std::process::id()));
+        let temporary = tempfile::tempdir().unwrap();
+        let dir = temporary.path().join("data");
         let state = StateDir::open(&PostgresOptions::new("a".into(), "s", &dir)).unwrap();
         let mut log = state.open_log().unwrap();
         log.write_all(b"long enough").unwrap();
@@ -291,12 +292,12 @@ mod tests {
             fs::read(state.path().join("postgres.log.1")).unwrap(),
             b"long enough"
         );
-        fs::remove_dir_all(state.path()).unwrap();
     }
 
     #[test]
     fn a_directory_that_is_in_use_stays_in_use() {
-        let dir = std::env::temp_dir().join(format!("pgherd-state-{}", std::process::id()));
+        let temporary = tempfile::tempdir().unwrap();
+        let dir = temporary.path();
         let (data, elsewhere) = (dir.join("deep/down/data"), dir.join("elsewhere"));
         make_parents(&data, None).unwrap();
         assert_eq!(locate(&data, None), dir.join("deep/down/data.pgherd"));
@@ -309,6 +310,5 @@ mod tests {
             locate(&data, Some(&elsewhere)),
             dir.join("deep/down/data.pgherd")
         );
-        fs::remove_dir_all(&dir).unwrap();
     }
 }

@@ -72,17 +72,11 @@ fn found(dir: &Path) -> (usize, Option<String>) {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use std::path::PathBuf;
 
-    fn with_slots(slots: &[(&str, u32, u32)]) -> PathBuf {
-        let name = std::thread::current()
-            .name()
-            .unwrap_or_default()
-            .replace(':', "-");
-        let dir = std::env::temp_dir().join(format!("pgherd-demand-{}-{name}", std::process::id()));
-        let _ = fs::remove_dir_all(&dir);
+    fn with_slots(slots: &[(&str, u32, u32)]) -> tempfile::TempDir {
+        let dir = tempfile::tempdir().unwrap();
         for (name, database, persistency) in slots {
-            let place = dir.join("pg_replslot").join(name);
+            let place = dir.path().join("pg_replslot").join(name);
             fs::create_dir_all(&place).unwrap();
             let mut state = state_file::tests::state(name, 5);
             state[80..84].copy_from_slice(&database.to_le_bytes());
@@ -100,8 +94,7 @@ mod tests {
             let mut parameters = given
                 .map(|(name, value)| (name.to_owned(), value.to_owned()))
                 .into();
-            let warnings = raise(&dir, &mut parameters).len();
-            let _ = fs::remove_dir_all(&dir);
+            let warnings = raise(dir.path(), &mut parameters).len();
             (
                 parameters["wal_level"].clone(),
                 parameters["max_replication_slots"].clone(),
@@ -137,10 +130,9 @@ mod tests {
     fn from_postgresql_19_on_logical_slots_need_no_higher_wal_level() {
         for (version, level) in [("18", "logical"), ("19", "replica")] {
             let dir = with_slots(&[("cdc", 5, 0)]);
-            fs::write(dir.join("PG_VERSION"), format!("{version}\n")).unwrap();
+            fs::write(dir.path().join("PG_VERSION"), format!("{version}\n")).unwrap();
             let mut parameters = [("wal_level".to_owned(), "replica".to_owned())].into();
-            raise(&dir, &mut parameters);
-            let _ = fs::remove_dir_all(&dir);
+            raise(dir.path(), &mut parameters);
             assert_eq!(parameters["wal_level"], level, "{version}");
         }
     }

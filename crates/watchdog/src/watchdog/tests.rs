@@ -7,26 +7,25 @@ use rustix::fs::{CWD, FileType, Mode, OFlags};
 use rustix::io::{Errno, read};
 use std::os::fd::OwnedFd;
 use std::path::PathBuf;
-use std::sync::atomic::{AtomicU32, Ordering};
 
 struct Fifo {
     path: PathBuf,
     reader: OwnedFd,
+    _dir: tempfile::TempDir,
 }
 
 impl Fifo {
     fn new() -> Self {
-        static COUNT: AtomicU32 = AtomicU32::new(0);
-        let name = format!(
-            "pgherd-watchdog-{}-{}",
-            std::process::id(),
-            COUNT.fetch_add(1, Ordering::Relaxed)
-        );
-        let path = std::env::temp_dir().join(name);
+        let dir = tempfile::tempdir().unwrap();
+        let path = dir.path().join("watchdog");
         rustix::fs::mknodat(CWD, &path, FileType::Fifo, Mode::RUSR | Mode::WUSR, 0).unwrap();
         let reader =
             rustix::fs::open(&path, OFlags::RDONLY | OFlags::NONBLOCK, Mode::empty()).unwrap();
-        Self { path, reader }
+        Self {
+            path,
+            reader,
+            _dir: dir,
+        }
     }
     fn watchdog(&self, mode: WatchdogMode) -> Watchdog {
         let (driver, device) = (WatchdogDriver::Testing, self.path.clone());
@@ -54,12 +53,6 @@ impl Fifo {
             Err(Errno::AGAIN) => String::new(),
             Err(e) => panic!("{e}"),
         }
-    }
-}
-
-impl Drop for Fifo {
-    fn drop(&mut self) {
-        let _ = std::fs::remove_file(&self.path);
     }
 }
 

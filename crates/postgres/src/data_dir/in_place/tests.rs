@@ -3,7 +3,8 @@ use crate::settings::options::PostgresOptions;
 
 #[test]
 fn a_failed_delta_restore_leaves_no_new_link_to_the_wal_of_another_cluster() {
-    let dir = std::env::temp_dir().join(format!("pgherd-delta-{}", std::process::id()));
+    let temporary = tempfile::tempdir().unwrap();
+    let dir = temporary.path();
     let (data, segment) = (dir.join("data"), dir.join("wal/000000010000000000000001"));
     for part in ["data", "wal"] {
         fs::create_dir_all(dir.join(part)).unwrap();
@@ -21,12 +22,12 @@ fn a_failed_delta_restore_leaves_no_new_link_to_the_wal_of_another_cluster() {
     std::os::unix::fs::symlink(dir.join("wal"), data.join("pg_wal")).unwrap();
     work.failed(&server).unwrap();
     assert!(segment.exists() && !data.join("pg_wal").is_symlink());
-    fs::remove_dir_all(&dir).unwrap();
 }
 
 #[test]
 fn a_failed_method_leaves_only_the_hidden_files_that_were_there_before() {
-    let dir = std::env::temp_dir().join(format!("pgherd-in-place-{}", std::process::id()));
+    let temporary = tempfile::tempdir().unwrap();
+    let dir = temporary.path();
     let data = dir.join("data");
     fs::create_dir_all(&data).unwrap();
     fs::write(data.join(".walg.json"), "{}").unwrap();
@@ -47,5 +48,4 @@ fn a_failed_method_leaves_only_the_hidden_files_that_were_there_before() {
     fs::write(data.join(".walg.json"), "restored").unwrap();
     work.failed(&server).unwrap();
     assert_eq!(fs::read_to_string(data.join(".walg.json")).unwrap(), "{}");
-    fs::remove_dir_all(&dir).unwrap();
 }
