@@ -15,6 +15,7 @@ pub(crate) mod operation_marker;
 pub(crate) mod outside;
 pub(crate) mod own_files;
 pub(crate) mod promotion_floor;
+pub(crate) mod removal;
 pub(crate) mod replaced_data;
 pub(crate) mod rewind_marker;
 pub(crate) mod saved_wal;

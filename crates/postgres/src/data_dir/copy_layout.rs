@@ -5,7 +5,8 @@
 //! complete.
 
 use crate::data_dir::outside::{External, inside, known_externals, links};
-use crate::data_dir::replaced_data::{free_name, free_name_inside, remove_plainly};
+use crate::data_dir::removal::remove_plainly;
+use crate::data_dir::replaced_data::{free_name, free_name_inside};
 use crate::data_dir::source_query::query_source;
 use crate::data_dir::swap::{Part, Swap};
 use crate::process::error::{OperationError, Outcome, Tried};

@@ -9,8 +9,9 @@ pub(crate) mod kept;
 
 use crate::data_dir::attempt::{Attempt, LastServer, created};
 use crate::data_dir::copy_layout::removal;
-use crate::data_dir::moving::{is_for_wal, move_to_new, partial_name, remove_selected};
+use crate::data_dir::moving::{is_for_wal, move_to_new, partial_name};
 use crate::data_dir::outside::{self, External, externals, known_externals};
+use crate::data_dir::removal::remove_selected;
 use crate::data_dir::replaced_data::{
     clear, free_name, free_name_for_part, keep_failed, remove_externals, remove_stray_files,
 };

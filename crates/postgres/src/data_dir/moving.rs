@@ -2,20 +2,17 @@
 //! parent is not writable. pgherd moves their content instead. Staged and replaced versions of such
 //! a directory are kept inside it, under hidden names, and are not treated as database files.
 
+use crate::data_dir::tree::{Selection, selected_entries};
 use crate::process::error::{OperationError, Outcome, Tried};
 use crate::server::control_data::is_data;
 use crate::server::entries::is_wal;
 use crate::server::state_dir::set_owner;
 use crate::server::{Postgres, files};
-use crate::settings::paths::{INSIDE, WAL_INSIDE, is_fixed, mounts_within};
-use std::ffi::OsStr;
-use std::fs::{self, DirBuilder, DirEntry, File, Permissions};
+use crate::settings::paths::{INSIDE, WAL_INSIDE};
+use std::fs::{self, DirBuilder, File, Permissions};
 use std::io::{self, ErrorKind};
 use std::os::unix::fs::{DirBuilderExt, MetadataExt, PermissionsExt, symlink};
 use std::path::{Path, PathBuf};
-
-/// Selects entries of a directory by name.
-pub(crate) type Selection<'a> = &'a dyn Fn(&OsStr) -> bool;
 
 /// Moves a directory, or its content, to a path that does not exist. After an interruption it can
 /// be called again.
@@ -128,7 +125,7 @@ fn moves_with(inside: &Path) -> Selection<'static> {
 /// Moves all files or, after an error, none.
 fn move_data(from: &Path, to: &Path, moves: Selection<'_>) -> io::Result<()> {
     let mut moved: Vec<(PathBuf, PathBuf)> = Vec::new();
-    for entry in entries(from, moves)? {
+    for entry in selected_entries(from, moves)? {
         let (old, new) = (entry.path(), to.join(entry.file_name()));
         let renamed = match new.symlink_metadata() {
             Ok(_) => Err(io::Error::new(
@@ -157,56 +154,6 @@ fn put_back(moved: &[(PathBuf, PathBuf)]) {
                 old.display()
             );
         }
-    }
-}
-
-fn entries(dir: &Path, wanted: Selection<'_>) -> io::Result<Vec<DirEntry>> {
-    let entries: Vec<DirEntry> = fs::read_dir(dir)?.collect::<io::Result<_>>()?;
-    Ok(entries
-        .into_iter()
-        .filter(|entry| wanted(&entry.file_name()))
-        .collect())
-}
-
-/// Removes the selected entries of a directory. Does not follow links.
-pub(crate) fn remove_selected(dir: &Path, selects: Selection<'_>) -> io::Result<()> {
-    require_no_mounts(dir)?;
-    let entries = match entries(dir, selects) {
-        Err(e) if e.kind() == ErrorKind::NotFound => return Ok(()),
-        found => found?,
-    };
-    for entry in entries {
-        if entry.file_type()?.is_dir() {
-            fs::remove_dir_all(entry.path())?;
-        } else {
-            fs::remove_file(entry.path())?;
-        }
-    }
-    Ok(())
-}
-
-/// A volume that is mounted inside a directory is never emptied.
-fn require_no_mounts(dir: &Path) -> io::Result<()> {
-    match mounts_within(dir).iter().find(|mount| *mount != dir) {
-        Some(mount) => Err(io::Error::other(format!(
-            "{} is a mount point",
-            mount.display()
-        ))),
-        None => Ok(()),
-    }
-}
-
-/// Removes a directory, or its content if it cannot be removed itself. Does not follow links.
-pub(crate) fn remove(dir: &Path) -> io::Result<()> {
-    require_no_mounts(dir)?;
-    let removed = if is_fixed(dir) {
-        remove_selected(dir, &is_data)
-    } else {
-        fs::remove_dir_all(dir)
-    };
-    match removed {
-        Err(e) if e.kind() == ErrorKind::NotFound => Ok(()),
-        other => other,
     }
 }
 

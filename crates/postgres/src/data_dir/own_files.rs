@@ -7,10 +7,11 @@
 //!   is used, because the files of an extension must match the data.
 
 use crate::config_files::config_paths::{ConfigPaths, is_generated};
-use crate::data_dir::moving::{Selection, copy_file, flush_parent, is_for_wal};
+use crate::data_dir::moving::{copy_file, flush_parent, is_for_wal};
 use crate::data_dir::outside::links;
-use crate::data_dir::replaced_data::{free_name, remove_plainly};
-use crate::data_dir::tree::{Tree, remove_if, remove_server_files};
+use crate::data_dir::removal::{remove_if, remove_plainly, remove_server_files};
+use crate::data_dir::replaced_data::free_name;
+use crate::data_dir::tree::{Selection, Tree};
 use crate::process::error::{OperationError, Outcome, Tried};
 use crate::server::control_data::{is_empty, major_version};
 use crate::server::entries::{Entry, is_server_file};

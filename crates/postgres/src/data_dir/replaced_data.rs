@@ -3,9 +3,10 @@
 //! the oldest of these directories, and never one that it did not put there.
 
 use crate::data_dir::attempt::{Attempt, LastServer};
-use crate::data_dir::moving::{self, Selection, move_entries, move_selected, move_to_new, relink};
+use crate::data_dir::moving::{self, move_entries, move_selected, move_to_new, relink};
 use crate::data_dir::outside::{External, externals, inside, possible_externals};
-use crate::data_dir::tree::{Tree, remove_server_files};
+use crate::data_dir::removal::{remove_plainly, remove_server_files};
+use crate::data_dir::tree::{Selection, Tree};
 use crate::process::error::{Outcome, Tried};
 use crate::server::Postgres;
 use crate::server::entries::{is_staged, is_wal, is_wal_cache};
@@ -101,12 +102,6 @@ fn remove_recognized(dir: &Path, part: &Path) -> Outcome<()> {
         );
     }
     Ok(())
-}
-
-/// Removes a directory without following its links. The links of a replaced data directory point to
-/// the files of its replacement.
-pub(crate) fn remove_plainly(dir: &Path) -> Outcome<()> {
-    moving::remove(dir).tried(|| format!("remove {}", dir.display()))
 }
 
 /// An unused path to move this directory to. It contains `word` and a timestamp.

@@ -1,44 +1,11 @@
-//! Lists a directory recursively, and removes selected files from it.
+//! Lists the contents of a directory.
 
 use crate::process::error::Outcome;
-use crate::server::entries::is_server_file;
 use crate::server::files;
-use crate::settings::paths::mounts_within;
-use std::fs::{self, FileType};
+use std::ffi::OsStr;
+use std::fs::{self, DirEntry, FileType};
+use std::io;
 use std::path::{Path, PathBuf};
-
-/// Removes the selected files, and all directories that are empty then. Returns the other files and
-/// the mount points.
-pub(crate) fn remove_if(
-    dir: &Path,
-    is_selected: impl Fn(&Path) -> Outcome<bool>,
-) -> Outcome<Vec<PathBuf>> {
-    let mut kept = mounts_within(dir);
-    if !kept.is_empty() {
-        return Ok(kept);
-    }
-    let tree = Tree::read(dir, |_| true)?;
-    for (path, kind) in tree.files {
-        let file = dir.join(&path);
-        let is_special = !(kind.is_file() || kind.is_symlink() || kind.is_dir());
-        let is_removed = (is_special || is_selected(&path)?)
-            && files::if_present(&file, fs::remove_file(&file)).is_ok();
-        if !is_removed {
-            kept.push(path);
-        }
-    }
-    for path in tree.directories.iter().rev() {
-        let _ = fs::remove_dir(dir.join(path));
-    }
-    let _ = fs::remove_dir(dir);
-    Ok(kept)
-}
-
-/// Removes PostgreSQL's files from a directory that corresponds to `part` of a data directory, such
-/// as `pg_wal`. Returns the other files.
-pub(crate) fn remove_server_files(dir: &Path, part: &Path) -> Outcome<Vec<PathBuf>> {
-    remove_if(dir, |path| Ok(is_server_file(&part.join(path))))
-}
 
 /// The contents of a directory, with relative paths. Links are not followed.
 #[derive(Default)]
@@ -71,4 +38,15 @@ impl Tree {
         }
         Ok(tree)
     }
+}
+
+/// Selects entries of a directory by name.
+pub(crate) type Selection<'a> = &'a dyn Fn(&OsStr) -> bool;
+
+pub(crate) fn selected_entries(dir: &Path, wanted: Selection<'_>) -> io::Result<Vec<DirEntry>> {
+    let entries: Vec<DirEntry> = fs::read_dir(dir)?.collect::<io::Result<_>>()?;
+    Ok(entries
+        .into_iter()
+        .filter(|entry| wanted(&entry.file_name()))
+        .collect())
 }

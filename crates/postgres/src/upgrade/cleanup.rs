@@ -5,7 +5,7 @@ use super::record::Record;
 use super::{archive, layout, rehearsal};
 use crate::data_dir::moving::flush_parent;
 use crate::data_dir::operation_marker;
-use crate::data_dir::replaced_data::remove_plainly;
+use crate::data_dir::removal::remove_plainly;
 use crate::process::error::{Outcome, Tried};
 use crate::process::kill::Killer;
 use crate::server::control_data::major_version;

@@ -4,7 +4,7 @@ use super::findings::{Findings, listed};
 use super::places::{Places, create_dir};
 use super::record::Record;
 use super::{cleanup, users_files};
-use crate::data_dir::replaced_data::remove_plainly;
+use crate::data_dir::removal::remove_plainly;
 use crate::data_dir::{mounts, own_files};
 use crate::process::error::{OperationError, Outcome, Tried};
 use crate::server::{Postgres, files};

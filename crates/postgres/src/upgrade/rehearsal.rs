@@ -10,7 +10,7 @@ use super::places::{Places, create_dir};
 use super::record::Record;
 use super::tools::{PORT, Sandbox, Tools};
 use super::{losses, trial_start};
-use crate::data_dir::replaced_data::remove_plainly;
+use crate::data_dir::removal::remove_plainly;
 use crate::process::error::{OperationError, Outcome, Tried};
 use crate::process::kill::Killer;
 use crate::server::KILL_TIMEOUT;
