@@ -276,3 +276,33 @@ fn module_files() {
         |path| !path.ends_with("/mod.rs") && !read(path).contains("tests.rs\"]"),
     );
 }
+
+/// The source files below these directories whose code, without tests, matches a pattern.
+fn sources_with(directories: &[&str], pattern: &str) -> Names {
+    let pattern = Regex::new(pattern).unwrap();
+    let is_match = |path: &String| {
+        let text = read(path);
+        pattern.is_match(text.split("\nmod tests {").next().unwrap())
+    };
+    directories
+        .iter()
+        .flat_map(|directory| files(directory))
+        .filter(|path| path.ends_with(".rs") && !path.contains("test"))
+        .filter(is_match)
+        .collect()
+}
+
+#[test]
+fn one_module_deletes_database_files() {
+    let allowed = [
+        "data_dir/removal.rs",
+        "server/files.rs",
+        // A lower layer, which removes only its own scratch directory.
+        "config_files/settings_trial.rs",
+    ];
+    assert_all(
+        "use data_dir::removal for database files, and files::remove for others",
+        &sources_with(&["crates/postgres/src/"], r"\bremove_(file|dir_all)\b"),
+        |path| allowed.iter().any(|it| path.ends_with(it)),
+    );
+}

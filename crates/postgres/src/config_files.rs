@@ -39,7 +39,7 @@ use crate::config_files::access_files::Replaced;
 use crate::config_files::config_paths::ConfigPaths;
 pub(crate) use crate::config_files::recovery_section::Recovery;
 use crate::config_files::recovery_section::section;
-use crate::process::error::{Outcome, Tried};
+use crate::process::error::Outcome;
 use crate::server::Postgres;
 use crate::server::archive_status;
 use crate::server::control_data;
@@ -53,8 +53,7 @@ use pgherd_dynamic_config::RoleClass;
 use std::collections::BTreeMap;
 use std::fmt::Write;
 use std::fs;
-use std::io::ErrorKind;
-use std::path::{Path, PathBuf};
+use std::path::Path;
 use std::sync::atomic::Ordering;
 
 pub(crate) const HEAD: &str =
@@ -325,14 +324,8 @@ pub(crate) fn set_standby_signal(server: &Postgres, dir: &Path, wanted: bool) ->
             write_server_file(dir, &signal, "", server.options.run_as)
         };
     }
-    let remove = |path: PathBuf| match fs::remove_file(&path) {
-        Err(e) if e.kind() != ErrorKind::NotFound => {
-            Err(e).tried(|| format!("remove {}", path.display()))
-        }
-        _ => Ok(()),
-    };
-    remove(signal)?;
-    remove(dir.join("recovery.signal"))
+    files::remove(&signal)?;
+    files::remove(&dir.join("recovery.signal"))
 }
 
 /// Removes the parameters that pgherd sets from `postgresql.auto.conf`.

@@ -2,6 +2,7 @@
 //! A cluster whose disks have filled during an outage of the repository recovers in this way.
 
 use super::in_place::control_data;
+use crate::data_dir::removal::remove_entry;
 use crate::data_dir::wal_files::{WalFiles, timeline_in};
 use crate::data_dir::{operation_marker, rewind_marker, timeline_files};
 use crate::operations::unarchived_wal;
@@ -15,7 +16,6 @@ use crate::server::entries::is_wal;
 use crate::server::{Postgres, archive_status, files};
 use crate::slots::state_file;
 use std::collections::BTreeSet;
-use std::fs;
 use std::path::Path;
 
 /// With less free space, in segments, a server may be unable to start or to be promoted.
@@ -90,7 +90,7 @@ fn enforce_limit(server: &Postgres) -> Outcome<()> {
     );
     unarchived_wal::stop_background_archiver(server);
     names.iter().try_for_each(|name| {
-        remove(&unarchived_wal::dir(server).join(name))?;
+        remove_entry(&unarchived_wal::dir(server).join(name))?;
         archive_status::mark_done(dir, name)
     })
 }
@@ -126,7 +126,7 @@ fn archive_file(server: &Postgres, name: &str, control: &OperationControl) -> Ou
     );
     let is_ready = files::exists(&archive_status::path(dir, name, "ready"))?;
     let file = match owner(server)? {
-        Owner::Primary if is_ready => return remove(&saved),
+        Owner::Primary if is_ready => return remove_entry(&saved),
         // Until a restore has ended that timeline, a promotion may archive a file of this name.
         _ if name.ends_with(".partial")
             && timeline_files::newest_real(dir) <= timeline_in(name) =>
@@ -148,7 +148,7 @@ fn archive_file(server: &Postgres, name: &str, control: &OperationControl) -> Ou
     if owner(server)? == Owner::Agent {
         archive_status::mark_done(dir, name)?;
     }
-    remove(&saved)
+    remove_entry(&saved)
 }
 
 /// A server that has become the primary again reuses a linked segment after archiving it.
@@ -198,8 +198,8 @@ fn free_volume(server: &Postgres, control: &OperationControl) -> Outcome<()> {
         .into_iter()
         .take(FREED_SEGMENTS)
         .try_for_each(|(timeline, number)| {
-            remove(&wal.path(timeline, number))?;
-            remove(&archive_status::path(
+            remove_entry(&wal.path(timeline, number))?;
+            remove_entry(&archive_status::path(
                 dir,
                 &wal.name(timeline, number),
                 "done",
@@ -228,8 +228,4 @@ fn quietly<T>(
     let result = work(&repository);
     repository.take_warnings();
     result
-}
-
-fn remove(file: &Path) -> Outcome<()> {
-    files::if_present(file, fs::remove_file(file)).map(drop)
 }

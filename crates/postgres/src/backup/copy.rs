@@ -7,6 +7,7 @@ use super::check::require_space;
 use crate::config_files::render;
 use crate::data_dir::free_space::reserve_bytes;
 use crate::data_dir::outside::links;
+use crate::data_dir::removal::remove_entry;
 use crate::operations::from_repository::recovery_parameters;
 use crate::operations::start::READY_POLL_INTERVAL;
 use crate::process::control::OperationControl;
@@ -143,8 +144,7 @@ impl<'a> RecoveredCopy<'a> {
             .extend(["min_wal_size", "max_wal_size"].map(|it| (it.to_owned(), wal_size.clone())));
         copy.within_space(|| copy.recover(parameters))?;
         // The generated configuration has the credentials of the repository.
-        fs::remove_dir_all(&repository.work)
-            .tried(|| format!("remove {}", repository.work.display()))?;
+        remove_entry(&repository.work)?;
         Ok(copy)
     }
 
@@ -239,7 +239,7 @@ impl<'a> RecoveredCopy<'a> {
             (signal, String::new()),
         ];
         let standby = data_dir.join("standby.signal");
-        files::if_present(&standby, fs::remove_file(&standby))?;
+        files::remove(&standby)?;
         texts.iter().try_for_each(|(name, text)| {
             write_private(&data_dir.join(name), text, self.options.run_as)
         })
@@ -261,7 +261,7 @@ impl<'a> RecoveredCopy<'a> {
         let output = self
             .options
             .run_long("pg_ctl", command, &log, self.control, |_| Ok(()))?;
-        let _ = fs::remove_file(log);
+        let _ = files::remove(&log);
         output
             .success
             .then_some(())
@@ -349,7 +349,7 @@ impl Drop for RecoveredCopy<'_> {
             return;
         }
         for entry in files::entries(self.dir).unwrap_or_default() {
-            let _ = fs::remove_dir_all(entry.path()).or_else(|_| fs::remove_file(entry.path()));
+            let _ = remove_entry(&entry.path());
         }
         if self.has_created_dir {
             let _ = fs::remove_dir(self.dir);

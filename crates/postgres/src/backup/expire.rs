@@ -4,8 +4,9 @@
 //! abandoned, cannot recover the current data, so the retention is raised by their number.
 
 use super::survey::Survey;
+use crate::data_dir::removal::remove_entry;
 use crate::process::control::OperationControl;
-use crate::process::error::{Outcome, Tried};
+use crate::process::error::Outcome;
 use crate::repository::Repository;
 use crate::repository::archive::History;
 use crate::repository::catalog::{Backup, Catalog};
@@ -139,7 +140,7 @@ pub(super) fn remove_unfinished(repository: &Repository<'_>) -> Outcome<()> {
             && !has("backup.manifest")?
             && !is_listed
         {
-            std::fs::remove_dir_all(&dir).tried(|| format!("remove {}", dir.display()))?;
+            remove_entry(&dir)?;
         }
     }
     Ok(())

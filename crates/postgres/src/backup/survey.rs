@@ -2,6 +2,7 @@
 
 use super::{expire, stanza};
 use crate::config_files::restore_command;
+use crate::data_dir::removal::remove_entry;
 use crate::data_dir::timeline_files;
 use crate::data_dir::wal_files::{WalFiles, number_in};
 use crate::process::control::OperationControl;
@@ -50,8 +51,7 @@ pub fn prepare(server: &Postgres) -> Outcome<()> {
             .to_string_lossy()
             .starts_with("temporary.")
         {
-            let _ = std::fs::remove_file(entry.path())
-                .or_else(|_| std::fs::remove_dir_all(entry.path()));
+            let _ = remove_entry(&entry.path());
         }
     }
     Ok(())

@@ -150,5 +150,5 @@ pub(crate) fn restore_after_failed_start(server: &Postgres, cause: &str) -> bool
 
 /// Discards the rejected contents once PostgreSQL has accepted the current file.
 pub(crate) fn forget_refused(server: &Postgres, file: AccessFile) {
-    let _ = fs::remove_file(file.refused(server));
+    let _ = files::remove(&file.refused(server));
 }

@@ -5,6 +5,7 @@
 use crate::process::error::{Outcome, Tried};
 use crate::process::without_deleted;
 use crate::server::Postgres;
+use crate::server::files;
 use std::fs;
 use std::os::unix::fs::symlink;
 use std::path::PathBuf;
@@ -29,7 +30,7 @@ pub(crate) fn update(server: &Postgres) -> Outcome<()> {
         return Ok(());
     }
     let temporary = link.with_extension("new");
-    let _ = fs::remove_file(&temporary);
+    let _ = files::remove(&temporary);
     symlink(binary, &temporary)
         .and_then(|()| fs::rename(&temporary, &link))
         .tried(what)

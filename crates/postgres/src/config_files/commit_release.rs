@@ -7,6 +7,7 @@
 use crate::config_files::config_paths::ConfigPaths;
 use crate::process::error::{Outcome, Tried};
 use crate::server::Postgres;
+use crate::server::files;
 use crate::server::standby_names::PARAMETER;
 use std::fs;
 
@@ -22,7 +23,7 @@ pub(crate) fn write(server: &Postgres, checkpointer: i32) -> Outcome<()> {
 }
 
 pub(crate) fn remove(server: &Postgres) -> Outcome<()> {
-    let _ = fs::remove_file(server.options.data_dir.join(FILE));
+    let _ = files::remove(&server.options.data_dir.join(FILE));
     set_include(server, "")
 }
 

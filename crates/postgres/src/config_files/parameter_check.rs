@@ -7,6 +7,7 @@
 
 use crate::config_files::render;
 use crate::process::error::Outcome;
+use crate::server::files;
 use crate::server::{Postgres, server_binary};
 use crate::settings::units;
 use std::collections::{BTreeMap, BTreeSet};
@@ -143,7 +144,7 @@ fn check(server: &Postgres, parameters: &BTreeMap<String, String>) -> Outcome<Ch
         c.args(READABLE_MESSAGES);
     };
     let output = server_binary::run(&server.options, arguments, PARAMETER_CHECK_TIMEOUT);
-    let _ = std::fs::remove_file(&file);
+    let _ = files::remove(&file);
     let output = output?;
     if output.success {
         return Ok(CheckResult {

@@ -13,13 +13,11 @@
 //! It therefore has no part in a failover or a switchover.
 
 use crate::config_files::check_link;
-use crate::process::error::{Outcome, Tried};
+use crate::process::error::Outcome;
 use crate::process::title;
 use crate::server::{Postgres, files};
 use pgherd_process::{PidFd, age, descendants};
 use rustix::process::Signal;
-use std::fs;
-use std::io::ErrorKind;
 use std::path::PathBuf;
 use std::time::{Duration, Instant};
 
@@ -47,7 +45,7 @@ pub(crate) fn request_archive(server: &Postgres, is_wanted: bool) -> Outcome<()>
     let mark = request_mark(server);
     match is_wanted && server.options.backup.is_some() {
         true => server.state.write(&mark, ""),
-        false => files::if_present(&mark, fs::remove_file(&mark)).map(drop),
+        false => files::remove(&mark),
     }
 }
 
@@ -101,13 +99,7 @@ pub(crate) fn ignore_archive(server: &Postgres) -> Outcome<()> {
 
 /// Removes the mark, so that the command runs again.
 pub(crate) fn allow_archive(server: &Postgres) -> Outcome<()> {
-    let mark = mark(server);
-    match fs::remove_file(&mark) {
-        Err(e) if e.kind() != ErrorKind::NotFound => {
-            Err(e).tried(|| format!("remove {}", mark.display()))
-        }
-        _ => Ok(()),
-    }
+    files::remove(&mark(server))
 }
 
 /// Terminates a command that hangs while its server is being promoted.
@@ -165,6 +157,7 @@ impl<'a> HangingCommand<'a> {
 mod tests {
     use super::*;
     use crate::settings::options::PostgresOptions;
+    use std::fs;
     use std::process::Command;
 
     #[test]

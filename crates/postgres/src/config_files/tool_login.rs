@@ -4,6 +4,7 @@
 use crate::config_files::passfile;
 use crate::process::error::Outcome;
 use crate::server::Postgres;
+use crate::server::files;
 use crate::server::session_defaults::{as_options, of_tools};
 use crate::server::state_dir::write_private;
 use crate::settings::libpq_defaults::PasswordSources;
@@ -104,7 +105,7 @@ impl ToolLogin {
 impl Drop for ToolLogin {
     fn drop(&mut self) {
         for file in [&self.service, &self.pgpass] {
-            let _ = std::fs::remove_file(file);
+            let _ = files::remove(file);
         }
     }
 }

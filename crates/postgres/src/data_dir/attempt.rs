@@ -3,7 +3,7 @@
 
 use crate::data_dir::outside::{External, externals, possible_externals};
 use crate::data_dir::tree::Tree;
-use crate::process::error::{Outcome, Tried};
+use crate::process::error::Outcome;
 use crate::process::running_data_directories;
 use crate::server::entries::{is_server_file, is_wal};
 use crate::server::{Postgres, files};
@@ -80,7 +80,7 @@ impl Attempt {
         for part in possible_externals(dir)? {
             let link = dir.join(&part.link);
             if link.is_symlink() && !known.contains(&part.target) && !self.owns(dir, &part)? {
-                fs::remove_file(&link).tried(|| format!("remove the link {}", link.display()))?;
+                files::remove(&link)?;
             }
         }
         Ok(())

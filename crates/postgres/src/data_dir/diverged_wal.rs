@@ -2,6 +2,7 @@
 //! which transactions were discarded. Each divergence has a subdirectory of `diverged_wal` in the
 //! state directory. Unlike the copy of `saved_wal.rs`, it outlives the rewind.
 
+use crate::data_dir::removal::remove_entry;
 use crate::data_dir::segment_copies::holds_more_wal;
 use crate::data_dir::wal_files::WalFiles;
 use crate::process::control::OperationControl;
@@ -73,7 +74,7 @@ fn save_segments(
         dir: root.join(format!("{}-{:08X}-{:016X}", system_id.0, timeline.0, lsn.0)),
         segment: local.segment,
     };
-    let _ = fs::remove_file(saved.dir.join(TEMPORARY_FILE));
+    let _ = remove_entry(&saved.dir.join(TEMPORARY_FILE));
     let diverged = segments(&local, divergence)?;
     let (existing, missing): (Vec<Segment>, Vec<Segment>) = diverged
         .iter()
@@ -146,7 +147,7 @@ fn make_space(server: &Postgres, root: &Path, saved: &WalFiles, wanted: usize) -
             break;
         }
         total = total.saturating_sub(segment_bytes_in(&dir));
-        fs::remove_dir_all(&dir).tried(|| format!("remove {}", dir.display()))?;
+        remove_entry(&dir)?;
         log::info!(
             "removed the diverged WAL of an earlier rewind in {} to stay within the size limit",
             dir.display()
@@ -191,7 +192,7 @@ fn copy(server: &Postgres, from: &Path, to: &Path) -> Outcome<()> {
         flush_parent(to)
     };
     write()
-        .inspect_err(|_| drop(fs::remove_file(&temporary)))
+        .inspect_err(|_| drop(remove_entry(&temporary)))
         .tried(|| format!("copy {} to {}", from.display(), to.display()))?;
     set_owner(to, server.options.run_as)
 }

@@ -25,7 +25,6 @@ use crate::settings::paths::{INSIDE, is_fixed};
 use serde::{Deserialize, Serialize};
 use std::ffi::OsStr;
 use std::fs;
-use std::io::ErrorKind;
 use std::os::unix::fs::DirBuilderExt;
 use std::path::{Path, PathBuf};
 use std::time::SystemTime;
@@ -389,19 +388,12 @@ fn control_file_in(dir: &Path) -> Outcome<Option<SystemTime>> {
 
 /// Afterwards the file proves that a server has been started since the attempt.
 fn remove_start_options(dir: &Path) -> Outcome<()> {
-    let file = dir.join("postmaster.opts");
-    files::if_present(&file, fs::remove_file(&file)).map(drop)
+    files::remove(&dir.join("postmaster.opts"))
 }
 
 /// Removes the record, because the data directory is complete or empty now.
 pub(crate) fn forget(server: &Postgres) -> Outcome<()> {
-    let path = in_place_record(&server.options);
-    match fs::remove_file(&path) {
-        Err(e) if e.kind() != ErrorKind::NotFound => {
-            Err(e).tried(|| format!("remove {}", path.display()))
-        }
-        _ => Ok(()),
-    }
+    files::remove(&in_place_record(&server.options))
 }
 
 /// Fails if the directory lacks the files of a PostgreSQL cluster although the method succeeded.

@@ -4,8 +4,9 @@
 use crate::process::server_processes;
 use crate::server::Postgres;
 use crate::server::file_modes::{GROUP_DIRECTORY, PRIVATE_DIRECTORY, directory_mode};
+use crate::server::files;
+use std::fmt::Display;
 use std::fs::{self, DirBuilder, Permissions};
-use std::io;
 use std::os::unix::fs::{DirBuilderExt, MetadataExt, PermissionsExt, chown};
 use std::path::Path;
 
@@ -46,7 +47,7 @@ pub(crate) fn repair(server: &Postgres) {
     remove_unreadable_lock_file(dir);
 }
 
-fn report(what: &str, result: io::Result<()>) {
+fn report(what: &str, result: Result<(), impl Display>) {
     match result {
         Ok(()) => log::warn!("repairing the data directory: {what}"),
         Err(e) => log::warn!("could not repair the data directory by {what}: {e}"),
@@ -118,7 +119,7 @@ fn remove_unreadable_lock_file(dir: &Path) {
     if has_no_pid && server_processes(dir).is_empty() {
         report(
             &format!("removing {}, which names no process", path.display()),
-            fs::remove_file(&path),
+            files::remove(&path),
         );
     }
 }

@@ -2,6 +2,7 @@
 //! parent is not writable. pgherd moves their content instead. Staged and replaced versions of such
 //! a directory are kept inside it, under hidden names, and are not treated as database files.
 
+use crate::data_dir::removal::remove_entry;
 use crate::data_dir::tree::{Selection, selected_entries};
 use crate::process::error::{OperationError, Outcome, Tried};
 use crate::server::control_data::is_data;
@@ -102,7 +103,7 @@ fn move_in(from: &Path, dir: &Path) -> Outcome<()> {
         )
     })?;
     // Hidden files may be left in it.
-    fs::remove_dir_all(from).tried(|| format!("remove {}", from.display()))?;
+    remove_entry(from)?;
     flush_parent(from)
 }
 
@@ -162,13 +163,13 @@ fn put_back(moved: &[(PathBuf, PathBuf)]) {
 pub(crate) fn copy_file(server: &Postgres, from: &Path, to: &Path) -> Outcome<()> {
     let what = || format!("copy {} to {}", from.display(), to.display());
     let temporary = to.with_file_name(format!("{INSIDE}copy"));
-    let _ = fs::remove_file(&temporary);
+    let _ = files::remove(&temporary);
     if let Ok(target) = fs::read_link(from) {
         symlink(target, &temporary).tried(what)?;
     } else {
         let copied = fs::copy(from, &temporary).and_then(|_| File::open(&temporary)?.sync_all());
         copied
-            .inspect_err(|_| _ = fs::remove_file(&temporary))
+            .inspect_err(|_| _ = files::remove(&temporary))
             .tried(what)?;
         set_owner(&temporary, server.options.run_as)?;
         let (original, copy) = (
@@ -199,7 +200,7 @@ pub(crate) fn relink(link: &Path, target: &Path) -> Outcome<()> {
     let mut temporary = link.as_os_str().to_owned();
     temporary.push(".new");
     let temporary = PathBuf::from(temporary);
-    let _ = fs::remove_file(&temporary);
+    let _ = files::remove(&temporary);
     let linked = symlink(target, &temporary).and_then(|()| fs::rename(&temporary, link));
     linked.tried(|| format!("point the link {} to {}", link.display(), target.display()))?;
     flush_parent(link)

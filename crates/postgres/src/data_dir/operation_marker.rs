@@ -2,12 +2,11 @@
 //! pgherd finds the marker at startup, the staging directory is incomplete. The marker also
 //! identifies the process that may still be writing to it.
 
-use crate::process::error::{Outcome, Tried};
+use crate::process::error::Outcome;
 use crate::server::Postgres;
+use crate::server::files;
 use pgherd_process::{PidFd, descendants, proc_files, start_ticks};
 use rustix::process::{Pid, Signal, kill_process_group};
-use std::fs;
-use std::io::ErrorKind;
 use std::path::PathBuf;
 use std::time::Duration;
 
@@ -41,13 +40,7 @@ pub(crate) fn note_tagged(
 
 /// Removes the marker. Called after the staging directory has replaced the data directory.
 pub(crate) fn finish(server: &Postgres) -> Outcome<()> {
-    let path = marker(server);
-    match fs::remove_file(&path) {
-        Err(e) if e.kind() != ErrorKind::NotFound => {
-            Err(e).tried(|| format!("remove {}", path.display()))
-        }
-        _ => Ok(()),
-    }
+    files::remove(&marker(server))
 }
 
 /// Kills a process and all its descendants.

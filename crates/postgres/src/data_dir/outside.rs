@@ -7,6 +7,7 @@
 
 use crate::data_dir::moving::relink;
 use crate::data_dir::operation_marker;
+use crate::data_dir::removal::remove_entry;
 use crate::data_dir::wal_files::system_id_in;
 use crate::process::control::OperationControl;
 use crate::process::error::{OperationError, Outcome, Tried};
@@ -316,7 +317,7 @@ pub(crate) fn move_wal_to(server: &Postgres, place: &Path) {
         let copied = wal.with_extension("copied");
         fs::rename(&wal, &copied).tried(|| format!("rename {}", wal.display()))?;
         relink(&wal, place)?;
-        fs::remove_dir_all(&copied).tried(|| format!("remove {}", copied.display()))
+        remove_entry(&copied)
     };
     match move_wal() {
         Ok(()) => log::info!(

@@ -1,6 +1,9 @@
 //! The only module that deletes database files: data directories, WAL, tablespaces, replication
 //! slots, and copies of them. The callers decide what is dispensable. No function follows a symbolic
 //! link inside a directory, or empties a volume that is mounted there.
+//!
+//! Markers, logs, links and configuration files are removed with `files::remove`. `tests/tidy.rs`
+//! checks that other modules do not call the standard library instead.
 
 use crate::data_dir::tree::{Selection, Tree, selected_entries};
 use crate::process::error::{Outcome, Tried};
@@ -11,6 +14,16 @@ use crate::settings::paths::{is_fixed, mounts_within};
 use std::fs;
 use std::io::{self, ErrorKind};
 use std::path::{Path, PathBuf};
+
+/// Removes a file, or a directory with all its contents. The path may be missing.
+pub(crate) fn remove_entry(path: &Path) -> Outcome<()> {
+    match files::if_present(path, path.symlink_metadata())? {
+        Some(found) if found.is_dir() => require_no_mounts(path)
+            .and_then(|()| fs::remove_dir_all(path))
+            .tried(|| format!("remove {}", path.display())),
+        _ => files::remove(path),
+    }
+}
 
 /// Removes a directory without following its links. The links of a replaced data directory point to
 /// the files of its replacement.

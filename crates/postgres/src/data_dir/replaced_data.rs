@@ -5,7 +5,7 @@
 use crate::data_dir::attempt::{Attempt, LastServer};
 use crate::data_dir::moving::{self, move_entries, move_selected, move_to_new, relink};
 use crate::data_dir::outside::{External, externals, inside, possible_externals};
-use crate::data_dir::removal::{remove_plainly, remove_server_files};
+use crate::data_dir::removal::{remove_entry, remove_plainly, remove_server_files};
 use crate::data_dir::tree::{Selection, Tree};
 use crate::process::error::{Outcome, Tried};
 use crate::server::Postgres;
@@ -74,7 +74,7 @@ pub(crate) fn clear(place: &Path, is_wal_dir: bool) -> Outcome<()> {
             if entry.file_type().is_ok_and(|it| it.is_dir()) {
                 unrecognized.extend(remove_server_files(&path, &Path::new("pg_wal").join(name))?);
             } else {
-                fs::remove_file(&path).tried(|| format!("remove {}", path.display()))?;
+                remove_entry(&path)?;
             }
         }
     } else {
@@ -226,8 +226,8 @@ fn take_in_wal(server: &Postgres, dir: &Path, wal: &External) -> Outcome<()> {
         Ok(())
     };
     copy_files().or_else(|e| remove_plainly(&copy).and(Err(e)))?;
-    let replaced = fs::remove_file(&link).and_then(|()| fs::rename(&copy, &link));
-    replaced.tried(|| format!("replace the link {}", link.display()))?;
+    files::remove(&link)?;
+    fs::rename(&copy, &link).tried(|| format!("replace the link {}", link.display()))?;
     moving::flush_parent(&link)?;
     clear(&wal.place, true)
 }

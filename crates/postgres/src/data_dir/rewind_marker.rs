@@ -113,13 +113,8 @@ fn write(server: &Postgres, marker: &Marker) -> Outcome<()> {
 
 /// Removes the marker and the WAL saved for a retry, because the data directory is intact.
 pub(crate) fn remove(server: &Postgres) -> Outcome<()> {
-    let path = path(&server.options);
-    match fs::remove_file(&path) {
-        Err(e) if e.kind() != ErrorKind::NotFound => {
-            Err(e).tried(|| format!("remove {}", path.display()))
-        }
-        _ => saved_wal::remove(server),
-    }
+    files::remove(&path(&server.options))?;
+    saved_wal::remove(server)
 }
 
 /// The state that an earlier rewind has left.

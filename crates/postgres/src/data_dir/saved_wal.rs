@@ -2,6 +2,7 @@
 //! WAL long before it finishes. Without the copy an interrupted rewind could not be repeated. The
 //! copy stays in the state directory until the rewind has succeeded.
 
+use crate::data_dir::removal::remove_entry;
 use crate::data_dir::wal_files::number_in;
 use crate::process::control::OperationControl;
 use crate::process::error::{Outcome, Tried};
@@ -9,7 +10,6 @@ use crate::server::Postgres;
 use crate::server::state_dir::set_owner;
 use pgherd_types::Lsn;
 use std::fs::{self, DirBuilder};
-use std::io::ErrorKind;
 use std::os::unix::fs::DirBuilderExt;
 use std::path::{Path, PathBuf};
 
@@ -22,13 +22,7 @@ fn place(server: &Postgres) -> PathBuf {
 
 /// Removes the copy.
 pub(crate) fn remove(server: &Postgres) -> Outcome<()> {
-    let place = place(server);
-    match fs::remove_dir_all(&place) {
-        Err(e) if e.kind() != ErrorKind::NotFound => {
-            Err(e).tried(|| format!("remove {}", place.display()))
-        }
-        _ => Ok(()),
-    }
+    remove_entry(&place(server))
 }
 
 /// Copies the segments from this position on, and the history files. Without enough space it only

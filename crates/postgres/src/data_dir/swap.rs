@@ -10,8 +10,6 @@ use crate::process::{Alive, alive};
 use crate::server::Postgres;
 use crate::server::files;
 use serde::{Deserialize, Serialize};
-use std::fs;
-use std::io::ErrorKind;
 use std::path::PathBuf;
 
 /// One directory that is swapped.
@@ -142,19 +140,14 @@ fn finish(server: &Postgres, swap: &Swap) -> Outcome<()> {
 }
 
 fn forget(server: &Postgres) -> Outcome<()> {
-    let path = record(server);
-    match fs::remove_file(&path) {
-        Err(e) if e.kind() != ErrorKind::NotFound => {
-            Err(e).tried(|| format!("remove {}", path.display()))
-        }
-        _ => Ok(()),
-    }
+    files::remove(&record(server))
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
     use crate::settings::options::PostgresOptions;
+    use std::fs;
     use std::path::Path;
 
     const SEGMENT: &str = "000000010000000000000001";

@@ -4,6 +4,7 @@
 //! writes a placeholder: a history file with only a comment. It names no ancestor, so a server that
 //! reads it does not follow that timeline.
 
+use crate::data_dir::removal::remove_entry;
 use crate::process::error::{OperationError, Outcome};
 use crate::server::Postgres;
 use crate::server::file_modes::write_server_file;
@@ -217,9 +218,7 @@ pub(crate) fn leave_out_of_archive(data_dir: &Path) -> std::io::Result<()> {
 }
 
 fn remove(data_dir: &Path, timeline: u32) -> Outcome<()> {
-    let path = path(data_dir, timeline);
-    fs::remove_file(&path)
-        .map_err(|e| OperationError::failed(format!("could not remove {}: {e}", path.display())))
+    remove_entry(&path(data_dir, timeline))
 }
 
 #[cfg(test)]

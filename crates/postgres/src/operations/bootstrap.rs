@@ -23,6 +23,7 @@ use crate::process::error::{OperationError, Outcome, Tried};
 use crate::server::Postgres;
 use crate::server::control_data::{is_data, is_incomplete, major_version};
 use crate::server::file_modes::write_server_file;
+use crate::server::files;
 use crate::server::session::{STATEMENT_TIMEOUT, Session};
 use crate::settings::options::Credentials;
 use crate::sql::conninfo::pair;
@@ -48,7 +49,7 @@ pub async fn bootstrap(server: &Postgres, control: &OperationControl) -> Outcome
         in_place::forget(server)?;
     }
     // The state directory may be left from another cluster.
-    let _ = fs::remove_file(server.options.known_stanza_file());
+    let _ = files::remove(&server.options.known_stanza_file());
     unarchived_wal::stop_background_archiver(server);
     interrupted::begin(server, "bootstrap")?;
     let staging = server.staging();
@@ -262,7 +263,7 @@ fn run_script(
         log: "post_bootstrap.log".to_owned(),
     }
     .run(server, control);
-    let _ = fs::remove_file(&pgpass);
+    let _ = files::remove(&pgpass);
     result
 }
 

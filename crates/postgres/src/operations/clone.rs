@@ -292,7 +292,7 @@ fn run(
         log: format!("replica_method.{}.log", file_name(&method.name)),
     }
     .run(server, control);
-    let _ = std::fs::remove_file(&pgpass);
+    let _ = files::remove(&pgpass);
     result
 }
 
@@ -326,7 +326,7 @@ fn set_up(server: &Postgres, dir: &Path, from: Option<&Upstream>) -> Outcome<()>
         "recovery.signal",
         "promote",
     ] {
-        let _ = std::fs::remove_file(dir.join(leftover));
+        let _ = files::remove(&dir.join(leftover));
     }
     config_backup::restore(server, dir)?;
     config_files::clean_auto_conf(server, dir)?;

@@ -12,12 +12,13 @@ use crate::process::control::OperationControl;
 use crate::process::error::{OperationError, Outcome, Tried};
 use crate::server::Postgres;
 use crate::server::control_data::major_version;
+use crate::server::files;
 use crate::server::session::{identifier, literal};
 use crate::server::session_defaults;
 use crate::server::state_dir::write_private;
 use crate::settings::bootstrap_method::BootstrapMethod;
 use crate::settings::options::Credentials;
-use std::fs::{self, File};
+use std::fs::File;
 use std::path::Path;
 use std::process::{Command, Stdio};
 use std::time::Duration;
@@ -119,7 +120,7 @@ pub(crate) fn temporary_superuser(server: &Postgres, dir: &Path) -> Outcome<Firs
             .options
             .for_directory(dir)
             .run_short("postgres", arguments, SINGLE_USER_TIMEOUT);
-    let _ = fs::remove_file(&file);
+    let _ = files::remove(&file);
     let output = output?;
     if !output.success {
         return Err(OperationError::failed(format!(

@@ -249,7 +249,7 @@ impl ReplicaPlan {
         if files::read(&record)?.as_deref() != Some(self.record_text().as_bytes()) {
             return Ok(self);
         }
-        files::if_present(&record, std::fs::remove_file(&record))?;
+        files::remove(&record)?;
         Err(OperationError::failed(format!(
             "the last clone already used the backup {}, whose WAL may be damaged; hint: run pgherd backup verify",
             self.label
@@ -392,7 +392,7 @@ pub(crate) fn require_unused_repository(
 /// machine of its source.
 fn detach(server: &Postgres, dir: &Path) -> Outcome<()> {
     let cache = dir.join("patroni.dynamic.json");
-    files::if_present(&cache, std::fs::remove_file(&cache))?;
+    files::remove(&cache)?;
     let tree = Tree::read(dir, |it| Entry::of(it.as_os_str()) != Entry::Data)?;
     for (path, kind) in tree.files {
         if kind.is_file() && path.to_string_lossy().contains(".conf") {

@@ -5,9 +5,9 @@ use crate::data_dir::operation_marker;
 use crate::process::control::OperationControl;
 use crate::process::error::{OperationError, Outcome};
 use crate::server::Postgres;
+use crate::server::files;
 use crate::server::state_dir::write_private;
 use crate::settings::options::argument;
-use std::fs;
 use std::path::Path;
 use std::process::Command;
 
@@ -62,7 +62,7 @@ pub(crate) fn run(
     let log = server.state.path().join("initdb.log");
     let note = |pid| operation_marker::note(server, "bootstrap", Some(pid));
     let output = options.run_long("initdb", command, &log, control, note);
-    let _ = fs::remove_file(&secret);
+    let _ = files::remove(&secret);
     let output = output?;
     if !output.success {
         return Err(OperationError::failed(format!(

@@ -2,6 +2,7 @@
 
 use crate::config_files::config_paths::ConfigPaths;
 use crate::data_dir::diverged_wal::Divergence;
+use crate::data_dir::removal::remove_entry;
 use crate::data_dir::rewind_marker;
 use crate::data_dir::wal_files::WalFiles;
 use crate::observe::rewind_source::Source;
@@ -10,6 +11,7 @@ use crate::process::control::OperationControl;
 use crate::process::error::{OperationError, Outcome, Tried};
 use crate::server::Postgres;
 use crate::server::control_data::major_version;
+use crate::server::files;
 use crate::server::programs::{ProgramOutput, tail};
 use crate::settings::options::argument;
 use pgherd_types::{Lsn, Timeline};
@@ -143,7 +145,7 @@ impl<'a> PgRewind<'a> {
     fn dry_run(&self, control: &OperationControl) -> Outcome<(String, bool)> {
         let (own, has_exited) = (OperationControl::new(None), AtomicBool::new(false));
         let log = self.log();
-        let _ = fs::remove_file(&log);
+        let _ = files::remove(&log);
         let output = std::thread::scope(|threads| {
             threads.spawn(|| {
                 let mut read_bytes = 0;
@@ -208,7 +210,7 @@ impl<'a> PgRewind<'a> {
         let data_dir = &self.server.options.data_dir;
         let wanted = segment_bytes(self.server)?;
         let temporary = data_dir.join(TEMPORARY);
-        let _ = fs::remove_file(&temporary);
+        let _ = remove_entry(&temporary);
         let output = shell::run(
             self.server,
             &self.restore_command,

@@ -10,12 +10,12 @@ use crate::process::kill::Killer;
 use crate::process::{Alive, PidFileStatus, alive};
 use crate::server::connection::Address;
 use crate::server::control_data::ControlFile;
+use crate::server::files;
 use crate::server::session::{STATEMENT_TIMEOUT, Session, identifier};
 use crate::server::state_dir::{private_temp_dir, write_private};
 use crate::server::{KILL_TIMEOUT, Postgres};
 use crate::settings::options::Credentials;
 use rustix::process::Signal;
-use std::fs;
 use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant};
 use tempfile::TempDir;
@@ -172,7 +172,7 @@ impl Drop for PrivateServer<'_> {
         if let Err(e) = Killer::new(&self.dir).kill_all(KILL_TIMEOUT) {
             log::error!("could not terminate the bootstrap server: {e}; hint: stop it manually");
         }
-        let _ = fs::remove_file(&self.hba);
-        let _ = fs::remove_file(self.hba.with_file_name("bootstrap_ident.conf"));
+        let _ = files::remove(&self.hba);
+        let _ = files::remove(&self.hba.with_file_name("bootstrap_ident.conf"));
     }
 }

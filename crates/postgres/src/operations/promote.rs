@@ -16,6 +16,7 @@ use crate::process::{Postmaster, find_postmaster, startup_process};
 use crate::server::Postgres;
 use crate::server::control_data::major_version;
 use crate::server::file_modes::file_mode;
+use crate::server::files;
 use crate::server::scripts;
 use crate::server::state_dir::set_owner;
 use crate::settings::server_config::ServerConfig;
@@ -150,15 +151,8 @@ pub fn forget_promotion(server: &Postgres) {
     if let Err(e) = restore_command::allow_archive(server) {
         log::error!("{e}; PostgreSQL cannot restore WAL from the archive while that file exists");
     }
-    let marker = marker(server);
-    match std::fs::remove_file(&marker) {
-        Err(e) if e.kind() != std::io::ErrorKind::NotFound => {
-            log::error!(
-                "could not remove {}: {e}; if pgherd restarts, it will stop PostgreSQL",
-                marker.display()
-            );
-        }
-        _ => {}
+    if let Err(e) = files::remove(&marker(server)) {
+        log::error!("{e}; if pgherd restarts, it will stop PostgreSQL");
     }
 }
 

@@ -4,14 +4,13 @@
 
 use crate::operations::shell;
 use crate::process::control::OperationControl;
-use crate::process::error::{OperationError, Outcome, Tried};
+use crate::process::error::{OperationError, Outcome};
 use crate::server::Postgres;
 use crate::server::archive_status::ready;
 use crate::server::control_data::{ControlFile, major_version};
 use crate::server::file_modes::write_server_file;
+use crate::server::files;
 use pgherd_types::Timeline;
-use std::fs;
-use std::io::ErrorKind;
 use std::time::{Duration, Instant};
 
 /// Timeout for one file.
@@ -186,12 +185,7 @@ fn note_archived(server: &Postgres, file: &str) -> Outcome<()> {
         status.join(format!("{file}.done")),
     );
     write_server_file(&server.options.data_dir, &done, "", server.options.run_as)?;
-    match fs::remove_file(&ready) {
-        Err(e) if e.kind() != ErrorKind::NotFound => {
-            Err(e).tried(|| format!("remove {}", ready.display()))
-        }
-        _ => Ok(()),
-    }
+    files::remove(&ready)
 }
 
 fn log_report(report: &Report) {
@@ -223,6 +217,7 @@ fn history_timeline(file: &str) -> Option<Timeline> {
 mod tests {
     use super::*;
     use crate::settings::options::PostgresOptions;
+    use std::fs;
 
     #[test]
     fn only_existing_files_are_ready_and_history_files_are_recognized() {

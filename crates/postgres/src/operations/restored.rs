@@ -14,6 +14,7 @@ use crate::process::error::{OperationError, Outcome, Tried};
 use crate::server::Postgres;
 use crate::server::control_data::has_signal_file;
 use crate::server::file_modes::write_server_file;
+use crate::server::files;
 use crate::settings::bootstrap_method::BootstrapMethod;
 use crate::settings::server_config::ServerConfig;
 use pgherd_dynamic_config::Parameters;
@@ -77,7 +78,7 @@ pub(crate) fn replay(
 
 fn prepare(server: &Postgres, dir: &Path) -> Outcome<()> {
     for leftover in ["postmaster.pid", "postmaster.opts", "promote"] {
-        let _ = fs::remove_file(dir.join(leftover));
+        let _ = files::remove(&dir.join(leftover));
     }
     leftovers::repair(server);
     config_backup::restore(server, dir)

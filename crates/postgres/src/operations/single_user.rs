@@ -8,14 +8,13 @@ use crate::data_dir::leftovers;
 use crate::data_dir::rewind_marker;
 use crate::operations::start::ignore_stale_lock_file;
 use crate::process::control::OperationControl;
-use crate::process::error::{OperationError, Outcome, Tried};
+use crate::process::error::{OperationError, Outcome};
 use crate::server::Postgres;
 use crate::server::control_data::{ControlFile, major_version};
 use crate::server::file_modes::write_server_file;
 use crate::server::files;
 use pgherd_types::postgres::ControlState;
 use std::collections::BTreeMap;
-use std::fs;
 use std::path::{Path, PathBuf};
 
 /// With one of these files a server starts in recovery, which single-user mode does not support.
@@ -67,7 +66,7 @@ fn remove_signals(dir: &Path) -> Outcome<Vec<&'static str>> {
         .filter(|name| dir.join(name).exists())
         .collect();
     for name in &existing {
-        fs::remove_file(dir.join(name)).tried(|| format!("remove {name}"))?;
+        files::remove(&dir.join(name))?;
     }
     Ok(existing)
 }

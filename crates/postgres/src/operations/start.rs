@@ -22,6 +22,7 @@ use crate::process::orphan;
 use crate::process::{PidFileStatus, Postmaster, belongs_to, find_postmaster};
 use crate::server::Postgres;
 use crate::server::control_data::{self, ControlFile};
+use crate::server::files;
 use crate::server::programs::tail;
 use crate::server::session::default_socket_directory;
 use crate::server::state_dir::set_owner;
@@ -393,7 +394,7 @@ fn remove_stale_socket_locks(sockets: &Path, dir: &Path, port: u16) {
             && entry.metadata().is_ok_and(|found| found.len() == 0);
         if is_truncated || (is_ours && pid.is_some_and(|pid| !belongs_to(pid, dir))) {
             // If the lock cannot be removed, PostgreSQL reports it.
-            let _ = fs::remove_file(entry.path());
+            let _ = files::remove(&entry.path());
         }
     }
 }

@@ -6,6 +6,7 @@
 //! filled from the top, after the timeline above it has been archived. The files go through
 //! PostgreSQL's archiver, which `archive_library` and asynchronous archive commands require.
 
+use crate::data_dir::removal::remove_entry;
 use crate::data_dir::timeline_files;
 use crate::operations::shell;
 use crate::process::control::OperationControl;
@@ -16,6 +17,7 @@ use crate::server::archive_status;
 use crate::server::archiving::is_process;
 use crate::server::control_data::starts_in_recovery;
 use crate::server::file_modes::write_server_file;
+use crate::server::files;
 use pgherd_process::PidFd;
 use pgherd_types::{RunningServer, Timeline};
 use rustix::process::Signal;
@@ -242,7 +244,9 @@ impl<'a> WalFile<'a> {
         let control = OperationControl::new(None);
         let ran =
             (server.options).run_within(FILE_TIMEOUT, "sh", shell, &log, &control, |_| Ok(()));
-        let was_restored = fs::remove_file(server.options.data_dir.join(PROBE_FILE)).is_ok();
+        let probe = server.options.data_dir.join(PROBE_FILE);
+        let was_restored = files::entry_exists(&probe)?;
+        remove_entry(&probe)?;
         Ok(ran?.success && was_restored)
     }
 
@@ -256,10 +260,10 @@ impl<'a> WalFile<'a> {
         if !path.exists() {
             write(&path, timeline_files::UNUSED)?;
         }
-        let _ = fs::remove_file(self.status("done"));
+        let _ = files::remove(&self.status("done"));
         write(&ready, OFFERED)?;
         let accepted = self.wait_for_archiver();
-        let _ = fs::remove_file(&ready);
+        let _ = files::remove(&ready);
         accepted
     }
 

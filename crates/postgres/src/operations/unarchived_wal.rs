@@ -7,6 +7,7 @@
 
 use crate::data_dir::free_space::reserve_bytes;
 use crate::data_dir::moving::{copy_file, flush_parent};
+use crate::data_dir::removal::remove_entry;
 use crate::data_dir::segment_copies::holds_more_wal;
 use crate::data_dir::wal_files::WalFiles;
 use crate::operations::shell;
@@ -99,7 +100,7 @@ pub(crate) fn stop_background_archiver(server: &Postgres) {
             let _ = process.signal(Signal::KILL);
         }
     }
-    let _ = fs::remove_dir_all(server.options.backup_dir().join("spool"));
+    let _ = remove_entry(&server.options.backup_dir().join("spool"));
 }
 
 /// `pg_rewind` overwrites files in place. It gets its own copies of the linked segments that it
@@ -115,7 +116,7 @@ pub(crate) fn unlink_for_rewind(server: &Postgres, checkpoint: Option<Lsn>) -> O
             continue;
         }
         match checkpoint.is_some_and(|it| number + 1 < wal.number_at(it)) {
-            true => fs::remove_file(&file).tried(|| format!("remove {}", file.display()))?,
+            true => remove_entry(&file)?,
             false => copy_file(server, &file, &file)?,
         }
     }

@@ -2,6 +2,7 @@
 //! the test whether an archive belongs to a system that the upgrade has replaced.
 
 use crate::config_files::recovery_section::RESTORE_COMMAND;
+use crate::data_dir::removal::remove_entry;
 use crate::data_dir::wal_files::system_id_in;
 use crate::operations::rewind::system_id;
 use crate::operations::shell;
@@ -137,7 +138,7 @@ fn system_in_archive(
         .options
         .run_within(PROBE_TIMEOUT, "sh", shell, log, control, |_| Ok(()));
     let found = ran.and_then(|_| system_id_in(&probe));
-    let _ = std::fs::remove_file(&probe);
+    let _ = remove_entry(&probe);
     let found = found.map_err(|e| e.with_context("could not test restore_command"))?;
     Ok(found.map(SystemId))
 }

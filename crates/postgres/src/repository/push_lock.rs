@@ -5,7 +5,8 @@
 
 use super::{Repository, SHORT_TIMEOUT};
 use crate::process::error::Outcome;
-use std::fs::{self, File, TryLockError};
+use crate::server::files;
+use std::fs::{File, TryLockError};
 use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant};
 
@@ -41,6 +42,6 @@ impl PushLock {
 /// Once the file is archived, later pushes write nothing, and need not share a lock file.
 impl Drop for PushLock {
     fn drop(&mut self) {
-        let _ = fs::remove_file(&self.path);
+        let _ = files::remove(&self.path);
     }
 }

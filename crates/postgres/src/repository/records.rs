@@ -2,6 +2,7 @@
 
 use super::Repository;
 use super::archive::History;
+use crate::data_dir::removal::remove_entry;
 use crate::data_dir::wal_reader::{RECORD_HEADER, WalReader, field};
 use crate::process::error::Outcome;
 use pgherd_types::Lsn;
@@ -48,7 +49,7 @@ impl Repository<'_> {
         let dir = self.temporary()?;
         let (file, fetched) = (dir.path().join("segment"), RefCell::new(Ok(())));
         let mut reader = WalReader::new(history.archive.files.segment, |number| {
-            let _ = std::fs::remove_file(&file);
+            let _ = remove_entry(&file);
             let name = history.file(number).map(|(name, _)| name);
             // A local file is copied, because it is removed once it is archived.
             let local = name.as_ref().and_then(|it| history.archive.local.get(it));

@@ -20,7 +20,6 @@ impl Postgres {
     }
 
     pub(crate) fn resume_archive(&self) -> Outcome<()> {
-        let marker = self.suspension_marker();
-        files::if_present(&marker, std::fs::remove_file(&marker)).map(drop)
+        files::remove(&self.suspension_marker())
     }
 }

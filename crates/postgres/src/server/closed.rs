@@ -16,6 +16,7 @@ use crate::process::{Alive, alive, belongs_to, find_postmaster};
 use crate::server::Postgres;
 use crate::server::control_data::{HELD_BACK, starts_in_recovery};
 use crate::server::file_modes::write_server_file;
+use crate::server::files;
 use std::fs;
 use std::io::{self, ErrorKind};
 use std::path::{Path, PathBuf};
@@ -108,7 +109,7 @@ pub fn close_directory(server: &Postgres) -> Outcome<Option<i32>> {
         .state
         .write(&ours, &format!("{}\n{}\n", own_pid(), dir.display()))?;
     let linked = fs::hard_link(&ours, &path);
-    let _ = fs::remove_file(&ours);
+    let _ = files::remove(&ours);
     match linked {
         Err(e) if e.kind() == ErrorKind::AlreadyExists => {
             return Ok(Some(pid_in(&path).unwrap_or_default()));
@@ -143,7 +144,7 @@ fn remove_stale(server: &Postgres, path: &Path) -> io::Result<Option<i32>> {
     if new_owner.is_some() {
         fs::hard_link(&renamed, path)?;
     }
-    fs::remove_file(&renamed)?;
+    files::remove(&renamed).map_err(io::Error::other)?;
     Ok(new_owner)
 }
 
@@ -158,12 +159,11 @@ pub fn open_directory_at_exit(server: &Postgres) {
 pub fn open_directory(server: &Postgres) {
     let path = lock_file(&server.options.data_dir);
     if pid_in(&path) == Some(own_pid())
-        && let Err(e) = fs::remove_file(&path)
+        && let Err(e) = files::remove(&path)
     {
         log::warn!(
-            "could not remove {}, which pgherd created to block server starts: {e}; hint: check \
-             the permissions of the data directory",
-            path.display()
+            "{e}; pgherd created this file to block server starts; hint: check the permissions of \
+             the data directory"
         );
     }
 }

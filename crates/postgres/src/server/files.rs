@@ -1,4 +1,4 @@
-//! File system queries that distinguish a missing file from an error.
+//! File system calls that distinguish a missing file from an error.
 //!
 //! `Path::exists` and `Path::is_dir` return false on any error, including `EIO` and `ESTALE`. Use
 //! these functions wherever a missing file permits pgherd to create, replace, remove or start
@@ -12,7 +12,7 @@ use std::path::Path;
 /// The result of reading `path`, or `None` if the path does not exist.
 pub(crate) fn if_present<T>(path: &Path, result: io::Result<T>) -> Outcome<Option<T>> {
     match result {
-        Err(e) if matches!(e.kind(), ErrorKind::NotFound | ErrorKind::NotADirectory) => Ok(None),
+        Err(e) if is_missing(&e) => Ok(None),
         other => other.map(Some).tried(|| format!("read {}", path.display())),
     }
 }
@@ -40,6 +40,18 @@ pub(crate) fn read(path: &Path) -> Outcome<Option<Vec<u8>>> {
 pub(crate) fn entries(dir: &Path) -> Outcome<Vec<DirEntry>> {
     let entries = fs::read_dir(dir).and_then(Iterator::collect);
     Ok(if_present(dir, entries)?.unwrap_or_default())
+}
+
+/// Removes a file or a link if it exists. For database files, use `data_dir/removal.rs`.
+pub(crate) fn remove(path: &Path) -> Outcome<()> {
+    match fs::remove_file(path) {
+        Err(e) if is_missing(&e) => Ok(()),
+        other => other.tried(|| format!("remove {}", path.display())),
+    }
+}
+
+fn is_missing(error: &io::Error) -> bool {
+    matches!(error.kind(), ErrorKind::NotFound | ErrorKind::NotADirectory)
 }
 
 /// Replaces a file with a link to itself, so that reading it fails, even for root.

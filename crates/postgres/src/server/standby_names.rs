@@ -4,6 +4,7 @@
 //! is written before the configuration file.
 
 use crate::process::error::{OperationError, Outcome, Tried};
+use crate::server::files;
 use crate::server::state_dir::StateDir;
 use std::fs::{self, File};
 use std::io::ErrorKind;
@@ -86,14 +87,11 @@ impl StandbyNamesOwner {
     }
 
     fn forget(&self) -> Outcome<()> {
-        let removed = match fs::remove_file(&self.path) {
-            Err(e) if e.kind() != ErrorKind::NotFound => Err(e),
-            _ => self
-                .path
-                .parent()
-                .map_or(Ok(()), |dir| File::open(dir)?.sync_all()),
-        };
-        removed.tried(|| format!("remove {}", self.path.display()))
+        files::remove(&self.path)?;
+        self.path
+            .parent()
+            .map_or(Ok(()), |dir| File::open(dir)?.sync_all())
+            .tried(|| format!("remove {}", self.path.display()))
     }
 
     /// Begins a change from this value. Returns the last value that all server processes used.

@@ -1,12 +1,14 @@
 //! Writes the state of a slot below `pg_replslot` as PostgreSQL does: under a temporary name,
 //! flushed, then renamed. PostgreSQL must be stopped.
 
+use crate::data_dir::removal::remove_entry;
 use crate::process::error::{Outcome, Tried};
 use crate::server::Postgres;
 use crate::server::file_modes::{directory_mode, file_mode};
+use crate::server::files;
 use crate::server::state_dir::set_owner;
 use std::fs::{self, DirBuilder, File, OpenOptions};
-use std::io::{ErrorKind, Write};
+use std::io::Write;
 use std::os::unix::fs::{DirBuilderExt, OpenOptionsExt};
 use std::path::Path;
 
@@ -16,7 +18,7 @@ pub(crate) fn write_slot(server: &Postgres, name: &str, state: &[u8]) -> Outcome
     let (path, temporary) = (all.join(name), all.join(format!("{name}.tmp")));
     let dir_mode = directory_mode(&server.options.data_dir);
     let owner = server.options.run_as;
-    remove(&temporary)?;
+    remove_entry(&temporary)?;
     let shown = temporary.display().to_string();
     DirBuilder::new()
         .mode(dir_mode)
@@ -25,7 +27,7 @@ pub(crate) fn write_slot(server: &Postgres, name: &str, state: &[u8]) -> Outcome
     set_owner(&temporary, owner)?;
     create(server, &temporary.join("state"), state)?;
     flush(&temporary)?;
-    remove(&path)?;
+    remove_entry(&path)?;
     fs::rename(&temporary, &path).tried(|| format!("rename {shown}"))?;
     flush(&path)?;
     flush(&all)
@@ -34,12 +36,7 @@ pub(crate) fn write_slot(server: &Postgres, name: &str, state: &[u8]) -> Outcome
 /// Writes a file atomically. The server may be running.
 pub(crate) fn write_file(server: &Postgres, path: &Path, content: &[u8]) -> Outcome<()> {
     let temporary = path.with_extension("snap.pgherd.tmp");
-    match fs::remove_file(&temporary) {
-        Err(e) if e.kind() != ErrorKind::NotFound => {
-            Err(e).tried(|| format!("remove {}", temporary.display()))?
-        }
-        _ => {}
-    }
+    files::remove(&temporary)?;
     create(server, &temporary, content)?;
     fs::rename(&temporary, path).tried(|| format!("rename {}", temporary.display()))?;
     path.parent().map_or(Ok(()), flush)
@@ -70,15 +67,6 @@ pub(crate) fn slot_exists(server: &Postgres, name: &str) -> bool {
         .join(name)
         .try_exists()
         .unwrap_or(true)
-}
-
-fn remove(path: &Path) -> Outcome<()> {
-    match fs::remove_dir_all(path) {
-        Err(e) if e.kind() != ErrorKind::NotFound => {
-            Err(e).tried(|| format!("remove {}", path.display()))
-        }
-        _ => Ok(()),
-    }
 }
 
 fn flush(directory: &Path) -> Outcome<()> {

@@ -14,7 +14,7 @@ use crate::settings::options::PostgresOptions;
 use ring::{digest, hmac};
 use serde::{Deserialize, Serialize};
 use std::collections::{BTreeSet, HashMap};
-use std::fs::{self, File, Metadata};
+use std::fs::{File, Metadata};
 use std::io::{self, BufWriter, Read, Write};
 use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
@@ -235,6 +235,6 @@ fn hex(bytes: &[u8]) -> String {
 pub(super) fn mark_time(dir: &Path) -> Outcome<Metadata> {
     let path = dir.join(".pgherd.time");
     let marked = File::create(&path).and_then(|file| file.metadata());
-    let _ = fs::remove_file(&path);
+    let _ = files::remove(&path);
     marked.tried(|| format!("create {}", path.display()))
 }

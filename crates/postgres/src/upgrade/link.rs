@@ -5,6 +5,7 @@ use super::places::{Places, create_dir};
 use super::record::Record;
 use super::{archive, cleanup, switch, users_files};
 use crate::config_files::{debian, set_standby_signal};
+use crate::data_dir::removal::remove_entry;
 use crate::data_dir::{flush, mounts};
 use crate::process::control::OperationControl;
 use crate::process::error::{OperationError, Outcome, Tried};
@@ -54,7 +55,7 @@ pub(super) fn run(
     archive::mark_new(server, &places.new, shutdown, converted.system_id)?;
     set_standby_signal(server, &places.new, true)?;
     flush::data(&places.new)?;
-    let _ = fs::remove_file(bundle::path(server));
+    let _ = remove_entry(&bundle::path(server));
     Record::update(server, |record| {
         (record.summary.stage, record.built_from) = (Stage::Linked, Some(shutdown));
         record.summary.converted = Some(converted.clone());

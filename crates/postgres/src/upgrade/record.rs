@@ -89,7 +89,6 @@ impl Record {
     }
 
     pub fn remove(server: &Postgres) -> Outcome<()> {
-        let path = path(server);
-        files::if_present(&path, std::fs::remove_file(&path)).map(drop)
+        files::remove(&path(server))
     }
 }

@@ -112,7 +112,7 @@ fn copy(server: &Postgres, from: &Path, to: &Path) -> Outcome<()> {
             .iter()
             .try_for_each(|it| copy(server, &it.path(), &to.join(it.file_name())));
     }
-    files::if_present(to, fs::remove_file(to))?;
+    files::remove(to)?;
     if metadata.is_symlink() || metadata.uid() == 0 {
         symlink(from, to).tried(what)
     } else if metadata.is_file() && metadata.len() <= COPIED_BYTES_MAX {

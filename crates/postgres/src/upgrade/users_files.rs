@@ -23,7 +23,7 @@ pub(super) fn entries(dir: &Path) -> Outcome<Vec<DirEntry>> {
 pub(super) fn take_over(server: &Postgres, places: &Places) -> Outcome<()> {
     for path in entries(&places.new)?.iter().map(DirEntry::path) {
         if path.extension().is_some_and(|it| it == "conf") {
-            fs::remove_file(&path).tried(|| format!("remove {}", path.display()))?;
+            files::remove(&path)?;
         }
     }
     // Hidden files stay where they are in a directory that cannot be renamed.
@@ -42,7 +42,7 @@ fn duplicate(server: &Postgres, from: &Path, to: &Path) -> Outcome<()> {
     let what = || format!("take over {} into the new data directory", from.display());
     let metadata = from.symlink_metadata().tried(what)?;
     if !metadata.is_dir() {
-        files::if_present(to, fs::remove_file(to))?;
+        files::remove(to)?;
     }
     if metadata.is_symlink() {
         fs::read_link(from)

@@ -5,7 +5,6 @@ use crate::data_dir::{outside, own_files};
 use crate::process::error::{Outcome, Tried};
 use crate::process::find_postmaster;
 use crate::server::{Postgres, files};
-use std::fs;
 use std::path::PathBuf;
 
 /// Lists the directories like [`InPlace::replaced`].
@@ -20,8 +19,7 @@ impl InPlace {
         // The links of the kept directory would lead into the restored data.
         if let Some((_, dir)) = self.replaced.last() {
             for (link, _) in outside::links(dir)? {
-                fs::remove_file(dir.join(&link))
-                    .tried(|| format!("remove the link {}", link.display()))?;
+                files::remove(&dir.join(&link))?;
             }
         }
         log::info!(
@@ -47,5 +45,5 @@ pub fn discard(server: &Postgres) -> Outcome<()> {
             own_files::retire(server, dir, place);
         }
     }
-    fs::remove_file(&record).tried(|| format!("remove {}", record.display()))
+    files::remove(&record)
 }
