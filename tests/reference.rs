@@ -2,7 +2,7 @@
 //! the pages are up to date. `UPDATE_EXPECT=1 cargo test --test reference` rewrites them.
 
 use regex_lite::Regex;
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::path::{Path, PathBuf};
 use std::process::Command;
 use std::{env, fs};
@@ -262,5 +262,28 @@ fn reasons() {
     expect(
         "docs/reference/reasons.md",
         &[("reasons", table(&["id", "meaning"], rows))],
+    );
+}
+
+#[test]
+fn state_files() {
+    let source = fs::read_to_string(path("crates/state-file/src/names.rs")).unwrap();
+    let rows: Vec<Row> = regex(r#"((?:/// .*\n)+)pub const (\w+):[^"]*"(.*)""#)
+        .captures_iter(&source)
+        .map(|found| {
+            let slash = if found[2].ends_with("_DIR") { "/" } else { "" };
+            let text = found[1].replace("/// ", "").replace('\n', " ");
+            vec![format!("`{}{slash}`", &found[3]), escape(text.trim())]
+        })
+        .collect();
+    let distinct: BTreeSet<_> = rows.iter().map(|row| row[0].replace('/', "")).collect();
+    assert_eq!(
+        distinct.len(),
+        source.matches("pub const ").count(),
+        "each file needs a doc comment and its own name"
+    );
+    expect(
+        "docs/reference/files.md",
+        &[("state files", table(&["file", "contents"], rows))],
     );
 }

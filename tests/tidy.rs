@@ -306,3 +306,14 @@ fn one_module_deletes_database_files() {
         |path| allowed.iter().any(|it| path.ends_with(it)),
     );
 }
+
+#[test]
+fn state_files_are_named_in_one_list() {
+    let join = r"\b(state\s*\.path\(\)|state_dir(_for)?(\([^;\n]*\))?(\s*\.path\(\))?)\s*\.join\(";
+    let pattern = format!(r#"{join}\s*("|&?format!|[A-Z])"#);
+    assert_eq!(
+        sources_with(&["actors/", "crates/", "src/", "web/"], &pattern),
+        Names::new(),
+        "take the file name from pgherd_state_file::names"
+    );
+}

@@ -3,7 +3,7 @@
 //! agent would have to wait until any acknowledgement that it might have given has expired.
 
 use pgherd_kernel::{FailsafeAck, FailsafeAcks};
-use pgherd_state_file::StateFile;
+use pgherd_state_file::{StateFile, names};
 use pgherd_types::{Instant, MemberName};
 use std::fs;
 use std::io::Result;
@@ -26,7 +26,7 @@ impl FailsafeRecord {
     pub fn new(state_dir: &Path) -> Self {
         Self {
             // The record must outlive this process, not this boot.
-            file: StateFile::unsynced(state_dir.join("promises")),
+            file: StateFile::unsynced(state_dir.join(names::FAILSAFE_ACKNOWLEDGEMENTS)),
             written: Arc::default(),
         }
     }

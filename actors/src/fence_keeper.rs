@@ -21,7 +21,7 @@ use pgherd_guard::{GuardProgram, Link, StandInConfigFile, StandInOrder};
 use pgherd_log_once::LogOnce;
 use pgherd_messages::coordinator::WatchdogChecked;
 use pgherd_postgres::{Fencer, GuardedUntil, WatchdogGate};
-use pgherd_state_file::StateFile;
+use pgherd_state_file::{StateFile, names};
 use pgherd_types::{FenceDue, FenceOrder, Instant, LeaseGrant, LeaseId, NodeStatus};
 use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
@@ -43,10 +43,6 @@ struct Record {
     /// PostgreSQL runs, and no agent has managed it yet.
     unmanaged: bool,
 }
-
-/// Files beside the lease record.
-const PAUSED: &str = "paused";
-const UNMANAGED: &str = "unmanaged";
 
 /// The input of the fence thread.
 #[derive(Copy, Clone, PartialEq, Eq)]
@@ -384,8 +380,8 @@ fn keep(shared: &Shared<Record>, alarm: &Alarm, path: &Path, written: &watch::Se
         let mut again_at = None;
         if wanted != *written.borrow() {
             let marks = || {
-                mark(path, PAUSED, wanted.paused)
-                    .and_then(|()| mark(path, UNMANAGED, wanted.unmanaged))
+                mark(path, names::PAUSED, wanted.paused)
+                    .and_then(|()| mark(path, names::UNMANAGED, wanted.unmanaged))
             };
             match write_record(path, wanted.leader_grant).and_then(|()| marks()) {
                 Ok(()) => {
@@ -459,18 +455,18 @@ fn mark(record_path: &Path, name: &str, wanted: bool) -> std::io::Result<()> {
 
 /// True if maintenance mode was on when the agent last ran.
 pub fn is_paused(record_path: &Path) -> bool {
-    record_path.with_file_name(PAUSED).exists()
+    record_path.with_file_name(names::PAUSED).exists()
 }
 
 /// True if the previous agent left a server that no agent has managed yet.
 pub fn is_unmanaged(record_path: &Path) -> bool {
-    record_path.with_file_name(UNMANAGED).exists()
+    record_path.with_file_name(names::UNMANAGED).exists()
 }
 
 /// Notes that no agent has managed this server yet. This must be the first file in the state
 /// directory, because any other file would mean that an agent has managed the server.
 pub fn note_unmanaged(record_path: &Path) -> std::io::Result<()> {
-    mark(record_path, UNMANAGED, true)
+    mark(record_path, names::UNMANAGED, true)
 }
 
 /// The lease that an earlier agent recorded in this directory since the machine has booted.

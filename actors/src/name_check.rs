@@ -15,6 +15,7 @@ use pgherd_api::status::Status;
 use pgherd_clock::boottime;
 use pgherd_dcs::{Dcs, Reading};
 use pgherd_kernel::Me;
+use pgherd_state_file::names;
 use pgherd_types::{Cluster, LeaseId, Member, MemberDoc, MemberName, SyncName};
 use std::io::ErrorKind;
 use std::path::{Path, PathBuf};
@@ -136,7 +137,7 @@ pub struct Admitted {
 impl Newcomer<'_> {
     /// Fails if another agent has this name or may still be running.
     pub async fn check(&self, dcs: &dyn Dcs) -> Result<Admitted, String> {
-        let predecessor = Predecessor(self.state_dir.join("agent"));
+        let predecessor = Predecessor(self.state_dir.join(names::AGENT));
         let recorded = predecessor.api_url();
         self.reject_original(recorded.as_ref()).await?;
         let former_api_url = recorded.clone();

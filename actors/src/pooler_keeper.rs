@@ -19,6 +19,7 @@ use pgherd_clock::boottime;
 use pgherd_messages::coordinator::{PoolerProblemsChanged, PoolersPaused};
 use pgherd_messages::pooler_keeper::{FinishPoolers, TendPoolers};
 use pgherd_pgbouncer::{PgbouncerOptions, Watcher, content};
+use pgherd_state_file::names;
 use pgherd_types::{Instant, PauseId, PauseReport, PauseResponse, PoolerOrder, PoolerTarget};
 use std::path::PathBuf;
 use std::sync::{Arc, OnceLock};
@@ -27,9 +28,6 @@ use tokio::sync::{mpsc, watch};
 use tokio::task::spawn_blocking;
 use tokio::time::{sleep, timeout};
 
-/// Exists in the state directory while a PgBouncer may be paused, so that the next agent resumes
-/// it.
-const RECORD: &str = "paused-poolers";
 const LEADER_FILE_RETRY_INTERVAL: Duration = Duration::from_secs(1);
 /// How soon a file that an operator or a deployment tool has replaced is noticed.
 const LEADER_FILE_CHECK_INTERVAL: Duration = Duration::from_secs(5);
@@ -86,7 +84,7 @@ impl PoolerKeeper {
             in_force,
             options: configured,
             program: parts.program,
-            may_be_paused: parts.state_dir.join(RECORD).exists(),
+            may_be_paused: parts.state_dir.join(names::PAUSED_POOLERS).exists(),
             state_dir: parts.state_dir,
             coordinator: parts.coordinator,
             settled: settled.clone(),
@@ -324,7 +322,10 @@ impl Work {
             return true;
         }
         self.may_be_paused = true;
-        let (program, record) = (self.program.clone(), self.state_dir.join(RECORD));
+        let (program, record) = (
+            self.program.clone(),
+            self.state_dir.join(names::PAUSED_POOLERS),
+        );
         let poolers = options.poolers.clone();
         let databases = options.scopes();
         let start = move || {
@@ -354,7 +355,7 @@ impl Work {
         let all_resumed = self.consoles.iter().all(|it| it.state == State::Resumed);
         if goal.pause.is_none() && self.may_be_paused && all_resumed {
             self.watcher = None;
-            let _ = std::fs::remove_file(self.state_dir.join(RECORD));
+            let _ = std::fs::remove_file(self.state_dir.join(names::PAUSED_POOLERS));
             self.may_be_paused = false;
         }
         let all_applied = self

@@ -3,7 +3,7 @@
 
 use pgherd_kernel::DcsProgress;
 use pgherd_log_once::LogOnce;
-use pgherd_state_file::StateFile;
+use pgherd_state_file::{StateFile, names};
 use pgherd_types::{SystemId, Timeline};
 use serde_json::Value;
 use std::fs;
@@ -21,7 +21,7 @@ pub struct ProgressRecord {
 impl ProgressRecord {
     pub fn new(state_dir: &Path) -> Self {
         Self {
-            file: StateFile::durable(state_dir.join("dcs-progress")),
+            file: StateFile::durable(state_dir.join(names::DCS_PROGRESS)),
         }
     }
 

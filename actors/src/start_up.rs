@@ -13,6 +13,7 @@ use pgherd_postgres::{
     Alive, Fencer, Killer, Postgres, alive, cached_dynamic, forget_promotion,
     observe_data_directory, only_archives, promotion_is_unfinished,
 };
+use pgherd_state_file::names;
 use pgherd_types::{
     DataDirectory, FenceOrder, Instant, LeaseGrant, LeaseId, StoreDescription, VirtualIp,
 };
@@ -65,7 +66,7 @@ pub fn inherit(
     virtual_ips: Vec<VirtualIp>,
     store: &StoreDescription,
 ) -> Result<Inherited, String> {
-    let record_path = server.state_dir().path().join("lease");
+    let record_path = server.state_dir().path().join(names::LEASE);
     let leader_grant = fence_keeper::read_record(&record_path);
     let shared = cached_dynamic(&server.options().data_dir);
     let paused =

@@ -4,7 +4,7 @@
 
 use pgherd_kernel::RecordedVote;
 use pgherd_log_once::LogOnce;
-use pgherd_state_file::StateFile;
+use pgherd_state_file::{StateFile, names};
 
 use std::fs;
 use std::io::{ErrorKind, Result};
@@ -25,7 +25,7 @@ pub struct VoteRecord {
 impl VoteRecord {
     pub fn new(state_dir: &Path) -> Self {
         Self {
-            file: StateFile::durable(state_dir.join("pledge")),
+            file: StateFile::durable(state_dir.join(names::FENCING_VOTE)),
         }
     }
 

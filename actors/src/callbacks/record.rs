@@ -4,13 +4,14 @@
 
 use super::transitions::Event;
 use pgherd_postgres::Postgres;
+use pgherd_state_file::names;
 use pgherd_types::{CallbackAction, Role};
 use std::fs;
 use std::io::ErrorKind;
 use std::path::PathBuf;
 
 fn path(server: &Postgres) -> PathBuf {
-    server.state_dir().path().join("scripts_know_primary")
+    server.state_dir().path().join(names::CALLBACK_ROLE)
 }
 
 pub fn exists(server: &Postgres) -> bool {

@@ -2,7 +2,7 @@
 //! events are sent twice or skipped. That is acceptable, so it is not fsynced.
 
 use pgherd_log_once::LogOnce;
-use pgherd_state_file::StateFile;
+use pgherd_state_file::{StateFile, names};
 use sha2::{Digest, Sha256};
 use std::path::{Path, PathBuf};
 
@@ -20,7 +20,7 @@ impl Position {
             .take(8)
             .map(|byte| format!("{byte:02x}"))
             .collect();
-        let path = directory.join(format!("webhook.{hash}"));
+        let path = directory.join(names::WEBHOOK_POSITION.with(hash));
         let file = path.clone();
         let read = move || std::fs::read_to_string(file).ok()?.trim().parse().ok();
         let known = tokio::task::spawn_blocking(read).await.ok().flatten();

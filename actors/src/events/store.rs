@@ -4,6 +4,7 @@
 use super::read;
 use pgherd_log_once::LogOnce;
 use pgherd_messages::events::{EVENTS_KEPT, Event};
+use pgherd_state_file::names;
 use std::fs::{self, File, OpenOptions};
 use std::io::{self, ErrorKind, Read, Write};
 use std::os::unix::fs::OpenOptionsExt;
@@ -26,8 +27,8 @@ impl Store {
     /// skipped: after a crash of the machine, the last line may be incomplete.
     pub fn open(directory: &Path) -> (Self, Vec<Event>) {
         let (newer, older) = (
-            directory.join("events.jsonl"),
-            directory.join("events.old.jsonl"),
+            directory.join(names::EVENTS),
+            directory.join(names::OLD_EVENTS),
         );
         let mut store = Self {
             newer,

@@ -7,7 +7,7 @@
 
 use pgherd_clock::boottime;
 use pgherd_pgbouncer::{Console, NAME_BYTES_MAX, Pooler, Server, SqlError, Watcher};
-use pgherd_state_file::StateFile;
+use pgherd_state_file::{StateFile, names};
 use pgherd_types::PoolerTarget;
 use std::collections::BTreeSet;
 use std::io;
@@ -37,7 +37,7 @@ pub(super) struct DeadConnections {
 impl DeadConnections {
     pub fn new(pooler: &Pooler, program: &Path, state_dir: &Path) -> Self {
         let name = pooler.to_string().replace('/', "_");
-        let record = state_dir.join(format!("killed-databases-{name}"));
+        let record = state_dir.join(names::KILLED_DATABASES.with(name));
         let recorded = std::fs::read(&record).ok();
         let unresumed = recorded.and_then(|bytes| serde_json::from_slice(&bytes).ok());
         Self {

@@ -1,14 +1,13 @@
 //! Location of the probe file. The file must be on the monitored file system and must not interfere
 //! with PostgreSQL or with backups.
 
+use pgherd_state_file::names;
 use pgherd_types::DiskUse;
 use std::fs::metadata;
 use std::io::{self, ErrorKind};
 use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
 
-/// The file name in the state directory, which is not part of any backup.
-const IN_STATE_DIR: &str = "disk-check";
 /// The file name in the data directory, used if the state directory is on another file system. The
 /// PostgreSQL manual allows backups to omit files whose names begin with `pgsql_tmp`, and
 /// `pg_basebackup` omits them.
@@ -37,7 +36,7 @@ pub fn find(holds: DiskUse, data_dir: &Path, state_dir: &Path) -> io::Result<Opt
     };
     // The state directory may be on another file system, whose errors do not affect PostgreSQL.
     if device_of(state_dir).is_ok_and(|found| found == Some(device)) {
-        let file = state_dir.join(IN_STATE_DIR);
+        let file = state_dir.join(names::DISK_CHECK);
         return Ok(Some(Place { file, device }));
     }
     // A base backup needs an empty target directory, so no probe file may be created there.
@@ -68,7 +67,7 @@ mod tests {
         create_dir_all(data_dir.join("pg_wal")).unwrap();
         create_dir_all(&state_dir).unwrap();
         let place = find(DiskUse::Data, &data_dir, &state_dir).unwrap().unwrap();
-        assert_eq!(place.file, state_dir.join(IN_STATE_DIR));
+        assert_eq!(place.file, state_dir.join(names::DISK_CHECK));
         assert_eq!(find(DiskUse::Wal, &data_dir, &state_dir).unwrap(), None);
     }
 

@@ -4,6 +4,7 @@
 
 use crate::message::{Request, VERSION, request};
 use pgherd_process::PidFd;
+use pgherd_state_file::names;
 use rustix::fs::{FlockOperation, Mode, OFlags, flock};
 use rustix::io::Errno;
 use rustix::net::{
@@ -24,7 +25,7 @@ const BACKLOG: i32 = 16;
 const END_TIMEOUT: Duration = Duration::from_secs(10);
 
 pub(crate) fn lock_path(state_dir: &Path) -> PathBuf {
-    state_dir.join(format!("guard.v{VERSION}.lock"))
+    state_dir.join(names::GUARD_LOCK.with(VERSION))
 }
 
 pub(crate) fn socket_path(state_dir: &Path) -> PathBuf {
@@ -32,11 +33,11 @@ pub(crate) fn socket_path(state_dir: &Path) -> PathBuf {
 }
 
 pub(crate) fn log_path(state_dir: &Path) -> PathBuf {
-    state_dir.join("guard.log")
+    state_dir.join(names::GUARD_LOG)
 }
 
 fn socket_name(version: u8) -> String {
-    format!("guard.v{version}.sock")
+    names::GUARD_SOCKET.with(version)
 }
 
 /// Takes the lock that ensures one guard per data directory, and writes the PID to the lock file.

@@ -7,6 +7,7 @@ use super::paths;
 use super::restapi::RestApi;
 use super::section::Section;
 use pgherd_managed_store::{Access, Agent, DEFAULT_PORT, MemberOptions, Secret};
+use pgherd_state_file::names;
 use pgherd_tls::{ClientFiles, Issuer};
 use pgherd_types::MemberName;
 use serde_json::{Value, json};
@@ -35,7 +36,7 @@ pub struct Node<'a> {
 
 /// The directory for the store's files on a node with a database.
 pub fn directory_beside(data_dir: &Path, state_dir: Option<&Path>) -> PathBuf {
-    pgherd_postgres::state_dir_for(data_dir, state_dir).join("store")
+    pgherd_postgres::state_dir_for(data_dir, state_dir).join(names::STORE_DIR)
 }
 
 /// The directory for the store's files on a witness, which has no state directory.

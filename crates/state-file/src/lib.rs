@@ -5,6 +5,7 @@
 //! and the next write removes it. Threads that write the same path therefore take turns. Each file
 //! must be written by only one process.
 
+pub mod names;
 mod write_lock;
 
 use crate::write_lock::WriteLock;

@@ -1,13 +1,13 @@
 //! Records the leader's addresses in the state directory, one `interface address/prefix` per line.
 //! A guard process that outlives its agent thereby learns the configuration of the next agent.
 
-use pgherd_state_file::StateFile;
+use pgherd_state_file::{StateFile, names};
 use pgherd_types::{AddressRole, VirtualIp};
 use std::io::Result;
 use std::path::Path;
 
 fn file(state_dir: &Path) -> StateFile {
-    StateFile::unsynced(state_dir.join("virtual-ip"))
+    StateFile::unsynced(state_dir.join(names::VIRTUAL_IP))
 }
 
 /// Replaces the file atomically, or removes it if there are no addresses.

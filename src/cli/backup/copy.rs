@@ -9,6 +9,7 @@ use pgherd_api_client::printable;
 use pgherd_postgres::{
     CopyRequest, OperationControl, PostgresOptions, RecoveredCopy, state_dir_for,
 };
+use pgherd_state_file::names;
 use pgherd_types::{RestoreTarget, WallTime};
 use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
@@ -23,7 +24,8 @@ const ARCHIVE_TIMEOUT: Duration = Duration::from_secs(15);
 
 pub async fn verify(session: &Session<'_>, scope: &str, scratch: Option<&Path>) -> Outcome {
     let (options, began_at) = (local_options(session, scope)?, Instant::now());
-    let default = state_dir_for(&options.data_dir, options.state_dir.as_deref()).join("verify");
+    let default =
+        state_dir_for(&options.data_dir, options.state_dir.as_deref()).join(names::VERIFY_DIR);
     let place = (absolute(scratch.unwrap_or(&default))?, VERIFY_PORT);
     let (recovered_in, was_checked) = recover(
         session,

@@ -7,6 +7,7 @@ use pgherd_managed_store::{Secret, find_etcd};
 use pgherd_messages::store_manager::StoreStatus;
 use pgherd_postgres::{Killer, find_postmaster, state_dir};
 use pgherd_process::PidFd;
+use pgherd_state_file::names;
 use rustix::process::Signal;
 use serde::de::DeserializeOwned;
 use std::fs::{self, File};
@@ -44,7 +45,7 @@ impl Node {
         self.directory.join("data")
     }
     fn store_dir(&self) -> PathBuf {
-        state_dir(&self.data_dir()).join("store")
+        state_dir(&self.data_dir()).join(names::STORE_DIR)
     }
     fn etcd_pid(&self) -> Option<i32> {
         find_etcd(&self.store_dir().join("pgherd-etcd"))

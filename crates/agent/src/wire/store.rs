@@ -4,6 +4,7 @@ use pgherd_dcs::{Backend, DcsOptions};
 use pgherd_managed_store::{Link, Supervisor};
 use pgherd_messages::store_manager::Role;
 use pgherd_node_config::NodeSettings;
+use pgherd_state_file::names;
 use pgherd_web::PublishedStatus;
 
 /// `None` with an external DCS. The supervisor keeps the endpoints of `dcs` up to date.
@@ -15,7 +16,9 @@ pub fn open(
     let postgres = super::options::postgres(settings);
     let (Backend::Etcd { server, .. }, Some(options)) = (&dcs.backend, settings.store_options())
     else {
-        if let Err(cause) = pgherd_managed_store::retire(&postgres.state_dir().join("store")) {
+        if let Err(cause) =
+            pgherd_managed_store::retire(&postgres.state_dir().join(names::STORE_DIR))
+        {
             log::warn!("could not leave the former managed store: {cause}");
         }
         return Ok(None);

@@ -4,7 +4,7 @@
 //! milliseconds. The disk may hang, so it is accessed on another thread, with a timeout.
 
 use super::wire::SessionKey;
-use pgherd_state_file::StateFile;
+use pgherd_state_file::{StateFile, names};
 use std::io::{self, ErrorKind};
 use std::path::Path;
 use std::time::Duration;
@@ -16,7 +16,7 @@ pub(super) struct SessionFile(StateFile);
 impl SessionFile {
     /// A lease is not adopted after a reboot, so the file need not survive one.
     pub fn new(state_dir: &Path) -> Self {
-        Self(StateFile::unsynced(state_dir.join("zookeeper_sessions")).private(None))
+        Self(StateFile::unsynced(state_dir.join(names::ZOOKEEPER_SESSIONS)).private(None))
     }
 
     pub async fn replace(&self, sessions: &[SessionKey]) {

@@ -9,6 +9,7 @@ use crate::server::Postgres;
 use crate::server::files;
 use crate::settings::access_file::AccessFile;
 use crate::settings::server_config::ServerConfig;
+use pgherd_state_file::names;
 use std::fs;
 use std::path::PathBuf;
 
@@ -43,8 +44,8 @@ impl AccessFile {
     /// The file that stores the contents PostgreSQL last rejected.
     fn refused(self, server: &Postgres) -> PathBuf {
         let name = match self {
-            Self::Hba => "pg_hba.refused",
-            Self::Ident => "pg_ident.refused",
+            Self::Hba => names::REFUSED_HBA,
+            Self::Ident => names::REFUSED_IDENT,
         };
         server.state.path().join(name)
     }

@@ -10,15 +10,13 @@ use crate::server::Postgres;
 use crate::settings::managed_tls::ManagedTls;
 use crate::settings::options::PostgresOptions;
 use pgherd_log_once::Change;
+use pgherd_state_file::names;
 use std::collections::BTreeSet;
 use std::fs;
 use std::os::unix::fs::MetadataExt;
 use std::path::Path;
 use std::time::{Duration, UNIX_EPOCH};
 
-/// The certificate and its key share a file, so that a reload never finds a mismatched pair.
-const IDENTITY: &str = "postgresql-server.pem";
-const PARAMETERS: &str = "postgresql-tls.conf";
 /// A certificate is valid for a year, because PostgreSQL can run for months without its agent.
 const RENEWAL_PERIOD: Duration = Duration::from_secs(30 * 24 * 3600);
 
@@ -27,7 +25,7 @@ pub(crate) fn include(server: &Postgres) -> String {
     if server.current().tls.is_none() {
         return String::new();
     }
-    let path = server.state.path().join(PARAMETERS);
+    let path = server.state.path().join(names::TLS_PARAMETERS);
     format!("include_if_exists '{}'\n", quoted(&path.to_string_lossy()))
 }
 
@@ -61,7 +59,10 @@ fn write(server: &Postgres, now: Duration) -> Outcome<bool> {
         return Ok(false);
     };
     write_if_changed(server, &options.ca_file(), &tls.ca_certificates())?;
-    let (identity, hosts) = (server.state.path().join(IDENTITY), hosts(&options, tls));
+    let (identity, hosts) = (
+        server.state.path().join(names::TLS_IDENTITY),
+        hosts(&options, tls),
+    );
     // PEM readers skip this line. The period also changes when a wrong clock is corrected.
     let inputs = format!(
         "# Issued by {} in period {} for {}\n",
@@ -88,7 +89,11 @@ fn write(server: &Postgres, now: Duration) -> Outcome<bool> {
             .map(|(name, value)| (name.to_owned(), value.to_owned()))
             .into(),
     );
-    Ok(write_if_changed(server, &server.state.path().join(PARAMETERS), &text)? || is_outdated)
+    Ok(write_if_changed(
+        server,
+        &server.state.path().join(names::TLS_PARAMETERS),
+        &text,
+    )? || is_outdated)
 }
 
 /// PostgreSQL refuses a key that other users can access.
@@ -149,7 +154,7 @@ mod tests {
         new.tls.as_mut().unwrap().extra_hosts.push("db".to_owned());
         server.take_local(new);
         assert!(is_replaced_once(1), "another host");
-        let identity = server.state.path().join(IDENTITY);
+        let identity = server.state.path().join(names::TLS_IDENTITY);
         fs::set_permissions(&identity, fs::Permissions::from_mode(0o660)).unwrap();
         assert!(is_replaced_once(1), "a readable key");
         fs::write(&identity, &fs::read(&identity).unwrap()[..300]).unwrap();

@@ -6,6 +6,7 @@ use crate::process::error::{Outcome, Tried};
 use crate::process::without_deleted;
 use crate::server::Postgres;
 use crate::server::files;
+use pgherd_state_file::names;
 use std::fs;
 use std::os::unix::fs::symlink;
 use std::path::PathBuf;
@@ -16,7 +17,7 @@ static OWN_BINARY: LazyLock<Option<PathBuf>> =
     LazyLock::new(|| std::env::current_exe().ok().map(without_deleted));
 
 pub(crate) fn path(server: &Postgres) -> PathBuf {
-    server.state.path().join("check_restored_segment")
+    server.state.path().join(names::SEGMENT_CHECK)
 }
 
 /// Points the link at the pgherd binary, atomically.

@@ -10,6 +10,7 @@ use crate::process::error::Outcome;
 use crate::server::files;
 use crate::server::{Postgres, server_binary};
 use crate::settings::units;
+use pgherd_state_file::names;
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::PoisonError;
 use std::time::Duration;
@@ -135,7 +136,7 @@ fn check_halves(
 }
 
 fn check(server: &Postgres, parameters: &BTreeMap<String, String>) -> Outcome<CheckResult> {
-    let file = server.state.path().join("parameters.check");
+    let file = server.state.path().join(names::PARAMETER_CHECK);
     server.state.write(&file, &render(parameters))?;
     let arguments = |c: &mut std::process::Command| {
         c.args(["-C", "port", "-D"])

@@ -12,6 +12,7 @@ use crate::server::state_dir::{make_parents, write_private};
 use crate::settings::libpq_defaults::fields;
 use crate::settings::options::Credentials;
 use pgherd_log_once::Change;
+use pgherd_state_file::names;
 use std::fs;
 use std::io::ErrorKind;
 use std::path::{Path, PathBuf};
@@ -35,7 +36,7 @@ pub(crate) fn write(
 
 /// The password file that `primary_conninfo` names.
 pub(crate) fn replication_path(server: &Postgres) -> PathBuf {
-    server.state.path().join("pgpass.replication")
+    server.state.path().join(names::PGPASS.with("replication"))
 }
 
 /// Writes the password for streaming from an upstream into the file that PostgreSQL reads, and into

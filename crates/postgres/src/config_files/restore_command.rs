@@ -17,6 +17,7 @@ use crate::process::error::Outcome;
 use crate::process::title;
 use crate::server::{Postgres, files};
 use pgherd_process::{PidFd, age, descendants};
+use pgherd_state_file::names;
 use rustix::process::Signal;
 use std::path::PathBuf;
 use std::time::{Duration, Instant};
@@ -32,12 +33,12 @@ const SHELL: &str = "archive_given_up=";
 
 /// While this file exists, the shell does not run the command.
 fn mark(server: &Postgres) -> PathBuf {
-    server.state.path().join("archive_given_up")
+    server.state.path().join(names::ARCHIVE_GIVEN_UP)
 }
 
 /// While this file exists, the shell reads the repository of the section `backup`.
 fn request_mark(server: &Postgres) -> PathBuf {
-    server.state.path().join("archive_requested")
+    server.state.path().join(names::ARCHIVE_REQUESTED)
 }
 
 /// Has no effect on a user's own command.

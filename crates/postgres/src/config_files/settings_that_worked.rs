@@ -9,6 +9,7 @@ use crate::server::Postgres;
 use crate::server::session::Session;
 use crate::settings::server_config::is_recovery_parameter;
 use crate::sql::queries;
+use pgherd_state_file::names;
 use std::collections::BTreeMap;
 use std::fs;
 use std::path::PathBuf;
@@ -46,7 +47,7 @@ const SETTINGS_ERRORS: [&str; 12] = [
 ];
 
 fn file(server: &Postgres) -> PathBuf {
-    server.state.path().join("settings.worked")
+    server.state.path().join(names::WORKING_PARAMETERS)
 }
 
 /// The postmaster whose parameters were saved.

@@ -20,6 +20,7 @@ use crate::server::programs::ProgramOutput;
 use crate::server::state_dir::set_owner;
 use crate::settings::units;
 use pgherd_log_once::Change;
+use pgherd_state_file::names;
 use std::fs::{self, DirBuilder};
 use std::os::unix::fs::{DirBuilderExt, symlink};
 use std::path::PathBuf;
@@ -265,7 +266,7 @@ struct Stage(PathBuf);
 impl Stage {
     fn set(server: &Postgres) -> Outcome<Self> {
         let (data, run_as) = (&server.options.data_dir, server.options.run_as);
-        let stage = Self(server.state.path().join("trial"));
+        let stage = Self(server.state.path().join(names::TRIAL_DIR));
         stage.remove();
         for directory in [stage.0.clone(), stage.0.join("global")] {
             DirBuilder::new()
@@ -310,7 +311,7 @@ impl Stage {
 
 impl Drop for Stage {
     fn drop(&mut self) {
-        let done = self.0.with_extension("done");
+        let done = self.0.with_file_name(names::FINISHED_TRIAL_DIR);
         let _ = fs::remove_dir_all(&done); // may be left over from a previous agent
         if fs::rename(&self.0, &done).is_err() {
             return self.remove();

@@ -9,6 +9,7 @@ use crate::server::session_defaults::{as_options, of_tools};
 use crate::server::state_dir::write_private;
 use crate::settings::libpq_defaults::PasswordSources;
 use crate::settings::options::Credentials;
+use pgherd_state_file::names;
 use pgherd_types::Upstream;
 use std::path::PathBuf;
 use std::process::Command;
@@ -54,10 +55,10 @@ impl ToolLogin {
     ) -> Outcome<Self> {
         let options = server.current();
         let user = options.user_of(credentials);
-        let file = |kind: &str| server.state.path().join(format!("{kind}.{purpose}"));
+        let file = |name: names::Pattern| server.state.path().join(name.with(purpose));
         let mut login = Self {
-            service: file("service"),
-            pgpass: file("pgpass"),
+            service: file(names::SERVICE),
+            pgpass: file(names::PGPASS),
             passwords: credentials.password_sources.clone(),
         };
         let text = service_file(from, &user, &options.database, credentials, additional);

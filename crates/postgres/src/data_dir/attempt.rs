@@ -7,13 +7,11 @@ use crate::process::error::Outcome;
 use crate::process::running_data_directories;
 use crate::server::entries::{is_server_file, is_wal};
 use crate::server::{Postgres, files};
+use pgherd_state_file::names;
 use std::fs::{self, Metadata};
 use std::os::unix::fs::{MetadataExt, symlink};
 use std::path::{Path, PathBuf};
 use std::time::{Duration, SystemTime};
-
-/// Only the private server of a bootstrap has this file among its options.
-pub(crate) const PRIVATE_HBA_FILE: &str = "bootstrap_hba.conf";
 
 /// The latest attempt to create a data directory.
 #[derive(Clone, Copy)]
@@ -24,7 +22,7 @@ pub(crate) struct Attempt {
 
 /// Only its modification time matters, which comes from the same coarse clock as that of other files.
 pub(crate) fn stamp(server: &Postgres) -> PathBuf {
-    server.state.path().join("attempt")
+    server.state.path().join(names::ATTEMPT)
 }
 
 impl Attempt {
@@ -111,7 +109,7 @@ impl LastServer {
     /// Backup tools omit `postmaster.opts`, and the first start renames `backup_label`.
     pub fn of(dir: &Path) -> Outcome<Self> {
         Ok(match files::read(&dir.join("postmaster.opts"))? {
-            Some(it) if String::from_utf8_lossy(&it).contains(PRIVATE_HBA_FILE) => Self::Private,
+            Some(it) if String::from_utf8_lossy(&it).contains(names::PRIVATE_HBA) => Self::Private,
             Some(_) if !files::exists(&dir.join("backup_label"))? => Self::Other,
             Some(_) | None => Self::None,
         })

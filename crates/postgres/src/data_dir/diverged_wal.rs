@@ -10,6 +10,7 @@ use crate::process::error::{OperationError, Outcome, Tried};
 use crate::server::Postgres;
 use crate::server::state_dir::set_owner;
 use pgherd_disks::free_bytes;
+use pgherd_state_file::names;
 use pgherd_types::{Lsn, SystemId, Timeline};
 use std::fs::{self, DirBuilder, DirEntry, File};
 use std::io::ErrorKind;
@@ -68,7 +69,7 @@ fn save_segments(
     control: &OperationControl,
 ) -> Outcome<()> {
     let local = WalFiles::of(&server.options).map_err(OperationError::Failed)?;
-    let root = server.state.path().join("diverged_wal");
+    let root = server.state.path().join(names::DIVERGED_WAL_DIR);
     let Divergence { timeline, lsn } = divergence;
     let saved = WalFiles {
         dir: root.join(format!("{}-{:08X}-{:016X}", system_id.0, timeline.0, lsn.0)),

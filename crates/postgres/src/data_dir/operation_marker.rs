@@ -6,6 +6,7 @@ use crate::process::error::Outcome;
 use crate::server::Postgres;
 use crate::server::files;
 use pgherd_process::{PidFd, descendants, proc_files, start_ticks};
+use pgherd_state_file::names;
 use rustix::process::{Pid, Signal, kill_process_group};
 use std::path::PathBuf;
 use std::time::Duration;
@@ -16,7 +17,7 @@ pub(crate) const TAG_VARIABLE: &str = "PGHERD_COMMAND_ID";
 const KILL_ROUNDS_MAX: usize = 10;
 
 pub(crate) fn marker(server: &Postgres) -> PathBuf {
-    server.state.path().join("operation")
+    server.state.path().join(names::OPERATION)
 }
 
 /// Records the running process in the marker.

@@ -19,6 +19,7 @@ use crate::server::files;
 use crate::server::state_dir::write_private;
 use crate::settings::options::PostgresOptions;
 use crate::settings::paths::{INSIDE, WAL_INSIDE};
+use pgherd_state_file::names;
 use serde::{Deserialize, Serialize};
 use std::ffi::OsStr;
 use std::fs::{self, File};
@@ -303,7 +304,7 @@ pub(crate) fn move_wal_to(server: &Postgres, place: &Path) {
         let mut command = server.options.in_clean_environment(Command::new("cp"));
         command.arg("-a").arg(wal.join(".")).arg(place);
         let (log, control) = (
-            server.state.path().join("wal-copy.log"),
+            server.state.path().join(names::WAL_COPY_LOG),
             OperationControl::new(None),
         );
         let output = server
@@ -333,7 +334,7 @@ pub(crate) fn move_wal_to(server: &Postgres, place: &Path) {
 }
 
 fn file(options: &PostgresOptions) -> PathBuf {
-    options.state_dir().join("outside")
+    options.state_dir().join(names::EXTERNAL_PARTS)
 }
 
 /// Records the paths periodically. This uses a dedicated thread, because a tablespace may be on an

@@ -19,6 +19,7 @@ use crate::server::log_files::is_server_log;
 use crate::server::state_dir::{make_parents, set_owner};
 use crate::server::{Postgres, files};
 use crate::settings::paths::INSIDE;
+use pgherd_state_file::names;
 use std::collections::BTreeSet;
 use std::fs::{self, DirBuilder, File, FileType};
 use std::io::{self, BufRead, BufReader, ErrorKind, Read};
@@ -78,7 +79,7 @@ pub(crate) fn foreign_files(dir: &Path) -> Outcome<Vec<(PathBuf, FileType)>> {
 }
 
 fn saved_dir(server: &Postgres) -> PathBuf {
-    server.state.path().join("own_files")
+    server.state.path().join(names::OWN_FILES_DIR)
 }
 
 /// Saves the files in the state directory before `pg_rewind`, a delta restore or the removal of the

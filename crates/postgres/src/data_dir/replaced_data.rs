@@ -13,6 +13,7 @@ use crate::server::entries::{is_staged, is_wal, is_wal_cache};
 use crate::server::files;
 use crate::server::state_dir::make_parents;
 use crate::settings::paths::{is_fixed, name_for_copy};
+use pgherd_state_file::names;
 use serde::{Deserialize, Serialize};
 use std::fs;
 use std::io::ErrorKind;
@@ -21,8 +22,6 @@ use std::path::{Path, PathBuf};
 
 /// Number of failed bootstraps that are kept.
 const FAILED_MAX: usize = 3;
-/// The file that lists the kept directories.
-const LIST_OF_FAILED: &str = "failed_copies";
 
 /// Removes a data directory and its external parts, except those that the data directory `other`
 /// uses.
@@ -169,7 +168,8 @@ impl Kept {
 }
 
 fn kept_copies(server: &Postgres) -> Vec<Kept> {
-    let text = fs::read_to_string(server.state.path().join(LIST_OF_FAILED)).unwrap_or_default();
+    let text =
+        fs::read_to_string(server.state.path().join(names::FAILED_COPIES)).unwrap_or_default();
     let mut kept: Vec<Kept> = serde_json::from_str(&text).unwrap_or_default();
     // A copy that an operator has started is no longer pgherd's to remove.
     kept.retain(|it| {
@@ -294,7 +294,7 @@ pub(crate) fn keep_failed(
         .tried(|| "serialize the list of failed bootstraps".to_owned())?;
     server
         .state
-        .write(&server.state.path().join(LIST_OF_FAILED), &text)?;
+        .write(&server.state.path().join(names::FAILED_COPIES), &text)?;
     log::error!(
         "the files of the failed bootstrap were moved to {}; hint: remove them after inspection",
         path.display()
@@ -441,7 +441,7 @@ mod tests {
         fs::create_dir(&data).unwrap();
         fs::rename(beside, &kept[0].path).unwrap();
         let list = serde_json::to_string(&kept).unwrap();
-        fs::write(server.state.path().join(LIST_OF_FAILED), list).unwrap();
+        fs::write(server.state.path().join(names::FAILED_COPIES), list).unwrap();
         remove_stray_files(&server);
         let remaining: Vec<_> = kept[0].more.iter().map(|it| it.exists()).collect();
         assert_eq!(remaining, [false; 2]);

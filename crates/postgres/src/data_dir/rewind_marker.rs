@@ -14,6 +14,7 @@ use crate::server::Postgres;
 use crate::server::files;
 use crate::settings::options::PostgresOptions;
 use pgherd_process::{PidFd, start_ticks};
+use pgherd_state_file::names;
 use serde::{Deserialize, Serialize};
 use std::fs::{self, Metadata};
 use std::hash::{DefaultHasher, Hash, Hasher};
@@ -50,7 +51,7 @@ pub(crate) struct Marker {
 }
 
 fn path(options: &PostgresOptions) -> PathBuf {
-    options.state_dir().join("rewind")
+    options.state_dir().join(names::REWIND)
 }
 
 /// Is there a marker, valid or not?

@@ -8,6 +8,7 @@ use crate::process::control::OperationControl;
 use crate::process::error::{Outcome, Tried};
 use crate::server::Postgres;
 use crate::server::state_dir::set_owner;
+use pgherd_state_file::names;
 use pgherd_types::Lsn;
 use std::fs::{self, DirBuilder};
 use std::os::unix::fs::DirBuilderExt;
@@ -17,7 +18,7 @@ use std::path::{Path, PathBuf};
 const SHARE_OF_FREE_SPACE: u64 = 2;
 
 fn place(server: &Postgres) -> PathBuf {
-    server.state.path().join("rewind_wal")
+    server.state.path().join(names::REWIND_WAL_DIR)
 }
 
 /// Removes the copy.

@@ -9,6 +9,7 @@ use crate::process::error::{OperationError, Outcome, Tried};
 use crate::process::{Alive, alive};
 use crate::server::Postgres;
 use crate::server::files;
+use pgherd_state_file::names;
 use serde::{Deserialize, Serialize};
 use std::path::PathBuf;
 
@@ -41,7 +42,7 @@ pub(crate) struct Swap {
 }
 
 fn record(server: &Postgres) -> PathBuf {
-    server.state.path().join("exchange")
+    server.state.path().join(names::SWAP)
 }
 
 /// Swaps the directories. Only unrecognized files of the old ones remain (`own_files.rs`).

@@ -11,6 +11,7 @@ use crate::process::control::OperationControl;
 use crate::process::error::{OperationError, Outcome};
 use crate::server::Postgres;
 use crate::server::control_data::major_version;
+use pgherd_state_file::names;
 use pgherd_types::{SystemId, Timeline, Upstream};
 use std::process::Command;
 use std::time::{Duration, Instant};
@@ -245,7 +246,7 @@ impl<'a> Source<'a> {
             .server
             .state
             .path()
-            .join(format!("{}-source.log", self.purpose));
+            .join(names::SOURCE_LOG.with(self.purpose));
         let output = options.run_within(timeout, "psql", command, &log, control, |_| Ok(()));
         let output = match output {
             Err(OperationError::Failed(cause)) => Err(OperationError::Failed(format!(

@@ -8,6 +8,7 @@ use crate::process::control::OperationControl;
 use crate::process::error::{OperationError, Outcome};
 use crate::server::Postgres;
 use crate::settings::options::argument;
+use pgherd_state_file::names;
 use pgherd_types::{Progress, Upstream};
 use std::fs::File;
 use std::os::unix::fs::FileExt;
@@ -111,7 +112,7 @@ pub(crate) fn copy(
     if pgherd_flushes {
         command.arg(flush::NO_SYNC);
     }
-    let log = server.state.path().join("basebackup.log");
+    let log = server.state.path().join(names::BASEBACKUP_LOG);
     server.set_copying(Some(log.clone()));
     let note = |pid| operation_marker::note(server, "clone", Some(pid));
     let output = unless_source_hangs(server, from, control, |control| {

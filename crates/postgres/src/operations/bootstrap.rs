@@ -27,6 +27,7 @@ use crate::server::files;
 use crate::server::session::{STATEMENT_TIMEOUT, Session};
 use crate::settings::options::Credentials;
 use crate::sql::conninfo::pair;
+use pgherd_state_file::names;
 use std::fs;
 use std::io::ErrorKind;
 use std::path::Path;
@@ -229,7 +230,7 @@ fn run_script(
     log::info!("running post_bootstrap");
     let host = private.socket_directory().display().to_string();
     let port = options.listen_port;
-    let pgpass = server.state.path().join("pgpass.bootstrap");
+    let pgpass = server.state.path().join(names::PGPASS.with("bootstrap"));
     let credentials = Credentials {
         password: Some(password.to_owned()),
         ..Credentials::default()
@@ -260,7 +261,7 @@ fn run_script(
             ),
         ],
         operation: "bootstrap",
-        log: "post_bootstrap.log".to_owned(),
+        log: names::POST_BOOTSTRAP_LOG.to_owned(),
     }
     .run(server, control);
     let _ = files::remove(&pgpass);

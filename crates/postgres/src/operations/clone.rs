@@ -26,6 +26,7 @@ use crate::repository::Repository;
 use crate::server::{Postgres, control_data, files};
 use crate::settings::methods::{CloneMethod, ReplicaMethod};
 use crate::sql::conninfo::pair;
+use pgherd_state_file::names;
 use pgherd_types::Upstream;
 use std::path::Path;
 
@@ -265,7 +266,7 @@ fn run(
     let pgpass = server
         .state
         .path()
-        .join(format!("pgpass.{}", file_name(&method.name)));
+        .join(names::PGPASS.with(file_name(&method.name)));
     let mut env = Vec::new();
     if let Some(from) = from {
         let has_password = passfile::write(
@@ -289,7 +290,7 @@ fn run(
         arguments: method.all_arguments(options, &connstring),
         env,
         operation: "clone",
-        log: format!("replica_method.{}.log", file_name(&method.name)),
+        log: names::REPLICA_METHOD_LOG.with(file_name(&method.name)),
     }
     .run(server, control);
     let _ = files::remove(&pgpass);

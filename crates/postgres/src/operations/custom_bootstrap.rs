@@ -18,6 +18,7 @@ use crate::server::session_defaults;
 use crate::server::state_dir::write_private;
 use crate::settings::bootstrap_method::BootstrapMethod;
 use crate::settings::options::Credentials;
+use pgherd_state_file::names;
 use std::fs::File;
 use std::path::Path;
 use std::process::{Command, Stdio};
@@ -65,7 +66,7 @@ fn restore(server: &Postgres, method: &BootstrapMethod, control: &OperationContr
         arguments: method.all_arguments(&server.options),
         env: Vec::new(),
         operation: "bootstrap",
-        log: format!("bootstrap.{}.log", file_name(&method.name)),
+        log: names::BOOTSTRAP_LOG.with(file_name(&method.name)),
     }
     .run(server, control)?;
     in_place::require_data(
@@ -82,7 +83,7 @@ pub(crate) fn temporary_superuser(server: &Postgres, dir: &Path) -> Outcome<Firs
     let name = format!("pgherd_bootstrap_{}", &one_time_password()?[..8]);
     let (role, secret) = (identifier(&name), literal(&password));
     let text = format!("CREATE ROLE {role} SUPERUSER LOGIN PASSWORD{secret}\n");
-    let file = server.state.path().join("single_user.sql");
+    let file = server.state.path().join(names::SINGLE_USER_SQL);
     write_private(&file, &text, server.options.run_as)?;
     let input = File::open(&file).tried(|| format!("open {}", file.display()))?;
     let arguments = |command: &mut Command| {

@@ -26,6 +26,7 @@ use crate::server::{Postgres, files};
 use crate::settings::backup::{BackupSource, PROGRAM};
 use crate::settings::options::PostgresOptions;
 use pgherd_dynamic_config::Parameters;
+use pgherd_state_file::names;
 use pgherd_types::{BackupKind, Bound, RestorePoint, SystemId, Timeline, Upstream};
 use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant};
@@ -33,7 +34,7 @@ use std::time::{Duration, Instant};
 /// A new primary archives its history file within this time.
 const HISTORY_TIMEOUT: Duration = Duration::from_secs(10);
 const HISTORY_POLL_INTERVAL: Duration = Duration::from_millis(500);
-const RESTORE_LOG: &str = "backup/restore.log";
+const RESTORE_LOG: &str = "restore.log";
 const LAST_CLONE: &str = "last_clone";
 /// The parameters with which a copy would use the archive of its source.
 const ARCHIVE_PARAMETERS: [&str; 6] = [
@@ -83,10 +84,10 @@ pub(crate) fn overwrite(
         arguments,
         env: Vec::new(),
         operation,
-        log: RESTORE_LOG.to_owned(),
+        log: format!("{}/{RESTORE_LOG}", names::BACKUP_DIR),
     };
     tool.run(server, repository.control)?;
-    let log = files::read(&server.state.path().join(RESTORE_LOG))?.unwrap_or_default();
+    let log = files::read(&server.options.backup_dir().join(RESTORE_LOG))?.unwrap_or_default();
     repository.parse(&String::from_utf8_lossy(&log));
     own_files::restore_with_configuration(server)
 }

@@ -8,6 +8,7 @@ use crate::server::Postgres;
 use crate::server::files;
 use crate::server::state_dir::write_private;
 use crate::settings::options::argument;
+use pgherd_state_file::names;
 use std::path::Path;
 use std::process::Command;
 
@@ -52,14 +53,14 @@ pub(crate) fn run(
         "--username={}",
         options.user_of(&options.superuser)
     ));
-    let secret = server.state.path().join("pwfile");
+    let secret = server.state.path().join(names::INITDB_PASSWORD);
     write_private(&secret, &format!("{password}\n"), options.run_as)?;
     command
         .arg("--pwfile")
         .arg(&secret)
         .arg("--pgdata")
         .arg(staging);
-    let log = server.state.path().join("initdb.log");
+    let log = server.state.path().join(names::INITDB_LOG);
     let note = |pid| operation_marker::note(server, "bootstrap", Some(pid));
     let output = options.run_long("initdb", command, &log, control, note);
     let _ = files::remove(&secret);

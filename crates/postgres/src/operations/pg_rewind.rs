@@ -14,6 +14,7 @@ use crate::server::control_data::major_version;
 use crate::server::files;
 use crate::server::programs::{ProgramOutput, tail};
 use crate::settings::options::argument;
+use pgherd_state_file::names;
 use pgherd_types::{Lsn, Timeline};
 use std::fs::{self, File};
 use std::io::{Read, Seek, SeekFrom};
@@ -129,7 +130,7 @@ impl<'a> PgRewind<'a> {
     }
 
     fn log(&self) -> std::path::PathBuf {
-        self.server.state.path().join("rewind.log")
+        self.server.state.path().join(names::REWIND_LOG)
     }
 
     fn failed(&self, messages: &str, details: &str) -> OperationError {

@@ -2,7 +2,6 @@
 //! network address. Its socket is in a directory that only its owner can enter, and only two roles
 //! can connect, with password authentication.
 
-use crate::data_dir::attempt::PRIVATE_HBA_FILE;
 use crate::operations::start::{READY_POLL_INTERVAL, Spawned, spawn, wait_for};
 use crate::process::control::OperationControl;
 use crate::process::error::{OperationError, Outcome, Tried};
@@ -15,6 +14,7 @@ use crate::server::session::{STATEMENT_TIMEOUT, Session, identifier};
 use crate::server::state_dir::{private_temp_dir, write_private};
 use crate::server::{KILL_TIMEOUT, Postgres};
 use crate::settings::options::Credentials;
+use pgherd_state_file::names;
 use rustix::process::Signal;
 use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant};
@@ -107,7 +107,7 @@ impl<'a> PrivateServer<'a> {
             .then(|| private_temp_dir(&std::env::temp_dir(), "pgherd-", server.options.run_as))
             .transpose()?;
         let files =
-            [PRIVATE_HBA_FILE, "bootstrap_ident.conf"].map(|name| server.state.path().join(name));
+            [names::PRIVATE_HBA, names::PRIVATE_IDENT].map(|name| server.state.path().join(name));
         write_private(&files[0], hba, server.options.run_as)?;
         write_private(&files[1], "", server.options.run_as)?;
         let text = |path: &Path| path.display().to_string();
@@ -173,6 +173,6 @@ impl Drop for PrivateServer<'_> {
             log::error!("could not terminate the bootstrap server: {e}; hint: stop it manually");
         }
         let _ = files::remove(&self.hba);
-        let _ = files::remove(&self.hba.with_file_name("bootstrap_ident.conf"));
+        let _ = files::remove(&self.hba.with_file_name(names::PRIVATE_IDENT));
     }
 }

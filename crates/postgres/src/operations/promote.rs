@@ -22,6 +22,7 @@ use crate::server::state_dir::set_owner;
 use crate::settings::server_config::ServerConfig;
 use crate::sql::queries;
 use pgherd_process::PidFd;
+use pgherd_state_file::names;
 use pgherd_types::postgres::ControlState;
 use pgherd_types::{DataDirectory, Lsn, Promotion, Timeline};
 use rustix::process::Signal;
@@ -137,7 +138,7 @@ async fn resume_replay_if_needed(server: &Postgres) {
 }
 
 fn marker(server: &Postgres) -> PathBuf {
-    server.state.path().join("promoting")
+    server.state.path().join(names::PROMOTING)
 }
 
 /// Did an earlier pgherd process request a promotion and die before it completed? The request

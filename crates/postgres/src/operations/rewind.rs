@@ -20,6 +20,7 @@ use crate::process::server_processes;
 use crate::server::Postgres;
 use crate::server::archive_status;
 use crate::server::control_data::ControlFile;
+use pgherd_state_file::names;
 use pgherd_types::postgres::ControlState;
 use pgherd_types::{SystemId, Timeline, Upstream};
 use std::fs;
@@ -243,7 +244,7 @@ fn flush(server: &Postgres, control: &OperationControl) -> Outcome<()> {
         .arg("--sync-only")
         .arg("--pgdata")
         .arg(&server.options.data_dir);
-    let log = server.state.path().join("rewind.log");
+    let log = server.state.path().join(names::REWIND_LOG);
     let output = server
         .options
         .run_long("initdb", command, &log, control, |pid| {

@@ -7,6 +7,7 @@ use crate::process::control::OperationControl;
 use crate::process::error::{OperationError, Outcome};
 use crate::server::Postgres;
 use crate::server::programs::ProgramOutput;
+use pgherd_state_file::names;
 use std::path::Path;
 use std::process::Command;
 use std::time::Duration;
@@ -51,7 +52,7 @@ pub(crate) fn run(
     control: &OperationControl,
 ) -> Outcome<ProgramOutput> {
     let shell = self::command(server, command, path, file);
-    let log = server.state.path().join("rewind-command.log");
+    let log = server.state.path().join(names::REWIND_COMMAND_LOG);
     server
         .options
         .run_within(timeout, "sh", shell, &log, control, |pid| {

@@ -13,6 +13,7 @@ use crate::server::Postgres;
 use crate::server::control_data::{ControlFile, major_version};
 use crate::server::file_modes::write_server_file;
 use crate::server::files;
+use pgherd_state_file::names;
 use pgherd_types::postgres::ControlState;
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
@@ -86,7 +87,7 @@ fn run(server: &Postgres, version: u32, control: &OperationControl) -> Outcome<(
     }
     command.arg("template1");
     ignore_stale_lock_file(&mut command, dir);
-    let log: PathBuf = server.state.path().join("single_user.log");
+    let log: PathBuf = server.state.path().join(names::SINGLE_USER_LOG);
     log::info!(
         "PostgreSQL was not shut down cleanly; running crash recovery in single-user mode, log in \
          {}",

@@ -19,6 +19,7 @@ use crate::server::control_data::starts_in_recovery;
 use crate::server::file_modes::write_server_file;
 use crate::server::files;
 use pgherd_process::PidFd;
+use pgherd_state_file::names;
 use pgherd_types::{RunningServer, Timeline};
 use rustix::process::Signal;
 use std::fs;
@@ -240,7 +241,7 @@ impl<'a> WalFile<'a> {
         let server = self.server;
         self.require_primary()?;
         let shell = shell::command(server, command, PROBE_FILE, &self.name);
-        let log = server.state.path().join("timeline-probe.log");
+        let log = server.state.path().join(names::TIMELINE_PROBE_LOG);
         let control = OperationControl::new(None);
         let ran =
             (server.options).run_within(FILE_TIMEOUT, "sh", shell, &log, &control, |_| Ok(()));

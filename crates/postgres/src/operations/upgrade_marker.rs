@@ -12,6 +12,7 @@ use crate::server::control_data::major_version;
 use crate::server::entries::{UPGRADE_MARKER, is_wal};
 use crate::server::file_modes::write_server_file;
 use crate::server::{Postgres, files};
+use pgherd_state_file::names;
 use pgherd_types::SystemId;
 use serde::{Deserialize, Serialize};
 use std::path::Path;
@@ -75,7 +76,10 @@ pub(crate) fn require_own_for_recovery(
     }
     let (dir, own) = (&server.options.data_dir, system_id(server)?);
     let command = shell::setting(server, RESTORE_COMMAND)?;
-    let log = server.state.path().join("bootstrap.restore_command.log");
+    let log = server
+        .state
+        .path()
+        .join(names::BOOTSTRAP_LOG.with("restore_command"));
     let version = major_version(dir).unwrap_or_default();
     if let Some(marker) = &marker
         && let Some(segment) = foreign_segment(server, marker, &command, &log, control)?

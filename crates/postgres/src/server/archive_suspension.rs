@@ -3,11 +3,12 @@
 
 use crate::process::error::Outcome;
 use crate::server::{Postgres, files};
+use pgherd_state_file::names;
 use std::path::PathBuf;
 
 impl Postgres {
     fn suspension_marker(&self) -> PathBuf {
-        self.state.path().join("archive_suspended")
+        self.state.path().join(names::ARCHIVE_SUSPENDED)
     }
 
     /// Whether archiving and `restore_command` wait for `after_upgrade`.

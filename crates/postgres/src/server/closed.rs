@@ -17,6 +17,7 @@ use crate::server::Postgres;
 use crate::server::control_data::{HELD_BACK, starts_in_recovery};
 use crate::server::file_modes::write_server_file;
 use crate::server::files;
+use pgherd_state_file::names;
 use std::fs;
 use std::io::{self, ErrorKind};
 use std::path::{Path, PathBuf};
@@ -138,7 +139,7 @@ fn remove_stale(server: &Postgres, path: &Path) -> io::Result<Option<i32>> {
     if belongs_to(pid.abs(), &server.options.data_dir) {
         return Ok(Some(pid));
     }
-    let renamed = server.state.path().join("postmaster.pid.left");
+    let renamed = server.state.path().join(names::STALE_PID_FILE);
     fs::rename(path, &renamed)?;
     let new_owner = pid_in(&renamed).filter(|pid_now| *pid_now != pid);
     if new_owner.is_some() {

@@ -6,6 +6,7 @@ use crate::process::find_postmaster;
 use crate::server::files;
 use crate::server::programs::ProgramOutput;
 use crate::settings::options::PostgresOptions;
+use pgherd_state_file::names;
 use pgherd_types::postgres::ControlState;
 use pgherd_types::{ControlData, Lsn, SystemId, Timeline};
 use std::collections::BTreeMap;
@@ -167,7 +168,7 @@ pub(crate) fn major_version(data_dir: &Path) -> Option<u32> {
 
 /// This file exists while a custom method creates the data directory in its final location.
 pub(crate) fn in_place_record(options: &PostgresOptions) -> PathBuf {
-    options.state_dir().join("in_place")
+    options.state_dir().join(names::IN_PLACE)
 }
 
 /// Did a custom method fail to finish, leaving the data directory incomplete?

@@ -6,6 +6,7 @@
 
 use crate::process::error::Outcome;
 use crate::server::state_dir::StateDir;
+use pgherd_state_file::names;
 use std::collections::BTreeSet;
 use std::fs;
 use std::io::ErrorKind;
@@ -26,7 +27,7 @@ impl ManagedSlots {
     /// Reads the saved list. If it cannot be read, pgherd treats every slot as the user's and drops
     /// none.
     pub fn open(state: &StateDir) -> Self {
-        let path = state.path().join("managed_slots");
+        let path = state.path().join(names::MANAGED_SLOTS);
         let text = fs::read_to_string(&path).unwrap_or_else(|e| {
             if e.kind() != ErrorKind::NotFound {
                 log::warn!(

@@ -6,6 +6,7 @@
 use crate::process::error::{OperationError, Outcome, Tried};
 use crate::server::files;
 use crate::server::state_dir::StateDir;
+use pgherd_state_file::names;
 use std::fs::{self, File};
 use std::io::ErrorKind;
 use std::path::PathBuf;
@@ -43,7 +44,7 @@ impl StandbyNamesOwner {
     /// Reads the value that the last pgherd process has set. An unreadable file is an error,
     /// because commits may have to wait for standbys.
     pub fn open(state: &StateDir) -> Outcome<Self> {
-        let path = state.path().join(PARAMETER);
+        let path = state.path().join(names::STANDBY_NAMES);
         let set = match fs::read_to_string(&path) {
             Ok(text) => Some(text),
             Err(e) if e.kind() == ErrorKind::NotFound => None,
@@ -163,7 +164,7 @@ mod tests {
             .set(&state, None)
             .unwrap();
         assert_eq!(found(), Ok(None));
-        fs::write(state.path().join(PARAMETER), [0xff, 0xfe]).unwrap();
+        fs::write(state.path().join(names::STANDBY_NAMES), [0xff, 0xfe]).unwrap();
         assert!(
             found()
                 .unwrap_err()

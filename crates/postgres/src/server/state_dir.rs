@@ -6,7 +6,7 @@
 use crate::process::error::{Outcome, Tried};
 use crate::settings::options::PostgresOptions;
 use crate::settings::paths::{is_writable, state_dir};
-use pgherd_state_file::StateFile;
+use pgherd_state_file::{StateFile, names};
 use rustix::fs::{FlockOperation, flock};
 use rustix::io::Errno;
 use std::fs::{self, DirBuilder, File, OpenOptions, Permissions};
@@ -120,7 +120,7 @@ fn lock_soon(file: &File) -> rustix::io::Result<()> {
 
 /// Does a pgherd process use this state directory now?
 pub fn agent_runs(state_dir: &Path) -> bool {
-    let lock = File::open(state_dir.join("lock"));
+    let lock = File::open(state_dir.join(names::LOCK));
     lock.is_ok_and(|lock| {
         flock(&lock, FlockOperation::NonBlockingLockShared) == Err(Errno::WOULDBLOCK)
     })
@@ -128,7 +128,7 @@ pub fn agent_runs(state_dir: &Path) -> bool {
 
 /// The pid of the agent that uses this state directory now.
 pub(crate) fn agent_pid(state_dir: &Path) -> Option<u32> {
-    let text = fs::read_to_string(state_dir.join("lock")).ok()?;
+    let text = fs::read_to_string(state_dir.join(names::LOCK)).ok()?;
     text.trim().parse().ok().filter(|_| agent_runs(state_dir))
 }
 
@@ -149,7 +149,7 @@ impl StateDir {
             _ => {}
         }
         set_owner(&path, options.run_as)?;
-        let lock_path = path.join("lock");
+        let lock_path = path.join(names::LOCK);
         let file = OpenOptions::new()
             .create(true)
             .truncate(false)
@@ -171,7 +171,9 @@ impl StateDir {
         let entries = fs::read_dir(&path)
             .tried(|| format!("read {}", path.display()))?
             .flatten();
-        let is_new = entries.into_iter().all(|entry| entry.file_name() == "lock");
+        let is_new = entries
+            .into_iter()
+            .all(|entry| entry.file_name() == names::LOCK);
         Ok(Self {
             path,
             run_as: options.run_as,
@@ -188,7 +190,7 @@ impl StateDir {
     }
     /// The file for the server's standard output and error.
     pub fn log_path(&self) -> PathBuf {
-        self.path.join("postgres.log")
+        self.path.join(names::POSTGRES_LOG)
     }
     /// Opens the server's log for appending.
     pub(crate) fn open_log(&self) -> Outcome<File> {
@@ -206,7 +208,7 @@ impl StateDir {
     /// runs for years would fill the disk. The server opened the file for appending, so it
     /// continues at the new end.
     pub(crate) fn trim_log(&self, limit_bytes: u64) {
-        let (log, old) = (self.log_path(), self.path.join("postgres.log.1"));
+        let (log, old) = (self.log_path(), self.path.join(names::OLD_POSTGRES_LOG));
         if !fs::metadata(&log).is_ok_and(|m| m.len() > limit_bytes) {
             return;
         }

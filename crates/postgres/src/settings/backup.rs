@@ -1,6 +1,7 @@
 //! The section `backup`: where the repository is, and how pgBackRest is called for it.
 
 use crate::settings::options::PostgresOptions;
+use pgherd_state_file::names;
 use pgherd_types::RestoreTarget;
 use std::collections::BTreeMap;
 use std::fmt::{self, Write};
@@ -270,7 +271,7 @@ impl RepositoryOptions {
 impl PostgresOptions {
     /// The directory of pgherd's files for its own repository.
     pub(crate) fn backup_dir(&self) -> PathBuf {
-        self.state_dir().join("backup")
+        self.state_dir().join(names::BACKUP_DIR)
     }
 
     /// Names the stanza that is known to have existed.

@@ -3,6 +3,7 @@
 use crate::settings::options::PostgresOptions;
 use crate::settings::server_config::ServerConfig;
 use pgherd_dynamic_config::RoleClass;
+use pgherd_state_file::names;
 use pgherd_tls::PostgresCa;
 use std::collections::BTreeMap;
 use std::path::PathBuf;
@@ -41,7 +42,7 @@ impl ServerConfig {
 
 impl PostgresOptions {
     pub(crate) fn ca_file(&self) -> PathBuf {
-        self.state_dir().join("postgresql-ca.crt")
+        self.state_dir().join(names::TLS_CA)
     }
 
     /// Adds the libpq keywords that verify a member's issued certificate, unless the user has

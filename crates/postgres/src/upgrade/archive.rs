@@ -17,6 +17,7 @@ use crate::process::error::{OperationError, Outcome};
 use crate::server::control_data::major_version;
 use crate::server::scripts::{ScriptEnd, run_script};
 use crate::server::{Postgres, files};
+use pgherd_state_file::names;
 use pgherd_types::{Converted, ShutdownCheckpoint, Stage, SystemId, Timeline};
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
@@ -26,12 +27,12 @@ const SCRIPT_TIMEOUT: Duration = Duration::from_secs(600);
 
 /// Contains the identity of the marker for which this member has prepared its archive.
 fn prepared_file(server: &Postgres) -> PathBuf {
-    server.state.path().join("archive_prepared")
+    server.state.path().join(names::ARCHIVE_PREPARED)
 }
 
 /// Contains the major version to which the archive belongs, or may belong while it is suspended.
 fn prepared_version_file(server: &Postgres) -> PathBuf {
-    server.state.path().join("archive_version")
+    server.state.path().join(names::ARCHIVE_VERSION)
 }
 
 /// A backup from before the upgrade has no marker, but this member's archive has moved on.

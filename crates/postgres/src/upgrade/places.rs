@@ -6,6 +6,7 @@ use crate::process::error::{Outcome, Tried};
 use crate::server::state_dir::set_owner;
 use crate::server::{Postgres, files};
 use crate::settings::paths::name_for_copy;
+use pgherd_state_file::names;
 use std::fs::{self, DirBuilder};
 use std::os::unix::fs::{DirBuilderExt, PermissionsExt};
 use std::path::{Path, PathBuf};
@@ -24,7 +25,7 @@ pub(super) struct Places {
 }
 
 pub(super) fn work_dir(server: &Postgres) -> PathBuf {
-    server.state.path().join(WORD)
+    server.state.path().join(names::UPGRADE_DIR)
 }
 
 impl Places {

@@ -4,6 +4,7 @@ use super::places::Places;
 use crate::process::error::{OperationError, Outcome, Tried};
 use crate::server::control_data::major_version;
 use crate::server::{Postgres, files};
+use pgherd_state_file::names;
 use pgherd_types::{ShutdownCheckpoint, UpgradeRecord};
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
@@ -37,7 +38,7 @@ pub(super) struct Record {
 }
 
 fn path(server: &Postgres) -> PathBuf {
-    server.state.path().join("upgrade.json")
+    server.state.path().join(names::UPGRADE)
 }
 
 /// What the kernel needs to know. Its ID is 0 if there is no record.
