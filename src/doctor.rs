@@ -32,7 +32,8 @@ pub use witness::{diagnose_witness, is_running_as_witness};
 
 use pgherd_api_client::printable;
 use pgherd_node_config::NodeSettings;
-use pgherd_postgres::{PostgresOptions, find_postmaster};
+use pgherd_postgres::PostgresOptions;
+use pgherd_postmaster::find_postmaster;
 use pgherd_types::Cluster;
 use serde::Serialize;
 use std::fmt;

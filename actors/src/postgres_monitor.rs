@@ -6,9 +6,8 @@ use actix::prelude::*;
 use pgherd_clock::{Cadence, boottime, sleep_until};
 use pgherd_messages::coordinator::PostgresObserved;
 use pgherd_messages::postgres_monitor::MonitorCommand;
-use pgherd_postgres::{
-    GapArchiver, Observation, Observer, Postmaster, find_wal_end, needs_wal_end,
-};
+use pgherd_postgres::{GapArchiver, Observation, Observer, find_wal_end, needs_wal_end};
+use pgherd_postmaster::Postmaster;
 use pgherd_process::PidFd;
 use pgherd_types::{DataDirectory, PostgresState, RunningServer, Server};
 use std::sync::Arc;

@@ -20,9 +20,10 @@ use pgherd_messages::coordinator::{
 use pgherd_messages::postgres_operator::{Busy, OperatorCommand, StartOperation};
 use pgherd_messages::responder::Responder;
 use pgherd_postgres::{
-    GuardedUntil, Observer, OperationControl, Postgres, RoleCheck, StopPreparation, WatchdogGate,
-    check_restore, switch_wal,
+    Observer, OperationControl, Postgres, RoleCheck, StopPreparation, WatchdogGate, check_restore,
+    switch_wal,
 };
+use pgherd_postmaster::GuardedUntil;
 use pgherd_types::{Operation, OperationEnd, OperationId, StopMode, UpgradeStep};
 use std::sync::Arc;
 use upgrade::UpgradeLinks;

@@ -10,9 +10,10 @@ use pgherd_dynamic_config::DynamicConfig;
 use pgherd_guard::{GuardProgram, Post};
 use pgherd_kernel::{LeaseView, RecordedVote, Unmanaged};
 use pgherd_postgres::{
-    Alive, Fencer, Killer, Postgres, alive, cached_dynamic, forget_promotion,
-    observe_data_directory, only_archives, promotion_is_unfinished,
+    Postgres, cached_dynamic, forget_promotion, observe_data_directory, only_archives,
+    promotion_is_unfinished,
 };
+use pgherd_postmaster::{Alive, Fencer, Killer, alive};
 use pgherd_state_file::names;
 use pgherd_types::{
     DataDirectory, FenceOrder, Instant, LeaseGrant, LeaseId, StoreDescription, VirtualIp,

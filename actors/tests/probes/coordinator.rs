@@ -21,7 +21,7 @@ use pgherd_messages::coordinator::{
 use pgherd_messages::dcs_watcher::DcsCommand;
 use pgherd_messages::events::EventSink;
 use pgherd_messages::postgres_operator::{OperatorCommand, StartOperation};
-use pgherd_postgres::Fencer;
+use pgherd_postmaster::Fencer;
 use pgherd_testkit::eventually::PATIENCE;
 use pgherd_types::Instant;
 use pgherd_types::{

@@ -14,9 +14,8 @@ use pgherd_messages::postgres_monitor::MonitorCommand;
 use pgherd_messages::postgres_operator::{Busy, OperatorCommand, StartOperation};
 use pgherd_messages::slot_manager::AlignSlots;
 use pgherd_messages::sync_manager::AlignSync;
-use pgherd_postgres::{
-    OperationControl, clone_from, find_postmaster, start_primary, start_replica,
-};
+use pgherd_postgres::{OperationControl, clone_from, start_primary, start_replica};
+use pgherd_postmaster::find_postmaster;
 use pgherd_testkit::eventually::{PATIENCE, eventually};
 use pgherd_testkit::postgres::{TestDir, TestPostgres, options, server_programs};
 use pgherd_types::{

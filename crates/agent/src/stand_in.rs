@@ -5,7 +5,8 @@
 use actix::Actor;
 use pgherd_clock::{boottime, left_until, sleep_until};
 use pgherd_guard::StandIn;
-use pgherd_postgres::{PidFileStatus, Postmaster, find_postmaster, server_responds};
+use pgherd_postgres::server_responds;
+use pgherd_postmaster::{PidFileStatus, Postmaster, find_postmaster};
 use pgherd_process::PidFd;
 use pgherd_tls::ServerMaterial;
 use pgherd_web::{

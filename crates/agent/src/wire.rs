@@ -38,9 +38,8 @@ use pgherd_messages::node::ReloadRequested;
 use pgherd_messages::pooler_keeper::FinishPoolers;
 use pgherd_messages::store_manager::ManagedStore;
 use pgherd_node_config::{NodeSettings, Source};
-use pgherd_postgres::{
-    Postgres, PostgresOptions, cached_dynamic, find_postmaster, open_directory_at_exit,
-};
+use pgherd_postgres::{Postgres, PostgresOptions, cached_dynamic, open_directory_at_exit};
+use pgherd_postmaster::find_postmaster;
 use pgherd_types::{NodeStatus, StoreDescription};
 use pgherd_watchdog::Watchdog;
 use pgherd_web::{ApiServer, Requests, SharedRequests, StopServing};

@@ -11,7 +11,7 @@
 use crate::log_file::Log;
 use crate::place;
 use crate::post::Post;
-use pgherd_postgres::{Alive, alive};
+use pgherd_postmaster::{Alive, alive};
 use pgherd_types::VirtualIp;
 use pgherd_virtual_ip::ADDRESS_REMOVAL_DELAY;
 use std::io::ErrorKind;

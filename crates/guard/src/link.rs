@@ -7,7 +7,7 @@ use crate::post::Post;
 use crate::stand_in::StandInConfigFile;
 use crate::{log_file, place, socket};
 use pgherd_clock::{Waker, boottime};
-use pgherd_postgres::GuardedUntil;
+use pgherd_postmaster::GuardedUntil;
 use pgherd_process::PidFd;
 use pgherd_types::{FenceOrder, Instant};
 use rustix::fd::{AsFd, BorrowedFd, OwnedFd};

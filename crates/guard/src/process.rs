@@ -11,7 +11,7 @@ use crate::stand_in::Supervisor;
 use crate::watch::{Step, Watch};
 use crate::{place, socket};
 use pgherd_clock::{Alarm, boottime};
-use pgherd_postgres::Fencer;
+use pgherd_postmaster::Fencer;
 use pgherd_types::FenceOrder;
 use pgherd_virtual_ip::ADDRESS_REMOVAL_DELAY;
 use rustix::io::Errno;
@@ -325,7 +325,7 @@ mod tests {
         let _alone = ONE_AT_A_TIME.lock().unwrap_or_else(PoisonError::into_inner);
         let temporary = tempfile::tempdir().unwrap();
         let data_dir = temporary.path().join("data");
-        let state = pgherd_postgres::state_dir(&data_dir);
+        let state = data_dir.with_extension("pgherd");
         std::fs::create_dir(&data_dir).unwrap();
         std::fs::create_dir(&state).unwrap();
         let mut server = spawn_fake_postgres(&data_dir);
@@ -397,7 +397,7 @@ mod tests {
         let _alone = ONE_AT_A_TIME.lock().unwrap_or_else(PoisonError::into_inner);
         let temporary = tempfile::tempdir().unwrap();
         let data_dir = temporary.path().join("x".repeat(120));
-        let state = pgherd_postgres::state_dir(&data_dir);
+        let state = data_dir.with_extension("pgherd");
         std::fs::create_dir(&state).unwrap();
         let post = Post {
             data_dir,

@@ -5,7 +5,7 @@ use super::error::SettingsError;
 use super::paths;
 use super::section::Section;
 use pgherd_dynamic_config::{Overlay, RoleClass};
-use pgherd_postgres::is_server_name;
+use pgherd_postmaster::is_server_name;
 use std::collections::BTreeMap;
 use std::path::PathBuf;
 

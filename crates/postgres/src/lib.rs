@@ -3,7 +3,7 @@
 //! block, so call them on a thread that may block.
 //!
 //! Each module imports only from those before it (`tests/layers.rs` checks that):
-//! 1. `process`: finds the processes of a data directory, and kills them
+//! 1. `process`: the cancellation, errors and environment of operations
 //! 2. `settings`: the configuration that the server must run with
 //! 3. `server`: the handle of one server, its binaries and its connections
 //! 4. `sql`: every statement
@@ -70,13 +70,8 @@ pub use operations::roles::RoleCheck;
 pub use operations::start::{start_primary, start_replica};
 pub use operations::stop::{StopPreparation, stop_fast, stop_fast_after, stop_immediately};
 pub use operations::timeline_gaps::GapArchiver;
-pub use process::control::{GuardedUntil, OperationControl, WatchdogGate};
+pub use process::control::{OperationControl, WatchdogGate};
 pub use process::error::{OperationError, Outcome};
-pub use process::fencer::Fencer;
-pub use process::kill::{Killer, StillAlive};
-pub use process::{
-    Alive, PidFileStatus, Postmaster, alive, find_postmaster, is_server_name, server_processes,
-};
 pub use repository::catalog::Backup;
 pub use repository::version::require_support as require_backup_support;
 pub use repository::{REPOSITORY_FULL, require_pgbackrest, time_text};

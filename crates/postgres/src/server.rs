@@ -36,8 +36,6 @@ pub(crate) mod startup;
 pub(crate) mod state_dir;
 
 use crate::process::error::{OperationError, Outcome, Tried};
-use crate::process::kill::Killer;
-use crate::process::{Alive, alive, find_postmaster, startup_process};
 use crate::server::closed::StartBlock;
 use crate::server::config_writers::ConfigWriters;
 use crate::server::configuration::Configuration;
@@ -53,6 +51,7 @@ use crate::server::standby_names::StandbyNamesOwner;
 use crate::server::state_dir::{StateDir, make_parents};
 use crate::settings::options::PostgresOptions;
 use pgherd_dynamic_config::DynamicConfig;
+use pgherd_postmaster::{Alive, Killer, alive, find_postmaster, startup_process};
 use pgherd_process::PidFd;
 use rustix::process::Signal;
 use std::sync::atomic::AtomicBool;

@@ -11,7 +11,8 @@ use crate::process::await_stopped;
 use crate::program::write_script;
 use crate::proxy::Proxy;
 use crate::service;
-use pgherd_postgres::{Killer, state_dir};
+use pgherd_postgres::state_dir;
+use pgherd_postmaster::Killer;
 use pgherd_process::PidFd;
 use rustix::process::{Pid, Signal, kill_process};
 use serde_json::Value;
@@ -300,7 +301,7 @@ impl Node {
         }
     }
     fn server_processes(&self) -> Vec<i32> {
-        pgherd_postgres::server_processes(&self.data_dir())
+        pgherd_postmaster::server_processes(&self.data_dir())
     }
     /// Sends the agent a signal.
     pub fn signal_agent(&self, signal: Signal) {
@@ -312,7 +313,7 @@ impl Node {
     }
     /// The PID of the running postmaster.
     pub fn postmaster(&self) -> Option<i32> {
-        pgherd_postgres::find_postmaster(&self.data_dir()).map(|postmaster| postmaster.pid)
+        pgherd_postmaster::find_postmaster(&self.data_dir()).map(|postmaster| postmaster.pid)
     }
     /// Is any process of its PostgreSQL alive?
     pub fn postgres_is_alive(&self) -> bool {

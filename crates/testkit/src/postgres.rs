@@ -6,9 +6,9 @@ use crate::eventually::{PATIENCE, eventually, eventually_blocking, hesitate};
 use crate::program::server_programs_with_quick_initdb;
 use crate::program::write_script;
 use pgherd_postgres::{
-    Credentials, Killer, Observer, OperationControl, Outcome, Postgres, PostgresOptions, bootstrap,
-    find_postmaster,
+    Credentials, Observer, OperationControl, Outcome, Postgres, PostgresOptions, bootstrap,
 };
+use pgherd_postmaster::{Killer, find_postmaster};
 use pgherd_process::PidFd;
 use pgherd_types::Upstream;
 use rustix::process::Signal;

@@ -8,13 +8,13 @@ use crate::data_dir::{operation_marker, rewind_marker, timeline_files};
 use crate::operations::unarchived_wal;
 use crate::process::control::OperationControl;
 use crate::process::error::{OperationError, Outcome};
-use crate::process::find_postmaster;
 use crate::repository::Repository;
 use crate::repository::resolve::Contents;
 use crate::server::control_data::{has_signal_file, is_incomplete};
 use crate::server::entries::is_wal;
 use crate::server::{Postgres, archive_status, files};
 use crate::slots::state_file;
+use pgherd_postmaster::find_postmaster;
 use std::collections::BTreeSet;
 use std::path::Path;
 

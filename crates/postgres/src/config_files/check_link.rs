@@ -3,9 +3,9 @@
 //! PostgreSQL 14 a change needs a restart. The link names a path, so it survives a package upgrade.
 
 use crate::process::error::{Outcome, Tried};
-use crate::process::without_deleted;
 use crate::server::Postgres;
 use crate::server::files;
+use pgherd_postmaster::without_deleted;
 use pgherd_state_file::names;
 use std::fs;
 use std::os::unix::fs::symlink;

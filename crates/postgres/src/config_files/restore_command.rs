@@ -14,8 +14,8 @@
 
 use crate::config_files::check_link;
 use crate::process::error::Outcome;
-use crate::process::title;
 use crate::server::{Postgres, files};
+use pgherd_postmaster::title;
 use pgherd_process::{PidFd, age, descendants};
 use pgherd_state_file::names;
 use rustix::process::Signal;

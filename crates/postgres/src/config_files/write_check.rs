@@ -1,11 +1,11 @@
 //! Tests whether pgherd can write the files that it needs to start PostgreSQL.
 
 use crate::config_files::config_paths::ConfigPaths;
-use crate::process::find_postmaster;
 use crate::server::Postgres;
 use crate::server::state_dir::agent_pid;
 use crate::settings::access_file::AccessFile;
 use crate::settings::paths::{is_mount_point, uncreatable_reason};
+use pgherd_postmaster::find_postmaster;
 use pgherd_state_file::StateFile;
 use rustix::fs::{Access, access};
 use rustix::io::Errno;

@@ -4,9 +4,9 @@
 use crate::data_dir::outside::{External, externals, possible_externals};
 use crate::data_dir::tree::Tree;
 use crate::process::error::Outcome;
-use crate::process::running_data_directories;
 use crate::server::entries::{is_server_file, is_wal};
 use crate::server::{Postgres, files};
+use pgherd_postmaster::running_data_directories;
 use pgherd_state_file::names;
 use std::fs::{self, Metadata};
 use std::os::unix::fs::{MetadataExt, symlink};

@@ -2,9 +2,9 @@
 
 use crate::data_dir::rewind_marker;
 use crate::process::error::Outcome;
-use crate::process::find_postmaster;
 use crate::server::control_data::{ControlFile, is_empty, is_incomplete, read_major_version};
 use crate::settings::options::PostgresOptions;
+use pgherd_postmaster::find_postmaster;
 use pgherd_types::{ControlData, DataDirectory};
 
 /// Older versions need `recovery.conf`, which pgherd does not support.

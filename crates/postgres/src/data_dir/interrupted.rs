@@ -7,10 +7,10 @@ use crate::data_dir::replaced_data::{keep_failed, remove_tree};
 use crate::data_dir::rewind_marker;
 use crate::data_dir::swap;
 use crate::process::error::{OperationError, Outcome, Tried};
-use crate::process::kill::Killer;
 use crate::server::files;
 use crate::server::{KILL_TIMEOUT, Postgres};
 use crate::settings::options::PostgresOptions;
+use pgherd_postmaster::Killer;
 use pgherd_process::start_ticks;
 
 /// Writes the marker. Called before any file is created.

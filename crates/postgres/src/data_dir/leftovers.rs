@@ -1,10 +1,10 @@
 //! Repairs what a restore tool or a power failure leaves in a data directory, if it prevents
 //! PostgreSQL from starting and the repair cannot hide a loss of data.
 
-use crate::process::server_processes;
 use crate::server::Postgres;
 use crate::server::file_modes::{GROUP_DIRECTORY, PRIVATE_DIRECTORY, directory_mode};
 use crate::server::files;
+use pgherd_postmaster::server_processes;
 use std::fmt::Display;
 use std::fs::{self, DirBuilder, Permissions};
 use std::os::unix::fs::{DirBuilderExt, MetadataExt, PermissionsExt, chown};

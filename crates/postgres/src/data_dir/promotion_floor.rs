@@ -5,10 +5,10 @@
 use crate::data_dir::timeline_files;
 use crate::data_dir::wal_files::{PAGE, PAGE_HEADER, WalFiles};
 use crate::data_dir::wal_reader::{RECORD_HEADER, WalReader};
-use crate::process::Postmaster;
 use crate::process::control::OperationControl;
 use crate::process::error::{OperationError, Outcome};
 use crate::server::Postgres;
+use pgherd_postmaster::Postmaster;
 use pgherd_types::Lsn;
 
 /// The lowest acceptable switch point of the new timeline: the end of the last complete record at

@@ -9,10 +9,10 @@
 use crate::data_dir::operation_marker::end;
 use crate::data_dir::saved_wal;
 use crate::process::error::{OperationError, Outcome, Tried};
-use crate::process::programs_on;
 use crate::server::Postgres;
 use crate::server::files;
 use crate::settings::options::PostgresOptions;
+use pgherd_postmaster::programs_on;
 use pgherd_process::{PidFd, start_ticks};
 use pgherd_state_file::names;
 use serde::{Deserialize, Serialize};

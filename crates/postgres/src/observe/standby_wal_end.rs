@@ -6,8 +6,8 @@
 //! therefore enough.
 
 use crate::data_dir::wal_end;
-use crate::process::{Postmaster, startup_process};
 use crate::server::Postgres;
+use pgherd_postmaster::{Postmaster, startup_process};
 use pgherd_types::{Lsn, Timeline};
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;

@@ -7,8 +7,8 @@
 
 use crate::operations::start::{READY_POLL_INTERVAL, Spawned};
 use crate::process::error::{OperationError, Outcome};
-use crate::process::{Alive, alive, pg_ctl_works_on};
 use crate::server::Postgres;
+use pgherd_postmaster::{Alive, alive, pg_ctl_works_on};
 use std::path::Path;
 use std::time::{Duration, Instant};
 

@@ -5,10 +5,10 @@
 //! crash recovery, a fast shutdown writes no shutdown checkpoint either, so it has no advantage
 //! over an immediate one.
 
-use crate::process::{PidFileStatus, find_postmaster};
 use crate::server::Postgres;
 use crate::server::session::{STATEMENT_TIMEOUT, SqlError};
 use crate::sql::queries;
+use pgherd_postmaster::{PidFileStatus, find_postmaster};
 
 /// `postmaster.pid` still shows `ready` during the restart, while connections are refused as during
 /// a startup. False if the server does not respond.

@@ -8,11 +8,11 @@ use crate::operations::stop::stop_fast;
 use crate::operations::stop_receiving::stop_receiving;
 use crate::process::control::OperationControl;
 use crate::process::error::{OperationError, Outcome};
-use crate::process::find_postmaster;
 use crate::server::Postgres;
 use crate::server::control_data::{has_signal_file, major_version, starts_in_recovery};
 use crate::server::known_drift::DriftInputs;
 use crate::sql::{queries, recovery_parameters};
+use pgherd_postmaster::find_postmaster;
 use pgherd_types::Upstream;
 
 /// Makes the running standby follow this upstream, or none. Without an upstream it succeeds only if

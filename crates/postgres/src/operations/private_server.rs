@@ -5,8 +5,6 @@
 use crate::operations::start::{READY_POLL_INTERVAL, Spawned, spawn, wait_for};
 use crate::process::control::OperationControl;
 use crate::process::error::{OperationError, Outcome, Tried};
-use crate::process::kill::Killer;
-use crate::process::{Alive, PidFileStatus, alive};
 use crate::server::connection::Address;
 use crate::server::control_data::ControlFile;
 use crate::server::files;
@@ -14,6 +12,7 @@ use crate::server::session::{STATEMENT_TIMEOUT, Session, identifier};
 use crate::server::state_dir::{private_temp_dir, write_private};
 use crate::server::{KILL_TIMEOUT, Postgres};
 use crate::settings::options::Credentials;
+use pgherd_postmaster::{Alive, Killer, PidFileStatus, alive};
 use pgherd_state_file::names;
 use rustix::process::Signal;
 use std::path::{Path, PathBuf};

@@ -2,12 +2,12 @@
 
 use crate::observe::accept::own_socket;
 use crate::process::error::{OperationError, Outcome, Tried};
-use crate::process::find_postmaster;
 use crate::server::Postgres;
 use crate::server::session::{STATEMENT_TIMEOUT, Session, identifier, literal};
 use crate::settings::options::{Credentials, PostgresOptions};
 use crate::sql::queries;
 use pgherd_log_once::{Change, LogOnce};
+use pgherd_postmaster::find_postmaster;
 use postgres_protocol::password::{md5, scram_sha_256};
 use std::sync::Arc;
 

@@ -4,13 +4,13 @@
 //! progress is terminated after 3 s for a logical consumer or `pg_receivewal`, which resume from
 //! their slots, and after half of `pg_ctl_timeout` for a standby.
 
-use crate::process::{server_processes, title};
 use crate::server::Postgres;
 use crate::server::archiving::is_process;
 use crate::server::session::SqlError;
 use crate::sql::queries;
 use crate::sql::queries::WalConnection;
 use pgherd_log_once::LogOnce;
+use pgherd_postmaster::{server_processes, title};
 use pgherd_process::PidFd;
 use rustix::process::Signal;
 use std::collections::BTreeMap;

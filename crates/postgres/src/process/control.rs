@@ -2,6 +2,7 @@
 //! cancellation.
 
 use crate::process::error::{OperationError, Outcome};
+use pgherd_postmaster::GuardedUntil;
 use pgherd_types::{Instant, Promotion};
 use std::sync::atomic::{AtomicBool, AtomicU8, AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
@@ -11,28 +12,6 @@ use tokio::sync::Notify;
 /// How long an operation waits until the guard process, or a required watchdog, is armed.
 const GUARD_TIMEOUT: Duration = Duration::from_secs(1);
 const GUARD_POLL_INTERVAL: Duration = Duration::from_millis(2);
-
-/// Until when the guard process is known to be armed. The fence keeper writes it, operations read
-/// it.
-#[derive(Clone, Debug, Default)]
-pub struct GuardedUntil(Arc<AtomicU64>);
-
-impl GuardedUntil {
-    /// The guard process stops PostgreSQL at this time; `None` when that is not certain.
-    pub fn set(&self, until: Option<Instant>) {
-        self.0
-            .store(until.map_or(0, Instant::as_millis), Ordering::SeqCst);
-    }
-    /// The guard process stops PostgreSQL at this time or earlier.
-    pub fn limit(&self, until: Option<Instant>) {
-        self.0
-            .fetch_min(until.map_or(0, Instant::as_millis), Ordering::SeqCst);
-    }
-    /// Is the guard process armed, and its deadline still to come?
-    pub fn armed(&self) -> bool {
-        pgherd_clock::boottime().as_millis() < self.0.load(Ordering::SeqCst)
-    }
-}
 
 /// Whether PostgreSQL may become writable although a watchdog is required. The keeper of the device
 /// writes it, operations read it.

@@ -2,7 +2,7 @@
 //! identify it by that parent, for example to signal it after a certificate has changed.
 
 use crate::process::error::{OperationError, Outcome, Tried};
-use crate::process::server_processes;
+use pgherd_postmaster::server_processes;
 use pgherd_process::{PidFd, descendants, start_ticks};
 use std::os::unix::process::CommandExt;
 use std::path::Path;

@@ -6,10 +6,10 @@
 //! control file alone is insufficient, because it also shows `shut down` while a server is
 //! starting.
 
-use crate::process::{PidFileStatus, Postmaster, find_postmaster, server_processes, title};
 use crate::server::Postgres;
 use crate::server::control_data::ControlFile;
 use crate::settings::options::PostgresOptions;
+use pgherd_postmaster::{PidFileStatus, Postmaster, find_postmaster, server_processes, title};
 use pgherd_types::postgres::ControlState;
 use std::path::{Path, PathBuf};
 use std::sync::PoisonError;

@@ -12,11 +12,11 @@
 //! divergence check needs to know.
 
 use crate::process::error::{Outcome, Tried};
-use crate::process::{Alive, alive, belongs_to, find_postmaster};
 use crate::server::Postgres;
 use crate::server::control_data::{HELD_BACK, starts_in_recovery};
 use crate::server::file_modes::write_server_file;
 use crate::server::files;
+use pgherd_postmaster::{Alive, alive, belongs_to, find_postmaster};
 use pgherd_state_file::names;
 use std::fs;
 use std::io::{self, ErrorKind};

@@ -2,10 +2,10 @@
 //! signal files.
 
 use crate::process::error::Outcome;
-use crate::process::find_postmaster;
 use crate::server::files;
 use crate::server::programs::ProgramOutput;
 use crate::settings::options::PostgresOptions;
+use pgherd_postmaster::find_postmaster;
 use pgherd_state_file::names;
 use pgherd_types::postgres::ControlState;
 use pgherd_types::{ControlData, Lsn, SystemId, Timeline};

@@ -1,9 +1,9 @@
 //! Results of observations that operations also read or invalidate. State that only observations
 //! use belongs in `Observer`.
 
-use crate::process::Postmaster;
 use crate::server::known_drift::KnownDrift;
 use crate::server::known_wal_end::KnownWalEnd;
+use pgherd_postmaster::Postmaster;
 use pgherd_types::Lsn;
 use std::path::PathBuf;
 use std::sync::{Mutex, PoisonError};

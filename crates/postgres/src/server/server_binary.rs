@@ -4,9 +4,9 @@
 //! reload because of such a parameter, whereas its next start needs it.
 
 use crate::process::error::Outcome;
-use crate::process::{find_postmaster, without_deleted};
 use crate::server::programs::ProgramOutput;
 use crate::settings::options::PostgresOptions;
+use pgherd_postmaster::{find_postmaster, without_deleted};
 use std::os::unix::fs::MetadataExt;
 use std::os::unix::process::CommandExt;
 use std::path::PathBuf;

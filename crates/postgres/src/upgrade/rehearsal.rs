@@ -12,12 +12,12 @@ use super::tools::{PORT, Sandbox, Tools};
 use super::{losses, trial_start};
 use crate::data_dir::removal::remove_plainly;
 use crate::process::error::{OperationError, Outcome, Tried};
-use crate::process::kill::Killer;
 use crate::server::KILL_TIMEOUT;
 use crate::server::programs::ProgramOutput;
 use crate::server::session::literal;
 use crate::server::session_defaults::{as_options, of_tools};
 use pgherd_clock::Stopwatch;
+use pgherd_postmaster::Killer;
 use pgherd_types::millis;
 use std::path::Path;
 

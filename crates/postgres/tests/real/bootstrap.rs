@@ -3,9 +3,9 @@
 
 use crate::servers::{PATIENCE, free, script};
 use pgherd_postgres::{
-    Alive, BootstrapMethod, Credentials, PostgresOptions, alive, bootstrap, start_primary,
-    state_dir,
+    BootstrapMethod, Credentials, PostgresOptions, bootstrap, start_primary, state_dir,
 };
+use pgherd_postmaster::{Alive, alive};
 use pgherd_testkit::eventually::eventually_blocking;
 use pgherd_testkit::postgres::{PASSWORD, TestDir, TestPostgres, options, run_as};
 use pgherd_types::DataDirectory;

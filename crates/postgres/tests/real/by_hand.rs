@@ -2,9 +2,10 @@
 
 use crate::servers::{ended, free, primary, running, standby};
 use pgherd_postgres::{
-    OperationControl, OperationError, close_directory, find_postmaster, open_directory,
-    open_directory_at_exit, start_primary, start_replica, stop_fast,
+    OperationControl, OperationError, close_directory, open_directory, open_directory_at_exit,
+    start_primary, start_replica, stop_fast,
 };
+use pgherd_postmaster::find_postmaster;
 use pgherd_testkit::node::command;
 use pgherd_testkit::postgres::{TestDir, TestPostgres, options, server_programs};
 use pgherd_types::Instant;

@@ -4,10 +4,11 @@
 
 use crate::servers::{PATIENCE, free, primary, primary_with, running, standby, standby_with};
 use pgherd_postgres::{
-    Alive, Killer, OperationControl, OperationError, Postgres, PostgresOptions, alive, clone_from,
-    find_postmaster, find_wal_end, needs_wal_end, promote, promotion_is_unfinished,
-    server_processes, staging_dir, start_primary, start_replica, state_dir, stop_fast, wal_end,
+    OperationControl, OperationError, Postgres, PostgresOptions, clone_from, find_wal_end,
+    needs_wal_end, promote, promotion_is_unfinished, staging_dir, start_primary, start_replica,
+    state_dir, stop_fast, wal_end,
 };
+use pgherd_postmaster::{Alive, Killer, alive, find_postmaster, server_processes};
 use pgherd_process::PidFd;
 use pgherd_testkit::eventually::{eventually, eventually_blocking};
 use pgherd_testkit::postgres::{TestDir, TestPostgres, options, sql};

@@ -1,7 +1,8 @@
 //! The life cycle of real servers: bootstrap, clone, promotion, adoption.
 
 use crate::servers::{PATIENCE, free, primary, running, standby};
-use pgherd_postgres::{Alive, alive, follow, promote, start_primary, start_replica, stop_fast};
+use pgherd_postgres::{follow, promote, start_primary, start_replica, stop_fast};
+use pgherd_postmaster::{Alive, alive};
 use pgherd_testkit::eventually::eventually;
 use pgherd_testkit::postgres::{TestDir, TestPostgres, options, run_as, server_programs};
 use pgherd_types::postgres::ControlState;

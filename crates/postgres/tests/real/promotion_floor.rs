@@ -4,7 +4,8 @@ use crate::servers::{free, primary, running, script, standby_with};
 use crate::wal::{
     PAGE, SEGMENT, await_received, commit, large_record, pause_at, segment_path, zero_from,
 };
-use pgherd_postgres::{Outcome, PostgresOptions, find_postmaster, promote};
+use pgherd_postgres::{Outcome, PostgresOptions, promote};
+use pgherd_postmaster::find_postmaster;
 use pgherd_testkit::postgres::{TestDir, TestPostgres, options};
 use pgherd_types::{Lsn, Timeline};
 use std::fs;

@@ -1,7 +1,8 @@
 //! Outdated recovery parameters are detected, and one `Follow` corrects them.
 
 use crate::servers::{PATIENCE, free, in_force, primary, running, standby, standby_with};
-use pgherd_postgres::{apply_dynamic, find_postmaster, follow, stop_fast};
+use pgherd_postgres::{apply_dynamic, follow, stop_fast};
+use pgherd_postmaster::find_postmaster;
 use pgherd_testkit::eventually::eventually;
 use pgherd_testkit::postgres::{TestDir, TestPostgres, major_version, options, run_as};
 use std::fs;

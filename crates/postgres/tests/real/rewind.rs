@@ -3,9 +3,9 @@
 use crate::scene::{End, Scene, upstream_at};
 use crate::servers::{PATIENCE, free};
 use pgherd_postgres::{
-    Alive, Credentials, OperationControl, PostgresOptions, alive, find_postmaster, promote, rewind,
-    server_processes, start_replica, stop_fast,
+    Credentials, OperationControl, PostgresOptions, promote, rewind, start_replica, stop_fast,
 };
+use pgherd_postmaster::{Alive, alive, find_postmaster, server_processes};
 use pgherd_process::PidFd;
 use pgherd_testkit::eventually::{eventually, eventually_blocking};
 use pgherd_testkit::postgres::{PASSWORD, TestDir, TestPostgres, options, run_as};

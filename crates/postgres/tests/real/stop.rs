@@ -1,7 +1,8 @@
 //! Fast shutdown of real servers.
 
 use crate::servers::{PATIENCE, free, primary_with, running, standby};
-use pgherd_postgres::{Alive, PidFileStatus, alive, find_postmaster, only_archives, stop_fast};
+use pgherd_postgres::{only_archives, stop_fast};
+use pgherd_postmaster::{Alive, PidFileStatus, alive, find_postmaster};
 use pgherd_testkit::eventually::eventually;
 use pgherd_testkit::postgres::{PASSWORD, TestDir, options, server_programs};
 use pgherd_testkit::process::await_stopped;

@@ -3,8 +3,8 @@
 use super::InPlace;
 use crate::data_dir::{outside, own_files};
 use crate::process::error::{Outcome, Tried};
-use crate::process::find_postmaster;
 use crate::server::{Postgres, files};
+use pgherd_postmaster::find_postmaster;
 use std::path::PathBuf;
 
 /// Lists the directories like [`InPlace::replaced`].

@@ -7,7 +7,7 @@
 //! working directories and parent pids. Command lines are avoided, because the kernel reads them
 //! from the memory of the process, which may be blocked on a page fault.
 
-use crate::process::kill::{StillAlive, Target, kill_all};
+use crate::kill::{StillAlive, Target, kill_all};
 use std::path::{Path, PathBuf};
 use std::sync::mpsc::{Receiver, SyncSender, sync_channel};
 use std::time::{Duration, Instant};

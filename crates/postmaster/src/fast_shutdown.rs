@@ -5,8 +5,8 @@
 //! client. For a repeated `INSERT ... ON CONFLICT DO NOTHING`, that is an acknowledgement of a row
 //! that no standby has. The backends are therefore suspended until all of them have the signal.
 
-use crate::process::kill::signal_children;
-use crate::process::{Postmaster, title};
+use crate::kill::signal_children;
+use crate::{Postmaster, title};
 use pgherd_process::{PidFd, descendants, parent, proc_files, sleep_number};
 use rustix::process::Signal;
 use std::time::{Duration, Instant};
@@ -19,7 +19,7 @@ const SIGNAL_POLL_INTERVAL: Duration = Duration::from_millis(1);
 /// Sends SIGINT to the postmaster, and resumes its children once it has signaled them. Returns
 /// false if it has not done so by the timeout or until `gives_up`. The children then stay
 /// suspended, and the caller must kill them.
-pub(crate) fn request(postmaster: &Postmaster, gives_up: impl Fn() -> bool) -> bool {
+pub fn request(postmaster: &Postmaster, gives_up: impl Fn() -> bool) -> bool {
     let Some(process) = PidFd::of(postmaster.pid, postmaster.start_ticks) else {
         return true;
     };
@@ -40,7 +40,7 @@ pub(crate) fn request(postmaster: &Postmaster, gives_up: impl Fn() -> bool) -> b
 
 /// The logging collector must keep running. The postmaster logs the request before it signals its
 /// children, and would block on a full pipe.
-pub(crate) fn children(postmaster: &Postmaster) -> Vec<i32> {
+pub fn children(postmaster: &Postmaster) -> Vec<i32> {
     let is_logger = |pid| title(pid).is_some_and(|it| it.trim_end().ends_with(": logger"));
     let mut found = descendants(postmaster.pid);
     found.retain(|pid| parent(*pid) == Some(postmaster.pid) && !is_logger(*pid));

@@ -1,7 +1,7 @@
 //! Stops PostgreSQL by signals, until no process of its data directory is alive. Everything here is
 //! synchronous and needs no runtime, so the fence thread can do it while the rest of pgherd hangs.
 
-use crate::process::{Directory, Postmaster, find_postmaster, server_processes};
+use crate::{Directory, Postmaster, find_postmaster, server_processes};
 use pgherd_process::{PidFd, Stat, descendants, parent};
 use rustix::process::Signal;
 use std::path::{Path, PathBuf};
