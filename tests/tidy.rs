@@ -101,7 +101,7 @@ fn configuration_keys() {
     );
     let known = find(
         word,
-        &code("crates/(node-config|dynamic-config|types|postgres)/src/.*"),
+        &code("crates/(node-config|dynamic-config|types|postgres|sql-client)/src/.*"),
     );
     let role_suffix = Regex::new("_(primary|replica|standby_leader)$").unwrap();
     let leaf = |key: &str| key.rsplit('.').next().unwrap().to_owned();

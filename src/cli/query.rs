@@ -9,7 +9,9 @@ use super::{python_json, schedule, yaml_text};
 use clap::Args;
 use pgherd_node_config::DatabaseCredentials;
 use pgherd_node_config::encoding::text_of;
-use pgherd_postgres::{ClientConnection, ClientLogin, SqlError, ValueKind, os_user};
+use pgherd_postgres::os_user;
+use pgherd_sql_client::client::{ClientConnection, ClientLogin, ValueKind};
+use pgherd_sql_client::error::SqlError;
 use pgherd_types::{Cluster, Member};
 use serde_json::{Map, Number, Value};
 use std::collections::BTreeMap;
@@ -72,7 +74,7 @@ impl QueryArguments {
 
 /// The result of the statements.
 enum QueryResult {
-    Rows(pgherd_postgres::Table),
+    Rows(pgherd_sql_client::client::Table),
     /// The statements return no rows.
     Done,
     Failed {
@@ -381,7 +383,7 @@ mod tests {
             row([Some("7"), Some("t"), Some("x y")]),
             row([Some("12"), None, Some("7")]),
         ];
-        let result = QueryResult::Rows(pgherd_postgres::Table { columns, rows });
+        let result = QueryResult::Rows(pgherd_sql_client::client::Table { columns, rows });
         assert_eq!(
             text(&result, Format::Tsv, "\t"),
             "n\tok\tt\n7\tTrue\tx y\n12\tNone\t7\n"

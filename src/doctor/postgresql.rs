@@ -4,7 +4,9 @@
 use super::{Node, Problem, Report, wal};
 use pgherd_messages::operation_progress::pauses_writes;
 use pgherd_node_config::DatabaseCredentials;
-use pgherd_postgres::{ClientConnection, ClientLogin, SqlError, cached_config, state_dir_for};
+use pgherd_postgres::{cached_config, state_dir_for};
+use pgherd_sql_client::client::{ClientConnection, ClientLogin};
+use pgherd_sql_client::error::SqlError;
 use pgherd_types::Cluster;
 use tokio_postgres::error::SqlState;
 

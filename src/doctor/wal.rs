@@ -2,7 +2,7 @@
 
 use super::{Problem, Report};
 use pgherd_messages::operation_progress::{self, kept_standby};
-use pgherd_postgres::ClientConnection;
+use pgherd_sql_client::client::ClientConnection;
 use pgherd_types::{Cluster, MemberName, Stage};
 use std::time::Duration;
 

@@ -6,7 +6,8 @@
 //! for the next agent therefore exist until `RESUME` is confirmed.
 
 use pgherd_clock::boottime;
-use pgherd_pgbouncer::{Console, NAME_BYTES_MAX, Pooler, Server, SqlError, Watcher};
+use pgherd_pgbouncer::{Console, NAME_BYTES_MAX, Pooler, Server, Watcher};
+use pgherd_sql_client::error::SqlError;
 use pgherd_state_file::{StateFile, names};
 use pgherd_types::PoolerTarget;
 use std::collections::BTreeSet;

@@ -2,7 +2,8 @@
 
 use pgherd_clock::Stopwatch;
 use pgherd_log_once::LogOnce;
-use pgherd_pgbouncer::{Console, Database, PgbouncerOptions, Pooler, SqlError, WILDCARD};
+use pgherd_pgbouncer::{Console, Database, PgbouncerOptions, Pooler, WILDCARD};
+use pgherd_sql_client::error::SqlError;
 use pgherd_types::PoolerTarget;
 use std::time::Duration;
 use tokio::time::sleep;

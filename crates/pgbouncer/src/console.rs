@@ -12,7 +12,8 @@
 //! clients, even if it is paused.
 
 use crate::options::{Pooler, WILDCARD};
-use pgherd_postgres::{ClientConnection, ClientLogin, SqlError};
+use pgherd_sql_client::client::{ClientConnection, ClientLogin};
+use pgherd_sql_client::error::SqlError;
 use std::io::ErrorKind;
 use std::net::IpAddr;
 use std::time::Duration;

@@ -11,5 +11,4 @@ mod watcher;
 pub use console::{Console, Database, Server, has_ended};
 pub use databases_file::{content, is_valid_name, why_unusable, write};
 pub use options::{NAME_BYTES_MAX, PgbouncerOptions, Pooler, WILDCARD};
-pub use pgherd_postgres::SqlError;
 pub use watcher::{Watcher, is_wanted, run};

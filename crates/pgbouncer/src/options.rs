@@ -1,6 +1,6 @@
 //! The `pgbouncer` section of the configuration.
 
-use pgherd_postgres::parse_conninfo;
+use pgherd_sql_client::conninfo;
 use pgherd_types::PoolerSettings;
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
@@ -74,7 +74,7 @@ impl Pooler {
         if text.starts_with("postgres://") || text.starts_with("postgresql://") {
             return Self::read_url(text);
         }
-        let mut keywords = parse_conninfo(text);
+        let mut keywords = conninfo::parse(text);
         let mut take = |name: &str| keywords.remove(name).filter(|value| !value.is_empty());
         let (host, port) = (take("host"), take("port"));
         let (user, password) = (take("user"), take("password"));

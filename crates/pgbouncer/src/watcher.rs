@@ -185,7 +185,10 @@ async fn resume_all(poolers: Vec<Pooler>, databases: &[String], agent_alive: boo
 }
 
 /// Returns true if a database was paused.
-async fn resume(pooler: &Pooler, databases: &[String]) -> Result<bool, pgherd_postgres::SqlError> {
+async fn resume(
+    pooler: &Pooler,
+    databases: &[String],
+) -> Result<bool, pgherd_sql_client::error::SqlError> {
     Console::open(pooler).await?.resume_all(databases).await
 }
 

@@ -77,24 +77,20 @@ pub use repository::version::require_support as require_backup_support;
 pub use repository::{REPOSITORY_FULL, require_pgbackrest, time_text};
 pub use server::Postgres;
 pub use server::archiving::only_archives;
-pub use server::client::{ClientConnection, ClientLogin, Table, ValueKind};
 pub use server::closed::{
     close_directory, hold_back_successor, open_directory, open_directory_at_exit,
 };
 pub use server::scripts::{ScriptEnd, run_script};
-pub use server::session::SqlError;
 pub use server::state_dir::{StateDir, agent_runs, locate as state_dir_for};
 pub use settings::backup::{BackupSource, Location, REPLICA_METHOD, RepositoryOptions};
 pub use settings::binaries::{BinaryVersion, VERSION_PLACEHOLDER};
 pub use settings::bootstrap_method::BootstrapMethod;
-pub use settings::libpq_defaults::PasswordSources;
 pub use settings::managed_tls::ManagedTls;
 pub use settings::methods::ReplicaMethod;
-pub use settings::options::{Credentials, PostgresOptions, os_user, user_name};
+pub use settings::options::{PostgresOptions, os_user, user_name};
 pub use settings::paths::{staging_dir, state_dir, uncreatable_reason};
 pub use settings::server_config::ServerConfig;
 pub use slots::align::align as align_slots;
-pub use sql::conninfo::parse as parse_conninfo;
 pub use sql::replication::wal_of;
 pub use upgrade::archive::suspend_if_unprepared as suspend_unprepared_archive;
 pub use upgrade::bundle::{

@@ -21,7 +21,6 @@ use crate::process::control::OperationControl;
 use crate::process::environment::prefer_password_file;
 use crate::process::error::{OperationError, Outcome, Tried};
 use crate::server::Postgres;
-use crate::server::connection::Address;
 use crate::server::control_data::major_version;
 use crate::server::files;
 use crate::server::session::own_address;
@@ -30,6 +29,7 @@ use crate::server::state_dir::{make_parents, private_temp_dir, set_owner, write_
 use crate::settings::backup::{PROGRAM, RepositoryOptions, UNARCHIVED};
 use crate::settings::options::PostgresOptions;
 use output::Output;
+use pgherd_sql_client::connection::Address;
 use push_lock::PushLock;
 use rustix::fs::{MemfdFlags, memfd_create};
 use std::collections::BTreeSet;

@@ -4,15 +4,12 @@
 pub(crate) mod archive_status;
 mod archive_suspension;
 pub(crate) mod archiving;
-pub(crate) mod client;
 pub(crate) mod closed;
 pub(crate) mod config_writers;
 mod configuration;
-pub(crate) mod connection;
 pub(crate) mod control_data;
 pub(crate) mod data_copy;
 pub(crate) mod directives;
-pub(crate) mod encryption;
 pub(crate) mod entries;
 pub(crate) mod file_modes;
 pub(crate) mod files;
@@ -32,7 +29,6 @@ pub(crate) mod session;
 pub(crate) mod session_defaults;
 pub(crate) mod settings_mark;
 pub(crate) mod standby_names;
-pub(crate) mod startup;
 pub(crate) mod state_dir;
 
 use crate::process::error::{OperationError, Outcome, Tried};

@@ -5,7 +5,6 @@ pub(crate) mod backup;
 pub(crate) mod binaries;
 pub(crate) mod bootstrap_method;
 pub(crate) mod controlled;
-pub(crate) mod libpq_defaults;
 pub(crate) mod local_options;
 pub(crate) mod managed_tls;
 pub(crate) mod methods;

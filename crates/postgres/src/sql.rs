@@ -1,6 +1,5 @@
 //! Every statement that pgherd sends to PostgreSQL, except those that create roles.
 
-pub(crate) mod conninfo;
 pub(crate) mod pending_restart;
 pub(crate) mod queries;
 pub(crate) mod recovery_parameters;

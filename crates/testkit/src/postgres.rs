@@ -5,11 +5,10 @@ use crate::capacity::{self, Reservation};
 use crate::eventually::{PATIENCE, eventually, eventually_blocking, hesitate};
 use crate::program::server_programs_with_quick_initdb;
 use crate::program::write_script;
-use pgherd_postgres::{
-    Credentials, Observer, OperationControl, Outcome, Postgres, PostgresOptions, bootstrap,
-};
+use pgherd_postgres::{Observer, OperationControl, Outcome, Postgres, PostgresOptions, bootstrap};
 use pgherd_postmaster::{Killer, find_postmaster};
 use pgherd_process::PidFd;
+use pgherd_sql_client::credentials::Credentials;
 use pgherd_types::Upstream;
 use rustix::process::Signal;
 use std::fs;

@@ -3,7 +3,8 @@
 use pgherd_actors::wiring::Me;
 use pgherd_node_config::restapi::RestApi;
 use pgherd_node_config::{DatabaseCredentials, NodeSettings};
-use pgherd_postgres::{Credentials, ManagedTls, PostgresOptions};
+use pgherd_postgres::{ManagedTls, PostgresOptions};
+use pgherd_sql_client::credentials::Credentials;
 use pgherd_tls::VerifyClient;
 use pgherd_types::{AddressRole, StoreDescription, UpgradeRecord};
 use pgherd_web::{AccessOptions, ApiOptions, BasicLogin, ListenerTls};

@@ -9,9 +9,9 @@
 use crate::process::error::{OperationError, Outcome, Tried};
 use crate::server::Postgres;
 use crate::server::state_dir::{make_parents, write_private};
-use crate::settings::libpq_defaults::fields;
-use crate::settings::options::Credentials;
 use pgherd_log_once::Change;
+use pgherd_sql_client::credentials::Credentials;
+use pgherd_sql_client::libpq_defaults::fields;
 use pgherd_state_file::names;
 use std::fs;
 use std::io::ErrorKind;

@@ -9,7 +9,7 @@ use crate::process::error::{Outcome, Tried};
 use crate::server::Postgres;
 use crate::server::control_data::major_version;
 use crate::settings::units;
-use crate::sql::conninfo;
+use pgherd_sql_client::conninfo;
 use pgherd_types::{MemberName, Upstream};
 use std::collections::BTreeMap;
 

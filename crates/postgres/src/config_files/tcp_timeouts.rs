@@ -9,7 +9,7 @@
 //! fence of a primary whose lock has disappeared early (docs/inside/fencing.md).
 
 use crate::settings::server_config::ServerConfig;
-use crate::sql::conninfo;
+use pgherd_sql_client::conninfo;
 use std::collections::BTreeMap;
 
 /// `options` configures the walsender's socket.

@@ -6,10 +6,10 @@ use crate::config_files::recovery_section::value_in;
 use crate::config_files::reload::{Reload, rewrite};
 use crate::server::Postgres;
 use crate::server::directives::WaitedSlots;
-use crate::server::session::SqlError;
 use crate::settings::server_config::ServerConfig;
 use crate::sql::queries;
 use crate::sql::slot_queries;
+use pgherd_sql_client::error::SqlError;
 use std::collections::BTreeSet;
 
 pub(crate) const PARAMETER: &str = "synchronized_standby_slots";

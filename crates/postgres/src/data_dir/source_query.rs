@@ -1,8 +1,9 @@
 //! Queries the server that is about to be cloned.
 
 use crate::server::Postgres;
-use crate::server::connection::Address;
-use crate::server::session::{Session, SqlError};
+use crate::server::session::Session;
+use pgherd_sql_client::connection::Address;
+use pgherd_sql_client::error::SqlError;
 use pgherd_types::Upstream;
 use std::time::Duration;
 

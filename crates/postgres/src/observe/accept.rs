@@ -6,8 +6,9 @@
 //! log a missing handshake each time.
 
 use crate::server::Postgres;
-use crate::server::connection::Address;
-use crate::server::session::{CONNECT_TIMEOUT, SqlError, own_address, socket_path};
+use crate::server::session::own_address;
+use pgherd_sql_client::connection::{Address, CONNECT_TIMEOUT, socket_path};
+use pgherd_sql_client::error::SqlError;
 use std::fs;
 use std::io::{self, Read, Write};
 use std::net::{Ipv4Addr, ToSocketAddrs};

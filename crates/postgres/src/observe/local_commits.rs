@@ -2,7 +2,8 @@
 
 use crate::config_files::config_paths::ConfigPaths;
 use crate::server::Postgres;
-use crate::server::session::{STATEMENT_TIMEOUT, Session, SqlError};
+use crate::server::session::{STATEMENT_TIMEOUT, Session};
+use pgherd_sql_client::error::SqlError;
 use pgherd_types::{DataDirectory, LocalCommits, Server};
 use std::process::Command;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};

@@ -1,7 +1,7 @@
 //! Reads the result of the monitoring query (`sql/queries.rs`).
 
 use crate::observe::stuck_writes::{Write, waits_of};
-use crate::sql::conninfo::host_and_port;
+use pgherd_sql_client::conninfo::host_and_port;
 use pgherd_types::postgres::{SeenSlot, WalSender};
 use pgherd_types::{Lsn, RunningServer, SyncReport, Timeline, Xid};
 use serde_json::Value;

@@ -25,7 +25,7 @@ use crate::process::error::{OperationError, Outcome};
 use crate::repository::Repository;
 use crate::server::{Postgres, control_data, files};
 use crate::settings::methods::{CloneMethod, ReplicaMethod};
-use crate::sql::conninfo::pair;
+use pgherd_sql_client::conninfo::pair;
 use pgherd_state_file::names;
 use pgherd_types::Upstream;
 use std::path::Path;

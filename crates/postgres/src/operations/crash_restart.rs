@@ -6,9 +6,10 @@
 //! over an immediate one.
 
 use crate::server::Postgres;
-use crate::server::session::{STATEMENT_TIMEOUT, SqlError};
+use crate::server::session::STATEMENT_TIMEOUT;
 use crate::sql::queries;
 use pgherd_postmaster::{PidFileStatus, find_postmaster};
+use pgherd_sql_client::error::SqlError;
 
 /// `postmaster.pid` still shows `ready` during the restart, while connections are refused as during
 /// a startup. False if the server does not respond.

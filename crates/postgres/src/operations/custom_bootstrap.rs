@@ -17,7 +17,7 @@ use crate::server::session::{identifier, literal};
 use crate::server::session_defaults;
 use crate::server::state_dir::write_private;
 use crate::settings::bootstrap_method::BootstrapMethod;
-use crate::settings::options::Credentials;
+use pgherd_sql_client::credentials::Credentials;
 use pgherd_state_file::names;
 use std::fs::File;
 use std::path::Path;

@@ -5,14 +5,14 @@
 use crate::operations::start::{READY_POLL_INTERVAL, Spawned, spawn, wait_for};
 use crate::process::control::OperationControl;
 use crate::process::error::{OperationError, Outcome, Tried};
-use crate::server::connection::Address;
 use crate::server::control_data::ControlFile;
 use crate::server::files;
 use crate::server::session::{STATEMENT_TIMEOUT, Session, identifier};
 use crate::server::state_dir::{private_temp_dir, write_private};
 use crate::server::{KILL_TIMEOUT, Postgres};
-use crate::settings::options::Credentials;
 use pgherd_postmaster::{Alive, Killer, PidFileStatus, alive};
+use pgherd_sql_client::connection::Address;
+use pgherd_sql_client::credentials::Credentials;
 use pgherd_state_file::names;
 use rustix::process::Signal;
 use std::path::{Path, PathBuf};

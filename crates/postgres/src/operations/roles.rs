@@ -4,10 +4,11 @@ use crate::observe::accept::own_socket;
 use crate::process::error::{OperationError, Outcome, Tried};
 use crate::server::Postgres;
 use crate::server::session::{STATEMENT_TIMEOUT, Session, identifier, literal};
-use crate::settings::options::{Credentials, PostgresOptions};
+use crate::settings::options::PostgresOptions;
 use crate::sql::queries;
 use pgherd_log_once::{Change, LogOnce};
 use pgherd_postmaster::find_postmaster;
+use pgherd_sql_client::credentials::Credentials;
 use postgres_protocol::password::{md5, scram_sha_256};
 use std::sync::Arc;
 

@@ -6,12 +6,12 @@
 
 use crate::server::Postgres;
 use crate::server::archiving::is_process;
-use crate::server::session::SqlError;
 use crate::sql::queries;
 use crate::sql::queries::WalConnection;
 use pgherd_log_once::LogOnce;
 use pgherd_postmaster::{server_processes, title};
 use pgherd_process::PidFd;
+use pgherd_sql_client::error::SqlError;
 use rustix::process::Signal;
 use std::collections::BTreeMap;
 use std::path::Path;

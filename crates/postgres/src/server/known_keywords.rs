@@ -1,7 +1,8 @@
 //! Removes keywords from `postgresql.authentication` that the installed libpq does not know yet.
 //! With such a keyword PostgreSQL's client tools could not connect at all.
 
-use crate::settings::options::{Credentials, PostgresOptions};
+use crate::settings::options::PostgresOptions;
+use pgherd_sql_client::credentials::Credentials;
 use std::time::Duration;
 
 /// The first version whose libpq knows a keyword.

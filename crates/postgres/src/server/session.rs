@@ -2,73 +2,19 @@
 //! forever while the postmaster is suspended by a signal. `connect_timeout` does not help then.
 
 use crate::server::Postgres;
-use crate::server::connection::{self, Address, Connected};
 use crate::server::session_defaults::{self, Parameter, SUPERUSER_ONLY};
-use crate::server::startup::Walsender;
-use crate::settings::options::{Credentials, PostgresOptions};
-use std::path::PathBuf;
+use crate::settings::options::PostgresOptions;
+use pgherd_sql_client::connection::{self, Address, CONNECT_TIMEOUT, Connected};
+use pgherd_sql_client::credentials::Credentials;
+use pgherd_sql_client::error::{SqlError, within};
+use pgherd_sql_client::startup::Walsender;
 use std::sync::Arc;
 use std::time::Duration;
 use tokio_postgres::error::SqlState;
 use tokio_postgres::{Client, Config, SimpleQueryMessage, SimpleQueryRow};
 
-/// How long a connection may take.
-pub const CONNECT_TIMEOUT: Duration = Duration::from_secs(3);
 /// How long a statement may take, unless it is known to be long.
 pub const STATEMENT_TIMEOUT: Duration = Duration::from_secs(2);
-
-/// Why a statement or a connection failed.
-#[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
-pub enum SqlError {
-    /// No response within the timeout.
-    #[error("{0}")]
-    Timeout(String),
-    /// No server listens, or the connection broke.
-    #[error("{0}")]
-    Unreachable(String),
-    /// The server returned an error.
-    #[error("{message} ({code})")]
-    Server {
-        /// SQLSTATE.
-        code: String,
-        message: String,
-    },
-}
-
-impl SqlError {
-    pub(crate) fn new(what: &str, error: &tokio_postgres::Error) -> Self {
-        match error.as_db_error() {
-            Some(db) => Self::Server {
-                code: db.code().code().to_owned(),
-                message: db.message().to_owned(),
-            },
-            None => {
-                let cause = std::error::Error::source(error)
-                    .map(|s| format!(": {s}"))
-                    .unwrap_or_default();
-                Self::Unreachable(format!("{what}: {error}{cause}"))
-            }
-        }
-    }
-    /// The server is starting or shutting down and accepts no connection.
-    pub fn is_cannot_connect_now(&self) -> bool {
-        matches!(self, Self::Server { code, .. } if code == SqlState::CANNOT_CONNECT_NOW.code())
-    }
-    /// The server is running and refuses the connection or the statement.
-    pub fn is_refusal(&self) -> bool {
-        matches!(self, Self::Server { .. }) && !self.is_cannot_connect_now()
-    }
-    /// The server returned an error.
-    pub fn is_response(&self) -> bool {
-        matches!(self, Self::Server { .. })
-    }
-    pub fn is_timeout(&self) -> bool {
-        matches!(self, Self::Timeout(_))
-    }
-    pub fn has_code(&self, state: &SqlState) -> bool {
-        matches!(self, Self::Server { code, .. } if code == state.code())
-    }
-}
 
 /// The address of this node's PostgreSQL.
 pub(crate) fn own_address(server: &Postgres) -> Address {
@@ -246,33 +192,6 @@ pub(crate) fn login(options: &PostgresOptions, credentials: &Credentials) -> Con
         .user(options.user_of(credentials))
         .application_name("pgherd heartbeat");
     config
-}
-
-/// Waits for `done`, and fails after `timeout`.
-pub(crate) async fn within<T>(
-    timeout: Duration,
-    what: &str,
-    done: impl Future<Output = Result<T, SqlError>>,
-) -> Result<T, SqlError> {
-    let late = |_| SqlError::Timeout(format!("no {what} within {} s", timeout.as_secs()));
-    tokio::time::timeout(timeout, done).await.map_err(late)?
-}
-
-/// The socket of a server in this directory (or libpq's default one).
-pub(crate) fn socket_path(directory: Option<PathBuf>, port: u16) -> PathBuf {
-    directory
-        .unwrap_or_else(default_socket_directory)
-        .join(format!(".s.PGSQL.{port}"))
-}
-
-/// The directory where libpq expects the socket if no host is given.
-pub(crate) fn default_socket_directory() -> PathBuf {
-    let debian = PathBuf::from("/var/run/postgresql");
-    if debian.is_dir() {
-        debian
-    } else {
-        PathBuf::from("/tmp")
-    }
 }
 
 /// Quotes a name for SQL.

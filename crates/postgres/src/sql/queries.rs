@@ -2,10 +2,11 @@
 //! (`slot_queries.rs`).
 
 use crate::server::Postgres;
-use crate::server::session::{STATEMENT_TIMEOUT, Session, SqlError, literal, own_address};
+use crate::server::session::{STATEMENT_TIMEOUT, Session, literal, own_address};
 use crate::settings::access_file::AccessFile;
 use crate::sql::pending_restart;
 use crate::sql::recovery_parameters;
+use pgherd_sql_client::error::SqlError;
 use std::collections::BTreeMap;
 use std::path::Path;
 use std::time::Duration;

@@ -1,7 +1,8 @@
 //! Queries the recovery parameters that pgherd manages. `current_setting` is used because a scan of
 //! `pg_settings` would make each observation noticeably more expensive.
 
-use crate::server::session::{STATEMENT_TIMEOUT, Session, SqlError};
+use crate::server::session::{STATEMENT_TIMEOUT, Session};
+use pgherd_sql_client::error::SqlError;
 
 /// `recovery_target_action` and `recovery_target_inclusive` have no effect without a target.
 const NAMES: [&str; 13] = [

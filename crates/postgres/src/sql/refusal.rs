@@ -1,8 +1,8 @@
 //! The message, with a hint, for a server that rejects pgherd's connections. Such a server is
 //! alive; only one that does not respond at all is considered hung.
 
-use crate::server::session::SqlError;
 use crate::settings::options::PostgresOptions;
+use pgherd_sql_client::error::SqlError;
 
 /// The text for the log, the member key and the events.
 pub(crate) fn message(error: &SqlError, options: &PostgresOptions) -> String {

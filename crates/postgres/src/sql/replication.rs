@@ -4,11 +4,10 @@
 //! data.
 
 use crate::server::Postgres;
-use crate::server::connection::{Address, Connected, Driver, connect};
-use crate::server::session::{
-    CONNECT_TIMEOUT, STATEMENT_TIMEOUT, SqlError, login, own_replication_address, within,
-};
-use crate::server::startup::Walsender;
+use crate::server::session::{STATEMENT_TIMEOUT, login, own_replication_address};
+use pgherd_sql_client::connection::{Address, CONNECT_TIMEOUT, Connected, Driver, connect};
+use pgherd_sql_client::error::{SqlError, within};
+use pgherd_sql_client::startup::Walsender;
 use pgherd_types::{Lsn, ServerWal, SystemId, Timeline};
 use std::time::Duration;
 use tokio_postgres::{Client, SimpleQueryMessage};

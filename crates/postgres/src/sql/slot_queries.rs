@@ -1,6 +1,7 @@
 //! Every statement about replication slots.
 
-use crate::server::session::{STATEMENT_TIMEOUT, Session, SqlError, literal};
+use crate::server::session::{STATEMENT_TIMEOUT, Session, literal};
+use pgherd_sql_client::error::SqlError;
 use pgherd_types::{Decoding, Lsn};
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;

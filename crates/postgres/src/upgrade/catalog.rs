@@ -2,7 +2,8 @@
 
 use crate::process::error::{OperationError, Outcome, Tried};
 use crate::server::Postgres;
-use crate::server::session::{Session, SqlError, own_address};
+use crate::server::session::{Session, own_address};
+use pgherd_sql_client::error::SqlError;
 use serde::Deserialize;
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;

@@ -9,7 +9,7 @@ use super::tools::Tools;
 use crate::process::control::OperationControl;
 use crate::process::error::{OperationError, Outcome, Tried};
 use crate::server::Postgres;
-use crate::server::session::SqlError;
+use pgherd_sql_client::error::SqlError;
 use std::time::Duration;
 
 /// From this version on, `pg_upgrade` keeps the column statistics, which the first stages of

@@ -2,10 +2,9 @@
 //! behind.
 
 use crate::servers::{PATIENCE, free, script};
-use pgherd_postgres::{
-    BootstrapMethod, Credentials, PostgresOptions, bootstrap, start_primary, state_dir,
-};
+use pgherd_postgres::{BootstrapMethod, PostgresOptions, bootstrap, start_primary, state_dir};
 use pgherd_postmaster::{Alive, alive};
+use pgherd_sql_client::credentials::Credentials;
 use pgherd_testkit::eventually::eventually_blocking;
 use pgherd_testkit::postgres::{PASSWORD, TestDir, TestPostgres, options, run_as};
 use pgherd_types::DataDirectory;

@@ -3,9 +3,9 @@
 use crate::scene::{End, Scene};
 use crate::servers::{PATIENCE, free, primary, primary_with, running, standby_with};
 use pgherd_postgres::{
-    ClientConnection, ClientLogin, PostgresOptions, RoleCheck, rewind, start_primary,
-    start_replica, stop_fast,
+    PostgresOptions, RoleCheck, rewind, start_primary, start_replica, stop_fast,
 };
+use pgherd_sql_client::client::{ClientConnection, ClientLogin};
 use pgherd_testkit::eventually::eventually;
 use pgherd_testkit::postgres::{PASSWORD, TestDir, TestPostgres, major_version, options, run_as};
 use pgherd_types::{RunningServer, Server, Timeline};

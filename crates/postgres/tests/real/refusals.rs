@@ -1,7 +1,8 @@
 //! Servers that reject the connections of the agent or of a standby.
 
 use crate::servers::{PATIENCE, free, primary, running, standby, standby_with};
-use pgherd_postgres::{Credentials, PostgresOptions, apply_sync, promote};
+use pgherd_postgres::{PostgresOptions, apply_sync, promote};
+use pgherd_sql_client::credentials::Credentials;
 use pgherd_testkit::eventually::eventually;
 use pgherd_testkit::postgres::{PASSWORD, TestDir, TestPostgres, options};
 use pgherd_types::{Lsn, RunningServer, Server, StandbyNames, SyncApply, SyncNames, Timeline};

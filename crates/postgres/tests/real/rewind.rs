@@ -3,10 +3,11 @@
 use crate::scene::{End, Scene, upstream_at};
 use crate::servers::{PATIENCE, free};
 use pgherd_postgres::{
-    Credentials, OperationControl, PostgresOptions, promote, rewind, start_replica, stop_fast,
+    OperationControl, PostgresOptions, promote, rewind, start_replica, stop_fast,
 };
 use pgherd_postmaster::{Alive, alive, find_postmaster, server_processes};
 use pgherd_process::PidFd;
+use pgherd_sql_client::credentials::Credentials;
 use pgherd_testkit::eventually::{eventually, eventually_blocking};
 use pgherd_testkit::postgres::{PASSWORD, TestDir, TestPostgres, options, run_as};
 use pgherd_testkit::process::await_stopped;

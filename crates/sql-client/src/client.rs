@@ -1,11 +1,11 @@
 //! Connections for commands that an operator runs. The password, TLS files and socket are chosen by
 //! libpq's rules.
 
-use crate::server::connection::{Address, Connected, connect};
-use crate::server::session::{CONNECT_TIMEOUT, SqlError, within};
-use crate::server::startup::Walsender;
-use crate::settings::libpq_defaults::PasswordKey;
-use crate::settings::options::Credentials;
+use crate::connection::{Address, CONNECT_TIMEOUT, Connected, connect};
+use crate::credentials::Credentials;
+use crate::error::{SqlError, within};
+use crate::libpq_defaults::PasswordKey;
+use crate::startup::Walsender;
 use std::collections::BTreeMap;
 use tokio_postgres::types::Type;
 use tokio_postgres::{Client, Config, SimpleQueryMessage};

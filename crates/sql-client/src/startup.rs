@@ -18,7 +18,7 @@ const SSL_REQUEST_BYTES: usize = 8;
 
 /// The kind of a replication connection.
 #[derive(Clone, Copy)]
-pub(crate) enum Walsender {
+pub enum Walsender {
     Physical,
     /// For logical replication and SQL.
     Database,

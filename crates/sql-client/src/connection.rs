@@ -2,26 +2,30 @@
 //! TLS. Every address of a name such as `localhost` is tried, because `pg_hba.conf` may accept only
 //! one of them. Callers set the deadline.
 
-use crate::server::encryption::{self, TlsMode};
-use crate::server::session::{SqlError, socket_path};
-use crate::server::startup::{Encrypted, Startup, Walsender};
-use crate::settings::libpq_defaults::PasswordKey;
-use crate::settings::options::Credentials;
+use crate::credentials::Credentials;
+use crate::encryption::{self, TlsMode};
+use crate::error::SqlError;
+use crate::libpq_defaults::PasswordKey;
+use crate::startup::{Encrypted, Startup, Walsender};
 use std::io;
 use std::net::SocketAddr;
 use std::path::{Path, PathBuf};
 use std::pin::Pin;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
+use std::time::Duration;
 use tokio::io::{AsyncRead, AsyncWrite};
 use tokio::net::{TcpStream, UnixStream, lookup_host};
 use tokio_postgres::config::SslMode;
 use tokio_postgres::error::SqlState;
 use tokio_postgres::{Client, Config, Connection, NoTls};
 
+/// How long a connection may take.
+pub const CONNECT_TIMEOUT: Duration = Duration::from_secs(3);
+
 /// Where to connect.
 #[derive(Clone, Debug)]
-pub(crate) enum Address {
+pub enum Address {
     /// Host and port of this node's server, and its certificate file.
     Own(String, u16, PathBuf),
     /// One host or several, separated by commas, and the port.
@@ -31,10 +35,10 @@ pub(crate) enum Address {
 }
 
 /// Exchanges the messages of a connection. The connection works only while this future is polled.
-pub(crate) type Driver = Pin<Box<dyn Future<Output = Result<(), tokio_postgres::Error>> + Send>>;
+pub type Driver = Pin<Box<dyn Future<Output = Result<(), tokio_postgres::Error>> + Send>>;
 
 /// An authenticated connection.
-pub(crate) struct Connected {
+pub struct Connected {
     pub client: Client,
     pub driver: Driver,
     /// 0 if the server reports no version.
@@ -62,7 +66,7 @@ impl Connected {
 const PASSWORD_MISSING: &str = "password missing";
 
 /// Connects as a client, or to a walsender. `config` has the role and the database.
-pub(crate) async fn connect(
+pub async fn connect(
     mut config: Config,
     credentials: &Credentials,
     address: &Address,
@@ -273,4 +277,21 @@ fn unreachable(target: &str, error: &io::Error) -> SqlError {
 
 fn failed(error: tokio_postgres::Error) -> SqlError {
     SqlError::new("connection failed", &error)
+}
+
+/// The socket of a server in this directory (or libpq's default one).
+pub fn socket_path(directory: Option<PathBuf>, port: u16) -> PathBuf {
+    directory
+        .unwrap_or_else(default_socket_directory)
+        .join(format!(".s.PGSQL.{port}"))
+}
+
+/// The directory where libpq expects the socket if no host is given.
+pub fn default_socket_directory() -> PathBuf {
+    let debian = PathBuf::from("/var/run/postgresql");
+    if debian.is_dir() {
+        debian
+    } else {
+        PathBuf::from("/tmp")
+    }
 }

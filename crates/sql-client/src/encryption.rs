@@ -1,8 +1,8 @@
 //! TLS to PostgreSQL by the rules of libpq. The keywords are those of `postgresql.authentication`:
 //! `sslmode`, which is `prefer` by default, and the files for it.
 
-use crate::server::session::SqlError;
-use crate::settings::options::Credentials;
+use crate::credentials::Credentials;
+use crate::error::SqlError;
 use pgherd_tls::{
     ClientFiles, IdentityFiles, Names, Password, Revocations, TlsError, fingerprint_of,
 };

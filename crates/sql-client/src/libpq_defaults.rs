@@ -23,18 +23,18 @@ const KEYWORD_VARIABLES: [(&str, &str); 9] = [
 ];
 
 /// The keywords that the environment of this process sets.
-pub(crate) fn keywords_of_environment() -> BTreeMap<String, String> {
+pub fn keywords_of_environment() -> BTreeMap<String, String> {
     let of = |(keyword, name): &(&str, &str)| Some(((*keyword).to_owned(), variable(name)?));
     KEYWORD_VARIABLES.iter().filter_map(of).collect()
 }
 
 /// An empty variable counts as unset.
-pub(crate) fn variable(name: &str) -> Option<String> {
+pub fn variable(name: &str) -> Option<String> {
     std::env::var(name).ok().filter(|value| !value.is_empty())
 }
 
 /// `~/.pgpass`.
-pub(crate) fn default_password_file() -> Option<PathBuf> {
+pub fn default_password_file() -> Option<PathBuf> {
     Some(std::env::home_dir()?.join(".pgpass"))
 }
 
@@ -48,7 +48,7 @@ pub struct PasswordSources {
 }
 
 /// The connection for which a password is looked up.
-pub(crate) struct PasswordKey<'a> {
+pub struct PasswordKey<'a> {
     /// The host as it was given, or every name of a Unix socket.
     pub hosts: &'a [&'a str],
     pub port: u16,
@@ -128,7 +128,7 @@ fn password_in(text: &[u8], key: &PasswordKey<'_>) -> Option<Vec<u8>> {
 }
 
 /// Splits a line of a password file at the colons that are not escaped.
-pub(crate) fn fields(line: &[u8]) -> Vec<&[u8]> {
+pub fn fields(line: &[u8]) -> Vec<&[u8]> {
     let mut is_escaped = false;
     let is_separator = |byte: &u8| {
         let separates = *byte == b':' && !is_escaped;
@@ -153,7 +153,6 @@ fn unescaped(field: &[u8]) -> Vec<u8> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use pgherd_testkit::postgres::TestDir;
 
     fn key<'a>(hosts: &'a [&'a str], user: &'a str) -> PasswordKey<'a> {
         PasswordKey {
@@ -196,7 +195,7 @@ mod tests {
 
     #[test]
     fn a_file_that_others_can_access_is_ignored_and_the_variable_takes_precedence() {
-        let dir = TestDir::new();
+        let dir = tempfile::tempdir().unwrap();
         let path = dir.path().join("pgpass");
         fs::write(&path, "localhost:*:*:app:secret").unwrap();
         let mut sources = PasswordSources {
