@@ -101,7 +101,7 @@ fn configuration_keys() {
     );
     let known = find(
         word,
-        &code("crates/(node-config|dynamic-config|types|postgres)/src/.*"),
+        &code("crates/(node-config|dynamic-config|types|postgres|sql-client)/src/.*"),
     );
     let role_suffix = Regex::new("_(primary|replica|standby_leader)$").unwrap();
     let leaf = |key: &str| key.rsplit('.').next().unwrap().to_owned();
@@ -274,5 +274,46 @@ fn module_files() {
         "see CONTRIBUTING.md for the names of module files",
         &sources.collect(),
         |path| !path.ends_with("/mod.rs") && !read(path).contains("tests.rs\"]"),
+    );
+}
+
+/// The source files below these directories whose code, without tests, matches a pattern.
+fn sources_with(directories: &[&str], pattern: &str) -> Names {
+    let pattern = Regex::new(pattern).unwrap();
+    let is_match = |path: &String| {
+        let text = read(path);
+        pattern.is_match(text.split("\nmod tests {").next().unwrap())
+    };
+    directories
+        .iter()
+        .flat_map(|directory| files(directory))
+        .filter(|path| path.ends_with(".rs") && !path.contains("test"))
+        .filter(is_match)
+        .collect()
+}
+
+#[test]
+fn one_module_deletes_database_files() {
+    let allowed = [
+        "data_dir/removal.rs",
+        "server/files.rs",
+        // A lower layer, which removes only its own scratch directory.
+        "config_files/settings_trial.rs",
+    ];
+    assert_all(
+        "use data_dir::removal for database files, and files::remove for others",
+        &sources_with(&["crates/postgres/src/"], r"\bremove_(file|dir_all)\b"),
+        |path| allowed.iter().any(|it| path.ends_with(it)),
+    );
+}
+
+#[test]
+fn state_files_are_named_in_one_list() {
+    let join = r"\b(state\s*\.path\(\)|state_dir(_for)?(\([^;\n]*\))?(\s*\.path\(\))?)\s*\.join\(";
+    let pattern = format!(r#"{join}\s*("|&?format!|[A-Z])"#);
+    assert_eq!(
+        sources_with(&["actors/", "crates/", "src/", "web/"], &pattern),
+        Names::new(),
+        "take the file name from pgherd_state_file::names"
     );
 }

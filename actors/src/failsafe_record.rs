@@ -3,7 +3,7 @@
 //! agent would have to wait until any acknowledgement that it might have given has expired.
 
 use pgherd_kernel::{FailsafeAck, FailsafeAcks};
-use pgherd_state_file::StateFile;
+use pgherd_state_file::{StateFile, names};
 use pgherd_types::{Instant, MemberName};
 use std::fs;
 use std::io::Result;
@@ -26,7 +26,7 @@ impl FailsafeRecord {
     pub fn new(state_dir: &Path) -> Self {
         Self {
             // The record must outlive this process, not this boot.
-            file: StateFile::unsynced(state_dir.join("promises")),
+            file: StateFile::unsynced(state_dir.join(names::FAILSAFE_ACKNOWLEDGEMENTS)),
             written: Arc::default(),
         }
     }
@@ -103,9 +103,9 @@ mod tests {
 
     #[test]
     fn acknowledgements_survive_an_agent_restart_within_one_boot() {
-        let dir = std::env::temp_dir().join(format!("pgherd-promises-{}", std::process::id()));
-        fs::create_dir(&dir).unwrap();
-        let record = FailsafeRecord::new(&dir);
+        let temporary = tempfile::tempdir().unwrap();
+        let dir = temporary.path();
+        let record = FailsafeRecord::new(dir);
         assert_eq!(record.read(), None);
         let acknowledged = |ms| {
             let ack = |ms| FailsafeAck {
@@ -139,6 +139,5 @@ mod tests {
             fs::write(dir.join("promises"), damaged).unwrap();
             assert_eq!(record.read(), None, "{damaged:?}");
         }
-        fs::remove_dir_all(dir).unwrap();
     }
 }

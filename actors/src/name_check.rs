@@ -15,6 +15,7 @@ use pgherd_api::status::Status;
 use pgherd_clock::boottime;
 use pgherd_dcs::{Dcs, Reading};
 use pgherd_kernel::Me;
+use pgherd_state_file::names;
 use pgherd_types::{Cluster, LeaseId, Member, MemberDoc, MemberName, SyncName};
 use std::io::ErrorKind;
 use std::path::{Path, PathBuf};
@@ -136,7 +137,7 @@ pub struct Admitted {
 impl Newcomer<'_> {
     /// Fails if another agent has this name or may still be running.
     pub async fn check(&self, dcs: &dyn Dcs) -> Result<Admitted, String> {
-        let predecessor = Predecessor(self.state_dir.join("agent"));
+        let predecessor = Predecessor(self.state_dir.join(names::AGENT));
         let recorded = predecessor.api_url();
         self.reject_original(recorded.as_ref()).await?;
         let former_api_url = recorded.clone();
@@ -495,11 +496,8 @@ mod tests {
             api_url: Some(url(api)),
             ..MemberDoc::default()
         };
-        let state_dir = std::env::temp_dir().join(format!(
-            "pgherd-name-{}-{api}-{recorded}",
-            std::process::id()
-        ));
-        std::fs::create_dir_all(&state_dir).unwrap();
+        let temporary = tempfile::tempdir().unwrap();
+        let state_dir = temporary.path().to_owned();
         let predecessor = Predecessor(state_dir.join("agent"));
         if recorded {
             predecessor.replace(
@@ -527,7 +525,6 @@ mod tests {
             doc,
         };
         let verdict = newcomer.reject_duplicate_name(&member, &predecessor).await;
-        std::fs::remove_dir_all(&state_dir).unwrap();
         verdict
     }
 
@@ -613,8 +610,8 @@ mod tests {
 
     #[test]
     fn a_former_name_is_remembered_as_long_as_the_sync_key_has_it() {
-        let state_dir = std::env::temp_dir().join(format!("pgherd-former-{}", std::process::id()));
-        std::fs::create_dir_all(&state_dir).unwrap();
+        let temporary = tempfile::tempdir().unwrap();
+        let state_dir = temporary.path().to_owned();
         let (record, peers) = (Predecessor(state_dir.join("agent")), SharedPeers::default());
         let starts = |name: &str, listed: &str| {
             let me = Me {
@@ -655,7 +652,6 @@ mod tests {
             None,
             "the name is no longer recorded"
         );
-        std::fs::remove_dir_all(&state_dir).unwrap();
     }
 
     #[actix_rt::test]

@@ -3,7 +3,7 @@
 //! block, so call them on a thread that may block.
 //!
 //! Each module imports only from those before it (`tests/layers.rs` checks that):
-//! 1. `process`: finds the processes of a data directory, and kills them
+//! 1. `process`: the cancellation, errors and environment of operations
 //! 2. `settings`: the configuration that the server must run with
 //! 3. `server`: the handle of one server, its binaries and its connections
 //! 4. `sql`: every statement
@@ -70,36 +70,27 @@ pub use operations::roles::RoleCheck;
 pub use operations::start::{start_primary, start_replica};
 pub use operations::stop::{StopPreparation, stop_fast, stop_fast_after, stop_immediately};
 pub use operations::timeline_gaps::GapArchiver;
-pub use process::control::{GuardedUntil, OperationControl, WatchdogGate};
+pub use process::control::{OperationControl, WatchdogGate};
 pub use process::error::{OperationError, Outcome};
-pub use process::fencer::Fencer;
-pub use process::kill::{Killer, StillAlive};
-pub use process::{
-    Alive, PidFileStatus, Postmaster, alive, find_postmaster, is_server_name, server_processes,
-};
 pub use repository::catalog::Backup;
 pub use repository::version::require_support as require_backup_support;
 pub use repository::{REPOSITORY_FULL, require_pgbackrest, time_text};
 pub use server::Postgres;
 pub use server::archiving::only_archives;
-pub use server::client::{ClientConnection, ClientLogin, Table, ValueKind};
 pub use server::closed::{
     close_directory, hold_back_successor, open_directory, open_directory_at_exit,
 };
 pub use server::scripts::{ScriptEnd, run_script};
-pub use server::session::SqlError;
 pub use server::state_dir::{StateDir, agent_runs, locate as state_dir_for};
 pub use settings::backup::{BackupSource, Location, REPLICA_METHOD, RepositoryOptions};
 pub use settings::binaries::{BinaryVersion, VERSION_PLACEHOLDER};
 pub use settings::bootstrap_method::BootstrapMethod;
-pub use settings::libpq_defaults::PasswordSources;
 pub use settings::managed_tls::ManagedTls;
 pub use settings::methods::ReplicaMethod;
-pub use settings::options::{Credentials, PostgresOptions, os_user, user_name};
+pub use settings::options::{PostgresOptions, os_user, user_name};
 pub use settings::paths::{staging_dir, state_dir, uncreatable_reason};
 pub use settings::server_config::ServerConfig;
 pub use slots::align::align as align_slots;
-pub use sql::conninfo::parse as parse_conninfo;
 pub use sql::replication::wal_of;
 pub use upgrade::archive::suspend_if_unprepared as suspend_unprepared_archive;
 pub use upgrade::bundle::{

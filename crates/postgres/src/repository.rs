@@ -10,26 +10,27 @@ pub(crate) mod archive;
 pub(crate) mod catalog;
 pub(crate) mod copy_plan;
 pub(crate) mod output;
+mod push_lock;
 pub(crate) mod records;
 pub(crate) mod resolve;
 pub(crate) mod skeleton;
 pub(crate) mod version;
 
 use crate::config_files::passfile;
-use crate::data_dir::tool::one_time_password;
 use crate::process::control::OperationControl;
 use crate::process::environment::prefer_password_file;
 use crate::process::error::{OperationError, Outcome, Tried};
 use crate::server::Postgres;
-use crate::server::connection::Address;
 use crate::server::control_data::major_version;
 use crate::server::files;
 use crate::server::session::own_address;
 use crate::server::session_defaults;
-use crate::server::state_dir::{make_parents, set_owner, write_private};
+use crate::server::state_dir::{make_parents, private_temp_dir, set_owner, write_private};
 use crate::settings::backup::{PROGRAM, RepositoryOptions, UNARCHIVED};
 use crate::settings::options::PostgresOptions;
 use output::Output;
+use pgherd_sql_client::connection::Address;
+use push_lock::PushLock;
 use rustix::fs::{MemfdFlags, memfd_create};
 use std::collections::BTreeSet;
 use std::os::fd::AsRawFd;
@@ -38,6 +39,7 @@ use std::path::{Path, PathBuf};
 use std::process::Command;
 use std::sync::{Mutex, PoisonError};
 use std::time::Duration;
+use tempfile::TempDir;
 
 /// The limit for a command that transfers at most one WAL segment, or lists the repository.
 pub(crate) const SHORT_TIMEOUT: Duration = Duration::from_secs(120);
@@ -186,11 +188,9 @@ impl<'a> Repository<'a> {
         Ok(())
     }
 
-    /// A path for a file that the caller removes.
-    pub fn temporary(&self) -> Outcome<PathBuf> {
-        Ok(self
-            .work
-            .join(format!("temporary.{}", &one_time_password()?[..12])))
+    /// The next agent removes a directory that a crash has left.
+    pub fn temporary(&self) -> Outcome<TempDir> {
+        private_temp_dir(&self.work, "temporary.", self.postgres.run_as)
     }
 
     /// Runs a short command, and returns its output. `what` completes "could not …".
@@ -239,6 +239,7 @@ impl<'a> Repository<'a> {
 
     /// Archives a file. This needs no data directory, and the limit of the queue does not drop it.
     pub fn push(&self, file: &Path) -> Outcome<()> {
+        let _lock = PushLock::acquire(self, file)?;
         let mut command = self.command("archive-push");
         command
             .args([
@@ -304,3 +305,6 @@ pub fn time_text(at: pgherd_types::WallTime) -> String {
     let time = jiff::Timestamp::from_millisecond(at.0).unwrap_or_default();
     time.strftime("%Y-%m-%d %H:%M:%S+00").to_string()
 }
+
+#[cfg(test)]
+mod tests;

@@ -7,12 +7,11 @@ use super::check::require_space;
 use crate::config_files::render;
 use crate::data_dir::free_space::reserve_bytes;
 use crate::data_dir::outside::links;
+use crate::data_dir::removal::remove_entry;
 use crate::operations::from_repository::recovery_parameters;
 use crate::operations::start::READY_POLL_INTERVAL;
 use crate::process::control::OperationControl;
 use crate::process::error::{OperationError, Outcome, Tried};
-use crate::process::kill::Killer;
-use crate::process::{PidFileStatus, find_postmaster};
 use crate::repository::Repository;
 use crate::repository::copy_plan::CopyPlan;
 use crate::server::control_data::{ControlFile, major_version};
@@ -21,6 +20,7 @@ use crate::server::state_dir::write_private;
 use crate::server::{KILL_TIMEOUT, files};
 use crate::settings::options::PostgresOptions;
 use pgherd_dynamic_config::Parameters;
+use pgherd_postmaster::{Killer, PidFileStatus, find_postmaster};
 use pgherd_types::{RestoreTarget, WallTime};
 use std::collections::BTreeSet;
 use std::fs;
@@ -143,8 +143,7 @@ impl<'a> RecoveredCopy<'a> {
             .extend(["min_wal_size", "max_wal_size"].map(|it| (it.to_owned(), wal_size.clone())));
         copy.within_space(|| copy.recover(parameters))?;
         // The generated configuration has the credentials of the repository.
-        fs::remove_dir_all(&repository.work)
-            .tried(|| format!("remove {}", repository.work.display()))?;
+        remove_entry(&repository.work)?;
         Ok(copy)
     }
 
@@ -239,7 +238,7 @@ impl<'a> RecoveredCopy<'a> {
             (signal, String::new()),
         ];
         let standby = data_dir.join("standby.signal");
-        files::if_present(&standby, fs::remove_file(&standby))?;
+        files::remove(&standby)?;
         texts.iter().try_for_each(|(name, text)| {
             write_private(&data_dir.join(name), text, self.options.run_as)
         })
@@ -261,7 +260,7 @@ impl<'a> RecoveredCopy<'a> {
         let output = self
             .options
             .run_long("pg_ctl", command, &log, self.control, |_| Ok(()))?;
-        let _ = fs::remove_file(log);
+        let _ = files::remove(&log);
         output
             .success
             .then_some(())
@@ -349,7 +348,7 @@ impl Drop for RecoveredCopy<'_> {
             return;
         }
         for entry in files::entries(self.dir).unwrap_or_default() {
-            let _ = fs::remove_dir_all(entry.path()).or_else(|_| fs::remove_file(entry.path()));
+            let _ = remove_entry(&entry.path());
         }
         if self.has_created_dir {
             let _ = fs::remove_dir(self.dir);

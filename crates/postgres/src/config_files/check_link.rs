@@ -3,8 +3,10 @@
 //! PostgreSQL 14 a change needs a restart. The link names a path, so it survives a package upgrade.
 
 use crate::process::error::{Outcome, Tried};
-use crate::process::without_deleted;
 use crate::server::Postgres;
+use crate::server::files;
+use pgherd_postmaster::without_deleted;
+use pgherd_state_file::names;
 use std::fs;
 use std::os::unix::fs::symlink;
 use std::path::PathBuf;
@@ -15,7 +17,7 @@ static OWN_BINARY: LazyLock<Option<PathBuf>> =
     LazyLock::new(|| std::env::current_exe().ok().map(without_deleted));
 
 pub(crate) fn path(server: &Postgres) -> PathBuf {
-    server.state.path().join("check_restored_segment")
+    server.state.path().join(names::SEGMENT_CHECK)
 }
 
 /// Points the link at the pgherd binary, atomically.
@@ -29,7 +31,7 @@ pub(crate) fn update(server: &Postgres) -> Outcome<()> {
         return Ok(());
     }
     let temporary = link.with_extension("new");
-    let _ = fs::remove_file(&temporary);
+    let _ = files::remove(&temporary);
     symlink(binary, &temporary)
         .and_then(|()| fs::rename(&temporary, &link))
         .tried(what)

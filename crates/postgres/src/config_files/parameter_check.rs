@@ -7,8 +7,10 @@
 
 use crate::config_files::render;
 use crate::process::error::Outcome;
+use crate::server::files;
 use crate::server::{Postgres, server_binary};
 use crate::settings::units;
+use pgherd_state_file::names;
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::PoisonError;
 use std::time::Duration;
@@ -134,7 +136,7 @@ fn check_halves(
 }
 
 fn check(server: &Postgres, parameters: &BTreeMap<String, String>) -> Outcome<CheckResult> {
-    let file = server.state.path().join("parameters.check");
+    let file = server.state.path().join(names::PARAMETER_CHECK);
     server.state.write(&file, &render(parameters))?;
     let arguments = |c: &mut std::process::Command| {
         c.args(["-C", "port", "-D"])
@@ -143,7 +145,7 @@ fn check(server: &Postgres, parameters: &BTreeMap<String, String>) -> Outcome<Ch
         c.args(READABLE_MESSAGES);
     };
     let output = server_binary::run(&server.options, arguments, PARAMETER_CHECK_TIMEOUT);
-    let _ = std::fs::remove_file(&file);
+    let _ = files::remove(&file);
     let output = output?;
     if output.success {
         return Ok(CheckResult {

@@ -13,13 +13,12 @@
 //! It therefore has no part in a failover or a switchover.
 
 use crate::config_files::check_link;
-use crate::process::error::{Outcome, Tried};
-use crate::process::title;
+use crate::process::error::Outcome;
 use crate::server::{Postgres, files};
+use pgherd_postmaster::title;
 use pgherd_process::{PidFd, age, descendants};
+use pgherd_state_file::names;
 use rustix::process::Signal;
-use std::fs;
-use std::io::ErrorKind;
 use std::path::PathBuf;
 use std::time::{Duration, Instant};
 
@@ -34,12 +33,12 @@ const SHELL: &str = "archive_given_up=";
 
 /// While this file exists, the shell does not run the command.
 fn mark(server: &Postgres) -> PathBuf {
-    server.state.path().join("archive_given_up")
+    server.state.path().join(names::ARCHIVE_GIVEN_UP)
 }
 
 /// While this file exists, the shell reads the repository of the section `backup`.
 fn request_mark(server: &Postgres) -> PathBuf {
-    server.state.path().join("archive_requested")
+    server.state.path().join(names::ARCHIVE_REQUESTED)
 }
 
 /// Has no effect on a user's own command.
@@ -47,7 +46,7 @@ pub(crate) fn request_archive(server: &Postgres, is_wanted: bool) -> Outcome<()>
     let mark = request_mark(server);
     match is_wanted && server.options.backup.is_some() {
         true => server.state.write(&mark, ""),
-        false => files::if_present(&mark, fs::remove_file(&mark)).map(drop),
+        false => files::remove(&mark),
     }
 }
 
@@ -101,13 +100,7 @@ pub(crate) fn ignore_archive(server: &Postgres) -> Outcome<()> {
 
 /// Removes the mark, so that the command runs again.
 pub(crate) fn allow_archive(server: &Postgres) -> Outcome<()> {
-    let mark = mark(server);
-    match fs::remove_file(&mark) {
-        Err(e) if e.kind() != ErrorKind::NotFound => {
-            Err(e).tried(|| format!("remove {}", mark.display()))
-        }
-        _ => Ok(()),
-    }
+    files::remove(&mark(server))
 }
 
 /// Terminates a command that hangs while its server is being promoted.
@@ -165,13 +158,13 @@ impl<'a> HangingCommand<'a> {
 mod tests {
     use super::*;
     use crate::settings::options::PostgresOptions;
+    use std::fs;
     use std::process::Command;
 
     #[test]
     fn the_wrapper_returns_the_exit_code_of_the_command_until_the_archive_is_disabled() {
-        let dir =
-            std::env::temp_dir().join(format!("pgherd-restore-command-{}", std::process::id()));
-        fs::create_dir_all(&dir).unwrap();
+        let temporary = tempfile::tempdir().unwrap();
+        let dir = temporary.path();
         let server = Postgres::open(PostgresOptions::new(
             "a".into(),
             "s",
@@ -197,6 +190,5 @@ mod tests {
         assert_eq!(code("true"), Some(0));
         assert_eq!(for_standby(&server, ""), "");
         drop(server);
-        fs::remove_dir_all(&dir).unwrap();
     }
 }

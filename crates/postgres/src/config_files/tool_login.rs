@@ -4,10 +4,12 @@
 use crate::config_files::passfile;
 use crate::process::error::Outcome;
 use crate::server::Postgres;
+use crate::server::files;
 use crate::server::session_defaults::{as_options, of_tools};
 use crate::server::state_dir::write_private;
-use crate::settings::libpq_defaults::PasswordSources;
-use crate::settings::options::Credentials;
+use pgherd_sql_client::credentials::Credentials;
+use pgherd_sql_client::libpq_defaults::PasswordSources;
+use pgherd_state_file::names;
 use pgherd_types::Upstream;
 use std::path::PathBuf;
 use std::process::Command;
@@ -53,10 +55,10 @@ impl ToolLogin {
     ) -> Outcome<Self> {
         let options = server.current();
         let user = options.user_of(credentials);
-        let file = |kind: &str| server.state.path().join(format!("{kind}.{purpose}"));
+        let file = |name: names::Pattern| server.state.path().join(name.with(purpose));
         let mut login = Self {
-            service: file("service"),
-            pgpass: file("pgpass"),
+            service: file(names::SERVICE),
+            pgpass: file(names::PGPASS),
             passwords: credentials.password_sources.clone(),
         };
         let text = service_file(from, &user, &options.database, credentials, additional);
@@ -104,7 +106,7 @@ impl ToolLogin {
 impl Drop for ToolLogin {
     fn drop(&mut self) {
         for file in [&self.service, &self.pgpass] {
-            let _ = std::fs::remove_file(file);
+            let _ = files::remove(file);
         }
     }
 }

@@ -2,9 +2,9 @@
 
 use crate::data_dir::rewind_marker;
 use crate::process::error::Outcome;
-use crate::process::find_postmaster;
 use crate::server::control_data::{ControlFile, is_empty, is_incomplete, read_major_version};
 use crate::settings::options::PostgresOptions;
+use pgherd_postmaster::find_postmaster;
 use pgherd_types::{ControlData, DataDirectory};
 
 /// Older versions need `recovery.conf`, which pgherd does not support.
@@ -95,7 +95,8 @@ mod tests {
 
     #[test]
     fn an_unreadable_file_is_reported_instead_of_being_treated_as_missing() {
-        let home = std::env::temp_dir().join(format!("pgherd-contents-{}", std::process::id()));
+        let temporary = tempfile::tempdir().unwrap();
+        let home = temporary.path();
         let options = PostgresOptions::new("a".into(), "s", &home.join("data"));
         for file in [
             options.data_dir.join("PG_VERSION"),
@@ -111,7 +112,7 @@ mod tests {
                 matches!(&found, DataDirectory::Unusable(cause) if cause.contains(&expected)),
                 "{found:?}"
             );
-            fs::remove_dir_all(&home).unwrap();
+            fs::remove_dir_all(home).unwrap();
         }
     }
 }

@@ -2,13 +2,15 @@
 //! which transactions were discarded. Each divergence has a subdirectory of `diverged_wal` in the
 //! state directory. Unlike the copy of `saved_wal.rs`, it outlives the rewind.
 
+use crate::data_dir::removal::remove_entry;
 use crate::data_dir::segment_copies::holds_more_wal;
-use crate::data_dir::wal_files::{WalFiles, number_in};
+use crate::data_dir::wal_files::WalFiles;
 use crate::process::control::OperationControl;
 use crate::process::error::{OperationError, Outcome, Tried};
 use crate::server::Postgres;
 use crate::server::state_dir::set_owner;
 use pgherd_disks::free_bytes;
+use pgherd_state_file::names;
 use pgherd_types::{Lsn, SystemId, Timeline};
 use std::fs::{self, DirBuilder, DirEntry, File};
 use std::io::ErrorKind;
@@ -67,14 +69,14 @@ fn save_segments(
     control: &OperationControl,
 ) -> Outcome<()> {
     let local = WalFiles::of(&server.options).map_err(OperationError::Failed)?;
-    let root = server.state.path().join("diverged_wal");
+    let root = server.state.path().join(names::DIVERGED_WAL_DIR);
     let Divergence { timeline, lsn } = divergence;
     let saved = WalFiles {
         dir: root.join(format!("{}-{:08X}-{:016X}", system_id.0, timeline.0, lsn.0)),
         segment: local.segment,
     };
-    let _ = fs::remove_file(saved.dir.join(TEMPORARY_FILE));
-    let diverged = segments(&local, divergence);
+    let _ = remove_entry(&saved.dir.join(TEMPORARY_FILE));
+    let diverged = segments(&local, divergence)?;
     let (existing, missing): (Vec<Segment>, Vec<Segment>) = diverged
         .iter()
         .partition(|segment| segment.path(&saved).exists());
@@ -110,19 +112,16 @@ impl Segment {
 }
 
 /// The segments with WAL from the divergence on, without preallocated and recycled files.
-fn segments(files: &WalFiles, divergence: Divergence) -> Vec<Segment> {
-    let segment = |entry: DirEntry| {
-        let name = entry.file_name().into_string().ok()?;
-        let number = number_in(&name, files.segment)?;
-        let timeline = Timeline(u32::from_str_radix(&name[..8], 16).ok()?);
-        let is_diverged = timeline >= divergence.timeline
-            && number >= files.number_at(divergence.lsn)
-            && files.is_written(timeline, number);
-        is_diverged.then_some(Segment { number, timeline })
-    };
-    let mut segments: Vec<_> = entries(&files.dir).filter_map(segment).collect();
+fn segments(files: &WalFiles, divergence: Divergence) -> Outcome<Vec<Segment>> {
+    let first = files.number_at(divergence.lsn);
+    let mut segments: Vec<_> = files
+        .written()?
+        .into_iter()
+        .map(|(timeline, number)| Segment { number, timeline })
+        .filter(|it| it.timeline >= divergence.timeline && it.number >= first)
+        .collect();
     segments.sort();
-    segments
+    Ok(segments)
 }
 
 /// Removes the oldest other divergences as far as the limit requires. Returns how many of the
@@ -149,7 +148,7 @@ fn make_space(server: &Postgres, root: &Path, saved: &WalFiles, wanted: usize) -
             break;
         }
         total = total.saturating_sub(segment_bytes_in(&dir));
-        fs::remove_dir_all(&dir).tried(|| format!("remove {}", dir.display()))?;
+        remove_entry(&dir)?;
         log::info!(
             "removed the diverged WAL of an earlier rewind in {} to stay within the size limit",
             dir.display()
@@ -194,7 +193,7 @@ fn copy(server: &Postgres, from: &Path, to: &Path) -> Outcome<()> {
         flush_parent(to)
     };
     write()
-        .inspect_err(|_| drop(fs::remove_file(&temporary)))
+        .inspect_err(|_| drop(remove_entry(&temporary)))
         .tried(|| format!("copy {} to {}", from.display(), to.display()))?;
     set_owner(to, server.options.run_as)
 }
@@ -207,7 +206,7 @@ fn flush_parent(path: &Path) -> std::io::Result<()> {
 /// Logs one command for each run of consecutive segments, because `pg_waldump` reads a single
 /// timeline and stops at a gap.
 fn report(server: &Postgres, saved: &WalFiles, divergence: Divergence) -> Outcome<()> {
-    let mut segments = segments(saved, divergence);
+    let mut segments = segments(saved, divergence)?;
     let first = saved.number_at(divergence.lsn);
     if segments
         .first()

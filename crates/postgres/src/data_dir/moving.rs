@@ -2,20 +2,18 @@
 //! parent is not writable. pgherd moves their content instead. Staged and replaced versions of such
 //! a directory are kept inside it, under hidden names, and are not treated as database files.
 
+use crate::data_dir::removal::remove_entry;
+use crate::data_dir::tree::{Selection, selected_entries};
 use crate::process::error::{OperationError, Outcome, Tried};
 use crate::server::control_data::is_data;
 use crate::server::entries::is_wal;
 use crate::server::state_dir::set_owner;
 use crate::server::{Postgres, files};
-use crate::settings::paths::{INSIDE, WAL_INSIDE, is_fixed, mounts_within};
-use std::ffi::OsStr;
-use std::fs::{self, DirBuilder, DirEntry, File, Permissions};
+use crate::settings::paths::{INSIDE, WAL_INSIDE};
+use std::fs::{self, DirBuilder, File, Permissions};
 use std::io::{self, ErrorKind};
 use std::os::unix::fs::{DirBuilderExt, MetadataExt, PermissionsExt, symlink};
 use std::path::{Path, PathBuf};
-
-/// Selects entries of a directory by name.
-pub(crate) type Selection<'a> = &'a dyn Fn(&OsStr) -> bool;
 
 /// Moves a directory, or its content, to a path that does not exist. After an interruption it can
 /// be called again.
@@ -105,7 +103,7 @@ fn move_in(from: &Path, dir: &Path) -> Outcome<()> {
         )
     })?;
     // Hidden files may be left in it.
-    fs::remove_dir_all(from).tried(|| format!("remove {}", from.display()))?;
+    remove_entry(from)?;
     flush_parent(from)
 }
 
@@ -128,7 +126,7 @@ fn moves_with(inside: &Path) -> Selection<'static> {
 /// Moves all files or, after an error, none.
 fn move_data(from: &Path, to: &Path, moves: Selection<'_>) -> io::Result<()> {
     let mut moved: Vec<(PathBuf, PathBuf)> = Vec::new();
-    for entry in entries(from, moves)? {
+    for entry in selected_entries(from, moves)? {
         let (old, new) = (entry.path(), to.join(entry.file_name()));
         let renamed = match new.symlink_metadata() {
             Ok(_) => Err(io::Error::new(
@@ -160,68 +158,18 @@ fn put_back(moved: &[(PathBuf, PathBuf)]) {
     }
 }
 
-fn entries(dir: &Path, wanted: Selection<'_>) -> io::Result<Vec<DirEntry>> {
-    let entries: Vec<DirEntry> = fs::read_dir(dir)?.collect::<io::Result<_>>()?;
-    Ok(entries
-        .into_iter()
-        .filter(|entry| wanted(&entry.file_name()))
-        .collect())
-}
-
-/// Removes the selected entries of a directory. Does not follow links.
-pub(crate) fn remove_selected(dir: &Path, selects: Selection<'_>) -> io::Result<()> {
-    require_no_mounts(dir)?;
-    let entries = match entries(dir, selects) {
-        Err(e) if e.kind() == ErrorKind::NotFound => return Ok(()),
-        found => found?,
-    };
-    for entry in entries {
-        if entry.file_type()?.is_dir() {
-            fs::remove_dir_all(entry.path())?;
-        } else {
-            fs::remove_file(entry.path())?;
-        }
-    }
-    Ok(())
-}
-
-/// A volume that is mounted inside a directory is never emptied.
-fn require_no_mounts(dir: &Path) -> io::Result<()> {
-    match mounts_within(dir).iter().find(|mount| *mount != dir) {
-        Some(mount) => Err(io::Error::other(format!(
-            "{} is a mount point",
-            mount.display()
-        ))),
-        None => Ok(()),
-    }
-}
-
-/// Removes a directory, or its content if it cannot be removed itself. Does not follow links.
-pub(crate) fn remove(dir: &Path) -> io::Result<()> {
-    require_no_mounts(dir)?;
-    let removed = if is_fixed(dir) {
-        remove_selected(dir, &is_data)
-    } else {
-        fs::remove_dir_all(dir)
-    };
-    match removed {
-        Err(e) if e.kind() == ErrorKind::NotFound => Ok(()),
-        other => other,
-    }
-}
-
 /// Atomic and durable. A symbolic link is copied as a link. The copy of another user's file is
 /// private, because PostgreSQL rejects a key of its own that the group can read.
 pub(crate) fn copy_file(server: &Postgres, from: &Path, to: &Path) -> Outcome<()> {
     let what = || format!("copy {} to {}", from.display(), to.display());
     let temporary = to.with_file_name(format!("{INSIDE}copy"));
-    let _ = fs::remove_file(&temporary);
+    let _ = files::remove(&temporary);
     if let Ok(target) = fs::read_link(from) {
         symlink(target, &temporary).tried(what)?;
     } else {
         let copied = fs::copy(from, &temporary).and_then(|_| File::open(&temporary)?.sync_all());
         copied
-            .inspect_err(|_| _ = fs::remove_file(&temporary))
+            .inspect_err(|_| _ = files::remove(&temporary))
             .tried(what)?;
         set_owner(&temporary, server.options.run_as)?;
         let (original, copy) = (
@@ -252,7 +200,7 @@ pub(crate) fn relink(link: &Path, target: &Path) -> Outcome<()> {
     let mut temporary = link.as_os_str().to_owned();
     temporary.push(".new");
     let temporary = PathBuf::from(temporary);
-    let _ = fs::remove_file(&temporary);
+    let _ = files::remove(&temporary);
     let linked = symlink(target, &temporary).and_then(|()| fs::rename(&temporary, link));
     linked.tried(|| format!("point the link {} to {}", link.display(), target.display()))?;
     flush_parent(link)
@@ -273,7 +221,8 @@ mod tests {
 
     #[test]
     fn contents_move_into_a_subdirectory_and_back_despite_interruptions() {
-        let dir = std::env::temp_dir().join(format!("pgherd-moving-{}", std::process::id()));
+        let temporary = tempfile::tempdir().unwrap();
+        let dir = temporary.path();
         for interrupted in [false, true] {
             fs::create_dir_all(dir.join("base/1")).unwrap();
             fs::create_dir_all(dir.join("lost+found")).unwrap();
@@ -284,8 +233,8 @@ mod tests {
                 fs::create_dir(dir.join(".pgherd.old.part")).unwrap();
                 fs::rename(dir.join("base"), dir.join(".pgherd.old.part/base")).unwrap();
             }
-            move_to_new(&dir, &old).unwrap();
-            assert_eq!(names(&dir), [".mine", ".pgherd.old", "lost+found"]);
+            move_to_new(dir, &old).unwrap();
+            assert_eq!(names(dir), [".mine", ".pgherd.old", "lost+found"]);
             assert_eq!(names(&old), ["PG_VERSION", "base"]);
 
             fs::create_dir_all(new.join("global")).unwrap();
@@ -295,24 +244,24 @@ mod tests {
             if interrupted {
                 fs::rename(new.join("global"), dir.join("global")).unwrap();
             }
-            move_to_new(&new, &dir).unwrap();
+            move_to_new(&new, dir).unwrap();
             assert_eq!(
-                names(&dir),
+                names(dir),
                 [".mine", ".pgherd.old", "PG_VERSION", "global", "lost+found"]
             );
             assert_eq!(
-                fs::metadata(&dir).unwrap().permissions().mode() & 0o777,
+                fs::metadata(dir).unwrap().permissions().mode() & 0o777,
                 0o750
             );
 
             // If one entry cannot be moved, none is.
-            let cause = move_to_new(&old, &dir).unwrap_err().to_string();
+            let cause = move_to_new(&old, dir).unwrap_err().to_string();
             assert!(
                 cause.contains("PG_VERSION") && cause.contains("exists"),
                 "{cause}"
             );
             assert_eq!(names(&old), ["PG_VERSION", "base"]);
-            fs::remove_dir_all(&dir).unwrap();
+            fs::remove_dir_all(dir).unwrap();
         }
     }
 }

@@ -2,12 +2,12 @@
 //! pgherd finds the marker at startup, the staging directory is incomplete. The marker also
 //! identifies the process that may still be writing to it.
 
-use crate::process::error::{Outcome, Tried};
+use crate::process::error::Outcome;
 use crate::server::Postgres;
+use crate::server::files;
 use pgherd_process::{PidFd, descendants, proc_files, start_ticks};
+use pgherd_state_file::names;
 use rustix::process::{Pid, Signal, kill_process_group};
-use std::fs;
-use std::io::ErrorKind;
 use std::path::PathBuf;
 use std::time::Duration;
 
@@ -17,7 +17,7 @@ pub(crate) const TAG_VARIABLE: &str = "PGHERD_COMMAND_ID";
 const KILL_ROUNDS_MAX: usize = 10;
 
 pub(crate) fn marker(server: &Postgres) -> PathBuf {
-    server.state.path().join("operation")
+    server.state.path().join(names::OPERATION)
 }
 
 /// Records the running process in the marker.
@@ -41,13 +41,7 @@ pub(crate) fn note_tagged(
 
 /// Removes the marker. Called after the staging directory has replaced the data directory.
 pub(crate) fn finish(server: &Postgres) -> Outcome<()> {
-    let path = marker(server);
-    match fs::remove_file(&path) {
-        Err(e) if e.kind() != ErrorKind::NotFound => {
-            Err(e).tried(|| format!("remove {}", path.display()))
-        }
-        _ => Ok(()),
-    }
+    files::remove(&marker(server))
 }
 
 /// Kills a process and all its descendants.

@@ -7,6 +7,7 @@
 
 use crate::data_dir::moving::relink;
 use crate::data_dir::operation_marker;
+use crate::data_dir::removal::remove_entry;
 use crate::data_dir::wal_files::system_id_in;
 use crate::process::control::OperationControl;
 use crate::process::error::{OperationError, Outcome, Tried};
@@ -18,6 +19,7 @@ use crate::server::files;
 use crate::server::state_dir::write_private;
 use crate::settings::options::PostgresOptions;
 use crate::settings::paths::{INSIDE, WAL_INSIDE};
+use pgherd_state_file::names;
 use serde::{Deserialize, Serialize};
 use std::ffi::OsStr;
 use std::fs::{self, File};
@@ -302,7 +304,7 @@ pub(crate) fn move_wal_to(server: &Postgres, place: &Path) {
         let mut command = server.options.in_clean_environment(Command::new("cp"));
         command.arg("-a").arg(wal.join(".")).arg(place);
         let (log, control) = (
-            server.state.path().join("wal-copy.log"),
+            server.state.path().join(names::WAL_COPY_LOG),
             OperationControl::new(None),
         );
         let output = server
@@ -316,7 +318,7 @@ pub(crate) fn move_wal_to(server: &Postgres, place: &Path) {
         let copied = wal.with_extension("copied");
         fs::rename(&wal, &copied).tried(|| format!("rename {}", wal.display()))?;
         relink(&wal, place)?;
-        fs::remove_dir_all(&copied).tried(|| format!("remove {}", copied.display()))
+        remove_entry(&copied)
     };
     match move_wal() {
         Ok(()) => log::info!(
@@ -332,7 +334,7 @@ pub(crate) fn move_wal_to(server: &Postgres, place: &Path) {
 }
 
 fn file(options: &PostgresOptions) -> PathBuf {
-    options.state_dir().join("outside")
+    options.state_dir().join(names::EXTERNAL_PARTS)
 }
 
 /// Records the paths periodically. This uses a dedicated thread, because a tablespace may be on an
@@ -439,8 +441,8 @@ mod tests {
 
     #[test]
     fn only_own_external_parts_are_known_after_the_data_directory_is_emptied() {
-        let dir = std::env::temp_dir().join(format!("pgherd-outside-{}", std::process::id()));
-        let _ = fs::remove_dir_all(&dir);
+        let temporary = tempfile::tempdir().unwrap();
+        let dir = temporary.path();
         for part in [
             "data/pg_tblspc",
             "data/global",
@@ -494,6 +496,5 @@ mod tests {
         // An unreadable segment may belong to another cluster.
         files::make_unreadable(&dir.join("wal/000000010000000000000002"));
         known_externals(&server, &dir.join("data")).unwrap_err();
-        fs::remove_dir_all(&dir).unwrap();
     }
 }

@@ -7,10 +7,11 @@
 //!   is used, because the files of an extension must match the data.
 
 use crate::config_files::config_paths::{ConfigPaths, is_generated};
-use crate::data_dir::moving::{Selection, copy_file, flush_parent, is_for_wal};
+use crate::data_dir::moving::{copy_file, flush_parent, is_for_wal};
 use crate::data_dir::outside::links;
-use crate::data_dir::replaced_data::{free_name, remove_plainly};
-use crate::data_dir::tree::{Tree, remove_if, remove_server_files};
+use crate::data_dir::removal::{remove_if, remove_plainly, remove_server_files};
+use crate::data_dir::replaced_data::free_name;
+use crate::data_dir::tree::{Selection, Tree};
 use crate::process::error::{OperationError, Outcome, Tried};
 use crate::server::control_data::{is_empty, major_version};
 use crate::server::entries::{Entry, is_server_file};
@@ -18,6 +19,7 @@ use crate::server::log_files::is_server_log;
 use crate::server::state_dir::{make_parents, set_owner};
 use crate::server::{Postgres, files};
 use crate::settings::paths::INSIDE;
+use pgherd_state_file::names;
 use std::collections::BTreeSet;
 use std::fs::{self, DirBuilder, File, FileType};
 use std::io::{self, BufRead, BufReader, ErrorKind, Read};
@@ -77,7 +79,7 @@ pub(crate) fn foreign_files(dir: &Path) -> Outcome<Vec<(PathBuf, FileType)>> {
 }
 
 fn saved_dir(server: &Postgres) -> PathBuf {
-    server.state.path().join("own_files")
+    server.state.path().join(names::OWN_FILES_DIR)
 }
 
 /// Saves the files in the state directory before `pg_rewind`, a delta restore or the removal of the

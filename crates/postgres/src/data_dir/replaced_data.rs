@@ -3,15 +3,17 @@
 //! the oldest of these directories, and never one that it did not put there.
 
 use crate::data_dir::attempt::{Attempt, LastServer};
-use crate::data_dir::moving::{self, Selection, move_entries, move_selected, move_to_new, relink};
+use crate::data_dir::moving::{self, move_entries, move_selected, move_to_new, relink};
 use crate::data_dir::outside::{External, externals, inside, possible_externals};
-use crate::data_dir::tree::{Tree, remove_server_files};
+use crate::data_dir::removal::{remove_entry, remove_plainly, remove_server_files};
+use crate::data_dir::tree::{Selection, Tree};
 use crate::process::error::{Outcome, Tried};
 use crate::server::Postgres;
 use crate::server::entries::{is_staged, is_wal, is_wal_cache};
 use crate::server::files;
 use crate::server::state_dir::make_parents;
 use crate::settings::paths::{is_fixed, name_for_copy};
+use pgherd_state_file::names;
 use serde::{Deserialize, Serialize};
 use std::fs;
 use std::io::ErrorKind;
@@ -20,8 +22,6 @@ use std::path::{Path, PathBuf};
 
 /// Number of failed bootstraps that are kept.
 const FAILED_MAX: usize = 3;
-/// The file that lists the kept directories.
-const LIST_OF_FAILED: &str = "failed_copies";
 
 /// Removes a data directory and its external parts, except those that the data directory `other`
 /// uses.
@@ -73,7 +73,7 @@ pub(crate) fn clear(place: &Path, is_wal_dir: bool) -> Outcome<()> {
             if entry.file_type().is_ok_and(|it| it.is_dir()) {
                 unrecognized.extend(remove_server_files(&path, &Path::new("pg_wal").join(name))?);
             } else {
-                fs::remove_file(&path).tried(|| format!("remove {}", path.display()))?;
+                remove_entry(&path)?;
             }
         }
     } else {
@@ -101,12 +101,6 @@ fn remove_recognized(dir: &Path, part: &Path) -> Outcome<()> {
         );
     }
     Ok(())
-}
-
-/// Removes a directory without following its links. The links of a replaced data directory point to
-/// the files of its replacement.
-pub(crate) fn remove_plainly(dir: &Path) -> Outcome<()> {
-    moving::remove(dir).tried(|| format!("remove {}", dir.display()))
 }
 
 /// An unused path to move this directory to. It contains `word` and a timestamp.
@@ -174,7 +168,8 @@ impl Kept {
 }
 
 fn kept_copies(server: &Postgres) -> Vec<Kept> {
-    let text = fs::read_to_string(server.state.path().join(LIST_OF_FAILED)).unwrap_or_default();
+    let text =
+        fs::read_to_string(server.state.path().join(names::FAILED_COPIES)).unwrap_or_default();
     let mut kept: Vec<Kept> = serde_json::from_str(&text).unwrap_or_default();
     // A copy that an operator has started is no longer pgherd's to remove.
     kept.retain(|it| {
@@ -231,8 +226,8 @@ fn take_in_wal(server: &Postgres, dir: &Path, wal: &External) -> Outcome<()> {
         Ok(())
     };
     copy_files().or_else(|e| remove_plainly(&copy).and(Err(e)))?;
-    let replaced = fs::remove_file(&link).and_then(|()| fs::rename(&copy, &link));
-    replaced.tried(|| format!("replace the link {}", link.display()))?;
+    files::remove(&link)?;
+    fs::rename(&copy, &link).tried(|| format!("replace the link {}", link.display()))?;
     moving::flush_parent(&link)?;
     clear(&wal.place, true)
 }
@@ -299,7 +294,7 @@ pub(crate) fn keep_failed(
         .tried(|| "serialize the list of failed bootstraps".to_owned())?;
     server
         .state
-        .write(&server.state.path().join(LIST_OF_FAILED), &text)?;
+        .write(&server.state.path().join(names::FAILED_COPIES), &text)?;
     log::error!(
         "the files of the failed bootstrap were moved to {}; hint: remove them after inspection",
         path.display()
@@ -319,16 +314,10 @@ mod tests {
         began: Some(std::time::UNIX_EPOCH),
     };
 
-    fn temporary(name: &str) -> PathBuf {
-        let dir =
-            std::env::temp_dir().join(format!("pgherd-replaced-{name}-{}", std::process::id()));
-        fs::create_dir_all(&dir).unwrap();
-        dir
-    }
-
     #[test]
     fn the_number_of_kept_failed_bootstraps_is_limited_and_other_directories_are_never_removed() {
-        let dir = temporary("failed");
+        let home = tempfile::tempdir().unwrap();
+        let dir = home.path().to_owned();
         let server =
             Postgres::open(PostgresOptions::new("a".into(), "s", &dir.join("data"))).unwrap();
         let stranger = dir.join("data.failed.20200101T000000Z");
@@ -356,12 +345,12 @@ mod tests {
             keep_failed(&server, &dir.join("x"), &is_data).unwrap(),
             None
         );
-        fs::remove_dir_all(&dir).unwrap();
     }
 
     #[test]
     fn a_failed_bootstrap_does_not_take_other_files_in_its_wal_directory() {
-        let dir = temporary("shared-wal");
+        let home = tempfile::tempdir().unwrap();
+        let dir = home.path().to_owned();
         let server =
             Postgres::open(PostgresOptions::new("a".into(), "s", &dir.join("data"))).unwrap();
         for part in ["x", "wal"] {
@@ -373,7 +362,6 @@ mod tests {
             .unwrap()
             .unwrap();
         assert!(dir.join("wal/notes").exists());
-        fs::remove_dir_all(&dir).unwrap();
     }
 
     /// Creates a data directory with an external WAL directory and a tablespace. Returns the paths
@@ -408,7 +396,8 @@ mod tests {
 
     #[test]
     fn unrecognized_files_in_external_parts_are_moved_out_of_the_way() {
-        let dir = temporary("nested");
+        let home = tempfile::tempdir().unwrap();
+        let dir = home.path().to_owned();
         with_externals(&dir, &NESTED);
         remove_externals(&dir.join("data"), None, FIRST).unwrap();
         for part in ["wal", "space"] {
@@ -418,12 +407,13 @@ mod tests {
             };
             assert!(path.ends_with("notes") && path.to_string_lossy().starts_with(".pgherd."));
         }
-        fs::remove_dir_all(&dir).unwrap();
     }
 
     #[test]
     fn unrecognized_files_in_external_parts_outlive_their_failed_bootstrap() {
-        let (dir, data) = (temporary("pruned"), temporary("pruned").join("data"));
+        let home = tempfile::tempdir().unwrap();
+        let dir = home.path().to_owned();
+        let data = dir.join("data");
         let server = Postgres::open(PostgresOptions::new("a".into(), "s", &data)).unwrap();
         for attempt in 0..FAILED_MAX + 2 {
             Attempt::begin(&server).unwrap();
@@ -434,12 +424,13 @@ mod tests {
         let count = |name: &str| files.iter().filter(|(it, _)| it.ends_with(name)).count();
         assert_eq!((count("notes"), count("16384")), (2, FAILED_MAX));
         assert_eq!(count("000000010000000000000001"), FAILED_MAX);
-        fs::remove_dir_all(&dir).unwrap();
     }
 
     #[test]
     fn a_failed_bootstrap_inside_the_data_directory_is_removed_with_its_external_parts() {
-        let (dir, data) = (temporary("inside"), temporary("inside").join("data"));
+        let home = tempfile::tempdir().unwrap();
+        let dir = home.path().to_owned();
+        let data = dir.join("data");
         let server = Postgres::open(PostgresOptions::new("a".into(), "s", &data)).unwrap();
         Attempt::begin(&server).unwrap();
         with_externals(&dir, &[]);
@@ -450,16 +441,17 @@ mod tests {
         fs::create_dir(&data).unwrap();
         fs::rename(beside, &kept[0].path).unwrap();
         let list = serde_json::to_string(&kept).unwrap();
-        fs::write(server.state.path().join(LIST_OF_FAILED), list).unwrap();
+        fs::write(server.state.path().join(names::FAILED_COPIES), list).unwrap();
         remove_stray_files(&server);
         let remaining: Vec<_> = kept[0].more.iter().map(|it| it.exists()).collect();
         assert_eq!(remaining, [false; 2]);
-        fs::remove_dir_all(&dir).unwrap();
     }
 
     #[test]
     fn external_parts_from_before_the_attempt_are_neither_cleared_nor_moved() {
-        let (dir, data) = (temporary("older"), temporary("older").join("data"));
+        let home = tempfile::tempdir().unwrap();
+        let dir = home.path().to_owned();
+        let data = dir.join("data");
         let server = Postgres::open(PostgresOptions::new("a".into(), "s", &data)).unwrap();
         let older = with_externals(&dir, &[]);
         let unknown = Attempt::latest(&server).unwrap();
@@ -469,12 +461,13 @@ mod tests {
         }
         keep_failed(&server, &data, &is_data).unwrap().unwrap();
         assert_eq!(older.map(|it| it.exists()), [true; 3]);
-        fs::remove_dir_all(&dir).unwrap();
     }
 
     #[test]
     fn a_cluster_that_a_method_has_moved_into_place_is_never_removed() {
-        let (dir, data) = (temporary("moved"), temporary("moved").join("data"));
+        let home = tempfile::tempdir().unwrap();
+        let dir = home.path().to_owned();
+        let data = dir.join("data");
         let server = Postgres::open(PostgresOptions::new("a".into(), "s", &data)).unwrap();
         fs::create_dir_all(server.staging().join("global")).unwrap();
         fs::write(server.staging().join("global/pg_control"), "").unwrap();
@@ -483,12 +476,12 @@ mod tests {
         let files = Tree::read(&dir, |_| true).unwrap().files;
         assert!(files.iter().any(|(it, _)| it.ends_with("pg_control")));
         assert!(!server.staging().exists() && kept_copies(&server).is_empty());
-        fs::remove_dir_all(&dir).unwrap();
     }
 
     #[test]
     fn a_failed_bootstrap_leaves_hidden_files_in_place() {
-        let dir = temporary("hidden");
+        let home = tempfile::tempdir().unwrap();
+        let dir = home.path().to_owned();
         let data = dir.join("data");
         let server = Postgres::open(PostgresOptions::new("a".into(), "s", &data)).unwrap();
         Attempt::begin(&server).unwrap();
@@ -503,12 +496,12 @@ mod tests {
         assert_eq!(own.map(|it| dir.join(it).exists()), [true; 3]);
         assert_eq!(created.map(|it| dir.join(it).exists()), [false; 2]);
         assert!(kept.join("pg_wal/000000010000000000000001").exists());
-        fs::remove_dir_all(&dir).unwrap();
     }
 
     #[test]
     fn only_own_external_parts_are_removed_with_a_data_directory() {
-        let dir = temporary("tree");
+        let home = tempfile::tempdir().unwrap();
+        let dir = home.path().to_owned();
         for part in [
             "data/pg_tblspc",
             "wal/others",
@@ -549,6 +542,5 @@ mod tests {
         for kept in ["wal/others", "space/PG_14_1", "used/PG_15_1"] {
             assert!(is_there(kept), "{kept}");
         }
-        fs::remove_dir_all(&dir).unwrap();
     }
 }

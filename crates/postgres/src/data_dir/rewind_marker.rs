@@ -9,11 +9,12 @@
 use crate::data_dir::operation_marker::end;
 use crate::data_dir::saved_wal;
 use crate::process::error::{OperationError, Outcome, Tried};
-use crate::process::programs_on;
 use crate::server::Postgres;
 use crate::server::files;
 use crate::settings::options::PostgresOptions;
+use pgherd_postmaster::programs_on;
 use pgherd_process::{PidFd, start_ticks};
+use pgherd_state_file::names;
 use serde::{Deserialize, Serialize};
 use std::fs::{self, Metadata};
 use std::hash::{DefaultHasher, Hash, Hasher};
@@ -50,7 +51,7 @@ pub(crate) struct Marker {
 }
 
 fn path(options: &PostgresOptions) -> PathBuf {
-    options.state_dir().join("rewind")
+    options.state_dir().join(names::REWIND)
 }
 
 /// Is there a marker, valid or not?
@@ -113,13 +114,8 @@ fn write(server: &Postgres, marker: &Marker) -> Outcome<()> {
 
 /// Removes the marker and the WAL saved for a retry, because the data directory is intact.
 pub(crate) fn remove(server: &Postgres) -> Outcome<()> {
-    let path = path(&server.options);
-    match fs::remove_file(&path) {
-        Err(e) if e.kind() != ErrorKind::NotFound => {
-            Err(e).tried(|| format!("remove {}", path.display()))
-        }
-        _ => saved_wal::remove(server),
-    }
+    files::remove(&path(&server.options))?;
+    saved_wal::remove(server)
 }
 
 /// The state that an earlier rewind has left.
@@ -317,12 +313,13 @@ mod tests {
 
     #[test]
     fn the_fingerprint_detects_any_change_except_to_pgherds_own_files() {
-        let dir = std::env::temp_dir().join(format!("pgherd-fingerprint-{}", std::process::id()));
+        let temporary = tempfile::tempdir().unwrap();
+        let dir = temporary.path();
         for part in ["base/1", "pg_wal", "global"] {
             fs::create_dir_all(dir.join(part)).unwrap();
         }
         fs::write(dir.join("base/1/1259"), "page").unwrap();
-        let first = fingerprint(&dir).unwrap();
+        let first = fingerprint(dir).unwrap();
         for own in [
             "postgresql.conf",
             "pg_hba.conf.new",
@@ -330,7 +327,7 @@ mod tests {
             "pg_wal/000000010000000000000001",
         ] {
             fs::write(dir.join(own), "x").unwrap();
-            assert_eq!(fingerprint(&dir).unwrap(), first, "{own}");
+            assert_eq!(fingerprint(dir).unwrap(), first, "{own}");
         }
         let mut seen = vec![first];
         let changes: [&dyn Fn() -> io::Result<()>; 4] = [
@@ -341,10 +338,9 @@ mod tests {
         ];
         for change in changes {
             change().unwrap();
-            let now = fingerprint(&dir).unwrap();
+            let now = fingerprint(dir).unwrap();
             assert!(!seen.contains(&now));
             seen.push(now);
         }
-        fs::remove_dir_all(&dir).unwrap();
     }
 }

@@ -2,14 +2,15 @@
 //! WAL long before it finishes. Without the copy an interrupted rewind could not be repeated. The
 //! copy stays in the state directory until the rewind has succeeded.
 
+use crate::data_dir::removal::remove_entry;
 use crate::data_dir::wal_files::number_in;
 use crate::process::control::OperationControl;
 use crate::process::error::{Outcome, Tried};
 use crate::server::Postgres;
 use crate::server::state_dir::set_owner;
+use pgherd_state_file::names;
 use pgherd_types::Lsn;
 use std::fs::{self, DirBuilder};
-use std::io::ErrorKind;
 use std::os::unix::fs::DirBuilderExt;
 use std::path::{Path, PathBuf};
 
@@ -17,18 +18,12 @@ use std::path::{Path, PathBuf};
 const SHARE_OF_FREE_SPACE: u64 = 2;
 
 fn place(server: &Postgres) -> PathBuf {
-    server.state.path().join("rewind_wal")
+    server.state.path().join(names::REWIND_WAL_DIR)
 }
 
 /// Removes the copy.
 pub(crate) fn remove(server: &Postgres) -> Outcome<()> {
-    let place = place(server);
-    match fs::remove_dir_all(&place) {
-        Err(e) if e.kind() != ErrorKind::NotFound => {
-            Err(e).tried(|| format!("remove {}", place.display()))
-        }
-        _ => Ok(()),
-    }
+    remove_entry(&place(server))
 }
 
 /// Copies the segments from this position on, and the history files. Without enough space it only

@@ -4,6 +4,7 @@
 //! writes a placeholder: a history file with only a comment. It names no ancestor, so a server that
 //! reads it does not follow that timeline.
 
+use crate::data_dir::removal::remove_entry;
 use crate::process::error::{OperationError, Outcome};
 use crate::server::Postgres;
 use crate::server::file_modes::write_server_file;
@@ -217,9 +218,7 @@ pub(crate) fn leave_out_of_archive(data_dir: &Path) -> std::io::Result<()> {
 }
 
 fn remove(data_dir: &Path, timeline: u32) -> Outcome<()> {
-    let path = path(data_dir, timeline);
-    fs::remove_file(&path)
-        .map_err(|e| OperationError::failed(format!("could not remove {}: {e}", path.display())))
+    remove_entry(&path(data_dir, timeline))
 }
 
 #[cfg(test)]
@@ -227,17 +226,13 @@ mod tests {
     use super::*;
 
     fn with_files(files: &[(u32, &str)], test: impl FnOnce(&Path)) {
-        let dir = std::env::temp_dir().join(format!(
-            "pgherd-timelines-{}-{:?}",
-            std::process::id(),
-            std::thread::current().id()
-        ));
+        let temporary = tempfile::tempdir().unwrap();
+        let dir = temporary.path();
         fs::create_dir_all(dir.join("pg_wal")).unwrap();
         for (n, text) in files {
-            fs::write(path(&dir, *n), text).unwrap();
+            fs::write(path(dir, *n), text).unwrap();
         }
-        test(&dir);
-        fs::remove_dir_all(&dir).unwrap();
+        test(dir);
     }
 
     fn skip(dir: &Path, present: u32, wanted: u32) -> Outcome<()> {

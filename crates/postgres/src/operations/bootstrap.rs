@@ -23,9 +23,11 @@ use crate::process::error::{OperationError, Outcome, Tried};
 use crate::server::Postgres;
 use crate::server::control_data::{is_data, is_incomplete, major_version};
 use crate::server::file_modes::write_server_file;
+use crate::server::files;
 use crate::server::session::{STATEMENT_TIMEOUT, Session};
-use crate::settings::options::Credentials;
-use crate::sql::conninfo::pair;
+use pgherd_sql_client::conninfo::pair;
+use pgherd_sql_client::credentials::Credentials;
+use pgherd_state_file::names;
 use std::fs;
 use std::io::ErrorKind;
 use std::path::Path;
@@ -48,7 +50,7 @@ pub async fn bootstrap(server: &Postgres, control: &OperationControl) -> Outcome
         in_place::forget(server)?;
     }
     // The state directory may be left from another cluster.
-    let _ = fs::remove_file(server.options.known_stanza_file());
+    let _ = files::remove(&server.options.known_stanza_file());
     unarchived_wal::stop_background_archiver(server);
     interrupted::begin(server, "bootstrap")?;
     let staging = server.staging();
@@ -228,7 +230,7 @@ fn run_script(
     log::info!("running post_bootstrap");
     let host = private.socket_directory().display().to_string();
     let port = options.listen_port;
-    let pgpass = server.state.path().join("pgpass.bootstrap");
+    let pgpass = server.state.path().join(names::PGPASS.with("bootstrap"));
     let credentials = Credentials {
         password: Some(password.to_owned()),
         ..Credentials::default()
@@ -259,10 +261,10 @@ fn run_script(
             ),
         ],
         operation: "bootstrap",
-        log: "post_bootstrap.log".to_owned(),
+        log: names::POST_BOOTSTRAP_LOG.to_owned(),
     }
     .run(server, control);
-    let _ = fs::remove_file(&pgpass);
+    let _ = files::remove(&pgpass);
     result
 }
 

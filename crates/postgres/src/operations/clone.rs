@@ -25,7 +25,8 @@ use crate::process::error::{OperationError, Outcome};
 use crate::repository::Repository;
 use crate::server::{Postgres, control_data, files};
 use crate::settings::methods::{CloneMethod, ReplicaMethod};
-use crate::sql::conninfo::pair;
+use pgherd_sql_client::conninfo::pair;
+use pgherd_state_file::names;
 use pgherd_types::Upstream;
 use std::path::Path;
 
@@ -265,7 +266,7 @@ fn run(
     let pgpass = server
         .state
         .path()
-        .join(format!("pgpass.{}", file_name(&method.name)));
+        .join(names::PGPASS.with(file_name(&method.name)));
     let mut env = Vec::new();
     if let Some(from) = from {
         let has_password = passfile::write(
@@ -289,10 +290,10 @@ fn run(
         arguments: method.all_arguments(options, &connstring),
         env,
         operation: "clone",
-        log: format!("replica_method.{}.log", file_name(&method.name)),
+        log: names::REPLICA_METHOD_LOG.with(file_name(&method.name)),
     }
     .run(server, control);
-    let _ = std::fs::remove_file(&pgpass);
+    let _ = files::remove(&pgpass);
     result
 }
 
@@ -326,7 +327,7 @@ fn set_up(server: &Postgres, dir: &Path, from: Option<&Upstream>) -> Outcome<()>
         "recovery.signal",
         "promote",
     ] {
-        let _ = std::fs::remove_file(dir.join(leftover));
+        let _ = files::remove(&dir.join(leftover));
     }
     config_backup::restore(server, dir)?;
     config_files::clean_auto_conf(server, dir)?;

@@ -26,6 +26,7 @@ use crate::server::{Postgres, files};
 use crate::settings::backup::{BackupSource, PROGRAM};
 use crate::settings::options::PostgresOptions;
 use pgherd_dynamic_config::Parameters;
+use pgherd_state_file::names;
 use pgherd_types::{BackupKind, Bound, RestorePoint, SystemId, Timeline, Upstream};
 use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant};
@@ -33,7 +34,7 @@ use std::time::{Duration, Instant};
 /// A new primary archives its history file within this time.
 const HISTORY_TIMEOUT: Duration = Duration::from_secs(10);
 const HISTORY_POLL_INTERVAL: Duration = Duration::from_millis(500);
-const RESTORE_LOG: &str = "backup/restore.log";
+const RESTORE_LOG: &str = "restore.log";
 const LAST_CLONE: &str = "last_clone";
 /// The parameters with which a copy would use the archive of its source.
 const ARCHIVE_PARAMETERS: [&str; 6] = [
@@ -83,10 +84,10 @@ pub(crate) fn overwrite(
         arguments,
         env: Vec::new(),
         operation,
-        log: RESTORE_LOG.to_owned(),
+        log: format!("{}/{RESTORE_LOG}", names::BACKUP_DIR),
     };
     tool.run(server, repository.control)?;
-    let log = files::read(&server.state.path().join(RESTORE_LOG))?.unwrap_or_default();
+    let log = files::read(&server.options.backup_dir().join(RESTORE_LOG))?.unwrap_or_default();
     repository.parse(&String::from_utf8_lossy(&log));
     own_files::restore_with_configuration(server)
 }
@@ -249,7 +250,7 @@ impl ReplicaPlan {
         if files::read(&record)?.as_deref() != Some(self.record_text().as_bytes()) {
             return Ok(self);
         }
-        files::if_present(&record, std::fs::remove_file(&record))?;
+        files::remove(&record)?;
         Err(OperationError::failed(format!(
             "the last clone already used the backup {}, whose WAL may be damaged; hint: run pgherd backup verify",
             self.label
@@ -392,7 +393,7 @@ pub(crate) fn require_unused_repository(
 /// machine of its source.
 fn detach(server: &Postgres, dir: &Path) -> Outcome<()> {
     let cache = dir.join("patroni.dynamic.json");
-    files::if_present(&cache, std::fs::remove_file(&cache))?;
+    files::remove(&cache)?;
     let tree = Tree::read(dir, |it| Entry::of(it.as_os_str()) != Entry::Data)?;
     for (path, kind) in tree.files {
         if kind.is_file() && path.to_string_lossy().contains(".conf") {

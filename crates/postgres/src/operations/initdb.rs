@@ -5,9 +5,10 @@ use crate::data_dir::operation_marker;
 use crate::process::control::OperationControl;
 use crate::process::error::{OperationError, Outcome};
 use crate::server::Postgres;
+use crate::server::files;
 use crate::server::state_dir::write_private;
 use crate::settings::options::argument;
-use std::fs;
+use pgherd_state_file::names;
 use std::path::Path;
 use std::process::Command;
 
@@ -52,17 +53,17 @@ pub(crate) fn run(
         "--username={}",
         options.user_of(&options.superuser)
     ));
-    let secret = server.state.path().join("pwfile");
+    let secret = server.state.path().join(names::INITDB_PASSWORD);
     write_private(&secret, &format!("{password}\n"), options.run_as)?;
     command
         .arg("--pwfile")
         .arg(&secret)
         .arg("--pgdata")
         .arg(staging);
-    let log = server.state.path().join("initdb.log");
+    let log = server.state.path().join(names::INITDB_LOG);
     let note = |pid| operation_marker::note(server, "bootstrap", Some(pid));
     let output = options.run_long("initdb", command, &log, control, note);
-    let _ = fs::remove_file(&secret);
+    let _ = files::remove(&secret);
     let output = output?;
     if !output.success {
         return Err(OperationError::failed(format!(

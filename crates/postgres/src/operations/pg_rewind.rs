@@ -2,6 +2,7 @@
 
 use crate::config_files::config_paths::ConfigPaths;
 use crate::data_dir::diverged_wal::Divergence;
+use crate::data_dir::removal::remove_entry;
 use crate::data_dir::rewind_marker;
 use crate::data_dir::wal_files::WalFiles;
 use crate::observe::rewind_source::Source;
@@ -10,8 +11,10 @@ use crate::process::control::OperationControl;
 use crate::process::error::{OperationError, Outcome, Tried};
 use crate::server::Postgres;
 use crate::server::control_data::major_version;
+use crate::server::files;
 use crate::server::programs::{ProgramOutput, tail};
 use crate::settings::options::argument;
+use pgherd_state_file::names;
 use pgherd_types::{Lsn, Timeline};
 use std::fs::{self, File};
 use std::io::{Read, Seek, SeekFrom};
@@ -127,7 +130,7 @@ impl<'a> PgRewind<'a> {
     }
 
     fn log(&self) -> std::path::PathBuf {
-        self.server.state.path().join("rewind.log")
+        self.server.state.path().join(names::REWIND_LOG)
     }
 
     fn failed(&self, messages: &str, details: &str) -> OperationError {
@@ -143,7 +146,7 @@ impl<'a> PgRewind<'a> {
     fn dry_run(&self, control: &OperationControl) -> Outcome<(String, bool)> {
         let (own, has_exited) = (OperationControl::new(None), AtomicBool::new(false));
         let log = self.log();
-        let _ = fs::remove_file(&log);
+        let _ = files::remove(&log);
         let output = std::thread::scope(|threads| {
             threads.spawn(|| {
                 let mut read_bytes = 0;
@@ -208,7 +211,7 @@ impl<'a> PgRewind<'a> {
         let data_dir = &self.server.options.data_dir;
         let wanted = segment_bytes(self.server)?;
         let temporary = data_dir.join(TEMPORARY);
-        let _ = fs::remove_file(&temporary);
+        let _ = remove_entry(&temporary);
         let output = shell::run(
             self.server,
             &self.restore_command,
@@ -355,7 +358,8 @@ mod tests {
 
     #[test]
     fn the_start_of_copying_is_detected_across_partial_writes() {
-        let log = std::env::temp_dir().join(format!("pgherd-rewind-log-{}", std::process::id()));
+        let temporary = tempfile::tempdir().unwrap();
+        let log = temporary.path().join("file");
         let mut seen = 0;
         assert!(!has_begun(&log, &mut seen));
         for (text, begun) in [
@@ -366,7 +370,6 @@ mod tests {
             fs::write(&log, text).unwrap();
             assert_eq!(has_begun(&log, &mut seen), begun, "{text}");
         }
-        fs::remove_file(&log).unwrap();
     }
 
     #[test]

@@ -12,15 +12,17 @@ use crate::operations::start::start_replica;
 use crate::operations::stop::stop_fast;
 use crate::process::control::OperationControl;
 use crate::process::error::{OperationError, Outcome, Tried};
-use crate::process::{Postmaster, find_postmaster, startup_process};
 use crate::server::Postgres;
 use crate::server::control_data::major_version;
 use crate::server::file_modes::file_mode;
+use crate::server::files;
 use crate::server::scripts;
 use crate::server::state_dir::set_owner;
 use crate::settings::server_config::ServerConfig;
 use crate::sql::queries;
+use pgherd_postmaster::{Postmaster, find_postmaster, startup_process};
 use pgherd_process::PidFd;
+use pgherd_state_file::names;
 use pgherd_types::postgres::ControlState;
 use pgherd_types::{DataDirectory, Lsn, Promotion, Timeline};
 use rustix::process::Signal;
@@ -136,7 +138,7 @@ async fn resume_replay_if_needed(server: &Postgres) {
 }
 
 fn marker(server: &Postgres) -> PathBuf {
-    server.state.path().join("promoting")
+    server.state.path().join(names::PROMOTING)
 }
 
 /// Did an earlier pgherd process request a promotion and die before it completed? The request
@@ -150,15 +152,8 @@ pub fn forget_promotion(server: &Postgres) {
     if let Err(e) = restore_command::allow_archive(server) {
         log::error!("{e}; PostgreSQL cannot restore WAL from the archive while that file exists");
     }
-    let marker = marker(server);
-    match std::fs::remove_file(&marker) {
-        Err(e) if e.kind() != std::io::ErrorKind::NotFound => {
-            log::error!(
-                "could not remove {}: {e}; if pgherd restarts, it will stop PostgreSQL",
-                marker.display()
-            );
-        }
-        _ => {}
+    if let Err(e) = files::remove(&marker(server)) {
+        log::error!("{e}; if pgherd restarts, it will stop PostgreSQL");
     }
 }
 

@@ -4,14 +4,13 @@
 
 use crate::operations::shell;
 use crate::process::control::OperationControl;
-use crate::process::error::{OperationError, Outcome, Tried};
+use crate::process::error::{OperationError, Outcome};
 use crate::server::Postgres;
 use crate::server::archive_status::ready;
 use crate::server::control_data::{ControlFile, major_version};
 use crate::server::file_modes::write_server_file;
+use crate::server::files;
 use pgherd_types::Timeline;
-use std::fs;
-use std::io::ErrorKind;
 use std::time::{Duration, Instant};
 
 /// Timeout for one file.
@@ -186,12 +185,7 @@ fn note_archived(server: &Postgres, file: &str) -> Outcome<()> {
         status.join(format!("{file}.done")),
     );
     write_server_file(&server.options.data_dir, &done, "", server.options.run_as)?;
-    match fs::remove_file(&ready) {
-        Err(e) if e.kind() != ErrorKind::NotFound => {
-            Err(e).tried(|| format!("remove {}", ready.display()))
-        }
-        _ => Ok(()),
-    }
+    files::remove(&ready)
 }
 
 fn log_report(report: &Report) {
@@ -223,10 +217,12 @@ fn history_timeline(file: &str) -> Option<Timeline> {
 mod tests {
     use super::*;
     use crate::settings::options::PostgresOptions;
+    use std::fs;
 
     #[test]
     fn only_existing_files_are_ready_and_history_files_are_recognized() {
-        let dir = std::env::temp_dir().join(format!("pgherd-ready-{}", std::process::id()));
+        let temporary = tempfile::tempdir().unwrap();
+        let dir = temporary.path();
         let status = dir.join("pg_wal/archive_status");
         fs::create_dir_all(&status).unwrap();
         for name in [
@@ -244,17 +240,17 @@ mod tests {
             "000000010000000000000003",
             "0000000A.history",
         ];
-        assert_eq!(ready(&dir), wanted);
+        assert_eq!(ready(dir), wanted);
         assert_eq!(
             wanted.map(history_timeline),
             [None, None, Some(Timeline(10))]
         );
-        fs::remove_dir_all(&dir).unwrap();
     }
 
     #[test]
     fn a_file_without_a_status_is_marked_as_archived_too() {
-        let dir = std::env::temp_dir().join(format!("pgherd-archived-{}", std::process::id()));
+        let temporary = tempfile::tempdir().unwrap();
+        let dir = temporary.path();
         let (data, status) = (dir.join("data"), dir.join("data/pg_wal/archive_status"));
         fs::create_dir_all(&status).unwrap();
         fs::write(status.join("000000010000000000000002.ready"), "").unwrap();
@@ -274,6 +270,5 @@ mod tests {
             );
         }
         drop(server);
-        fs::remove_dir_all(&dir).unwrap();
     }
 }

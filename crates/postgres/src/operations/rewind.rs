@@ -16,10 +16,11 @@ use crate::operations::source_files;
 use crate::operations::unarchived_wal;
 use crate::process::control::OperationControl;
 use crate::process::error::{OperationError, Outcome, Tried};
-use crate::process::server_processes;
 use crate::server::Postgres;
 use crate::server::archive_status;
 use crate::server::control_data::ControlFile;
+use pgherd_postmaster::server_processes;
+use pgherd_state_file::names;
 use pgherd_types::postgres::ControlState;
 use pgherd_types::{SystemId, Timeline, Upstream};
 use std::fs;
@@ -34,7 +35,7 @@ pub fn rewind(server: &Postgres, from: &Upstream, control: &OperationControl) ->
     // The source is checked first, so that a data directory that cannot be rewound now is left
     // unchanged.
     let source_state = source.prepare(system_id(server)?, control)?;
-    source_files::require_readable(server, from, &source, control)?;
+    source_files::require_readable(&source, control)?;
     let found = rewind_marker::begin(server, &source.name)?;
     // pg_rewind may need older WAL than `pg_wal` has.
     restore_command::request_archive(server, true)?;
@@ -243,7 +244,7 @@ fn flush(server: &Postgres, control: &OperationControl) -> Outcome<()> {
         .arg("--sync-only")
         .arg("--pgdata")
         .arg(&server.options.data_dir);
-    let log = server.state.path().join("rewind.log");
+    let log = server.state.path().join(names::REWIND_LOG);
     let output = server
         .options
         .run_long("initdb", command, &log, control, |pid| {

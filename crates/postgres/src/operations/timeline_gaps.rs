@@ -6,17 +6,20 @@
 //! filled from the top, after the timeline above it has been archived. The files go through
 //! PostgreSQL's archiver, which `archive_library` and asynchronous archive commands require.
 
+use crate::data_dir::removal::remove_entry;
 use crate::data_dir::timeline_files;
 use crate::operations::shell;
 use crate::process::control::OperationControl;
-use crate::process::error::{OperationError, Outcome, Tried};
-use crate::process::{find_postmaster, server_processes, title};
+use crate::process::error::{OperationError, Outcome};
 use crate::server::Postgres;
 use crate::server::archive_status;
 use crate::server::archiving::is_process;
 use crate::server::control_data::starts_in_recovery;
 use crate::server::file_modes::write_server_file;
+use crate::server::files;
+use pgherd_postmaster::{find_postmaster, server_processes, title};
 use pgherd_process::PidFd;
+use pgherd_state_file::names;
 use pgherd_types::{RunningServer, Timeline};
 use rustix::process::Signal;
 use std::fs;
@@ -156,8 +159,7 @@ fn withdraw_refused_partial(server: &Postgres) -> Outcome<()> {
                 "the archive refuses {}, probably because an abandoned timeline has archived a file of that name; skipping it, because no recovery needs it",
                 file.name
             );
-            fs::rename(file.status("ready"), file.status("done"))
-                .tried(|| format!("skip {}", file.name))?;
+            archive_status::mark_done(&server.options.data_dir, &file.name)?;
         }
     }
     Ok(())
@@ -239,11 +241,13 @@ impl<'a> WalFile<'a> {
         let server = self.server;
         self.require_primary()?;
         let shell = shell::command(server, command, PROBE_FILE, &self.name);
-        let log = server.state.path().join("timeline-probe.log");
+        let log = server.state.path().join(names::TIMELINE_PROBE_LOG);
         let control = OperationControl::new(None);
         let ran =
             (server.options).run_within(FILE_TIMEOUT, "sh", shell, &log, &control, |_| Ok(()));
-        let was_restored = fs::remove_file(server.options.data_dir.join(PROBE_FILE)).is_ok();
+        let probe = server.options.data_dir.join(PROBE_FILE);
+        let was_restored = files::entry_exists(&probe)?;
+        remove_entry(&probe)?;
         Ok(ran?.success && was_restored)
     }
 
@@ -257,10 +261,10 @@ impl<'a> WalFile<'a> {
         if !path.exists() {
             write(&path, timeline_files::UNUSED)?;
         }
-        let _ = fs::remove_file(self.status("done"));
+        let _ = files::remove(&self.status("done"));
         write(&ready, OFFERED)?;
         let accepted = self.wait_for_archiver();
-        let _ = fs::remove_file(&ready);
+        let _ = files::remove(&ready);
         accepted
     }
 

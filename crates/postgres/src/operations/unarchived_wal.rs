@@ -7,14 +7,16 @@
 
 use crate::data_dir::free_space::reserve_bytes;
 use crate::data_dir::moving::{copy_file, flush_parent};
+use crate::data_dir::removal::remove_entry;
+use crate::data_dir::segment_copies::holds_more_wal;
 use crate::data_dir::wal_files::WalFiles;
 use crate::operations::shell;
 use crate::process::error::{OperationError, Outcome, Tried};
-use crate::process::title;
 use crate::repository::path_argument;
 use crate::server::state_dir::make_parents;
 use crate::server::{Postgres, archive_status, files};
 use crate::settings::backup::UNARCHIVED;
+use pgherd_postmaster::title;
 use pgherd_process::PidFd;
 use pgherd_types::Lsn;
 use rustix::process::Signal;
@@ -46,12 +48,14 @@ pub(crate) fn waiting(server: &Postgres) -> Vec<String> {
         .unwrap_or_default()
 }
 
-/// Preserves a file under the name that it will have in the archive.
+/// Preserves a file under the name that it will have in the archive. A partial segment replaces a
+/// shorter one.
 pub(crate) fn save(server: &Postgres, file: &Path, name: &str) -> Outcome<()> {
     let _one_writer = SAVING.lock().unwrap_or_else(PoisonError::into_inner);
     let (dir, to) = (dir(server), dir(server).join(name));
     make_parents(&to, server.options.run_as)?;
-    if files::exists(&to)? {
+    let has_grown = || holds_more_wal(file, &to).tried(|| format!("compare the copies of {name}"));
+    if files::exists(&to)? && !(name.ends_with(".partial") && has_grown()?) {
         return Ok(());
     }
     if fs::hard_link(file, &to).is_ok() {
@@ -96,7 +100,7 @@ pub(crate) fn stop_background_archiver(server: &Postgres) {
             let _ = process.signal(Signal::KILL);
         }
     }
-    let _ = fs::remove_dir_all(server.options.backup_dir().join("spool"));
+    let _ = remove_entry(&server.options.backup_dir().join("spool"));
 }
 
 /// `pg_rewind` overwrites files in place. It gets its own copies of the linked segments that it
@@ -112,7 +116,7 @@ pub(crate) fn unlink_for_rewind(server: &Postgres, checkpoint: Option<Lsn>) -> O
             continue;
         }
         match checkpoint.is_some_and(|it| number + 1 < wal.number_at(it)) {
-            true => fs::remove_file(&file).tried(|| format!("remove {}", file.display()))?,
+            true => remove_entry(&file)?,
             false => copy_file(server, &file, &file)?,
         }
     }

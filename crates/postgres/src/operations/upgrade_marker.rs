@@ -2,6 +2,7 @@
 //! the test whether an archive belongs to a system that the upgrade has replaced.
 
 use crate::config_files::recovery_section::RESTORE_COMMAND;
+use crate::data_dir::removal::remove_entry;
 use crate::data_dir::wal_files::system_id_in;
 use crate::operations::rewind::system_id;
 use crate::operations::shell;
@@ -11,6 +12,7 @@ use crate::server::control_data::major_version;
 use crate::server::entries::{UPGRADE_MARKER, is_wal};
 use crate::server::file_modes::write_server_file;
 use crate::server::{Postgres, files};
+use pgherd_state_file::names;
 use pgherd_types::SystemId;
 use serde::{Deserialize, Serialize};
 use std::path::Path;
@@ -74,7 +76,10 @@ pub(crate) fn require_own_for_recovery(
     }
     let (dir, own) = (&server.options.data_dir, system_id(server)?);
     let command = shell::setting(server, RESTORE_COMMAND)?;
-    let log = server.state.path().join("bootstrap.restore_command.log");
+    let log = server
+        .state
+        .path()
+        .join(names::BOOTSTRAP_LOG.with("restore_command"));
     let version = major_version(dir).unwrap_or_default();
     if let Some(marker) = &marker
         && let Some(segment) = foreign_segment(server, marker, &command, &log, control)?
@@ -137,7 +142,7 @@ fn system_in_archive(
         .options
         .run_within(PROBE_TIMEOUT, "sh", shell, log, control, |_| Ok(()));
     let found = ran.and_then(|_| system_id_in(&probe));
-    let _ = std::fs::remove_file(&probe);
+    let _ = remove_entry(&probe);
     let found = found.map_err(|e| e.with_context("could not test restore_command"))?;
     Ok(found.map(SystemId))
 }

@@ -4,7 +4,9 @@
 //! is written before the configuration file.
 
 use crate::process::error::{OperationError, Outcome, Tried};
+use crate::server::files;
 use crate::server::state_dir::StateDir;
+use pgherd_state_file::names;
 use std::fs::{self, File};
 use std::io::ErrorKind;
 use std::path::PathBuf;
@@ -42,7 +44,7 @@ impl StandbyNamesOwner {
     /// Reads the value that the last pgherd process has set. An unreadable file is an error,
     /// because commits may have to wait for standbys.
     pub fn open(state: &StateDir) -> Outcome<Self> {
-        let path = state.path().join(PARAMETER);
+        let path = state.path().join(names::STANDBY_NAMES);
         let set = match fs::read_to_string(&path) {
             Ok(text) => Some(text),
             Err(e) if e.kind() == ErrorKind::NotFound => None,
@@ -86,14 +88,11 @@ impl StandbyNamesOwner {
     }
 
     fn forget(&self) -> Outcome<()> {
-        let removed = match fs::remove_file(&self.path) {
-            Err(e) if e.kind() != ErrorKind::NotFound => Err(e),
-            _ => self
-                .path
-                .parent()
-                .map_or(Ok(()), |dir| File::open(dir)?.sync_all()),
-        };
-        removed.tried(|| format!("remove {}", self.path.display()))
+        files::remove(&self.path)?;
+        self.path
+            .parent()
+            .map_or(Ok(()), |dir| File::open(dir)?.sync_all())
+            .tried(|| format!("remove {}", self.path.display()))
     }
 
     /// Begins a change from this value. Returns the last value that all server processes used.
@@ -142,14 +141,15 @@ mod tests {
     use super::*;
     use crate::settings::options::PostgresOptions;
 
-    fn state(name: &str) -> StateDir {
-        let dir = std::env::temp_dir().join(format!("pgherd-{name}-{}", std::process::id()));
+    fn state(home: &tempfile::TempDir) -> StateDir {
+        let dir = home.path().join("data");
         StateDir::open(&PostgresOptions::new("a".into(), "s", &dir)).unwrap()
     }
 
     #[test]
     fn the_value_set_by_the_agent_survives_a_restart() {
-        let state = state("names");
+        let home = tempfile::tempdir().unwrap();
+        let state = state(&home);
         let found = || StandbyNamesOwner::open(&state).map(|owner| owner.set_by_agent());
         assert_eq!(found(), Ok(None));
         for text in ["", "ANY 1 (\"a b\",c)"] {
@@ -164,19 +164,19 @@ mod tests {
             .set(&state, None)
             .unwrap();
         assert_eq!(found(), Ok(None));
-        fs::write(state.path().join(PARAMETER), [0xff, 0xfe]).unwrap();
+        fs::write(state.path().join(names::STANDBY_NAMES), [0xff, 0xfe]).unwrap();
         assert!(
             found()
                 .unwrap_err()
                 .to_string()
                 .contains(state.path().to_str().unwrap())
         );
-        fs::remove_dir_all(state.path()).unwrap();
     }
 
     #[test]
     fn an_observation_during_a_change_reports_the_previous_value() {
-        let state = state("names-change");
+        let home = tempfile::tempdir().unwrap();
+        let state = state(&home);
         let owner = StandbyNamesOwner::open(&state).unwrap();
         let before = owner.moment();
         assert_eq!(owner.in_force(before, "a"), "a");
@@ -195,6 +195,5 @@ mod tests {
             ("a".to_owned(), "a".to_owned())
         );
         assert_eq!(owner.in_force(after, "b"), "b");
-        fs::remove_dir_all(state.path()).unwrap();
     }
 }

@@ -6,14 +6,15 @@
 use crate::process::error::{Outcome, Tried};
 use crate::settings::options::PostgresOptions;
 use crate::settings::paths::{is_writable, state_dir};
-use pgherd_state_file::StateFile;
+use pgherd_state_file::{StateFile, names};
 use rustix::fs::{FlockOperation, flock};
 use rustix::io::Errno;
-use std::fs::{self, DirBuilder, File, OpenOptions};
+use std::fs::{self, DirBuilder, File, OpenOptions, Permissions};
 use std::io::{ErrorKind, Write};
-use std::os::unix::fs::{DirBuilderExt, OpenOptionsExt, chown};
+use std::os::unix::fs::{DirBuilderExt, OpenOptionsExt, PermissionsExt, chown};
 use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant};
+use tempfile::TempDir;
 
 /// This directory in the home directory contains state directories, each at the path of its data
 /// directory.
@@ -119,7 +120,7 @@ fn lock_soon(file: &File) -> rustix::io::Result<()> {
 
 /// Does a pgherd process use this state directory now?
 pub fn agent_runs(state_dir: &Path) -> bool {
-    let lock = File::open(state_dir.join("lock"));
+    let lock = File::open(state_dir.join(names::LOCK));
     lock.is_ok_and(|lock| {
         flock(&lock, FlockOperation::NonBlockingLockShared) == Err(Errno::WOULDBLOCK)
     })
@@ -127,7 +128,7 @@ pub fn agent_runs(state_dir: &Path) -> bool {
 
 /// The pid of the agent that uses this state directory now.
 pub(crate) fn agent_pid(state_dir: &Path) -> Option<u32> {
-    let text = fs::read_to_string(state_dir.join("lock")).ok()?;
+    let text = fs::read_to_string(state_dir.join(names::LOCK)).ok()?;
     text.trim().parse().ok().filter(|_| agent_runs(state_dir))
 }
 
@@ -148,7 +149,7 @@ impl StateDir {
             _ => {}
         }
         set_owner(&path, options.run_as)?;
-        let lock_path = path.join("lock");
+        let lock_path = path.join(names::LOCK);
         let file = OpenOptions::new()
             .create(true)
             .truncate(false)
@@ -170,7 +171,9 @@ impl StateDir {
         let entries = fs::read_dir(&path)
             .tried(|| format!("read {}", path.display()))?
             .flatten();
-        let is_new = entries.into_iter().all(|entry| entry.file_name() == "lock");
+        let is_new = entries
+            .into_iter()
+            .all(|entry| entry.file_name() == names::LOCK);
         Ok(Self {
             path,
             run_as: options.run_as,
@@ -187,7 +190,7 @@ impl StateDir {
     }
     /// The file for the server's standard output and error.
     pub fn log_path(&self) -> PathBuf {
-        self.path.join("postgres.log")
+        self.path.join(names::POSTGRES_LOG)
     }
     /// Opens the server's log for appending.
     pub(crate) fn open_log(&self) -> Outcome<File> {
@@ -205,7 +208,7 @@ impl StateDir {
     /// runs for years would fill the disk. The server opened the file for appending, so it
     /// continues at the new end.
     pub(crate) fn trim_log(&self, limit_bytes: u64) {
-        let (log, old) = (self.log_path(), self.path.join("postgres.log.1"));
+        let (log, old) = (self.log_path(), self.path.join(names::OLD_POSTGRES_LOG));
         if !fs::metadata(&log).is_ok_and(|m| m.len() > limit_bytes) {
             return;
         }
@@ -232,6 +235,21 @@ pub(crate) fn write_private(
         .private(owner)
         .write(content)
         .tried(|| format!("write {}", path.display()))
+}
+
+/// Creates a directory with a random name that only the server's user can enter.
+pub(crate) fn private_temp_dir(
+    parent: &Path,
+    prefix: &str,
+    owner: Option<(u32, u32)>,
+) -> Outcome<TempDir> {
+    let dir = tempfile::Builder::new()
+        .prefix(prefix)
+        .permissions(Permissions::from_mode(0o700))
+        .tempdir_in(parent)
+        .tried(|| "create a temporary directory".to_owned())?;
+    set_owner(dir.path(), owner)?;
+    Ok(dir)
 }
 
 /// Makes the server's user the owner of a path, if pgherd runs as another user.
@@ -262,7 +280,8 @@ mod tests {
 
     #[test]
     fn a_long_log_is_truncated_and_appended_to() {
-        let dir = std::env::temp_dir().join(format!("pgherd-log-{}", std::process::id()));
+        let temporary = tempfile::tempdir().unwrap();
+        let dir = temporary.path().join("data");
         let state = StateDir::open(&PostgresOptions::new("a".into(), "s", &dir)).unwrap();
         let mut log = state.open_log().unwrap();
         log.write_all(b"long enough").unwrap();
@@ -275,12 +294,12 @@ mod tests {
             fs::read(state.path().join("postgres.log.1")).unwrap(),
             b"long enough"
         );
-        fs::remove_dir_all(state.path()).unwrap();
     }
 
     #[test]
     fn a_directory_that_is_in_use_stays_in_use() {
-        let dir = std::env::temp_dir().join(format!("pgherd-state-{}", std::process::id()));
+        let temporary = tempfile::tempdir().unwrap();
+        let dir = temporary.path();
         let (data, elsewhere) = (dir.join("deep/down/data"), dir.join("elsewhere"));
         make_parents(&data, None).unwrap();
         assert_eq!(locate(&data, None), dir.join("deep/down/data.pgherd"));
@@ -293,6 +312,5 @@ mod tests {
             locate(&data, Some(&elsewhere)),
             dir.join("deep/down/data.pgherd")
         );
-        fs::remove_dir_all(&dir).unwrap();
     }
 }

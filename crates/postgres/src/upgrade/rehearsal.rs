@@ -10,14 +10,14 @@ use super::places::{Places, create_dir};
 use super::record::Record;
 use super::tools::{PORT, Sandbox, Tools};
 use super::{losses, trial_start};
-use crate::data_dir::replaced_data::remove_plainly;
+use crate::data_dir::removal::remove_plainly;
 use crate::process::error::{OperationError, Outcome, Tried};
-use crate::process::kill::Killer;
 use crate::server::KILL_TIMEOUT;
 use crate::server::programs::ProgramOutput;
 use crate::server::session::literal;
 use crate::server::session_defaults::{as_options, of_tools};
 use pgherd_clock::Stopwatch;
+use pgherd_postmaster::Killer;
 use pgherd_types::millis;
 use std::path::Path;
 
@@ -190,7 +190,7 @@ fn run_psql(
     let options = format!(
         "{} {server_options} -c listen_addresses= -p {PORT} -k {}",
         sandbox.options(version),
-        sandbox.0.display()
+        sandbox.path().display()
     );
     let pg_ctl = |action: &[&str]| {
         tools.require(version, "pg_ctl", |it| {
@@ -213,7 +213,7 @@ fn run_psql(
         ]);
         // The schema's own defaults for databases and roles could make its restore fail.
         command.env("PGOPTIONS", as_options(of_tools(Some(version))));
-        command.arg("--host").arg(&sandbox.0).args(arguments);
+        command.arg("--host").arg(sandbox.path()).args(arguments);
     })?;
     pg_ctl(&["stop"])?;
     Ok(output)

@@ -3,10 +3,11 @@
 use crate::scene::{End, Scene, upstream_at};
 use crate::servers::{PATIENCE, free};
 use pgherd_postgres::{
-    Alive, Credentials, OperationControl, PostgresOptions, alive, find_postmaster, promote, rewind,
-    server_processes, start_replica, stop_fast,
+    OperationControl, PostgresOptions, promote, rewind, start_replica, stop_fast,
 };
+use pgherd_postmaster::{Alive, alive, find_postmaster, server_processes};
 use pgherd_process::PidFd;
+use pgherd_sql_client::credentials::Credentials;
 use pgherd_testkit::eventually::{eventually, eventually_blocking};
 use pgherd_testkit::postgres::{PASSWORD, TestDir, TestPostgres, options, run_as};
 use pgherd_testkit::process::await_stopped;
@@ -87,6 +88,7 @@ async fn unreadable_files_on_the_leader_are_reported_before_anything_is_changed(
     let pipe = leaders.join("a pipe");
     assert!(
         Command::new("mkfifo")
+            .arg("--mode=666")
             .arg(&pipe)
             .status()
             .unwrap()
@@ -96,22 +98,30 @@ async fn unreadable_files_on_the_leader_are_reported_before_anything_is_changed(
     fs::write(&secret, "x").unwrap();
     fs::set_permissions(&secret, fs::Permissions::from_mode(0o0)).unwrap();
     let cause = scene.rewind().unwrap_err().to_string();
-    for part in ["some.sock", "\"a pipe\"", "mine/secret"] {
-        assert!(cause.contains(part), "{part}: {cause}");
-    }
-    scene.is_as_it_was(ControlState::ShutDown).await;
-    drop(listener);
-    fs::remove_file(&socket).unwrap();
-    fs::remove_file(&pipe).unwrap();
+    assert!(cause.contains("mine/secret"), "{cause}");
     // An empty file is harmless, unless it is also unreadable.
     fs::set_permissions(&secret, fs::Permissions::from_mode(0o600)).unwrap();
     fs::write(&secret, "").unwrap();
     fs::set_permissions(&secret, fs::Permissions::from_mode(0o0)).unwrap();
     let cause = scene.rewind().unwrap_err().to_string();
+    // Releases the session that has opened the pipe.
+    let mut writer = fs::File::options()
+        .read(true)
+        .write(true)
+        .open(&pipe)
+        .unwrap();
+    fs::remove_file(&pipe).unwrap();
+    writer.write_all(b"x").unwrap();
+    drop(writer);
+    assert!(cause.contains("\"a pipe\""), "{cause}");
+    let cause = scene.rewind().unwrap_err().to_string();
     assert!(
-        cause.contains("mine/secret") && !cause.contains("empty"),
+        cause.contains("mine/secret") && cause.contains("some.sock") && !cause.contains("empty"),
         "{cause}"
     );
+    scene.is_as_it_was(ControlState::ShutDown).await;
+    drop(listener);
+    fs::remove_file(&socket).unwrap();
     fs::remove_file(&secret).unwrap();
     scene.rewind().unwrap();
     scene.is_a_standby_of_the_leader().await;
