@@ -88,6 +88,8 @@ impl Case {
 
     fn summary(&self) -> Summary {
         let member = |(name, id): (&str, &str)| ExplainedMember {
+            outranked: Some(id == "PeerAhead"),
+            obstacle: None,
             name: name.into(),
             leads: false,
             could_lead: id == "Acquiring",

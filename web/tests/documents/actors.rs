@@ -104,6 +104,8 @@ fn explanation(RequestExplanation { leader_lost, .. }: RequestExplanation) -> Ex
             Fact::dcs(None),
         ],
         members: vec![ExplainedMember {
+            outranked: None,
+            obstacle: None,
             name: "pg2".into(),
             leads: false,
             could_lead: true,

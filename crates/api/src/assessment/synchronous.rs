@@ -78,9 +78,7 @@ pub fn awaited(cluster: &Cluster, mode: SyncMode) -> Option<Awaited> {
 
 /// True if the member is running and eligible for promotion.
 pub fn could_lead(member: &Member) -> bool {
-    member.doc.state == "running"
-        && member.doc.tags.allows_promotion()
-        && member.doc.ineligible.is_none()
+    member.doc.is_running() && member.doc.is_eligible()
 }
 
 #[cfg(test)]
