@@ -226,6 +226,7 @@ fn cluster() -> impl Strategy<Value = Cluster> {
                 failover,
                 sync,
             )| Cluster {
+                lock_end: None,
                 operation: None,
                 operation_revision: None,
                 status_is_leaders: true,

@@ -31,6 +31,17 @@ pub struct LeaderKey {
     pub lease: Option<LeaseId>,
 }
 
+/// Why the last leader lock is gone, as far as the DCS shows it.
+#[derive(Copy, Clone, PartialEq, Eq, Debug)]
+pub enum LockEnd {
+    /// Its lease has expired, so the holder is fenced.
+    Expired,
+    /// The holder has given up the primary role.
+    Released,
+    /// The lock was deleted, or its lease may have been replaced. The primary may still be running.
+    Removed,
+}
+
 /// The `status` key.
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
 pub struct StatusKey {
@@ -93,6 +104,8 @@ pub struct Cluster {
     pub initialize: Option<Initialize>,
     /// `leader`.
     pub leader: Option<LeaderKey>,
+    /// `None` while there is a leader key, or if the adapter cannot know the cause.
+    pub lock_end: Option<LockEnd>,
     /// `members/*`, by name.
     pub members: BTreeMap<MemberName, Member>,
     /// `status`.

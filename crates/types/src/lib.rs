@@ -50,7 +50,7 @@ pub mod writes;
 pub use address::{MEMBER_HEADER, addressee, authority, is_addressee};
 pub use backup::{BackupKind, BackupProblem, BackupReport, LatestBackup};
 pub use callback::CallbackAction;
-pub use cluster::{Cluster, ConfigKey, Initialize, LeaderKey, StatusKey, StoreRecovery};
+pub use cluster::{Cluster, ConfigKey, Initialize, LeaderKey, LockEnd, StatusKey, StoreRecovery};
 pub use cluster_operation::{
     ClusterOperation, Keep, Lineage, MemberProgress, OperationRequest, Plan, RestartPhase,
     RestartStep, RestoreEnding, RollingRestart, Stage,

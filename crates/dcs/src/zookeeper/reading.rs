@@ -43,12 +43,10 @@ impl ZooKeeper {
 
     pub(super) async fn read_cluster(&self, deadline: Instant) -> Result<Reading, DcsError> {
         let snapshot = self.read_snapshot(deadline).await?;
-        Ok(Reading::of(
-            &self.layout,
-            snapshot.tree.index,
-            &snapshot.keys,
-            snapshot.next_expiry,
-        ))
+        let mut reading = Reading::of(&self.layout, snapshot.tree.index, &snapshot.keys, None);
+        let limit = Duration::from_millis(self.ensemble.session_limit_ms().into());
+        reading.cluster.lock_end = self.view.borrow().lock_end(limit);
+        Ok(reading)
     }
 
     /// Fails before the deadline if no server accepts a connection.
@@ -75,17 +73,14 @@ impl ZooKeeper {
         }
     }
 
-    /// The session of a Patroni leader may expire at any moment.
+    /// `None` for a Patroni leader, which writes no heartbeat.
     pub(super) async fn lease_remaining(
         &self,
         lease: LeaseId,
         deadline: Instant,
     ) -> Result<Option<Duration>, DcsError> {
         self.read_snapshot(deadline).await?;
-        let limit = Duration::from_millis(self.ensemble.session_limit_ms().into());
-        let is_patroni = self.view.borrow().covers_patroni_leader(lease, limit);
-        let remaining = self.leader_timer.remaining(lease);
-        Ok(remaining.or(is_patroni.then_some(Duration::ZERO)))
+        Ok(self.leader_timer.remaining(lease))
     }
 
     pub(super) async fn survey_ensemble(&self, deadline: Instant) -> Result<DcsSurvey, DcsError> {

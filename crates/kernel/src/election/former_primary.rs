@@ -7,7 +7,8 @@
 use crate::View;
 use crate::state::leader_lease::VanishedLock;
 use pgherd_types::{
-    Cluster, FailoverCause, Instant, Member, MemberName, Role, RunningServer, Server, ServerPhase,
+    Cluster, FailoverCause, Instant, LockEnd, Member, MemberName, Role, RunningServer, Server,
+    ServerPhase,
 };
 
 impl View {
@@ -58,6 +59,13 @@ impl View {
 }
 
 fn has_stopped(view: &View, cluster: &Cluster, lock: &VanishedLock) -> bool {
+    let refuses = |(name, _): &(MemberName, _)| view.early.refuses_since(name, lock.noticed_at);
+    if lock.holder.as_ref().is_some_and(refuses) {
+        return true;
+    }
+    if let Some(reported) = cluster.lock_end {
+        return reported != LockEnd::Removed;
+    }
     let was_handed_over =
         cluster.status.ended_on.is_some() && cluster.latest_timeline() <= cluster.status.ended_on;
     if was_handed_over {
@@ -69,9 +77,7 @@ fn has_stopped(view: &View, cluster: &Cluster, lock: &VanishedLock) -> bool {
             member.lease == Some(*lease) && member.doc.state == ServerPhase::Stopping.as_str()
         };
         let member = cluster.members.get(name);
-        if member.is_some_and(|member| is_read_only_or_down(member) || released(member))
-            || view.early.refuses_since(name, lock.noticed_at)
-        {
+        if member.is_some_and(|member| is_read_only_or_down(member) || released(member)) {
             return true;
         }
     }

@@ -5,13 +5,13 @@
 //! revokes a live lease. If the primary's agent does not notice that, PostgreSQL accepts writes
 //! until the original fence deadline.
 //!
-//! The DCS does not report why a key disappeared. So every other member reads the remaining time of
+//! Few adapters can report why a key disappeared. So every other member reads the remaining time of
 //! the leader's lease, and reads it again just before that time is over. This needs nothing from
 //! the leader, which may run Patroni or an older release, and it writes nothing to the DCS.
 
 use crate::state::requests::{REQUEST_RETRY_INTERVAL, TrackedRequest};
 use core::time::Duration;
-use pgherd_types::{Cluster, Instant, LeaseId, Member, MemberName, Role, Settings};
+use pgherd_types::{Cluster, Instant, LeaseId, LockEnd, Member, MemberName, Role, Settings};
 
 /// The lease is read again this long before it would expire.
 const READ_AHEAD: Duration = Duration::from_secs(1);
@@ -98,7 +98,7 @@ impl LeaderLease {
                 reading: None,
                 request: None,
             }),
-            (State::Held(watched), None) => watched.ended(now),
+            (State::Held(watched), None) => watched.ended(cluster.lock_end, now),
             (State::Unread, None) => State::Vanished(VanishedLock {
                 holder: None,
                 noticed_at: now,
@@ -195,8 +195,10 @@ fn apparent_primary(cluster: &Cluster, me: &MemberName) -> Option<(MemberName, L
 }
 
 impl Watched {
-    fn ended(self, now: Instant) -> State {
+    fn ended(self, reported: Option<LockEnd>, now: Instant) -> State {
         let early = match self.reading {
+            _ if reported == Some(LockEnd::Expired) => return State::Clear,
+            _ if reported.is_some() => true,
             Some(reading) if now + CLOCK_TOLERANCE < reading.expires_at => true,
             Some(reading) if now <= reading.requested_at + READING_MAX_AGE => return State::Clear,
             Some(_) => false,

@@ -236,3 +236,13 @@ fn a_restarted_standby_waits_for_a_primary_whose_member_key_has_outlived_the_loc
     let deposed = restarted().with_cluster(|it| it.timeline_reserved = Some(Timeline(2)));
     assert!(!Standby::of(deposed).awaits_fence());
 }
+
+#[test]
+fn a_cause_that_the_adapter_reports_takes_precedence() {
+    let reports = |end| move |it: &mut Cluster| (it.leader, it.lock_end) = (None, Some(end));
+    let mut standby = Standby::with_remaining(25);
+    assert!(!standby.reads(reports(LockEnd::Expired)).awaits_fence());
+    let mut standby = Standby::with_remaining(0);
+    assert!(standby.reads(reports(LockEnd::Removed)).awaits_fence());
+    assert!(!standby.reads(reports(LockEnd::Released)).awaits_fence());
+}
