@@ -56,6 +56,8 @@ pub struct WatcherOptions {
     pub times: ChangeTimes,
     /// The lease of a previous agent, which this agent adopts.
     pub adopt_lease: Option<Adopted>,
+    /// The API URL of a previous agent whose leader lock could not be looked up at startup.
+    pub adopt_lock_at: Option<String>,
 }
 
 /// The lease of a previous agent.
@@ -81,13 +83,19 @@ impl DcsWatcher {
         observed: Recipient<ClusterObserved>,
         lost: Recipient<DcsLost>,
     ) -> Self {
-        Self::with_dcs(
+        let watcher = Self::with_dcs(
             options.dcs.open().into(),
             options.times,
             options.adopt_lease,
             observed,
             lost,
-        )
+        );
+        if let Some(api_url) = options.adopt_lock_at.clone() {
+            watcher
+                .leases
+                .adopt_lock_of(options.dcs.member.clone(), api_url);
+        }
+        watcher
     }
 
     /// For tests: uses this implementation of the DCS.

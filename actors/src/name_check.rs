@@ -26,9 +26,6 @@ use tokio::time;
 
 /// Timeout for one read from the DCS. The node starts anyway, because PostgreSQL may be running.
 const DCS_TIMEOUT: Duration = Duration::from_secs(2);
-/// In maintenance mode no fence deadline is near, and only this read shows the lease of the leader
-/// lock that the previous agent has left.
-const PAUSED_DCS_TIMEOUT: Duration = Duration::from_secs(10);
 /// Timeout for the response of the member with this name.
 const MEMBER_TIMEOUT: Duration = Duration::from_secs(3);
 /// If the member key was written by an earlier agent on this machine, only an agent on this machine
@@ -115,8 +112,6 @@ pub struct Newcomer<'a> {
     /// The recorded lease under which the last agent was the leader.
     pub led_under: Option<LeaseId>,
     pub server_runs: bool,
-    /// Maintenance mode was on when the previous agent last ran.
-    pub paused: bool,
 }
 
 /// The result of a successful name check.
@@ -142,13 +137,7 @@ impl Newcomer<'_> {
         self.reject_original(recorded.as_ref()).await?;
         let former_api_url = recorded.clone();
         let former_api_url = former_api_url.filter(|url| predecessor.ran_here_at(Some(url)));
-        let may_inherit_lock = self.paused && self.server_runs && self.led_under.is_none();
-        let timeout = if may_inherit_lock {
-            PAUSED_DCS_TIMEOUT
-        } else {
-            DCS_TIMEOUT
-        };
-        match dcs.read(boottime() + timeout).await {
+        match dcs.read(boottime() + DCS_TIMEOUT).await {
             Ok(Reading { cluster, .. }) => {
                 self.peers.remember(&cluster);
                 self.reject_case_conflict(&cluster)?;
@@ -517,7 +506,6 @@ mod tests {
             state_dir: &state_dir,
             led_under: None,
             server_runs: false,
-            paused: false,
         };
         let member = Member {
             name: "b".into(),
@@ -625,7 +613,6 @@ mod tests {
                 state_dir: &state_dir,
                 led_under: None,
                 server_runs: false,
-                paused: false,
             };
             let key = SyncKey {
                 leader: Some(listed.into()),

@@ -83,6 +83,8 @@ pub struct NodeParts {
     pub inherited: Inherited,
     /// The lease of the leader key that an earlier agent left.
     pub led_under: Option<LeaseId>,
+    /// That lease is unknown, because the DCS was unreachable at startup.
+    pub may_inherit_lock: bool,
     /// The dynamic configuration until the key `config` is read, as JSON text: the cached one, or
     /// `bootstrap.dcs`.
     pub bootstrap_dcs: String,
@@ -343,6 +345,7 @@ fn links(
             retry_timeout,
         },
         adopt_lease: parts.inherited.take_lease_over(parts.led_under),
+        adopt_lock_at: parts.may_inherit_lock.then(|| parts.me.api_url.clone()),
     };
     let (observed, lost) = (
         coordinator.clone().recipient(),

@@ -32,6 +32,8 @@ pub(super) struct LeaseManager {
     /// A lease has expired, and the member key with it. Another agent may have taken this name.
     name_expired: Cell<bool>,
     own_member: RefCell<Option<OwnMember>>,
+    /// The name and API URL of a previous agent, until a read has shown whether it left the lock.
+    lock_owner: RefCell<Option<(MemberName, String)>>,
 }
 
 /// This node's identity, used to detect another agent with the same name.
@@ -88,7 +90,35 @@ impl LeaseManager {
             writes_heartbeats: Cell::new(false),
             name_expired: Cell::new(false),
             own_member: RefCell::new(None),
+            lock_owner: RefCell::new(None),
         }
+    }
+
+    /// Before it requests its first lease, this agent continues that of this member's leader lock.
+    pub fn adopt_lock_of(&self, name: MemberName, api_url: String) {
+        self.lock_owner.replace(Some((name, api_url)));
+    }
+
+    async fn adopt_lock(&self, deadline: Instant) -> Result<(), DcsError> {
+        let Some((name, api_url)) = self.lock_owner.borrow().clone() else {
+            return Ok(());
+        };
+        let cluster = self.dcs.read(deadline).await?.cluster;
+        let leader = cluster
+            .leader_member()
+            .filter(|it| it.name == name && it.doc.api_url == Some(api_url));
+        let lease = cluster.leader.as_ref().and_then(|key| key.lease);
+        if self.lock_owner.take().is_some()
+            && let Some(id) = leader
+                .and_then(|it| it.lease)
+                .filter(|id| Some(*id) == lease)
+        {
+            self.lease.set(Some(Held {
+                id,
+                requested_ttl_ms: None,
+            }));
+        }
+        Ok(())
     }
 
     /// Enables the duplicate name check.
@@ -438,6 +468,7 @@ impl LeaseManager {
 
     /// Renews the lease, or requests a new one.
     async fn live_lease(&self, deadline: Instant) -> Result<LeaseGrant, DcsError> {
+        self.adopt_lock(deadline).await?;
         if let Some(held) = self.lease.get() {
             match self.renewed(held, deadline).await {
                 Err(DcsError::LeaseExpired) => self.forget(held.id),

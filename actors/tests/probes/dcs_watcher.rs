@@ -99,6 +99,7 @@ fn options(name: &str, url: &str, times: ChangeTimes) -> WatcherOptions {
         dcs,
         times,
         adopt_lease: None,
+        adopt_lock_at: None,
     }
 }
 
@@ -315,6 +316,29 @@ async fn a_restarted_agent_continues_with_its_recorded_lease() {
     let (a, _) = start(&adopting);
     let renewed = request(&a, renew(true)).await.unwrap().unwrap();
     assert!(renewed.leader_proven && renewed.grant.lease == grant.lease);
+}
+
+#[actix::test]
+async fn a_lock_that_was_unknown_at_startup_is_adopted_only_from_the_same_address() {
+    let etcd = Etcd::start();
+    let (previous, _) = start(&options("a", &etcd.url(), times()));
+    let grant = request(&previous, acquire()).await.unwrap().unwrap();
+    let doc = MemberDoc {
+        api_url: Some("http://a/patroni".into()),
+        ..MemberDoc::default()
+    };
+    request(&previous, write(DcsWrite::Member(doc.into())))
+        .await
+        .unwrap()
+        .unwrap();
+    for (api_url, adopts) in [("http://copy/patroni", false), ("http://a/patroni", true)] {
+        let (next, _) = start(&WatcherOptions {
+            adopt_lock_at: Some(api_url.into()),
+            ..options("a", &etcd.url(), times())
+        });
+        let renewed = request(&next, renew(false)).await.unwrap().unwrap();
+        assert_eq!(renewed.grant.lease == grant.lease, adopts, "{api_url}");
+    }
 }
 
 #[actix::test]

@@ -143,6 +143,7 @@ fn prepare_and_serve(source: Source, settings: NodeSettings) -> Result<(), Strin
         program: THIS_PROGRAM.into(),
         inherited,
         led_under: None,
+        may_inherit_lock: false,
         bootstrap_dcs,
         policy: settings.postgresql.policy,
         peers: peers.clone(),
@@ -217,6 +218,11 @@ async fn serve(
         parts.inherited.unmanaged = None;
     }
     parts.led_under = predecessor.filter(|_| led);
+    // With a running server, the name check has verified that no agent responds at this address.
+    parts.may_inherit_lock = !dcs_responds
+        && parts.inherited.paused
+        && parts.inherited.leader_grant.is_none()
+        && find_postmaster(&parts.postgres.options().data_dir).is_some();
     let (published_status, shared_requests, events) = (
         status.clone(),
         SharedRequests::default(),
@@ -350,7 +356,6 @@ async fn check_name(parts: &NodeParts, peers: &SharedPeers) -> Result<Admitted, 
             .leader_grant
             .map(|leader_grant| leader_grant.lease),
         server_runs: find_postmaster(&parts.postgres.options().data_dir).is_some(),
-        paused: parts.inherited.paused,
     };
     newcomer.check(&*parts.dcs.open()).await
 }
