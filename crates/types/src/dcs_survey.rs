@@ -13,6 +13,8 @@ pub struct DcsSurvey {
     pub troubles: Vec<String>,
     /// Those troubles that make requests fail until an operator acts.
     pub failures: Vec<String>,
+    /// One of these failures also prevents the acquisition of the leader lock.
+    pub refuses_writes: bool,
     /// Known bugs of the server's version that pgherd works around. They raise no alert.
     pub advisories: Vec<String>,
 }

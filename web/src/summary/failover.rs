@@ -84,6 +84,9 @@ fn obstacle(observed: &Observed) -> Option<String> {
     if let Some(obstacle) = observed.store.and_then(store::obstacle) {
         return Some(obstacle.to_owned());
     }
+    if observed.status.dcs_survey.refuses_writes {
+        return Some(format!("{} refuses writes", observed.status.store));
+    }
     if observed.standbys().next().is_none() {
         return Some("the cluster has no replica".to_owned());
     }

@@ -127,6 +127,7 @@ impl Etcd3 {
         // The other errors, such as a missing leader, may be over long before the next survey.
         let alarms = errors.clone().filter(|text| text.contains("alarm:"));
         survey.failures = alarms.map(with_advice).collect();
+        survey.refuses_writes = !survey.failures.is_empty();
         let troubles = errors.map(with_advice);
         survey.troubles = troubles.chain(known_fault(&status.version)).collect();
         survey.advisories = advisory(&status.version).into_iter().collect();

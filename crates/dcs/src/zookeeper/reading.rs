@@ -102,6 +102,7 @@ impl ZooKeeper {
         }
         if outcomes.first() == Some(&Outcome::Failed(NO_AUTH)) {
             let denial = failure::from_code(NO_AUTH, &format!("a write of {root}"));
+            survey.refuses_writes = true;
             survey.failures.push(DcsError::from(denial).to_string());
         }
         survey.troubles.clone_from(&survey.failures);
