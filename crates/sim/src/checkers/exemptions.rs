@@ -21,8 +21,6 @@ pub enum Exemption {
     LeaseJustRevoked,
     /// S2: all members have given a failsafe acknowledgement.
     FailsafePrimary,
-    /// S2: a command runs after an early failover has replaced the node.
-    LateCommand,
     /// S3, S5: a primary that is exempt from S1 acknowledges a commit.
     UnguaranteedCommit,
     /// S3, durability: commits are lost after an operator's override.
@@ -33,8 +31,6 @@ pub enum Exemption {
     ForeignReceiver,
     /// S3, S9: nothing shows that a restored disk has lost WAL.
     UndetectableDiskRestore,
-    /// S4: a restore of etcd has erased a timeline ID.
-    TimelineReused,
     /// S5: the `sync` key has been rolled back.
     RestoredSyncKey,
     /// S5: a node with a restored disk has not caught up yet.
@@ -45,8 +41,6 @@ pub enum Exemption {
     AbandonedTimeline,
     /// L1: only an operator may accept the data loss.
     ManualFailoverNeeded,
-    /// L2: a restore of the DCS has lost the member's timeline.
-    ForgottenTimeline,
     /// L2: the data directory belongs to no registered cluster.
     ForeignData,
     /// L2: the member's timeline is not in the leader's history.
@@ -63,8 +57,6 @@ pub enum Exemption {
     PromotionBackoff,
     /// L4: the holder of a lock that disappeared early may still accept writes.
     AwaitedFence,
-    /// L4: the same, for the holder before a term that the member has missed.
-    MissedTerm,
     /// L4: the member could not observe the expiry, and still has a replication connection.
     MissedExpiry,
     /// L4: on ZooKeeper, the member saw the last heartbeat late, so the expiry seems premature.
@@ -127,19 +119,16 @@ impl Exemption {
             Self::UndetectableRevocation => [5, 0, 0, 0, 0],
             Self::LeaseJustRevoked => [1, 0, 0, 0, 0],
             Self::FailsafePrimary => [3, 0, 0, 0, 1],
-            Self::LateCommand => [0, 0, 0, 0, 0],
             Self::UnguaranteedCommit => [386, 122, 34, 0, 113],
             Self::AcceptedDataLoss => [2, 0, 3, 0, 2],
             Self::GuaranteeSuspended => [5, 1, 3, 0, 1],
             Self::ForeignReceiver => [84, 32, 31, 0, 32],
             Self::UndetectableDiskRestore => [3, 0, 0, 0, 0],
-            Self::TimelineReused => [0, 0, 0, 0, 0],
             Self::RestoredSyncKey => [0, 0, 0, 0, 0],
             Self::RestoredVoter => [107, 44, 40, 0, 32],
             Self::ManualReinitialization => [200, 85, 73, 0, 82],
             Self::AbandonedTimeline => [3, 2, 5, 0, 1],
             Self::ManualFailoverNeeded => [11, 2, 3, 0, 3],
-            Self::ForgottenTimeline => [0, 0, 0, 0, 0],
             Self::ForeignData => [3, 2, 7, 0, 3],
             Self::UnknownTimeline => [77, 23, 44, 0, 28],
             Self::PermanentDivergence => [234, 79, 197, 21, 147],
@@ -148,7 +137,6 @@ impl Exemption {
             Self::NotInFailsafeKey => [0, 0, 3, 0, 0],
             Self::PromotionBackoff => [7, 1, 2, 0, 2],
             Self::AwaitedFence => [37, 10, 0, 0, 6],
-            Self::MissedTerm => [0, 0, 0, 0, 0],
             Self::MissedExpiry => [0, 0, 0, 0, 0],
             Self::LateHeartbeat => [0, 0, 0, 0, 4],
             Self::RaceBackoff => [0, 0, 1, 0, 0],

@@ -228,18 +228,6 @@ impl World {
         !is_repaired || oldest_row.is_some_and(|row| timeline < row.timeline)
     }
 
-    /// A restore of etcd has lost the timeline of node `n`, or the leader is on an older one. An
-    /// operator has to decide which data to keep.
-    fn needs_operator_decision(&self, n: usize, leader: usize) -> bool {
-        let timeline_of = |n: usize| self.nodes[n].pg.data.as_ref().map(|data| data.timeline);
-        let ours = timeline_of(n);
-        let led_by_older = self.etcd.was_restored && timeline_of(leader) < ours;
-        let forgotten = led_by_older || self.etcd.cluster.latest_timeline() < ours;
-        let is_known =
-            self.nodes[n].agent.is_some() && self.evidence(n).durable.highest_timeline >= ours;
-        forgotten && is_known && !self.nodes[n].pg.may_be_writable()
-    }
-
     /// The timeline of node `n` is not in the leader's history, and may have acknowledged commits.
     /// Only an operator may discard it.
     fn has_unknown_timeline(&self, n: usize, leader: usize) -> bool {
@@ -326,8 +314,6 @@ impl World {
         let is_read_only = !self.nodes[n].pg.may_be_writable();
         if self.setup.cost_limit.is_some() {
             None
-        } else if self.needs_operator_decision(n, leader) {
-            Some(Exemption::ForgottenTimeline)
         } else if is_read_only && self.has_foreign_data(n) {
             Some(Exemption::ForeignData)
         } else if is_read_only && self.has_unknown_timeline(n, leader) {

@@ -153,13 +153,7 @@ impl World {
             return None;
         }
         let has_stopped = |holder: usize| self.is_verifiably_stopped(holder, n);
-        if !loss.holder.is_some_and(has_stopped) {
-            return Some(Exemption::AwaitedFence);
-        }
-        // Node `n` may have missed a brief term, and then waits for the holder before that.
-        let name = lock.holder.as_ref()?;
-        let known_holder = self.nodes.iter().position(|it| it.me.name == *name)?;
-        (!has_stopped(known_holder)).then_some(Exemption::MissedTerm)
+        (!loss.holder.is_some_and(has_stopped)).then_some(Exemption::AwaitedFence)
     }
 
     fn is_verifiably_stopped(&self, holder: usize, n: usize) -> bool {

@@ -160,21 +160,6 @@ impl World {
             .etcd
             .key_removed_at
             .is_some_and(|at| self.now < at + ttl);
-        // A command that runs late after an early failover creates a primary whose commits are
-        // never acknowledged.
-        let names = self.nodes[n]
-            .pg
-            .data
-            .as_ref()
-            .and_then(|data| data.names.as_ref());
-        let waits = names.is_some_and(|names| !names.is_none());
-        if waits && self.etcd.replaced_early.contains(&n) {
-            self.note_exemption(Exemption::LateCommand);
-
-            return self
-                .trace
-                .count("happened:late command after an early failover");
-        }
         if removed_recently {
             self.note_exemption(Exemption::LeaderKeyRemoved);
         } else if Some(self.local(n)) < self.evidence(n).failsafe_until {
@@ -204,14 +189,6 @@ impl World {
             self.checks.skipped_timelines.insert(previous);
         }
         if let Some((other, _)) = self.checks.made.insert(timeline, (n, from)) {
-            if self.etcd.was_restored {
-                // The restore erased the ID from etcd, and no remaining agent knows it.
-                self.incomparable = true;
-                self.note_exemption(Exemption::TimelineReused);
-                return self
-                    .trace
-                    .count("happened:timeline ID reused after an etcd restore");
-            }
             self.fail(format!(
                 "S4: timeline {timeline} was created by n{} and again by n{}",
                 other + 1,
