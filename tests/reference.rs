@@ -287,3 +287,47 @@ fn state_files() {
         &[("state files", table(&["file", "contents"], rows))],
     );
 }
+
+#[test]
+fn eligibility() {
+    let source = module_source("crates/kernel/src/eligibility");
+    let reasons = module_source("crates/kernel/src/reason/id");
+    let row = |row: regex_lite::Captures| {
+        let function = format!(
+            r"\n\n/// (.*)\n(?:///.*\n)*pub fn {}\(((?s:.*?))\n\}}",
+            &row[1]
+        );
+        let function = regex(&function).captures(&source).unwrap();
+        let id = |variant: regex_lite::Captures| {
+            let arm = regex(&format!(r#"Self::{}\b[^"]*"(\w+)""#, &variant[1]));
+            format!("`{}`", &arm.captures(&reasons).unwrap()[1])
+        };
+        let ids: Vec<_> = regex(r"Reason::(\w+)")
+            .captures_iter(&function[2])
+            .map(id)
+            .collect();
+        let columns = (2..=5).map(|n| match &row[n] {
+            "true" => "yes".to_owned(),
+            "false" => "no".to_owned(),
+            other => other.to_lowercase(),
+        });
+        [function[1].to_owned(), ids.join(", ")]
+            .into_iter()
+            .chain(columns)
+            .collect()
+    };
+    let pattern = regex(r"row\((\w+), +(\w+), +(\w+), +(\w+), +(\w+),");
+    let header = [
+        "condition",
+        "reason",
+        "effect",
+        "manual override",
+        "votes",
+        "published",
+    ];
+    let rows = pattern.captures_iter(&source).map(row);
+    expect(
+        "docs/inside/leader-election.md",
+        &[("eligibility", table(&header, rows))],
+    );
+}
