@@ -291,7 +291,7 @@ fn state_files() {
 #[test]
 fn eligibility() {
     let source = module_source("crates/kernel/src/eligibility");
-    let reasons = module_source("crates/kernel/src/reason/id");
+    let reasons = fs::read_to_string(path("crates/kernel/src/reason/id.rs")).unwrap();
     let row = |row: regex_lite::Captures| {
         let function = format!(
             r"\n\n/// (.*)\n(?:///.*\n)*pub fn {}\(((?s:.*?))\n\}}",
