@@ -10,7 +10,7 @@
 //! NamesBeforeKey            S5           a standby leaves the standby names before the sync key
 //! BlindToSyncKey            S5, S3       the election ignores the sync key
 //! CountsReplayed            S5           the replay position is used as the end of WAL
-//! BlindToWal                L2           a standby's timeline is read from pg_control alone
+//! BlindToWal                L4           a standby's timeline is read from pg_control alone
 //! EndlessElectionBackoff    L4           former leaders defer to each other for too long
 //! TrustsFormerLeader        slots        slots advance to a former leader's positions
 //! CopiesCountAsSafe         slots        a copied slot is treated as safe immediately
@@ -210,8 +210,8 @@ impl InjectedBug {
                 | Mutant::KeepaliveWithoutTtl
                 | Mutant::NamesBeforeKey
                 | Mutant::RestoredTimelineIgnored,
-            )
-            | Self::BlindToWal => &crate::faults::ALL,
+            ) => &crate::faults::ALL,
+            Self::BlindToWal => &[Fault::NodeDeath, Fault::Shutdown, Fault::Switchover],
             Self::TrustsFormerLeader
             | Self::CopiesCountAsSafe
             | Self::Kernel(Mutant::SlotsOneByOne) => &[
@@ -321,7 +321,11 @@ impl InjectedBug {
                 setup
             }
             Self::Kernel(Mutant::SlotsOneByOne) => setup.with_slot().with_second_slot(),
-            Self::Kernel(_) | Self::BlindToWal => setup,
+            Self::BlindToWal => {
+                setup.settings.check_timeline = true;
+                setup
+            }
+            Self::Kernel(_) => setup,
         }
     }
 }
