@@ -512,8 +512,7 @@ mod tests {
             lease: Some(LeaseId::new(7)),
             doc,
         };
-        let verdict = newcomer.reject_duplicate_name(&member, &predecessor).await;
-        verdict
+        newcomer.reject_duplicate_name(&member, &predecessor).await
     }
 
     #[test]

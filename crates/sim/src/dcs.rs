@@ -131,7 +131,9 @@ impl World {
             (Kind::Renew(_) | Kind::Acquire(_) | Kind::TakeOver(_), Some(lease)) => {
                 Ok(Request::KeepAlive(lease))
             }
-            (Kind::Release(status), Some(lease)) => Ok(Request::Release(lease, status.clone())),
+            (Kind::Release(status), Some(lease)) => {
+                Ok(Request::Release(lease, status.clone().map(Box::new)))
+            }
             (Kind::Write(write), lease) => Ok(Request::Write(lease, Arc::clone(write))),
             (Kind::Renew(true) | Kind::Move(true, _) | Kind::Release(_), None) => {
                 Err(DcsError::LeaseExpired)
@@ -701,7 +703,9 @@ impl World {
                 again(Request::RepeatSync(write.seen.unwrap_or_default()))
             }
             (Kind::Release(_), _) if !ours => done,
-            (Kind::Release(status), Some(lease)) => again(Request::Release(lease, status.clone())),
+            (Kind::Release(status), Some(lease)) => {
+                again(Request::Release(lease, status.clone().map(Box::new)))
+            }
             (Kind::Write(write), lease) => {
                 let of_leaders = matches!(**write, DcsWrite::Sync(_) | DcsWrite::DropSync { .. });
                 if (ours || !of_leaders)

@@ -41,7 +41,7 @@ pub enum Request {
     /// Create the leader key on this lease if the `sync` key satisfies the guard.
     CreateLeader(LeaseId, RevisionGuard),
     /// If the leader key is attached to this lease, write `status` and delete the leader key.
-    Release(LeaseId, Option<StatusKey>),
+    Release(LeaseId, Option<Box<StatusKey>>),
     /// A guarded write.
     Write(Option<LeaseId>, Arc<DcsWrite>),
     /// Replace the leader key and the `sync` key in one transaction. If true, compare the revision
@@ -299,7 +299,7 @@ impl Etcd {
                     return Reply::No;
                 }
                 if let Some(status) = status {
-                    self.cluster.status = status.clone();
+                    self.cluster.status = StatusKey::clone(status);
                 }
                 self.drop_leader();
                 Reply::Yes

@@ -214,8 +214,10 @@ impl Both {
             }
             30..35 => {
                 let wanted = self.rng.permille(500).then(|| status(8));
-                let model =
-                    self.of_model(lease.node, Request::Release(lease.model, wanted.clone()));
+                let model = self.of_model(
+                    lease.node,
+                    Request::Release(lease.model, wanted.clone().map(Box::new)),
+                );
                 (
                     "release".into(),
                     model,

@@ -276,7 +276,10 @@ impl DcsWrites for ModelClient {
         })
     }
     fn release(&self, lease: LeaseId, status: Option<StatusKey>, _: Instant) -> Response<'_, ()> {
-        respond(move || self.send(Request::Release(lease, status)).map(drop))
+        respond(move || {
+            self.send(Request::Release(lease, status.map(Box::new)))
+                .map(drop)
+        })
     }
     fn write(&self, lease: Option<LeaseId>, write: DcsWrite, _: Instant) -> Response<'_, ()> {
         respond(move || {
