@@ -114,6 +114,10 @@ pub fn race(view: &View, cluster: &Cluster, running: &RunningServer, at: Now) ->
         return Verdict::hold_until(Reason::WalStillArrives { me }, until);
     }
 
+    let ballot = match synchronous::ballot(view, cluster, request) {
+        Ok(ballot) => ballot,
+        Err((bar, members)) => return Verdict::hold(Reason::NotSynchronous { bar, members }),
+    };
     let others = election_peers(view, cluster, now);
     let empty_round = PeerRound {
         requested_at: now,
@@ -130,7 +134,7 @@ pub fn race(view: &View, cluster: &Cluster, running: &RunningServer, at: Now) ->
             cluster,
             running,
             request,
-            ballot: synchronous::ballot(view, cluster, request).unwrap_or_default(),
+            ballot,
             others,
             responses,
             lost_at,
