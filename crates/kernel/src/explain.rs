@@ -107,23 +107,23 @@ fn standby(
     now: Now,
 ) -> Candidate {
     let name = &member.name;
-    let published = match cluster.is_deposed(member) {
-        _ if *name == view.me.name => None,
-        true => Some(DEPOSED.to_owned()),
-        false => member.doc.ineligible.clone(),
+    let ineligible = |cause: &str| Reason::Ineligible {
+        cause: cause.to_owned(),
+    };
+    let published = if *name == view.me.name {
+        // The hypothetical view has no failed requests.
+        table::published(view, now.mono)
+    } else if cluster.is_deposed(member) {
+        Some(ineligible(DEPOSED))
+    } else {
+        member.doc.ineligible.as_deref().map(ineligible)
     };
     let assumed = leaderless(view, cluster, name, lost_site, now);
-    let reason = match (published, decide(&assumed, now).reason) {
-        (Some(cause), _) => Reason::Ineligible { cause },
+    let reason = published.unwrap_or_else(|| match decide(&assumed, now).reason {
         // The member's next action does not explain why it is not a candidate.
-        (None, Reason::StartingAsSecondary) => Reason::Ineligible {
-            cause: "PostgreSQL is not running".to_owned(),
-        },
-        (None, reason) => reason,
-    };
-    // The hypothetical view has no failed requests.
-    let own = table::published(view, now.mono).filter(|_| *name == view.me.name);
-    let reason = own.unwrap_or(reason);
+        Reason::StartingAsSecondary => ineligible("PostgreSQL is not running"),
+        reason => reason,
+    });
     let could_lead = matches!(reason, Reason::Acquiring | Reason::CatchingUp { .. });
     let row = Facts::local(&assumed, cluster, None, now.mono).find(|_| true);
     let row = row.filter(|(_, verdict)| verdict.reason == reason);
