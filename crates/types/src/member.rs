@@ -218,7 +218,7 @@ impl MemberDoc {
         self.replication_state.as_deref() == Some("streaming")
     }
 
-    /// Whether the member key shows no condition of the kernel's eligibility table.
+    /// Whether the tags allow a promotion, and the member reports no obstacle to it.
     pub fn is_eligible(&self) -> bool {
         self.tags.allows_promotion() && self.ineligible.is_none()
     }

@@ -71,10 +71,7 @@ fn view<'a>(
     member: &'a Member,
     measured: Option<StandbyLag>,
 ) -> MemberView<'a> {
-    let leads = cluster
-        .leader
-        .as_ref()
-        .is_some_and(|leader| leader.name == member.name);
+    let leads = cluster.is_led_by(&member.name);
     let doc = &member.doc;
     let replication = doc
         .replication_state

@@ -128,7 +128,7 @@ impl View {
         let member_path = self.layout.key(&format!("{MEMBERS}/{name}"));
         let session = leader.stat.owner;
         let known = self.patroni.as_ref().filter(|it| it.session == session);
-        (leader.stat.owner != 0 && leader.stat.version == 0).then(|| PatroniLeader {
+        (session != 0 && leader.stat.version == 0).then(|| PatroniLeader {
             session,
             member: find(keys, &member_path).cloned(),
             member_path,

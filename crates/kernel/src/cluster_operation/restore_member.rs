@@ -30,8 +30,8 @@ fn wait(step: &'static str) -> Verdict {
 pub(super) fn verdict(view: &View, now: Instant) -> Option<Verdict> {
     let cluster = view.cluster.get()?;
     let operation = cluster.operation.as_ref();
-    let Some(operation) = operation
-        .filter(|it| it.restored.is_some() || it.restore().is_some_and(|_| it.is_active()))
+    let Some(operation) =
+        operation.filter(|it| it.restored.is_some() || (it.restore().is_some() && it.is_active()))
     else {
         // The key was lost, so this may be the data that was kept for a revert.
         let keep = Verdict::hold(Reason::DataPrecedesRestore);

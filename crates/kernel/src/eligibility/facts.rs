@@ -14,7 +14,7 @@ pub enum Received {
     UpTo(Lsn),
     /// Within `maximum_lag_on_failover` of this leader position.
     CloseTo(Lsn),
-    /// No minimum. The cluster has no leader, and an operator chooses among the available members.
+    /// No minimum: the lag is not checked.
     Anything,
 }
 

@@ -36,7 +36,7 @@ const TABLE: &[Row] = {
 
 pub struct Row {
     condition: Condition,
-    pub effect: Effect,
+    effect: Effect,
     pub manual: Override,
     /// The member's WAL position still proves that another member has every commit.
     votes: bool,
@@ -50,7 +50,7 @@ pub struct Row {
 type Condition = fn(&Facts) -> Option<Verdict>;
 
 #[derive(Copy, Clone, PartialEq, Eq)]
-pub enum Effect {
+enum Effect {
     /// The member is not a candidate, and no other member waits for it.
     Bars,
     /// The condition ends soon, so members with less WAL wait.

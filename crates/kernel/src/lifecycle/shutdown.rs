@@ -151,7 +151,7 @@ fn awaits_failsafe_removal(view: &View) -> Option<Instant> {
     let stays =
         |it: &&Member| it.name != view.me.name && it.doc.pgherd.is_some() && !it.doc.shutting_down;
     let mut others = cluster.members.values().filter(stays);
-    // Strict mode keeps its last standby in both keys, and commits wait for it to restart.
+    // In strict mode, commits wait for the last standby to restart, so its shutdown is not delayed.
     let is_needed = view.settings.sync.strict && others.clone().count() < 2;
     let is_expected = match cluster.other_leader(&view.me.name) {
         Some(leader) => others.any(|it| it.name == leader.name),
