@@ -214,6 +214,16 @@ impl MemberDoc {
         self.state == ServerPhase::Running.as_str()
     }
 
+    /// Whether PostgreSQL has exited, and is not being started.
+    pub fn is_down(&self) -> bool {
+        let down = [
+            ServerPhase::Stopped,
+            ServerPhase::StartFailed,
+            ServerPhase::Crashed,
+        ];
+        down.iter().any(|phase| self.state == phase.as_str())
+    }
+
     pub fn is_streaming(&self) -> bool {
         self.replication_state.as_deref() == Some("streaming")
     }

@@ -95,13 +95,7 @@ fn has_stopped(view: &View, cluster: &Cluster, lock: &VanishedLock) -> bool {
 }
 
 fn is_read_only_or_down(member: &Member) -> bool {
-    let down = [
-        ServerPhase::Stopped,
-        ServerPhase::StartFailed,
-        ServerPhase::Crashed,
-    ];
-    matches!(member.doc.role, Some(Role::Replica | Role::StandbyLeader))
-        || down.iter().any(|phase| member.doc.state == phase.as_str())
+    matches!(member.doc.role, Some(Role::Replica | Role::StandbyLeader)) || member.doc.is_down()
 }
 
 fn streams_from_primary(cluster: &Cluster, standby: &RunningServer) -> bool {

@@ -189,7 +189,8 @@ impl LeaderLease {
 fn apparent_primary(cluster: &Cluster, me: &MemberName) -> Option<(MemberName, LeaseId)> {
     let is_latest = |timeline| Some(timeline) >= cluster.latest_timeline();
     let primary = cluster.other_members(me).find(|Member { doc, .. }| {
-        doc.role == Some(Role::Primary) && doc.is_running() && doc.timeline.is_none_or(is_latest)
+        let is_primary = matches!(doc.role, Some(Role::Primary | Role::Promoted));
+        is_primary && !doc.is_down() && doc.timeline.is_none_or(is_latest)
     })?;
     Some((primary.name.clone(), primary.lease?))
 }

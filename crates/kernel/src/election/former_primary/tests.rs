@@ -246,3 +246,19 @@ fn a_cause_that_the_adapter_reports_takes_precedence() {
     assert!(standby.reads(reports(LockEnd::Removed)).awaits_fence());
     assert!(!standby.reads(reports(LockEnd::Released)).awaits_fence());
 }
+
+#[test]
+fn a_restarted_standby_waits_for_a_primary_that_is_about_to_accept_writes() {
+    let waits = |role, state: &str| {
+        let case = replica().unlocked().with_server(|it| it.streaming = false);
+        let case = case.with_cluster(|cluster| {
+            let doc = &mut leaders_key(cluster).doc;
+            (doc.role, doc.state, doc.timeline) = (Some(role), state.into(), None);
+        });
+        Standby::of(case).awaits_fence()
+    };
+    assert!(waits(Role::Primary, "starting"));
+    assert!(waits(Role::Primary, "restarting"));
+    assert!(waits(Role::Promoted, "running"));
+    assert!(!waits(Role::Primary, "stopped"));
+}
