@@ -468,6 +468,27 @@ fn a_cluster_that_a_restored_dcs_has_demoted_is_not_rewound_after_an_agent_resta
         view.read(restarted.cluster.clone().into(), now);
         view.dcs_rollback.repaired(now.mono, Duration::ZERO);
         view.read(restarted.cluster.clone().into(), now);
+        // A rewind from another member keeps that member's commits.
+        let from = restarted
+            .cluster
+            .leader_member()
+            .unwrap()
+            .upstream()
+            .unwrap();
+        let (id, mut decision) = (OperationId(9), crate::decide(&view, now));
+        decision.role = crate::Action::Start {
+            id,
+            operation: Operation::Rewind { from },
+            fence: None,
+        };
+        view.dispatched(&decision, now);
+        view.apply(
+            Observation::OperationFinished {
+                id,
+                end: OperationEnd::Done,
+            },
+            now,
+        );
         let record = view.dcs_rollback.progress().cloned();
         restarted.view.dcs_rollback = crate::state::dcs_rollback::DcsRollback::new(record);
         restarted.decide().1.reason.id() == "Diverged"

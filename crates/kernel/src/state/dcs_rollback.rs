@@ -38,6 +38,7 @@ pub enum ClusterRole {
     /// From the source of a standby cluster. This lasts until a promotion is complete.
     Standby,
     /// From its own primary, but the configuration is restored, and may predate its promotion.
+    /// This outlasts a rewind or a clone, which copies the same commits from another member.
     Restored,
 }
 
@@ -108,15 +109,6 @@ impl DcsRollback {
 
     pub fn role(&self) -> ClusterRole {
         self.progress().map(|it| it.role).unwrap_or_default()
-    }
-
-    /// After a reinitialization, this member has no commits of its own to protect.
-    pub fn data_replaced(&mut self) {
-        if let Some(progress) = &mut self.progress
-            && progress.role == ClusterRole::Restored
-        {
-            progress.role = ClusterRole::Standby;
-        }
     }
 
     /// Must follow [`Self::cluster_read`].

@@ -186,7 +186,6 @@ impl View {
         match (&running.operation, &end) {
             (Operation::Rewind { .. } | Operation::Clone { .. }, OperationEnd::Done) => {
                 self.lineage.divergence_resolved();
-                self.dcs_rollback.data_replaced();
                 self.unreplicated = UnreplicatedCommits::Absent;
             }
             (Operation::Upgrade(step), end) => self.upgrade_step_finished(step, end, now),
