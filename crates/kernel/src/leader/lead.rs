@@ -663,4 +663,14 @@ mod tests {
         assert_eq!(decision.upkeep.renew, None);
         assert_eq!(decision.decide_again_at, Instant::from_millis(68_000));
     }
+
+    #[test]
+    fn a_request_for_a_deleted_lock_raises_the_elected_position_without_a_response() {
+        let (mut view, now) = replica().locked().build();
+        view.lease.vanished = true;
+        let decision = decide(&view, now);
+        assert_eq!(decision.role, Action::Acquire);
+        view.dispatched(&decision, now);
+        assert_eq!(view.promotion.elected_at_lsn, Lsn(1000));
+    }
 }

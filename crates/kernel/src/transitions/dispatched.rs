@@ -169,6 +169,10 @@ impl View {
         if self.lock(now) == LeaderLock::NotHeld {
             self.dcs_rollback.election_entered();
             self.lineage.election_entered(ballot::proof(self));
+        } else {
+            // The term continues, so a promotion can begin without a response.
+            let promotion = &mut self.promotion;
+            promotion.elected_at_lsn = promotion.elected_at_lsn.max(promotion.candidate_lsn);
         }
     }
 
