@@ -29,55 +29,56 @@ fn wait(step: &'static str) -> Verdict {
 /// The next step; `None` if the ordinary rules apply.
 pub(super) fn verdict(view: &View, now: Instant) -> Option<Verdict> {
     let cluster = view.cluster.get()?;
-    let operation = cluster.operation.as_ref();
-    let Some(operation) =
-        operation.filter(|it| it.restored.is_some() || (it.restore().is_some() && it.is_active()))
-    else {
-        // The key was lost, so this may be the data that was kept for a revert.
-        let keep = Verdict::hold(Reason::DataPrecedesRestore);
-        let is_outdated = precedes_restore(view) && !view.lineage.has_cloned();
-        return is_outdated.then(|| step_down(view, reason, now).unwrap_or(keep));
-    };
-    let verdict = operation.restore().and_then(|restore| {
-        let is_worker = restore.leader == view.me.name;
-        match restore.phase {
-            _ if stops_all(restore) => Some(
-                step_down(view, reason, now)
-                    .unwrap_or_else(|| wait("looking for the member with the most WAL")),
-            ),
-            RestorePhase::Stopping if is_worker => {
-                stop_primary(view, cluster, operation, restore, now)
-            }
-            RestorePhase::Keeping if is_worker => {
-                Some(archive_tail(view, cluster, operation.id, restore, now))
-            }
-            RestorePhase::Keeping => {
-                Some(keep(view, restore, now).unwrap_or_else(|| wait("waiting for the primary")))
-            }
-            RestorePhase::Restoring | RestorePhase::Reverting if is_worker => {
-                Some(work(view, cluster, restore, now))
-            }
-            RestorePhase::Restoring | RestorePhase::Reverting => {
-                let step = keep(view, restore, now).filter(|_| restore.kept.is_none());
-                let step = step.or_else(|| step_down(view, reason, now));
-                Some(step.unwrap_or_else(|| wait("waiting for the commit")))
-            }
-            _ if keeps_previous_data(view, restore) => Some(
-                step_down(view, reason, now).unwrap_or(Verdict::hold(Reason::KeepsPreviousData)),
-            ),
-            _ => None,
+    phase_step(view, cluster, now).or_else(|| retire_outdated_data(view, cluster, now))
+}
+
+fn phase_step(view: &View, cluster: &Cluster, now: Instant) -> Option<Verdict> {
+    let (operation, restore) = (cluster.operation.as_ref()?, cluster.restore()?);
+    let is_worker = restore.leader == view.me.name;
+    match restore.phase {
+        _ if stops_all(restore) => Some(
+            step_down(view, reason, now)
+                .unwrap_or_else(|| wait("looking for the member with the most WAL")),
+        ),
+        RestorePhase::Stopping if is_worker => stop_primary(view, cluster, operation, restore, now),
+        RestorePhase::Keeping if is_worker => {
+            Some(archive_tail(view, cluster, operation.id, restore, now))
         }
+        RestorePhase::Keeping => {
+            Some(keep(view, restore, now).unwrap_or_else(|| wait("waiting for the primary")))
+        }
+        RestorePhase::Restoring | RestorePhase::Reverting if is_worker => {
+            Some(work(view, cluster, restore, now))
+        }
+        RestorePhase::Restoring | RestorePhase::Reverting => {
+            let step = keep(view, restore, now).filter(|_| restore.kept.is_none());
+            let step = step.or_else(|| step_down(view, reason, now));
+            Some(step.unwrap_or_else(|| wait("waiting for the commit")))
+        }
+        _ if keeps_previous_data(view, restore) => {
+            Some(step_down(view, reason, now).unwrap_or(Verdict::hold(Reason::KeepsPreviousData)))
+        }
+        _ => None,
+    }
+}
+
+fn retire_outdated_data(view: &View, cluster: &Cluster, now: Instant) -> Option<Verdict> {
+    let committed = cluster
+        .operation
+        .as_ref()
+        .filter(|it| it.restored.is_some());
+    // A data directory that becomes unusable later is not the restore's to replace.
+    let was_damaged = committed.zip(cluster.restore()).is_some_and(|(key, it)| {
+        matches!(it.phase, RestorePhase::Unconfirmed | RestorePhase::Done)
+            && view.cluster_operation.has_witnessed(key.id)
+            && is_damaged(view, it)
     });
-    verdict.or_else(|| {
-        // A data directory that becomes unusable later is not the restore's to replace.
-        let was_damaged = operation.restore().is_some_and(|it| {
-            matches!(it.phase, RestorePhase::Unconfirmed | RestorePhase::Done)
-                && view.cluster_operation.has_witnessed(operation.id)
-                && is_damaged(view, it)
-        });
-        // A clone from an older backup is still replaying towards the restored timeline.
-        let is_outdated = (precedes_restore(view) || was_damaged) && !view.lineage.has_cloned();
-        is_outdated.then(|| abandon_data(view, ViewUpdate::ReinitializationFromLeader, reason, now))
+    // A clone from an older backup is still replaying towards the restored timeline.
+    let is_outdated = (precedes_restore(view) || was_damaged) && !view.lineage.has_cloned();
+    is_outdated.then(|| match committed {
+        Some(_) => abandon_data(view, ViewUpdate::ReinitializationFromLeader, reason, now),
+        // The key was lost, so this may be the data that was kept for a revert.
+        None => step_down(view, reason, now).unwrap_or(Verdict::hold(Reason::DataPrecedesRestore)),
     })
 }
 

@@ -294,3 +294,12 @@ fn data_from_before_a_restore_stays_excluded_and_intact_without_the_operation_ke
     let stopped = check(returned().stopped(), "Hold", "DataPrecedesRestore");
     assert_eq!(stopped.update, None);
 }
+
+#[test]
+fn an_uncommitted_restore_leaves_data_from_before_a_forgotten_one_intact() {
+    let (leader, _) = restoring(primary(), ("a", "b"), RestorePhase::Done).build();
+    let status = crate::status::of_running(&leader, leader.cluster.get().unwrap(), &server(false));
+    let kept = replica().stopped().with_cluster(|it| it.status = status);
+    let checking = restoring(kept, ("b", "c"), RestorePhase::Checking);
+    assert_eq!(check(checking, "Hold", "DataPrecedesRestore").update, None);
+}

@@ -1,7 +1,7 @@
 //! The invariants of a restore.
 
 use crate::View;
-use pgherd_types::{Operation, RestorePhase, RestoreStep, Server};
+use pgherd_types::{Initialize, Operation, RestorePhase, RestoreStep, Server};
 
 /// Returns the identifier of the violated invariant, and what was about to happen.
 pub(super) fn check(
@@ -14,14 +14,11 @@ pub(super) fn check(
     let restore = cluster.restore();
     let is_replacing = restore
         .is_some_and(|it| matches!(it.phase, RestorePhase::Restoring | RestorePhase::Reverting));
-    let restored = cluster.operation.as_ref().and_then(|it| it.restored);
-    let is_outdated = restored
-        .zip(postgres.control())
-        .is_some_and(|(restored, control)| {
-            let running = postgres.serving().and_then(|it| it.timeline);
-            restored.system_id == control.system_id
-                && running.max(Some(control.wal_timeline())) < Some(restored.timeline)
-        });
+    let is_outdated = postgres.control().is_some_and(|control| {
+        let running = postgres.serving().and_then(|it| it.timeline);
+        cluster.initialize == Some(Initialize::Done(control.system_id))
+            && running.max(Some(control.wal_timeline())) < cluster.restored_timeline()
+    });
     let is_expendable = restore.is_some_and(|it| {
         is_replacing && it.leader == view.me.name && it.kept.as_ref() != Some(&view.me.name)
     });
