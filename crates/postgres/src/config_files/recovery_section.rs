@@ -111,7 +111,7 @@ pub(crate) fn kept_upstream(old: &str) -> Option<Option<Upstream>> {
         member: MemberName::default(),
         host,
         port,
-        has_slot: true,
+        has_slot: value("primary_slot_name").is_none_or(|name| !name.is_empty()),
     }))
 }
 
@@ -292,6 +292,13 @@ mod tests {
         let file = |section: &str| format!("work_mem = '1MB'\n\n{RECOVERY_HEAD}{section}");
         let upstream = kept_upstream(&file(&render(&section))).unwrap().unwrap();
         assert_eq!((upstream.host.as_str(), upstream.port), ("10.0.0.1", 5433));
+        for (slot, has_slot) in [("pg1", true), ("", false)] {
+            let text = format!("{}primary_slot_name = '{slot}'\n", render(&section));
+            assert_eq!(
+                kept_upstream(&file(&text)).unwrap().unwrap().has_slot,
+                has_slot
+            );
+        }
         assert_eq!(
             kept_upstream(&file("recovery_target_timeline = 'latest'\n")),
             Some(None)
