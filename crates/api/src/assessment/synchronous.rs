@@ -58,10 +58,11 @@ pub fn awaited(cluster: &Cluster, mode: SyncMode) -> Option<Awaited> {
     let able = |name: &SyncName| there.get(name).is_some_and(|member| could_lead(member));
     let last = key.leader.as_ref().map(SyncName::from)?;
     let members = key.members();
-    let (present, needed) = (
-        members.iter().filter(|name| able(name)).count(),
-        key.quorum as usize + 1,
-    );
+    // An ineligible member still votes, but the election also needs a candidate.
+    let votes = |name: &&SyncName| there.get(*name).is_some_and(|it| it.doc.is_running());
+    let missing_votes =
+        (key.quorum as usize + 1).saturating_sub(members.iter().filter(votes).count());
+    let missing_candidates = usize::from(!members.iter().any(able));
     let away = |name: &&SyncName| !there.contains_key(*name);
     let awaited = Awaited {
         last_primary: Some(&last).filter(away).map(ToString::to_string),
@@ -71,7 +72,7 @@ pub fn awaited(cluster: &Cluster, mode: SyncMode) -> Option<Awaited> {
             .filter(away)
             .map(ToString::to_string)
             .collect(),
-        enough: needed.saturating_sub(present),
+        enough: missing_votes.max(missing_candidates),
     };
     (!able(&last) && awaited.enough > 0 && !awaited.names().is_empty()).then_some(awaited)
 }
@@ -228,5 +229,13 @@ mod tests {
             None,
             "the cluster has a leader"
         );
+    }
+
+    #[test]
+    fn an_ineligible_member_completes_the_quorum_of_a_candidate() {
+        let mut cluster = cluster(("a", 1, &["b", "c"]), &["b", "c"]);
+        let voter = cluster.members.get_mut(&"b".into()).unwrap();
+        voter.doc.tags.nofailover = true;
+        assert_eq!(awaited(&cluster, SyncMode::Quorum), None);
     }
 }
