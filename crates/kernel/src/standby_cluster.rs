@@ -50,7 +50,7 @@ pub fn leading(view: &View, cluster: &Cluster, running: &RunningServer, at: Now)
 pub fn follow_remote(view: &View, running: &RunningServer, now: Instant) -> Verdict {
     let upstream = view.remote();
     let as_wanted = match &upstream {
-        Some(wanted) if view.settings.pause => !upstream::is_elsewhere(running, wanted),
+        Some(wanted) if view.settings.pause => running.follows(wanted),
         Some(wanted) => !upstream::differs(running, wanted),
         None => running.upstream.is_none(),
     };

@@ -231,6 +231,11 @@ pub struct RunningServer {
 }
 
 impl RunningServer {
+    /// Whether the standby is configured to stream from this server.
+    pub fn follows(&self, upstream: &crate::Upstream) -> bool {
+        self.upstream == Some((upstream.host.clone(), upstream.port))
+    }
+
     /// The end of the WAL. Elections compare this position because a standby may have acknowledged
     /// commits that it has not replayed. `None` while unknown; it may be far beyond the replay
     /// position or the last checkpoint.

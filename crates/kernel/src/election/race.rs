@@ -230,7 +230,7 @@ impl Election<'_> {
         let source = catch_up::source(self.view, self.cluster, self.running, reports)?;
         let peer = source.member.clone();
         let reason = Reason::CatchingUp { peer };
-        if self.running.upstream == Some((source.host.clone(), source.port)) {
+        if self.running.follows(&source) {
             return Some(self.retry(reason));
         }
         Some(set_upstream(self.view, self.now, Some(source), reason))

@@ -206,9 +206,7 @@ fn standby(view: &View, cluster: &Cluster, running: &RunningServer, at: Now) -> 
         LeaderLock::NotHeld if cluster.leader.is_none() => hold(view, "no action"),
         LeaderLock::NotHeld => match upstream::wanted(view, cluster) {
             // The other recovery parameters are left to the operator.
-            Some(upstream) if upstream::is_elsewhere(running, &upstream) => {
-                follow_leader(view, now, upstream)
-            }
+            Some(upstream) if !running.follows(&upstream) => follow_leader(view, now, upstream),
             _ => hold(view, "no action"),
         },
     }

@@ -14,12 +14,7 @@ pub fn wanted(view: &View, cluster: &Cluster) -> Option<Upstream> {
 
 /// Does the standby use another upstream, or other recovery parameters than pgherd would set?
 pub fn differs(running: &RunningServer, wanted: &Upstream) -> bool {
-    is_elsewhere(running, wanted) || running.recovery_parameters_outdated
-}
-
-/// Does the standby use another upstream?
-pub fn is_elsewhere(running: &RunningServer, wanted: &Upstream) -> bool {
-    running.upstream != Some((wanted.host.clone(), wanted.port))
+    !running.follows(wanted) || running.recovery_parameters_outdated
 }
 
 /// The member named by `replicatefrom` if it is a standby and has the WAL that this standby needs,
