@@ -117,6 +117,30 @@ fn quorum_mode_loses_nothing() {
     deaths(json!({"synchronous_mode": "quorum"}), 2, 2);
 }
 
+#[test]
+fn a_candidate_streams_the_commits_that_only_a_nofailover_member_has() {
+    let mut cluster = Cluster::prepare(3, options_with(90, 1, 5));
+    let (primary, candidate, voter) = (0, 1, 2);
+    cluster.nodes[voter].add_section("tags: {nofailover: true}");
+    cluster.nodes[primary].start();
+    cluster.await_primary();
+    cluster.nodes[1..].iter_mut().for_each(Node::start);
+    configure(&cluster, json!({"synchronous_mode": "quorum"}));
+    cluster.await_complete();
+    synchronous(&cluster, primary, 2);
+    // The leader's agent would remove the candidate from the key.
+    cluster.nodes[primary].signal_agent(Signal::STOP);
+    cluster.nodes[candidate].kill_node();
+    cluster.nodes[primary].sql("CREATE TABLE acknowledged AS SELECT 1");
+    cluster.nodes[primary].kill_node();
+
+    let mark = cluster.nodes[candidate].log_mark();
+    cluster.nodes[candidate].start();
+    cluster.nodes[candidate].await_reason(mark, "CatchingUp");
+    assert_eq!(cluster.await_primary(), candidate);
+    assert_eq!(cluster.nodes[candidate].sql("TABLE acknowledged"), ["1"]);
+}
+
 /// After a restart PostgreSQL reports its replay position, which is delayed here. Only this standby
 /// has the latest commits.
 #[test]

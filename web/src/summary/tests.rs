@@ -141,6 +141,14 @@ fn a_healthy_asynchronous_cluster_is_ok_but_can_lose_data() {
 }
 
 #[test]
+fn no_failover_is_possible_while_the_dcs_refuses_writes() {
+    let mut case = Case::new();
+    assert_eq!(case.summary().failover.answer, Yes);
+    case.status.dcs_survey.refuses_writes = true;
+    assert_eq!(case.summary().failover.answer, No);
+}
+
+#[test]
 fn an_unreachable_primary_is_critical_while_its_key_still_exists() {
     let summary = Case::new().unreachable("pg1").summary();
     assert_eq!(
