@@ -97,9 +97,8 @@ mod tests {
 
     #[test]
     fn the_next_agent_reads_what_was_written() {
-        let dir = std::env::temp_dir().join(format!("pgherd-progress-{}", std::process::id()));
-        fs::create_dir(&dir).unwrap();
-        let record = ProgressRecord::new(&dir);
+        let dir = tempfile::tempdir().unwrap();
+        let record = ProgressRecord::new(dir.path());
         let progress = |sync, role| DcsProgress {
             role,
             system: SystemId(7),
@@ -117,8 +116,7 @@ mod tests {
             record.write(written.clone()).unwrap();
             assert_eq!(record.read(), written);
         }
-        fs::write(dir.join("dcs-progress"), "7 2").unwrap();
+        fs::write(dir.path().join("dcs-progress"), "7 2").unwrap();
         assert_eq!(record.read(), None, "a truncated line");
-        fs::remove_dir_all(dir).unwrap();
     }
 }

@@ -31,27 +31,16 @@ watchdog: {mode: off}
 "#;
 
 /// A temporary directory per test, removed on drop.
-struct Directory(PathBuf);
+struct Directory(tempfile::TempDir);
 
 impl Directory {
     fn new() -> Self {
-        static NEXT: std::sync::atomic::AtomicU32 = std::sync::atomic::AtomicU32::new(0);
-        let number = NEXT.fetch_add(1, std::sync::atomic::Ordering::Relaxed);
-        let path =
-            std::env::temp_dir().join(format!("pgherd-settings-{}-{number}", std::process::id()));
-        std::fs::create_dir_all(&path).unwrap();
-        Self(path)
+        Self(tempfile::tempdir().unwrap())
     }
     fn write(&self, name: &str, text: impl AsRef<[u8]>) -> PathBuf {
-        let path = self.0.join(name);
+        let path = self.0.path().join(name);
         std::fs::write(&path, text).unwrap();
         path
-    }
-}
-
-impl Drop for Directory {
-    fn drop(&mut self) {
-        let _ = std::fs::remove_dir_all(&self.0);
     }
 }
 
@@ -577,10 +566,10 @@ fn invalid_files_are_rejected_with_a_one_line_error() {
     let directory = Directory::new();
     let error = |path: PathBuf| load(&path, []).unwrap_err().to_string();
     assert!(mentions(
-        &error(directory.0.join("nope.yml")),
+        &error(directory.0.path().join("nope.yml")),
         "nope.yml: *no such file"
     ));
-    assert!(error(directory.0.clone()).contains("*.yml"));
+    assert!(error(directory.0.path().to_owned()).contains("*.yml"));
     assert!(mentions(
         &error(directory.write("a.yml", "")),
         "a.yml: *empty"
@@ -787,7 +776,7 @@ fn a_directory_is_merged_in_the_order_of_names() {
         "name: pg2\nbootstrap: {users: null}\npostgresql: {parameters: {max_connections: 70}}\n",
     );
     directory.write("30.txt", "not: [read");
-    let s = load(&directory.0, []).unwrap().settings;
+    let s = load(directory.0.path(), []).unwrap().settings;
     assert_eq!(s.name.as_str(), "pg2");
     assert!(s.bootstrap.users.is_empty());
     assert_eq!(
@@ -796,7 +785,7 @@ fn a_directory_is_merged_in_the_order_of_names() {
     );
     directory.write("40.yml", "");
     assert!(
-        load(&directory.0, [])
+        load(directory.0.path(), [])
             .unwrap_err()
             .to_string()
             .contains("40.yml: ")
@@ -1328,7 +1317,7 @@ fn every_path_is_normalized() {
 #[test]
 fn normalizing_changes_neither_the_data_directory_nor_the_state_directory() {
     let directory = Directory::new();
-    let root = directory.0.canonicalize().unwrap();
+    let root = directory.0.path().canonicalize().unwrap();
     std::fs::create_dir_all(root.join("volume/pg/base")).unwrap();
     std::os::unix::fs::symlink("volume/pg", root.join("link")).unwrap();
     let reads_as = |written: &str, expected: &str| {

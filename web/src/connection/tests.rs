@@ -24,16 +24,14 @@ use tokio_rustls::TlsConnector;
 const TIMEOUT: Duration = Duration::from_secs(30);
 
 /// CAs and their certificates, in a temporary directory.
-struct CertificateDir(PathBuf);
+struct CertificateDir(tempfile::TempDir);
 
 impl CertificateDir {
-    fn new(name: &str) -> Self {
-        let path = std::env::temp_dir().join(format!("pgherd-web-{name}-{}", std::process::id()));
-        std::fs::create_dir_all(&path).unwrap();
-        Self(path)
+    fn new() -> Self {
+        Self(tempfile::tempdir().unwrap())
     }
     fn path(&self, name: &str) -> PathBuf {
-        self.0.join(name)
+        self.0.path().join(name)
     }
     fn authority(&self, name: &str) -> CertifiedIssuer<'static, KeyPair> {
         let mut params = CertificateParams::default();
@@ -72,12 +70,6 @@ impl CertificateDir {
             verify_client,
             valid_until: material.identity().valid_until(),
         }
-    }
-}
-
-impl Drop for CertificateDir {
-    fn drop(&mut self) {
-        let _ = std::fs::remove_dir_all(&self.0);
     }
 }
 
@@ -157,7 +149,7 @@ async fn ask_once(
 
 #[actix_rt::test]
 async fn health_checks_are_served_over_http_1_1_only() {
-    let dir = CertificateDir::new("health");
+    let dir = CertificateDir::new();
     let authority = dir.authority("ca.crt");
     let (_server, address) =
         start(dir.listener(dir.signed("server.pem", &authority), VerifyClient::None));
@@ -221,7 +213,7 @@ async fn health_checks_are_served_over_http_1_1_only() {
 
 #[actix_rt::test]
 async fn idle_clients_are_disconnected_and_health_checks_are_served() {
-    let dir = CertificateDir::new("silent");
+    let dir = CertificateDir::new();
     let authority = dir.authority("ca.crt");
     let (_server, address) =
         start(dir.listener(dir.signed("server.pem", &authority), VerifyClient::None));
@@ -254,7 +246,7 @@ async fn idle_clients_are_disconnected_and_health_checks_are_served() {
 
 #[actix_rt::test]
 async fn changes_require_a_client_certificate() {
-    let dir = CertificateDir::new("clients");
+    let dir = CertificateDir::new();
     let (authority, clients, strangers) = (
         dir.authority("ca.crt"),
         dir.authority("clients.crt"),
@@ -303,7 +295,7 @@ async fn changes_require_a_client_certificate() {
 
 #[actix_rt::test]
 async fn new_certificates_are_for_new_connections() {
-    let dir = CertificateDir::new("reload");
+    let dir = CertificateDir::new();
     let (old, new) = (dir.authority("old.crt"), dir.authority("new.crt"));
     let (server, address) = start(dir.listener(dir.signed("old.pem", &old), VerifyClient::None));
     let trusting = |name: &str| ClientFiles {

@@ -65,7 +65,8 @@ mod tests {
 
     #[test]
     fn the_token_file_is_read_every_minute() {
-        let path = std::env::temp_dir().join(format!("pgherd-token-{}", std::process::id()));
+        let dir = tempfile::tempdir().unwrap();
+        let path = dir.path().join("token-file");
         let (authorization, file) = (
             Authorization::default(),
             Credentials::TokenFile(path.clone()),
@@ -73,7 +74,7 @@ mod tests {
         let header =
             |seconds: u64| authorization.header(&file, Instant::from_millis(seconds * 1000));
         let bearer = |token: &str| Ok(Some(format!("Bearer {token}")));
-        assert!(header(0).unwrap_err().contains("pgherd-token-"));
+        assert!(header(0).unwrap_err().contains("token-file"));
         std::fs::write(&path, "one\n").unwrap();
         assert_eq!(header(0), bearer("one"));
         std::fs::write(&path, "two").unwrap();
