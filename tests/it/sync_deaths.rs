@@ -119,17 +119,19 @@ fn quorum_mode_loses_nothing() {
 
 #[test]
 fn a_candidate_streams_the_commits_that_only_a_nofailover_member_has() {
-    let mut cluster = Cluster::prepare(3, options_with(90, 1, 5));
-    let (primary, candidate, voter) = (0, 1, 2);
-    cluster.nodes[voter].add_section("tags: {nofailover: true}");
-    cluster.nodes[primary].start();
-    cluster.await_primary();
-    cluster.nodes[1..].iter_mut().for_each(Node::start);
+    let mut cluster = Cluster::start(3, options_with(90, 1, 5));
     configure(&cluster, json!({"synchronous_mode": "quorum"}));
-    cluster.await_complete();
-    synchronous(&cluster, primary, 2);
-    // The leader's agent would remove the candidate from the key.
+    let primary = cluster.await_complete();
+    let [candidate, voter] = synchronous(&cluster, primary, 2)[..] else {
+        panic!("two standbys")
+    };
+    // The leader's agent would remove both standbys from the key.
     cluster.nodes[primary].signal_agent(Signal::STOP);
+    cluster.nodes[voter].add_section("tags: {nofailover: true}");
+    cluster.nodes[voter].signal_agent(Signal::HUP);
+    eventually(PATIENCE, "the tag applies", || {
+        (cluster.nodes[voter].status()["tags"]["nofailover"] == true).then_some(())
+    });
     cluster.nodes[candidate].kill_node();
     cluster.nodes[primary].sql("CREATE TABLE acknowledged AS SELECT 1");
     cluster.nodes[primary].kill_node();
