@@ -51,7 +51,7 @@ fn as_substitute(cluster: &Cluster, seen: &SyncSeen) -> Option<Ballot> {
         .peekable();
     let is_excluded = |it: &Member| {
         let position = it.position();
-        it.doc.ineligible.is_some()
+        !it.doc.is_eligible()
             || matches!(
                 lineage::of_member(cluster, &it.name, it.doc.timeline, position),
                 Lineage::LacksWal(_)
