@@ -124,7 +124,11 @@ fn standby(
         Reason::StartingAsSecondary => ineligible("PostgreSQL is not running"),
         reason => reason,
     });
-    let could_lead = matches!(reason, Reason::Acquiring | Reason::CatchingUp { .. });
+    let could_lead = match reason {
+        // The source has no slot for the candidate, and may have removed the WAL.
+        Reason::CatchingUp { .. } => member.doc.trouble.is_none(),
+        _ => reason == Reason::Acquiring,
+    };
     let row = Facts::local(&assumed, cluster, None, now.mono).find(|_| true);
     let row = row.filter(|(_, verdict)| verdict.reason == reason);
     Candidate {

@@ -585,3 +585,31 @@ fn the_best_candidate_fetches_the_wal_that_a_quorum_needs_from_an_ineligible_mem
     let both = vec![("b", responded(1500)), ("c", with_nofailover(2000))];
     check(case(1).peers(both), "Hold", "QuorumNotReached");
 }
+
+/// `c` is the only standby in the key, and has the tag `nofailover`.
+fn behind_a_tagged_standby() -> Case {
+    let case = lost(SyncMode::On, 0, &["c"]).with_cluster(|cluster| {
+        cluster.members.remove(&"b".into());
+        let doc = &mut cluster.members.get_mut(&"c".into()).unwrap().doc;
+        (doc.tags.nofailover, doc.xlog_location) = (true, Some(Lsn(2000)));
+    });
+    responses(case, with_nofailover(2000))
+}
+
+#[test]
+fn a_member_outside_the_key_stands_in_for_one_with_nofailover() {
+    check(behind_a_tagged_standby(), "Start Follow", "CatchingUp");
+}
+
+#[test]
+fn a_candidate_that_cannot_catch_up_is_no_successor() {
+    let could_lead = |trouble: Option<&str>| {
+        let case = mode(behind_a_tagged_standby(), SyncMode::Quorum).with_cluster(|cluster| {
+            cluster.members.get_mut(&"a".into()).unwrap().doc.trouble = trouble.map(Into::into);
+        });
+        let (view, now) = case.build();
+        crate::explain::successors(&view, now)[0].could_lead
+    };
+    assert!(could_lead(None));
+    assert!(!could_lead(Some("the WAL segment has been removed")));
+}
