@@ -21,7 +21,7 @@ pub enum Unavailable {
     Unsupported(MemberName),
     /// No majority could confirm a failure, and this member does not support challenges.
     NoChallenges(MemberName),
-    /// Too few of the standbys in the `sync` key are members that could vote.
+    /// Too few of the standbys in the `sync` key could vote, or none could be promoted.
     VotersMissing,
     /// A voter is bound by a failsafe acknowledgement, and may have the most WAL.
     FailsafeHold,
@@ -52,7 +52,9 @@ impl fmt::Display for Unavailable {
                 "too few members are running to confirm a failure, and the agent of {member} \
                  cannot use the DCS for that"
             ),
-            Self::VotersMissing => f.write_str("too few synchronous standbys are running"),
+            Self::VotersMissing => {
+                f.write_str("too few synchronous standbys are running or eligible")
+            }
             Self::FailsafeHold => f.write_str(
                 "the leader has not yet released a synchronous standby from its failsafe \
                  acknowledgement",
@@ -146,7 +148,7 @@ pub fn remedy(view: &View) -> Option<String> {
         Unavailable::MaintenanceMode => "pgherd resume".into(),
         Unavailable::NotSynchronous => "pgherd edit-config -s synchronous_mode=true".into(),
         Unavailable::NoVoters | Unavailable::VotersMissing => {
-            "start a replica without the tag nosync".into()
+            "start a replica without the tags nosync and nofailover".into()
         }
         Unavailable::Unsupported(member) => format!(
             "on {member}, install current releases of pgherd and PostgreSQL, and set \
@@ -184,6 +186,7 @@ fn expected(view: &View) -> Result<(), Unavailable> {
             Err(Unavailable::NoChallenges(name.clone()))
         }
         _ if voters.clone().count() <= key.quorum as usize => Err(Unavailable::VotersMissing),
+        _ if !voters.clone().any(|it| it.doc.is_eligible()) => Err(Unavailable::VotersMissing),
         _ if voters.clone().any(|it| it.doc.failsafe_hold) => Err(Unavailable::FailsafeHold),
         _ => Ok(()),
     }
@@ -205,5 +208,29 @@ mod tests {
             obstacle(&case.build().0).as_deref(),
             Some("the etcd API in use has no transactions, which early failover requires")
         );
+    }
+
+    #[test]
+    fn an_early_failover_is_expected_only_if_a_voter_can_be_promoted() {
+        let is_expected = |nofailover| {
+            let case = replica().with_view(|v| {
+                (v.settings.early_failover, v.me.early_failover) = (true, true);
+                v.settings.sync.mode = SyncMode::On;
+            });
+            let case = case.with_cluster(|cluster| {
+                cluster.sync = pgherd_types::SyncSeen::Valid(SyncKey {
+                    leader: Some("b".into()),
+                    standbys: ["c".into()].into(),
+                    ..SyncKey::default()
+                });
+                for Member { name, doc, .. } in cluster.members.values_mut() {
+                    doc.early_failover = true;
+                    doc.tags.nofailover = nofailover && name.as_str() == "c";
+                }
+            });
+            expected(&case.build().0).is_ok()
+        };
+        assert!(is_expected(false));
+        assert!(!is_expected(true));
     }
 }
