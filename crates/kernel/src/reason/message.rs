@@ -390,7 +390,7 @@ impl Reason {
                 "no leader race: failsafe mode is enabled and I am not in the failsafe \
                  topology at this address; hint: check that no other node has my name, and start a \
                  member that is in the topology, or disable \
-                 failsafe_mode if all of them are lost",
+                 failsafe_mode if the last primary is certainly down",
             ),
             Self::AddressChanged { members } => write!(
                 f,
@@ -470,7 +470,7 @@ impl Reason {
                 f.write_str("publishing the position of the shutdown checkpoint")
             }
             Self::LeavingRemotePrimary => {
-                f.write_str("stopping replication from the remote primary before promotion")
+                f.write_str("stopping replication before promotion")
             }
             Self::ComparingWithRemotePrimary => f.write_str(
                 "running pg_rewind from the remote primary: this node was a primary and may \
@@ -522,7 +522,7 @@ impl Reason {
             Self::CatchingUp { peer } => write!(
                 f,
                 "leader race: streaming the missing WAL from {peer}, which cannot be promoted; \
-                 hint: if this does not end, see the PostgreSQL log"
+                 hint: if this does not end, make {peer} eligible, as by removing its tag nofailover"
             ),
             Self::PeerAhead { peer, theirs, ours } => write!(
                 f,
