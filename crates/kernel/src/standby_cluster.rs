@@ -18,7 +18,8 @@
 //!   cluster.
 //!
 //! Timeline IDs are unique only within one cluster. If both clusters have been promoted
-//! independently, a member that moves between them is recognized as diverged by its history.
+//! independently, a member that moves between them is recognized as diverged only if the other
+//! cluster is on a higher timeline.
 
 use crate::leader::switchover;
 use crate::lineage::divergence;
