@@ -627,7 +627,7 @@ impl Reason {
                     f,
                     "My wal position exceeds maximum replication lag: {lag_bytes} bytes, \
                  maximum_lag_on_failover is {limit_bytes}; hint: start a more advanced \
-                 member, or accept the data loss with pgherd failover --candidate"
+                 member or make it eligible, or accept the data loss with pgherd failover --candidate"
                 )
             }
             Self::Acquiring => {

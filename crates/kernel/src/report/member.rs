@@ -203,7 +203,9 @@ pub(crate) fn checkpoint_pending(view: &View, now: Instant) -> bool {
 /// The reasons that `pgherd list` shows to the operator.
 fn trouble(view: &View, reason: &Reason) -> Option<String> {
     match reason {
+        Reason::CatchingUp { .. } if !view.serving()?.wal_removed => None,
         Reason::Diverged(_)
+        | Reason::CatchingUp { .. }
         | Reason::ForeignData { .. }
         | Reason::DataUnusable { .. }
         | Reason::StartHeldUp { .. }

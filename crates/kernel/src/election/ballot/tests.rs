@@ -613,3 +613,14 @@ fn a_candidate_that_cannot_catch_up_is_no_successor() {
     assert!(could_lead(None));
     assert!(!could_lead(Some("the WAL segment has been removed")));
 }
+
+#[test]
+fn a_candidate_publishes_that_its_source_has_removed_the_wal() {
+    let case = behind_a_tagged_standby().with_server(|it| {
+        (it.upstream, it.streaming, it.wal_removed) = (Some(("c".into(), 5432)), false, true);
+    });
+    let (view, now) = case.build();
+    let verdict = crate::verdict::Verdict::hold(crate::decide(&view, now).reason);
+    let doc = crate::report::member::member_doc(&view, &verdict, now.mono).unwrap();
+    assert!(doc.trouble.unwrap().contains("nofailover"));
+}
