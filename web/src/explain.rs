@@ -51,8 +51,13 @@ async fn of_leader(
     let obstacle = store.and_then(|store| election_obstacle(&store, leader?.name.as_str()));
     Ok(with_obstacle(
         explanation(request, requests).await?,
-        obstacle,
+        obstacle.or_else(|| write_obstacle(status)),
     ))
+}
+
+/// No member could acquire the leader lock.
+pub(crate) fn write_obstacle(status: &NodeStatus) -> Option<String> {
+    (status.dcs_survey.refuses_writes).then(|| format!("{} refuses writes", status.store))
 }
 
 /// An election takes place only if the leader is in the lost site.

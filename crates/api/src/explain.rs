@@ -26,7 +26,7 @@ document! {
         next_leader?: Option<Vec<MemberName>>,
         /// With an assumption: whether the leader's lease must expire before a takeover.
         lease?: Option<LeaseWait>,
-        /// Why the managed store would prevent any election after the loss of the leader's machine.
+        /// Why the DCS would prevent any election after the loss of the leader's machine.
         #[schema(value_type = String)]
         obstacle?: Field<String>,
         /// With `site-lost`: the effect on the cluster.

@@ -84,8 +84,8 @@ fn obstacle(observed: &Observed) -> Option<String> {
     if let Some(obstacle) = observed.store.and_then(store::obstacle) {
         return Some(obstacle.to_owned());
     }
-    if observed.status.dcs_survey.refuses_writes {
-        return Some(format!("{} refuses writes", observed.status.store));
+    if let Some(obstacle) = crate::explain::write_obstacle(observed.status) {
+        return Some(obstacle);
     }
     if observed.standbys().next().is_none() {
         return Some("the cluster has no replica".to_owned());
