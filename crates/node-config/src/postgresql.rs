@@ -56,10 +56,14 @@ pub struct Postgresql {
     pub replication: DatabaseCredentials,
     /// The role for pg_rewind. The default is the superuser.
     pub rewind: DatabaseCredentials,
+    /// The application's role, which owns the database of the same name.
+    pub application: Option<DatabaseCredentials>,
     /// `None` means that the agent issues no certificate.
     pub tls: Option<ManagedTls>,
     /// PostgreSQL parameters, in order. `true` and `false` are converted to `on` and `off`.
     pub parameters: Vec<(String, String)>,
+    /// Like `parameters`, but the dynamic configuration takes precedence.
+    pub default_parameters: Vec<(String, String)>,
     /// All lines of `pg_hba.conf`. `None` means that the agent does not write the file.
     pub pg_hba: Option<Vec<String>>,
     /// All lines of `pg_ident.conf`. `None` means that the agent does not write the file.
@@ -171,8 +175,10 @@ pub fn read(section: Section) -> Result<Postgresql, SettingsError> {
         replication: login(&logins, "replication")?.ok_or_else(|| logins.missing("replication"))?,
         rewind: login(&logins, "rewind")?.unwrap_or_else(|| superuser.clone()),
         superuser,
+        application: login(&logins, "application")?,
         tls: managed_tls::read(section.section("tls")?)?,
         parameters: section.parameters("parameters")?,
+        default_parameters: section.parameters("default_parameters")?,
         pg_hba: section.texts("pg_hba")?,
         pg_ident: section.texts("pg_ident")?,
         recovery_conf: match section.raw("recovery_conf") {

@@ -106,6 +106,8 @@ pub fn postgres(settings: &NodeSettings) -> PostgresOptions {
         rewind: (from.rewind != from.superuser).then(|| credentials(&from.rewind)),
         tls: managed_tls(settings),
         parameters: from.parameters.iter().cloned().collect(),
+        default_parameters: from.default_parameters.iter().cloned().collect(),
+        application: from.application.as_ref().map(credentials),
         pg_hba: from.pg_hba.clone().unwrap_or_default(),
         pg_ident: from.pg_ident.clone().unwrap_or_default(),
         recovery_conf: from

@@ -250,6 +250,7 @@ classify! {
             superuser, replication, rewind, parameters, pg_hba, pg_ident, recovery_conf, overlays,
             basebackup, create_replica_methods, rewind_options, use_unix_socket,
             use_unix_socket_repl, krbsrvname, pg_ctl_timeout, scripts, after_upgrade, tls,
+            default_parameters, application,
         }
     }
 }

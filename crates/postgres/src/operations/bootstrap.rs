@@ -167,6 +167,7 @@ async fn set_up(
             from_repository::detach_subscriptions(&session).await?;
         }
         log_encoding(&session).await;
+        roles::create_application(server, &session).await?;
         run_script(server, private, superuser, &script_password, control)?;
     }
     roles::create(server, &session).await?;

@@ -120,6 +120,36 @@ pub(crate) async fn create(server: &Postgres, session: &Session) -> Outcome<()> 
     grant_rewind(session, &rewind).await
 }
 
+/// Creates the application's role and its database, unless a restored backup has that database.
+pub(crate) async fn create_application(server: &Postgres, session: &Session) -> Outcome<()> {
+    let options = server.current();
+    let Some(credentials) = &options.application else {
+        return Ok(());
+    };
+    let name = options.user_of(credentials);
+    create_role(session, &name, "LOGIN", credentials).await?;
+    let action = || format!("create the database {name}");
+    let query = format!(
+        "SELECT 1 FROM pg_database WHERE datname = {}",
+        literal(&name)
+    );
+    if session
+        .rows(&query, STATEMENT_TIMEOUT)
+        .await
+        .tried(action)?
+        .is_empty()
+    {
+        // Copying the template can take longer than the session's timeout.
+        run(session, "SET statement_timeout = 0").await?;
+        let create = format!("CREATE DATABASE {0} OWNER {0}", identifier(&name));
+        session
+            .rows(&create, options.ctl_timeout)
+            .await
+            .tried(action)?;
+    }
+    Ok(())
+}
+
 async fn grant_rewind(session: &Session, name: &str) -> Outcome<()> {
     for function in REWIND_FUNCTIONS {
         run(

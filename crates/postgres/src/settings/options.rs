@@ -58,10 +58,14 @@ pub struct PostgresOptions {
     pub replication: Credentials,
     /// The role for pg_rewind, if it is not the superuser.
     pub rewind: Option<Credentials>,
+    /// The role that a bootstrap creates for the application, with a database of the same name.
+    pub application: Option<Credentials>,
     /// `postgresql.tls`; `None` leaves the certificates to the user.
     pub tls: Option<ManagedTls>,
     /// `postgresql.parameters`, as text.
     pub parameters: BTreeMap<String, String>,
+    /// `postgresql.default_parameters`, which the dynamic configuration overrides.
+    pub default_parameters: BTreeMap<String, String>,
     /// `postgresql.pg_hba`; empty leaves the file to the user.
     pub pg_hba: Vec<String>,
     /// `postgresql.pg_ident`; empty leaves the file to the user.
@@ -139,7 +143,9 @@ impl PostgresOptions {
             superuser: Credentials::default(),
             replication: Credentials::default(),
             rewind: None,
+            application: None,
             tls: None,
+            default_parameters: BTreeMap::new(),
             parameters: BTreeMap::new(),
             pg_hba: Vec::new(),
             pg_ident: Vec::new(),

@@ -69,7 +69,8 @@ impl ServerConfig {
     /// Merges the dynamic configuration with the local one.
     pub fn merge(options: &PostgresOptions, dynamic: &DynamicConfig) -> Self {
         let (shared, settings) = (&dynamic.postgresql, &dynamic.settings);
-        let mut parameters = shared.parameters.clone();
+        let mut parameters = lower_case(&options.default_parameters);
+        parameters.extend(shared.parameters.clone());
         parameters.extend(lower_case(&options.parameters));
         let mut recovery = options
             .recovery_conf

@@ -165,3 +165,21 @@ fn primary_stop_timeout_applies_in_synchronous_mode() {
         assert_eq!(timeout(dynamic), wanted, "{dynamic}");
     }
 }
+
+#[test]
+fn the_dynamic_configuration_overrides_default_parameters() {
+    let mut options = PostgresOptions::new("a".into(), "s", Path::new("/data"));
+    options.default_parameters = ["work_mem", "shared_buffers"]
+        .map(|name| (name.to_owned(), "8MB".to_owned()))
+        .into();
+    let mut dynamic = DynamicConfig::default();
+    dynamic
+        .postgresql
+        .parameters
+        .insert("work_mem".into(), "5MB".into());
+    let merged = ServerConfig::merge(&options, &dynamic).parameters;
+    assert_eq!(
+        [&merged["work_mem"], &merged["shared_buffers"]],
+        ["5MB", "8MB"]
+    );
+}
