@@ -37,7 +37,7 @@ fn problems(settings: &NodeSettings, now: Duration) -> Vec<Problem> {
     problems
 }
 
-/// With `store.secure_restapi` there are no files, and the agent renews its certificates.
+/// Only files are checked, because the agent renews the certificates that it issues.
 fn rest_problems(restapi: &RestApi, ctl: &Ctl, now: Duration) -> Vec<Problem> {
     let server = restapi
         .tls

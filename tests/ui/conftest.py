@@ -19,7 +19,6 @@ BROWSER_ARGUMENTS = (
     "--headless=new", "--disable-gpu", "--disable-dev-shm-usage", "--window-size=1280,1000",
     # The browser's traffic must stay on loopback.
     "--disable-background-networking", "--disable-component-update", "--disable-quic", "--disable-sync", "--no-first-run",
-    "--host-resolver-rules=MAP * ~NOTFOUND, EXCLUDE 127.0.0.1",
 )
 
 
@@ -34,17 +33,22 @@ def cluster(module_dir, pgherd):
         yield cluster
 
 
-@pytest.fixture(scope="module")
-def open_page(module_dir, pytestconfig):
-    """Opens the page of a node in Debian's Chromium."""
+def browser(home, address="127.0.0.1"):
+    """Debian's Chromium. It reaches only `address`, and trusts the CAs in `home`/.pki."""
     options = webdriver.ChromeOptions()
     options.binary_location = "/usr/bin/chromium"
-    for argument in (*BROWSER_ARGUMENTS, f"--user-data-dir={module_dir}/browser"):
+    for argument in (*BROWSER_ARGUMENTS, f"--host-resolver-rules=MAP * ~NOTFOUND, EXCLUDE {address}", f"--user-data-dir={home}/browser"):
         options.add_argument(argument)
     if os.geteuid() == 0:
         options.add_argument("--no-sandbox")
     options.set_capability("goog:loggingPrefs", {"browser": "ALL"})
-    with webdriver.Chrome(options=options, service=webdriver.ChromeService("/usr/bin/chromedriver")) as driver:
+    return webdriver.Chrome(options=options, service=webdriver.ChromeService("/usr/bin/chromedriver", env=os.environ | {"HOME": str(home)}))
+
+
+@pytest.fixture(scope="module")
+def open_page(module_dir, pytestconfig):
+    """Opens the page of a node."""
+    with browser(module_dir) as driver:
         yield lambda node: Page(driver, node, pytestconfig.getoption("screenshots"))
 
 

@@ -1,5 +1,11 @@
 // The buttons and their confirmation dialog.
 let action = null;
+// Loopback addresses and proxies that terminate TLS are secure contexts.
+if (document.body.dataset.https === "true" && !isSecureContext) {
+  $("https-link").href = "https:" + "//" + location.hostname + ":" + (location.port || 80) + location.pathname;
+  $("unencrypted").hidden = false;
+  $("buttons").hidden = true;
+}
 function open(next) {
   action = next;
   setText("ask-title", next.title);

@@ -51,6 +51,8 @@ pub struct ApiOptions {
     pub backlog: u32,
     /// Without it the API is served over plain HTTP.
     pub tls: Option<ListenerTls>,
+    /// The port serves plain HTTP beside HTTPS.
+    pub also_plain: bool,
     /// How long the shutdown waits for running requests.
     pub stop_timeout_s: u64,
     /// Access rules for requests that change state.
@@ -72,6 +74,7 @@ impl Default for ApiOptions {
             max_connections: 2000,
             backlog: 1024,
             tls: None,
+            also_plain: false,
             stop_timeout_s: 2,
             access: AccessOptions::default(),
             headers: AllHeaders::default(),
@@ -309,6 +312,7 @@ fn serve_on(
 ) -> io::Result<ServerBuilder> {
     let address = listener.local_addr()?;
     let (keep_alive, head_timeout) = (options.keep_alive, options.client_request_timeout);
+    let also_plain = options.also_plain;
     let stopping = server.graceful_shutdown_signal();
     server.listen(format!("api-{address}"), listener, move || {
         worker::mark_http_worker();
@@ -328,7 +332,7 @@ fn serve_on(
             .local_addr(address)
             .on_connect_ext(connection::remember)
             .h1(map_config(app, |_| AppConfig::default()));
-        fn_service(move |tcp| connection::open(tcp, tls.load_full())).and_then(http)
+        fn_service(move |tcp| connection::open(tcp, tls.load_full(), also_plain)).and_then(http)
     })
 }
 

@@ -1,6 +1,6 @@
 //! Access control for requests that change state: an address allowlist, client certificates and
-//! basic authentication. GET, HEAD and OPTIONS are never restricted. All checks run before the
-//! request body is read.
+//! basic authentication. Reading the configuration can require the password, too. All checks run
+//! before the request body is read.
 
 use crate::response::Response;
 use actix_web::http::{StatusCode, Uri};
@@ -30,6 +30,8 @@ pub struct AccessOptions {
     pub allowlist_include_members: bool,
     /// Changes need a verified client certificate.
     pub certificate: bool,
+    /// Other hosts need the password to read the dynamic configuration.
+    pub private_config: bool,
 }
 
 /// User name and password, as the header that a client must send.
@@ -68,6 +70,8 @@ pub enum Denied {
     NoCredentials,
     /// The credentials are wrong.
     WrongCredentials,
+    /// A browser lacks valid credentials, and would send them unencrypted.
+    PlainHttp,
 }
 
 impl Denied {
@@ -86,6 +90,10 @@ impl Denied {
             Self::NoCertificate => {
                 Response::text(StatusCode::FORBIDDEN, "client certificate required")
             }
+            Self::PlainHttp => Response::text(
+                StatusCode::FORBIDDEN,
+                "not authenticated; hint: open this address with https, and enter the password there",
+            ),
             Self::NoCredentials => unauthorized("no auth header received"),
             Self::WrongCredentials => unauthorized("not authenticated"),
         }
@@ -100,6 +108,7 @@ pub struct Access {
     networks: Option<Vec<IpNet>>,
     include_members: bool,
     certificate: bool,
+    private_config: bool,
 }
 
 /// The client that sends a change.
@@ -126,6 +135,7 @@ impl Access {
             networks: (!options.allowlist.is_empty()).then_some(networks),
             include_members: options.allowlist_include_members,
             certificate: options.certificate,
+            private_config: options.private_config,
         }
     }
 
@@ -163,7 +173,19 @@ impl Access {
         if self.certificate && !caller.verified {
             return Err(Denied::NoCertificate);
         }
-        match (&self.login, caller.authorization) {
+        self.check_login(caller.authorization)
+    }
+
+    /// For a client on another host that reads the dynamic configuration.
+    pub fn check_config_reader(&self, authorization: Option<&[u8]>) -> Result<(), Denied> {
+        match self.private_config {
+            true => self.check_login(authorization),
+            false => Ok(()),
+        }
+    }
+
+    fn check_login(&self, authorization: Option<&[u8]>) -> Result<(), Denied> {
+        match (&self.login, authorization) {
             (None, _) => Ok(()),
             (Some(_), None) => Err(Denied::NoCredentials),
             (Some(login), Some(header)) if login.is(header) => Ok(()),

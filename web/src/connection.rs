@@ -24,6 +24,8 @@ use tokio_rustls::TlsAcceptor;
 use tokio_rustls::server::TlsStream;
 
 const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(5);
+/// The first byte of every TLS connection. No HTTP request begins with it.
+const HANDSHAKE_RECORD: u8 = 0x16;
 
 #[derive(Clone, Debug)]
 pub struct ListenerTls {
@@ -54,6 +56,10 @@ pub struct Client {
     pub encrypted: bool,
     /// The client has a verified certificate.
     pub verified: bool,
+    /// The connection is plain HTTP, although the port serves HTTPS.
+    pub could_encrypt: bool,
+    /// The client is on this host.
+    pub local: bool,
 }
 
 impl Client {
@@ -84,6 +90,7 @@ pub(crate) fn abort(request: &HttpRequest) {
 
 pub struct Connection {
     stream: Stream,
+    client: Client,
     host_header: HostHeader,
     aborted: Aborted,
 }
@@ -93,54 +100,60 @@ enum Stream {
     Tls(Box<TlsStream<TcpStream>>),
 }
 
-impl From<Stream> for Connection {
-    fn from(stream: Stream) -> Self {
-        Self {
-            stream,
-            host_header: HostHeader::default(),
-            aborted: Aborted::default(),
-        }
-    }
-}
-
 /// Performs the TLS handshake. An unresponsive client occupies only one connection slot.
 pub async fn open(
     tcp: TcpStream,
     tls: Option<Arc<ListenerTls>>,
+    also_plain: bool,
 ) -> Result<(Connection, Option<SocketAddr>), DispatchError> {
     let peer = tcp.peer_addr().ok();
-    let Some(tls) = tls else {
-        return Ok((Stream::Plain(tcp).into(), peer));
+    let from = peer.map(|peer| peer.ip());
+    let local = from.is_some_and(|from| {
+        from.to_canonical().is_loopback() || tcp.local_addr().is_ok_and(|own| own.ip() == from)
+    });
+    let stream = match &tls {
+        None => Stream::Plain(tcp),
+        Some(_) if also_plain && !begins_with_tls(&tcp).await? => Stream::Plain(tcp),
+        Some(tls) => handshake(tcp, tls)
+            .await
+            .inspect_err(|e| refused_handshakes::report(from, e))?,
     };
-    let handshake = TlsAcceptor::from(tls.config.clone()).accept(tcp);
-    let late = || io::Error::new(io::ErrorKind::TimedOut, "the TLS handshake timed out");
-    let done = tokio::time::timeout(HANDSHAKE_TIMEOUT, handshake)
-        .await
-        .unwrap_or_else(|_| Err(late()));
-    match done {
-        Ok(stream) => Ok((Stream::Tls(Box::new(stream)).into(), peer)),
-        Err(e) => {
-            refused_handshakes::report(peer.map(|peer| peer.ip()), &e);
-            Err(DispatchError::Io(e))
-        }
-    }
+    let session = match &stream {
+        Stream::Plain(_) => None,
+        Stream::Tls(stream) => Some(stream.get_ref().1),
+    };
+    let certificates = session.and_then(|it| it.peer_certificates());
+    let connection = Connection {
+        client: Client {
+            encrypted: session.is_some(),
+            // An unverifiable certificate would have failed the handshake.
+            verified: certificates.is_some_and(|it| !it.is_empty()),
+            could_encrypt: tls.is_some() && session.is_none(),
+            local,
+        },
+        stream,
+        host_header: HostHeader::default(),
+        aborted: Aborted::default(),
+    };
+    Ok((connection, peer))
+}
+
+async fn begins_with_tls(tcp: &TcpStream) -> io::Result<bool> {
+    let mut first = [0];
+    tokio::time::timeout(HANDSHAKE_TIMEOUT, tcp.peek(&mut first)).await??;
+    Ok(first == [HANDSHAKE_RECORD])
+}
+
+async fn handshake(tcp: TcpStream, tls: &ListenerTls) -> io::Result<Stream> {
+    let accepted = TlsAcceptor::from(tls.config.clone()).accept(tcp);
+    let late = |_| io::Error::new(io::ErrorKind::TimedOut, "the TLS handshake timed out");
+    let stream = tokio::time::timeout(HANDSHAKE_TIMEOUT, accepted).await;
+    Ok(Stream::Tls(Box::new(stream.map_err(late)??)))
 }
 
 /// Stores the client's data with its connection.
 pub fn remember(connection: &Connection, beside: &mut Extensions) {
-    let client = match &connection.stream {
-        Stream::Plain(_) => Client::default(),
-        // An unverifiable certificate would have failed the handshake.
-        Stream::Tls(stream) => Client {
-            encrypted: true,
-            verified: stream
-                .get_ref()
-                .1
-                .peer_certificates()
-                .is_some_and(|c| !c.is_empty()),
-        },
-    };
-    beside.insert(client);
+    beside.insert(connection.client);
     beside.insert(connection.aborted.clone());
 }
 

@@ -6,7 +6,8 @@
 //! readiness), `status` (the status document), `cluster` (members), `metrics`, `openapi`, `page`;
 //! `operations` (changes), `addressee` (intended member), `auth` (access control), `origin`
 //! (cross-site requests), `requests` (dispatch to actors); `api_server`, `listener`, `connection`
-//! (sockets and TLS), `host_header` (missing `Host` headers); `store` (the managed store), `witness`
+//! (sockets and TLS), `host_header` (missing `Host` headers), `plain_http` (passwords without TLS);
+//! `store` (the managed store), `witness`
 //! (the API of a node without a database), `stand_in` (health checks while the agent is down).
 
 mod addressee;
@@ -27,6 +28,7 @@ pub mod openapi;
 pub mod operations;
 mod origin;
 pub mod page;
+mod plain_http;
 pub mod probes;
 pub mod query;
 pub mod reading;

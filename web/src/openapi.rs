@@ -194,7 +194,7 @@ mod tests {
                 );
                 assert_eq!(
                     operation["responses"]["401"].is_object(),
-                    is_guarded,
+                    is_guarded || path == "/config",
                     "{method} {path}"
                 );
                 assert!(operation["responses"]["400"].is_object(), "{method} {path}");

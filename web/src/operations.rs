@@ -14,7 +14,7 @@ use crate::connection::{Client, SharedTls};
 use crate::headers::SharedHeaders;
 use crate::requests::{Requests, SharedRequests, ask};
 use crate::response::Response;
-use crate::{PublishedStatus, health, origin, store};
+use crate::{PublishedStatus, health, origin, plain_http, store};
 use crate::{backup, cluster_operation};
 use actix_web::http::{Method, StatusCode, header};
 use actix_web::{HttpRequest, web};
@@ -261,10 +261,7 @@ pub(crate) async fn check_access(
     let caller = Caller {
         address: request.peer_addr().map(|address| address.ip()),
         verified: Client::of(request).verified,
-        authorization: request
-            .headers()
-            .get(header::AUTHORIZATION)
-            .map(|value| value.as_bytes()),
+        authorization: authorization(request),
     };
     let members = match operation {
         // The body is signed, and a witness is not a member.
@@ -273,7 +270,24 @@ pub(crate) async fn check_access(
         Operation::Failsafe => Members::Ignore,
         _ => Members::Count(status.cluster.as_ref().map(|(cluster, _)| &**cluster)),
     };
-    state.access.load_full().check(caller, members).await
+    let verdict = state.access.load_full().check(caller, members).await;
+    verdict.map_err(|denied| plain_http::without_prompt(denied, request))
+}
+
+/// Scripts on the member's own host can always read the dynamic configuration.
+pub(crate) fn check_config_reader(request: &HttpRequest, state: &State) -> Result<(), Denied> {
+    if Client::of(request).local {
+        return Ok(());
+    }
+    let verdict = state
+        .access
+        .load()
+        .check_config_reader(authorization(request));
+    verdict.map_err(|denied| plain_http::without_prompt(denied, request))
+}
+
+fn authorization(request: &HttpRequest) -> Option<&[u8]> {
+    Some(request.headers().get(header::AUTHORIZATION)?.as_bytes())
 }
 
 async fn execute(

@@ -44,10 +44,11 @@ static POLICY: LazyLock<String> = LazyLock::new(|| {
     )
 });
 
-/// The markup contains `$DCS` in place of the name of the DCS. The script must not, because its
-/// hash is fixed.
-pub fn response(store: &StoreDescription) -> Response {
-    Response::page(&PAGE.replace("$DCS", store.name()))
+/// The markup contains `$DCS` in place of the name of the DCS, and `$HTTPS` for whether the port
+/// serves HTTPS. The script must not, because its hash is fixed.
+pub fn response(store: &StoreDescription, has_https: bool) -> Response {
+    let page = PAGE.replace("$DCS", store.name());
+    Response::page(&page.replace("$HTTPS", &has_https.to_string()))
         .with_header("Content-Security-Policy", POLICY.clone())
         .with_header("X-Content-Type-Options", "nosniff".to_owned())
         // With `no-referrer`, some browsers send `Origin: null`, which the API rejects.

@@ -10,8 +10,8 @@ use crate::query::Parameters;
 use crate::reading::Reading;
 use crate::response::Response;
 use crate::{
-    addressee, backup, cluster, cluster_operation, events, explain, metrics, openapi, page, probes,
-    status, store, summary,
+    addressee, backup, cluster, cluster_operation, events, explain, metrics, openapi, page,
+    plain_http, probes, status, store, summary,
 };
 use actix_web::http::{Method, StatusCode};
 use actix_web::{HttpRequest, HttpResponse, web};
@@ -71,9 +71,9 @@ fn respond_to_read(
         Reading::Config => config(status),
         Reading::Failsafe => failsafe(status),
         Reading::OpenApi => openapi::response(&status.store),
-        Reading::Page => page::response(&status.store),
         // All but the first need more than the status and are handled by `respond`.
         Reading::Health
+        | Reading::Page
         | Reading::Metrics
         | Reading::Explain
         | Reading::Summary
@@ -223,6 +223,7 @@ async fn serve(
     payload: web::Payload,
     state: web::Data<State>,
 ) -> HttpResponse {
+    plain_http::warn_about_password(&request);
     let refusal = addressee::refusal(&request, &state.status.load());
     let mut response = match refusal {
         Some(refusal) => refusal.respond(&request),
@@ -245,7 +246,15 @@ async fn respond(request: &HttpRequest, payload: web::Payload, state: &State) ->
             .respond(request);
     }
     let reading = is_reading(request.method()).then(|| Reading::named(segment));
+    if reading == Some(Reading::Config)
+        && let Err(denied) = operations::check_config_reader(request, state)
+    {
+        return denied.response().respond(request);
+    }
     let response = match reading {
+        Some(Reading::Page) => {
+            page::response(&state.status.load().store, state.tls.load().is_some())
+        }
         Some(Reading::Events) => return events::serve(request, payload, state).await,
         Some(Reading::Upgrade) if request.path() == "/upgrade/bundle" => {
             return cluster_operation::serve_bundle(request, state).await;

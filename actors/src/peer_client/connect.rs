@@ -30,7 +30,11 @@ pub async fn connect(resolver: &Resolver, host: &str, port: u16) -> Result<TcpSt
     let (mut remote_error, mut local_cause) = (None, String::new());
     for address in resolver.addresses(host).await.map_err(local)? {
         match TcpStream::connect((address, port)).await {
-            Ok(stream) => return Ok(stream),
+            Ok(stream) => {
+                // A request must not wait for the ACK of the TLS handshake's last message.
+                let _ = stream.set_nodelay(true);
+                return Ok(stream);
+            }
             Err(error) if is_remote(&error) => remote_error = Some(error),
             Err(error) => local_cause = error.to_string(),
         }

@@ -31,6 +31,8 @@ pub struct Config {
     pub host: String,
     pub port: u16,
     pub tls: Option<ServerMaterial>,
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub also_plain: bool,
     pub tags: Vec<(String, String)>,
     pub http_headers: Vec<(String, String)>,
     pub https_headers: Vec<(String, String)>,
@@ -44,6 +46,7 @@ impl Config {
             host: self.host.clone(),
             port: self.port,
             tls: tls.map_err(|e| e.to_string())?,
+            also_plain: self.also_plain,
             headers: AllHeaders {
                 every: headers(&self.http_headers)?,
                 encrypted: headers(&self.https_headers)?,

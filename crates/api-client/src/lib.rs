@@ -72,6 +72,8 @@ pub enum FollowError<S> {
 pub struct Login {
     pub username: String,
     pub password: String,
+    /// Whether a read over plain HTTP is repeated with the password after status 401.
+    pub for_plain_reads: bool,
 }
 
 #[derive(Clone)]
@@ -130,10 +132,36 @@ impl Rest {
         {
             request = request.insert_header((MEMBER_HEADER, name));
         }
-        Ok(match &self.login {
-            Some(login) => request.basic_auth(&login.username, &login.password),
-            None => request,
-        })
+        Ok(request)
+    }
+
+    /// Returns the head of the response. A read over plain HTTP carries the password only after the
+    /// server has demanded it, as an authenticating proxy does.
+    async fn send_with_login(
+        &self,
+        member: &Member,
+        method: Method,
+        url: &str,
+        send: impl Fn(awc::ClientRequest) -> awc::SendClientRequest,
+    ) -> Result<<awc::SendClientRequest as Future>::Output, RequestError> {
+        let attempt = async |login: Option<&Login>| {
+            let mut request = self.request(member, method.clone(), url)?;
+            if let Some(login) = login {
+                request = request.basic_auth(&login.username, &login.password);
+            }
+            Ok(send(request).await)
+        };
+        if url.starts_with("https:") || !method.is_safe() {
+            return attempt(self.login.as_ref()).await;
+        }
+        let sent = attempt(None).await?;
+        let is_demanded = sent
+            .iter()
+            .any(|it| it.status() == StatusCode::UNAUTHORIZED);
+        match &self.login {
+            Some(login) if is_demanded && login.for_plain_reads => attempt(Some(login)).await,
+            _ => Ok(sent),
+        }
     }
 
     fn tls(&self) -> Result<&MemberTls, RequestError> {
@@ -208,12 +236,12 @@ impl Rest {
     ) -> Result<(), FollowError<S>> {
         let lost = |cause: String| FollowError::ConnectionLost(RequestError::OutcomeUnknown(cause));
         let url = url(member, path).map_err(lost)?;
-        let sent = self
-            .request(member, Method::GET, &url)
-            .map_err(FollowError::ConnectionLost)?;
-        let sent = sent.insert_header(("Accept", "text/event-stream"));
-        let response = match tokio::time::timeout(RESPONSE_TIMEOUT, sent.send()).await {
+        let sent = self.send_with_login(member, Method::GET, &url, |it| {
+            it.insert_header(("Accept", "text/event-stream")).send()
+        });
+        let response = match tokio::time::timeout(RESPONSE_TIMEOUT, sent).await {
             Ok(response) => {
+                let response = response.map_err(FollowError::ConnectionLost)?;
                 response.map_err(|e| FollowError::ConnectionLost(send_failure(&url, &e)))?
             }
             Err(_) => {
@@ -235,15 +263,15 @@ impl Rest {
         url: &str,
         request: Request<'_>,
     ) -> Result<Response, RequestError> {
-        let sent = self.request(member, request.method, url)?;
-        let sent = match &request.body {
-            Some(body) => {
-                sent.content_type("application/json")
-                    .send_body(body.to_string())
-                    .await
-            }
-            None => sent.send().await,
+        let send = |it: awc::ClientRequest| match &request.body {
+            Some(body) => it
+                .content_type("application/json")
+                .send_body(body.to_string()),
+            None => it.send(),
         };
+        let sent = self
+            .send_with_login(member, request.method, url, send)
+            .await?;
         let mut response = sent.map_err(|e| send_failure(url, &e))?;
         if response.headers().contains_key(STAND_IN_HEADER) {
             return Err(RequestError::NotSent(format!(

@@ -47,17 +47,15 @@ impl Agents {
 
     /// Server certificates are not verified, because the signature identifies the agent.
     pub(crate) fn new(access: &Access, scope: &str, secret: Secret) -> Result<Self, String> {
-        let unverified = |files: &ClientFiles| {
-            let files = ClientFiles {
-                insecure: true,
-                ..files.clone()
-            };
-            let tls = files.read().and_then(|it| it.for_members(Unnamed::Taken));
-            tls.map(|tls| tls.for_member(&[]))
-                .map_err(|e| format!("ctl: {e}"))
+        // The URL in a member key can use HTTPS even if the store's messages do not.
+        let files = ClientFiles {
+            insecure: true,
+            ..access.https.clone().unwrap_or_default()
         };
+        let tls = files.read().and_then(|it| it.for_members(Unnamed::Taken));
+        let tls = tls.map_err(|e| format!("ctl: {e}"))?;
         Ok(Self {
-            http: http::client(access.https.as_ref().map(unverified).transpose()?),
+            http: http::client(Some(tls.for_member(&[]))),
             access: access.clone(),
             scope: scope.to_owned(),
             query_timeout: PROBE_TIMEOUT,

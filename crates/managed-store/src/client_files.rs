@@ -4,7 +4,7 @@
 use crate::directory::{write, write_json};
 use crate::options::MemberOptions;
 use pgherd_tls::Issuer;
-use serde_json::json;
+use serde_json::{Value, json};
 use std::path::{Path, PathBuf};
 
 /// The certificate and its key share a file. etcd reads it for each new connection, and must never
@@ -60,6 +60,15 @@ pub(crate) fn write_tool_files(options: &MemberOptions, urls: &[String]) -> Resu
     if options.access.https.iter().any(|it| it.issuer.is_some()) {
         let paths = CertificatePaths::of_restapi(&options.directory);
         (ctl["cacert"], ctl["certfile"]) = (json!(text(&paths.ca)), json!(text(&paths.identity)));
+    }
+    // patronictl reads a CA only from a file.
+    let inline = ctl
+        .as_object_mut()
+        .and_then(|it| it.remove("ca_certificate"));
+    if let Some(Value::String(pem)) = inline {
+        let path = CertificatePaths::of_restapi(&options.directory).ca;
+        write(&path, &pem)?;
+        ctl["cacert"] = json!(text(&path));
     }
     let hosts = urls.iter().map(|url| url.trim_start_matches("https://"));
     // JSON is valid YAML.

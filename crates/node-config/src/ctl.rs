@@ -7,7 +7,7 @@ use super::restapi::{BasicCredentials, authentication};
 use super::section::Section;
 use super::tls;
 use pgherd_api_client::{Login, Rest};
-use pgherd_tls::{ClientFiles, Issuer};
+use pgherd_tls::{ClientFiles, Issuer, PemFile};
 
 #[derive(Clone, PartialEq, Debug)]
 pub struct Ctl {
@@ -16,6 +16,8 @@ pub struct Ctl {
     /// CA certificates and the client certificate. `None` if no TLS key is set, in which case no
     /// member is expected to use TLS.
     pub tls: Option<ClientFiles>,
+    /// The members use `restapi.managed_tls`.
+    pub managed_tls: bool,
 }
 
 impl Ctl {
@@ -23,23 +25,26 @@ impl Ctl {
         let login = self.login.as_ref().map(|it| Login {
             username: it.username.clone(),
             password: it.password.expose().to_owned(),
+            for_plain_reads: !self.managed_tls,
         });
         Rest::new(self.tls.clone().unwrap_or_default(), login)
     }
 
-    /// The TLS configuration for the agents of the managed store, if they use HTTPS.
+    /// The TLS configuration for the agents of the managed store, if they use HTTPS. With
+    /// `restapi.managed_tls` they do not, because a witness has no certificate.
     pub fn https(&self, is_used: bool) -> Option<ClientFiles> {
-        is_used.then(|| self.tls.clone().unwrap_or_default())
+        (is_used && !self.managed_tls).then(|| self.tls.clone().unwrap_or_default())
     }
 }
 
 /// `restapi` provides the default certificates. `restapi_login` provides the default credentials,
 /// so that a caller that has already read them does not repeat their warnings. `issuer` replaces all
-/// certificate files.
+/// certificate files. `managed_ca` applies unless a CA file is configured.
 pub fn read(
     section: &Section,
     restapi: &Section,
     issuer: Option<Issuer>,
+    managed_ca: Option<PemFile>,
     restapi_login: impl FnOnce() -> Result<Option<BasicCredentials>, SettingsError>,
 ) -> Result<Ctl, SettingsError> {
     let login = authentication(section)?.map_or_else(restapi_login, |login| Ok(Some(login)))?;
@@ -56,6 +61,9 @@ pub fn read(
         };
         return Err(section.error(key, tls::CONFLICTS_WITH_ISSUER));
     }
+    let managed_tls = managed_ca.is_some();
+    let inline = managed_ca.filter(|_| authorities.is_none());
+    let authorities = authorities.or_else(|| Some(inline.as_ref()?.path.clone()));
     let wanted = issuer.is_some()
         || authorities.is_some()
         || identity.is_some()
@@ -63,9 +71,11 @@ pub fn read(
         || paths::read(restapi, "certfile")?.is_some();
     Ok(Ctl {
         login,
+        managed_tls,
         tls: wanted.then_some(ClientFiles {
             authorities,
             identity,
+            inline: inline.into_iter().collect(),
             insecure,
             issuer,
             ..ClientFiles::default()

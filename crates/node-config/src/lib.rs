@@ -31,6 +31,7 @@ pub mod paths;
 pub mod pgbouncer;
 pub mod postgresql;
 pub mod restapi;
+mod restapi_tls;
 pub mod scalar;
 pub mod secret;
 pub mod section;

@@ -17,7 +17,7 @@ pub struct LocalAgent {
 }
 
 /// `None` unless the file has a valid member name and address. A client's file needs neither.
-/// `has_issuer` means that the REST API uses a certificate from the store's secret.
+/// `has_issuer` means that the REST API uses a certificate that the agent issues.
 pub fn read(identity: &Identity, section: &Section, has_issuer: bool) -> Option<LocalAgent> {
     let listen = address::host_port(&section.text("listen").ok()??, None).ok()?;
     let address = restapi::connect_address(section, &listen, None).ok()?;

@@ -10,6 +10,13 @@ const KEY_HINT: &str = "hint: copy the whole value from another member, or gener
                         with pgherd tls new-key";
 
 pub fn read(section: Section) -> Result<Option<ManagedTls>, SettingsError> {
+    let tls = read_keys(&section)?;
+    section.finish();
+    Ok(tls)
+}
+
+/// Like `read`, without warnings about unknown keys.
+pub fn read_keys(section: &Section) -> Result<Option<ManagedTls>, SettingsError> {
     if !section.exists() {
         return Ok(None);
     }
@@ -30,7 +37,6 @@ pub fn read(section: Section) -> Result<Option<ManagedTls>, SettingsError> {
         let message = "every item must be a host name or an IP address, without a port";
         return Err(section.error("extra_hosts", message));
     }
-    section.finish();
     Ok(Some(tls))
 }
 

@@ -12,15 +12,15 @@ use super::restapi::{self, RestApi};
 use super::section::{Diagnostics, Section};
 use super::store::{self, Node, Store};
 use super::{
-    backup, consul, etcd3, events, kubernetes, paths, pgbouncer, tags, virtual_ip, watchdog,
-    zookeeper,
+    backup, consul, etcd3, events, kubernetes, paths, pgbouncer, restapi_tls, tags, virtual_ip,
+    watchdog, zookeeper,
 };
 use pgherd_dcs::etcd::EtcdApi;
 use pgherd_dcs::{Backend, DcsOptions};
 use pgherd_managed_store::MemberOptions;
 use pgherd_messages::webhook::Webhook;
 use pgherd_pgbouncer::PgbouncerOptions;
-use pgherd_postgres::RepositoryOptions;
+use pgherd_postgres::{ManagedTls, RepositoryOptions};
 use pgherd_types::{MemberName, Tags, VirtualIp};
 use pgherd_watchdog::WatchdogOptions;
 use serde_json::{Map, Value};
@@ -61,6 +61,16 @@ impl NodeSettings {
         }
     }
 
+    /// Every member's certificate covers the virtual IP addresses, so a failover needs no new one.
+    pub fn postgresql_tls(&self) -> Option<ManagedTls> {
+        let mut tls = self.postgresql.tls.clone()?;
+        let virtual_ips = self.virtual_ips.iter().map(|ip| ip.address.to_string());
+        let proxy = self.postgresql.proxy_address.as_ref();
+        tls.extra_hosts
+            .extend(virtual_ips.chain(proxy.map(|it| it.host.clone())));
+        Some(tls)
+    }
+
     /// `None` with an external DCS.
     pub fn store_options(&self) -> Option<MemberOptions> {
         let cluster = (self.namespace.as_str(), self.scope.as_str());
@@ -98,7 +108,7 @@ pub fn read(
         let https = ctl.https(restapi.tls.is_some());
         store::read(root.section("store")?, Some(node), https).map(Dcs::Managed)
     };
-    let settings = NodeSettings {
+    let mut settings = NodeSettings {
         dcs: external.map_or_else(managed, Ok)?,
         scope,
         name,
@@ -116,6 +126,7 @@ pub fn read(
         virtual_ips: virtual_ip::read(&root)?,
         webhooks: events::read(root.section("events")?)?,
     };
+    restapi_tls::add_certificate(&root, &mut settings)?;
     virtual_ip::check(&root, &settings)?;
     root.warn_unsupported(&["thread_pool_size", "thread_stack_size", "citus"]);
     root.finish();
@@ -145,8 +156,12 @@ pub fn read_client(
     let identity = Identity::of(&root, kind.unwrap_or(DEFAULT_DCS))?;
     let issuer = store::restapi_issuer(&root.section("store")?)?;
     let (ctl, restapi) = (root.section("ctl")?, root.section("restapi")?);
-    let local_agent = local_agent::read(&identity, &restapi, issuer.is_some());
-    let ctl = ctl::read(&ctl, &restapi, issuer, || restapi::authentication(&restapi))?;
+    let has_issuer = issuer.is_some() || restapi_tls::is_served(&root)?;
+    let local_agent = local_agent::read(&identity, &restapi, has_issuer);
+    let ca = restapi_tls::authorities(&root)?;
+    let ctl = ctl::read(&ctl, &restapi, issuer, ca, || {
+        restapi::authentication(&restapi)
+    })?;
     let scope = identity.default_scope()?;
     let namespace = identity.namespace()?;
     let dcs = match kind {
@@ -185,7 +200,8 @@ pub(super) fn rest_sections(root: &Section) -> Result<(RestApi, Ctl), SettingsEr
     let issuer = store::restapi_issuer(&root.section("store")?)?;
     let restapi = restapi::read(root.section("restapi")?, issuer.clone())?;
     let section = root.section("ctl")?;
-    let ctl = ctl::read(&section, &root.section("restapi")?, issuer, || {
+    let ca = restapi_tls::authorities(root)?;
+    let ctl = ctl::read(&section, &root.section("restapi")?, issuer, ca, || {
         Ok(restapi.authentication.clone())
     })?;
     section.finish();

@@ -6,7 +6,7 @@ use super::secret::Secret;
 use super::section::Section;
 use super::tls;
 use pgherd_api::headers::{AllHeaders, ExtraHeaders, ServerTokens};
-use pgherd_tls::{Issuer, ServerFiles};
+use pgherd_tls::{Issuer, ServerFiles, ServerIdentity};
 use pgherd_types::HostPort;
 
 #[derive(Clone, PartialEq, Eq, Debug)]
@@ -39,6 +39,13 @@ pub struct RestApi {
 }
 
 impl RestApi {
+    /// Whether `managed_tls` provides the certificate. The port then also serves plain HTTP.
+    pub fn has_managed_tls(&self) -> bool {
+        self.tls
+            .iter()
+            .any(|tls| matches!(tls.identity, ServerIdentity::Managed { .. }))
+    }
+
     /// The URL in the member key.
     pub fn api_url(&self) -> String {
         let scheme = if self.tls.is_some() { "https" } else { "http" };
@@ -57,12 +64,11 @@ pub fn read(section: Section, issuer: Option<Issuer>) -> Result<RestApi, Setting
     let headers = headers(&section)?;
     let hosts = [connect_address.host.as_str(), "localhost", "127.0.0.1"].map(str::to_owned);
     let tls = tls::server(&section, issuer.map(|it| it.for_hosts(hosts.into())))?;
-    if tls.is_some() && connect_address.host.contains(':') {
-        section.warn(
-            "connect_address",
-            "is an IPv6 address, which other members cannot reach over https; hint: use a host name",
-        );
+    if tls.is_some() {
+        check_https_address(&section, &connect_address);
     }
+    // `restapi_tls` reads them, because they depend on other sections.
+    section.mark_known(&["managed_tls", "ca_certificate"]);
     let request_queue_size = request_queue_size(&section)?;
     // Accepted but ignored, because requests do not wait for a thread.
     section.integer("thread_pool_size")?;
@@ -77,6 +83,15 @@ pub fn read(section: Section, issuer: Option<Issuer>) -> Result<RestApi, Setting
         tls,
         request_queue_size,
     })
+}
+
+pub(super) fn check_https_address(section: &Section, connect_address: &HostPort) {
+    if connect_address.host.contains(':') {
+        section.warn(
+            "connect_address",
+            "is an IPv6 address, which other members cannot reach over https; hint: use a host name",
+        );
+    }
 }
 
 fn request_queue_size(section: &Section) -> Result<Option<u32>, SettingsError> {

@@ -152,6 +152,9 @@ fn for_patronictl(ctl: &Ctl) -> Value {
             section[key] = path.display().to_string().into();
         }
     }
+    if let Some(ca) = tls.inline.first() {
+        section["ca_certificate"] = String::from_utf8_lossy(&ca.bytes).into();
+    }
     if tls.insecure {
         section["insecure"] = true.into();
     }

@@ -32,7 +32,7 @@ pub fn server(
 ) -> Result<Option<ServerFiles>, SettingsError> {
     let authorities = paths::read(section, "cafile")?;
     let verify_client = verify_client(section, issuer.is_some())?;
-    let ciphers = section.text("ciphers")?.filter(|text| !text.is_empty());
+    let ciphers = ciphers(section)?;
     if let Some(issuer) = issuer {
         if let Some(key) = ["certfile", "keyfile", "cafile"]
             .into_iter()
@@ -68,6 +68,10 @@ pub fn server(
         verify_client,
         ciphers,
     }))
+}
+
+pub(super) fn ciphers(section: &Section) -> Result<Option<String>, SettingsError> {
+    Ok(section.text("ciphers")?.filter(|text| !text.is_empty()))
 }
 
 /// With an issuer every member has a client certificate, so changes require one by default.

@@ -2,7 +2,7 @@
 
 use crate::error::TlsError;
 use crate::fingerprint::fingerprint;
-use crate::issuer::Issuer;
+use crate::issuer::{Issuer, in_memory};
 use crate::legacy::parsable;
 use crate::pem::PemFile;
 use crate::{encrypted, provider};
@@ -76,11 +76,16 @@ impl Identity {
 
     /// A new certificate.
     pub(crate) fn issued_by(issuer: &Issuer) -> Result<Self, TlsError> {
-        Ok(Self {
-            certificate: issuer.issue_file()?,
+        issuer.issue().map(Self::of_pem)
+    }
+
+    /// `pem` is a certificate followed by its private key.
+    pub(crate) fn of_pem(pem: String) -> Self {
+        Self {
+            certificate: in_memory(pem),
             key: None,
             password: None,
-        })
+        }
     }
 
     /// The certificate, followed by any intermediate certificates.

@@ -71,10 +71,6 @@ impl Issuer {
         self.ca().map(in_memory)
     }
 
-    pub(crate) fn issue_file(&self) -> Result<PemFile, TlsError> {
-        self.issue().map(in_memory)
-    }
-
     fn key(&self) -> Result<KeyPair, TlsError> {
         let der = PrivatePkcs8KeyDer::from([PKCS8_PREFIX, &self.seed].concat());
         KeyPair::from_pkcs8_der_and_sign_algo(&der, &PKCS_ED25519).map_err(failed)
@@ -109,7 +105,7 @@ pub(crate) fn name(kind: DnType, value: &str) -> DistinguishedName {
     name
 }
 
-fn in_memory(pem: String) -> PemFile {
+pub(crate) fn in_memory(pem: String) -> PemFile {
     PemFile {
         path: "(derived certificate)".into(),
         bytes: pem.into_bytes(),

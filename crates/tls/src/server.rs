@@ -5,6 +5,7 @@ use crate::error::TlsError;
 use crate::identity::{Identity, IdentityFiles};
 use crate::issuer::Issuer;
 use crate::pem::PemFile;
+use crate::postgres_ca::PostgresCa;
 use crate::verify_client::VerifyClientCertificate;
 use crate::{HTTP_1_1, ciphers, provider};
 use rustls::ServerConfig;
@@ -34,6 +35,11 @@ pub enum ServerIdentity {
     Files(IdentityFiles),
     /// Each `read` issues a new certificate. The issuer's CA also verifies the clients.
     Issued(Issuer),
+    /// Each `read` issues a new certificate from the CA of the PostgreSQL servers.
+    Managed {
+        ca: PostgresCa,
+        hosts: Vec<String>,
+    },
 }
 
 impl From<IdentityFiles> for ServerIdentity {
@@ -70,6 +76,7 @@ impl ServerFiles {
             ServerIdentity::Issued(issuer) => {
                 (Some(issuer.ca_file()?), Identity::issued_by(issuer)?)
             }
+            ServerIdentity::Managed { ca, hosts } => (None, Identity::of_pem(ca.issue(hosts)?)),
             ServerIdentity::Files(files) => {
                 let path = self.authorities.as_deref().filter(|_| needed);
                 (path.map(PemFile::read).transpose()?, Identity::read(files)?)

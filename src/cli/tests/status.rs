@@ -28,3 +28,15 @@ fn an_unknown_status_is_critical() {
     let document: Value = serde_json::from_str(&output.out).unwrap();
     assert_eq!((output.code, &document["level"]), (2, &json!("critical")));
 }
+
+#[test]
+fn a_read_over_plain_http_has_no_password_unless_a_proxy_demands_it() {
+    let stage = Stage::new(&["a"]);
+    let member = &stage.members["a"];
+    let (without, with) = ("GET /summary", "GET /summary Basic cjpz");
+    for (status, expected) in [(200, &[without][..]), (401, &[without, with])] {
+        member.respond_with(without, status, "{}");
+        stage.run_as("pgherd", &["status"], "");
+        assert_eq!(member.take_requests(), expected);
+    }
+}

@@ -82,6 +82,16 @@ pub fn described(reading: Reading) -> Described {
             "The dynamic configuration",
             vec![
                 (200, "as stored", Payload::Json(Body::any_object())),
+                (
+                    401,
+                    "with `restapi.managed_tls`, other hosts need the password",
+                    Payload::Text,
+                ),
+                (
+                    403,
+                    "instead of 401, for a browser over plain HTTP",
+                    Payload::Text,
+                ),
                 (502, "the cluster has no valid configuration", Payload::Text),
                 NEVER_READ,
             ],

@@ -3,7 +3,7 @@
 use pgherd_actors::wiring::Me;
 use pgherd_node_config::restapi::RestApi;
 use pgherd_node_config::{DatabaseCredentials, NodeSettings};
-use pgherd_postgres::{ManagedTls, PostgresOptions};
+use pgherd_postgres::PostgresOptions;
 use pgherd_sql_client::credentials::Credentials;
 use pgherd_tls::VerifyClient;
 use pgherd_types::{AddressRole, StoreDescription, UpgradeRecord};
@@ -64,6 +64,7 @@ pub fn api(restapi: &RestApi, tls: Option<ListenerTls>) -> ApiOptions {
         access: access(restapi),
         headers,
         tls,
+        also_plain: restapi.has_managed_tls(),
         backlog: restapi.request_queue_size.unwrap_or(defaults.backlog),
         ..defaults
     }
@@ -76,6 +77,7 @@ pub fn access(restapi: &RestApi) -> AccessOptions {
         login: login.map(|login| BasicLogin::new(&login.username, login.password.expose())),
         allowlist: restapi.allowlist.clone(),
         allowlist_include_members: restapi.allowlist_include_members,
+        private_config: restapi.has_managed_tls(),
         certificate: restapi
             .tls
             .as_ref()
@@ -104,7 +106,7 @@ pub fn postgres(settings: &NodeSettings) -> PostgresOptions {
         superuser: credentials(&from.superuser),
         replication: credentials(&from.replication),
         rewind: (from.rewind != from.superuser).then(|| credentials(&from.rewind)),
-        tls: managed_tls(settings),
+        tls: settings.postgresql_tls(),
         parameters: from.parameters.iter().cloned().collect(),
         default_parameters: from.default_parameters.iter().cloned().collect(),
         application: from.application.as_ref().map(credentials),
@@ -139,16 +141,6 @@ pub fn postgres(settings: &NodeSettings) -> PostgresOptions {
         scripts: from.scripts.clone(),
         ..PostgresOptions::new(settings.name.clone(), &settings.scope, &from.data_dir)
     }
-}
-
-/// Every member's certificate covers the virtual IP addresses, so a failover needs no new one.
-fn managed_tls(settings: &NodeSettings) -> Option<ManagedTls> {
-    let mut tls = settings.postgresql.tls.clone()?;
-    let virtual_ips = settings.virtual_ips.iter().map(|ip| ip.address.to_string());
-    let proxy = settings.postgresql.proxy_address.as_ref();
-    tls.extra_hosts
-        .extend(virtual_ips.chain(proxy.map(|it| it.host.clone())));
-    Some(tls)
 }
 
 pub(super) fn credentials(login: &DatabaseCredentials) -> Credentials {

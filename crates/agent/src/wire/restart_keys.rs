@@ -334,6 +334,10 @@ fn https(old: &Option<TlsFiles>, new: &Option<TlsFiles>, keys: &mut Keys) {
     if old.iter().any(has_certfile) != new.iter().any(has_certfile) {
         keys.insert("restapi.certfile");
     }
+    let is_managed = |tls: &TlsFiles| matches!(tls.identity, ServerIdentity::Managed { .. });
+    if old.iter().any(is_managed) != new.iter().any(is_managed) {
+        keys.insert("restapi.managed_tls");
+    }
 }
 
 /// The coordinator learns only at startup whether there is a custom method.

@@ -288,14 +288,11 @@ impl SettingsOwner {
         }
     }
 
-    /// Replaces the certificates that `store.secure_restapi` derives. No file is read.
+    /// Replaces the certificates of `restapi.managed_tls` and `store.secure_restapi`.
     fn renew_certificates(&mut self, ctx: &mut Context<Self>) {
         let current = self.current.clone();
-        if !current
-            .dcs
-            .managed()
-            .is_some_and(|store| store.secure_restapi)
-        {
+        let is_derived = current.dcs.managed().is_some_and(|it| it.secure_restapi);
+        if !is_derived && !current.restapi.has_managed_tls() {
             return;
         }
         match Certificates::read(&current) {

@@ -29,6 +29,7 @@ impl StandInSettings {
             host: settings.restapi.listen.host.clone(),
             port: settings.restapi.listen.port,
             tls: certificates.server_material(),
+            also_plain: settings.restapi.has_managed_tls(),
             tags: Vec::new(),
             http_headers: Vec::new(),
             https_headers: Vec::new(),

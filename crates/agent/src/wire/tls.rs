@@ -65,7 +65,10 @@ impl Certificates {
         let host = &settings.restapi.connect_address.host;
         let served = server.identity().certificates().unwrap_or_default();
         let refused_by_clients = members.refusal(&served, host).map(|cause| Refusal {
-            setting: "restapi.certfile",
+            setting: match settings.restapi.has_managed_tls() {
+                true => "restapi.managed_tls",
+                false => "restapi.certfile",
+            },
             cause,
             consequence: "pgherd members accept it by its fingerprint in the member key, but \
                           Patroni and other clients that verify certificates do not",
@@ -183,11 +186,11 @@ pub fn warn(settings: &NodeSettings) {
 }
 
 /// The fingerprint of the certificate in `restapi.certfile`, if the file is usable. A certificate
-/// from the store's secret exists only in the agent's memory, and is verified by its CA.
+/// that the agent issues exists only in its memory, and is verified by its CA.
 pub fn api_fingerprint(settings: &NodeSettings) -> Option<String> {
     match settings.restapi.tls.as_ref()?.identity {
         pgherd_tls::ServerIdentity::Files(_) => Certificates::read(settings).ok()?.fingerprint(),
-        pgherd_tls::ServerIdentity::Issued(_) => None,
+        pgherd_tls::ServerIdentity::Issued(_) | pgherd_tls::ServerIdentity::Managed { .. } => None,
     }
 }
 

@@ -16,7 +16,7 @@ fn restart_cases() -> Value {
     json!({
         "scope": "other", "name": "other", "site": "other", "namespace": "/other",
         "restapi.listen": "127.0.0.1:1", "restapi.connect_address": "other:1",
-        "restapi.request_queue_size": 7,
+        "restapi.request_queue_size": 7, "restapi.managed_tls": true,
         "log.type": "plain", "log.dir": "/other", "log.file_size": 7, "log.file_num": 7,
         "log.mode": "0600", "log.format": ["message"], "log.dateformat": "%Y",
         "log.static_fields": {"a": "b"}, "log.deduplicate_heartbeat_logs": true,
@@ -68,6 +68,7 @@ fn reload_cases() -> Vec<(&'static str, Value)> {
                 "keyfile": "/other", "keyfile_password": "other", "cafile": "/other",
                 "verify_client": "required", "ciphers": "HIGH", "http_extra_headers": {"a": "b"},
                 "https_extra_headers": {"a": "b"}, "server_tokens": "minimal",
+                "ca_certificate": pgherd_testkit::authority::Authority::new().pem(),
             }),
         ),
         (
@@ -338,6 +339,10 @@ fn every_change_is_applied_or_reported() {
         let before = match key.as_str() {
             "etcd3.srv_suffix" => with(base.clone(), "etcd3.srv", json!("pg1.invalid")),
             "etcd3.protocol" => with(base.clone(), "etcd3.host", json!("pg1:2379")),
+            "restapi.managed_tls" => with_store(base.clone()),
+            "restapi.ca_certificate" => {
+                with(with_store(base.clone()), "restapi.managed_tls", json!(true))
+            }
             "backup.config" => with(base.clone(), "backup.config", json!("/a")),
             "bootstrap.from_backup" => with(
                 base.clone(),
