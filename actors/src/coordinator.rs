@@ -365,6 +365,7 @@ facts! {
     SyncAligned => |m| Observation::SyncAligned { round: m.round, ok: m.result.is_ok() };
     LocalChanged => |m| Observation::Tags(m.tags);
     CertificatesChanged => |m| Observation::Certificates(m.0);
+    BinariesChanged => |m| Observation::ReplacedBinaries(m.0);
     PoolersChanged => |m| Observation::PoolerSettings(m.0);
     PoolersPaused => |m| Observation::PoolersPaused(m.0);
     PoolerProblemsChanged => |m| Observation::PoolerProblems(m.0);

@@ -258,6 +258,7 @@ fn text(summary: &Summary) -> String {
     let problems = summary.problems.iter();
     let others = problems.filter(|problem| problem.text != summary.health.text);
     lines.extend(others.map(|problem| row("Problem", &problem.text)));
+    lines.extend(summary.advice.iter().map(|it| row("Advice", &it.text)));
     let members: Vec<_> = summary
         .members
         .iter()

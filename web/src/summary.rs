@@ -13,6 +13,7 @@ mod failover_time;
 mod health;
 mod local_commits;
 mod observed;
+mod replaced_binaries;
 #[cfg(test)]
 mod tests;
 

@@ -34,6 +34,7 @@ pub fn without_cluster(
         sites: None,
         backups: None,
         problems,
+        advice: Vec::new(),
         pause: false,
         operation: None,
         members: Vec::new(),

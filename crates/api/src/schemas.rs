@@ -111,6 +111,10 @@ pub struct StoreStatus {
     pub members: Vec<membership::MemberStatus>,
     #[schema(value_type = Vec<StoreProblem>)]
     pub problems: Vec<membership::Problem>,
+    /// By member, `etcd` and `witness` if their binaries have been replaced since they started.
+    #[serde(default)]
+    #[schema(value_type = std::collections::BTreeMap<String, Vec<String>>)]
+    pub replaced_binaries: std::collections::BTreeMap<String, Vec<pgherd_types::Program>>,
 }
 
 #[derive(Deserialize, ToSchema)]

@@ -114,6 +114,14 @@ pub struct FailoverTime {
     pub text: String,
 }
 
+/// A recommended action that is not urgent.
+#[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize, ToSchema)]
+pub struct Advice {
+    pub id: String,
+    pub members: Vec<String>,
+    pub text: String,
+}
+
 /// A rolling restart, a major upgrade or a restore that is in progress.
 #[derive(Clone, PartialEq, Debug, Serialize, Deserialize, ToSchema)]
 pub struct OperationSummary {
@@ -159,6 +167,9 @@ pub struct Summary {
     pub backups: Option<Verdict>,
     /// The most severe first.
     pub problems: Vec<Problem>,
+    /// Does not affect `level`.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub advice: Vec<Advice>,
     pub pause: bool,
     #[serde(default, skip_serializing_if = "Option::is_none")]
     #[schema(nullable = false)]

@@ -94,6 +94,8 @@ pub enum Observation {
     /// The fingerprints of the certificates that the REST API may present, before or after a
     /// rotation.
     Certificates(Vec<String>),
+    /// The running programs whose executable or libraries have been replaced on disk.
+    ReplacedBinaries(Vec<pgherd_types::Program>),
     /// An operator's request that [`crate::Node::validate`] found acceptable.
     NodeRequested {
         id: RequestId,

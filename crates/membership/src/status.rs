@@ -3,8 +3,10 @@
 use crate::action::Wait;
 use crate::facts::{Alarm, EtcdMember, Facts, Role, majority};
 use crate::planner::other_stores;
+use alloc::collections::BTreeMap;
 use alloc::string::{String, ToString};
 use alloc::vec::Vec;
+use pgherd_types::Program;
 use serde::{Deserialize, Serialize};
 
 /// The other members may have a quorum on the far side of a network partition.
@@ -24,6 +26,9 @@ pub struct StoreStatus {
     pub failures_tolerated: usize,
     pub members: Vec<MemberStatus>,
     pub problems: Vec<Problem>,
+    /// By member, `etcd` and `witness` if their binaries have been replaced since they started.
+    #[serde(skip_serializing_if = "BTreeMap::is_empty")]
+    pub replaced_binaries: BTreeMap<String, Vec<Program>>,
 }
 
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]

@@ -132,6 +132,11 @@ pub struct PoolerProblemsChanged(pub Vec<String>);
 #[rtype(result = "()")]
 pub struct CertificatesChanged(pub Vec<String>);
 
+/// The running programs whose executable or libraries have been replaced on disk.
+#[derive(Message, Clone, PartialEq, Eq, Debug)]
+#[rtype(result = "()")]
+pub struct BinariesChanged(pub Vec<pgherd_types::Program>);
+
 /// In failsafe mode, a primary that cannot reach the DCS requests a failsafe acknowledgement
 /// (`POST /failsafe`). If this node gives one, it stays out of elections for `ttl`.
 #[derive(Message, Clone, PartialEq, Eq, Debug)]

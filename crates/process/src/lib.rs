@@ -1,10 +1,12 @@
 //! Inspects, signals and waits for processes that need not be children of this one.
 
+mod mappings;
 mod pid_fd;
 pub mod proc_files;
 mod sockets;
 mod status;
 
+pub use mappings::runs_replaced_binary;
 pub use pid_fd::{PidFd, unwatchable_reason};
 pub use sockets::may_have_peer;
 pub use status::{Stat, age, arguments, descendants, parent, sleep_number, start_ticks};

@@ -31,6 +31,7 @@ pub mod operation;
 pub mod peer;
 pub mod pooler;
 pub mod postgres;
+mod program;
 pub mod progress;
 pub mod restore;
 pub mod revision;
@@ -84,6 +85,7 @@ pub use postgres::{
     ControlData, DataDirectory, PostgresState, Promotion, RunningServer, Server, ServerPhase,
     StartTrouble, SyncReport, SystemId, WalSender,
 };
+pub use program::Program;
 pub use progress::{CopyKind, CopyProgress};
 pub use restore::{
     Bound, RecoveryEnd, Restore, RestoreFindings, RestorePhase, RestorePoint, RestoreQuery,

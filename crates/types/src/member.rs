@@ -195,6 +195,8 @@ pub struct MemberDoc {
     pub poolers: Option<MemberPoolers>,
     /// pgherd extension: the virtual IP addresses assigned to the member.
     pub virtual_ips: Vec<IpAddr>,
+    /// The running programs whose executable or libraries have been replaced on disk.
+    pub replaced_binaries: Vec<crate::Program>,
     /// pgherd extension: an upper bound on the member's minimum etcd latency, in milliseconds.
     pub etcd_ms: Option<u64>,
     /// pgherd extension, during a clone or rewind.

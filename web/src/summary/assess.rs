@@ -2,7 +2,10 @@
 
 use super::departures::Departures;
 use super::observed::{Observed, ObservedMember};
-use super::{backup, cluster_operation, data_loss, failover, failover_time, health, local_commits};
+use super::{
+    backup, cluster_operation, data_loss, failover, failover_time, health, local_commits,
+    replaced_binaries,
+};
 use crate::site_loss::Placement;
 use pgherd_api::Field;
 use pgherd_api::assessment::{store, without_cluster};
@@ -103,6 +106,7 @@ pub fn summary(inputs: &Inputs) -> Summary {
         backups: backup::verdict(cluster),
         members: present.chain(departed).map(Into::into).collect(),
         problems,
+        advice: replaced_binaries::advice(&observed),
         pause: status.settings.pause,
         operation: cluster_operation::summary(cluster),
         failovers: document.pgherd.failovers,

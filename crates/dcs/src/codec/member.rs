@@ -135,6 +135,10 @@ fn fields(document: &Fields<'_>, faults: &mut Faults) -> MemberDoc {
         certificates: certificates(document.get("pgherd_certificates")),
         poolers: poolers(document, faults),
         virtual_ips: virtual_ips(document.get("pgherd_virtual_ips")),
+        replaced_binaries: document
+            .get("pgherd_replaced_binaries")
+            .and_then(|programs| Deserialize::deserialize(programs).ok())
+            .unwrap_or_default(),
         etcd_ms: document.get("pgherd_etcd_ms").and_then(Value::as_u64),
         progress: document
             .get("pgherd_progress")
@@ -287,6 +291,10 @@ pub fn encode_member(doc: &MemberDoc) -> Vec<u8> {
     put(
         "pgherd_certificates",
         (!doc.certificates.is_empty()).then(|| doc.certificates.clone().into()),
+    );
+    put(
+        "pgherd_replaced_binaries",
+        (!doc.replaced_binaries.is_empty()).then(|| serde_json::json!(doc.replaced_binaries)),
     );
     let virtual_ips = doc.virtual_ips.iter().map(|address| address.to_string());
     put(

@@ -107,6 +107,7 @@ fn full_member() -> MemberDoc {
             problems: vec!["no file".into()],
         }),
         virtual_ips: vec!["10.0.0.10".parse().unwrap(), "fd00::10".parse().unwrap()],
+        replaced_binaries: Vec::new(),
         etcd_ms: Some(8),
         progress: None,
         standbys: Default::default(),

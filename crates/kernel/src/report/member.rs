@@ -108,6 +108,7 @@ pub(crate) fn member_doc(view: &View, verdict: &Verdict, now: Instant) -> Option
         certificates: view.me.certificates.clone(),
         poolers: None,
         virtual_ips: view.virtual_ips.clone(),
+        replaced_binaries: view.replaced_binaries.clone(),
         etcd_ms: view.network.shown_dcs_ms,
         progress: progress::of(view),
         standbys: view.standby_lags.published(),

@@ -234,6 +234,8 @@ pub struct View {
     /// The virtual IP addresses assigned to this node.
     pub virtual_ips: Vec<IpAddr>,
     pub replica_address: ReplicaAddressMemory,
+    /// Only published in the member key.
+    pub replaced_binaries: Vec<pgherd_types::Program>,
 
     #[cfg(feature = "simulation")]
     pub mutant: Option<crate::mutant::Mutant>,

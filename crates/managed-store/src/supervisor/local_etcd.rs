@@ -152,6 +152,10 @@ impl LocalEtcd {
         Ok(())
     }
 
+    pub fn pid(&self) -> Option<i32> {
+        self.process.as_ref().map(|etcd| etcd.pid)
+    }
+
     pub fn is_running(&self) -> bool {
         self.process.is_some()
     }

@@ -9,6 +9,8 @@ use crate::secret::random;
 use futures_util::future::{join, join_all};
 use pgherd_dcs::revokes_live_leases;
 use pgherd_membership::{Facts, MemberId, Probe, Process, Role};
+use pgherd_process::runs_replaced_binary;
+use pgherd_types::Program;
 use std::collections::btree_map::Entry;
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -26,6 +28,8 @@ pub(super) struct Round {
     pub troubles: Vec<String>,
     /// Another agent is in contact with a quorum.
     pub has_quorum_elsewhere: bool,
+    /// What each agent reports about its own machine.
+    pub replaced_binaries: BTreeMap<String, Vec<Program>>,
 }
 
 impl Round {
@@ -62,7 +66,9 @@ impl Round {
             Err(cause) if name == self.facts.me => {
                 self.facts.has_namesake = cause.starts_with(&format!("{OTHER_AGENT} {name} "));
             }
-            Ok(response) => {
+            Ok(mut response) => {
+                let replaced = response.status.replaced_binaries.remove_entry(&name);
+                self.replaced_binaries.extend(replaced);
                 self.troubles.extend(diagnosis::of_agent(&name, &response));
                 self.has_quorum_elsewhere |= response.status.quorum;
                 self.facts.peers.insert(name, response.report);
@@ -144,8 +150,12 @@ impl Running {
         if facts.is_listed() || facts.identity().is_some() {
             facts.binary = state.etcd.binary_version(options).await;
         }
+        let (etcd, role) = (state.etcd.pid(), facts.role);
+        let replaced = blocking(move || replaced_binaries(etcd, role)).await;
+        let replaced = (!replaced.is_empty()).then(|| (facts.me.clone(), replaced));
         Round {
             facts,
+            replaced_binaries: replaced.into_iter().collect(),
             ..Round::default()
         }
     }
@@ -215,6 +225,15 @@ impl Running {
             }
         }
     }
+}
+
+/// The agent of a database reports its own binary in its member key. Blocks.
+fn replaced_binaries(etcd: Option<i32>, role: Role) -> Vec<Program> {
+    let witness = (role == Role::Witness).then(|| std::process::id().cast_signed());
+    [(Program::Etcd, etcd), (Program::Witness, witness)]
+        .into_iter()
+        .filter_map(|(program, pid)| runs_replaced_binary(pid?).then_some(program))
+        .collect()
 }
 
 /// The members that this round has learned of.

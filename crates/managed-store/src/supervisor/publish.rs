@@ -112,6 +112,9 @@ impl Running {
         let cause = diagnosis::of_store(round, local.as_ref());
         let mut status = StoreStatus::new(facts, &state.saved.members, wait, cause.as_deref());
         status.problems.extend(local);
+        status
+            .replaced_binaries
+            .clone_from(&round.replaced_binaries);
         let failure = error.map(|error| Problem::warning("store_action_failed", error.clone()));
         status.problems.extend(failure);
         if !status.quorum || matches!(wait, Some(Wait::ToGrow(_))) {
