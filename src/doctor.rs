@@ -6,7 +6,9 @@
 mod addresses;
 mod agent;
 mod backup;
+mod boot;
 mod certificates;
+mod checklist;
 mod clock;
 mod consul;
 mod data;
@@ -98,12 +100,19 @@ pub struct Report {
     pub problems: Vec<Problem>,
     pub skipped: Vec<Skipped>,
     pub notes: Vec<Note>,
+    /// Recommendations, which do not affect the exit code.
+    pub advice: Vec<Problem>,
 }
 
 impl Report {
     pub fn add(&mut self, check: &'static str, problems: impl IntoIterator<Item = Problem>) {
         let named = |problem| Problem { check, ..problem };
         self.problems.extend(problems.into_iter().map(named));
+    }
+
+    fn advise(&mut self, check: &'static str, advice: impl IntoIterator<Item = Problem>) {
+        let named = |item| Problem { check, ..item };
+        self.advice.extend(advice.into_iter().map(named));
     }
 
     fn note(&mut self, check: &'static str, message: String) {
@@ -163,6 +172,7 @@ pub async fn diagnose(path: &Path, settings: &NodeSettings, report: &mut Report)
     report.add("clock", clock::check(settings).await);
     report.add("data_directory", data::check(&node));
     report.add("backups", backup::check_version(&node.options));
+    checklist::check_host(&node, report);
     let api = members::Api::new(settings);
     agent::check(&node, &api, cluster, report).await;
     if node.is_agent_user {

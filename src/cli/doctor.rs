@@ -71,9 +71,11 @@ fn print_text(
         problems,
         skipped,
         notes,
+        advice,
     }: &Report,
 ) {
     problems.iter().for_each(|problem| println!("{problem}"));
+    advice.iter().for_each(|item| println!("Advice: {item}"));
     notes
         .iter()
         .for_each(|note| println!("Note: {}", note.message));
@@ -85,9 +87,14 @@ fn print_text(
             same_cause[0].cause
         );
     }
-    match problems.len() {
-        0 => println!("no problems found"),
-        1 => println!("1 problem found"),
-        number => println!("{number} problems found"),
+    let found = match problems.len() {
+        0 => "no problems found".to_owned(),
+        1 => "1 problem found".to_owned(),
+        number => format!("{number} problems found"),
+    };
+    match advice.len() {
+        0 => println!("{found}"),
+        1 => println!("{found}; 1 recommendation for production remains"),
+        number => println!("{found}; {number} recommendations for production remain"),
     }
 }

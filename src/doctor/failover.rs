@@ -3,7 +3,7 @@
 
 use super::members::Api;
 use super::{Problem, Report};
-use pgherd_api::summary::{Answer, DEPARTED, Summary};
+use pgherd_api::summary::{Answer, DEPARTED, Level, Summary};
 use pgherd_api_client::printable;
 use pgherd_node_config::NodeSettings;
 use pgherd_types::{Cluster, Member};
@@ -53,12 +53,32 @@ pub async fn check(
             Ok(summary) => {
                 report.add("failover", obstacle(&summary));
                 check_sites(&summary, report);
+                advise(&summary, report);
                 return check_local_commits(&summary, report);
             }
             Err(error) => cause = format!("{}: {error}", member.name),
         }
     }
     report.skip("failover", cause);
+}
+
+fn advise(summary: &Summary, report: &mut Report) {
+    let restarts = summary.advice.iter();
+    report.advise(
+        "restart",
+        restarts.map(|it| Problem::from_hinted(&it.text, "")),
+    );
+    // In a synchronous mode, possible data loss has a higher level.
+    let is_asynchronous = summary.data_loss.answer == Answer::Yes
+        && summary.data_loss.level == Level::Ok
+        && summary.operation.is_none();
+    if is_asynchronous && summary.failover.answer == Answer::Yes {
+        let advice = Problem::new(
+            "replication is asynchronous, so a failover can lose commits",
+            "unless your RPO allows that, run `pgherd edit-config -s synchronous_mode=true`",
+        );
+        report.advise("replication_mode", [advice]);
+    }
 }
 
 fn check_sites(summary: &Summary, report: &mut Report) {

@@ -1,7 +1,7 @@
 //! Checks that the running server accepts connections from the agent and from replicas, and runs
 //! the WAL checks on this server and on the leader.
 
-use super::{Node, Problem, Report, wal};
+use super::{Node, Problem, Report, checklist, wal};
 use pgherd_messages::operation_progress::pauses_writes;
 use pgherd_node_config::DatabaseCredentials;
 use pgherd_postgres::{cached_config, state_dir_for};
@@ -116,6 +116,7 @@ async fn check_own_server(node: &Node<'_>, cluster: Option<&Cluster>, report: &m
     }
     if let Ok(connection) = agent_connection {
         wal::check(&connection, cluster, &node.settings.name, report).await;
+        checklist::check_server(node, &connection, report).await;
     }
 }
 

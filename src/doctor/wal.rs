@@ -71,7 +71,7 @@ pub async fn check(
 
 type Row = Vec<Option<String>>;
 
-async fn rows(connection: &ClientConnection, query: &str) -> Result<Vec<Row>, String> {
+pub async fn rows(connection: &ClientConnection, query: &str) -> Result<Vec<Row>, String> {
     // A standby rejects queries if the default isolation level is serializable.
     let query = format!("SET TRANSACTION ISOLATION LEVEL READ COMMITTED; {query}");
     match tokio::time::timeout(QUERY_TIMEOUT, connection.command(&query)).await {

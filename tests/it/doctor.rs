@@ -29,6 +29,16 @@ pub fn doctor(node: &Node, settings: &str, mode: u32) -> (Option<i32>, String) {
     )
 }
 
+/// The checks that give advice.
+fn advice(node: &Node) -> Vec<Value> {
+    let mut command = node.command();
+    command.args(["doctor", "--format", "json"]);
+    let output = command.arg(node.config()).output().expect("run pgherd");
+    let report: Value = serde_json::from_slice(&output.stdout).expect("JSON");
+    let advice = report["advice"].as_array().expect("a list");
+    advice.iter().map(|it| it["check"].clone()).collect()
+}
+
 /// Also makes the agent's user the owner.
 fn set_mode(file: &Path, mode: u32) {
     if let Some((uid, gid)) = run_as() {
@@ -54,7 +64,17 @@ fn a_healthy_node_passes_and_each_injected_error_is_reported() {
     let settings = fs::read_to_string(node.config()).expect("read the configuration");
     await_problems(node, &[]);
     let (code, text) = doctor(node, &settings, 0o600);
-    assert_eq!((code, text.lines().count()), (Some(0), 1), "{text}");
+    assert!(code == Some(0) && text.contains("Advice: "), "{text}");
+    assert!(!text.ends_with("no problems found\n"), "{text}");
+    assert_eq!(advice(node), ["backups", "memory", "replication_mode"]);
+    node.sql("ALTER SYSTEM SET effective_cache_size = '1GB'");
+    let hba = node.data_dir().join("pg_hba.conf");
+    let rules = fs::read_to_string(&hba).expect("read pg_hba.conf");
+    fs::write(hba, rules + "host other other 0.0.0.0/0 md5\n").expect("write pg_hba.conf");
+    node.sql("SELECT pg_reload_conf()");
+    eventually(PATIENCE, "the advice follows the configuration", || {
+        (advice(node) == ["backups", "pg_hba", "replication_mode"]).then_some(())
+    });
 
     let directory = node.directory();
     let old_data = directory.join("old");
@@ -129,6 +149,10 @@ fn a_healthy_node_passes_and_each_injected_error_is_reported() {
         (
             with(&settings, "listen: ", &format!("'*:{}'", node.rest_port)),
             ("without authentication", "restapi.authentication"),
+        ),
+        (
+            with(&settings, "listen: ", &format!("'*:{}'", node.rest_port)),
+            ("plain HTTP", "restapi.managed_tls"),
         ),
         (
             settings.replace("\nrestapi:\n", "\nrestapi:\n  auth: admin:change-me\n"),

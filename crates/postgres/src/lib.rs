@@ -45,7 +45,7 @@ pub use backup::survey::{
 };
 pub use backup::take::{archive_now, progress as backup_progress, take as take_backup};
 pub use config_files::cache_file::{cached_config, cached_dynamic};
-pub use config_files::debian::misregistration;
+pub use config_files::debian::{competing_debian_cluster, misregistration};
 pub use config_files::parameter_validation::{
     ParameterReport, validate_changed_parameters, validate_local_parameters,
 };

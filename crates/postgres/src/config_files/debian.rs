@@ -14,6 +14,7 @@ const ROOT: &str = "/etc/postgresql";
 const ROOT_VARIABLE: &str = "PG_CLUSTER_CONF_ROOT";
 /// PostgreSQL's limit for nested includes.
 const INCLUDE_DEPTH_MAX: u32 = 10;
+const DEFAULT_PORT: u16 = 5432;
 
 /// Fails if the data directory must not get this version.
 pub(crate) fn require_compatible(server: &Postgres, version: u32) -> Outcome<()> {
@@ -47,6 +48,29 @@ pub fn misregistration(options: &PostgresOptions, version: u32) -> Option<String
     ))
 }
 
+/// A cluster below `root`, as `VERSION/NAME`, that `postgresql.service` would start with this port
+/// or data directory.
+pub fn competing_debian_cluster(root: &Path, port: u16, data_dir: &Path) -> Option<String> {
+    let own = registrations(root, data_dir);
+    let competes = |dir: &PathBuf| {
+        let main = dir.join("postgresql.conf");
+        let start = fs::read_to_string(dir.join("start.conf")).unwrap_or_default();
+        let mode = start
+            .lines()
+            .find_map(|line| line.split('#').next()?.split_whitespace().next());
+        let its_port = parameter(&main, "port", 0).map_or(Ok(DEFAULT_PORT), |it| it.parse());
+        main.exists()
+            && mode.is_none_or(|it| it == "auto")
+            && (its_port == Ok(port) || own.iter().any(|(_, it)| it == dir))
+    };
+    let versions = sorted_entries(root);
+    let dir = versions
+        .iter()
+        .flat_map(|it| sorted_entries(it))
+        .find(competes)?;
+    Some(dir.strip_prefix(root).ok()?.display().to_string())
+}
+
 /// The version and the configuration directory of each cluster that uses this data directory.
 fn registrations(root: &Path, data_dir: &Path) -> Vec<(u32, PathBuf)> {
     let mut found = Vec::new();
@@ -55,7 +79,7 @@ fn registrations(root: &Path, data_dir: &Path) -> Vec<(u32, PathBuf)> {
         for dir in version.map_or_else(Vec::new, |_| sorted_entries(&parent)) {
             let main = dir.join("postgresql.conf");
             let candidates = [
-                data_directory(&main, 0),
+                parameter(&main, "data_directory", 0).map(|it| dir.join(it)),
                 Some(dir.join("pgdata")),
                 Some(dir.clone()),
             ];
@@ -76,7 +100,7 @@ fn sorted_entries(dir: &Path) -> Vec<PathBuf> {
 
 /// The last value in a file and its includes. `postgres -C` cannot be used, because it rejects the
 /// parameters of other versions.
-fn data_directory(file: &Path, depth: u32) -> Option<PathBuf> {
+fn parameter(file: &Path, wanted: &str, depth: u32) -> Option<String> {
     let text = fs::read(file).ok().filter(|_| depth <= INCLUDE_DEPTH_MAX)?;
     String::from_utf8_lossy(&text)
         .lines()
@@ -90,13 +114,13 @@ fn data_directory(file: &Path, depth: u32) -> Option<PathBuf> {
             };
             let path = file.with_file_name(value?);
             match name.to_lowercase().as_str() {
-                "data_directory" => Some(path),
-                "include" | "include_if_exists" => data_directory(&path, depth + 1),
+                name if name == wanted => value.map(str::to_owned),
+                "include" | "include_if_exists" => parameter(&path, wanted, depth + 1),
                 "include_dir" => sorted_entries(&path)
                     .iter()
                     .rev()
                     .filter(|it| it.extension().is_some_and(|it| it == "conf"))
-                    .find_map(|it| data_directory(it, depth + 1)),
+                    .find_map(|it| parameter(it, wanted, depth + 1)),
                 _ => None,
             }
         })
