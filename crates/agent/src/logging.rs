@@ -1,10 +1,11 @@
 //! Writes the log to standard error or to a file.
 //!
 //! The default format is `2026-11-21 22:00:00,123 INFO: message` in local time, because operators'
-//! tools expect it. `log.format` overrides it.
+//! tools expect it. `log.format` overrides it. In the journal, the default has no timestamp.
 
 pub mod collected;
 mod file;
+pub mod journal;
 mod queue;
 
 use arc_swap::ArcSwap;
@@ -14,7 +15,7 @@ use jiff::tz::TimeZone;
 use jiff::{Timestamp, Zoned};
 use log::{LevelFilter, Record};
 use pgherd_node_config::log::Log;
-use pgherd_node_config::log::levels::Levels;
+use pgherd_node_config::log::levels::{Level, Levels};
 use queue::Queue;
 use std::io::{self, Write};
 use std::sync::{Arc, LazyLock, Mutex};
@@ -58,6 +59,22 @@ fn now() -> Zoned {
     Timestamp::now().to_zoned(TimeZone::clone(&TIME_ZONE.load()))
 }
 
+/// Returns the function that formats a record for the configured destination.
+fn formatter(settings: &Log) -> impl Fn(&Record) -> String + use<> {
+    let is_journal = settings.file.is_none() && journal::is_stderr();
+    let format = match is_journal {
+        true => journal::format(&settings.format),
+        false => settings.format.clone(),
+    };
+    move |record| {
+        let mut line = format.line(&now(), record);
+        if is_journal {
+            line.insert_str(0, journal::prefix(Level::of(record)));
+        }
+        line
+    }
+}
+
 /// Installs the logger. Fails if the log cannot be opened.
 pub fn start(settings: &Log) -> Result<(), String> {
     let output: Box<dyn Write + Send> = match &settings.file {
@@ -67,15 +84,14 @@ pub fn start(settings: &Log) -> Result<(), String> {
             format!("log.dir: could not open the log file in {directory}: {e}; hint: make the directory writable by the user that runs pgherd")
         })?),
     };
-    let format = settings.format.clone();
+    let format = formatter(settings);
     let lost_line = move |number: usize| {
         let text = format_args!(
             "log records were lost because the log could not be written in time ({number} dropped); hint: check the journal or the disk of log.dir"
         )
         .to_string();
         let mut record = Record::builder();
-        format.line(
-            &now(),
+        format(
             &record
                 .level(log::Level::Warn)
                 .args(format_args!("{text}"))
@@ -85,12 +101,12 @@ pub fn start(settings: &Log) -> Result<(), String> {
     LazyLock::force(&TIME_ZONE);
     let queue = Queue::start(settings.queue_length, Box::new(Output(output)), lost_line)
         .map_err(|e| format!("could not start the log writer thread: {e}"))?;
-    let format = settings.format.clone();
+    let format = formatter(settings);
     let mut builder = Builder::new();
     builder
         .filter_level(LevelFilter::Trace)
         .target(Target::Pipe(Box::new(queue.clone())));
-    builder.format(move |out, record| out.write_all(format.line(&now(), record).as_bytes()));
+    builder.format(move |out, record| out.write_all(format(record).as_bytes()));
     let last_heartbeat = settings.deduplicate_heartbeats.then(Mutex::default);
     let logger = Logger {
         lines: builder.build(),
