@@ -20,8 +20,21 @@ pgherd is compatible with Patroni's configuration, REST API and commands, and
 can replace it one node at a time. The package does not start the service: run
 "pgherd init --members", then "systemctl enable --now pgherd".
 
+%package patroni
+Summary: pgherd under the names patroni and patronictl
+BuildArch: noarch
+Requires: pgherd
+Provides: patroni
+Conflicts: patroni
+
+%description patroni
+Provides the commands patroni and patronictl as links to pgherd, for systemd
+units, scripts and deployment tools that were written for Patroni.
+
 %install
 cp -a %{tree}/. %{buildroot}/
+ln -s pgherd %{buildroot}/usr/bin/patroni
+ln -s pgherd %{buildroot}/usr/bin/patronictl
 
 %pre
 # The same user that the PostgreSQL packages create.
@@ -45,7 +58,9 @@ if [ -d /run/systemd/system ]; then systemctl daemon-reload || :; fi
 %files
 %attr(700, postgres, postgres) %dir /etc/pgherd
 %attr(600, postgres, postgres) %config(noreplace) /etc/pgherd/pgherd.yml
+%attr(-, root, root) %config(noreplace) /etc/needrestart/conf.d/pgherd.conf
 %attr(-, root, root) /usr/bin/pgherd
+%attr(-, root, root) /usr/lib/systemd/system-generators/pgherd-generator
 %attr(-, root, root) /usr/lib/systemd/system/pgherd.service
 %attr(-, root, root) /usr/lib/systemd/system/pgherd-witness.service
 %attr(-, root, root) /usr/share/man/man1/pgherd*.1.gz
@@ -53,3 +68,7 @@ if [ -d /run/systemd/system ]; then systemctl daemon-reload || :; fi
 %attr(-, root, root) /usr/share/zsh/site-functions/_pgherd
 %attr(-, root, root) /usr/share/fish/vendor_completions.d/pgherd.fish
 %attr(-, root, root) %doc /usr/share/doc/pgherd
+
+%files patroni
+%attr(-, root, root) /usr/bin/patroni
+%attr(-, root, root) /usr/bin/patronictl

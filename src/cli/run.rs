@@ -58,6 +58,8 @@ pub fn run(config: Option<PathBuf>) -> ExitCode {
             "must not run as root, because PostgreSQL does not allow it; hint: run pgherd as the user that owns the data directory, such as postgres",
         );
     }
+    // Capabilities belong to a thread, so this precedes every other thread and child process.
+    pgherd_virtual_ip::keep_from_children();
     if let Some(cause) = pgherd_process::unwatchable_reason() {
         return fail(cause);
     }

@@ -56,6 +56,6 @@ fn rights(node: &Node) -> Option<Problem> {
     };
     Some(Problem::new(
         format!("pgherd is running without {lacks}"),
-        "run `systemctl edit pgherd`, add AmbientCapabilities=CAP_NET_ADMIN CAP_NET_RAW below [Service], and restart pgherd",
+        "restart pgherd with the supplied systemd unit, or add AmbientCapabilities=CAP_NET_ADMIN CAP_NET_RAW to yours; a container must also be granted both",
     ))
 }

@@ -4,10 +4,14 @@
 
 use rustix::io::Errno;
 use rustix::process::Pid;
-use rustix::thread::{CapabilitySet, capabilities, configure_capability_in_ambient_set};
+use rustix::thread::{
+    CapabilitySet, CapabilitySets, capabilities, configure_capability_in_ambient_set,
+    set_capabilities,
+};
 
 const CHANGES_ADDRESSES: CapabilitySet = CapabilitySet::NET_ADMIN;
 const ANNOUNCES: CapabilitySet = CapabilitySet::NET_RAW;
+const REQUIRED: CapabilitySet = CHANGES_ADDRESSES.union(ANNOUNCES);
 
 /// The capabilities of a process.
 #[derive(Copy, Clone, PartialEq, Eq, Debug)]
@@ -41,18 +45,32 @@ fn read(pid: Option<Pid>) -> Result<Rights, Errno> {
 
 /// Prevents child processes of this thread, and of threads that it creates later, from inheriting
 /// the capabilities. Neither PostgreSQL nor its superusers should have them.
+///
+/// This process keeps them even without a virtual IP address. It could not otherwise inspect or
+/// fence a running PostgreSQL that has inherited them from another agent.
 pub fn keep_from_children() {
-    inherited(false);
+    // The kernel also removes them from the ambient set.
+    update(|sets| sets.inheritable -= REQUIRED);
 }
 
 /// Lets child processes of this thread inherit the capabilities, if this process has them.
 pub fn pass_to_children() {
-    inherited(true);
+    update(|sets| sets.inheritable |= sets.permitted & REQUIRED);
+    for right in REQUIRED {
+        // Fails if this process lacks the capability.
+        let _ = configure_capability_in_ambient_set(right, true);
+    }
 }
 
-fn inherited(wanted: bool) {
-    for right in [CHANGES_ADDRESSES, ANNOUNCES] {
-        // Fails if this process lacks the capability.
-        let _ = configure_capability_in_ambient_set(right, wanted);
+fn update(change: impl FnOnce(&mut CapabilitySets)) {
+    let Ok(current) = capabilities(None) else {
+        return;
+    };
+    let mut sets = current;
+    change(&mut sets);
+    // A system call filter may forbid capset, so a process without the capabilities avoids it.
+    if sets != current {
+        // The kernel permits any change within the permitted set.
+        let _ = set_capabilities(None, sets);
     }
 }
