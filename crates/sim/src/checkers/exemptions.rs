@@ -21,6 +21,8 @@ pub enum Exemption {
     LeaseJustRevoked,
     /// S2: all members have given a failsafe acknowledgement.
     FailsafePrimary,
+    /// S2: a command runs after an early failover has replaced the node.
+    LateCommand,
     /// S3, S5: a primary that is exempt from S1 acknowledges a commit.
     UnguaranteedCommit,
     /// S3, durability: commits are lost after an operator's override.
@@ -119,6 +121,7 @@ impl Exemption {
             Self::UndetectableRevocation => [5, 0, 0, 0, 0],
             Self::LeaseJustRevoked => [1, 0, 0, 0, 0],
             Self::FailsafePrimary => [3, 0, 0, 0, 1],
+            Self::LateCommand => [0, 0, 0, 0, 0],
             Self::UnguaranteedCommit => [386, 122, 34, 0, 113],
             Self::AcceptedDataLoss => [2, 0, 3, 0, 2],
             Self::GuaranteeSuspended => [5, 1, 3, 0, 1],

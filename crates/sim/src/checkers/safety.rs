@@ -160,6 +160,8 @@ impl World {
             .etcd
             .key_removed_at
             .is_some_and(|at| self.now < at + ttl);
+        let data = self.nodes[n].pg.data.as_ref();
+        let names = data.and_then(|data| data.names.as_ref());
         if removed_recently {
             self.note_exemption(Exemption::LeaderKeyRemoved);
         } else if Some(self.local(n)) < self.evidence(n).failsafe_until {
@@ -167,6 +169,9 @@ impl World {
         } else if self.now < self.nodes[n].revoked_lease_until {
             // No agent can know that etcd has just revoked its lease. S1 and S3 still apply.
             self.note_exemption(Exemption::LeaseJustRevoked);
+        } else if names.is_some_and(|it| !it.is_none()) && self.etcd.replaced_early.contains(&n) {
+            // The takeover can overtake a proof of the lock. No standby acknowledges these commits.
+            self.note_exemption(Exemption::LateCommand);
         } else {
             self.fail(format!(
                 "S2: n{} begins {} without holding the leader lock",
