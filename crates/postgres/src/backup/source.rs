@@ -13,7 +13,6 @@ use crate::server::files;
 use crate::settings::backup::BackupSource;
 use crate::settings::options::PostgresOptions;
 use crate::settings::server_config::is_recovery_parameter;
-use crate::settings::units;
 use pgherd_dynamic_config::{DynamicConfig, Parameters};
 use serde_json::{Map, Value};
 use std::path::Path;
@@ -155,15 +154,19 @@ impl SourceReport {
     }
 }
 
-/// Why the parameter could keep PostgreSQL from starting on this machine.
+/// Why the parameter may not suit the machines of the new cluster.
 fn obstacle(name: &str, value: &str) -> Option<&'static str> {
-    let system = rustix::system::sysinfo();
-    let memory_blocks = system.totalram as f64 * f64::from(system.mem_unit) / 8192.0;
-    if name == "shared_buffers" && units::parse(value, "8kB") > Some(memory_blocks / 2.0) {
-        return Some("it exceeds half of this machine's memory");
-    }
     let is_local = value.starts_with('/')
         || name.ends_with("_file")
-        || ["huge_pages", "ssl", "unix_socket_group"].contains(&name);
+        || [
+            "effective_cache_size",
+            "huge_pages",
+            "max_wal_size",
+            "min_wal_size",
+            "shared_buffers",
+            "ssl",
+            "unix_socket_group",
+        ]
+        .contains(&name);
     is_local.then_some("it depends on the machine")
 }
