@@ -25,6 +25,28 @@ pub fn exists(interface: &str) -> bool {
     link(interface).is_ok()
 }
 
+/// The interface whose subnet contains the address, and the prefix length of that subnet.
+pub fn find_subnet(address: IpAddr) -> Option<(String, u8)> {
+    let matching = getifaddrs().ok()?.filter_map(|entry| {
+        let (own, mask) = (entry.address?, entry.netmask?);
+        let (own, bits) = match address {
+            IpAddr::V4(_) => (
+                own.as_sockaddr_in()?.ip().into(),
+                mask.as_sockaddr_in()?.ip().to_bits().count_ones(),
+            ),
+            IpAddr::V6(_) => (
+                own.as_sockaddr_in6()?.ip().into(),
+                mask.as_sockaddr_in6()?.ip().to_bits().count_ones(),
+            ),
+        };
+        let prefix_len = u8::try_from(bits).ok()?;
+        let without_label = entry.interface_name.split(':').next()?.to_owned();
+        (subnet(own, prefix_len) == subnet(address, prefix_len))
+            .then_some((without_label, prefix_len))
+    });
+    matching.max_by_key(|(_, prefix_len)| *prefix_len)
+}
+
 pub fn is_present(ip: &VirtualIp) -> bool {
     Interface::of(ip).is_ok_and(|interface| interface.entries(ip).next().is_some())
 }
