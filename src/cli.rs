@@ -85,6 +85,8 @@ enum Command {
     Doctor(NodeArguments<doctor::DoctorArguments>),
     /// Generate a configuration file for a new cluster, or for a running PostgreSQL server.
     Init(NodeArguments<init::InitArguments>),
+    /// Print the join token for a further member of this cluster, or for a replacement.
+    JoinToken(NodeArguments<init::join_token::JoinTokenArguments>),
     /// Start a three-node demo cluster on this host.
     Demo(demo::DemoArguments),
     /// Print a shell completion script.
@@ -126,6 +128,7 @@ pub fn main() -> ExitCode {
             | Command::Check(_)
             | Command::Doctor(_)
             | Command::Init(_)
+            | Command::JoinToken(_)
     );
     let mut unused = connection.clone();
     let file = unused.config.take_if(|_| takes_file);
@@ -160,6 +163,11 @@ pub fn main() -> ExitCode {
             own.file = one_file(own.file, config_file.or(file));
             init::init(&own)
         }
+        Command::JoinToken(NodeArguments { config_file, own }) => config_file
+            .or(file)
+            .map_or_else(node_file, Ok)
+            .and_then(|file| init::join_token::print(&file, &own))
+            .map_or_else(fail, |()| ExitCode::SUCCESS),
         Command::Demo(arguments) => demo::demo(&arguments),
         Command::Completions(arguments) => packaging::completions(&arguments, Arguments::command()),
         Command::Man(arguments) => packaging::man(&arguments, Arguments::command()),

@@ -12,7 +12,7 @@ pub const OF_AGENT: &str = "/etc/pgherd/pgherd.yml";
 /// The arguments of a command for the local node, plus `-c`.
 #[derive(Args)]
 pub struct NodeArguments<A: Args> {
-    /// Configuration file, as an alternative to the positional argument.
+    /// Configuration file, as an alternative to the positional argument FILE or its default.
     #[arg(short = 'c', long, value_name = "FILE")]
     pub config_file: Option<PathBuf>,
     #[command(flatten)]

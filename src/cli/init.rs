@@ -1,13 +1,21 @@
 //! `init`: generates a node's configuration for a new cluster, from a running server, or from the
 //! sample.
 
+mod access;
 mod backups;
 mod cluster;
+mod invitation;
+pub mod join_token;
+mod machine;
+mod memory;
 mod passwords;
 mod plan;
 mod replication;
+mod resources;
 mod service_user;
 mod template;
+mod token;
+mod tuning;
 
 use super::config_change::merge;
 use super::{fail, variables, yaml_text};

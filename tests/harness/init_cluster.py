@@ -14,6 +14,9 @@ from harness.network import Network
 from harness.node import Node
 from harness.products import Product, postgres_bin_dir, witness_of
 
+# The members share one machine. This gives each the default `shared_buffers`.
+MEMORY = "512MB"
+
 
 def managed_products(pgherd: Product, databases: int) -> list[Product]:
     """Two databases need a witness for the quorum of the managed store."""
@@ -43,7 +46,7 @@ class InitCluster(ManagedNetworkCluster):
         first, *others = self.machines
         layout = layout_options(self.nodes, self.witnesses[0].host if self.witnesses else None)
         site = {node: ["--site", sites[index]] if sites else [] for index, node in enumerate(self.machines)}
-        config, token = run_init(pgherd, first, ["--scope", self.scope, *layout, *options, *site[first]])
+        config, token = run_init(pgherd, first, ["--scope", self.scope, "--memory", MEMORY, *layout, *options, *site[first]])
         self.dynamic = config["bootstrap"]["dcs"]
         self._generated = {first: config} | {node: run_init(pgherd, node, ["--join", *site[node]], token)[0] for node in others}
 

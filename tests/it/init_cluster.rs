@@ -1,8 +1,10 @@
-//! `pgherd init --members` and `--join`. The `manual` suite starts the clusters that they configure.
+//! `pgherd init --members` and `--join`, and `pgherd join-token`. The `hosts` suite starts the
+//! clusters that they configure.
 
 use crate::support::PROGRAM;
 use pgherd_testkit::ports::lasting_port;
 use pgherd_testkit::postgres::TestDir;
+use serde_json::Value;
 use std::fs;
 use std::io::Write;
 use std::net::TcpListener;
@@ -107,6 +109,7 @@ fn only_the_unmodified_sample_is_replaced() {
 fn invalid_options_write_nothing() {
     let directory = TestDir::new();
     let file = directory.path().join("pgherd.yml");
+    let port = lasting_port();
     for (options, cause) in [
         (
             format!("{CLUSTER} --name w --scope a/b"),
@@ -119,6 +122,25 @@ fn invalid_options_write_nothing() {
         (format!("{CLUSTER} --sample"), "cannot be used with"),
         (format!("{CLUSTER} --join"), "cannot be used with"),
         ("--join --async".to_owned(), "cannot be used with"),
+        ("--join --database app".to_owned(), "cannot be used with"),
+        ("--memory 1GB".to_owned(), "--members"),
+        (format!("{CLUSTER} --database postgres"), "reserved"),
+        (
+            format!("{CLUSTER} --name a --virtual-ip 192.0.2.2"),
+            "belongs to b",
+        ),
+        (
+            format!("{CLUSTER} --name a --host-name db:5432"),
+            "without a port",
+        ),
+        (
+            format!("{CLUSTER} --name a --port {port} --data-dir /etc"),
+            "not empty",
+        ),
+        (
+            format!("{CLUSTER} --name a --port {port} --data-dir /proc/d --store-dir /proc/d/s"),
+            "inside",
+        ),
         ("--port 5433".to_owned(), "--members"),
     ] {
         let error = init(&file, &options, "").unwrap_err();
@@ -126,5 +148,100 @@ fn invalid_options_write_nothing() {
             error.contains(cause) && !file.exists(),
             "{options}: {error}"
         );
+    }
+}
+
+fn configuration(file: &Path) -> Value {
+    pgherd_node_config::merged(Some(file), []).unwrap()
+}
+
+#[test]
+fn the_token_carries_the_shared_options_but_a_smaller_member_gets_less_memory() {
+    let directory = TestDir::new();
+    let [a, b, data, store] =
+        ["a.yml", "b.yml", "volume/data", "store"].map(|it| directory.path().join(it));
+    let options = format!(
+        "{CLUSTER} --name a --port {} --memory 16TB --database it's --host-name db.example --data-dir {} --store-dir {}",
+        lasting_port(),
+        data.display(),
+        store.display()
+    );
+    let token = init(&a, &options, "").unwrap();
+    assert!(data.metadata().unwrap().uid() != 0 && store.metadata().unwrap().uid() != 0);
+    init(&b, "--join --name b", &token).unwrap();
+    let [of_a, of_b] = [&a, &b].map(|it| configuration(it));
+    for key in [
+        "/postgresql/data_dir",
+        "/store/data_dir",
+        "/postgresql/tls/extra_hosts",
+        "/postgresql/authentication/application",
+        "/restapi/managed_tls",
+    ] {
+        assert_eq!(Some(of_a.pointer(key).expect(key)), of_b.pointer(key));
+    }
+    assert_eq!(value_of(&a, "shared_buffers"), "4096GB");
+    assert_ne!(value_of(&b, "shared_buffers"), "4096GB");
+}
+
+#[test]
+fn a_member_passes_its_current_configuration_to_a_later_machine() {
+    let directory = TestDir::new();
+    let file = |name: &str| directory.path().join(name);
+    let options = format!(
+        "{CLUSTER} --name a --port {} --data-dir {}",
+        lasting_port(),
+        file("data").display()
+    );
+    init(&file("a"), &options, "").unwrap();
+    let version = Command::new(Path::new(&value_of(&file("a"), "bin_dir")).join("postgres"))
+        .arg("-V")
+        .output()
+        .unwrap();
+    let version = String::from_utf8(version.stdout).unwrap();
+    let major = version
+        .split(|c: char| !c.is_ascii_digit())
+        .find(|it| !it.is_empty());
+    fs::write(file("data/PG_VERSION"), major.unwrap()).unwrap();
+    let edited = fs::read_to_string(file("a"))
+        .unwrap()
+        .replace("replicator all", "replicator 192.0.2.0/24");
+    fs::write(file("a"), edited + "tags: {nofailover: true}\n").unwrap();
+    let token = |arguments: &str| {
+        let mut command = Command::new(PROGRAM);
+        command.args(["join-token", "-c"]).arg(file("a"));
+        let output = command.args(arguments.split(' ')).output().unwrap();
+        let [out, err] = [output.stdout, output.stderr].map(|it| String::from_utf8(it).unwrap());
+        output.status.success().then_some(out).ok_or(err)
+    };
+
+    let original = configuration(&file("a"));
+    for (machine, name, host) in [("c=192.0.2.4", "c", "192.0.2.4"), ("b", "b", "192.0.2.2")] {
+        init(
+            &file(name),
+            &format!("--join --name {name}"),
+            &token(machine).unwrap(),
+        )
+        .unwrap();
+        let joined = configuration(&file(name));
+        assert_eq!(joined["restapi"]["connect_address"], format!("{host}:8008"));
+        assert!(joined["bootstrap"].is_null() && joined["tags"].is_null());
+        assert_eq!(joined["store"], original["store"]);
+        for key in ["authentication", "pg_hba", "tls", "listen"] {
+            assert_eq!(joined["postgresql"][key], original["postgresql"][key]);
+        }
+    }
+    let options = format!("--join --name w --store-dir {}", file("store").display());
+    init(&file("w"), &options, &token("w --witness").unwrap()).unwrap();
+    assert!(configuration(&file("w"))["postgresql"].is_null());
+
+    let error = init(&file("x"), "--join --name x", &token("b").unwrap()).unwrap_err();
+    assert!(error.contains("is for b"), "{error}");
+    for (arguments, cause) in [
+        ("b=192.0.2.9", "store.members"),
+        ("x=192.0.2.2", "store.members"),
+        ("x=192.0.2.9 --witness", "store.members"),
+        ("x=198.51.100.1", "pg_hba"),
+    ] {
+        assert!(token(arguments).unwrap_err().contains(cause), "{arguments}");
     }
 }

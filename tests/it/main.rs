@@ -72,6 +72,7 @@ mod status;
 mod store;
 mod store_health;
 mod store_membership;
+mod store_paths;
 mod support;
 mod switchover_api;
 mod sync_deaths;

@@ -2,7 +2,9 @@
 //!
 //! The order matters: PostgreSQL must never accept writes on this node without a fence.
 
+mod binaries;
 mod credential_files;
+mod mounts;
 mod options;
 mod prepared;
 mod rehearsal;
@@ -17,7 +19,6 @@ mod witness;
 pub use options::postgres as postgres_options;
 pub use rehearsal::{check_etcd_binary, dry_run, dry_run_witness};
 pub use tls::api_fingerprint;
-pub use witness::run as run_witness;
 
 use crate::{reaper, service_manager};
 use actix::{Actor, Recipient};
@@ -37,7 +38,7 @@ use pgherd_messages::events::{EventFeed, EventSink};
 use pgherd_messages::node::ReloadRequested;
 use pgherd_messages::pooler_keeper::FinishPoolers;
 use pgherd_messages::store_manager::ManagedStore;
-use pgherd_node_config::{NodeSettings, Source};
+use pgherd_node_config::{NodeSettings, Source, WitnessSettings};
 use pgherd_postgres::{Postgres, PostgresOptions, cached_dynamic, open_directory_at_exit};
 use pgherd_postmaster::find_postmaster;
 use pgherd_types::{NodeStatus, StoreDescription};
@@ -75,6 +76,15 @@ pub fn run(source: Source, settings: NodeSettings) -> ExitCode {
     exit_code(prepare_and_serve(source, settings))
 }
 
+/// Returns when the witness has shut down.
+pub fn run_witness(source: &Source, settings: WitnessSettings) -> Result<(), String> {
+    let member = &settings.member;
+    mounts::check_witness(member)?;
+    pgherd_managed_store::relocate(member, store::default_witness_directory(member).as_deref())
+        .map_err(|cause| format!("store: {cause}"))?;
+    witness::run(source, settings)
+}
+
 /// Logs the error of an agent that has exited.
 pub fn exit_code(result: Result<(), String>) -> ExitCode {
     match result {
@@ -88,6 +98,7 @@ pub fn exit_code(result: Result<(), String>) -> ExitCode {
 
 fn prepare_and_serve(source: Source, settings: NodeSettings) -> Result<(), String> {
     // Detect an unusable configuration before anything is modified.
+    mounts::check_member(&settings)?;
     let Prepared {
         dcs,
         certificates,
@@ -250,6 +261,7 @@ async fn serve(
         stand_in::await_adoption(&status).await;
     }
     let api = api.start();
+    binaries::watch(postgres.options().data_dir.clone(), node.binaries);
     let published_certificates = PublishedCertificates {
         recipient: node.certificates,
         status: published_status.clone(),

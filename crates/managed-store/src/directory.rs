@@ -80,6 +80,24 @@ pub(crate) fn write_saved(directory: &Path, saved: &Saved) -> Result<(), String>
     write_json(&directory.join(SAVED), saved)
 }
 
+pub(crate) fn has_store(directory: &Path) -> bool {
+    directory.join(SAVED).exists()
+}
+
+/// Copies the files that are not generated from the configuration. The record of a later
+/// generation is never replaced.
+pub(crate) fn copy_state(from: &Path, to: &Path) -> Result<(), String> {
+    let saved = read_saved(from)?;
+    if saved.record.generation < read_saved(to)?.record.generation {
+        return Ok(());
+    }
+    if let Ok(secret) = generated_secret(from) {
+        write(&to.join(SECRET), secret.expose())?;
+    }
+    write_keys(to, &read_keys(from))?;
+    write_saved(to, &saved)
+}
+
 /// A damaged copy is replaced as soon as the store can be read.
 pub(crate) fn read_keys(directory: &Path) -> KeyCopy {
     let keys = read_json(&directory.join(KEYS));

@@ -7,6 +7,8 @@ use std::path::PathBuf;
 
 /// Distributions start their own etcd on 2379 and 2380.
 pub const DEFAULT_PORT: u16 = 2479;
+/// The name is distinctive, because pgherd deletes this directory.
+pub(crate) const ETCD_DATA_DIR: &str = "pgherd-etcd";
 const LOOPBACK: &str = "127.0.0.1";
 
 #[derive(Clone, PartialEq, Eq, Debug)]
@@ -68,9 +70,8 @@ pub struct MemberOptions {
 }
 
 impl MemberOptions {
-    /// The name is distinctive, because pgherd deletes this directory.
     pub fn etcd_data_dir(&self) -> PathBuf {
-        self.data_dir.join("pgherd-etcd")
+        self.data_dir.join(ETCD_DATA_DIR)
     }
 
     pub(crate) fn host(&self) -> &str {

@@ -1,9 +1,8 @@
 //! Leaves the managed store when a node moves to an external DCS. The store's keys are outdated from
 //! then on, so a later move back must not use them. Every function blocks.
 
-use crate::client_files::CertificatePaths;
 use crate::directory::{self, Saved};
-use crate::etcd::{data_dir, process};
+use crate::etcd::{arguments, data_dir, process};
 use crate::keys::KeyCopy;
 use crate::options::MemberOptions;
 use pgherd_membership::Record;
@@ -15,8 +14,7 @@ pub fn retire(directory: &Path) -> Result<(), String> {
     let Some(store) = directory::read_saved(directory)?.record.store else {
         return Ok(());
     };
-    let certificate = CertificatePaths::of_store(directory).identity;
-    process::stop_with_argument(&format!("--cert-file={}", certificate.display()))?;
+    process::stop_with_argument(&arguments::certificate(directory))?;
     let saved = Saved {
         retired: Some(store),
         ..Saved::of(Record::default())

@@ -1,5 +1,6 @@
 //! The options `--backup` and `--from-backup`, and the sections that they generate.
 
+use super::service_user::ServiceUser;
 use crate::cli::backup::target::TargetArguments;
 use clap::Args;
 use pgherd_agent::wire::postgres_options;
@@ -12,9 +13,7 @@ use pgherd_postgres::{
 use serde_json::{Map, Value, json};
 use std::fs::Permissions;
 use std::os::unix::fs::{MetadataExt, PermissionsExt};
-use std::os::unix::process::CommandExt;
 use std::path::Path;
-use std::process::Command;
 
 /// Credentials are never arguments, so `init` copies the variables of the AWS tools to pgBackRest's options.
 const S3_VARIABLES: [(&str, &str); 5] = [
@@ -117,13 +116,13 @@ fn section(location: &Location, passphrase_variable: &str) -> Result<Map<String,
 /// joins may find the stanza of its own cluster.
 pub fn check(
     settings: &NodeSettings,
-    owner: Option<(u32, u32)>,
+    user: &ServiceUser,
     joins: bool,
 ) -> Result<Option<SourceReport>, String> {
     if let Some(backup) = &settings.backup {
         require_pgbackrest().map_err(|e| e.to_string())?;
         if let Location::Directory(dir) = &backup.location {
-            require_writable(dir, owner)?;
+            require_writable(dir, user)?;
         }
     }
     let source = settings.bootstrap.from_backup.as_ref();
@@ -136,10 +135,11 @@ pub fn check(
         .tempdir()
         .map_err(|e| format!("could not create a temporary directory: {e}"))?;
     let work = temporary.path();
-    std::os::unix::fs::chown(work, owner.map(|it| it.0), owner.map(|it| it.1))
+    let (uid, gid) = user.owner.unzip();
+    std::os::unix::fs::chown(work, uid, gid)
         .map_err(|e| format!("could not change the owner of {}: {e}", work.display()))?;
     let options = pgherd_postgres::PostgresOptions {
-        run_as: owner,
+        run_as: user.owner,
         ..postgres_options(settings)
     };
     let explain = |error: OperationError, variable| {
@@ -174,19 +174,11 @@ pub fn print_source(report: &SourceReport) {
 }
 
 /// pgBackRest creates the last missing directories itself.
-fn require_writable(dir: &Path, owner: Option<(u32, u32)>) -> Result<(), String> {
+fn require_writable(dir: &Path, user: &ServiceUser) -> Result<(), String> {
     let existing = dir.ancestors().find(|it| it.exists()).unwrap_or(dir);
-    let mut test = Command::new("test");
-    test.arg("-d")
-        .arg(existing)
-        .args(["-a", "-w"])
-        .arg(existing);
-    if let Some((uid, gid)) = owner {
-        test.uid(uid).gid(gid);
-    }
-    match test.status() {
-        Ok(status) if status.success() => Ok(()),
-        _ => Err(format!(
+    match user.can_write(existing) {
+        true => Ok(()),
+        false => Err(format!(
             "the repository {} is not writable for PostgreSQL's user ({} belongs to user {}); hint: mount it, and run sudo install -d -o postgres {0}",
             dir.display(),
             existing.display(),

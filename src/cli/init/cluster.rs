@@ -1,23 +1,28 @@
-//! `init --members` and `init --join`: configure one machine of a new cluster on the managed store.
+//! `init --members` and `init --join`: configure one machine of a cluster.
 
+use super::access::Access;
 use super::backups::{self, BackupArguments};
-use super::plan::{Machine, Plan};
+use super::invitation::Invitation;
+use super::machine::Machine;
+use super::plan::Plan;
 use super::replication::Replication;
+use super::resources::Resources;
 use super::service_user::{ServiceUser, is_sample};
-use super::{host_name, protect_redirected_output, template};
+use super::token::Token;
+use super::tuning::Tuning;
+use super::{host_name, template};
 use crate::cli::config_file::OF_AGENT;
 use crate::cli::installed_postgres;
 use clap::{ArgGroup, Args};
 use pgherd_agent::wire;
 use pgherd_node_config::{Source, environment};
 use pgherd_postgres::require_backup_support;
-use std::io::{BufRead, ErrorKind, IsTerminal, Read};
+use std::io::ErrorKind;
 use std::net::{TcpListener, UdpSocket};
 use std::path::{Path, PathBuf};
 
 const DEFAULT_SCOPE: &str = "main";
 const DEFAULT_PORT: u16 = 5432;
-const TOKEN_BYTES_MAX: u64 = 64 * 1024;
 
 #[derive(Args)]
 #[command(group = ArgGroup::new("cluster").conflicts_with_all(["dsn", "sample"]))]
@@ -62,6 +67,10 @@ pub struct ClusterArguments {
     #[arg(long, requires = "cluster", value_name = "DIRECTORY")]
     bin_dir: Option<PathBuf>,
     #[command(flatten)]
+    access: Box<Access>,
+    #[command(flatten)]
+    resources: Box<Resources>,
+    #[command(flatten)]
     pub backups: Box<BackupArguments>,
 }
 
@@ -75,48 +84,166 @@ impl ClusterArguments {
     }
 }
 
-/// Nothing is written before all checks have passed.
+/// The validated configuration of this machine.
+struct Generated {
+    text: String,
+    is_witness: bool,
+    /// To be created for the service user.
+    directories: Vec<PathBuf>,
+    tuning: Option<Tuning>,
+}
+
+impl Generated {
+    fn witness(text: String, store_dir: PathBuf) -> Result<Self, String> {
+        source(&text).load_witness().map_err(invalid)?;
+        Ok(Self {
+            text,
+            is_witness: true,
+            directories: vec![store_dir],
+            tuning: None,
+        })
+    }
+
+    fn install(
+        &self,
+        file: &Path,
+        user: &ServiceUser,
+        name: &str,
+        scope: &str,
+    ) -> Result<(), String> {
+        user.create_home()?;
+        self.directories
+            .iter()
+            .try_for_each(|it| user.claim_directory(it))?;
+        user.write(file, &self.text)?;
+        if let Err(cause) = wire::check_etcd_binary(Path::new("etcd")) {
+            eprintln!("warning: {cause}");
+        }
+        if let Some(tuning) = &self.tuning {
+            tuning.print();
+        }
+        let (role, unit, command) = match self.is_witness {
+            true => ("witness", "pgherd-witness", "witness"),
+            false => ("member", "pgherd", "run"),
+        };
+        let path = file.display();
+        eprintln!("Wrote {path} for {role} {name} of cluster {scope}. Start it with:\n");
+        match file == Path::new(OF_AGENT) {
+            true => eprintln!("    sudo systemctl enable --now {unit}\n"),
+            false => eprintln!("    pgherd {command} {path}\n"),
+        }
+        Ok(())
+    }
+}
+
+/// The file is written only after all checks have passed.
 pub fn init(file: Option<&Path>, arguments: &ClusterArguments) -> Result<(), String> {
     let file = file.unwrap_or_else(|| Path::new(OF_AGENT));
     check_target(file)?;
     let user = ServiceUser::find()?;
-    let mut plan = match arguments.join {
-        true => Plan::from_token(&read_token()?)?,
-        false => Plan::new(
-            arguments.scope.as_deref().unwrap_or(DEFAULT_SCOPE),
-            &arguments.members,
-            arguments.witness.as_ref(),
-            DEFAULT_PORT,
-        )?,
-    };
+    match arguments.join.then(Token::read).transpose()? {
+        None => new_cluster(new_plan(arguments)?, file, &user, arguments),
+        Some(Token::NewCluster(plan)) => new_cluster(*plan, file, &user, arguments),
+        Some(Token::RunningCluster(invitation)) => {
+            running_cluster(*invitation, file, &user, arguments)
+        }
+    }
+}
+
+fn new_plan(arguments: &ClusterArguments) -> Result<Plan, String> {
+    let scope = arguments.scope.as_deref().unwrap_or(DEFAULT_SCOPE);
+    let mut plan = Plan::new(
+        scope,
+        &arguments.members,
+        arguments.witness.as_ref(),
+        DEFAULT_PORT,
+    )?;
     if arguments.asynchronous {
         plan.replication = Replication::Asynchronous;
     }
-    plan.tolerated_stall_s = arguments.tolerate_stalls.or(plan.tolerated_stall_s);
-    plan.backup = arguments.backups.backup()?.or(plan.backup);
-    plan.from_backup = arguments.backups.source()?.or(plan.from_backup);
+    plan.tolerated_stall_s = arguments.tolerate_stalls;
+    plan.backup = arguments.backups.backup()?;
+    plan.from_backup = arguments.backups.source()?;
+    plan.access = Access::clone(&arguments.access);
+    Ok(plan)
+}
+
+fn new_cluster(
+    mut plan: Plan,
+    file: &Path,
+    user: &ServiceUser,
+    arguments: &ClusterArguments,
+) -> Result<(), String> {
     plan.port = arguments.port.unwrap_or(plan.port);
+    plan.resources = arguments.resources.or(&plan.resources);
     let machine = Machine {
         site: arguments.site.clone(),
         ..this_machine(&plan, arguments.name.as_deref(), &host_name())?.clone()
     };
-    let text = match plan.is_witness(&machine) {
-        true => witness_text(&plan, &machine, &user)?,
-        false => database_text(&mut plan, &machine, &user, arguments)?,
+    let generated = if plan.is_witness(&machine) {
+        // A witness does not have the volumes of the database servers.
+        let store_dir = arguments.resources.witness_dir(&user.home);
+        Generated::witness(template::witness(&plan, &machine, &store_dir), store_dir)?
+    } else {
+        let tuning = plan.resources.tuning(&user.home);
+        Generated {
+            text: database_text(&mut plan, &machine, user, &tuning, arguments)?,
+            is_witness: false,
+            directories: plan.resources.directories(&user.home)?,
+            tuning: Some(tuning),
+        }
     };
-    user.create_home()?;
-    user.write(file, &text)?;
-    if let Err(cause) = wire::check_etcd_binary(Path::new("etcd")) {
-        eprintln!("warning: {cause}");
-    }
-    if let Some(consequences) = plan.replication.consequences(plan.tolerated_stall_s) {
-        eprintln!("{consequences}\n");
-    }
-    print_next_steps(&plan, &machine, file);
-    if !arguments.join {
-        print_token(&plan, &machine);
+    generated.install(file, user, &machine.name, &plan.scope)?;
+    print_summary(&plan, &machine);
+    let others = plan.machines().filter(|other| other.name != machine.name);
+    let others: Vec<_> = others.map(|other| other.name.clone()).collect();
+    if !arguments.join && !others.is_empty() {
+        Token::NewCluster(plan.into()).print(&others.join(" and "), machine.site.is_some());
     }
     Ok(())
+}
+
+fn running_cluster(
+    mut invitation: Invitation,
+    file: &Path,
+    user: &ServiceUser,
+    arguments: &ClusterArguments,
+) -> Result<(), String> {
+    invitation.machine.site.clone_from(&arguments.site);
+    invitation.port = arguments.port.unwrap_or(invitation.port);
+    invitation.resources = arguments.resources.or(&invitation.resources);
+    let Machine { name, host, .. } = &invitation.machine;
+    if !arguments
+        .name
+        .as_ref()
+        .map_or_else(|| is_local(host), |it| it == name)
+    {
+        return Err(format!(
+            "the join token is for {name} at {host}, which is not this machine; hint: print another \
+             with pgherd join-token, or behind NAT use --name {name}"
+        ));
+    }
+    let generated = if invitation.major.is_none() {
+        let store_dir = arguments.resources.witness_dir(&user.home);
+        Generated::witness(invitation.witness(&store_dir), store_dir)?
+    } else {
+        let installed = installed_postgres::find(arguments.bin_dir.as_deref(), invitation.major)?;
+        let tuning = invitation.resources.tuning(&user.home);
+        let text = invitation.database(&installed.bin_dir, &tuning);
+        backups::check(&source(&text).load().map_err(invalid)?.settings, user, true)?;
+        check_port(invitation.port)?;
+        Generated {
+            text,
+            is_witness: false,
+            directories: invitation.resources.directories(&user.home)?,
+            tuning: invitation.is_tuned().then_some(tuning),
+        }
+    };
+    generated.install(file, user, name, &invitation.scope)
+}
+
+fn is_local(host: &str) -> bool {
+    UdpSocket::bind((host, 0)).is_ok()
 }
 
 fn check_target(file: &Path) -> Result<(), String> {
@@ -130,20 +257,6 @@ fn check_target(file: &Path) -> Result<(), String> {
         )),
         _ => Ok(()),
     }
-}
-
-/// The token is not an argument, because other users can read the process list.
-fn read_token() -> Result<String, String> {
-    let (stdin, mut text) = (std::io::stdin(), String::new());
-    let mut input = stdin.lock().take(TOKEN_BYTES_MAX);
-    let read = if stdin.is_terminal() {
-        eprint!("Join token: ");
-        input.read_line(&mut text)
-    } else {
-        input.read_to_string(&mut text)
-    };
-    read.map_err(|e| format!("could not read the join token: {e}"))?;
-    Ok(text)
 }
 
 fn this_machine<'a>(plan: &'a Plan, name: Option<&str>, host: &str) -> Result<&'a Machine, String> {
@@ -160,7 +273,7 @@ fn this_machine<'a>(plan: &'a Plan, name: Option<&str>, host: &str) -> Result<&'
     // The address takes precedence, because cloned machines often share a host name. Behind NAT no
     // address is local.
     let short_name = host.split('.').next().unwrap_or(host);
-    only(&|it| UdpSocket::bind((it.host.as_str(), 0)).is_ok())
+    only(&|it| is_local(&it.host))
         .or_else(|| only(&|it| it.name == host || it.name == short_name))
         .ok_or_else(|| {
             format!(
@@ -170,30 +283,25 @@ fn this_machine<'a>(plan: &'a Plan, name: Option<&str>, host: &str) -> Result<&'
         })
 }
 
-fn witness_text(plan: &Plan, machine: &Machine, user: &ServiceUser) -> Result<String, String> {
-    let text = template::witness(plan, machine, &user.home);
-    source(&text).load_witness().map_err(invalid)?;
-    Ok(text)
-}
-
 /// Records PostgreSQL's major version in the plan.
 fn database_text(
     plan: &mut Plan,
     machine: &Machine,
     user: &ServiceUser,
+    tuning: &Tuning,
     arguments: &ClusterArguments,
 ) -> Result<String, String> {
     let generate = |plan: &Plan, major| -> Result<_, String> {
         let installed = installed_postgres::find(arguments.bin_dir.as_deref(), major)?;
         Ok((
             installed.major,
-            template::database(plan, machine, &user.home, &installed.bin_dir),
+            template::database(plan, machine, &user.home, &installed.bin_dir, tuning)?,
         ))
     };
     let (major, text) = generate(plan, plan.major)?;
     let settings = source(&text).load().map_err(invalid)?.settings;
     // A backup determines the version.
-    let report = backups::check(&settings, user.owner, arguments.join)?;
+    let report = backups::check(&settings, user, arguments.join)?;
     let major = report.as_ref().map_or(major, |it| it.major_version);
     if let Some(repository) = &settings.backup {
         require_backup_support(repository, major).map_err(|e| e.to_string())?;
@@ -246,40 +354,19 @@ fn invalid(error: impl std::fmt::Display) -> String {
     )
 }
 
-fn print_next_steps(plan: &Plan, machine: &Machine, file: &Path) {
-    let (role, unit, command) = match plan.is_witness(machine) {
-        true => ("witness", "pgherd-witness", "witness"),
-        false => ("member", "pgherd", "run"),
-    };
-    let (path, name, scope) = (file.display(), &machine.name, &plan.scope);
-    eprintln!("Wrote {path} for {role} {name} of cluster {scope}. Start it with:\n");
-    match file == Path::new(OF_AGENT) {
-        true => eprintln!("    sudo systemctl enable --now {unit}\n"),
-        false => eprintln!("    pgherd {command} {path}\n"),
+fn print_summary(plan: &Plan, machine: &Machine) {
+    if let Some(consequences) = plan.replication.consequences(plan.tolerated_stall_s) {
+        eprintln!("{consequences}\n");
     }
     if plan.ca_key.is_some() && !plan.is_witness(machine) {
-        eprintln!("PostgreSQL accepts TLS; `pgherd tls ca` prints the CA certificate for clients.");
+        eprintln!("`pgherd tls ca` prints the CA certificate for clients.");
+        if plan.access.database.is_some() {
+            eprintln!("`pgherd dsn --application` prints the application's connection string.");
+        }
     }
     if plan.databases.len() > 1 {
         eprintln!("The cluster is created once all machines have started.");
     }
-}
-
-/// Only the token goes to standard output, so that a script can capture it.
-fn print_token(plan: &Plan, machine: &Machine) {
-    let others = plan.machines().filter(|other| other.name != machine.name);
-    let others: Vec<_> = others.map(|other| other.name.as_str()).collect();
-    if others.is_empty() {
-        return;
-    }
-    protect_redirected_output();
-    eprintln!(
-        "On {}, run `sudo pgherd init --join{}` and paste this join token.\n\
-         Keep it secret: it contains the cluster's passwords and CA key.\n",
-        others.join(" and "),
-        machine.site.as_ref().map_or("", |_| " --site NAME")
-    );
-    println!("{}", plan.token());
 }
 
 #[cfg(test)]

@@ -1,36 +1,17 @@
 //! What all machines of a new cluster have in common. `init --members` creates it, and a join token
 //! carries it to the other machines.
 
+use super::access::Access;
+use super::machine::Machine;
 use super::passwords;
 use super::replication::Replication;
-use base64::Engine;
-use base64::engine::general_purpose::URL_SAFE_NO_PAD as BASE64;
+use super::resources::Resources;
 use pgherd_dcs::is_loopback;
 use pgherd_managed_store::Secret;
-use pgherd_node_config::address::{host_port, is_wildcard};
 use pgherd_tls::PostgresCa;
-use pgherd_types::HostPort;
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
 use std::collections::BTreeMap;
-
-const REST_PORT: u16 = 8008;
-/// The digit is the version of the format. A binary that would ignore `ca_key` must reject the
-/// token, because the other members could not replicate from its server.
-const TOKEN_PREFIX: &str = "pgherd2-";
-/// Likewise for `backup`, because a member without it would leave a gap in the archive.
-const BACKUP_TOKEN_PREFIX: &str = "pgherd3-";
-const FIRST_TOKEN_PREFIX: &str = "pgherd1-";
-
-#[derive(Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Machine {
-    pub name: String,
-    pub host: String,
-    pub rest_port: u16,
-    /// Known only for the machine that is being configured.
-    #[serde(skip)]
-    pub site: Option<String>,
-}
 
 #[derive(Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Plan {
@@ -57,39 +38,19 @@ pub struct Plan {
     /// The section `bootstrap.from_backup`.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub from_backup: Option<Value>,
+    /// `restapi.managed_tls`; false in a token of an earlier format.
+    #[serde(default)]
+    pub managed_tls: bool,
+    #[serde(default)]
+    pub access: Access,
+    /// Of the role that `access` names.
+    #[serde(default)]
+    pub application_password: String,
+    #[serde(default)]
+    pub resources: Resources,
     /// Known only on the machine that restores the backup.
     #[serde(skip)]
     pub source_parameters: BTreeMap<String, String>,
-}
-
-impl Machine {
-    /// Parses `NAME` or `NAME=HOST[:PORT]`, like an entry of `store.members`.
-    pub fn parse(entry: &str) -> Result<Self, String> {
-        let (name, address) = entry.split_once('=').unwrap_or((entry, entry));
-        let HostPort { host, port } = host_port(address, Some(REST_PORT))?;
-        if host.contains(':') {
-            return Err("the managed store needs a host name in place of an IPv6 address".into());
-        }
-        let is_plain = |text: &str| {
-            let is_allowed = |c: char| c.is_ascii_alphanumeric() || ".-_".contains(c);
-            !text.is_empty() && text.chars().all(is_allowed)
-        };
-        let name = name.trim().to_owned();
-        if !is_plain(&name) || !is_plain(&host) || is_wildcard(&host) {
-            return Err("must be NAME or NAME=HOST, such as pg1=10.0.0.1".into());
-        }
-        Ok(Self {
-            name,
-            host,
-            rest_port: port,
-            site: None,
-        })
-    }
-
-    /// The entry for `store.members`.
-    pub fn entry(&self) -> String {
-        format!("{}={}:{}", self.name, self.host, self.rest_port)
-    }
 }
 
 impl Plan {
@@ -118,6 +79,10 @@ impl Plan {
             ca_key: Some(PostgresCa::generate().map_err(|e| e.to_string())?),
             backup: None,
             from_backup: None,
+            managed_tls: true,
+            access: Access::default(),
+            application_password: passwords::generate()?,
+            resources: Resources::default(),
             source_parameters: BTreeMap::new(),
         };
         plan.check_layout().map(|()| plan)
@@ -158,33 +123,6 @@ impl Plan {
             .as_ref()
             .is_some_and(|it| it.name == machine.name)
     }
-
-    /// One line, which contains the passwords and the secret.
-    pub fn token(&self) -> String {
-        let document = serde_json::json!(self).to_string();
-        let prefix = match self.backup.as_ref().or(self.from_backup.as_ref()) {
-            Some(_) => BACKUP_TOKEN_PREFIX,
-            None => TOKEN_PREFIX,
-        };
-        format!("{prefix}{}", BASE64.encode(document))
-    }
-
-    /// The error does not contain the text.
-    pub fn from_token(text: &str) -> Result<Self, String> {
-        let decode = || {
-            let text: String = text.split_whitespace().collect();
-            let prefixes = [FIRST_TOKEN_PREFIX, TOKEN_PREFIX, BACKUP_TOKEN_PREFIX];
-            let encoded = prefixes.iter().find_map(|it| text.strip_prefix(it))?;
-            let document = BASE64.decode(encoded).ok()?;
-            serde_json::from_slice(&document).ok()
-        };
-        decode().ok_or_else(|| {
-            format!(
-                "the join token is missing, incomplete or invalid; hint: provide the whole line \
-                 that begins with {TOKEN_PREFIX} or {BACKUP_TOKEN_PREFIX} on standard input"
-            )
-        })
-    }
 }
 
 #[cfg(test)]
@@ -213,25 +151,6 @@ pub mod tests {
         ] {
             let error = plan(databases, witness).err().expect(databases);
             assert!(error.contains(cause), "{databases}: {error}");
-        }
-    }
-
-    #[test]
-    fn a_token_of_the_first_format_keeps_its_meaning() {
-        let document = r#"{"scope":"s","databases":[],"witness":null,"port":1,"major":15,
-            "secret":"a","api_password":"b","superuser_password":"c","replication_password":"d"}"#;
-        let plan = Plan::from_token(&format!("pgherd1-{}", BASE64.encode(document))).unwrap();
-        assert!(plan.replication == Replication::Unspecified && plan.ca_key.is_none());
-    }
-
-    #[test]
-    fn a_token_survives_line_wrapping_but_not_truncation() {
-        let plan = plan("a,b", Some("w")).unwrap();
-        let token = plan.token();
-        let (head, tail) = token.split_at(80);
-        assert!(Plan::from_token(&format!(" {head}\r\n{tail}\n")) == Ok(plan));
-        for end in 0..token.len() {
-            assert!(Plan::from_token(&token[..end]).is_err(), "{end}");
         }
     }
 }

@@ -1,9 +1,11 @@
 //! The user that will run pgherd, and the files that `init` creates for it.
 
+use super::resources::has_files;
 use super::{SAMPLE, write_error};
 use std::fs::{self, DirBuilder, OpenOptions};
 use std::io::{self, Write};
-use std::os::unix::fs::{DirBuilderExt, OpenOptionsExt, fchown, lchown};
+use std::os::unix::fs::{DirBuilderExt, OpenOptionsExt, chown, fchown, lchown};
+use std::os::unix::process::CommandExt;
 use std::path::{Path, PathBuf};
 use std::process::Command;
 
@@ -39,6 +41,40 @@ impl ServiceUser {
     pub fn create_home(&self) -> Result<(), String> {
         let created = self.owner.map_or(Ok(()), |_| self.create_dirs(&self.home));
         created.map_err(|e| format!("could not create {}: {e}", self.home.display()))
+    }
+
+    /// Creates a directory for this user, or takes over an empty one such as a new volume.
+    pub fn claim_directory(&self, path: &Path) -> Result<(), String> {
+        let (uid, gid) = self.owner.unzip();
+        let claim = || {
+            self.create_dirs(path)?;
+            if has_files(path) {
+                Ok(())
+            } else {
+                chown(path, uid, gid)
+            }
+        };
+        claim().map_err(|e| format!("could not create {}: {e}", path.display()))?;
+        match self.can_write(path) {
+            true => Ok(()),
+            false => Err(format!(
+                "{} is not a directory in which PostgreSQL's user can write; hint: choose a new \
+                 subdirectory, and check the permissions of its parents",
+                path.display()
+            )),
+        }
+    }
+
+    pub fn can_write(&self, directory: &Path) -> bool {
+        let mut test = Command::new("test");
+        test.arg("-d")
+            .arg(directory)
+            .args(["-a", "-w"])
+            .arg(directory);
+        if let Some((uid, gid)) = self.owner {
+            test.uid(uid).gid(gid);
+        }
+        test.status().is_ok_and(|status| status.success())
     }
 
     /// Creates a file with mode 0600. An existing file is replaced only if it is the sample.

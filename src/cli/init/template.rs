@@ -1,17 +1,39 @@
 //! The configuration file of one machine of a new cluster.
 
-use super::plan::{Machine, Plan};
+use super::machine::Machine;
+use super::plan::Plan;
+use super::tuning::Tuning;
 use crate::cli::yaml_text::{block, flow};
-use serde_json::json;
+use pgherd_tls::PostgresCa;
+use serde_json::{Value, json};
 use std::path::Path;
 
-/// `home` is the home directory of the service user.
-pub fn witness(plan: &Plan, machine: &Machine, home: &Path) -> String {
-    let data_dir = path(&home.join("pgherd-witness"));
-    format!("{}  data_dir: {data_dir}\n", common(plan, machine))
+const MANAGED_TLS: &str =
+    "  managed_tls: true              # HTTPS with the CA of `pgherd tls ca`\n";
+
+/// A witness verifies the other machines, but does not get the key of their CA.
+pub fn witness(plan: &Plan, machine: &Machine, store_dir: &Path) -> String {
+    let ca = plan
+        .ca_key
+        .as_deref()
+        .and_then(PostgresCa::parse)
+        .filter(|_| plan.managed_tls);
+    common(
+        plan,
+        machine,
+        Some(store_dir),
+        ca.as_ref().map(PostgresCa::certificate),
+    )
 }
 
-pub fn database(plan: &Plan, machine: &Machine, home: &Path, bin_dir: &Path) -> String {
+/// `home` is the home directory of the service user.
+pub fn database(
+    plan: &Plan,
+    machine: &Machine,
+    home: &Path,
+    bin_dir: &Path,
+    tuning: &Tuning,
+) -> Result<String, String> {
     // Without this section, a member can never create an empty database in place of the real one.
     let bootstrap = match plan
         .databases
@@ -21,8 +43,9 @@ pub fn database(plan: &Plan, machine: &Machine, home: &Path, bin_dir: &Path) -> 
         true => bootstrap(plan, machine),
         false => String::new(),
     };
-    format!(
-        r#"{common}{bootstrap}{backup}
+    let pg_hba = plan.access.pg_hba(&plan.databases)?;
+    Ok(format!(
+        r#"{common}{bootstrap}{backup}{virtual_ip}
 postgresql:
   listen: "*:{port}"
   connect_address: {address}
@@ -36,37 +59,56 @@ postgresql:
     replication:
       username: replicator
       password: {replication_password}
-{tls}  pg_hba:                        # replaces pg_hba.conf; restrict the addresses to your networks
-    - local all all peer
-    - host all all all scram-sha-256
-    - host replication replicator all scram-sha-256
-"#,
-        common = common(plan, machine),
-        backup = plan
-            .backup
-            .as_ref()
-            .map(|it| format!("\n{}", block(&json!({"backup": it}))))
-            .unwrap_or_default(),
-        tls = plan.ca_key.as_deref().map(tls).unwrap_or_default(),
+{application}{tls}  default_parameters:            # sized for this machine; `pgherd edit-config` overrides them
+{parameters}  pg_hba:                        # replaces pg_hba.conf
+{pg_hba}"#,
+        common = common(plan, machine, plan.resources.store_dir.as_deref(), None),
+        backup = section("backup", plan.backup.as_ref()),
+        virtual_ip = section(
+            "virtual_ip",
+            plan.access.virtual_ip(plan.machines())?.as_ref()
+        ),
+        application = application(plan).unwrap_or_default(),
+        tls = tls(plan).unwrap_or_default(),
+        parameters = tuning
+            .parameters()
+            .map(|(name, value)| format!("    {name}: {value}\n"))
+            .concat(),
+        pg_hba = pg_hba.iter().map(|line| item(line)).collect::<String>(),
         port = plan.port,
         address = text(&format!("{}:{}", machine.host, plan.port)),
-        data_dir = path(&home.join("pgherd")),
+        data_dir = path(&plan.resources.data_dir(home)),
         bin_dir = path(bin_dir),
         pgpass = path(&home.join("pgherd.pgpass")),
         superuser_password = text(&plan.superuser_password),
         replication_password = text(&plan.replication_password),
-    )
+    ))
 }
 
-fn tls(ca_key: &str) -> String {
-    format!(
+fn application(plan: &Plan) -> Option<String> {
+    Some(format!(
+        "    application:                 # `pgherd dsn --application` prints its connection string
+      username: {}
+      password: {}
+",
+        text(plan.access.database.as_ref()?),
+        text(&plan.application_password)
+    ))
+}
+
+fn tls(plan: &Plan) -> Option<String> {
+    let extra_hosts = match plan.access.host_names.as_slice() {
+        [] => "# extra_hosts: [db.example.com]".to_owned(),
+        names => format!("extra_hosts: {}", flow(&json!(names))),
+    };
+    Some(format!(
         "  tls:                           # `pgherd tls ca` prints the CA certificate for clients
-    # extra_hosts: [db.example.com]   # other names under which clients reach this server
+    {extra_hosts}   # other names under which clients reach this server
     ca_keys:                     # secret, and the same on all members
       - {}
 ",
-        text(ca_key)
-    )
+        text(plan.ca_key.as_ref()?)
+    ))
 }
 
 fn bootstrap(plan: &Plan, machine: &Machine) -> String {
@@ -102,9 +144,12 @@ bootstrap:
     )
 }
 
-/// Ends within the section `store`.
-fn common(plan: &Plan, machine: &Machine) -> String {
-    let entry = |machine: &Machine| format!("    - {}\n", text(&machine.entry()));
+fn common(
+    plan: &Plan,
+    machine: &Machine,
+    store_dir: Option<&Path>,
+    ca_certificate: Option<&str>,
+) -> String {
     format!(
         r#"# Generated by `pgherd init`. The passwords and the secret must be the same on all machines.
 # docs/reference/configuration.md describes every key.
@@ -117,12 +162,11 @@ restapi:
   authentication:
     username: admin
     password: {password}
-
+{managed_tls}{ca_certificate}
 store:                           # the etcd cluster that pgherd runs
   members:                       # NAME=HOST:PORT of each REST API
 {members}  secret: {secret}
-  # secure_restapi: true         # HTTPS for the REST API; set it on all machines
-"#,
+{store_dir}"#,
         scope = text(&plan.scope),
         name = text(&machine.name),
         site = machine
@@ -133,9 +177,29 @@ store:                           # the etcd cluster that pgherd runs
         port = machine.rest_port,
         address = text(&format!("{}:{}", machine.host, machine.rest_port)),
         password = text(&plan.api_password),
-        members = plan.machines().map(entry).collect::<String>(),
+        managed_tls = if plan.managed_tls { MANAGED_TLS } else { "" },
+        ca_certificate = ca_certificate
+            .map(|it| format!("  ca_certificate: {}\n", text(it)))
+            .unwrap_or_default(),
+        store_dir = store_dir
+            .map(|it| format!("  data_dir: {}\n", path(it)))
+            .unwrap_or_default(),
+        members = plan
+            .machines()
+            .map(|it| item(&it.entry()))
+            .collect::<String>(),
         secret = text(&plan.secret),
     )
+}
+
+fn section(name: &str, value: Option<&Value>) -> String {
+    value
+        .map(|it| format!("\n{}", block(&json!({name: it}))))
+        .unwrap_or_default()
+}
+
+fn item(value: &str) -> String {
+    format!("    - {}\n", text(value))
 }
 
 fn text(value: &str) -> String {
@@ -151,12 +215,20 @@ mod tests {
     use super::super::cluster::source;
     use super::super::plan::tests::plan;
     use super::super::replication::Replication;
+    use super::super::token::Token;
     use super::*;
+
+    fn database(plan: &Plan, machine: &Machine, home: &Path, bin_dir: &Path) -> String {
+        super::database(plan, machine, home, bin_dir, &Tuning::new(1024, home)).unwrap()
+    }
 
     #[test]
     fn the_replication_mode_reaches_the_bootstrap_section_through_the_token() {
         let dynamic = |plan: &Plan| {
-            let plan = Plan::from_token(&plan.token()).unwrap();
+            let token = Token::NewCluster(plan.clone().into()).encode();
+            let Ok(Token::NewCluster(plan)) = Token::decode(&token) else {
+                panic!("not a plan")
+            };
             let text = database(
                 &plan,
                 &plan.databases[0],

@@ -1,10 +1,10 @@
 //! A dry run of the startup checks, which does not start a server, write or connect to anything.
 
-use super::options;
+use super::{mounts, options, store};
 use super::prepared::Prepared;
 use super::tls;
 use pgherd_dynamic_config::{DynamicConfig, socket_warning};
-use pgherd_managed_store::{MemberOptions, binary_version};
+use pgherd_managed_store::{MemberOptions, binary_version, pending_relocation};
 use pgherd_membership::Version;
 use pgherd_node_config::log::file::FileOptions;
 use pgherd_node_config::restapi::RestApi;
@@ -18,6 +18,7 @@ pub fn dry_run(settings: &NodeSettings, with_ports: bool) -> Result<(), String> 
     if let Some(cause) = settings.log.file.as_ref().and_then(unwritable_reason) {
         return Err(format!("log.dir: {cause}"));
     }
+    mounts::check_member(settings)?;
     let prepared = Prepared::read(settings)?;
     tls::log_refusals(&prepared.certificates.refusals(settings));
     for role in [
@@ -58,7 +59,7 @@ pub fn dry_run(settings: &NodeSettings, with_ports: bool) -> Result<(), String> 
         log::warn!("dynamic configuration: {warning}");
     }
     if let Some(member) = settings.store_options() {
-        check_store(&member)?;
+        check_store(&member, store::former_directory(settings).as_deref())?;
     }
     if with_ports && !agent_runs(&state_dir) {
         // After an agent crash, the stand-in of the guard process may hold the port.
@@ -73,8 +74,10 @@ pub fn dry_run_witness(settings: &WitnessSettings, with_ports: bool) -> Result<(
     if let Some(cause) = settings.log.file.as_ref().and_then(unwritable_reason) {
         return Err(format!("log.dir: {cause}"));
     }
+    mounts::check_witness(&settings.member)?;
     tls::Certificates::of(&settings.restapi, &settings.ctl)?;
-    check_store(&settings.member)?;
+    let default = store::default_witness_directory(&settings.member);
+    check_store(&settings.member, default.as_deref())?;
     if with_ports && !pgherd_managed_store::is_in_use(&settings.member.directory) {
         try_to_listen(&settings.restapi, false)?;
     }
@@ -100,7 +103,7 @@ fn try_to_listen(restapi: &RestApi, may_be_in_use: bool) -> Result<(), String> {
 }
 
 /// A node that is not listed runs no etcd, but also keeps files in the store directory.
-fn check_store(member: &MemberOptions) -> Result<(), String> {
+fn check_store(member: &MemberOptions, former_directory: Option<&Path>) -> Result<(), String> {
     let check_directory = |directory: &Path| {
         let existing = directory.ancestors().find(|path| path.exists());
         let file = existing.filter(|path| !path.is_dir());
@@ -117,6 +120,14 @@ fn check_store(member: &MemberOptions) -> Result<(), String> {
     {
         check_directory(&member.etcd_data_dir()).map_err(|e| format!("store.data_dir: {e}"))?;
         check_etcd_binary(&member.binary).map_err(|e| format!("store.binary: {e}"))?;
+    }
+    if let Some(data) = pending_relocation(member, former_directory).map_err(|e| format!("store: {e}"))? {
+        log::warn!(
+            "store: the next start of pgherd stops etcd and moves its data directory from {} to \
+             {}; hint: restart one member at a time",
+            data.display(),
+            member.etcd_data_dir().display()
+        );
     }
     check_directory(&member.directory).map_err(|e| format!("store: {e}"))
 }

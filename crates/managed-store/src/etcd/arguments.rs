@@ -1,13 +1,36 @@
 //! etcd's command line. It contains no secret.
 
 use crate::client_files::CertificatePaths;
-use crate::options::MemberOptions;
+use crate::options::{ETCD_DATA_DIR, MemberOptions};
 use pgherd_membership::{EtcdMember, Launch, Version};
 use std::net::{SocketAddr, ToSocketAddrs};
-use std::path::Path;
+use std::path::{Path, PathBuf};
 
 pub(crate) fn data_dir(path: &Path) -> String {
     format!("--data-dir={}", path.display())
+}
+
+pub(crate) fn peer_url(options: &MemberOptions) -> String {
+    format!("--initial-advertise-peer-urls={}", options.peer_url())
+}
+
+/// Identifies the etcd of this store directory, wherever its data is.
+pub(crate) fn certificate(directory: &Path) -> String {
+    let path = CertificatePaths::of_store(directory).identity;
+    format!("--cert-file={}", path.display())
+}
+
+/// The store directory and the data directory. `None` for an etcd that pgherd has not started.
+pub(crate) fn directories(arguments: &[String]) -> Option<(PathBuf, PathBuf)> {
+    let path = |name: &str| {
+        arguments
+            .iter()
+            .find_map(|it| it.strip_prefix(name))
+            .map(Path::new)
+    };
+    let (directory, data) = (path("--cert-file=")?.parent()?, path("--data-dir=")?);
+    data.ends_with(ETCD_DATA_DIR)
+        .then(|| (directory.to_owned(), data.to_owned()))
 }
 
 /// A running etcd that lacks one of these must be restarted. It reads its CA only at startup, and
@@ -16,7 +39,7 @@ pub(crate) fn required(options: &MemberOptions, token: &str) -> Vec<String> {
     vec![
         format!("--name={}", options.name),
         format!("--advertise-client-urls={}", options.client_url()),
-        format!("--initial-advertise-peer-urls={}", options.peer_url()),
+        peer_url(options),
         format!("--initial-cluster-token={token}"),
     ]
 }

@@ -1,13 +1,15 @@
 //! etcd's data directory. Every function blocks.
 
-use crate::directory::{read_json, write_json};
+use crate::directory::{create_private, read_json, write_json};
 use pgherd_membership::{Data, Identity};
-use std::fs;
+use std::fs::{self, File};
 use std::io::{self, ErrorKind};
 use std::path::Path;
 
 /// Inside etcd's own directory, so that it cannot outlive the data that it describes.
 const IDENTITY: &str = "member/pgherd.json";
+/// Of the incomplete copy during a move.
+const STAGING_EXTENSION: &str = "new";
 
 pub(crate) fn inspect(path: &Path) -> Data {
     let inspected = read_json(&path.join(IDENTITY)).and_then(|identity| {
@@ -45,13 +47,66 @@ pub(crate) fn discard(path: &Path) -> Result<(), String> {
         remove(&previous)?;
         fs::rename(path, &previous)?;
         log::warn!(
-            "etcd's data directory belongs to a member that is no longer part of the store; moved \
-             it to {}",
+            "etcd's data directory is outdated, or its member is no longer part of the store; \
+             moved it to {}",
             previous.display()
         );
         Ok(())
     };
     discard().map_err(|e| format!("could not discard {}: {e}", path.display()))
+}
+
+/// Detects an unusable destination while etcd is still running.
+pub(crate) fn prepare_move(from: &Path, to: &Path) -> io::Result<()> {
+    let staging = to.with_extension(STAGING_EXTENSION);
+    remove(&staging)?;
+    create_private(&staging).map_err(io::Error::other)?;
+    match pgherd_disks::free_bytes(&staging) {
+        Ok(free) if free < size(&from.join("member")) => Err(ErrorKind::StorageFull.into()),
+        _ => Ok(()),
+    }
+}
+
+/// Follows `prepare_move`, once etcd has stopped. The files are copied, because the destination is
+/// usually on another file system.
+pub(crate) fn move_member(from: &Path, to: &Path) -> io::Result<()> {
+    let (member, staging) = (from.join("member"), to.with_extension(STAGING_EXTENSION));
+    copy_durably(&member, &staging.join("member"))?;
+    sync(&staging)?;
+    discard(to).map_err(io::Error::other)?;
+    fs::rename(&staging, to)?;
+    to.parent().map_or(Ok(()), sync)?;
+    // The identity goes first, so that a partly removed directory is never taken for the member.
+    fs::remove_file(from.join(IDENTITY))?;
+    sync(&member)?;
+    fs::remove_dir_all(&member)?;
+    // Files that etcd did not create stay in place.
+    let _ = fs::remove_dir(from);
+    Ok(())
+}
+
+fn copy_durably(from: &Path, to: &Path) -> io::Result<()> {
+    if from.is_dir() {
+        create_private(to).map_err(io::Error::other)?;
+        for entry in fs::read_dir(from)? {
+            let name = entry?.file_name();
+            copy_durably(&from.join(&name), &to.join(&name))?;
+        }
+    } else {
+        fs::copy(from, to)?;
+    }
+    sync(to)
+}
+
+fn sync(path: &Path) -> io::Result<()> {
+    File::open(path)?.sync_all()
+}
+
+fn size(path: &Path) -> u64 {
+    match fs::read_dir(path) {
+        Ok(entries) => entries.flatten().map(|it| size(&it.path())).sum(),
+        Err(_) => path.metadata().map_or(0, |it| it.len()),
+    }
 }
 
 /// Removes etcd's files. The directory is renamed if it contains any others, such as a snapshot.

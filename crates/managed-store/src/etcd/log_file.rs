@@ -5,7 +5,7 @@ use serde_json::Value;
 use std::fs::{self, File, OpenOptions};
 use std::io::{self, Read, Seek, SeekFrom};
 use std::os::unix::fs::OpenOptionsExt;
-use std::path::Path;
+use std::path::{Path, PathBuf};
 
 const LIMIT_BYTES: u64 = 8 << 20;
 /// More than the stack traces that follow a panic.
@@ -23,6 +23,18 @@ pub(crate) fn rotate_if_large(path: &Path) {
         let _ = fs::copy(path, path.with_extension("log.1"));
         let _ = open(path).and_then(|file| file.set_len(0));
     }
+}
+
+/// The data directory at etcd's latest start. `None` unless etcd has used this certificate file,
+/// because the log may be a copy of another member's.
+pub(crate) fn last_data_dir(path: &Path, certificate: &Path) -> Option<PathBuf> {
+    let parts = [&path.with_extension("log.1"), path].map(|it| fs::read(it).unwrap_or_default());
+    let text = String::from_utf8_lossy(&parts.concat()).into_owned();
+    let line = text.lines().rfind(|it| it.contains(r#""data-dir":"#))?;
+    let entry: Value = serde_json::from_str(line).ok()?;
+    let data_dir = entry["data-dir"].as_str()?;
+    text.contains(certificate.to_str()?)
+        .then(|| data_dir.into())
 }
 
 /// Why etcd exited, according to what it logged after the offset `from`.

@@ -121,7 +121,7 @@ pub(crate) fn stop_with_argument(argument: &str) -> Result<(), String> {
     Etcd::with_argument(argument, 0).map_or(Ok(()), |etcd| etcd.stop())
 }
 
-fn find_with_argument(wanted: &str) -> Option<i32> {
+pub(crate) fn find_with_argument(wanted: &str) -> Option<i32> {
     let network = |pid: &str| fs::read_link(format!("/proc/{pid}/ns/net")).ok();
     let user = geteuid();
     let is_ours = |pid: &i32| {
@@ -135,7 +135,7 @@ fn find_with_argument(wanted: &str) -> Option<i32> {
     pids.find(is_ours)
 }
 
-fn arguments_of(pid: i32) -> Option<Vec<String>> {
+pub(crate) fn arguments_of(pid: i32) -> Option<Vec<String>> {
     let line = fs::read(format!("/proc/{pid}/cmdline")).ok()?;
     let line = String::from_utf8_lossy(&line);
     Some(line.split('\0').map(str::to_owned).collect())

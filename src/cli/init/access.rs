@@ -1,0 +1,182 @@
+//! How applications reach a new cluster: its address and names, its database, and `pg_hba`.
+
+use super::machine::Machine;
+use clap::Args;
+use ipnet::IpNet;
+use serde::{Deserialize, Serialize};
+use serde_json::{Value, json};
+use std::collections::BTreeSet;
+use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, UdpSocket};
+
+/// PostgreSQL truncates a longer identifier.
+const NAME_BYTES_MAX: usize = 63;
+const RESERVED_NAMES: [&str; 6] = [
+    "none",
+    "postgres",
+    "public",
+    "replicator",
+    "template0",
+    "template1",
+];
+
+#[derive(Args, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[group(requires = "cluster", conflicts_with = "join")]
+pub struct Access {
+    /// An unused address in the members' subnet, which always leads to the primary.
+    #[arg(long, value_name = "ADDRESS", value_parser = network)]
+    pub virtual_ip: Option<IpNet>,
+    /// Accept database connections only from these networks and from the members [default: from
+    /// all addresses].
+    #[arg(long, value_name = "NETWORK,...", value_delimiter = ',', value_parser = network)]
+    pub allow: Vec<IpNet>,
+    /// Names under which clients reach the cluster, for the certificates.
+    #[arg(long = "host-name", value_name = "NAME,...", value_delimiter = ',')]
+    pub host_names: Vec<String>,
+    /// Create a role and a database with this name for the application.
+    #[arg(long, conflicts_with = "from_backup", value_name = "NAME", value_parser = database_name)]
+    pub database: Option<String>,
+}
+
+fn network(text: &str) -> Result<IpNet, &'static str> {
+    let text = text.trim();
+    let parsed = text
+        .parse()
+        .or_else(|_| text.parse::<IpAddr>().map(IpNet::from));
+    parsed.map_err(|_| "must be an IP address with an optional prefix length, such as 10.0.0.0/24")
+}
+
+fn database_name(text: &str) -> Result<String, String> {
+    if RESERVED_NAMES.contains(&text) || text.starts_with("pg_") {
+        return Err("this name is reserved; hint: use the name of the application".to_owned());
+    }
+    if !(1..=NAME_BYTES_MAX).contains(&text.len())
+        || text.contains(char::is_control)
+        || text.trim() != text
+    {
+        return Err(format!(
+            "must have 1 to {NAME_BYTES_MAX} bytes, without control characters or surrounding spaces"
+        ));
+    }
+    Ok(text.to_owned())
+}
+
+impl Access {
+    /// The section `virtual_ip` for this machine.
+    pub fn virtual_ip<'a>(
+        &self,
+        mut machines: impl Iterator<Item = &'a Machine>,
+    ) -> Result<Option<Value>, String> {
+        let Some(given) = self.virtual_ip else {
+            return Ok(None);
+        };
+        let address = given.addr();
+        if let Some(owner) = machines.find(|it| it.host.parse() == Ok(address)) {
+            return Err(format!(
+                "the virtual IP address {address} belongs to {}; hint: choose an unused address",
+                owner.name
+            ));
+        }
+        let (interface, own_prefix_len) = pgherd_virtual_ip::find_subnet(address).ok_or_else(|| {
+            format!("the virtual IP address {address} is in no subnet of this machine; hint: choose an \
+                     unused address in the members' subnet, or use a load balancer")
+        })?;
+        let prefix_len = match given.prefix_len() == given.max_prefix_len() {
+            true => own_prefix_len,
+            false => given.prefix_len(),
+        };
+        Ok(Some(
+            json!({"address": format!("{address}/{prefix_len}"), "interface": interface}),
+        ))
+    }
+
+    /// The allowed networks may also replicate, so that a member can be added there.
+    pub fn pg_hba(&self, members: &[Machine]) -> Result<Vec<String>, String> {
+        let sources = match self.allow.is_empty() {
+            true => vec!["all".to_owned()],
+            false => self
+                .networks(members)?
+                .iter()
+                .map(IpNet::to_string)
+                .collect(),
+        };
+        let mut lines = vec!["local all all peer".to_owned()];
+        for database_and_role in ["all all", "replication replicator"] {
+            lines.extend(
+                sources
+                    .iter()
+                    .map(|it| format!("host {database_and_role} {it} scram-sha-256")),
+            );
+        }
+        Ok(lines)
+    }
+
+    /// Members are listed by address, because a name in `pg_hba.conf` depends on reverse DNS.
+    fn networks(&self, members: &[Machine]) -> Result<Vec<IpNet>, String> {
+        let mut addresses =
+            BTreeSet::from([Ipv4Addr::LOCALHOST.into(), Ipv6Addr::LOCALHOST.into()]);
+        // A client on the primary connects to the virtual IP address from that same address.
+        addresses.extend(self.virtual_ip.map(|it| it.addr()));
+        for member in members {
+            for address in member.addresses()? {
+                // This machine's own name may resolve to a loopback address.
+                addresses.extend(source_address(address));
+                addresses.insert(address);
+            }
+        }
+        addresses.retain(|address: &IpAddr| !self.allow.iter().any(|it| it.contains(address)));
+        let allowed = self.allow.iter().map(IpNet::trunc);
+        Ok(allowed
+            .chain(addresses.into_iter().map(IpNet::from))
+            .collect())
+    }
+}
+
+/// The address from which this machine would connect. No packet is sent.
+fn source_address(destination: IpAddr) -> Option<IpAddr> {
+    let socket = UdpSocket::bind(if destination.is_ipv4() {
+        "0.0.0.0:0"
+    } else {
+        "[::]:0"
+    })
+    .ok()?;
+    socket.connect((destination, 1)).ok()?;
+    Some(socket.local_addr().ok()?.ip())
+}
+
+/// True if replication is limited to networks that contain none of these addresses.
+pub fn excludes_replication(pg_hba: &[String], addresses: &[IpAddr]) -> bool {
+    let excludes = |line: &String| match line.split_whitespace().collect::<Vec<_>>()[..] {
+        [kind, databases, _, source, ..]
+            if kind.starts_with("host") && databases.contains("replication") =>
+        {
+            let network = source.parse::<IpNet>();
+            Some(network.is_ok_and(|network| !addresses.iter().any(|it| network.contains(it))))
+        }
+        _ => None,
+    };
+    let mut rules = pg_hba.iter().filter_map(excludes).peekable();
+    rules.peek().is_some() && rules.all(|is_excluded| is_excluded)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn members_outside_the_allowed_networks_can_replicate() {
+        let is_excluded = |access: &Access, address: &str| {
+            let lines = access
+                .pg_hba(&[Machine::parse("a=127.0.2.1").unwrap()])
+                .unwrap();
+            excludes_replication(&lines, &[address.parse().unwrap()])
+        };
+        let mut access = Access::default();
+        assert!(!is_excluded(&access, "127.0.2.2"));
+        access.allow.push(network("127.0.1.7/24").unwrap());
+        assert!(is_excluded(&access, "127.0.2.2"));
+        access.virtual_ip = network("127.0.3.1/24").ok();
+        for admitted in ["127.0.2.1", "127.0.3.1", "127.0.1.200", "::1"] {
+            assert!(!is_excluded(&access, admitted), "{admitted}");
+        }
+    }
+}

@@ -1,0 +1,101 @@
+//! `join-token`: prints the token for a further member of a running cluster, or for a replacement.
+
+use super::access::excludes_replication;
+use super::invitation::Invitation;
+use super::machine::Machine;
+use super::token::Token;
+use crate::cli::variables;
+use clap::Args;
+use pgherd_node_config::NodeSettings;
+use std::path::Path;
+
+#[derive(Args)]
+pub struct JoinTokenArguments {
+    /// The new machine. The name alone replaces a machine of store.members, at the same address.
+    #[arg(value_name = "NAME[=HOST]")]
+    machine: String,
+    /// The machine is a witness. Its token contains neither database passwords nor the CA key.
+    #[arg(long)]
+    witness: bool,
+}
+
+pub fn print(file: &Path, arguments: &JoinTokenArguments) -> Result<(), String> {
+    let unusable = |e| format!("{e}; hint: run this command on a database server, as postgres");
+    let settings = pgherd_node_config::load(file, variables())
+        .map_err(unusable)?
+        .settings;
+    let tree = pgherd_node_config::merged(Some(file), variables()).map_err(unusable)?;
+    let machine = machine(arguments, &settings)?;
+    let major = match arguments.witness {
+        true => None,
+        false => {
+            check_pg_hba(&machine, &settings)?;
+            Some(major_version(&settings.postgresql.data_dir)?)
+        }
+    };
+    let (name, configuration) = (
+        machine.name.clone(),
+        tree.as_object().cloned().unwrap_or_default(),
+    );
+    let invitation = Invitation::new(machine, major, &settings, configuration);
+    Token::RunningCluster(invitation.into()).print(&name, settings.site.is_some());
+    Ok(())
+}
+
+/// A voter must have the name and the address that the other members expect.
+fn machine(arguments: &JoinTokenArguments, settings: &NodeSettings) -> Result<Machine, String> {
+    const HINT: &str = "hint: first change store.members on all machines, and reload them";
+    let text = &arguments.machine;
+    let machine = Machine::parse(text).map_err(|e| format!("invalid machine {text}: {e}"))?;
+    let Some(store) = settings.dcs.managed() else {
+        return Ok(machine);
+    };
+    let voters = &store.access.members;
+    for voter in voters {
+        let voter = Machine::parse(&format!("{}={}", voter.name, voter.address))?;
+        if voter == machine || voter.name == *text {
+            return Ok(voter);
+        }
+        if voter.name.eq_ignore_ascii_case(&machine.name)
+            || (&voter.host, voter.rest_port) == (&machine.host, machine.rest_port)
+        {
+            return Err(format!(
+                "{text} conflicts with the member {}; {HINT}",
+                voter.entry()
+            ));
+        }
+    }
+    if arguments.witness {
+        return Err(format!(
+            "the witness {} is not in store.members; {HINT}",
+            machine.name
+        ));
+    }
+    if voters.len() <= 1 {
+        return Err(
+            "the store has a single member, so the cluster could not fail over; hint: first \
+                    list three machines in store.members, and reload this member"
+                .to_owned(),
+        );
+    }
+    Ok(machine)
+}
+
+fn check_pg_hba(machine: &Machine, settings: &NodeSettings) -> Result<(), String> {
+    let pg_hba = settings.postgresql.pg_hba.as_deref().unwrap_or_default();
+    match excludes_replication(pg_hba, &machine.addresses()?) {
+        false => Ok(()),
+        true => Err(format!(
+            "postgresql.pg_hba does not admit {}; hint: first add its address on all members, for \
+             all databases and for replication, and reload them",
+            machine.host
+        )),
+    }
+}
+
+fn major_version(data_dir: &Path) -> Result<u32, String> {
+    let text = std::fs::read_to_string(data_dir.join("PG_VERSION")).unwrap_or_default();
+    text.trim().parse().map_err(|_| {
+        format!("could not read the PostgreSQL version in {}; hint: run this command on a running member", data_dir.display())
+    })
+}

@@ -1,0 +1,99 @@
+//! The directories and the memory of a machine. A join token provides the defaults.
+
+use super::memory;
+use super::tuning::Tuning;
+use clap::Args;
+use serde::{Deserialize, Serialize};
+use std::io;
+use std::path::{Path, PathBuf};
+
+#[derive(Args, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[group(requires = "cluster")]
+pub struct Resources {
+    /// PostgreSQL's data directory [default: the one in the join token, or pgherd in the home
+    /// directory of postgres].
+    #[arg(long, value_name = "DIRECTORY", value_parser = absolute)]
+    pub data_dir: Option<PathBuf>,
+    /// Directory for the data of the managed store, preferably on another disk [default: the one in
+    /// the join token, or the state directory].
+    #[arg(long, value_name = "DIRECTORY", value_parser = absolute)]
+    pub store_dir: Option<PathBuf>,
+    /// Size PostgreSQL's settings for this much memory, such as 8GB [default: the memory of this
+    /// machine or its cgroup, or a lower amount in the join token].
+    #[arg(long = "memory", value_name = "SIZE", value_parser = memory::parse_mb)]
+    pub memory_mb: Option<u64>,
+}
+
+fn absolute(text: &str) -> io::Result<PathBuf> {
+    Ok(std::path::absolute(text)?.components().collect())
+}
+
+impl Resources {
+    /// Completes these options with those of another machine, which may be larger.
+    pub fn or(&self, shared: &Self) -> Self {
+        Self {
+            data_dir: self.data_dir.clone().or(shared.data_dir.clone()),
+            store_dir: self.store_dir.clone().or(shared.store_dir.clone()),
+            memory_mb: self
+                .memory_mb
+                .or_else(|| Some(shared.memory_mb?.min(memory::available_mb()))),
+        }
+    }
+
+    /// `home` is the home directory of the service user.
+    pub fn data_dir(&self, home: &Path) -> PathBuf {
+        self.data_dir.clone().unwrap_or_else(|| home.join("pgherd"))
+    }
+
+    pub fn witness_dir(&self, home: &Path) -> PathBuf {
+        self.store_dir
+            .clone()
+            .unwrap_or_else(|| home.join("pgherd-witness"))
+    }
+
+    pub fn tuning(&self, home: &Path) -> Tuning {
+        let available_mb = memory::available_mb();
+        let memory_mb = self.memory_mb.unwrap_or(available_mb);
+        // The kernel reserves some of the nominal amount.
+        if memory_mb > available_mb + available_mb / 4 {
+            eprintln!(
+                "warning: --memory exceeds the {available_mb} MB of this machine, so PostgreSQL may run out of memory"
+            );
+        }
+        Tuning::new(memory_mb, &self.data_dir(home))
+    }
+
+    /// The directories of a database server that `init` must create.
+    pub fn directories(&self, home: &Path) -> Result<Vec<PathBuf>, String> {
+        let data_dir = self.data_dir(home);
+        if self
+            .store_dir
+            .as_ref()
+            .is_some_and(|it| it.starts_with(&data_dir))
+        {
+            return Err(
+                "the store directory is inside the data directory, which a reinitialization \
+                        replaces; hint: choose another --store-dir"
+                    .to_owned(),
+            );
+        }
+        if has_files(&data_dir) && !data_dir.join("PG_VERSION").exists() {
+            return Err(format!(
+                "the data directory {} is not empty; hint: choose a new subdirectory with --data-dir",
+                data_dir.display()
+            ));
+        }
+        Ok(self
+            .data_dir
+            .iter()
+            .chain(&self.store_dir)
+            .cloned()
+            .collect())
+    }
+}
+
+/// False for a missing or empty directory, and for the root of a new file system.
+pub fn has_files(directory: &Path) -> bool {
+    let mut entries = directory.read_dir().into_iter().flatten().flatten();
+    entries.any(|it| it.file_name() != "lost+found")
+}
