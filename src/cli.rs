@@ -1,5 +1,6 @@
 //! The command line. Each command has its own file.
 
+pub mod application;
 pub mod backup;
 pub mod check;
 pub mod client;

@@ -73,7 +73,7 @@ pub enum ClientCommand {
     Version(ClusterArguments<version::VersionArguments>),
     /// Run an SQL query on a member and print the result.
     Query(query::QueryArguments),
-    /// Print the connection string of a member.
+    /// Print the connection string of a member, or of the application.
     Dsn(ClusterArguments<dsn::DsnArguments>),
     /// Show or follow the event log of a member.
     Events(ClusterArguments<events::EventsArguments>),

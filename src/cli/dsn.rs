@@ -1,4 +1,4 @@
-//! `dsn`: prints the host and port of a member's PostgreSQL.
+//! `dsn`: prints the host and port of a member's PostgreSQL, or the application's connection string.
 
 use super::console::{Outcome, Stop, Verdict};
 use super::selection::RoleFilter;
@@ -17,6 +17,10 @@ pub struct DsnArguments {
     /// Select the member with this name.
     #[arg(short, long, value_name = "NAME")]
     member: Option<String>,
+    /// Print the connection string for the database of `init --database`, with its password and the
+    /// recommended timeouts. It remains valid after a failover.
+    #[arg(long, conflicts_with_all = ["role", "member"])]
+    application: bool,
 }
 
 pub async fn dsn(session: &Session<'_>, arguments: &DsnArguments) -> Outcome {
@@ -25,9 +29,11 @@ pub async fn dsn(session: &Session<'_>, arguments: &DsnArguments) -> Outcome {
             "--role and --member are mutually exclusive options",
         ));
     }
-    let cluster = session
-        .cluster(&session.scope(arguments.cluster.as_ref())?)
-        .await?;
+    let scope = session.scope(arguments.cluster.as_ref())?;
+    if arguments.application {
+        return super::application::print_dsn(session, &scope).await;
+    }
+    let cluster = session.cluster(&scope).await?;
     let role = arguments.role.unwrap_or(RoleFilter::Leader);
     let is_wanted = |member: &&Member| match &arguments.member {
         Some(name) => member.name.as_str() == name,
