@@ -12,6 +12,7 @@ pub mod console;
 pub mod dcs_url;
 pub mod demo;
 pub mod diagnosed_members;
+pub mod directories;
 pub mod doctor;
 pub mod dsn;
 pub mod edit_config;
@@ -88,6 +89,9 @@ enum Command {
     Init(NodeArguments<init::InitArguments>),
     /// Print the join token for a further member of this cluster, or for a replacement.
     JoinToken(NodeArguments<init::join_token::JoinTokenArguments>),
+    /// Print the directories that a configuration file uses.
+    #[command(hide = true)]
+    Directories { file: PathBuf },
     /// Start a three-node demo cluster on this host.
     Demo(demo::DemoArguments),
     /// Print a shell completion script.
@@ -169,6 +173,7 @@ pub fn main() -> ExitCode {
             .map_or_else(node_file, Ok)
             .and_then(|file| init::join_token::print(&file, &own))
             .map_or_else(fail, |()| ExitCode::SUCCESS),
+        Command::Directories { file } => directories::directories(&file),
         Command::Demo(arguments) => demo::demo(&arguments),
         Command::Completions(arguments) => packaging::completions(&arguments, Arguments::command()),
         Command::Man(arguments) => packaging::man(&arguments, Arguments::command()),
