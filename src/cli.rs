@@ -20,6 +20,7 @@ pub mod editor;
 pub mod events;
 pub mod explain;
 pub mod flush;
+pub mod help;
 pub mod history;
 pub mod init;
 pub mod installed_postgres;
@@ -56,7 +57,7 @@ pub mod witness;
 pub mod yaml_text;
 
 use clap::error::ErrorKind;
-use clap::{CommandFactory, Parser, Subcommand};
+use clap::{CommandFactory, FromArgMatches, Parser, Subcommand};
 use client::{Call, ClientCommand};
 use colour::{Colour, Palette};
 use config_file::NodeArguments;
@@ -122,10 +123,11 @@ pub fn main() -> ExitCode {
     if called_as("patroni") {
         return patroni::main();
     }
+    let matches = help::grouped(Arguments::command()).get_matches();
     let Arguments {
         connection,
         command,
-    } = Arguments::parse();
+    } = Arguments::from_arg_matches(&matches).unwrap_or_else(|e| e.exit());
     let takes_file = matches!(
         command,
         Command::Run(_)

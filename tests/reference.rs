@@ -111,8 +111,12 @@ fn leaf_commands(group: Option<&str>) -> Vec<(String, String)> {
             subcommands => subcommands,
         }
     };
-    let entries = help_entries(&help(group), "Commands");
-    entries.into_iter().flat_map(expand).collect()
+    let text = help(group);
+    // The overview has one heading for each task.
+    let headings = text.lines().filter_map(|line| line.strip_suffix(':'));
+    let headings = headings.filter(|it| !["Arguments", "Options"].contains(it));
+    let entries = headings.flat_map(|heading| help_entries(&text, heading));
+    entries.flat_map(expand).collect()
 }
 
 #[test]
