@@ -44,8 +44,16 @@ fn replace_path(node: &Node, old: &Path, new: &Path) {
 
 /// Whether `pgherd check` succeeds, and its diagnostics.
 fn check(node: &Node) -> (bool, String) {
-    let output = node.command().args(["check", "-i"]).arg(node.config()).output().unwrap();
-    (output.status.success(), String::from_utf8_lossy(&output.stderr).into_owned())
+    let output = node
+        .command()
+        .args(["check", "-i"])
+        .arg(node.config())
+        .output()
+        .unwrap();
+    (
+        output.status.success(),
+        String::from_utf8_lossy(&output.stderr).into_owned(),
+    )
 }
 
 fn member_ids(node: &Node) -> Vec<Value> {
@@ -92,7 +100,8 @@ fn all_members_move_in_maintenance_mode_and_a_lost_disk_still_rejoins() {
 fn a_single_node_keeps_its_store_through_every_change_of_a_path() {
     let (a, b, link, beside_moved);
     let mut cluster = prepare(1, 0);
-    [a, b, link, beside_moved] = ["a", "b", "link", "moved.pgherd/store"].map(|it| Disk::of(&cluster.nodes[0], it));
+    [a, b, link, beside_moved] =
+        ["a", "b", "link", "moved.pgherd/store"].map(|it| Disk::of(&cluster.nodes[0], it));
     cluster.nodes[0].configure_store(&a.key());
     cluster.nodes[0].start();
     cluster.await_primary();
@@ -124,11 +133,18 @@ fn a_single_node_keeps_its_store_through_every_change_of_a_path() {
     assert!(!node.wait_for_agent().success() && find_etcd(&a.data()).is_some());
 
     // The operator's copy is outdated.
-    let copy = Command::new("cp").arg("-a").args([a.data(), b.data()]).status();
+    let copy = Command::new("cp")
+        .arg("-a")
+        .args([a.data(), b.data()])
+        .status();
     assert!(copy.unwrap().success());
     node.etcdctl(&["put", "key", "after the copy"]).unwrap();
     start(node, &b.key());
-    assert!(node.etcdctl(&["get", "key"]).unwrap().contains("after the copy"));
+    assert!(
+        node.etcdctl(&["get", "key"])
+            .unwrap()
+            .contains("after the copy")
+    );
 
     // Another name for the same directory, and then the default.
     node.kill_agent();

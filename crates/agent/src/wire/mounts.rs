@@ -52,7 +52,8 @@ fn missing_volume(directory: &Path, fstab: &str, mounts: &str) -> Option<PathBuf
     // Only this path is resolved, because an unrelated network file system may hang.
     let real = resolve(directory);
     let is_mounted = |volume: &Path| {
-        mount_points(mounts).any(|it| it.starts_with(volume) && real.starts_with(&it) || it == volume)
+        mount_points(mounts)
+            .any(|it| it.starts_with(volume) && real.starts_with(&it) || it == volume)
     };
     mount_points(fstab)
         .filter(|it| directory.starts_with(it) || real.starts_with(it))
@@ -77,7 +78,9 @@ fn resolve(path: &Path) -> PathBuf {
     let parent = resolve(parent);
     let is_loop = |e: std::io::Error| Errno::from_io_error(&e) == Some(Errno::LOOP);
     match parent.join(name).read_link() {
-        Ok(target) if !parent.join(name).metadata().is_err_and(is_loop) => resolve(&parent.join(target)),
+        Ok(target) if !parent.join(name).metadata().is_err_and(is_loop) => {
+            resolve(&parent.join(target))
+        }
         _ => parent.join(name),
     }
 }

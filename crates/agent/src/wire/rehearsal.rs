@@ -1,8 +1,8 @@
 //! A dry run of the startup checks, which does not start a server, write or connect to anything.
 
-use super::{mounts, options, store};
 use super::prepared::Prepared;
 use super::tls;
+use super::{mounts, options, store};
 use pgherd_dynamic_config::{DynamicConfig, socket_warning};
 use pgherd_managed_store::{MemberOptions, binary_version, pending_relocation};
 use pgherd_membership::Version;
@@ -121,7 +121,9 @@ fn check_store(member: &MemberOptions, former_directory: Option<&Path>) -> Resul
         check_directory(&member.etcd_data_dir()).map_err(|e| format!("store.data_dir: {e}"))?;
         check_etcd_binary(&member.binary).map_err(|e| format!("store.binary: {e}"))?;
     }
-    if let Some(data) = pending_relocation(member, former_directory).map_err(|e| format!("store: {e}"))? {
+    if let Some(data) =
+        pending_relocation(member, former_directory).map_err(|e| format!("store: {e}"))?
+    {
         log::warn!(
             "store: the next start of pgherd stops etcd and moves its data directory from {} to \
              {}; hint: restart one member at a time",

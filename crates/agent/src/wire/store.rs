@@ -3,11 +3,11 @@
 
 use pgherd_dcs::{Backend, DcsOptions};
 use pgherd_managed_store::{Link, MemberOptions, Supervisor, relocate};
-use std::path::{Path, PathBuf};
 use pgherd_messages::store_manager::Role;
 use pgherd_node_config::NodeSettings;
 use pgherd_state_file::names;
 use pgherd_web::PublishedStatus;
+use std::path::{Path, PathBuf};
 
 /// `None` with an external DCS. The supervisor keeps the endpoints of `dcs` up to date.
 pub fn open(
@@ -36,7 +36,8 @@ pub fn open(
         let end = (!is_serving).then(|| pgherd_postgres::wal_end_on_disk(&postgres))?;
         Some(end.map(|(timeline, end)| (timeline.0, end.0)))
     };
-    let opened = relocate(&options, former_directory(settings).as_deref()).and_then(|()| Supervisor::open(options, server.clone(), role));
+    let opened = relocate(&options, former_directory(settings).as_deref())
+        .and_then(|()| Supervisor::open(options, server.clone(), role));
     let (supervisor, link) = opened.map_err(|cause| format!("store: {cause}"))?;
     Ok(Some((supervisor, link.with_position(position))))
 }
