@@ -6,7 +6,7 @@ NAME = failover
 FORMAT = deb
 
 SUITES = default extended all contract explore nightly long walk versions packages image \
-	alerts api backups chaos compat disks managed manual net restore smoke stores ui upgrade watchdog
+	alerts api backups chaos compat disks hosts managed manual net restore smoke stores ui upgrade watchdog
 # Every suite that .ci/run omits, or those in ONLY.
 NIGHTLY = $(or $(ONLY),$(filter-out default extended all contract smoke nightly,$(SUITES)))
 BENCHMARKS = failover handover early idle api etcd outage layouts disturbances pgbouncer
@@ -89,7 +89,7 @@ image: dist
 .PHONY: $(addprefix prepare-,$(SUITES))
 
 $(addprefix test-,$(SUITES)): test-%: prepare-%
-$(addprefix prepare-,alerts backups chaos disks managed manual net): debug
+$(addprefix prepare-,alerts backups chaos disks hosts managed manual net): debug
 $(addprefix prepare-,api compat restore stores ui upgrade watchdog): build
 prepare-image prepare-packages: dist
 prepare-long prepare-versions prepare-walk: deps
@@ -138,10 +138,10 @@ test-image:
 	sh scripts/install-deps buildah debootstrap dpkg-dev
 	sh tests/packages/image $(packaged)
 
-test-alerts test-disks test-managed: test-%:
+test-alerts test-backups test-disks test-hosts test-managed test-manual: test-%:
 	$(test_env) sh scripts/test-system $* --program $(TARGET)/debug/pgherd
 
-test-backups test-manual test-net: test-%:
+test-net: test-%:
 	sh scripts/test-system $* --program $(TARGET)/debug/pgherd
 
 test-chaos:

@@ -2,11 +2,13 @@
 
 import dataclasses
 import re
+from collections import Counter
 
 from harness.paths import REPOSITORY
 
+BUILD_MACHINE = "the build machine"
 FENCE = re.compile(r"^```(\w*)\n(.*?)^```$", re.MULTILINE | re.DOTALL)
-LOCATION = re.compile(r"# (Where you build|On (?:every server|any server|pg[123](?: and pg[123])?))(?:, with (\w+))?$")
+LOCATION = re.compile(r"# (Where you build|On (?:every server|any server|pg\d(?: and pg\d)?))(?:, with (\w+))?$")
 
 
 @dataclasses.dataclass
@@ -21,6 +23,20 @@ class Block:
 
     def __str__(self) -> str:
         return f"{self.page}:{self.line}"
+
+    @property
+    def machines(self) -> list[str]:
+        special = {"Where you build": [BUILD_MACHINE], "On every server": ["pg1", "pg2", "pg3"], "On any server": ["pg1"]}
+        return special.get(self.location, self.location.removeprefix("On ").split(" and "))
+
+
+def count_commands(blocks: list[Block]) -> Counter[str]:
+    """The number of commands on each machine. Each part of a pipeline or list is a command."""
+    counts: Counter[str] = Counter()
+    for block in blocks:
+        text = re.sub(r"\\\n|<<END\n.*?\nEND", "", block.commands.strip(), flags=re.DOTALL)
+        counts.update(block.machines * len(re.split(r"\n|&&|\|\|?|;", text)))
+    return counts
 
 
 def blocks(page: str, before: str | None = None) -> list[Block]:

@@ -10,13 +10,14 @@ from harness.paths import REPOSITORY
 from harness.wait import wait_until
 
 from . import pages
-from .server import STUBS, Result, Server
+from .pages import BUILD_MACHINE
+from .server import Result, Server
 
 QUICKSTART = "docs/start/quickstart.md"
 EXTERNAL_ETCD = "docs/operate/external-etcd.md"
-BUILD_MACHINE = "the build machine"
+STUBS = Path(__file__).resolve().with_name("stubs")
 # These commands only observe the cluster, so they are polled until it has the state on the page.
-READ_ONLY = re.compile(r"pgherd (list|topology|history|show-config|dsn|explain|events|version)\b|endpoint health|curl -s \S+$")
+READ_ONLY = re.compile(r"pgherd (list|status|topology|history|show-config|dsn|explain|events|version)\b|endpoint health|curl -s \S+$")
 STATE_TIMEOUT = 300
 JOIN_TOKEN = re.compile(r"^pgherd\d-\S+$", re.MULTILINE)
 # Either replica can become the synchronous standby. The examples show a cluster in which pg3 does not.
@@ -34,16 +35,19 @@ class Reader:
     def follow(self, page: str, before: str | None = None, tool: str | None = None, after: str | None = None) -> None:
         """Runs the blocks of a page between the headings `after` and `before`, with the given backup tool."""
         skipped = len(pages.blocks(page, after)) if after else 0
-        blocks = [block for block in pages.blocks(page, before)[skipped:] if block.tool in (None, tool)]
-        for block in blocks:
-            print(f"\n  {block} {block.location.lower()}", end="")
-            for machine in self.machines(block):
-                if all(READ_ONLY.search(command) for command in block.commands.splitlines()):
-                    wait_until(f"{block} matches the page", lambda: self._check(block, machine), STATE_TIMEOUT, 0.5)
-                else:
-                    self._check(block, machine)
-                if page == QUICKSTART and "pgherd init" in block.commands and machine != "pg3":
-                    self.run(machine, PREFER_AS_SYNC_STANDBY)
+        for block in pages.blocks(page, before)[skipped:]:
+            if block.tool in (None, tool):
+                self.follow_block(block)
+
+    def follow_block(self, block: pages.Block) -> None:
+        print(f"\n  {block} {block.location.lower()}", end="")
+        for machine in block.machines:
+            if all(READ_ONLY.search(command) for command in block.commands.splitlines()):
+                wait_until(f"{block} matches the page", lambda: self._check(block, machine), STATE_TIMEOUT, 0.5)
+            else:
+                self._check(block, machine)
+            if block.page == QUICKSTART and "pgherd init" in block.commands and machine != "pg3":
+                self.run(machine, PREFER_AS_SYNC_STANDBY)
 
     def run(self, machine: str, commands: str) -> str:
         """Runs commands that must succeed, and copies or pastes the join token."""
@@ -53,10 +57,6 @@ class Reader:
         if token := JOIN_TOKEN.search(output):
             self.clipboard = token[0]
         return output
-
-    def machines(self, block: pages.Block) -> list[str]:
-        special = {"Where you build": [BUILD_MACHINE], "On every server": list(self.servers), "On any server": ["pg1"]}
-        return special.get(block.location, block.location.removeprefix("On ").split(" and "))
 
     def _check(self, block: pages.Block, machine: str) -> bool:
         output = self.run(machine, block.commands)

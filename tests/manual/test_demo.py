@@ -1,48 +1,60 @@
 """`pgherd demo`, on a server of its own."""
 
 import re
+import shutil
+from pathlib import Path
 
 import pytest
 
 from harness.wait import wait_until
 
-from .reader import QUICKSTART, STATE_TIMEOUT, Reader
+from .fixtures import NewServer
+from .reader import STATE_TIMEOUT
+from .server import Server
 
 # Half of the demo's ttl. The lease is renewed every third of it, so it cannot expire this soon.
 EARLY_FAILOVER_TIMEOUT = 15
-DEMO = "sudo -u postgres env TMPDIR=/var/lib/postgresql pgherd demo"
+# sudo would not forward a signal from its own process group.
+DEMO = "setpriv --reuid=postgres --regid=postgres --init-groups --reset-env env TMPDIR=/srv/demo pgherd demo"
 
 
-def assert_nothing_is_left(reader: Reader) -> None:
-    processes = [line.split() for line in reader.run("pg1", "ps -eo stat=,user=,comm=").strip().splitlines()]
+@pytest.fixture
+def server(checkout: Path, new_server: NewServer) -> Server:
+    server = new_server(1)
+    shutil.copy(checkout / "target/release/pgherd", server.path("/usr/local/bin"))
+    server.check("echo 'create_main_cluster = false' >>/etc/postgresql-common/createcluster.conf")
+    server.check("apt-get update; apt-get install -y postgresql etcd-server; install -d -o postgres /srv/demo")
+    return server
+
+
+def assert_nothing_is_left(server: Server) -> None:
+    processes = [line.split() for line in server.check("ps -eo stat=,user=,comm=").strip().splitlines()]
     assert [name for state, user, name, *_ in processes if user == "postgres" and not state.startswith("Z")] == []
-    assert not list(reader.servers["pg1"].path("/var/lib/postgresql").iterdir())
+    assert not list(server.path("/srv/demo").iterdir())
 
 
-def test_the_suggested_failover_is_early_and_ctrl_c_leaves_nothing(reader: Reader) -> None:
-    reader.follow(QUICKSTART, before="### 2. Configure")
-    reader.run("pg1", f"cd /; {DEMO} >/var/log/demo.log 2>&1 & demo=$!")
-    log = reader.servers["pg1"].path("/var/log/demo.log")
+def test_the_suggested_failover_is_early_and_ctrl_c_leaves_nothing(server: Server) -> None:
+    server.check(f"cd /; {DEMO} >/var/log/demo.log 2>&1 & demo=$!")
+    log = server.path("/var/log/demo.log")
     wait_until("the demo is up", lambda: "Ctrl-C" in log.read_text(), STATE_TIMEOUT)
     ((kill, primary),) = re.findall(r"(kill -KILL [\d ]+)#.* (pg\d)$", log.read_text(), re.MULTILINE)
     (members,) = re.findall(r"\S+ list -c \S+", log.read_text())
 
     def new_primary() -> list[str]:
-        return re.findall(rf"\t(?!{primary})(pg\d)\t\S+\tLeader\trunning", reader.run("pg1", f"{members} -f tsv"))
+        return re.findall(rf"\t(?!{primary})(pg\d)\t\S+\tLeader\trunning", server.check(f"{members} -f tsv"))
 
-    reader.run("pg1", kill)
+    server.check(kill)
     (promoted,) = wait_until("a standby is promoted", new_primary, EARLY_FAILOVER_TIMEOUT)
     # The etcd and the PostgreSQL of this agent keep running.
     agent = rf"ps -eo pid=,args= | awk '/pgherd run .*{promoted}\/node[.]yml/ {{print $1}}'"
-    reader.run("pg1", f"kill -KILL $({agent}); kill -INT $demo; wait $demo")
-    assert_nothing_is_left(reader)
+    server.check(f"kill -KILL $({agent}); kill -INT $demo; wait $demo")
+    assert_nothing_is_left(server)
 
 
 @pytest.mark.smoke
-def test_a_single_run_loses_no_rows(reader: Reader) -> None:
-    reader.follow(QUICKSTART, before="### 2. Configure")
-    output = reader.run("pg1", f"cd /; {DEMO} --once")
+def test_a_single_run_loses_no_rows(server: Server) -> None:
+    output = server.check(f"cd /; {DEMO} --once")
     print(output)
     (downtime,) = re.findall(r"writes were down for (\S+) s", output)
     assert "\n0 of " in output and float(downtime) < EARLY_FAILOVER_TIMEOUT
-    assert_nothing_is_left(reader)
+    assert_nothing_is_left(server)

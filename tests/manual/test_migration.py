@@ -1,9 +1,4 @@
-"""The migration guide: from Patroni to pgherd and back.
-
-No systemd runs on the simulated servers. The `systemctl` stub derives the user, the environment,
-the mounts and NoNewPrivileges from the shipped unit and its drop-ins. Each server has its own /etc,
-so the clusters of this machine are not touched.
-"""
+"""The migration guide: from Patroni to pgherd and back."""
 
 import shutil
 
@@ -22,6 +17,9 @@ PATRONI_UNIT = """[Service]
 User=postgres
 EnvironmentFile=-/etc/default/patroni
 ExecStart={agent} /etc/patroni.yml
+KillMode=process
+[Install]
+WantedBy=multi-user.target
 """
 
 VERSION = postgres_bin_dir().parent.name
@@ -51,24 +49,15 @@ PGHERD_ONLY_ENVIRONMENT = "[Service]\nEnvironment=PGPASSWORD=of-another-role PAT
 DROP_INS = "/etc/systemd/system/pgherd.service.d"
 
 
-def run(server: Server, commands: str) -> str:
-    result = server.run(commands)
-    assert result.status == 0, f"{commands} failed on {server.name}:\n{result.output}"
-    return result.output.strip()
-
-
-def sql(server: Server, statement: str) -> str:
-    return run(server, f'(cd / && sudo -u postgres psql -XAtq -c "{statement}")')
-
-
 def pgbackrest(server: Server, command: str) -> None:
-    run(server, f"sudo -u postgres env $(cat /etc/default/patroni) pgbackrest {command}")
+    server.check(f"sudo -u postgres env $(cat /etc/default/patroni) pgbackrest {command}")
 
 
 def prepare_servers(reader: Reader) -> None:
     reader.follow(EXTERNAL_ETCD, before=PGHERD_HEADING)
     for server in reader.servers.values():
         shutil.copy(reader.checkout / "target/release/pgherd", server.path("/root"))
+        server.check("apt-get install -y pgbackrest python3")
 
 
 def members(server: Server) -> str:
@@ -92,25 +81,24 @@ def sample_config(server: Server) -> str:
 def start_patroni(server: Server, patroni: Product, config: str, replicas: int) -> None:
     server.path("/etc/patroni.yml").write_text(config)
     server.path("/etc/systemd/system/patroni.service").write_text(PATRONI_UNIT.format(agent=" ".join(map(str, patroni.agent))))
-    run(server, "sudo systemctl enable --now patroni")
+    server.check("sudo systemctl enable --now patroni")
     wait_for_replicas(server, replicas)
 
 
 def create_debian_cluster(server: Server) -> str:
     """Returns Patroni's configuration. pg1 gets the data, and the others are left to be cloned."""
-    shutil.rmtree(server.path("/etc/postgresql"))
     server.path("/etc/pgbackrest.conf").unlink(missing_ok=True)
     server.path("/etc/default/patroni").write_text(ENVIRONMENT)
-    run(server, f"install -d -o postgres -g postgres /etc/postgresql; pg_createcluster {VERSION} main -- --data-checksums")
-    run(server, "install -d -o postgres /home/dba")
+    server.check(f"pg_dropcluster --stop {VERSION} main; pg_createcluster {VERSION} main -- --data-checksums")
+    server.check("install -d -o postgres /home/dba")
     server.path(CALLBACK).write_text('#!/bin/sh\n{ env; grep NoNewPrivs /proc/self/status; } >"$0.new" && mv "$0.new" "$0.out"\n')
     server.path(CALLBACK).chmod(0o755)
     if server.name == "pg1":
-        run(server, f"pg_ctlcluster {VERSION} main start")
-        sql(server, "ALTER ROLE postgres PASSWORD 'change-me-1'; CREATE ROLE replicator LOGIN REPLICATION PASSWORD 'change-me-2'")
-        sql(server, "CREATE TABLE steps (name text)")
+        server.check(f"pg_ctlcluster {VERSION} main start")
+        server.sql("ALTER ROLE postgres PASSWORD 'change-me-1'; CREATE ROLE replicator LOGIN REPLICATION PASSWORD 'change-me-2'")
+        server.sql("CREATE TABLE steps (name text)")
         pgbackrest(server, "stanza-create")
-        run(server, f"pg_ctlcluster {VERSION} main stop")
+        server.check(f"pg_ctlcluster {VERSION} main stop")
     else:
         shutil.rmtree(server.path(DATA_DIR))
     config = sample_config(server).replace("/var/lib/postgresql/pgherd ", f"{DATA_DIR} ").replace("/usr/lib/postgresql/15/bin", str(postgres_bin_dir()))
@@ -118,19 +106,19 @@ def create_debian_cluster(server: Server) -> str:
 
 
 def write_and_archive(primary: Server, step: str) -> None:
-    sql(primary, f"INSERT INTO steps VALUES ('{step}')")
+    primary.sql(f"INSERT INTO steps VALUES ('{step}')")
     # Switches to a new WAL segment, and fails unless PostgreSQL archives the previous one.
     pgbackrest(primary, "check")
 
 
 def config_modes(server: Server) -> str:
-    return run(server, f"stat -c '%n %a %U:%G' {CONFIG_DIR}/{{postgresql,postgresql.base,pg_hba,pg_ident}}.conf")
+    return server.check(f"stat -c '%n %a %U:%G' {CONFIG_DIR}/{{postgresql,postgresql.base,pg_hba,pg_ident}}.conf")
 
 
 def assert_callback_is_unrestricted(server: Server) -> None:
     output = server.path(f"{CALLBACK}.out")
     output.unlink(missing_ok=True)
-    run(server, "sudo systemctl reload pgherd")
+    server.check("sudo systemctl reload pgherd")
     seen = wait_until("the callback under /home has run", output.read_text)
     assert "PGBACKREST_STANZA=demo" in seen and "PATRONI_" not in seen, seen
     assert "NoNewPrivs:\t0" in seen, "sudo would fail"
@@ -138,23 +126,23 @@ def assert_callback_is_unrestricted(server: Server) -> None:
 
 def restart_agent_with(server: Server, hardening: str) -> None:
     server.path(f"{DROP_INS}/hardening.conf").write_text(hardening)
-    run(server, "sudo -u postgres pgherd pause --wait; sudo systemctl restart pgherd; sudo -u postgres pgherd resume --wait")
+    server.check("sudo systemctl daemon-reload; sudo -u postgres pgherd pause --wait; sudo systemctl restart pgherd; sudo -u postgres pgherd resume --wait")
 
 
 def assert_sandbox_cannot_cause_an_outage(primary: Server) -> None:
     hardening = (REPOSITORY / "config/hardening.conf").read_text()
     restart = f"sudo -u postgres pgherd restart demo {primary.name} --force"
-    started_at = sql(primary, "SELECT pg_postmaster_start_time()")
+    started_at = primary.sql("SELECT pg_postmaster_start_time()")
 
     restart_agent_with(primary, hardening.replace("-/etc/postgresql", ""))
     for command in ("sudo -u postgres pgherd check /etc/pgherd/pgherd.yml", "sudo -u postgres pgherd doctor", restart):
         status, output = primary.run(command)
         assert status != 0 and CONFIG_DIR in output and "ReadWritePaths" in output, f"{command}: {output}"
-    assert sql(primary, "SELECT pg_postmaster_start_time()") == started_at
+    assert primary.sql("SELECT pg_postmaster_start_time()") == started_at
 
     restart_agent_with(primary, hardening)
-    run(primary, restart)
-    assert sql(primary, "SELECT pg_postmaster_start_time()") != started_at
+    primary.check(restart)
+    assert primary.sql("SELECT pg_postmaster_start_time()") != started_at
     write_and_archive(primary, "sandbox")
 
 
@@ -176,11 +164,11 @@ def test_migration_and_rollback_on_debian_with_pgbackrest(reader: Reader, patron
     modes = [config_modes(server) for server in servers]
 
     reader.follow(GUIDE)
-    run(pg3, "sudo -u postgres pgherd restart demo pg3 --force")
+    pg3.check("sudo -u postgres pgherd restart demo pg3 --force")
     write_and_archive(pg3, "pgherd")
     assert [config_modes(server) for server in servers] == modes
     for server in servers:
-        assert " online" in run(server, "sudo -u daemon pg_lsclusters --no-header")
+        assert " online" in server.check("sudo -u daemon pg_lsclusters --no-header")
     assert_callback_is_unrestricted(pg3)
     assert_sandbox_cannot_cause_an_outage(pg3)
 
@@ -188,13 +176,13 @@ def test_migration_and_rollback_on_debian_with_pgbackrest(reader: Reader, patron
     # pg3 is the primary, so the replicas come first.
     for server in servers:
         wait_for_replicas(server, 2)
-        run(server, stop_pgherd)
-        run(server, f"(cd / && sudo -u postgres {postgres_bin_dir()}/pg_resetwal --dry-run {DATA_DIR})")
-        run(server, start_patroni_again)
+        server.check(stop_pgherd)
+        server.check(f"(cd / && sudo -u postgres {postgres_bin_dir()}/pg_resetwal --dry-run {DATA_DIR})")
+        server.check(start_patroni_again)
         wait_until(f"Patroni runs on {server.name}", lambda: "overwritten by Patroni" in server.path(f"{CONFIG_DIR}/postgresql.conf").read_text())
-        wait_until(f"PostgreSQL runs on {server.name}", lambda: sql(server, "SELECT 1"))
+        wait_until(f"PostgreSQL runs on {server.name}", lambda: server.sql("SELECT 1"))
     wait_for_replicas(pg1, 2)
-    (primary,) = (server for server in servers if sql(server, "SELECT pg_is_in_recovery()") == "f")
+    (primary,) = (server for server in servers if server.sql("SELECT pg_is_in_recovery()") == "f")
     write_and_archive(primary, "rollback")
     for server in servers:
-        wait_until(f"{server.name} has every row", lambda: sql(server, "SELECT name FROM steps").split() == ["patroni", "pgherd", "sandbox", "rollback"])
+        wait_until(f"{server.name} has every row", lambda: server.sql("SELECT name FROM steps").split() == ["patroni", "pgherd", "sandbox", "rollback"])

@@ -8,7 +8,7 @@ from harness.products import postgres_bin_dir
 from harness.wait import wait_until
 
 from . import pages
-from .reader import BUILD_MACHINE, EXTERNAL_ETCD, QUICKSTART, STATE_TIMEOUT, Reader
+from .reader import EXTERNAL_ETCD, QUICKSTART, STATE_TIMEOUT, Reader
 
 LAYOUTS = "docs/concepts/layouts.md"
 COMMANDS_MAX = 5
@@ -47,12 +47,9 @@ def test_quickstart_switchover_and_troubleshooting(reader: Reader) -> None:
 
 
 @pytest.mark.smoke
-def test_quickstart_needs_at_most_five_commands_per_machine(reader: Reader) -> None:
-    counts = dict.fromkeys([BUILD_MACHINE, *reader.servers], 0)
-    for block in pages.blocks(QUICKSTART, before="## Checking the cluster"):
-        for machine in reader.machines(block):
-            counts[machine] += len(re.split(r"\n|&&|\|\|?|;", block.commands.strip()))
-    assert all(0 < count <= COMMANDS_MAX for count in counts.values()), counts
+def test_quickstart_needs_at_most_five_commands_per_machine() -> None:
+    counts = pages.count_commands(pages.blocks(QUICKSTART, before="## Checking the cluster"))
+    assert len(counts) == 4 and max(counts.values()) <= COMMANDS_MAX, counts
 
 
 def test_external_etcd(reader: Reader) -> None:
@@ -67,7 +64,7 @@ def test_two_nodes_and_a_witness(reader: Reader) -> None:
     # The third server is identified as w1 by its address.
     reader.run("pg3", on_witness)
     await_output(reader, "pg3", f"{PGHERD} list", "Sync Standby")
-    await_output(reader, "pg3", "curl -s localhost:8008/store | tr -d ' '", '"failures_tolerated":1')
+    await_output(reader, "pg3", "curl -sk https://localhost:8008/store | tr -d ' '", '"failures_tolerated":1')
     assert "valid for a witness" in reader.run("pg3", f"{PGHERD} check")
     reader.run("pg1", "sudo systemctl stop pgherd")
     await_output(reader, "pg2", sql("SELECT NOT pg_is_in_recovery()"), "t\n")
@@ -76,8 +73,7 @@ def test_two_nodes_and_a_witness(reader: Reader) -> None:
 def test_single_node_beside_the_services_of_debian(reader: Reader) -> None:
     (init,) = pages.scripts(LAYOUTS, "## A single node")
     reader.follow(QUICKSTART, before="### 2. Configure")
-    version = postgres_bin_dir().parent.name
-    reader.run("pg1", f"rm -r /etc/postgresql/*; pg_createcluster --start --port 5432 {version} main; sudo systemctl start etcd")
+    reader.run("pg1", "sudo systemctl enable --now postgresql etcd")
     status, output = reader.servers["pg1"].run(init)
     assert status != 0 and "port 5432 is in use" in output, output
     reader.run("pg1", f"{init.strip()} --port 5433\n{START}")
@@ -98,6 +94,7 @@ def test_manual_major_upgrade(reader: Reader) -> None:
     reader.run("pg1", upgrade)
     for machine in reader.servers:
         reader.run(machine, configure)
+    reader.run("pg1", "sudo apt-get install -y etcd-client")
     reader.run("pg1", start)
     await_output(reader, "pg1", f"{PGHERD} list -f tsv", "\tLeader\trunning")
     for machine in ("pg2", "pg3"):

@@ -1,0 +1,1 @@
+"""The package and a production cluster on servers with a real systemd."""

@@ -1,0 +1,3 @@
+from manual.fixtures import checkout, new_server, reader
+
+__all__ = ["checkout", "new_server", "reader"]
