@@ -101,8 +101,8 @@ def test_a_witness_waits_for_a_volume_that_is_mounted_manually(server: Server) -
 
 def test_the_unit_starts_in_a_container_without_the_capabilities(server: Server) -> None:
     server.check(f"{INSTALL}; {INIT}")
-    # The network of the server itself needs CAP_NET_ADMIN.
-    server.options += " --drop-capability=CAP_NET_RAW"
-    server.reboot()
+    server.check("systemctl disable systemd-networkd")
+    server.reboot(network_capabilities=False)
     server.check(START)
     wait_for_primary(server)
+    assert server.check(f"awk '/^CapPrm/ {{print $2}}' /proc/{unit_property(server, 'pgherd', 'MainPID')}/status") == "0" * 16

@@ -27,7 +27,7 @@ mount -t tmpfs none /run/systemd/nspawn
 mount -t overlay overlay -o "lowerdir=$image/root,upperdir=$PWD/disk,workdir=$PWD/work,index=off" merged
 systemd-nspawn --boot --directory merged --machine "$machine" --hostname "$name" \
     --register=no --keep-unit --link-journal=no --resolv-conf=off --timezone=off --console=read-only \
-    --network-namespace-path "/run/netns/$machine" --capability CAP_NET_ADMIN \
+    --network-namespace-path "/run/netns/$machine" \
     --bind-ro "$image/packages:/srv/packages" --bind "${PWD%/*}/mnt:/mnt" $OPTIONS
 """
 END_MARKER = "--- exit status"
@@ -74,7 +74,7 @@ class Server:
         """The location of one of the server's files, until the next reboot."""
         return Path(f"/proc/{self._init}/root{absolute}")
 
-    def reboot(self) -> None:
+    def reboot(self, network_capabilities: bool = True) -> None:
         """Shuts down through systemd. Returns when commands can run again; services may still be starting."""
         # systemd would wait for the shell, which belongs to no unit.
         self._shell.communicate(timeout=BOOT_TIMEOUT)
@@ -82,7 +82,11 @@ class Server:
         os.kill(self._init, signal.SIGRTMIN + 4)
         self._nspawn.wait(BOOT_TIMEOUT)
         self._running.close()
-        self._boot()
+        if not network_capabilities:
+            # A container runtime configures the network from the outside.
+            ip("-n", self._namespace, "address", "add", f"{self.address}/24", "dev", "eth0")
+            ip("-n", self._namespace, "link", "set", "eth0", "up")
+        self._boot(network_capabilities)
 
     def run(self, commands: str, typed: str = "") -> Result:
         """Runs commands in the server's shell, which keeps its state between calls. `typed` is their input."""
@@ -114,7 +118,8 @@ class Server:
     def sql(self, statement: str) -> str:
         return self.check(f'sudo -u postgres psql -XAtq -c "{statement}"')
 
-    def _boot(self) -> None:
+    def _boot(self, network_capabilities: bool = True) -> None:
+        capabilities = "--capability" if network_capabilities else "--drop-capability"
         cgroups = [root / self._namespace for root in CGROUP_ROOTS]
         with contextlib.ExitStack() as running:
             self._transcript = running.enter_context((self._directory / "transcript.log").open("a", buffering=1))
@@ -122,7 +127,7 @@ class Server:
             running.callback(wait_until, f"all processes of {self.name} have exited", lambda: all(map(remove_cgroup, cgroups)))
             running.callback(self._unplug)
             command = [*CONFINED, "sh", "-ec", BOOT, "boot", str(self._image), self._namespace, self.name, *map(str, cgroups)]
-            environment = ENVIRONMENT | {"OPTIONS": self.options}
+            environment = ENVIRONMENT | {"OPTIONS": f"{self.options} {capabilities}=CAP_NET_ADMIN,CAP_NET_RAW"}
             self._nspawn = subprocess.Popen(command, cwd=self._directory, env=environment, stdin=subprocess.DEVNULL, stdout=console, stderr=console)
             running.enter_context(killed_on_exit(self._nspawn))
             self._init = wait_until(f"systemd runs on {self.name}", self._find_init, BOOT_TIMEOUT)
