@@ -161,5 +161,6 @@ fn store() -> StoreStatus {
         failures_tolerated: 0,
         members: vec![voter, absent],
         problems: vec![Problem::warning("store_member_absent", "w1 is not a voter")],
+        ..StoreStatus::default()
     }
 }
