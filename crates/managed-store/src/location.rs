@@ -82,7 +82,7 @@ impl Location {
             Some(Self { directory, data })
         };
         find(arguments::certificate(&options.directory)).or_else(|| {
-            // Another cluster on this machine may be configured with the same port by mistake.
+            // Another cluster on this machine may accidentally be configured with the same port.
             find(arguments::peer_url(options)).filter(|it| {
                 let was_moved = !directory::has_store(&it.directory);
                 let files = if was_moved {
