@@ -64,7 +64,7 @@ def test_two_nodes_and_a_witness(reader: Reader) -> None:
     # The third server is identified as w1 by its address.
     reader.run("pg3", on_witness)
     await_output(reader, "pg3", f"{PGHERD} list", "Sync Standby")
-    await_output(reader, "pg3", "curl -sk https://localhost:8008/store | tr -d ' '", '"failures_tolerated":1')
+    await_output(reader, "pg3", "curl -s localhost:8008/store | tr -d ' '", '"failures_tolerated":1')
     assert "valid for a witness" in reader.run("pg3", f"{PGHERD} check")
     reader.run("pg1", "sudo systemctl stop pgherd")
     await_output(reader, "pg2", sql("SELECT NOT pg_is_in_recovery()"), "t\n")
