@@ -16,6 +16,7 @@ mod store;
 mod tls;
 mod witness;
 
+pub use mounts::check as check_mounts;
 pub use options::postgres as postgres_options;
 pub use rehearsal::{check_etcd_binary, dry_run, dry_run_witness};
 pub use tls::api_fingerprint;

@@ -111,6 +111,7 @@ impl Generated {
         name: &str,
         scope: &str,
     ) -> Result<(), String> {
+        wire::check_mounts(&self.directories)?;
         user.create_home()?;
         self.directories
             .iter()

@@ -83,12 +83,13 @@ impl Resources {
                 data_dir.display()
             ));
         }
-        Ok(self
-            .data_dir
-            .iter()
-            .chain(&self.store_dir)
-            .cloned()
-            .collect())
+        let mut directories = Vec::from_iter(self.store_dir.clone());
+        if let Some(data_dir) = &self.data_dir {
+            // The agent could not create its state directory on a volume that belongs to root.
+            directories.extend((!data_dir.exists()).then(|| pgherd_postgres::state_dir(data_dir)));
+            directories.push(data_dir.clone());
+        }
+        Ok(directories)
     }
 }
 

@@ -27,7 +27,8 @@ pub fn check_witness(member: &MemberOptions) -> Result<(), String> {
     check(std::slice::from_ref(&member.data_dir))
 }
 
-fn check(directories: &[PathBuf]) -> Result<(), String> {
+/// Fails if a missing or empty directory is on a volume of `/etc/fstab` that is not mounted.
+pub fn check(directories: &[PathBuf]) -> Result<(), String> {
     let (Ok(fstab), Ok(mounts)) = (fs::read("/etc/fstab"), fs::read("/proc/self/mounts")) else {
         return Ok(());
     };
