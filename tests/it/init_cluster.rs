@@ -168,6 +168,10 @@ fn the_token_carries_the_shared_options_but_a_smaller_member_gets_less_memory() 
     );
     let token = init(&a, &options, "").unwrap();
     assert!(data.metadata().unwrap().uid() != 0 && store.metadata().unwrap().uid() != 0);
+    assert!(
+        data.with_extension("pgherd").is_dir(),
+        "the state directory"
+    );
     init(&b, "--join --name b", &token).unwrap();
     let [of_a, of_b] = [&a, &b].map(|it| configuration(it));
     for key in [
@@ -188,7 +192,7 @@ fn a_member_passes_its_current_configuration_to_a_later_machine() {
     let directory = TestDir::new();
     let file = |name: &str| directory.path().join(name);
     let options = format!(
-        "{CLUSTER} --name a --port {} --data-dir {}",
+        "{CLUSTER} --name a --port {} --memory 256MB --data-dir {}",
         lasting_port(),
         file("data").display()
     );
@@ -226,7 +230,13 @@ fn a_member_passes_its_current_configuration_to_a_later_machine() {
         assert_eq!(joined["restapi"]["connect_address"], format!("{host}:8008"));
         assert!(joined["bootstrap"].is_null() && joined["tags"].is_null());
         assert_eq!(joined["store"], original["store"]);
-        for key in ["authentication", "pg_hba", "tls", "listen"] {
+        for key in [
+            "authentication",
+            "pg_hba",
+            "tls",
+            "listen",
+            "default_parameters",
+        ] {
             assert_eq!(joined["postgresql"][key], original["postgresql"][key]);
         }
     }

@@ -66,7 +66,7 @@ impl Invitation {
             resources: Resources {
                 data_dir: Some(settings.postgresql.data_dir.clone()),
                 store_dir: settings.dcs.managed().and_then(|it| it.data_dir.clone()),
-                memory_mb: None,
+                memory_mb: Tuning::memory_mb_of(&settings.postgresql.default_parameters),
             },
             configuration,
         }

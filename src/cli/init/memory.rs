@@ -8,9 +8,16 @@ use std::process::Command;
 const MB_MIN: u64 = 128;
 const MB_MAX: u64 = 16 << 20;
 
+/// The value of `--memory`.
+pub fn parse_mb(text: &str) -> Result<u64, String> {
+    size_mb(text)
+        .filter(|mb| (MB_MIN..=MB_MAX).contains(mb))
+        .ok_or_else(|| "must be a size between 128MB and 16TB, such as 8GB".to_owned())
+}
+
 /// Parses a size such as `8GB`, `1.5G` or `512 MiB` into megabytes. All units are binary, as in
 /// PostgreSQL.
-pub fn parse_mb(text: &str) -> Result<u64, String> {
+pub fn size_mb(text: &str) -> Option<u64> {
     let text = text.trim().to_ascii_uppercase();
     let number = text.trim_end_matches(char::is_alphabetic);
     let unit_mb = match text[number.len()..].trim_end_matches(['I', 'B']) {
@@ -21,8 +28,6 @@ pub fn parse_mb(text: &str) -> Result<u64, String> {
     };
     let size = number.trim().parse::<f64>().ok().zip(unit_mb);
     size.map(|(number, unit_mb)| (number * unit_mb) as u64)
-        .filter(|mb| (MB_MIN..=MB_MAX).contains(mb))
-        .ok_or_else(|| "must be a size between 128MB and 16TB, such as 8GB".to_owned())
 }
 
 /// The physical memory, or a lower limit of this process's cgroup or of the service.

@@ -38,6 +38,14 @@ impl Tuning {
         .map(|(name, mb)| (name, size(mb)))
     }
 
+    /// The amount of memory for which these parameters were sized.
+    pub fn memory_mb_of(parameters: &[(String, String)]) -> Option<u64> {
+        let (_, value) = parameters
+            .iter()
+            .find(|(name, _)| name == "shared_buffers")?;
+        super::memory::size_mb(value)?.checked_mul(4)
+    }
+
     pub fn print(&self) {
         eprintln!(
             "These settings fit {} of memory (--memory); pgherd edit-config overrides them:",
