@@ -4,13 +4,13 @@ use crate::config_files::config_paths::ConfigPaths;
 use crate::server::Postgres;
 use crate::server::state_dir::agent_pid;
 use crate::settings::access_file::AccessFile;
-use crate::settings::paths::{is_mount_point, uncreatable_reason};
+use crate::settings::paths::{is_mount_point, is_read_only_for, uncreatable_reason};
 use pgherd_postmaster::find_postmaster;
 use pgherd_state_file::StateFile;
 use rustix::fs::{Access, access};
 use rustix::io::Errno;
 use std::io::{self, ErrorKind};
-use std::path::{Path, PathBuf};
+use std::path::Path;
 
 const READ_ONLY_HINT: &str =
     "hint: mount it read-write, or add it to ReadWritePaths= if the systemd unit is sandboxed";
@@ -20,10 +20,10 @@ const PROBE_NAME: &str = "pgsql_tmp.pgherd";
 /// Why the agent of this state directory cannot write in `dir`. Writes nothing. A running agent may
 /// have other mounts than this process, as it does in a sandboxed systemd unit.
 pub fn unwritable_reason(dir: &Path, state_dir: &Path) -> Option<String> {
-    let seen_by_agent = agent_pid(state_dir)
-        .zip(dir.canonicalize().ok())
-        .map(|(pid, dir)| PathBuf::from(format!("/proc/{pid}/root{}", dir.display())));
-    if access(seen_by_agent.as_deref().unwrap_or(dir), Access::WRITE_OK) == Err(Errno::ROFS) {
+    let is_read_only = agent_pid(state_dir)
+        .and_then(|pid| is_read_only_for(pid, dir))
+        .unwrap_or_else(|| access(dir, Access::WRITE_OK) == Err(Errno::ROFS));
+    if is_read_only {
         return Some(format!(
             "{} is read-only for the agent; {READ_ONLY_HINT}",
             dir.display()

@@ -71,6 +71,23 @@ pub(crate) fn mounts_within(path: &Path) -> Vec<PathBuf> {
     mounts
 }
 
+/// Whether a process has `dir` on a read-only mount. Unlike `/proc/PID/root`, its mount table is
+/// readable even if the process has capabilities.
+pub(crate) fn is_read_only_for(pid: u32, dir: &Path) -> Option<bool> {
+    let dir = dir.canonicalize().ok()?;
+    let mountinfo = fs::read(format!("/proc/{pid}/mountinfo")).ok()?;
+    let text = String::from_utf8_lossy(&mountinfo);
+    // Of several mounts on one path, the last is visible.
+    let (line, _) = text
+        .lines()
+        .zip(mount_points(&mountinfo))
+        .filter(|(_, mount)| dir.starts_with(mount))
+        .max_by_key(|(_, mount)| mount.components().count())?;
+    // The options of the mount, and those of its file system.
+    let options = [line.split(' ').nth(5)?, line.rsplit(' ').next()?];
+    Some(options.iter().any(|it| it.split(',').next() == Some("ro")))
+}
+
 fn mount_points(mountinfo: &[u8]) -> Vec<PathBuf> {
     let text = String::from_utf8_lossy(mountinfo);
     let unescaped = |field: &str| {
