@@ -15,6 +15,7 @@ from .volumes import Volume, unit_property
 
 INSTALL = "apt-get install -y postgresql etcd-server ./pgherd_*.deb; systemctl disable --now postgresql etcd"
 INIT = "pgherd init --members pg1=10.0.0.1 --memory 1GB"
+CALLBACK = '  callbacks: {on_start: sh -c "ip address add 127.0.0.77/32 dev lo"}'
 START = "systemctl enable --now pgherd"
 
 
@@ -47,10 +48,12 @@ def test_journal_needrestart_agent_crash_and_a_failed_mount(server: Server) -> N
     data.create()
     backups.create()
     server.check(f"{INSTALL}; apt-get install -y needrestart pgbackrest; ln -s '{data.mount_point}' /data; chown postgres: /backups")
-    server.check(f"{INIT} --data-dir /data/pg --backup /backups/demo; echo 'misspelled: 1' >>{CONFIG}; {START}")
+    server.check(f"{INIT} --data-dir /data/pg --backup /backups/demo")
+    server.check(f"echo '{CALLBACK}' >>{CONFIG}; echo 'misspelled: 1' >>{CONFIG}; {START}")
     wait_for_primary(server)
     assert any(line.startswith("WARNING: ") and "misspelled" in line for line in warnings(server))
     assert server.check("awk '/^CapPrm/ {print $2}' /proc/$(pgrep -ox postgres)/status") == "0" * 16
+    wait_until("the callback has added its address", lambda: "127.0.0.77" in server.check("ip address"))
 
     agent, started_at = unit_property(server, "pgherd", "MainPID"), server.sql("SELECT pg_postmaster_start_time()")
     server.check("cp /usr/bin/pgherd /usr/bin/new; mv /usr/bin/new /usr/bin/pgherd")

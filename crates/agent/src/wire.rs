@@ -117,9 +117,6 @@ fn prepare_and_serve(source: Source, settings: NodeSettings) -> Result<(), Strin
         status: status.clone(),
     };
     let virtual_ips = settings.virtual_ips.clone();
-    if !virtual_ips.is_empty() {
-        pgherd_virtual_ip::keep_from_children();
-    }
     let inherited =
         start_up::inherit(&server, Path::new(THIS_PROGRAM), watch, virtual_ips, &store)?;
     let fence = inherited.fence.clone();

@@ -1,6 +1,6 @@
 //! The Linux capabilities that virtual IP addresses require. systemd grants them to the agent as
 //! ambient capabilities, which every child process would inherit. Only the guard process may
-//! inherit them.
+//! inherit them, and the scripts of a member without `virtual_ip`.
 
 use rustix::io::Errno;
 use rustix::process::Pid;

@@ -139,6 +139,11 @@ pub fn postgres(settings: &NodeSettings) -> PostgresOptions {
         krbsrvname: from.krbsrvname.clone(),
         ctl_timeout: from.pg_ctl_timeout,
         scripts: from.scripts.clone(),
+        // Without `virtual_ip`, a callback may move an address instead.
+        set_script_capabilities: match settings.virtual_ips.is_empty() {
+            true => pgherd_virtual_ip::pass_to_children,
+            false => pgherd_virtual_ip::keep_from_children,
+        },
         ..PostgresOptions::new(settings.name.clone(), &settings.scope, &from.data_dir)
     }
 }

@@ -77,7 +77,7 @@ pub fn run_script(
     configure(&mut script);
     let not_started =
         |what: &str, e: &dyn fmt::Display| ScriptEnd::NotStarted(format!("{what} {program}: {e}"));
-    let mut child = match script.spawn() {
+    let mut child = match spawn(&mut script, options.set_script_capabilities) {
         Ok(child) => child,
         Err(e) => return not_started("could not start", &e),
     };
@@ -100,6 +100,19 @@ pub fn run_script(
         },
         Err(e) => not_started("could not wait for", &e),
     }
+}
+
+/// Uses a separate thread, because the calling one may start PostgreSQL later.
+fn spawn(script: &mut Command, set_capabilities: fn()) -> std::io::Result<Child> {
+    std::thread::scope(|scope| {
+        let thread = std::thread::Builder::new().spawn_scoped(scope, || {
+            set_capabilities();
+            script.spawn()
+        })?;
+        thread
+            .join()
+            .unwrap_or_else(|panic| std::panic::resume_unwind(panic))
+    })
 }
 
 /// Returns `None` if the script has exited, or else the reason to kill it.

@@ -84,6 +84,8 @@ pub struct PostgresOptions {
     pub replica_methods: Vec<ReplicaMethod>,
     /// Returns the free bytes of the file system of a path.
     pub free_bytes: fn(&Path) -> std::io::Result<u64>,
+    /// Sets the capabilities that a script inherits from the calling thread.
+    pub set_script_capabilities: fn(),
     /// `postgresql.rewind`: option and value, for pg_rewind.
     pub rewind_options: Vec<(String, Option<String>)>,
     /// `bootstrap.pg_hba`.
@@ -156,6 +158,7 @@ impl PostgresOptions {
             create_replica_methods: Vec::new(),
             replica_methods: Vec::new(),
             free_bytes,
+            set_script_capabilities: || {},
             rewind_options: Vec::new(),
             bootstrap_pg_hba: Vec::new(),
             bootstrap_tool: None,
