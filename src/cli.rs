@@ -62,6 +62,8 @@ use client::{Call, ClientCommand};
 use colour::{Colour, Palette};
 use config_file::NodeArguments;
 use console::Console;
+use pgherd_agent::logging::journal;
+use pgherd_node_config::log::levels::Level;
 use session::{CalledAs, Connection};
 use std::path::{Path, PathBuf};
 use std::process::ExitCode;
@@ -232,6 +234,9 @@ pub fn variables() -> impl Iterator<Item = (String, String)> {
 
 /// Prints an error to standard error. Returns exit code 1.
 pub fn fail(error: impl std::fmt::Display) -> ExitCode {
+    if journal::is_stderr() {
+        eprint!("{}", journal::prefix(Level::Error));
+    }
     eprintln!(
         "{} {error}",
         Palette::stderr().paint(Colour::Red, "pgherd:")
