@@ -143,7 +143,7 @@ def wait_for_sites_answer(cluster: Cluster, answer: str) -> Config:
 def test_init_creates_a_cluster_that_survives_the_loss_of_any_site(scratch_dir: Path, pgherd: Product) -> None:
     with Network() as network, InitCluster(scratch_dir, pgherd, 2, network, sites=("dc1", "dc2", "dc3")) as cluster:
         cluster.start()
-        primary = cluster.wait_healthy()
+        cluster.wait_healthy()
         assert cluster.json_key("config")["synchronous_cross_site"] == DYNAMIC["synchronous_cross_site"]
         sites = wait_for_sites_answer(cluster, "yes")["sites"]
         assert [(site["name"], site["members"]) for site in sites] == [("dc1", ["n1"]), ("dc2", ["n2"]), ("dc3", ["n3"])]
