@@ -214,7 +214,7 @@ def test_a_lost_primary_that_returns_has_diverged(scratch_dir: Path, pgherd: Pro
         wait_for_promotion(survivor)
         survivor.query("CREATE TABLE after_recovery ()")
         cluster.start()
-        wait_until(f"{lost} has diverged", lambda: "ERROR: diverged: " in lost.log_file.read_text())
+        wait_until(f"{lost} has diverged", lambda: "diverged: the cluster has left timeline 2 in a recovery of the store" in lost.log_file.read_text())
         cluster.wait_store_healthy()
         survivor.run("edit-config", "--force", "-s", "synchronous_mode=false", "-s", f"maximum_lag_on_failover={1 << 30}")
         wait_until("synchronous mode is off", lambda: not survivor.copied_key("sync"))
@@ -253,7 +253,7 @@ def test_a_primary_in_maintenance_mode_continues_only_through_a_promotion(scratc
         wait_until(f"{survivor} reports its promotion", lambda: "promoted self to leader" in survivor.log_file.read_text())
         assert survivor.rest.get("/primary").expect(200).json()["timeline"] > 33
         cluster.start()
-        wait_until(f"{lost} has diverged", lambda: "ERROR: diverged: " in lost.log_file.read_text())
+        wait_until(f"{lost} has diverged", lambda: "diverged: the cluster has left timeline 2 in a recovery of the store" in lost.log_file.read_text())
 
 
 @pytest.mark.parametrize("last_statement", ["CHECKPOINT", "SELECT 1"], ids=["checkpoint", "no_checkpoint"])
