@@ -142,16 +142,17 @@ class RetryingWriter(RecordingWriter):
 
 
 class Checker:
-    def __init__(self, local_targets: Sequence[Target], history: History, synchronous: bool) -> None:
+    def __init__(self, local_targets: Sequence[Target], history: History, synchronous: bool, slowdown: float = 1) -> None:
+        """`slowdown` multiplies the pauses of all clients."""
         self.history, self.synchronous = history, synchronous
         self.lost_count = 0
         self._conninfos = {target.name: target.conninfo for target in local_targets}
         remote_targets = [replace(target, namespace=None) for target in local_targets]
-        self.application = RecordingWriter(history, 0, remote_targets, 0.02, APPLICATION_TIMEOUT)
+        self.application = RecordingWriter(history, 0, remote_targets, 0.02 * slowdown, APPLICATION_TIMEOUT)
         probes = enumerate(itertools.product(local_targets, PROBE_TIMEOUTS), 1)
-        self._writers = [self.application, *(Probe(history, block, [target], 0.05, timeout) for block, (target, timeout) in probes)]
+        self._writers = [self.application, *(Probe(history, block, [target], 0.05 * slowdown, timeout) for block, (target, timeout) in probes)]
         blocks = enumerate(local_targets, len(self._writers))
-        self.retrying = [RetryingWriter(history, block, [target], 0.05, PROBE_TIMEOUTS[1]) for block, target in blocks]
+        self.retrying = [RetryingWriter(history, block, [target], 0.05 * slowdown, PROBE_TIMEOUTS[1]) for block, target in blocks]
         self._writers += self.retrying
         self._running = contextlib.ExitStack()
 

@@ -1,0 +1,78 @@
+"""The options of a soak test, and its cluster."""
+
+import contextlib
+import subprocess
+import time
+from collections.abc import Iterator
+from pathlib import Path
+
+import pytest
+
+from chaos.checker import Checker
+from chaos.history import History, wall_clock
+from chaos.managed_faults import ManagedStoreFaults
+from chaos.plan import Layout
+from chaos.runner import Run
+from chaos.supervisor import Supervisor
+from harness.clients import create_ledger
+from harness.init_cluster import InitCluster
+from harness.network import Network, entered
+from harness.processes import chown_to_postgres
+from harness.products import Product
+from harness.wait import wait_until
+
+from .criteria import FULL_RUN_MINUTES
+
+START_TIMEOUT = 300
+LAYOUT = Layout("managed")
+BACKUP_SCHEDULE = {"full": "*/10 * * * *", "incremental": "*/3 * * * *"}
+# About ten commits per second.
+CLIENT_SLOWDOWN = 10
+
+
+def pytest_addoption(parser: pytest.Parser) -> None:
+    parser.addoption("--minutes", type=int, default=FULL_RUN_MINUTES, help="the duration; a run shorter than the default does not check growth")
+
+
+def pytest_configure(config: pytest.Config) -> None:
+    if config.getoption("minutes") < 3:
+        raise pytest.UsageError("--minutes must be at least 3")
+
+
+class SoakCluster(InitCluster):
+    def __init__(self, home: Path, pgherd: Product, network: Network) -> None:
+        repository = home / "repository"
+        repository.mkdir()
+        chown_to_postgres(repository)
+        super().__init__(home, pgherd, LAYOUT.database_count, network, ["--backup", str(repository)])
+        self.dynamic["backup"] = BACKUP_SCHEDULE
+        for node in self.nodes:
+            authentication = self.node_config(node)["restapi"]["authentication"]
+            node.rest.credentials = (authentication["username"], authentication["password"])
+            # The systemd unit sets these variables.
+            node.environment |= {"MALLOC_ARENA_MAX": "1", "PG_MALLOC_ARENA_MAX": "0"}
+
+    def cli(self, *arguments, **options) -> subprocess.CompletedProcess[str]:
+        with entered(self.network.namespace(self.nodes[0].name)):
+            return super().cli(*arguments, **options)
+
+
+@pytest.fixture
+def run(scratch_dir: Path, pgherd: Product) -> Iterator[Run]:
+    with contextlib.ExitStack() as stack:
+        timeline = stack.enter_context((scratch_dir / "timeline.log").open("w", buffering=1))
+        history = History(stack.enter_context((scratch_dir / "acknowledged.log").open("w")))
+
+        def log(text: str) -> None:
+            timeline.write(f"{wall_clock(time.monotonic())} {text}\n")
+
+        cluster = stack.enter_context(SoakCluster(scratch_dir, pgherd, stack.enter_context(Network())))
+        cluster.start()
+        create_ledger(cluster.wait_healthy(START_TIMEOUT).conninfo())
+        targets = cluster.local_targets(tcp_user_timeout=0)
+        checker = stack.enter_context(Checker(targets, history, synchronous=True, slowdown=CLIENT_SLOWDOWN))
+        wait_until("the first writes are replicated", lambda: checker.assert_recovered(0) or True, START_TIMEOUT, 0.5)
+        wait_until("the status is OK", lambda: cluster.cli("status").returncode == 0, START_TIMEOUT, 1)
+        # The supervisor is not started, because restarting an agent would hide its leaks.
+        faults = ManagedStoreFaults(cluster, Supervisor(cluster, log), disks={}, watchdog_timeout=None, log=log)
+        yield Run(cluster, LAYOUT, faults, checker, log)
