@@ -125,9 +125,9 @@ struct Kept {
 /// An HTTP client for requests to other members. It cannot move to another thread.
 pub struct PeerClient {
     peers: SharedPeers,
-    /// For members without TLS.
+    /// The client for members without TLS.
     plain: awc::Client,
-    /// For repeated probes of members without TLS.
+    /// The client for repeated probes of members without TLS.
     plain_kept: awc::Client,
     /// For repeated probes of members with TLS.
     secure_kept: RefCell<BTreeMap<MemberName, Kept>>,

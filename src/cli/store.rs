@@ -88,7 +88,7 @@ struct Store<'a> {
 struct Survey {
     /// The local agent comes first. Never empty.
     responding: Vec<(Agent, Response)>,
-    /// With the cause.
+    /// The agents that did not respond, each with the cause.
     unreachable: Vec<(Agent, String)>,
 }
 

@@ -12,7 +12,7 @@ const SUBJECTS_MAX: usize = 5;
 type Message = (&'static Kind, Level, String);
 
 pub struct Registry {
-    /// By ID and subject.
+    /// The key is the ID and the subject of a condition.
     entries: BTreeMap<(&'static str, String), Entry>,
     messages: Vec<Message>,
 }

@@ -18,7 +18,7 @@ pub struct StandbySection {
     /// Overrides the recovery parameters of every node.
     pub restore_command: Option<String>,
     pub archive_cleanup_command: Option<String>,
-    /// For the leader only.
+    /// This delay applies only to the standby leader.
     pub recovery_min_apply_delay: Option<String>,
     /// The methods for creating every node of this cluster.
     pub create_replica_methods: Vec<String>,

@@ -54,7 +54,7 @@ pub struct MemberOptions {
     pub scope: String,
     pub name: String,
     pub site: Option<String>,
-    /// For pgherd's own files.
+    /// The directory of pgherd's own files.
     pub directory: PathBuf,
     /// The parent of etcd's data directory.
     pub data_dir: PathBuf,

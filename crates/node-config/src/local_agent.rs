@@ -9,7 +9,7 @@ use std::path::PathBuf;
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct LocalAgent {
     pub name: MemberName,
-    /// As in the member key.
+    /// The URL that the agent publishes in its member key.
     pub api_url: String,
     pub address: HostPort,
     /// The certificate of the REST API.

@@ -146,7 +146,7 @@ fn flag(key: &str, value: &Value) -> Result<bool, Response> {
     flag.ok_or_else(|| body::bad(&format!("{key}: must be true or false")))
 }
 
-/// For `POST /restart`.
+/// Builds the response to `POST /restart`.
 pub fn restart_response(end: NodeRequestResult) -> Response {
     use StatusCode as Code;
     match end {
@@ -180,7 +180,7 @@ pub fn restart_response(end: NodeRequestResult) -> Response {
     }
 }
 
-/// For `DELETE /restart`.
+/// Builds the response to `DELETE /restart`.
 pub fn cancel_response(end: NodeRequestResult) -> Response {
     match end {
         NodeRequestResult::Done => Response::text(StatusCode::OK, "scheduled restart deleted"),
@@ -200,7 +200,7 @@ pub fn cancel_response(end: NodeRequestResult) -> Response {
     }
 }
 
-/// For `POST /reinitialize`.
+/// Builds the response to `POST /reinitialize`.
 pub fn reinitialize_response(end: NodeRequestResult) -> Response {
     use StatusCode as Code;
     let refused = |cause: &str| {

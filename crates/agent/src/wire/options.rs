@@ -55,7 +55,7 @@ pub fn me(settings: &NodeSettings, fingerprint: Option<String>, upgrade: Upgrade
     }
 }
 
-/// For the API server.
+/// Builds the options of the API server.
 pub fn api(restapi: &RestApi, tls: Option<ListenerTls>) -> ApiOptions {
     let listen = &restapi.listen;
     let headers = restapi.headers.clone();
@@ -87,7 +87,7 @@ pub fn access(restapi: &RestApi) -> AccessOptions {
     }
 }
 
-/// For the PostgreSQL package.
+/// Builds the options of the PostgreSQL crate.
 pub fn postgres(settings: &NodeSettings) -> PostgresOptions {
     let from = &settings.postgresql;
     PostgresOptions {

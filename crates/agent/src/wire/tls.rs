@@ -99,7 +99,7 @@ impl Certificates {
         self.server.as_ref().map(|(material, _)| material.clone())
     }
 
-    /// For requests to other members.
+    /// Returns the TLS configuration and the credentials for requests to other members.
     pub fn peers(&self, settings: &NodeSettings) -> PeerAccess {
         let login = settings.ctl.login.as_ref();
         PeerAccess {

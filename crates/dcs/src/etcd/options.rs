@@ -45,7 +45,7 @@ pub struct EtcdServer {
     pub discover: bool,
     /// For endpoints with `https://`.
     pub tls: Option<ClientTls>,
-    /// For etcd's authentication.
+    /// The credentials, if etcd requires authentication.
     pub login: Option<EtcdLogin>,
     /// Move etcd's leadership to another host if etcd's leader runs on the host of the primary.
     pub move_leader: bool,

@@ -117,7 +117,7 @@ impl Request {
         parameters.extend(after.map(|index| ("waitIndex", (index + 1).to_string())));
         Self::key(Method::GET, key, parameters)
     }
-    /// For paths that are not keys.
+    /// Builds a request for a path that is not a key.
     pub fn get(path: &str) -> Self {
         Self {
             method: Method::GET,

@@ -186,7 +186,7 @@ pub(super) struct StatusReply {
     /// The id of the leader. 0 if there is none.
     #[serde(deserialize_with = "uint64")]
     pub leader: u64,
-    /// For example the NOSPACE alarm.
+    /// The errors that the member reports, such as the NOSPACE alarm.
     pub errors: Vec<String>,
     /// The version of the responding member.
     pub version: String,

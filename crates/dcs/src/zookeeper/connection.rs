@@ -25,7 +25,7 @@ pub(super) struct Connection {
     /// Bytes that do not form a complete message yet.
     received: Vec<u8>,
     sequence: i32,
-    /// As the server granted it.
+    /// The session as the server granted it.
     pub session: SessionKey,
     /// The session owns no nodes, and is closed with the connection.
     pub closes_session: bool,

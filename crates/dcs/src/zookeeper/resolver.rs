@@ -18,7 +18,7 @@ pub(super) struct Resolver(RefCell<BTreeMap<String, watch::Sender<Lookups>>>);
 
 #[derive(Default)]
 struct Lookups {
-    /// From the last successful lookup.
+    /// The result of the last successful lookup.
     addresses: Vec<SocketAddr>,
     last_error: Option<String>,
     is_pending: bool,

@@ -19,7 +19,7 @@ const UPLOAD_MS_MAX: i64 = 60_000;
 
 #[derive(Debug)]
 pub(crate) struct Archive {
-    /// Only for names and sizes.
+    /// Provides the names and the size of segments.
     pub files: WalFiles,
     /// Without the placeholders of skipped IDs.
     pub timelines: BTreeMap<Timeline, ArchivedTimeline>,

@@ -119,7 +119,7 @@ pub(crate) struct Details {
     pub damaged_files: Vec<String>,
     #[serde(default)]
     pub annotation: BTreeMap<String, String>,
-    /// Without the templates.
+    /// The list omits the template databases.
     #[serde(rename = "database-ref", default)]
     pub databases: Vec<Database>,
 }

@@ -58,7 +58,7 @@ pub(crate) const SUPERUSER_ONLY: [Parameter; 5] = [
 const RECENT_TIMEOUTS: [(&str, u32); 2] =
     [("idle_session_timeout", 14), ("transaction_timeout", 17)];
 
-/// For tools only.
+/// These parameters apply only to the sessions of PostgreSQL's client tools.
 const OF_TOOLS: [Parameter; 3] = [
     ("statement_timeout", "0"),
     ("synchronous_commit", "local"),

@@ -12,9 +12,9 @@ pub const VERSION_PLACEHOLDER: &str = "{major_version}";
 /// The version whose binaries are used instead of that in the data directory.
 #[derive(Clone, Debug, Default)]
 pub struct BinaryVersion {
-    /// For one copy of the options.
+    /// This version applies only to this copy of the options.
     fixed: Option<u32>,
-    /// For all copies, while a clone is running; otherwise 0.
+    /// This version applies to all copies while a clone is running, and is otherwise 0.
     of_clone: Arc<AtomicU32>,
 }
 

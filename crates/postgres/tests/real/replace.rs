@@ -491,7 +491,7 @@ async fn known_external_leftovers_are_replaced_and_unknown_files_are_kept() {
     assert_eq!(kept(contents(dir.path())), kept(before));
 }
 
-/// As `rm -rf data/*` does.
+/// Empties a directory as `rm -rf data/*` does.
 fn empty(dir: &Path) {
     for entry in fs::read_dir(dir).unwrap().flatten() {
         match entry.file_type().unwrap().is_dir() {

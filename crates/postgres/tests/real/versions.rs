@@ -40,7 +40,7 @@ async fn direct_tls_negotiation_is_used_where_the_version_supports_it() {
     let (dir, authority) = (TestDir::new(), Authority::new());
     let with_direct_tls = |name: &str| {
         let mut options = encrypted(name, dir.path(), &authority);
-        // For the test's own statements.
+        // The test's own connections do not use TLS.
         options
             .pg_hba
             .push("hostnossl all all all scram-sha-256".to_owned());

@@ -23,7 +23,7 @@ impl KubernetesStore {
     pub fn shared(resource: &'static str) -> Self {
         Self::on(KubeApiServer::shared(), resource)
     }
-    /// For tests that stop the server.
+    /// Starts a separate server, which the test may stop.
     pub fn exclusive(resource: &'static str) -> Self {
         Self::on(KubeApiServer::start(), resource)
     }

@@ -28,7 +28,7 @@ impl ZooKeeperStore {
         Self::on(ZooKeeper::shared())
     }
 
-    /// For tests that stop the server.
+    /// Starts a separate server, which the test may stop.
     pub fn exclusive() -> Self {
         Self::on(ZooKeeper::start())
     }
