@@ -49,11 +49,6 @@ impl<P: Clone + PartialEq> LogOnce<P> {
         self.logged().take().is_some()
     }
 
-    /// Forgets the problem only if it meets the condition.
-    pub fn resolve_if(&self, is_resolved: impl FnOnce(&P) -> bool) {
-        self.logged().take_if(|problem| is_resolved(problem));
-    }
-
     /// Records the result of a check.
     #[must_use]
     pub fn update<'a>(&self, problem: Option<&'a P>) -> Change<'a, P> {
@@ -86,16 +81,6 @@ mod tests {
         assert_eq!([failure.resolve(), failure.resolve()], [true, false]);
         assert!(!failure.is_active());
         assert!(failure.is_first());
-    }
-
-    #[test]
-    fn only_a_matching_problem_is_resolved() {
-        let problem = LogOnce::default();
-        assert!(problem.is_new(&"a"));
-        problem.resolve_if(|logged| *logged == "b");
-        assert!(!problem.is_new(&"a"));
-        problem.resolve_if(|logged| *logged == "a");
-        assert!(problem.is_new(&"a"));
     }
 
     #[test]
