@@ -2,7 +2,7 @@
 
 use crate::conditions::{ROLE_CHANGE_SCRIPT_UNUSABLE, SCRIPT_UNUSABLE};
 use pgherd_actors::conditions::host::{CALLBACK_FAILED, STATE_FILE_UNWRITABLE};
-use pgherd_postgres::Postgres;
+use pgherd_postgres::{Postgres, is_executable};
 use pgherd_state_file::names;
 use pgherd_types::CallbackAction;
 use rustix::fs::{Access, access, statvfs};
@@ -50,16 +50,6 @@ fn check_scripts(server: &Postgres) {
         let text = |_| format!("the {key} script is missing or not executable");
         kind.set_for(key, program.filter(|it| !is_executable(it)).map(text));
     }
-}
-
-/// Searches like `execvp`.
-fn is_executable(program: &str) -> bool {
-    let can_run = |path: &Path| path.is_file() && access(path, Access::EXEC_OK).is_ok();
-    if program.contains('/') {
-        return can_run(Path::new(program));
-    }
-    let search_path = std::env::var_os("PATH").unwrap_or_else(|| "/bin:/usr/bin".into());
-    std::env::split_paths(&search_path).any(|directory| can_run(&directory.join(program)))
 }
 
 /// Covers the files that are written too rarely for their writers to notice a repair.

@@ -105,13 +105,14 @@ pub fn run_script(
 }
 
 /// Whether [`run_script`] would find this program and may execute it.
-pub(crate) fn is_executable(program: &str) -> bool {
+pub fn is_executable(program: &str) -> bool {
     let can_execute = |path: PathBuf| path.is_file() && access(&path, Access::EXEC_OK).is_ok();
     if program.contains('/') {
         return can_execute(program.into());
     }
-    std::env::var_os("PATH")
-        .is_none_or(|path| std::env::split_paths(&path).any(|dir| can_execute(dir.join(program))))
+    // The default is that of `execvp`.
+    let search_path = std::env::var_os("PATH").unwrap_or_else(|| "/bin:/usr/bin".into());
+    std::env::split_paths(&search_path).any(|dir| can_execute(dir.join(program)))
 }
 
 /// Uses a separate thread, because the calling one may start PostgreSQL later.
