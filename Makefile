@@ -5,7 +5,7 @@ SUITE = default
 NAME = failover
 FORMAT = deb
 
-SUITES = default extended all contract explore nightly long walk versions packages image \
+SUITES = default extended all contract explore nightly long walk versions packages image install \
 	alerts api backups chaos compat disks hosts managed manual net restore smoke stores ui upgrade watchdog
 # Every suite that .ci/run omits, or those in ONLY.
 NIGHTLY = $(or $(ONLY),$(filter-out default extended all contract smoke nightly,$(SUITES)))
@@ -25,7 +25,7 @@ seeds_or = $(if $(filter command environment,$(origin SEEDS)),$(SEEDS),$(1))
 # The value of a variable, which must be in a list.
 choice = $(or $(filter $($(1)),$(2)),$(error unknown $(1) "$($(1))"; use one of: $(2)))
 
-.PHONY: all help build install package demo test bench lint deps clean debug dist
+.PHONY: all help build install package release demo test bench lint deps clean debug dist
 
 all: build
 
@@ -41,6 +41,9 @@ install: dist ## install the binary, the systemd units, the manual and samples b
 
 package: ## build a package in target/packages, or a container image: FORMAT=deb
 	@$(MAKE) --no-print-directory $(call choice,FORMAT,$(FORMATS))
+
+release: dist ## build the deb, the rpm, the archive and their checksums in target/packages/VERSION
+	sh scripts/release $(packaged)
 
 demo: deps debug ## run a three-node cluster on this machine until Ctrl-C
 	sh scripts/demo
@@ -70,7 +73,7 @@ debug:
 
 # A third smaller than the release build, but takes minutes longer to compile.
 dist:
-	$(if $(PROGRAM),,$(CARGO) build --profile dist --features dist --bin pgherd)
+	$(if $(PROGRAM),,$(CARGO) build --locked --profile dist --features dist --bin pgherd)
 
 # Packages. `deb` needs dpkg-dev, `rpm` needs rpmbuild, and `image` needs podman or
 # BUILDER="buildah build".
@@ -131,12 +134,16 @@ test-versions:
 	CARGO="$(CARGO)" sh scripts/test-versions
 
 test-packages:
-	sh scripts/install-deps cpio debootstrap dpkg-dev rpm
+	sh scripts/install-deps cpio debootstrap dpkg-dev iproute2 rpm
 	sh tests/packages/run $(packaged)
 
 test-image:
 	sh scripts/install-deps buildah debootstrap dpkg-dev
 	sh tests/packages/image $(packaged)
+
+test-install:
+	sh scripts/install-deps git iproute2
+	CARGO="$(CARGO)" sh tests/packages/cargo-install
 
 test-alerts test-backups test-disks test-hosts test-managed test-manual: test-%:
 	$(test_env) sh scripts/test-system $* --program $(TARGET)/debug/pgherd
