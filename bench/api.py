@@ -1,7 +1,7 @@
 """The REST API of pgherd and Patroni, with a new cluster of each per round.
 
-Measures GET /primary and GET /patroni on the leader with new and with keep-alive connections, the
-same while PostgreSQL and etcd are frozen, and the cost of 1,000 subscribers to the event stream.
+Measures health checks and status requests on the leader, health checks while PostgreSQL and etcd
+are frozen, and the cost of 1,000 subscribers to the event stream.
 """
 
 import resource
@@ -11,7 +11,7 @@ import time
 
 from bench import api_page, report
 from bench.api_page import Results
-from bench.cli import installed_products, log, make_parser, positive_int, subset_of
+from bench.cli import installed_products, log, make_parser, positive_int, recording_failure, subset_of
 from bench.cluster import BenchCluster, Timing, new_cluster
 from bench.load import Load, Subscribers, run_ab
 from harness.node import Node
@@ -21,9 +21,8 @@ from harness.products import PGHERD
 # The lease outlasts the time for which etcd is frozen.
 TIMING = Timing(60, 10, 10)
 PARTS = ("load", "frozen", "followers")
-PATHS = ("/primary", "/patroni")
-CONNECTIONS = (1, 16, 64)
-FROZEN_CONNECTIONS = 16
+LOADS = (Load("/primary", 1), Load("/primary", 64), Load("/patroni", 16, keep_alive=True))
+FROZEN_LOAD = Load("/primary", 16, frozen=True)
 FROZEN_S = 4
 SUBSCRIBERS = 1000
 EVENTS = 20
@@ -39,11 +38,9 @@ def measure(node: Node, load: Load, seconds: int, results: Results) -> None:
 
 def measure_load(node: Node, seconds: int, results: Results) -> None:
     # Warm-up.
-    run_ab(node, Load(PATHS[0], CONNECTIONS[-1]), 1)
-    for path in PATHS:
-        for keep_alive in (False, True):
-            for connections in CONNECTIONS:
-                measure(node, Load(path, connections, keep_alive), seconds, results)
+    run_ab(node, Load("/primary", 64), 1)
+    for load in LOADS:
+        measure(node, load, seconds, results)
 
 
 def measure_frozen(cluster: BenchCluster, results: Results) -> None:
@@ -51,8 +48,7 @@ def measure_frozen(cluster: BenchCluster, results: Results) -> None:
     pids = [cluster.etcd.members[0].process.pid, *node.postgres_pids()]
     signal_all(pids, signal.SIGSTOP)
     try:
-        for path in PATHS:
-            measure(node, Load(path, FROZEN_CONNECTIONS, frozen=True), FROZEN_S, results)
+        measure(node, FROZEN_LOAD, FROZEN_S, results)
     finally:
         signal_all(pids, signal.SIGCONT)
 
@@ -79,10 +75,8 @@ def measure_subscribers(node: Node, results: Results) -> None:
             leases.append(minimum_lease(node, LEASE_WINDOW_S / EVENTS))
         values = {
             "delivery_median": statistics.median(latencies),
-            "delivery_max": max(latencies),
             "renewal_delay": baseline_lease - min(leases),
             "memory": resident_mib(node.agent.pid) - baseline_memory,
-            "health_check_p99": run_ab(node, Load("/primary", 1), 3).p99_ms,
         }
     for key, value in values.items():
         log(f"{node.product.name}: {key} {value:.2f}")
@@ -100,11 +94,12 @@ def main() -> None:
     resource.setrlimit(resource.RLIMIT_NOFILE, (max(soft, min(4 * SUBSCRIBERS, hard)), hard))
 
     results = Results()
+    failures: list[str] = []
     with installed_products(arguments) as products:
         for number in range(arguments.rounds):
             log(f"round {number + 1} of {arguments.rounds}")
             for product in products:
-                with new_cluster(product, TIMING) as cluster:
+                with recording_failure(f"{product.name}, round {number + 1}", failures), new_cluster(product, TIMING) as cluster:
                     cluster.start()
                     primary = cluster.wait_healthy()
                     if "load" in selected:
@@ -114,8 +109,9 @@ def main() -> None:
                     if "frozen" in selected:
                         measure_frozen(cluster, results)
 
-    text, misses = api_page.render(results, arguments.rounds, arguments.seconds, arguments.alone)
-    report.publish("api", text, arguments.save, misses)
+    text, misses = api_page.render(results, arguments.alone)
+    report.publish("api", text, arguments.save)
+    report.exit_if_missed([*failures, *misses])
 
 
 if __name__ == "__main__":

@@ -9,13 +9,11 @@ from bench import report
 from bench.load import Load, Throughput
 from harness.products import PATRONI, PGHERD
 
-# Key, label, upper limit and decimal places.
-SUBSCRIBER_METRICS = (
-    ("memory", "additional memory, MiB", 30, 1),
-    ("delivery_median", "from a request until all have received its event, ms (median)", 100, 0),
-    ("delivery_max", "the same, ms (slowest of 20)", None, 0),
-    ("renewal_delay", "delay of the leader's lease renewal, s", 0.5, 2),
-    ("health_check_p99", "p99 of concurrent `/primary` requests, ms", None, 2),
+# Key, label and upper limit.
+SUBSCRIBER_TARGETS = (
+    ("memory", "additional memory, MiB", 30),
+    ("delivery_median", "delivery of an event to all subscribers, ms", 100),
+    ("renewal_delay", "delay of the leader's lease renewal, s", 0.5),
 )
 
 
@@ -71,42 +69,32 @@ class Tables:
             self.check(f"{load}: p99 ratio", ours.p99_ms / theirs.p99_ms, 0.5)
 
     def requests(self) -> list[str]:
-        lines = report.header(["request", "connections", "requests/s", PATRONI, "p99, ms", PATRONI, "CPU, µs", PATRONI])
-        for load in (load for load in self.ours if not load.frozen):
-            figures = self.rate_and_latency(load) + self.cells(load, lambda figures: figures.cpu_us_per_request, 0)
-            self.check_against_patroni(load)
-            request = f"`{load.path}`, {'keep-alive' if load.keep_alive else 'new'}{self.failures(load)}"
-            lines.append(report.row([request, str(load.connections), *figures]))
+        lines = report.header(["request", "connections", "pgherd, requests/s", "Patroni, requests/s", "pgherd, p99 in ms", "Patroni, p99 in ms"])
+        for load in self.ours:
+            if load.frozen:
+                self.check(f"{load}: p99 in ms", self.ours[load].p99_ms, 5)
+            else:
+                self.check_against_patroni(load)
+            condition = " while PostgreSQL and etcd are frozen" if load.frozen else " with keep-alive" if load.keep_alive else ""
+            lines.append(report.row([f"`{load.path}`{condition}{self.failures(load)}", str(load.connections), *self.rate_and_latency(load)]))
         return lines
-
-    def frozen(self) -> list[str]:
-        rows = []
-        for load in (load for load in self.ours if load.frozen):
-            self.check(f"{load}: p99 in ms", self.ours[load].p99_ms, 5)
-            rows.append(report.row([f"`{load.path}`{self.failures(load)}", *self.rate_and_latency(load)]))
-        title = "While the leader's PostgreSQL and etcd are frozen (SIGSTOP), with 16 new connections at a time:"
-        return ["", title, "", *report.header(["request", "requests/s", PATRONI, "p99, ms", PATRONI]), *rows] if rows else []
 
     def subscribers(self) -> list[str]:
-        if not self.results.subscribers:
+        medians = {key: statistics.median(values) for key, values in self.results.subscribers.items()}
+        if not medians:
             return []
-        lines = ["", "While 1,000 clients subscribe to the events of one node:", "", *report.header(["metric", "value"])]
-        for key, label, limit, digits in SUBSCRIBER_METRICS:
-            value = statistics.median(self.results.subscribers[key])
-            if limit is not None:
-                self.check(label, value, limit, digits)
-            lines.append(report.row([label, f"{value:.{digits}f}"]))
-        return lines
+        for key, label, limit in SUBSCRIBER_TARGETS:
+            self.check(label, medians[key], limit)
+        return ["", f"1,000 subscribers to the event stream add {medians['memory']:.0f} MiB, and an event reaches all in {medians['delivery_median']:.0f} ms."]
 
 
-def render(results: Results, rounds: int, seconds: int, alone: bool) -> tuple[str, list[str]]:
+def render(results: Results, alone: bool) -> tuple[str, list[str]]:
     """Returns the Markdown text and the missed targets."""
     tables = Tables(results)
+    rounds = report.round_count([*results.requests.values(), *results.subscribers.values()])
     lines = [
-        f"{report.measured_by('api', alone)}: medians of {rounds} rounds.", "",
+        f"{report.measured_by('api', alone)}: medians of {rounds} of `ab` on the leader. Patroni closes each connection after one response.", "",
         f"Machine: {report.machine()}.", "",
-        f"`ab` sends requests to the leader for {seconds} s per row, on new or keep-alive connections (Patroni closes both after each response). "
-        "CPU is the agent's time per request.", "",
-        *tables.requests(), *tables.frozen(), *tables.subscribers(),
+        *tables.requests(), *tables.subscribers(),
     ]
     return "\n".join(lines) + "\n", tables.misses

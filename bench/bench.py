@@ -12,7 +12,7 @@ import time
 from collections.abc import Callable, Sequence
 
 from bench import events, report, table
-from bench.cli import installed_products, log, make_parser, subset_of
+from bench.cli import installed_products, log, make_parser, recording_failure, subset_of
 from bench.client import make_writers
 from bench.cluster import DEFAULT_TIMING, BenchCluster, Timing, new_cluster
 from harness.clients import Writers
@@ -39,15 +39,16 @@ EVENTS: dict[str, Callable[[BenchCluster, Writers], float]] = {
 CYCLE = ("nothing", *EVENTS, "death")
 
 METHOD = [
-    "- Replication is asynchronous, with `ttl: 20`, `loop_wait: 10` and `retry_timeout: 5`, unless the row states otherwise.",
+    "- The timing is `ttl: 20`, `loop_wait: 10` and `retry_timeout: 5`.",
     "- One client per node inserts single rows, waiting 2 ms after a commit and 8 ms after a failure.",
 ]
 # These notes concern only rows that the performance page omits.
 UNSAVED_METHOD = [
+    "- Replication is asynchronous. A row can state another mode or timing.",
     "- `pgbench -c 4` (scale 10) saturates both cores.",
     "- A node failure is a simultaneous SIGKILL of the agent, its guard process and PostgreSQL.",
 ]
-IDLE_METHOD = ["- Both products are idle at the same time, with the default timing. The figures are for the most expensive node, including its guard process."]
+IDLE_METHOD = ["- Both products are idle at the same time, with the default timing. The figures are for the most expensive node. CPU time includes the guard."]
 
 
 def record(results: table.Results, product: str, key: str, value: float) -> None:
@@ -130,23 +131,32 @@ def main() -> None:
     selected = arguments.only or {*CYCLE, "short"}
 
     results: table.Results = {}
+    failures: list[str] = []
     with installed_products(arguments) as products:
         if "idle" in selected:
-            run_idle(products, arguments, results)
-        for number in range(arguments.rounds):
-            log(f"round {number + 1} of {arguments.rounds}")
+            with recording_failure("idle", failures):
+                run_idle(products, arguments, results)
+        for number in range(1, arguments.rounds + 1):
+            log(f"round {number} of {arguments.rounds}")
             if selected.intersection(CYCLE):
                 for product in products:
-                    run_cycle(product, selected, results)
+                    with recording_failure(f"{product.name}, round {number}", failures):
+                        run_cycle(product, selected, results)
             if "short" in selected:
-                run_short_ttl(products[0], results)
+                with recording_failure(f"short, round {number}", failures):
+                    run_short_ttl(products[0], results)
             if "early_death" in selected:
-                for product in products if number < arguments.their_early_deaths else products[:1]:
-                    run_early_failover(product, results)
+                for product in products if number <= arguments.their_early_deaths else products[:1]:
+                    with recording_failure(f"{product.name}, early_death, round {number}", failures):
+                        run_early_failover(product, results)
 
-    text, misses = table.render(results, arguments.rounds, arguments.alone, IDLE_METHOD if selected == {"idle"} else [*METHOD, *UNSAVED_METHOD])
-    unsaved_rows = [f"| {metric.label} |" for metric in table.METRICS if metric.in_outage_table]
-    report.publish("failover", text, arguments.save, misses, [*unsaved_rows, *UNSAVED_METHOD])
+    text, misses = table.render(results, arguments.alone, IDLE_METHOD if selected == {"idle"} else [*METHOD, *UNSAVED_METHOD])
+    unsaved_rows = [f"| {metric.label} |" for metric in table.METRICS if not metric.published]
+    if arguments.save and not any(metric.published and (PGHERD, metric.key) in results for metric in table.METRICS):
+        log("not saved: the performance page has none of the measured rows")
+        arguments.save = False
+    report.publish("failover", text, arguments.save, [*unsaved_rows, *UNSAVED_METHOD])
+    report.exit_if_missed([*failures, *misses])
 
 
 if __name__ == "__main__":

@@ -6,6 +6,7 @@ import os
 import shutil
 import sys
 import time
+import traceback
 from collections.abc import Callable, Collection, Iterator
 from pathlib import Path
 
@@ -25,10 +26,10 @@ def positive_int(text: str) -> int:
 
 
 def subset_of(known: Collection[str]) -> Callable[[str], set[str]]:
-    """An argument type for a comma-separated list of names."""
+    """An argument type for a comma-separated list of names, or `all`."""
 
     def parse(text: str) -> set[str]:
-        names = set(filter(None, text.split(",")))
+        names = set(known if text == "all" else filter(None, text.split(",")))
         if unknown := names - set(known):
             raise argparse.ArgumentTypeError(f"unknown: {', '.join(sorted(unknown))}; choose from {', '.join(known)}")
         return names
@@ -43,6 +44,16 @@ def make_parser(description: str | None, rounds: int) -> argparse.ArgumentParser
     parser.add_argument("--alone", action="store_true", help="skip Patroni")
     parser.add_argument("--save", action="store_true", help="write the result into docs/reference/performance.md")
     return parser
+
+
+@contextlib.contextmanager
+def recording_failure(label: str, failures: list[str]) -> Iterator[None]:
+    """Adds an error in the block to `failures`, so that the run continues and keeps its other results."""
+    try:
+        yield
+    except Exception as error:
+        log(f"{label} failed\n{traceback.format_exc()}")
+        failures.append(f"{label} failed: {error}")
 
 
 @contextlib.contextmanager

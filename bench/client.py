@@ -2,14 +2,12 @@
 
 import contextlib
 import math
-import os
 import signal
 import subprocess
 from collections.abc import Iterator, Sequence
 
 from bench.cluster import BenchCluster
 from harness.clients import Pacing, Target, Writers
-from harness.config import PASSWORD
 from harness.node import Node
 from harness.products import postgres_bin_dir
 from harness.wait import wait_until
@@ -30,15 +28,17 @@ def wait_for_write(writers: Writers, after: float, timeout: float, nodes: Sequen
     return wait_until("an acknowledged write", lambda: writers.acks(*names, since=after), timeout, 0.01)[0].at
 
 
+def pgbench_command(primary: Node, *options: str) -> list[str]:
+    return [str(postgres_bin_dir() / "pgbench"), *options, primary.conninfo(connect_timeout=10, tcp_user_timeout=0)]
+
+
 @contextlib.contextmanager
 def pgbench(primary: Node, clients: int) -> Iterator[None]:
     """Runs pgbench without a rate limit. It exits when the primary shuts down."""
-    environment = {**os.environ, "PGPASSWORD": PASSWORD}
-    command = [str(postgres_bin_dir() / "pgbench"), "-h", primary.address, "-p", str(primary.port), "-U", "postgres"]
     with (primary.cluster.home / "pgbench.log").open("a") as log:
         if primary.scalar("SELECT to_regclass('pgbench_accounts')") is None:
-            subprocess.run([*command, "-i", "-q", "-s", "10", "postgres"], env=environment, stdout=log, stderr=log, check=True)
-        with subprocess.Popen([*command, "-n", "-c", str(clients), "-j", "1", "-T", "600", "postgres"], env=environment, stdout=log, stderr=log) as process:
+            subprocess.run(pgbench_command(primary, "-i", "-q", "-s", "10"), stdout=log, stderr=log, check=True)
+        with subprocess.Popen(pgbench_command(primary, "-n", "-c", str(clients), "-j", "1", "-T", "600"), stdout=log, stderr=log) as process:
             try:
                 yield
             finally:

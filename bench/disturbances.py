@@ -11,7 +11,6 @@ import shutil
 import sys
 import time
 import traceback
-from collections import Counter
 from collections.abc import Sequence
 from dataclasses import asdict, dataclass
 from pathlib import Path
@@ -21,7 +20,7 @@ from bench.cli import installed_products, log, make_parser, positive_int, subset
 from bench.outage.layout_clusters import ColocatedEtcdCluster
 from bench.outage.setups import DYNAMIC, Layout
 from harness.disturbances import ASYNCHRONOUS_ROLE, DISTURBANCES, Disturbance
-from harness.impact import IDLE_SESSIONS, Impact, measure, running
+from harness.impact import Impact, measure, running
 from harness.init_cluster import InitCluster
 from harness.network import Network
 from harness.network_cluster import NetworkCluster
@@ -32,7 +31,11 @@ from harness.products import Product
 TOLERANCE_S = 10
 PRODUCTS = {"pgherd": "pgherd", "tolerant": f"pgherd, `--tolerate-stalls {TOLERANCE_S}`", "patroni": "Patroni"}
 LAYOUTS = {"three": "Three databases", "witness": "Two databases and a witness"}
-COLUMNS = ("write gap", "sessions lost", "commits without a standby", "despite a healthy standby", "primary", "operator needed", "commits lost")
+# The rows of the performance page. The other disturbances are variants of these.
+PUBLISHED = {
+    "frozen_3", "frozen_14", "link_8", "network_3", "network_8", "frozen_standby_3", "packet_loss",
+    "reboot_primary", "reboot_standby", "blackout", "power_loss", "dcs_2", "dcs_1.3_no_failsafe",
+}
 # Creating a cluster takes much CPU time, and several at once would stall the others.
 START_INTERVAL_S = 4
 
@@ -91,8 +94,7 @@ def run_trial(trial: Trial, cluster: NetworkCluster) -> Impact:
     impact = measure(cluster, trial.disturbance)
     trial.result_file.write_text(json.dumps(asdict(impact)))
     save_logs(cluster.home, trial.logs)
-    summary = ", ".join(f"{column} {cell}" for column, cell in zip(COLUMNS, cells([impact]), strict=True))
-    log("; MISSED: ".join([f"{trial} ({time.monotonic() - start:.0f} s): {summary}", *trial.misses()]))
+    log("; MISSED: ".join([f"{trial} ({time.monotonic() - start:.0f} s): {cell([impact])}", *trial.misses()]))
     return impact
 
 
@@ -131,43 +133,48 @@ def run_all(pending: Sequence[list[Trial]], installed: Sequence[Product], jobs: 
             worker.join()
 
 
-def cells(rounds: Sequence[Impact]) -> list[str]:
-    def outcomes(values: Sequence[str]) -> str:
-        return values[0] if len(set(values)) == 1 else ", ".join(f"{value} ({count})" for value, count in Counter(values).most_common())
-
-    lost = [impact.lost_commits for impact in rounds]
-    return [
-        f"{max(impact.write_gap_s for impact in rounds):.1f} s",
-        str(max(impact.sessions_lost for impact in rounds)),
-        str(max(impact.commits_without_standby for impact in rounds)),
-        str(max(impact.commits_despite_standby for impact in rounds)),
-        outcomes([impact.primary for impact in rounds]),
-        outcomes(["yes" if impact.operator_needed else "no" for impact in rounds]),
-        str(max(filter(None, lost), default="unknown" if None in lost else 0)),
-    ]
+def cell(rounds: Sequence[Impact]) -> str:
+    """The longest write gap, and every other consequence that occurred in any round."""
+    lost = max(impact.lost_commits or 0 for impact in rounds)
+    consequences = {
+        "failover": any(impact.primary == "moved" for impact in rounds),
+        "restart": any(impact.primary == "stopped" for impact in rounds),
+        "sessions lost": any(impact.primary == "kept" and impact.sessions_lost for impact in rounds),
+        "unreplicated": any(impact.commits_without_standby for impact in rounds),
+        "**operator needed**": any(impact.operator_needed for impact in rounds),
+        f"**{lost} commits lost**": lost > 0,
+        "**data loss unknown**": any(impact.lost_commits is None for impact in rounds),
+    }
+    return ", ".join([f"{max(impact.write_gap_s for impact in rounds):.1f}", *(text for text, occurred in consequences.items() if occurred)])
 
 
 def render(trials: Sequence[Trial], arguments: argparse.Namespace) -> str:
     lines = [
-        f"{report.measured_by('disturbances', arguments.alone)} on {report.machine()}, with up to {arguments.jobs} clusters at a time. "
-        + (f"Each figure is the worst of {arguments.rounds} rounds. " if arguments.rounds > 1 else "Each row is one run. ")
-        + f"A client on each machine commits up to 20 times a second, and the primary has {IDLE_SESSIONS} idle sessions. "
-        "A healthy standby is one of the original standbys that is not rebooted. A stopped primary was shut down but not replaced."
+        f"{report.measured_by('disturbances', arguments.alone)}, with up to {arguments.jobs} clusters at a time: the longest write gap in seconds, "
+        + (f"in the worst of {arguments.rounds} rounds." if arguments.rounds > 1 else "in one round."), "",
+        f"Machine: {report.machine()}.",
     ]
+    products = [label for product, label in PRODUCTS.items() if product in arguments.products]
     for layout, of_layout in itertools.groupby(trials, lambda trial: trial.layout):
-        lines += ["", f"### {LAYOUTS[layout]}", "", *report.header(["disturbance", "product", *COLUMNS])]
-        previous = ""
-        for (label, product), rounds in itertools.groupby(of_layout, lambda trial: (trial.disturbance.label, trial.product)):
-            if impacts := [impact for trial in rounds if (impact := trial.impact())]:
-                lines.append(report.row(["" if label == previous else label, PRODUCTS[product], *cells(impacts)]))
-                previous = label
+        lines += ["", f"### {LAYOUTS[layout]}", "", *report.header(["disturbance", *products])]
+        for label, of_row in itertools.groupby(of_layout, lambda trial: trial.disturbance.label):
+            columns = [[impact for trial in rounds if (impact := trial.impact())] for _, rounds in itertools.groupby(of_row, lambda trial: trial.product)]
+            lines.append(report.row([label, *(cell(impacts) if impacts else "not measured" for impacts in columns)]))
+    lines += [
+        "",
+        "- Failover, restart: the primary was replaced or restarted, which terminates its sessions.",
+        "- Unreplicated: some commits were acknowledged without a synchronous standby.",
+    ]
+    if all(impact.lost_commits == 0 and not impact.operator_needed for trial in trials if (impact := trial.impact())):
+        lines.append("- No acknowledged commit was lost, and every cluster recovered without an operator.")
     return "\n".join(lines)
 
 
 def parse_arguments() -> argparse.Namespace:
     parser = make_parser(__doc__, rounds=1)
     for option, names in {"--only": [row.name for row in DISTURBANCES], "--layouts": list(LAYOUTS), "--products": list(PRODUCTS)}.items():
-        parser.add_argument(option, type=subset_of(names), default=set(names), metavar="NAME,...", help=f"any of {', '.join(names)}")
+        parser.add_argument(option, type=subset_of(names), default=set(names), metavar="NAME,...", help=f"all, or any of {', '.join(names)}")
+    parser.set_defaults(only=PUBLISHED)
     parser.add_argument("--jobs", type=positive_int, default=4, help="clusters that run at the same time")
     parser.add_argument("--per-cluster", type=positive_int, default=11, help="trials that reuse a cluster; 1 rules out effects of earlier trials")
     parser.add_argument("--results", type=Path, default=TARGET / "disturbances", help="directory for the result and the logs of each trial")
@@ -195,7 +202,8 @@ def main() -> None:
         for trial in [] if arguments.resume else trials:
             trial.result_file.unlink(missing_ok=True)
         run_all(batches([trial for trial in trials if not trial.impact()], arguments.per_cluster), installed, arguments.jobs)
-    report.publish("disturbances", render(trials, arguments), arguments.save, [f"{trial}: {miss}" for trial in trials for miss in trial.misses()])
+    report.publish("disturbances", render(trials, arguments), arguments.save)
+    report.exit_if_missed([f"{trial}: {miss}" for trial in trials for miss in trial.misses()])
 
 
 if __name__ == "__main__":

@@ -2,16 +2,16 @@
 
 etcd counts the requests and the Raft proposals, which cause its disk writes. Its gateway forwards
 every request over gRPC, so both products are counted alike. The agent times the lease renewals.
+Only the idle load is saved in the performance page.
 """
 
-import argparse
 import math
 import re
 import statistics
 import time
 
 from bench import report
-from bench.cli import installed_products, log, make_parser
+from bench.cli import installed_products, log, make_parser, recording_failure, subset_of
 from bench.client import make_writers
 from bench.cluster import DEFAULT_TIMING, Timing, new_cluster
 from bench.events import downtime
@@ -22,16 +22,7 @@ from harness.wait import wait_until
 FAST_TIMING = Timing(5, 1, 1)
 # The part of the measurement window in which a thawed member catches up.
 CATCH_UP_S = 3
-GRPC_METHODS = {
-    "LeaseKeepAlive": "keepalives",
-    "Range": "ranges",
-    "Txn": "transactions",
-    "Put": "puts",
-    "Watch": "new watches",
-    "Authenticate": "authentications",
-    "MemberList": "member lists",
-    "Status": "status requests",
-}
+PARTS = ("idle", "frozen", "failure")
 
 
 def idle_load(product: Product, settle_seconds: float, seconds: float) -> dict[str, float]:
@@ -44,15 +35,14 @@ def idle_load(product: Product, settle_seconds: float, seconds: float) -> dict[s
         time.sleep(seconds)
         after = cluster.etcd.members[0].rest.metrics()
 
-    def rate(name: str, label: str = "") -> float:
-        increase = sum(value - before.get(series, 0) for series, value in after.items() if series.partition("{")[0] == name and label in series)
+    def rate(name: str) -> float:
+        increase = sum(value - before.get(series, 0) for series, value in after.items() if series.partition("{")[0] == name)
         return increase * 60 / seconds
 
     return {
-        **{label: rate("grpc_server_started_total", f'grpc_method="{method}"') for method, label in GRPC_METHODS.items()},
-        "Raft proposals": rate("etcd_server_proposals_applied_total"),
-        "KiB received": rate("etcd_network_client_grpc_received_bytes_total") / 1024,
-        "KiB sent": rate("etcd_network_client_grpc_sent_bytes_total") / 1024,
+        "requests": rate("grpc_server_started_total"),
+        "writes (Raft proposals)": rate("etcd_server_proposals_applied_total"),
+        "traffic, KiB": (rate("etcd_network_client_grpc_received_bytes_total") + rate("etcd_network_client_grpc_sent_bytes_total")) / 1024,
     }
 
 
@@ -112,25 +102,12 @@ def simultaneous_failure(product: Product, rounds: int) -> dict[str, list[float]
     return downtimes
 
 
-def render(
-    arguments: argparse.Namespace, idle: dict[str, dict[str, float]], renewals: tuple[float, float], downtimes: dict[str, dict[str, list[float]]]
-) -> str:
-    count, p99 = renewals
-    lines = [
-        f"{report.measured_by('etcd', arguments.alone)}.", "",
-        f"Machine: {report.machine()}.", "",
-        "Requests per minute from three idle nodes with the default timing, as counted by etcd:", "",
-        *report.header(["request", *idle]),
+def render(idle: dict[str, dict[str, float]], alone: bool) -> str:
+    return "\n".join([
+        f"{report.measured_by('etcd', alone)}: three idle nodes with the default timing, as counted by an external etcd.", "",
+        *report.header(["per minute", *idle]),
         *(report.row([label, *(f"{rates[label]:.1f}" for rates in idle.values())]) for label in next(iter(idle.values()))), "",
-        f"With `ttl: 5`, `loop_wait: 1` and `retry_timeout: 1`, freezing each of three etcd members for {arguments.frozen_seconds:g} s did not demote "
-        f"the primary; 99% of its {count:.0f} lease renewals took at most {p99:g} s.", "",
-        "Write downtime in seconds when an etcd member fails together with the primary's node, with the same timing (median of "
-        f"{arguments.rounds} rounds, slowest in parentheses):", "",
-        *report.header(["failed member", *downtimes]),
-    ]
-    for role in ("follower", "leader"):
-        lines.append(report.row([f"etcd {role}", *(f"{statistics.median(by_role[role]):.2f} ({max(by_role[role]):.2f})" for by_role in downtimes.values())]))
-    return "\n".join(lines) + "\n"
+    ])
 
 
 def main() -> None:
@@ -138,16 +115,27 @@ def main() -> None:
     parser.add_argument("--settle-seconds", type=float, default=30, help="warm-up before the idle measurement")
     parser.add_argument("--idle-seconds", type=float, default=120, help="duration of the idle measurement")
     parser.add_argument("--frozen-seconds", type=float, default=20, help="how long each etcd member is frozen")
+    parser.add_argument("--only", type=subset_of(PARTS), default=PARTS, metavar="PART,...", help=f"any of {', '.join(PARTS)}")
     arguments = parser.parse_args()
 
+    failures: list[str] = []
     with installed_products(arguments) as products:
-        log("idle cluster")
-        idle = {product.name: idle_load(product, arguments.settle_seconds, arguments.idle_seconds) for product in products}
-        log("one of three etcd members frozen")
-        renewals = renewals_with_frozen_member(products[0], arguments.frozen_seconds)
-        log("an etcd member lost together with the primary's node")
-        downtimes = {product.name: simultaneous_failure(product, arguments.rounds) for product in products}
-    report.publish("etcd", render(arguments, idle, renewals, downtimes), arguments.save)
+        if "idle" in arguments.only:
+            with recording_failure("idle", failures):
+                log("idle cluster")
+                idle = {product.name: idle_load(product, arguments.settle_seconds, arguments.idle_seconds) for product in products}
+                report.publish("etcd", render(idle, arguments.alone), arguments.save)
+        if "frozen" in arguments.only:
+            with recording_failure("frozen", failures):
+                log(f"each of three etcd members is frozen in turn, with {FAST_TIMING}")
+                count, p99 = renewals_with_frozen_member(products[0], arguments.frozen_seconds)
+                print(f"With a frozen etcd member, 99% of {count:.0f} lease renewals took at most {p99:g} s.")
+        for product in products if "failure" in arguments.only else []:
+            with recording_failure(f"{product.name}, failure", failures):
+                log(f"{product.name}: an etcd member fails together with the primary's node, with {FAST_TIMING}")
+                for role, times in simultaneous_failure(product, arguments.rounds).items():
+                    print(f"{product.name}, loss of the primary and an etcd {role}: median {statistics.median(times):.2f} s, slowest {max(times):.2f} s")
+    report.exit_if_missed(failures)
 
 
 if __name__ == "__main__":

@@ -4,7 +4,7 @@ import os
 import platform
 import subprocess
 import sys
-from collections.abc import Sequence
+from collections.abc import Iterable, Sequence, Sized
 from pathlib import Path
 
 from harness.paths import REPOSITORY
@@ -25,6 +25,12 @@ def measured_by(name: str, alone: bool) -> str:
     return f"Measured by `make bench NAME={name}`" + ("" if alone else f" against Patroni {patroni_version()}")
 
 
+def round_count(series: Iterable[Sized]) -> str:
+    """The number of rounds that were completed, which is a range if some failed."""
+    counts = sorted({len(values) for values in series}) or [0]
+    return f"{counts[0]} to {counts[-1]} rounds" if len(counts) > 1 else "1 round" if counts == [1] else f"{counts[0]} rounds"
+
+
 def machine() -> str:
     cpuinfo = Path("/proc/cpuinfo").read_text().splitlines()
     model = next((line.split(":")[1].strip() for line in cpuinfo if line.startswith("model name")), "unknown")
@@ -34,14 +40,24 @@ def machine() -> str:
     return f"{os.cpu_count()} cores ({model}), {memory:.0f} GiB, Linux {linux}, PostgreSQL {postgres}, etcd {etcd}"
 
 
-def publish(name: str, text: str, save: bool, misses: Sequence[str] = (), unsaved_lines: Sequence[str] = ()) -> None:
-    """Prints a result, saves it on request, and exits with status 1 if a target was missed."""
-    print(text)
+def split_page(name: str) -> tuple[str, str, str]:
+    """The text before, of and after a benchmark's part."""
+    begin, end = f"<!-- benchmark: {name} -->\n", f"<!-- end of benchmark: {name} -->\n"
+    before, rest = PAGE.read_text().split(begin)
+    part, after = rest.split(end)
+    return before + begin, part, end + after
+
+
+def publish(name: str, text: str, save: bool, unsaved_lines: Sequence[str] = ()) -> None:
+    """Prints a result, and saves it on request."""
+    print(text, flush=True)
     if save:
-        begin, end = f"<!-- benchmark: {name} -->\n", f"<!-- end of benchmark: {name} -->\n"
-        before, rest = PAGE.read_text().split(begin)
-        _, after = rest.split(end)
+        before, _, after = split_page(name)
         part = "".join(f"{line}\n" for line in text.strip().splitlines() if not line.startswith(tuple(unsaved_lines)))
-        PAGE.write_text(f"{before}{begin}{part}{end}{after}")
+        PAGE.write_text(before + part + after)
+
+
+def exit_if_missed(misses: Sequence[str]) -> None:
+    """Exits with status 1 if a measurement failed or missed its target."""
     if misses:
         sys.exit("\n".join(["missed:", *misses]))

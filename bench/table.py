@@ -21,8 +21,8 @@ class Metric:
     # An upper limit of `ratio` times Patroni's median, plus `margin`.
     ratio: float | None = None
     margin: float = 0.0
-    # The table of outages covers the same event, so the row is printed but not saved.
-    in_outage_table: bool = False
+    # The row is saved in the performance page. The others only detect regressions.
+    published: bool = False
 
     def target(self) -> str:
         limits = [] if self.limit is None else [f"≤ {self.limit:g}"]
@@ -45,24 +45,22 @@ class Metric:
 
 
 METRICS = [
-    Metric("switchover", "switchover: write downtime, s", limit=0.5, ratio=0.25, in_outage_table=True),
-    Metric("loaded", "switchover under `pgbench`: write downtime, s", limit=0.5, ratio=0.25, in_outage_table=True),
-    Metric("restart", "restart of the primary: write downtime, s", in_outage_table=True),
-    Metric("crash", "PostgreSQL crash: time until it accepts writes again, s", limit=1, in_outage_table=True),
-    Metric("crash_move", "PostgreSQL crash with `primary_start_timeout: 0`: time until another node accepts writes, s", limit=1, in_outage_table=True),
-    Metric("sync_switchover", "switchover to the synchronous standby: write downtime, s", limit=0.7, in_outage_table=True),
-    Metric("sync_second", "adding and removing a second synchronous standby: write downtime, s", limit=0.3),
-    Metric("sync_stall", "failure of the synchronous standby, with another replica available: write downtime, s", limit=0.5, ratio=1),
-    Metric("death", "failure of the primary's node: time from lease expiry to the first write, s", 3, ratio=1, margin=0.1, in_outage_table=True),
-    Metric("death_total", "failure of the primary's node with `ttl: 20`: write downtime, s", 1, in_outage_table=True),
-    Metric("death_short", "failure of the primary's node with `ttl: 3`: write downtime, s", limit=4, in_outage_table=True),
-    Metric("death_short_expired", "the same, from lease expiry, s", 3, in_outage_table=True),
-    Metric("early_killed_on",
-           "`early_failover`, `ttl: 30`, `synchronous_mode: true`, the primary's node is killed: write downtime, s", limit=1, in_outage_table=True),
-    Metric("early_killed_quorum", "the same with `synchronous_mode: quorum`, s", limit=1, in_outage_table=True),
-    Metric("early_frozen_on",
-           "`early_failover`, `ttl: 30`, `synchronous_mode: true`, the primary's node is frozen: write downtime, s", limit=3, in_outage_table=True),
-    Metric("early_frozen_quorum", "the same with `synchronous_mode: quorum`, s", limit=3, in_outage_table=True),
+    Metric("switchover", "switchover: write downtime, s", limit=0.5, ratio=0.25),
+    Metric("loaded", "switchover under `pgbench`: write downtime, s", limit=0.5, ratio=0.25),
+    Metric("restart", "restart of the primary: write downtime, s"),
+    Metric("crash", "PostgreSQL crash: time until it accepts writes again, s", limit=1),
+    Metric("crash_move", "PostgreSQL crash with `primary_start_timeout: 0`: time until another node accepts writes, s", limit=1),
+    Metric("sync_switchover", "switchover to the synchronous standby: write downtime, s", limit=0.7),
+    Metric("sync_second", "adding and removing a second synchronous standby: write downtime, s", limit=0.3, published=True),
+    Metric("sync_stall", "failure of the synchronous standby, with another replica available: write downtime, s", limit=0.5, ratio=1, published=True),
+    Metric("death", "failure of the primary's node: time from lease expiry to the first write, s", 3, ratio=1, margin=0.1),
+    Metric("death_total", "failure of the primary's node with `ttl: 20`: write downtime, s", 1),
+    Metric("death_short", "failure of the primary's node with `ttl: 3`: write downtime, s", limit=4),
+    Metric("death_short_expired", "the same, from lease expiry, s", 3),
+    Metric("early_killed_on", "`early_failover`, `ttl: 30`, `synchronous_mode: true`, the primary's node is killed: write downtime, s", limit=1),
+    Metric("early_killed_quorum", "the same with `synchronous_mode: quorum`, s", limit=1),
+    Metric("early_frozen_on", "`early_failover`, `ttl: 30`, `synchronous_mode: true`, the primary's node is frozen: write downtime, s", limit=3),
+    Metric("early_frozen_quorum", "the same with `synchronous_mode: quorum`, s", limit=3),
     Metric("nothing", "bootstrap of three empty nodes: time until two replicas stream, s", limit=4),
     Metric("replica_restart", "restart of a replica: time until it streams again, s", ratio=1),
     Metric("replica_new", "new replica of 150 MB: time until it streams, s", ratio=1),
@@ -72,10 +70,10 @@ METRICS = [
 ]
 
 
-def render(results: Results, rounds: int, alone: bool, method: Sequence[str]) -> tuple[str, list[str]]:
+def render(results: Results, alone: bool, method: Sequence[str]) -> tuple[str, list[str]]:
     """Returns the Markdown text and the missed targets."""
     lines = [
-        f"{report.measured_by('failover', alone)}: medians of {rounds} rounds, with the slowest in parentheses.", "",
+        f"{report.measured_by('failover', alone)}: medians of {report.round_count(results.values())}, with the slowest in parentheses.", "",
         f"Machine: {report.machine()}.", "",
         *report.header(["metric", PGHERD, PATRONI]),
     ]

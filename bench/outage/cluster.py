@@ -56,6 +56,8 @@ class OutageCluster(NetworkCluster):
             self.start()
             assert self.etcd.serves(), "an etcd member is unavailable"
             assert self.synchronous_standbys() or not self.dynamic.get("synchronous_mode"), "there is no synchronous standby"
+            if self.dynamic.get("synchronous_mode") == "quorum":
+                assert len(self.synchronous_standbys()) == len(self.nodes) - 1, "a standby is not in the quorum"
             return self.assert_healthy()
 
         return wait_until(f"recovery of the {self.product} cluster", recovered, RECOVERY_TIMEOUT_S)

@@ -80,6 +80,6 @@ LAYOUTS = [
     row("two synchronous members, ZooKeeper", Layout("two_zookeeper", DYNAMIC, "zookeeper", 2)),
     replace(row("three synchronous members, one already down, external etcd", Layout("degraded", DYNAMIC, "etcd", 3)), precondition=replica_powered_off),
     row("three synchronous members, Kubernetes", Layout("kubernetes", DYNAMIC, "kubernetes", 3)),
-    row("three synchronous members, ZooKeeper", Layout("zookeeper", DYNAMIC, "zookeeper", 3)),
+    replace(row("three synchronous members, ZooKeeper", Layout("zookeeper", DYNAMIC, "zookeeper", 3)), published=False),
     replace(init_row("init_async", "three databases from `pgherd init --async`", 3, "--async"), early_for=()),
 ]

@@ -10,7 +10,7 @@ from collections.abc import Callable, Sequence
 from dataclasses import dataclass
 from pathlib import Path
 
-from bench import report
+from bench import chart, report
 from bench.cli import installed_products, log, make_parser, positive_int, subset_of
 from bench.outage import page
 from bench.outage.backlog import DEFAULT_ROWS
@@ -96,8 +96,9 @@ def run_batch(batch: Batch, pgherd: Product, values: RawValues, rows: int) -> No
 def parse_arguments(table: Table) -> argparse.Namespace:
     parser = make_parser(table.description, rounds=3)
     names = [outage.name for outage in table.outages]
-    parser.add_argument("--long-rounds", type=positive_int, default=1, help="rounds for Patroni, at production size, and of other rows that take long")
-    parser.add_argument("--only", type=subset_of(names), default=names, metavar="ROW,...", help=f"any of {', '.join(names)}")
+    published = [outage.name for outage in table.outages if outage.published]
+    parser.add_argument("--long-rounds", type=positive_int, default=1, help="rounds for Patroni and for slow rows; rows of the chart get at least --rounds")
+    parser.add_argument("--only", type=subset_of(names), default=published, metavar="ROW,...", help=f"all, or any of {', '.join(names)}")
     parser.add_argument("--rows", type=positive_int, default=DEFAULT_ROWS, help="rows that are updated before an outage at production size")
     parser.add_argument("--jobs", type=positive_int, default=4, help="clusters that wait for timeouts at the same time")
     parser.add_argument("--values", type=Path, default=TARGET / table.name / "values.jsonl", help="file for the raw values; logs are saved next to it")
@@ -113,7 +114,8 @@ def measure_all(table: Table, arguments: argparse.Namespace, values: RawValues) 
 
     def rounds(product: Product, outage: Outage) -> int:
         is_long = product.name != PGHERD or outage.setup is PRODUCTION or outage.is_long
-        return arguments.long_rounds if is_long else arguments.rounds
+        minimum = arguments.rounds if outage.name in chart.CAPTIONS else 1
+        return max(arguments.long_rounds, minimum) if is_long else arguments.rounds
 
     with installed_products(arguments) as products:
         versions = {product.name: pgherd_version(arguments.pgherd) if product.name == PGHERD else patroni_version() for product in products}
@@ -133,7 +135,14 @@ def main(table: Table) -> None:
     header, records = values.read()
     if not records:
         sys.exit(f"bench: no outage could be measured; the logs are in {values.path.parent}")
-    report.publish(table.name, table.render(header, records), arguments.save, [f"{trial}: not measured; --resume repeats it" for trial in failed])
+    report.publish(table.name, table.render(header, records), arguments.save)
+    misses = [f"{trial}: not measured; --resume repeats it" for trial in failed]
+    if arguments.save:
+        try:
+            chart.save()
+        except chart.MissingFigure as error:
+            misses.append(str(error))
+    report.exit_if_missed(misses)
 
 
 if __name__ == "__main__":

@@ -22,7 +22,7 @@ from harness.paths import REPOSITORY
 from harness.poolers import HAPROXY_PORT, PGBOUNCER_PORT
 from harness.products import PGHERD
 
-ROUTES = DIRECT, PGBOUNCER, HAPROXY, VIP = ("direct", "PgBouncer", "HAProxy", "virtual IP")
+DIRECT, PGBOUNCER, HAPROXY, VIP = ("direct", "PgBouncer", "HAProxy", "virtual IP")
 CLIENT_PACING = Pacing(after_success=0.01, after_failure=0.02)
 CLIENT_TIMEOUT_S = 10
 PROBE_INTERVAL_S = 0.02

@@ -48,6 +48,8 @@ class Outage:
     slow_for: tuple[str, ...] = ()
     # A round takes long with pgherd too.
     is_long: bool = False
+    # The row is measured by default. The others are variants that only --only selects.
+    published: bool = True
 
 
 def without_repair(action: Action) -> Fault:
@@ -147,10 +149,10 @@ OUTAGES = [
         sustain=lambda cluster, primary: cluster.disks[primary].fill(), limit_s=DISK_LIMIT_S, intermittent=True, slow_for=(PATRONI,),
     ),
     replace(SWITCHOVER, name="large_switchover", setup=PRODUCTION),
-    Outage("large_backend", "a backend is killed", without_repair(kill_backend), setup=PRODUCTION),
+    Outage("large_backend", "a backend is killed", without_repair(kill_backend), setup=PRODUCTION, published=False),
     replace(POSTMASTER, name="large_postgres", setup=PRODUCTION),
-    replace(NODE, name="large_node", setup=PRODUCTION, slow_for=()),
-    replace(SWITCHOVER, name="async_switchover", setup=ASYNCHRONOUS),
+    replace(NODE, name="large_node", setup=PRODUCTION, slow_for=(), published=False),
+    replace(SWITCHOVER, name="async_switchover", setup=ASYNCHRONOUS, published=False),
     # Both products wait for the lease, and other load would hide the difference.
     replace(NODE, name="async_node", setup=ASYNCHRONOUS, slow_for=(), is_long=True),
 ]

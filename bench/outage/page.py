@@ -1,20 +1,21 @@
-"""The table of outages: one row per outage and product, with the medians of all rounds."""
+"""The table of outages: one row per outage, with the medians of all rounds."""
 
-import json
 import math
 import statistics
-from collections.abc import Callable, Iterable, Sequence
+from collections.abc import Iterator, Sequence
 
 from bench import report
 from bench.outage.cluster import RECOVERY_TIMEOUT_S
 from bench.outage.measure import Record
-from bench.outage.observers import CLIENT_TIMEOUT_S, ROUTES
+from bench.outage.observers import DIRECT, HAPROXY, PGBOUNCER, VIP
 from bench.outage.outages import OUTAGES, Outage
-from bench.outage.setups import DYNAMIC, PRODUCTION_PARAMETERS
-from harness.products import PATRONI
+from bench.outage.setups import PRODUCTION_PARAMETERS
+from harness.products import PATRONI, PGHERD
 
-# The root of the manual, relative to the page with the table.
-MANUAL = ".."
+# Marks the downtime of a client that only waited.
+NO_ERROR = "†"
+# A round that exceeds the median by this factor and by a second is reported.
+OUTLIER_FACTOR = 1.5
 SETUP_LABELS = {"production": "production size", "asynchronous": "asynchronous"}
 
 
@@ -24,78 +25,78 @@ def label_of(outage: Outage) -> str:
 
 def median_downtime(records: Sequence[Record], route: str) -> str:
     """The downtime of a client that only recovered through the repair is a lower bound."""
+    if not records:
+        return "-"
     clients = [record["clients"][route] for record in records]
     median = statistics.median_low(math.inf if client["until_repair"] else client["pause_s"] for client in clients)
     if math.isinf(median):
         return f"> {min(client['pause_s'] for client in clients if client['until_repair']):.0f}"
-    return f"{median:.2f}" if median < 10 else f"{median:.0f}"
+    mark = "" if any(client["disturbed"] for client in clients) else NO_ERROR
+    return f"{median:.{2 if median < 10 else 0}f}{mark}"
 
 
-def worst(records: Sequence[Record], key: str, digits: int) -> str:
-    known = [record[key] for record in records if record[key] is not None]
-    return f"{max(known):.{digits}f}" if known else "unknown"
-
-
-def cells(records: Sequence[Record]) -> list[str]:
-    routes = [route for route in ROUTES if route in records[0]["clients"]]
-    errors = ", ".join(f"{statistics.median(record['clients'][route]['disturbed'] for record in records):g}" for route in routes)
-    downtimes = [median_downtime(records, route) if route in routes else "-" for route in ROUTES]
-    safety = [worst(records, "lost", 0), worst(records, "two_primaries_s", 2), worst(records, "two_writable_s", 2)]
-    return [str(len(records)), *downtimes, errors, *safety]
-
-
-def rows(outages: Sequence[Outage], products: Iterable[str], records: Sequence[Record], cells: Callable[[Sequence[Record]], list[str]]) -> list[str]:
-    lines = []
+def measured(outages: Sequence[Outage], records: Sequence[Record]) -> Iterator[tuple[str, list[Record], list[Record]]]:
+    """The label of each measured outage, and the rounds of pgherd and of Patroni."""
     for outage in outages:
-        label = label_of(outage)
-        for product in products:
-            if measured := [record for record in records if (record["outage"], record["product"]) == (outage.name, product)]:
-                lines.append(report.row([label, product, *cells(measured)]))
-                label = ""
+        ours, theirs = ([record for record in records if (record["outage"], record["product"]) == (outage.name, name)] for name in (PGHERD, PATRONI))
+        if ours or theirs:
+            yield label_of(outage), ours, theirs
+
+
+def table(subject: str, outages: Sequence[Outage], records: Sequence[Record], other_routes: Sequence[str] = ()) -> list[str]:
+    """Compares the products through HAProxy. The chart reads the columns that have their names."""
+    lines = report.header([subject, PATRONI, PGHERD, *(f"{PGHERD}, {route}" for route in other_routes), "rounds (Patroni/pgherd)"])
+    for label, ours, theirs in measured(outages, records):
+        downtimes = [median_downtime(theirs, HAPROXY), *(median_downtime(ours, route) for route in (HAPROXY, *other_routes))]
+        lines.append(report.row([label, *downtimes, f"{len(theirs)}/{len(ours)}"]))
     return lines
 
 
-def failed_recoveries(outages: Sequence[Outage], records: Sequence[Record]) -> list[str]:
-    labels = {outage.name: label_of(outage) for outage in outages}
-    return [
-        f"- {record['product']}, {labels[record['outage']]}, round {record['round'] + 1}: "
-        f"the cluster did not recover within {RECOVERY_TIMEOUT_S} s after the repair."
-        for record in records
-        if record["whole_s"] is None
+def incidents(rounds: Sequence[Record]) -> list[str]:
+    """What the median downtime does not show, from the worst round."""
+    lost, writable, readable = (max(record[key] or 0 for record in rounds) for key in ("lost", "two_writable_s", "two_primaries_s"))
+    pauses = [record["clients"][HAPROXY]["pause_s"] for record in rounds]
+    median = statistics.median_low(pauses)
+    checks = {
+        f"**{lost} acknowledged commits were lost**": lost,
+        f"**two servers acknowledged writes for {writable:.3f} s**": writable,
+        f"**the cluster did not recover within {RECOVERY_TIMEOUT_S} s after the repair**": any(record["whole_s"] is None for record in rounds),
+        f"stale reads from the old primary for {readable:.2f} s": round(readable, 2),
+        f"the slowest round took {max(pauses):.1f} s": max(pauses) > max(median * OUTLIER_FACTOR, median + 1),
+    }
+    return [text for text, occurred in checks.items() if occurred]
+
+
+def safety_notes(outages: Sequence[Outage], records: Sequence[Record]) -> list[str]:
+    notes = [
+        f"  - {rounds[0]['product']}, {label}: {'; '.join(found)}."
+        for label, *products in measured(outages, records)
+        for rounds in products
+        if rounds and (found := incidents(rounds))
     ]
+    is_safe = all(record["lost"] == 0 and not record["two_writable_s"] for record in records)
+    return (["- No round lost an acknowledged commit or had split-brain."] if is_safe else []) + (["- In the worst rounds:", *notes] if notes else [])
 
 
 def production_size(header: Record, records: Sequence[Record]) -> list[str]:
     sizes = [record["wal_bytes"] / 1e9 for record in records if record["wal_bytes"] is not None]
     if not sizes:
         return []
-    parameters = ", ".join(f"`{name} = {value}`" for name, value in PRODUCTION_PARAMETERS.items())
     return [
-        f"- Production size: {parameters}. Before each outage, an update of {header['rows']:,} rows leaves at least {min(sizes):.1f} GB of WAL "
-        "since the last checkpoint, and the standbys replay it. All nodes share one disk."
+        f"- Production size: `shared_buffers = {PRODUCTION_PARAMETERS['shared_buffers']}`, and an update of {header['rows']:,} rows "
+        f"has written at least {min(sizes):.1f} GB of WAL since the last checkpoint."
     ]
 
 
-def title(name: str, header: Record) -> str:
-    return f"Measured by `make bench NAME={name}`" + (f" against Patroni {header['versions'][PATRONI]}" if PATRONI in header["versions"] else "")
+def title(name: str, header: Record) -> list[str]:
+    against = f" against Patroni {header['versions'][PATRONI]}" if PATRONI in header["versions"] else ""
+    return [f"Measured by `make bench NAME={name}`{against}: median write downtime in seconds.", "", f"Machine: {header['machine']}.", ""]
 
 
 def render(header: Record, records: Sequence[Record]) -> str:
     return "\n".join([
-        f"{title('outage', header)}: medians of the stated number of rounds. The last three columns show the worst round.", "",
-        f"Machine: {header['machine']}.", "",
-        *report.header(["outage", "product", "rounds", *(f"{route}, s" for route in ROUTES), "errors", "commits lost", "two primaries, s", "split-brain, s"]),
-        *rows(OUTAGES, header["versions"], records, cells), "",
-        "- Direct, PgBouncer, HAProxy, virtual IP: the longest write downtime of a client on each route, with the "
-        f"[recommended connection strings]({MANUAL}/operate/clients.md) and the samples in `config/`. The direct client lists all hosts.",
-        "- PgBouncer runs on a node that the fault spares. pgherd pauses and redirects it; with Patroni, it connects through HAProxy. "
-        "Patroni has no virtual IP address.",
-        "- On a full disk, the downtime lasts from the first failed commit to the last.",
-        "- `>`: writes did not resume until the fault was repaired after that time.",
-        f"- Errors: failures on each route, counting consecutive ones once. Queries time out after {CLIENT_TIMEOUT_S} s.",
-        "- Commits lost: acknowledged rows missing after recovery.",
-        "- Two primaries: two servers are out of recovery and respond to an application's queries. Split-brain: both acknowledge writes.",
-        "- Faults are injected half of `loop_wait` after a lease renewal, and in further rounds earlier and later.",
-        f"- Dynamic configuration: `{json.dumps(DYNAMIC)}`; no watchdog. The asynchronous rows have `synchronous_mode: false`.",
-        *production_size(header, records), *failed_recoveries(OUTAGES, records),
+        *title("outage", header),
+        *table("outage", OUTAGES, records, (PGBOUNCER, VIP, DIRECT)), "",
+        f"- {NO_ERROR}: the client got no error. `>`: writes did not resume until the fault was repaired after that time.",
+        *production_size(header, records), *safety_notes(OUTAGES, records),
     ])
