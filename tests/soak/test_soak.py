@@ -84,7 +84,7 @@ def test_soak(run: Run, pytestconfig: pytest.Config) -> None:
             run.log_diagnostics()
             raise
     table, failures = summarize({sampler.node.name: sampler.samples for sampler in samplers})
-    (RESULTS / "summary.md").write_text(f"{table}\n")
+    (RESULTS / "summary.txt").write_text(f"{table}\n")
     run.announce(f"\n{table}\n\nevent subscriptions: {sum(group.count for group in subscribers)}")
     assert run.checker.collect_lost_ids() == [], "acknowledged commits were lost"
     assert run.checker.history.split_brains() == []
