@@ -76,7 +76,7 @@ def test_a_restore_and_the_loss_of_all_servers(reader: Reader) -> None:
 
 @pytest.mark.parametrize("tool", ["pgBackRest", "Barman"])
 def test_recovery_with_another_tool(reader: Reader, tool: str, scratch_dir: Path) -> None:
-    page, recovery, restore = "docs/reference/backup-tools.md", "## Point-in-time recovery", "### Restoring the cluster"
+    page, recovery, restore = "docs/operate/backup-tools.md", "## Point-in-time recovery", "### Restoring the cluster"
     reader.follow(QUICKSTART)
     reader.follow(page, tool=tool, before=recovery)
     with between_two_rows(reader, "pg2"):
