@@ -6,10 +6,10 @@ NAME = failover
 FORMAT = deb
 
 SUITES = default extended all contract explore nightly long walk versions packages image install \
-	alerts api backups chaos compat disks hosts managed manual net restore smoke stores ui upgrade watchdog
+	alerts api backups chaos compat disks hosts managed manual net restore smoke soak stores ui upgrade watchdog
 # Every suite that .ci/run omits, or those in ONLY.
 NIGHTLY = $(or $(ONLY),$(filter-out default extended all contract smoke nightly,$(SUITES)))
-BENCHMARKS = failover handover early idle api etcd outage layouts disturbances pgbouncer
+BENCHMARKS = failover handover early idle defaults api etcd outage layouts disturbances pgbouncer
 FORMATS = deb rpm archive image
 
 # Tests with real servers wait for capacity (crates/testkit/src/capacity.rs), so this is only an
@@ -93,7 +93,7 @@ image: dist
 
 $(addprefix test-,$(SUITES)): test-%: prepare-%
 $(addprefix prepare-,alerts backups chaos disks hosts managed manual net): debug
-$(addprefix prepare-,api compat restore stores ui upgrade watchdog): build
+$(addprefix prepare-,api compat restore soak stores ui upgrade watchdog): build
 prepare-image prepare-packages: dist
 prepare-long prepare-versions prepare-walk: deps
 	$(CARGO) test --workspace --no-run
@@ -151,6 +151,9 @@ test-alerts test-backups test-disks test-hosts test-managed test-manual: test-%:
 test-net: test-%:
 	sh scripts/test-system $* --program $(TARGET)/debug/pgherd
 
+test-soak:
+	$(test_env) sh scripts/test-system soak --program $(TARGET)/release/pgherd $(if $(MINUTES),--minutes $(MINUTES))
+
 test-chaos:
 	$(test_env) sh scripts/test-system chaos --program $(TARGET)/debug/pgherd \
 		$(if $(MINUTES),--minutes $(MINUTES)) $(if $(SEED),--seed $(SEED)) \
@@ -190,7 +193,7 @@ bench-early: deps build
 bench-idle: deps dist
 	MALLOC_ARENA_MAX=1 sh bench/run --only idle --pgherd $(packaged)
 
-bench-api bench-disturbances bench-etcd bench-layouts: bench-%: deps build
+bench-api bench-defaults bench-disturbances bench-etcd bench-layouts: bench-%: deps build
 	PROGRAM=$*.py sh bench/run
 
 bench-outage: deps build
