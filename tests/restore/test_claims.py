@@ -74,7 +74,6 @@ def test_retention_ignores_backups_on_abandoned_timelines(single: BackupCluster)
     single.backup["options"] = {"repo1-retention-archive": 2}
     node.restart_agent()
     single.wait_settled(OLD)
-    wait_until("the promotion has finished", lambda: node.scalar("SELECT NOT pg_is_in_recovery()"))
     early, _, command = single.mark("a"), node.write_segment(), single.mark("b")
     (first,) = node.full_backups()
     single.run("backup", "--full")

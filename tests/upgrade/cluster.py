@@ -268,6 +268,7 @@ class UpgradeCluster(Cluster):
 
         def settled() -> UpgradeNode:
             primary = self.assert_healthy()
+            assert self.json_key(f"members/{primary.name}").get("role") == "primary", "the promotion has not finished"
             assert self.synchronous_standbys() or not self.dynamic["synchronous_mode"], "no standby is synchronous"
             for node in self.nodes:
                 assert node.version() == version, f"{node} runs PostgreSQL {node.version()}"
