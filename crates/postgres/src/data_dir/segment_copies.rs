@@ -2,7 +2,7 @@
 //! indication: an archive pads a partial segment with zeros, and `pg_wal` has stale pages after the
 //! end of WAL.
 
-use crate::data_dir::wal_files::{FIRST_PAGE_HEADER, PAGE, number_in};
+use crate::data_dir::wal_files::{FIRST_PAGE_HEADER, PAGE, WalFiles};
 use crate::data_dir::wal_reader::{WalReader, field};
 use pgherd_types::Lsn;
 use std::cmp::Ordering;
@@ -20,8 +20,11 @@ pub(crate) fn holds_more_wal(original: &Path, copy: &Path) -> io::Result<bool> {
         return Ok(false);
     };
     let size = header.segment_bytes;
-    // A recycled file has the header of an older segment.
-    let Some(number) = number_in(name, size).filter(|n| n * size == header.position) else {
+    let files = WalFiles {
+        dir: original.with_file_name(""),
+        segment: size,
+    };
+    let Some((timeline, number)) = files.written_as(name) else {
         return Ok(false);
     };
     let copy_bytes = copy.metadata()?.len();
@@ -32,14 +35,12 @@ pub(crate) fn holds_more_wal(original: &Path, copy: &Path) -> io::Result<bool> {
         return Ok(false);
     };
     let reader = |file: &Path| {
-        let file = file.to_owned();
+        let (file, files) = (file.to_owned(), &files);
         WalReader::new(size, move |wanted| {
             if wanted == number {
                 return file.clone();
             }
-            let per_log = (1 << 32) / size;
-            let (timeline, log, segment) = (&name[..8], wanted / per_log, wanted % per_log);
-            original.with_file_name(format!("{timeline}{log:08X}{segment:08X}"))
+            files.path(timeline, wanted)
         })
     };
     let mut readers = [reader(original), reader(copy)];

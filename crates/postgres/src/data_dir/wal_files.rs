@@ -1,5 +1,6 @@
 //! Reads the segment files in `pg_wal`: their names, and which of them contain WAL.
 
+use crate::data_dir::timeline_files;
 use crate::process::error::Outcome;
 use crate::server::control_data::ControlFile;
 use crate::server::files;
@@ -130,10 +131,19 @@ impl WalFiles {
             return Ok(None);
         };
         let page = read_header(&header);
-        // The first segment of a timeline begins with WAL of its parent timeline.
-        let is_written =
-            page.position == self.begin_of(number).0 && (1..=timeline.0).contains(&page.timeline);
+        let is_written = page.position == self.begin_of(number).0
+            && (page.timeline == timeline.0 || self.is_inherited(&page, timeline));
         Ok(is_written.then_some(page))
+    }
+
+    /// The first segment of a timeline begins with WAL of an ancestor. A later segment with such a
+    /// page is recycled: at a timeline switch, PostgreSQL renames the abandoned segments for the new
+    /// timeline, and they can keep their numbers (`RemoveNonParentXlogFiles`).
+    fn is_inherited(&self, page: &FirstPage, timeline: Timeline) -> bool {
+        let history = self.dir.join(format!("{:08X}.history", timeline.0));
+        let rows = timeline_files::parse(&std::fs::read_to_string(history).unwrap_or_default());
+        (1..timeline.0).contains(&page.timeline)
+            && rows.last().is_none_or(|it| page.position < it.switch_lsn.0)
     }
 }
 
@@ -187,6 +197,7 @@ pub(crate) fn timeline_in(name: &str) -> Option<Timeline> {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::data_dir::segment_copies::holds_more_wal;
 
     const SEGMENT: u64 = 1 << 20;
 
@@ -202,6 +213,7 @@ mod tests {
         page[4..8].copy_from_slice(&timeline.to_le_bytes());
         page[8..16].copy_from_slice(&position.to_le_bytes());
         page[16..20].copy_from_slice(&continued.to_le_bytes());
+        page[32..36].copy_from_slice(&(SEGMENT as u32).to_le_bytes());
         std::fs::write(files.path(Timeline(2), number), page).unwrap();
     }
 
@@ -242,6 +254,28 @@ mod tests {
         // An I/O error must not be mistaken for the end of the WAL.
         files::make_unreadable(&files.path(Timeline(2), 7));
         files.last_written(Timeline(2), 5).unwrap_err();
+    }
+
+    #[test]
+    fn abandoned_segments_that_were_recycled_under_their_numbers_are_not_written() {
+        let home = tempfile::tempdir().unwrap();
+        let files = files(home.path());
+        for number in 5..8 {
+            write(&files, number, 1, number * SEGMENT, 0);
+        }
+        for switch in ["0/5021B0", "0/600000"] {
+            let history = format!("1\t{switch}\tno recovery target specified\n");
+            std::fs::write(home.path().join("00000002.history"), history).unwrap();
+            assert_eq!(files.written().unwrap(), [(Timeline(2), 5)].into());
+        }
+        write(&files, 6, 2, 6 * SEGMENT, 0);
+        assert_eq!(files.last_written(Timeline(2), 5), Ok(Some(6)));
+
+        // The archive's copy may replace a recycled file, but not a written one.
+        let copy = home.path().join("RECOVERYXLOG");
+        std::fs::write(&copy, "").unwrap();
+        let is_kept = |number| holds_more_wal(&files.path(Timeline(2), number), &copy).unwrap();
+        assert_eq!([5, 6, 7].map(is_kept), [true, true, false]);
     }
 
     #[test]
