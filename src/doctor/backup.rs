@@ -5,12 +5,7 @@ use pgherd_postgres::{PostgresOptions, require_backup_support};
 
 pub fn check_version(options: &PostgresOptions) -> Option<Problem> {
     let repository = options.backup.as_ref()?;
-    let version = options.version_of_programs().ok()?;
-    let major = version
-        .split(|c: char| !c.is_ascii_digit())
-        .next()?
-        .parse()
-        .ok()?;
+    let major = options.binary_major_version()?;
     let cause = require_backup_support(repository, major).err()?.to_string();
     Some(Problem::from_hinted(
         &cause,

@@ -65,8 +65,8 @@ fn find_program(program: &Path) -> Option<PathBuf> {
 
 fn version(node: &Node) -> Option<Problem> {
     let data_version = std::fs::read_to_string(node.options.data_dir.join("PG_VERSION")).ok()?;
-    let binary_version = node.options.version_of_programs().ok()?;
-    if binary_version.split('.').next() == Some(data_version.trim()) {
+    let binary_version = node.options.binary_major_version()?;
+    if data_version.trim().parse() == Ok(binary_version) {
         return None;
     }
     let message = format!(

@@ -4,7 +4,6 @@
 use crate::conditions::{SETTING_IGNORED, set_joined};
 use crate::settings::options::PostgresOptions;
 use pgherd_sql_client::credentials::Credentials;
-use std::time::Duration;
 
 /// The first version whose libpq knows a keyword.
 pub(crate) const KNOWN_SINCE: [(&str, u32); 4] = [
@@ -13,8 +12,6 @@ pub(crate) const KNOWN_SINCE: [(&str, u32); 4] = [
     ("sslcrldir", 14),
     ("sslnegotiation", 17),
 ];
-/// `postgres --version` only prints a line.
-const VERSION_QUERY_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// Removes the keywords that the installed version does not know, and reports them.
 pub(crate) fn leave_out_unknown(options: &mut PostgresOptions) {
@@ -36,7 +33,7 @@ fn remove_unknown(options: &mut PostgresOptions) -> Vec<String> {
     if !uses_recent_keyword {
         return ignored;
     }
-    let Some(installed) = installed_version(options) else {
+    let Some(installed) = options.binary_major_version() else {
         return ignored;
     };
     let PostgresOptions {
@@ -65,41 +62,4 @@ fn remove_unknown(options: &mut PostgresOptions) -> Vec<String> {
         }
     }
     ignored
-}
-
-fn installed_version(options: &PostgresOptions) -> Option<u32> {
-    let output = options
-        .run_short(
-            "postgres",
-            |command| _ = command.arg("--version"),
-            VERSION_QUERY_TIMEOUT,
-        )
-        .ok()?;
-    major_version(&output.stdout)
-}
-
-/// Reads a line such as `postgres (PostgreSQL) 15.12 (Debian 15.12-0+deb12u2)` or `postgres
-/// (PostgreSQL) 19beta1`.
-fn major_version(output: &str) -> Option<u32> {
-    let (_, number) = output.split_once(") ")?;
-    number
-        .split(|c: char| !c.is_ascii_digit())
-        .next()?
-        .parse()
-        .ok()
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn the_version_is_read() {
-        assert_eq!(
-            major_version("postgres (PostgreSQL) 15.12 (Debian 15.12-0+deb12u2)\n"),
-            Some(15)
-        );
-        assert_eq!(major_version("postgres (PostgreSQL) 19beta1\n"), Some(19));
-        assert_eq!(major_version("postgres"), None);
-    }
 }

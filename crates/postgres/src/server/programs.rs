@@ -84,21 +84,15 @@ impl PostgresOptions {
         command
     }
 
-    /// The version of the installed binaries, such as `15.18`.
-    pub fn version_of_programs(&self) -> Outcome<String> {
+    /// The major version of the installed binaries; `None` if `postgres` cannot be run.
+    pub fn binary_major_version(&self) -> Option<u32> {
         const VERSION_QUERY_TIMEOUT: Duration = Duration::from_secs(10);
         let output = self.run_short(
             "postgres",
             |command| _ = command.arg("--version"),
             VERSION_QUERY_TIMEOUT,
-        )?;
-        let number = output
-            .stdout
-            .split_whitespace()
-            .find(|word| word.starts_with(|c: char| c.is_ascii_digit()));
-        number.map(str::to_owned).ok_or_else(|| {
-            OperationError::failed("could not parse the output of postgres --version")
-        })
+        );
+        major_version(&output.ok()?.stdout)
     }
 
     /// Runs a short command and returns its output.
@@ -281,6 +275,17 @@ fn kill_with_children(child: &mut Child, process: &PidFd) {
     let _ = child.wait();
 }
 
+/// Reads a line such as `postgres (PostgreSQL) 15.12 (Debian 15.12-0+deb12u2)` or `postgres
+/// (PostgreSQL) 19beta1`.
+fn major_version(output: &str) -> Option<u32> {
+    let (_, number) = output.split_once(") ")?;
+    number
+        .split(|c: char| !c.is_ascii_digit())
+        .next()?
+        .parse()
+        .ok()
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -320,5 +325,15 @@ mod tests {
                 (Some("C"), None)
             );
         }
+    }
+
+    #[test]
+    fn the_version_is_read() {
+        assert_eq!(
+            major_version("postgres (PostgreSQL) 15.12 (Debian 15.12-0+deb12u2)\n"),
+            Some(15)
+        );
+        assert_eq!(major_version("postgres (PostgreSQL) 19beta1\n"), Some(19));
+        assert_eq!(major_version("postgres"), None);
     }
 }

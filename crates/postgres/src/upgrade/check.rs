@@ -163,9 +163,7 @@ fn of_primary(catalog: &Catalog, (from, to): (u32, u32), findings: &mut Findings
 
 fn binaries(server: &Postgres, version: u32) -> Outcome<()> {
     let options = server.current().for_version(version);
-    let found = options.version_of_programs().unwrap_or_default();
-    let major: String = found.chars().take_while(char::is_ascii_digit).collect();
-    if major == version.to_string() && options.current_bin_dir().is_some() {
+    if options.binary_major_version() == Some(version) && options.current_bin_dir().is_some() {
         return Ok(());
     }
     let place = options
