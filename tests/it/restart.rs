@@ -3,6 +3,7 @@
 use crate::scenario::{mentions, switched_over_to};
 use crate::support::*;
 use pgherd_testkit::patroni_strings as patroni;
+use pgherd_testkit::postgres::major_version;
 use serde_json::{Value, json};
 use std::os::unix::fs::MetadataExt;
 
@@ -211,7 +212,11 @@ fn a_restart_is_refused_if_the_data_exceeds_a_new_limit() {
     let mut cluster = cluster(1);
     let parameters = |values: Value| json!({"postgresql": {"parameters": values}});
     let restart = |cluster: &Cluster| call(cluster, 0, "POST", "/restart", &Value::Null);
-    let working = json!({"max_prepared_transactions": 2, "max_replication_slots": 6});
+    let origin_limit = match major_version() {
+        ..18 => "max_replication_slots",
+        _ => "max_active_replication_origins",
+    };
+    let working = json!({"max_prepared_transactions": 2, origin_limit: 6});
     configure(&cluster, parameters(working.clone()));
     assert_eq!(restart(&cluster).0, 200);
     let node = &cluster.nodes[0];
@@ -220,7 +225,7 @@ fn a_restart_is_refused_if_the_data_exceeds_a_new_limit() {
     node.sql("BEGIN; CREATE TABLE t (); PREPARE TRANSACTION 'x'");
     let postmaster = node.postmaster();
     for (name, value) in [
-        ("max_replication_slots", json!(4)),
+        (origin_limit, json!(4)),
         ("max_prepared_transactions", json!(0)),
     ] {
         let mut values = working.clone();
