@@ -199,7 +199,7 @@ impl World {
         node.recorded_unmanaged = records.unmanaged.is_some();
         node.recorded_fencing_vote = records.fencing_vote;
         node.recorded_failsafe_acks = records.failsafe_acks;
-        node.recorded_dcs_progress = records.dcs_progress.clone();
+        node.recorded_dcs_progress = records.dcs_progress;
     }
 
     /// The reason for the last decision of node `n`, for the message of a violation.

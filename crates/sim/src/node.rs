@@ -112,6 +112,8 @@ pub struct Agent {
     pub early: Vec<crate::early::EarlyRound>,
     /// PostgreSQL may synchronize logical slots itself.
     pub native_slot_sync: bool,
+    /// The text of the `config` key that was parsed last.
+    pub parsed_config: Option<String>,
     /// The reason for the last decision.
     pub reason: Option<Reason>,
     /// For S8: the position with which it last requested the leader lock as a standby.
@@ -147,6 +149,7 @@ impl Agent {
             failsafe_round: None,
             early: Vec::new(),
             native_slot_sync: false,
+            parsed_config: None,
             reason: None,
             elected_with: None,
             crashed_promotions: Vec::new(),

@@ -140,7 +140,8 @@ impl World {
     /// The modeled fields of the `config` key, if they differ from the node's settings. They apply
     /// in the same turn in which the key is read.
     pub fn changed_settings(&mut self, n: usize, fact: Option<&Observation>) -> Option<Settings> {
-        let kernel = &self.nodes[n].agent.as_ref()?.kernel;
+        let agent = self.nodes[n].agent.as_mut()?;
+        let kernel = &agent.kernel;
         let cluster = match fact {
             Some(Observation::Cluster { cluster, read_at }) if !kernel.is_outdated(*read_at) => {
                 cluster
@@ -148,6 +149,10 @@ impl World {
             _ => kernel.cluster()?,
         };
         let text = &cluster.config.as_ref().filter(|config| config.valid)?.text;
+        if agent.parsed_config.as_ref() == Some(text) {
+            return None;
+        }
+        agent.parsed_config = Some(text.clone());
         let pause = is_paused(text);
         let standby_cluster = text
             .contains("\"standby_cluster\":true")

@@ -28,8 +28,11 @@ fn coverage_min_seeds(store: Store) -> u64 {
 
 const OPERATIONS_COVERAGE_MIN_SEEDS: u64 = 1000;
 
+const USAGE: &str = "usage: explore --seeds N [--from S] [--failures N] [--operations | --disturbances | --store NAME | --mutant NAME | --like NAME] | --seed X [..] | --scenario FILE";
+
 fn main() {
     let arguments: Vec<String> = std::env::args().skip(1).collect();
+    check_options(&arguments);
     let value = |name: &str| {
         arguments
             .iter()
@@ -125,10 +128,29 @@ fn main() {
     ));
 }
 
+/// Exits on `--help`, an unknown option or a missing value.
+fn check_options(arguments: &[String]) {
+    let mut arguments = arguments.iter();
+    while let Some(option) = arguments.next() {
+        match option.as_str() {
+            "--help" | "-h" => {
+                println!("{USAGE}");
+                std::process::exit(0);
+            }
+            "--operations" | "--disturbances" => {}
+            "--seeds" | "--from" | "--failures" | "--seed" | "--store" | "--mutant" | "--like"
+            | "--scenario" => {
+                if arguments.next().is_none() {
+                    usage_error(&format!("{option} requires a value"));
+                }
+            }
+            _ => usage_error(option),
+        }
+    }
+}
+
 fn usage_error(what: &str) -> ! {
-    eprintln!(
-        "explore: invalid argument: {what}\nusage: explore --seeds N [--from S] [--failures N] [--operations | --disturbances | --store NAME | --mutant NAME | --like NAME] | --seed X [..] | --scenario FILE"
-    );
+    eprintln!("explore: invalid argument: {what}\n{USAGE}");
     std::process::exit(2)
 }
 

@@ -88,8 +88,8 @@ impl World {
     /// time. That is harmless while it cannot acknowledge synchronous commits, because the new
     /// primary announces the address repeatedly.
     pub fn commits_are_blocked(&self, n: usize) -> bool {
-        let acknowledges = self.nodes[n].pg.writable && self.could_acknowledge(n);
-        self.etcd.replaced_early.contains(&n) && !acknowledges
+        let acknowledges = || self.nodes[n].pg.writable && self.could_acknowledge(n);
+        self.etcd.replaced_early.contains(&n) && !acknowledges()
     }
 
     /// Do enough standbys stream from node `n` to acknowledge a new commit?
