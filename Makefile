@@ -98,7 +98,7 @@ prepare-image prepare-packages: dist
 prepare-long prepare-versions prepare-walk: deps
 	$(CARGO) test --workspace --no-run
 prepare-explore:
-	$(CARGO) build -p pgherd-sim --bin explore
+	$(CARGO) build --profile explore -p pgherd-sim --features mimalloc --bin explore
 
 test-default test-extended: test-%: deps
 	$(test_env) sh scripts/test $*
@@ -119,7 +119,7 @@ nightly-report:
 	@python3 scripts/test-nightly --report $(NIGHTLY)
 
 test-explore:
-	$(TARGET)/debug/explore --seeds $(SEEDS) $(if $(FROM),--from $(FROM)) \
+	$(TARGET)/explore/explore --seeds $(SEEDS) $(if $(FROM),--from $(FROM)) \
 		$(if $(STORE),--store $(STORE)) $(if $(OPERATIONS),--operations) $(if $(DISTURBANCES),--disturbances)
 
 test-long:

@@ -17,6 +17,10 @@ use pgherd_sim::scenario::Setup;
 use pgherd_sim::scenario_file;
 use pgherd_sim::store::Store;
 
+#[cfg(feature = "mimalloc")]
+#[global_allocator]
+static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
+
 /// Coverage is checked only with at least this many seeds.
 fn coverage_min_seeds(store: Store) -> u64 {
     match store {
