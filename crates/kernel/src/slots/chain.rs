@@ -52,6 +52,13 @@ pub(crate) fn upstream_is_cloned(view: &View, cluster: &Cluster) -> bool {
     chain.iter().any(|member| member.doc.state == cloning)
 }
 
+/// Does this member's `hot_standby_feedback` reach the primary through another standby?
+pub(crate) fn has_upstream_standby(view: &View) -> bool {
+    let chain = |cluster| upstream_chain(cluster, &view.me.name, &view.me.tags);
+    let chain = view.cluster.get().and_then(|it| chain(it.as_ref()));
+    chain.is_some_and(|it| !it.is_empty())
+}
+
 /// Does a member with these tags keep the permanent logical slots?
 fn keeps_logical(view: &View, cluster: &Cluster, name: &MemberName, tags: &Tags) -> bool {
     permanent_logical_slots(&view.settings).next().is_some()

@@ -37,7 +37,11 @@ impl View {
                 self.network.slow = slow_network::found(self, now);
             }
             Observation::DcsLost { since } => {
-                self.dcs_lost_since = Some(self.dcs_lost_since.unwrap_or(since))
+                self.dcs_lost_since = Some(self.dcs_lost_since.unwrap_or(since));
+                // Only the DCS shows that an upstream standby is reinitialized and loses its slots.
+                if crate::slots::has_upstream_standby(self) {
+                    self.slots.readiness.forget();
+                }
             }
             Observation::LeaseRenewed {
                 grant,

@@ -232,11 +232,17 @@ impl World {
                 && self.held(*m) <= self.held(n)
         };
         let enough = (0..self.nodes.len()).filter(votes).count() >= key.quorum as usize;
+        // In mode `on`, another standby stands in only if the member key shows the need.
+        let can_report = |m: usize| {
+            let published = self.etcd.cluster.members.get(&self.nodes[m].me.name);
+            self.is_well_connected(m) || published.is_some_and(|it| !it.doc.is_eligible())
+        };
         // With a quorum of 0 every member of the key has every commit, and so has any standby with
         // as much WAL.
         let vouches = |m: usize| {
             member(m)
                 && self.is_temporarily_ineligible(m)
+                && (self.sync.mode != SyncMode::On || can_report(m))
                 && self.nodes[m].pg.in_recovery
                 && self.responds_to_probe(m, n)
                 && self.held(m) <= self.held(n)

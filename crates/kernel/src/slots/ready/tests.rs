@@ -154,6 +154,17 @@ fn a_copy_is_verified_again_when_its_upstream_standby_is_reinitialized() {
 }
 
 #[test]
+fn only_a_cascading_standby_verifies_its_copy_again_after_a_dcs_outage() {
+    for (source, stays_safe) in [(None, true), (Some("b"), true), (Some("c"), false)] {
+        let standby = replica().with_view(|v| v.me.tags.replicatefrom = source.map(Into::into));
+        let (mut view, _) = case(standby, vec![slot(1000)]).build();
+        leader_reports(&mut view, at(0), Some(Some(999)), 1000);
+        view.apply(Observation::DcsLost { since: at(1).mono }, at(1));
+        assert_eq!(cause(&view, at(1)).is_none(), stays_safe, "{source:?}");
+    }
+}
+
+#[test]
 fn a_copy_that_lacks_its_consistent_point_is_not_safe() {
     let (mut view, _) = case(replica(), vec![slot(1000)]).build();
     leader_reports_with(&mut view, at(0), Some(Some(999)), 1000, &[]);
