@@ -130,7 +130,7 @@ impl Exemption {
             Self::RestoredSyncKey => [0, 0, 0, 0, 0],
             Self::RestoredVoter => [107, 44, 40, 0, 32],
             Self::ManualReinitialization => [200, 85, 73, 0, 82],
-            Self::AbandonedTimeline => [3, 2, 5, 0, 1],
+            Self::AbandonedTimeline => [3, 2, 5, 0, 4],
             Self::ManualFailoverNeeded => [11, 2, 3, 0, 3],
             Self::ForeignData => [3, 2, 7, 0, 3],
             Self::UnknownTimeline => [77, 23, 44, 0, 28],
