@@ -189,6 +189,9 @@ fn a_logical_consumer_misses_nothing_through_switchovers_and_deaths_and_replicas
         assert_eq!(node.sql("SHOW work_mem"), ["5MB"]);
     }
 
+    // PostgreSQL completes the synchronization of a slot only when its consumer advances.
+    let ports = cluster.nodes.iter().map(|node| node.pg_port).collect();
+    let second_consumer = has_native_slot_sync(&cluster).then(|| Consumer::start(ports, "more"));
     let mut scenario = Scenario::begin(cluster);
     let rounds = deaths.max(1);
     for round in 0..rounds {
@@ -201,7 +204,7 @@ fn a_logical_consumer_misses_nothing_through_switchovers_and_deaths_and_replicas
     }
     scenario.switch_over_in_a_row();
     let cluster = scenario.end();
-    // The other slot has no consumer, so a server may drop its copy as too old.
+    drop(second_consumer);
     cluster.nodes.iter().for_each(assert_never_unsafe);
 
     configure(&cluster, json!({"slots": {"more": null, "cdc": null}}));
