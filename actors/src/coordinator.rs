@@ -283,7 +283,9 @@ impl Coordinator {
         }
         let alarm = pgherd_clock::sleep_until(at).into_actor(self);
         let task = ctx.spawn(alarm.map(|(), coordinator, ctx| {
-            coordinator.alarm = None;
+            // actix still runs a cancelled future that is already due. If that forgot its
+            // successor, both would keep setting alarms forever.
+            coordinator.alarm.take_if(|(_, task)| *task == ctx.handle());
             coordinator.tick(ctx);
         }));
         self.alarm = Some((at, task));

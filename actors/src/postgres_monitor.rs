@@ -172,7 +172,8 @@ impl PostgresMonitor {
         let watch = PidFd::of(postmaster.0, postmaster.1).map(|fd| {
             let end = fd.exited().into_actor(self).map(|end, monitor, ctx| match end {
                 Ok(()) => {
-                    monitor.watched = None;
+                    // A cancelled watch can still complete, and must not forget its successor.
+                    monitor.watched.take_if(|it| it.watch == Some(ctx.handle()));
                     monitor.start_observation(ctx);
                 }
                 Err(e) => {
