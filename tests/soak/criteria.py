@@ -46,6 +46,8 @@ CRITERIA = {
     # minutes, etcd compacts what is older than 10 minutes. A restart resets that timer.
     "other keys": Criterion(min, growth=0),
     "other keys, bytes": Criterion(min, growth=512),
+    # This key keeps 16 summaries, and is full only after 40 minutes.
+    "failover_history key, bytes": Criterion(max, limit=16 * 256),
     "oldest revision, minutes": Criterion(max, limit=30),
     # pgherd defragments a larger database.
     "etcd database, KiB": Criterion(max, limit=16 * MIB),

@@ -79,12 +79,14 @@ class Sampler:
         response, now = self._etcd.call("kv/range", ALL_KEYS), time.monotonic()
         sizes = {base64.b64decode(item["key"]).decode(): len(base64.b64decode(item.get("value", ""))) for item in response["kvs"]}
         history = sizes.pop(self.node.cluster.key_path("history"), 0)
+        summaries = sizes.pop(self.node.cluster.key_path("failover_history"), 0)
         self._revisions.append((now, response["header"]["revision"]))
         while self._is_compacted(self._revisions[0][1]):
             del self._revisions[0]
         return {
             "oldest revision, minutes": (now - self._revisions[0][0]) / 60,
             "history key, bytes": history,
+            "failover_history key, bytes": summaries,
             "other keys": len(sizes),
             "other keys, bytes": sum(sizes.values()),
         }
