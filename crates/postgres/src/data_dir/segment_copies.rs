@@ -2,12 +2,12 @@
 //! indication: an archive pads a partial segment with zeros, and `pg_wal` has stale pages after the
 //! end of WAL.
 
-use crate::data_dir::wal_files::{FIRST_PAGE_HEADER, PAGE, WalFiles};
-use crate::data_dir::wal_reader::{WalReader, field};
+use crate::data_dir::wal_files::{PAGE, SegmentHeader, WalFiles};
+use crate::data_dir::wal_reader::WalReader;
 use pgherd_types::Lsn;
 use std::cmp::Ordering;
 use std::fs::File;
-use std::io::{self, ErrorKind, Read};
+use std::io::{self, ErrorKind};
 use std::os::unix::fs::FileExt;
 use std::path::Path;
 
@@ -20,6 +20,9 @@ pub(crate) fn holds_more_wal(original: &Path, copy: &Path) -> io::Result<bool> {
         return Ok(false);
     };
     let size = header.segment_bytes;
+    if !size.is_power_of_two() || size < PAGE {
+        return Ok(false);
+    }
     let files = WalFiles {
         dir: original.with_file_name(""),
         segment: size,
@@ -28,7 +31,9 @@ pub(crate) fn holds_more_wal(original: &Path, copy: &Path) -> io::Result<bool> {
         return Ok(false);
     };
     let copy_bytes = copy.metadata()?.len();
-    if copy_bytes != size || SegmentHeader::read(copy)? != Some(header) {
+    if copy_bytes != size
+        || !SegmentHeader::read(copy)?.is_some_and(|it| it.is_same_segment(&header))
+    {
         return Ok(true);
     }
     let Some(offset) = first_different_page(original, copy, size)? else {
@@ -86,32 +91,4 @@ fn first_different_page(original: &Path, copy: &Path, size: u64) -> io::Result<O
         }
     }
     Ok(None)
-}
-
-/// The fields of `XLogLongPageHeaderData` that identify a segment.
-#[derive(Clone, Copy, PartialEq, Eq)]
-struct SegmentHeader {
-    position: u64,
-    system_id: u64,
-    segment_bytes: u64,
-}
-
-impl SegmentHeader {
-    /// `None` for a file that is missing or was never written.
-    fn read(path: &Path) -> io::Result<Option<Self>> {
-        let mut bytes = [0; FIRST_PAGE_HEADER as usize];
-        match File::open(path).and_then(|mut file| file.read_exact(&mut bytes)) {
-            Err(e) if matches!(e.kind(), ErrorKind::NotFound | ErrorKind::UnexpectedEof) => {
-                return Ok(None);
-            }
-            other => other?,
-        }
-        let header = Self {
-            position: u64::from_ne_bytes(field(&bytes, 8)),
-            system_id: u64::from_ne_bytes(field(&bytes, 24)),
-            segment_bytes: u32::from_ne_bytes(field(&bytes, 32)).into(),
-        };
-        let is_written = header.segment_bytes.is_power_of_two() && header.segment_bytes >= PAGE;
-        Ok(is_written.then_some(header))
-    }
 }

@@ -1,14 +1,14 @@
 //! Reads the segment files in `pg_wal`: their names, and which of them contain WAL.
 
 use crate::data_dir::timeline_files;
-use crate::process::error::Outcome;
+use crate::process::error::{Outcome, Tried};
 use crate::server::control_data::ControlFile;
 use crate::server::files;
 use crate::settings::options::PostgresOptions;
 use pgherd_types::{Lsn, Timeline};
 use std::collections::BTreeSet;
 use std::fs::File;
-use std::io::{ErrorKind, Read};
+use std::io::{self, ErrorKind, Read};
 use std::path::{Path, PathBuf};
 
 /// The size of a WAL page in bytes.
@@ -26,13 +26,44 @@ pub(crate) struct WalFiles {
     pub segment: u64,
 }
 
-/// The header of a segment's first page.
-struct FirstPage {
+/// `XLogLongPageHeaderData`, the header of a segment's first page.
+pub(crate) struct SegmentHeader {
     timeline: u32,
-    position: u64,
+    pub position: u64,
     /// A record may have begun in an earlier segment. This many bytes of it are in this segment and
     /// later ones.
     continued_bytes: u64,
+    /// `None` in a preallocated file.
+    system_id: Option<u64>,
+    pub segment_bytes: u64,
+}
+
+impl SegmentHeader {
+    /// `None` if the file is missing or too short.
+    pub fn read(path: &Path) -> io::Result<Option<Self>> {
+        const XLP_LONG_HEADER: u16 = 0x2;
+        let mut bytes = [0; FIRST_PAGE_HEADER as usize];
+        match File::open(path).and_then(|mut file| file.read_exact(&mut bytes)) {
+            Err(e) if files::is_missing(&e) || e.kind() == ErrorKind::UnexpectedEof => {
+                return Ok(None);
+            }
+            other => other?,
+        }
+        let [magic, flags] = [0, 2].map(|offset| u16::from_ne_bytes(field(&bytes, offset)));
+        let is_long = magic != 0 && flags & XLP_LONG_HEADER != 0;
+        Ok(Some(Self {
+            timeline: u32::from_ne_bytes(field(&bytes, 4)),
+            position: u64::from_ne_bytes(field(&bytes, 8)),
+            continued_bytes: u32::from_ne_bytes(field(&bytes, 16)).into(),
+            system_id: is_long.then(|| u64::from_ne_bytes(field(&bytes, 24))),
+            segment_bytes: u32::from_ne_bytes(field(&bytes, 32)).into(),
+        }))
+    }
+
+    pub fn is_same_segment(&self, other: &Self) -> bool {
+        let identity = |it: &Self| (it.system_id, it.position, it.segment_bytes);
+        identity(self) == identity(other)
+    }
 }
 
 impl WalFiles {
@@ -126,11 +157,10 @@ impl WalFiles {
 
     /// The header of the segment's first page; `None` if the file has no WAL of this position and
     /// timeline.
-    fn first_page(&self, timeline: Timeline, number: u64) -> Outcome<Option<FirstPage>> {
-        let Some(header) = first_bytes(&self.path(timeline, number))? else {
+    fn first_page(&self, timeline: Timeline, number: u64) -> Outcome<Option<SegmentHeader>> {
+        let Some(page) = read_header(&self.path(timeline, number))? else {
             return Ok(None);
         };
-        let page = read_header(&header);
         let is_written = page.position == self.begin_of(number).0
             && (page.timeline == timeline.0 || self.is_inherited(&page, timeline));
         Ok(is_written.then_some(page))
@@ -138,8 +168,9 @@ impl WalFiles {
 
     /// The first segment of a timeline begins with WAL of an ancestor. A later segment with such a
     /// page is recycled: at a timeline switch, PostgreSQL renames the abandoned segments for the new
-    /// timeline, and they can keep their numbers (`RemoveNonParentXlogFiles`).
-    fn is_inherited(&self, page: &FirstPage, timeline: Timeline) -> bool {
+    /// timeline, and they can keep their numbers (`RemoveNonParentXlogFiles`). Without a readable
+    /// history file, the segment is assumed to contain WAL, so that it is never discarded.
+    fn is_inherited(&self, page: &SegmentHeader, timeline: Timeline) -> bool {
         let history = self.dir.join(format!("{:08X}.history", timeline.0));
         let rows = timeline_files::parse(&std::fs::read_to_string(history).unwrap_or_default());
         (1..timeline.0).contains(&page.timeline)
@@ -147,38 +178,19 @@ impl WalFiles {
     }
 }
 
-/// `None` if the file is missing or too short.
-fn first_bytes<const N: usize>(path: &Path) -> Outcome<Option<[u8; N]>> {
-    let mut bytes = [0; N];
-    match File::open(path).and_then(|mut file| file.read_exact(&mut bytes)) {
-        Err(e) if e.kind() == ErrorKind::UnexpectedEof => Ok(None),
-        read => files::if_present(path, read.map(|()| bytes)),
-    }
+/// The bytes of a header field.
+pub(crate) fn field<const N: usize>(bytes: &[u8], offset: usize) -> [u8; N] {
+    std::array::from_fn(|index| bytes[offset + index])
 }
 
-/// Reads `XLogPageHeaderData`: magic number, flags, timeline, position, and the remaining length of
-/// a record from the page before.
-fn read_header(header: &[u8; PAGE_HEADER as usize]) -> FirstPage {
-    let four = |at: usize| {
-        u32::from_le_bytes([header[at], header[at + 1], header[at + 2], header[at + 3]])
-    };
-    FirstPage {
-        timeline: four(4),
-        position: u64::from(four(12)) << 32 | u64::from(four(8)),
-        continued_bytes: u64::from(four(16)),
-    }
+fn read_header(path: &Path) -> Outcome<Option<SegmentHeader>> {
+    SegmentHeader::read(path).tried(|| format!("read {}", path.display()))
 }
 
 /// The system identifier in a WAL file; `None` if the file is empty, because PostgreSQL has
 /// preallocated it.
 pub(crate) fn system_id_in(path: &Path) -> Outcome<Option<u64>> {
-    const HAS_SYSTEM_ID: u8 = 2;
-    let system_id = |header: [u8; FIRST_PAGE_HEADER as usize]| {
-        let is_first_page = header[..2] != [0, 0] && header[2] & HAS_SYSTEM_ID != 0;
-        let system_id = header.get(PAGE_HEADER as usize..)?.first_chunk()?;
-        is_first_page.then(|| u64::from_le_bytes(*system_id))
-    };
-    Ok(first_bytes(path)?.and_then(system_id))
+    Ok(read_header(path)?.and_then(|header| header.system_id))
 }
 
 /// The number of the segment with this file name; `None` for other files.
@@ -210,10 +222,10 @@ mod tests {
 
     fn write(files: &WalFiles, number: u64, timeline: u32, position: u64, continued: u32) {
         let mut page = [0; 8192];
-        page[4..8].copy_from_slice(&timeline.to_le_bytes());
-        page[8..16].copy_from_slice(&position.to_le_bytes());
-        page[16..20].copy_from_slice(&continued.to_le_bytes());
-        page[32..36].copy_from_slice(&(SEGMENT as u32).to_le_bytes());
+        page[4..8].copy_from_slice(&timeline.to_ne_bytes());
+        page[8..16].copy_from_slice(&position.to_ne_bytes());
+        page[16..20].copy_from_slice(&continued.to_ne_bytes());
+        page[32..36].copy_from_slice(&(SEGMENT as u32).to_ne_bytes());
         std::fs::write(files.path(Timeline(2), number), page).unwrap();
     }
 

@@ -3,7 +3,7 @@
 //! and record headers are the same in all supported versions.
 
 use crate::data_dir::timeline_files;
-use crate::data_dir::wal_files::{FIRST_PAGE_HEADER, PAGE, PAGE_HEADER, WalFiles};
+use crate::data_dir::wal_files::{FIRST_PAGE_HEADER, PAGE, PAGE_HEADER, WalFiles, field};
 use crc32c::crc32c_append;
 use pgherd_types::{Lsn, Timeline};
 use std::fs::File;
@@ -324,9 +324,4 @@ fn page_header_bytes(page: u64, segment: u64) -> u64 {
     } else {
         PAGE_HEADER
     }
-}
-
-/// The bytes of a header field.
-pub(crate) fn field<const N: usize>(bytes: &[u8], offset: usize) -> [u8; N] {
-    std::array::from_fn(|index| bytes[offset + index])
 }
