@@ -434,7 +434,7 @@ fn system_id_of(dir: &Path) -> Option<u64> {
         .ok()?
         .read_exact(&mut field)
         .ok()?;
-    Some(u64::from_le_bytes(field))
+    Some(u64::from_ne_bytes(field))
 }
 
 #[cfg(test)]

@@ -58,7 +58,7 @@ pub(crate) fn raise(
 fn count(content: &[u8]) -> Option<usize> {
     let (magic, rest) = content.split_first_chunk::<MAGIC_BYTES>()?;
     let origins_bytes = rest.len().checked_sub(CHECKSUM_BYTES)?;
-    let is_known = u32::from_le_bytes(*magic) == MAGIC && origins_bytes % ORIGIN_BYTES == 0;
+    let is_known = u32::from_ne_bytes(*magic) == MAGIC && origins_bytes % ORIGIN_BYTES == 0;
     is_known.then_some(origins_bytes / ORIGIN_BYTES)
 }
 
@@ -68,7 +68,7 @@ mod tests {
 
     #[test]
     fn origins_are_counted_only_in_files_of_a_known_format() {
-        let file = |magic: u32, bytes: usize| [&magic.to_le_bytes()[..], &vec![0; bytes]].concat();
+        let file = |magic: u32, bytes: usize| [&magic.to_ne_bytes()[..], &vec![0; bytes]].concat();
         assert_eq!(count(&file(MAGIC, 4)), Some(0));
         assert_eq!(count(&file(MAGIC, 3 * 16 + 4)), Some(3));
         for other in [

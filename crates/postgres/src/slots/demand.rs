@@ -79,8 +79,8 @@ mod tests {
             let place = dir.path().join("pg_replslot").join(name);
             fs::create_dir_all(&place).unwrap();
             let mut state = state_file::tests::state(name, 5);
-            state[80..84].copy_from_slice(&database.to_le_bytes());
-            state[84..88].copy_from_slice(&persistency.to_le_bytes());
+            state[80..84].copy_from_slice(&database.to_ne_bytes());
+            state[84..88].copy_from_slice(&persistency.to_ne_bytes());
             fs::write(place.join("state"), state).unwrap();
         }
         dir

@@ -26,7 +26,7 @@ pub(crate) fn restart_lsn(state: &[u8], name: &str) -> Result<Lsn, String> {
     let bytes: [u8; 8] = state[RESTART_LSN..RESTART_LSN + 8]
         .try_into()
         .map_err(|_| "too short".to_owned())?;
-    match u64::from_le_bytes(bytes) {
+    match u64::from_ne_bytes(bytes) {
         0 => Err("it retains no WAL (it is incomplete or was invalidated)".to_owned()),
         at => Ok(Lsn(at)),
     }
@@ -37,7 +37,7 @@ fn number(state: &[u8], at: usize) -> Option<u32> {
         .get(at..at + 4)?
         .try_into()
         .ok()
-        .map(u32::from_le_bytes)
+        .map(u32::from_ne_bytes)
 }
 
 /// Is this the state of a persistent slot, which exists after a restart of the server?
@@ -56,11 +56,11 @@ pub(crate) mod tests {
 
     pub fn state(name: &str, restart: u64) -> Vec<u8> {
         let mut bytes = vec![0; 200];
-        bytes[..4].copy_from_slice(&MAGIC.to_le_bytes());
-        bytes[8..12].copy_from_slice(&3_u32.to_le_bytes());
-        bytes[12..16].copy_from_slice(&184_u32.to_le_bytes());
+        bytes[..4].copy_from_slice(&MAGIC.to_ne_bytes());
+        bytes[8..12].copy_from_slice(&3_u32.to_ne_bytes());
+        bytes[12..16].copy_from_slice(&184_u32.to_ne_bytes());
         bytes[16..16 + name.len()].copy_from_slice(name.as_bytes());
-        bytes[96..104].copy_from_slice(&restart.to_le_bytes());
+        bytes[96..104].copy_from_slice(&restart.to_ne_bytes());
         bytes
     }
 
