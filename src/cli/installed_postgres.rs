@@ -43,12 +43,9 @@ fn usual_directories() -> Vec<PathBuf> {
 fn inspect(bin_dir: &Path) -> Option<Installed> {
     let bin_dir = std::path::absolute(bin_dir).ok()?;
     let output = Command::new(bin_dir.join("postgres")).arg("-V").output();
-    // postgres (PostgreSQL) 15.18 (Debian 15.18-0+deb12u1)
     let text = String::from_utf8(output.ok()?.stdout).ok()?;
-    let version = text.split_whitespace().nth(2)?;
-    let major = version.split(|c: char| !c.is_ascii_digit()).next()?;
     Some(Installed {
-        major: major.parse().ok()?,
+        major: pgherd_postgres::parse_major_version(&text)?,
         bin_dir,
     })
 }

@@ -82,6 +82,7 @@ pub use server::archiving::only_archives;
 pub use server::closed::{
     close_directory, hold_back_successor, open_directory, open_directory_at_exit,
 };
+pub use server::programs::parse_major_version;
 pub use server::scripts::{ScriptEnd, is_executable, run_script};
 pub use server::state_dir::{StateDir, agent_runs, locate as state_dir_for};
 pub use settings::backup::{BackupSource, Location, REPLICA_METHOD, RepositoryOptions};

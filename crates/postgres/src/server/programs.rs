@@ -92,7 +92,7 @@ impl PostgresOptions {
             |command| _ = command.arg("--version"),
             VERSION_QUERY_TIMEOUT,
         );
-        major_version(&output.ok()?.stdout)
+        parse_major_version(&output.ok()?.stdout)
     }
 
     /// Runs a short command and returns its output.
@@ -277,7 +277,7 @@ fn kill_with_children(child: &mut Child, process: &PidFd) {
 
 /// Reads a line such as `postgres (PostgreSQL) 15.12 (Debian 15.12-0+deb12u2)` or `postgres
 /// (PostgreSQL) 19beta1`.
-fn major_version(output: &str) -> Option<u32> {
+pub fn parse_major_version(output: &str) -> Option<u32> {
     let (_, number) = output.split_once(") ")?;
     number
         .split(|c: char| !c.is_ascii_digit())
@@ -330,10 +330,13 @@ mod tests {
     #[test]
     fn the_version_is_read() {
         assert_eq!(
-            major_version("postgres (PostgreSQL) 15.12 (Debian 15.12-0+deb12u2)\n"),
+            parse_major_version("postgres (PostgreSQL) 15.12 (Debian 15.12-0+deb12u2)\n"),
             Some(15)
         );
-        assert_eq!(major_version("postgres (PostgreSQL) 19beta1\n"), Some(19));
-        assert_eq!(major_version("postgres"), None);
+        assert_eq!(
+            parse_major_version("postgres (PostgreSQL) 19beta1\n"),
+            Some(19)
+        );
+        assert_eq!(parse_major_version("postgres"), None);
     }
 }
