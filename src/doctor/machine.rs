@@ -5,7 +5,6 @@ use pgherd_types::FenceOrder;
 use pgherd_watchdog::{Watchdog, Wish};
 use std::io::ErrorKind;
 use std::net::TcpListener;
-use std::path::{Path, PathBuf};
 
 /// The binaries that the agent runs.
 const PROGRAMS: [&str; 6] = [
@@ -33,7 +32,9 @@ pub fn check(node: &Node) -> Vec<Problem> {
 fn programs(node: &Node) -> Option<Problem> {
     let missing: Vec<_> = PROGRAMS
         .into_iter()
-        .filter(|name| find_program(&node.options.program(name)).is_none())
+        .filter(|name| {
+            !pgherd_postgres::is_executable(&node.options.program(name).to_string_lossy())
+        })
         .collect();
     let directory = node
         .options
@@ -54,13 +55,6 @@ fn registration(node: &Node) -> Option<Problem> {
     let text = std::fs::read_to_string(node.options.data_dir.join("PG_VERSION")).ok()?;
     let problem = pgherd_postgres::misregistration(&node.options, text.trim().parse().ok()?)?;
     Some(Problem::from_hinted(&problem, "remove the registration"))
-}
-
-fn find_program(program: &Path) -> Option<PathBuf> {
-    let search_path = std::env::var_os("PATH").unwrap_or_default();
-    std::env::split_paths(&search_path)
-        .map(|directory| directory.join(program))
-        .find(|path| path.is_file())
 }
 
 fn version(node: &Node) -> Option<Problem> {
