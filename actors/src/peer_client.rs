@@ -129,7 +129,7 @@ pub struct PeerClient {
     plain: awc::Client,
     /// The client for repeated probes of members without TLS.
     plain_kept: awc::Client,
-    /// For repeated probes of members with TLS.
+    /// The clients for repeated probes of members with TLS.
     secure_kept: RefCell<BTreeMap<MemberName, Kept>>,
     /// Members whose certificates are not verified, to log that once.
     unverified: RefCell<BTreeSet<MemberName>>,
@@ -172,7 +172,7 @@ impl PeerClient {
         Ok(self.addressed(request, member))
     }
 
-    /// Like `request`, but reuses the connection. For repeated probes.
+    /// Like `request`, but reuses the connection, which suits repeated probes.
     pub fn repeated_request(
         &self,
         method: Method,
