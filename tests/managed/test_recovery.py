@@ -60,7 +60,7 @@ def wait_for_election(candidate: Machine, *reasons: str) -> str | None:
     def decided() -> bool:
         reason = candidate.rest.get("/explain", timeout=5).expect(200).json()["decision"]["reason"]
         # Until its first read from the new store, the agent shows the old store's leader.
-        assert reason["id"] in reasons or (reason["id"] != "DcsNotAccessible" and leader()), reason
+        assert reason["id"] in reasons or (reason["id"] not in ("DcsNotAccessible", "CutOff") and leader()), reason
         return True
 
     wait_until(f"{candidate} is elected, or reports one of {reasons}", decided, 45)
