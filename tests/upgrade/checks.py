@@ -1,6 +1,9 @@
 """Runs `pgherd upgrade --check`, and verifies that it disturbs nothing."""
 
+import re
 from pathlib import Path
+
+from harness.wait import wait_until
 
 from .cluster import CHECK, UpgradeCluster, has_line
 
@@ -13,7 +16,13 @@ def check(cluster: UpgradeCluster, *obstacle: str, command: tuple[str, ...] = CH
         entries = [sorted(path.name for path in directory.iterdir()) for node in cluster.nodes for directory in (node.data_dir, node.tablespace)]
         return cluster.postmasters(), cluster.key("leader"), cluster.key("initialize"), cluster.key("config"), files, entries
 
-    before = state()
+    def settled_state() -> object:
+        """After a promotion, the primary briefly waits for more standbys than it lists."""
+        current = state()
+        assert not re.search(r"synchronous_standby_names = \S*2 \(\w+\)", str(current))
+        return current
+
+    before = wait_until("the synchronous standby is in effect", settled_state)
     with cluster.writers() as writers:
         output = cluster.run(*command, exit_code=1 if obstacle else 0)
         cluster.wait_for_writes(writers)

@@ -15,6 +15,8 @@ from harness.products import Product
 from .binaries import NEW, OLD, installed
 from .cluster import UpgradeCluster
 
+pytest.register_assert_rewrite(f"{__package__}.checks")
+
 
 @pytest.fixture(scope="session", autouse=True)
 def _binaries_are_usable() -> None:
