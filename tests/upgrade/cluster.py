@@ -392,3 +392,7 @@ class UpgradeCluster(Cluster):
 
 def longest_wait(writers: Writers) -> float:
     return max(ack.at - ack.sent_at for ack in writers.acks())
+
+
+class Cluster17(UpgradeCluster):
+    old_version = 17

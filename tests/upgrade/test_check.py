@@ -2,15 +2,17 @@
 
 import shutil
 import subprocess
+from pathlib import Path
 
 import pytest
 
 from harness.host import LOOPBACK, Host
+from harness.products import Product
 from harness.wait import wait_until
 
 from .binaries import NEW, OLD, OLD_HBA_RULE, installed
 from .checks import check
-from .cluster import CHECK, UPGRADE, UpgradeCluster, has_line, make_directory, write_file
+from .cluster import CHECK, UPGRADE, Cluster17, UpgradeCluster, has_line, make_directory, write_file
 
 
 def configure(cluster: UpgradeCluster, **parameters: object) -> None:
@@ -240,15 +242,16 @@ def test_an_unknown_file_among_the_files_of_postgresql_is_noted(cluster: Upgrade
         file.unlink()
 
 
-def test_an_index_with_an_icu_collation_is_noted(cluster: UpgradeCluster) -> None:
-    """The two versions are built with different versions of ICU."""
-    primary = cluster.leader()
-    primary.query("""CREATE TABLE people (name text); CREATE INDEX sorted_names ON people (name COLLATE "en-x-icu")""")
-    primary.query("""CREATE INDEX bytewise_names ON people (name COLLATE "C")""")
-    output = check(cluster)
-    assert has_line(output, "note", "sorted_names", "REINDEX"), output
-    assert "bytewise_names" not in output
-    primary.query("DROP TABLE people")
+def test_an_index_with_an_icu_collation_is_noted(scratch_dir: Path, pgherd: Product) -> None:
+    """The pinned PostgreSQL 15 lacks ICU, and 17 has the same as 18, so a collation states the version of ICU 72."""
+    with Cluster17(scratch_dir, pgherd) as cluster:
+        primary = cluster.bootstrap()
+        primary.query("CREATE COLLATION outdated (provider = icu, locale = 'en', version = '153.120'); CREATE TABLE people (name text)")
+        for index, collation in (("outdated_names", "outdated"), ("current_names", "en-x-icu"), ("bytewise_names", "C")):
+            primary.query(f'CREATE INDEX {index} ON people (name COLLATE "{collation}")')
+        output = check(cluster)
+    assert has_line(output, "note", "outdated_names", "REINDEX"), output
+    assert "current_names" not in output and "bytewise_names" not in output, output
 
 
 def test_an_unmanaged_slot_on_a_standby_is_noted(cluster: UpgradeCluster) -> None:

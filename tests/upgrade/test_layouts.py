@@ -16,7 +16,7 @@ from harness.wait import wait_until
 from .archive import wait_until_archived
 from .binaries import NEW, installed
 from .checks import check
-from .cluster import DYNAMIC, UPGRADE, UpgradeCluster, UpgradeNode, make_directory
+from .cluster import DYNAMIC, UPGRADE, Cluster17, UpgradeCluster, UpgradeNode, make_directory
 
 
 def upgrade_under_writes(cluster: UpgradeCluster) -> None:
@@ -83,10 +83,6 @@ def test_debians_layout(scratch_dir: Path, pgherd: Product) -> None:
             assert node.scalar("SHOW config_file") == str(node.home / "etc/postgresql.conf")
             assert (node.scalar("SHOW work_mem"), node.scalar("SHOW temp_buffers")) == ("7MB", "9MB")
         cluster.switch_over().amcheck()
-
-
-class Cluster17(UpgradeCluster):
-    old_version = 17
 
 
 def test_a_logical_slot_from_17_delivers_every_row(scratch_dir: Path, pgherd: Product) -> None:
