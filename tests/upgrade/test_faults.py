@@ -2,6 +2,8 @@
 
 import contextlib
 import signal
+import subprocess
+import sys
 from collections.abc import Iterator
 
 import pytest
@@ -15,18 +17,28 @@ from .cluster import REVERT, UPGRADE, UpgradeCluster, UpgradeNode, has_line
 
 BEFORE_COMMIT = ("checking", "stopping", "converting", "linking")
 AFTER_COMMIT = ("switching", "finishing")
+# Keeps a process stopped until the tracer exits.
+TRACER = """
+import ctypes, signal, sys
+PTRACE_SEIZE, PTRACE_INTERRUPT = 0x4206, 0x4207
+for request in (PTRACE_SEIZE, PTRACE_INTERRUPT):
+    assert ctypes.CDLL(None).ptrace(request, int(sys.argv[1]), None, None) == 0
+print("stopped", flush=True)
+signal.pause()
+"""
 
 
 @contextlib.contextmanager
 def blocked_shutdown(node: UpgradeNode) -> Iterator[None]:
-    """A fast shutdown waits for a backend that is frozen."""
+    """A fast shutdown waits for a backend that a tracer has stopped. SIGSTOP would not do, because the agent sends SIGCONT."""
     with contextlib.closing(node.connect()) as session:
-        backend = session.info.backend_pid
-        signal_all([backend], signal.SIGSTOP)
-        try:
-            yield
-        finally:
-            signal_all({backend} & node.postgres_pids(), signal.SIGCONT)
+        command = [sys.executable, "-c", TRACER, str(session.info.backend_pid)]
+        with subprocess.Popen(command, stdout=subprocess.PIPE, text=True) as tracer:
+            try:
+                assert tracer.stdout.readline() == "stopped\n"
+                yield
+            finally:
+                tracer.kill()
 
 
 @contextlib.contextmanager
