@@ -7,8 +7,8 @@ from pathlib import Path
 import psycopg
 import pytest
 
-from harness.clients import Pacing, Target, Writers, create_ledger
-from harness.config import PASSWORD, Config
+from harness.clients import Pacing, Target, Writers, create_ledger, query_value
+from harness.config import Config
 from harness.network import Network
 from harness.network_cluster import NetworkCluster
 from harness.node import Node
@@ -45,7 +45,8 @@ def start_pgbouncer(node: Node, keepalives: bool):
         text, removed = re.subn(r"^tcp_.*", "", text, flags=re.MULTILINE)
         assert removed
     (node.home / "pgbouncer.ini").write_text(text)
-    (node.home / "userlist.txt").write_text(f'"postgres" "{PASSWORD}"\n"pgherd" "console"\n')
+    secret = query_value(node.conninfo(), "SELECT rolpassword FROM pg_authid WHERE rolname = 'postgres'")
+    (node.home / "userlist.txt").write_text(f'"postgres" "{secret}"\n"pgherd" "console"\n')
     wait_until("the databases file is written", (node.home / "databases.ini").exists)
     return spawn(node.host.command(unprivileged(["/usr/sbin/pgbouncer", node.home / "pgbouncer.ini"])), node.home / "pgbouncer-output.log")
 
