@@ -17,7 +17,7 @@ use alloc::string::String;
 use core::time::Duration;
 use pgherd_types::{
     Cluster, ClusterOperation, DcsWrite, FailoverKey, Instant, MemberProgress, Plan, RestartPhase,
-    RestartStep, RevisionGuard, RollingRestart, RunningServer, Stage, SyncMode,
+    RestartStep, RevisionGuard, RollingRestart, RunningServer, Server, Stage, SyncMode,
 };
 
 /// The time for the shutdown and for catching up, in addition to the start timeout.
@@ -42,7 +42,13 @@ pub(crate) fn turn_begins(view: &View) -> Option<OwnRestart> {
         .postgres
         .get()
         .filter(|it| it.observed_at >= view.cluster_operation.since())?;
-    let running = postgres.running();
+    let running = match &postgres.server {
+        Server::Running(running) => Some(running),
+        // The next running server has a new postmaster.
+        Server::Stopped | Server::Orphaned | Server::Stopping | Server::Archiving => None,
+        // This may still be the old postmaster, which must be identified first.
+        Server::Starting | Server::Unresponsive(_) | Server::Refusing(_) => return None,
+    };
     let is_skipped = restart.pending_only && running.is_some_and(|it| !it.pending_restart);
     Some(OwnRestart {
         old_postmaster: running

@@ -725,6 +725,24 @@ fn a_standby_restarts_on_its_turn_and_the_leader_switches_over() {
 }
 
 #[test]
+fn a_server_that_cannot_be_queried_on_its_turn_is_restarted_later() {
+    for state in [
+        Server::Starting,
+        Server::Unresponsive("timeout".into()),
+        Server::Refusing(server(true)),
+    ] {
+        let (mut view, now) = restarting(replica(), "a").server(state.clone()).build();
+        let mut postgres = PostgresState::clone(view.postgres.get().unwrap());
+        postgres.server = Server::Running(RunningServer {
+            postmaster_start_time: "before its turn".into(),
+            ..server(true)
+        });
+        view.apply(Observation::Postgres(postgres.into()), now);
+        assert_eq!(name_of(&decide(&view, now).role), "Stop Fast", "{state:?}");
+    }
+}
+
+#[test]
 fn a_refused_switchover_is_repeated_for_a_while_before_the_restart_fails() {
     let keys_written_after_refusal_at = |seconds: u64| {
         let seconds_ago = |now: Now, n: u64| now.mono.minus(core::time::Duration::from_secs(n));
