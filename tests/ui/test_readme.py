@@ -75,8 +75,8 @@ def test_rest_examples_and_screenshot(demo, open_page, scratch_dir):
 
     page.wait("a new leader", lambda: page.leader() not in (None, primary.name))
     page.wait("the failover summary", lambda: "failover.completed" in page.incident_types())
-    levels = {"health": "warning", "store": "warning", "data_loss": "ok"}
-    page.wait("a degraded cluster with a new synchronous standby", lambda: all(page.answers()[card][1] == level for card, level in levels.items()))
+    expected = {"health": ("no", "warning"), "store": ("no", "warning"), "data_loss": ("no", "ok")}
+    page.wait("a degraded cluster with a new synchronous standby", lambda: expected.items() <= page.answers().items())
     assert page.card(primary)["state"] == "unreachable"
     if page.screenshots:
         page.screenshots.mkdir(parents=True, exist_ok=True)
