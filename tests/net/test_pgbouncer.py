@@ -7,7 +7,7 @@ from pathlib import Path
 import psycopg
 import pytest
 
-from harness.clients import Pacing, Target, Writers, create_ledger, query_value
+from harness.clients import Pacing, Target, Writers, create_ledger
 from harness.config import Config
 from harness.network import Network
 from harness.network_cluster import NetworkCluster
@@ -45,7 +45,7 @@ def start_pgbouncer(node: Node, keepalives: bool):
         text, removed = re.subn(r"^tcp_.*", "", text, flags=re.MULTILINE)
         assert removed
     (node.home / "pgbouncer.ini").write_text(text)
-    secret = query_value(node.conninfo(), "SELECT rolpassword FROM pg_authid WHERE rolname = 'postgres'")
+    secret = node.scalar("SELECT rolpassword FROM pg_authid WHERE rolname = 'postgres'")
     (node.home / "userlist.txt").write_text(f'"postgres" "{secret}"\n"pgherd" "console"\n')
     wait_until("the databases file is written", (node.home / "databases.ini").exists)
     return spawn(node.host.command(unprivileged(["/usr/sbin/pgbouncer", node.home / "pgbouncer.ini"])), node.home / "pgbouncer-output.log")
