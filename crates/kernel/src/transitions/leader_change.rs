@@ -15,6 +15,8 @@ pub(super) struct LeaderHealth {
     responded_at: Option<Instant>,
     /// The leader is suspected, or is this node and has resigned.
     has_failed: bool,
+    /// The leader is this node, and has not begun to release the lock.
+    keeps_lock: bool,
 }
 
 impl View {
@@ -23,6 +25,7 @@ impl View {
             responded_at: self.early.responded_at(&leader.name),
             has_failed: self.early.suspects(&leader.name, &self.settings)
                 || early::resignation(self, now).is_some(),
+            keeps_lock: leader.name == self.me.name && self.leadership.releasing().is_none(),
         }
     }
 
@@ -197,7 +200,7 @@ fn cause(
     let has_released =
         was_handed_over || (key.name == view.me.name && view.leadership.has_released());
     if !has_released && !is_patroni_switchover {
-        let kept_lock = lease_is_alive && (was_serving || health.has_failed);
+        let kept_lock = lease_is_alive && (was_serving || health.has_failed || health.keeps_lock);
         if is_replaced && kept_lock && view.settings.allows_early_failover() {
             return FailoverCause::EarlyFailover;
         }

@@ -20,29 +20,27 @@ fn after_a_network_outage_the_leader_is_probed_again() {
     assert!(round_of(&node.after(1)).is_some());
 }
 
+/// After the stall, the primary may publish another state before it reads the new leader key.
 #[test]
 fn a_replaced_primary_reports_the_length_of_its_stall() {
-    let mut node = Harness::of(leader());
-    let (member, contact) = ("b".into(), Contact::Responded);
-    node.apply(EarlyFact::Contacted { member, contact });
-    node.now.mono = node.now.mono + Duration::from_millis(4_200);
-    node.reads(|cluster| {
-        let own = cluster.members.get_mut(&"a".into()).unwrap();
-        (own.lease, own.doc.role) = (Some(LEASE), Some(Role::Primary));
-        cluster.leader.as_mut().unwrap().name = "b".into();
-    });
-    let text = node
-        .view
-        .leader_change
-        .loss
-        .unwrap()
-        .stall
-        .unwrap()
-        .to_string();
-    assert!(
-        text.contains("4.2 s") && text.contains("early_failover_timeout=6"),
-        "{text}"
-    );
+    for state in ["running", "starting", "stopping"] {
+        let mut node = Harness::of(leader());
+        let (member, contact) = ("b".into(), Contact::Responded);
+        node.apply(EarlyFact::Contacted { member, contact });
+        node.now.mono = node.now.mono + Duration::from_millis(4_200);
+        node.reads(|cluster| {
+            let own = cluster.members.get_mut(&"a".into()).unwrap();
+            (own.lease, own.doc.role) = (Some(LEASE), Some(Role::Primary));
+            own.doc.state = state.into();
+            cluster.leader.as_mut().unwrap().name = "b".into();
+        });
+        let loss = node.view.leader_change.loss.unwrap();
+        let text = loss.stall.map(|it| it.to_string()).unwrap_or_default();
+        assert!(
+            text.contains("4.2 s") && text.contains("early_failover_timeout=6"),
+            "{state}: {loss:?}"
+        );
+    }
 }
 
 #[test]
