@@ -43,7 +43,7 @@ fn programs(node: &Node) -> Option<Problem> {
             directory.display().to_string()
         });
     let message = format!(
-        "PostgreSQL binaries not found in {directory}: {}",
+        "PostgreSQL binaries are missing or not executable in {directory}: {}",
         missing.join(", ")
     );
     let remedy = "install the PostgreSQL server package, and set postgresql.bin_dir to the directory of its binaries";
