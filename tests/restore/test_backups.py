@@ -1,5 +1,6 @@
 """Schedule, monitoring, replicas and copies."""
 
+import fcntl
 import shutil
 import subprocess
 from pathlib import Path
@@ -128,3 +129,17 @@ def test_the_loss_of_all_backups_is_reported(cluster: BackupCluster) -> None:
     wait_until("the loss is reported", lambda: "repository_differs" in cluster.leader().problems(), 60, 1)
     wait_until("a new backup exists", lambda: cluster.leader().backups()["recoverable"], 120, 1)
     assert "all backups had disappeared" in cluster.cli("status").stdout
+
+
+def test_creating_the_stanza_does_not_compete_for_the_archivers_lock(single: BackupCluster) -> None:
+    (node,) = single.nodes
+    locks = Path(f"{node.data_dir}.pgherd/backup/lock")
+    (stanza,) = (path.name for path in (single.repository / "backup").iterdir())
+    for directory in list(single.repository.iterdir()):
+        directory.rename(single.home / f"lost-{directory.name}")
+    # Newer versions of pgBackRest add the number of the repository to the name.
+    with write_file(locks / f"{stanza}-archive.lock", "").open() as older, write_file(locks / f"{stanza}-archive-1.lock", "").open() as newer:
+        for lock in (older, newer):
+            fcntl.flock(lock, fcntl.LOCK_EX | fcntl.LOCK_NB)
+        single.run("backup", "--create-repository")
+    assert (single.repository / "archive" / stanza / "archive.info").exists()

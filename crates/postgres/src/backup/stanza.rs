@@ -8,6 +8,7 @@ use crate::process::error::{OperationError, Outcome};
 use crate::repository::Repository;
 use crate::server::control_data::major_version;
 use crate::server::{Postgres, files};
+use std::process::Command;
 
 /// The file and its contents. Another location in the configuration is a new repository.
 fn record(server: &Postgres) -> (std::path::PathBuf, String) {
@@ -40,13 +41,13 @@ pub(super) fn expect(server: &Postgres) -> Outcome<()> {
 
 /// On an operator's request. An existing stanza of this cluster is left unchanged.
 pub fn create(server: &Postgres, control: &OperationControl) -> Outcome<()> {
-    change_stanza(server, &Repository::of(server, control)?, "stanza-create")
+    create_in(server, &Repository::of(server, control)?)
 }
 
 /// Called on the primary if the stanza is missing.
 pub(super) fn create_if_new(server: &Postgres, repository: &Repository<'_>) -> Outcome<()> {
     require_new(server, repository)?;
-    change_stanza(server, repository, "stanza-create")
+    create_in(server, repository)
 }
 
 /// Fails if the missing stanza has existed before.
@@ -60,8 +61,21 @@ pub(super) fn require_new(server: &Postgres, repository: &Repository<'_>) -> Out
     }
 }
 
-fn change_stanza(server: &Postgres, repository: &Repository<'_>, name: &str) -> Outcome<()> {
-    let mut command = repository.command(name);
+/// Uses its own lock directory, because PostgreSQL is already trying to archive. If the asynchronous
+/// process of `archive-push` cannot acquire its lock, archiving hangs for a minute. Nothing writes
+/// into a stanza before it exists.
+fn create_in(server: &Postgres, repository: &Repository<'_>) -> Outcome<()> {
+    let locks = repository.work.join("stanza_lock");
+    let mut command = repository.command("stanza-create");
+    command.arg(format!("--lock-path={}", locks.display()));
+    change_stanza(server, repository, command)
+}
+
+fn change_stanza(
+    server: &Postgres,
+    repository: &Repository<'_>,
+    mut command: Command,
+) -> Outcome<()> {
     repository.connect(&mut command, server)?;
     repository.run(command, "prepare the stanza")?;
     log::info!(
@@ -89,7 +103,7 @@ pub(crate) fn follow_upgrade(
         {
             // Afterwards the stanza refuses the old version's WAL. The keeper reports a failure.
             let _ = super::backlog::archive(server, control);
-            change_stanza(server, &repository, "stanza-upgrade")?;
+            change_stanza(server, &repository, repository.command("stanza-upgrade"))?;
         }
         _ => {}
     }
