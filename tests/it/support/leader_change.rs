@@ -84,22 +84,27 @@ fn check_cluster(cluster: &Cluster, change: Change, candidate: Option<&str>) -> 
     if leader.status["state"] != "running" || !leader.status["pgherd"]["operation"].is_null() {
         return Err("the leader is busy".to_owned());
     }
-    let results: Vec<_> = running()
-        .filter(|standby| standby.name != node.name)
-        .filter(|standby| candidate.is_none_or(|name| name == standby.name))
-        .map(|standby| {
-            check_standby(standby, &leader, change)
-                .map_err(|cause| format!("{} {cause}", standby.name))
-        })
-        .collect();
     // Without a named candidate, a quorum election needs the other voters as well.
-    let needs_all = candidate.is_none() && leader.config["synchronous_mode"] == "quorum";
-    let eligible = results.iter().filter(|result| result.is_ok()).count();
-    if eligible > 0 && (!needs_all || eligible == results.len()) {
-        return Ok(());
+    let needs_voters = candidate.is_none() && leader.config["synchronous_mode"] == "quorum";
+    let standbys = running()
+        .filter(|standby| standby.name != node.name)
+        .filter(|standby| candidate.is_none_or(|name| name == standby.name));
+    let (mut has_candidate, mut obstacles) = (false, Vec::new());
+    for standby in standbys {
+        let result = check_standby(standby, &leader, change);
+        match result.map_err(|cause| format!("{} {cause}", standby.name)) {
+            Ok(()) => has_candidate = true,
+            Err(obstacle) if needs_voters && !is_excluded_by_tag(standby) => return Err(obstacle),
+            Err(obstacle) => obstacles.push(obstacle),
+        }
     }
-    let obstacles: Vec<_> = results.into_iter().filter_map(Result::err).collect();
-    Err(obstacles.join("; "))
+    has_candidate.then_some(()).ok_or(obstacles.join("; "))
+}
+
+/// Such a standby may never become a candidate in a synchronous mode.
+fn is_excluded_by_tag(standby: &Node) -> bool {
+    let tags = &standby.status()["tags"];
+    tags["nosync"] == true || tags["nofailover"] == true || tags["replicatefrom"].is_string()
 }
 
 fn check_standby(standby: &Node, leader: &Leader, change: Change) -> Result<(), &'static str> {

@@ -16,7 +16,7 @@ pub fn at(seconds: i64) -> String {
         .to_string()
 }
 
-/// An eligible candidate: a replica without `nofailover` that, with `synchronous_mode: on`, is also
+/// An eligible candidate: a replica without `nofailover` that, in a synchronous mode, is also
 /// synchronous.
 fn candidate(world: &mut World, number: usize) -> Option<usize> {
     let leader = world.leader();
@@ -28,7 +28,7 @@ fn candidate(world: &mut World, number: usize) -> Option<usize> {
         .map(|key| key.json())
         .unwrap_or_default();
     let listed = sync["sync_standby"].as_str().unwrap_or_default().to_owned();
-    let only_listed = sync["leader"] == leader_name.as_str() && sync["quorum"] == 0;
+    let only_listed = sync["leader"] == leader_name.as_str();
     let allows_promotion = |node: &usize| {
         let name = &world.cluster.nodes[*node].name;
         let key = world
