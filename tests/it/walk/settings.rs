@@ -118,9 +118,12 @@ pub fn tag(world: &mut World, replica: usize, tag: &'static str) -> Ending {
     world.diary.note(format!(
         "{name}$ # tags: {{{tag}}} in its configuration file, and in no other"
     ));
+    let was_settled = world.settled;
     let pending = world.pgherd(&["reload", "test", "--force"]);
     Box::new(move |world| {
-        if !pending.end(world).done {
+        let response = pending.end(world);
+        // A member that is still starting has no key yet, so the command does not know it.
+        if !response.done || !(was_settled || response.text.contains(&format!("member {name} "))) {
             return;
         }
         let Some((key, value)) = tag.split_once(": ") else {
