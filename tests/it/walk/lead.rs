@@ -146,13 +146,23 @@ fn await_reign(world: &mut World, name: &str, before: u32) {
                 .news(&world.clients)
                 .iter()
                 .any(|ack| ack.node == node && ack.timeline > before);
-            if has_led {
+            if has_led || (!world.settled && was_promoted_and_replaced(world, name, before)) {
                 Ok(())
             } else {
                 Err("the member has accepted no writes".to_owned())
             }
         },
     );
+}
+
+/// An overlapping operation can replace a new primary before its first commit.
+fn was_promoted_and_replaced(world: &World, name: &str, before: u32) -> bool {
+    let history = world.cluster.keys().get("history").map(|key| key.json());
+    let history = history.unwrap_or_default();
+    // A row has the timeline that ended, and the member that was promoted.
+    let timelines = u64::from(before)..u64::from(reign(world).saturating_sub(1));
+    let mut rows = history.as_array().into_iter().flatten();
+    rows.any(|row| row[4] == name && row[0].as_u64().is_some_and(|it| timelines.contains(&it)))
 }
 
 /// `pgherd switchover --scheduled`, and its execution.
