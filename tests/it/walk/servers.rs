@@ -64,26 +64,45 @@ pub fn restart_all(world: &mut World) -> Ending {
     restarts(world, &["restart", "test", "--force"])
 }
 
-/// `pgherd restart --pending`. No restart is pending afterwards.
+/// `pgherd restart --pending`. It restarts the primary last, so the standbys cannot apply a limit
+/// that the primary has yet to lower. No other change is pending afterwards.
 pub fn restart_pending(world: &mut World) -> Ending {
+    let leader = world.leader();
+    let lowered = lowered_limits(&world.cluster.nodes[leader].status());
     let ending = restarts(world, &["restart", "test", "--pending", "--force"]);
     Box::new(move |world| {
         ending(world);
         if world.settled {
             let limit = world.judge.limits.rest;
             world.within(limit, "no restart is pending", |world| {
-                let waits =
-                    |node: &usize| world.cluster.nodes[*node].status()["pending_restart"] == true;
-                world
-                    .members()
-                    .into_iter()
-                    .find(waits)
-                    .map_or(Ok(()), |node| {
-                        Err(format!("{} has a pending restart", world.name(node)))
-                    })
+                for node in world.members() {
+                    let status = world.cluster.nodes[node].status();
+                    let changes = &status["pending_restart_reason"];
+                    let is_expected = node != leader
+                        && changes.as_object().is_some_and(|it| it.keys().eq(&lowered));
+                    if status["pending_restart"] == true && !is_expected {
+                        return Err(format!("{} has yet to apply {changes}", world.name(node)));
+                    }
+                }
+                Ok(())
             });
         }
     })
+}
+
+/// The parameters such as `max_connections` that a restart of this member would lower.
+fn lowered_limits(status: &Value) -> Vec<String> {
+    let number = |value: &Value| value.as_str()?.parse::<u64>().ok();
+    let changes = status["pending_restart_reason"]
+        .as_object()
+        .into_iter()
+        .flatten();
+    changes
+        .filter(|(name, it)| {
+            name.starts_with("max_") && number(&it["new_value"]) < number(&it["old_value"])
+        })
+        .map(|(name, _)| name.clone())
+        .collect()
 }
 
 /// `POST /restart`.
