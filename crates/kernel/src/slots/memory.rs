@@ -131,6 +131,9 @@ pub struct SlotMemory {
     pub member_positions: BTreeMap<MemberName, Lsn>,
     /// Logical slots that were not safe when this node was promoted, and why.
     pub unsafe_when_promoted: BTreeMap<String, String>,
+    /// The logical slots that this node has served as the primary, and on which timeline. They need
+    /// no verification if it is promoted again before another member has been the leader.
+    pub served: BTreeMap<String, Timeline>,
 }
 
 fn backoff(failures: u32) -> Duration {
@@ -214,6 +217,17 @@ impl SlotMemory {
         }
     }
 
+    fn note_served(&mut self, running: &RunningServer) {
+        let intact = || running.slots.iter().filter(|it| !it.physical && !it.lost);
+        self.served
+            .retain(|name, _| intact().any(|it| it.name == *name));
+        if let Some(timeline) = running.timeline.filter(|_| !running.in_recovery) {
+            let safe = intact().filter(|it| !self.unsafe_when_promoted.contains_key(&it.name));
+            self.served
+                .extend(safe.map(|it| (it.name.clone(), timeline)));
+        }
+    }
+
     /// Records an observation of PostgreSQL. Returns true if the server has restarted since the
     /// last one.
     pub(crate) fn observed(
@@ -232,6 +246,7 @@ impl SlotMemory {
             self.reset_backoff(at);
         }
         self.readiness.observed(&running.slots);
+        self.note_served(running);
         self.failing.retain(|name, _| {
             running.slots.iter().any(|slot| slot.name == *name) || !running.in_recovery
         });

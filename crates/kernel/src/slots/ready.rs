@@ -226,7 +226,14 @@ impl View {
         let (Some(cluster), Some(serving)) = (self.cluster.get(), serving) else {
             return;
         };
-        self.slots.unsafe_when_promoted = unsafe_in_promotion(self, cluster, serving, now);
+        let mut slots = unsafe_in_promotion(self, cluster, serving, now);
+        let served = &self.slots.served;
+        slots.retain(|name, _| {
+            served
+                .get(name)
+                .is_none_or(|it| serving.timeline != Some(*it))
+        });
+        self.slots.unsafe_when_promoted = slots;
     }
 }
 

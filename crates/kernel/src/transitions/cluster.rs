@@ -46,6 +46,7 @@ impl View {
         // under the previous leader.
         if let Some(leader) = cluster.other_leader(&self.me.name) {
             self.slots.readiness.set_leader(&leader.name);
+            self.slots.served.clear();
             let published = cluster
                 .leader_member()
                 .map(|it| (it.doc.role, it.doc.timeline));

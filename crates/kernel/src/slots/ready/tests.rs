@@ -334,6 +334,23 @@ fn unsafe_slots_are_reported_before_and_after_a_promotion() {
 }
 
 #[test]
+fn a_demoted_primary_keeps_its_slots_safe_while_it_stays_on_its_timeline() {
+    let is_reported = |change: fn(&mut RunningServer)| {
+        let (mut view, _) = case(primary(), vec![slot(5)]).build();
+        observed(&mut view, at(1), |s| {
+            (s.in_recovery, s.postmaster_start_time) = (true, "later".into());
+            change(s);
+        });
+        view.note_unsafe_slots(at(1).mono);
+        view.slots.unsafe_when_promoted.contains_key("cdc")
+    };
+    assert!(!is_reported(|_| {}));
+    assert!(is_reported(|s| s.timeline = Some(pgherd_types::Timeline(9))));
+    assert!(is_reported(|s| s.slots[0].lost = true));
+    assert!(is_reported(|s| s.slots.clear()));
+}
+
+#[test]
 fn unknown_slots_and_excessive_wal_retention_are_reported() {
     let foreign = SeenSlot {
         name: "x".into(),
