@@ -122,7 +122,7 @@ fn has_read_own_write(view: &View) -> bool {
 pub(crate) fn progress(view: &View, now: Instant) -> Option<MemberProgress> {
     let operation = view.cluster.get()?.operation.as_ref()?;
     match &operation.plan {
-        Plan::Restart(_) => rolling_restart::progress(view),
+        Plan::Restart(_) => rolling_restart::progress(view, now),
         Plan::Upgrade(upgrade) => upgrade_state::progress(view, operation.id, upgrade, now),
         Plan::Restore(restore) => restore_member::progress(view, operation.id, restore, now),
     }

@@ -8,8 +8,8 @@
 //! If one limit, such as `max_connections`, is lowered and another is raised, the standbys are
 //! restarted both before and after the primary.
 
-use crate::View;
 use crate::state::cluster_operation::OwnRestart;
+use crate::{View, slots};
 use alloc::borrow::ToOwned;
 use alloc::boxed::Box;
 use alloc::format;
@@ -22,6 +22,8 @@ use pgherd_types::{
 
 /// The time for the shutdown and for catching up, in addition to the start timeout.
 const STEP_ALLOWANCE: Duration = Duration::from_secs(300);
+/// A slot copy may never become safe, which must not prevent the restart of the other members.
+const SLOT_WAIT_MAX: Duration = Duration::from_secs(60);
 /// How long a refused switchover is repeated, in addition to `loop_wait`.
 const SWITCHOVER_RETRY_PERIOD: Duration = Duration::from_secs(5);
 const SWITCHOVER_RETRY_INTERVAL: Duration = Duration::from_secs(1);
@@ -102,7 +104,14 @@ fn has_caught_up(view: &View, restart: &RollingRestart, running: &RunningServer)
         || (running.streaming && position >= Some(restart.position))
 }
 
-pub(crate) fn progress(view: &View) -> Option<MemberProgress> {
+/// A restarted standby is no candidate for a switchover until it has verified its logical slots.
+fn awaits_slots(view: &View, running: &RunningServer, now: Instant) -> bool {
+    let cluster = view.cluster.get();
+    now < view.cluster_operation.since() + SLOT_WAIT_MAX
+        && cluster.is_some_and(|it| !slots::unsafe_slots(view, it, running, now).is_empty())
+}
+
+pub(crate) fn progress(view: &View, now: Instant) -> Option<MemberProgress> {
     let (restart, _) = own_step(view)?;
     let own = view.cluster_operation.restart.as_ref()?;
     let running = view.running();
@@ -113,8 +122,8 @@ pub(crate) fn progress(view: &View) -> Option<MemberProgress> {
         .error
         .clone()
         .or_else(|| restarted?.refuses_restart.clone());
-    let is_done = own.is_skipped
-        || restarted.is_some_and(|it| view.key_is_ours() || has_caught_up(view, restart, it));
+    let is_ready = |it| has_caught_up(view, restart, it) && !awaits_slots(view, it, now);
+    let is_done = own.is_skipped || restarted.is_some_and(|it| view.key_is_ours() || is_ready(it));
     Some(MemberProgress {
         id: view.cluster.get()?.operation.as_ref()?.id,
         step: restart.step,

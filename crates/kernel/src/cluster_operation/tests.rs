@@ -743,6 +743,36 @@ fn a_server_that_cannot_be_queried_on_its_turn_is_restarted_later() {
 }
 
 #[test]
+fn a_restarted_standby_waits_a_minute_for_its_logical_slots_to_be_safe() {
+    let stage_after = |seconds: u64, slots: &[&str]| {
+        let mut case = restarting(replica(), "a");
+        for name in slots {
+            let slot = PermanentSlot {
+                kind: SlotKind::Logical(Decoding {
+                    database: "postgres".into(),
+                    plugin: "test_decoding".into(),
+                }),
+                in_standby_cluster: None,
+            };
+            case = case
+                .with_view(|v| _ = v.settings.slots.permanent.insert((*name).into(), slot))
+                .with_cluster(|c| _ = c.status.slots.insert((*name).into(), Lsn(900)));
+        }
+        let (mut view, now) = case.build();
+        view.cluster_operation
+            .restart
+            .as_mut()
+            .unwrap()
+            .old_postmaster = "earlier".into();
+        let later = now.mono + core::time::Duration::from_secs(seconds);
+        super::progress(&view, later).unwrap().stage
+    };
+    assert_eq!(stage_after(1, &[]), Stage::Restarted);
+    assert_eq!(stage_after(1, &["cdc"]), Stage::Waiting);
+    assert_eq!(stage_after(60, &["cdc"]), Stage::Restarted);
+}
+
+#[test]
 fn a_refused_switchover_is_repeated_for_a_while_before_the_restart_fails() {
     let keys_written_after_refusal_at = |seconds: u64| {
         let seconds_ago = |now: Now, n: u64| now.mono.minus(core::time::Duration::from_secs(n));
