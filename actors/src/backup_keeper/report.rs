@@ -169,7 +169,7 @@ impl BackupKeeper {
         let emptied = self.emptied_at.filter(|at| now.0 <= at.0 + GAP_REPORT_MS);
         let emptied = emptied.map(|at| {
             format!(
-                "all backups had disappeared from the repository at {}, so nothing earlier can be restored; hint: check that it is mounted",
+                "all backups had disappeared from the repository by {}, so nothing earlier can be restored; hint: if that is unexpected, check that it is mounted; this warning ends after a day",
                 time_text(at)
             )
         });
