@@ -1,8 +1,10 @@
 """Schedule, monitoring, replicas and copies."""
 
+import contextlib
 import fcntl
 import shutil
 import subprocess
+from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
 
 import psycopg
@@ -137,9 +139,11 @@ def test_creating_the_stanza_does_not_compete_for_the_archivers_lock(single: Bac
     (stanza,) = (path.name for path in (single.repository / "backup").iterdir())
     for directory in list(single.repository.iterdir()):
         directory.rename(single.home / f"lost-{directory.name}")
-    # Newer versions of pgBackRest add the number of the repository to the name.
-    with write_file(locks / f"{stanza}-archive.lock", "").open() as older, write_file(locks / f"{stanza}-archive-1.lock", "").open() as newer:
-        for lock in (older, newer):
-            fcntl.flock(lock, fcntl.LOCK_EX | fcntl.LOCK_NB)
-        single.run("backup", "--create-repository")
-    assert (single.repository / "archive" / stanza / "archive.info").exists()
+    with ThreadPoolExecutor() as pool, contextlib.ExitStack() as held:
+        # Newer versions of pgBackRest add the number of the repository to the name.
+        for name in (f"{stanza}-archive.lock", f"{stanza}-archive-1.lock"):
+            fcntl.flock(held.enter_context(write_file(locks / name, "").open()), fcntl.LOCK_EX | fcntl.LOCK_NB)
+        command = pool.submit(single.run, "backup", "--create-repository")
+        wait_until("the stanza exists", (single.repository / "archive" / stanza / "archive.info").exists)
+    # The backup that follows needs the archiver.
+    command.result()
