@@ -6,6 +6,7 @@ mod consumer;
 mod ignored;
 mod not_logical_yet;
 mod open_transaction;
+mod restarts;
 mod synchronous;
 mod unsafe_copy;
 
@@ -20,7 +21,11 @@ use serde_json::{Value, json};
 
 /// A cluster that is not started yet, with `wal_level` logical.
 fn prepared(nodes: usize) -> Cluster {
-    let cluster = Cluster::prepare(nodes, options());
+    prepared_with(nodes, options())
+}
+
+fn prepared_with(nodes: usize, options: ClusterOptions) -> Cluster {
+    let cluster = Cluster::prepare(nodes, options);
     for node in &cluster.nodes {
         let text = std::fs::read_to_string(node.config()).expect("read the configuration");
         let more = "      use_slots: true\n      parameters: {wal_level: logical, wal_receiver_status_interval: 1}\n";
