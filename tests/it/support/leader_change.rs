@@ -48,6 +48,11 @@ pub fn await_candidate(cluster: &Cluster, candidate: Option<&str>) {
     await_ready(cluster, Change::Switchover, candidate);
 }
 
+/// Like `await_candidate`, but returns the obstacle instead of waiting.
+pub fn check_candidate(cluster: &Cluster, candidate: Option<&str>) -> Result<(), String> {
+    check_cluster(cluster, Change::Switchover, candidate)
+}
+
 fn await_ready(cluster: &Cluster, change: Change, candidate: Option<&str>) {
     let mut last_obstacle = String::new();
     eventually(PATIENCE, "a candidate is eligible", || {

@@ -1,7 +1,8 @@
 //! Switchovers and manual failovers.
 
+use super::rest::consume;
 use super::world::{Ending, Response, Running, World};
-use crate::support::await_candidate;
+use crate::support::{PATIENCE, check_candidate};
 use pgherd_testkit::patroni_strings;
 use serde_json::{Value, json};
 use std::time::Duration;
@@ -37,8 +38,11 @@ fn candidate(world: &mut World, number: usize) -> Option<usize> {
             .get(&format!("members/{name}"))
             .map(|key| key.json())
             .unwrap_or_default();
-        let is_listed = listed.split(',').any(|listed| listed == name);
-        key["tags"]["nofailover"] != true && (is_listed || !only_listed)
+        let tags = &key["tags"];
+        let stays_listed = listed.split(',').any(|listed| listed == name)
+            && tags["nosync"] != true
+            && tags["replicatefrom"].is_null();
+        tags["nofailover"] != true && (stays_listed || !only_listed)
     };
     let able: Vec<usize> = world
         .members()
@@ -86,14 +90,22 @@ pub fn failover(world: &mut World, to: usize) -> Ending {
     })
 }
 
+/// After a change of the leader, a copy of a logical slot may be safe only once its consumer advances.
+fn await_candidate(world: &mut World, named: Option<&str>) {
+    if world.settled {
+        world.within(PATIENCE, "a candidate is eligible", |world| {
+            consume(world)?;
+            check_candidate(&world.cluster, named)
+        });
+    }
+}
+
 fn hand_over(
     world: &mut World,
     named: Option<String>,
     send_request: impl FnOnce(&mut World) -> Running,
 ) -> Ending {
-    if world.settled {
-        await_candidate(&world.cluster, named.as_deref());
-    }
+    await_candidate(world, named.as_deref());
     let before = reign(world);
     let pending = send_request(world);
     Box::new(move |world| {
@@ -167,6 +179,7 @@ fn was_promoted_and_replaced(world: &World, name: &str, before: u32) -> bool {
 
 /// `pgherd switchover --scheduled`, and its execution.
 pub fn scheduled(world: &mut World) -> Ending {
+    await_candidate(world, None);
     let before = reign(world);
     let pending = world.pgherd(&["switchover", "test", "--force", "--scheduled", &at(AHEAD_S)]);
     Box::new(move |world| {
@@ -187,6 +200,7 @@ pub fn scheduled(world: &mut World) -> Ending {
 
 /// A scheduled switchover that is immediately cancelled from another node.
 pub fn cancelled(world: &mut World) -> Ending {
+    await_candidate(world, None);
     let before = reign(world);
     let time = at(AHEAD_S);
     let pending = world.pgherd(&["switchover", "test", "--force", "--scheduled", &time]);

@@ -95,7 +95,7 @@ fn waits_for_resume(world: &World, node: usize) -> bool {
 
 /// Advances the logical slots as a consumer would. A new member can copy a slot only after it has
 /// advanced.
-fn consume(world: &mut World) -> Result<(), String> {
+pub fn consume(world: &mut World) -> Result<(), String> {
     let leader = world.leader();
     let text = "SELECT pg_replication_slot_advance(slot_name, pg_current_wal_lsn()) FROM pg_replication_slots \
                 WHERE slot_type = 'logical' AND database = current_database() AND NOT active";
