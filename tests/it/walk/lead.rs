@@ -181,10 +181,12 @@ fn was_promoted_and_replaced(world: &World, name: &str, before: u32) -> bool {
 pub fn scheduled(world: &mut World) -> Ending {
     await_candidate(world, None);
     let before = reign(world);
-    let pending = world.pgherd(&["switchover", "test", "--force", "--scheduled", &at(AHEAD_S)]);
+    let time = at(AHEAD_S);
+    let pending = world.pgherd(&["switchover", "test", "--force", "--scheduled", &time]);
     Box::new(move |world| {
         if !pending.end(world).done || !world.settled {
-            return;
+            // The operation must not begin in a later step that assumes an idle cluster.
+            return world.await_time(&time);
         }
         let limit = world.judge.limits.leader + Duration::from_secs(AHEAD_S.unsigned_abs());
         world.within(

@@ -124,17 +124,12 @@ pub fn restart_by_api(world: &mut World, who: Who) -> Ending {
 pub fn scheduled(world: &mut World, who: Who) -> Ending {
     let node = who.node(world);
     let (name, before) = (world.name(node), world.cluster.nodes[node].postmaster());
-    let pending = world.pgherd(&[
-        "restart",
-        "test",
-        &name,
-        "--force",
-        "--scheduled",
-        &at(AHEAD_S),
-    ]);
+    let time = at(AHEAD_S);
+    let pending = world.pgherd(&["restart", "test", &name, "--force", "--scheduled", &time]);
     Box::new(move |world| {
         if !pending.end(world).done || !world.settled {
-            return;
+            // The operation must not begin in a later step that assumes an idle cluster.
+            return world.await_time(&time);
         }
         let limit = world.judge.limits.leader + Duration::from_secs(AHEAD_S.unsigned_abs());
         world.within(
