@@ -79,6 +79,7 @@ pub fn restart_pending(world: &mut World) -> Ending {
                     let status = world.cluster.nodes[node].status();
                     let changes = &status["pending_restart_reason"];
                     let is_expected = node != leader
+                        && !lowered.is_empty()
                         && changes.as_object().is_some_and(|it| it.keys().eq(&lowered));
                     if status["pending_restart"] == true && !is_expected {
                         return Err(format!("{} has yet to apply {changes}", world.name(node)));
