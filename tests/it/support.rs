@@ -3,7 +3,8 @@
 mod leader_change;
 
 pub use leader_change::{
-    await_candidate, check_candidate, fail_over, switch_over, switch_over_by_command,
+    await_candidate, check_candidate, fail_over, is_excluded_by_tag, switch_over,
+    switch_over_by_command,
 };
 pub use pgherd_testkit::cluster::{Cluster, ClusterOptions, PATIENCE};
 pub use pgherd_testkit::eventually::eventually_blocking as eventually;

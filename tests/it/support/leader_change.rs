@@ -99,16 +99,17 @@ fn check_cluster(cluster: &Cluster, change: Change, candidate: Option<&str>) -> 
         let result = check_standby(standby, &leader, change);
         match result.map_err(|cause| format!("{} {cause}", standby.name)) {
             Ok(()) => has_candidate = true,
-            Err(obstacle) if needs_voters && !is_excluded_by_tag(standby) => return Err(obstacle),
+            Err(obstacle) if needs_voters && !is_excluded_by_tag(&standby.status()["tags"]) => {
+                return Err(obstacle);
+            }
             Err(obstacle) => obstacles.push(obstacle),
         }
     }
     has_candidate.then_some(()).ok_or(obstacles.join("; "))
 }
 
-/// Such a standby may never become a candidate in a synchronous mode.
-fn is_excluded_by_tag(standby: &Node) -> bool {
-    let tags = &standby.status()["tags"];
+/// Whether these tags can keep a standby from becoming a candidate in a synchronous mode.
+pub fn is_excluded_by_tag(tags: &Value) -> bool {
     tags["nosync"] == true || tags["nofailover"] == true || tags["replicatefrom"].is_string()
 }
 

@@ -2,7 +2,7 @@
 
 use super::rest::consume;
 use super::world::{Ending, Response, Running, World};
-use crate::support::{PATIENCE, check_candidate};
+use crate::support::{PATIENCE, check_candidate, is_excluded_by_tag};
 use pgherd_testkit::patroni_strings;
 use serde_json::{Value, json};
 use std::time::Duration;
@@ -39,9 +39,8 @@ fn candidate(world: &mut World, number: usize) -> Option<usize> {
             .map(|key| key.json())
             .unwrap_or_default();
         let tags = &key["tags"];
-        let stays_listed = listed.split(',').any(|listed| listed == name)
-            && tags["nosync"] != true
-            && tags["replicatefrom"].is_null();
+        let stays_listed =
+            listed.split(',').any(|listed| listed == name) && !is_excluded_by_tag(tags);
         tags["nofailover"] != true && (stays_listed || !only_listed)
     };
     let able: Vec<usize> = world
