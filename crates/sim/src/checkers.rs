@@ -27,9 +27,9 @@
 //! - The leader's disk is restored, and neither the DCS nor a reachable member shows the lost WAL:
 //!   S3 and S9, because this is indistinguishable from a restart. The run ends if the node resumes
 //!   on its timeline.
-//! - A restored node has not caught up yet: S5 for this node, its vote and a leader that the vote
-//!   has elected, because the `sync` key cannot describe a disk that goes back in time. S3 still
-//!   applies.
+//! - A restored node has not caught up yet: S5 for this node, for a leader that its vote has
+//!   elected, and for the votes of both, because the `sync` key cannot describe a disk that goes
+//!   back in time. S3 still applies.
 //! - After a restore, no eligible member is known to have the lost WAL: L1, and the run ends. Only
 //!   an operator may accept the data loss.
 //! - etcd revokes a lease, and the next leader has neither a recent reading of that lease nor a

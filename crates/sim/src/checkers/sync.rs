@@ -230,11 +230,14 @@ impl World {
             return;
         };
         let member = |n: usize| key.has_member(&SyncName::from(&self.nodes[n].me.name));
-        // The key cannot vouch for a restored disk. S3 and S9 check what that member does.
-        let held = |n: usize| {
-            self.held(n)
-                .filter(|_| self.nodes[n].lost_by_restore.is_none())
+        let is_leader = |n: usize| key.is_led_by(&SyncName::from(&self.nodes[n].me.name));
+        // The key cannot vouch for a restored disk, or for a leader that its vote has elected. S3
+        // and S9 check what these members do.
+        let is_affected = |n: usize| {
+            self.nodes[n].lost_by_restore.is_some()
+                || (is_leader(n) && self.restore_is_undetectable(n) && self.uncovered(n).is_some())
         };
+        let held = |n: usize| self.held(n).filter(|_| !is_affected(n));
         let ours = |timeline| timeline == Timeline(1) || self.checks.made.contains_key(&timeline);
         for n in 0..self.nodes.len() {
             // Positions on a timeline of the remote cluster are not comparable with those of this
@@ -246,12 +249,7 @@ impl World {
             let level =
                 |m: &usize| *m != n && member(*m) && held(*m).is_some() && held(*m) <= held(n);
             let votes = (0..self.nodes.len()).filter(level).count() as i64 - i64::from(!member(n));
-            let is_leader = key.is_led_by(&SyncName::from(&self.nodes[n].me.name));
-            if votes < i64::from(key.quorum) && !is_leader {
-                continue;
-            }
-            // The vote of a restored member may have elected it.
-            if is_leader && self.restore_is_undetectable(n) {
+            if votes < i64::from(key.quorum) && !is_leader(n) {
                 continue;
             }
             if let Some((timeline, here, end)) = self.uncovered(n) {
