@@ -59,7 +59,7 @@ pub struct DurableEvidence {
     pub leader_grant: Option<LeaseGrant>,
     /// When the first agent since the last boot started.
     pub first_started_at: Option<Instant>,
-    /// The primary that last got a failsafe acknowledgement from this node, and its expiry.
+    /// The primary that last got a failsafe acknowledgement from this node, and when.
     pub failsafe_ack: Option<(MemberName, Instant)>,
     /// The system identifier that the DCS last showed.
     system: Option<SystemId>,
@@ -137,7 +137,7 @@ impl Evidence {
                 ..
             } => self.vetoed_at = Some(now),
             Observation::FailsafeAcknowledged { to, .. } => {
-                self.durable.failsafe_ack = Some((to.clone(), now + self.longest_ttl));
+                self.durable.failsafe_ack = Some((to.clone(), now));
             }
             Observation::FailsafeAcksReceived {
                 requested_at,

@@ -162,7 +162,7 @@ impl World {
             .durable
             .failsafe_ack
             .as_ref()
-            .map(|(_, until)| *until);
+            .map(|(_, at)| *at + evidence.longest_ttl);
         let assumed = evidence
             .durable
             .first_started_at
