@@ -118,7 +118,7 @@ impl Evidence {
                 requested_at,
                 remaining: Some(remaining),
                 ..
-            } => self.lock.lease_read(*requested_at + *remaining),
+            } => self.lock.lease_read(*requested_at, *remaining),
             Observation::LeaderAcquired(grant) => self.lock_acquired(*grant),
             Observation::Early(EarlyFact::TookOver {
                 grant, revision, ..

@@ -11,8 +11,8 @@ use std::time::Duration;
 /// A reading of a lease proves nothing about its last moments, because clocks drift.
 const CLOCK_TOLERANCE: Duration = Duration::from_millis(100);
 
-/// This long after the expiry that a reading predicted, the lease may have been renewed again.
-const READING_LASTS: Duration = Duration::from_secs(2);
+/// An older reading does not prove an expiry, because the lease may have been renewed since.
+const READING_MAX_AGE: Duration = Duration::from_secs(3);
 
 /// The leader lock was released, revoked or deleted.
 #[derive(Copy, Clone, Debug)]
@@ -28,6 +28,8 @@ pub struct LockEvidence {
     holder: Option<MemberName>,
     /// By the last reading, the holder's lease does not expire before this time.
     lasts_until: Option<Instant>,
+    /// When the last reading was requested.
+    read_at: Instant,
     /// When the agent found the lock free.
     vanished_at: Option<Instant>,
     /// The keys have since shown that the holder accepts no writes.
@@ -37,9 +39,9 @@ pub struct LockEvidence {
 }
 
 impl LockEvidence {
-    pub fn lease_read(&mut self, lasts_until: Instant) {
+    pub fn lease_read(&mut self, requested_at: Instant, remaining: Duration) {
         if self.holder.is_some() && self.vanished_at.is_none() {
-            self.lasts_until = Some(lasts_until);
+            (self.read_at, self.lasts_until) = (requested_at, Some(requested_at + remaining));
         }
     }
 
@@ -101,7 +103,9 @@ impl LockEvidence {
     /// The last reading of the lease was outdated when the lock disappeared.
     fn missed_expiry(&self) -> bool {
         let times = self.vanished_at.zip(self.lasts_until);
-        times.is_some_and(|(at, until)| until + READING_LASTS < at)
+        times.is_some_and(|(at, until)| {
+            until <= at + CLOCK_TOLERANCE && self.read_at + READING_MAX_AGE < at
+        })
     }
 }
 
