@@ -147,8 +147,12 @@ impl World {
             return Some(Exemption::MissedExpiry);
         }
         let Some(loss) = self.checks.early_lock_loss else {
-            let is_late = self.setup.store == Store::ZooKeeper && lock.shows_early_loss();
-            return is_late.then_some(Exemption::LateHeartbeat);
+            return match self.setup.store {
+                Store::ZooKeeper if lock.shows_early_loss() => Some(Exemption::LateHeartbeat),
+                // The heartbeat has expired, but the holder's session has outlasted its leader key.
+                Store::Consul if lock.primary_key_remained => Some(Exemption::AwaitedFence),
+                _ => None,
+            };
         };
         let server = evidence.postgres.as_ref().and_then(|it| it.serving());
         let has_no_reading = lock.holder.is_some() && lock.lasts_until.is_none();
