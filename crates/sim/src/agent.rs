@@ -311,7 +311,6 @@ impl World {
                 let fact = Box::new(Observation::Checkpointed);
                 self.push(now + CHECKPOINT_MS, Ev::Turn { n, inc, fact });
             }
-            Command::Reconnect if self.nodes[n].pg.receiver.is_some() => {}
             Command::Reconnect => self.schedule_connect(n, RECONNECT_DELAY_MS),
             Command::AlignSync {
                 round,

@@ -446,8 +446,12 @@ impl World {
     }
 
     /// Schedules a connection attempt after `took` milliseconds, and cancels any earlier attempt.
+    /// An established connection keeps the WAL that is in transit.
     pub fn schedule_connect(&mut self, n: usize, took: u64) {
         let pg = &mut self.nodes[n].pg;
+        if pg.receiver.is_some() {
+            return;
+        }
         pg.attempts += 1;
         let (pid, attempt) = (pg.pid, pg.attempts);
         self.push(self.now + took, Ev::Receive { n, pid, attempt });
