@@ -36,16 +36,20 @@ impl World {
     /// Do `maximum_lag_on_failover` and `check_timeline` allow the promotion of this data
     /// directory?
     pub fn is_current_enough(&self, data: &Data) -> bool {
+        self.is_position_current_enough(data.timeline, data.wal_end)
+    }
+
+    pub(super) fn is_position_current_enough(&self, timeline: Timeline, wal_end: u64) -> bool {
         let (settings, cluster) = (&self.setup.settings, &self.etcd.cluster);
         let published = cluster.status.optime.0;
         let padding = self.checks.last_padding.map_or(0, |padding| {
             let end = padding.end.0.min(published);
-            end.saturating_sub(padding.start.0.max(data.wal_end))
+            end.saturating_sub(padding.start.0.max(wal_end))
         });
-        let lag = published.saturating_sub(data.wal_end + padding);
+        let lag = published.saturating_sub(wal_end + padding);
         let newest = self.checks.made.keys().next_back().copied();
         lag <= settings.maximum_lag_on_failover
-            && (!settings.check_timeline || data.timeline >= newest.unwrap_or(Timeline(1)))
+            && (!settings.check_timeline || timeline >= newest.unwrap_or(Timeline(1)))
     }
 
     /// The disk of node `n` was restored, and the DCS shows that the node had more WAL as the

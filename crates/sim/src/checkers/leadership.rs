@@ -146,9 +146,16 @@ impl World {
     /// Has the agent observed the free lock, the current synchronous mode and its running server?
     fn is_informed(&self, n: usize) -> bool {
         let evidence = self.evidence(n);
-        // The simulator polls a server that was unresponsive only once per `loop_wait`.
+        // Unlike the monitor, the simulator polls a server that was unresponsive or not streaming
+        // only once per `loop_wait`.
         let server = evidence.postgres.as_ref().and_then(|it| it.running());
+        let has_caught_up_since = server.is_some_and(|it| !it.streaming)
+            && self.nodes[n].pg.receiver.is_some()
+            && evidence
+                .standby_position
+                .is_some_and(|(timeline, lsn)| !self.is_position_current_enough(timeline, lsn.0));
         server.is_some()
+            && !has_caught_up_since
             && evidence.shows_no_leader()
             && !evidence.dcs_is_lost
             && evidence.sync_mode == self.sync.mode
