@@ -61,7 +61,7 @@ def measure(cluster: OutageCluster, outage: Outage, lease_age: float, rows: int)
     primary = cluster.wait_recovered()
     wal_bytes = build_backlog(cluster, primary, rows) if outage.setup is PRODUCTION else None
     # The fault spares the node whose PgBouncer is used.
-    pooler = cluster.others(primary)[0] if outage.duration_s is None else primary
+    pooler = cluster.others(primary)[0]
     with Observers(cluster, pooler) as observers, contextlib.ExitStack() as precondition:
         precondition.enter_context(outage.precondition(cluster, primary))
         wait_for_commits(observers)

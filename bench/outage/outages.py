@@ -36,7 +36,7 @@ class Outage:
     depends_on_lease: bool = False
     # These products fail over early, so the fault does not wait for a certain age of the lease.
     early_for: tuple[str, ...] = ()
-    # If set, the primary survives and clients must write after this many seconds. Otherwise the
+    # If set, the primary may survive, and clients must write after this many seconds. Otherwise the
     # outage lasts until a server has been promoted or restarted.
     duration_s: float | None = None
     # The fault is repaired after this long, even if the clients have not recovered.
