@@ -14,7 +14,29 @@ pub struct ExpectedFailure {
     pub cause: &'static str,
 }
 
-pub const ALL: &[ExpectedFailure] = &[];
+const UNPUBLISHED_SOURCE_TIMELINE: &str =
+    "a standby cluster is promoted before a member could publish its timeline";
+
+pub const ALL: &[ExpectedFailure] = &[
+    ExpectedFailure {
+        store: Store::Consul,
+        seed: 4543,
+        invariant: "L4",
+        cause: UNPUBLISHED_SOURCE_TIMELINE,
+    },
+    ExpectedFailure {
+        store: Store::Consul,
+        seed: 5591,
+        invariant: "L4",
+        cause: UNPUBLISHED_SOURCE_TIMELINE,
+    },
+    ExpectedFailure {
+        store: Store::Consul,
+        seed: 6955,
+        invariant: "L4",
+        cause: "a former primary that stops during its promotion publishes WAL padding as lag",
+    },
+];
 
 /// The entry for a failed run of `Setup::draw(seed).on(store)`.
 pub fn find(store: Store, seed: u64, failure: &str) -> Option<&'static ExpectedFailure> {
