@@ -722,6 +722,23 @@ mod tests {
     }
 
     #[test]
+    fn a_standby_reconnects_if_its_upstream_came_back_during_its_own_start() {
+        let (mut view, now) = replica().stopped().build();
+        let start = decide(&view, now);
+        view.dispatched(&start, now);
+        let id = view.operation.as_ref().unwrap().id;
+        for state in ["starting", "running"] {
+            let mut cluster = view.cluster.get().unwrap().as_ref().clone();
+            cluster.members.get_mut(&"b".into()).unwrap().doc.state = state.to_owned();
+            view.read(std::sync::Arc::new(cluster), now);
+        }
+        assert!(!decide(&view, now).upkeep.reconnect);
+        let end = OperationEnd::Done;
+        view.apply(Observation::OperationFinished { id, end }, now);
+        assert!(decide(&view, now).upkeep.reconnect);
+    }
+
+    #[test]
     fn the_member_key_rate_limit_does_not_delay_awaited_changes() {
         let is_member = |write: &DcsWrite| matches!(write, DcsWrite::Member(_));
         let (mut view, now) = replica().build();

@@ -10,7 +10,8 @@ use alloc::string::String;
 use alloc::sync::Arc;
 use core::time::Duration;
 use pgherd_types::{
-    Cluster, DcsError, DcsWrite, Instant, LeaderKey, Role, Settings, SyncMode, SyncName, SyncWrite,
+    Cluster, DcsError, DcsWrite, Instant, LeaderKey, Operation, Role, Settings, SyncMode, SyncName,
+    SyncWrite,
 };
 
 impl View {
@@ -156,7 +157,14 @@ impl View {
     /// Whether the member key of the upstream has just changed to `running`.
     fn upstream_came_back(&self, cluster: &Cluster) -> bool {
         let running = self.serving().filter(|running| running.in_recovery);
-        let Some(upstream) = running.and_then(|running| running.upstream.as_ref()) else {
+        let upstream = match self.operation.as_ref().map(|it| &it.operation) {
+            // PostgreSQL tries to connect before a health check shows that it has started.
+            Some(Operation::StartReplica { upstream: Some(it) }) => {
+                Some((it.host.clone(), it.port))
+            }
+            _ => running.and_then(|running| running.upstream.clone()),
+        };
+        let Some(upstream) = &upstream else {
             return false;
         };
         let runs = |cluster: &Cluster| {
