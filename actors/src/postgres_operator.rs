@@ -367,8 +367,7 @@ impl Handler<OperatorCommand> for PostgresOperator {
                 });
             }
             OperatorCommand::ConnectToUpstream => {
-                let server = self.server.clone();
-                tokio::task::spawn_blocking(move || server.connect_to_upstream());
+                actix_rt::spawn(self.server.clone().reconnect());
             }
             OperatorCommand::ReloadConfig => self.request_reload(ctx),
         }

@@ -52,11 +52,14 @@ use pgherd_dynamic_config::DynamicConfig;
 use pgherd_postmaster::{Alive, Killer, alive, find_postmaster, startup_process};
 use pgherd_process::PidFd;
 use rustix::process::Signal;
+use std::sync::Arc;
 use std::sync::atomic::AtomicBool;
 use std::time::Duration;
 
 /// Server processes without a postmaster must be killed within this time, or the operation fails.
 pub(crate) const KILL_TIMEOUT: Duration = Duration::from_secs(30);
+/// The delays before a standby's connection attempts after its upstream has started.
+const RECONNECT_DELAYS_MS: [u64; 5] = [0, 200, 400, 800, 1600];
 
 /// The PostgreSQL server of one data directory.
 ///
@@ -156,6 +159,17 @@ impl Postgres {
     /// Makes a running server read its configuration files again.
     pub fn reload(&self) -> bool {
         self.killer().signal_postmaster(Signal::HUP)
+    }
+
+    /// Makes a standby connect to an upstream that has just started. One attempt is not enough,
+    /// because the upstream may still have to create the replication slot. A standby that already
+    /// streams is not affected.
+    pub async fn reconnect(self: Arc<Self>) {
+        for delay in RECONNECT_DELAYS_MS {
+            tokio::time::sleep(Duration::from_millis(delay)).await;
+            let server = Arc::clone(&self);
+            let _ = tokio::task::spawn_blocking(move || server.connect_to_upstream()).await;
+        }
     }
 
     /// Makes a standby connect to its upstream immediately. It normally waits for

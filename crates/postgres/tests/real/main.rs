@@ -13,6 +13,7 @@ mod life;
 mod methods;
 mod promotion;
 mod promotion_floor;
+mod reconnect;
 mod recovery_parameters;
 mod refusals;
 mod replace;
