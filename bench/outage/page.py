@@ -58,7 +58,7 @@ def incidents(rounds: Sequence[Record]) -> list[str]:
     pauses = [record["clients"][HAPROXY]["pause_s"] for record in rounds]
     median = statistics.median_low(pauses)
     checks = {
-        f"**{lost} acknowledged commits were lost**": lost,
+        f"**acknowledged commits lost: {lost}**": lost,
         f"**two servers acknowledged writes for {writable:.3f} s**": writable,
         f"**the cluster did not recover within {RECOVERY_TIMEOUT_S} s after the repair**": any(record["whole_s"] is None for record in rounds),
         f"stale reads from the old primary for {readable:.2f} s": round(readable, 2),
