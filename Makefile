@@ -177,32 +177,34 @@ test-stores: $(if $(PART),,test-contract)
 test-api test-compat test-restore test-ui test-upgrade test-watchdog: test-%:
 	sh scripts/test-system $* --program $(TARGET)/release/pgherd
 
-# Benchmarks: `make bench NAME=x` is `make bench-x`.
+# Benchmarks: `make bench NAME=x` is `make bench-x`. They measure the packaged binary.
 .PHONY: $(addprefix bench-,$(BENCHMARKS))
 
-bench-failover: deps build
+$(addprefix bench-,$(BENCHMARKS)): deps dist
+
+bench-failover:
 	sh bench/run
 
-bench-handover: deps build
+bench-handover:
 	sh bench/run --only switchover,loaded,restart,crash,crash_move
 
-bench-early: deps build
+bench-early:
 	sh bench/run --only early_death --rounds $(or $(ROUNDS),10)
 
-# The packaged binary, in the environment of its systemd unit.
-bench-idle: deps dist
-	MALLOC_ARENA_MAX=1 sh bench/run --only idle --pgherd $(packaged)
+# The systemd unit sets this variable.
+bench-idle:
+	MALLOC_ARENA_MAX=1 sh bench/run --only idle
 
-bench-api bench-defaults bench-disturbances bench-etcd bench-layouts: bench-%: deps build
+bench-api bench-defaults bench-disturbances bench-etcd bench-layouts: bench-%:
 	PROGRAM=$*.py sh bench/run
 
-bench-outage: deps build
+bench-outage:
 	PROGRAM=outage/main.py sh bench/run
 
-bench-pgbouncer: deps build
+bench-pgbouncer:
 	$(test_env) PGHERD_TEST_SWITCHOVERS=$(or $(SWITCHOVERS),20) \
 		PGHERD_TEST_RESTARTS=$(or $(RESTARTS),5) PGHERD_TEST_LONGEST_WAIT_MS=1000 \
-		PGHERD_TEST_PROGRAM=$$(realpath $(TARGET)/release/pgherd) \
+		PGHERD_TEST_PROGRAM=$$(realpath $(TARGET)/dist/pgherd) \
 		$(CARGO) test --test it -- --ignored --nocapture --test-threads 1 pgbouncer::measured
 
 # Short aliases.

@@ -39,7 +39,7 @@ def subset_of(known: Collection[str]) -> Callable[[str], set[str]]:
 
 def make_parser(description: str | None, rounds: int) -> argparse.ArgumentParser:
     parser = argparse.ArgumentParser(prog="bench/run", description=description)
-    parser.add_argument("--pgherd", "--program", type=Path, default=TARGET / "release/pgherd", metavar="PATH", help="the pgherd binary")
+    parser.add_argument("--pgherd", "--program", type=Path, default=TARGET / "dist/pgherd", metavar="PATH", help="the pgherd binary")
     parser.add_argument("--rounds", type=positive_int, default=rounds)
     parser.add_argument("--alone", action="store_true", help="skip Patroni")
     parser.add_argument("--save", action="store_true", help="write the result into docs/reference/performance.md")
@@ -63,7 +63,7 @@ def installed_products(arguments: argparse.Namespace) -> Iterator[list[Product]]
     A failed check in the block ends the run.
     """
     if not os.access(arguments.pgherd, os.X_OK):
-        sys.exit(f"bench: {arguments.pgherd} is not executable: run `make build`, or name a binary with --pgherd")
+        sys.exit(f"bench: {arguments.pgherd} is not executable: run `make dist`, or name a binary with --pgherd")
     exit_on_sigterm()
     directory = make_scratch_dir("install")
     try:
