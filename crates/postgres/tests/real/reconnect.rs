@@ -1,6 +1,6 @@
 //! A standby does not wait for `wal_retrieve_retry_interval` after its upstream has started.
 
-use crate::servers::{PATIENCE, free, primary, running};
+use crate::servers::{PATIENCE, free, primary, replay_waits_for, streams};
 use pgherd_postgres::{clone_from, start_replica, state_dir};
 use pgherd_testkit::eventually::eventually;
 use pgherd_testkit::postgres::{TestDir, TestPostgres, options};
@@ -13,23 +13,16 @@ async fn a_standby_tries_again_while_its_slot_is_missing() {
     let interval = ("wal_retrieve_retry_interval".to_owned(), "1h".to_owned());
     options.parameters.extend([interval]);
     let log_file = state_dir(&options.data_dir).join("postgres.log");
-    let count = |text: &str| {
-        std::fs::read_to_string(&log_file)
-            .unwrap()
-            .matches(text)
-            .count()
+    let attempts = || {
+        let log = std::fs::read_to_string(&log_file).unwrap();
+        log.matches("slot \"b1\" does not exist").count()
     };
-    let attempts = || count("replication slot \"b1\" does not exist");
     let b = TestPostgres::open(options).unwrap();
     clone_from(&b.server, &a.upstream(), false, &free())
         .await
         .unwrap();
     start_replica(&b.server, Some(&a.upstream()), &free()).unwrap();
-    eventually(PATIENCE, "the standby waits for its next attempt", async || {
-        let query = "SELECT count(*) FROM pg_stat_activity WHERE wait_event = 'RecoveryRetrieveRetryInterval'";
-        (b.sql(query).await.ok()? == ["1"]).then_some(())
-    })
-    .await;
+    replay_waits_for(&b, "RecoveryRetrieveRetryInterval").await;
 
     let before = attempts();
     b.server.clone().reconnect().await;
@@ -42,8 +35,5 @@ async fn a_standby_tries_again_while_its_slot_is_missing() {
         .await
         .unwrap();
     b.server.clone().reconnect().await;
-    eventually(PATIENCE, "the standby streams", async || {
-        running(&b).await.streaming.then_some(())
-    })
-    .await;
+    streams(&b).await;
 }

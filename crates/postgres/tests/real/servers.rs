@@ -39,6 +39,22 @@ pub async fn running(it: &TestPostgres) -> RunningServer {
     .await
 }
 
+pub async fn streams(it: &TestPostgres) {
+    eventually(PATIENCE, "the standby streams", async || {
+        running(it).await.streaming.then_some(())
+    })
+    .await;
+}
+
+/// Waits until the startup process has this wait event.
+pub async fn replay_waits_for(it: &TestPostgres, wanted: &str) {
+    let text = "SELECT wait_event FROM pg_stat_activity WHERE backend_type = 'startup' AND wait_event IS NOT NULL";
+    eventually(PATIENCE, wanted, async || {
+        (it.sql(text).await.ok()? == [wanted]).then_some(())
+    })
+    .await;
+}
+
 /// A new cluster.
 pub async fn primary(dir: &TestDir, name: &str) -> TestPostgres {
     primary_with(options(name, dir.path())).await

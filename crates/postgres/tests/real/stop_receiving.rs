@@ -1,7 +1,9 @@
 //! A standby without an upstream receives no more WAL, whatever the state of its replay: either
 //! that is verified, or the operation fails.
 
-use crate::servers::{PATIENCE, free, primary, running, standby, standby_with};
+use crate::servers::{
+    PATIENCE, free, primary, replay_waits_for, running, standby, standby_with, streams,
+};
 use pgherd_postgres::follow;
 use pgherd_testkit::eventually::eventually;
 use pgherd_testkit::postgres::{TestDir, TestPostgres, options, sql};
@@ -18,24 +20,8 @@ async fn writing_primary(dir: &TestDir) -> TestPostgres {
     a
 }
 
-async fn streams(it: &TestPostgres) {
-    eventually(PATIENCE, "the standby streams", async || {
-        running(it).await.streaming.then_some(())
-    })
-    .await;
-}
-
 async fn received(it: &TestPostgres) -> Vec<String> {
     it.sql("SELECT pg_last_wal_receive_lsn()").await.unwrap()
-}
-
-/// The wait event of the startup process.
-async fn replay_waits_for(it: &TestPostgres, wanted: &str) {
-    let text = "SELECT wait_event FROM pg_stat_activity WHERE backend_type = 'startup' AND wait_event IS NOT NULL";
-    eventually(PATIENCE, wanted, async || {
-        (it.sql(text).await.ok()? == [wanted]).then_some(())
-    })
-    .await;
 }
 
 /// Asserts that no WAL arrives while the primary keeps writing and the standby keeps polling for
