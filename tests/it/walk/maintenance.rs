@@ -2,7 +2,7 @@
 
 use super::world::{Ending, World};
 
-/// `pgherd pause --wait`. Every member is paused when the command returns.
+/// `pgherd pause --wait`. Every registered member is paused when the command returns.
 pub fn pause(world: &mut World) -> Ending {
     toggle(world, "pause")
 }
@@ -28,6 +28,10 @@ fn toggle(world: &mut World, command: &'static str) -> Ending {
                 .get(&format!("members/{name}"))
                 .map(|key| key.json())
                 .unwrap_or_default();
+            // The command cannot wait for an agent that has just started and is not registered yet.
+            if key.is_null() && !world.settled {
+                continue;
+            }
             assert_eq!(
                 key["pause"] == true,
                 on,
