@@ -44,6 +44,8 @@
 //!   connection: L4 for `ttl`, because it cannot distinguish the expiry from a revocation.
 //! - On ZooKeeper, a standby has seen the last heartbeat late: L4 for `ttl`, because the expiry then
 //!   looks like a deletion of the leader key.
+//! - On Consul or Kubernetes, a standby has missed the expiry, and the holder's member key still
+//!   shows a primary: L4 for `ttl`, for the same reason.
 //! - On Kubernetes, the member key of the last holder outlasts its lock and its responses are
 //!   unusable: L4 until that key expires, because the key is the only evidence of its role.
 //! - The DCS has gone back in time and a member cannot report its position: L4 for every member

@@ -149,8 +149,10 @@ impl World {
         let Some(loss) = self.checks.early_lock_loss else {
             return match self.setup.store {
                 Store::ZooKeeper if lock.shows_early_loss() => Some(Exemption::LateHeartbeat),
-                // The heartbeat has expired, but the holder's session has outlasted its leader key.
-                Store::Consul if lock.primary_key_remained => Some(Exemption::AwaitedFence),
+                // The heartbeat has expired, but the holder's member key has outlasted its lock.
+                Store::Consul | Store::Kubernetes if lock.primary_key_remained => {
+                    Some(Exemption::AwaitedFence)
+                }
                 _ => None,
             };
         };
