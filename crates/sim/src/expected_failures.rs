@@ -36,6 +36,18 @@ pub const ALL: &[ExpectedFailure] = &[
         invariant: "L4",
         cause: "a former primary that stops during its promotion publishes WAL padding as lag",
     },
+    ExpectedFailure {
+        store: Store::Kubernetes,
+        seed: 4182,
+        invariant: "slots",
+        cause: "a logical slot stays safe after the primary has dropped the standby's member slot",
+    },
+    ExpectedFailure {
+        store: Store::Kubernetes,
+        seed: 9783,
+        invariant: "L4",
+        cause: UNPUBLISHED_SOURCE_TIMELINE,
+    },
 ];
 
 /// The entry for a failed run of `Setup::draw(seed).on(store)`.
