@@ -547,7 +547,7 @@ impl<'v> UpkeepPlanner<'v> {
         if view.operation.is_some() || (!running.in_recovery && !view.leads(self.now)) {
             return;
         }
-        let Some(mut target) = slots::plan(view, cluster, running, self.now) else {
+        let Some(target) = slots::plan(view, cluster, running, self.now) else {
             return;
         };
         if target.is_empty() {
@@ -558,27 +558,18 @@ impl<'v> UpkeepPlanner<'v> {
                 return self.wake(until);
             }
             // The next observation should show the changes. If it does not, the same command is
-            // repeated only after `loop_wait`.
-            if let Some((done_at, true)) = request.response {
-                let last = &request.what;
-                let is_the_same = (&last.changes, &last.claim, &last.forget)
-                    == (&target.changes, &target.claim, &target.forget);
-                let again_at = done_at + view.settings.loop_wait;
-                let is_observed = observed_at >= done_at;
-                let is_too_early = is_the_same && self.now < again_at;
-                if is_observed && is_too_early {
-                    self.wake(again_at);
+            // repeated only after `loop_wait`. A query of the leader has nothing to observe.
+            if let Some((done_at, true)) = request.response
+                && !request.what.has_same_effect(&SlotTarget::default())
+            {
+                if observed_at < done_at {
+                    return;
                 }
-                if !is_observed || is_too_early {
-                    target = SlotTarget {
-                        compare: target.compare,
-                        ..SlotTarget::default()
-                    };
+                let again_at = done_at + view.settings.loop_wait;
+                if request.what.has_same_effect(&target) && self.now < again_at {
+                    return self.wake(again_at);
                 }
             }
-        }
-        if target.is_empty() {
-            return;
         }
         self.upkeep.slots = Some((self.next_round(), target));
     }

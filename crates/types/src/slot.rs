@@ -211,6 +211,11 @@ impl SlotTarget {
     pub fn is_empty(&self) -> bool {
         *self == Self::default()
     }
+
+    /// Ignores the query of the leader, which changes nothing.
+    pub fn has_same_effect(&self, other: &Self) -> bool {
+        (&self.changes, &self.claim, &self.forget) == (&other.changes, &other.claim, &other.forget)
+    }
 }
 
 /// A query for the state of the leader's slots.

@@ -2,7 +2,7 @@ use super::*;
 use crate::Observation;
 use crate::slots::{notes, plan};
 use crate::testing::*;
-use pgherd_types::{LeaderSlots, Lsn, Now, PermanentSlot, SeenSlot, SlotReport, Xid};
+use pgherd_types::{LeaderSlots, Lsn, Now, PermanentSlot, SeenSlot, SlotReport, SlotTarget, Xid};
 use std::sync::Arc;
 
 fn slot(xmin: u32) -> SeenSlot {
@@ -364,4 +364,24 @@ fn unknown_slots_and_excessive_wal_retention_are_reported() {
         .map(|note| note.state)
         .collect();
     assert_eq!(states, ["holds-wal", "unknown"]);
+}
+
+/// The query and the health check have the same interval, so every check can precede the response.
+#[test]
+fn a_query_of_the_leader_does_not_postpone_slot_changes() {
+    let (mut view, _) = case(replica(), vec![slot(999)]).build();
+    let mut decision = crate::decide(&view, at(0));
+    let (round, target) = decision.upkeep.slots.take().unwrap();
+    assert!(target.compare.is_some() && !target.changes.is_empty());
+    let query = SlotTarget {
+        compare: target.compare,
+        ..SlotTarget::default()
+    };
+    decision.upkeep.slots = Some((round, query));
+    view.dispatched(&decision, at(0));
+    let report = Some(SlotReport::default());
+    view.apply(Observation::SlotsAligned { round, report }, at(1));
+
+    let next = crate::decide(&view, at(1)).upkeep.slots;
+    assert_eq!(next.map(|(_, it)| it.changes), Some(target.changes));
 }
