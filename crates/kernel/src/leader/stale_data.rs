@@ -2,6 +2,7 @@
 //! primary. It releases the leader lock, so that a member with that WAL is promoted.
 
 use crate::lineage::lost_wal::{self, LostWal};
+use crate::registry::listed_members;
 use crate::state::peers::{FRESHNESS_TIMEOUT, PROBE_INTERVAL, PROBE_TIMEOUT_MS, PeerRound};
 use crate::state::server_history::Condition;
 use crate::state::update::ViewUpdate;
@@ -98,16 +99,22 @@ fn release(
     release_once(view, now, status, lost.reason()).with_update_on_release(ViewUpdate::CannotServe)
 }
 
+/// After a DCS outage, only the `failsafe` key may have the address of a standby.
 fn standbys(view: &View, cluster: &Cluster) -> Vec<PeerTarget> {
     let members = cluster.members.values();
-    members
-        .filter(|member| member.name != view.me.name && member.doc.role == Some(Role::Replica))
-        .filter_map(|member| {
-            Some(PeerTarget {
-                name: member.name.clone(),
-                api_url: member.doc.api_url.clone()?,
-                timeout_ms: PROBE_TIMEOUT_MS,
-            })
+    let registered = members
+        .filter(|member| member.doc.role == Some(Role::Replica))
+        .filter_map(|member| Some((&member.name, member.doc.api_url.as_ref()?)));
+    let listed = listed_members(&view.settings, cluster)
+        .into_iter()
+        .flatten();
+    registered
+        .chain(listed.filter(|(name, _)| !cluster.members.contains_key(name)))
+        .filter(|(name, _)| **name != view.me.name)
+        .map(|(name, api_url)| PeerTarget {
+            name: name.clone(),
+            api_url: api_url.clone(),
+            timeout_ms: PROBE_TIMEOUT_MS,
         })
         .collect()
 }

@@ -57,6 +57,19 @@ fn a_restarted_agent_probes_the_standbys_before_it_starts_the_primary() {
 }
 
 #[test]
+fn a_standby_without_a_member_key_is_probed_at_its_address_in_the_failsafe_key() {
+    let case = restarted()
+        .with_view(|view| view.settings.failsafe_mode = true)
+        .with_cluster(|cluster| {
+            let members = cluster.members.values();
+            let listed = members.map(|it| (it.name.clone(), it.doc.api_url.clone().unwrap()));
+            cluster.failsafe = Some(listed.collect());
+            cluster.members.retain(|name, _| *name == "a".into());
+        });
+    check(case, "Probe", "VerifyingWal");
+}
+
+#[test]
 fn a_standby_with_more_wal_makes_the_leader_release_the_lock_and_publish_that_position() {
     let decision = check(
         restarted().peers(vec![("c", responded(5000))]),
