@@ -31,7 +31,7 @@ impl World {
             end: Lsn((data.wal_end + 1).next_multiple_of(SEGMENT_BYTES)),
         };
         (data.wal_end, data.padding) = (padding.end.0, Some(padding));
-        self.checks.last_padding = Some(padding);
+        self.checks.last_padding = Some((n, padding));
         self.trace.count("happened:segment switch at a shutdown");
     }
 

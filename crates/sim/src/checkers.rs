@@ -112,8 +112,8 @@ pub struct Checks {
     pub candidate_since: Option<u64>,
     /// When a leader last requested a pause of the connection poolers.
     pub pause_wanted_at: u64,
-    /// The padding of the last forced segment switch, which is not lag.
-    pub last_padding: Option<WalPadding>,
+    /// The node of the last forced segment switch, and its padding, which is not lag.
+    pub last_padding: Option<(usize, WalPadding)>,
     /// How the leader lock last disappeared, unless it expired.
     pub early_lock_loss: Option<lock_loss::EarlyLockLoss>,
     /// The timelines whose primary lost the leader lock in an early failover.

@@ -42,7 +42,11 @@ impl World {
     pub(super) fn is_position_current_enough(&self, timeline: Timeline, wal_end: u64) -> bool {
         let (settings, cluster) = (&self.setup.settings, &self.etcd.cluster);
         let published = cluster.status.optime.0;
-        let padding = self.checks.last_padding.map_or(0, |padding| {
+        // Another primary may have written real WAL at the same positions.
+        let publisher = cluster.status.published_by.as_ref();
+        let is_publisher = |n: usize| publisher.is_none_or(|it| it.0 == self.nodes[n].me.name);
+        let last_padding = self.checks.last_padding.filter(|(n, _)| is_publisher(*n));
+        let padding = last_padding.map_or(0, |(_, padding)| {
             let end = padding.end.0.min(published);
             end.saturating_sub(padding.start.0.max(wal_end))
         });
