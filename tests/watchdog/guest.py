@@ -16,7 +16,8 @@ T = TypeVar("T")
 
 SCOPE = "watchdog"
 LEADER_KEY, CONFIG_KEY = f"/service/{SCOPE}/leader", f"/service/{SCOPE}/config"
-TTL, SAFETY_MARGIN = 20, 5
+# The defaults. A shorter ttl leaves an emulated CPU too little time between the fence and the reset.
+TTL, SAFETY_MARGIN = 30, 5
 DEVICE_TIMEOUT = TTL - SAFETY_MARGIN
 DEVICE = "/dev/watchdog"
 LOG = "/mnt/agent.log"
