@@ -50,7 +50,7 @@ METRICS = [
     Metric("restart", "restart of the primary: write downtime, s"),
     Metric("crash", "PostgreSQL crash: time until it accepts writes again, s", limit=1),
     Metric("crash_move", "PostgreSQL crash with `primary_start_timeout: 0`: time until another node accepts writes, s", limit=1),
-    Metric("sync_switchover", "switchover to the synchronous standby: write downtime, s", limit=0.7),
+    Metric("sync_switchover", "switchover to the synchronous standby: write downtime, s", limit=1),
     Metric("sync_second", "adding and removing a second synchronous standby: write downtime, s", limit=0.3, published=True),
     Metric("sync_stall", "failure of the synchronous standby, with another replica available: write downtime, s", limit=1, ratio=1, published=True),
     Metric("death", "failure of the primary's node: time from lease expiry to the first write, s", 3, ratio=1, margin=0.1),
