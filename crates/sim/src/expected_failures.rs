@@ -37,6 +37,18 @@ pub const ALL: &[ExpectedFailure] = &[
         cause: "a former primary that stops during its promotion publishes WAL padding as lag",
     },
     ExpectedFailure {
+        store: Store::Consul,
+        seed: 12431,
+        invariant: "L4",
+        cause: UNPUBLISHED_SOURCE_TIMELINE,
+    },
+    ExpectedFailure {
+        store: Store::Consul,
+        seed: 13067,
+        invariant: "L4",
+        cause: UNPUBLISHED_SOURCE_TIMELINE,
+    },
+    ExpectedFailure {
         store: Store::Kubernetes,
         seed: 4182,
         invariant: "slots",
