@@ -25,6 +25,8 @@ pub struct Kubernetes {
     pub signs: BTreeMap<LeaseId, (u64, u64)>,
     /// The second step of the last acquire has been applied.
     pub(super) is_confirmed: bool,
+    /// That step could not create the missing `sync` object, so a delayed write still can.
+    is_sync_unfenced: bool,
     pub(super) takeover: Option<Incomplete>,
     /// Another client has changed the leader object since an agent last read it.
     pub has_foreign_change: bool,
@@ -40,6 +42,7 @@ impl Kubernetes {
     pub(super) fn lock_replaced(&mut self) {
         self.versions.acquisition += 1;
         self.takeover = None;
+        self.is_sync_unfenced = false;
     }
 
     pub(super) fn objects_replaced(&mut self) {
@@ -137,6 +140,7 @@ impl World {
                     let is_missing = self.etcd.cluster.sync.revision().is_none();
                     let is_refused = is_missing && self.setup.seed.is_multiple_of(2);
                     self.store.kubernetes.versions.sync += u64::from(!is_refused);
+                    self.store.kubernetes.is_sync_unfenced = is_refused;
                     self.store.kubernetes.is_confirmed |= self.etcd.leader_on(*lease);
                 }
                 reply
@@ -206,7 +210,8 @@ impl World {
             return reply;
         }
         server.versions.sync += 1;
-        if let Some(successor) = successor.filter(|_| server.is_confirmed) {
+        let is_unfenced = std::mem::take(&mut server.is_sync_unfenced);
+        if let Some(successor) = successor.filter(|_| server.is_confirmed && !is_unfenced) {
             self.fail(format!(
                 "S11: n{} changes the sync key after n{} has acquired the leader lock",
                 n + 1,
