@@ -60,12 +60,9 @@ impl World {
             schedule: None,
             site: None,
         };
-        if !with_leader {
-            // The named candidate may have less WAL than another member.
-            self.checks.loss_tolerated_until = self.now + 3 * self.ms(self.setup.settings.ttl);
-        }
         self.etcd
             .write_for_operator(|cluster| cluster.failover = Some(request));
+        self.note_manual_failover();
         self.etcd_changed();
         true
     }

@@ -19,6 +19,15 @@ impl World {
                 .filter(|_| node.pg.proc == Proc::Running && node.pg.in_recovery)
         });
         self.checks.at_expiry = Some((self.now, held.collect()));
+        self.note_manual_failover();
+    }
+
+    /// The named candidate of a pending manual failover may have less WAL than another member.
+    pub fn note_manual_failover(&mut self) {
+        let request = self.etcd.cluster.failover.as_ref();
+        if request.is_some_and(|it| it.leader.is_none() && it.candidate.is_some()) {
+            self.checks.loss_tolerated_until = self.now + 3 * self.ms(self.setup.settings.ttl);
+        }
     }
 
     /// A new primary must have every acknowledged commit that a healthy candidate had when the
