@@ -19,6 +19,12 @@ impl World {
         self.nodes[n].watchdog_unusable_until > self.now || self.backs_off(n)
     }
 
+    pub(super) fn is_missing_from_failsafe_key(&self, n: usize) -> bool {
+        let key = self.etcd.cluster.failsafe.as_ref();
+        self.setup.settings.failsafe_mode
+            && key.is_some_and(|it| !it.contains_key(&self.nodes[n].me.name))
+    }
+
     /// A member stays out of elections for `ttl` after a veto of `pre_promote`, and for 1, 2, 4 … s,
     /// at most `ttl`, after each term that it ended without a handover.
     pub(super) fn backs_off(&self, n: usize) -> bool {
@@ -77,7 +83,9 @@ impl World {
         if self.etcd.was_restored && nodes().any(|n| self.nodes[n].pg.data.is_none()) {
             return true;
         }
-        let allows_promotion = |n: usize| self.nodes[n].me.tags.allows_promotion();
+        let allows_promotion = |n: usize| {
+            self.nodes[n].me.tags.allows_promotion() && !self.is_missing_from_failsafe_key(n)
+        };
         // The members remember a `sync` key that an operator has removed.
         let keys = [&self.etcd.cluster.sync, &self.checks.guarantee.key];
         let key = keys.iter().find_map(|it| it.active_in(self.sync.mode));

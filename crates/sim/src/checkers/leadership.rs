@@ -119,9 +119,7 @@ impl World {
 
     /// Why candidate `n` may stay out of the election for now.
     fn election_exemption(&self, n: usize) -> Option<Exemption> {
-        let failsafe_key = self.etcd.cluster.failsafe.as_ref();
-        let is_unlisted = self.setup.settings.failsafe_mode
-            && failsafe_key.is_some_and(|it| !it.contains_key(&self.nodes[n].me.name));
+        let is_unlisted = self.is_missing_from_failsafe_key(n);
         let exemptions = [
             (!self.is_informed(n), Exemption::UninformedAgent),
             (is_unlisted, Exemption::NotInFailsafeKey),
