@@ -31,8 +31,8 @@ const CHECKPOINT_MS: u64 = 15;
 /// Duration of the search for the end of WAL on a former primary. A health check reports the result
 /// immediately afterwards.
 const WAL_END_SEARCH_MS: u64 = 20;
-/// The monitor's interval while PostgreSQL rejects its connection.
-const REFUSED_POLL_MS: u64 = 1_000;
+/// The monitor's interval while PostgreSQL rejects its connection or is unresponsive.
+const HEALTH_CHECK_RETRY_MS: u64 = 1_000;
 
 /// A peer's response to a status probe.
 #[derive(Debug)]
@@ -523,7 +523,7 @@ impl World {
             && let Server::Running(running) = state.server
         {
             state.server = Postgres::without_login(running);
-            self.poll_refusing_server(n);
+            self.retry_health_check(n);
         }
         if let Server::Running(running) = &mut state.server {
             running.forked_at = self.forked_at(n);
@@ -540,16 +540,16 @@ impl World {
         self.turn(n, Some(Observation::Postgres(Arc::new(state))));
     }
 
-    /// The real monitor does not wait for `loop_wait` to retry a rejected connection. The time that
+    /// The real monitor does not wait for `loop_wait` to retry a failed health check. The time that
     /// S5 allows a leader to notice a foreign WAL receiver depends on that.
-    fn poll_refusing_server(&mut self, n: usize) {
+    pub fn retry_health_check(&mut self, n: usize) {
         let every = self.ms(self.setup.settings.loop_wait);
         let (now, inc) = (self.now, self.nodes[n].inc);
-        let at = now + every.min(REFUSED_POLL_MS);
+        let at = now + every.min(HEALTH_CHECK_RETRY_MS);
         if let Some(agent) = self.nodes[n].agent.as_mut()
-            && agent.refused_poll_at <= now
+            && agent.health_check_retry_at <= now
         {
-            agent.refused_poll_at = at;
+            agent.health_check_retry_at = at;
             self.push(at, Ev::Observe { n, inc });
         }
     }

@@ -7,7 +7,7 @@ use crate::postgres::Proc;
 use crate::sync_rep::{Peer, STATUS_EVERY_MS, Sender};
 use crate::world::{Ev, World};
 use pgherd_kernel::Observation;
-use pgherd_types::{Instant, Lsn, MemberName, ServerWal};
+use pgherd_types::{Instant, Lsn, MemberName, Server, ServerWal};
 use std::time::Duration;
 
 /// How long a leader may take to stop counting the receiver: a health check, a probe that times
@@ -68,6 +68,12 @@ impl World {
             receiver.tolerated_until = self.now + self.setup.write_every + REACTION_MS;
         }
         self.foreign_receiver = Some(receiver);
+        if let Some(n) = upstream
+            && let Some(observed) = &self.evidence(n).postgres
+            && matches!(observed.server, Server::Unresponsive(_))
+        {
+            self.retry_health_check(n);
+        }
         if let Some(n) = upstream
             && replied_at.is_none_or(|at| self.now >= at + STATUS_EVERY_MS)
         {

@@ -100,8 +100,8 @@ pub struct Agent {
     pub alarm_queued: u64,
     /// The sync manager is busy until this time.
     pub sync_busy_until: u64,
-    /// When the monitor retries a connection that PostgreSQL has rejected.
-    pub refused_poll_at: u64,
+    /// When the monitor retries a failed health check.
+    pub health_check_retry_at: u64,
     /// The coordinator's next probe of the DCS is not sent before this time.
     pub dcs_probe_at: u64,
     /// Probes in progress.
@@ -143,7 +143,7 @@ impl Agent {
             alarm_at: u64::MAX,
             alarm_queued: u64::MAX,
             sync_busy_until: 0,
-            refused_poll_at: 0,
+            health_check_retry_at: 0,
             dcs_probe_at: 0,
             rounds: Vec::new(),
             failsafe_round: None,
