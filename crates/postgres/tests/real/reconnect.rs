@@ -15,7 +15,8 @@ async fn a_standby_tries_again_while_its_slot_is_missing() {
     let log_file = state_dir(&options.data_dir).join("postgres.log");
     let attempts = || {
         let log = std::fs::read_to_string(&log_file).unwrap();
-        log.matches("slot \"b1\" does not exist").count()
+        log.matches("replication slot \"b1\" does not exist")
+            .count()
     };
     let b = TestPostgres::open(options).unwrap();
     clone_from(&b.server, &a.upstream(), false, &free())
