@@ -66,7 +66,7 @@ impl LockEvidence {
             let primary = cluster.other_members(me).find(|it| {
                 let is_replaced =
                     it.doc.timeline.is_some() && it.doc.timeline < cluster.latest_timeline();
-                it.doc.role == Some(Role::Primary) && it.doc.is_running() && !is_replaced
+                it.doc.role == Some(Role::Primary) && !it.doc.is_down() && !is_replaced
             });
             if let Some(primary) = primary
                 && is_new
