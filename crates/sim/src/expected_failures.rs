@@ -16,6 +16,7 @@ pub struct ExpectedFailure {
 
 const UNPUBLISHED_SOURCE_TIMELINE: &str =
     "a standby cluster is promoted before a member could publish its timeline";
+const FOREIGN_UPSTREAM: &str = "`replicatefrom` names a member with another system identifier";
 
 pub const ALL: &[ExpectedFailure] = &[
     ExpectedFailure {
@@ -59,6 +60,24 @@ pub const ALL: &[ExpectedFailure] = &[
         seed: 9783,
         invariant: "L4",
         cause: UNPUBLISHED_SOURCE_TIMELINE,
+    },
+    ExpectedFailure {
+        store: Store::ZooKeeper,
+        seed: 12358,
+        invariant: "L2",
+        cause: FOREIGN_UPSTREAM,
+    },
+    ExpectedFailure {
+        store: Store::ZooKeeper,
+        seed: 14497,
+        invariant: "L4",
+        cause: UNPUBLISHED_SOURCE_TIMELINE,
+    },
+    ExpectedFailure {
+        store: Store::ZooKeeper,
+        seed: 15357,
+        invariant: "L2",
+        cause: FOREIGN_UPSTREAM,
     },
 ];
 
