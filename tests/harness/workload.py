@@ -20,6 +20,7 @@ import subprocess
 import time
 import uuid
 from collections.abc import Iterator, Sequence
+from dataclasses import replace
 from typing import Self
 
 import psycopg
@@ -67,7 +68,6 @@ def configure_for_workload(cluster: Cluster, **parameters: object) -> None:
     section = cluster.dynamic.get("postgresql", {})
     parameters = section.get("parameters", {}) | {"wal_level": "logical", "max_prepared_transactions": 10} | parameters
     cluster.dynamic["postgresql"] = section | {"parameters": parameters}
-    cluster.dynamic["slots"] = cluster.dynamic.get("slots", {}) | {SLOT: {"type": "logical", "database": "postgres", "plugin": "test_decoding"}}
 
 
 class Job(Client):
@@ -177,7 +177,8 @@ class Report(Job):
     def step(self, session: Session, target: Target) -> float:
         ((is_standby,),) = session.query("SELECT pg_is_in_recovery()")
         if is_standby:
-            session.query("BEGIN ISOLATION LEVEL REPEATABLE READ")
+            # Keeps the lock, but no snapshot, with which replay could conflict unnoticed before the next bulk load.
+            session.query("BEGIN ISOLATION LEVEL READ COMMITTED")
             session.query("SELECT count(*), max(item) FROM workload.sales")
             blocks_replay = False
             while is_standby and not blocks_replay:
@@ -267,6 +268,11 @@ class Workload:
 
     def __enter__(self) -> Self:
         primary = self._cluster.wait_healthy(TIMEOUT)
+        # A slot from the bootstrap would need WAL that the standbys never had.
+        slots = {SLOT: {"type": "logical", "database": "postgres", "plugin": "test_decoding"}}
+        authentication = self._cluster.node_config(primary)["restapi"].get("authentication")
+        rest = replace(primary.rest, credentials=authentication and (authentication["username"], authentication["password"]))
+        rest.request("PATCH", "/config", {"slots": slots}).expect(200)
         # Before PostgreSQL 17, a standby restarts once to get its copy. Later versions need an active consumer.
         has_slot = f"SELECT current_setting('server_version_num')::int >= 170000 OR EXISTS (SELECT FROM pg_replication_slots WHERE slot_name = '{SLOT}')"
         for node in self._cluster.nodes:
