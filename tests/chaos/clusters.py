@@ -1,16 +1,26 @@
 """The cluster for a layout."""
 
+import subprocess
 from pathlib import Path
+from typing import Any
 
 from harness.config import Config
-from harness.init_cluster import managed_products
+from harness.init_cluster import InitCluster, managed_products
 from harness.kubernetes import PodNetworkCluster
 from harness.managed_store import ManagedNetworkCluster
-from harness.network import Network
+from harness.network import Network, entered
 from harness.network_cluster import NetworkCluster
 from harness.products import Product
 
 from .plan import KUBERNETES, Layout
+
+
+class LocalCliCluster(InitCluster):
+    """Commands run on the first node's host, for which its configuration file was generated."""
+
+    def cli(self, *arguments: Any, **options: Any) -> subprocess.CompletedProcess[str]:
+        with entered(self.network.namespace(self.nodes[0].name)):
+            return super().cli(*arguments, **options)
 
 
 def create_cluster(base: type[NetworkCluster], layout: Layout, home: Path, pgherd: Product, dynamic: Config, network: Network) -> NetworkCluster:

@@ -18,10 +18,11 @@ from harness.node import Node
 from harness.paths import save_logs
 from harness.products import Product
 from harness.wait import wait_until
+from harness.workload import Workload, configure_for_workload
 
 from . import plan
 from .checker import Checker
-from .clusters import create_cluster
+from .clusters import LocalCliCluster, create_cluster
 from .faults import Faults
 from .history import History, wall_clock
 from .managed_faults import ManagedStoreFaults
@@ -30,6 +31,9 @@ from .supervisor import Supervisor
 
 TTL = 8
 DISK_BYTES = 1 << 30
+# With 16 MB segments, the saved diverged WAL alone can reach its limit of 1 GiB.
+INIT_DISK_BYTES = 2 << 30
+INIT_OPTIONS = {"default": (), "async": ("--async",)}
 START_TIMEOUT = 300
 MODES: dict[str, Config] = {
     "asynchronous": {},
@@ -75,12 +79,8 @@ def pytest_addoption(parser: pytest.Parser) -> None:
     parser.addoption("--recovery", type=int, default=180, metavar="SECONDS", help="the time limit for recovery after the last fault of a round")
     parser.addoption("--no-watchdog", action="store_true", help="do not reset a frozen primary in asynchronous mode")
     parser.addoption("--load", type=int, default=0, metavar="CLIENTS", help="instead of injecting faults, run pgbench with this many clients")
-    parser.addoption("--init", choices=("default", "async"), help="with --load: use the configuration that pgherd init generates")
-
-
-def pytest_configure(config: pytest.Config) -> None:
-    if config.getoption("init") and not config.getoption("load"):
-        raise pytest.UsageError("--init requires --load")
+    parser.addoption("--init", choices=INIT_OPTIONS, help="use the configuration of pgherd init instead of --store, --mode and --failsafe")
+    parser.addoption("--no-workload", action="store_true", help="run only the clients of the checker")
 
 
 def pytest_collection_modifyitems(config: pytest.Config, items: list[pytest.Item]) -> None:
@@ -103,7 +103,8 @@ class SmallWalVirtualIpCluster(SmallWalCluster, VirtualIpCluster):
 
 @pytest.fixture
 def layout(pytestconfig: pytest.Config) -> plan.Layout:
-    return plan.Layout(pytestconfig.option.store, pytestconfig.option.databases)
+    options = pytestconfig.option
+    return plan.Layout({"default": plan.INIT, "async": "managed"}.get(options.init, options.store), options.databases)
 
 
 @pytest.fixture
@@ -114,8 +115,8 @@ def modes(pytestconfig: pytest.Config) -> Config:
 
 @pytest.fixture
 def run(pytestconfig: pytest.Config, layout: plan.Layout, modes: Config, scratch_dir: Path, pgherd: Product) -> Iterator[Run]:
-    mode = pytestconfig.getoption("mode")
-    synchronous = mode != "asynchronous"
+    init, with_workload = pytestconfig.option.init, not pytestconfig.option.no_workload
+    synchronous = init == "default" if init else pytestconfig.option.mode != "asynchronous"
     managed = layout.managed
     if not managed and (kinds := set(pytestconfig.getoption("only")) & set(plan.MANAGED_STORE_FAULTS)):
         pytest.exit(f"--only {' '.join(sorted(kinds))} requires --store managed", pytest.ExitCode.USAGE_ERROR)
@@ -128,11 +129,17 @@ def run(pytestconfig: pytest.Config, layout: plan.Layout, modes: Config, scratch
         def log(text: str) -> None:
             timeline.write(f"{wall_clock(time.monotonic())} {text}\n")
 
-        base = SmallWalCluster if layout.store in plan.KUBERNETES else SmallWalVirtualIpCluster
-        cluster = create_cluster(base, layout, scratch_dir, pgherd, DYNAMIC | modes, stack.enter_context(Network()))
+        network = stack.enter_context(Network())
+        if init:
+            cluster = LocalCliCluster(scratch_dir, pgherd, layout.database_count, network, INIT_OPTIONS[init])
+        else:
+            base = SmallWalCluster if layout.store in plan.KUBERNETES else SmallWalVirtualIpCluster
+            cluster = create_cluster(base, layout, scratch_dir, pgherd, DYNAMIC | modes, network)
+        if with_workload:
+            configure_for_workload(cluster)
         # A tmpfs cannot be frozen.
         disk_type, faults_type = (Disk, ManagedStoreFaults) if managed else (MemoryDisk, Faults)
-        disks = {node: stack.enter_context(disk_type(node.home / "disk", DISK_BYTES)) for node in cluster.machines}
+        disks = {node: stack.enter_context(disk_type(node.home / "disk", INIT_DISK_BYTES if init else DISK_BYTES)) for node in cluster.machines}
         for node, disk in disks.items():
             node.data_dir = disk.path / "data"
             # PostgreSQL's log is on the disk, and must outlive it.
@@ -144,8 +151,9 @@ def run(pytestconfig: pytest.Config, layout: plan.Layout, modes: Config, scratch
                 stack.callback(disk.thaw)
         supervisor = stack.enter_context(Supervisor(cluster, log))
         create_ledger(cluster.wait_healthy(START_TIMEOUT).conninfo())
+        workload = stack.enter_context(Workload(cluster)) if with_workload else None
         # Only the checker's own deadlines may end a wait.
-        targets = cluster.local_targets(sslmode="disable", tcp_user_timeout=0)
+        targets = cluster.local_targets(sslmode="prefer" if init else "disable", tcp_user_timeout=0)
         checker = stack.enter_context(Checker(targets, history, synchronous))
         wait_until("the first writes are replicated", lambda: checker.assert_recovered(0) or True, START_TIMEOUT, 0.5)
-        yield Run(cluster, layout, faults_type(cluster, supervisor, disks, watchdog_timeout, log), checker, log)
+        yield Run(cluster, layout, faults_type(cluster, supervisor, disks, watchdog_timeout, log), checker, workload, log)

@@ -16,6 +16,8 @@ from collections.abc import Iterator, Sequence
 PRIMARY, REPLICA, OTHER_REPLICA, WITNESS = "primary", "replica", "other replica", "witness"
 ETCD_MEMBERS = ("etcd1", "etcd2", "etcd3")
 API_SERVER = "API server"
+# The managed store with the 30 s lease of `pgherd init`, which only longer faults outlast.
+INIT = "init"
 # The stores on Kubernetes, and the kind of object that each uses.
 KUBERNETES = {"kubernetes": "configmaps", "kubernetes-endpoints": "endpoints"}
 
@@ -44,6 +46,7 @@ KINDS = (*NODE_FAULTS, *LINK_FAULTS, *ETCD_FAULTS, *COMMANDS, *MANAGED_STORE_FAU
 
 # Ranges in seconds. One range of durations is below the 8 s lease, and one is above it.
 DURATIONS = ((0.5, 5), (9, 20))
+INIT_DURATIONS = (*DURATIONS, (31, 45))
 PAUSE = (15, 30)
 SINGLE_FAULT_PAUSE = (2, 4)
 # The share of rounds with more faults than any cluster can tolerate. Only recovery is checked.
@@ -57,7 +60,7 @@ class Layout:
 
     @property
     def managed(self) -> bool:
-        return self.store == "managed"
+        return self.store in ("managed", INIT)
 
     @property
     def databases(self) -> tuple[str, ...]:
@@ -106,25 +109,25 @@ class Round:
         return "\n".join([title, *(f"    +{fault.start:.1f} s  {fault}" for fault in self.faults)])
 
 
-def draw_duration(rng: random.Random) -> float:
-    return round(rng.uniform(*rng.choice(DURATIONS)), 1)
+def draw_duration(rng: random.Random, layout: Layout) -> float:
+    return round(rng.uniform(*rng.choice(INIT_DURATIONS if layout.store == INIT else DURATIONS)), 1)
 
 
 def draw_fault(rng: random.Random, layout: Layout, kind: str, start: float, node: str | None = None) -> Fault:
     """Draws the duration, and the targets other than `node`."""
     if kind in ETCD_FAULTS:
-        return Fault(start, draw_duration(rng), kind, (rng.choice(layout.dcs_servers),))
+        return Fault(start, draw_duration(rng, layout), kind, (rng.choice(layout.dcs_servers),))
     # The primary has twice the weight, because its failures exercise the most code.
     node = node or rng.choice((PRIMARY, *(layout.databases if kind in NEED_POSTGRES else layout.nodes)))
     if (node, kind) == (WITNESS, "postgres_frozen"):
         kind = "node_frozen"
     if kind in LINK_FAULTS:
-        return Fault(start, draw_duration(rng), kind, (node, rng.choice([other for other in layout.nodes if other != node])))
+        return Fault(start, draw_duration(rng, layout), kind, (node, rng.choice([other for other in layout.nodes if other != node])))
     if kind in ("switchover", "restart_all"):
         return Fault(start, 0, kind, ())
     if kind == "switchover_to":
         return Fault(start, 0, kind, (rng.choice(layout.databases[1:]),))
-    return Fault(start, 0 if kind in ("postgres_killed", "store_directory_deleted", "restart") else draw_duration(rng), kind, (node,))
+    return Fault(start, 0 if kind in ("postgres_killed", "store_directory_deleted", "restart") else draw_duration(rng, layout), kind, (node,))
 
 
 def draw_tolerable_faults(rng: random.Random, layout: Layout) -> list[Fault]:
@@ -150,7 +153,7 @@ def draw_overload(rng: random.Random, layout: Layout) -> list[Fault]:
     """Two or three nodes, or two etcd members, fail within one second."""
     if rng.random() < 0.3:
         kind = rng.choice(ETCD_FAULTS)
-        return [Fault(round(rng.random(), 1), draw_duration(rng), kind, (member,)) for member in rng.sample(layout.dcs_servers, 2)]
+        return [Fault(round(rng.random(), 1), draw_duration(rng, layout), kind, (member,)) for member in rng.sample(layout.dcs_servers, 2)]
     nodes = rng.sample(layout.nodes, rng.choice((2, len(layout.nodes))))
     kinds = ("node_killed", "node_frozen", "node_isolated", "disk_full", "agent_killed", "postgres_frozen", *(["disk_frozen"] if layout.managed else []))
     common_kind = rng.choice(kinds)

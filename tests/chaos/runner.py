@@ -14,6 +14,7 @@ from harness.network_cluster import NetworkCluster
 from harness.node import Node
 from harness.products import postgres_bin_dir
 from harness.wait import wait_until
+from harness.workload import Workload
 
 from . import plan
 from .checker import Checker
@@ -34,8 +35,11 @@ def data_directory_timeline(node: Node) -> int:
 
 
 class Run:
-    def __init__(self, cluster: NetworkCluster, layout: plan.Layout, faults: Faults, checker: Checker, log: Callable[[str], None]) -> None:
+    def __init__(
+        self, cluster: NetworkCluster, layout: plan.Layout, faults: Faults, checker: Checker, workload: Workload | None, log: Callable[[str], None]
+    ) -> None:
         self.cluster, self.layout, self.faults, self.checker, self.log = cluster, layout, faults, checker, log
+        self.workload = workload
         self.rounds = self.refused_commands = self.reinitializations = 0
         self.injected: collections.Counter[str] = collections.Counter()
         self.recovery_times: list[float] = []
@@ -76,7 +80,9 @@ class Run:
         start = time.monotonic()
 
         def recovered() -> bool:
-            self._discard_abandoned_timelines()
+            # In a synchronous mode, the cluster must recover without an operator.
+            if not self.checker.synchronous:
+                self._discard_abandoned_timelines()
             self.checker.assert_recovered(start)
             if isinstance(self.cluster, ManagedCluster):
                 self.cluster.assert_store_healthy()
@@ -88,6 +94,10 @@ class Run:
         wait_until("the cluster recovers", recovered, timeout, 0.5)
         self.recovery_times.append(time.monotonic() - start)
         self.announce(f"    recovered {self.recovery_times[-1]:.1f} s after the last fault")
+
+    def verify_workload(self) -> None:
+        if self.workload:
+            self.workload.verify()
 
     def command(self, *arguments: str) -> bool:
         """Runs a pgherd command once, logs its output, and returns whether it succeeded."""
@@ -124,6 +134,7 @@ class Run:
             "write downtime": f"{sum(downtimes):.0f} s in {len(downtimes)} outages, the longest {max(downtimes, default=0):.1f} s",
             "abandoned timelines discarded": self.reinitializations,
             "slowest recovery": f"{max(self.recovery_times, default=0):.0f} s",
+            **(self.workload.counts() if self.workload else {}),
         }
         self.announce("\n".join(f"  {name:32}{value}" for name, value in rows.items()))
         for stale_read in history.stale_reads:

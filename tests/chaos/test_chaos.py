@@ -27,7 +27,8 @@ def check_round(run: Run, planned: plan.Round, recovery_timeout: float) -> None:
 
 def test_random_faults(run: Run, pytestconfig: pytest.Config) -> None:
     options = pytestconfig.option
-    run.announce(f"\nseed {options.seed}, mode {options.mode}, {options.store} store, {options.databases} databases, {options.minutes:g} minutes")
+    setup = f"pgherd init ({options.init})" if options.init else f"mode {options.mode}, {options.store} store"
+    run.announce(f"\nseed {options.seed}, {setup}, {options.databases} databases, {options.minutes:g} minutes")
     start = time.monotonic()
     try:
         for planned in plan.schedule(options.seed, options.minutes, run.layout, options.first, options.only):
@@ -35,6 +36,7 @@ def test_random_faults(run: Run, pytestconfig: pytest.Config) -> None:
             start = max(start, time.monotonic() - planned.start)
             sleep_until(start + planned.start)
             check_round(run, planned, options.recovery)
+        run.verify_workload()
     except AssertionError:
         run.log_diagnostics()
         raise

@@ -16,7 +16,7 @@ from harness.products import Product, postgres_bin_dir
 from harness.wait import wait_until
 
 from .clusters import create_cluster
-from .conftest import START_TIMEOUT
+from .conftest import INIT_OPTIONS, START_TIMEOUT
 from .lease_monitor import LeaseMonitor
 from .plan import Layout
 
@@ -34,7 +34,7 @@ class LoadCluster(NetworkCluster):
 def cluster(pytestconfig: pytest.Config, layout: Layout, modes: Config, scratch_dir: Path, pgherd: Product) -> Iterator[NetworkCluster]:
     with Network() as network:
         if init := pytestconfig.option.init:
-            cluster = InitCluster(scratch_dir, pgherd, layout.database_count, network, ["--async"] if init == "async" else [])
+            cluster = InitCluster(scratch_dir, pgherd, layout.database_count, network, INIT_OPTIONS[init])
         else:
             cluster = create_cluster(LoadCluster, layout, scratch_dir, pgherd, modes, network)
         with cluster:
