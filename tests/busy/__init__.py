@@ -1,0 +1,1 @@
+"""Failovers and switchovers while batch jobs, bulk loads and reports are running."""

@@ -1,0 +1,113 @@
+"""A cluster from `pgherd init` with a writer on each database."""
+
+import contextlib
+import json
+import os
+import signal
+import time
+from pathlib import Path
+
+from harness.clients import INSERT_ROW, Ack, Pacing, Writers, create_ledger, missing_rows
+from harness.config import Config
+from harness.init_cluster import InitCluster
+from harness.network import Network
+from harness.node import Node
+from harness.products import Product
+from harness.wait import wait_until
+
+# The number of databases. `init` selects mode `quorum` for three, and mode `on` with a witness for two.
+LAYOUTS = {"quorum": 3, "witness": 2}
+# For tests that wait for a lease to expire, or for a deadline that depends on `ttl`.
+SHORT_TTL = {"ttl": 10, "loop_wait": 2, "retry_timeout": 3}
+# Twice the default `ttl`. A cluster without a primary for this many seconds needs an operator.
+OUTAGE_TIMEOUT = 60
+
+
+class BusyCluster(InitCluster):
+    def __init__(self, home: Path, pgherd: Product, network: Network, layout: str, version: int) -> None:
+        super().__init__(home, pgherd, LAYOUTS[layout], network)
+        self._bin_dir = Path(os.environ[f"PGHERD_TEST_POSTGRES_{version}"]).parent
+        statement = f"{INSERT_ROW} RETURNING current_setting('synchronous_standby_names')"
+        pacing = Pacing(after_success=0.02, after_standby=0.1, after_failure=0.2)
+        self.writers = Writers(self.local_targets(), pacing=pacing, statement=statement)
+
+    def node_config(self, node: Node) -> Config:
+        config = super().node_config(node)
+        if node in self.witnesses:
+            return config
+        # The debug log has the reason ids.
+        return config | {"log": {"level": "DEBUG"}, "postgresql": config["postgresql"] | {"bin_dir": self._bin_dir}}
+
+    def bootstrap(self, **dynamic: object) -> Node:
+        """Starts the cluster and the writers, and returns the primary once any machine can fail."""
+        self.dynamic.update(dynamic)
+        self.nodes[0].write_config()
+        self.start()
+        primary = self.wait_healthy()
+        create_ledger(primary.conninfo())
+        self.wait_store_healthy()
+        self.wait_synchronous()
+        wait_until("commits wait for a standby", lambda: primary.rest.metric("pgherd_sync_active"))
+        for standby in self.others(primary):
+            self.wait_until_eligible(standby)
+        # Losing both leaders at once would add an etcd election to some runs.
+        wait_until("etcd's leader is not on the primary", lambda: not self.etcd_of(primary).is_leader())
+        self.writers.start()
+        assert self.wait_for_writes() is primary
+        return primary
+
+    def stop(self) -> None:
+        self.writers.stop()
+        super().stop()
+
+    def wait_synchronous(self) -> None:
+        wait_until("all standbys are synchronous", lambda: len(self.synchronous_standbys()) == len(self.nodes) - 1)
+
+    def wait_for_writes(self) -> Node:
+        """Returns the first member that acknowledges a commit that is sent from now on."""
+        start = time.monotonic()
+        acks = wait_until("a primary accepts writes", lambda: [ack for ack in self.writers.acks(since=start) if ack.sent_at > start], OUTAGE_TIMEOUT)
+        return next(node for node in self.nodes if node.name == acks[0].target)
+
+    def wait_for_replay(self, primary: Node) -> None:
+        position = primary.scalar("SELECT pg_current_wal_flush_lsn()")
+        for standby in self.others(primary):
+            wait_until(f"{standby} replays up to {position}", lambda: standby.scalar(f"SELECT pg_last_wal_replay_lsn() >= '{position}'"))
+
+    def assert_recovers(self) -> Node:
+        """Waits until all members have rejoined and have every acknowledged commit. Returns the primary."""
+        self.wait_for_writes()
+        primary = self.wait_healthy()
+        self.wait_synchronous()
+        assert self.wait_for_writes() is primary
+        acks = self.writers.acks()
+        self.wait_for_replay(primary)
+        for node in self.nodes:
+            assert missing_rows(node.conninfo(), acks) == set(), f"{node} lacks acknowledged commits"
+        return primary
+
+    def unreplicated_acks(self) -> list[Ack]:
+        """The commits that did not wait for a standby."""
+        return [ack for ack in self.writers.acks() if ack.returned == ("",)]
+
+    def assert_commits_waited(self) -> None:
+        count = len(self.unreplicated_acks())
+        assert count == 0, f"{count} commits were acknowledged without a standby"
+
+    def replication_blocked(self, primary: Node, *standbys: Node) -> contextlib.AbstractContextManager[None]:
+        """Drops PostgreSQL's traffic to these standbys (default: all). The agents and the store stay connected."""
+        names = [node.name for node in standbys or self.others(primary)]
+        return self.network.ports_blocked([primary.name], names, range(primary.port, primary.port + 1))
+
+    def problems(self, node: Node) -> set[tuple[str, str | None]]:
+        """The id and the member of each problem that `pgherd status` reports on a node."""
+        summary = json.loads(self.cli("status", "--format", "json", node=node).stdout)
+        return {(problem["id"], problem.get("member")) for problem in summary["problems"]}
+
+
+def crash_backend(node: Node) -> None:
+    """Kills one backend, as the OOM killer does, and waits until the postmaster has terminated the others."""
+    with contextlib.closing(node.connect(connect_timeout=10)) as victim:
+        backends = {pid for (pid,) in victim.execute("SELECT pid FROM pg_stat_activity WHERE backend_type = 'client backend'")}
+        os.kill(victim.info.backend_pid, signal.SIGKILL)
+    wait_until(f"the backends of {node} exit", lambda: not backends & node.postgres_pids(), interval=0.02)
