@@ -421,7 +421,9 @@ impl BackupKeeper {
             self.set_stream(Stream::Unknown);
         }
         match server {
-            Some(Server::Running(it) | Server::Refusing(it)) if it.streaming || !it.in_recovery => {
+            Some(Server::Running(it) | Server::Refusing(it) | Server::WarmStandby(it))
+                if it.streaming || !it.in_recovery =>
+            {
                 self.set_stream(Stream::NeedsNoArchive);
             }
             None | Some(Server::Stopped) => self.stream = Stream::Unknown,

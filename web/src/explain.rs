@@ -84,7 +84,7 @@ async fn of_site(
     let mut explained = explanation(request, requests).await?;
     let leader = cluster.leader.as_ref().map(|key| &key.name);
     let is_standby = |it: &&Member| {
-        Some(&it.name) != leader && it.doc.state == "running" && !cluster.is_deposed(it)
+        Some(&it.name) != leader && it.doc.is_operational() && !cluster.is_deposed(it)
     };
     let store = crate::store::status(requests);
     let placement = Placement {

@@ -387,7 +387,7 @@ fn data(state: &str, system_id: Option<SystemId>, timeline: Option<Timeline>) ->
 fn server(member: &Member) -> Server {
     let doc = &member.doc;
     match doc.state.as_str() {
-        "running" => Server::Running(RunningServer {
+        _ if doc.is_operational() => Server::Running(RunningServer {
             in_recovery: true,
             timeline: doc.timeline,
             received: member.position(),

@@ -209,12 +209,12 @@ impl<'v> Situation<'v> {
             Server::Starting | Server::Stopping | Server::Archiving | Server::Unresponsive(_) => {
                 Self::NotServing(cluster, server)
             }
-            Server::Running(_) | Server::Refusing(_)
+            Server::Running(_) | Server::Refusing(_) | Server::WarmStandby(_)
                 if matches!(lock, LeaderLock::KeyMissing { .. }) =>
             {
                 Self::KeyMissing
             }
-            Server::Running(running) | Server::Refusing(running) => {
+            Server::Running(running) | Server::Refusing(running) | Server::WarmStandby(running) => {
                 Self::serving(view, cluster, running, held)
             }
         }

@@ -222,6 +222,12 @@ impl Case {
         }
         self
     }
+    pub fn warm(mut self) -> Self {
+        if let Server::Running(known) = self.postgres.server {
+            self.postgres.server = Server::WarmStandby(known);
+        }
+        self
+    }
     pub fn stopped(self) -> Self {
         self.server(Server::Stopped)
     }

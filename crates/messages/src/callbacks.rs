@@ -49,7 +49,9 @@ impl From<&NodeStatus> for ServerReport {
             Some(Server::Running(running) | Server::Refusing(running)) => ServerSeen::Up {
                 started: running.postmaster_start_time.clone(),
             },
-            Some(Server::Starting | Server::Unresponsive(_)) => ServerSeen::Between,
+            Some(Server::Starting | Server::WarmStandby(_) | Server::Unresponsive(_)) => {
+                ServerSeen::Between
+            }
             Some(Server::Stopping | Server::Archiving) => ServerSeen::Stopping,
             Some(Server::Orphaned) => ServerSeen::Orphaned,
             Some(Server::Stopped) => ServerSeen::Down,

@@ -33,6 +33,7 @@ pub(crate) mod tool_login;
 pub(crate) mod users_data;
 pub(crate) mod users_file;
 pub(crate) mod waited_slots;
+pub(crate) mod warm_reload;
 pub(crate) mod write_check;
 
 use crate::config_files::access_files::Replaced;

@@ -16,6 +16,7 @@ pub(crate) mod stream_failure;
 pub(crate) mod stuck_writes;
 pub(crate) mod wal_padding;
 pub(crate) mod wal_timeline;
+pub(crate) mod warm_standby;
 pub(crate) mod without_login;
 
 use crate::conditions::{
@@ -145,6 +146,10 @@ impl Observer {
             Alive::Postmaster(postmaster) => Some(postmaster),
             _ => None,
         };
+        let state = match (state, postmaster) {
+            (Server::Starting, Some(postmaster)) => self.observe_starting(postmaster).await,
+            (state, _) => state,
+        };
         let data = if state == Server::Stopped {
             with_known_wal_end(server, data)
         } else {
@@ -176,6 +181,16 @@ impl Observer {
             },
             postmaster,
         }
+    }
+
+    async fn observe_starting(&self, postmaster: Postmaster) -> Server {
+        let server = self.server.clone();
+        let found = spawn_blocking(move || warm_standby::observe(&server, &postmaster)).await;
+        let Ok(Some(mut standby)) = found else {
+            return Server::Starting;
+        };
+        stream_failure::explain(&self.server, &self.stream_problem, &mut standby).await;
+        Server::WarmStandby(standby)
     }
 
     /// Queries a running server while `pg_controldata` runs, because a leader race waits for both.
@@ -393,6 +408,7 @@ impl Observer {
 fn clear_obsolete_conditions(data: &DataDirectory, state: &Server) {
     let standby = match state {
         Server::Unresponsive(_) => return,
+        Server::WarmStandby(it) => Some(it),
         Server::Running(it) | Server::Refusing(it) if it.in_recovery => Some(it),
         _ => None,
     };

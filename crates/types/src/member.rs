@@ -220,6 +220,12 @@ impl MemberDoc {
         self.state == ServerPhase::Running.as_str()
     }
 
+    /// Whether PostgreSQL is running, or is a [warm standby](crate::Server::WarmStandby).
+    pub fn is_operational(&self) -> bool {
+        let is_starting = self.state == ServerPhase::Starting.as_str();
+        self.is_running() || (is_starting && self.pgherd.is_some() && self.receive_lsn.is_some())
+    }
+
     /// Whether PostgreSQL has exited, and is not being started.
     pub fn is_down(&self) -> bool {
         let down = [

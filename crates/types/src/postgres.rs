@@ -279,6 +279,10 @@ pub enum Server {
     /// still be serving clients. Role, timeline and position are derived from its files and
     /// processes. The fields about slots, standbys and synchronous replication are empty.
     Refusing(RunningServer),
+    /// A consistent standby that accepts no sessions, because a transaction with many
+    /// subtransactions is open at the end of its WAL. Only a primary can end that state. The standby
+    /// receives and acknowledges WAL, and can be promoted. Its slots are unknown.
+    WarmStandby(RunningServer),
     /// The server responds to the agent's queries.
     Running(RunningServer),
 }
@@ -337,13 +341,23 @@ impl PostgresState {
             _ => None,
         }
     }
-    /// The server, if it is serving clients. Role, timeline and position are known even if it
-    /// rejects the agent's connections.
+    /// The server, if its startup is complete, so that role, timeline and position are known. It
+    /// may reject the agent's connections or, as a warm standby, all connections.
     pub fn serving(&self) -> Option<&RunningServer> {
         match &self.server {
-            Server::Running(r) | Server::Refusing(r) => Some(r),
+            Server::Running(r) | Server::Refusing(r) | Server::WarmStandby(r) => Some(r),
             _ => None,
         }
+    }
+    /// The server, if the agent can control its replication.
+    pub fn controllable(&self) -> Option<&RunningServer> {
+        match &self.server {
+            Server::Running(r) | Server::WarmStandby(r) => Some(r),
+            _ => None,
+        }
+    }
+    pub fn is_warm_standby(&self) -> bool {
+        matches!(self.server, Server::WarmStandby(_))
     }
     /// Why the server rejects the agent's connections, with a hint.
     pub fn refusal(&self) -> Option<&str> {
@@ -379,8 +393,8 @@ impl PostgresState {
             ..standby.clone()
         };
         let server = match &self.server {
-            Server::Refusing(_) => Server::Refusing(primary),
-            _ => Server::Running(primary),
+            Server::Running(_) => Server::Running(primary),
+            _ => Server::Refusing(primary),
         };
         Some(Self {
             observed_at: at.mono,
@@ -403,7 +417,7 @@ impl PostgresState {
     /// primary.
     pub fn may_be_writable(&self) -> bool {
         match &self.server {
-            Server::Stopped => false,
+            Server::Stopped | Server::WarmStandby(_) => false,
             Server::Archiving => self
                 .control()
                 .is_none_or(|c| c.state != ControlState::ShutDown),

@@ -116,7 +116,7 @@ pub fn summary(inputs: &Inputs) -> Summary {
 
 fn sites(observed: &Observed, election: Option<&Explanation>) -> Option<SitesSummary> {
     observed.serving_leader()?;
-    let standbys = observed.standbys().filter(|member| member.is_running());
+    let standbys = observed.standbys().filter(|member| member.is_operational());
     let placement = Placement {
         cluster: observed.cluster,
         settings: &observed.status.settings,
@@ -137,6 +137,7 @@ fn present_member(
         .filter(|problem| problem.member.as_deref() == Some(member.name()));
     let state = match member.is_unreachable() {
         true => "unreachable",
+        false if !member.is_running() => member.state(),
         false => member.replication_state().unwrap_or(member.state()),
     };
     let mut listed = member.listed.clone();

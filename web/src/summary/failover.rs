@@ -135,7 +135,7 @@ fn successors<'a>(observed: &'a Observed<'a>, prediction: &Explanation) -> Vec<&
 fn unavailability(observed: &Observed, member: &ObservedMember) -> Option<String> {
     if member.is_unreachable() {
         Some("unreachable".to_owned())
-    } else if !member.is_running() {
+    } else if !member.is_operational() {
         Some(member.state().to_owned())
     } else if member.has_lost_dcs() {
         Some(format!("cannot reach {}", observed.status.store))

@@ -56,7 +56,7 @@ pub fn estimate(observed: &Observed, lease: &LeaseWait) -> Option<FailoverTime> 
 }
 
 fn early_failover_s(observed: &Observed) -> u64 {
-    let running = observed.standbys().filter(|it| it.is_running()).count();
+    let running = observed.standbys().filter(|it| it.is_operational()).count();
     let lacks_majority = 2 * running <= observed.members.len();
     let timeout_s = observed.status.settings.early_failover_timeout.as_secs();
     EARLY_FAILOVER_S.max(timeout_s + TAKEOVER_S) + u64::from(lacks_majority) * CHALLENGE_S

@@ -84,7 +84,7 @@ impl<'a> Observed<'a> {
                 .is_some_and(|key| key.standbys.contains(&name))
         };
         self.standbys()
-            .filter(|member| member.is_running() && is_listed(member))
+            .filter(|member| member.is_operational() && is_listed(member))
             .collect()
     }
 
@@ -148,13 +148,20 @@ impl<'a> ObservedMember<'a> {
         !self.is_unreachable() && self.state() == "running"
     }
 
+    /// Whether PostgreSQL is running, or is a warm standby.
+    pub fn is_operational(&self) -> bool {
+        let doc = &self.key.doc;
+        self.is_running()
+            || (!self.is_unreachable() && self.state() == doc.state && doc.is_operational())
+    }
+
     /// `streaming` or `in archive recovery`.
     pub fn replication_state(&self) -> Option<&'a str> {
         let state = match self.reported() {
             Some(document) => document.replication_state.as_str(),
             None => self.key.doc.replication_state.as_deref(),
         };
-        state.filter(|state| self.is_running() && !state.is_empty())
+        state.filter(|state| self.is_operational() && !state.is_empty())
     }
 
     /// Whether PostgreSQL is out of recovery; `None` without a response.

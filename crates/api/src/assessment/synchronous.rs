@@ -59,7 +59,7 @@ pub fn awaited(cluster: &Cluster, mode: SyncMode) -> Option<Awaited> {
     let last = key.leader.as_ref().map(SyncName::from)?;
     let members = key.members();
     // An ineligible member still votes, but the election also needs a candidate.
-    let votes = |name: &&SyncName| there.get(*name).is_some_and(|it| it.doc.is_running());
+    let votes = |name: &&SyncName| there.get(*name).is_some_and(|it| it.doc.is_operational());
     let missing_votes =
         (key.quorum as usize + 1).saturating_sub(members.iter().filter(votes).count());
     let missing_candidates = usize::from(!members.iter().any(able));
@@ -79,7 +79,7 @@ pub fn awaited(cluster: &Cluster, mode: SyncMode) -> Option<Awaited> {
 
 /// True if the member is running and eligible for promotion.
 pub fn could_lead(member: &Member) -> bool {
-    member.doc.is_running() && member.doc.is_eligible()
+    member.doc.is_operational() && member.doc.is_eligible()
 }
 
 #[cfg(test)]

@@ -48,7 +48,7 @@ pub(super) fn stop_at(
         );
         return Some(start.with_update(ViewUpdate::RestartsReplay));
     }
-    match postgres.serving() {
+    match postgres.serving().filter(|_| !postgres.is_warm_standby()) {
         Some(running) if running.replayed > shutdown.lsn => stop(view, reason, now),
         _ => Some(Verdict::hold_until(waiting, now + REPLAY_POLL_INTERVAL).after_observation()),
     }

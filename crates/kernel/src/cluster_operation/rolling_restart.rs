@@ -49,7 +49,10 @@ pub(crate) fn turn_begins(view: &View) -> Option<OwnRestart> {
         // The next running server has a new postmaster.
         Server::Stopped | Server::Orphaned | Server::Stopping | Server::Archiving => None,
         // This may still be the old postmaster, which must be identified first.
-        Server::Starting | Server::Unresponsive(_) | Server::Refusing(_) => return None,
+        Server::Starting
+        | Server::Unresponsive(_)
+        | Server::Refusing(_)
+        | Server::WarmStandby(_) => return None,
     };
     let is_skipped = restart.pending_only && running.is_some_and(|it| !it.pending_restart);
     Some(OwnRestart {

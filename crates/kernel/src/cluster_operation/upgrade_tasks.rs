@@ -89,7 +89,7 @@ fn finish(
     })?;
     let is_primary = match &postgres.server {
         Server::Running(running) => !running.in_recovery,
-        Server::Starting if control.standby_signal => false,
+        Server::Starting | Server::WarmStandby(_) if control.standby_signal => false,
         _ => return None,
     };
     let awaits_promotion = view.leads(now) && view.settings.standby_cluster.is_none();

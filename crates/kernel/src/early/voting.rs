@@ -30,7 +30,9 @@ pub fn may_vote(view: &View, revision: Revision, leader: &MemberName, now: Insta
         }) && !registry::has_moved(view, cluster, &view.me.name)
             && Facts::local(view, cluster, None, now).votes()
     };
-    let is_standby = view.running().is_some_and(|running| running.in_recovery);
+    let is_standby = view
+        .controllable()
+        .is_some_and(|running| running.in_recovery);
     view.cluster
         .get()
         .is_some_and(|cluster| is_voter_of(cluster))
@@ -60,7 +62,9 @@ pub fn receiver_stopped_since(view: &View) -> Option<Instant> {
 pub fn own_fencing_vote(view: &View) -> Option<FencingVote> {
     let vote = view.early.fencing_vote.as_ref()?;
     let postgres = view.postgres.get()?;
-    let running = postgres.running().filter(|running| running.in_recovery)?;
+    let running = postgres
+        .controllable()
+        .filter(|running| running.in_recovery)?;
     let receiver_stopped = receiver_stopped_since(view)
         .is_some_and(|since| postgres.observed_at >= since)
         && !running.streaming

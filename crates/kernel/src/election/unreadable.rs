@@ -8,7 +8,6 @@ use alloc::borrow::Cow;
 use alloc::{string::String, vec::Vec};
 use pgherd_types::{
     Candidacy, Cluster, Instant, Member, MemberName, PeerReport, PeerResponse, PeerStatus, Role,
-    ServerPhase,
 };
 
 /// The promotable members whose responses are unreadable, with the causes; `None` if there are
@@ -60,7 +59,7 @@ pub fn with_member_key_fallback<'r>(
 /// The status according to the member key; `Err` if the member's PostgreSQL is not running.
 pub fn status_from_member_key(member: &Member, observed_at: Instant) -> Result<PeerStatus, String> {
     let doc = &member.doc;
-    if doc.state != ServerPhase::Running.as_str() {
+    if !doc.is_operational() {
         return Err(format!("PostgreSQL state is {}", doc.state));
     }
     Ok(PeerStatus {

@@ -209,7 +209,6 @@ pub fn unfit_disk(it: &Facts) -> Option<Verdict> {
 pub fn cannot_set_sync_standbys(view: &View, cluster: &Cluster) -> bool {
     let synchronous =
         view.settings.sync_mode() != SyncMode::Off || cluster.sync.revision().is_some();
-    let postgres = view.postgres.get();
-    let rejects = postgres.is_some_and(|it| it.serving().is_some() && it.running().is_none());
+    let rejects = view.serving().is_some() && view.controllable().is_none();
     synchronous && rejects && view.settings.standby_cluster.is_none()
 }

@@ -14,7 +14,8 @@ use pgherd_types::{AddressClaim, Cluster, Instant, LeaseGrant, MemberName, Postg
 const CLAIM_TIMEOUT: Duration = Duration::from_secs(2);
 
 pub(super) fn claim(view: &View, postgres: &PostgresState, now: Instant) -> AddressClaim {
-    let Some(serving) = postgres.serving().filter(|_| view.shutdown.is_none()) else {
+    let accepts_readers = view.shutdown.is_none() && !postgres.is_warm_standby();
+    let Some(serving) = postgres.serving().filter(|_| accepts_readers) else {
         return AddressClaim::Absent;
     };
     let (Some(cluster), Some(until)) = (view.cluster.get(), deadline(view, now)) else {

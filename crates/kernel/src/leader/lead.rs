@@ -120,7 +120,7 @@ pub fn elected(view: &View, cluster: &Cluster, running: &RunningServer, now: Ins
         };
         return write_once(view, now, write, Reason::ReservingTimeline { timeline });
     };
-    let rejects_agent = view.running().is_none();
+    let rejects_agent = view.controllable().is_none();
     // A server that rejects the agent's connections gets here only without synchronous replication,
     // so there is nothing to prepare.
     if !rejects_agent && let Some(verdict) = prepare_sync_replication(view, now) {

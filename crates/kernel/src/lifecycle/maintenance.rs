@@ -46,6 +46,7 @@ pub fn paused(view: &View, cluster: &Cluster, postgres: &PostgresState, now: Now
                 me: view.me.name.clone(),
             })
         }
+        Server::WarmStandby(running) => standby(view, cluster, running, now),
         Server::Running(running) | Server::Refusing(running) if running.in_recovery => {
             standby(view, cluster, running, now)
         }

@@ -114,7 +114,8 @@ fn not_serving_reason(view: &View, server: &Server) -> Reason {
         | Server::Stopped
         | Server::Orphaned
         | Server::Running(_)
-        | Server::Refusing(_) => Reason::StillStarting,
+        | Server::Refusing(_)
+        | Server::WarmStandby(_) => Reason::StillStarting,
     }
 }
 
@@ -283,5 +284,31 @@ mod tests {
         );
         check(unreadable(primary()), "Hold", "DataUnusable");
         check(unreadable(replica().stopped()), "Hold", "DataUnusable");
+    }
+
+    #[test]
+    fn a_warm_standby_follows_is_elected_and_is_promoted() {
+        let warm = || {
+            replica()
+                .warm()
+                .with_view(|v| v.settings.sync.mode = SyncMode::On)
+        };
+        let decision = check(warm(), "Hold", "Following");
+        let is_published = |write: &DcsWrite| matches!(write, DcsWrite::Member(doc) if !doc.is_running() && doc.is_operational());
+        assert!(decision.upkeep.writes.iter().any(is_published));
+        let election = |other| {
+            warm()
+                .unlocked()
+                .peers(vec![("b", silent()), ("c", responded(other))])
+        };
+        check(election(1000), "Acquire", "Acquiring");
+        check(election(1001), "Hold", "PeerAhead");
+        let elected = |case: Case| {
+            case.locked()
+                .with_view(|v| v.leadership.reserve(Some(Timeline(2))))
+        };
+        let decision = check(elected(warm()), "Hold", "PreparingSynchronous");
+        assert!(decision.upkeep.sync.is_some());
+        check(elected(replica().warm()), "Start Promote", "PromotedByLock");
     }
 }

@@ -37,7 +37,7 @@ pub fn follow(view: &View, cluster: &Cluster, running: &RunningServer, now: Inst
     }
     // If the server rejects the agent's connections, its slots are unknown and its timeline is
     // uncertain.
-    let rejects_agent = view.running().is_none();
+    let rejects_agent = view.controllable().is_none();
     let lineage = of_running(view, cluster, member, running);
     match (lineage, still_suspected(view, member, running)) {
         _ if rejects_agent => {}
@@ -55,7 +55,7 @@ pub fn follow(view: &View, cluster: &Cluster, running: &RunningServer, now: Inst
         _ => {
             let copy =
                 || slots::copy::needed_copy(view, cluster, running, &member.upstream()?, now);
-            if let (false, Some(copy)) = (rejects_agent, copy()) {
+            if let Some(copy) = view.running().and_then(|_| copy()) {
                 return copy_slots_when_ready(view, cluster, running, copy, now);
             }
             let not_owed = view

@@ -290,7 +290,9 @@ pub fn phase(view: &View) -> ServerPhase {
     }
     match view.postgres.get().map(|p| &p.server) {
         Some(Server::Running(_) | Server::Refusing(_)) => ServerPhase::Running,
-        Some(Server::Starting | Server::Unresponsive(_)) => ServerPhase::Starting,
+        Some(Server::Starting | Server::WarmStandby(_) | Server::Unresponsive(_)) => {
+            ServerPhase::Starting
+        }
         Some(Server::Stopping | Server::Archiving) => ServerPhase::Stopping,
         Some(Server::Orphaned) => ServerPhase::Crashed,
         Some(Server::Stopped)

@@ -9,6 +9,8 @@ use pgherd_types::{Disk, Instant, PostgresState, SlowNetwork};
 
 /// The maximum length of the problem description in the member key.
 const TROUBLE_CHARS_MAX: usize = 1000;
+const WARM_STANDBY: &str = "PostgreSQL accepts no read-only sessions yet, but can replicate and be \
+    promoted; hint: wait for the end of transactions with more than 64 subtransactions on the primary";
 
 /// The most important problem, for `pgherd_reason` in the member key.
 pub fn first(view: &View, reason: &Reason, now: Instant) -> Option<String> {
@@ -98,6 +100,7 @@ fn server_trouble(postgres: &PostgresState) -> Option<String> {
         .or(serving.stream_error.clone())
         .or_else(next_start)
         .or_else(replays)
+        .or_else(|| postgres.is_warm_standby().then(|| WARM_STANDBY.into()))
 }
 
 /// A stalled write in PostgreSQL, or else the first disk problem.

@@ -52,7 +52,8 @@ impl CrashRecoveryMemory {
             | Server::Orphaned
             | Server::Starting
             | Server::Running(_)
-            | Server::Refusing(_) => *self = Self::default(),
+            | Server::Refusing(_)
+            | Server::WarmStandby(_) => *self = Self::default(),
         }
     }
 }

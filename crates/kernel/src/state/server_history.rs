@@ -33,7 +33,7 @@ impl Condition {
             Server::Running(running) | Server::Refusing(running) => {
                 running.replay_held_up.as_ref().map(|_| Self::ReplayBlocked)
             }
-            Server::Stopping | Server::Orphaned => None,
+            Server::Stopping | Server::Orphaned | Server::WarmStandby(_) => None,
         }
     }
 }
@@ -128,7 +128,7 @@ impl ServerHistory {
 
     pub fn observed(&mut self, state: &PostgresState, operation_runs: bool) {
         self.is_suspended &= state.server != Server::Stopped;
-        self.commits_wait = match state.serving() {
+        self.commits_wait = match state.serving().filter(|_| !state.is_warm_standby()) {
             Some(it) => it.sync.waits_for_standbys() && it.sync.local_commits.is_empty(),
             None => self.commits_wait && !state.crashed_with_local_commits,
         };

@@ -31,11 +31,11 @@ impl UnreplicatedCommits {
 
     /// `waiting_since`: when the oldest waiting commit in this observation began to wait.
     pub fn observed(&mut self, state: &PostgresState, waiting_since: Option<Instant>) {
-        use pgherd_types::Server::{Refusing, Running, Unresponsive};
+        use pgherd_types::Server::{Refusing, Running, Unresponsive, WarmStandby};
         let is_blocked = |since| state.observed_at >= since + BLOCKED_COMMIT_AGE;
         *self = match (*self, &state.server) {
             // Another member is the primary, and has either received or discarded them.
-            (_, Running(server)) if server.streaming => Self::Absent,
+            (_, Running(server) | WarmStandby(server)) if server.streaming => Self::Absent,
             (Self::Stranded, _) | (_, Refusing(_) | Unresponsive(_)) => *self,
             (_, Running(_)) if waiting_since.is_some_and(is_blocked) => Self::Waiting,
             (Self::Absent, _) | (_, Running(_)) => Self::Absent,

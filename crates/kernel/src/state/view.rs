@@ -277,7 +277,7 @@ impl View {
         }
     }
 
-    /// The local server, if it serves clients, even if it rejects the agent's connections.
+    /// The local server, if its startup is complete, even if it rejects connections.
     pub fn serving(&self) -> Option<&RunningServer> {
         self.postgres.get()?.serving()
     }
@@ -285,6 +285,11 @@ impl View {
     pub fn running(&self) -> Option<&RunningServer> {
         self.postgres.get()?.running()
     }
+    /// The local server, if the agent can control its replication.
+    pub fn controllable(&self) -> Option<&RunningServer> {
+        self.postgres.get()?.controllable()
+    }
+
     /// Whether PostgreSQL was last observed without any process.
     pub fn is_stopped(&self) -> bool {
         let postgres = self.postgres.get();

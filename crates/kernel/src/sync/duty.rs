@@ -26,7 +26,7 @@ pub const STEP_TIMEOUT: Duration = Duration::from_secs(3);
 
 /// The step that is due now; `None` means waiting for new observations.
 pub fn due(view: &View, now: Instant) -> Option<SyncStep> {
-    let (cluster, running) = (view.cluster.get()?, view.running()?);
+    let (cluster, running) = (view.cluster.get()?, view.controllable()?);
     let standby_leader = running.in_recovery && view.settings.standby_cluster.is_some();
     if !view.leads(now)
         || view.operation.is_some()
@@ -235,7 +235,9 @@ pub fn awaits_sync_release(view: &View, since: Instant, now: Instant) -> Option<
 /// Can commits wait for this standby? They can if the current leader's `sync` key lists it, or if a
 /// pgherd leader publishes a `synchronous_standby_names` that does.
 pub fn is_waited_for(view: &View) -> bool {
-    let standby = view.running().is_some_and(|running| running.in_recovery);
+    let standby = view
+        .controllable()
+        .is_some_and(|running| running.in_recovery);
     let Some(cluster) = view
         .cluster
         .get()

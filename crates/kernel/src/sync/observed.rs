@@ -16,7 +16,7 @@ const REPLACEMENT_STANDBY_TIMEOUT: Duration = Duration::from_secs(6);
 impl View {
     /// The planner's input; `None` until both the DCS and PostgreSQL have been observed.
     pub fn sync_view(&self, now: Instant) -> Option<SyncView> {
-        let (cluster, running) = (self.cluster.get()?, self.running()?);
+        let (cluster, running) = (self.cluster.get()?, self.controllable()?);
         let (memory, at) = (&self.sync, self.postgres.when()?);
         let user_names = StandbyNames::read(&running.sync.user_names);
         let names = StandbyNames::read(&running.sync.names);
@@ -126,8 +126,8 @@ impl View {
                 .map(|member| &member.doc);
             let sync_name = SyncName::from(name);
             let tags = self.sync.tags.get(&sync_name).cloned().unwrap_or_default();
-            let presence = match doc.map(|doc| doc.state.as_str()) {
-                Some("running") => Presence::Running,
+            let presence = match doc {
+                Some(doc) if doc.is_operational() => Presence::Running,
                 Some(_) => Presence::NotRunning,
                 None if now < seen_at + self.settings.ttl => Presence::SeenRecently,
                 None => Presence::Gone,

@@ -8,7 +8,7 @@ use pgherd_types::{Lsn, Revision, StandbyNames, SyncName, SyncNames, SyncSeen, S
 /// The state of a member according to its member key.
 #[derive(Copy, Clone, PartialEq, Eq, Hash, Debug, Default)]
 pub enum Presence {
-    /// The member key shows `running`.
+    /// The member key shows `running`, or a warm standby.
     #[default]
     Running,
     /// The member key has expired within the grace period. All keys expire together after a DCS
@@ -16,7 +16,7 @@ pub enum Presence {
     SeenRecently,
     /// The member key has been missing for longer.
     Gone,
-    /// The member key shows a state other than `running`.
+    /// The member key shows another state.
     NotRunning,
 }
 

@@ -150,7 +150,7 @@ fn expected_standbys(view: &View, cluster: &Cluster) -> SyncNames {
         _ => cluster
             .members
             .get(name)
-            .is_some_and(|it| it.doc.is_running()),
+            .is_some_and(|it| it.doc.is_operational()),
     };
     let streams = |name: &SyncName| view.sync.tags.get(name).is_some_and(|it| !it.nostream);
     let names = view.peers.last_seen().map(|(name, _)| name);

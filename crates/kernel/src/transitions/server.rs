@@ -23,7 +23,9 @@ impl View {
             return;
         }
         match &state.server {
-            Server::Running(running) | Server::Refusing(running) => self.server_serves(running, at),
+            Server::Running(running) | Server::Refusing(running) | Server::WarmStandby(running) => {
+                self.server_serves(running, at)
+            }
             Server::Stopped | Server::Orphaned => self.server_exited(&state),
             Server::Starting | Server::Stopping | Server::Archiving | Server::Unresponsive(_) => {}
         }
@@ -42,7 +44,7 @@ impl View {
         let position = state.serving().and_then(|running| running.position());
         self.upstream.position_observed(position);
         self.outages.postgres_observed(at);
-        self.sync.observed(state.running(), at);
+        self.sync.observed(state.controllable(), at);
         self.unreplicated
             .observed(&state, self.sync.commits_wait_since());
         if let Some(running) = state.running() {
@@ -68,7 +70,7 @@ impl View {
         if is_first && state.serving().is_some_and(|it| it.upstream.is_some()) {
             self.early.forget_unsent_vote();
         }
-        let streams = |state: &PostgresState| state.running().is_some_and(|it| it.streaming);
+        let streams = |state: &PostgresState| state.controllable().is_some_and(|it| it.streaming);
         if self.postgres.get().is_some_and(|last| streams(last)) && !streams(&state) {
             self.early.replication_lost();
         }

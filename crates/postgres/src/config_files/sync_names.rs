@@ -10,9 +10,9 @@
 //!   checkpoint it reads the configuration files only when it pauses, and a fast checkpoint has no
 //!   pauses.
 
-use crate::config_files;
 use crate::config_files::config_paths::ConfigPaths;
 use crate::config_files::reload::{Reload, reload_config, rewrite_in_background};
+use crate::config_files::{self, warm_reload};
 use crate::server::Postgres;
 use crate::server::control_data::has_signal_file;
 use crate::server::session::Session;
@@ -47,21 +47,40 @@ pub async fn apply(
     apply: &SyncApply,
     may_continue: impl Fn() -> bool,
 ) -> Result<(), String> {
+    let is_standby = has_signal_file(&server.options.data_dir);
     // On a primary a step may write WAL, which must not block the monitoring connection.
-    let session = if has_signal_file(&server.options.data_dir) {
+    let session = if is_standby {
         queries::reuse_or_open(server).await
     } else {
         queries::open(server).await
     };
-    let session = session.map_err(|e| format!("could not connect to PostgreSQL: {e}"))?;
     if !may_continue() {
         return Err("the fence deadline has passed".to_owned());
     }
+    let session = match session {
+        Ok(session) => session,
+        Err(e) if is_standby && e.is_cannot_connect_now() => {
+            return apply_without_session(server, apply).await;
+        }
+        Err(e) => return Err(format!("could not connect to PostgreSQL: {e}")),
+    };
     match apply {
         SyncApply::Names(names) => set(server, &session, names).await,
         SyncApply::UserNames => restore_user_names(server, &session).await,
         SyncApply::ForceWal => force_wal(&session).await,
     }
+}
+
+async fn apply_without_session(server: &Arc<Postgres>, apply: &SyncApply) -> Result<(), String> {
+    let names = match apply {
+        SyncApply::Names(names) => Some(names.to_string()),
+        SyncApply::UserNames => None,
+        SyncApply::ForceWal => return Err("a standby cannot write WAL".to_owned()),
+    };
+    let owner = &server.standby_names;
+    owner.change_begins(&owner.set_by_agent().unwrap_or_default());
+    record(server, names).await?;
+    warm_reload::apply_standby_names(server).await
 }
 
 /// The value that a connection shows, and the file that sets it.
@@ -145,11 +164,15 @@ async fn restore_user_names(server: &Arc<Postgres>, session: &Session) -> Result
     }
 }
 
-/// Writes the state file, then the configuration file, and reloads it.
-async fn write_and_reload(server: &Arc<Postgres>, names: Option<String>) -> Result<(), String> {
+async fn record(server: &Arc<Postgres>, names: Option<String>) -> Result<(), String> {
     let owner = server.clone();
     let set = spawn_blocking(move || owner.standby_names.set(&owner.state, names.as_deref())).await;
-    set.map_err(|e| e.to_string())?.map_err(|e| e.to_string())?;
+    set.map_err(|e| e.to_string())?.map_err(|e| e.to_string())
+}
+
+/// Writes the state file, then the configuration file, and reloads it.
+async fn write_and_reload(server: &Arc<Postgres>, names: Option<String>) -> Result<(), String> {
+    record(server, names).await?;
     rewrite_in_background(server, Reload::Always)
         .await
         .map(drop)

@@ -33,7 +33,7 @@ pub(crate) fn find(
     }
     let files = WalFiles::by(options, &file).map_err(failed)?;
     let data = file.control_data(data_dir, 0).map_err(failed)?;
-    // A standby that accepts connections has replayed up to both positions of its control file.
+    // A consistent standby has the WAL up to both positions of its control file.
     let replayed = replayed.max(data.checkpoint_lsn).max(data.min_recovery_lsn);
     // Just after a timeline switch, the received position may still be that of the parent timeline.
     let newer = timeline_files::newer(data_dir, data.wal_timeline());

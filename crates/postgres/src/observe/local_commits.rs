@@ -1,13 +1,13 @@
 //! Finds the settings of `synchronous_commit` with which commits do not wait for standbys.
 
-use crate::config_files::config_paths::ConfigPaths;
+use crate::config_files::config_paths::configured_value;
 use crate::server::Postgres;
 use crate::server::session::{STATEMENT_TIMEOUT, Session};
 use pgherd_sql_client::error::SqlError;
 use pgherd_types::{DataDirectory, LocalCommits, Server};
-use std::process::Command;
+
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
-use std::time::Duration;
+
 use tokio::task::spawn_blocking;
 use tokio_postgres::SimpleQueryRow;
 
@@ -33,8 +33,6 @@ SELECT * FROM (
   WHERE lower(split_part(assignment, '=', 1)) = 'synchronous_commit'
 ) AS levels WHERE lower(level) NOT IN ('on', 'true', 'yes', '1', 'remote_write', 'remote_apply')
 ORDER BY scope <> 'server', scope DESC, name, database LIMIT 20";
-
-const FILES_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// An error means that the connection is unusable.
 pub(crate) async fn of_running(session: &Session) -> Result<Vec<LocalCommits>, SqlError> {
@@ -92,7 +90,7 @@ impl LevelAfterCrash {
             return is_local;
         }
         let server = server.clone();
-        let level = spawn_blocking(move || configured_level(&server)).await;
+        let level = spawn_blocking(move || configured_value(&server, "synchronous_commit")).await;
         let level = level.unwrap_or_default();
         let is_local = level.is_none_or(|level| LocalCommits::is_local(&level));
         *self.known() = Some(is_local);
@@ -102,19 +100,4 @@ impl LevelAfterCrash {
     fn known(&self) -> MutexGuard<'_, Option<bool>> {
         self.0.lock().unwrap_or_else(PoisonError::into_inner)
     }
-}
-
-/// `postgres -C` only reads the configuration files, so it may run beside a postmaster.
-fn configured_level(server: &Postgres) -> Option<String> {
-    let paths = ConfigPaths::of(server);
-    let arguments = |command: &mut Command| {
-        command.args(["-C", "synchronous_commit", "-D"]);
-        command.arg(&server.options.data_dir);
-        command.args([paths.main_argument(), paths.data_argument()]);
-    };
-    let output = server
-        .options
-        .run_short("postgres", arguments, FILES_TIMEOUT);
-    let output = output.ok().filter(|output| output.success)?;
-    Some(output.stdout.trim().to_owned())
 }

@@ -99,7 +99,7 @@ pub(crate) async fn complete(
 }
 
 /// The upstream in the server's configuration file.
-fn upstream(server: &Postgres) -> Option<(String, u16)> {
+pub(super) fn upstream(server: &Postgres) -> Option<(String, u16)> {
     let text = fs::read_to_string(ConfigPaths::of(server).main()).ok()?;
     kept_upstream(&text)
         .flatten()
@@ -140,7 +140,7 @@ fn replayed_timeline(title: &str) -> Option<Timeline> {
 
 /// The flushed position of the WAL receiver, from its title `postgres: demo: walreceiver streaming
 /// 0/3000148`.
-fn streamed_to(title: &str) -> Option<Lsn> {
+pub(super) fn streamed_to(title: &str) -> Option<Lsn> {
     title
         .split_once("walreceiver streaming ")?
         .1

@@ -41,6 +41,10 @@ pub async fn follow(
     }
     config_files::clean_auto_conf(server, dir)?;
     let Some(upstream) = upstream else {
+        // Without a session, only a restart proves that no WAL receiver can start.
+        if queries::accepts_no_sessions(server).await {
+            return restart(server, None, control).await;
+        }
         return stop_receiving(server, control).await;
     };
     reload::rewrite(server, Recovery::Standby(Some(upstream)), Reload::Always).await?;

@@ -2,9 +2,9 @@
 //! promotion with a signal file and a signal, as `pg_ctl promote` does, and reads the result from
 //! files. This also works with a server that rejects pgherd's connections.
 
-use crate::config_files::Recovery;
 use crate::config_files::reload::{self, Reload};
 use crate::config_files::restore_command::{self, HangingCommand};
+use crate::config_files::{Recovery, warm_reload};
 use crate::data_dir::contents::observe_data_directory;
 use crate::data_dir::promotion_floor;
 use crate::data_dir::timeline_files;
@@ -20,7 +20,7 @@ use crate::server::scripts;
 use crate::server::state_dir::set_owner;
 use crate::settings::server_config::ServerConfig;
 use crate::sql::queries;
-use pgherd_postmaster::{Postmaster, find_postmaster, startup_process};
+use pgherd_postmaster::{PidFileStatus, find_postmaster, startup_process};
 use pgherd_process::PidFd;
 use pgherd_state_file::names;
 use pgherd_types::postgres::ControlState;
@@ -63,7 +63,14 @@ pub async fn promote(
 ) -> Outcome<()> {
     let options = &server.options;
     leave_unreplayed_timelines(server, control).await?;
-    let postmaster = find_postmaster(&options.data_dir).filter(Postmaster::accepts_clients);
+    if queries::accepts_no_sessions(server).await {
+        // An earlier agent may have recorded the synchronous standbys without applying them.
+        warm_reload::apply_standby_names(server)
+            .await
+            .map_err(OperationError::Failed)?;
+    }
+    let postmaster =
+        find_postmaster(&options.data_dir).filter(|it| it.status != PidFileStatus::Stopping);
     let startup_pid = postmaster.as_ref().and_then(startup_process);
     let startup = startup_pid.and_then(|pid| PidFd::open(pid).ok());
     let (Some(postmaster), Some(startup_pid), Some(startup)) = (postmaster, startup_pid, startup)

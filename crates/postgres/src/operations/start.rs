@@ -13,6 +13,7 @@ use crate::data_dir::flush;
 use crate::data_dir::leftovers;
 use crate::data_dir::rewind_marker;
 use crate::data_dir::timeline_files;
+use crate::observe::warm_standby;
 use crate::operations::by_hand;
 use crate::operations::origins;
 use crate::operations::ready_wal;
@@ -39,6 +40,8 @@ use std::time::{Duration, Instant};
 
 /// How often pgherd checks whether PostgreSQL is ready.
 pub(crate) const READY_POLL_INTERVAL: Duration = Duration::from_millis(15);
+/// How often pgherd checks for a warm standby, which involves reading its WAL.
+const WARM_POLL_INTERVAL: Duration = Duration::from_millis(300);
 /// How much of the end of the server log is searched for the cause of a failure.
 const LOG_READ_BYTES: u64 = 64 << 10;
 
@@ -125,7 +128,7 @@ fn start_own_primary(server: &Postgres, control: &OperationControl) -> Outcome<(
     ready
 }
 
-/// Starts PostgreSQL as a standby and waits until it accepts connections, but not longer than
+/// Starts PostgreSQL as a standby and waits until it is a hot or warm standby, but not longer than
 /// `pg_ctl_timeout`. A standby with much WAL to replay continues to start after that, even if the
 /// operation is cancelled. This also applies to a standby that was started outside pgherd.
 pub fn start_replica(
@@ -147,13 +150,7 @@ pub fn start_replica(
         |other| {
             config_files::write(server, Recovery::Standby(upstream))?;
             server.reload();
-            wait_until_ready(
-                server,
-                dir,
-                other,
-                Some(server.current().ctl_timeout),
-                || control.check_cancelled(),
-            )
+            await_standby(server, other, control)
         },
     )
 }
@@ -204,13 +201,7 @@ fn start_own_replica(
     let start = |overrides: &BTreeMap<String, String>| {
         let parameters = standby_parameters(server, overrides)?;
         let spawned = spawn(server, dir, &parameters, flush_options)?;
-        wait_until_ready(
-            server,
-            dir,
-            &spawned,
-            Some(server.current().ctl_timeout),
-            || control.check_cancelled(),
-        )
+        await_standby(server, &spawned, control)
     };
     let mut ready = settings_that_worked::start(server, start);
     if matches!(ready, Err(OperationError::Failed(_)))
@@ -226,6 +217,23 @@ fn start_own_replica(
     }
     after_start(server, &ready);
     ready
+}
+
+fn await_standby(server: &Postgres, spawned: &Spawned, control: &OperationControl) -> Outcome<()> {
+    let dir = &server.options.data_dir;
+    let deadline = Instant::now() + server.current().ctl_timeout;
+    let has_started = |it: Postmaster| {
+        it.pid == spawned.pid
+            && (it.accepts_clients() || warm_standby::wal_end(server, &it).is_some())
+    };
+    loop {
+        wait_until_ready(server, dir, spawned, Some(WARM_POLL_INTERVAL), || {
+            control.check_cancelled()
+        })?;
+        if find_postmaster(dir).is_some_and(has_started) || Instant::now() >= deadline {
+            return Ok(());
+        }
+    }
 }
 
 /// Called after a failed start, which has left the archive's history files in `pg_wal`. PostgreSQL

@@ -4,7 +4,7 @@
 use crate::server::known_drift::KnownDrift;
 use crate::server::known_wal_end::KnownWalEnd;
 use pgherd_postmaster::Postmaster;
-use pgherd_types::Lsn;
+use pgherd_types::{Lsn, Timeline};
 use std::path::PathBuf;
 use std::sync::{Mutex, PoisonError};
 use std::time::Instant;
@@ -20,6 +20,8 @@ pub(crate) struct Findings {
     pub stream_failure: StreamFailure,
     /// A promotion verifies only the WAL after this position.
     pub last_replayed: LastReplayed,
+    /// Shared by a start and the observations, which must agree that it has completed.
+    pub warm_wal_end: WarmWalEnd,
     /// The postmaster that is known to have written its shutdown checkpoint. A stop and an
     /// observation must agree on it.
     pub archiving: Mutex<Option<Postmaster>>,
@@ -67,5 +69,23 @@ impl LastReplayed {
         } else {
             Lsn(0)
         }
+    }
+}
+
+/// The last known end of WAL of a warm standby. See `observe/warm_standby.rs`.
+#[derive(Debug, Default)]
+pub(crate) struct WarmWalEnd(Mutex<Option<(StartupProcess, (Timeline, Lsn))>>);
+
+/// Pid and start time.
+type StartupProcess = (i32, u64);
+
+impl WarmWalEnd {
+    pub fn set(&self, of: StartupProcess, end: (Timeline, Lsn)) {
+        *self.0.lock().unwrap_or_else(PoisonError::into_inner) = Some((of, end));
+    }
+
+    pub fn get(&self, of: StartupProcess) -> Option<(Timeline, Lsn)> {
+        let (known, end) = (*self.0.lock().unwrap_or_else(PoisonError::into_inner))?;
+        (known == of).then_some(end)
     }
 }

@@ -116,6 +116,14 @@ pub(crate) async fn reuse_or_open(server: &Postgres) -> Result<Session, SqlError
     }
 }
 
+/// Whether the server rejects every session, as a warm standby does.
+pub(crate) async fn accepts_no_sessions(server: &Postgres) -> bool {
+    server.monitoring.session().is_none()
+        && open_new(server)
+            .await
+            .is_err_and(|e| e.is_cannot_connect_now())
+}
+
 /// A new session for short statements on this node's server.
 pub(crate) async fn open_new(server: &Postgres) -> Result<Session, SqlError> {
     Session::open(&server.current(), &own_address(server), STATEMENT_TIMEOUT).await

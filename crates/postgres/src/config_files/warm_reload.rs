@@ -1,0 +1,76 @@
+//! Applies `synchronous_standby_names` on a standby that accepts no sessions.
+//!
+//! Such a server has no backends or walsenders, and later ones inherit the postmaster's value. Only
+//! the checkpointer must be known to have reloaded, because it decides whether commits wait at all.
+
+use crate::config_files::config_paths::configured_value;
+use crate::config_files::{self, Recovery};
+use crate::server::Postgres;
+use crate::server::standby_names::PARAMETER;
+use crate::sql::queries;
+use pgherd_postmaster::{find_postmaster, title};
+use pgherd_process::{descendants, sleep_number};
+use std::sync::Arc;
+use std::time::{Duration, Instant};
+use tokio::task::spawn_blocking;
+
+const RELOAD_TIMEOUT: Duration = Duration::from_secs(10);
+/// Shorter than the pauses of a spread restartpoint, which last 100 ms.
+const PAUSE: Duration = Duration::from_millis(40);
+/// The checkpointer reloads before each pause, but the signal may have arrived just after that. A
+/// single pause of a restartpoint cannot be observed this often.
+const PAUSES_REQUIRED: u32 = 3;
+
+/// Returns once the recorded value applies to the first commit after a promotion.
+pub(crate) async fn apply_standby_names(server: &Arc<Postgres>) -> Result<(), String> {
+    let owner = server.clone();
+    spawn_blocking(move || write_and_check(&owner))
+        .await
+        .map_err(|e| e.to_string())??;
+    server.reload();
+    // The postmaster passes the signal on before it accepts the second connection.
+    for _ in 0..2 {
+        if let Err(e) = queries::open_new(server).await
+            && !e.is_response()
+        {
+            return Err(format!("could not reload the configuration: {e}"));
+        }
+    }
+    await_checkpointer(server).await?;
+    server.standby_names.settled();
+    Ok(())
+}
+
+fn write_and_check(server: &Postgres) -> Result<(), String> {
+    config_files::clean_auto_conf(server, &server.options.data_dir).map_err(|e| e.to_string())?;
+    config_files::write(server, Recovery::Keep).map_err(|e| e.to_string())?;
+    match server.standby_names.set_by_agent() {
+        Some(names) if configured_value(server, PARAMETER).as_ref() != Some(&names) => {
+            Err(format!(
+                "could not set {PARAMETER} to '{names}': a configuration file overrides it or has \
+             an error; hint: see the server log"
+            ))
+        }
+        _ => Ok(()),
+    }
+}
+
+async fn await_checkpointer(server: &Postgres) -> Result<(), String> {
+    let is_checkpointer = |pid: &i32| title(*pid).is_some_and(|it| it.contains(": checkpointer"));
+    let checkpointer = find_postmaster(&server.options.data_dir)
+        .and_then(|it| descendants(it.pid).into_iter().find(is_checkpointer))
+        .ok_or("could not reload the configuration: the checkpointer is not running")?;
+    let (started_at, mut pauses) = (Instant::now(), 0);
+    while pauses < PAUSES_REQUIRED {
+        if started_at.elapsed() >= RELOAD_TIMEOUT {
+            return Err(format!(
+                "the checkpointer did not reload {PARAMETER} within {} s",
+                RELOAD_TIMEOUT.as_secs()
+            ));
+        }
+        let before = sleep_number(checkpointer);
+        tokio::time::sleep(PAUSE).await;
+        pauses += u32::from(before.is_some() && before == sleep_number(checkpointer));
+    }
+    Ok(())
+}
