@@ -38,6 +38,7 @@ pub struct PostgresMonitor {
     server_check: ServerCheck,
     finding_wal_end: bool,
     hung: Option<SpawnHandle>,
+    replay_unblocker: Option<SpawnHandle>,
     last_data: Option<DataDirectory>,
 }
 
@@ -68,6 +69,7 @@ impl PostgresMonitor {
             server_check: ServerCheck::default(),
             finding_wal_end,
             hung: None,
+            replay_unblocker: None,
             last_data: None,
         }
     }
@@ -245,6 +247,15 @@ impl Handler<MonitorCommand> for PostgresMonitor {
     fn handle(&mut self, command: MonitorCommand, ctx: &mut Self::Context) {
         match command {
             MonitorCommand::ObserveNow => self.start_observation(ctx),
+            MonitorCommand::PrioritizeReplay(has_priority) => {
+                if let Some(task) = self.replay_unblocker.take() {
+                    ctx.cancel_future(task);
+                }
+                if has_priority {
+                    let task = pgherd_postgres::unblock_replay(self.observer.server().clone());
+                    self.replay_unblocker = Some(ctx.spawn(task.into_actor(self)));
+                }
+            }
             MonitorCommand::QueryStandby {
                 server,
                 timeout,

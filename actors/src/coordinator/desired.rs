@@ -3,6 +3,7 @@
 use super::Coordinator;
 use pgherd_kernel::Desired;
 use pgherd_messages::pooler_keeper::TendPoolers;
+use pgherd_messages::postgres_monitor::MonitorCommand;
 use pgherd_messages::postgres_operator::{OperatorCommand, StandbyFeedback};
 use pgherd_messages::responder::Responder;
 use pgherd_types::PoolerOrder;
@@ -13,6 +14,7 @@ use std::mem::replace;
 #[derive(Default)]
 pub(super) struct Sent {
     forbids_primary: bool,
+    replay_has_priority: bool,
     leads_standby_cluster: bool,
     in_store_recovery: bool,
     standby_feedback: Option<StandbyFeedback>,
@@ -26,6 +28,7 @@ impl Coordinator {
             addresses,
             suspends_postgres,
             forbids_primary,
+            replay_has_priority,
             leads_standby_cluster,
             in_store_recovery,
             standby_feedback,
@@ -38,6 +41,10 @@ impl Coordinator {
         let was_forbidden = replace(&mut self.sent.forbids_primary, forbids_primary);
         if forbids_primary && !was_forbidden {
             self.operate(OperatorCommand::CloseDirectory(Responder::ignored()));
+        }
+        if replace(&mut self.sent.replay_has_priority, replay_has_priority) != replay_has_priority {
+            let command = MonitorCommand::PrioritizeReplay(replay_has_priority);
+            crate::mailbox::send(&self.links.monitor, command);
         }
         self.await_standby_slots(synchronized_standby_slots);
         if replace(&mut self.sent.leads_standby_cluster, leads_standby_cluster)

@@ -8,6 +8,7 @@ pub mod follow;
 pub mod lacks_wal;
 pub mod reinitialize;
 pub mod replaced_source;
+pub mod replay_priority;
 mod source;
 pub mod suspend_replication;
 pub mod upstream;

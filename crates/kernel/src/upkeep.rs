@@ -5,6 +5,7 @@ use crate::election::race;
 use crate::leader::failsafe;
 use crate::lineage::{lost_wal, timelines};
 use crate::operator::validation;
+use crate::replica::replay_priority;
 use crate::report::history;
 use crate::report::member::{checkpoint_pending, member_doc};
 use crate::state::requests::TrackedRequest;
@@ -59,6 +60,9 @@ pub fn owed(view: &View, now: Now, verdict: &Verdict) -> (Upkeep, Option<Instant
     owed.verify_standbys();
     owed.cluster_operation(verdict);
     owed.disks();
+    if replay_priority::may_change(view, now.mono) {
+        owed.observe_each_second();
+    }
     if let Some(at) = poolers::ends_at(view, now.mono) {
         owed.wake(at);
     }

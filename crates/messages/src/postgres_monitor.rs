@@ -9,6 +9,8 @@ use pgherd_types::ServerWal;
 pub enum MonitorCommand {
     /// Observes PostgreSQL immediately. The result is sent as `PostgresObserved`.
     ObserveNow,
+    /// Begins or ceases to terminate the sessions that block WAL replay.
+    PrioritizeReplay(bool),
 
     /// Reads the end of WAL from another member's PostgreSQL.
     QueryStandby {

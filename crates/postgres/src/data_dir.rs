@@ -33,3 +33,4 @@ pub(crate) mod wal_files;
 pub(crate) mod wal_gap;
 pub(crate) mod wal_padding;
 pub(crate) mod wal_reader;
+pub(crate) mod wal_relation;

@@ -27,6 +27,7 @@ pub(crate) mod stop;
 pub(crate) mod stop_receiving;
 pub(crate) mod timeline_gaps;
 pub(crate) mod unarchived_wal;
+pub(crate) mod unblock_replay;
 pub(crate) mod upgrade_marker;
 mod waiting_workers;
 pub(crate) mod wal_receivers;

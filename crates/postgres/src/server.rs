@@ -168,14 +168,13 @@ impl Postgres {
         for delay in RECONNECT_DELAYS_MS {
             tokio::time::sleep(Duration::from_millis(delay)).await;
             let server = Arc::clone(&self);
-            let _ = tokio::task::spawn_blocking(move || server.connect_to_upstream()).await;
+            let _ = tokio::task::spawn_blocking(move || server.wake_startup_process()).await;
         }
     }
 
-    /// Makes a standby connect to its upstream immediately. It normally waits for
-    /// `wal_retrieve_retry_interval` (5 s) after a failure, but the startup process retries as soon
-    /// as it reloads the configuration.
-    pub fn connect_to_upstream(&self) {
+    /// Makes the startup process check a recovery conflict again, or connect to its upstream
+    /// without waiting for `wal_retrieve_retry_interval` (5 s).
+    pub fn wake_startup_process(&self) {
         let startup = || startup_process(&find_postmaster(&self.options.data_dir)?);
         let Some(pid) = startup() else { return };
         let Ok(process) = PidFd::open(pid) else {

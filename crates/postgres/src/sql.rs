@@ -2,6 +2,7 @@
 
 pub(crate) mod pending_restart;
 pub(crate) mod queries;
+pub(crate) mod recovery_conflicts;
 pub(crate) mod recovery_parameters;
 pub(crate) mod refusal;
 pub(crate) mod replication;

@@ -15,6 +15,14 @@ impl Lsn {
     pub const fn ahead_of(self, other: Self) -> u64 {
         self.0.saturating_sub(other.0)
     }
+    /// Whether this replay position includes every complete record up to `end`. WAL is flushed and
+    /// sent up to the end of a record or of a page, so only a page boundary can be inside a record.
+    pub const fn has_replayed(self, end: Self) -> bool {
+        const PAGE_BYTES: u64 = 8192;
+        const LARGE_RECORD_BYTES: u64 = 1 << 20;
+        let missing = end.ahead_of(self);
+        missing == 0 || (end.0.is_multiple_of(PAGE_BYTES) && missing < LARGE_RECORD_BYTES)
+    }
     /// `0/0`, which PostgreSQL uses for "none".
     pub const fn is_zero(self) -> bool {
         self.0 == 0

@@ -4,6 +4,7 @@ use super::command::{self, Command};
 use super::records::Records;
 use crate::decision::Decision;
 use crate::invariants::Breach;
+use crate::replica::replay_priority;
 use crate::report::member;
 use crate::state::view::View;
 use crate::{Reason, poolers, slots};
@@ -35,6 +36,8 @@ pub struct Desired {
     pub suspends_postgres: bool,
     /// A server that is started manually must not accept writes.
     pub forbids_primary: bool,
+    /// Sessions that block WAL replay must be terminated.
+    pub replay_has_priority: bool,
     /// PostgreSQL needs the parameters of a standby leader.
     pub leads_standby_cluster: bool,
     /// The election after a recovery of the store needs this server, even if it has diverged from
@@ -76,6 +79,7 @@ impl Ready {
                 addresses: view.address_claims(now),
                 suspends_postgres: view.server.is_suspended(),
                 forbids_primary: view.forbids_primary(now),
+                replay_has_priority: replay_priority::applies(view, now),
                 leads_standby_cluster: member::role(view, now) == Role::StandbyLeader,
                 in_store_recovery: (view.cluster.get())
                     .is_some_and(|it| it.status.recovery.is_some()),

@@ -37,7 +37,7 @@ async fn receives_nothing(b: &TestPostgres, from: &TestPostgres) {
     })
     .await;
     for _ in 0..20 {
-        b.server.connect_to_upstream();
+        b.server.wake_startup_process();
         from.sql(WRITE).await.unwrap();
         assert_eq!(connections().await, "0");
     }

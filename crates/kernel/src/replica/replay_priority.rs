@@ -1,0 +1,115 @@
+//! When writes outrank the queries on a standby.
+//!
+//! While replay waits for a query, the startup process does not reload its configuration, start a
+//! WAL receiver, or complete a promotion. If the cluster waits for one of these, the sessions that
+//! block replay are terminated. At all other times `max_standby_streaming_delay` applies.
+
+use crate::View;
+use crate::eligibility::facts::Facts;
+use crate::sync::duty;
+use core::time::Duration;
+use pgherd_types::{Cluster, Instant, RunningServer, SyncMode};
+
+/// A switchover that names no candidate first gets this long to find one that is replaying.
+const CANDIDATE_SEARCH_TIME: Duration = Duration::from_secs(2);
+
+/// Whether sessions that block replay must be terminated now.
+pub fn applies(view: &View, now: Instant) -> bool {
+    let standby = view.serving().filter(|it| it.in_recovery);
+    let Some((standby, cluster)) = standby.zip(view.cluster.get()) else {
+        return false;
+    };
+    view.settings.standby_cluster.is_none()
+        && (view.leads(now)
+            || view.replication_suspended()
+            || is_switchover_candidate(view, cluster, now)
+            || (!view.settings.pause && must_connect(view, cluster, standby)))
+}
+
+/// Whether the result can change without another event, so that PostgreSQL must be polled.
+pub fn may_change(view: &View, now: Instant) -> bool {
+    let request = view.cluster.get().and_then(|it| it.manual());
+    let is_open = request.is_some_and(|it| it.schedule.is_none() && it.candidate.is_none());
+    applies(view, now) || (is_open && !view.leads(now))
+}
+
+fn is_switchover_candidate(view: &View, cluster: &Cluster, now: Instant) -> bool {
+    let Some(request) = cluster.manual().filter(|it| it.schedule.is_none()) else {
+        return false;
+    };
+    if let Some(candidate) = &request.candidate {
+        return *candidate == view.me.name;
+    }
+    let seen_at = view.history.request_seen_at().unwrap_or(now);
+    now >= seen_at + CANDIDATE_SEARCH_TIME
+        && cluster.running_primary().map(|it| &it.name) == request.leader.as_ref()
+        && (request.site.is_none() || request.site == view.me.site)
+        && !Facts::local(view, cluster, Some(request), now).is_barred()
+}
+
+/// Whether commits, or an election, wait for this standby to begin streaming.
+fn must_connect(view: &View, cluster: &Cluster, standby: &RunningServer) -> bool {
+    let Some(primary) = cluster.running_primary() else {
+        // A candidate may have to catch up from an ineligible member.
+        let mut ineligible = cluster.members.values().filter(|it| !it.doc.is_eligible());
+        return cluster.leader.is_none()
+            && view.me.tags.allows_promotion()
+            && ineligible.any(|it| {
+                it.doc.endpoint() == standby.upstream && Some(it.position()) > standby.position()
+            });
+    };
+    // The WAL receiver stays connected to a dead primary until its timeout.
+    let streams = standby.streaming && standby.timeline >= primary.doc.timeline;
+    let tags = &view.me.tags;
+    let may_be_chosen = !tags.nosync
+        && tags.sync_rank() > 0
+        && !tags.nostream
+        && standby.upstream == primary.doc.endpoint();
+    let listed = cluster.sync.active().map_or(0, |key| key.standbys.len());
+    let has_vacancy = listed < view.settings.sync.node_count as usize;
+    view.settings.sync_mode() != SyncMode::Off
+        && !streams
+        && (duty::is_waited_for(view) || (may_be_chosen && has_vacancy))
+}
+
+#[cfg(test)]
+mod tests {
+    use crate::testing::*;
+    use core::time::Duration;
+    use pgherd_types::SyncMode;
+
+    fn applies(case: Case) -> bool {
+        let (view, now) = case.build();
+        super::applies(&view, now.mono)
+    }
+
+    #[test]
+    fn only_the_member_that_is_promoted_terminates_sessions() {
+        assert!(!applies(replica()));
+        assert!(!applies(replica().unlocked()));
+        assert!(!applies(primary()));
+        assert!(applies(replica().locked()));
+        assert!(applies(with_request(replica(), Some("b"), Some("a"))));
+        assert!(!applies(with_request(replica(), Some("b"), Some("c"))));
+    }
+
+    #[test]
+    fn a_switchover_without_a_candidate_first_tries_the_other_standbys() {
+        let (view, now) = with_request(replica(), Some("b"), None).build();
+        assert!(!super::applies(&view, now.mono));
+        assert!(super::applies(&view, now.mono + Duration::from_secs(2)));
+    }
+
+    #[test]
+    fn a_reconnection_has_priority_only_if_commits_need_it() {
+        let synchronous = || replica().with_view(|v| v.settings.sync.mode = SyncMode::On);
+        let disconnected = |case: Case| case.with_server(|s| s.streaming = false);
+        assert!(!applies(synchronous()));
+        assert!(applies(disconnected(synchronous())));
+        assert!(applies(promoted_elsewhere(synchronous(), 1000)));
+        assert!(!applies(disconnected(replica())));
+        assert!(!applies(
+            disconnected(synchronous()).with_view(|v| v.me.tags.nosync = true)
+        ));
+    }
+}

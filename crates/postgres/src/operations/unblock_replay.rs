@@ -1,0 +1,111 @@
+//! Terminates the sessions that block WAL replay.
+//!
+//! Lowering `max_standby_streaming_delay` would not help, because the startup process does not
+//! reload its configuration during a conflict. Canceling a statement would not either, because
+//! replay waits for the whole transaction.
+
+use crate::data_dir::wal_relation::{self, RelationFile};
+use crate::server::Postgres;
+use crate::server::session::{STATEMENT_TIMEOUT, Session, own_address};
+use crate::settings::options::PostgresOptions;
+use crate::sql::queries;
+use crate::sql::recovery_conflicts::{self, Blocker, Conflict, Resource};
+use pgherd_log_once::LogOnce;
+use pgherd_process::{PidFd, sleep_number};
+use pgherd_sql_client::error::SqlError;
+use std::sync::Arc;
+use std::time::Duration;
+use tokio::task::spawn_blocking;
+use tokio::time::{sleep, timeout};
+
+const POLL_INTERVAL: Duration = Duration::from_millis(50);
+const RETRY_INTERVAL: Duration = Duration::from_secs(1);
+const EXIT_TIMEOUT: Duration = Duration::from_secs(1);
+/// The time that the startup process gets to notice that a session has exited.
+const WAKEUP_TIME: Duration = Duration::from_millis(2);
+
+/// Runs until the future is dropped.
+pub async fn unblock_replay(server: Arc<Postgres>) {
+    let failure = LogOnce::<String>::default();
+    loop {
+        sleep(POLL_INTERVAL).await;
+        if let Err(e) = resolve_conflict(&server).await {
+            if e.is_refusal() && failure.is_new(&e.to_string()) {
+                log::warn!("could not check for sessions that block WAL replay: {e}; retrying");
+            }
+            sleep(RETRY_INTERVAL).await;
+        }
+    }
+}
+
+/// Terminates the most probable blockers until replay advances, so that other sessions survive.
+async fn resolve_conflict(server: &Arc<Postgres>) -> Result<(), SqlError> {
+    let session = queries::reuse_or_open(server).await?;
+    let Some(conflict) = recovery_conflicts::current(&session).await? else {
+        return Ok(());
+    };
+    let (database, relation) = subject(server, &session, conflict).await;
+    while persists(server, &session, conflict).await? {
+        let mut blockers =
+            recovery_conflicts::blockers(&session, conflict, database, relation).await?;
+        if blockers.is_empty() && relation != 0 {
+            blockers = recovery_conflicts::blockers(&session, conflict, database, 0).await?;
+        }
+        if blockers.is_empty() {
+            break;
+        }
+        let mut processes = Vec::new();
+        for Blocker { pid, description } in blockers {
+            log::warn!(
+                "terminating session {pid} ({description}): it blocks WAL replay with a {} \
+                 conflict, and writes depend on this standby",
+                conflict.resource.name()
+            );
+            processes.extend(PidFd::open(pid));
+            recovery_conflicts::terminate(&session, pid).await?;
+        }
+        for process in processes {
+            let _ = timeout(EXIT_TIMEOUT, process.exited()).await;
+        }
+    }
+    Ok(())
+}
+
+/// The startup process checks a conflict as rarely as once a second, unless a signal wakes it. Its
+/// wait event is current only once it sleeps again.
+async fn persists(
+    server: &Arc<Postgres>,
+    session: &Session,
+    conflict: Conflict,
+) -> Result<bool, SqlError> {
+    let server = server.clone();
+    let _ = spawn_blocking(move || server.wake_startup_process()).await;
+    sleep(WAKEUP_TIME).await;
+    Ok(sleep_number(conflict.startup_pid).is_some()
+        && recovery_conflicts::current(session).await? == Some(conflict))
+}
+
+/// The OIDs of the database and the relation that narrow the search for blockers; zero if unknown.
+async fn subject(server: &Arc<Postgres>, session: &Session, conflict: Conflict) -> (u32, u32) {
+    if matches!(conflict.resource, Resource::Lock | Resource::Tablespace) {
+        return (0, 0);
+    }
+    let reader = server.clone();
+    let file = spawn_blocking(move || wal_relation::of_next_record(&reader, conflict.replayed));
+    match file.await.unwrap_or_default() {
+        Some(file) if conflict.resource == Resource::BufferPin => (
+            file.database,
+            relation_oid(server, session, file).await.unwrap_or(0),
+        ),
+        file => (file.map_or(0, |it| it.database), 0),
+    }
+}
+
+async fn relation_oid(server: &Postgres, session: &Session, file: RelationFile) -> Option<u32> {
+    let options = PostgresOptions {
+        database: recovery_conflicts::database_name(session, file.database).await?,
+        ..PostgresOptions::clone(&server.current())
+    };
+    let session = Session::open(&options, &own_address(server), STATEMENT_TIMEOUT).await;
+    recovery_conflicts::relation_oid(&session.ok()?, file.filenode).await
+}
