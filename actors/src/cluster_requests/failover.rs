@@ -452,6 +452,7 @@ mod tests {
             candidacy: Default::default(),
             failsafe_ack_ms: 0,
             observed_at: Instant::default(),
+            replayed: Lsn(0),
         };
         let row = HistoryRow {
             timeline: Timeline(1),

@@ -302,7 +302,8 @@ fn own_status(view: &View, now: Now) -> PeerResponse {
             candidacy: Candidacy::default(),
             failsafe_ack_ms: 0,
             observed_at: now.mono,
-            // Safe slots are not compared here.
+            // Safe slots and replay positions are not compared here.
+            replayed: Lsn(0),
             safe_slots: None,
             ..race::own_status(view, now)
         }),

@@ -406,6 +406,7 @@ fn report() -> impl Strategy<Value = PeerReport> {
                 candidacy: Default::default(),
                 failsafe_ack_ms: 0,
                 observed_at,
+                replayed: Lsn(0),
             })
         });
     let response = prop_oneof![1 => Just(PeerResponse::Silent("x".into())), 3 => status];

@@ -87,6 +87,8 @@ pub struct PeerStatus {
     pub is_primary: bool,
     /// The WAL position that is compared in an election; zero if unknown.
     pub position: Lsn,
+    /// The replay position of a standby; zero if unknown.
+    pub replayed: Lsn,
     pub timeline: Option<Timeline>,
     /// Whether the peer is streaming WAL; `None` if not reported.
     pub streams: Option<bool>,

@@ -16,6 +16,7 @@ impl Status {
         Some(PeerStatus {
             is_primary: xlog.location.is_some() || self.has_primary_role(),
             position: xlog.location.or(standby_position).unwrap_or_default(),
+            replayed: xlog.replayed_location.unwrap_or_default(),
             timeline: self.timeline.get().copied(),
             streams: self.streams(),
             upstream: own

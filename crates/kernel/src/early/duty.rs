@@ -33,6 +33,8 @@ const FIRST_POLL_INTERVAL: Duration = Duration::from_millis(20);
 /// A partition that isolates only this standby can last for hours, so the members are eventually
 /// polled at this lower rate.
 const ISOLATED_PROBE_INTERVAL: Duration = Duration::from_secs(1);
+/// Replaying less WAL than this is faster than waiting for another voter.
+const REPLAY_LEAD_MIN_BYTES: u64 = 16 << 20;
 
 /// The steps that are due now, and when the next one is due.
 #[derive(Debug, Default)]
@@ -245,6 +247,12 @@ impl Candidate<'_> {
         if is_fresh(early.voters.as_ref(), now) || accepts_stale_votes {
             fencing_votes.extend(early.fencing_votes.iter().cloned());
         }
+        if fencing_votes
+            .iter()
+            .any(|vote| self.is_promoted_sooner(vote))
+        {
+            return;
+        }
         if let Some(write) = self.takeover_key(&me, fencing_votes) {
             let timeout = self.view.settings.retry_timeout;
             let asked = self.view.requests.acquire.as_ref();
@@ -341,6 +349,23 @@ impl Candidate<'_> {
         suspecting.any(|(name, _)| {
             self.key.standbys.contains(&SyncName::from(name)) && has_precedence(name)
         })
+    }
+
+    /// Whether another voter has the same WAL, and much less of it left to replay. Its member key
+    /// has a replay position from when it stopped streaming.
+    fn is_promoted_sooner(&self, vote: &FencingVote) -> bool {
+        let view = self.view;
+        let peer = self.cluster.members.get(vote.voter.member());
+        let (Some(ours), Some(peer)) = (view.serving(), peer.map(|it| &it.doc)) else {
+            return false;
+        };
+        (ours.timeline, ours.position()) == (vote.timeline, Some(vote.position))
+            && peer.replay_lsn.unwrap_or_default().ahead_of(ours.replayed) > REPLAY_LEAD_MIN_BYTES
+            && peer.is_eligible()
+            && (&peer.site, peer.tags.priority()) == (&view.me.site, view.me.tags.priority())
+            && !view
+                .early
+                .has_failed_probes(&self.leader.name, &view.settings, ELECTION_BACKOFF)
     }
 
     fn others(

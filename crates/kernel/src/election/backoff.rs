@@ -33,6 +33,7 @@ struct ElectionBackoff<'a> {
     request: Option<&'a FailoverKey>,
     ballot: Option<&'a Ballot>,
     ours: (Option<Timeline>, Lsn),
+    replayed: Lsn,
     slots: Slots,
     /// This node's own candidacy.
     candidacy: Candidacy,
@@ -57,6 +58,7 @@ pub fn has_precedence(
         request,
         ballot,
         ours,
+        replayed: running.replayed,
         slots: Slots::of(view, now),
         candidacy,
     };
@@ -154,6 +156,11 @@ impl ElectionBackoff<'_> {
                 theirs,
                 ours,
             }),
+            // Each member knows at least the replay position that it has reported, so two members
+            // cannot both appear to be behind.
+            Ordering::Equal if by_site.is_eq() && theirs == ours => {
+                (status.replayed > self.replayed).then(defers)
+            }
             Ordering::Equal | Ordering::Less => None,
         }
     }

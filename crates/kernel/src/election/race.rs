@@ -299,6 +299,7 @@ pub fn own_status(view: &View, now: Now) -> PeerStatus {
         position: running
             .and_then(|running| running.position())
             .unwrap_or_default(),
+        replayed: running.map(|it| it.replayed).unwrap_or_default(),
         timeline: running.and_then(|running| running.timeline),
         streams: running.map(|running| running.streaming && running.upstream.is_some()),
         upstream: running.and_then(|running| running.upstream.clone()),
@@ -1046,5 +1047,30 @@ mod tests {
             .unlocked()
             .with_cluster(|c| c.status.optime = Lsn(1000 + 1_048_576));
         check(case, "Probe", "AskingPeers");
+    }
+
+    #[test]
+    fn among_members_with_equal_wal_the_one_that_has_replayed_more_is_preferred() {
+        let election = |replayed| {
+            let mut peer = said(1000);
+            peer.replayed = Lsn(replayed);
+            replica()
+                .unlocked()
+                .with_server(|s| s.replayed = Lsn(900))
+                .peers(vec![
+                    ("b", silent()),
+                    ("c", pgherd_types::PeerResponse::Status(peer)),
+                ])
+        };
+        check(election(900), "Acquire", "Acquiring");
+        assert_eq!(
+            election(901).decide().1.reason,
+            crate::Reason::DeferringToPeer { to: "c".into() }
+        );
+        check(
+            election(901).with_view(|v| v.me.tags.failover_priority = Some(2)),
+            "Acquire",
+            "Acquiring",
+        );
     }
 }

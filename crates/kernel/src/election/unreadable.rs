@@ -7,7 +7,8 @@ use crate::Reason;
 use alloc::borrow::Cow;
 use alloc::{string::String, vec::Vec};
 use pgherd_types::{
-    Candidacy, Cluster, Instant, Member, MemberName, PeerReport, PeerResponse, PeerStatus, Role,
+    Candidacy, Cluster, Instant, Lsn, Member, MemberName, PeerReport, PeerResponse, PeerStatus,
+    Role,
 };
 
 /// The promotable members whose responses are unreadable, with the causes; `None` if there are
@@ -65,6 +66,8 @@ pub fn status_from_member_key(member: &Member, observed_at: Instant) -> Result<P
     Ok(PeerStatus {
         is_primary: matches!(doc.role, Some(Role::Primary | Role::Promoted)),
         position: member.position(),
+        // The key is too old for a comparison of replay positions.
+        replayed: Lsn(0),
         timeline: doc.timeline,
         streams: None,
         recovery_parameters_outdated: false,
