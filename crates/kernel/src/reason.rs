@@ -97,6 +97,8 @@ pub enum Reason {
     AwaitingCandidate { candidate: Option<MemberName> },
     /// The leader is probing the other members for a candidate to take over.
     LookingForSuccessor,
+    /// A switchover is waiting for the candidate to replay the WAL from before the request.
+    AwaitingReplay,
     /// The leader is demoting itself for a switchover, a manual failover, or a failover from a
     /// failed disk.
     HandingOver { kind: HandoverKind },

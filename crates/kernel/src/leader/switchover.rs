@@ -31,13 +31,17 @@ use crate::{Reason, View};
 use alloc::{borrow::ToOwned, string::String};
 use core::time::Duration;
 use pgherd_types::{
-    Cluster, DcsWrite, FailoverKey, HandoverKind, Instant, MemberName, Now, PeerResponse,
-    RefusedRequest, RevisionGuard, RunningServer, Schedule, StatusKey,
+    Cluster, DcsWrite, FailoverKey, HandoverKind, Instant, MemberName, Now, PeerReport,
+    PeerResponse, RefusedRequest, RevisionGuard, RunningServer, Schedule, StatusKey,
 };
 
 /// How long the leader waits before the shutdown for a candidate to start streaming. PostgreSQL
 /// retries the connection every 5 s.
 pub const CONNECT_TIMEOUT: Duration = Duration::from_secs(10);
+/// How long the leader waits for a candidate to replay the WAL from before the request.
+const REPLAY_TIMEOUT: Duration = Duration::from_secs(10);
+const REPLAY_IS_BEHIND: &str = "WAL replay on the candidate is paused, delayed or too far behind, \
+    and writes would wait for it; hint: see pgherd status, and retry once replay has caught up";
 
 /// The leader's next step for a switchover or failover request. `None` if there is nothing to do.
 pub fn requested(
@@ -89,6 +93,20 @@ pub fn requested(
     }
     match found {
         CandidateSearch::Probing(step) => Some(*step),
+        CandidateSearch::Able(able) if !running.in_recovery && awaits_replay(view, key, &able) => {
+            Some(if at < requested_after + REPLAY_TIMEOUT {
+                probe_again(
+                    view,
+                    cluster,
+                    wanted,
+                    PROBE_INTERVAL,
+                    Reason::AwaitingReplay,
+                    at,
+                )
+            } else {
+                clear(view, key, REPLAY_IS_BEHIND.into(), at)
+            })
+        }
         CandidateSearch::Able(able) if key.site.is_some() => {
             sites::choose_candidate(view, cluster, key, &able, at)
         }
@@ -125,6 +143,26 @@ pub fn requested(
             Pausing::Cancelled(cause) => clear(view, key, cause, at),
         }),
     }
+}
+
+/// A promotion must first replay all WAL, so a switchover requires a candidate that has replayed
+/// what this primary had written before the request.
+fn awaits_replay(view: &View, key: &FailoverKey, able: &[MemberName]) -> bool {
+    let requested_at = view.history.request_seen_at().unwrap_or_default();
+    let lags = &view.standby_lags;
+    let written = lags
+        .position_at(requested_at)
+        .or(lags.oldest_position())
+        .unwrap_or_default();
+    let has_replayed = |report: &PeerReport| match &report.response {
+        PeerResponse::Status(peer) if able.contains(&report.name) => {
+            peer.replayed.is_zero() || peer.replayed.has_replayed(written)
+        }
+        _ => false,
+    };
+    key.kind() == HandoverKind::Switchover
+        && key.schedule.is_none()
+        && !view.peers.reports().iter().any(has_replayed)
 }
 
 /// No candidate is streaming, but one is about to connect, for example after a restart of the

@@ -39,6 +39,7 @@ impl Reason {
             Self::FailsafeActive { .. } => "FailsafeActive",
             Self::AwaitingSwitchover { .. } => "AwaitingSwitchover",
             Self::AwaitingCandidate { .. } => "AwaitingCandidate",
+            Self::AwaitingReplay => "AwaitingReplay",
             Self::LookingForSuccessor => "LookingForSuccessor",
             Self::HandingOver { .. } => "HandingOver",
             Self::HandoverGivenUp { .. } => "HandoverGivenUp",

@@ -194,6 +194,7 @@ impl Reason {
                 f,
                 "no action. I am ({me}), the leader with the lock; a switchover is scheduled"
             ),
+            Self::AwaitingReplay => f.write_str("waiting for the candidate to replay its WAL before the switchover"),
             Self::LookingForSuccessor => {
                 f.write_str("probing the other members for a candidate to take over as the leader")
             }

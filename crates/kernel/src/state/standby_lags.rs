@@ -104,6 +104,10 @@ impl StandbyLags {
         lags.collect()
     }
 
+    pub fn oldest_position(&self) -> Option<Lsn> {
+        self.positions.front().map(|it| it.1)
+    }
+
     /// This server's last position that was observed no later than `at`.
     pub fn position_at(&self, at: Instant) -> Option<Lsn> {
         let mut positions = self.positions.iter().rev();

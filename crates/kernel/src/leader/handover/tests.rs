@@ -436,3 +436,22 @@ fn a_switchover_is_refused_or_abandoned_if_the_lock_cannot_be_released() {
     let verdict = await_successor(&view, cluster, &control(), &handover, now.mono);
     assert_eq!(verdict.reason.id(), "ManualRequestCleared");
 }
+
+#[test]
+fn a_switchover_keeps_the_primary_running_until_its_candidate_has_replayed() {
+    let case = |leader, replayed| {
+        let mut peer = said(1000);
+        peer.replayed = Lsn(replayed);
+        with_request(primary(), leader, Some("b"), None)
+            .peers(vec![("b", PeerResponse::Status(peer))])
+    };
+    check(case(Some("a"), 999), "Hold", "AwaitingReplay");
+    check(case(Some("a"), 1000), "Stop Fast", "HandingOver");
+    check(case(None, 999), "Stop Fast", "HandingOver");
+    let (mut view, now) = case(Some("a"), 999).build();
+    probed_at(&mut view, 70_000);
+    assert_eq!(
+        name_of(&crate::decide(&view, now.at_ms(70_000)).role),
+        "Write ClearFailover"
+    );
+}
