@@ -25,6 +25,13 @@ pgherd_conditions::conditions! {
         remedy: "call pg_wal_replay_resume() on that member",
         delay_s: 15,
     }
+    /// WAL replay does not advance on a standby leader, or on a standby that may be promoted. A
+    /// failover must first replay the backlog, and terminates the sessions that block it.
+    REPLAY_STALLED {
+        id: "replay_stalled",
+        severity: Warning,
+        remedy: "end long transactions on that member or lower max_standby_streaming_delay; without a conflict, check its storage and the server log",
+    }
     /// The watchdog is required and cannot be used, so the member cannot be the leader.
     WATCHDOG_UNUSABLE {
         id: "watchdog_unusable",

@@ -8,7 +8,7 @@ use pgherd_api::assessment::conditions::backup_unconfigured;
 use pgherd_api::conditions::{BACKUP_UNCONFIGURED, MEMBER_WARNING};
 use pgherd_kernel::{Observation, Reason};
 use pgherd_messages::operation_progress::is_planned_stop;
-use pgherd_types::{Condition, NodeStatus, ServerPhase, Severity};
+use pgherd_types::{Condition, NodeStatus, RunningServer, ServerPhase, Severity};
 use std::time::Duration;
 
 /// Also limits how often a flapping condition rewrites the member key.
@@ -48,7 +48,10 @@ pub fn update(reason: &Reason, status: &NodeStatus) {
     MEMBER_WARNING.set_all(status.troubles.iter().cloned());
     OPERATION_FAILING.set(status.failing_operation.as_ref());
     MEMBER_STUCK.set(is_stuck(reason, status).then_some(&status.reason.text));
-    REPLAY_PAUSED.set(is_replay_paused(status).then_some("WAL replay is paused"));
+    let server = promotable_server(status);
+    let is_paused = server.is_some_and(|it| it.replay_paused && it.replay_held_up.is_none());
+    REPLAY_PAUSED.set(is_paused.then_some("WAL replay is paused"));
+    REPLAY_STALLED.set(server.and_then(|it| it.replay_stall.as_ref()));
     WATCHDOG_UNUSABLE.set(status.watchdog_failed.then_some(NO_WATCHDOG));
     DCS_FAILURE.set_all(status.dcs_survey.failures.iter().enumerate());
     slot_log::update_conditions(&status.slot_notes);
@@ -59,11 +62,10 @@ pub fn update(reason: &Reason, status: &NodeStatus) {
     );
 }
 
-fn is_replay_paused(status: &NodeStatus) -> bool {
-    let server = status.postgres.as_ref().and_then(|it| it.running());
-    server.is_some_and(|it| it.replay_paused && it.replay_held_up.is_none())
-        && status.operation.is_none()
-        && (status.tags.allows_promotion() || status.leader_until.is_some())
+fn promotable_server(status: &NodeStatus) -> Option<&RunningServer> {
+    let may_lead = status.tags.allows_promotion() || status.leader_until.is_some();
+    let server = status.postgres.as_ref()?.running();
+    server.filter(|_| may_lead && status.operation.is_none())
 }
 
 fn is_stuck(reason: &Reason, status: &NodeStatus) -> bool {

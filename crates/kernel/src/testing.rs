@@ -97,6 +97,7 @@ pub fn server(in_recovery: bool) -> RunningServer {
         server_version: 150_000,
         pending_restart: false,
         pending_restart_reason: vec![],
+        replay_stall: None,
     }
 }
 

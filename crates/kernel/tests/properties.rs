@@ -367,6 +367,7 @@ fn running() -> impl Strategy<Value = RunningServer> {
                     server_version: 150_018,
                     pending_restart: false,
                     pending_restart_reason: Vec::new(),
+                    replay_stall: None,
                 }
             },
         )
@@ -976,6 +977,7 @@ fn primary_on_timeline_3(row: HistoryRow) -> PostgresState {
         server_version: 150_018,
         pending_restart: false,
         pending_restart_reason: Vec::new(),
+        replay_stall: None,
     };
     let now = at(BEGIN_MS);
     PostgresState {

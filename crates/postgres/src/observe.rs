@@ -5,6 +5,7 @@ pub(crate) mod local_commits;
 pub(crate) mod monitoring_row;
 pub(crate) mod receiver;
 pub(crate) mod recovery_parameters;
+pub(crate) mod replay_stall;
 pub(crate) mod replayed_timeline;
 pub(crate) mod replies;
 pub(crate) mod rewind_source;
@@ -31,6 +32,7 @@ use crate::data_dir::wal_end;
 use crate::observe::local_commits::LevelAfterCrash;
 use crate::observe::monitoring_row::{objects, pid, running, writes};
 use crate::observe::receiver::KnownReceiver;
+use crate::observe::replay_stall::ReplayStall;
 use crate::observe::replayed_timeline::{ReplayPosition, ReplayedTimeline};
 use crate::observe::replies::Replies;
 use crate::observe::standby_wal_end::StandbyWalEnd;
@@ -84,6 +86,7 @@ pub struct Observer {
     server: Arc<Postgres>,
     replies: Mutex<Replies>,
     stuck_writes: StuckWrites,
+    replay_stall: ReplayStall,
     receiver: KnownReceiver,
     replayed_timeline: ReplayedTimeline,
     wal_padding: KnownPadding,
@@ -106,6 +109,7 @@ impl Observer {
             server,
             replies: Mutex::default(),
             stuck_writes: StuckWrites::default(),
+            replay_stall: ReplayStall::default(),
             receiver: KnownReceiver::default(),
             replayed_timeline: ReplayedTimeline::default(),
             wal_padding: KnownPadding::default(),
@@ -347,6 +351,7 @@ impl Observer {
         {
             (running.timeline, running.received) = (Some(timeline), end);
         }
+        running.replay_stall = self.replay_stall.cause(&session, &running).await;
         let is_disconnected_from_remote =
             running.in_recovery && !running.streaming && server.config().standby_cluster.is_some();
         if is_disconnected_from_remote && let Some(timeline) = running.timeline {

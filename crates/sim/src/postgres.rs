@@ -393,6 +393,7 @@ impl Postgres {
             },
             pending_restart: pending.is_some(),
             pending_restart_reason: pending.map(change).into_iter().collect(),
+            replay_stall: None,
         }
     }
 }

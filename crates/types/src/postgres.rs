@@ -191,6 +191,8 @@ pub struct RunningServer {
     /// PostgreSQL has paused replay because a parameter is lower here than on the primary. Names
     /// the parameter and the required value. Replay resumes only after a restart.
     pub replay_held_up: Option<String>,
+    /// Why replay has not advanced since an earlier observation, although there is WAL to replay.
+    pub replay_stall: Option<String>,
     /// Describes a process that has been blocked in one write for a long time, and its wait event.
     pub stuck_write: Option<String>,
     /// The WAL receiver is streaming.
@@ -383,6 +385,7 @@ impl PostgresState {
             replayed: Lsn(0),
             replay_paused: false,
             replay_held_up: None,
+            replay_stall: None,
             stuck_write: None,
             streaming: false,
             receiver_pid: None,

@@ -245,6 +245,7 @@ fn standby_server() -> RunningServer {
         pending_restart: false,
         pending_restart_reason: vec![],
         history: Default::default(),
+        replay_stall: None,
     }
 }
 

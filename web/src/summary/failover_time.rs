@@ -1,7 +1,7 @@
 //! How long would a failover take after a power loss of the leader's machine? The constants round up
 //! the results of `make bench NAME=layouts`.
 
-use super::observed::Observed;
+use super::observed::{Observed, ObservedMember};
 use pgherd_api::explain::LeaseWait;
 use pgherd_api::summary::FailoverTime;
 
@@ -13,6 +13,8 @@ const CHALLENGE_S: u64 = 1;
 const TAKEOVER_S: u64 = 2;
 /// Up to twice etcd's default election timeout, although the managed store adds under 0.5 s.
 const DCS_ELECTION_S: u64 = 2;
+/// A rough rate of WAL replay. The real one depends on the workload and the storage.
+const REPLAY_BYTES_PER_S: u64 = 100 << 20;
 
 pub fn estimate(observed: &Observed, lease: &LeaseWait) -> Option<FailoverTime> {
     let leader = observed.leader()?.name();
@@ -33,12 +35,21 @@ pub fn estimate(observed: &Observed, lease: &LeaseWait) -> Option<FailoverTime> 
         ),
         None => (None, None),
     };
-    let seconds = if cause.is_some() { expiry_s } else { early_s };
+    let replay = observed
+        .standbys()
+        .filter_map(|it| Some((replay_s(observed, it)?, it.name())))
+        .max();
+    let seconds = if cause.is_some() { expiry_s } else { early_s } + replay.map_or(0, |it| it.0);
     let mut parts = vec![format!("about {seconds} s")];
     parts.extend(
         cause
             .iter()
             .map(|it| format!("the leader lock must expire because {it}")),
+    );
+    parts.extend(
+        replay.map(|(seconds, name)| {
+            format!("including {seconds} s for pending WAL replay on {name}")
+        }),
     );
     if loses_dcs_leader {
         parts.push(format!(
@@ -53,6 +64,19 @@ pub fn estimate(observed: &Observed, lease: &LeaseWait) -> Option<FailoverTime> 
         remedy,
         text: parts.join("; "),
     })
+}
+
+/// Any candidate may have the most WAL, or be needed for the first commit.
+fn replay_s(observed: &Observed, standby: &ObservedMember) -> Option<u64> {
+    let is_listed = observed
+        .sync_key()
+        .is_none_or(|key| key.has_member(&(&standby.key.name).into()));
+    let xlog = standby.reported()?.xlog.get()?;
+    let backlog = xlog.received_location?.ahead_of(xlog.replayed_location?);
+    let mut conditions = standby.key.doc.conditions.iter();
+    let is_stalled = xlog.paused == Some(true) || conditions.any(|it| it.id == "replay_stalled");
+    let seconds = backlog / REPLAY_BYTES_PER_S + u64::from(is_stalled);
+    (seconds > 0 && is_listed && standby.key.doc.is_eligible()).then_some(seconds)
 }
 
 fn early_failover_s(observed: &Observed) -> u64 {

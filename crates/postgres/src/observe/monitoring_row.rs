@@ -47,6 +47,7 @@ pub(crate) fn running(row: &SimpleQueryRow) -> Option<RunningServer> {
         server_version: version,
         pending_restart: false,
         pending_restart_reason: Vec::new(),
+        replay_stall: None,
     })
 }
 

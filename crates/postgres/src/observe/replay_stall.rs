@@ -1,0 +1,39 @@
+//! Detects WAL replay that does not advance.
+
+use crate::server::session::Session;
+use crate::sql::queries;
+use crate::sql::recovery_conflicts::Resource;
+use pgherd_types::{Lsn, RunningServer};
+use std::sync::{Mutex, PoisonError};
+use std::time::{Duration, Instant};
+
+const STALL_TIME: Duration = Duration::from_secs(5);
+
+/// The replay position, and since when WAL has been waiting there.
+#[derive(Debug, Default)]
+pub(crate) struct ReplayStall(Mutex<Option<(Lsn, Instant)>>);
+
+impl ReplayStall {
+    /// A pause is reported separately, and `recovery_min_apply_delay` is intended.
+    pub async fn cause(&self, session: &Session, running: &RunningServer) -> Option<String> {
+        if self.waiting_since(running)?.elapsed() < STALL_TIME || running.replay_paused {
+            return None;
+        }
+        let wait_event = queries::startup_process(session).await.ok()?.waits_for;
+        let wait_event = wait_event.as_deref().unwrap_or("none");
+        let cause = match Resource::of(wait_event) {
+            Some(resource) => format!("it waits for a session ({} conflict)", resource.name()),
+            None if wait_event == "RecoveryApplyDelay" => return None,
+            None => format!("the startup process makes no progress (wait event: {wait_event})"),
+        };
+        Some(format!("WAL replay is stalled: {cause}"))
+    }
+
+    fn waiting_since(&self, running: &RunningServer) -> Option<Instant> {
+        let mut known = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        let unchanged = known.filter(|(position, _)| *position == running.replayed);
+        let has_backlog = !running.replayed.has_replayed(running.received);
+        *known = has_backlog.then(|| unchanged.unwrap_or((running.replayed, Instant::now())));
+        known.map(|(_, since)| since)
+    }
+}
