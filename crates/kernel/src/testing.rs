@@ -229,6 +229,17 @@ impl Case {
         }
         self
     }
+    /// The `sync` key names `a` as the leader.
+    pub fn with_sync_standbys(mut self, mode: SyncMode, quorum: u32, names: &[&str]) -> Self {
+        self.view.settings.sync.mode = mode;
+        self.cluster.sync = SyncSeen::Valid(SyncKey {
+            mod_revision: Revision::new(3),
+            leader: Some("a".into()),
+            quorum,
+            standbys: names.iter().map(|it| (*it).into()).collect(),
+        });
+        self
+    }
     pub fn stopped(self) -> Self {
         self.server(Server::Stopped)
     }

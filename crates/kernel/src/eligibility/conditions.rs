@@ -152,9 +152,9 @@ pub fn lag(it: &Facts) -> Option<Verdict> {
     let (lag_bytes, limit_bytes) = match it.received {
         Received::Anything => return None,
         // The winner has every acknowledged commit, however large its lag.
-        _ if it.local.is_some() && it.is_synchronous() => return None,
+        Received::Electable(_) if it.has_ballot() => return None,
         Received::UpTo(needed) => (needed.ahead_of(it.position), 0),
-        Received::CloseTo(leader) => {
+        Received::CloseTo(leader) | Received::Electable(leader) => {
             let padding = it.cluster.status.padding;
             let padding = padding.map_or(0, |padding| padding.between(it.position, leader));
             let lag = leader.ahead_of(it.position).saturating_sub(padding);

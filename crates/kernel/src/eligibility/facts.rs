@@ -14,6 +14,8 @@ pub enum Received {
     UpTo(Lsn),
     /// Within `maximum_lag_on_failover` of this leader position.
     CloseTo(Lsn),
+    /// What an election requires: like `CloseTo`, unless the `sync` key decides.
+    Electable(Lsn),
     /// No minimum: the lag is not checked.
     Anything,
 }
@@ -53,7 +55,7 @@ impl<'a> Facts<'a> {
             position: server.and_then(|it| it.position()).unwrap_or_default(),
             received: match view.system_id_changed(cluster) {
                 true => Received::Anything,
-                false => Received::CloseTo(cluster.status.optime),
+                false => Received::Electable(cluster.status.optime),
             },
             request,
             local: Some((view, now)),
@@ -86,6 +88,11 @@ impl<'a> Facts<'a> {
             Some((view, _)) => lineage::of_local(view, self.cluster),
             None => lineage::of_member(self.cluster, self.name, self.timeline, self.position),
         }
+    }
+
+    /// Like [`Self::is_synchronous`], but false before the first leader has written the key.
+    pub(super) fn has_ballot(&self) -> bool {
+        self.is_synchronous() && (self.local.is_some() || self.cluster.sync.active().is_some())
     }
 
     /// Whether the election relies on the `sync` key.

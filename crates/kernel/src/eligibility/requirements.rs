@@ -7,8 +7,7 @@ use alloc::collections::BTreeSet;
 use alloc::{borrow::ToOwned, string::String, vec::Vec};
 use core::fmt;
 use pgherd_types::{
-    Candidacy, Cluster, MemberName, PeerReport, PeerResponse, PeerStatus, Settings, SyncMode,
-    SyncName,
+    Candidacy, Cluster, MemberName, PeerReport, PeerResponse, PeerStatus, Settings, SyncName,
 };
 
 /// The requirements for taking over.
@@ -78,7 +77,7 @@ impl fmt::Display for Obstacle {
 pub enum NoCandidate {
     /// Each of these has an obstacle.
     Able(Vec<(MemberName, Obstacle)>),
-    /// Quorum mode: fewer than this many other members could vote for the new leader.
+    /// Fewer than this many other members could vote for the new leader.
     Quorum(u32),
 }
 
@@ -112,13 +111,29 @@ impl Requirements<'_> {
                 Some(cause) => others.push((name.clone(), cause)),
             }
         }
-        match votes_needed(self.settings, self.cluster) {
+        let is_election = matches!(self.received, Received::Electable(_));
+        let voters = match is_election {
+            true => reports.iter().filter(|it| self.votes(it)).count(),
+            false => able.len(),
+        };
+        match self.cluster.sync.active_in(self.settings.sync_mode()) {
             _ if able.is_empty() => Err(NoCandidate::Able(others)),
-            Some(needed) if !chosen && able.len() <= needed as usize => {
-                Err(NoCandidate::Quorum(needed))
+            Some(key) if !chosen && voters <= key.quorum as usize => {
+                Err(NoCandidate::Quorum(key.quorum))
             }
             _ => Ok(able),
         }
+    }
+
+    /// An ineligible synchronous standby votes, too, and a candidate can fetch its WAL.
+    fn votes(&self, PeerReport { name, response }: &PeerReport) -> bool {
+        let PeerResponse::Status(status) = response else {
+            return false;
+        };
+        is_synchronous(self.settings, self.cluster, name)
+            && !status.is_primary
+            && !status.position.is_zero()
+            && Facts::reported(self.settings, self.cluster, name, status).votes()
     }
 
     /// Why the member that gave this response cannot take over.
@@ -181,15 +196,6 @@ pub fn is_synchronous(settings: &Settings, cluster: &Cluster, name: &MemberName)
         Some(key) => key.standbys.contains(&SyncName::from(name)),
         None => true,
     }
-}
-
-/// In quorum mode, the number of votes that a candidate needs from other eligible members.
-fn votes_needed(settings: &Settings, cluster: &Cluster) -> Option<u32> {
-    let key = cluster
-        .sync
-        .active()
-        .filter(|_| settings.sync_mode() == SyncMode::Quorum)?;
-    Some(key.quorum)
 }
 
 #[cfg(test)]
@@ -331,7 +337,7 @@ mod tests {
             ..Cluster::default()
         };
         let mut settings = Settings::default();
-        settings.sync.mode = SyncMode::Quorum;
+        settings.sync.mode = pgherd_types::SyncMode::Quorum;
         let requirements = Requirements {
             settings: &settings,
             cluster: &cluster,

@@ -15,7 +15,7 @@ use alloc::{
 };
 use core::time::Duration;
 use pgherd_types::{
-    Cluster, ControlData, FailoverKey, HandoverKind, Instant, Lsn, MemberName, PeerReport,
+    Cluster, ControlData, FailoverKey, HandoverKind, Instant, Lsn, Member, MemberName, PeerReport,
     PeerResponse, PeerTarget, millis,
 };
 
@@ -46,7 +46,10 @@ impl<'a> CandidateCriteria<'a> {
             only,
             site: key.and_then(|key| key.site.as_deref()),
             allow_asynchronous,
-            received: Received::CloseTo(leader_at),
+            received: match key {
+                Some(_) => Received::CloseTo(leader_at),
+                None => Received::Electable(leader_at),
+            },
             slots: key.is_some(),
             requested_after,
         }
@@ -183,22 +186,29 @@ fn covers_all(reports: &[PeerReport], targets: &[PeerTarget]) -> bool {
         .all(|peer| reports.iter().any(|report| report.name == peer.name))
 }
 
-/// All other members that have an API URL and whose tags allow promotion.
+/// The members to probe. An election also involves ineligible synchronous standbys as voters, and
+/// asynchronous standbys that run pgherd, which report whether they may stand in for them.
 fn members(view: &View, cluster: &Cluster, wanted: &CandidateCriteria<'_>) -> Vec<PeerTarget> {
     let others = cluster.other_members(&view.me.name);
-    let synchronous = |name: &MemberName| {
-        wanted.allow_asynchronous || is_synchronous(&view.settings, cluster, name)
+    let has_ballot = matches!(wanted.received, Received::Electable(_))
+        && cluster
+            .sync
+            .active_in(view.settings.sync_mode())
+            .is_some_and(|key| !key.standbys.is_empty());
+    let takes_part = |member: &&Member| {
+        let is_listed = is_synchronous(&view.settings, cluster, &member.name);
+        let may_be_promoted = member.doc.tags.allows_promotion();
+        match has_ballot {
+            true => is_listed || (may_be_promoted && member.doc.pgherd.is_some()),
+            false => may_be_promoted && (is_listed || wanted.allow_asynchronous),
+        }
     };
     let allowed = others
         .filter(|member| wanted.only.is_none_or(|only| *only == member.name))
         .filter(|member| wanted.site.is_none() || wanted.site == member.doc.site.as_deref())
-        .filter(|member| synchronous(&member.name));
-    let to_target = |member: &pgherd_types::Member| {
-        let api_url = member
-            .doc
-            .api_url
-            .clone()
-            .filter(|_| member.doc.tags.allows_promotion())?;
+        .filter(takes_part);
+    let to_target = |member: &Member| {
+        let api_url = member.doc.api_url.clone()?;
         Some(PeerTarget {
             name: member.name.clone(),
             api_url,

@@ -4,6 +4,7 @@
 //! A leader steps down even without a successor, and so not through this module, when PostgreSQL
 //! cannot be started, three promotions have failed, WAL was lost, or a required watchdog fails.
 
+use crate::eligibility::facts::Received;
 use crate::leader::candidates::{CandidateCriteria, CandidateSearch, find};
 use crate::state::leadership::Handover;
 use crate::state::update::ViewUpdate;
@@ -111,7 +112,7 @@ impl Cause {
 pub fn step_down(view: &View, cause: Cause, now: Instant) -> Option<Verdict> {
     let (successor, method, reason, alone) = cause.policy();
     let lets_lease_expire = matches!(method, Method::LetLeaseExpire { .. });
-    match search(view, successor, now) {
+    match search(view, successor, &method, now) {
         // A hung disk is worth reporting at once, because the search may take a while.
         CandidateSearch::Probing(step) if lets_lease_expire => Some(Verdict { reason, ..*step }),
         CandidateSearch::Probing(step) => Some(*step),
@@ -163,12 +164,16 @@ fn stay(alone: Alone, cause: String, now: Instant) -> Option<Verdict> {
     }
 }
 
-fn search(view: &View, successor: Successor, now: Instant) -> CandidateSearch {
+fn search(view: &View, successor: Successor, method: &Method, now: Instant) -> CandidateSearch {
     let is_usable = view.dcs_lost_since.is_none() || successor == Successor::LastKnown;
     let Some(cluster) = view.cluster.get().filter(|_| is_usable) else {
         return CandidateSearch::NoCandidate("the DCS is not accessible".to_owned());
     };
-    let criteria = CandidateCriteria::by(None, cluster.status.optime, Instant::default());
+    let mut criteria = CandidateCriteria::by(None, cluster.status.optime, Instant::default());
+    if matches!(method, Method::Handover) {
+        // The successor must receive the remaining WAL within seconds.
+        criteria.received = Received::CloseTo(cluster.status.optime);
+    }
     match find(view, cluster, &criteria, now) {
         CandidateSearch::Able(names)
             if successor == Successor::WithHealthyDisk
@@ -185,4 +190,36 @@ fn is_last_resort(view: &View, name: &MemberName) -> bool {
         report.name == *name
             && matches!(&report.response, PeerResponse::Status(peer) if peer.candidacy == Candidacy::LastResort)
     })
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::testing::*;
+    use pgherd_types::{Lsn, PeerStatus, SyncMode};
+
+    fn steps_down(case: Case, b: PeerResponse, c: PeerResponse) -> bool {
+        let far_ahead = case.with_cluster(|c| c.status.optime = Lsn(50 << 20));
+        let (view, now) = far_ahead.peers(vec![("b", b), ("c", c)]).build();
+        step_down(&view, Cause::Unresponsive, now.mono).is_some_and(|it| it.update.is_some())
+    }
+
+    #[test]
+    fn a_failing_leader_applies_the_rules_of_the_election() {
+        let quorum = || primary().with_sync_standbys(SyncMode::Quorum, 1, &["b", "c"]);
+        let on = || primary().with_sync_standbys(SyncMode::On, 0, &["b"]);
+        let nofailover = || {
+            PeerResponse::Status(PeerStatus {
+                priority: 0,
+                ..said(1000)
+            })
+        };
+        assert!(!steps_down(primary(), responded(1000), responded(1000)));
+        assert!(steps_down(quorum(), responded(1000), responded(1000)));
+        assert!(steps_down(quorum(), nofailover(), responded(900)));
+        assert!(!steps_down(quorum(), nofailover(), nofailover()));
+        assert!(!steps_down(quorum(), silent(), responded(1000)));
+        assert!(steps_down(on(), nofailover(), responded(900)));
+        assert!(!steps_down(on(), silent(), responded(1000)));
+    }
 }
