@@ -116,6 +116,7 @@ impl PostgresMonitor {
             start_trouble: None,
             wal_padding: None,
             crashed_with_local_commits: false,
+            active_at: None,
         };
         crate::mailbox::send(&self.observed, PostgresObserved(Arc::new(state)));
     }

@@ -143,6 +143,7 @@ fn observed(server: Server, now: Now) -> Observation {
         start_trouble: None,
         wal_padding: None,
         crashed_with_local_commits: false,
+        active_at: None,
     }))
 }
 

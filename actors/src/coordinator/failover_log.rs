@@ -151,6 +151,7 @@ mod tests {
                 start_trouble: None,
                 wal_padding: None,
                 crashed_with_local_commits: false,
+                active_at: None,
             })),
             ..NodeStatus::default()
         };

@@ -93,6 +93,8 @@ pub(super) fn severity(reason: &Reason) -> log::Level {
         | Reason::RestartCalledOff { .. }
         | Reason::WatchdogUnusable
         | Reason::SteppingDownUnresponsive
+        | Reason::RestartingStalled { .. }
+        | Reason::SteppingDownStalled { .. }
         | Reason::DiskHangs { .. }
         | Reason::DiskPreventsStart { .. }
         | Reason::DiskFailedAlone { .. }

@@ -198,6 +198,7 @@ impl NewReplica {
             start_trouble: None,
             wal_padding: None,
             crashed_with_local_commits: false,
+            active_at: None,
         })));
         Self {
             coordinator,

@@ -345,6 +345,7 @@ fn become_member(view: &mut View, member: &Member, now: Now) {
         start_trouble: None,
         wal_padding: None,
         crashed_with_local_commits: false,
+        active_at: None,
     };
     view.postgres = Seen::At(Arc::new(state), now.mono);
     (view.operation, view.ended, view.shutdown) = (None, None, None);
@@ -359,6 +360,7 @@ fn become_member(view: &mut View, member: &Member, now: Now) {
         view.failsafe.release();
     }
     view.server = ServerHistory::default();
+    view.service = Default::default();
     view.lineage = LineageMemory::default();
     view.disks = DiskMemory::default();
 }

@@ -2,6 +2,7 @@
 
 pub mod archiving;
 pub mod candidates;
+pub mod deadline;
 pub mod disk;
 pub mod failsafe;
 pub mod handover;

@@ -467,6 +467,11 @@ pub enum Reason {
     GivingUpKey,
     /// The primary has been unresponsive for `ttl` seconds and is being stopped for a failover.
     SteppingDownUnresponsive,
+    /// PostgreSQL has neither served nor made progress for `ttl` seconds, and is being restarted.
+    RestartingStalled { state: &'static str },
+    /// The leader's PostgreSQL has neither served nor made progress for `ttl` seconds, and is being
+    /// stopped for a failover.
+    SteppingDownStalled { state: &'static str },
     /// The leader's disk has been unresponsive for `disk_stall_timeout`, and the leader lets its
     /// lease expire if another member can take over.
     DiskHangs { disk: DiskUse },

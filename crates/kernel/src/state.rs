@@ -21,6 +21,7 @@ pub mod promotion;
 pub mod replica_address;
 pub mod requests;
 pub mod server_history;
+pub mod service;
 pub mod standby_lags;
 pub mod unreplicated;
 pub mod update;

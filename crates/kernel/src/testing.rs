@@ -98,6 +98,7 @@ pub fn server(in_recovery: bool) -> RunningServer {
         pending_restart: false,
         pending_restart_reason: vec![],
         replay_stall: None,
+        is_broken: false,
     }
 }
 
@@ -163,6 +164,7 @@ pub fn replica() -> Case {
         start_trouble: None,
         wal_padding: None,
         crashed_with_local_commits: false,
+        active_at: None,
     };
     // A case with a stopped server has seen it run before.
     view.server.observed(&postgres, false);
@@ -238,6 +240,13 @@ impl Case {
             quorum,
             standbys: names.iter().map(|it| (*it).into()).collect(),
         });
+        self
+    }
+    /// The server has been in its present state since this time.
+    pub fn since(mut self, ms: u64) -> Self {
+        let mut first = self.postgres.clone();
+        first.observed_at = Instant::from_millis(ms);
+        self.view.service.observed(&first);
         self
     }
     pub fn stopped(self) -> Self {

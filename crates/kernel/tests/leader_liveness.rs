@@ -215,6 +215,7 @@ fn view(name: &str, node: &Node, cluster: &Arc<Cluster>, mode: SyncMode, after_m
         start_trouble: None,
         wal_padding: None,
         crashed_with_local_commits: false,
+        active_at: None,
     };
     view.apply(Observation::Postgres(Arc::new(state)), now);
     view

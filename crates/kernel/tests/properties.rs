@@ -368,6 +368,7 @@ fn running() -> impl Strategy<Value = RunningServer> {
                     pending_restart: false,
                     pending_restart_reason: Vec::new(),
                     replay_stall: None,
+                    is_broken: false,
                 }
             },
         )
@@ -518,6 +519,7 @@ fn observations(raw: Raw, view: &View, now: Now) -> Vec<Observation> {
                 start_trouble: None,
                 wal_padding: None,
                 crashed_with_local_commits: false,
+                active_at: None,
             };
             Observation::Postgres(Arc::new(state))
         }
@@ -978,6 +980,7 @@ fn primary_on_timeline_3(row: HistoryRow) -> PostgresState {
         pending_restart: false,
         pending_restart_reason: Vec::new(),
         replay_stall: None,
+        is_broken: false,
     };
     let now = at(BEGIN_MS);
     PostgresState {
@@ -989,5 +992,6 @@ fn primary_on_timeline_3(row: HistoryRow) -> PostgresState {
         start_trouble: None,
         wal_padding: None,
         crashed_with_local_commits: false,
+        active_at: None,
     }
 }

@@ -1,6 +1,7 @@
 //! Observes the data directory, the processes and the running server.
 
 pub(crate) mod accept;
+pub(crate) mod activity;
 pub(crate) mod local_commits;
 pub(crate) mod monitoring_row;
 pub(crate) mod receiver;
@@ -29,6 +30,7 @@ use crate::data_dir::contents::observe_data_directory_with;
 use crate::data_dir::outside::PathSaver;
 use crate::data_dir::timeline_files;
 use crate::data_dir::wal_end;
+use crate::observe::activity::Activity;
 use crate::observe::local_commits::LevelAfterCrash;
 use crate::observe::monitoring_row::{objects, pid, running, writes};
 use crate::observe::receiver::KnownReceiver;
@@ -86,6 +88,7 @@ pub struct Observer {
     server: Arc<Postgres>,
     replies: Mutex<Replies>,
     stuck_writes: StuckWrites,
+    activity: Activity,
     replay_stall: ReplayStall,
     receiver: KnownReceiver,
     replayed_timeline: ReplayedTimeline,
@@ -109,6 +112,7 @@ impl Observer {
             server,
             replies: Mutex::default(),
             stuck_writes: StuckWrites::default(),
+            activity: Activity::default(),
             replay_stall: ReplayStall::default(),
             receiver: KnownReceiver::default(),
             replayed_timeline: ReplayedTimeline::default(),
@@ -167,6 +171,10 @@ impl Observer {
         let wal_padding = self.wal_padding.find(server, &data, &state).await;
         let crashed_with_local_commits =
             self.level_after_crash.is_local(server, &data, &state).await;
+        let active_at = self
+            .activity
+            .observe(server, postmaster, &data, &state)
+            .await;
         clear_obsolete_conditions(&data, &state);
         server
             .failing_slots
@@ -176,6 +184,7 @@ impl Observer {
             state: PostgresState {
                 wal_padding,
                 crashed_with_local_commits,
+                active_at,
                 observed_at,
                 wall,
                 data,
@@ -258,7 +267,13 @@ impl Observer {
         if was_refused && accept::responds(&server.options.data_dir).await {
             let refuses = refusal::message(&error, &server.current());
             self.log_refusal(Some(&refuses));
+            // The error may concern only the monitoring query.
+            let is_broken = refusal::is_system_error(&error)
+                && queries::open_new(server)
+                    .await
+                    .is_err_and(|e| refusal::is_system_error(&e));
             let refusing = Server::Refusing(RunningServer {
+                is_broken,
                 refuses: Some(refuses),
                 ..RunningServer::default()
             });
@@ -271,7 +286,7 @@ impl Observer {
     async fn query(&self, postmaster: Postmaster) -> Result<RunningServer, SqlError> {
         let server = &self.server;
         let started = (postmaster.pid, postmaster.start_ticks);
-        let (session, refuses) = connection(server, started).await?;
+        let (session, login_error) = connection(server, started).await?;
         let version = major_version(&server.options.data_dir).unwrap_or(0);
         let at_start = server.standby_names.moment();
         let controlled = server.config().controlled;
@@ -299,7 +314,8 @@ impl Observer {
             .findings
             .last_replayed
             .set(postmaster, running.replayed);
-        running.refuses = refuses;
+        running.is_broken = login_error.as_ref().is_some_and(refusal::is_system_error);
+        running.refuses = login_error.map(|error| refusal::message(&error, &server.current()));
         running.stuck_write = self.stuck_writes.observe(writes(&row), boottime());
         for slot in &mut running.slots {
             slot.managed = server.managed_slots.has(&slot.name);
@@ -592,7 +608,7 @@ fn state_after_error(postmaster: Postmaster, error: &SqlError) -> Server {
 async fn connection(
     server: &Postgres,
     postmaster: (i32, u64),
-) -> Result<(Session, Option<String>), SqlError> {
+) -> Result<(Session, Option<SqlError>), SqlError> {
     let Some(kept) = server.monitoring.connection_to(postmaster) else {
         let session = queries::open_new(server).await?;
         return Ok((server.monitoring.keep(postmaster, session), None));
@@ -608,8 +624,7 @@ async fn connection(
         Err(error) => {
             let was_refused = !error.is_timeout() && !error.is_cannot_connect_now();
             if was_refused && accept::responds(&server.options.data_dir).await {
-                let refuses = refusal::message(&error, &server.current());
-                return Ok((kept.session, Some(refuses)));
+                return Ok((kept.session, Some(error)));
             }
             Err(error)
         }

@@ -374,6 +374,12 @@ pub fn startup_process(postmaster: &Postmaster) -> Option<i32> {
         .find(|pid| title(*pid).is_some_and(|title| is_startup_process(&title)))
 }
 
+pub fn checkpointer(postmaster: &Postmaster) -> Option<i32> {
+    descendants(postmaster.pid)
+        .into_iter()
+        .find(|pid| title(*pid).is_some_and(|title| title.contains(": checkpointer")))
+}
+
 /// The title is `postgres: startup`, or with `cluster_name` `postgres: demo: startup recovering
 /// 00000001…`. The title of a client's backend has the user and the database there, and the user
 /// may be called `startup`.

@@ -64,6 +64,9 @@ pub struct Stat {
     pub start_ticks: u64,
     pub sleeps: bool,
     pub is_suspended: bool,
+    pub waits_for_disk: bool,
+    /// CPU time, including that of exited children.
+    pub cpu_ticks: u64,
 }
 
 impl Stat {
@@ -79,6 +82,12 @@ impl Stat {
         Some(Self {
             sleeps: state == "S",
             is_suspended: state == "T",
+            waits_for_disk: state == "D",
+            cpu_ticks: fields
+                .get(11..15)?
+                .iter()
+                .flat_map(|it| it.parse::<u64>())
+                .sum(),
             parent: fields.get(1)?.parse().ok()?,
             start_ticks: fields.get(19)?.parse().ok()?,
         })

@@ -304,6 +304,7 @@ impl Postgres {
             start_trouble: None,
             crashed_with_local_commits: false,
             wal_padding: primary.and_then(Data::padding_before_current_segment),
+            active_at: None,
         }
     }
     /// The result of a health check when the server rejects the agent's connection, so that only
@@ -394,6 +395,7 @@ impl Postgres {
             pending_restart: pending.is_some(),
             pending_restart_reason: pending.map(change).into_iter().collect(),
             replay_stall: None,
+            is_broken: false,
         }
     }
 }

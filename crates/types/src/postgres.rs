@@ -169,6 +169,8 @@ pub struct RunningServer {
     /// Why the server rejects new connections from the agent, with a hint: too many clients, a
     /// changed password or a missing `pg_hba.conf` entry, for example.
     pub refuses: Option<String>,
+    /// The cause in `refuses` is a system error, such as lost shared memory.
+    pub is_broken: bool,
     /// Why the server would fail to restart with its current configuration, if it would.
     pub refuses_restart: Option<String>,
     /// Primary: the rows of its timeline's history file (ancestors, oldest first; `at` and
@@ -308,6 +310,9 @@ pub struct PostgresState {
     /// Of a primary that needs crash recovery: its configuration files set a `synchronous_commit`
     /// level that does not wait for standbys, or could not be read.
     pub crashed_with_local_commits: bool,
+    /// When the server was last seen working on a start, a promotion or a shutdown, or while it was
+    /// unresponsive.
+    pub active_at: Option<Instant>,
 }
 
 /// PostgreSQL's files show that it has left recovery and accepts writes. This is reported
@@ -408,6 +413,7 @@ impl PostgresState {
             start_trouble: None,
             wal_padding: None,
             crashed_with_local_commits: false,
+            active_at: None,
         })
     }
     pub fn control(&self) -> Option<&ControlData> {

@@ -211,6 +211,7 @@ fn look(server: RunningServer) -> Arc<PostgresState> {
         wall: WallTime::default(),
         data: DataDirectory::Empty,
         server: Server::Running(server),
+        active_at: None,
     })
 }
 
@@ -246,6 +247,7 @@ fn standby_server() -> RunningServer {
         pending_restart_reason: vec![],
         history: Default::default(),
         replay_stall: None,
+        is_broken: false,
     }
 }
 

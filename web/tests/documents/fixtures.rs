@@ -423,6 +423,7 @@ fn observed(server: Server) -> Option<Arc<PostgresState>> {
         start_trouble: None,
         wal_padding: None,
         crashed_with_local_commits: false,
+        active_at: None,
     }))
 }
 

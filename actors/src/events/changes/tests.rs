@@ -277,6 +277,7 @@ fn with_server(ms: u64, change: impl FnOnce(&mut RunningServer)) -> NodeStatus {
             start_trouble: None,
             wal_padding: None,
             crashed_with_local_commits: false,
+            active_at: None,
         }));
     })
 }
@@ -366,6 +367,7 @@ fn operations_and_clone_progress() {
                 start_trouble: None,
                 wal_padding: None,
                 crashed_with_local_commits: false,
+                active_at: None,
             }));
         })
     };

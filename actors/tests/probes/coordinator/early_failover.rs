@@ -84,6 +84,7 @@ pub(super) fn standby(receives: bool) -> PostgresObserved {
         start_trouble: None,
         wal_padding: None,
         crashed_with_local_commits: false,
+        active_at: None,
     }))
 }
 

@@ -71,12 +71,13 @@ pub fn rank(
     undecided.map_or(Rank::First, Rank::Undecided)
 }
 
-/// This node's candidacy. It defers to others if it has recently stepped down or its disk is not
-/// writable.
+/// This node's candidacy. It defers to others if it has recently stepped down, its PostgreSQL is
+/// broken, or its disk is not writable.
 pub fn recent_candidacy(view: &View, now: Instant) -> Candidacy {
     let recent = |then: Option<Instant>| then.is_some_and(|then| now < then + view.settings.ttl);
     match () {
         () if recent(view.leadership.could_not_serve_at()) => Candidacy::LastResort,
+        () if view.serving().is_some_and(|it| it.is_broken) => Candidacy::LastResort,
         () if view.disks.is_unfit(&view.settings, now) => Candidacy::LastResort,
         // Disks of the same size fill up together, and the leader may have noticed it first.
         () if view.settings.fails_over_on_full_disk() && view.disks.is_full() => {

@@ -433,12 +433,7 @@ mod tests {
     fn postgresql_has_time_to_respond_after_its_disk_recovers() {
         let unresponsive = Server::Unresponsive("timeout".to_owned());
         let case = with_candidate(hangs(20_000)).server(unresponsive);
-        let (mut view, now) = case
-            .with_view(|view| {
-                view.server
-                    .entered(Condition::Unresponsive, Instant::from_millis(20_000))
-            })
-            .build();
+        let (mut view, now) = case.since(20_000).build();
         assert_eq!(crate::decide(&view, now).reason.id(), "DiskHangs");
         view.apply(Observation::Disks(vec![Disk::default()]), now);
         assert_eq!(crate::decide(&view, now).reason.id(), "Unresponsive");

@@ -2,7 +2,7 @@
 
 use crate::election::race::peers_to_probe;
 use crate::eligibility::conditions::{AWAITING_CONNECTION, cannot_set_sync_standbys};
-use crate::leader::{disk, sites, stale_data, switchover};
+use crate::leader::{deadline, disk, sites, stale_data, switchover};
 use crate::lineage::timelines::{self, follows_source, unused_timeline};
 use crate::replica::blocked_replay;
 use crate::state::update::ViewUpdate;
@@ -68,7 +68,7 @@ pub fn leading(view: &View, cluster: &Cluster, running: &RunningServer, at: Now)
         (Some(ours), Some(Initialize::Done(key))) if ours != *key => {
             Verdict::hold(Reason::LeaderWithForeignInitialize { ours, key: *key })
         }
-        _ => Verdict::hold(Reason::LeaderWithLock { me }),
+        _ => deadline::enforce(view, Verdict::hold(Reason::LeaderWithLock { me }), now),
     }
 }
 
@@ -185,11 +185,11 @@ fn prepare_sync_replication(view: &View, now: Instant) -> Option<Verdict> {
         }
         Some(SyncStep::Wait(_)) | None => "waiting for the previous change to take effect",
     };
-    let refused = refusal(view, "sync", now);
-    Some(Verdict::hold_until(
-        refused.unwrap_or(Reason::PreparingSynchronous { step }),
-        now + Duration::from_secs(1),
-    ))
+    let wait = |reason| Verdict::hold_until(reason, now + Duration::from_secs(1));
+    Some(match refusal(view, "sync", now) {
+        Some(refused) => wait(refused),
+        None => deadline::enforce(view, wait(Reason::PreparingSynchronous { step }), now),
+    })
 }
 
 /// The key was deleted while the lease is valid. Reacquires it before another member does.

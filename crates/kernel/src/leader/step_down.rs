@@ -25,6 +25,10 @@ pub enum Cause {
     /// PostgreSQL has not responded for `ttl`. A server that rejects the agent's credentials
     /// responds.
     Unresponsive,
+    /// A start or a promotion has made no progress for `ttl`. Holds its description.
+    Stalled(&'static str),
+    /// Logins fail with a system error even after a restart.
+    Broken,
     /// The startup takes longer than `primary_start_timeout`.
     StartTimedOut,
     /// PostgreSQL is down, and should not be restarted here or keeps crashing.
@@ -61,8 +65,10 @@ enum Successor {
 enum Method {
     /// A clean shutdown, so that no commit is lost.
     Handover,
-    /// Cancel the running start, or else shut down immediately. The lock is released afterwards.
+    /// Cancel the running operation, or else shut down immediately. A release follows.
     Abort,
+    /// A fast shutdown, which sends all WAL to the connected standbys, and then a release.
+    ShutDown,
     /// PostgreSQL is down already.
     Release,
     /// PostgreSQL may be impossible to stop, so only the expiry of the lease proves that it is
@@ -88,6 +94,10 @@ impl Cause {
         match self {
             Self::Unresponsive =>
                 (LastKnown, Abort, Reason::SteppingDownUnresponsive, Continue),
+            Self::Stalled(state) =>
+                (Eligible, Abort, Reason::SteppingDownStalled { state }, Continue),
+            Self::Broken =>
+                (WithHealthyDisk, ShutDown, Reason::SteppingDownStalled { state: Reason::BROKEN }, Continue),
             Self::StartTimedOut =>
                 (Eligible, Abort, Reason::StartTimedOut, SearchAgain(None)),
             Self::Stopped =>
@@ -135,7 +145,11 @@ pub fn begin_handover(view: &View, handover: Handover, now: Instant) -> Verdict 
 fn leave(view: &View, method: Method, reason: Reason, now: Instant) -> Verdict {
     match (method, &view.operation) {
         (Method::Handover, _) => begin_handover(view, Handover::FailedDisk, now),
-        (Method::Abort, Some(start)) => Verdict::act(Action::Cancel(start.id), reason),
+        (Method::ShutDown, _) => start_unless_failing(view, now, Operation::FAST_STOP, reason)
+            .with_update(ViewUpdate::Aborts),
+        (Method::Abort, Some(running)) => {
+            Verdict::act(Action::Cancel(running.id), reason).with_update(ViewUpdate::Aborts)
+        }
         (Method::Abort, None) => {
             let stop = Operation::IMMEDIATE_STOP;
             start_unless_failing(view, now, stop, reason).with_update(ViewUpdate::Aborts)

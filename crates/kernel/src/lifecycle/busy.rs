@@ -2,8 +2,7 @@
 
 use crate::cluster_operation::{restore_member, upgrade_member};
 use crate::leader::archiving::archiving;
-use crate::leader::step_down::{Cause, step_down};
-use crate::leader::{disk, slow_recovery};
+use crate::leader::{deadline, disk, slow_recovery};
 use crate::replica::{replaced_source, upstream};
 use crate::state::operator_requests::PendingRequest;
 use crate::state::view::RunningOperation;
@@ -77,31 +76,11 @@ pub fn busy(view: &View, running: &RunningOperation, now: Instant) -> Verdict {
             Reason::StartupNotNeeded { name },
         );
     }
-    let has_timeout = matches!(running.operation, Operation::StartPrimary);
-    let allowed = match view.operator.pending() {
-        Some(PendingRequest::Restart {
-            timeout: Some(timeout),
-            ..
-        }) => *timeout,
-        _ => view.settings.start_timeout(),
-    };
-    let deadline = running.since + allowed;
-    if has_timeout
-        && !running.cancelled
-        && now >= deadline
-        && let Some(verdict) = step_down(view, Cause::StartTimedOut, now)
-    {
-        return verdict;
-    }
     let reason = Reason::OperationInProgress {
         name,
         renewed: view.leads(now),
     };
-    if has_timeout && now < deadline {
-        Verdict::hold_until(reason, deadline)
-    } else {
-        Verdict::hold(reason)
-    }
+    deadline::enforce(view, Verdict::hold(reason), now)
 }
 
 /// A standby that needs WAL to become consistent can take a long time to start. If its upstream

@@ -1,11 +1,9 @@
 //! PostgreSQL or its data directory is unusable. Usually the agent can only wait and report.
 
-use crate::leader::step_down::{Cause, step_down};
-use crate::leader::{disk, slow_recovery};
+use crate::leader::{deadline, disk, slow_recovery};
 use crate::lineage::{Lineage, divergence::of_stopped};
 use crate::replica::diverged::stop_once_confirmed;
 use crate::replica::{lacks_wal, upstream};
-use crate::state::server_history::Condition;
 use crate::steps::{follow_leader, release_once};
 use crate::verdict::Verdict;
 use crate::{Reason, View};
@@ -26,32 +24,18 @@ pub fn unusable(view: &View, cause: &str, now: Instant) -> Verdict {
     }
 }
 
-/// The postmaster is running but does not accept connections. A leader that is unresponsive for
-/// `ttl` steps down if another member is eligible.
+/// The postmaster is running but does not accept connections.
 pub fn not_serving(view: &View, cluster: &Cluster, server: &Server, now: Instant) -> Verdict {
     if let Some(verdict) = disk::hangs(view, now) {
         return verdict;
     }
-    if let (true, Some(since)) = (view.leads(now), view.server.since(Condition::Unresponsive)) {
-        let deadline = since + view.settings.ttl;
-        if now < deadline {
-            return Verdict::hold(not_serving_reason(view, server)).again_by(deadline);
-        }
-        if let Some(verdict) = step_down(view, Cause::Unresponsive, now) {
-            return verdict;
-        }
-    }
-    let verdict = match view
-        .server
-        .since(Condition::Starting)
-        .filter(|_| view.leads(now))
-    {
-        Some(since) => disk::recovery_cannot_succeed(view, now)
-            .or_else(|| slow_recovery::fail_over(view, now))
-            .or_else(|| slow_start(view, since, now)),
-        None => starting_standby(view, cluster, server, now),
+    let verdict = if view.leads(now) && *server == Server::Starting {
+        disk::recovery_cannot_succeed(view, now).or_else(|| slow_recovery::fail_over(view, now))
+    } else {
+        starting_standby(view, cluster, server, now)
     };
-    verdict.unwrap_or_else(|| Verdict::hold(not_serving_reason(view, server)))
+    let waiting = Verdict::hold(not_serving_reason(view, server));
+    verdict.unwrap_or_else(|| deadline::enforce(view, waiting, now))
 }
 
 /// A standby may need WAL to become consistent, for example after `pg_rewind`, and the upstream
@@ -85,16 +69,6 @@ fn starting_standby(
     lacks_wal::starting(view, cluster, leader, now).filter(|_| view.dcs_lost_since.is_none())
 }
 
-/// The leader's server is still starting, because its recovery is slow or blocked.
-fn slow_start(view: &View, since: Instant, now: Instant) -> Option<Verdict> {
-    let until = since + view.settings.start_timeout();
-    if now < until {
-        let left_s = now.until(until).as_secs();
-        return Some(Verdict::hold_until(Reason::StartingUntil { left_s }, until));
-    }
-    step_down(view, Cause::StartTimedOut, now)
-}
-
 fn not_serving_reason(view: &View, server: &Server) -> Reason {
     let trouble = view
         .postgres
@@ -121,22 +95,22 @@ fn not_serving_reason(view: &View, server: &Server) -> Reason {
 
 #[cfg(test)]
 mod tests {
-    use crate::state::server_history::Condition;
     use crate::testing::*;
     use pgherd_types::{
-        DataDirectory, DcsWrite, Instant, LeaseId, Lsn, Operation, OperationEnd, Role, Server,
-        SyncMode, Timeline, Upstream,
+        DataDirectory, DcsWrite, LeaseId, Lsn, Operation, OperationEnd, Role, Server, SyncMode,
+        Timeline, Upstream,
     };
     use std::time::Duration;
 
     #[test]
     fn a_leader_that_starts_too_slowly_steps_down_if_there_is_a_candidate() {
         let starting = |since_ms| {
-            primary().server(Server::Starting).with_view(move |v| {
-                v.server
-                    .entered(Condition::Starting, Instant::from_millis(since_ms));
-                v.settings.primary_start_timeout = Some(Duration::from_secs(20));
-            })
+            primary()
+                .server(Server::Starting)
+                .since(since_ms)
+                .with_view(|v| {
+                    v.settings.primary_start_timeout = Some(Duration::from_secs(20));
+                })
         };
         let decision = check(starting(45_000), "Hold", "StartingUntil");
         assert_eq!(decision.reason, crate::Reason::StartingUntil { left_s: 5 });
@@ -206,10 +180,7 @@ mod tests {
         );
         let (view, now) = refusing().build();
         assert_eq!(
-            (
-                view.server.since(Condition::Unresponsive),
-                view.may_be_writable()
-            ),
+            (view.service.out_since(), view.may_be_writable()),
             (None, true)
         );
         let (mut view, _) = refusing()

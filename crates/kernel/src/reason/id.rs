@@ -163,6 +163,8 @@ impl Reason {
             Self::StoppedToFailOver => "StoppedToFailOver",
             Self::RecoveryTooSlow => "RecoveryTooSlow",
             Self::GivingUpKey => "GivingUpKey",
+            Self::SteppingDownStalled { .. } => "SteppingDownStalled",
+            Self::RestartingStalled { .. } => "RestartingStalled",
             Self::SteppingDownUnresponsive => "UnresponsiveMakesRoom",
             Self::DiskHangs { .. } => "DiskHangs",
             Self::DiskPreventsStart { .. } => "DiskPreventsStart",

@@ -28,6 +28,9 @@ impl fmt::Display for Message<'_> {
 }
 
 impl Reason {
+    /// The `state` of a server that is broken.
+    pub(crate) const BROKEN: &str = "rejects logins with a system error";
+
     /// The message, with hints for this kind of DCS.
     pub fn message<'a>(&'a self, store: &'a StoreDescription) -> impl fmt::Display + 'a {
         Message(self, store)
@@ -426,6 +429,15 @@ impl Reason {
             Self::RecoveryTooSlow => f.write_str(
                 "crash recovery is expected to take longer than a failover; stopping PostgreSQL \
                  to fail over; hint: set primary_start_timeout to wait for the recovery instead",
+            ),
+            Self::SteppingDownStalled { state } => write!(
+                f,
+                "PostgreSQL {state}, and another member is eligible for promotion; stopping \
+                 PostgreSQL to fail over; hint: see the PostgreSQL log"
+            ),
+            Self::RestartingStalled { state } => write!(
+                f,
+                "PostgreSQL {state}; restarting it; hint: see the PostgreSQL log"
             ),
             Self::SteppingDownUnresponsive => f.write_str(
                 "PostgreSQL is not responding and another member is eligible for promotion; \

@@ -2,6 +2,7 @@
 
 use crate::lineage::Lineage;
 use crate::lineage::divergence::{of_running, still_suspected};
+use crate::operator::restart;
 use crate::replica::diverged::{stop_once_confirmed, suspected};
 use crate::replica::upstream::{differs, wanted_upstream};
 use crate::replica::{blocked_replay, lacks_wal};
@@ -44,6 +45,15 @@ pub fn follow(view: &View, cluster: &Cluster, running: &RunningServer, now: Inst
         (Lineage::Diverged(found), _) => return stop_once_confirmed(view, found, now),
         (Lineage::Unknown(_), Some(found)) => return suspected(found.clone()),
         _ => {}
+    }
+    let broken_since = view.service.needs_restart_since();
+    if broken_since.is_some_and(|since| now >= since + view.settings.ttl) {
+        return Verdict {
+            reason: Reason::RestartingStalled {
+                state: Reason::BROKEN,
+            },
+            ..restart::begin(view, ViewUpdate::RestartNeeded, now)
+        };
     }
     let held_up = || blocked_replay::held_up(view, cluster, running, now);
     if let Some(verdict) = lacks_wal::running(view, cluster, member, running, now).or_else(held_up)

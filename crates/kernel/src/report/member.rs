@@ -206,7 +206,8 @@ pub fn leads_until(view: &View, now: Instant) -> Option<Instant> {
         return None;
     };
     let leaves = view.shutdown.is_some() && !view.settings.pause;
-    let stops = phase(view) == ServerPhase::Stopping;
+    let awaits_restart = view.service.needs_restart_since().is_some() && !view.settings.pause;
+    let stops = phase(view) == ServerPhase::Stopping || awaits_restart;
     let serves = view.serving().is_some();
     let hands_over = view.leadership.handover().is_some() && !serves;
     // A restarted agent has only its recorded lease, which an early failover does not wait for.

@@ -18,7 +18,6 @@ pub enum Condition {
     Starting,
     /// Only archiving, after the shutdown checkpoint.
     Archiving,
-    Unresponsive,
     /// A standby has paused replay because of a parameter.
     ReplayBlocked,
 }
@@ -29,11 +28,13 @@ impl Condition {
             Server::Stopped => Some(Self::Stopped),
             Server::Starting => (!operation_runs).then_some(Self::Starting),
             Server::Archiving => Some(Self::Archiving),
-            Server::Unresponsive(_) => Some(Self::Unresponsive),
             Server::Running(running) | Server::Refusing(running) => {
                 running.replay_held_up.as_ref().map(|_| Self::ReplayBlocked)
             }
-            Server::Stopping | Server::Orphaned | Server::WarmStandby(_) => None,
+            Server::Stopping
+            | Server::Orphaned
+            | Server::Unresponsive(_)
+            | Server::WarmStandby(_) => None,
         }
     }
 }

@@ -20,6 +20,7 @@ use super::promotion::PromotionMemory;
 use super::replica_address::ReplicaAddressMemory;
 use super::requests::TrackedRequests;
 use super::server_history::ServerHistory;
+use super::service::Service;
 use super::standby_lags::StandbyLags;
 use super::unreplicated::UnreplicatedCommits;
 use super::upstream::UpstreamMemory;
@@ -216,6 +217,7 @@ pub struct View {
     /// Set if the server was already running when the agent started, and has not been adopted yet.
     pub unmanaged: Option<Unmanaged>,
     pub server: ServerHistory,
+    pub service: Service,
     pub crash_recovery: CrashRecoveryMemory,
     pub lineage: LineageMemory,
     pub upstream: UpstreamMemory,

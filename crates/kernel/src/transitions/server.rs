@@ -1,7 +1,6 @@
 //! Observations of PostgreSQL and its disks, and the results of operations.
 
 use crate::lineage::lost_wal;
-use crate::state::server_history::Condition;
 use crate::state::server_history::ServedAs;
 use crate::state::unreplicated::UnreplicatedCommits;
 use crate::state::view::{FinishedOperation, Seen, View};
@@ -30,6 +29,7 @@ impl View {
             Server::Starting | Server::Stopping | Server::Archiving | Server::Unresponsive(_) => {}
         }
         self.server.observed(&state, self.operation.is_some());
+        self.service.observed(&state);
         self.crash_recovery.observed(&state);
         match state.serving() {
             Some(running) => self.cluster_operation.has_streamed |= running.streaming,
@@ -97,8 +97,8 @@ impl View {
         let was_stalled = self.disks.is_silent(timeout);
         self.disks.observed(found, now);
         let is_back = was_stalled && !self.disks.is_silent(timeout);
-        if is_back && self.server.since(Condition::Unresponsive).is_some() {
-            self.server.entered(Condition::Unresponsive, now);
+        if is_back {
+            self.service.restart_clock(now);
         }
     }
 

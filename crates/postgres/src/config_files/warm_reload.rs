@@ -8,8 +8,8 @@ use crate::config_files::{self, Recovery};
 use crate::server::Postgres;
 use crate::server::standby_names::PARAMETER;
 use crate::sql::queries;
-use pgherd_postmaster::{find_postmaster, title};
-use pgherd_process::{descendants, sleep_number};
+use pgherd_postmaster::{checkpointer, find_postmaster};
+use pgherd_process::sleep_number;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 use tokio::task::spawn_blocking;
@@ -56,9 +56,8 @@ fn write_and_check(server: &Postgres) -> Result<(), String> {
 }
 
 async fn await_checkpointer(server: &Postgres) -> Result<(), String> {
-    let is_checkpointer = |pid: &i32| title(*pid).is_some_and(|it| it.contains(": checkpointer"));
     let checkpointer = find_postmaster(&server.options.data_dir)
-        .and_then(|it| descendants(it.pid).into_iter().find(is_checkpointer))
+        .and_then(|it| checkpointer(&it))
         .ok_or("could not reload the configuration: the checkpointer is not running")?;
     let (started_at, mut pauses) = (Instant::now(), 0);
     while pauses < PAUSES_REQUIRED {

@@ -48,6 +48,7 @@ pub(crate) fn running(row: &SimpleQueryRow) -> Option<RunningServer> {
         pending_restart: false,
         pending_restart_reason: Vec::new(),
         replay_stall: None,
+        is_broken: false,
     })
 }
 

@@ -3,7 +3,7 @@
 //!
 //! Any response, including an error, shows that the server is alive. Only a server that is
 //! unresponsive for `ttl` is considered hung. The agent keeps one connection open and tests a new
-//! one every minute. Replication connections have their own role and their own limit, so the agent
+//! one every 20 s. Replication connections have their own role and their own limit, so the agent
 //! falls back to one of these. If that fails too, it derives the role, the timeline and a standby's
 //! WAL position from the control file, the process titles and the configuration file.
 //!

@@ -8,7 +8,7 @@ use std::time::{Duration, Instant};
 
 /// How often pgherd opens a new monitoring connection, to detect that PostgreSQL rejects new
 /// connections.
-const RECONNECT_INTERVAL: Duration = Duration::from_secs(60);
+const RECONNECT_INTERVAL: Duration = Duration::from_secs(20);
 
 /// The monitoring connection. An outdated one is kept until PostgreSQL accepts a new connection.
 #[derive(Clone, Debug)]

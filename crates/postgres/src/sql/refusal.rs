@@ -10,6 +10,12 @@ pub(crate) fn message(error: &SqlError, options: &PostgresOptions) -> String {
     format!("PostgreSQL is running, but rejects pgherd's connections: {error}; hint: {help}")
 }
 
+/// Whether the error is in SQLSTATE class 58 (system error) or XX (internal error). Unlike a full
+/// connection table or a wrong password, it shows that the server itself is damaged.
+pub(crate) fn is_system_error(error: &SqlError) -> bool {
+    matches!(error, SqlError::Server { code, .. } if code.starts_with("58") || code.starts_with("XX"))
+}
+
 fn help(error: &SqlError, options: &PostgresOptions) -> String {
     let SqlError::Server { code, .. } = error else {
         return "check postgresql.listen, use_unix_socket and postgresql.authentication in the configuration".to_owned();
@@ -37,6 +43,7 @@ fn help(error: &SqlError, options: &PostgresOptions) -> String {
              starvation"
                 .to_owned()
         }
+        "58P01" => "if files in /dev/shm were removed, set RemoveIPC=no in logind.conf".to_owned(),
         _ => "see the server log".to_owned(),
     }
 }

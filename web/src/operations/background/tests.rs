@@ -215,6 +215,7 @@ async fn reinitialization_is_done_when_postgresql_runs_again() {
         start_trouble: None,
         wal_padding: None,
         crashed_with_local_commits: false,
+        active_at: None,
     };
     assert_eq!(
         document(&all, &path, &status.load(), &feed).1["state"],

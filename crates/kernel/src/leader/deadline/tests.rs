@@ -1,0 +1,94 @@
+use crate::state::view::RunningOperation;
+use crate::testing::*;
+use pgherd_types::{Instant, Lsn, Operation, OperationId, Server, Timeline};
+
+fn with_successor(case: Case) -> Case {
+    case.peers(vec![("b", responded(1000)), ("c", silent())])
+}
+
+fn alone(case: Case) -> Case {
+    case.peers(vec![("b", silent()), ("c", silent())])
+}
+
+fn active(mut case: Case) -> Case {
+    case.postgres.active_at = Some(Instant::from_millis(59_000));
+    case
+}
+
+fn hung() -> Case {
+    primary().server(Server::Unresponsive("timeout".into()))
+}
+
+fn broken(case: Case) -> Case {
+    case.with_server(|s| s.is_broken = true).refusing()
+}
+
+#[test]
+fn a_hung_primary_without_a_successor_is_restarted_unless_it_is_busy() {
+    check(alone(hung().since(30_001)), "Hold", "Unresponsive");
+    let overdue = || hung().since(30_000);
+    check(alone(overdue()), "Stop Immediate", "RestartingStalled");
+    check(alone(active(overdue())), "Hold", "Unresponsive");
+    check(
+        with_successor(active(overdue())),
+        "Stop Immediate",
+        "UnresponsiveMakesRoom",
+    );
+}
+
+#[test]
+fn a_recovery_continues_while_it_makes_progress() {
+    let starting = || primary().server(Server::Starting).since(30_000);
+    check(with_successor(active(starting())), "Hold", "StartingUntil");
+    check(
+        with_successor(starting()),
+        "Stop Immediate",
+        "SteppingDownStalled",
+    );
+    check(alone(starting()), "Stop Immediate", "RestartingStalled");
+}
+
+#[test]
+fn a_promotion_continues_while_it_makes_progress() {
+    let promoting = || {
+        let running = RunningOperation {
+            id: OperationId(2),
+            operation: Operation::Promote {
+                timeline: Timeline(2),
+                min_lsn: Lsn(1000),
+            },
+            since: Instant::from_millis(30_000),
+            cancelled: false,
+        };
+        replica()
+            .locked()
+            .with_view(|v| v.operation = Some(running))
+    };
+    check(active(promoting()), "Hold", "OperationInProgress");
+    check(with_successor(promoting()), "Cancel", "SteppingDownStalled");
+    check(alone(promoting()), "Cancel", "RestartingStalled");
+}
+
+#[test]
+fn a_smart_shutdown_is_completed() {
+    check(
+        primary().server(Server::Stopping).since(30_000),
+        "Stop Fast",
+        "RestartingStalled",
+    );
+}
+
+#[test]
+fn a_broken_server_is_restarted_once() {
+    check(primary().refusing().since(0), "Hold", "LeaderWithLock");
+    check(broken(primary()).since(30_001), "Hold", "LeaderWithLock");
+    for case in [primary(), replica()] {
+        check(broken(case).since(30_000), "Stop Fast", "RestartingStalled");
+    }
+    let again = || {
+        let restarted = broken(primary()).since(0).stopped().since(1);
+        broken(restarted.running(server(false))).since(2)
+    };
+    check(alone(again()), "Hold", "LeaderWithLock");
+    check(with_successor(again()), "Stop Fast", "SteppingDownStalled");
+}
