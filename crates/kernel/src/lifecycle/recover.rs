@@ -24,6 +24,7 @@ use crate::lineage::timelines::may_resume;
 use crate::replica::diverged::{diverged, half_rewound};
 use crate::replica::follow::copy_slots;
 use crate::replica::upstream;
+use crate::state::crash_recovery::CRASH_WINDOW;
 use crate::state::update::ViewUpdate;
 use crate::steps::{
     acquire_once, failed, reacquire, release_once, start_unless_failing, write_once,
@@ -42,7 +43,6 @@ use pgherd_types::{
 const SUCCESSOR_TIMEOUT: Duration = Duration::from_secs(1);
 /// A primary that crashes this often within `CRASH_WINDOW` steps down.
 const CRASHES_MAX: usize = 3;
-const CRASH_WINDOW: Duration = Duration::from_secs(300);
 
 /// The next step for a stopped server.
 pub fn down(view: &View, cluster: &Cluster, control: &ControlData, now: Instant) -> Verdict {
@@ -187,7 +187,8 @@ fn fail_over(view: &View, now: Instant) -> Option<Verdict> {
         .iter()
         .filter(|at| now < **at + CRASH_WINDOW)
         .count();
-    let crash_loop = view.server.has_crashed() && recent >= CRASHES_MAX;
+    let crash_loop =
+        view.server.has_crashed() && recent >= CRASHES_MAX && !view.must_spare_last_standby();
     let lacks_space = view.server.has_crashed()
         && view.disks.lacks_space()
         && !view.settings.disk_stall_timeout.is_zero();
@@ -578,6 +579,28 @@ mod tests {
             replica().stopped().led_by("ghost", Some(LeaseId::new(5))),
             "Hold",
             "LeaderKeyWithoutMember",
+        );
+    }
+
+    #[test]
+    fn repeated_crashes_do_not_use_up_the_last_standby() {
+        let crashing = || {
+            let mut case = primary()
+                .with_sync_standbys(pgherd_types::SyncMode::On, 0, &["b"])
+                .stopped();
+            for _ in 0..3 {
+                crash(&mut case.view);
+                case.view.crash_recovery.observed(&primary().postgres);
+                case.view.crash_recovery.observed(&case.postgres);
+            }
+            case.peers(vec![("b", responded(1000)), ("c", responded(1000))])
+        };
+        check(crashing(), "Release", "StoppedToFailOver");
+        let rewinding = crashing().with_member("c", |doc| doc.state = "stopped".into());
+        check(
+            rewinding,
+            "Start StartPrimary",
+            "StartingPrimaryAfterFailure",
         );
     }
 }

@@ -11,7 +11,7 @@ use super::disks::DiskTimeouts;
 use super::view::View;
 use alloc::vec::Vec;
 use core::time::Duration;
-use pgherd_types::{Instant, MemberDoc, SyncName};
+use pgherd_types::{Instant, MemberDoc, SyncMode, SyncName};
 
 /// A standby normally publishes the loss of its primary well within this time.
 const STANDBY_REPORT_TIME: Duration = Duration::from_secs(1);
@@ -31,6 +31,30 @@ impl View {
         let is_outdated = self.crash_recovery.since().is_some()
             && self.running_sync_standbys().into_iter().any(streams);
         self.all_commits_wait() && !is_outdated
+    }
+
+    /// A statement that crashes one primary also crashes the next, and each failover costs a
+    /// standby until the former primary is rewound. The last one is kept for the commits.
+    pub(crate) fn must_spare_last_standby(&self) -> bool {
+        let failure = self
+            .leader_change
+            .loss
+            .as_ref()
+            .filter(|it| !it.cause.is_planned());
+        let timeline = self.control().map(|it| it.wal_timeline());
+        let others = self
+            .cluster
+            .get()
+            .into_iter()
+            .flat_map(|it| it.other_members(&self.me.name));
+        let standbys = others
+            .map(|it| &it.doc)
+            .filter(|it| it.is_operational() && it.timeline == timeline && !it.tags.nosync);
+        self.settings.sync_mode() != SyncMode::Off
+            && self
+                .crash_recovery
+                .is_repeated(failure.map(|it| it.noticed_at))
+            && standbys.count() < 2
     }
 
     /// Until when a decision waits for the standbys to check again, if only that check is missing.

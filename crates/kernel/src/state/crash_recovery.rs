@@ -9,6 +9,8 @@ pub const REPLAY_BYTES_MAX: u64 = 100 << 20;
 /// A recovery that lasts this long is slow regardless of the amount of WAL, for example because of
 /// random reads or the initial fsync of the data directory.
 pub const RECOVERY_TIME_MAX: Duration = Duration::from_secs(5);
+/// Failures of the primary within this time probably have the same cause.
+pub const CRASH_WINDOW: Duration = Duration::from_secs(300);
 
 #[derive(Clone, Debug, Default)]
 pub struct CrashRecoveryMemory {
@@ -16,6 +18,8 @@ pub struct CrashRecoveryMemory {
     standby_replayed: Option<Lsn>,
     /// When the primary was first seen to need crash recovery.
     since: Option<Instant>,
+    /// The same for the preceding crash.
+    previous: Option<Instant>,
 }
 
 impl CrashRecoveryMemory {
@@ -33,6 +37,16 @@ impl CrashRecoveryMemory {
         replayed.ahead_of(control.redo_lsn) > REPLAY_BYTES_MAX || now >= since + RECOVERY_TIME_MAX
     }
 
+    /// Whether this crash closely follows another one, or the failure of the previous leader.
+    pub fn is_repeated(&self, failover_at: Option<Instant>) -> bool {
+        let failures = self.previous.max(failover_at).zip(self.since);
+        failures.is_some_and(|(previous, since)| since < previous + CRASH_WINDOW)
+    }
+
+    fn ended(&mut self) {
+        self.previous = self.since.take().or(self.previous);
+    }
+
     pub fn observed(&mut self, state: &PostgresState) {
         let needs_recovery = state
             .control()
@@ -41,9 +55,9 @@ impl CrashRecoveryMemory {
             Server::Running(primary) if !primary.in_recovery => {
                 // The walsenders may be the first processes to notice a crash.
                 self.standby_replayed = standby_replayed(primary).or(self.standby_replayed);
-                self.since = None;
+                self.ended();
             }
-            Server::Refusing(primary) if !primary.in_recovery => self.since = None,
+            Server::Refusing(primary) if !primary.in_recovery => self.ended(),
             Server::Stopped | Server::Orphaned | Server::Starting if needs_recovery => {
                 self.since.get_or_insert(state.observed_at);
             }
@@ -53,7 +67,10 @@ impl CrashRecoveryMemory {
             | Server::Starting
             | Server::Running(_)
             | Server::Refusing(_)
-            | Server::WarmStandby(_) => *self = Self::default(),
+            | Server::WarmStandby(_) => {
+                self.standby_replayed = None;
+                self.ended();
+            }
         }
     }
 }

@@ -518,6 +518,7 @@ impl View {
             && control.is_some_and(|control| self.crash_recovery.is_slow(control, now))
             && self.leads(now)
             && self.failover_keeps_all_commits()
+            && !self.must_spare_last_standby()
     }
     /// The lease grant on which the next agent process may rely. `None` once a release of the
     /// leader lock has been sent: the request could take effect at any time, and the next agent
