@@ -122,6 +122,7 @@ mod tests {
             candidate: None,
             schedule: None,
             site: None,
+            primary_is_down: false,
         });
         let cluster = Arc::new(Cluster {
             leader,

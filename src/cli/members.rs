@@ -1,7 +1,7 @@
 //! Prints the members of a cluster: as a table, tab-separated lines, JSON or YAML.
 
 use super::colour::Colour;
-use super::session::{paused, sync_mode};
+use super::session::{paused, settings_of, sync_mode};
 use super::table::{Align, Column, Table};
 use super::{python_json, yaml_text};
 use pgherd_api::assessment::conditions;
@@ -478,8 +478,9 @@ pub fn failover_hint_line(cluster: &Cluster) -> Option<String> {
     let candidates = cluster.members.values().filter(|member| could_lead(member));
     let best = candidates.max_by_key(|member| (member.doc.timeline, member.doc.xlog_location))?;
     let name = &best.name;
+    let command = cluster.failover_command(&settings_of(cluster), name);
     Some(format!(
-        " If none of them can be recovered: pgherd failover --candidate {name} (commits that {name} lacks are lost)"
+        " If none of them can be recovered: {command} (commits that {name} lacks are lost)"
     ))
 }
 

@@ -3,7 +3,7 @@
 
 use super::console::{Outcome, Stop, Verdict};
 use super::schedule::{self, Moment};
-use super::session::{Session, deadline, loop_wait_s, paused, sync_mode};
+use super::session::{Session, deadline, paused, settings_of, sync_mode};
 use awc::http::Method;
 use clap::Args;
 use jiff::tz::TimeZone;
@@ -53,6 +53,10 @@ pub struct FailoverArguments {
     /// Offer only the members in this site as candidates.
     #[arg(long, value_name = "NAME")]
     site: Option<String>,
+    /// State that the former primary is not running, if pgherd cannot prove it. A false statement
+    /// causes split-brain.
+    #[arg(long)]
+    primary_is_down: bool,
     /// Do not prompt for confirmation.
     #[arg(long)]
     force: bool,
@@ -68,6 +72,7 @@ struct Plan<'a> {
     /// The site to which the candidates are limited.
     site: Option<String>,
     at: Option<Moment>,
+    primary_is_down: bool,
     session: &'a Session<'a>,
 }
 
@@ -115,6 +120,7 @@ pub async fn failover(session: &Session<'_>, arguments: &FailoverArguments) -> O
             "Failover could be performed only to a specific candidate",
         ));
     }
+    plan.primary_is_down = arguments.primary_is_down;
     plan.confirm_loss(arguments.force).await?;
     plan.confirm_and_run(arguments.force).await
 }
@@ -136,6 +142,7 @@ async fn begin<'a>(
         candidate: None,
         site: None,
         at: None,
+        primary_is_down: false,
         session,
     })
 }
@@ -379,8 +386,9 @@ impl Plan<'_> {
             member: None,
             site: self.requested_site(),
             scheduled_at: self.at.as_ref().map(|at| at.text.clone()),
+            primary_is_down: self.primary_is_down.then_some(true),
         };
-        let wait = Duration::from_secs(2 * loop_wait_s(&self.cluster).clamp(10, 3600));
+        let wait = settings_of(&self.cluster).leader_change_timeout(self.leader.is_none());
         let path = format!("/{}", self.action);
         let (body, timeout) = (Some(json!(body)), wait + RESPONSE_GRACE);
         self.session
@@ -513,6 +521,7 @@ impl Plan<'_> {
             candidate: self.candidate.clone(),
             site: self.requested_site(),
             schedule: self.at.as_ref().map(Moment::schedule),
+            primary_is_down: self.primary_is_down,
         };
         let guard = RevisionGuard::At(self.cluster.failover.as_ref().map(|key| key.mod_revision));
         let written =

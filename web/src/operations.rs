@@ -337,7 +337,10 @@ async fn execute(
                     }
                 }
             };
-            let timeout = failover::timeout(&status.settings) + REQUEST_TIMEOUT;
+            let timeout = status
+                .settings
+                .leader_change_timeout(request.leader.is_none())
+                + REQUEST_TIMEOUT;
             ask(requests, |r: &Requests| &r.failover, request, timeout)
                 .await
                 .map(Response::reply)

@@ -28,9 +28,11 @@ pub(super) async fn perform(access: &Access, request: RequestFailover) -> Result
         read_at,
         settings,
     } = access.cluster().await?;
+    let is_last_resort = request.leader.is_none() && !leader_serves(access, &cluster).await;
     if request.scheduled_at.is_none() {
         let members = candidates(&request, &cluster, &settings)?;
-        check_candidates(access, &request, &members, &cluster, &settings).await?;
+        let reports = probe(access, &members, request.action).await;
+        judge(&request, &cluster, &settings, &reports, is_last_resort)?;
     }
     let key = key_of(&request);
     let awaited = Awaited::from_now(&request, key.clone(), &cluster, read_at);
@@ -51,7 +53,7 @@ pub(super) async fn perform(access: &Access, request: RequestFailover) -> Result
     if request.scheduled_at.is_some() {
         return Ok(Reply::new(202, "Switchover scheduled"));
     }
-    let timeout = settings.loop_wait.max(Duration::from_secs(10)) * 2;
+    let timeout = settings.leader_change_timeout(is_last_resort);
     Ok(outcome(&access.status, awaited.written(boottime()), access, timeout).await)
 }
 
@@ -105,6 +107,7 @@ fn key_of(request: &RequestFailover) -> FailoverKey {
         leader: request.leader.clone(),
         candidate: request.candidate.clone(),
         site: request.site.clone(),
+        primary_is_down: request.primary_is_down,
         schedule: request.scheduled_at.clone().map(|moment| Schedule::At {
             at: moment.at,
             text: moment.text,
@@ -175,14 +178,16 @@ fn candidates<'a>(
     }
 }
 
-/// Queries all candidates concurrently and applies the leader's eligibility rules to the responses.
-async fn check_candidates(
-    access: &Access,
-    request: &RequestFailover,
-    members: &[&Member],
-    cluster: &Cluster,
-    settings: &Settings,
-) -> Result<(), Reply> {
+/// The lock and the member key of a failed leader remain until its lease expires.
+async fn leader_serves(access: &Access, cluster: &Cluster) -> bool {
+    let leader = cluster.leader_member().filter(|it| it.doc.is_running());
+    let reports = probe(access, leader.as_slice(), "failover").await;
+    reports
+        .iter()
+        .any(|it| !matches!(it.response, PeerResponse::Silent(_)))
+}
+
+async fn probe(access: &Access, members: &[&Member], purpose: &str) -> Vec<PeerReport> {
     let probes = members.iter().map(|member| async {
         let Some(api_url) = member.doc.api_url.clone() else {
             let response = PeerResponse::Silent("its member key has no api_url".to_owned());
@@ -196,26 +201,42 @@ async fn check_candidates(
             api_url,
             timeout_ms: PROBE_TIMEOUT_MS,
         };
-        ask(access.client.clone(), peer, request.action).await
+        ask(access.client.clone(), peer, purpose).await
     });
-    let reports = join_all(probes).await;
-    judge(request, cluster, settings, &reports)
+    join_all(probes).await
 }
 
+/// Applies the leader's eligibility rules to the responses of the candidates.
 fn judge(
     request: &RequestFailover,
     cluster: &Cluster,
     settings: &Settings,
     reports: &[PeerReport],
+    is_last_resort: bool,
 ) -> Result<(), Reply> {
+    if let Some(candidate) = &request.candidate
+        && is_last_resort
+        && !request.primary_is_down
+        && cluster.needs_down_statement(settings, candidate)
+    {
+        let command = cluster.failover_command(settings, candidate);
+        let text = format!(
+            "failover is not possible: {candidate} is not in the failsafe key, so the former \
+             primary may still be running in failsafe mode; hint: make sure that it is down, then \
+             run {command}"
+        );
+        return Err(Reply::new(412, text));
+    }
+    let key = key_of(request);
     let operator_override = request.leader.is_none();
     let requirements = Requirements {
         settings,
         cluster,
-        received: match cluster.leader {
-            Some(_) => Received::CloseTo(cluster.status.optime),
-            None => Received::Anything,
+        received: match is_last_resort {
+            true => Received::Anything,
+            false => Received::CloseTo(cluster.status.optime),
         },
+        last_resort: is_last_resort.then_some(&key),
         slots: if operator_override {
             BTreeSet::new()
         } else {
@@ -336,6 +357,7 @@ mod tests {
                 candidate: candidate.map(Into::into),
                 scheduled_at: None,
                 site: None,
+                primary_is_down: false,
             };
             let cluster = cluster(Some("a"), members);
             let found = candidates(&request, &cluster, &Settings::default());
@@ -347,6 +369,7 @@ mod tests {
             candidate: None,
             scheduled_at: None,
             site: None,
+            primary_is_down: false,
         };
         let leaderless = candidates(
             &request,
@@ -413,6 +436,7 @@ mod tests {
                 candidate: candidate.map(Into::into),
                 scheduled_at: None,
                 site: None,
+                primary_is_down: false,
             };
             let active = Cluster {
                 sync: key(Some("a")),
@@ -481,12 +505,13 @@ mod tests {
                 candidate: Some("b".into()),
                 scheduled_at: None,
                 site: None,
+                primary_is_down: false,
             };
             let report = PeerReport {
                 name: "b".into(),
                 response: PeerResponse::Status(peer_status.clone()),
             };
-            judge(&request, &cluster, &settings, &[report])
+            judge(&request, &cluster, &settings, &[report], false)
         };
         let refused = |cause: &str| {
             let text = format!(

@@ -9,7 +9,7 @@ use pgherd_api::explain::{
 };
 use pgherd_kernel::{Candidate, LeaderLock, Node, Prediction};
 use pgherd_messages::explain::RequestExplanation;
-use pgherd_types::{Instant, NodeStatus, Now, PeerResponse, SyncSeen, millis};
+use pgherd_types::{Instant, MemberName, NodeStatus, Now, PeerResponse, SyncSeen, millis};
 use serde_json::{Value, json};
 
 impl Handler<RequestExplanation> for Coordinator {
@@ -64,7 +64,7 @@ impl Coordinator {
         let again_in_ms = millis(now.until(decision.step_again_at));
         Explained {
             action: decision.action.into(),
-            reason: self.reason_text(&decision.reason),
+            reason: self.reason_text(&self.kernel.me().name, &decision.reason),
             again_in_ms,
         }
     }
@@ -74,16 +74,16 @@ impl Coordinator {
             name: candidate.name.as_str().into(),
             leads: candidate.leads,
             could_lead: candidate.could_lead,
-            reason: self.reason_text(&candidate.reason),
+            reason: self.reason_text(&candidate.name, &candidate.reason),
             outranked: candidate.is_outranked().then_some(true),
             obstacle: candidate.obstacle.map(Into::into),
         }
     }
 
-    fn reason_text(&self, reason: &pgherd_kernel::Reason) -> ExplainedReason {
+    fn reason_text(&self, member: &MemberName, reason: &pgherd_kernel::Reason) -> ExplainedReason {
         ExplainedReason {
             id: reason.id().into(),
-            text: self.kernel.message(reason).into(),
+            text: self.kernel.message_about(member, reason).into(),
         }
     }
 }
@@ -159,9 +159,7 @@ fn cluster(kernel: &Node) -> Value {
     };
     let members: Vec<&str> = cluster.members.keys().map(|name| name.as_str()).collect();
     let request = cluster.manual().map(|key| {
-        let name = |name: &Option<pgherd_types::MemberName>| {
-            name.as_ref().map(|name| name.as_str().to_owned())
-        };
+        let name = |name: &Option<MemberName>| name.as_ref().map(|name| name.as_str().to_owned());
         json!({"from": name(&key.leader), "to": key.target()})
     });
     json!({

@@ -251,6 +251,7 @@ fn switchover(candidate: Option<&str>) -> RequestFailover {
         candidate,
         scheduled_at: None,
         site: None,
+        primary_is_down: false,
     }
 }
 
@@ -261,6 +262,7 @@ fn failover(candidate: &str) -> RequestFailover {
         candidate: Some(candidate.into()),
         scheduled_at: None,
         site: None,
+        primary_is_down: false,
     }
 }
 
@@ -441,6 +443,7 @@ async fn a_switchover_can_be_scheduled_and_cancelled() {
             candidate: None,
             schedule: None,
             site: None,
+            primary_is_down: false,
         })
     });
     assert_eq!(
@@ -474,6 +477,7 @@ async fn a_fresh_read_takes_precedence_over_the_published_status() {
         candidate: None,
         schedule,
         site: None,
+        primary_is_down: false,
     };
     let config = Some(ConfigKey {
         mod_revision: Revision::new(301),

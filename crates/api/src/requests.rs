@@ -21,6 +21,8 @@ document! {
         /// For a switchover without a candidate: the site in which one is chosen.
         site?: Option<String>,
         scheduled_at?: Option<String>,
+        /// For a failover: states that the former primary is not running, if that cannot be proved.
+        primary_is_down?: Option<bool>,
     }
 
     pub struct RestartRequest {

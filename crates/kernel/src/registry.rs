@@ -8,7 +8,6 @@
 
 use crate::View;
 use crate::state::failsafe::Topology;
-use alloc::string::String;
 use pgherd_types::{Cluster, Instant, MemberName, Settings, SyncMode, SyncName};
 
 /// The registered members; `None` if registration is not required.
@@ -71,12 +70,6 @@ pub fn trusted_addresses<'c>(view: &View, cluster: &'c Cluster) -> Option<&'c To
     listed_members(&view.settings, cluster).filter(|_| view.settings.standby_cluster.is_none())
 }
 
-/// The `failsafe` key, if it lists another address for this node's name.
-pub fn listed_elsewhere<'c>(view: &View, cluster: &'c Cluster) -> Option<&'c Topology> {
-    let is_elsewhere = |url: &String| *url != view.me.api_url;
-    trusted_addresses(view, cluster).filter(|it| it.get(&view.me.name).is_some_and(is_elsewhere))
-}
-
 /// Whether the node that now has this name may be a copy.
 pub fn has_moved(view: &View, cluster: &Cluster, name: &MemberName) -> bool {
     let listed = trusted_addresses(view, cluster).and_then(|members| members.get(name));
@@ -85,4 +78,10 @@ pub fn has_moved(view: &View, cluster: &Cluster, name: &MemberName) -> bool {
         false => view.peers.api_url(name),
     };
     !view.me.unique_names && listed.zip(current).is_some_and(|(listed, it)| listed != it)
+}
+
+/// Whether a primary could run without the DCS and without this node's acknowledgement.
+pub fn omits_this_node(view: &View, cluster: &Cluster) -> bool {
+    trusted_addresses(view, cluster)
+        .is_some_and(|it| it.get(&view.me.name) != Some(&view.me.api_url))
 }

@@ -419,6 +419,7 @@ pub fn with_request(case: Case, leader: Option<&str>, candidate: Option<&str>) -
         candidate,
         schedule: None,
         site: None,
+        primary_is_down: false,
     };
     case.with_cluster(|c| c.failover = Some(key))
 }

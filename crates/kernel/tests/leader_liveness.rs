@@ -334,6 +334,7 @@ fn requests() -> Vec<Option<FailoverKey>> {
             candidate,
             schedule: None,
             site: None,
+            primary_is_down: false,
         })
     };
     let mut requests = vec![None, key(Some(LOST), None)];

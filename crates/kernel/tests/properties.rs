@@ -182,6 +182,7 @@ fn failover() -> impl Strategy<Value = FailoverKey> {
             candidate,
             schedule,
             site: None,
+            primary_is_down: false,
         }
     })
 }

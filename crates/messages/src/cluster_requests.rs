@@ -43,6 +43,8 @@ pub struct RequestFailover {
     pub site: Option<String>,
     /// `None` means immediately.
     pub scheduled_at: Option<Moment>,
+    /// The operator states that the former primary is not running.
+    pub primary_is_down: bool,
 }
 
 /// Cancels the scheduled switchover.

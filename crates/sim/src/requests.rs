@@ -59,6 +59,7 @@ impl World {
             candidate: named.then(|| self.nodes[other].me.name.clone()),
             schedule: None,
             site: None,
+            primary_is_down: false,
         };
         self.etcd
             .write_for_operator(|cluster| cluster.failover = Some(request));

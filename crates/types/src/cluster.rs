@@ -2,7 +2,7 @@
 
 use crate::{
     ChangeIndex, ClusterOperation, FailoverKey, FailoverSummary, HistoryRow, LeaseId, Lsn, Member,
-    MemberName, Revision, Role, ServerPhase, SyncSeen, SystemId, Timeline, TimelineCause,
+    MemberName, Revision, Role, ServerPhase, Settings, SyncSeen, SystemId, Timeline, TimelineCause,
     TimelineOrigin, Upgrade, WalPadding,
 };
 use std::collections::BTreeMap;
@@ -176,6 +176,27 @@ impl Cluster {
             .as_ref()
             .is_some_and(|key| key.lease.is_none() && key.name == *member)
     }
+    /// Whether a manual failover requires the statement that the former primary is down. In
+    /// failsafe mode, any registered member may be the primary without the DCS, and without the
+    /// knowledge of an unregistered candidate. Only its member key rules that out.
+    pub fn needs_down_statement(&self, settings: &Settings, candidate: &MemberName) -> bool {
+        let may_be_primary = |name| {
+            let doc = self.members.get(name).map(|it| &it.doc);
+            doc.is_none_or(|it| !it.is_down() && it.role != Some(Role::Replica))
+        };
+        let listed = self.failsafe.as_ref().filter(|_| settings.failsafe_mode);
+        listed.is_some_and(|it| !it.contains_key(candidate) && it.keys().any(may_be_primary))
+    }
+
+    /// The complete command for a manual failover to this member, for hints.
+    pub fn failover_command(&self, settings: &Settings, candidate: &MemberName) -> String {
+        let statement = match self.needs_down_statement(settings, candidate) {
+            true => " --primary-is-down",
+            false => "",
+        };
+        format!("pgherd failover --candidate {candidate}{statement}")
+    }
+
     /// The `operation` key also keeps the last operation after its end.
     pub fn has_active_operation(&self) -> bool {
         self.operation.as_ref().is_some_and(|it| it.is_active())

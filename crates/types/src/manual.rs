@@ -28,6 +28,8 @@ pub struct FailoverKey {
     pub site: Option<String>,
     /// `None` means immediately.
     pub schedule: Option<Schedule>,
+    /// The operator states that the former primary is not running.
+    pub primary_is_down: bool,
 }
 
 impl FailoverKey {

@@ -82,6 +82,10 @@ impl Settings {
         let configured = self.primary_start_timeout.filter(|it| !it.is_zero());
         configured.unwrap_or(DEFAULT_START_TIMEOUT)
     }
+    /// How long a request waits for the new leader. The fencing of a failed one can take `ttl`.
+    pub fn leader_change_timeout(&self, awaits_fencing: bool) -> Duration {
+        self.loop_wait.max(Duration::from_secs(10)) * 2 + self.ttl * u32::from(awaits_fencing)
+    }
     /// Whether a full disk causes a failover without `disk_stall_timeout`. With asynchronous
     /// replication that failover can lose commits, so the operator gets time to free disk space.
     pub fn fails_over_on_full_disk(&self) -> bool {

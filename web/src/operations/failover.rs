@@ -4,9 +4,8 @@
 use super::{body, moment};
 use crate::response::Response;
 use pgherd_messages::cluster_requests::RequestFailover;
-use pgherd_types::{MemberName, Settings, WallTime, site};
+use pgherd_types::{MemberName, WallTime, site};
 use serde_json::{Map, Value};
-use std::time::Duration;
 
 /// Validates the request in the same order as Patroni, because clients depend on the responses.
 pub fn read(
@@ -55,6 +54,11 @@ pub fn read(
             "Switchover target and source are the same",
         ));
     }
+    let primary_is_down = match fields.get("primary_is_down") {
+        None | Some(Value::Null) => false,
+        Some(Value::Bool(stated)) => *stated && leader.is_none(),
+        Some(_) => return Err(body::bad("primary_is_down: must be true or false")),
+    };
     // a failover that names the leader is a switchover
     let action = if leader.is_some() {
         "switchover"
@@ -67,12 +71,8 @@ pub fn read(
         candidate,
         site,
         scheduled_at,
+        primary_is_down,
     })
-}
-
-/// How long to wait for the result.
-pub fn timeout(settings: &Settings) -> Duration {
-    settings.loop_wait.max(Duration::from_secs(10)) * 2
 }
 
 fn name(fields: &Map<String, Value>, key: &str) -> Result<Option<MemberName>, Response> {
@@ -226,6 +226,7 @@ mod tests {
                 candidate: candidate.map(Into::into),
                 scheduled_at,
                 site: None,
+                primary_is_down: false,
             };
         let later = Moment {
             at: WallTime(NOW.0 + 12 * 3_600_000),

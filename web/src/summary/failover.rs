@@ -39,7 +39,12 @@ pub fn verdict(
     let candidates = successors(observed, prediction);
     let successors = candidates.join(" or ");
     if successors.is_empty() {
-        return Verdict::new(level, Answer::No, no_successor(observed, prediction));
+        let hint = last_resort(observed).unwrap_or_default();
+        return Verdict::new(
+            level,
+            Answer::No,
+            no_successor(observed, prediction) + &hint,
+        );
     }
     if let (Some(status), Some(leader)) = (observed.store, observed.serving_leader())
         && store::depends_on(status, leader.name())
@@ -161,6 +166,21 @@ fn no_successor(observed: &Observed, prediction: &Explanation) -> String {
     };
     let causes: Vec<_> = prediction.members.iter().map(cause).collect();
     format!("no replica can take over ({})", causes.join("; "))
+}
+
+/// If no member serves writes: the hint for a manual failover to the most advanced standby.
+fn last_resort(observed: &Observed) -> Option<String> {
+    let candidates = observed
+        .standbys()
+        .filter(|it| it.key.doc.is_eligible() && unavailability(observed, it).is_none());
+    let best = candidates
+        .map(|it| it.key)
+        .max_by_key(|it| (it.doc.timeline, it.position()))?;
+    let command = observed
+        .cluster
+        .failover_command(&observed.status.settings, &best.name);
+    let hint = format!("; hint: if the primary is lost, accept possible data loss with {command}");
+    observed.serving_leader().is_none().then_some(hint)
 }
 
 fn is_asynchronous(member: &ObservedMember) -> bool {

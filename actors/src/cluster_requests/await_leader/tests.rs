@@ -15,6 +15,7 @@ fn key(mod_revision: i64, leader: Option<&str>, candidate: Option<&str>) -> Fail
         candidate: candidate.map(Into::into),
         schedule: None,
         site: None,
+        primary_is_down: false,
     }
 }
 
@@ -59,6 +60,7 @@ fn awaited(action: &'static str, candidate: Option<&str>) -> Awaited {
         candidate: candidate.map(Into::into),
         scheduled_at: None,
         site: None,
+        primary_is_down: false,
     };
     let asked = FailoverKey {
         leader: request.leader.clone(),

@@ -248,6 +248,7 @@ fn the_dcs_members_and_keys() {
             candidate: Some("b".into()),
             schedule: None,
             site: None,
+            primary_is_down: false,
         });
     });
     let happened = events_of([usual(0), asked, usual(20)]);

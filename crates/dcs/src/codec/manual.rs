@@ -9,6 +9,9 @@ use serde_json::{Map, Value};
 use std::collections::BTreeMap;
 use std::time::Duration;
 
+/// Repeats the candidate, because on Kubernetes the field outlasts a write by Patroni.
+const PRIMARY_IS_DOWN: &str = "pgherd_primary_is_down";
+
 /// Accepts an object and the legacy text format `from:to`. Any other value is treated as no
 /// request.
 pub(super) fn failover(value: &[u8], mod_revision: Revision, faults: &mut Faults) -> FailoverKey {
@@ -20,6 +23,8 @@ pub(super) fn failover(value: &[u8], mod_revision: Revision, faults: &mut Faults
         Ok(Value::Object(fields)) => {
             let leader = member_name_field(&fields, "leader", faults);
             let candidate = member_name_field(&fields, "member", faults);
+            let stated_for = member_name_field(&fields, PRIMARY_IS_DOWN, faults);
+            let primary_is_down = candidate.is_some() && stated_for == candidate;
             FailoverKey {
                 leader,
                 site: super::site(&fields, "site").filter(|_| candidate.is_none()),
@@ -27,6 +32,7 @@ pub(super) fn failover(value: &[u8], mod_revision: Revision, faults: &mut Faults
                 schedule: fields
                     .get("scheduled_at")
                     .and_then(|at| schedule(at, faults)),
+                primary_is_down,
                 ..nothing
             }
         }
@@ -125,6 +131,9 @@ pub fn encode_failover(request: &FailoverKey) -> Vec<u8> {
     }
     if let Some(candidate) = &request.candidate {
         fields.insert("member".into(), candidate.as_str().into());
+        if request.primary_is_down {
+            fields.insert(PRIMARY_IS_DOWN.into(), candidate.as_str().into());
+        }
     } else if let Some(site) = &request.site {
         fields.insert("site".into(), site.as_str().into());
     }

@@ -469,6 +469,7 @@ fn a_request_for_a_switchover_in_every_form() {
         candidate: Some(candidate).filter(|c| !c.is_empty()).map(Into::into),
         schedule: None,
         site: None,
+        primary_is_down: false,
     };
     for (value, wanted) in [
         (r#"{"leader":"a","member":"b"}"#, request("a", "b")),

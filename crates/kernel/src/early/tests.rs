@@ -429,6 +429,7 @@ fn a_voter_briefly_defers_to_a_preferred_voter() {
             candidate: Some("c".into()),
             schedule: None,
             site: None,
+            primary_is_down: false,
         });
     };
     let changes: [fn(&mut Cluster); 2] = [has_priority, is_candidate];

@@ -79,6 +79,7 @@ mod tests {
             candidate: Some(candidate.into()),
             schedule: None,
             site: None,
+            primary_is_down: false,
         };
         replica().unlocked().with_cluster(|c| {
             c.failover = Some(key);

@@ -17,7 +17,7 @@
 
 use crate::election::ballot;
 use crate::election::ranking::Order;
-use crate::registry::{has_moved, listed_elsewhere, trusted_addresses};
+use crate::registry::{has_moved, omits_this_node, trusted_addresses};
 use crate::sync::{Ballot, Count, votes};
 use crate::{Reason, View};
 use alloc::vec::Vec;
@@ -26,9 +26,9 @@ use pgherd_types::{
     SyncName, Timeline,
 };
 
-/// Whether this node has moved while a primary may be running without the DCS. This also prevents a
-/// manual failover. A response under this node's name can be its own, but not if it is from a
-/// primary, or from a server that is down.
+/// Whether this node has moved or is unregistered while a primary may be running without the DCS.
+/// This also prevents a manual failover. A response under this node's name can be its own, but not
+/// if it is from a primary, or from a server that is down.
 pub(super) fn original_may_run(view: &View, cluster: &Cluster, reports: &[PeerReport]) -> bool {
     let shows_primary =
         |(_, status): (&MemberName, &PeerStatus)| status.failsafe_ack_ms > 0 || status.is_primary;
@@ -36,7 +36,7 @@ pub(super) fn original_may_run(view: &View, cluster: &Cluster, reports: &[PeerRe
         |(name, position): (&MemberName, Lsn)| *name == view.me.name && position.is_zero();
     let members = cluster.members.values();
     let mut others = members.filter(|it| it.name != view.me.name);
-    listed_elsewhere(view, cluster).is_some()
+    omits_this_node(view, cluster)
         && (statuses(reports).any(shows_primary)
             || positions(reports).any(is_down)
             || others.any(|it| it.doc.failsafe_ack.is_some()))

@@ -85,7 +85,7 @@ pub fn race(view: &View, cluster: &Cluster, running: &RunningServer, at: Now) ->
     }
     if facts.is_forced() {
         return match responses {
-            _ if registry::listed_elsewhere(view, cluster).is_none() => {
+            _ if !registry::omits_this_node(view, cluster) => {
                 acquire_once(view, now, Reason::Acquiring)
             }
             None => probe_once(
@@ -421,17 +421,17 @@ fn wal_still_arrives(
 }
 
 /// The original of a member that may be a copy is at the address in the `failsafe` key. A node that
-/// may itself be one probes all of those addresses, because after a long outage no member key has
-/// them.
+/// is not listed at its own address probes all of those addresses, because after a long outage no
+/// member key has them.
 fn election_peers(view: &View, cluster: &Cluster, now: Instant) -> Vec<PeerTarget> {
     let mut peers = peers_to_probe(view, cluster, now);
-    let may_be_copy = registry::listed_elsewhere(view, cluster).is_some();
+    let is_omitted = registry::omits_this_node(view, cluster);
     for (name, api_url) in listed_members(&view.settings, cluster)
         .into_iter()
         .flatten()
     {
         let is_unknown = peers.iter().all(|peer| peer.name != *name);
-        if registry::has_moved(view, cluster, name) || (may_be_copy && is_unknown) {
+        if registry::has_moved(view, cluster, name) || (is_omitted && is_unknown) {
             peers.push(PeerTarget {
                 name: name.clone(),
                 api_url: api_url.clone(),

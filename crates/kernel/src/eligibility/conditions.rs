@@ -8,7 +8,7 @@ use crate::lineage::lost_wal::LostWal;
 use crate::registry::listed_members;
 use crate::verdict::Verdict;
 use crate::{Reason, View};
-use pgherd_types::{Cluster, Initialize, Stage, SyncMode, Timeline, TimelineCause};
+use pgherd_types::{Cluster, FailoverKey, Initialize, Stage, SyncMode, Timeline, TimelineCause};
 
 /// The pending step of a standby that cannot be promoted while it rejects the agent's connections.
 pub const AWAITING_CONNECTION: &str = "waiting for PostgreSQL to accept connections from the agent";
@@ -56,12 +56,17 @@ pub fn vetoed(it: &Facts) -> Option<Verdict> {
     (now < until).then(|| Verdict::hold_until(Reason::PromotionRefusedLately, until))
 }
 
-/// In failsafe mode, no leader has registered the member.
+/// In failsafe mode, no leader has registered the member. A manual failover requires proof, or the
+/// operator's statement, that the former primary is down.
 ///
 /// The others may have acknowledged a primary that this member does not know about.
 pub fn unregistered(it: &Facts) -> Option<Verdict> {
     let is_listed = listed_members(it.settings, it.cluster)?.contains_key(it.name);
-    (!is_listed).then(|| Verdict::hold(Reason::NotInFailsafeTopology))
+    let is_down = |key: &FailoverKey| {
+        key.primary_is_down || !it.cluster.needs_down_statement(it.settings, it.name)
+    };
+    let is_overridden = it.is_forced() && it.request.is_some_and(is_down);
+    (!is_listed && !is_overridden).then(|| Verdict::hold(Reason::NotInFailsafeTopology))
 }
 
 /// The member has given a failsafe acknowledgement, or may have before its agent started.

@@ -7,7 +7,8 @@ use alloc::collections::BTreeSet;
 use alloc::{borrow::ToOwned, string::String, vec::Vec};
 use core::fmt;
 use pgherd_types::{
-    Candidacy, Cluster, MemberName, PeerReport, PeerResponse, PeerStatus, Settings, SyncName,
+    Candidacy, Cluster, FailoverKey, MemberName, PeerReport, PeerResponse, PeerStatus, Settings,
+    SyncName,
 };
 
 /// The requirements for taking over.
@@ -21,6 +22,8 @@ pub struct Requirements<'a> {
     /// The operator accepts the risk: the member need not be synchronous, and its self-reported
     /// ineligibility is ignored.
     pub operator_override: bool,
+    /// The manual failover, if no member serves writes.
+    pub last_resort: Option<&'a FailoverKey>,
 }
 
 /// Why a member cannot take over.
@@ -152,6 +155,7 @@ impl Requirements<'_> {
     fn obstacle_of(&self, name: &MemberName, member: &PeerStatus) -> Option<Obstacle> {
         let facts = Facts {
             received: self.received,
+            request: self.last_resort,
             ..Facts::reported(self.settings, self.cluster, name, member)
         };
         let ineligible = |manual| {
@@ -219,6 +223,7 @@ mod tests {
             received,
             slots,
             operator_override: false,
+            last_resort: None,
         };
         requirements
             .obstacle_of(&"b".into(), &member)
@@ -311,6 +316,7 @@ mod tests {
             received: Received::Anything,
             slots: BTreeSet::new(),
             operator_override: false,
+            last_resort: None,
         };
         let stopped = PeerResponse::Silent(PeerResponse::NO_POSITION.to_owned());
         let unreachable = PeerResponse::Silent("connection refused".to_owned());
@@ -344,6 +350,7 @@ mod tests {
             received: Received::UpTo(Lsn(1000)),
             slots: BTreeSet::new(),
             operator_override: false,
+            last_resort: None,
         };
         let report = |name: &str, response| PeerReport {
             name: name.into(),

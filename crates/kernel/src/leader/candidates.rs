@@ -116,6 +116,9 @@ pub fn find(
         received: wanted.received,
         slots,
         operator_override: wanted.allow_asynchronous,
+        last_resort: cluster
+            .manual()
+            .filter(|_| wanted.received == Received::Anything),
     };
     let was_probed = |report: &&PeerReport| targets.iter().any(|peer| peer.name == report.name);
     let reports: Vec<PeerReport> = (round.reports.iter().filter(was_probed).cloned())

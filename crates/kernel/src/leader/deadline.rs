@@ -68,6 +68,12 @@ pub fn enforce(view: &View, waiting: Verdict, now: Instant) -> Verdict {
     let Some((outage, since)) = Outage::of(view).filter(|_| applies) else {
         return waiting;
     };
+    // An older request may be one whose candidate has just failed to take over.
+    if view.history.request_seen_at() >= Some(since)
+        && let Some(verdict) = step_down(view, Cause::Requested, now)
+    {
+        return verdict;
+    }
     let allowed = match (outage, configured_start_timeout(view)) {
         (Outage::Starting, Some(timeout)) => timeout.max(view.settings.ttl),
         _ => view.settings.ttl,

@@ -14,7 +14,7 @@ use crate::{Action, Reason, View};
 use alloc::{borrow::ToOwned, string::String};
 use core::time::Duration;
 use pgherd_types::{
-    Candidacy, DiskUse, HandoverKind, Instant, MemberName, Operation, PeerResponse,
+    Candidacy, DiskUse, FailoverKey, HandoverKind, Instant, MemberName, Operation, PeerResponse,
 };
 
 /// How often a degraded leader without a successor searches again.
@@ -29,6 +29,8 @@ pub enum Cause {
     Stalled(&'static str),
     /// Logins fail with a system error even after a restart.
     Broken,
+    /// An operator has requested a failover while PostgreSQL does not serve.
+    Requested,
     /// The startup takes longer than `primary_start_timeout`.
     StartTimedOut,
     /// PostgreSQL is down, and should not be restarted here or keeps crashing.
@@ -59,6 +61,8 @@ enum Successor {
     Eligible,
     /// An eligible member that reports a healthy disk.
     WithHealthyDisk,
+    /// The candidate of a manual failover, whatever its lag.
+    Named,
 }
 
 /// How the leader gives up its role.
@@ -98,6 +102,8 @@ impl Cause {
                 (Eligible, Abort, Reason::SteppingDownStalled { state }, Continue),
             Self::Broken =>
                 (WithHealthyDisk, ShutDown, Reason::SteppingDownStalled { state: Reason::BROKEN }, Continue),
+            Self::Requested =>
+                (Named, Abort, Reason::HandingOver { kind: HandoverKind::ManualFailover }, Continue),
             Self::StartTimedOut =>
                 (Eligible, Abort, Reason::StartTimedOut, SearchAgain(None)),
             Self::Stopped =>
@@ -150,11 +156,11 @@ fn leave(view: &View, method: Method, reason: Reason, now: Instant) -> Verdict {
         (Method::Abort, Some(running)) => {
             Verdict::act(Action::Cancel(running.id), reason).with_update(ViewUpdate::Aborts)
         }
-        (Method::Abort, None) => {
+        (Method::Abort, None) if !view.is_stopped() || !view.leadership.is_aborting() => {
             let stop = Operation::IMMEDIATE_STOP;
             start_unless_failing(view, now, stop, reason).with_update(ViewUpdate::Aborts)
         }
-        (Method::Release, _) => {
+        (Method::Abort | Method::Release, _) => {
             release_once(view, now, None, reason).with_update_on_release(ViewUpdate::CannotServe)
         }
         (Method::LetLeaseExpire { final_check_at }, _) => {
@@ -184,7 +190,16 @@ fn search(view: &View, successor: Successor, method: &Method, now: Instant) -> C
         return CandidateSearch::NoCandidate("the DCS is not accessible".to_owned());
     };
     let mut criteria = CandidateCriteria::by(None, cluster.status.optime, Instant::default());
-    if matches!(method, Method::Handover) {
+    if successor == Successor::Named {
+        let is_failover = |key: &&FailoverKey| {
+            key.kind() == HandoverKind::ManualFailover && !view.is_restored_failover(key)
+        };
+        let Some(request) = cluster.manual().filter(is_failover) else {
+            return CandidateSearch::NoCandidate("no failover is requested".to_owned());
+        };
+        criteria.only = request.candidate.as_ref();
+        (criteria.allow_asynchronous, criteria.received) = (true, Received::Anything);
+    } else if matches!(method, Method::Handover) {
         // The successor must receive the remaining WAL within seconds.
         criteria.received = Received::CloseTo(cluster.status.optime);
     }

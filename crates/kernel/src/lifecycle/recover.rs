@@ -179,6 +179,11 @@ fn fail_over(view: &View, now: Instant) -> Option<Verdict> {
             Reason::WatchdogLostWhileLeading,
         ));
     }
+    if view.leadership.is_aborting()
+        && let Some(verdict) = step_down(view, Cause::Requested, now)
+    {
+        return Some(verdict);
+    }
     let restart_disabled =
         view.server.has_crashed() && view.settings.primary_start_timeout == Some(Duration::ZERO);
     let recent = view

@@ -88,7 +88,12 @@ impl Node {
 
     /// The text of a reason, as it is logged.
     pub fn message(&self, reason: &Reason) -> String {
-        status::message(&self.view, reason)
+        self.message_about(&self.view.me.name, reason)
+    }
+
+    /// The text of a reason that is predicted for a member.
+    pub fn message_about(&self, member: &MemberName, reason: &Reason) -> String {
+        status::message(&self.view, member, reason)
     }
 }
 

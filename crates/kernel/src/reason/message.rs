@@ -19,11 +19,11 @@ fn position((timeline, lsn): &(Option<Timeline>, Lsn)) -> String {
     }
 }
 
-struct Message<'a>(&'a Reason, &'a StoreDescription);
+struct Message<'a>(&'a Reason, &'a StoreDescription, &'a str);
 
 impl fmt::Display for Message<'_> {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        self.0.write(f, self.1)
+        self.0.write(f, self.1, self.2)
     }
 }
 
@@ -33,10 +33,24 @@ impl Reason {
 
     /// The message, with hints for this kind of DCS.
     pub fn message<'a>(&'a self, store: &'a StoreDescription) -> impl fmt::Display + 'a {
-        Message(self, store)
+        self.message_with(store, "pgherd failover --candidate NAME")
     }
 
-    fn write(&self, f: &mut fmt::Formatter<'_>, store: &StoreDescription) -> fmt::Result {
+    /// Like [`Self::message`], with the command for a manual failover to the member concerned.
+    pub(crate) fn message_with<'a>(
+        &'a self,
+        store: &'a StoreDescription,
+        failover: &'a str,
+    ) -> impl fmt::Display + 'a {
+        Message(self, store, failover)
+    }
+
+    fn write(
+        &self,
+        f: &mut fmt::Formatter<'_>,
+        store: &StoreDescription,
+        failover: &str,
+    ) -> fmt::Result {
         match self {
             Self::NothingKnown => f.write_str("waiting for the first health check of PostgreSQL"),
             Self::WaitingForDcs => write!(
@@ -197,7 +211,9 @@ impl Reason {
                 f,
                 "no action. I am ({me}), the leader with the lock; a switchover is scheduled"
             ),
-            Self::AwaitingReplay => f.write_str("waiting for the candidate to replay its WAL before the switchover"),
+            Self::AwaitingReplay => {
+                f.write_str("waiting for the candidate to replay its WAL before the switchover")
+            }
             Self::LookingForSuccessor => {
                 f.write_str("probing the other members for a candidate to take over as the leader")
             }
@@ -226,7 +242,7 @@ impl Reason {
             ),
             Self::ReleasedBecauseStandby => f.write_str(
                 "PAUSE: removed leader lock because postgres is not running as primary; hint: \
-                 choose a new leader with pgherd failover --candidate",
+                 choose a new leader with pgherd failover --candidate NAME",
             ),
             Self::LeftPaused => f.write_str(
                 "Leader key is not deleted and Postgresql is not stopped due paused state; \
@@ -289,7 +305,7 @@ impl Reason {
                     f,
                     "My timeline {ours} is behind last known cluster timeline {latest}; hint: \
                  start a member that is on the latest timeline, or accept the data loss with \
-                 pgherd failover --candidate"
+                 {failover}"
                 )
             }
             Self::TimelineBehind { ours: None, .. } => {
@@ -357,7 +373,7 @@ impl Reason {
                 f,
                 "{store} has gone back in time and no longer shows which member has every \
                  commit; waiting for the WAL position of {}; hint: start every member, or accept \
-                 possible data loss with pgherd failover --candidate",
+                 possible data loss with {failover}",
                 list(missing)
             ),
             Self::ReleasingOutdatedLock => write!(
@@ -375,12 +391,12 @@ impl Reason {
                 f,
                 "the local WAL ends at {end}, but this member had flushed up to {flushed}; \
                  the data directory may have been restored from a snapshot; hint: start a \
-                 member that has this WAL, or accept the data loss with pgherd failover \
-                 --candidate"
+                 member that has this WAL, or accept the data loss with {failover}"
             ),
-            Self::ArchiveSuspended => f.write_str(
+            Self::ArchiveSuspended => write!(
+                f,
                 "the archive may have more WAL, but is suspended until after_upgrade has succeeded; \
-                 hint: see the agent's log, or accept the data loss with pgherd failover --candidate",
+                 hint: see the agent's log, or accept the data loss with {failover}",
             ),
             Self::WatchdogUnusable => f.write_str("Watchdog device is not usable"),
             Self::FailsafeAcknowledged { to } => {
@@ -390,17 +406,18 @@ impl Reason {
                  node has acknowledged it; hint: restore the leader's access to {store}"
                 )
             }
-            Self::NotInFailsafeTopology => f.write_str(
+            Self::NotInFailsafeTopology => write!(
+                f,
                 "no leader race: failsafe mode is enabled and I am not in the failsafe \
                  topology at this address; hint: check that no other node has my name, and start a \
-                 member that is in the topology, or disable \
-                 failsafe_mode if the last primary is certainly down",
+                 member that is in the topology; if the last primary is certainly down, accept \
+                 possible data loss with {failover}",
             ),
             Self::AddressChanged { members } => write!(
                 f,
                 "no leader race: no leader has registered the new address of {}, which may be an \
                  outdated copy of that member; hint: start any member that is down; if the data \
-                 is current and no two nodes have the same name, run pgherd failover",
+                 is current and no two nodes have the same name, run {failover}",
                 list(members)
             ),
             Self::FailsafeAckUnknown => f.write_str(
@@ -482,9 +499,7 @@ impl Reason {
             Self::PublishingShutdownCheckpoint => {
                 f.write_str("publishing the position of the shutdown checkpoint")
             }
-            Self::LeavingRemotePrimary => {
-                f.write_str("stopping replication before promotion")
-            }
+            Self::LeavingRemotePrimary => f.write_str("stopping replication before promotion"),
             Self::ComparingWithRemotePrimary => f.write_str(
                 "running pg_rewind from the remote primary: this node was a primary and may \
                  have diverged",
@@ -583,7 +598,7 @@ impl Reason {
                 f,
                 "not healthy enough for leader race: the sync key was deleted, and I was not \
                  in it; hint: start a member that was listed there ({}), or accept the data \
-                 loss with pgherd failover --candidate",
+                 loss with {failover}",
                 list(members)
             ),
             Self::NotSynchronous {
@@ -624,7 +639,9 @@ impl Reason {
                 "the data directory is from before a restore, and the operation key no longer \
                  shows whether it is needed; hint: to discard the data, run pgherd reinit",
             ),
-            Self::KeepsPreviousData => f.write_str("keeping the previous data until pgherd restore --finish or --revert"),
+            Self::KeepsPreviousData => {
+                f.write_str("keeping the previous data until pgherd restore --finish or --revert")
+            }
             Self::KeptOnOldVersion { version } => write!(
                 f,
                 "kept on PostgreSQL {version} until pgherd upgrade --confirm or --revert"
@@ -640,16 +657,22 @@ impl Reason {
                     f,
                     "My wal position exceeds maximum replication lag: {lag_bytes} bytes, \
                  maximum_lag_on_failover is {limit_bytes}; hint: start a more advanced \
-                 member or make it eligible, or accept the data loss with pgherd failover --candidate"
+                 member or make it eligible, or accept the data loss with {failover}"
                 )
             }
             Self::Acquiring => {
                 f.write_str("leader race: I am the healthiest node, acquiring the lock")
             }
             Self::AcquireRefused { cause: Some(cause) } => {
-                write!(f, "could not acquire the leader lock in {store}; retrying: {cause}")
+                write!(
+                    f,
+                    "could not acquire the leader lock in {store}; retrying: {cause}"
+                )
             }
-            Self::WriteRefused { key, cause } => write!(f, "could not write the key {key} to {store}, and cannot continue without it; retrying: {cause}"),
+            Self::WriteRefused { key, cause } => write!(
+                f,
+                "could not write the key {key} to {store}, and cannot continue without it; retrying: {cause}"
+            ),
             Self::AcquireRefused { cause: None } => {
                 f.write_str("following new leader after trying and failing to obtain lock")
             }
@@ -813,7 +836,7 @@ impl Reason {
             Self::RestoreWouldLoseCommits => f.write_str(
                 "not restoring a backup: the sync key lists this member, and the backup may lack \
                  commits that it has acknowledged; waiting for a leader; hint: start a member \
-                 that has the data, or accept the data loss with pgherd failover --candidate; \
+                 that has the data, or accept the data loss with pgherd failover --candidate NAME; \
                  if no member has data, set synchronous_mode to off until there is a leader",
             ),
             Self::AdoptingData => f.write_str(
@@ -912,6 +935,6 @@ fn quoted(names: &[String]) -> String {
 #[cfg(test)]
 impl fmt::Display for Reason {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        self.write(f, &StoreDescription::default())
+        self.message(&StoreDescription::default()).fmt(f)
     }
 }

@@ -105,6 +105,7 @@ fn successors(view: &View, cluster: &Cluster) -> Vec<MemberName> {
         received: Received::CloseTo(Lsn(0)),
         slots: BTreeSet::new(),
         operator_override: false,
+        last_resort: None,
     };
     requirements.able(&reports, true).unwrap_or_default()
 }

@@ -5,12 +5,9 @@ use crate::election::race;
 use crate::report::{member, progress, slow_network, troubles};
 use crate::state::view::View;
 use crate::{Reason, early, slots};
-use alloc::{
-    borrow::ToOwned,
-    string::{String, ToString},
-};
+use alloc::{borrow::ToOwned, string::String};
 use pgherd_types::node_status::ReasonText;
-use pgherd_types::{EarlyReport, NodeStatus, Now, Operation};
+use pgherd_types::{EarlyReport, MemberName, NodeStatus, Now, Operation};
 
 /// Prefix of every status line in maintenance mode. Patroni's tools match it.
 const PAUSE: &str = "PAUSE: ";
@@ -63,14 +60,14 @@ pub fn of(view: &View, reason: &Reason, now: Now) -> NodeStatus {
         failing_operation: troubles::failing_operation(view, now.mono),
         reason: ReasonText {
             id: reason.id().to_owned(),
-            text: message(view, reason),
+            text: message(view, &view.me.name, reason),
         },
         ..NodeStatus::default()
     }
 }
 
-pub fn message(view: &View, reason: &Reason) -> String {
-    let text = reason.message(&view.me.store).to_string();
+pub fn message(view: &View, member: &MemberName, reason: &Reason) -> String {
+    let text = troubles::message_about(view, member, reason);
     if view.settings.pause && !text.starts_with(PAUSE) {
         format!("{PAUSE}{text}")
     } else {

@@ -5,7 +5,7 @@ use crate::state::requests::{LEASE, LOCK, RELEASE};
 use crate::{Reason, View, steps};
 use alloc::string::{String, ToString};
 use alloc::vec::Vec;
-use pgherd_types::{Disk, Instant, PostgresState, SlowNetwork};
+use pgherd_types::{Disk, Instant, MemberName, PostgresState, SlowNetwork};
 
 /// The maximum length of the problem description in the member key.
 const TROUBLE_CHARS_MAX: usize = 1000;
@@ -64,6 +64,17 @@ pub fn failing_operation(view: &View, now: Instant) -> Option<String> {
     is_retried.then(|| format!("{what} keeps failing: {cause}"))
 }
 
+/// The message of a member's reason, in which a hint has the complete command.
+pub fn message_about(view: &View, member: &MemberName, reason: &Reason) -> String {
+    let store = &view.me.store;
+    match view.cluster.get() {
+        Some(cluster) => reason
+            .message_with(store, &cluster.failover_command(&view.settings, member))
+            .to_string(),
+        None => reason.message(store).to_string(),
+    }
+}
+
 /// The reasons that `pgherd list` shows to the operator.
 fn trouble(view: &View, reason: &Reason) -> Option<String> {
     match reason {
@@ -79,7 +90,7 @@ fn trouble(view: &View, reason: &Reason) -> Option<String> {
         | Reason::WalLost { .. }
         | Reason::DcsRolledBack { .. }
         | Reason::RestoreWouldLoseCommits
-        | Reason::InitializeIsGarbage => Some(reason.message(&view.me.store).to_string()),
+        | Reason::InitializeIsGarbage => Some(message_about(view, &view.me.name, reason)),
         _ => None,
     }
 }

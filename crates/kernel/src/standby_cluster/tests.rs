@@ -295,6 +295,7 @@ fn a_switchover_needs_no_shutdown() {
             candidate,
             schedule: None,
             site: None,
+            primary_is_down: false,
         };
         follows_remote(standby(replica().locked())).with_cluster(|c| c.failover = Some(key))
     };

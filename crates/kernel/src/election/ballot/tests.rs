@@ -164,6 +164,7 @@ fn a_switchover_requires_a_synchronous_standby_but_a_manual_failover_does_not() 
             candidate: Some("a".into()),
             schedule: None,
             site: None,
+            primary_is_down: false,
         };
         responses(lost(sync, 0, &["c"]), responded(10)).with_cluster(|c| c.failover = Some(manual))
     };
@@ -190,6 +191,7 @@ fn leader_with_request(
         candidate: candidate.map(Into::into),
         schedule: None,
         site: None,
+        primary_is_down: false,
     };
     let case = key(mode(primary(), sync), "a", quorum, standbys)
         .with_cluster(|c| c.failover = Some(manual));

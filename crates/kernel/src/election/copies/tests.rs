@@ -264,3 +264,30 @@ fn a_dead_standby_leaves_the_list_although_strict_mode_keeps_it_in_the_sync_key(
         "QuorumNotReached"
     );
 }
+
+#[test]
+fn an_unregistered_candidate_needs_proof_or_a_statement_that_the_primary_is_down() {
+    let case = |is_stated, primary| {
+        with_request(replica().unlocked(), None, Some("a"))
+            .with_view(|v| v.settings.failsafe_mode = true)
+            .with_cluster(|c| {
+                c.failsafe = Some([("b".into(), "http://b:8008/patroni".into())].into());
+                c.failover.as_mut().unwrap().primary_is_down = is_stated;
+            })
+            .peers(vec![("b", primary), ("c", silent())])
+    };
+    check(case(false, silent()), "Hold", "NotInFailsafeTopology");
+    check(case(true, silent()), "Acquire", "Acquiring");
+    check(
+        case(false, silent()).with_member("b", |doc| doc.state = "stopped".into()),
+        "Acquire",
+        "Acquiring",
+    );
+    let mut alive = said(1000);
+    alive.is_primary = true;
+    check(
+        case(true, PeerResponse::Status(alive)),
+        "Hold",
+        "NotInFailsafeTopology",
+    );
+}

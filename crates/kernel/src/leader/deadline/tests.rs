@@ -92,3 +92,20 @@ fn a_broken_server_is_restarted_once() {
     check(alone(again()), "Hold", "LeaderWithLock");
     check(with_successor(again()), "Stop Fast", "SteppingDownStalled");
 }
+
+#[test]
+fn a_leader_that_does_not_serve_obeys_a_manual_failover_at_once() {
+    let lagging =
+        |case: Case| with_successor(case).with_cluster(|c| c.status.optime = Lsn(50 << 20));
+    let request = |leader, to| with_request(lagging(hung().since(59_000)), leader, Some(to));
+    check(request(None, "b"), "Stop Immediate", "HandingOver");
+    check(
+        request(None, "b")
+            .stopped()
+            .with_view(|v| v.leadership.begin_abort()),
+        "Release",
+        "HandingOver",
+    );
+    check(request(None, "c"), "Hold", "Unresponsive");
+    check(request(Some("a"), "b"), "Hold", "Unresponsive");
+}

@@ -22,6 +22,7 @@ fn with_request(
             candidate,
             schedule,
             site: None,
+            primary_is_down: false,
         })
     })
 }
