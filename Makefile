@@ -9,7 +9,7 @@ SUITES = default extended all contract explore nightly long walk versions packag
 	alerts api backups busy chaos compat disks hosts managed manual net restore smoke soak stores ui upgrade watchdog
 # Every suite that .ci/run omits, or those in ONLY.
 NIGHTLY = $(or $(ONLY),$(filter-out default extended all contract smoke nightly,$(SUITES)))
-BENCHMARKS = failover handover early idle defaults api etcd outage layouts disturbances pgbouncer
+BENCHMARKS = failover handover early idle defaults api etcd outage layouts disturbances pgbouncer workload
 FORMATS = deb rpm archive image
 
 # Tests with real servers wait for capacity (crates/testkit/src/capacity.rs), so this is only an
@@ -157,6 +157,7 @@ test-soak:
 test-chaos:
 	$(test_env) sh scripts/test-system chaos --program $(TARGET)/debug/pgherd \
 		$(if $(MINUTES),--minutes $(MINUTES)) $(if $(SEED),--seed $(SEED)) \
+		$(if $(INIT),--init $(INIT)) $(if $(DATABASES),--databases $(DATABASES)) \
 		$(if $(MODE),--mode $(MODE)) $(if $(STORE),--store $(STORE)) $(if $(LOAD),--load $(LOAD))
 
 # These selections have the features of `cargo test --workspace`, so nothing is compiled twice.
@@ -195,7 +196,7 @@ bench-early:
 bench-idle:
 	MALLOC_ARENA_MAX=1 sh bench/run --only idle
 
-bench-api bench-defaults bench-disturbances bench-etcd bench-layouts: bench-%:
+bench-api bench-defaults bench-disturbances bench-etcd bench-layouts bench-workload: bench-%:
 	PROGRAM=$*.py sh bench/run
 
 bench-outage:
