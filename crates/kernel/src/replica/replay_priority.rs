@@ -12,6 +12,8 @@ use pgherd_types::{Cluster, Instant, RunningServer, SyncMode};
 
 /// A switchover that names no candidate first gets this long to find one that is replaying.
 const CANDIDATE_SEARCH_TIME: Duration = Duration::from_secs(2);
+/// The time in which the leader normally replaces a standby that has disconnected.
+const REPLACEMENT_TIME: Duration = Duration::from_secs(2);
 
 /// Whether sessions that block replay must be terminated now.
 pub fn applies(view: &View, now: Instant) -> bool {
@@ -23,7 +25,7 @@ pub fn applies(view: &View, now: Instant) -> bool {
         && (view.leads(now)
             || view.replication_suspended()
             || is_switchover_candidate(view, cluster, now)
-            || (!view.settings.pause && must_connect(view, cluster, standby)))
+            || (!view.settings.pause && must_connect(view, cluster, standby, now)))
 }
 
 /// Whether the result can change without another event, so that PostgreSQL must be polled.
@@ -48,7 +50,7 @@ fn is_switchover_candidate(view: &View, cluster: &Cluster, now: Instant) -> bool
 }
 
 /// Whether commits, or an election, wait for this standby to begin streaming.
-fn must_connect(view: &View, cluster: &Cluster, standby: &RunningServer) -> bool {
+fn must_connect(view: &View, cluster: &Cluster, standby: &RunningServer, now: Instant) -> bool {
     let Some(primary) = cluster.running_primary() else {
         // A candidate may have to catch up from an ineligible member.
         let mut ineligible = cluster.members.values().filter(|it| !it.doc.is_eligible());
@@ -65,10 +67,21 @@ fn must_connect(view: &View, cluster: &Cluster, standby: &RunningServer) -> bool
         && tags.sync_rank() > 0
         && !tags.nostream
         && standby.upstream == primary.doc.endpoint();
+    let others = cluster.other_members(&view.me.name).map(|it| &it.doc);
+    let replacements = others
+        .filter(|it| it.is_streaming() && it.timeline == primary.doc.timeline && !it.tags.nosync);
+    let needed = view.settings.sync.node_count as usize;
+    // The member keys may be stale, so they only postpone the decision.
+    let may_be_replaced = replacements.count() >= needed
+        && view
+            .server
+            .moved_at()
+            .is_some_and(|at| now < at + REPLACEMENT_TIME);
     let listed = cluster.sync.active().map_or(0, |key| key.standbys.len());
-    let has_vacancy = listed < view.settings.sync.node_count as usize;
+    let has_vacancy = listed < needed;
     view.settings.sync_mode() != SyncMode::Off
         && !streams
+        && !may_be_replaced
         && (duty::is_waited_for(view) || (may_be_chosen && has_vacancy))
 }
 
@@ -111,5 +124,16 @@ mod tests {
         assert!(!applies(
             disconnected(synchronous()).with_view(|v| v.me.tags.nosync = true)
         ));
+    }
+
+    #[test]
+    fn the_leader_gets_time_to_replace_a_disconnected_standby() {
+        let (view, now) = replica()
+            .with_view(|v| v.settings.sync.mode = SyncMode::Quorum)
+            .with_server(|s| s.streaming = false)
+            .with_member("c", |doc| doc.replication_state = Some("streaming".into()))
+            .build();
+        assert!(!super::applies(&view, now.mono));
+        assert!(super::applies(&view, now.mono + Duration::from_secs(2)));
     }
 }
