@@ -57,7 +57,7 @@ async fn resolve_conflict(server: &Arc<Postgres>) -> Result<(), SqlError> {
         let mut processes = Vec::new();
         for Blocker { pid, description } in blockers {
             log::warn!(
-                "terminating session {pid} ({description}): it blocks WAL replay with a {} \
+                "terminating session {pid} ({description}): WAL replay is blocked by a {} \
                  conflict, and writes depend on this standby",
                 conflict.resource.name()
             );

@@ -65,9 +65,10 @@ pub(crate) async fn current(session: &Session) -> Result<Option<Conflict>, SqlEr
 /// The sessions that most probably block replay. `database` and `relation` are the OIDs that the
 /// blocked record concerns, or zero if unknown.
 ///
-/// PostgreSQL shows only the holders of a lock. If any snapshot in the database conflicts, the
-/// oldest does, and replay waits for that transaction even after it has taken a new snapshot. A
-/// session that pins a buffer also holds a lock on its relation.
+/// PostgreSQL shows only the holders of a lock. For a snapshot, replay waits for the whole
+/// transaction, even after it has released that snapshot. The oldest transaction therefore comes
+/// first, unless it was already idle while replay advanced. A session that pins a buffer also holds
+/// a lock on its relation.
 pub(crate) async fn blockers(
     session: &Session,
     conflict: Conflict,
@@ -90,10 +91,10 @@ pub(crate) async fn blockers(
         ),
         Resource::Snapshot => (
             "true".to_owned(),
-            "greatest(age(backend_xmin), (SELECT age(backend_xmin)
-                        FROM pg_stat_get_activity(pg_backend_pid()))) DESC, xact_start",
-        ),
-        Resource::BufferPin => (
+            "(backend_xmin IS NULL AND state_change < pg_last_xact_replay_timestamp()) IS TRUE,
+             xact_start, age(backend_xmin) DESC NULLS LAST",
+),
+Resource::BufferPin => (
             format!("pid IN (SELECT pid FROM pg_locks WHERE {relation} IN (0, relation::int8))"),
             "xact_start",
         ),
