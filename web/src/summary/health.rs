@@ -115,6 +115,11 @@ fn availability(observed: &Observed, member: &ObservedMember) -> Option<Problem>
             level,
             format!("{subject} is unreachable from {me}: {cause}"),
         ),
+        _ if !member.is_running() && member.is_operational() => (
+            "not_running",
+            level,
+            format!("{subject} accepts no sessions yet"),
+        ),
         _ if !member.is_running() => (
             "not_running",
             level,
