@@ -18,6 +18,8 @@ use std::time::Duration;
 
 /// An ordinary start may pass through the same state, and usually takes less time.
 const RECOVERY_AGE_MIN: Duration = Duration::from_secs(1);
+/// A slow `restore_command` prolongs an ordinary start, but may also be retried without a pause.
+const RESTORING_AGE_MIN: Duration = Duration::from_secs(10);
 
 /// The state of a starting server, if it is a warm standby. Blocks on disk I/O.
 pub(crate) fn observe(server: &Postgres, postmaster: &Postmaster) -> Option<RunningServer> {
@@ -80,7 +82,9 @@ pub(crate) fn wal_end(server: &Postgres, postmaster: &Postmaster) -> Option<(Tim
 
 /// A child of the startup process is a `restore_command`.
 fn is_idle(startup: i32) -> bool {
-    age(startup) >= Some(RECOVERY_AGE_MIN)
-        && sleep_number(startup).is_some()
-        && descendants(startup).is_empty()
+    let age_min = match descendants(startup).is_empty() {
+        true => RECOVERY_AGE_MIN,
+        false => RESTORING_AGE_MIN,
+    };
+    age(startup) >= Some(age_min) && sleep_number(startup).is_some()
 }
