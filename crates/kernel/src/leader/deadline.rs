@@ -69,7 +69,8 @@ pub fn enforce(view: &View, waiting: Verdict, now: Instant) -> Verdict {
         return waiting;
     };
     // An older request may be one whose candidate has just failed to take over.
-    if view.history.request_seen_at() >= Some(since)
+    let is_taking_over = matches!(outage, Outage::Starting | Outage::Promoting);
+    if (!is_taking_over || view.history.request_seen_at() >= Some(since))
         && let Some(verdict) = step_down(view, Cause::Requested, now)
     {
         return verdict;

@@ -72,6 +72,10 @@ pub fn requested(
     }
     // Responses that predate the request cannot be compared with this node's current position.
     let requested_after = view.history.request_seen_at().unwrap_or_default();
+    // The operator may have noticed a hang first, and a clean shutdown would then not complete.
+    if key.kind() == HandoverKind::ManualFailover && view.postgres.when() < Some(requested_after) {
+        return Some(Verdict::hold(Reason::LookingForSuccessor).after_observation());
+    }
     // WAL written since the probe is not lag. A standby leader that has just started may not know
     // the end of its WAL yet.
     let probed_at = view.peers.round().map(|round| round.requested_at);

@@ -109,3 +109,12 @@ fn a_leader_that_does_not_serve_obeys_a_manual_failover_at_once() {
     check(request(None, "c"), "Hold", "Unresponsive");
     check(request(Some("a"), "b"), "Hold", "Unresponsive");
 }
+
+#[test]
+fn a_manual_failover_first_checks_whether_the_primary_hangs() {
+    let mut case = with_request(with_successor(primary()), None, Some("b"));
+    case.postgres.observed_at = Instant::from_millis(59_000);
+    assert!(check(case, "Hold", "LookingForSuccessor").upkeep.observe);
+    let found_later = with_request(with_successor(hung().since(60_001)), None, Some("b"));
+    check(found_later, "Stop Immediate", "HandingOver");
+}
