@@ -65,7 +65,7 @@ fn is_permitted(
 fn has_every_commit(view: &View, key: &SyncKey) -> Result<(), Violation> {
     let me = SyncName::from(&view.me.name);
     let own_vote = view.early.fencing_vote.as_ref().map(|vote| vote.revision);
-    let running = view.running();
+    let running = view.controllable();
     let standby = running
         .filter(|it| it.in_recovery && !it.streaming && it.upstream.is_none())
         .filter(|_| key.standbys.contains(&me) && own_vote == Some(key.mod_revision))
