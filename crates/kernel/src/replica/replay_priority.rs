@@ -8,7 +8,7 @@ use crate::View;
 use crate::eligibility::facts::Facts;
 use crate::sync::duty;
 use core::time::Duration;
-use pgherd_types::{Cluster, Instant, RunningServer, SyncMode};
+use pgherd_types::{Cluster, Instant, Member, RunningServer, SyncMode, SyncName};
 
 /// A switchover that names no candidate first gets this long to find one that is replaying.
 const CANDIDATE_SEARCH_TIME: Duration = Duration::from_secs(2);
@@ -77,8 +77,14 @@ fn must_connect(view: &View, cluster: &Cluster, standby: &RunningServer, now: In
             .server
             .moved_at()
             .is_some_and(|at| now < at + REPLACEMENT_TIME);
-    let listed = cluster.sync.active().map_or(0, |key| key.standbys.len());
-    let has_vacancy = listed < needed;
+    // Strict mode keeps a failed member in the `sync` key until another one replaces it.
+    let acknowledges = |member: &&Member| {
+        let key = cluster.sync.active();
+        member.doc.is_streaming()
+            && key.is_some_and(|key| key.standbys.contains(&SyncName::from(&member.name)))
+    };
+    let synchronous = cluster.members.values().filter(acknowledges).count();
+    let has_vacancy = synchronous < needed;
     view.settings.sync_mode() != SyncMode::Off
         && !streams
         && !may_be_replaced
