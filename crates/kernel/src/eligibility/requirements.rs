@@ -107,6 +107,16 @@ impl Requirements<'_> {
         reports: &[PeerReport],
         chosen: bool,
     ) -> Result<Vec<MemberName>, NoCandidate> {
+        self.able_with_vote(reports, chosen, false)
+    }
+
+    /// Like [`Self::able`], for a leader that may itself vote in the election of its successor.
+    pub(crate) fn able_with_vote(
+        &self,
+        reports: &[PeerReport],
+        chosen: bool,
+        leader_votes: bool,
+    ) -> Result<Vec<MemberName>, NoCandidate> {
         let (mut able, mut others) = (Vec::new(), Vec::new());
         for PeerReport { name, response } in reports {
             match self.obstacle(name, response) {
@@ -116,7 +126,7 @@ impl Requirements<'_> {
         }
         let is_election = matches!(self.received, Received::Electable(_));
         let voters = match is_election {
-            true => reports.iter().filter(|it| self.votes(it)).count(),
+            true => reports.iter().filter(|it| self.votes(it)).count() + usize::from(leader_votes),
             false => able.len(),
         };
         match self.cluster.sync.active_in(self.settings.sync_mode()) {

@@ -124,10 +124,18 @@ pub fn find(
     let reports: Vec<PeerReport> = (round.reports.iter().filter(was_probed).cloned())
         .map(|report| with_unreported_failsafe_ack(view, cluster, report, now))
         .collect();
-    match requirements.able(&reports, wanted.only.is_some()) {
+    match requirements.able_with_vote(&reports, wanted.only.is_some(), will_vote(view, cluster)) {
         Ok(able) => CandidateSearch::Able(able),
         Err(no_candidate) => CandidateSearch::NoCandidate(no_candidate.to_string()),
     }
+}
+
+/// A leader that abandons its promotion has written no WAL, and votes once it is a standby again.
+fn will_vote(view: &View, cluster: &Cluster) -> bool {
+    let key = cluster.sync.active();
+    view.control().is_some_and(|it| it.standby_signal)
+        && (view.serving().is_some() || view.leadership.is_aborting())
+        && key.is_some_and(|key| key.has_member(&(&view.me.name).into()))
 }
 
 /// Repeats the search once the last responses are older than `interval`.
