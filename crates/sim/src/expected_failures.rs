@@ -39,12 +39,6 @@ pub const ALL: &[ExpectedFailure] = &[
     },
     ExpectedFailure {
         store: Store::Consul,
-        seed: 12431,
-        invariant: "L4",
-        cause: UNPUBLISHED_SOURCE_TIMELINE,
-    },
-    ExpectedFailure {
-        store: Store::Consul,
         seed: 13067,
         invariant: "L4",
         cause: UNPUBLISHED_SOURCE_TIMELINE,
@@ -66,12 +60,6 @@ pub const ALL: &[ExpectedFailure] = &[
         seed: 12358,
         invariant: "L2",
         cause: FOREIGN_UPSTREAM,
-    },
-    ExpectedFailure {
-        store: Store::ZooKeeper,
-        seed: 14497,
-        invariant: "L4",
-        cause: UNPUBLISHED_SOURCE_TIMELINE,
     },
     ExpectedFailure {
         store: Store::ZooKeeper,
