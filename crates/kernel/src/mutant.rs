@@ -28,6 +28,8 @@ pub enum Mutant {
     RestoredTimelineIgnored,
     /// Synchronous standbys are chosen regardless of their sites.
     SiteIgnored,
+    /// A failing leader applies `maximum_lag_on_failover` to its synchronous standbys.
+    LagLimitOnStepDown,
     Early(EarlyFault),
 }
 

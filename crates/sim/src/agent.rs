@@ -16,8 +16,8 @@ use pgherd_kernel::{
 };
 use pgherd_types::{
     AddressClaim, DcsError, DcsWrite, FenceOrder, Instant, NodeRequestResult, Now, Operation,
-    OperationId, PeerReport, PeerResponse, PeerStatus, PeerTarget, Progress, RevisionGuard, Server,
-    Settings, SlowNetwork, StatusKey, WallTime,
+    OperationId, PeerReport, PeerResponse, PeerStatus, PeerTarget, Progress, RevisionGuard,
+    RunningServer, Server, Settings, SlowNetwork, StatusKey, WallTime,
 };
 use std::mem::discriminant;
 use std::sync::Arc;
@@ -152,6 +152,7 @@ impl World {
         let observations = fact.into_iter().chain(settings.map(Observation::Settings));
         let ready = agent.kernel.step(observations, now);
         agent.native_slot_sync = ready.desired.native_slot_sync == Some(true);
+        agent.replay_has_priority = ready.desired.replay_has_priority;
         let is_slow = slow_network(agent.kernel.view(), now.mono).cloned();
         if was_slow != is_slow {
             self.note_network(n, is_slow);
@@ -189,6 +190,7 @@ impl World {
         for command in commands {
             self.execute(n, command);
         }
+        self.schedule_termination(n);
         self.probe_dcs(n);
     }
 
@@ -399,6 +401,7 @@ impl World {
                 begins_at: now + took,
                 begun: false,
                 cancelled: false,
+                awaits_restart: false,
             });
         }
         self.push(now + took, Ev::OpBegin { n, inc, id: id.0 });
@@ -520,6 +523,7 @@ impl World {
             });
         }
         if node.pg.refuses_until > self.now
+            && !node.pg.is_warm
             && let Server::Running(running) = state.server
         {
             state.server = Postgres::without_login(running);
@@ -532,8 +536,23 @@ impl World {
                 let (names, pg) = (self.names(), &self.nodes[n].pg);
                 (running.walsenders, running.sync) = pg.seen_sync(&names, self.now);
                 running.slots = pg.seen_slots(&names);
+                self.report_blocked_standbys(running);
             }
         }
+        if self.nodes[n].pg.is_warm
+            && let Server::Running(running) = state.server
+        {
+            state.server = match self.setup.injected {
+                Some(InjectedBug::HotStandbyRequired) => Server::Starting,
+                _ => Server::WarmStandby(RunningServer {
+                    slots: Vec::new(),
+                    walsenders: Vec::new(),
+                    ..running
+                }),
+            };
+            self.retry_health_check(n);
+        }
+        state.active_at = self.observe_activity(n, now.mono);
         if searches {
             self.push(self.now + WAL_END_SEARCH_MS, Ev::Observe { n, inc });
         }

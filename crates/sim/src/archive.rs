@@ -42,7 +42,9 @@ impl World {
         }
         for n in 0..self.nodes.len() {
             let pg = &self.nodes[n].pg;
-            let recovers = (pg.proc == Proc::Running && pg.in_recovery) || pg.needs_wal();
+            let recovers =
+                (pg.proc == Proc::Running && pg.in_recovery && pg.blocked_replay.is_none())
+                    || pg.needs_wal();
             if self.nodes[n].me.tags.nostream && recovers && pg.stalled_until <= self.now {
                 self.restore_wal(n);
             }
@@ -68,6 +70,7 @@ impl World {
         } else {
             pg.received = true;
         }
+        self.try_enabling_hot_standby(n);
         self.ship(n);
     }
 }

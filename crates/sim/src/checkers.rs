@@ -2,8 +2,9 @@
 //! decision rules. `docs/inside/simulation.md` defines the invariants.
 //!
 //! An exemption follows from the simulated world, which includes the observations that an agent
-//! has received ([`evidence`]), and never from the kernel's state. The only exception is the
-//! warning about an unsafe slot, because that invariant is defined by the warning ([`slots`]).
+//! has received ([`evidence`]), and never from the kernel's state. The exceptions are the
+//! invariants that are defined by what an agent reports: the warning about an unsafe slot
+//! ([`slots`]) and the predicted failover ([`deadlines`]).
 //! `tests/independence.rs` enforces this rule, and [`exemptions`] limits how often each applies.
 //!
 //! # Exemptions for operator actions
@@ -58,6 +59,7 @@
 //! - A member has diverged and `max_timelines_history` has removed its timeline from `history`: L2
 //!   for this member, because the DCS no longer shows whether the leader continued that timeline.
 
+pub mod deadlines;
 pub mod durability;
 pub mod eligibility;
 pub mod evidence;
@@ -94,6 +96,8 @@ pub struct Checks {
     pub timelines: Vec<Option<(u64, Timeline)>>,
     /// A primary has been available continuously since this time.
     pub serving_since: Option<u64>,
+    /// State for L10 to L12.
+    pub deadlines: Vec<deadlines::Deadline>,
     /// All nodes have been healthy since this time.
     pub settled_since: Option<u64>,
     /// The WAL that the consumer of the logical slot has received.
@@ -138,6 +142,7 @@ impl Checks {
             loss_tolerated_until: 0,
             timelines: vec![None; nodes],
             serving_since: None,
+            deadlines: Vec::new(),
             settled_since: None,
             consumer: slots::Consumer::default(),
             slots_published: BTreeMap::new(),

@@ -192,7 +192,7 @@ impl World {
         let node = &self.nodes[n];
         let pg = &node.pg;
         let works = self.setup.native
-            && pg.proc == Proc::Running
+            && pg.admits_sessions()
             && pg.in_recovery
             && pg.stalled_until <= self.now;
         let upstream = pg.receiver.filter(|_| works)?.upstream;

@@ -1,6 +1,7 @@
 //! Fault injection. A fault is counted only if it had an effect.
 
 use crate::checkers::exemptions::Exemption;
+use crate::hot_standby::ReplayWait;
 use crate::network::End;
 use crate::new_connections::{self, ConnectFailure};
 use crate::node::PeerAccess;
@@ -29,6 +30,27 @@ pub enum Fault {
     BackendCrashAfterLoad,
     /// PostgreSQL hangs.
     PostgresStall,
+    /// The primary hangs while its standbys are 50 MB behind.
+    StallDuringLoad,
+    /// A transaction with many subtransactions is open on the primary.
+    BatchJob,
+    /// A query blocks a standby's replay.
+    RecoveryConflict,
+    /// An operator pauses a standby's replay.
+    ReplayPaused,
+    /// A backend of the primary crashes while a commit waits for the standbys.
+    BackendCrash,
+    /// The postmaster crashes, and every start hangs.
+    StartHangs,
+    /// The postmaster crashes, and recovery makes progress until the fault ends.
+    LongRecovery,
+    /// Every promotion of the node hangs.
+    PromotionHangs,
+    /// An operator begins a smart shutdown, and a session stays open.
+    SmartShutdown,
+    /// New connections fail until PostgreSQL is restarted or all faults are healed, as after
+    /// logind's `RemoveIPC`.
+    SharedMemoryRemoved,
     /// The node cannot reach etcd (one or both directions).
     EtcdCut,
     /// Two nodes cannot reach each other (one or both directions).
@@ -69,6 +91,9 @@ pub enum Fault {
     Switchover,
     /// An operator requests a failover to a named member.
     Failover,
+    /// If no member serves, an operator requests the failover that `pgherd list` recommends
+    /// (scenarios and dedicated runs only).
+    RecommendedFailover,
     /// An operator requests a restart of PostgreSQL.
     Restart,
     /// An operator requests a reinitialization of the node.
@@ -218,6 +243,24 @@ pub const SLOW_RECOVERIES: [Fault; 2] = [
 /// The time from the load to the crash, in which the standbys replay the WAL.
 const LOAD_MS: u64 = 3_000;
 
+/// What clients do to a standby's replay.
+pub const BLOCKED_REPLAY: [Fault; 3] = [
+    Fault::RecoveryConflict,
+    Fault::RecoveryConflict,
+    Fault::ReplayPaused,
+];
+
+/// Faults after which a server is alive but does not serve.
+pub const NOT_SERVING: [Fault; 7] = [
+    Fault::StallDuringLoad,
+    Fault::BackendCrash,
+    Fault::StartHangs,
+    Fault::LongRecovery,
+    Fault::PromotionHangs,
+    Fault::SmartShutdown,
+    Fault::SharedMemoryRemoved,
+];
+
 pub const DISKS: [Fault; 3] = [Fault::DiskHang, Fault::DiskFull, Fault::CheckpointsFail];
 
 /// The common faults, which any random run may draw.
@@ -272,8 +315,12 @@ impl Fault {
         Self::drawn()
             .chain(DISKS)
             .chain(new_connections::ALL)
+            .chain([Self::BatchJob])
+            .chain(BLOCKED_REPLAY)
+            .chain(NOT_SERVING)
             .chain([Self::SlotsConfigured, Self::BaseBackup, Self::FirstAgents])
             .chain([
+                Self::RecommendedFailover,
                 Self::PoolerFreeze,
                 Self::LongTransaction,
                 Self::DcsRolledBack,
@@ -342,6 +389,9 @@ impl World {
         let left = self.setup.heal_at.saturating_sub(self.now);
         let lasts = planned.lasts.unwrap_or_else(|| drawn.min(left));
         let moments = self.moments_of(n);
+        if self.setup.outage_at == Some(planned.at) && self.serving() == Some(n) {
+            self.note_outage(n, planned.fault);
+        }
         let had_effect = self.apply_fault(index, planned.fault, n, lasts);
         if had_effect {
             for moment in moments {
@@ -406,6 +456,40 @@ impl World {
                     return false;
                 }
                 self.nodes[n].pg.stalled_until = over;
+            }
+            Fault::StallDuringLoad => return self.stall_during_load(n, over),
+            Fault::BatchJob => {
+                if !self.begin_batch_job(n) {
+                    return false;
+                }
+                self.push(over, end);
+            }
+            Fault::RecoveryConflict | Fault::ReplayPaused => {
+                let cause = match fault {
+                    Fault::ReplayPaused => ReplayWait::Paused,
+                    _ => ReplayWait::Conflict,
+                };
+                if !self.block_replay(n, cause) {
+                    return false;
+                }
+                self.push(over, end);
+            }
+            Fault::BackendCrash => return self.crash_backend_during_commit(n),
+            Fault::StartHangs => {
+                self.nodes[n].start_hangs_until = over;
+                self.pg_crash(n);
+            }
+            Fault::LongRecovery => {
+                self.nodes[n].recovery_lasts_until = over;
+                self.pg_crash(n);
+            }
+            Fault::PromotionHangs => self.nodes[n].promotion_hangs_until = over,
+            Fault::SmartShutdown => return self.pg_stop_smart(n, over),
+            Fault::SharedMemoryRemoved => {
+                if !self.nodes[n].pg.admits_sessions() {
+                    return false;
+                }
+                self.nodes[n].pg.is_broken = true;
             }
             Fault::LoginRefused => {
                 if !self.nodes[n].pg.alive() {
@@ -527,6 +611,7 @@ impl World {
             Fault::LongTransaction => self.nodes[n].pooler.busy_until = over,
             Fault::Switchover => return self.request_failover(true),
             Fault::Failover => return self.request_failover(false),
+            Fault::RecommendedFailover => return self.request_recommended_failover(),
             Fault::Restart => return self.request_restart(n),
             Fault::Reinitialize => return self.request_reinitialize(n),
             Fault::Pause => {
@@ -801,6 +886,8 @@ impl World {
             Fault::CertificateRefused | Fault::AddressOfAnother => {
                 self.nodes[n].peer_access = PeerAccess::Normal
             }
+            Fault::BatchJob => self.end_batch_jobs(n),
+            Fault::RecoveryConflict | Fault::ReplayPaused => self.nodes[n].pg.blocked_replay = None,
             Fault::EtcdRestored => self.restore_etcd(),
             Fault::DcsRolledBack => self.roll_back_dcs(),
             Fault::StoreRecovered => self.recover_store(),

@@ -3,7 +3,6 @@
 //! acknowledges WAL at once, but it can never be promoted.
 
 use crate::network::End;
-use crate::postgres::Proc;
 use crate::sync_rep::{Peer, STATUS_EVERY_MS, Sender};
 use crate::world::{Ev, World};
 use pgherd_kernel::Observation;
@@ -85,7 +84,7 @@ impl World {
         let (leader, member) = (self.etcd.leader()?, receiver.member);
         let slot = self.nodes[member].me.name.slot_name();
         let pg = &mut self.nodes[leader].pg;
-        let accepts = pg.proc == Proc::Running && pg.stalled_until <= self.now;
+        let accepts = pg.admits_sessions() && pg.stalled_until <= self.now;
         let data = pg.data.as_ref().filter(|_| accepts)?;
         let slot_is_active = pg.sync.senders.iter().any(|it| it.standby == member);
         if receiver.uses_slot && (slot_is_active || !data.slots.contains(&slot)) {
@@ -141,7 +140,7 @@ impl World {
         let index = self.nodes.iter().position(|node| node.me.name == member);
         let wal = index.and_then(|m| {
             let (node, pg) = (&self.nodes[m], &self.nodes[m].pg);
-            let serves = node.up && pg.proc == Proc::Running && pg.stalled_until <= self.now;
+            let serves = node.up && pg.admits_sessions() && pg.stalled_until <= self.now;
             let data = pg.data.as_ref();
             let data = data.filter(|_| serves && self.net.both(End::Node(n), End::Node(m)))?;
             Some(ServerWal {

@@ -39,6 +39,10 @@
 //! AcquireNotConditional     S10, S2      an acquire replaces a record that it has not timed
 //! SecondStepSkipped         S11          on Kubernetes, an acquire leaves the sync object alone
 //! TakeoverRecordIgnored     S5, S3       on Kubernetes, only the leader object names the leader
+//! HotStandbyRequired        L11, L12     a standby that admits no sessions has no position
+//! QueriesOutrankReplay      L10          sessions that block replay are never terminated
+//! DownStatementIgnored      L11          an operator cannot state that the primary is down
+//! LagLimitOnStepDown        L10          a failing leader rejects a lagging synchronous standby
 //! ```
 
 use crate::faults::Fault;
@@ -74,10 +78,16 @@ pub enum InjectedBug {
     SecondStepSkipped,
     /// The Kubernetes adapter presents the former leader until a takeover is complete.
     TakeoverRecordIgnored,
+    /// The monitor reports a warm standby as starting.
+    HotStandbyRequired,
+    /// The sessions that block replay are never terminated.
+    QueriesOutrankReplay,
+    /// The `failover` key lacks the operator's statement that the primary is down.
+    DownStatementIgnored,
 }
 
 /// Every injected bug, by its command-line name.
-pub const ALL: [(&str, InjectedBug); 36] = [
+pub const ALL: [(&str, InjectedBug); 40] = [
     ("NoMargin", InjectedBug::Kernel(Mutant::NoMargin)),
     (
         "PromoteWithoutLock",
@@ -156,6 +166,13 @@ pub const ALL: [(&str, InjectedBug); 36] = [
     ("AcquireNotConditional", InjectedBug::AcquireNotConditional),
     ("SecondStepSkipped", InjectedBug::SecondStepSkipped),
     ("TakeoverRecordIgnored", InjectedBug::TakeoverRecordIgnored),
+    ("HotStandbyRequired", InjectedBug::HotStandbyRequired),
+    ("QueriesOutrankReplay", InjectedBug::QueriesOutrankReplay),
+    ("DownStatementIgnored", InjectedBug::DownStatementIgnored),
+    (
+        "LagLimitOnStepDown",
+        InjectedBug::Kernel(Mutant::LagLimitOnStepDown),
+    ),
 ];
 
 const fn early(fault: EarlyFault) -> InjectedBug {
@@ -211,6 +228,10 @@ impl InjectedBug {
                 | Mutant::NamesBeforeKey
                 | Mutant::RestoredTimelineIgnored,
             ) => &crate::faults::ALL,
+            Self::HotStandbyRequired
+            | Self::QueriesOutrankReplay
+            | Self::DownStatementIgnored
+            | Self::Kernel(Mutant::LagLimitOnStepDown) => &crate::outages::FAILURES,
             Self::BlindToWal => &[Fault::NodeDeath, Fault::Shutdown, Fault::Switchover],
             Self::TrustsFormerLeader
             | Self::CopiesCountAsSafe
@@ -265,6 +286,9 @@ impl InjectedBug {
             | Self::AcquireNotConditional
             | Self::SecondStepSkipped
             | Self::TakeoverRecordIgnored
+            | Self::HotStandbyRequired
+            | Self::QueriesOutrankReplay
+            | Self::DownStatementIgnored
             | Self::ConsumersDoNotWait => None,
         };
         Setup {
@@ -288,6 +312,10 @@ impl InjectedBug {
                 setup.settings.failsafe_mode = true;
                 setup
             }
+            Self::HotStandbyRequired
+            | Self::QueriesOutrankReplay
+            | Self::DownStatementIgnored
+            | Self::Kernel(Mutant::LagLimitOnStepDown) => Setup::with_outage(seed),
             Self::HeartbeatIgnored => setup.on(Store::Consul),
             Self::RenewalWithoutResumption => setup.on(Store::ZooKeeper),
             Self::AcquireNotConditional => setup.on(Store::Kubernetes),

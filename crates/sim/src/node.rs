@@ -60,6 +60,8 @@ pub struct Op {
     pub begins_at: u64,
     pub begun: bool,
     pub cancelled: bool,
+    /// The operation has restarted a warm standby, and ends when that is consistent.
+    pub awaits_restart: bool,
 }
 
 /// A round of peer probes in progress.
@@ -112,6 +114,11 @@ pub struct Agent {
     pub early: Vec<crate::early::EarlyRound>,
     /// PostgreSQL may synchronize logical slots itself.
     pub native_slot_sync: bool,
+    /// Sessions that block replay are terminated.
+    pub replay_has_priority: bool,
+    /// When the agent next searches for such sessions.
+    pub termination_at: u64,
+    pub server_active_at: Option<Instant>,
     /// The text of the `config` key that was parsed last.
     pub parsed_config: Option<String>,
     /// The reason for the last decision.
@@ -149,6 +156,9 @@ impl Agent {
             failsafe_round: None,
             early: Vec::new(),
             native_slot_sync: false,
+            replay_has_priority: false,
+            termination_at: 0,
+            server_active_at: None,
             parsed_config: None,
             reason: None,
             elected_with: None,
@@ -233,6 +243,10 @@ pub struct Node {
     pub watchdog_unusable_until: u64,
     pub pre_promote_fails_until: u64,
     pub promotion_crashes_until: u64,
+    pub promotion_hangs_until: u64,
+    pub start_hangs_until: u64,
+    /// A start is busy with recovery until this time.
+    pub recovery_lasts_until: u64,
     /// The original expiry of a lease that etcd revoked early.
     pub revoked_lease_until: u64,
     /// The number of the last replication connection that existed before that revocation.
@@ -331,6 +345,9 @@ impl Node {
             watchdog_unusable_until: 0,
             pre_promote_fails_until: 0,
             promotion_crashes_until: 0,
+            promotion_hangs_until: 0,
+            start_hangs_until: 0,
+            recovery_lasts_until: 0,
             revoked_lease_until: 0,
             revoked_after_connection: 0,
             snapshot: None,

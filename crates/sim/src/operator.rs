@@ -3,6 +3,7 @@
 
 use crate::checkers::exemptions::Exemption;
 use crate::configuration::USER_SLOT;
+use crate::hot_standby::REPLAY_POLL_MS;
 use crate::network::End;
 use crate::node::Op;
 use crate::operations::workload::Work;
@@ -236,6 +237,7 @@ impl World {
         let has_no_upstream = upstream.is_none();
         let late_by = self.draw_reload_delay(has_no_upstream);
         let pg = &mut self.nodes[n].pg;
+        let late_by = late_by.or(pg.has_recovery_conflict().then_some(0));
         let recovers = matches!(pg.proc, Proc::Running | Proc::Starting);
         let Some(data) = pg.data.as_mut().filter(|_| recovers && pg.in_recovery) else {
             return self.op_ends(n, OperationEnd::Failed("no running standby".to_owned()));
@@ -243,6 +245,14 @@ impl World {
         data.omits_slot = upstream.as_ref().is_some_and(|it| !it.has_slot);
         let upstream = std::mem::replace(&mut data.upstream, upstream.map(endpoint));
         data.has_manual_conninfo = false;
+        if has_no_upstream && pg.is_warm {
+            self.restart_warm_standby(n);
+            if let Some(op) = self.op_mut(n, id) {
+                op.awaits_restart = true;
+            }
+            let inc = self.nodes[n].inc;
+            return self.push(self.now + START_TIMEOUT_MS, Ev::OpStep { n, inc, id });
+        }
         if let Some(late_by) = late_by.filter(|_| pg.unread.is_none()) {
             let (until, pid) = (self.now + late_by, pg.pid);
             pg.unread = Some(OldSettings { upstream, until });
@@ -343,6 +353,13 @@ impl World {
             return;
         };
         let (operation, cancelled) = (op.operation.clone(), op.cancelled);
+        let awaits_reload = operation == Operation::Follow { upstream: None } && !cancelled;
+        let deadline = op.begins_at + DETACH_TIMEOUT_MS;
+        let (pg, inc) = (&self.nodes[n].pg, self.nodes[n].inc);
+        let is_overdue = pg.unread.as_ref().is_some_and(|it| it.until < self.now);
+        if awaits_reload && is_overdue && pg.stalled_until <= self.now && self.now < deadline {
+            return self.push(self.now + REPLAY_POLL_MS, Ev::OpStep { n, inc, id });
+        }
         let fails = self.random_failure(20);
         match operation {
             Operation::PointInTime(step) => self.end_restore_step(n, &step, cancelled),
@@ -411,7 +428,9 @@ impl World {
                 n,
                 OperationEnd::Failed("PostgreSQL did not stop in time".to_owned()),
             ),
-            Operation::StartReplica { .. } if self.nodes[n].pg.needs_wal() => {
+            Operation::StartReplica { .. }
+                if self.nodes[n].pg.needs_wal() || self.start_is_delayed(n) =>
+            {
                 self.op_ends(n, OperationEnd::Done)
             }
             Operation::StartPrimary
@@ -431,9 +450,8 @@ impl World {
             .iter()
             .position(|node| node.me.name == from.member)?;
         let node = &self.nodes[source];
-        let usable = node.up
-            && node.pg.proc == Proc::Running
-            && self.net.both(End::Node(source), End::Node(n));
+        let usable =
+            node.up && node.pg.admits_sessions() && self.net.both(End::Node(source), End::Node(n));
         Some((source, node.pg.data.clone().filter(|_| usable)?))
     }
 
@@ -537,11 +555,12 @@ impl World {
     pub fn op_cancel(&mut self, n: usize, id: u64) {
         let Some(op) = self.op_mut(n, id) else { return };
         op.cancelled = true;
-        let operation = op.operation.clone();
+        let (operation, awaits_restart) = (op.operation.clone(), op.awaits_restart);
         self.trace.count("happened:operation cancelled");
         match operation {
+            Operation::Follow { .. } if !awaits_restart => {}
             // Cancellation does not stop the server from starting.
-            Operation::StartReplica { .. } => {
+            Operation::StartReplica { .. } | Operation::Follow { .. } => {
                 let inc = self.nodes[n].inc;
                 self.push(self.now + 10, Ev::OpStep { n, inc, id });
             }
@@ -560,7 +579,7 @@ impl World {
                 let inc = self.nodes[n].inc;
                 self.push(self.now + 100, Ev::OpStep { n, inc, id });
             }
-            Operation::Follow { .. } | Operation::CopySlots { .. } => {}
+            Operation::CopySlots { .. } => {}
         }
     }
 
@@ -594,6 +613,7 @@ impl World {
             (Operation::Promote { .. }, Notice::Promoted) if !op.cancelled => {
                 Some(OperationEnd::Done)
             }
+            (_, Notice::Ready) if op.awaits_restart => Some(OperationEnd::Done),
             (Operation::Stop { .. }, Notice::Dead) => Some(OperationEnd::Done),
             (
                 Operation::Bootstrap

@@ -3,6 +3,7 @@
 //! history identify the contents of a data directory.
 
 use crate::configuration::USER_SLOT;
+use crate::hot_standby::{BlockedReplay, ReplayWait};
 use crate::operations::workload::NEW_VERSION;
 use crate::slots::Slots;
 use crate::sync_rep::SyncRep;
@@ -205,6 +206,14 @@ pub struct Postgres {
     /// Until this simulation time the server rejects the agent's connections but serves its
     /// clients.
     pub refuses_until: u64,
+    /// The standby is consistent, but admits no sessions because its snapshot has overflowed.
+    pub is_warm: bool,
+    pub blocked_replay: Option<BlockedReplay>,
+    /// Every new connection fails with a system error.
+    pub is_broken: bool,
+    /// The shutdown in progress is a smart shutdown.
+    pub awaits_sessions: bool,
+    pub startup_hangs_until: u64,
     /// The fast shutdown in progress is part of a shutdown of the machine.
     pub machine_shuts_down: bool,
     /// A SIGKILL has been sent and has not taken effect yet.
@@ -236,6 +245,16 @@ impl Postgres {
     /// Is any process of the server alive?
     pub fn alive(&self) -> bool {
         self.proc != Proc::Stopped
+    }
+    /// Does the server accept new connections, including those for replication?
+    pub fn admits_sessions(&self) -> bool {
+        self.proc == Proc::Running && !self.is_warm && !self.is_broken
+    }
+    pub fn has_recovery_conflict(&self) -> bool {
+        self.replay_waits_for(ReplayWait::Conflict)
+    }
+    fn replay_waits_for(&self, cause: ReplayWait) -> bool {
+        self.proc == Proc::Running && self.blocked_replay.is_some_and(|it| it.cause == cause)
     }
     /// The upstream that the startup process currently uses.
     pub fn upstream(&self) -> Option<&(String, u16)> {
@@ -334,6 +353,7 @@ impl Postgres {
             REPLAY_DELAY_BYTES
         };
         let replayed = Lsn(data.wal_end.saturating_sub(delay_bytes).max(FIRST_LSN));
+        let replayed = self.blocked_replay.map_or(replayed, |it| Lsn(it.replayed));
         let received = match self.received || self.wal_end_found {
             _ if self.counts_replayed && !self.received => replayed,
             true => end,
@@ -349,7 +369,9 @@ impl Postgres {
         };
         RunningServer {
             in_recovery: standby,
-            refuses: None,
+            refuses: self
+                .is_broken
+                .then(|| "could not open shared memory segment".to_owned()),
             refuses_restart: None,
             history: if standby {
                 Vec::new()
@@ -361,7 +383,7 @@ impl Postgres {
             received: if standby { received } else { Lsn(0) },
             replayed: if standby { replayed } else { Lsn(0) },
             replayed_timestamp: None,
-            replay_paused: false,
+            replay_paused: self.replay_waits_for(ReplayWait::Paused),
             replay_held_up: None,
             stuck_write: None,
             streaming,
@@ -395,7 +417,7 @@ impl Postgres {
             pending_restart: pending.is_some(),
             pending_restart_reason: pending.map(change).into_iter().collect(),
             replay_stall: None,
-            is_broken: false,
+            is_broken: self.is_broken,
         }
     }
 }

@@ -48,6 +48,8 @@ pub struct Setup {
     /// All faults are healed at this time.
     pub heal_at: u64,
     pub end_at: u64,
+    /// The run ends once the cluster has settled, even without `random_failures`.
+    pub ends_early: bool,
     /// The interval between client commits, in milliseconds.
     pub write_every: u64,
     /// The WAL volume of one commit.
@@ -70,6 +72,8 @@ pub struct Setup {
     pub operation: Option<Workload>,
     /// Set in runs with a single fault.
     pub cost_limit: Option<CostLimit>,
+    /// The fault at this time hits the primary, and no other member is impaired (L10, L12).
+    pub outage_at: Option<u64>,
 }
 
 /// `ttl`, `loop_wait`, `retry_timeout` and the length of the fault period, in seconds.
@@ -98,7 +102,37 @@ pub fn recovery_period(settings: &Settings) -> u64 {
 }
 
 impl Setup {
-    /// Draws the setup for a seed from all faults and features.
+    /// Adds batch jobs and blocked replay. Both begin shortly before other faults, because they are
+    /// harmless alone.
+    pub fn with_workload(self) -> Self {
+        let mut setup = self.sometimes(0x0A11_FE00, 600, 3, &faults::NOT_SERVING);
+        let rng = &mut Rng::new(setup.seed ^ 0x0BA7_C400);
+        for other in setup.faults.clone() {
+            let node = FaultTarget::Node(rng.below(setup.nodes as u64) as usize);
+            for (fault, target) in [
+                (Fault::BatchJob, FaultTarget::Leader),
+                (rng.pick(&faults::BLOCKED_REPLAY), node),
+            ] {
+                let at = other.at.saturating_sub(rng.below(5_000));
+                let lasts = Some(
+                    rng.range(3_000, 90_000)
+                        .min(setup.heal_at.saturating_sub(at)),
+                );
+                if rng.permille(400) {
+                    setup.faults.push(PlannedFault {
+                        at,
+                        fault,
+                        target,
+                        lasts,
+                    });
+                }
+            }
+        }
+        setup.faults.sort_by_key(|planned| planned.at);
+        setup
+    }
+
+    /// Draws the setup for a seed from all faults and features, except those of `with_workload`.
     pub fn draw(seed: u64) -> Self {
         Self::with_common_configuration(seed)
             .maybe_varied_settings()
@@ -357,6 +391,8 @@ impl Setup {
             has_user_slot: false,
             operation: None,
             cost_limit: None,
+            ends_early: false,
+            outage_at: None,
         }
     }
 }

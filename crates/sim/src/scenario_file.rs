@@ -19,6 +19,7 @@
 //! bootstrap n1                   the first leader
 //! tag n2 replicatefrom n1        also nofailover, nostream, nosync, sync_priority N
 //! at 40 NodeDeath leader for 60  start, fault, target (leader or a node), duration in seconds
+//! outage 40                      L10 and L12 apply to the fault at this time
 //! until 150
 //! ----
 //! ```
@@ -120,6 +121,7 @@ fn command(setup: &mut Setup, line: &str) -> Option<()> {
                 _ => return None,
             }
         }
+        ["outage", at] => setup.outage_at = Some(number(at)? * 1000),
         ["until", at] => setup.end_at = number(at)? * 1000,
         ["at", at, fault, target, "for", lasts] => {
             let (at, lasts) = (number(at)? * 1000, number(lasts)? * 1000);

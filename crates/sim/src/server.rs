@@ -47,6 +47,8 @@ impl World {
             (pg.pid + 1, Proc::Starting, !primary, false, false);
         (pg.receiver, pg.kill_queued, pg.wal_end_found) = (None, false, false);
         (pg.unread, pg.machine_shuts_down) = (None, false);
+        (pg.is_warm, pg.is_broken, pg.awaits_sessions) = (false, false, false);
+        (pg.blocked_replay, pg.startup_hangs_until) = (None, 0);
         pg.sync = pg.data.as_ref().map(SyncRep::of).unwrap_or_default();
         (pg.waited_for, pg.consumers_held) = (pg.standby_slots_file.clone(), false);
         let pid = pg.pid;
@@ -133,6 +135,16 @@ impl World {
             }
         }
         self.nodes[n].reachable_since = self.now;
+        self.end_batch_jobs(n);
+        if self.nodes[n].pg.in_recovery && self.has_overflowed_snapshot(n) {
+            self.nodes[n].pg.is_warm = true;
+            self.trace.line(self.now, || {
+                format!(
+                    "n{}    PostgreSQL admits no sessions: its snapshot has overflowed",
+                    n + 1
+                )
+            });
+        }
         let pg = &mut self.nodes[n].pg;
         pg.proc = Proc::Running;
         let Some(data) = pg.data.as_mut() else { return };
@@ -175,6 +187,10 @@ impl World {
         (data.checkpoint, data.min_recovery) = ((timeline, data.wal_end), (Timeline(0), 0));
         data.state = ControlState::InProduction;
         (pg.in_recovery, pg.writable, pg.receiver) = (false, true, None);
+        pg.blocked_replay = None;
+        if std::mem::take(&mut pg.is_warm) {
+            self.trace.count("happened:warm standby promoted");
+        }
         pg.attempts += 1;
         self.trace.line(self.now, || {
             format!("n{}    promoted to timeline {timeline}", n + 1)
@@ -204,12 +220,13 @@ impl World {
         let pid = pg.pid;
         match pg.proc {
             Proc::Starting => self.pg_stop_immediately(n),
-            Proc::Running => {
-                pg.proc = Proc::Stopping;
+            Proc::Stopping if !pg.awaits_sessions => {}
+            Proc::Running | Proc::Stopping => {
+                (pg.proc, pg.awaits_sessions) = (Proc::Stopping, false);
                 let took = self.rng.range(5, 100);
                 self.push(self.now + took, Ev::PgShutdownCheckpoint { n, pid });
             }
-            Proc::Stopped | Proc::Stopping | Proc::Archiving | Proc::Dying | Proc::Orphaned => {}
+            Proc::Stopped | Proc::Archiving | Proc::Dying | Proc::Orphaned => {}
         }
     }
 
@@ -219,6 +236,9 @@ impl World {
         let pg = &self.nodes[n].pg;
         if pg.machine_shuts_down && pg.proc == Proc::Stopping && !pg.in_recovery {
             self.switch_segment_unreplicated(n);
+        }
+        if self.nodes[n].pg.proc == Proc::Stopping {
+            self.end_batch_jobs(n);
         }
         let pg = &mut self.nodes[n].pg;
         let pid = pg.pid;
@@ -391,10 +411,15 @@ impl World {
 
     /// Handles the exit of the last process.
     pub fn pg_dead(&mut self, n: usize, exit_kind: ExitKind) {
-        let pg = &mut self.nodes[n].pg;
-        if pg.proc == Proc::Stopped {
-            return;
+        if self.nodes[n].pg.alive() {
+            self.pg_exit(n, exit_kind);
+            self.op_notice(n, Notice::Dead);
         }
+    }
+
+    /// Like `pg_dead`, but the current operation continues.
+    pub fn pg_exit(&mut self, n: usize, exit_kind: ExitKind) {
+        let pg = &mut self.nodes[n].pg;
         if let Some(data) = pg.data.as_mut() {
             match (exit_kind, pg.in_recovery) {
                 (ExitKind::Clean, true) => {
@@ -418,7 +443,6 @@ impl World {
             self.push(self.now + took, Ev::ManualStart { n });
         }
         self.drop_standbys(n, 10, 200);
-        self.op_notice(n, Notice::Dead);
     }
 
     // ---- Replication ----
@@ -510,7 +534,7 @@ impl World {
             return false;
         };
         let serves = theirs.up
-            && theirs.pg.proc == Proc::Running
+            && theirs.pg.admits_sessions()
             && theirs.pg.stalled_until <= self.now
             && upstream != n;
         let is_taken =
@@ -601,6 +625,7 @@ impl World {
         {
             self.feedback(n, upstream);
         }
+        self.try_enabling_hot_standby(n);
         self.reply(n);
         if self.standbys_of(n).next().is_some() {
             self.ship(n);

@@ -8,7 +8,7 @@
 use crate::configuration::USER_SLOT;
 use crate::mutants::InjectedBug;
 use crate::network::End;
-use crate::postgres::{Data, Proc};
+use crate::postgres::Data;
 use crate::world::{Ev, World};
 use pgherd_kernel::Observation;
 use pgherd_types::{
@@ -107,7 +107,7 @@ impl World {
     pub fn slots(&mut self, n: usize, round: u64, target: &SlotTarget) {
         let pg = &self.nodes[n].pg;
         let responds = pg.stalled_until.max(pg.refuses_until) <= self.now;
-        let works = pg.proc == Proc::Running && responds && pg.data.is_some();
+        let works = pg.admits_sessions() && responds && pg.data.is_some();
         let mut faults = BTreeMap::new();
         if works {
             for (done, change) in target.changes.iter().enumerate() {
@@ -266,7 +266,7 @@ impl World {
             .iter()
             .position(|node| node.me.name == from.member)?;
         let node = &self.nodes[found];
-        let serves = node.up && node.pg.proc == Proc::Running && !node.pg.in_recovery;
+        let serves = node.up && node.pg.admits_sessions() && !node.pg.in_recovery;
         (serves
             && node.pg.stalled_until <= self.now
             && self.net.both(End::Node(found), End::Node(n)))

@@ -9,6 +9,7 @@ use crate::early::{EarlyRequest, EarlyResponse};
 use crate::etcd::{Etcd, Snapshot};
 use crate::faults::Fault;
 use crate::foreign_receiver::ForeignReceiver;
+use crate::hot_standby::{BatchJob, REPLAY_POLL_MS};
 use crate::mutants::InjectedBug;
 use crate::network::Network;
 use crate::node::{Clock, Node, PeerAccess};
@@ -78,6 +79,10 @@ pub enum Ev {
         inc: u32,
     },
     Observe {
+        n: usize,
+        inc: u32,
+    },
+    TerminateSessions {
         n: usize,
         inc: u32,
     },
@@ -341,6 +346,7 @@ pub struct World {
     pub connections: u32,
     /// The number of backends that have waited for a commit so far.
     pub backends: u32,
+    pub batch_jobs: Vec<BatchJob>,
     pub remote: Remote,
     pub foreign_receiver: Option<ForeignReceiver>,
     pub operation: OperationRun,
@@ -404,6 +410,7 @@ impl World {
             nodes,
             connections: 0,
             backends: 0,
+            batch_jobs: Vec::new(),
             remote: Remote::default(),
             foreign_receiver: None,
             operation: OperationRun::default(),
@@ -519,6 +526,7 @@ impl World {
             self.check();
             let ends_early = self.setup.random_failures
                 || self.setup.operation.is_some()
+                || self.setup.ends_early
                 || self.setup.cost_limit.is_some();
             if ticks && ends_early && self.settled() {
                 break;
@@ -614,6 +622,7 @@ impl World {
             Ev::Alarm { n, inc }
             | Ev::Turn { n, inc, .. }
             | Ev::Observe { n, inc }
+            | Ev::TerminateSessions { n, inc }
             | Ev::PollTick { n, inc }
             | Ev::ReadTick { n, inc }
             | Ev::Hint { n, inc }
@@ -647,6 +656,7 @@ impl World {
             Ev::Alarm { .. } => self.alarm(n),
             Ev::Turn { fact, .. } => self.turn(n, Some(*fact)),
             Ev::Observe { .. } => self.observe(n),
+            Ev::TerminateSessions { .. } => self.terminate_blocking_sessions(n),
             Ev::PollTick { .. } => {
                 self.push(self.now + every, Ev::PollTick { n, inc });
                 self.observe(n);
@@ -719,7 +729,23 @@ impl World {
         let attempts = pg.attempts;
         let checkpoints_fail_until = self.nodes[n].checkpoints_fail_until;
         let checkpoint_fails = !pg.in_recovery && checkpoints_fail_until > self.now;
+        let node = &self.nodes[n];
         match ev {
+            Ev::SettingsRead { .. } | Ev::PgPromoted { .. } if pg.has_recovery_conflict() => {
+                self.push(self.now + REPLAY_POLL_MS, ev)
+            }
+            Ev::Receive { attempt, .. } if attempt == attempts && pg.blocked_replay.is_some() => {
+                self.push(self.now + REPLAY_POLL_MS, ev)
+            }
+            Ev::PgReady { .. } if node.start_hangs_until > self.now => {
+                self.hang_startup_process(n, node.start_hangs_until, ev)
+            }
+            Ev::PgPromoted { .. } if node.promotion_hangs_until > self.now => {
+                self.hang_startup_process(n, node.promotion_hangs_until, ev)
+            }
+            Ev::PgReady { .. } if node.recovery_lasts_until > self.now => {
+                self.push(node.recovery_lasts_until, ev)
+            }
             Ev::PgReady { .. } if checkpoint_fails => self.push(checkpoints_fail_until, ev),
             Ev::PgShutdownCheckpoint { .. } if checkpoint_fails => self.pg_stop_immediately(n),
             Ev::PgReady { .. } => self.pg_ready(n),
@@ -827,6 +853,7 @@ impl World {
             node.pg.stalled_until = node.pg.stalled_until.min(self.now);
             node.disk_hangs_until = node.disk_hangs_until.min(self.now);
             node.pg.refuses_until = node.pg.refuses_until.min(self.now);
+            node.pg.is_broken = false;
             if node.down == 0 {
                 self.agent_start(n);
             }

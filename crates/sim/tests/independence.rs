@@ -31,6 +31,8 @@ const READERS: &[&str] = &[
     "note_reason",
     // The slot invariant is defined by the agent's warning.
     "note_slot_safety",
+    // L10 is defined by the agent's prediction.
+    "predicted_failover",
 ];
 
 fn sources(path: &Path) -> Vec<PathBuf> {

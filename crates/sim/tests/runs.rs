@@ -32,6 +32,20 @@ mod explore_sample {
     }
 
     #[test]
+    fn a_workload_violates_no_invariant() {
+        let summary = explore(1..201, 3, |seed| Setup::draw(seed).with_workload());
+        assert!(summary.failures.is_empty(), "{:#?}", summary.failures);
+        let expected = [
+            "happened:blocking sessions terminated",
+            "happened:start hung",
+            "happened:warm standby admitted sessions",
+            "happened:warm standby promoted",
+            "happened:warm standby restarted to detach",
+        ];
+        assert_eq!(summary.missing(expected.map(str::to_owned)), [""; 0]);
+    }
+
+    #[test]
     fn a_hundred_seeds_on_each_other_store_violate_no_invariant() {
         for (store, expiry) in [
             (Store::Consul, "happened:record expired"),
@@ -68,6 +82,21 @@ fn a_single_fault_costs_no_more_than_it_must() {
         "happened:PostgreSQL resumed",
         "happened:resignation, dcs_unreachable",
         "happened:early failover",
+    ];
+    assert_eq!(summary.missing(expected.map(str::to_owned)), [""; 0]);
+}
+
+#[test]
+fn predicted_and_recommended_failovers_happen_under_a_workload() {
+    let summary = explore(1..301, 3, Setup::with_outage);
+    assert!(summary.failures.is_empty(), "{:#?}", summary.failures);
+    let expected = [
+        "happened:failover predicted",
+        "happened:early failover predicted",
+        "happened:primary stated to be down",
+        "happened:blocking sessions terminated",
+        "happened:warm standby promoted",
+        "happened:promotion hung",
     ];
     assert_eq!(summary.missing(expected.map(str::to_owned)), [""; 0]);
 }
@@ -189,6 +218,8 @@ fn regression_seeds_pass() {
             "slots" => Setup::without_refusals(seed),
             "mistaken" => Setup::with_common_configuration(seed),
             "full" => Setup::draw(seed),
+            "workload" => Setup::draw(seed).with_workload(),
+            "outages" => Setup::with_outage(seed),
             "operations" => Setup::with_operation(seed),
             "consul" => Setup::draw(seed).on(Store::Consul),
             "kubernetes" => Setup::draw(seed).on(Store::Kubernetes),

@@ -199,7 +199,7 @@ fn search(view: &View, successor: Successor, method: &Method, now: Instant) -> C
         };
         criteria.only = request.candidate.as_ref();
         (criteria.allow_asynchronous, criteria.received) = (true, Received::Anything);
-    } else if matches!(method, Method::Handover) {
+    } else if matches!(method, Method::Handover) || planted!(view, LagLimitOnStepDown) {
         // The successor must receive the remaining WAL within seconds.
         criteria.received = Received::CloseTo(cluster.status.optime);
     }

@@ -6,7 +6,8 @@
 //! the faults chosen for that injected bug. `explore --scenario FILE` prints the transcript of a
 //! scenario. `--store consul` or `--store kubernetes` runs the seeds on that store. `--operations`
 //! runs rolling restarts and major upgrades; `--like RestoredTimelineIgnored` runs restores.
-//! `--disturbances` runs single faults on all stores.
+//! `--disturbances` runs single faults on all stores. `--outages` runs failures of a busy primary, and
+//! `--workload` adds the workload to every random run.
 
 use pgherd_sim::checkers::exemptions::Baseline;
 use pgherd_sim::expected_failures;
@@ -32,7 +33,7 @@ fn coverage_min_seeds(store: Store) -> u64 {
 
 const OPERATIONS_COVERAGE_MIN_SEEDS: u64 = 1000;
 
-const USAGE: &str = "usage: explore --seeds N [--from S] [--failures N] [--operations | --disturbances | --store NAME | --mutant NAME | --like NAME] | --seed X [..] | --scenario FILE";
+const USAGE: &str = "usage: explore --seeds N [--from S] [--failures N] [--operations | --disturbances | --outages | --workload | --store NAME | --mutant NAME | --like NAME] | --seed X [..] | --scenario FILE";
 
 fn main() {
     let arguments: Vec<String> = std::env::args().skip(1).collect();
@@ -63,15 +64,19 @@ fn main() {
     });
     let operations = arguments.iter().any(|it| it == "--operations");
     let disturbances = arguments.iter().any(|it| it == "--disturbances");
-    let is_focused = disturbances || injected.or(like).is_some();
+    let outages = arguments.iter().any(|it| it == "--outages");
+    let workload = arguments.iter().any(|it| it == "--workload");
+    let is_focused = disturbances || outages || workload || injected.or(like).is_some();
     if operations && (store != Store::Etcd || is_focused) {
-        usage_error("--operations with --store, --disturbances, --mutant or --like");
+        usage_error("--operations with another kind of run");
     }
     let setup = |seed| match (injected, like) {
         (Some(injected), _) => injected.setup(seed),
         (None, Some(injected)) => injected.healthy(seed),
         (None, None) if operations => Setup::with_operation(seed),
         (None, None) if disturbances => Setup::disturbed(seed),
+        (None, None) if outages => Setup::with_outage(seed),
+        (None, None) if workload => Setup::draw(seed).with_workload().on(store),
         (None, None) => Setup::draw(seed).on(store),
     };
     if let Some(seed) = number("--seed") {
@@ -141,7 +146,7 @@ fn check_options(arguments: &[String]) {
                 println!("{USAGE}");
                 std::process::exit(0);
             }
-            "--operations" | "--disturbances" => {}
+            "--operations" | "--disturbances" | "--outages" | "--workload" => {}
             "--seeds" | "--from" | "--failures" | "--seed" | "--store" | "--mutant" | "--like"
             | "--scenario" => {
                 if arguments.next().is_none() {
@@ -187,7 +192,7 @@ fn print(summary: &Summary, took: std::time::Duration) {
     );
     for (seed, failure) in &summary.failures {
         println!(
-            "FAILED seed {seed} {failure}\n  replay: cargo run -p pgherd-sim --bin explore -- --seed {seed} (with the same --operations, --disturbances, --store, --mutant or --like option)"
+            "FAILED seed {seed} {failure}\n  replay: cargo run -p pgherd-sim --bin explore -- --seed {seed} (with the same options)"
         );
     }
 }

@@ -10,7 +10,7 @@ use crate::node::PeerAccess;
 use crate::postgres::Proc;
 use crate::store::Store;
 use crate::world::World;
-use pgherd_types::{Initialize, Role, SyncMode, SyncName};
+use pgherd_types::{Initialize, Role, Server, SyncMode, SyncName};
 
 /// How long the leader lock may be free: the election backoff of 4 s, and one probe that times out
 /// after 2 s.
@@ -146,7 +146,10 @@ impl World {
         let evidence = self.evidence(n);
         // Unlike the monitor, the simulator polls a server that was unresponsive or not streaming
         // only once per `loop_wait`.
-        let server = evidence.postgres.as_ref().and_then(|it| it.running());
+        let server = evidence.postgres.as_ref().and_then(|it| match &it.server {
+            Server::Running(server) | Server::WarmStandby(server) => Some(server),
+            _ => None,
+        });
         let has_caught_up_since = server.is_some_and(|it| !it.streaming)
             && self.nodes[n].pg.receiver.is_some()
             && evidence

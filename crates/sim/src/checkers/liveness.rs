@@ -2,7 +2,6 @@
 
 use crate::checkers::exemptions::Exemption;
 use crate::faults::Fault;
-use crate::postgres::Proc;
 use crate::world::World;
 use pgherd_types::{CrossSite, Initialize, SyncKey, SyncMode, SyncName, SyncSeen, Timeline};
 
@@ -16,7 +15,7 @@ impl World {
     pub fn serving(&self) -> Option<usize> {
         let leader = self.etcd.leader()?;
         let pg = &self.nodes[leader].pg;
-        (pg.writable && pg.proc == Proc::Running).then_some(leader)
+        (pg.writable && pg.admits_sessions()).then_some(leader)
     }
 
     /// The time allowed between healing all faults and having an available primary.
@@ -267,7 +266,7 @@ impl World {
             .data
             .as_ref()
             .is_some_and(|it| !it.has_manual_conninfo);
-        if node.pg.proc != Proc::Running || !is_managed {
+        if !node.pg.admits_sessions() || !is_managed {
             return false;
         }
         let Some(receiver) = node.pg.receiver else {

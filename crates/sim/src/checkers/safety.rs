@@ -23,6 +23,7 @@ impl World {
         self.check_poolers();
         self.check_operation();
         self.check_cost();
+        self.check_deadlines();
     }
 
     /// S1: at most one server can acknowledge a commit.
