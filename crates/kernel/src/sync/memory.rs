@@ -85,7 +85,6 @@ impl SyncMemory {
     /// Records an observation of PostgreSQL.
     pub fn observed(&mut self, running: Option<&RunningServer>, at: Instant) {
         let Some(primary) = running.filter(|running| !running.in_recovery) else {
-            running.into_iter().for_each(|standby| self.shown(standby));
             self.ready.forget();
             self.identities = Identities::default();
             (self.primary_since, self.waiting, self.responsiveness) =
@@ -198,11 +197,6 @@ impl SyncMemory {
             .filter(|row| !row.unresponsive)
             .map(|row| row.name)
             .collect()
-    }
-
-    fn shown(&mut self, running: &RunningServer) {
-        let names = StandbyNames::read(&running.sync.names);
-        self.ordered.take_if(|ordered| *ordered == names);
     }
 
     /// When the oldest waiting commit began to wait.
