@@ -7,6 +7,7 @@ import pytest
 
 from harness.clients import missing_rows
 from harness.node import Node
+from harness.processes import freeze_all
 from harness.wait import wait_until
 
 from .cluster import SHORT_TTL
@@ -42,3 +43,14 @@ def test_the_recommended_failover_promotes_a_standby_that_was_stopped_when_the_p
     assert cluster.wait_healthy() is standby
     assert [ack for ack in cluster.writers.acks(primary.name) if ack.sent_at > lost_at] == []
     assert missing_rows(standby.conninfo(), replicated + cluster.writers.acks(standby.name)) == set()
+
+
+@variants()
+def test_a_failover_replaces_a_primary_that_has_just_begun_to_hang(cluster) -> None:
+    # With this ttl, only the request can cause the failover.
+    primary = cluster.bootstrap(ttl=300)
+    candidate = cluster.others(primary)[0]
+    freeze_all(primary.postgres_pids)
+    result = cluster.cli("failover", "--candidate", candidate.name, "--force", node=candidate)
+    assert result.returncode == 0, result.stdout + result.stderr
+    assert cluster.wait_for_writes() is candidate

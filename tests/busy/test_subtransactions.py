@@ -84,3 +84,12 @@ def test_a_standby_is_promoted_after_a_blackout_while_the_primary_is_down(cluste
         successor = cluster.wait_for_writes()
     assert cluster.assert_recovers() is successor
     assert successor.query("TABLE batch") == []
+
+
+@variants("witness")
+def test_a_slow_archive_does_not_prevent_that_promotion(cluster) -> None:
+    primary = cluster.bootstrap(**SHORT_TTL, postgresql={"recovery_conf": {"restore_command": "sleep 3; false"}})
+    with blackout(cluster, primary):
+        (standby,) = cluster.others(primary)
+        wait_until("the standby acquires the leader lock", lambda: cluster.leader() is standby, 2 * OUTAGE_TIMEOUT)
+        assert cluster.wait_for_writes() is standby
