@@ -7,7 +7,6 @@
 
 use crate::leader::step_down::{Cause, step_down};
 use crate::state::operator_requests::PendingRequest;
-use crate::state::update::ViewUpdate;
 use crate::steps::start_unless_failing;
 use crate::verdict::Verdict;
 use crate::{Action, Reason, View};
@@ -128,7 +127,7 @@ fn configured_start_timeout(view: &View) -> Option<Duration> {
 
 /// Stops PostgreSQL, which the rule for a stopped server then starts. That may need the DCS.
 fn restart(view: &View, outage: Outage, now: Instant) -> Option<Verdict> {
-    let cluster = view.reachable_cluster()?;
+    view.reachable_cluster()?;
     let reason = Reason::RestartingStalled {
         state: outage.description(),
     };
@@ -142,16 +141,7 @@ fn restart(view: &View, outage: Outage, now: Instant) -> Option<Verdict> {
     } else {
         Operation::IMMEDIATE_STOP
     };
-    // Commits may have begun to wait since the last successful observation.
-    let may_strand_commits = outage == Outage::Unresponsive
-        && cluster
-            .sync
-            .active()
-            .is_some_and(|key| key.has_standbys_of(&view.me.name));
-    Some(Verdict {
-        update: may_strand_commits.then_some(ViewUpdate::StrandsCommits),
-        ..start_unless_failing(view, now, stop, reason)
-    })
+    Some(start_unless_failing(view, now, stop, reason))
 }
 
 #[cfg(test)]
