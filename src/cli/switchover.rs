@@ -283,6 +283,12 @@ impl Plan<'_> {
         let prompt =
             format!("Are you sure you want to failover to the asynchronous node {candidate}?");
         let is_synchronous = key.has_member(&SyncName::from(candidate));
+        if is_synchronous && key.quorum > 0 && !force && self.session.is_pgherd() {
+            self.session.console.print_error(printable(&format!(
+                "Warning: {candidate} is one of several quorum standbys; if the primary has failed, \
+                 commits that only the others have received are lost"
+            )));
+        }
         if force || is_synchronous || self.session.console.confirm(&prompt).await? {
             Ok(())
         } else {

@@ -67,11 +67,14 @@ pub fn enforce(view: &View, waiting: Verdict, now: Instant) -> Verdict {
     let Some((outage, since)) = Outage::of(view).filter(|_| applies) else {
         return waiting;
     };
-    // An older request may be one whose candidate has just failed to take over.
-    let is_taking_over = matches!(outage, Outage::Starting | Outage::Promoting);
-    if (!is_taking_over || view.history.request_seen_at() >= Some(since))
-        && let Some(verdict) = step_down(view, Cause::Requested, now)
-    {
+    let obeys_failover = match outage {
+        Outage::Unresponsive => true,
+        // An older request may be one whose candidate has just failed to take over.
+        Outage::Starting | Outage::Promoting => view.history.request_seen_at() >= Some(since),
+        // Open sessions still commit, so the request needs a clean handover.
+        Outage::Stopping | Outage::Broken => false,
+    };
+    if obeys_failover && let Some(verdict) = step_down(view, Cause::Requested, now) {
         return verdict;
     }
     let allowed = match (outage, configured_start_timeout(view)) {

@@ -71,6 +71,12 @@ fn a_promotion_continues_while_it_makes_progress() {
 
 #[test]
 fn a_smart_shutdown_is_completed() {
+    let stopping = with_successor(primary().server(Server::Stopping));
+    check(
+        with_request(stopping, None, Some("b")),
+        "Hold",
+        "StillStopping",
+    );
     check(
         primary().server(Server::Stopping).since(30_000),
         "Stop Fast",
