@@ -47,7 +47,9 @@ pub fn follow(view: &View, cluster: &Cluster, running: &RunningServer, now: Inst
         _ => {}
     }
     let broken_since = view.service.needs_restart_since();
-    if broken_since.is_some_and(|since| now >= since + view.settings.ttl) {
+    // The leader may be broken too, and would reject the new connection until its own restart.
+    let delay = view.settings.ttl * if member.doc.trouble.is_some() { 2 } else { 1 };
+    if broken_since.is_some_and(|since| now >= since + delay) {
         return Verdict {
             reason: Reason::RestartingStalled {
                 state: Reason::BROKEN,
