@@ -511,7 +511,13 @@ mod tests {
                 name: "b".into(),
                 response: PeerResponse::Status(peer_status.clone()),
             };
-            judge(&request, &cluster, &settings, &[report], false)
+            judge(
+                &request,
+                &cluster,
+                &settings,
+                &[report],
+                cluster.leader.is_none(),
+            )
         };
         let refused = |cause: &str| {
             let text = format!(

@@ -343,6 +343,7 @@ async fn members_are_probed_before_anything_is_written() {
         member_api(json!({"watchdog_failed": true, "xlog": {"received_location": 10_000_000}}))
             .await;
     let junk = member_api(json!([])).await;
+    let leader = member_api(json!({"xlog": {"location": 10_000_000}})).await;
     for (what, api) in [
         ("is not reachable", Some(unreachable_url())),
         ("is not reachable", None),
@@ -351,7 +352,8 @@ async fn members_are_probed_before_anything_is_written() {
         ("is not watchdog capable", Some(unwatched)),
         ("returned an unusable response", Some(junk)),
     ] {
-        let store = Store::new(cluster(&[("a", None), ("b", api)]));
+        let store = Store::new(cluster(&[("a", Some(leader.clone())), ("b", api)]));
+        store.change(|it| it.members.get_mut(&"a".into()).unwrap().doc.state = "running".into());
         let actor = store.actor();
         for request in [switchover(None), switchover(Some("b")), failover("b")] {
             let text = format!("{} {no_good}: Member b {what}", request.action);

@@ -221,7 +221,7 @@ mod tests {
                 view.settings.early_failover = false;
                 view.settings.rewind.use_pg_rewind = use_pg_rewind;
             });
-            let (view, now) = recovering(case.peers(vec![("b", responded(GIB))]));
+            let (view, now) = recovering(case.peers(vec![("b", responded(GIB)), ("c", silent())]));
             assert_eq!(early::resignation(&view, now.mono), None);
             let decision = decide(&view, now);
             (name_of(&decision.role), decision.reason.id())

@@ -153,6 +153,9 @@ fn responses_to_an_earlier_request_are_ignored() {
     };
     let now = now.after(Duration::from_millis(500));
     view.read(std::sync::Arc::new(again), now);
+    let mut observed = primary().postgres;
+    observed.observed_at = now.mono;
+    view.apply(crate::Observation::Postgres(observed.into()), now);
     assert_eq!(name_of(&decide(&view, now).role), "Probe");
 }
 
