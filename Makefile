@@ -120,7 +120,8 @@ nightly-report:
 
 test-explore:
 	$(TARGET)/explore/explore --seeds $(SEEDS) $(if $(FROM),--from $(FROM)) \
-		$(if $(STORE),--store $(STORE)) $(if $(OPERATIONS),--operations) $(if $(DISTURBANCES),--disturbances)
+		$(if $(STORE),--store $(STORE)) $(if $(OPERATIONS),--operations) $(if $(DISTURBANCES),--disturbances) \
+		$(if $(WORKLOAD),--workload) $(if $(OUTAGES),--outages)
 
 test-long:
 	CARGO="$(CARGO)" SEEDS=$(call seeds_or,200000) sh scripts/test-long
