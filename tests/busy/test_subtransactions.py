@@ -93,3 +93,21 @@ def test_a_slow_archive_does_not_prevent_that_promotion(cluster) -> None:
         (standby,) = cluster.others(primary)
         wait_until("the standby acquires the leader lock", lambda: cluster.leader() is standby, 2 * OUTAGE_TIMEOUT)
         assert cluster.wait_for_writes() is standby
+
+
+@variants()
+def test_standbys_without_sessions_take_over_early(cluster) -> None:
+    # With this ttl, only an early failover completes in time.
+    primary = cluster.bootstrap(ttl=300)
+    with batch_job(cluster, primary):
+        for standby in cluster.others(primary):
+            crash_backend(standby)
+            wait_until(f"{standby} streams without sessions", lambda: is_warm(cluster.json_key(f"members/{standby.name}")))
+        cluster.wait_synchronous()
+        with primary.vanished():
+            successor = cluster.wait_for_writes()
+    assert cluster.assert_recovers() is successor
+
+
+def is_warm(member: dict[str, object]) -> bool:
+    return (member["state"], member.get("replication_state")) == ("starting", "streaming")
