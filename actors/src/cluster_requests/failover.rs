@@ -477,6 +477,7 @@ mod tests {
             failsafe_ack_ms: 0,
             observed_at: Instant::default(),
             replayed: Lsn(0),
+            replay_paused: false,
         };
         let row = HistoryRow {
             timeline: Timeline(1),

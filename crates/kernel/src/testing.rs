@@ -439,6 +439,7 @@ pub fn said(position: u64) -> PeerStatus {
         failsafe_ack_ms: 0,
         observed_at: Instant::from_millis(60_000),
         replayed: Lsn(0),
+        replay_paused: false,
     }
 }
 

@@ -410,6 +410,7 @@ fn report() -> impl Strategy<Value = PeerReport> {
                 failsafe_ack_ms: 0,
                 observed_at,
                 replayed: Lsn(0),
+                replay_paused: false,
             })
         });
     let response = prop_oneof![1 => Just(PeerResponse::Silent("x".into())), 3 => status];

@@ -89,6 +89,7 @@ pub struct PeerStatus {
     pub position: Lsn,
     /// The replay position of a standby; zero if unknown.
     pub replayed: Lsn,
+    pub replay_paused: bool,
     pub timeline: Option<Timeline>,
     /// Whether the peer is streaming WAL; `None` if not reported.
     pub streams: Option<bool>,

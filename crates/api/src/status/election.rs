@@ -5,26 +5,19 @@ use crate::Field;
 use pgherd_types::{Candidacy, Instant, PeerStatus, Tags};
 use std::time::Duration;
 
-/// A promotion ends a pause of replay, and replays this much WAL within a second.
-const PAUSED_BACKLOG_MAX_BYTES: u64 = 64 << 20;
-
 impl Status {
     /// `None` if the member reports no WAL positions. The times are on the reader's clock.
     pub fn peer_status(&self, requested_at: Instant, responded_at: Instant) -> Option<PeerStatus> {
         let xlog = self.xlog.if_present().or_else(|| self.wal.if_present())?;
         let standby_position = xlog.received_location.max(xlog.replayed_location);
-        // A short pause does not delay a promotion, so that replay position is disregarded.
-        let replayed = xlog.replayed_location.filter(|replayed| {
-            let backlog = standby_position.unwrap_or_default().ahead_of(*replayed);
-            xlog.paused != Some(true) || backlog > PAUSED_BACKLOG_MAX_BYTES
-        });
         let own = self.pgherd.if_present().unwrap_or_default();
         // pgherd reports the age of its observation. Patroni queries PostgreSQL for every response.
         let age = own.timing.observation_age_ms.map(Duration::from_millis);
         Some(PeerStatus {
             is_primary: xlog.location.is_some() || self.has_primary_role(),
             position: xlog.location.or(standby_position).unwrap_or_default(),
-            replayed: replayed.unwrap_or_default(),
+            replayed: xlog.replayed_location.unwrap_or_default(),
+            replay_paused: xlog.paused == Some(true),
             timeline: self.timeline.get().copied(),
             streams: self.streams(),
             upstream: own

@@ -294,12 +294,16 @@ impl Election<'_> {
 /// This node's response to a probe by another member.
 pub fn own_status(view: &View, now: Now) -> PeerStatus {
     let running = view.serving();
+    let standby = running.filter(|it| it.in_recovery);
     PeerStatus {
         is_primary: running.is_some_and(|running| !running.in_recovery),
         position: running
             .and_then(|running| running.position())
             .unwrap_or_default(),
-        replayed: running.map(|it| it.replayed).unwrap_or_default(),
+        replayed: standby
+            .and_then(|it| it.position().and(Some(it.replayed)))
+            .unwrap_or_default(),
+        replay_paused: standby.is_some_and(|it| it.replay_paused),
         timeline: running.and_then(|running| running.timeline),
         streams: running.map(|running| running.streaming && running.upstream.is_some()),
         upstream: running.and_then(|running| running.upstream.clone()),

@@ -81,5 +81,6 @@ pub fn status_from_member_key(member: &Member, observed_at: Instant) -> Result<P
         },
         failsafe_ack_ms: 0,
         observed_at,
+        replay_paused: false,
     })
 }

@@ -40,6 +40,8 @@ use pgherd_types::{
 pub const CONNECT_TIMEOUT: Duration = Duration::from_secs(10);
 /// How long the leader waits for a candidate to replay the WAL from before the request.
 const REPLAY_TIMEOUT: Duration = Duration::from_secs(10);
+/// A promotion ends a pause of replay, and replays this much WAL within a second.
+const PAUSED_BACKLOG_MAX_BYTES: u64 = 64 << 20;
 const REPLAY_IS_BEHIND: &str = "WAL replay on the candidate is paused, delayed or too far behind, \
     and writes would wait for it; hint: see pgherd status, and retry once replay has caught up";
 
@@ -160,7 +162,9 @@ fn awaits_replay(view: &View, key: &FailoverKey, able: &[MemberName]) -> bool {
         .unwrap_or_default();
     let has_replayed = |report: &PeerReport| match &report.response {
         PeerResponse::Status(peer) if able.contains(&report.name) => {
-            peer.replayed.is_zero() || peer.replayed.has_replayed(written)
+            let is_briefly_paused =
+                peer.replay_paused && written.ahead_of(peer.replayed) <= PAUSED_BACKLOG_MAX_BYTES;
+            peer.replayed.is_zero() || peer.replayed.has_replayed(written) || is_briefly_paused
         }
         _ => false,
     };

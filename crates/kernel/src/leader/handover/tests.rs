@@ -459,3 +459,19 @@ fn a_switchover_keeps_the_primary_running_until_its_candidate_has_replayed() {
         "Write ClearFailover"
     );
 }
+
+#[test]
+fn paused_replay_delays_a_switchover_only_with_a_large_backlog() {
+    let case = |written| {
+        let peer = PeerStatus {
+            replayed: Lsn(900),
+            replay_paused: true,
+            ..said(written)
+        };
+        with_request(primary(), Some("a"), Some("b"), None)
+            .with_server(|it| it.flushed = Lsn(written))
+            .peers(vec![("b", PeerResponse::Status(peer))])
+    };
+    check(case(1000), "Stop Fast", "HandingOver");
+    check(case(100 << 20), "Hold", "AwaitingReplay");
+}
