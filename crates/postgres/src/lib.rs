@@ -58,7 +58,6 @@ pub use data_dir::in_place::kept::discard as discard_kept_data;
 pub use data_dir::segment_check::run_if_requested as check_restored_segment;
 pub use data_dir::tool::words as command_words;
 pub use data_dir::wal_end::{wal_end, wal_end_on_disk};
-pub use observe::accept::{probe_member, responds as server_responds};
 pub use observe::server_check::ServerCheck;
 pub use observe::{Observation, Observer, find_wal_end, needs_wal_end};
 pub use operations::adopt::announce as announce_adoption;
@@ -79,6 +78,7 @@ pub use repository::catalog::Backup;
 pub use repository::version::require_support as require_backup_support;
 pub use repository::{REPOSITORY_FULL, require_pgbackrest, time_text};
 pub use server::Postgres;
+pub use server::accept::{probe_member, responds as server_responds};
 pub use server::archiving::only_archives;
 pub use server::closed::{
     close_directory, hold_back_successor, open_directory, open_directory_at_exit,

@@ -1,6 +1,5 @@
 //! Observes the data directory, the processes and the running server.
 
-pub(crate) mod accept;
 pub(crate) mod activity;
 pub(crate) mod local_commits;
 pub(crate) mod monitoring_row;
@@ -42,11 +41,11 @@ use crate::observe::stuck_writes::StuckWrites;
 use crate::observe::wal_padding::KnownPadding;
 use crate::observe::wal_timeline::timeline_of;
 use crate::observe::without_login::WalEndSearch;
-use crate::server::Postgres;
 use crate::server::control_data::{major_version, starts_in_recovery};
 use crate::server::known_wal_end::WalEnd;
 use crate::server::session::Session;
 use crate::server::standby_names::Moment;
+use crate::server::{Postgres, accept};
 use crate::sql::pending_restart;
 use crate::sql::queries;
 use crate::sql::refusal;

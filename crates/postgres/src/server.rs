@@ -1,6 +1,7 @@
 //! The handle of one PostgreSQL server, which all actors share. Also runs PostgreSQL's binaries and
 //! opens connections.
 
+pub(crate) mod accept;
 pub(crate) mod archive_status;
 mod archive_suspension;
 pub(crate) mod archiving;

@@ -374,6 +374,20 @@ pub fn startup_process(postmaster: &Postmaster) -> Option<i32> {
         .find(|pid| title(*pid).is_some_and(|title| is_startup_process(&title)))
 }
 
+/// Is this the title of the process called `name`? Titles are `postgres: archiver`, or with
+/// `cluster_name` `postgres: demo: archiver archiving 00000001…`.
+pub fn is_process(title: &str, name: &str) -> bool {
+    let Some(rest) = title.strip_prefix("postgres: ") else {
+        return false;
+    };
+    let begins_with_name = |text: &str| {
+        text.strip_prefix(name)
+            .is_some_and(|suffix| suffix.is_empty() || suffix.starts_with(' '))
+    };
+    let without_cluster_name = rest.split_once(": ").map(|(_, after)| after);
+    begins_with_name(rest) || without_cluster_name.is_some_and(begins_with_name)
+}
+
 pub fn checkpointer(postmaster: &Postmaster) -> Option<i32> {
     descendants(postmaster.pid)
         .into_iter()

@@ -5,10 +5,10 @@
 //! checkpoint, or the tool may be working on local files. The source must also ignore or refuse new
 //! connections.
 
-use crate::observe::accept::probe_member_blocking;
 use crate::process::control::OperationControl;
 use crate::process::error::{OperationError, Outcome};
 use crate::server::Postgres;
+use crate::server::accept::probe_member_blocking;
 use pgherd_types::Upstream;
 use std::sync::mpsc::{RecvTimeoutError, channel};
 use std::thread::JoinHandle;

@@ -1,9 +1,9 @@
 //! Creates the roles of a new cluster, and missing roles of an existing one.
 
 use crate::conditions::ROLE_INCOMPLETE;
-use crate::observe::accept::own_socket;
 use crate::process::error::{OperationError, Outcome, Tried};
 use crate::server::Postgres;
+use crate::server::accept::own_socket;
 use crate::server::session::{STATEMENT_TIMEOUT, Session, identifier, literal};
 use crate::settings::options::PostgresOptions;
 use crate::sql::queries;

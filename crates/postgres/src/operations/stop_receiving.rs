@@ -15,10 +15,10 @@
 
 use crate::config_files::reload::{self, Reload};
 use crate::config_files::{self, Recovery};
-use crate::observe::accept;
 use crate::process::control::OperationControl;
 use crate::process::error::{OperationError, Outcome, Tried};
 use crate::server::Postgres;
+use crate::server::accept;
 use crate::server::session::Session;
 use crate::server::settings_mark::PARAMETER;
 use crate::sql::queries;

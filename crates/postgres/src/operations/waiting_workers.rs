@@ -7,9 +7,8 @@
 
 use crate::config_files::commit_release;
 use crate::server::Postgres;
-use crate::server::archiving::is_process;
 use pgherd_log_once::LogOnce;
-use pgherd_postmaster::{Postmaster, fast_shutdown, title};
+use pgherd_postmaster::{Postmaster, fast_shutdown, is_process, title};
 use pgherd_process::{PidFd, Stat, may_have_peer};
 use rustix::process::Signal;
 use std::time::{Duration, Instant};

@@ -5,11 +5,10 @@
 //! their slots, and after half of `pg_ctl_timeout` for a standby.
 
 use crate::server::Postgres;
-use crate::server::archiving::is_process;
 use crate::sql::queries;
 use crate::sql::queries::WalConnection;
 use pgherd_log_once::LogOnce;
-use pgherd_postmaster::{server_processes, title};
+use pgherd_postmaster::{is_process, server_processes, title};
 use pgherd_process::PidFd;
 use pgherd_sql_client::error::SqlError;
 use rustix::process::Signal;

@@ -9,7 +9,9 @@
 use crate::server::Postgres;
 use crate::server::control_data::ControlFile;
 use crate::settings::options::PostgresOptions;
-use pgherd_postmaster::{PidFileStatus, Postmaster, find_postmaster, server_processes, title};
+use pgherd_postmaster::{
+    PidFileStatus, Postmaster, find_postmaster, is_process, server_processes, title,
+};
 use pgherd_types::postgres::ControlState;
 use std::path::{Path, PathBuf};
 use std::sync::PoisonError;
@@ -85,20 +87,6 @@ fn no_client_is_left(options: &PostgresOptions, postmaster: Postmaster) -> bool 
 
 fn is_helper(title: &str) -> bool {
     HELPERS.iter().any(|name| is_process(title, name))
-}
-
-/// Is this the title of the process called `name`? Titles are `postgres: archiver`, or with
-/// `cluster_name` `postgres: demo: archiver archiving 00000001…`.
-pub(crate) fn is_process(title: &str, name: &str) -> bool {
-    let Some(rest) = title.strip_prefix("postgres: ") else {
-        return false;
-    };
-    let begins_with_name = |text: &str| {
-        text.strip_prefix(name)
-            .is_some_and(|suffix| suffix.is_empty() || suffix.starts_with(' '))
-    };
-    let without_cluster_name = rest.split_once(": ").map(|(_, after)| after);
-    begins_with_name(rest) || without_cluster_name.is_some_and(begins_with_name)
 }
 
 /// Detects when a server that is shutting down has only archiving left to do. Reading the control
