@@ -391,7 +391,7 @@ pub fn is_process(title: &str, name: &str) -> bool {
 pub fn checkpointer(postmaster: &Postmaster) -> Option<i32> {
     descendants(postmaster.pid)
         .into_iter()
-        .find(|pid| title(*pid).is_some_and(|title| title.contains(": checkpointer")))
+        .find(|pid| title(*pid).is_some_and(|title| is_process(&title, "checkpointer")))
 }
 
 /// The title is `postgres: startup`, or with `cluster_name` `postgres: demo: startup recovering

@@ -6,8 +6,8 @@
 use crate::config_files::config_paths::configured_value;
 use crate::config_files::{self, Recovery};
 use crate::server::Postgres;
+use crate::server::accept::await_postmaster;
 use crate::server::standby_names::PARAMETER;
-use crate::sql::queries;
 use pgherd_postmaster::{checkpointer, find_postmaster};
 use pgherd_process::sleep_number;
 use std::sync::Arc;
@@ -28,14 +28,7 @@ pub(crate) async fn apply_standby_names(server: &Arc<Postgres>) -> Result<(), St
         .await
         .map_err(|e| e.to_string())??;
     server.reload();
-    // The postmaster passes the signal on before it accepts the second connection.
-    for _ in 0..2 {
-        if let Err(e) = queries::open_new(server).await
-            && !e.is_response()
-        {
-            return Err(format!("could not reload the configuration: {e}"));
-        }
-    }
+    await_postmaster(server).await?;
     await_checkpointer(server).await?;
     server.standby_names.settled();
     Ok(())

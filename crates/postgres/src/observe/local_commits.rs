@@ -5,9 +5,7 @@ use crate::server::Postgres;
 use crate::server::session::{STATEMENT_TIMEOUT, Session};
 use pgherd_sql_client::error::SqlError;
 use pgherd_types::{DataDirectory, LocalCommits, Server};
-
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
-
 use tokio::task::spawn_blocking;
 use tokio_postgres::SimpleQueryRow;
 

@@ -18,7 +18,7 @@ use crate::config_files::{self, Recovery};
 use crate::process::control::OperationControl;
 use crate::process::error::{OperationError, Outcome, Tried};
 use crate::server::Postgres;
-use crate::server::accept;
+use crate::server::accept::await_postmaster;
 use crate::server::session::Session;
 use crate::server::settings_mark::PARAMETER;
 use crate::sql::queries;
@@ -73,7 +73,9 @@ async fn prove(server: &Postgres, mark: &str, control: &OperationControl) -> Out
     terminate_receivers(&postmaster, deadline)?;
     while Instant::now() < deadline {
         control.check_cancelled()?;
-        await_postmaster(server).await?;
+        await_postmaster(server)
+            .await
+            .map_err(OperationError::Failed)?;
         require_no_upstream(&session).await?;
         let another_has_started = terminate_receivers(&postmaster, deadline)?;
         if !another_has_started {
@@ -115,21 +117,6 @@ async fn await_startup_process(
         }
         tokio::time::sleep(RECEIVER_POLL_INTERVAL).await;
     }
-}
-
-/// Waits until the postmaster has handled its pending requests to start a process. The second
-/// connection is accepted in a later iteration of its main loop than the first, and each iteration
-/// ends by handling those requests. The first response of a backend shows that its connection was
-/// accepted, so no authentication is needed.
-async fn await_postmaster(server: &Postgres) -> Outcome<()> {
-    for _ in 0..2 {
-        if !accept::responds(&server.options.data_dir).await {
-            return Err(OperationError::failed(
-                "PostgreSQL does not respond to new connections",
-            ));
-        }
-    }
-    Ok(())
 }
 
 /// Call this after [`await_postmaster`]. By then the session has received the reload signal, which

@@ -38,6 +38,19 @@ pub async fn responds(data_dir: &Path) -> bool {
     false
 }
 
+/// Waits until the postmaster has handled its pending signals and requests to start a process. The
+/// second connection is accepted in a later iteration of its main loop than the first, and each
+/// iteration ends by handling those. The first response of a backend shows that its connection was
+/// accepted, so no authentication is needed.
+pub(crate) async fn await_postmaster(server: &Postgres) -> Result<(), String> {
+    for _ in 0..2 {
+        if !responds(&server.options.data_dir).await {
+            return Err("PostgreSQL does not respond to new connections".to_owned());
+        }
+    }
+    Ok(())
+}
+
 /// Does another member's PostgreSQL respond? Any byte suffices. An accepted connection alone proves
 /// nothing: the kernel also accepts connections for a frozen process, and a proxy for a server that
 /// is down. The caller sets the timeout.
