@@ -1,6 +1,7 @@
 //! Observes the data directory, the processes and the running server.
 
 pub(crate) mod activity;
+pub(crate) mod catalog_lock;
 pub(crate) mod local_commits;
 pub(crate) mod monitoring_row;
 pub(crate) mod receiver;
@@ -153,10 +154,15 @@ impl Observer {
             Alive::Postmaster(postmaster) => Some(postmaster),
             _ => None,
         };
-        let state = match (state, postmaster) {
-            (Server::Starting, Some(postmaster)) => self.observe_starting(postmaster).await,
+        let mut state = match (state, postmaster) {
+            (Server::Starting, Some(postmaster)) => warm_standby::observe(server, postmaster)
+                .await
+                .map_or(Server::Starting, Server::WarmStandby),
             (state, _) => state,
         };
+        if let Server::WarmStandby(standby) = &mut state {
+            stream_failure::explain(server, &self.stream_problem, standby).await;
+        }
         let data = if state == Server::Stopped {
             with_known_wal_end(server, data)
         } else {
@@ -195,16 +201,6 @@ impl Observer {
         }
     }
 
-    async fn observe_starting(&self, postmaster: Postmaster) -> Server {
-        let server = self.server.clone();
-        let found = spawn_blocking(move || warm_standby::observe(&server, &postmaster)).await;
-        let Ok(Some(mut standby)) = found else {
-            return Server::Starting;
-        };
-        stream_failure::explain(&self.server, &self.stream_problem, &mut standby).await;
-        Server::WarmStandby(standby)
-    }
-
     /// Queries a running server while `pg_controldata` runs, because a leader race waits for both.
     async fn observe_server_and_data(
         &self,
@@ -239,6 +235,9 @@ impl Observer {
 
     async fn observe_server(&self, postmaster: Postmaster) -> (Alive, Server) {
         let server = &self.server;
+        if let Some(standby) = catalog_lock::unchanged(server, postmaster).await {
+            return (Alive::Postmaster(postmaster), Server::WarmStandby(standby));
+        }
         let mut result = self.query(postmaster).await;
         // After the crash of a backend, the postmaster closes the open connection and those that it
         // accepted before it noticed the crash. Only a later one reports the recovery.
@@ -249,11 +248,15 @@ impl Observer {
         }
         let error = match result {
             Ok(running) => {
+                server.findings.catalog_lock.set(None);
                 self.log_refusal(running.refuses.as_ref());
                 return (Alive::Postmaster(postmaster), Server::Running(running));
             }
             Err(error) => error,
         };
+        if let Some(standby) = catalog_lock::detect(server, postmaster, &error).await {
+            return (Alive::Postmaster(postmaster), Server::WarmStandby(standby));
+        }
         // PostgreSQL may have died or begun to stop meanwhile.
         let found = processes(server).await;
         let state = match &found {

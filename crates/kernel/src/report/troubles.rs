@@ -10,7 +10,8 @@ use pgherd_types::{Disk, Instant, MemberName, PostgresState, SlowNetwork};
 /// The maximum length of the problem description in the member key.
 const TROUBLE_CHARS_MAX: usize = 1000;
 const WARM_STANDBY: &str = "PostgreSQL accepts no read-only sessions yet, but can replicate and be \
-    promoted; hint: wait for the end of transactions with more than 64 subtransactions on the primary";
+    promoted; hint: wait for the end of the primary's transactions that have more than 64 \
+    subtransactions or lock a system catalog";
 
 /// The most important problem, for `pgherd_reason` in the member key.
 pub fn first(view: &View, reason: &Reason, now: Instant) -> Option<String> {

@@ -49,21 +49,20 @@ pub async fn apply(
 ) -> Result<(), String> {
     let is_standby = has_signal_file(&server.options.data_dir);
     // On a primary a step may write WAL, which must not block the monitoring connection.
-    let session = if is_standby {
-        queries::reuse_or_open(server).await
+    let session = if !is_standby {
+        Some(queries::open(server).await)
+    } else if queries::accepts_no_sessions(server).await {
+        None
     } else {
-        queries::open(server).await
+        Some(queries::reuse_or_open(server).await)
     };
     if !may_continue() {
         return Err("the fence deadline has passed".to_owned());
     }
-    let session = match session {
-        Ok(session) => session,
-        Err(e) if is_standby && e.is_cannot_connect_now() => {
-            return apply_without_session(server, apply).await;
-        }
-        Err(e) => return Err(format!("could not connect to PostgreSQL: {e}")),
+    let Some(session) = session else {
+        return apply_without_session(server, apply).await;
     };
+    let session = session.map_err(|e| format!("could not connect to PostgreSQL: {e}"))?;
     match apply {
         SyncApply::Names(names) => set(server, &session, names).await,
         SyncApply::UserNames => restore_user_names(server, &session).await,

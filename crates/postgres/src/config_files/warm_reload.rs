@@ -1,7 +1,7 @@
 //! Applies `synchronous_standby_names` on a standby that accepts no sessions.
 //!
-//! Such a server has no backends or walsenders, and later ones inherit the postmaster's value. Only
-//! the checkpointer must be known to have reloaded, because it decides whether commits wait at all.
+//! Only the checkpointer must be known to have reloaded, because it decides whether commits wait at
+//! all. The walsenders of the new standbys inherit the postmaster's value.
 
 use crate::config_files::config_paths::configured_value;
 use crate::config_files::{self, Recovery};

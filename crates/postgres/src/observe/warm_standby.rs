@@ -14,15 +14,27 @@ use pgherd_postmaster::{Postmaster, startup_process, title};
 use pgherd_process::{age, descendants, sleep_number, start_ticks};
 use pgherd_types::postgres::ControlState;
 use pgherd_types::{Lsn, RunningServer, SyncReport, Timeline};
+use std::sync::Arc;
 use std::time::Duration;
+use tokio::task::spawn_blocking;
 
 /// An ordinary start may pass through the same state, and usually takes less time.
 const RECOVERY_AGE_MIN: Duration = Duration::from_secs(1);
 /// A slow `restore_command` prolongs an ordinary start, but may also be retried without a pause.
 const RESTORING_AGE_MIN: Duration = Duration::from_secs(10);
 
-/// The state of a starting server, if it is a warm standby. Blocks on disk I/O.
-pub(crate) fn observe(server: &Postgres, postmaster: &Postmaster) -> Option<RunningServer> {
+/// The state of a server that cannot be queried, if it is a consistent standby.
+pub(super) async fn observe(
+    server: &Arc<Postgres>,
+    postmaster: Postmaster,
+) -> Option<RunningServer> {
+    let server = server.clone();
+    spawn_blocking(move || read(&server, &postmaster))
+        .await
+        .ok()?
+}
+
+fn read(server: &Postgres, postmaster: &Postmaster) -> Option<RunningServer> {
     let names = &server.standby_names;
     let at_start = names.moment();
     // Read first, so that the timeline is not older than this position.
@@ -34,7 +46,7 @@ pub(crate) fn observe(server: &Postgres, postmaster: &Postmaster) -> Option<Runn
         in_recovery: true,
         timeline: Some(timeline),
         received: end.max(streamed.unwrap_or_default()),
-        // No session can delay replay, and it has caught up once.
+        // Only a session could query the replay position. Replay has caught up once.
         replayed: end,
         streaming: streamed.is_some(),
         upstream: without_login::upstream(server),

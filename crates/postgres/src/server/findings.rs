@@ -22,6 +22,8 @@ pub(crate) struct Findings {
     pub last_replayed: LastReplayed,
     /// Shared by a start and the observations, which must agree that it has completed.
     pub warm_wal_end: WarmWalEnd,
+    /// Operations must not wait for a session while this is set.
+    pub catalog_lock: CatalogLock,
     /// The postmaster that is known to have written its shutdown checkpoint. A stop and an
     /// observation must agree on it.
     pub archiving: Mutex<Option<Postmaster>>,
@@ -87,5 +89,20 @@ impl WarmWalEnd {
     pub fn get(&self, of: StartupProcess) -> Option<(Timeline, Lsn)> {
         let (known, end) = (*self.0.lock().unwrap_or_else(PoisonError::into_inner))?;
         (known == of).then_some(end)
+    }
+}
+
+/// When, and at which end of WAL, a replayed lock last blocked the agent's login or query. It
+/// survives a restart, as the lock does. See `observe/catalog_lock.rs`.
+#[derive(Debug, Default)]
+pub(crate) struct CatalogLock(Mutex<Option<(Instant, Lsn)>>);
+
+impl CatalogLock {
+    pub fn set(&self, seen: Option<(Instant, Lsn)>) {
+        *self.0.lock().unwrap_or_else(PoisonError::into_inner) = seen;
+    }
+
+    pub fn get(&self) -> Option<(Instant, Lsn)> {
+        *self.0.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }

@@ -116,8 +116,11 @@ pub(crate) async fn reuse_or_open(server: &Postgres) -> Result<Session, SqlError
     }
 }
 
-/// Whether the server rejects every session, as a warm standby does.
+/// Whether the server rejects or blocks every session, as a warm standby does.
 pub(crate) async fn accepts_no_sessions(server: &Postgres) -> bool {
+    if server.findings.catalog_lock.get().is_some() {
+        return true;
+    }
     server.monitoring.session().is_none()
         && open_new(server)
             .await

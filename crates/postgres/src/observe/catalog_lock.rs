@@ -1,0 +1,62 @@
+//! Observes a standby that has replayed an exclusive lock on a system catalog.
+//!
+//! Logins and queries wait until the primary's transaction ends. If the primary is down, only a
+//! promotion releases the lock, so the server is treated as a warm standby.
+
+use crate::observe::warm_standby;
+use crate::server::{Postgres, accept};
+use pgherd_postmaster::{Postmaster, title};
+use pgherd_process::descendants;
+use pgherd_sql_client::error::SqlError;
+use pgherd_types::RunningServer;
+use std::sync::Arc;
+use std::time::{Duration, Instant};
+use tokio_postgres::error::SqlState;
+
+/// Each attempt delays an observation by seconds, and leaves a waiting backend behind.
+const RETRY_INTERVAL: Duration = Duration::from_secs(20);
+
+/// The state of the standby, if a lock explains this failure of the monitoring query.
+pub(super) async fn detect(
+    server: &Arc<Postgres>,
+    postmaster: Postmaster,
+    error: &SqlError,
+) -> Option<RunningServer> {
+    let known = &server.findings.catalog_lock;
+    // Waiting logins soon fill the connection table.
+    let login_failed = error.is_timeout() || error.has_code(&SqlState::TOO_MANY_CONNECTIONS);
+    let is_blocked = error.has_code(&SqlState::QUERY_CANCELED)
+        || (login_failed && has_waiting_login(postmaster));
+    let standby = match is_blocked {
+        true => observe(server, postmaster).await,
+        false => None,
+    };
+    known.set(standby.as_ref().map(|it| (Instant::now(), it.received)));
+    standby
+}
+
+/// The state of the standby, if it has received no WAL that could have released a known lock.
+pub(super) async fn unchanged(
+    server: &Arc<Postgres>,
+    postmaster: Postmaster,
+) -> Option<RunningServer> {
+    let known = server.findings.catalog_lock.get();
+    let (_, wal_end) = known.filter(|(seen_at, _)| seen_at.elapsed() < RETRY_INTERVAL)?;
+    observe(server, postmaster)
+        .await
+        .filter(|it| it.received == wal_end)
+}
+
+async fn observe(server: &Arc<Postgres>, postmaster: Postmaster) -> Option<RunningServer> {
+    let standby = warm_standby::observe(server, postmaster).await?;
+    accept::responds(&server.options.data_dir)
+        .await
+        .then_some(standby)
+}
+
+fn has_waiting_login(postmaster: Postmaster) -> bool {
+    let mut titles = descendants(postmaster.pid).into_iter().filter_map(title);
+    titles.any(|it| {
+        it.contains(" authentication waiting") || it.trim_end().ends_with(" startup waiting")
+    })
+}
