@@ -10,6 +10,7 @@ use crate::process::error::{OperationError, Outcome};
 use crate::server::Postgres;
 use pgherd_postmaster::Postmaster;
 use pgherd_types::Lsn;
+use std::sync::atomic::Ordering;
 
 /// The lowest acceptable switch point of the new timeline: the end of the last complete record at
 /// or below `min_lsn`. Fails if such a record is missing or damaged. Reads only WAL that has not
@@ -44,7 +45,7 @@ pub(crate) fn find(
     let mut end = replayed;
     for timeline in timelines {
         let mut reader = WalReader::on_timeline(&files, data_dir, timeline);
-        if let Some(floor) = floor_in(&mut reader, replayed, min_lsn, control)? {
+        if let Some(floor) = floor_in(server, &mut reader, replayed, min_lsn, control)? {
             return Ok(floor);
         }
         end = end.max(reader.lsn());
@@ -59,6 +60,7 @@ pub(crate) fn find(
 
 /// `None` if this reader's WAL falls short of `min_lsn`.
 fn floor_in(
+    server: &Postgres,
     reader: &mut WalReader<'_>,
     replayed: Lsn,
     min_lsn: Lsn,
@@ -74,6 +76,10 @@ fn floor_in(
     let mut floor = reader.lsn();
     for record in reader.by_ref() {
         control.check_cancelled()?;
+        server
+            .findings
+            .has_verified_wal
+            .store(true, Ordering::Relaxed);
         if record.end > min_lsn {
             return Ok(Some(floor));
         }

@@ -9,6 +9,7 @@ use pgherd_state_file::names;
 use pgherd_types::postgres::ControlState;
 use pgherd_types::{DataDirectory, Instant, Server};
 use std::collections::BTreeMap;
+use std::sync::atomic::Ordering;
 use std::sync::{Arc, Mutex, PoisonError};
 use tokio::task::spawn_blocking;
 
@@ -56,16 +57,22 @@ impl Activity {
         };
         let (last, postmaster) = (self.0.clone(), postmaster?);
         let promotion_marker = server.state.path().join(names::PROMOTING);
+        let has_verified_wal = server
+            .findings
+            .has_verified_wal
+            .swap(false, Ordering::Relaxed);
         let sample = move || {
+            let mut last = last.lock().unwrap_or_else(PoisonError::into_inner);
+            if has_verified_wal {
+                last.active_at = Some(boottime());
+            }
             let workers = match work {
-                Work::Promotion if !promotion_marker.exists() => return None,
+                Work::Promotion if !promotion_marker.exists() => Vec::new(),
                 Work::Recovery | Work::Promotion => recovery_processes(&postmaster),
                 Work::ShutdownCheckpoint => Vec::from_iter(checkpointer(&postmaster)),
                 Work::Any => descendants(postmaster.pid),
             };
-            last.lock()
-                .unwrap_or_else(PoisonError::into_inner)
-                .update(workers)
+            last.update(workers)
         };
         spawn_blocking(sample).await.ok()?
     }

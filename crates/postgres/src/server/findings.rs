@@ -6,6 +6,7 @@ use crate::server::known_wal_end::KnownWalEnd;
 use pgherd_postmaster::Postmaster;
 use pgherd_types::{Lsn, Timeline};
 use std::path::PathBuf;
+use std::sync::atomic::AtomicBool;
 use std::sync::{Mutex, PoisonError};
 use std::time::Instant;
 use tokio::sync::Notify;
@@ -20,6 +21,8 @@ pub(crate) struct Findings {
     pub stream_failure: StreamFailure,
     /// A promotion verifies only the WAL after this position.
     pub last_replayed: LastReplayed,
+    /// Set while that verification advances, and cleared by the next observation.
+    pub has_verified_wal: AtomicBool,
     /// Shared by a start and the observations, which must agree that it has completed.
     pub warm_wal_end: WarmWalEnd,
     /// Operations must not wait for a session while this is set.
