@@ -46,6 +46,8 @@ class BusyCluster(InitCluster):
         primary = self.wait_healthy()
         create_ledger(primary.conninfo())
         self.wait_store_healthy()
+        # etcd makes the promotion of its last learner durable only with the next write.
+        self.etcd.put("/unused", "")
         self.wait_synchronous()
         wait_until("commits wait for a standby", lambda: primary.rest.metric("pgherd_sync_active"))
         for standby in self.others(primary):
