@@ -1,10 +1,10 @@
 //! Calls the function that carries out an operation.
 
 use pgherd_postgres::{
-    OperationControl, Outcome, Postgres, StopPreparation, bootstrap, clone_by_basebackup,
-    clone_from, copy_slots, discard_staged_upgrade, follow, pre_promote, promote, restore, rewind,
-    run_restore_step, run_upgrade_step, start_primary, start_replica, stop_fast_after,
-    stop_immediately, suspend_unprepared_archive,
+    OperationControl, Outcome, Postgres, StopPreparation, bootstrap, check_slot_copy,
+    clone_by_basebackup, clone_from, copy_slots, discard_staged_upgrade, follow, pre_promote,
+    promote, restore, rewind, run_restore_step, run_upgrade_step, start_primary, start_replica,
+    stop_fast_after, stop_immediately, suspend_unprepared_archive,
 };
 use pgherd_types::{Operation, OperationEnd, StopMode};
 use std::sync::Arc;
@@ -77,6 +77,7 @@ async fn run(
         Operation::StartPrimary => start_primary(server, control),
         Operation::StartReplica { upstream } => start_replica(server, upstream.as_ref(), control),
         Operation::Follow { upstream } => follow(server, upstream.as_ref(), control).await,
+        Operation::CheckSlotCopy { from, slots } => check_slot_copy(server, from, slots, control),
         Operation::CopySlots { from, slots } => copy_slots(server, from, slots, control).await,
         Operation::PrePromote => pre_promote(server, control),
         Operation::Promote { timeline, min_lsn } => {

@@ -63,7 +63,7 @@ pub use observe::{Observation, Observer, find_wal_end, needs_wal_end};
 pub use operations::adopt::announce as announce_adoption;
 pub use operations::bootstrap::bootstrap;
 pub use operations::clone::{clone_by_basebackup, clone_from, restore};
-pub use operations::copy_slots::copy as copy_slots;
+pub use operations::copy_slots::{check_slot_copy, copy as copy_slots};
 pub use operations::follow::follow;
 pub use operations::promote::{forget_promotion, pre_promote, promote, promotion_is_unfinished};
 pub use operations::rewind::rewind;

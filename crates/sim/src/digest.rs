@@ -123,7 +123,9 @@ impl Digest {
                 self.upstream(from);
                 self.flag(*replace);
             }
-            Operation::Rewind { from } | Operation::CopySlots { from, .. } => self.upstream(from),
+            Operation::Rewind { from }
+            | Operation::CopySlots { from, .. }
+            | Operation::CheckSlotCopy { from, .. } => self.upstream(from),
             Operation::StartReplica { upstream } | Operation::Follow { upstream } => {
                 upstream.iter().for_each(|from| self.upstream(from));
             }

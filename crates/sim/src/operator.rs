@@ -180,6 +180,7 @@ impl World {
             }
             Operation::Follow { upstream } => self.op_follow(n, id, upstream),
             Operation::CopySlots { from, slots } => self.op_copy_slots(n, &from, &slots),
+            Operation::CheckSlotCopy { from, slots } => self.op_check_slot_copy(n, &from, &slots),
             Operation::PrePromote => {
                 let is_slow = self.random_failure(200);
                 self.op_create(n, id, 1, if is_slow { SLOW_PRE_PROMOTE_MS } else { 5 });
@@ -436,6 +437,7 @@ impl World {
             Operation::StartPrimary
             | Operation::StartReplica { .. }
             | Operation::Promote { .. }
+            | Operation::CheckSlotCopy { .. }
             | Operation::CopySlots { .. } => {}
         }
     }
@@ -579,7 +581,7 @@ impl World {
                 let inc = self.nodes[n].inc;
                 self.push(self.now + 100, Ev::OpStep { n, inc, id });
             }
-            Operation::CopySlots { .. } => {}
+            Operation::CheckSlotCopy { .. } | Operation::CopySlots { .. } => {}
         }
     }
 
@@ -683,6 +685,7 @@ fn describe(operation: &Operation) -> String {
             )
         }
         Operation::Follow { upstream } => format!("following {}", upstream_name(upstream.as_ref())),
+        Operation::CheckSlotCopy { .. } => "check of the logical slot copy".to_owned(),
         Operation::CopySlots { from, slots } => {
             let names: Vec<&str> = slots.keys().map(String::as_str).collect();
             format!(

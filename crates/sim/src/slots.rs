@@ -308,6 +308,19 @@ impl World {
         }
     }
 
+    pub fn op_check_slot_copy(
+        &mut self,
+        n: usize,
+        from: &Upstream,
+        named: &BTreeMap<String, Decoding>,
+    ) {
+        let end = match self.slots_to_copy(n, from, named) {
+            Some(_) => OperationEnd::Done,
+            None => OperationEnd::Failed("no slot can be copied".to_owned()),
+        };
+        self.op_ends(n, end);
+    }
+
     /// Installs the copied slots after the server has stopped.
     pub fn op_slots_copied(&mut self, n: usize) {
         let copied = self.nodes[n].slots_being_copied.take().unwrap_or_default();

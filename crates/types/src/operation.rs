@@ -75,6 +75,11 @@ pub enum Operation {
         from: Upstream,
         slots: BTreeMap<String, Decoding>,
     },
+    /// Check that [`Self::CopySlots`] would install a slot, without changing anything.
+    CheckSlotCopy {
+        from: Upstream,
+        slots: BTreeMap<String, Decoding>,
+    },
     /// Run the `pre_promote` script, if there is one. Ends as [`OperationEnd::Refused`] if it
     /// fails.
     PrePromote,
@@ -117,7 +122,7 @@ impl Operation {
             Self::StartPrimary => "starting primary",
             Self::StartReplica { .. } => "starting as a secondary",
             Self::Follow { .. } => "changing primary_conninfo",
-            Self::CopySlots { .. } => "copying logical slots",
+            Self::CopySlots { .. } | Self::CheckSlotCopy { .. } => "copying logical slots",
             Self::PrePromote => "pre_promote",
             Self::Promote { .. } => "promote",
             Self::Stop { .. } => "stop",
@@ -137,7 +142,7 @@ impl Operation {
             Self::StartPrimary => "primary startup",
             Self::StartReplica { .. } => "standby startup",
             Self::Follow { .. } => "upstream change",
-            Self::CopySlots { .. } => "logical slot copy",
+            Self::CopySlots { .. } | Self::CheckSlotCopy { .. } => "logical slot copy",
             Self::PrePromote => "pre_promote",
             Self::Promote { .. } => "promote",
             Self::Stop { .. } => "PostgreSQL shutdown",

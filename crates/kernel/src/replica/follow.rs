@@ -13,7 +13,7 @@ use crate::verdict::Verdict;
 use crate::{Reason, View, slots, standby_cluster};
 use alloc::vec::Vec;
 use core::time::Duration;
-use pgherd_types::{Cluster, Instant, Operation, RunningServer};
+use pgherd_types::{Cluster, Instant, Member, Operation, RunningServer};
 
 /// Keeps the standby replicating from the right upstream.
 pub fn follow(view: &View, cluster: &Cluster, running: &RunningServer, now: Instant) -> Verdict {
@@ -65,10 +65,8 @@ pub fn follow(view: &View, cluster: &Cluster, running: &RunningServer, now: Inst
     match wanted_upstream(view, cluster, member) {
         Some(wanted) if differs(running, &wanted) => follow_leader(view, now, wanted),
         _ => {
-            let copy =
-                || slots::copy::needed_copy(view, cluster, running, &member.upstream()?, now);
-            if let Some(copy) = view.running().and_then(|_| copy()) {
-                return copy_slots_when_ready(view, cluster, running, copy, now);
+            if let Some(verdict) = copy_slots_when_ready(view, cluster, member, now) {
+                return verdict;
             }
             let not_owed = view
                 .slots
@@ -98,18 +96,24 @@ pub fn follow(view: &View, cluster: &Cluster, running: &RunningServer, now: Inst
 fn copy_slots_when_ready(
     view: &View,
     cluster: &Cluster,
-    running: &RunningServer,
-    copy: Operation,
+    leader: &Member,
     now: Instant,
-) -> Verdict {
-    match slots::copy::next_step(view, cluster, running, now) {
-        CopyStep::Now => copy_slots(view, copy, now),
+) -> Option<Verdict> {
+    let running = view.running()?;
+    let slots = slots::copy::needed_copy(view, cluster, running, now)?;
+    let from = leader.upstream()?;
+    Some(match slots::copy::next_step(view, cluster, running, now) {
+        CopyStep::Check => {
+            let check = Operation::CheckSlotCopy { from, slots };
+            Verdict::start(view, now, check, Reason::AwaitingSyncRelease)
+        }
+        CopyStep::Now => copy_slots(view, Operation::CopySlots { from, slots }, now),
         CopyStep::Wait(until, reason) => Verdict::hold_until(reason, until),
         CopyStep::Record(update, reason) => {
             let soon = Verdict::hold_until(reason, now + Duration::from_millis(1));
             soon.with_update(update)
         }
-    }
+    })
 }
 
 /// Starts copying the leader's logical slots.

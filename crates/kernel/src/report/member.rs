@@ -284,6 +284,7 @@ pub fn phase(view: &View) -> ServerPhase {
             | Operation::Follow { .. }
             | Operation::Rewind { .. }
             | Operation::CopySlots { .. }
+            | Operation::CheckSlotCopy { .. }
             | Operation::Upgrade(_)
             | Operation::PointInTime(_),
         )

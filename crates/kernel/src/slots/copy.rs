@@ -43,28 +43,26 @@ const STANDBY_RESTART_ALLOWANCE: Duration = Duration::from_secs(4);
 /// positions.
 const SLOT_CREATION_ALLOWANCE: Duration = Duration::from_secs(10);
 
-/// The slot copy that a running standby needs, unless it is backing off.
+/// The slots that a running standby must copy, unless it is backing off.
 pub fn needed_copy(
     view: &View,
     cluster: &Cluster,
     running: &RunningServer,
-    leader: &Upstream,
     now: Instant,
-) -> Option<Operation> {
+) -> Option<BTreeMap<String, Decoding>> {
     if !view.settings.use_slots || view.settings.pause || !needs_file_copy(major_version(running)) {
         return None;
     }
     let slots = missing(view, running, &wanted(view, cluster, running, now));
     let waits = view.slots.next_copy_at().is_some_and(|at| now < at);
-    (!slots.is_empty() && !waits).then(|| Operation::CopySlots {
-        from: leader.clone(),
-        slots,
-    })
+    (!slots.is_empty() && !waits).then_some(slots)
 }
 
 /// What a standby that needs slot copies does next.
 #[derive(Clone, PartialEq, Debug)]
 pub enum CopyStep {
+    /// Check that the copy can succeed, before commits stop waiting for this standby.
+    Check,
     /// Copy the slots now.
     Now,
     /// Record this update, then wait for the given reason.
@@ -128,7 +126,7 @@ fn await_release(view: &View, cluster: &Cluster, now: Instant) -> CopyStep {
         return awaits_sync_release(view, since, now).map_or(CopyStep::Now, wait);
     }
     let Some(needed_since) = needed_since else {
-        return record(ViewUpdate::SlotCopyNeeded);
+        return CopyStep::Check;
     };
     let request_at = if leader_serializes_releases(cluster) {
         needed_since + SYNC_STANDBY_COPY_DELAY

@@ -5,8 +5,8 @@ use alloc::collections::{BTreeMap, BTreeSet};
 use alloc::{borrow::ToOwned, string::String};
 use core::time::Duration;
 use pgherd_types::{
-    Instant, Lsn, MemberName, RunningServer, SeenSlot, SlotFault, SlotReport, SlotSettings,
-    SlotTarget, Timeline,
+    Instant, Lsn, MemberName, OperationEnd, RunningServer, SeenSlot, SlotFault, SlotReport,
+    SlotSettings, SlotTarget, Timeline,
 };
 
 /// The delay after the first failure; it doubles with each further failure.
@@ -37,7 +37,7 @@ pub struct Copies {
     pub failed: Option<String>,
     /// Since when this standby has been waiting for the other configured slots.
     pub others_awaited_since: Option<Instant>,
-    /// Since when this synchronous standby has needed a copy.
+    /// Since when this synchronous standby has needed a copy that is known to be possible.
     pub needed_since: Option<Instant>,
     /// When this standby requested its removal from the synchronous set for the copy.
     pub release_requested_at: Option<Instant>,
@@ -182,6 +182,21 @@ impl SlotMemory {
             failed: None,
             ..core::mem::take(&mut self.copies)
         };
+    }
+
+    pub(crate) fn copy_ended(&mut self, end: &OperationEnd) {
+        self.copies.clear_pending();
+        self.copies.failed = end.failure().map(str::to_owned);
+    }
+
+    /// A failed check counts as a failed attempt.
+    pub(crate) fn copy_checked(&mut self, end: &OperationEnd, now: Instant) {
+        if *end == OperationEnd::Done {
+            self.copies.needed_since = Some(now);
+        } else {
+            self.copy_started(now);
+            self.copy_ended(end);
+        }
     }
 
     /// The earliest time for the next copy attempt.

@@ -22,8 +22,6 @@ pub enum ViewUpdate {
     ScheduleDropped,
     /// Slots must be copied, but the standby waits for other configured slots to appear first.
     OtherSlotsAwaited,
-    /// A synchronous standby needs copies of slots, which requires a restart.
-    SlotCopyNeeded,
     /// It is this standby's turn to copy slots, so it requests removal from the synchronous
     /// standbys.
     LeavesForCopy,

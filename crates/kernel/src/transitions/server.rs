@@ -191,12 +191,8 @@ impl View {
                 self.unreplicated = UnreplicatedCommits::Absent;
             }
             (Operation::Upgrade(step), end) => self.upgrade_step_finished(step, end, now),
-            (Operation::CopySlots { .. }, end) => {
-                self.slots.copies.clear_pending();
-                if let OperationEnd::Failed(cause) = end {
-                    self.slots.copies.failed = Some(cause.clone());
-                }
-            }
+            (Operation::CheckSlotCopy { .. }, end) => self.slots.copy_checked(end, now),
+            (Operation::CopySlots { .. }, end) => self.slots.copy_ended(end),
             (Operation::PrePromote, OperationEnd::Done) => {
                 self.promotion.approved = !running.cancelled && self.leads(now)
             }

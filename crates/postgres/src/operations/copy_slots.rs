@@ -32,17 +32,7 @@ pub async fn copy(
     if wanted.is_empty() {
         return Ok(());
     }
-    let files = leader::files(server, from, &wanted, control)?;
-    let (usable, problems) = check(server, files);
-    if usable.is_empty() {
-        return Err(OperationError::failed(format!(
-            "could not copy any slot: {}",
-            problems.join("; ")
-        )));
-    }
-    for cause in &problems {
-        log::warn!("could not copy a logical slot: {cause}");
-    }
+    let usable = fetch(server, from, &wanted, control)?;
     server.managed_slots.add(&server.state, usable.keys())?;
     control.check_cancelled()?;
     if is_running {
@@ -71,7 +61,37 @@ pub async fn copy(
     Ok(())
 }
 
+/// Fails if none of the slots can be copied.
+pub fn check_slot_copy(
+    server: &Postgres,
+    from: &Upstream,
+    slots: &BTreeMap<String, Decoding>,
+    control: &OperationControl,
+) -> Outcome<()> {
+    fetch(server, from, slots, control).map(drop)
+}
+
 type Files = BTreeMap<String, SlotFiles>;
+
+/// The files of the usable slots. Fails if there is none.
+fn fetch(
+    server: &Postgres,
+    from: &Upstream,
+    slots: &BTreeMap<String, Decoding>,
+    control: &OperationControl,
+) -> Outcome<Files> {
+    let (usable, problems) = check(server, leader::files(server, from, slots, control)?);
+    if usable.is_empty() {
+        return Err(OperationError::failed(format!(
+            "could not copy any slot: {}",
+            problems.join("; ")
+        )));
+    }
+    for cause in &problems {
+        log::warn!("could not copy a logical slot: {cause}");
+    }
+    Ok(usable)
+}
 
 /// The usable slots, and the reasons why the others are not usable.
 fn check(

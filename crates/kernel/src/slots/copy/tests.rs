@@ -305,6 +305,11 @@ fn slots_are_installed_before_the_first_start_after_a_clone_or_rewind() {
     );
 }
 
+fn finish_check(view: &mut View, end: OperationEnd) {
+    let (id, now) = (OperationId(1), Now::default().at_ms(60_000));
+    view.apply(Observation::OperationFinished { id, end }, now);
+}
+
 #[test]
 fn a_synchronous_standby_restarts_last_and_only_after_its_release() {
     let listed = |names: &[&str]| {
@@ -334,8 +339,20 @@ fn a_synchronous_standby_restarts_last_and_only_after_its_release() {
     };
     assert_eq!(
         (copied(&decision).as_str(), decision.reason.id()),
-        ("Hold", "AwaitingSyncRelease")
+        ("Start CheckSlotCopy", "AwaitingSyncRelease")
     );
+    let mut impossible = view.clone();
+    finish_check(
+        &mut impossible,
+        OperationEnd::Failed("WAL is missing".into()),
+    );
+    assert_eq!(decide(&impossible, at(9_999)).reason.id(), "Following");
+    assert_eq!(
+        copied(&decide(&impossible, at(10_000))),
+        "Start CheckSlotCopy"
+    );
+    assert!(!crate::report::member::tags(&impossible).nosync);
+    finish_check(&mut view, OperationEnd::Done);
     let step = |view: &mut View, ms| {
         let decision = decide(view, at(ms));
         view.dispatched(&decision, at(ms));
@@ -399,7 +416,7 @@ fn a_synchronous_standby_restarts_last_and_only_after_its_release() {
     );
     view.apply(
         Observation::OperationFinished {
-            id: OperationId(1),
+            id: OperationId(2),
             end: OperationEnd::Done,
         },
         at(9_000),
@@ -421,6 +438,7 @@ fn release_requests_are_not_staggered_if_the_leader_serializes_them() {
     let (mut view, _) = synchronous
         .with_view(|v| v.settings.sync.mode = pgherd_types::SyncMode::On)
         .decide();
+    finish_check(&mut view, OperationEnd::Done);
     for (ms, requests_release) in [(999, false), (1_000, true)] {
         let now = Now {
             mono: Instant::from_millis(60_000 + ms),
