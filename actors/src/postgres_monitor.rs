@@ -252,10 +252,9 @@ impl Handler<MonitorCommand> for PostgresMonitor {
                 if let Some(task) = self.replay_unblocker.take() {
                     ctx.cancel_future(task);
                 }
-                if has_priority {
-                    let task = pgherd_postgres::unblock_replay(self.observer.server().clone());
-                    self.replay_unblocker = Some(ctx.spawn(task.into_actor(self)));
-                }
+                let server = self.observer.server().clone();
+                let task = pgherd_postgres::prioritize_replay(server, has_priority);
+                self.replay_unblocker = Some(ctx.spawn(task.into_actor(self)));
             }
             MonitorCommand::QueryStandby {
                 server,

@@ -1,13 +1,15 @@
 """The primary loses power while replay on a standby waits for a report."""
 
+import contextlib
 import time
 
 import pytest
 
+from harness.clients import Client, Pacing
 from harness.wait import wait_until
 
 from .cluster import OUTAGE_TIMEOUT, SHORT_TTL
-from .sessions import CONFLICTS, blocked_replay, bootstrap_for_reports, surviving_sessions
+from .sessions import CONFLICTS, blocked_replay, bootstrap_for_reports, session, surviving_sessions
 from .variants import variants
 
 # The default of max_standby_streaming_delay, in seconds.
@@ -54,3 +56,28 @@ def test_the_other_standby_confirms_the_commits_of_the_new_primary(cluster, dyna
                 wait_until(f"{other} streams from {successor}", lambda: other.name in successor.streaming_standbys(), OUTAGE_TIMEOUT)
         assert cluster.assert_recovers() is successor
     cluster.assert_commits_waited()
+
+
+class RepeatedReport(Client):
+    def step(self, session, target) -> float:
+        session.query("SELECT count(*), pg_sleep(5) FROM sales", timeout=OUTAGE_TIMEOUT)
+        return 0
+
+
+@variants("witness", witness_pg18=pytest.mark.smoke)
+def test_reports_that_reconnect_do_not_prolong_a_failover(cluster) -> None:
+    primary = bootstrap_for_reports(cluster)
+    (standby,) = cluster.others(primary)
+    with contextlib.ExitStack() as stack:
+        for _ in range(40):
+            stack.enter_context(session(standby, *CONFLICTS["snapshot"].report, database="reports"))
+        stack.enter_context(blocked_replay(cluster, primary, [standby]))
+        for _ in range(8):
+            stack.enter_context(RepeatedReport(standby.local_target(dbname="reports"), pacing=Pacing(after_failure=0.05)))
+        reload = "TRUNCATE sales; INSERT INTO sales SELECT generate_series(1, 1000)"
+        with session(primary, *[reload] * 300, database="reports"), primary.vanished():
+            start = time.monotonic()
+            assert cluster.wait_for_writes() is standby
+            print(f"\nwrites resumed after {time.monotonic() - start:.1f} s")
+    wait_until("the configured delay applies again", lambda: standby.scalar("SHOW max_standby_streaming_delay") == "-1")
+    assert cluster.assert_recovers() is standby

@@ -217,6 +217,11 @@ pub(crate) fn parameters(
     {
         all.insert(first_commits::PARAMETER.to_owned(), "1".to_owned());
     }
+    if server.directives.cancels_conflicts.load(Ordering::Relaxed) {
+        for name in ["max_standby_archive_delay", "max_standby_streaming_delay"] {
+            all.insert(name.to_owned(), "0".to_owned());
+        }
+    }
     // A standby's file may have been cloned from its source and list slots that do not exist here.
     let is_primary = server.role_class(dir, recovery) == RoleClass::Primary;
     let own_text = if is_primary { old } else { "" };

@@ -71,7 +71,7 @@ pub use operations::roles::complete as complete_roles;
 pub use operations::start::{start_primary, start_replica};
 pub use operations::stop::{StopPreparation, stop_fast, stop_fast_after, stop_immediately};
 pub use operations::timeline_gaps::GapArchiver;
-pub use operations::unblock_replay::unblock_replay;
+pub use operations::unblock_replay::prioritize_replay;
 pub use process::control::{OperationControl, WatchdogGate};
 pub use process::error::{OperationError, Outcome};
 pub use repository::catalog::Backup;

@@ -1,9 +1,11 @@
 //! Terminates the sessions that block WAL replay.
 //!
-//! Lowering `max_standby_streaming_delay` would not help, because the startup process does not
-//! reload its configuration during a conflict. Canceling a statement would not either, because
-//! replay waits for the whole transaction.
+//! The startup process does not reload its configuration during a conflict, so the agent has to
+//! resolve the first one. Canceling a statement would not suffice, because replay waits for the
+//! whole transaction. The agent also sets the standby delays to zero. PostgreSQL then resolves the
+//! following conflicts itself, faster than clients can reconnect and cause new ones.
 
+use crate::config_files::reload::{Reload, rewrite_in_background};
 use crate::data_dir::wal_relation::{self, RelationFile};
 use crate::server::Postgres;
 use crate::server::session::{STATEMENT_TIMEOUT, Session, own_address};
@@ -14,6 +16,7 @@ use pgherd_log_once::LogOnce;
 use pgherd_process::{PidFd, sleep_number};
 use pgherd_sql_client::error::SqlError;
 use std::sync::Arc;
+use std::sync::atomic::Ordering;
 use std::time::Duration;
 use tokio::task::spawn_blocking;
 use tokio::time::{sleep, timeout};
@@ -24,12 +27,15 @@ const EXIT_TIMEOUT: Duration = Duration::from_secs(1);
 /// The time that the startup process gets to notice that a session has exited.
 const WAKEUP_TIME: Duration = Duration::from_millis(2);
 
-/// Runs until the future is dropped.
-pub async fn unblock_replay(server: Arc<Postgres>) {
-    let failure = LogOnce::<String>::default();
+/// With priority, runs until the future is dropped. Without, restores the configured delays.
+pub async fn prioritize_replay(server: Arc<Postgres>, has_priority: bool) {
+    if !has_priority {
+        return override_delays(&server, false).await;
+    }
+    let (failure, mut terminated) = (LogOnce::<String>::default(), Terminated::default());
     loop {
         sleep(POLL_INTERVAL).await;
-        if let Err(e) = resolve_conflict(&server).await {
+        if let Err(e) = resolve_conflict(&server, &mut terminated).await {
             if e.is_refusal() && failure.is_new(&e.to_string()) {
                 log::warn!("could not check for sessions that block WAL replay: {e}; retrying");
             }
@@ -38,22 +44,52 @@ pub async fn unblock_replay(server: Arc<Postgres>) {
     }
 }
 
+async fn override_delays(server: &Arc<Postgres>, is_wanted: bool) {
+    if server
+        .directives
+        .cancels_conflicts
+        .swap(is_wanted, Ordering::Relaxed)
+        != is_wanted
+        && let Err(e) = rewrite_in_background(server, Reload::IfChanged).await
+    {
+        log::warn!("could not change max_standby_streaming_delay: {e}; the next reload applies it");
+    }
+}
+
+/// How many sessions the last conflict has cost so far.
+#[derive(Default)]
+struct Terminated {
+    conflict: Option<Conflict>,
+    count: usize,
+}
+
 /// Terminates the most probable blockers until replay advances, so that other sessions survive.
-async fn resolve_conflict(server: &Arc<Postgres>) -> Result<(), SqlError> {
+/// Their number doubles in each round, because hundreds of sessions may share a snapshot.
+async fn resolve_conflict(
+    server: &Arc<Postgres>,
+    terminated: &mut Terminated,
+) -> Result<(), SqlError> {
     let session = queries::reuse_or_open(server).await?;
     let Some(conflict) = recovery_conflicts::current(&session).await? else {
         return Ok(());
     };
+    override_delays(server, true).await;
+    if terminated.conflict.replace(conflict) != Some(conflict) {
+        terminated.count = 0;
+    }
     let (database, relation) = subject(server, &session, conflict).await;
     while persists(server, &session, conflict).await? {
-        let mut blockers =
-            recovery_conflicts::blockers(&session, conflict, database, relation).await?;
+        let count = terminated.count.max(1);
+        let find =
+            |relation| recovery_conflicts::blockers(&session, conflict, database, relation, count);
+        let mut blockers = find(relation).await?;
         if blockers.is_empty() && relation != 0 {
-            blockers = recovery_conflicts::blockers(&session, conflict, database, 0).await?;
+            blockers = find(0).await?;
         }
         if blockers.is_empty() {
             break;
         }
+        terminated.count += blockers.len();
         let mut processes = Vec::new();
         for Blocker { pid, description } in blockers {
             log::warn!(

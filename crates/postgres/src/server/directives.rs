@@ -20,6 +20,8 @@ pub(crate) struct Directives {
     /// `None` until the coordinator has decided.
     standby_feedback: Mutex<Option<StandbyFeedback>>,
     pub waited_slots: WaitedSlots,
+    /// Replay must not wait for queries. See `operations/unblock_replay.rs`.
+    pub cancels_conflicts: AtomicBool,
 }
 
 impl Directives {

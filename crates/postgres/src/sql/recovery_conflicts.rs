@@ -62,8 +62,8 @@ pub(crate) async fn current(session: &Session) -> Result<Option<Conflict>, SqlEr
     }))
 }
 
-/// The sessions that most probably block replay. `database` and `relation` are the OIDs that the
-/// blocked record concerns, or zero if unknown.
+/// The `count` sessions that most probably block replay, and those that tie with them. `database`
+/// and `relation` are the OIDs that the blocked record concerns, or zero if unknown.
 ///
 /// PostgreSQL shows only the holders of a lock. For a snapshot, replay waits for the whole
 /// transaction, even after it has released that snapshot. The oldest transaction therefore comes
@@ -74,6 +74,7 @@ pub(crate) async fn blockers(
     conflict: Conflict,
     database: u32,
     relation: u32,
+    count: usize,
 ) -> Result<Vec<Blocker>, SqlError> {
     let Conflict {
         startup_pid,
@@ -108,7 +109,7 @@ Resource::BufferPin => (
                   WHERE datid IS NOT NULL AND {database} IN (0, datid::int8)
                     AND pid IN (SELECT pid FROM pg_locks) AND pid <> pg_backend_pid()
                     AND backend_type <> 'parallel worker' AND {filter}) AS sessions
-          WHERE rank = 1 AND pg_last_wal_replay_lsn() = '{replayed}'"
+          WHERE rank <= {count} AND pg_last_wal_replay_lsn() = '{replayed}'"
     );
     let rows = session.rows(&text, STATEMENT_TIMEOUT).await?;
     let blockers = rows.iter().filter_map(|row| {
