@@ -74,15 +74,12 @@ pub fn inherit(
         fence_keeper::is_paused(&record_path) || shared.as_deref().is_some_and(enables_pause);
     record_lost_vote(server, shared.as_deref())?;
     let now = pgherd_clock::boottime();
-    if promotion_is_unfinished(server) {
-        if alive(&server.options().data_dir) != Alive::Nothing {
-            log::warn!(
-                "pgherd exited during a promotion; stopping PostgreSQL before anything else"
-            );
-            end(&server.killer())?;
-        }
-        forget_promotion(server);
+    if promotion_is_unfinished(server) && alive(&server.options().data_dir) != Alive::Nothing {
+        log::warn!("pgherd exited during a promotion; stopping PostgreSQL before anything else");
+        end(&server.killer())?;
     }
+    // Also ends a suspension of the archive that an interrupted start has left.
+    forget_promotion(server);
     let writable = may_be_writable(server);
     let unmanaged = match server_without_record(server, &record_path, shared.is_some())? {
         Some(Unmanaged::Recently) if !writable || paused => None,

@@ -109,5 +109,22 @@ def test_standbys_without_sessions_take_over_early(cluster) -> None:
     assert cluster.assert_recovers() is successor
 
 
+@variants("witness")
+def test_an_unreachable_archive_does_not_block_the_vote_of_such_a_standby(cluster) -> None:
+    outage = cluster.home / "archive-outage"
+    command = f"while test -e {outage}; do sleep 1; done; false"
+    primary = cluster.bootstrap(postgresql={"recovery_conf": {"restore_command": command}})
+    (standby,) = cluster.others(primary)
+    with batch_job(cluster, primary):
+        crash_backend(standby)
+        wait_until(f"{standby} streams without sessions", lambda: is_warm(cluster.json_key(f"members/{standby.name}")))
+        cluster.wait_synchronous()
+        outage.touch()
+        with primary.vanished():
+            assert cluster.wait_for_writes() is standby
+            outage.unlink()
+    cluster.assert_recovers()
+
+
 def is_warm(member: dict[str, object]) -> bool:
     return (member["state"], member.get("replication_state")) == ("starting", "streaming")

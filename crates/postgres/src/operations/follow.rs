@@ -3,7 +3,7 @@
 use crate::conditions::RECOVERY_PARAMETERS_NOT_APPLIED;
 use crate::config_files::recovery_drift::{self, needs_restart};
 use crate::config_files::reload::{self, Reload};
-use crate::config_files::{self, Recovery};
+use crate::config_files::{self, Recovery, restore_command};
 use crate::operations::start::start_replica;
 use crate::operations::stop::stop_fast;
 use crate::operations::stop_receiving::stop_receiving;
@@ -43,7 +43,10 @@ pub async fn follow(
     let Some(upstream) = upstream else {
         // Without a session, only a restart proves that no WAL receiver can start.
         if queries::accepts_no_sessions(server).await {
-            return restart(server, None, control).await;
+            // The standby has the WAL that it needs, and an unreachable archive would block its start.
+            restore_command::ignore_archive(server)?;
+            let restarted = restart(server, None, control).await;
+            return restarted.and(restore_command::allow_archive(server));
         }
         return stop_receiving(server, control).await;
     };
