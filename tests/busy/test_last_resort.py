@@ -45,11 +45,14 @@ def test_the_recommended_failover_promotes_a_standby_that_was_stopped_when_the_p
     assert missing_rows(standby.conninfo(), replicated + cluster.writers.acks(standby.name)) == set()
 
 
+@pytest.mark.parametrize("is_paused", [False, True], ids=["automatic", "maintenance"])
 @variants()
-def test_a_failover_replaces_a_primary_that_has_just_begun_to_hang(cluster) -> None:
+def test_a_failover_replaces_a_primary_that_has_just_begun_to_hang(cluster, is_paused) -> None:
     # With this ttl, only the request can cause the failover.
     primary = cluster.bootstrap(ttl=300)
     candidate = cluster.others(primary)[0]
+    if is_paused:
+        cluster.cli("pause", "--wait").check_returncode()
     freeze_all(primary.postgres_pids)
     result = cluster.cli("failover", "--candidate", candidate.name, "--force", node=candidate)
     assert result.returncode == 0, result.stdout + result.stderr

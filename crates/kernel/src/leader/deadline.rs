@@ -61,10 +61,10 @@ impl Outage {
     }
 }
 
-/// Returns `waiting` unless this node is a leader whose deadline has passed.
+/// Returns `waiting` unless this node is a leader whose deadline has passed, or that must obey a
+/// manual failover. Maintenance mode suspends only the deadline.
 pub fn enforce(view: &View, waiting: Verdict, now: Instant) -> Verdict {
-    let applies = view.leads(now) && !view.settings.pause;
-    let Some((outage, since)) = Outage::of(view).filter(|_| applies) else {
+    let Some((outage, since)) = Outage::of(view).filter(|_| view.leads(now)) else {
         return waiting;
     };
     let obeys_failover = match outage {
@@ -76,6 +76,9 @@ pub fn enforce(view: &View, waiting: Verdict, now: Instant) -> Verdict {
     };
     if obeys_failover && let Some(verdict) = step_down(view, Cause::Requested, now) {
         return verdict;
+    }
+    if view.settings.pause {
+        return waiting;
     }
     let allowed = match (outage, configured_start_timeout(view)) {
         (Outage::Starting, Some(timeout)) => timeout.max(view.settings.ttl),

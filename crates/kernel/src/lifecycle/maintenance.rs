@@ -16,7 +16,7 @@
 //! backup.
 
 use crate::election::race;
-use crate::leader::lead;
+use crate::leader::{deadline, lead};
 use crate::lifecycle::recover;
 use crate::lineage::timelines::{may_resume, requires_election};
 use crate::replica::upstream;
@@ -41,10 +41,7 @@ pub fn paused(view: &View, cluster: &Cluster, postgres: &PostgresState, now: Now
     match &postgres.server {
         Server::Stopped | Server::Orphaned => stopped(view, cluster, control, at),
         Server::Starting | Server::Stopping | Server::Archiving | Server::Unresponsive(_) => {
-            Verdict::hold(Reason::Paused {
-                what: "PostgreSQL is not responding",
-                me: view.me.name.clone(),
-            })
+            deadline::enforce(view, hold(view, "PostgreSQL is not responding"), at)
         }
         Server::WarmStandby(running) => standby(view, cluster, running, now),
         Server::Running(running) | Server::Refusing(running) if running.in_recovery => {
@@ -103,7 +100,7 @@ fn stopped(view: &View, cluster: &Cluster, control: &ControlData, now: Instant) 
         return reason;
     }
     let until = view.server.since(Condition::Stopped).unwrap_or(now) + view.settings.loop_wait;
-    match now < until {
+    match now < until && !view.leadership.is_aborting() {
         true => reason.again_by(until),
         false => release_once(view, now, None, Reason::ReleasedBecauseStopped),
     }

@@ -124,3 +124,14 @@ fn a_manual_failover_first_checks_whether_the_primary_hangs() {
     let found_later = with_request(with_successor(hung().since(60_001)), None, Some("b"));
     check(found_later, "Stop Immediate", "HandingOver");
 }
+
+#[test]
+fn maintenance_mode_suspends_the_deadline_but_not_a_manual_failover() {
+    let paused = || with_successor(hung().since(0)).with_view(|v| v.settings.pause = true);
+    check(paused(), "Hold", "Paused");
+    check(
+        with_request(paused(), None, Some("b")),
+        "Stop Immediate",
+        "HandingOver",
+    );
+}
