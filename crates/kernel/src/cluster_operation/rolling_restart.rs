@@ -89,9 +89,28 @@ pub(crate) fn is_due(view: &View, now: Instant) -> bool {
         .is_some_and(|key| key.name != view.me.name);
     let is_ready = match view.leads(now) {
         true => !step.switches_over,
-        false => has_other_leader && has_caught_up(view, restart, running),
+        false => {
+            has_other_leader
+                && has_caught_up(view, restart, running)
+                && !awaits_member(view, restart)
+        }
     };
     is_ready && !own.has_begun && view.dcs_lost_since.is_none() && !view.settings.pause
+}
+
+/// The operation began with every member running. If one has failed since, commits may have no
+/// other standby than this one.
+fn awaits_member(view: &View, restart: &RollingRestart) -> bool {
+    let is_down = |cluster: &Cluster, step: &RestartStep| {
+        let member = cluster.members.get(&step.member);
+        member.is_none_or(|it| !it.doc.is_operational() || cluster.is_deposed(it))
+    };
+    let mut others = restart.steps.iter().filter(|it| it.member != view.me.name);
+    view.settings.sync_mode() != SyncMode::Off
+        && view
+            .cluster
+            .get()
+            .is_some_and(|cluster| others.any(|it| is_down(cluster, it)))
 }
 
 /// A standby that is never promoted may delay its replay on purpose.

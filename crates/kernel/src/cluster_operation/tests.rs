@@ -725,6 +725,20 @@ fn a_standby_restarts_on_its_turn_and_the_leader_switches_over() {
 }
 
 #[test]
+fn in_a_synchronous_mode_a_standby_does_not_restart_while_another_member_is_down() {
+    let reason = |case: Case| {
+        let case = case.with_view(|v| v.settings.sync.mode = pgherd_types::SyncMode::Quorum);
+        let (view, now) = restarting(case, "a").build();
+        decide(&view, now).reason.id()
+    };
+    assert_eq!(reason(replica()), "Restarting");
+    assert_eq!(
+        reason(replica().with_cluster(|c| _ = c.members.remove(&"c".into()))),
+        "Following"
+    );
+}
+
+#[test]
 fn a_server_that_cannot_be_queried_on_its_turn_is_restarted_later() {
     for state in [
         Server::Starting,
