@@ -441,7 +441,7 @@ impl Reason {
                 f.write_str("releasing the leader lock; the DCS has not confirmed the release yet")
             }
             Self::StoppedToFailOver => f.write_str(
-                "stopped PostgreSQL to fail over after a crash; hint: see the PostgreSQL log",
+                "stopped PostgreSQL to fail over after a crash or a hang; hint: see the PostgreSQL log",
             ),
             Self::RecoveryTooSlow => f.write_str(
                 "crash recovery is expected to take longer than a failover; stopping PostgreSQL \
