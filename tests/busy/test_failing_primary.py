@@ -86,3 +86,12 @@ def test_repeated_backend_crashes_leave_no_commit_without_a_standby(cluster) -> 
                 rejoins.enter_context(cluster.replication_blocked(crashed))
     cluster.assert_recovers()
     cluster.assert_commits_waited()
+
+
+@variants("witness", witness_pg15=pytest.mark.smoke)
+def test_a_missing_session_library_is_reported(cluster) -> None:
+    primary = cluster.bootstrap()
+    for library, is_missing in (("auto_explian", True), ("auto_explain", False)):
+        cluster.cli("edit-config", "--force", "--pg", f"session_preload_libraries={library}").check_returncode()
+        wait_until(f"status reflects {library}", lambda: ("every login fails" in cluster.cli("status", node=primary).stdout) == is_missing)
+    assert cluster.assert_recovers() is primary

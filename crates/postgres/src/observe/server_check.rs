@@ -122,14 +122,14 @@ fn publish(problems: &[Problem]) {
 
 async fn run(server: Arc<Postgres>, replication: watch::Receiver<Replication>) {
     let requested = &server.findings.check_requested;
-    let (mut known, mut parameter_errors) = (Vec::new(), ParameterErrors::default());
+    let (mut known, mut parameter_files) = (Vec::new(), ParameterFiles::default());
     loop {
         sleep(SETTLING_TIME).await;
         // This check also serves a request that is already pending.
         let _ = timeout(Duration::ZERO, requested.notified()).await;
         let replication = replication.borrow().clone();
         let mut interval = CHECK_INTERVAL;
-        match check(&server, replication, &mut parameter_errors).await {
+        match check(&server, replication, &mut parameter_files).await {
             Ok(problems) => {
                 publish(&problems);
                 if problems.iter().any(|it| !known.contains(it)) {
@@ -145,15 +145,16 @@ async fn run(server: Arc<Postgres>, replication: watch::Receiver<Replication>) {
 
 /// Read once per reload, because PostgreSQL logs each missing `include_if_exists` file every time.
 #[derive(Default)]
-struct ParameterErrors {
+struct ParameterFiles {
     loaded_at: String,
     errors: Vec<(String, String)>,
+    preloaded_libraries: String,
 }
 
 async fn check(
     server: &Arc<Postgres>,
     replication: Replication,
-    parameters: &mut ParameterErrors,
+    parameters: &mut ParameterFiles,
 ) -> Result<Vec<Problem>, SqlError> {
     // Not the monitoring connection: reading `pg_file_settings` changes a session's `pending_restart`.
     let session = queries::open_new(server).await?;
@@ -165,6 +166,7 @@ async fn check(
     if let Some(facts) = &facts {
         if parameters.loaded_at != facts.loaded_at {
             parameters.errors = queries::refused_settings(&session).await?;
+            parameters.preloaded_libraries = queries::preloaded_libraries(&session).await?;
             parameters.loaded_at.clone_from(&facts.loaded_at);
         }
         problems.extend(parameters.errors.iter().map(|(place, error)| {
@@ -174,7 +176,9 @@ async fn check(
     }
     drop(session);
     let server = server.clone();
-    let evaluated = spawn_blocking(move || evaluate(&server, &replication, facts.as_ref()));
+    let preloaded = parameters.preloaded_libraries.clone();
+    let evaluated =
+        spawn_blocking(move || evaluate(&server, &replication, facts.as_ref(), &preloaded));
     problems.extend(evaluated.await.unwrap_or_default());
     Ok(problems)
 }
@@ -184,6 +188,7 @@ fn evaluate(
     server: &Postgres,
     replication: &Replication,
     facts: Option<&ServerFacts>,
+    preloaded_libraries: &str,
 ) -> Vec<Problem> {
     let mut problems = Vec::from_iter(pre_promote(server));
     let Some(facts) = facts else {
@@ -196,6 +201,7 @@ fn evaluate(
         problems.push(Problem::new(&ARCHIVE_COMMAND_FAILING, "", text));
     }
     problems.extend(plugins::check(server, replication, facts));
+    problems.extend(plugins::preload_errors(server, preloaded_libraries, facts));
     problems.extend(access_rules::errors(facts));
     if let Some(rules) = access_rules::MemberRules::of(server, replication, facts) {
         // A primary without such a rule is a single node, or its standbys report the problem.

@@ -356,6 +356,16 @@ pub(crate) async fn refused_settings(session: &Session) -> Result<Vec<(String, S
     pairs(session, text).await
 }
 
+/// The value of `session_preload_libraries` in the configuration files.
+pub(crate) async fn preloaded_libraries(session: &Session) -> Result<String, SqlError> {
+    let text =
+        "SELECT setting FROM pg_file_settings WHERE lower(name) = 'session_preload_libraries'
+                ORDER BY seqno DESC LIMIT 1";
+    first_text(session, text)
+        .await
+        .map(Option::unwrap_or_default)
+}
+
 async fn pairs(session: &Session, query: &str) -> Result<Vec<(String, String)>, SqlError> {
     let rows = session.rows(query, STATEMENT_TIMEOUT).await?;
     let column = |r: &SimpleQueryRow, n| r.get(n).unwrap_or_default().to_owned();

@@ -1,8 +1,10 @@
-//! Checks the output plugins of the permanent logical slots. A standby copies and advances a slot
-//! without loading its plugin, and a minor upgrade can disallow the plugin of an existing slot.
+//! Checks the libraries that sessions preload, and the output plugins of permanent logical slots.
+//!
+//! A standby copies and advances a slot without loading its plugin, and a minor upgrade can disallow
+//! the plugin of an existing slot.
 
 use super::{Problem, Replication};
-use crate::conditions::OUTPUT_PLUGIN_UNAVAILABLE;
+use crate::conditions::{FILE_INVALID, OUTPUT_PLUGIN_UNAVAILABLE};
 use crate::server::Postgres;
 use crate::settings::libraries::{ALLOWED_PLUGINS, INSTALL_HINT, allow_hint, library_names};
 use crate::sql::server_facts::ServerFacts;
@@ -42,6 +44,22 @@ pub(super) fn check(
         Some(Problem::new(&OUTPUT_PLUGIN_UNAVAILABLE, name, text))
     });
     problems.collect()
+}
+
+/// Checks `session_preload_libraries`. The agent's own sessions override the parameter,
+/// so they succeed while every other login fails.
+pub(super) fn preload_errors(server: &Postgres, list: &str, facts: &ServerFacts) -> Vec<Problem> {
+    let missing =
+        library_names(list).filter(|it| !is_installed(it, facts, &server.options.data_dir));
+    missing
+        .map(|name| {
+            let text = format!(
+                "every login fails, because session_preload_libraries names the missing library \
+                 {name}; hint: install it, or correct the parameter"
+            );
+            Problem::new(&FILE_INVALID, name, text)
+        })
+        .collect()
 }
 
 /// Searches as PostgreSQL does. `LOAD` would run the plugin's code, and log an error.
