@@ -602,6 +602,11 @@ fn state_after_error(postmaster: Postmaster, error: &SqlError) -> Server {
     if was_terminated {
         return Server::Stopping;
     }
+    if error.is_timeout() && catalog_lock::has_waiting_login(postmaster) {
+        return Server::Unresponsive(format!(
+            "logins wait for a lock on a system catalog: {error}"
+        ));
+    }
     Server::Unresponsive(error.to_string())
 }
 
