@@ -8,7 +8,7 @@ use crate::View;
 use crate::eligibility::facts::Facts;
 use crate::sync::duty;
 use core::time::Duration;
-use pgherd_types::{Cluster, Instant, Member, RunningServer, SyncMode, SyncName};
+use pgherd_types::{Cluster, Instant, Member, Role, RunningServer, SyncMode, SyncName, Tags};
 
 /// A switchover that names no candidate first gets this long to find one that is replaying.
 const CANDIDATE_SEARCH_TIME: Duration = Duration::from_secs(2);
@@ -17,6 +17,28 @@ const REPLACEMENT_TIME: Duration = Duration::from_secs(2);
 
 /// Whether sessions that block replay must be terminated now.
 pub fn applies(view: &View, now: Instant) -> bool {
+    blocks_writes(view, now) || awaits_promotion(view)
+}
+
+/// The first commit on the member that is being promoted may need this standby, which can follow
+/// it only after replaying its own backlog.
+fn awaits_promotion(view: &View) -> bool {
+    let leader = view.cluster.get().and_then(|it| it.leader_member());
+    let (settings, tags) = (&view.settings, &view.me.tags);
+    leader.is_some_and(|it| it.doc.role == Some(Role::Replica))
+        && view.serving().is_some_and(|it| it.in_recovery)
+        && settings.sync_mode() != SyncMode::Off
+        && settings.standby_cluster.is_none()
+        && !settings.pause
+        && may_be_synchronous(tags)
+        && tags.replicatefrom.is_none()
+}
+
+fn may_be_synchronous(tags: &Tags) -> bool {
+    tags.sync_rank() > 0 && !tags.nosync && !tags.nostream
+}
+
+fn blocks_writes(view: &View, now: Instant) -> bool {
     let standby = view.serving().filter(|it| it.in_recovery);
     let Some((standby, cluster)) = standby.zip(view.cluster.get()) else {
         return false;
@@ -32,7 +54,7 @@ pub fn applies(view: &View, now: Instant) -> bool {
 pub fn may_change(view: &View, now: Instant) -> bool {
     let request = view.cluster.get().and_then(|it| it.manual());
     let is_open = request.is_some_and(|it| it.schedule.is_none() && it.candidate.is_none());
-    applies(view, now) || (is_open && !view.leads(now))
+    blocks_writes(view, now) || (is_open && !view.leads(now))
 }
 
 fn is_switchover_candidate(view: &View, cluster: &Cluster, now: Instant) -> bool {
@@ -62,11 +84,8 @@ fn must_connect(view: &View, cluster: &Cluster, standby: &RunningServer, now: In
     };
     // The WAL receiver stays connected to a dead primary until its timeout.
     let streams = standby.streaming && standby.timeline >= primary.doc.timeline;
-    let tags = &view.me.tags;
-    let may_be_chosen = !tags.nosync
-        && tags.sync_rank() > 0
-        && !tags.nostream
-        && standby.upstream == primary.doc.endpoint();
+    let may_be_chosen =
+        may_be_synchronous(&view.me.tags) && standby.upstream == primary.doc.endpoint();
     let others = cluster.other_members(&view.me.name).map(|it| &it.doc);
     let replacements = others
         .filter(|it| it.is_streaming() && it.timeline == primary.doc.timeline && !it.tags.nosync);
@@ -141,5 +160,16 @@ mod tests {
             .build();
         assert!(!super::applies(&view, now.mono));
         assert!(super::applies(&view, now.mono + Duration::from_secs(2)));
+    }
+
+    #[test]
+    fn a_future_synchronous_standby_replays_during_the_promotion() {
+        for nosync in [false, true] {
+            let case = replica()
+                .with_sync_standbys(SyncMode::Quorum, 0, &["a"])
+                .with_member("b", |it| it.role = Some(pgherd_types::Role::Replica))
+                .with_view(|v| v.me.tags.nosync = nosync);
+            assert_eq!(applies(case), !nosync);
+        }
     }
 }
