@@ -76,8 +76,8 @@ def test_reports_that_reconnect_do_not_prolong_a_failover(cluster) -> None:
             stack.enter_context(RepeatedReport(standby.local_target(dbname="reports"), pacing=Pacing(after_failure=0.05)))
         reload = "TRUNCATE sales; INSERT INTO sales SELECT generate_series(1, 1000)"
         with session(primary, *[reload] * 300, database="reports"), primary.vanished():
-            start = time.monotonic()
             assert cluster.wait_for_writes() is standby
-            print(f"\nwrites resumed after {time.monotonic() - start:.1f} s")
+    # After the first conflict, PostgreSQL cancels the reports without waiting for the agent.
+    assert standby.log_file.read_text().count("terminating session") < 150
     wait_until("the configured delay applies again", lambda: standby.scalar("SHOW max_standby_streaming_delay") == "-1")
     assert cluster.assert_recovers() is standby

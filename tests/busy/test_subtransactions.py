@@ -116,7 +116,7 @@ def test_an_unreachable_archive_does_not_block_the_vote_of_such_a_standby(cluste
     primary = cluster.bootstrap(postgresql={"recovery_conf": {"restore_command": command}})
     (standby,) = cluster.others(primary)
     with batch_job(cluster, primary):
-        crash_backend(standby)
+        cluster.cli("restart", "test", standby.name, "--force").check_returncode()
         wait_until(f"{standby} streams without sessions", lambda: is_warm(cluster.json_key(f"members/{standby.name}")))
         cluster.wait_synchronous()
         outage.touch()
