@@ -19,6 +19,8 @@ document! {
         reaches_leader: Field<bool>,
         /// This member knows another leader, or none.
         not_leader: bool,
+        /// This member suspects the leader, and has no safe copy of a permanent logical slot.
+        lacks_slots: bool,
     }
 
     pub struct VoteRequest {
@@ -64,10 +66,11 @@ impl ReachResponse {
             member: Some(member),
             reaches_leader: match reach {
                 Reach::Yes => Field::Valid(true),
-                Reach::No => Field::Valid(false),
+                Reach::No { .. } => Field::Valid(false),
                 Reach::Unknown | Reach::NotLeader => Field::Null,
             },
             not_leader: reach == Reach::NotLeader,
+            lacks_slots: reach == Reach::No { lacks_slots: true },
         }
     }
 
@@ -78,7 +81,9 @@ impl ReachResponse {
         }
         match self.reaches_leader {
             Field::Valid(true) => Ok(Reach::Yes),
-            Field::Valid(false) => Ok(Reach::No),
+            Field::Valid(false) => Ok(Reach::No {
+                lacks_slots: self.lacks_slots,
+            }),
             Field::Absent | Field::Null if self.not_leader => Ok(Reach::NotLeader),
             Field::Absent | Field::Null => Ok(Reach::Unknown),
             Field::Invalid => Err(ResponseError::Invalid),
@@ -138,7 +143,13 @@ mod tests {
     #[test]
     fn reachability_is_unknown_if_missing_and_an_error_if_ill_typed() {
         let read = |body: Value| ReachResponse::from(&body).reach_of(&"b".into());
-        for reach in [Reach::Yes, Reach::No, Reach::Unknown, Reach::NotLeader] {
+        for reach in [
+            Reach::Yes,
+            Reach::No { lacks_slots: false },
+            Reach::No { lacks_slots: true },
+            Reach::Unknown,
+            Reach::NotLeader,
+        ] {
             assert_eq!(
                 read(json!(ReachResponse::new("b".into(), reach))),
                 Ok(reach)

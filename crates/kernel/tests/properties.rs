@@ -670,7 +670,9 @@ fn early_fact(view: &View, kind: u8) -> Option<EarlyFact> {
         },
         5 | 6 => EarlyFact::MembersPolled {
             round,
-            responses: others().map(|name| (name.into(), Reach::No)).collect(),
+            responses: others()
+                .map(|name| (name.into(), Reach::No { lacks_slots: false }))
+                .collect(),
         },
         7 | 8 => EarlyFact::FencingVotesReceived {
             round,

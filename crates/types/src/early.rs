@@ -55,7 +55,10 @@ pub enum Reach {
     /// The leader responds to the member.
     Yes,
     /// The member suspects that the leader has failed.
-    No,
+    No {
+        /// It has no safe copy of a permanent logical slot, so deferring to it gains nothing.
+        lacks_slots: bool,
+    },
     /// The member has no result yet.
     Unknown,
     /// The member does not probe this leader, because the leader key that it last read names

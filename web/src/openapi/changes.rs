@@ -144,8 +144,9 @@ pub fn described(change: Operation) -> Described {
             Some((Body::of::<ReachRequest>(), true)),
             vec![(
                 200,
-                "`member`; `reaches_leader`, null if it is not known; and `not_leader`, true if this \
-                 node knows another leader or none",
+                "`member`; `reaches_leader`, null if it is not known; `not_leader`, true if this \
+                 node knows another leader or none; and `lacks_slots`, true if it suspects the leader \
+                 and has no safe copy of a logical slot",
                 Payload::json::<ReachResponse>(),
             )],
         ),

@@ -59,7 +59,7 @@ handle!(
 handle!(RequestNodeOperation, _this, NodeRequestResult::Done);
 handle!(RequestFailsafe, this, this.failsafe);
 handle!(ReloadRequested, _this, true);
-handle!(RequestReach, _this, Reach::No);
+handle!(RequestReach, _this, Reach::No { lacks_slots: false });
 handle!(
     RequestFencingVote,
     _this,
@@ -266,7 +266,7 @@ async fn every_operation_reaches_its_actor_and_returns_the_reply() {
             "POST /reach",
             r#"{"leader":"pg9"}"#,
             200,
-            r#"{"member":"pg1","reaches_leader":false,"not_leader":false}"#,
+            r#"{"member":"pg1","reaches_leader":false,"not_leader":false,"lacks_slots":false}"#,
             "RequestReach",
         ),
         (

@@ -60,7 +60,7 @@ pub fn start() -> SharedRequests {
 fn reach(request: RequestReach) -> Reach {
     match request.leader.as_str() {
         "reachable" => Reach::Yes,
-        "unreachable" => Reach::No,
+        "unreachable" => Reach::No { lacks_slots: false },
         "unknown" => Reach::Unknown,
         _ => Reach::NotLeader,
     }

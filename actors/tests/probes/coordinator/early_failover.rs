@@ -127,7 +127,8 @@ impl Voter {
         let leader = || MemberName::from("b");
         eventually(PATIENCE, "it suspects the leader", async || {
             let asked = RequestReach { leader: leader() };
-            (self.coordinator.send(asked).await.ok()? == Reach::No).then_some(())
+            (self.coordinator.send(asked).await.ok()? == Reach::No { lacks_slots: false })
+                .then_some(())
         })
         .await;
     }
@@ -171,7 +172,9 @@ async fn play(
                     })
                 }
                 ProberCommand::PollMembers(request) => {
-                    let responses = members.iter().map(|name| ((*name).into(), Reach::No));
+                    let responses = members
+                        .iter()
+                        .map(|name| ((*name).into(), Reach::No { lacks_slots: false }));
                     coordinator.do_send(EarlyResponse::Members {
                         round: request.round,
                         responses: responses.collect(),

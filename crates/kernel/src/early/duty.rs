@@ -63,7 +63,9 @@ impl Due {
 /// This node's response when another member polls it about `leader`.
 pub fn reach(view: &View, leader: &MemberName, now: Instant) -> Reach {
     if view.early.suspects(leader, &view.settings) {
-        Reach::No
+        Reach::No {
+            lacks_slots: Slots::of(view, now).lacks_any(),
+        }
     } else if view
         .early
         .responded_since(leader, now.minus(3 * LEADER_PROBE_INTERVAL))
@@ -301,7 +303,7 @@ impl Candidate<'_> {
             return false;
         }
         let suspect = |(name, reach): &(MemberName, Reach)| {
-            (*reach == Reach::No).then(|| SyncName::from(name))
+            matches!(reach, Reach::No { .. }).then(|| SyncName::from(name))
         };
         let mut suspecting: BTreeSet<SyncName> = reached.iter().filter_map(suspect).collect();
         suspecting.insert(SyncName::from(&self.view.me.name));
@@ -313,13 +315,13 @@ impl Candidate<'_> {
 
     /// Election backoff: briefly defers to another voter that also suspects the leader and would
     /// win a regular election. That is the case if the other voter is the switchover candidate, is
-    /// in the preferred site or has a higher `failover_priority`, or if this node lacks safe logical
-    /// slots.
+    /// in the preferred site or has a higher `failover_priority`, or if only this node lacks safe
+    /// logical slots.
     fn defers_to_peer(&self) -> bool {
         let (view, cluster) = (self.view, self.cluster);
         let lacks_slots = Slots::of(view, self.at.mono).lacks_any();
-        // Slots take precedence over priority, but the other voter does not know that this node
-        // lacks them and may itself be deferring.
+        // Slots take precedence over priority, but a voter of version 1.0 does not know that this
+        // node lacks them and may itself be deferring.
         let backoff = if lacks_slots {
             2 * ELECTION_BACKOFF
         } else {
@@ -337,17 +339,20 @@ impl Candidate<'_> {
             return false;
         }
         let is_in_site = is_in_preferred_site(view, request, &view.me.name);
-        let ours = (is_in_site, Some(view.me.tags.priority()));
-        let has_precedence = |name: &MemberName| {
+        let ours = (!lacks_slots, is_in_site, Some(view.me.tags.priority()));
+        let has_precedence = |name: &MemberName, has_slots: bool| {
             let member = cluster.members.get(name);
             let priority = member.map(|member| member.doc.tags.priority());
-            let theirs = (is_in_preferred_site(view, request, name), priority);
-            candidate == Some(name) || lacks_slots || theirs > ours
+            let theirs = (
+                has_slots,
+                is_in_preferred_site(view, request, name),
+                priority,
+            );
+            candidate == Some(name) || theirs > ours
         };
-        let reached = view.early.reached.iter();
-        let mut suspecting = reached.filter(|(_, reach)| *reach == Reach::No);
-        suspecting.any(|(name, _)| {
-            self.key.standbys.contains(&SyncName::from(name)) && has_precedence(name)
+        view.early.reached.iter().any(|(name, reach)| {
+            self.key.standbys.contains(&SyncName::from(name))
+                && matches!(reach, Reach::No { lacks_slots } if has_precedence(name, !lacks_slots))
         })
     }
 

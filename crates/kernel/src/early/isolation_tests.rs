@@ -122,11 +122,20 @@ fn the_primary_is_suspended_only_if_a_majority_could_replace_it() {
     use Reach::{No, NotLeader, Unknown, Yes};
     let after = |responses: &[_]| Leader::without_dcs(leader()).suspended_after_ms(responses);
     assert_eq!(after(&[]), Some(1_000));
-    assert_eq!(after(&[("c", No)]), Some(1_000));
-    assert_eq!(after(&[("b", No), ("c", No)]), Some(1_000));
+    assert_eq!(after(&[("c", No { lacks_slots: false })]), Some(1_000));
+    assert_eq!(
+        after(&[
+            ("b", No { lacks_slots: false }),
+            ("c", No { lacks_slots: false })
+        ]),
+        Some(1_000)
+    );
     assert_eq!(after(&[("b", NotLeader), ("c", NotLeader)]), Some(1_000));
     assert_eq!(after(&[("c", Yes)]), None);
-    assert_eq!(after(&[("b", No), ("c", Unknown)]), None);
+    assert_eq!(
+        after(&[("b", No { lacks_slots: false }), ("c", Unknown)]),
+        None
+    );
     assert_eq!(Leader::of(leader()).suspended_after_ms(&[]), None);
 }
 

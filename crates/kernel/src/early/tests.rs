@@ -9,7 +9,6 @@ use crate::testing::*;
 use crate::{Action, Observation, View, decide};
 use pgherd_types::postgres::SyncReport;
 use pgherd_types::*;
-use pgherd_types::{Revision, RevisionGuard};
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -151,7 +150,7 @@ fn has_no_upstream() -> Case {
 fn suspecting() -> Harness {
     let mut node = Harness::of(voter());
     node.probe_leader(&[Contact::Refused, Contact::Refused]);
-    node.poll_members(&[("c", Reach::No)]);
+    node.poll_members(&[("c", Reach::No { lacks_slots: false })]);
     node
 }
 
@@ -436,14 +435,36 @@ fn a_voter_briefly_defers_to_a_preferred_voter() {
     for change in changes {
         let mut node = Harness::of(voter().with_cluster(change));
         node.probe_leader(&[Contact::Refused, Contact::Refused]);
-        node.poll_members(&[("c", Reach::No)]);
+        node.poll_members(&[("c", Reach::No { lacks_slots: false })]);
         assert_eq!(round_of(&node.after(10)), None);
         node.probe_leader(&[Contact::Refused; 3]);
-        node.poll_members(&[("c", Reach::No)]);
+        node.poll_members(&[("c", Reach::No { lacks_slots: false })]);
         assert!(
             round_of(&node.after(10)).is_some(),
             "the election backoff has expired"
         );
+    }
+}
+
+#[test]
+fn a_voter_without_safe_slots_defers_only_to_one_that_has_them() {
+    for lacks_slots in [false, true] {
+        let decoding = Decoding {
+            database: "postgres".into(),
+            plugin: "pgoutput".into(),
+        };
+        let slot = PermanentSlot {
+            kind: SlotKind::Logical(decoding),
+            in_standby_cluster: None,
+        };
+        let case = voter()
+            .with_server(|s| s.server_version = 170_000)
+            .with_view(|v| _ = v.settings.slots.permanent.insert("cdc".into(), slot))
+            .with_cluster(|c| _ = c.status.slots.insert("cdc".into(), Lsn(900)));
+        let mut node = Harness::of(case);
+        node.probe_leader(&[Contact::Refused, Contact::Refused]);
+        node.poll_members(&[("c", Reach::No { lacks_slots })]);
+        assert_eq!(round_of(&node.after(10)).is_some(), lacks_slots);
     }
 }
 
@@ -635,7 +656,10 @@ fn a_resignation_overrides_the_timeout_but_does_not_prove_that_the_leader_has_st
     let patient = |view: &mut View| view.settings.early_failover_timeout = Duration::from_secs(20);
     let mut node = Harness::of(voter().with_view(patient));
     node.probe_leader(&[Contact::Resigned, Contact::Resigned]);
-    assert_eq!(reach(&node.view, &"b".into(), node.now.mono), Reach::No);
+    assert_eq!(
+        reach(&node.view, &"b".into(), node.now.mono),
+        Reach::No { lacks_slots: false }
+    );
     assert!(
         !node
             .view

@@ -50,7 +50,7 @@ impl Contacts {
         for (member, reach) in responses {
             let member = SyncName::from(member);
             match reach {
-                Reach::No | Reach::NotLeader => {
+                Reach::No { .. } | Reach::NotLeader => {
                     self.last.remove(&member);
                     self.suspecting.insert(member);
                 }

@@ -13,10 +13,10 @@ fn after_a_network_outage_the_leader_is_probed_again() {
     node.poll_members(&[]);
     assert!(suspects(&node));
     node.after(200);
-    node.poll_members(&[("c", Reach::No)]);
+    node.poll_members(&[("c", Reach::No { lacks_slots: false })]);
     assert!(!suspects(&node));
     node.probe_leader(&[Contact::Silent; 3]);
-    node.poll_members(&[("c", Reach::No)]);
+    node.poll_members(&[("c", Reach::No { lacks_slots: false })]);
     assert!(round_of(&node.after(1)).is_some());
 }
 
