@@ -101,6 +101,11 @@ class BusyCluster(InitCluster):
         names = [node.name for node in standbys or self.others(primary)]
         return self.network.ports_blocked([primary.name], names, range(primary.port, primary.port + 1))
 
+    def rejoin_blocked(self, node: Node) -> contextlib.AbstractContextManager[None]:
+        """Drops the node's connections to the other databases. They can still stream from it."""
+        names = [other.name for other in self.others(node)]
+        return self.network.ports_blocked([node.name], names, range(node.port, node.port + 1), sides=["dport"])
+
     def problems(self, node: Node) -> set[tuple[str, str | None]]:
         """The id and the member of each problem that `pgherd status` reports on a node."""
         summary = json.loads(self.cli("status", "--format", "json", node=node).stdout)

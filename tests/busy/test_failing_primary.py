@@ -78,12 +78,11 @@ def test_repeated_backend_crashes_leave_no_commit_without_a_standby(cluster) -> 
     primary = cluster.bootstrap()
     with contextlib.ExitStack() as rejoins:
         for _ in range(CRASHES):
+            # An empty database rejoins at once, but the recovery and rewind of a real one outlast the crashes.
+            rejoins.enter_context(cluster.rejoin_blocked(primary))
             crash_backend(primary)
-            crashed, primary = primary, cluster.wait_for_writes()
+            primary = cluster.wait_for_writes()
             cluster.assert_commits_waited()
-            if primary is not crashed:
-                # An empty database rejoins at once, but the recovery and rewind of a real one outlast the crashes.
-                rejoins.enter_context(cluster.replication_blocked(crashed))
     cluster.assert_recovers()
     cluster.assert_commits_waited()
 

@@ -154,14 +154,14 @@ class Network:
             yield
 
     @contextlib.contextmanager
-    def ports_blocked(self, senders: Sequence[str], receivers: Sequence[str], ports: range) -> Iterator[None]:
+    def ports_blocked(self, senders: Sequence[str], receivers: Sequence[str], ports: range, sides: Sequence[str] = ("sport", "dport")) -> Iterator[None]:
         """Like `blocked`, only for TCP segments from or to these ports."""
         gateway = f"{self.subnet}.253"
         with contextlib.ExitStack() as repairs:
             for sender in senders:
                 self._ip(sender, "neigh", "replace", gateway, "lladdr", _UNUSED_MAC, "nud", "permanent", "dev", "eth0")
                 self._ip(sender, "route", "replace", "default", "via", gateway, "table", _DROP_TABLE)
-                for receiver, side in itertools.product(receivers, ("sport", "dport")):
+                for receiver, side in itertools.product(receivers, sides):
                     priority = ("priority", str(next(self._rule_priorities)))
                     selector = ("to", self.addresses[receiver], "ipproto", "tcp", side, f"{ports[0]}-{ports[-1]}")
                     self._ip(sender, "rule", "add", *priority, *selector, "table", _DROP_TABLE)
