@@ -64,6 +64,7 @@ use config_file::NodeArguments;
 use console::Console;
 use pgherd_agent::logging::journal;
 use pgherd_node_config::log::levels::Level;
+use pgherd_types::Result;
 use session::{CalledAs, Connection};
 use std::path::{Path, PathBuf};
 use std::process::ExitCode;
@@ -212,7 +213,7 @@ fn one_file(positional: Option<PathBuf>, option: Option<PathBuf>) -> Option<Path
 }
 
 /// The default configuration file of a command for the local node.
-fn node_file() -> Result<PathBuf, String> {
+fn node_file() -> Result<PathBuf> {
     config_file::for_node(&variables().collect())
 }
 

@@ -37,7 +37,7 @@ use pgherd_api_client::printable;
 use pgherd_node_config::NodeSettings;
 use pgherd_postgres::PostgresOptions;
 use pgherd_postmaster::find_postmaster;
-use pgherd_types::Cluster;
+use pgherd_types::{Cluster, Error};
 use serde::Serialize;
 use std::fmt;
 use std::path::Path;
@@ -54,18 +54,21 @@ pub struct Problem {
 
 impl Problem {
     /// Control characters are replaced, because the texts quote other members and servers.
-    pub fn new(message: impl Into<String>, remedy: impl Into<String>) -> Self {
+    pub fn new(message: impl ToString, remedy: impl Into<String>) -> Self {
         Self {
             check: "",
-            message: printable(&message.into()),
-            remedy: printable(&remedy.into()),
+            message: printable(message),
+            remedy: printable(remedy.into()),
         }
     }
 
     /// Splits a text of the form `problem; hint: remedy`.
-    fn from_hinted(text: &str, default_remedy: &str) -> Self {
-        let (message, remedy) = pgherd_conditions::split_hint(text);
-        Self::new(message, remedy.unwrap_or(default_remedy))
+    fn from_hinted(error: impl Into<Error>, default_remedy: &str) -> Self {
+        let error = error.into();
+        Self::new(
+            error.cause(),
+            error.hint().as_deref().unwrap_or(default_remedy),
+        )
     }
 }
 
@@ -113,8 +116,8 @@ impl Report {
         self.notes.push(Note { check, message });
     }
 
-    fn skip(&mut self, check: &'static str, cause: impl AsRef<str>) {
-        let cause = printable(cause.as_ref());
+    fn skip(&mut self, check: &'static str, cause: impl ToString) {
+        let cause = printable(cause);
         self.skipped.push(Skipped { check, cause });
     }
 }

@@ -39,7 +39,9 @@ use crate::shared::Shared;
 use actix::prelude::Recipient;
 use pgherd_clock::Alarm;
 use pgherd_messages::coordinator::VirtualIpsChanged;
-use pgherd_types::{AddressClaim, AddressClaims, AddressRole, Instant, VirtualIp};
+use pgherd_types::{
+    AddressClaim, AddressClaims, AddressRole, Instant, VirtualIp, err, log_error, log_warning,
+};
 use pgherd_virtual_ip::ADDRESS_REMOVAL_DELAY;
 use problems::{Action, Failure};
 use std::io::ErrorKind;
@@ -130,18 +132,19 @@ pub fn start(
         let mut former = Address::new(former);
         former.reconcile(AddressClaim::Absent, Duration::ZERO, now);
         if let Some(Failure { cause, .. }) = &former.failure {
-            log::error!(
-                "could not remove the former virtual IP address {}: {cause}; hint: remove it with \
-                 \"ip address delete\"",
-                former.place()
+            log_error!(
+                "could not remove the former virtual IP address {}: {cause}",
+                former.place(),
+                hint = "remove it with \"ip address delete\""
             );
         }
     }
     if let Err(e) = pgherd_virtual_ip::write(state_dir, &addresses) {
-        let text = format!(
+        let text = err!(
             "could not record the virtual IP addresses in {}: {e}; the guard process will not \
-             remove them; hint: check disk space and permissions, then restart pgherd",
-            state_dir.display()
+             remove them",
+            state_dir.display(),
+            hint = "check disk space and permissions, then restart pgherd"
         );
         STATE_FILE_UNWRITABLE.set_for("addresses", Some(text));
     }
@@ -231,8 +234,9 @@ impl Keeper {
             let others = announce_again_at.into_iter().chain(report_again_at);
             let until = reconcile_at.into_iter().chain(others).min();
             if let Err(e) = self.alarm.wait(until) {
-                log::error!(
-                    "the virtual IP timer failed: {e}; retrying; hint: check the open files limit"
+                log_error!(
+                    "the virtual IP timer failed: {e}; retrying",
+                    hint = "check the open files limit"
                 );
                 std::thread::sleep(ADDRESS_RETRY_INTERVAL);
             }
@@ -412,11 +416,11 @@ impl Address {
         }
         match pgherd_virtual_ip::remove(&self.ip) {
             Ok(_) if self.held => log::info!("removed the virtual IP address {}", self.place()),
-            Ok(true) => log::warn!(
+            Ok(true) => log_warning!(
                 "removed the virtual IP address {}, which this node must not hold; a previous \
-                 agent or another process added it; hint: stop other tools that manage the \
-                 address",
-                self.place()
+                 agent or another process added it",
+                self.place(),
+                hint = "stop other tools that manage the address"
             ),
             Ok(false) => {}
             // An interface that does not exist has no addresses.
@@ -465,7 +469,10 @@ impl Address {
 
     fn fail(&mut self, action: Action, cause: impl ToString) {
         let cause = cause.to_string();
-        self.failure = Some(Failure { action, cause });
+        self.failure = Some(Failure {
+            action,
+            cause: cause.into(),
+        });
     }
 
     fn publish_problem(&mut self, now: Instant) {

@@ -22,8 +22,8 @@ use pgherd_postgres::{
     survey_without_primary, take_backup,
 };
 use pgherd_types::{
-    BackupKind, BackupReport, Instant, MemberName, NodeStatus, Role, Server, SystemId, Timeline,
-    WallTime,
+    BackupKind, BackupReport, Error, Instant, MemberName, NodeStatus, Result, ResultExt, Role,
+    Server, SystemId, Timeline, WallTime, bail, err,
 };
 use serde_json::json;
 use std::sync::Arc;
@@ -37,7 +37,12 @@ const ARCHIVER_CHECK_INTERVAL: Duration = Duration::from_secs(10);
 /// A standby that has not streamed for this long reads the archive. No failover takes as long once
 /// the cluster has a leader again.
 const ARCHIVE_REQUEST_DELAY: Duration = Duration::from_secs(10);
-const NOT_PRIMARY: &str = "only a running primary takes backups; hint: see pgherd list";
+fn not_primary() -> Error {
+    err!(
+        "only a running primary takes backups",
+        hint = "see pgherd list"
+    )
+}
 
 pub struct BackupKeeper {
     server: Arc<Postgres>,
@@ -59,7 +64,7 @@ pub struct BackupKeeper {
     archiver: Option<ArchiverTrouble>,
     archiver_checked_at: Instant,
     /// Why the WAL of this former primary is not archived.
-    backlog_failure: Option<String>,
+    backlog_failure: Option<Error>,
     attempts: Attempts,
     /// Since when this standby has not been streaming from a leader, until it may read the archive.
     stream: Stream,
@@ -90,7 +95,7 @@ struct Surveyed {
     leaders_label: Option<String>,
     /// No primary was running, so this member has reported in its place.
     is_substitute: bool,
-    result: Result<Survey, String>,
+    result: Result<Survey>,
 }
 
 impl Duty {
@@ -280,7 +285,7 @@ impl BackupKeeper {
         self.attempts
             .backup_found(survey.backups.last().map(|it| it.finished_at));
         if surveyed.is_substitute {
-            return self.attempts.refuse_request(NOT_PRIMARY);
+            return self.attempts.refuse_request(&not_primary());
         }
         let expiry = self.expiry().unwrap_or(Expiry::None);
         let scheduled = self.scheduled(now).filter(|_| !self.is_outdated);
@@ -298,26 +303,28 @@ impl BackupKeeper {
     }
 
     /// The retention that applies, or why nothing may be expired.
-    fn expiry(&self) -> Result<Expiry, &'static str> {
+    fn expiry(&self) -> Result<Expiry> {
         let status = self.status.load();
         let (cluster, _) = status
             .cluster
             .as_ref()
             .ok_or("the DCS has not been read yet")?;
         if active_restore(cluster).is_some() {
-            return Err(
-                "a restore is in progress, and may need the oldest backup; hint: run pgherd restore --finish first",
+            bail!(
+                "a restore is in progress, and may need the oldest backup",
+                hint = "run pgherd restore --finish first"
             );
         }
         if self.timeline().is_none() && !self.survey.as_ref().is_some_and(|it| it.is_substitute) {
-            return Err("while a primary is running, only it expires backups");
+            bail!("while a primary is running, only it expires backups");
         }
-        let survey = self
-            .survey()
-            .ok_or("the repository cannot be read; hint: see pgherd backup list")?;
+        let survey = self.survey().ok_or(err!(
+            "the repository cannot be read",
+            hint = "see pgherd backup list"
+        ))?;
         Some(Expiry::of(&self.server, survey))
             .filter(|it| *it != Expiry::None)
-            .ok_or(report::RETENTION_UNSET)
+            .ok_or(report::retention_unset())
     }
 
     /// The backup that the repository lacks, and since when. Without a usable one, any is due at once.
@@ -466,17 +473,17 @@ fn latest_starts(survey: &Survey) -> Option<(WallTime, WallTime)> {
 /// The runtime's pool is not used, because the agent's exit would wait for a hung repository.
 pub(crate) async fn on_thread<T: Send + 'static>(
     work: impl FnOnce(&OperationControl) -> Outcome<T> + Send + 'static,
-) -> Result<T, String> {
+) -> Result<T> {
     let (done, result) = tokio::sync::oneshot::channel();
     let work = move || drop(done.send(work(&OperationControl::new(None))));
     let spawned = std::thread::Builder::new()
         .name("backup".to_owned())
         .spawn(work);
-    spawned.map_err(|e| format!("could not start a thread: {e}"))?;
+    spawned.context("could not start a thread")?;
     let result = result
         .await
-        .map_err(|_| "the work has terminated unexpectedly; hint: see the log")?;
-    result.map_err(|e| e.to_string())
+        .map_err(|_| err!("the work has terminated unexpectedly", hint = "see the log"))?;
+    result.map_err(Error::from)
 }
 
 impl Actor for BackupKeeper {

@@ -18,7 +18,7 @@ use actix::prelude::*;
 use lane::Lane;
 use pgherd_messages::callbacks::{FinishCallbacks, Reloaded, StatusPublished};
 use pgherd_postgres::{Postgres, ScriptEnd, run_script};
-use pgherd_types::{CallbackAction, Role};
+use pgherd_types::{CallbackAction, Role, log_error};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
@@ -111,9 +111,9 @@ impl Callbacks {
             .name("callback".to_owned())
             .stack_size(256 << 10);
         if let Err(e) = thread.spawn(work) {
-            log::error!(
-                "could not start a thread for a callback script: {e}; skipping the callback; \
-                 hint: check the process limit"
+            log_error!(
+                "could not start a thread for a callback script: {e}; skipping the callback",
+                hint = "check the process limit"
             );
             ctx.notify(ScriptEnded { lane: number });
         }

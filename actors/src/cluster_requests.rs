@@ -22,7 +22,7 @@ use pgherd_messages::cluster_requests::{
 };
 use pgherd_messages::dcs_watcher::{DcsCommand, FreshCluster};
 use pgherd_postgres::{Postgres, PostgresOptions, open_bundle};
-use pgherd_types::{Cluster, DcsError, DcsWrite, Instant, NodeStatus, Settings};
+use pgherd_types::{Cluster, DcsError, DcsWrite, Instant, NodeStatus, Settings, err};
 use std::future::Future;
 use std::rc::Rc;
 use std::sync::{Arc, OnceLock};
@@ -162,8 +162,9 @@ impl Access {
             Ok(_permit) => work.await.unwrap_or_else(|refused| refused),
             Err(_) => Reply::new(
                 503,
-                format!(
-                    "{CONCURRENT_REQUESTS_MAX} requests are already in progress; hint: try again later"
+                err!(
+                    "{CONCURRENT_REQUESTS_MAX} requests are already in progress",
+                    hint = "try again later"
                 ),
             ),
         }
@@ -175,7 +176,10 @@ impl Access {
         let Some(dcs) = self.dcs.get() else {
             return Err(Reply::new(
                 503,
-                "the node is still starting; hint: try again in a few seconds",
+                err!(
+                    "the node is still starting",
+                    hint = "try again in a few seconds"
+                ),
             ));
         };
         let known = self.status.load_full().settings.clone();
@@ -209,7 +213,7 @@ impl Access {
     }
 
     async fn write(&self, write: DcsWrite) -> Result<(), DcsError> {
-        let unreachable = |cause: &str| DcsError::OutcomeUnknown(cause.to_owned());
+        let unreachable = |cause: &str| DcsError::OutcomeUnknown(cause.into());
         let dcs = self
             .dcs
             .get()

@@ -40,7 +40,7 @@ use pgherd_messages::coordinator::*;
 use pgherd_messages::events::EventInput;
 use pgherd_messages::postgres_monitor::MonitorCommand;
 use pgherd_messages::postgres_operator::OperatorCommand;
-use pgherd_types::{Instant, NodeStatus, Now, Operation};
+use pgherd_types::{Error, Instant, NodeStatus, Now, Operation};
 use pooler_log::PoolerLog;
 use reason_log::ReasonLog;
 use serde_json::json;
@@ -78,7 +78,7 @@ pub struct Coordinator {
     dcs_last_seen: pgherd_types::WallTime,
     dcs_survey: pgherd_types::DcsSurvey,
     done: Option<oneshot::Sender<()>>,
-    unfit: Option<oneshot::Sender<String>>,
+    unfit: Option<oneshot::Sender<Error>>,
     sent: Sent,
     /// The last command to the slot manager changes slots. Others only query them.
     changes_slots: bool,
@@ -111,7 +111,7 @@ pub struct CoordinatorParts {
     /// Notified when the shutdown is complete.
     pub done: oneshot::Sender<()>,
     /// Receives the reason if the agent must exit and leave PostgreSQL running.
-    pub unfit: oneshot::Sender<String>,
+    pub unfit: oneshot::Sender<Error>,
 }
 
 impl Coordinator {

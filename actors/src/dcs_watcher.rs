@@ -19,7 +19,7 @@ use pgherd_messages::coordinator::{ClusterObserved, DcsLost, DcsSurveyed};
 use pgherd_messages::dcs_watcher::{
     ChangeTimes, DcsCommand, FreshCluster, KeysChanged, LinkLost, News,
 };
-use pgherd_types::LeaseId;
+use pgherd_types::{Error, LeaseId};
 use reader::Reader;
 use std::cell::Cell;
 use std::rc::Rc;
@@ -33,8 +33,8 @@ use watch_link::WatchLink;
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub enum Refusal {
     /// The DCS rejects the credentials and has never accepted them, or it is incompatible.
-    Login(String),
-    Name(String),
+    Login(Error),
+    Name(Error),
 }
 
 /// Sends the reason at most once.

@@ -8,7 +8,7 @@ use pgherd_disks::Disks;
 use pgherd_log_once::LogOnce;
 use pgherd_messages::coordinator::DisksChanged;
 use pgherd_postgres::Postgres;
-use pgherd_types::{Disk, DiskTrouble, DiskUse, NodeStatus, Settings};
+use pgherd_types::{Disk, DiskTrouble, DiskUse, NodeStatus, Settings, log_warning};
 use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
@@ -75,7 +75,13 @@ impl Keeper {
         for disk in found {
             let logged = self.troubles.entry(disk.holds).or_default();
             match disk.trouble() {
-                Some((kind, text)) if logged.is_new(&kind) => log::warn!("{text}; {}", hint(kind)),
+                Some((kind, text)) if logged.is_new(&kind) => {
+                    let effect = match kind {
+                        DiskTrouble::Silent => "; commits may hang",
+                        _ => "",
+                    };
+                    log_warning!("{text}{effect}", hint = "{}", hint(kind));
+                }
                 None if logged.resolve() => {
                     log::info!("the disk of {} is healthy again", disk.holds.directory())
                 }
@@ -113,14 +119,14 @@ fn interval(settings: &Settings, disks: &[Disk]) -> Duration {
 fn hint(trouble: DiskTrouble) -> &'static str {
     match trouble {
         DiskTrouble::Short => {
-            "hint: free disk space or inodes (df -h, df -i) before PostgreSQL runs out of them"
+            "free disk space or inodes (df -h, df -i) before PostgreSQL runs out of them"
         }
-        DiskTrouble::Full => "hint: free disk space or inodes (df -h, df -i), or raise the quota",
+        DiskTrouble::Full => "free disk space or inodes (df -h, df -i), or raise the quota",
         DiskTrouble::Failing => {
-            "hint: check the kernel log for device errors and for a file system that was shut \
+            "check the kernel log for device errors and for a file system that was shut \
              down or remounted read-only"
         }
-        DiskTrouble::Silent => "commits may hang; hint: check the storage",
+        DiskTrouble::Silent => "check the storage",
     }
 }
 

@@ -23,7 +23,7 @@ use pgherd_messages::coordinator::WatchdogChecked;
 use pgherd_postgres::WatchdogGate;
 use pgherd_postmaster::{Fencer, GuardedUntil};
 use pgherd_state_file::{StateFile, names};
-use pgherd_types::{FenceDue, FenceOrder, Instant, LeaseGrant, LeaseId, NodeStatus};
+use pgherd_types::{FenceDue, FenceOrder, Instant, LeaseGrant, LeaseId, NodeStatus, log_error};
 use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
 use std::sync::mpsc::{Receiver, SyncSender, sync_channel};
@@ -283,8 +283,12 @@ impl Fence {
             if let Err(e) = self.alarm.wait_also(until, guard.as_slice()) {
                 // Without a timer there is no fence. The guard process takes over, and the next
                 // agent fences before anything else.
-                log::error!(target: "critical", "the fence timer failed: {e}; aborting, and the guard process will fence \
-                 PostgreSQL; hint: check the open files limit");
+                log_error!(
+                    target: "critical",
+                    "the fence timer failed: {e}; aborting, and the guard process will fence \
+                     PostgreSQL",
+                    hint = "check the open files limit"
+                );
                 log::logger().flush();
                 std::process::abort();
             }
@@ -339,8 +343,12 @@ impl Fence {
             }
             Err(e) if e.0 == self.survivors => {} // already logged
             Err(e) => {
-                log::error!(target: "critical", "PostgreSQL processes {:?} survived SIGKILL; retrying; hint: check for hung \
-                 storage, or reset the host", e.0);
+                log_error!(
+                    target: "critical",
+                    "PostgreSQL processes {:?} survived SIGKILL; retrying",
+                    e.0,
+                    hint = "check for hung storage, or reset the host"
+                );
                 self.survivors = e.0;
             }
         }
@@ -409,8 +417,9 @@ fn keep(shared: &Shared<Record>, alarm: &Alarm, path: &Path, written: &watch::Se
             .then(|| pgherd_clock::boottime() + RECORD_RETRY_INTERVAL);
         STATE_FILE_UNWRITABLE.set_for("lease", failure);
         if let Err(e) = alarm.wait(again_at) {
-            log::error!(
-                "the lease record timer failed: {e}; retrying; hint: check the open files limit"
+            log_error!(
+                "the lease record timer failed: {e}; retrying",
+                hint = "check the open files limit"
             );
             std::thread::sleep(RECORD_RETRY_INTERVAL);
         }

@@ -3,6 +3,7 @@
 
 use actix::prelude::*;
 use pgherd_messages::responder::Responder;
+use pgherd_types::log_warning;
 use std::sync::atomic::{AtomicU64, Ordering};
 
 /// Actors exchange few messages. A full mailbox means that an actor hangs.
@@ -43,9 +44,9 @@ where
             SendError::Full(_) => "the mailbox of the receiver is full",
             SendError::Closed(_) => "the receiver has stopped",
         };
-        log::warn!(
-            "could not deliver internal message {what}: {cause} ({count} so far); hint: restart \
-         pgherd if this persists"
+        log_warning!(
+            "could not deliver internal message {what}: {cause} ({count} so far)",
+            hint = "restart pgherd if this persists"
         );
     }
     false

@@ -10,7 +10,7 @@ use actix::{Actor, Context, Handler, ResponseFuture};
 use futures_util::future::{FutureExt, LocalBoxFuture, Shared, join_all, ready};
 use pgherd_clock::boottime;
 use pgherd_messages::member_survey::{PROBE_TIMEOUT, Probe, Survey, SurveyMembers};
-use pgherd_types::{Instant, MemberName, PeerResponse};
+use pgherd_types::{Instant, MemberName, PeerResponse, err};
 use std::collections::BTreeMap;
 use std::rc::Rc;
 use std::sync::Arc;
@@ -107,8 +107,8 @@ async fn probe(client: Rc<PeerClient>, name: MemberName, api_url: String) -> Dat
         Ok(Ok(document)) => Probe::Responded(Arc::new(document)),
         Ok(Err(PeerResponse::Silent(cause))) => Probe::Unreachable(cause),
         Ok(Err(PeerResponse::Unreadable(cause))) => Probe::Invalid(cause),
-        Ok(Err(PeerResponse::Status(_))) => Probe::Invalid("unexpected response".to_owned()),
-        Err(_) => Probe::Unreachable(format!("no response within {} s", PROBE_TIMEOUT.as_secs())),
+        Ok(Err(PeerResponse::Status(_))) => Probe::Invalid(err!("unexpected response")),
+        Err(_) => Probe::Unreachable(err!("no response within {} s", PROBE_TIMEOUT.as_secs())),
     };
     (boottime(), probe)
 }

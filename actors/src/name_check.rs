@@ -16,7 +16,10 @@ use pgherd_clock::boottime;
 use pgherd_dcs::{Dcs, Reading};
 use pgherd_kernel::Me;
 use pgherd_state_file::names;
-use pgherd_types::{Cluster, LeaseId, Member, MemberDoc, MemberName, SyncName};
+use pgherd_types::{
+    Cluster, Error, LeaseId, Member, MemberDoc, MemberName, Result, SyncName, bail, err,
+    log_warning,
+};
 use std::io::ErrorKind;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
@@ -85,10 +88,11 @@ impl Predecessor {
                 me.name
             ),
         ) {
-            log::warn!(
+            log_warning!(
                 "could not write {}: {e}; after a restart, pgherd may have to wait until its old \
-                 member key expires; hint: check disk space and permissions",
-                self.0.display()
+                 member key expires",
+                self.0.display(),
+                hint = "check disk space and permissions"
             );
         }
     }
@@ -100,7 +104,7 @@ enum Found {
     SameName,
     NotListening,
     /// Something else, or an error.
-    Unclear(String),
+    Unclear(Error),
 }
 
 /// This node before it writes anything to the DCS.
@@ -131,7 +135,7 @@ pub struct Admitted {
 
 impl Newcomer<'_> {
     /// Fails if another agent has this name or may still be running, or if the DCS is incompatible.
-    pub async fn check(&self, dcs: &dyn Dcs) -> Result<Admitted, String> {
+    pub async fn check(&self, dcs: &dyn Dcs) -> Result<Admitted> {
         let predecessor = Predecessor(self.state_dir.join(names::AGENT));
         let recorded = predecessor.api_url();
         self.reject_original(recorded.as_ref()).await?;
@@ -201,22 +205,22 @@ impl Newcomer<'_> {
 
     /// Patroni does not lock the state directory, so it may still manage the PostgreSQL that runs
     /// here.
-    async fn reject_local_agent(&self) -> Result<(), String> {
+    async fn reject_local_agent(&self) -> Result<()> {
         let (name, api_url) = (&self.me.name, &self.me.api_url);
         if !self.server_runs
             || self.probe_member(api_url, NEIGHBOUR_TIMEOUT).await != Found::SameName
         {
             return Ok(());
         }
-        Err(format!(
-            "Can't start; there is already a node named '{name}' running at {api_url}; hint: \
-             stop that agent first"
-        ))
+        bail!(
+            "Can't start; there is already a node named '{name}' running at {api_url}",
+            hint = "stop that agent first"
+        )
     }
 
     /// A member can keep running without its member key. Its address is then only in the `failsafe`
     /// key, and in the state directory of which this one is a copy.
-    async fn reject_original(&self, api_url: Option<&String>) -> Result<(), String> {
+    async fn reject_original(&self, api_url: Option<&String>) -> Result<()> {
         let name = &self.me.name;
         let Some(api_url) = api_url.filter(|url| **url != self.me.api_url) else {
             return Ok(());
@@ -224,10 +228,10 @@ impl Newcomer<'_> {
         if self.probe_member(api_url, FORMER_ADDRESS_TIMEOUT).await != Found::SameName {
             return Ok(());
         }
-        Err(format!(
-            "Can't start; there is already a node named '{name}' running at {api_url}; hint: \
-             give this node a different name"
-        ))
+        bail!(
+            "Can't start; there is already a node named '{name}' running at {api_url}",
+            hint = "give this node a different name"
+        )
     }
 
     /// The former name of this node that the key `sync` lists.
@@ -245,7 +249,7 @@ impl Newcomer<'_> {
         &self,
         member: &Member,
         predecessor: &Predecessor,
-    ) -> Result<(), String> {
+    ) -> Result<()> {
         let api_url = member.doc.api_url.as_deref().unwrap_or_default();
         let running = format!(
             "Can't start; there is already a node named '{}' running",
@@ -264,9 +268,10 @@ impl Newcomer<'_> {
             )
             .await;
         if found == Found::SameName {
-            return Err(format!(
-                "{running} at {api_url}; hint: give this node a different name"
-            ));
+            bail!(
+                "{running} at {api_url}",
+                hint = "give this node a different name"
+            );
         }
         // a key without a lease was not written by an agent, and never expires
         if member.lease.is_none() || left_here || self.has_exited(&member.doc, &found).await {
@@ -275,28 +280,28 @@ impl Newcomer<'_> {
         let found = if let Found::Unclear(cause) = found {
             cause
         } else {
-            "connection refused".to_owned()
+            err!("connection refused")
         };
-        Err(format!(
+        Err(found.reword(|found| format!(
             "{running}, or it has stopped and its member key has not expired yet ({api_url}: \
-             {found}); hint: if it has stopped, start this node again after the ttl"
-        ))
+             {found})"
+        )).with_hint("if it has stopped, start this node again after the ttl"))
     }
 
     /// Names of standbys and slots are not case-sensitive in PostgreSQL, so two members must not
     /// differ only in case.
-    fn reject_case_conflict(&self, cluster: &Cluster) -> Result<(), String> {
+    fn reject_case_conflict(&self, cluster: &Cluster) -> Result<()> {
         let (name, own) = (&self.me.name, SyncName::from(&self.me.name));
         match cluster
             .members
             .keys()
             .find(|other| *other != name && SyncName::from(*other) == own)
         {
-            Some(other) => Err(format!(
-                "Can't start; the name '{name}' differs from that of the member '{other}' only \
-                 in upper and lower case, which PostgreSQL does not distinguish; hint: give this \
-                 node a different name"
-            )),
+            Some(other) => bail!(
+                "Can't start; the name '{name}' differs from that of the member '{other}' only in \
+                 upper and lower case, which PostgreSQL does not distinguish",
+                hint = "give this node a different name"
+            ),
             None => Ok(()),
         }
     }
@@ -321,7 +326,7 @@ impl Newcomer<'_> {
 
     async fn probe_member(&self, api_url: &str, timeout: Duration) -> Found {
         let Some(address) = address_of(api_url) else {
-            return Found::Unclear("no address".to_owned());
+            return Found::Unclear(err!("no address"));
         };
         let asked = async {
             if let Err(found) = connect(&address).await {
@@ -334,7 +339,7 @@ impl Newcomer<'_> {
         };
         time::timeout(timeout, asked)
             .await
-            .unwrap_or_else(|_| Found::Unclear("no response".to_owned()))
+            .unwrap_or_else(|_| Found::Unclear(err!("no response")))
     }
 
     /// Old versions do not report their name.
@@ -343,7 +348,7 @@ impl Newcomer<'_> {
         if scope == Some(self.scope) && name.is_none_or(|name| name == self.me.name.as_str()) {
             return Found::SameName;
         }
-        Found::Unclear(format!(
+        Found::Unclear(err!(
             "the response is from {} of {}",
             name.unwrap_or("an unnamed member"),
             scope.unwrap_or("an unknown cluster")
@@ -384,28 +389,28 @@ async fn connect(address: &str) -> Result<(), Found> {
             Ok(Ok(_)) | Err(_) => Ok(()),
         },
         Ok(Err(e)) if e.kind() == ErrorKind::ConnectionRefused => Err(Found::NotListening),
-        Ok(Err(e)) => Err(Found::Unclear(e.to_string())),
-        Err(_) => Err(Found::Unclear("no response".to_owned())),
+        Ok(Err(e)) => Err(Found::Unclear(Error::from(e))),
+        Err(_) => Err(Found::Unclear(err!("no response"))),
     }
 }
 
 /// The request names the intended member. Any other member rejects it and identifies itself.
-async fn ask(name: &MemberName, api_url: &str, peers: &SharedPeers) -> Result<Status, String> {
+async fn ask(name: &MemberName, api_url: &str, peers: &SharedPeers) -> Result<Status> {
     let request = PeerClient::new(peers.clone()).request(Method::GET, name, api_url)?;
     let mut response = request
         .timeout(MEMBER_TIMEOUT)
         .send()
         .await
-        .map_err(|e| e.to_string())?;
+        .map_err(Error::new)?;
     let body = response
         .body()
         .limit(BODY_LIMIT)
         .await
-        .map_err(|e| e.to_string())?;
+        .map_err(Error::new)?;
     if response.status() == StatusCode::MISDIRECTED_REQUEST {
-        return Err(String::from_utf8_lossy(&body).into_owned());
+        return Err(String::from_utf8_lossy(&body).into_owned().into());
     }
-    serde_json::from_slice(&body).map_err(|_| "the response is not a status document".to_owned())
+    serde_json::from_slice(&body).map_err(|_| err!("the response is not a status document"))
 }
 
 /// True if this machine can bind the address.
@@ -477,7 +482,7 @@ mod tests {
 
     /// The verdict of node `b`, with its API on port 1, on a live member key with its name.
     /// `recorded` means that the previous agent here wrote the key.
-    async fn verdict(api: u16, server: u16, recorded: bool) -> Result<(), String> {
+    async fn verdict(api: u16, server: u16, recorded: bool) -> Result<()> {
         let url = |port: u16| format!("http://127.0.0.1:{port}/patroni");
         let me = Me {
             name: "b".into(),
@@ -658,15 +663,19 @@ mod tests {
             });
             let cause = cause.await;
             assert!(
-                cause.starts_with(patroni_strings::NODE_B_ALREADY_RUNNING),
+                cause
+                    .to_string()
+                    .starts_with(patroni_strings::NODE_B_ALREADY_RUNNING),
                 "{cause}"
             );
         }
         for unclear in [another, elsewhere, frozen] {
             let cause = verdict(unclear, gone, false).await.unwrap_err();
             assert!(
-                cause.starts_with(patroni_strings::NODE_B_ALREADY_RUNNING)
-                    && cause.contains("stopped"),
+                cause
+                    .to_string()
+                    .starts_with(patroni_strings::NODE_B_ALREADY_RUNNING)
+                    && cause.to_string().contains("stopped"),
                 "{cause}"
             );
             assert_eq!(

@@ -11,7 +11,7 @@ use crate::peer_prober::route;
 use arc_swap::ArcSwap;
 use awc::http::{Method, StatusCode};
 use futures_util::future::join_all;
-use pgherd_types::{Instant, MemberName, NodeStatus, PeerResponse};
+use pgherd_types::{Error, Instant, MemberName, NodeStatus, PeerResponse, err};
 use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
@@ -32,7 +32,7 @@ struct Target {
 
 enum Verdict {
     Accepted(Instant),
-    Denied(String),
+    Denied(Error),
     /// An unreachable member is reported elsewhere.
     Unknown,
 }
@@ -132,10 +132,11 @@ async fn test(client: &PeerClient, target: &Target, omits_login: bool) -> Verdic
             }
             // The error is not part of the condition, because it varies between attempts.
             log::debug!("could not test the access to {member}: {e}");
-            return Verdict::Denied(format!(
-                "TLS connections to the REST API of {member} fail, so a failover cannot compare WAL \
-                 positions; hint: check ctl.certfile and ctl.cacert on this member, and the \
-                 certificate, restapi.cafile and the log of {member}"
+            return Verdict::Denied(err!(
+                "TLS connections to the REST API of {member} fail, so a failover cannot compare \
+                 WAL positions",
+                hint = "check ctl.certfile and ctl.cacert on this member, and the certificate, \
+                        restapi.cafile and the log of {member}"
             ));
         }
     };
@@ -149,9 +150,9 @@ async fn test(client: &PeerClient, target: &Target, omits_login: bool) -> Verdic
         _ if code.is_server_error() => return Verdict::Unknown,
         _ => return Verdict::Accepted(pgherd_clock::boottime()),
     };
-    Verdict::Denied(format!(
-        "the REST API of {member} rejects this member with {code}, so {} may not work; hint: \
-         {remedy}, and reload",
-        feature.unwrap_or("failover")
+    Verdict::Denied(err!(
+        "the REST API of {member} rejects this member with {code}, so {} may not work",
+        feature.unwrap_or("failover"),
+        hint = "{remedy}, and reload"
     ))
 }

@@ -11,7 +11,7 @@ use arc_swap::ArcSwap;
 use awc::http::header::HeaderValue;
 use awc::http::{Method, Uri};
 use pgherd_tls::{ClientConfig, MemberTls};
-use pgherd_types::{Cluster, MEMBER_HEADER, MemberName, addressee};
+use pgherd_types::{Cluster, MEMBER_HEADER, MemberName, Result, addressee, err, log_warning};
 use resolver::{Resolution, Resolver};
 use std::cell::RefCell;
 use std::collections::{BTreeMap, BTreeSet};
@@ -167,7 +167,7 @@ impl PeerClient {
         method: Method,
         member: &MemberName,
         url: &str,
-    ) -> Result<awc::ClientRequest, String> {
+    ) -> Result<awc::ClientRequest> {
         let request = self.client_for(member, url)?.request(method, url);
         Ok(self.addressed(request, member))
     }
@@ -178,7 +178,7 @@ impl PeerClient {
         method: Method,
         member: &MemberName,
         url: &str,
-    ) -> Result<awc::ClientRequest, String> {
+    ) -> Result<awc::ClientRequest> {
         let request = self
             .keep_alive_client_for(member, url)?
             .request(method, url);
@@ -198,7 +198,7 @@ impl PeerClient {
         method: Method,
         member: &MemberName,
         url: &str,
-    ) -> Result<awc::ClientRequest, String> {
+    ) -> Result<awc::ClientRequest> {
         let request = self.request(method, member, url)?;
         Ok(match &self.peers.access.load().login {
             Some(PeerLogin { username, password }) => request.basic_auth(username, password),
@@ -206,7 +206,7 @@ impl PeerClient {
         })
     }
 
-    fn client_for(&self, member: &MemberName, url: &str) -> Result<awc::Client, String> {
+    fn client_for(&self, member: &MemberName, url: &str) -> Result<awc::Client> {
         if !url.starts_with("https:") {
             return Ok(self.plain.clone());
         }
@@ -220,7 +220,7 @@ impl PeerClient {
         )
     }
 
-    fn keep_alive_client_for(&self, member: &MemberName, url: &str) -> Result<awc::Client, String> {
+    fn keep_alive_client_for(&self, member: &MemberName, url: &str) -> Result<awc::Client> {
         if !url.starts_with("https:") {
             return Ok(self.plain_kept.clone());
         }
@@ -250,16 +250,16 @@ impl PeerClient {
         access: &PeerAccess,
         fingerprints: &[String],
         keep_alive: Duration,
-    ) -> Result<awc::Client, String> {
-        let tls = access
-            .tls
-            .as_ref()
-            .ok_or("no CA certificate is configured for https; hint: set ctl.cacert")?;
+    ) -> Result<awc::Client> {
+        let tls = access.tls.as_ref().ok_or(err!(
+            "no CA certificate is configured for https",
+            hint = "set ctl.cacert"
+        ))?;
         if tls.takes_any(fingerprints) && self.unverified.borrow_mut().insert(member.clone()) {
-            log::warn!(
+            log_warning!(
                 "the certificate of {member} is not verified: its member key has no fingerprint \
-                 and no CA is configured; hint: set ctl.cacert or restapi.cafile, or run pgherd \
-                 on that member"
+                 and no CA is configured",
+                hint = "set ctl.cacert or restapi.cafile, or run pgherd on that member"
             );
         }
         Ok(client(
@@ -363,7 +363,10 @@ mod tests {
             head(request("http://a/patroni").unwrap(), "authorization"),
             None
         );
-        assert!(request("https://a/patroni").is_err_and(|cause| cause.contains("ctl.cacert")));
+        assert!(
+            request("https://a/patroni")
+                .is_err_and(|cause| cause.to_string().contains("ctl.cacert"))
+        );
         let tls = Some(
             ClientFiles::default()
                 .read()

@@ -15,7 +15,8 @@ use pgherd_messages::coordinator::{EarlyResponse, FailsafeAcksReceived, PeersPro
 use pgherd_messages::node::STAND_IN_HEADER;
 use pgherd_messages::peer_prober::{ProbePeers, ProberCommand};
 use pgherd_types::{
-    MemberName, PeerReport, PeerResponse, PeerTarget, RefusedRequest, StoreDescription, addressee,
+    Error, MemberName, PeerReport, PeerResponse, PeerTarget, RefusedRequest, StoreDescription,
+    addressee, err, log_error,
 };
 use std::rc::Rc;
 use std::time::Duration;
@@ -100,11 +101,11 @@ pub(crate) async fn ask(client: Rc<PeerClient>, peer: PeerTarget, purpose: &str)
     } = peer;
     let timeout = Duration::from_millis(timeout_ms);
     let late = |_| match client.resolution(&api_url) {
-        Resolution::Unknown => PeerResponse::Unreadable(format!(
+        Resolution::Unknown => PeerResponse::Unreadable(err!(
             "its host name was not resolved within {timeout_ms} ms"
         )),
         Resolution::Current | Resolution::Remembered => {
-            PeerResponse::Silent(format!("no response within {timeout_ms} ms"))
+            PeerResponse::Silent(err!("no response within {timeout_ms} ms"))
         }
     };
     let url = with_fresh_observation(&api_url);
@@ -116,9 +117,9 @@ pub(crate) async fn ask(client: Rc<PeerClient>, peer: PeerTarget, purpose: &str)
             log::info!("{purpose}: could not get the status of {name} at {api_url}: {cause}")
         }
         PeerResponse::Unreadable(cause) => {
-            log::error!(
-                "{purpose}: could not read the status of {name} at {api_url}: {cause}; hint: check \
-                 that member's certificate and restapi.connect_address"
+            log_error!(
+                "{purpose}: could not read the status of {name} at {api_url}: {cause}",
+                hint = "check that member's certificate and restapi.connect_address"
             );
         }
         PeerResponse::Status(_) => {}
@@ -136,7 +137,7 @@ pub(crate) async fn refused_request(
     let refused = document.pgherd.get()?.refused_request.clone()?;
     Some(RefusedRequest {
         mod_revision: refused.revision?,
-        cause: refused.cause?,
+        cause: refused.cause?.into(),
     })
 }
 
@@ -162,7 +163,7 @@ async fn status_of(client: &PeerClient, name: &MemberName, url: &str) -> PeerRes
     match fetch(client, name, url).await {
         Ok(document) => match document.peer_status(requested_at, pgherd_clock::boottime()) {
             Some(reported) => PeerResponse::Status(reported),
-            None => PeerResponse::Silent(PeerResponse::NO_POSITION.to_owned()),
+            None => PeerResponse::Silent(PeerResponse::NO_POSITION.into()),
         },
         Err(response) => response,
     }
@@ -174,23 +175,23 @@ pub(crate) async fn fetch(
     name: &MemberName,
     url: &str,
 ) -> Result<Status, PeerResponse> {
-    let unreadable = |cause: String| PeerResponse::Unreadable(cause);
+    let unreadable = |cause: Error| PeerResponse::Unreadable(cause);
     let request = client.request(Method::GET, name, url).map_err(unreadable)?;
     let mut response = request
         .send()
         .await
         .map_err(|e| failure::answer_of(url, &e))?;
     if response.headers().contains_key(STAND_IN_HEADER) {
-        return Err(PeerResponse::Silent("the agent is not running".to_owned()));
+        return Err(PeerResponse::Silent(err!("the agent is not running")));
     }
     let status = response.status();
     let body = response
         .body()
         .limit(BODY_LIMIT)
         .await
-        .map_err(|e| unreadable(format!("the response was truncated: {e}")))?;
+        .map_err(|e| unreadable(err!("the response was truncated: {e}")))?;
     if status == StatusCode::MISDIRECTED_REQUEST {
-        return Err(unreadable(format!(
+        return Err(unreadable(err!(
             "a different member responded: {}",
             String::from_utf8_lossy(&body)
         )));
@@ -200,9 +201,9 @@ pub(crate) async fn fetch(
         .ok()
         .filter(Status::is_recognized);
     let document =
-        document.ok_or_else(|| unreadable(format!("status {status} without a status document")))?;
+        document.ok_or_else(|| unreadable(err!("status {status} without a status document")))?;
     match other_identity(&document, client.scope(), name) {
-        Some(other) => Err(unreadable(format!("a different member responded: {other}"))),
+        Some(other) => Err(unreadable(err!("a different member responded: {other}"))),
         None => Ok(document),
     }
 }

@@ -21,7 +21,9 @@ use pgherd_messages::coordinator::{PoolerProblemsChanged, PoolersPaused};
 use pgherd_messages::pooler_keeper::{FinishPoolers, TendPoolers};
 use pgherd_pgbouncer::{PgbouncerOptions, Watcher, content};
 use pgherd_state_file::names;
-use pgherd_types::{Instant, PauseId, PauseReport, PauseResponse, PoolerOrder, PoolerTarget};
+use pgherd_types::{
+    Error, Instant, PauseId, PauseReport, PauseResponse, PoolerOrder, PoolerTarget, log_warning,
+};
 use std::path::PathBuf;
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
@@ -169,7 +171,7 @@ struct Work {
     /// The last response to the coordinator.
     responded: Option<PauseResponse>,
     /// The problems that the coordinator knows.
-    problems: Vec<String>,
+    problems: Vec<Error>,
 }
 
 /// What a console task has reported.
@@ -178,7 +180,7 @@ struct ConsoleStatus {
     state: State,
     /// The last change of the target for which nothing is left to do.
     applied: Option<u64>,
-    problem: Option<String>,
+    problem: Option<Error>,
 }
 
 impl Work {
@@ -253,7 +255,7 @@ impl Work {
         self.report();
     }
 
-    fn file_problem(&self) -> Option<&String> {
+    fn file_problem(&self) -> Option<&Error> {
         self.in_force
             .databases_file
             .as_ref()
@@ -341,9 +343,10 @@ impl Work {
                 true
             }
             Err(cause) => {
-                log::warn!(
+                log_warning!(
                     "could not start the process that resumes PgBouncer if pgherd crashes: \
-                     {cause}; not pausing PgBouncer; hint: check the process limit"
+                     {cause}; not pausing PgBouncer",
+                    hint = "check the process limit"
                 );
                 false
             }
@@ -373,8 +376,8 @@ impl Work {
     fn report_problems(&mut self) {
         let of_consoles = self.consoles.iter().filter_map(|it| it.problem.as_ref());
         let all = self.file_problem().into_iter().chain(of_consoles);
-        let shortened = |text: &String| text.chars().take(PROBLEM_CHARS_MAX).collect();
-        let problems: Vec<String> = all.take(PROBLEMS_MAX).map(shortened).collect();
+        let shortened = |text: &Error| text.truncated(PROBLEM_CHARS_MAX);
+        let problems: Vec<Error> = all.take(PROBLEMS_MAX).map(shortened).collect();
         PGBOUNCER_FAILING.set_all(problems.iter().enumerate());
         if problems != self.problems
             && let Some((_, coordinator)) = self.coordinator.get()

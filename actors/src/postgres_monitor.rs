@@ -11,7 +11,7 @@ use pgherd_postgres::{
 };
 use pgherd_postmaster::Postmaster;
 use pgherd_process::PidFd;
-use pgherd_types::{DataDirectory, PostgresState, RunningServer, Server};
+use pgherd_types::{DataDirectory, Error, PostgresState, RunningServer, Server, err};
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -98,9 +98,10 @@ impl PostgresMonitor {
     /// because it would block another thread.
     fn report_hung(&self) {
         let now = pgherd_clock::now();
-        let cause = format!(
-            "could not read the state of PostgreSQL for more than {} s; hint: check for hung storage",
-            OBSERVATION_TIMEOUT.as_secs()
+        let cause = err!(
+            "could not read the state of PostgreSQL for more than {} s",
+            OBSERVATION_TIMEOUT.as_secs(),
+            hint = "check for hung storage"
         );
         log::error!("{cause}");
         let data = self
@@ -264,7 +265,7 @@ impl Handler<MonitorCommand> for PostgresMonitor {
                 let postgres = self.observer.server().clone();
                 ctx.spawn(actix::fut::wrap_future(async move {
                     let wal = pgherd_postgres::wal_of(&postgres, server, timeout).await;
-                    responder.respond(wal.map_err(|e| e.to_string()));
+                    responder.respond(wal.map_err(Error::from));
                 }));
             }
             MonitorCommand::ChangeSchedule { every } => {

@@ -24,7 +24,7 @@ use pgherd_postgres::{
     complete_roles, switch_wal,
 };
 use pgherd_postmaster::GuardedUntil;
-use pgherd_types::{Operation, OperationEnd, OperationId, StopMode, UpgradeStep};
+use pgherd_types::{Operation, OperationEnd, OperationId, StopMode, UpgradeStep, err};
 use std::sync::Arc;
 use upgrade::UpgradeLinks;
 
@@ -200,9 +200,10 @@ impl PostgresOperator {
                 ) = (&operation, &upgrade)
                     && let Err(cause) = links.download(server, source, converted, &control).await
                 {
-                    return OperationEnd::Failed(format!(
-                        "could not download the bundle from {}: {cause}",
-                        source.0
+                    return OperationEnd::Failed(err!(
+                        "could not download the bundle from {}",
+                        source.0,
+                        source = cause
                     ));
                 }
                 let (server, control) = (server.clone(), control.clone());
@@ -289,7 +290,7 @@ async fn on_own_thread(
             .build();
         let end = match runtime {
             Ok(runtime) => runtime.block_on(work()),
-            Err(e) => OperationEnd::Failed(format!("{description} could not be started: {e}")),
+            Err(e) => OperationEnd::Failed(err!("{description} could not be started", source = e)),
         };
         let _ = done.send(end);
     };
@@ -297,10 +298,16 @@ async fn on_own_thread(
         .name("operation".to_owned())
         .spawn(work)
     {
-        return OperationEnd::Failed(format!("could not start a thread for the operation: {e}"));
+        return OperationEnd::Failed(err!(
+            "could not start a thread for the operation",
+            source = e
+        ));
     }
     end.await.unwrap_or_else(|_| {
-        OperationEnd::Failed("the operation terminated unexpectedly; hint: see the log".to_owned())
+        OperationEnd::Failed(err!(
+            "the operation terminated unexpectedly",
+            hint = "see the log"
+        ))
     })
 }
 

@@ -7,7 +7,7 @@
 use crate::conditions::host::{SETTINGS_DIFFER, SETTINGS_UNUSUAL};
 use pgherd_conditions::Kind;
 use pgherd_postgres::PostgresOptions;
-use pgherd_types::{AddressRole, CallbackAction, Cluster, MemberName, VirtualIp};
+use pgherd_types::{AddressRole, CallbackAction, Cluster, Error, MemberName, VirtualIp, err};
 use std::collections::{BTreeMap, BTreeSet};
 
 // Agents of different releases compare the values, so their format must not change.
@@ -20,7 +20,7 @@ struct Setting {
     items: fn(&PostgresOptions, &[VirtualIp]) -> Vec<String>,
     rule: Rule,
     kind: &'static Kind,
-    consequence: &'static str,
+    consequence: fn() -> Error,
 }
 
 #[derive(Copy, Clone)]
@@ -41,8 +41,12 @@ static SETTINGS: [Setting; 4] = [
         },
         rule: Rule::MutualTrust,
         kind: &SETTINGS_DIFFER,
-        consequence: "standbys and clients cannot verify every possible primary; hint: copy the \
-                      same section postgresql.tls to all members, and reload them",
+        consequence: || {
+            err!(
+                "standbys and clients cannot verify every possible primary",
+                hint = "copy the same section postgresql.tls to all members, and reload them"
+            )
+        },
     },
     Setting {
         key: "virtual_ip",
@@ -52,8 +56,13 @@ static SETTINGS: [Setting; 4] = [
         },
         rule: Rule::EqualWithinSite,
         kind: &SETTINGS_DIFFER,
-        consequence: "the address does not follow the primary; hint: configure the same addresses, \
-                      or a different site for each subnet, and restart pgherd",
+        consequence: || {
+            err!(
+                "the address does not follow the primary",
+                hint = "configure the same addresses, or a different site for each subnet, and \
+                        restart pgherd"
+            )
+        },
     },
     Setting {
         key: "postgresql.authentication",
@@ -66,7 +75,9 @@ static SETTINGS: [Setting; 4] = [
         },
         rule: Rule::Equal,
         kind: &SETTINGS_UNUSUAL,
-        consequence: "every member must accept each of these superuser, replication and rewind roles",
+        consequence: || {
+            err!("every member must accept each of these superuser, replication and rewind roles")
+        },
     },
     Setting {
         key: "promotion scripts",
@@ -84,7 +95,7 @@ static SETTINGS: [Setting; 4] = [
         },
         rule: Rule::Equal,
         kind: &SETTINGS_UNUSUAL,
-        consequence: "a failover may skip a script",
+        consequence: || err!("a failover may skip a script"),
     },
 ];
 
@@ -107,14 +118,16 @@ pub fn values(options: &PostgresOptions, virtual_ips: &[VirtualIp]) -> BTreeMap<
 /// Updates the conditions after a read of the cluster.
 pub fn check(me: &MemberName, cluster: &Cluster) {
     for setting in &SETTINGS {
-        let (key, consequence) = (setting.key, setting.consequence);
+        let (key, consequence) = (setting.key, (setting.consequence)());
         let all = published(cluster, key);
         let text = all.iter().find(|it| it.member == me).and_then(|own| {
             let other = setting.rule.deviation(own, &all)?;
-            Some(format!(
-                "the configuration files differ in {key} ({me}: {}; {}: {}), so {consequence}",
-                own.value, other.member, other.value
-            ))
+            Some(consequence.reword(|consequence| {
+                format!(
+                    "the configuration files differ in {key} ({me}: {}; {}: {}), so {consequence}",
+                    own.value, other.member, other.value
+                )
+            }))
         });
         setting.kind.set_for(key, text);
     }

@@ -5,7 +5,7 @@ use actix::prelude::*;
 use pgherd_messages::coordinator::SlotsAligned;
 use pgherd_messages::slot_manager::AlignSlots;
 use pgherd_postgres::{Postgres, align_slots};
-use pgherd_types::Instant;
+use pgherd_types::{Instant, err};
 use std::sync::Arc;
 
 pub struct SlotManager {
@@ -46,12 +46,12 @@ impl Handler<AlignSlots> for SlotManager {
         let work = async move {
             let result = match in_time(fence) {
                 true => align_slots(&server, &target, || in_time(fence)).await,
-                false => Err("the lease expired before the slots could be changed".to_owned()),
+                false => Err(err!("the lease expired before the slots could be changed")),
             };
             let failure = result
                 .as_ref()
                 .err()
-                .map(|cause| format!("could not update the replication slots: {cause}"));
+                .map(|cause| err!("could not update the replication slots", source = cause));
             let _ = aligned.send(SlotsAligned { round, result }).await;
             failure
         };

@@ -16,7 +16,8 @@ use pgherd_postgres::{
 use pgherd_postmaster::{Alive, Fencer, Killer, alive};
 use pgherd_state_file::names;
 use pgherd_types::{
-    DataDirectory, FenceOrder, Instant, LeaseGrant, LeaseId, StoreDescription, VirtualIp,
+    DataDirectory, FenceOrder, Instant, LeaseGrant, LeaseId, Result, ResultExt, StoreDescription,
+    VirtualIp, err,
 };
 use std::path::Path;
 use std::time::Duration;
@@ -66,7 +67,7 @@ pub fn inherit(
     watch: Watch,
     virtual_ips: Vec<VirtualIp>,
     store: &StoreDescription,
-) -> Result<Inherited, String> {
+) -> Result<Inherited> {
     let record_path = server.state_dir().path().join(names::LEASE);
     let leader_grant = fence_keeper::read_record(&record_path);
     let shared = cached_dynamic(&server.options().data_dir);
@@ -137,7 +138,7 @@ pub fn inherit(
     let may_remain_primary = lease_is_valid || unmanaged.is_some() || writable && paused;
     let addresses =
         address_keeper::start(virtual_ips, server.state_dir().path(), may_remain_primary)
-            .map_err(|e| format!("could not start the virtual IP thread: {e}"))?;
+            .context("could not start the virtual IP thread")?;
     let (data_dir, state_dir) = (
         server.options().data_dir.clone(),
         server.state_dir().path().to_owned(),
@@ -157,7 +158,7 @@ pub fn inherit(
         Some(guard),
         watch,
     )
-    .map_err(|e| format!("could not start the fence thread: {e}"))?;
+    .context("could not start the fence thread")?;
     Ok(Inherited {
         fence,
         addresses,
@@ -168,7 +169,7 @@ pub fn inherit(
 }
 
 /// Stops a previously managed primary whose leadership cannot be verified in the DCS. Blocks.
-pub fn fence_without_dcs(server: &Postgres, store: &StoreDescription) -> Result<(), String> {
+pub fn fence_without_dcs(server: &Postgres, store: &StoreDescription) -> Result<()> {
     log::warn!(
         "PostgreSQL runs as a primary without a valid lease, and {store} is unreachable: stopping \
          it before anything else"
@@ -183,10 +184,10 @@ fn server_without_record(
     server: &Postgres,
     record_path: &Path,
     has_dynamic: bool,
-) -> Result<Option<Unmanaged>, String> {
+) -> Result<Option<Unmanaged>> {
     let has_record = record_path
         .try_exists()
-        .map_err(|e| format!("could not read {}: {e}", record_path.display()))?;
+        .with_context(|| format!("could not read {}", record_path.display()))?;
     if has_record || alive(&server.options().data_dir) == Alive::Nothing {
         return Ok(None);
     }
@@ -197,18 +198,13 @@ fn server_without_record(
         return Ok(Some(Unmanaged::Recently));
     }
     let noted = fence_keeper::note_unmanaged(record_path);
-    noted.map_err(|e| {
-        format!(
-            "could not write to {}: {e}",
-            server.state_dir().path().display()
-        )
-    })?;
+    noted.with_context(|| format!("could not write to {}", server.state_dir().path().display()))?;
     Ok(Some(Unmanaged::Ever))
 }
 
 /// With a new state directory, a previous fencing vote may have been lost. Records that, so that
 /// later agents know it too.
-fn record_lost_vote(server: &Postgres, dynamic: Option<&str>) -> Result<(), String> {
+fn record_lost_vote(server: &Postgres, dynamic: Option<&str>) -> Result<()> {
     let may_have_voted = |text| {
         DynamicConfig::first(text).is_ok_and(|config| config.settings.allows_early_failover())
     };
@@ -217,7 +213,7 @@ fn record_lost_vote(server: &Postgres, dynamic: Option<&str>) -> Result<(), Stri
     }
     let state_dir = server.state_dir().path();
     let noted = VoteRecord::new(state_dir).write(&RecordedVote::Unknown);
-    noted.map_err(|e| format!("could not write to {}: {e}", state_dir.display()))
+    noted.with_context(|| format!("could not write to {}", state_dir.display()))
 }
 
 fn enables_pause(dynamic: &str) -> bool {
@@ -239,17 +235,17 @@ fn may_be_writable(server: &Postgres) -> bool {
     !matches!(observe_data_directory(server.options()), DataDirectory::Present(control) if control.standby_signal)
 }
 
-fn end(killer: &Killer) -> Result<(), String> {
+fn end(killer: &Killer) -> Result<()> {
     killer.stop_immediate();
     let deadline = pgherd_clock::boottime() + STOP_TIMEOUT;
     while killer.anything_alive() && pgherd_clock::boottime() < deadline {
         std::thread::sleep(Duration::from_millis(10));
     }
     killer.kill_all(KILL_TIMEOUT).map_err(|e| {
-        format!(
-            "PostgreSQL processes {:?} survived SIGKILL, so pgherd cannot continue safely; hint: \
-             check for hung storage, or reset the host",
-            e.0
+        err!(
+            "PostgreSQL processes {:?} survived SIGKILL, so pgherd cannot continue safely",
+            e.0,
+            hint = "check for hung storage, or reset the host"
         )
     })
 }

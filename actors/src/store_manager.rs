@@ -4,6 +4,7 @@
 use actix::prelude::*;
 use pgherd_managed_store::{Link, Supervisor};
 use pgherd_messages::store_manager::{ManagedStore, RequestStore};
+use pgherd_types::Result;
 use serde_json::Value;
 use std::sync::Arc;
 
@@ -29,7 +30,7 @@ impl Actor for StoreManager {
 }
 
 impl Handler<RequestStore> for StoreManager {
-    type Result = ResponseFuture<Result<Value, String>>;
+    type Result = ResponseFuture<Result<Value>>;
     fn handle(&mut self, RequestStore(body): RequestStore, _: &mut Self::Context) -> Self::Result {
         let link = self.link.clone();
         Box::pin(async move { link.receive(&body).await })

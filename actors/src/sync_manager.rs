@@ -9,6 +9,7 @@ use actix::prelude::*;
 use pgherd_messages::coordinator::SyncAligned;
 use pgherd_messages::sync_manager::AlignSync;
 use pgherd_postgres::{Postgres, apply_sync};
+use pgherd_types::{Result, err};
 use std::collections::VecDeque;
 use std::sync::Arc;
 
@@ -38,9 +39,9 @@ impl SyncManager {
             let AlignSync { apply, fence, .. } = &order;
             let result = match in_time(*fence) {
                 true => apply_sync(&server, apply, || in_time(*fence)).await,
-                false => Err(
-                    "the lease expired before synchronous replication could be changed".to_owned(),
-                ),
+                false => Err(err!(
+                    "the lease expired before synchronous replication could be changed"
+                )),
             };
             (order, result)
         };
@@ -50,12 +51,12 @@ impl SyncManager {
         );
     }
 
-    fn done(&mut self, order: AlignSync, result: Result<(), String>, ctx: &mut Context<Self>) {
+    fn done(&mut self, order: AlignSync, result: Result<()>, ctx: &mut Context<Self>) {
         self.busy = false;
         let failure = result
             .as_ref()
             .err()
-            .map(|cause| format!("could not change synchronous replication: {cause}"));
+            .map(|cause| err!("could not change synchronous replication", source = cause));
         self.failures.record(failure);
         let is_done = self
             .waiting

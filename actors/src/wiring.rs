@@ -67,7 +67,7 @@ use pgherd_messages::pooler_keeper::{FinishPoolers, TendPoolers};
 use pgherd_messages::postgres_operator::OperatorCommand;
 use pgherd_pgbouncer::PgbouncerOptions;
 use pgherd_postgres::{Observer, Postgres};
-use pgherd_types::{LeaseId, LocalPolicy, NodeStatus, Settings};
+use pgherd_types::{Error, LeaseId, LocalPolicy, NodeStatus, Settings};
 use std::path::PathBuf;
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
@@ -106,7 +106,7 @@ pub struct RunningNode {
     /// Resolves when the shutdown is complete.
     pub done: oneshot::Receiver<()>,
     /// Resolves with the reason if the agent must exit because it cannot manage PostgreSQL.
-    pub unfit: oneshot::Receiver<String>,
+    pub unfit: oneshot::Receiver<Error>,
     /// Resolves if the agent must exit because of rejected DCS credentials or a duplicate name.
     pub refused: oneshot::Receiver<Refusal>,
     /// Resolves with the receiver of requests to reload PostgreSQL's configuration.

@@ -6,7 +6,7 @@ use pgherd_agent::wire::postgres_options;
 use pgherd_node_config::NodeSettings;
 use pgherd_postgres::cached_config;
 use pgherd_sql_client::conninfo::pair;
-use pgherd_types::{AddressRole, VirtualIp};
+use pgherd_types::{AddressRole, VirtualIp, err};
 
 pub const VERIFICATION: &str = "sslmode=verify-full sslrootcert=pgherd-ca.crt";
 /// `docs/operate/clients.md` explains both sets of timeouts.
@@ -16,9 +16,10 @@ const VIRTUAL_IP_TIMEOUTS: &str = "connect_timeout=2 tcp_user_timeout=5000 keepa
 pub async fn print_dsn(session: &Session<'_>, scope: &str) -> Outcome {
     let settings = local_member(session, scope)?;
     let role = settings.postgresql.application.as_ref().ok_or_else(|| {
-        Stop::error(
-            "the cluster was created without init --database; hint: create a role and a database of \
-             the same name, and set postgresql.authentication.application",
+        err!(
+            "the cluster was created without init --database",
+            hint = "create a role and a database of the same name, and set \
+                    postgresql.authentication.application"
         )
     })?;
     let mut parts = vec![
@@ -51,10 +52,10 @@ pub async fn print_dsn(session: &Session<'_>, scope: &str) -> Outcome {
 
 pub fn local_member(session: &Session<'_>, scope: &str) -> Result<NodeSettings, Stop> {
     session.local_member(scope).ok_or_else(|| {
-        Stop::error(
-            "the configuration file is not a valid file of a database server; hint: run this \
-             command on a member, where pgherd check validates the file",
-        )
+        Stop::Error(err!(
+            "the configuration file is not a valid file of a database server",
+            hint = "run this command on a member, where pgherd check validates the file"
+        ))
     })
 }
 
@@ -87,7 +88,10 @@ async fn members(session: &Session<'_>, settings: &NodeSettings) -> Vec<(String,
     let members = cluster.iter().flat_map(|cluster| cluster.members.values());
     let mut endpoints: Vec<_> = members.filter_map(|member| member.doc.endpoint()).collect();
     if endpoints.is_empty() {
-        session.console.warn("could not read the members from the DCS; hint: add the other hosts to the connection string");
+        session.console.warn(err!(
+            "could not read the members from the DCS",
+            hint = "add the other hosts to the connection string"
+        ));
         let own = &settings.postgresql.connect_address;
         endpoints.push((own.host.clone(), own.port));
     } else {

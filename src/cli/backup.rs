@@ -14,7 +14,7 @@ use pgherd_api::backup::{AttemptState, BackupEntry, BackupStatus};
 use pgherd_api::cluster_operation::ClusterOperationAccepted;
 use pgherd_api::requests::{BackupRequest, BackupRequestKind};
 use pgherd_api_client::{Request, Response, printable};
-use pgherd_types::{BackupProblem, Cluster, Member};
+use pgherd_types::{BackupProblem, Cluster, Member, bail, err};
 use serde_json::{Value, json};
 use std::path::PathBuf;
 use std::time::Duration;
@@ -76,9 +76,9 @@ impl BackupArguments {
 pub async fn backup(session: &Session<'_>, arguments: &BackupArguments) -> Outcome {
     let scope = session.scope(None)?;
     match &arguments.command {
-        Some(_) if arguments.full || arguments.create_repository => Err(Stop::Usage(
-            "--full and --create-repository apply only to taking a backup".to_owned(),
-        )),
+        Some(_) if arguments.full || arguments.create_repository => Err(Stop::Usage(err!(
+            "--full and --create-repository apply only to taking a backup"
+        ))),
         Some(BackupCommand::Verify(own)) => {
             copy::verify(session, &scope, own.own.scratch.as_deref()).await
         }
@@ -104,13 +104,15 @@ pub async fn backup(session: &Session<'_>, arguments: &BackupArguments) -> Outco
 fn leader(cluster: &Cluster) -> Result<&Member, Stop> {
     let leader = cluster
         .leader_member()
-        .ok_or_else(|| Stop::error("the cluster has no leader; hint: see pgherd explain"))?;
+        .ok_or_else(|| err!("the cluster has no leader", hint = "see pgherd explain"))?;
     match leader.doc.backup {
         Some(_) => Ok(leader),
-        None => Err(Stop::Error(format!(
-            "{} has no backup section; hint: add it to the configuration file of every member, and restart the agents",
-            leader.name
-        ))),
+        None => Err(err!(
+            "{} has no backup section",
+            leader.name,
+            hint = "add it to the configuration file of every member, and restart the agents"
+        )
+        .into()),
     }
 }
 
@@ -131,7 +133,8 @@ async fn call(
         body,
         timeout: REQUEST_TIMEOUT,
     };
-    let failed = |cause: &str| Stop::Error(format!("{}: {}", member.name, printable(cause)));
+    let failed =
+        |cause: &dyn std::fmt::Display| Stop::Error(err!("{}: {}", member.name, printable(cause)));
     let response = session
         .rest
         .call_verified(member, request)
@@ -160,7 +163,7 @@ async fn request(
 async fn status(session: &Session<'_>, member: &Member, path: &str) -> Result<BackupStatus, Stop> {
     let response = call(session, member, path, None).await?;
     serde_json::from_str(&response.body)
-        .map_err(|_| Stop::Error(format!("{}: {}", member.name, response.summary())))
+        .map_err(|_| Stop::Error(err!("{}: {}", member.name, response.summary())))
 }
 
 /// The backup continues if the command exits. The agent ends one that makes no progress.
@@ -179,21 +182,22 @@ async fn take(session: &Session<'_>, leader: &Member, is_full: bool) -> Outcome 
         let attempts = status(session, leader, "/backup").await?.attempts;
         let attempt = attempts.into_iter().find(|it| Some(it.id) == id);
         let attempt = attempt.ok_or_else(|| {
-            Stop::Error(format!(
-                "the agent of {} was restarted; hint: see pgherd backup list",
-                leader.name
-            ))
+            err!(
+                "the agent of {} was restarted",
+                leader.name,
+                hint = "see pgherd backup list"
+            )
         })?;
         for warning in &attempt.warnings {
-            session.console.warn(&printable(warning));
+            session.console.warn(printable(warning));
         }
         let line = match (attempt.state, attempt.percent) {
             (AttemptState::Done, _) => break,
             (AttemptState::Failed, _) => {
-                return Err(Stop::Error(format!(
+                bail!(
                     "the backup has failed: {}",
-                    printable(&attempt.error.unwrap_or_default())
-                )));
+                    printable(attempt.error.unwrap_or_default())
+                );
             }
             (AttemptState::Running, Some(percent @ PROGRESS_STEP_PERCENT..)) => {
                 format!("{}% copied", percent - percent % PROGRESS_STEP_PERCENT)
@@ -214,7 +218,7 @@ async fn take(session: &Session<'_>, leader: &Member, is_full: bool) -> Outcome 
         .iter()
         .find(|it| it.id == BackupProblem::BACKUP_DAMAGED)
     {
-        return Err(Stop::Error(printable(&damage.text)));
+        return Err(Stop::Error(printable(&damage.text).into()));
     }
     let latest = status.backups.pop();
     session.console.print(latest.map_or_else(
@@ -288,7 +292,7 @@ fn text(status: &BackupStatus) -> String {
             size(it.bytes),
             size(it.stored_bytes),
         ];
-        cells.iter().map(|cell| printable(cell)).collect()
+        cells.iter().map(printable).collect()
     };
     let table = Table {
         title: format!(" Repository {} ", printable(&status.repository)),

@@ -9,7 +9,7 @@ use pgherd_agent::wire;
 use pgherd_dcs::is_loopback;
 use pgherd_node_config::{NodeSettings, Source};
 use pgherd_postgres::{ParameterReport, validate_changed_parameters, validate_local_parameters};
-use pgherd_types::HostPort;
+use pgherd_types::{Error, HostPort, Result, err};
 use serde_json::{Value, json};
 use std::path::{Path, PathBuf};
 use std::process::ExitCode;
@@ -120,7 +120,7 @@ pub fn is_valid(file: Option<&Path>, options: CheckOptions) -> bool {
 }
 
 /// The warnings and the error, each beginning with its location.
-fn diagnostics(file: Option<&Path>, options: CheckOptions) -> (Vec<String>, Option<String>) {
+fn diagnostics(file: Option<&Path>, options: CheckOptions) -> (Vec<Error>, Option<Error>) {
     let Validation {
         mut warnings,
         verdict,
@@ -133,8 +133,8 @@ fn diagnostics(file: Option<&Path>, options: CheckOptions) -> (Vec<String>, Opti
         warnings.extend(loopback_addresses(settings));
     }
     let file_name = file.map(|file| file.display().to_string());
-    let with_file_name = |text: String| match &file_name {
-        Some(name) if !text.starts_with(name) => format!("{name}: {text}"),
+    let with_file_name = |text: Error| match &file_name {
+        Some(name) if !text.cause().starts_with(name) => err!("{name}", source = text),
         _ => text,
     };
     let warnings = warnings.into_iter().map(with_file_name).collect();
@@ -143,9 +143,9 @@ fn diagnostics(file: Option<&Path>, options: CheckOptions) -> (Vec<String>, Opti
 
 pub struct Validation {
     /// Problems that do not prevent the agent from starting.
-    pub warnings: Vec<String>,
+    pub warnings: Vec<Error>,
     /// The error that prevents the agent from starting, if any.
-    pub verdict: Result<(), String>,
+    pub verdict: Result<()>,
     /// `None` if the configuration could not be loaded, or is that of a witness.
     pub settings: Option<NodeSettings>,
 }
@@ -154,7 +154,7 @@ impl Validation {
     fn failed(error: &pgherd_node_config::SettingsError) -> Self {
         Self {
             warnings: Vec::new(),
-            verdict: Err(error.to_string()),
+            verdict: Err(Error::from(error)),
             settings: None,
         }
     }
@@ -204,17 +204,18 @@ pub fn validate(file: Option<&Path>, options: CheckOptions) -> Validation {
 
 /// Invalid parameters do not prevent the agent from starting: it omits or corrects them. Missing
 /// PostgreSQL binaries are for `doctor` to report.
-fn parameter_warnings(settings: &NodeSettings) -> Vec<String> {
+fn parameter_warnings(settings: &NodeSettings) -> Vec<Error> {
     let options = wire::postgres_options(settings);
     let messages = |report: ParameterReport| report.errors.into_iter().chain(report.warnings);
     let initial = validate_changed_parameters(Some(&options), "{}", &settings.bootstrap.dcs);
-    let initial = messages(initial).map(|message| format!("bootstrap.dcs.{message}"));
+    let initial = messages(initial)
+        .map(|message| message.reword(|message| format!("bootstrap.dcs.{message}")));
     let local = messages(validate_local_parameters(&options));
     initial.chain(local).collect()
 }
 
-fn print(file: Option<&Path>) -> Result<(), String> {
-    let mut merged = pgherd_node_config::merged(file, variables()).map_err(|e| e.to_string())?;
+fn print(file: Option<&Path>) -> Result<()> {
+    let mut merged = pgherd_node_config::merged(file, variables())?;
     if let Some(token) = merged
         .pointer_mut("/consul/token")
         .filter(|it| !it.is_null())
@@ -226,7 +227,7 @@ fn print(file: Option<&Path>) -> Result<(), String> {
 }
 
 /// Warns about addresses that work only if all members run on this host.
-fn loopback_addresses(settings: &NodeSettings) -> Vec<String> {
+fn loopback_addresses(settings: &NodeSettings) -> Vec<Error> {
     let addresses = [
         ("restapi.connect_address", &settings.restapi.connect_address),
         (
@@ -238,8 +239,9 @@ fn loopback_addresses(settings: &NodeSettings) -> Vec<String> {
         .into_iter()
         .filter(|(_, address)| is_loopback(&address.host));
     let warning = |(key, address): (&str, &HostPort)| {
-        format!(
-            "{key}: {address} is a loopback address; hint: use an address that the other members can reach"
+        err!(
+            "{key}: {address} is a loopback address",
+            hint = "use an address that the other members can reach"
         )
     };
     loopback.map(warning).collect()

@@ -6,7 +6,7 @@ use awc::http::Method;
 use pgherd_api::cluster_operation::ClusterOperationAccepted;
 use pgherd_api_client::{Request, printable};
 use pgherd_clock::boottime;
-use pgherd_types::{Cluster, ClusterOperation};
+use pgherd_types::{Cluster, ClusterOperation, bail, err};
 use serde_json::Value;
 use std::time::Duration;
 
@@ -30,7 +30,7 @@ pub async fn request(
         body,
         timeout: REQUEST_TIMEOUT,
     };
-    let mut cause = "the cluster has no member".to_owned();
+    let mut cause = err!("the cluster has no member");
     for member in leader_first(cluster) {
         match session.rest.call_verified(member, request.clone()).await {
             Ok(response) => {
@@ -40,7 +40,7 @@ pub async fn request(
                     .id
                     .filter(|_| response.status == 202)
                     .ok_or_else(|| {
-                        Stop::Error(format!(
+                        Stop::Error(err!(
                             "{} refused the request: {}",
                             member.name,
                             printable(&response.body)
@@ -49,17 +49,15 @@ pub async fn request(
             }
             Err(pgherd_api_client::RequestError::NotSent(error)) => cause = error,
             Err(error) => {
-                return Err(Stop::Error(format!(
-                    "{} did not respond, but may have accepted the request: {}",
+                bail!(
+                    "{} did not respond, but may have accepted the request",
                     member.name,
-                    error.text()
-                )));
+                    source = &error.text()
+                );
             }
         }
     }
-    Err(Stop::Error(format!(
-        "could not send the request to any member: {cause}"
-    )))
+    Err(err!("could not send the request to any member", source = cause).into())
 }
 
 /// Calls `report` with every reading, until it returns a result.
@@ -77,7 +75,10 @@ pub async fn watch<T>(
                 read_at = boottime();
                 let operation = reading.cluster.operation.as_ref().filter(|it| it.id == id);
                 let operation = operation.ok_or_else(|| {
-                    Stop::error("the operation was removed or replaced; hint: see pgherd events")
+                    err!(
+                        "the operation was removed or replaced",
+                        hint = "see pgherd events"
+                    )
                 })?;
                 if let Some(result) = report(&reading.cluster, operation)? {
                     return Ok(result);
@@ -86,9 +87,10 @@ pub async fn watch<T>(
                     changed = (operation.revision, read_at);
                 }
                 if read_at.since(changed.1) > STEP_TIMEOUT {
-                    return Err(Stop::error(
-                        "the operation has not advanced for a day; hint: see pgherd list",
-                    ));
+                    bail!(
+                        "the operation has not advanced for a day",
+                        hint = "see pgherd list"
+                    );
                 }
             }
             Err(error) if boottime().since(read_at) > OUTAGE_TIMEOUT => {

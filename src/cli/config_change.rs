@@ -2,6 +2,7 @@
 
 use super::colour::{Colour, Palette};
 use super::yaml_text;
+use pgherd_types::{Result, bail};
 use serde_json::{Map, Value};
 use similar::{ChangeTag, TextDiff};
 
@@ -17,7 +18,7 @@ pub struct Setting {
 
 impl Setting {
     /// Parses `K=V`: a dotted path and a YAML value.
-    pub fn parse(text: &str) -> Result<Self, String> {
+    pub fn parse(text: &str) -> Result<Self> {
         let (key, value) = text
             .split_once('=')
             .ok_or_else(|| format!("{text:?} is not of the form key=value"))?;
@@ -33,7 +34,7 @@ impl Setting {
             None => key.split('.').map(str::to_owned).collect(),
         };
         if path.iter().any(|part| part.trim().is_empty()) {
-            return Err(format!("{text:?}: the key has an empty component"));
+            bail!("{text:?}: the key has an empty component");
         }
         Ok(Self {
             path,
@@ -42,19 +43,20 @@ impl Setting {
     }
 
     /// Parses `K=V`, where K is the name of a PostgreSQL parameter.
-    pub fn parse_parameter(text: &str) -> Result<Self, String> {
+    pub fn parse_parameter(text: &str) -> Result<Self> {
         Self::parse(&format!("{PARAMETERS}.{text}"))
     }
 
     /// Applies the assignment. Removing a key also removes parent maps that become empty.
-    pub fn apply(&self, config: &mut Map<String, Value>) -> Result<(), String> {
-        set(config, &self.path, &self.value)
-            .map_err(|part| format!("{}: {part} is not a map", self.path.join(".")))
+    pub fn apply(&self, config: &mut Map<String, Value>) -> Result<()> {
+        set(config, &self.path, &self.value).map_err(|part| {
+            part.reword(|part| format!("{}: {part} is not a map", self.path.join(".")))
+        })
     }
 }
 
 /// On error, returns the path component that is not a map.
-fn set(config: &mut Map<String, Value>, path: &[String], value: &Value) -> Result<(), String> {
+fn set(config: &mut Map<String, Value>, path: &[String], value: &Value) -> Result<()> {
     let (Some(name), rest) = (path.first(), path.get(1..).unwrap_or_default()) else {
         return Ok(());
     };
@@ -73,7 +75,7 @@ fn set(config: &mut Map<String, Value>, path: &[String], value: &Value) -> Resul
         .entry(name.clone())
         .or_insert_with(|| Map::new().into())
     else {
-        return Err(name.clone());
+        return Err(name.clone().into());
     };
     set(inner, rest, value)?;
     if value.is_null() && inner.is_empty() {
@@ -128,7 +130,7 @@ mod tests {
     use super::*;
     use serde_json::json;
 
-    fn changed(mut config: Value, settings: &[&str]) -> Result<Value, String> {
+    fn changed(mut config: Value, settings: &[&str]) -> Result<Value> {
         for text in settings {
             let Value::Object(map) = &mut config else {
                 panic!("an object")
@@ -180,7 +182,7 @@ mod tests {
             ("ttl.x=1", "ttl is not"),
         ] {
             let error = changed(json!({"ttl": 30}), &[setting]).unwrap_err();
-            assert!(error.contains(part), "{setting}: {error}");
+            assert!(error.to_string().contains(part), "{setting}: {error}");
         }
         let parameter = Setting::parse_parameter("auto_explain.log_nested=on").unwrap();
         assert_eq!(

@@ -1,6 +1,7 @@
 //! Finds the configuration file. All commands search the same places in the same order.
 
 use clap::Args;
+use pgherd_types::{Result, bail};
 use std::collections::HashMap;
 use std::io::ErrorKind;
 use std::path::{Path, PathBuf};
@@ -26,13 +27,13 @@ pub fn from_variable(variables: &HashMap<String, String>) -> Option<PathBuf> {
 }
 
 /// The file of a cluster command. The error explains why there is none.
-pub fn for_cluster(variables: &HashMap<String, String>) -> Result<PathBuf, String> {
+pub fn for_cluster(variables: &HashMap<String, String>) -> Result<PathBuf> {
     first(&places(variables), |_| true)
 }
 
 /// The file of a command for the local node. A file that is only for cluster commands is skipped;
 /// an invalid one is not, so that its errors are reported.
-pub fn for_node(variables: &HashMap<String, String>) -> Result<PathBuf, String> {
+pub fn for_node(variables: &HashMap<String, String>) -> Result<PathBuf> {
     let is_for_node = |file: &Path| {
         file == Path::new(OF_AGENT)
             || pgherd_node_config::merged(Some(file), [])
@@ -50,7 +51,7 @@ fn places(variables: &HashMap<String, String>) -> Vec<PathBuf> {
     in_home.into_iter().chain([OF_AGENT.into()]).collect()
 }
 
-fn first(places: &[PathBuf], is_suitable: impl Fn(&Path) -> bool) -> Result<PathBuf, String> {
+fn first(places: &[PathBuf], is_suitable: impl Fn(&Path) -> bool) -> Result<PathBuf> {
     let mut causes = Vec::new();
     let mut hint = "specify the file with -c";
     for file in places {
@@ -67,10 +68,11 @@ fn first(places: &[PathBuf], is_suitable: impl Fn(&Path) -> bool) -> Result<Path
         };
         causes.push(format!("{} {cause}", file.display()));
     }
-    Err(format!(
-        "no usable configuration file was found: {}; hint: {hint}",
-        causes.join(", and ")
-    ))
+    bail!(
+        "no usable configuration file was found: {}",
+        causes.join(", and "),
+        hint = "{hint}"
+    )
 }
 
 /// Why a file could not be opened, as the predicate of a sentence.
@@ -100,7 +102,7 @@ mod tests {
             "below.yml is not readable (Not a directory",
             "client.yml has no postgresql section",
         ] {
-            assert!(error.contains(cause), "{error}");
+            assert!(error.to_string().contains(cause), "{error}");
         }
     }
 }

@@ -2,8 +2,10 @@
 
 use super::colour::{Colour, Palette};
 use pgherd_node_config::encoding::text_of;
+use pgherd_types::{Error, ResultExt, err};
 use rustix::termios::{LocalModes, OptionalActions, Termios, tcgetattr, tcsetattr};
 use std::cell::RefCell;
+use std::fmt::Display;
 use std::io::{BufRead, BufReader, IsTerminal, Read, Write};
 use std::sync::{Arc, Mutex, PoisonError};
 
@@ -27,9 +29,9 @@ pub enum Verdict {
 #[derive(PartialEq, Eq, Debug)]
 pub enum Stop {
     /// `Error: …` on standard error.
-    Error(String),
+    Error(Error),
     /// Like `Error`, but caused by invalid arguments.
-    Usage(String),
+    Usage(Error),
     /// Ctrl-C, or the end of standard input at a prompt.
     Aborted,
     /// The reader of standard output, such as `head`, has exited.
@@ -37,8 +39,14 @@ pub enum Stop {
 }
 
 impl Stop {
-    pub fn error(text: impl Into<String>) -> Self {
+    pub fn error(text: impl Into<Error>) -> Self {
         Self::Error(text.into())
+    }
+}
+
+impl From<Error> for Stop {
+    fn from(error: Error) -> Self {
+        Self::Error(error)
     }
 }
 
@@ -105,23 +113,23 @@ impl Console {
     }
 
     /// Writes a line to standard output.
-    pub fn print(&self, line: impl AsRef<str>) -> Result<(), Stop> {
-        self.write(&format!("{}\n", line.as_ref()))
+    pub fn print(&self, line: impl Display) -> Result<(), Stop> {
+        self.write(&format!("{line}\n"))
     }
 
     /// Writes a line to standard error. A failure is ignored because it cannot be reported.
-    pub fn print_error(&self, line: impl AsRef<str>) {
-        let _ = writeln!(self.err.borrow_mut(), "{}", line.as_ref());
+    pub fn print_error(&self, line: impl Display) {
+        let _ = writeln!(self.err.borrow_mut(), "{line}");
     }
 
     /// Writes `Error: …` to standard error.
-    pub fn error(&self, text: &str) {
+    pub fn error(&self, text: impl Display) {
         let label = self.error_palette.paint(Colour::Red, "Error:");
         self.print_error(format!("{label} {text}"));
     }
 
     /// Writes `Warning: …` to standard error.
-    pub fn warn(&self, text: &str) {
+    pub fn warn(&self, text: impl Display) {
         let label = self.error_palette.paint(Colour::Yellow, "Warning:");
         self.print_error(format!("{label} {text}"));
     }
@@ -153,8 +161,7 @@ impl Console {
         if hidden.is_some() {
             self.print_error("");
         }
-        let line =
-            String::from_utf8(line).map_err(|_| Stop::error("the password is not valid UTF-8"))?;
+        let line = String::from_utf8(line).map_err(|_| err!("the password is not valid UTF-8"))?;
         Ok(line.trim_end_matches(['\r', '\n']).to_owned())
     }
 
@@ -203,14 +210,10 @@ impl Console {
         let thread = std::thread::Builder::new()
             .name("standard input".to_owned())
             .spawn(read);
-        thread.map_err(|e| {
-            Stop::Error(format!(
-                "could not start a thread to read standard input: {e}"
-            ))
-        })?;
+        thread.context("could not start a thread to read standard input")?;
         match receiver.await {
             Ok(Ok(Some(input))) => Ok(input),
-            Ok(Err(e)) => Err(Stop::Error(format!("could not read standard input: {e}"))),
+            Ok(Err(e)) => Err(err!("could not read standard input", source = e).into()),
             Ok(Ok(None)) | Err(_) => Err(Stop::Aborted),
         }
     }
@@ -250,6 +253,6 @@ fn read_all(input: &mut dyn BufRead) -> std::io::Result<Option<String>> {
         ))),
         _ => text_of(&bytes)
             .map(Some)
-            .map_err(|e| std::io::Error::other(e.to_string())),
+            .map_err(|e| std::io::Error::other(Error::from(e))),
     }
 }

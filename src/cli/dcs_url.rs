@@ -3,6 +3,7 @@
 use pgherd_dcs::etcd::EtcdApi;
 use pgherd_node_config::OtherDcs;
 use pgherd_node_config::dcs::Kind;
+use pgherd_types::{Result, bail, err};
 
 /// The default ports of other stores than etcd, which identify a URL that has no scheme.
 const PORTS: [(&str, &str); 3] = [
@@ -12,7 +13,7 @@ const PORTS: [(&str, &str); 3] = [
 ];
 
 /// Parses a URL. The scheme defaults to etcd3, unless the port is the default of another DCS.
-pub fn parse(text: &str) -> Result<OtherDcs, String> {
+pub fn parse(text: &str) -> Result<OtherDcs> {
     let (scheme, rest) = match text.split_once("://") {
         Some((scheme, rest)) => (Some(scheme), rest),
         None => (None, text),
@@ -37,16 +38,18 @@ pub fn parse(text: &str) -> Result<OtherDcs, String> {
         "kubernetes" => return kubernetes(authority, namespace),
         "zookeeper" => (Kind::ZooKeeper, "2181"),
         "exhibitor" => {
-            let message = "DCS exhibitor is not supported; hint: use zookeeper:// with the \
-                           address of a ZooKeeper server";
+            let message = err!(
+                "DCS exhibitor is not supported",
+                hint = "use zookeeper:// with the address of a ZooKeeper server"
+            );
             return Err(message.to_owned());
         }
-        other => return Err(format!("Unknown dcs scheme: {other}")),
+        other => bail!("Unknown dcs scheme: {other}"),
     };
     let host = if host.is_empty() { "localhost" } else { host };
     let port = if port.is_empty() { default_port } else { port };
     port.parse::<u16>()
-        .map_err(|_| format!("{text}: invalid port {port}"))?;
+        .map_err(|_| err!("{text}: invalid port {port}"))?;
     Ok(OtherDcs {
         kind,
         host: format!("{host}:{port}"),
@@ -54,12 +57,12 @@ pub fn parse(text: &str) -> Result<OtherDcs, String> {
     })
 }
 
-fn kubernetes(authority: &str, namespace: Option<&str>) -> Result<OtherDcs, String> {
+fn kubernetes(authority: &str, namespace: Option<&str>) -> Result<OtherDcs> {
     if !authority.is_empty() {
-        return Err(
+        bail!(
             "a kubernetes:// URL must not have a host, because the service account or the \
-             kubeconfig file determines the API server; hint: write kubernetes:///NAMESPACE"
-                .to_owned(),
+             kubeconfig file determines the API server",
+            hint = "write kubernetes:///NAMESPACE"
         );
     }
     Ok(OtherDcs {
@@ -109,7 +112,10 @@ mod tests {
             ("exhibitor://h", "zookeeper://"),
             ("etcd3://h:x", "invalid port"),
         ] {
-            assert!(parse(text).unwrap_err().contains(part), "{text}");
+            assert!(
+                parse(text).unwrap_err().to_string().contains(part),
+                "{text}"
+            );
         }
     }
 }

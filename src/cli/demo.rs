@@ -8,6 +8,7 @@ mod writer;
 
 use clap::Args;
 use nodes::Cluster;
+use pgherd_types::{Result, err};
 use std::io::Write;
 use std::process::ExitCode;
 use std::time::Duration;
@@ -28,9 +29,10 @@ pub struct DemoArguments {
 
 pub fn demo(arguments: &DemoArguments) -> ExitCode {
     if rustix::process::geteuid().is_root() {
-        return super::fail(
-            "demo: PostgreSQL cannot run as root; hint: run as an unprivileged user, or use `make demo`",
-        );
+        return super::fail(err!(
+            "demo: PostgreSQL cannot run as root",
+            hint = "run as an unprivileged user, or use `make demo`"
+        ));
     }
     let runtime = match tokio::runtime::Builder::new_current_thread()
         .enable_all()
@@ -82,7 +84,7 @@ async fn interrupted() {
     }
 }
 
-async fn run(cluster: &mut Cluster, once: bool) -> Result<(), String> {
+async fn run(cluster: &mut Cluster, once: bool) -> Result<()> {
     println!("starting three nodes in {}", cluster.directory().display());
     cluster.start()?;
     cluster.wait_until_complete(CLUSTER_START_TIMEOUT).await?;

@@ -7,7 +7,7 @@ use awc::http::Method;
 use pgherd_api::cluster::ClusterStatus;
 use pgherd_api_client::{RESPONSE_TIMEOUT, Request};
 use pgherd_node_config::LocalAgent;
-use pgherd_types::{Member, MemberDoc, MemberName};
+use pgherd_types::{Member, MemberDoc, MemberName, err};
 
 /// The named member or, without a name, the members to try in turn.
 pub async fn find(
@@ -34,9 +34,11 @@ pub async fn find(
         Err(stop) => return Err(stop),
     };
     let Some(local) = local else {
-        return Err(Stop::Error(format!(
-            "{cause}; hint: with the configuration file of a member (-c), this command works without the DCS"
-        )));
+        return Err(cause
+            .with_hint(
+                "with the configuration file of a member (-c), this command works without the DCS",
+            )
+            .into());
     };
     let warning = format!("Warning: {cause}; using the local agent {}", local.name);
     session.console.print_error(warning);
@@ -87,10 +89,12 @@ async fn known_to(session: &Session<'_>, local: &Member, name: &str) -> Result<M
     let found = members.find(|member| member.name.as_deref() == Some(name));
     match found.and_then(|member| member.api_url.as_deref()) {
         Some(api_url) => Ok(member(name.into(), api_url)),
-        None => Err(Stop::Error(format!(
-            "{failure}: {} knows no such member; hint: run the command on the host of {name}",
-            local.name
-        ))),
+        None => Err(err!(
+            "{failure}: {} knows no such member",
+            local.name,
+            hint = "run the command on the host of {name}"
+        )
+        .into()),
     }
 }
 

@@ -4,6 +4,7 @@ use super::run::is_for_witness;
 use super::{check, fail};
 use crate::doctor::{Problem, Report, diagnose, diagnose_witness, is_running_as_witness};
 use clap::{Args, ValueEnum};
+use pgherd_types::Result;
 use serde_json::json;
 use std::path::{Path, PathBuf};
 use std::process::ExitCode;
@@ -41,7 +42,7 @@ pub fn doctor(file: &Path, arguments: &DoctorArguments) -> ExitCode {
 }
 
 /// An error means that the configuration could not be loaded. It is also in the report.
-async fn examine(file: &Path, report: &mut Report) -> Result<(), String> {
+async fn examine(file: &Path, report: &mut Report) -> Result<()> {
     let (source, options) = (check::source(Some(file)), check::CheckOptions::default());
     let witness = source.load_witness().ok().map(|loaded| loaded.settings);
     // The file of a running witness may have database sections, which it ignores.

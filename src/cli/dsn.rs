@@ -1,10 +1,10 @@
 //! `dsn`: prints the host and port of a member's PostgreSQL, or the application's connection string.
 
-use super::console::{Outcome, Stop, Verdict};
+use super::console::{Outcome, Verdict};
 use super::selection::RoleFilter;
 use super::session::Session;
 use clap::Args;
-use pgherd_types::Member;
+use pgherd_types::{Member, bail, err};
 
 #[derive(Args)]
 pub struct DsnArguments {
@@ -25,9 +25,7 @@ pub struct DsnArguments {
 
 pub async fn dsn(session: &Session<'_>, arguments: &DsnArguments) -> Outcome {
     if arguments.role.is_some() && arguments.member.is_some() {
-        return Err(Stop::error(
-            "--role and --member are mutually exclusive options",
-        ));
+        bail!("--role and --member are mutually exclusive options");
     }
     let scope = session.scope(arguments.cluster.as_ref())?;
     if arguments.application {
@@ -41,7 +39,7 @@ pub async fn dsn(session: &Session<'_>, arguments: &DsnArguments) -> Outcome {
     };
     let mut wanted = cluster.members.values().filter(is_wanted);
     let endpoint = wanted.find_map(|member| member.doc.endpoint());
-    let (host, port) = endpoint.ok_or_else(|| Stop::error("Can not find a suitable member"))?;
+    let (host, port) = endpoint.ok_or_else(|| err!("Can not find a suitable member"))?;
     session.console.print(format!("host={host} port={port}"))?;
     Ok(Verdict::Done)
 }

@@ -10,7 +10,7 @@ use pgherd_agent::wire;
 use pgherd_dynamic_config::{new_errors, new_warnings, null_slot_warnings};
 use pgherd_node_config::encoding::read_text;
 use pgherd_postgres::validate_changed_parameters;
-use pgherd_types::{Cluster, DcsError, DcsWrite};
+use pgherd_types::{Cluster, DcsError, DcsWrite, Error, ResultExt, bail, err};
 use serde_json::{Map, Value};
 use std::path::Path;
 
@@ -59,9 +59,7 @@ pub async fn edit_config(session: &Session<'_>, arguments: &EditConfigArguments)
     let scope = session.scope(arguments.cluster.as_ref())?;
     let cluster = session.cluster(&scope).await?;
     let Some(stored) = &cluster.config else {
-        return Err(Stop::Error(format!(
-            "The config key does not exist in the cluster {scope}"
-        )));
+        bail!("The config key does not exist in the cluster {scope}");
     };
     let old: Value = serde_json::from_str(&stored.text).unwrap_or(Value::Null);
     let old_text = yaml_text::block(&old);
@@ -110,9 +108,7 @@ pub async fn edit_config(session: &Session<'_>, arguments: &EditConfigArguments)
     {
         Ok(()) => session.console.print("Configuration changed")?,
         Err(DcsError::Conflict) => {
-            return Err(Stop::error(
-                "Config modification aborted due to concurrent changes",
-            ));
+            bail!("Config modification aborted due to concurrent changes");
         }
         Err(cause) => return Err(session.dcs_error("write the configuration", cause)),
     }
@@ -128,7 +124,7 @@ fn validate(
     cluster: &Cluster,
     before: &str,
     after: &str,
-) -> Result<Vec<String>, Stop> {
+) -> Result<Vec<Error>, Stop> {
     let all_pgherd = cluster.all_members_run_pgherd();
     let binaries = session
         .local_member(scope)
@@ -137,17 +133,17 @@ fn validate(
     let mut errors = new_errors(before, after, all_pgherd);
     errors.extend(parameters.errors);
     if !errors.is_empty() {
-        return Err(Stop::Error(format!(
-            "invalid configuration, not applied: {}",
-            errors.join("; ")
-        )));
+        bail!(
+            "invalid configuration, not applied",
+            source = &Error::join(&errors)
+        );
     }
     let mut warnings = new_warnings(before, after, all_pgherd);
     warnings.extend(parameters.warnings);
     warnings.extend(parameters.not_validated.map(|cause| {
-        format!(
-            "the PostgreSQL parameters were not validated: {cause}; hint: run edit-config on a \
-             member, or use PATCH /config"
+        err!(
+            "the PostgreSQL parameters were not validated: {cause}",
+            hint = "run edit-config on a member, or use PATCH /config"
         )
     }));
     Ok(warnings)
@@ -176,9 +172,7 @@ async fn changed(
             .iter()
             .map(|text| Setting::parse_parameter(text)),
     ) {
-        setting
-            .and_then(|setting| setting.apply(&mut config))
-            .map_err(Stop::Error)?;
+        setting.and_then(|setting| setting.apply(&mut config))?;
     }
     Ok(config)
 }
@@ -186,17 +180,14 @@ async fn changed(
 async fn read(session: &Session<'_>, file: &str) -> Result<Map<String, Value>, Stop> {
     let text = match file {
         "-" => session.console.rest_of_input().await?,
-        file => read_text(Path::new(file))
-            .map_err(|e| Stop::Error(format!("could not read {file}: {e}")))?,
+        file => read_text(Path::new(file)).with_context(|| format!("could not read {file}"))?,
     };
     parse_map(if file == "-" { "standard input" } else { file }, &text)
 }
 
 fn parse_map(origin: &str, text: &str) -> Result<Map<String, Value>, Stop> {
-    match yaml_text::read(origin, text).map_err(Stop::Error)? {
+    match yaml_text::read(origin, text)? {
         Value::Object(map) => Ok(map),
-        _ => Err(Stop::Error(format!(
-            "{origin}: the configuration must be a map"
-        ))),
+        _ => Err(err!("{origin}: the configuration must be a map").into()),
     }
 }

@@ -3,6 +3,7 @@
 
 use super::console::Stop;
 use pgherd_node_config::encoding::read_text;
+use pgherd_types::{ResultExt, bail, err};
 use std::collections::HashMap;
 use std::io::Write;
 use std::path::Path;
@@ -13,8 +14,8 @@ use tempfile::TempPath;
 pub fn edit(variables: &HashMap<String, String>, scope: &str, text: &str) -> Result<String, Stop> {
     let program = program(variables)?;
     let directory = variables.get("TMPDIR").map_or("/tmp", String::as_str);
-    let draft = create(directory.as_ref(), scope, text)
-        .map_err(|e| Stop::Error(format!("could not create a temporary file: {e}")))?;
+    let draft =
+        create(directory.as_ref(), scope, text).context("could not create a temporary file")?;
     // Run through a shell, because the variable may contain options.
     let status = Command::new("sh")
         .arg("-c")
@@ -25,16 +26,15 @@ pub fn edit(variables: &HashMap<String, String>, scope: &str, text: &str) -> Res
     match status {
         Ok(status) if status.success() => {}
         Ok(status) => {
-            return Err(Stop::Error(format!(
-                "editor {program} failed with {status}; the configuration was not changed"
-            )));
+            bail!("editor {program} failed with {status}; the configuration was not changed");
         }
-        Err(e) => return Err(Stop::Error(format!("could not run editor {program}: {e}"))),
+        Err(e) => bail!("could not run editor {program}", source = e),
     }
     read_text(&draft).map_err(|cause| {
-        Stop::Error(format!(
-            "could not use temporary file {}: {cause}",
-            draft.display()
+        Stop::Error(err!(
+            "could not use temporary file {}",
+            draft.display(),
+            source = cause
         ))
     })
 }

@@ -161,7 +161,7 @@ fn event_line(event: &Verbatim<CloudEvent>, format: Format) -> String {
             format!(
                 "{} {} {} {}",
                 printable(&event.time),
-                printable(&event.id.unwrap_or_default()),
+                printable(event.id.unwrap_or_default()),
                 kind.trim_start_matches("pgherd."),
                 data_text(&event.data)
             )

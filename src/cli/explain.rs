@@ -9,7 +9,7 @@ use clap::{Args, ValueEnum};
 use pgherd_api::explain::{ExplainedMember, Explanation, Fact, LeaseWait};
 use pgherd_api::{Text, Verbatim};
 use pgherd_api_client::{RESPONSE_TIMEOUT, Request};
-use pgherd_types::site;
+use pgherd_types::{Result, bail, site};
 use serde_json::Value;
 
 /// The line width if the output is not a terminal.
@@ -34,15 +34,16 @@ pub struct ExplainArguments {
 }
 
 /// Returns the condition as it appears in a URL.
-fn condition(text: &str) -> Result<String, String> {
+fn condition(text: &str) -> Result<String> {
     match text.strip_prefix("site-lost=") {
         Some(name) => {
-            site::validate(name).map_err(|cause| format!("the name of the site {cause}"))?;
+            site::validate(name)
+                .map_err(|cause| cause.reword(|cause| format!("the name of the site {cause}")))?;
             let encoded: String = name.bytes().map(|byte| format!("%{byte:02X}")).collect();
             Ok(format!("site-lost={encoded}"))
         }
         None if text == "leader-lost" => Ok(text.to_owned()),
-        None => Err("must be leader-lost or site-lost=NAME".to_owned()),
+        None => bail!("must be leader-lost or site-lost=NAME"),
     }
 }
 
@@ -244,7 +245,7 @@ fn inner(value: &Value) -> String {
             "[{}]",
             items.iter().map(inner).collect::<Vec<_>>().join(" ")
         ),
-        Value::Object(_) => pgherd_api_client::printable(&python_json::line(value)),
+        Value::Object(_) => pgherd_api_client::printable(python_json::line(value)),
         other => plain(&Text::of(other)),
     }
 }

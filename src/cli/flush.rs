@@ -6,7 +6,7 @@ use super::session::{Session, deadline, leader_first};
 use awc::http::Method;
 use clap::{Args, ValueEnum};
 use pgherd_api_client::{RESPONSE_TIMEOUT, Request};
-use pgherd_types::{Cluster, DcsError, DcsWrite, Member};
+use pgherd_types::{Cluster, DcsError, DcsWrite, Member, bail, err};
 
 #[derive(Args)]
 #[command(override_usage = "pgherd flush [OPTIONS] <CLUSTER> [MEMBER]... <restart|switchover>")]
@@ -48,7 +48,9 @@ pub async fn flush(session: &Session<'_>, arguments: &FlushArguments) -> Outcome
 }
 
 fn missing_target() -> Stop {
-    Stop::Usage("the last argument must be the action to cancel: restart or switchover".to_owned())
+    Stop::Usage(err!(
+        "the last argument must be the action to cancel: restart or switchover"
+    ))
 }
 
 async fn restarts(
@@ -157,9 +159,9 @@ async fn switchover(session: &Session<'_>, scope: &str, cluster: &Cluster) -> Ou
         .await
     {
         Ok(()) => deleted(session),
-        Err(DcsError::Conflict) => Err(Stop::error(
-            "the scheduled switchover was modified concurrently",
-        )),
+        Err(DcsError::Conflict) => {
+            bail!("the scheduled switchover was modified concurrently")
+        }
         Err(cause) => Err(session.dcs_error("delete the scheduled switchover", cause)),
     }
 }

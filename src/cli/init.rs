@@ -24,7 +24,7 @@ use pgherd_dcs::is_loopback;
 use pgherd_node_config::address::is_wildcard;
 use pgherd_postgres::os_user;
 use pgherd_sql_client::client::{ClientConnection, ClientLogin};
-use pgherd_types::HostPort;
+use pgherd_types::{Error, HostPort, Result, bail, err};
 use rustix::fs::{FileType, Mode};
 use serde_json::{Map, Value, json};
 use std::collections::BTreeMap;
@@ -77,23 +77,34 @@ const HEADER: &str = "\
 # data_dir.
 ";
 
-const NEW_PASSWORDS_NOTE: &str = "\
-the configuration contains new random passwords, which must be the same on all members; hint: do not \
-run init on the other servers: copy this file to them, and change only name and the two \
-connect_address keys";
+fn new_passwords_note() -> Error {
+    err!(
+        "the configuration contains new random passwords, which must be the same on all members",
+        hint = "do not run init on the other servers: copy this file to them, and change only name \
+                and the two connect_address keys"
+    )
+}
 
 const NEW_CLUSTER_NOTE: &str = "\
 without options, init adopts a running server; to create a new cluster, use pgherd init --members";
 
-const EXISTING_CLUSTER_WARNING: &str = "\
-this server is a standby, or has been managed by Patroni or pgherd, so no passwords were generated: \
-the other members would reject them; hint: start from a member's configuration file, or copy \
-restapi.authentication and postgresql.authentication from it; the generated configuration is invalid \
-until restapi.authentication is completed or removed";
+fn existing_cluster_warning() -> Error {
+    err!(
+        "this server is a standby, or has been managed by Patroni or pgherd, so no passwords were \
+         generated: the other members would reject them",
+        hint = "start from a member's configuration file, or copy restapi.authentication and \
+                postgresql.authentication from it; the generated configuration is invalid until \
+                restapi.authentication is completed or removed"
+    )
+}
 
-const LOOPBACK_WARNING: &str = "\
-postgresql.connect_address is a loopback address, so replicas on other hosts cannot connect; hint: \
-set it and postgresql.listen to an address that they can reach, which requires a PostgreSQL restart";
+fn loopback_warning() -> Error {
+    err!(
+        "postgresql.connect_address is a loopback address, so replicas on other hosts cannot \
+         connect",
+        hint = "set it and postgresql.listen to an address that they can reach, which requires a PostgreSQL restart"
+    )
+}
 
 pub fn init(arguments: &InitArguments) -> ExitCode {
     if let Err(cause) = arguments.cluster.backups.validate() {
@@ -112,11 +123,11 @@ pub fn init(arguments: &InitArguments) -> ExitCode {
 /// Writes the sample with this host's name and random passwords.
 pub fn sample(file: Option<&Path>) -> ExitCode {
     let written = sample_text().and_then(|text| write(file, &text));
-    let written = written.inspect(|()| eprintln!("note: {NEW_PASSWORDS_NOTE}"));
+    let written = written.inspect(|()| eprintln!("note: {}", new_passwords_note()));
     written.map_or_else(fail, |()| ExitCode::SUCCESS)
 }
 
-fn sample_text() -> Result<String, String> {
+fn sample_text() -> Result<String> {
     let host = host_name();
     let line = |line: &str| match SERVER_MARKS.iter().any(|mark| line.contains(mark)) {
         true => Ok(line.replacen("pg1", &host, 1)),
@@ -127,7 +138,7 @@ fn sample_text() -> Result<String, String> {
 
 /// Writes a configuration with which the agent can adopt the running server.
 pub fn from_server(file: Option<&Path>, dsn: Option<&str>) -> ExitCode {
-    let generate = || -> Result<(), String> {
+    let generate = || -> Result<()> {
         let found = actix_rt::System::new().block_on(settings_of_server(dsn));
         let (settings, has_cluster) = found.inspect_err(|_| {
             if dsn.is_none() {
@@ -136,11 +147,11 @@ pub fn from_server(file: Option<&Path>, dsn: Option<&str>) -> ExitCode {
         })?;
         write(file, &format!("{HEADER}{}", yaml_text::block(&settings)))?;
         if advertises_loopback(&settings) {
-            eprintln!("warning: {LOOPBACK_WARNING}");
+            eprintln!("warning: {}", loopback_warning());
         }
         match has_cluster {
-            true => eprintln!("warning: {EXISTING_CLUSTER_WARNING}"),
-            false => eprintln!("note: {NEW_PASSWORDS_NOTE}"),
+            true => eprintln!("warning: {}", existing_cluster_warning()),
+            false => eprintln!("note: {}", new_passwords_note()),
         }
         Ok(())
     };
@@ -153,7 +164,7 @@ fn advertises_loopback(settings: &Value) -> bool {
     parts.is_some_and(|(host, _)| is_loopback(host))
 }
 
-fn write(file: Option<&Path>, text: &str) -> Result<(), String> {
+fn write(file: Option<&Path>, text: &str) -> Result<()> {
     let Some(path) = file else {
         protect_redirected_output();
         print!("{text}");
@@ -165,10 +176,11 @@ fn write(file: Option<&Path>, text: &str) -> Result<(), String> {
 /// The shell creates the target of `pgherd init > FILE` world-readable.
 fn protect_redirected_output() {
     if let Err(error) = restrict_standard_output() {
-        eprintln!(
-            "warning: the output file contains passwords, but could not be protected: {error}; \
-             hint: run chmod o-rwx on it"
+        let message = err!(
+            "warning: the output file contains passwords, but could not be protected: {error}",
+            hint = "run chmod o-rwx on it"
         );
+        eprintln!("{message}");
     }
 }
 
@@ -184,15 +196,17 @@ fn restrict_standard_output() -> rustix::io::Result<()> {
 }
 
 /// The user that runs PostgreSQL cannot create a directory in `/etc`.
-fn write_error(path: &Path, error: &std::io::Error) -> String {
-    let failed = format!("could not write {}: {error}", path.display());
+fn write_error(path: &Path, error: &std::io::Error) -> Error {
+    let failed = err!("could not write {}: {error}", path.display());
     let is_missing = |directory: &&Path| !directory.as_os_str().is_empty() && !directory.exists();
     match path.parent().filter(is_missing) {
-        Some(directory) if error.kind() == ErrorKind::PermissionDenied => format!(
-            "{failed}; hint: create the directory first: sudo install -d -o {} -m 700 {}",
-            os_user(),
-            directory.display()
-        ),
+        Some(directory) if error.kind() == ErrorKind::PermissionDenied => {
+            failed.with_hint(format!(
+                "create the directory first: sudo install -d -o {} -m 700 {}",
+                os_user(),
+                directory.display()
+            ))
+        }
         _ => failed,
     }
 }
@@ -225,14 +239,13 @@ struct Server {
 
 impl Server {
     /// Missing parts are taken from the libpq environment variables.
-    fn from_dsn(dsn: Option<&str>) -> Result<Self, String> {
+    fn from_dsn(dsn: Option<&str>) -> Result<Self> {
         let wrong = |e| format!("invalid --dsn: {e}");
         let config: tokio_postgres::Config = dsn.unwrap_or_default().parse().map_err(wrong)?;
         if config.get_password().is_some() {
-            return Err(
-                "--dsn must not contain a password, because it is visible in the process list; \
-                        hint: use PGPASSWORD or ~/.pgpass"
-                    .to_owned(),
+            bail!(
+                "--dsn must not contain a password, because it is visible in the process list",
+                hint = "use PGPASSWORD or ~/.pgpass"
             );
         }
         let variable = |name| {
@@ -274,7 +287,7 @@ impl Server {
 }
 
 /// Also returns whether the server already belongs to a cluster.
-async fn settings_of_server(dsn: Option<&str>) -> Result<(Value, bool), String> {
+async fn settings_of_server(dsn: Option<&str>) -> Result<(Value, bool)> {
     let server = Server::from_dsn(dsn)?;
     let address = if server.host.is_empty() {
         "the local socket"
@@ -301,7 +314,7 @@ async fn settings_of_server(dsn: Option<&str>) -> Result<(Value, bool), String> 
     };
     let found: BTreeMap<String, String> = found.rows.into_iter().filter_map(pair).collect();
     let mut settings = settings_tree(&server, &found)?;
-    let variables = pgherd_node_config::merged_variables(variables()).map_err(|e| e.to_string())?;
+    let variables = pgherd_node_config::merged_variables(variables())?;
     if ["consul", "kubernetes", "zookeeper"]
         .iter()
         .any(|it| variables.contains_key(*it))
@@ -335,10 +348,7 @@ const SETTINGS_QUERY: &str = "\
         ORDER BY rolname NOT LIKE '%replicator%', rolsuper, rolname LIMIT 1) \
     UNION ALL SELECT 'role ' || rolname, 'yes' FROM pg_catalog.pg_roles";
 
-fn settings_tree(
-    server: &Server,
-    found: &BTreeMap<String, String>,
-) -> Result<Map<String, Value>, String> {
+fn settings_tree(server: &Server, found: &BTreeMap<String, String>) -> Result<Map<String, Value>> {
     let (host, port) = (host_name(), server.port);
     let text = |name: &str| found.get(name).cloned().unwrap_or_default();
     let (mut api_login, mut superuser) = (
@@ -489,10 +499,7 @@ mod tests {
     fn the_rest_api_gets_a_random_password() {
         let password = || generated("*").restapi.authentication.unwrap().password;
         assert_ne!(password(), password());
-        assert_eq!(
-            pgherd_node_config::exposure::warnings(&generated("*")),
-            [""; 0]
-        );
+        assert_eq!(pgherd_node_config::exposure::warnings(&generated("*")), []);
     }
 
     #[test]
@@ -505,7 +512,7 @@ mod tests {
             )],
         };
         let settings = source.load().unwrap().settings;
-        assert_eq!(pgherd_node_config::exposure::warnings(&settings), [""; 0]);
+        assert_eq!(pgherd_node_config::exposure::warnings(&settings), []);
         let postgresql = settings.postgresql;
         assert_ne!(
             postgresql.superuser.password,
@@ -541,7 +548,8 @@ mod tests {
         let path = directory.path().join("etc/pgherd/pgherd.yml");
         let denied = write_error(&path, &ErrorKind::PermissionDenied.into());
         assert!(
-            denied.contains("sudo install -d") && denied.ends_with("etc/pgherd"),
+            denied.to_string().contains("sudo install -d")
+                && denied.to_string().ends_with("etc/pgherd"),
             "{denied}"
         );
         write(Some(&path), "a: 1").unwrap();

@@ -1,5 +1,6 @@
 //! Finds the PostgreSQL binaries of this host.
 
+use pgherd_types::{Result, err};
 use std::path::{Path, PathBuf};
 use std::process::Command;
 
@@ -9,17 +10,18 @@ pub struct Installed {
 }
 
 /// Returns the newest release, or the one with this major version. `bin_dir` replaces the search.
-pub fn find(bin_dir: Option<&Path>, major: Option<u32>) -> Result<Installed, String> {
+pub fn find(bin_dir: Option<&Path>, major: Option<u32>) -> Result<Installed> {
     let directories = bin_dir.map_or_else(usual_directories, |it| vec![it.to_owned()]);
     let found = directories.iter().filter_map(|it| inspect(it));
     let suitable = found.filter(|it| major.is_none_or(|major| major == it.major));
     suitable.max_by_key(|it| it.major).ok_or_else(|| {
         let version = major.map(|it| format!(" {it}")).unwrap_or_default();
         let place = bin_dir.map(|it| format!(" in {}", it.display()));
-        format!(
-            "PostgreSQL{version} is not installed{}; hint: install the server package, or specify \
-             the directory of its binaries with --bin-dir",
-            place.unwrap_or_default()
+        err!(
+            "PostgreSQL{version} is not installed{}",
+            place.unwrap_or_default(),
+            hint = "install the server package, or specify the directory of its binaries with \
+                    --bin-dir"
         )
     })
 }

@@ -140,7 +140,7 @@ async fn print_repeatedly(
         if session.is_pgherd() {
             return Err(Stop::Error(session.missing_scope()));
         }
-        session.console.warn(&session.missing_scope());
+        session.console.warn(session.missing_scope());
         return Ok(Verdict::Done);
     }
     loop {

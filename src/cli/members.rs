@@ -8,7 +8,7 @@ use pgherd_api::assessment::conditions;
 use pgherd_api::assessment::members::{Behind, MemberView, Position, members};
 use pgherd_api::assessment::synchronous::{awaited, could_lead};
 use pgherd_messages::operation_progress::{describe, upgrade_errors};
-use pgherd_types::{Cluster, Initialize, Member, MemberDoc, MemberName, Schedule, WallTime};
+use pgherd_types::{Cluster, Initialize, Member, MemberDoc, MemberName, Schedule, WallTime, err};
 use serde_json::{Map, Value, json};
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
@@ -429,10 +429,21 @@ fn progress_line(member: &Member) -> Option<String> {
 
 /// Warns about members that advertise the same address, since only one of them is reachable.
 fn shared_address_lines(cluster: &Cluster) -> impl Iterator<Item = String> {
-    cluster.shared_addresses().into_iter().map(|(address, members)| {
-        let names = members.iter().map(MemberName::as_str).collect::<Vec<_>>().join(", ");
-        format!(" {names}: have the same address {address}; hint: set a unique connect_address on each member")
-    })
+    cluster
+        .shared_addresses()
+        .into_iter()
+        .map(|(address, members)| {
+            let names = members
+                .iter()
+                .map(MemberName::as_str)
+                .collect::<Vec<_>>()
+                .join(", ");
+            err!(
+                " {names}: have the same address {address}",
+                hint = "set a unique connect_address on each member"
+            )
+            .to_string()
+        })
 }
 
 /// A scheduled switchover in up to three lines, aligned at the colon.
@@ -492,8 +503,9 @@ fn ineligible_line(member: &Member) -> Option<String> {
     ))
 }
 
-fn printable(text: &str) -> String {
-    text.chars()
+fn printable(text: impl ToString) -> String {
+    text.to_string()
+        .chars()
         .map(|c| if c.is_control() { '?' } else { c })
         .collect()
 }

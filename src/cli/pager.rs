@@ -1,6 +1,7 @@
 //! Pages text through `$PAGER`, falling back to `less` and then `more`.
 
 use super::console::Stop;
+use pgherd_types::err;
 use std::collections::HashMap;
 use std::io::Write;
 use std::process::{Command, Stdio};
@@ -11,7 +12,7 @@ const NONE: &str = "No pager could be found. Either set PAGER environment variab
 /// Shows the text and waits for the pager to exit.
 pub fn show(variables: &HashMap<String, String>, text: &str) -> Result<(), Stop> {
     let program = program(variables).ok_or_else(|| Stop::error(NONE))?;
-    let failed = |e: std::io::Error| Stop::Error(format!("could not run pager {program}: {e}"));
+    let failed = |e: std::io::Error| Stop::Error(err!("could not run pager {program}", source = e));
     // Run through a shell, because the variable may contain options. `LESS=FRX` makes `less` show
     // colours and exit if the text fits on the screen.
     let mut pager = Command::new("sh");
@@ -69,6 +70,9 @@ mod tests {
         let Err(Stop::Error(cause)) = show(&nowhere, "x") else {
             panic!("unexpectedly found a pager")
         };
-        assert!(cause.starts_with("No pager could be found."), "{cause}");
+        assert!(
+            cause.to_string().starts_with("No pager could be found."),
+            "{cause}"
+        );
     }
 }

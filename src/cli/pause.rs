@@ -3,7 +3,7 @@
 use super::console::{Outcome, Stop, Verdict};
 use super::session::{Session, loop_wait_s, paused};
 use clap::Args;
-use pgherd_types::Cluster;
+use pgherd_types::{Cluster, bail};
 use serde_json::{Value, json};
 use std::time::Duration;
 
@@ -31,8 +31,8 @@ async fn toggle(session: &Session<'_>, arguments: &PauseArguments, pause: bool) 
     let scope = session.scope(arguments.cluster.as_ref())?;
     let cluster = session.cluster(&scope).await?;
     match (paused(&cluster), pause) {
-        (true, true) => return Err(Stop::error("Cluster is already paused")),
-        (false, false) => return Err(Stop::error("Cluster is not paused")),
+        (true, true) => bail!("Cluster is already paused"),
+        (false, false) => bail!("Cluster is not paused"),
         _ => {}
     }
     let (action, done) = if pause {

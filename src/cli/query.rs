@@ -12,7 +12,7 @@ use pgherd_node_config::encoding::text_of;
 use pgherd_postgres::os_user;
 use pgherd_sql_client::client::{ClientConnection, ClientLogin, ValueKind};
 use pgherd_sql_client::error::SqlError;
-use pgherd_types::{Cluster, Member};
+use pgherd_types::{Cluster, Error, Member, bail, err};
 use serde_json::{Map, Number, Value};
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
@@ -81,7 +81,7 @@ enum QueryResult {
         /// Printed in place of rows, as `patronictl` prints it.
         row: String,
         /// The error of the server.
-        cause: Option<String>,
+        cause: Option<Error>,
     },
 }
 
@@ -93,27 +93,21 @@ impl From<SqlError> for QueryResult {
         };
         Self::Failed {
             row: format!("ERROR, SQLSTATE: {state}"),
-            cause: Some(error.to_string()),
+            cause: Some(Error::from(error)),
         }
     }
 }
 
 pub async fn query(session: &Session<'_>, arguments: &QueryArguments) -> Outcome {
     if arguments.role.is_some() && arguments.member.is_some() {
-        return Err(Stop::error(
-            "--role and --member are mutually exclusive options",
-        ));
+        bail!("--role and --member are mutually exclusive options");
     }
     let statements = match (&arguments.command, &arguments.file) {
         (Some(_), Some(_)) => {
-            return Err(Stop::error(
-                "--file and --command are mutually exclusive options",
-            ));
+            bail!("--file and --command are mutually exclusive options");
         }
         (None, None) => {
-            return Err(Stop::error(
-                "You need to specify either --command or --file",
-            ));
+            bail!("You need to specify either --command or --file");
         }
         (Some(command), None) => command.clone(),
         (None, Some(file)) => content(session, file).await?,
@@ -166,9 +160,9 @@ async fn content(session: &Session<'_>, file: &Path) -> Result<String, Stop> {
         return session.console.rest_of_input().await;
     }
     let unreadable =
-        |cause: String| Stop::Usage(format!("could not read {}: {cause}", file.display()));
-    let bytes = std::fs::read(file).map_err(|e| unreadable(e.to_string()))?;
-    text_of(&bytes).map_err(|e| unreadable(e.to_string()))
+        |cause: Error| Stop::Usage(err!("could not read {}", file.display(), source = cause));
+    let bytes = std::fs::read(file).map_err(|e| unreadable(Error::from(e)))?;
+    text_of(&bytes).map_err(|e| unreadable(e.into()))
 }
 
 async fn run(connection: &ClientConnection, statements: &str) -> QueryResult {

@@ -8,7 +8,7 @@ use clap::Args;
 use pgherd_api::requests::ReinitializeRequest;
 use pgherd_api::status::Status;
 use pgherd_api_client::{RESPONSE_TIMEOUT, Request, Response};
-use pgherd_types::{Cluster, CopyProgress, Member};
+use pgherd_types::{Cluster, CopyProgress, Member, err};
 use serde_json::json;
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -43,9 +43,10 @@ pub async fn reinit(session: &Session<'_>, arguments: &ReinitArguments) -> Outco
     session.print_members(scope, &cluster)?;
     let members = choose_members(session, arguments, &cluster).await?;
     if members.is_empty() {
-        session.console.error(
-            "no member was named, so nothing was reinitialized; hint: the arguments are CLUSTER MEMBER",
-        );
+        session.console.error(err!(
+            "no member was named, so nothing was reinitialized",
+            hint = "the arguments are CLUSTER MEMBER"
+        ));
         return Ok(Verdict::Refused);
     }
     confirm(session, "reinitialize", &members, None, force).await?;

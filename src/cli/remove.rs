@@ -1,9 +1,10 @@
 //! `remove`: deletes the keys of a cluster from the DCS. Data directories are not changed.
 
-use super::console::{Outcome, Stop, Verdict};
+use super::console::{Outcome, Verdict};
 use super::list::{Format, members_text};
 use super::session::{Session, deadline};
 use clap::Args;
+use pgherd_types::bail;
 
 #[derive(Args)]
 pub struct RemoveArguments {
@@ -33,21 +34,19 @@ pub async fn remove(session: &Session<'_>, arguments: &RemoveArguments) -> Outco
         .await?
         != *scope
     {
-        return Err(Stop::error("Cluster names specified do not match"));
+        bail!("Cluster names specified do not match");
     }
     let prompt = format!(
         "You are about to remove all information in DCS for {scope}, please type: \"{AWARE}\""
     );
     if console.prompt(&prompt, None).await? != AWARE {
-        return Err(Stop::Error(format!("You did not exactly type \"{AWARE}\"")));
+        bail!("You did not exactly type \"{AWARE}\"");
     }
     if let Some(leader) = &cluster.leader {
         let prompt =
             "This cluster currently is healthy. Please specify the leader name to continue";
         if console.prompt(prompt, None).await? != leader.name.as_str() {
-            return Err(Stop::error(
-                "You did not specify the current leader of the cluster",
-            ));
+            bail!("You did not specify the current leader of the cluster");
         }
     }
     let removed = session.dcs(scope).await?.remove_all(deadline()).await;

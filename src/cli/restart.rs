@@ -12,7 +12,7 @@ use clap::Args;
 use jiff::tz::TimeZone;
 use pgherd_api::requests::RestartRequest;
 use pgherd_api_client::{Request, RequestError};
-use pgherd_types::{Cluster, Member};
+use pgherd_types::{Cluster, Member, bail};
 use serde_json::{Value, json};
 use std::hash::{BuildHasher, RandomState};
 use std::time::Duration;
@@ -99,7 +99,7 @@ pub async fn restart(session: &Session<'_>, arguments: &RestartArguments) -> Out
         }
     }
     if at.is_some() && paused(&cluster) {
-        return Err(Stop::error("Can't schedule restart in the paused state"));
+        bail!("Can't schedule restart in the paused state");
     }
     let (mut verdict, mut remaining) = (Verdict::Done, members.into_iter());
     while let Some(member) = remaining.next() {
@@ -169,7 +169,7 @@ async fn below_version(
     let usable = text.is_empty() || ((2..=3).contains(&parts.len()) && numbers);
     if !usable {
         let format = "Invalid PostgreSQL version format: X.Y or X.Y.Z is accepted";
-        return Err(Stop::Error(format!("{format}: {text}")));
+        bail!("{format}: {text}");
     }
     Ok(text)
 }

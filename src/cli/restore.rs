@@ -12,7 +12,9 @@ use jiff::tz::TimeZone;
 use pgherd_api::requests::{RestoreAction, RestoreRequest};
 use pgherd_api_client::{Request, printable};
 use pgherd_messages::operation_progress::report;
-use pgherd_types::{Cluster, ClusterOperation, Restore, RestorePhase, RestoreTarget, WallTime};
+use pgherd_types::{
+    Cluster, ClusterOperation, Restore, RestorePhase, RestoreTarget, WallTime, err,
+};
 use serde_json::{Value, json};
 use std::collections::BTreeSet;
 use std::path::PathBuf;
@@ -107,7 +109,7 @@ impl Command<'_> {
     async fn confirm(&self, question: &str) -> Result<(), Stop> {
         match self.arguments.force || self.session.console.confirm(question).await? {
             true => Ok(()),
-            false => Err(Stop::error("Aborted restore")),
+            false => Err(err!("Aborted restore").into()),
         }
     }
 
@@ -128,10 +130,12 @@ impl Command<'_> {
         };
         match self.session.rest.call_verified(kept, request).await {
             Ok(response) if response.status == 200 => Ok(()),
-            _ => Err(Stop::Error(format!(
-                "the agent of {} does not respond; hint: start it, or add --from-repository",
-                kept.name
-            ))),
+            _ => Err(err!(
+                "the agent of {} does not respond",
+                kept.name,
+                hint = "start it, or add --from-repository"
+            )
+            .into()),
         }
     }
 
@@ -167,7 +171,10 @@ impl Command<'_> {
         let operation = self.session.cluster(self.scope).await?.operation;
         let last = operation.filter(|it| it.restore().is_some());
         let last = last.ok_or_else(|| {
-            Stop::error("no restore is recorded; hint: begin with pgherd restore --to-time TIME")
+            err!(
+                "no restore is recorded",
+                hint = "begin with pgherd restore --to-time TIME"
+            )
         })?;
         self.follow(last.id).await
     }
@@ -214,7 +221,7 @@ impl Command<'_> {
     }
 }
 
-fn line(label: &str, text: &str) -> String {
+fn line(label: &str, text: impl ToString) -> String {
     format!("{label:<12}{}", printable(text))
 }
 
@@ -265,10 +272,10 @@ fn findings(restore: &Restore, zone: &TimeZone) -> Vec<String> {
     let lines = [
         line(
             "recovers",
-            &format!("the backup {}, up to {end}", point.backup),
+            format!("the backup {}, up to {end}", point.backup),
         ),
         line("discards", &discarded),
-        line("keeps", &format!("the {data} data {kept}")),
+        line("keeps", format!("the {data} data {kept}")),
     ];
     let warnings = found.warnings.iter().map(|it| line("warning", it));
     lines.into_iter().chain(warnings).collect()
@@ -282,18 +289,18 @@ fn progress(cluster: &Cluster, restore: &Restore) -> Vec<String> {
         }
         RestorePhase::Restoring => Some(line(
             "restoring",
-            &format!("{leader} restores the backup and replays WAL"),
+            format!("{leader} restores the backup and replays WAL"),
         )),
         RestorePhase::Reverting => Some(line(
             "reverting",
-            &format!("{leader} returns to the previous data"),
+            format!("{leader} returns to the previous data"),
         )),
         _ => None,
     };
     let failures = report(cluster, leader)
         .into_iter()
         .flat_map(|it| &it.errors);
-    let failures = failures.map(|it| line("warning", &format!("{leader}: {it}")));
+    let failures = failures.map(|it| line("warning", format!("{leader}: {it}")));
     let is_away = restore.phase.pauses_writes() && !cluster.members.contains_key(leader);
     let away = is_away.then(|| {
         let option = match restore.phase {
@@ -303,7 +310,10 @@ fn progress(cluster: &Cluster, restore: &Restore) -> Vec<String> {
         };
         line(
             "warning",
-            &format!("{leader} is down; hint: start it, or run pgherd restore {option}"),
+            err!(
+                "{leader} is down",
+                hint = "start it, or run pgherd restore {option}"
+            ),
         )
     });
     let errors = restore.errors.iter().map(|it| line("error", it));

@@ -1,12 +1,12 @@
 //! `restart --rolling`: the cluster restarts its members one at a time.
 
 use super::cluster_operation::{request, watch};
-use super::console::{Outcome, Stop, Verdict};
+use super::console::{Outcome, Verdict};
 use super::session::Session;
 use awc::http::Method;
 use pgherd_api::requests::RollingRestartRequest;
 use pgherd_api_client::printable;
-use pgherd_types::{Cluster, RestartPhase};
+use pgherd_types::{Cluster, RestartPhase, bail};
 use serde_json::json;
 
 const PATH: &str = "/rolling-restart";
@@ -45,7 +45,7 @@ pub async fn run(
                     .confirm("Restart all members, one at a time, with a switchover?")
                     .await?
             {
-                return Err(Stop::error("Aborted restart"));
+                bail!("Aborted restart");
             }
             request(
                 session,
@@ -99,7 +99,7 @@ pub async fn run(
                 Verdict::Exit(1),
             ),
             RestartPhase::Failed => {
-                let cause = printable(restart.error.as_deref().unwrap_or_default());
+                let cause = printable(restart.error.as_ref().cloned().unwrap_or_default());
                 (
                     format!("Failed: the rolling restart has stopped at {cause}"),
                     Verdict::Exit(1),

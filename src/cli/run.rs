@@ -4,6 +4,7 @@ use super::{fail, node_file, variables};
 use clap::Args;
 use pgherd_agent::{logging, panics, wire};
 use pgherd_node_config::{NodeSettings, Source};
+use pgherd_types::{Error, Result, err};
 use std::path::PathBuf;
 use std::process::ExitCode;
 
@@ -16,7 +17,7 @@ pub struct RunArguments {
 
 /// Searches for the configuration file only if no PATRONI_* variable is set, because the variables
 /// can be the whole configuration.
-pub fn find_source(config: Option<PathBuf>) -> Result<Source, String> {
+pub fn find_source(config: Option<PathBuf>) -> Result<Source> {
     let mut source = Source {
         path: config,
         variables: variables().collect(),
@@ -46,17 +47,18 @@ pub fn run(config: Option<PathBuf>) -> ExitCode {
     let loaded = match source.load() {
         Ok(loaded) => loaded,
         Err(error) if is_for_witness(&source) => {
-            return fail(format!(
-                "{error}; hint: a configuration without a postgresql section is for a witness: \
-                 run pgherd witness, or start the service pgherd-witness"
+            return fail(Error::from(error).with_hint(
+                "a configuration without a postgresql section is for a witness: run pgherd \
+                 witness, or start the service pgherd-witness",
             ));
         }
         Err(error) => return fail(error),
     };
     if rustix::process::geteuid().is_root() {
-        return fail(
-            "must not run as root, because PostgreSQL does not allow it; hint: run pgherd as the user that owns the data directory, such as postgres",
-        );
+        return fail(err!(
+            "must not run as root, because PostgreSQL does not allow it",
+            hint = "run pgherd as the user that owns the data directory, such as postgres"
+        ));
     }
     // Capabilities belong to a thread, so this precedes every other thread and child process.
     pgherd_virtual_ip::keep_from_children();

@@ -4,7 +4,7 @@ use super::console::Stop;
 use jiff::civil::DateTime;
 use jiff::tz::TimeZone;
 use jiff::{Timestamp, Zoned};
-use pgherd_types::{Schedule, WallTime};
+use pgherd_types::{Schedule, WallTime, err};
 
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Moment {
@@ -33,7 +33,7 @@ pub fn parse(text: &str, local: &TimeZone) -> Result<Option<Moment>, Stop> {
         .map(|at| Some(moment(&at)))
         .ok_or_else(|| {
             let format = "It should be in an unambiguous format, e.g. ISO 8601";
-            Stop::Error(format!(
+            Stop::Error(err!(
                 "Unable to parse scheduled timestamp ({text}). {format}"
             ))
         })
@@ -126,7 +126,8 @@ mod tests {
                 panic!("{bad} was accepted")
             };
             assert!(
-                text.starts_with("Unable to parse scheduled timestamp"),
+                text.to_string()
+                    .starts_with("Unable to parse scheduled timestamp"),
                 "{text}"
             );
         }

@@ -4,7 +4,7 @@ use super::console::Stop;
 use super::schedule::Moment;
 use super::session::Session;
 use clap::ValueEnum;
-use pgherd_types::{Cluster, Member, Role};
+use pgherd_types::{Cluster, Member, Role, bail, err};
 use std::fmt;
 
 /// Selects members by their role.
@@ -64,13 +64,11 @@ pub fn select<'c>(
     role_name: &str,
 ) -> Result<Vec<&'c Member>, Stop> {
     if cluster.members.is_empty() {
-        return Err(Stop::Error(format!(
-            "{scope} cluster doesn't have any members"
-        )));
+        bail!("{scope} cluster doesn't have any members");
     }
     let is_member = |name: &String| cluster.members.keys().any(|member| member.as_str() == name);
     if let Some(unknown) = names.iter().find(|name| !is_member(name)) {
-        return Err(Stop::Error(format!("{unknown} is not a member of cluster")));
+        bail!("{unknown} is not a member of cluster");
     }
     let is_named = |member: &&Member| {
         names.is_empty() || names.iter().any(|name| name == member.name.as_str())
@@ -84,9 +82,7 @@ pub fn select<'c>(
         selected.partition(|member| RoleFilter::Leader.includes(cluster, member));
     members.extend(leaders);
     match members.is_empty() {
-        true => Err(Stop::Error(format!(
-            "No {role_name} among provided members"
-        ))),
+        true => Err(err!("No {role_name} among provided members").into()),
         false => Ok(members),
     }
 }
@@ -124,6 +120,6 @@ pub async fn confirm(
     };
     match force || session.console.confirm(&prompt).await? {
         true => Ok(()),
-        false => Err(Stop::Error(refusal)),
+        false => Err(Stop::Error(refusal.into())),
     }
 }

@@ -14,7 +14,9 @@ use pgherd_dcs::{Backend, Dcs, DcsOptions};
 use pgherd_dynamic_config::DynamicConfig;
 use pgherd_node_config::store::Store;
 use pgherd_node_config::{ClientSettings, NodeSettings, Source};
-use pgherd_types::{Cluster, DcsError, Member, MemberName, Settings, SyncMode};
+use pgherd_types::{
+    Cluster, DcsError, Error, Member, MemberName, Result, Settings, SyncMode, bail, err,
+};
 use serde_json::Value;
 use std::collections::HashMap;
 use std::ffi::OsStr;
@@ -102,7 +104,7 @@ pub struct Session<'a> {
     settings: ClientSettings,
     backend: OnceCell<Backend>,
     /// The configuration file, or the reason why there is none.
-    file: Result<PathBuf, String>,
+    file: Result<PathBuf>,
 }
 
 impl<'a> Session<'a> {
@@ -124,13 +126,10 @@ impl<'a> Session<'a> {
             None => config_file::for_cluster(&variables),
         };
         let url = connection.dcs_url.as_ref().or_else(|| given("DCS_URL"));
-        let url = url
-            .map(|url| dcs_url::parse(url))
-            .transpose()
-            .map_err(Stop::Error)?;
+        let url = url.map(|url| dcs_url::parse(url)).transpose()?;
         let settings =
             pgherd_node_config::load_client(file.as_deref().ok(), variables.clone(), url);
-        let settings = settings.map_err(|e| Stop::Error(e.to_string()))?;
+        let settings = settings.map_err(|e| Stop::Error(Error::from(e)))?;
         let mut ctl = settings.ctl.clone();
         if connection.insecure {
             ctl.tls.get_or_insert_default().insecure = true;
@@ -154,13 +153,13 @@ impl<'a> Session<'a> {
     }
 
     /// Explains why there is no default cluster.
-    pub fn missing_scope(&self) -> String {
+    pub fn missing_scope(&self) -> Error {
         match &self.file {
-            Ok(file) => format!(
+            Ok(file) => err!(
                 "no cluster name was given, and {} has no scope",
                 file.display()
             ),
-            Err(cause) => format!("no cluster name was given, and {cause}"),
+            Err(cause) => cause.reword(|cause| format!("no cluster name was given, and {cause}")),
         }
     }
 
@@ -201,9 +200,10 @@ impl<'a> Session<'a> {
             .as_ref()
             .and_then(pgherd_node_config::Dcs::managed);
         store.ok_or_else(|| match &self.file {
-            Ok(file) => Stop::Error(format!(
-                "{} has no store section; hint: an external DCS is operated with its own tools, such as etcdctl",
-                file.display()
+            Ok(file) => Stop::Error(err!(
+                "{} has no store section",
+                file.display(),
+                hint = "an external DCS is operated with its own tools, such as etcdctl"
             )),
             Err(cause) => Stop::Error(cause.clone()),
         })
@@ -220,25 +220,26 @@ impl<'a> Session<'a> {
         let Some(dcs) = &self.settings.dcs else {
             let text = "Can not find suitable configuration of distributed configuration store";
             let cause = match &self.file {
-                Ok(file) => format!(
+                Ok(file) => err!(
                     "{} has no etcd3, consul, kubernetes, zookeeper or store section",
                     file.display()
                 ),
                 Err(cause) => cause.clone(),
             };
-            return Err(Stop::Error(format!(
-                "{text}\nAvailable implementations: consul, etcd, etcd3, kubernetes, zookeeper\nCause: {cause}"
-            )));
+            bail!(
+                "{text}\nAvailable implementations: consul, etcd, etcd3, kubernetes, zookeeper\nCause",
+                source = cause
+            );
         };
         if matches!(dcs, pgherd_node_config::Dcs::Kubernetes(_)) {
-            let invalid = |cause| Stop::Error(format!("invalid cluster name: {cause}"));
+            let invalid = |cause| Stop::Error(err!("invalid cluster name", source = cause));
             pgherd_node_config::kubernetes::names::scope(scope).map_err(invalid)?;
         }
         // One managed store can hold several clusters, but its agents know only their own.
         let locate = || dcs.locate(self.settings.scope.as_deref().unwrap_or(scope));
         let backend = self.backend.get_or_try_init(locate).await;
         let options = DcsOptions {
-            backend: backend.map_err(Stop::Error)?.clone(),
+            backend: backend?.clone(),
             namespace: self.settings.namespace.clone(),
             scope: scope.to_owned(),
             // The member name is needed only for writing a member key.
@@ -260,7 +261,7 @@ impl<'a> Session<'a> {
 
     /// The error for a name that is neither the configured scope nor a cluster in the DCS. It is a
     /// typo, or a member's name in the wrong place. `patronictl` treats it as an empty cluster.
-    pub async fn unknown_cluster(&self, scope: &str, cluster: &Cluster) -> Option<String> {
+    pub async fn unknown_cluster(&self, scope: &str, cluster: &Cluster) -> Option<Error> {
         let exists = cluster.initialize.is_some()
             || cluster.config.is_some()
             || cluster.leader.is_some()
@@ -271,16 +272,17 @@ impl<'a> Session<'a> {
         }
         let error = format!("cluster {scope} does not exist in the DCS");
         let Some(configured) = configured else {
-            return Some(format!("{error}; hint: check its name and the namespace"));
+            return Some(err!("{error}", hint = "check its name and the namespace"));
         };
         let own = self.read_cluster(configured).await;
         let is_member = own.is_ok_and(|own| own.members.contains_key(&MemberName::from(scope)));
         Some(match is_member {
-            true => format!(
-                "{error}; hint: {scope} is a member of cluster {configured}, and the cluster name \
-                 must be the first argument"
+            true => err!(
+                "{error}",
+                hint = "{scope} is a member of cluster {configured}, and the cluster name must be \
+                        the first argument"
             ),
-            false => format!("{error}; hint: the configured cluster is {configured}"),
+            false => err!("{error}", hint = "the configured cluster is {configured}"),
         })
     }
 
@@ -296,9 +298,9 @@ impl<'a> Session<'a> {
     pub fn dcs_error(&self, action: &str, error: DcsError) -> Stop {
         let cause = match error {
             DcsError::Denied(cause) | DcsError::OutcomeUnknown(cause) => cause,
-            DcsError::Conflict => "the key was modified concurrently".to_owned(),
+            DcsError::Conflict => err!("the key was modified concurrently"),
             DcsError::KeyMissing | DcsError::LeaseExpired => {
-                "unexpected response from the DCS".to_owned()
+                err!("unexpected response from the DCS")
             }
         };
         let place = match &self.settings.dcs {
@@ -308,7 +310,7 @@ impl<'a> Session<'a> {
             Some(dcs) => format!("at {}", dcs.names()),
             None => "in the DCS".to_owned(),
         };
-        Stop::Error(format!("could not {action} {place}: {cause}"))
+        Stop::Error(err!("could not {action} {place}", source = cause))
     }
 
     /// The name of the configured DCS product, for messages.
@@ -353,7 +355,7 @@ impl<'a> Session<'a> {
         } else {
             tried.join("; ")
         };
-        Err(Stop::Error(format!("{error_prefix} ({tried})")))
+        Err(err!("{error_prefix} ({tried})").into())
     }
 
     /// Prints the member table and its footer.
@@ -409,11 +411,11 @@ fn require_readable(file: &Path, called_as: CalledAs) -> Result<(), Stop> {
     };
     let name = file.display();
     Err(Stop::Error(match called_as {
-        CalledAs::Pgherd => format!(
+        CalledAs::Pgherd => err!(
             "configuration file {name} {}",
             config_file::describe(&error)
         ),
-        CalledAs::Patronictl => format!(
+        CalledAs::Patronictl => err!(
             "Provided config file {name} not existing or no read rights. Check the -c/--config-file parameter"
         ),
     }))

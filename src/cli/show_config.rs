@@ -1,9 +1,10 @@
 //! `show-config`: prints the dynamic configuration as YAML.
 
-use super::console::{Outcome, Stop, Verdict};
+use super::console::{Outcome, Verdict};
 use super::session::Session;
 use super::yaml_text;
 use clap::Args;
+use pgherd_types::{ResultExt, err};
 
 #[derive(Args)]
 pub struct ShowConfigArguments {
@@ -18,15 +19,16 @@ pub async fn show_config(session: &Session<'_>, arguments: &ShowConfigArguments)
     let cluster = session.cluster(&scope).await?;
     let Some(config) = &cluster.config else {
         return match session.is_pgherd() {
-            true => Err(Stop::Error(format!(
-                "cluster {scope} has no dynamic configuration; hint: the first leader writes it"
-            ))),
+            true => Err(err!(
+                "cluster {scope} has no dynamic configuration",
+                hint = "the first leader writes it"
+            )
+            .into()),
             false => Ok(Verdict::Done),
         };
     };
     let value = serde_json::from_str(&config.text);
-    let value = value
-        .map_err(|e| Stop::Error(format!("the config key does not contain valid JSON: {e}")))?;
+    let value = value.context("the config key does not contain valid JSON")?;
     session.console.write(&yaml_text::block(&value))?;
     Ok(Verdict::Done)
 }

@@ -5,7 +5,7 @@
 use super::console::{Outcome, Stop, Verdict};
 use super::session::{Session, settings_of};
 use clap::Args;
-use pgherd_types::{Cluster, MemberName, Role};
+use pgherd_types::{Cluster, MemberName, Role, bail, err};
 use serde_json::{Map, Value, json};
 use std::time::Duration;
 
@@ -56,9 +56,9 @@ pub async fn demote(session: &Session<'_>, arguments: &DemoteArguments) -> Outco
         ..
     } = arguments;
     if host.is_none() && port.is_none() && restore_command.is_none() {
-        return Err(Stop::Usage(
-            "At least --host, --port or --restore-command should be specified".to_owned(),
-        ));
+        return Err(Stop::Usage(err!(
+            "At least --host, --port or --restore-command should be specified"
+        )));
     }
     let values = [
         ("host", host.clone().map(Value::from)),
@@ -109,7 +109,7 @@ impl Change {
         let scope = session.scope(cluster)?;
         let cluster = session.cluster(&scope).await?;
         let Some(leader) = cluster.leader.as_ref().map(|leader| leader.name.clone()) else {
-            return Err(Stop::error("This cluster has no leader"));
+            bail!("This cluster has no leader");
         };
         if self.is_done(&cluster, &leader) && is_standby(&cluster) == self.section.is_object() {
             session
@@ -126,7 +126,7 @@ impl Change {
                 ))
                 .await?
         {
-            return Err(Stop::Error(format!("Aborted {action}")));
+            bail!("Aborted {action}");
         }
         let response = session
             .patch_config(&cluster, &json!({"standby_cluster": self.section}))

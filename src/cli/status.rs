@@ -16,7 +16,7 @@ use pgherd_api::cluster::ClusterMember;
 use pgherd_api::status::Status;
 use pgherd_api::summary::{self, Answer, Level, Problem, Summary};
 use pgherd_api_client::{Request, printable};
-use pgherd_types::Member;
+use pgherd_types::{Error, Member, Result, ResultExt, bail, err};
 use serde_json::{Value, json};
 use std::time::Duration;
 
@@ -47,9 +47,7 @@ enum Format {
 pub async fn status(session: &Session<'_>, arguments: &StatusArguments) -> Outcome {
     let scope = session.scope(arguments.cluster.as_ref())?;
     let summary = match members(session, &scope).await {
-        Ok(members) => first_summary(session, &members)
-            .await
-            .map_err(Stop::Error)?,
+        Ok(members) => first_summary(session, &members).await?,
         Err(cause) => summary_without_dcs(session, &scope, cause).await?,
     };
     let output = match arguments.format {
@@ -78,18 +76,18 @@ pub fn report_failure(console: &Console, arguments: &StatusArguments, stop: &Sto
 }
 
 /// The members in the DCS, the leader first.
-async fn members(session: &Session<'_>, scope: &str) -> Result<Vec<Member>, String> {
+async fn members(session: &Session<'_>, scope: &str) -> Result<Vec<Member>> {
     let store = session.dcs_name();
     match tokio::time::timeout(DCS_TIMEOUT, session.cluster(scope)).await {
         Ok(Ok(cluster)) if cluster.members.is_empty() => {
-            Err(format!("the cluster {scope} has no members in {store}"))
+            bail!("the cluster {scope} has no members in {store}")
         }
         Ok(Ok(cluster)) => Ok(leader_first(&cluster).into_iter().cloned().collect()),
         Ok(Err(Stop::Error(cause) | Stop::Usage(cause))) => Err(cause),
-        Ok(Err(Stop::Aborted | Stop::OutputClosed)) | Err(_) => Err(format!(
+        Ok(Err(Stop::Aborted | Stop::OutputClosed)) | Err(_) => bail!(
             "could not read the cluster {scope} from {store} within {} s",
             DCS_TIMEOUT.as_secs()
-        )),
+        ),
     }
 }
 
@@ -98,7 +96,7 @@ async fn members(session: &Session<'_>, scope: &str) -> Result<Vec<Member>, Stri
 async fn summary_without_dcs(
     session: &Session<'_>,
     scope: &str,
-    cause: String,
+    cause: Error,
 ) -> Result<Summary, Stop> {
     let members = configured(session, scope);
     if members.is_empty() {
@@ -112,18 +110,18 @@ async fn summary_without_dcs(
         (Ok(summary), _) => Ok(with_dcs_problem(summary, cause)),
         (Err(error), Some((name, store))) => {
             let cause = if store.quorum {
-                format!("{cause}; {error}")
+                Error::join(&[cause, error])
             } else {
-                "no database node responds".to_owned()
+                err!("no database node responds")
             };
             Ok(without_cluster((scope, &name), &cause, Some(&store)))
         }
-        (Err(error), None) => Err(Stop::Error(format!("{cause}; {error}"))),
+        (Err(error), None) => Err(Error::join(&[cause, error]).into()),
     }
 }
 
 /// The agent may not have noticed the DCS outage yet, so the result is at least a warning.
-fn with_dcs_problem(mut summary: Summary, cause: String) -> Summary {
+fn with_dcs_problem(mut summary: Summary, cause: Error) -> Summary {
     if summary.store.as_ref().is_some_and(|it| !it.status.quorum) {
         return summary;
     }
@@ -139,7 +137,7 @@ fn with_dcs_problem(mut summary: Summary, cause: String) -> Summary {
         summary.failover = summary::Verdict {
             level: Level::Warning,
             answer: Answer::Unknown,
-            text: "an election needs the DCS".to_owned(),
+            text: err!("an election needs the DCS"),
         };
     }
     summary.level = summary.level.max(Level::Warning);
@@ -148,7 +146,7 @@ fn with_dcs_problem(mut summary: Summary, cause: String) -> Summary {
     summary
 }
 
-async fn first_summary(session: &Session<'_>, members: &[Member]) -> Result<Summary, String> {
+async fn first_summary(session: &Session<'_>, members: &[Member]) -> Result<Summary> {
     let attempts = members
         .iter()
         .enumerate()
@@ -157,7 +155,7 @@ async fn first_summary(session: &Session<'_>, members: &[Member]) -> Result<Summ
                 tokio::time::sleep(HEAD_START).await;
             }
             let summary = fetch(session, member).await;
-            summary.map_err(|cause| format!("{}: {cause}", member.name))
+            summary.with_context(|| format!("{}", member.name))
         });
     let mut attempts = FuturesUnordered::from_iter(attempts);
     let mut failures = Vec::new();
@@ -167,13 +165,10 @@ async fn first_summary(session: &Session<'_>, members: &[Member]) -> Result<Summ
             Err(cause) => failures.push(cause),
         }
     }
-    Err(format!(
-        "no member returned a summary ({})",
-        failures.join("; ")
-    ))
+    bail!("no member returned a summary ({})", Error::join(&failures))
 }
 
-async fn fetch(session: &Session<'_>, member: &Member) -> Result<Summary, String> {
+async fn fetch(session: &Session<'_>, member: &Member) -> Result<Summary> {
     let request = Request {
         method: Method::GET,
         path: "/summary",
@@ -185,9 +180,9 @@ async fn fetch(session: &Session<'_>, member: &Member) -> Result<Summary, String
     let document: Value = serde_json::from_str(&response.body).unwrap_or_default();
     // An agent treats an unknown path as a health check.
     if Status::from(&document).patroni.is_present() {
-        return Err("runs Patroni or an older pgherd, without GET /summary".to_owned());
+        bail!("runs Patroni or an older pgherd, without GET /summary");
     }
-    serde_json::from_value(document).map_err(|_| response.summary())
+    serde_json::from_value(document).map_err(|_| response.summary().into())
 }
 
 fn exit_code(level: Level) -> u8 {
@@ -226,8 +221,10 @@ fn text(summary: &Summary) -> String {
     let mut all = verdicts.iter().map(|(_, verdict)| *verdict).chain(store);
     let decisive = all.find(|verdict| verdict.level == summary.level);
     let conclusion = &decisive.unwrap_or(&summary.health).text;
-    let row = |name: &str, text: &str| format!("{:<20}{}", format!("{name}:"), plain(text));
-    let headline = plain(&format!("{}: {conclusion}", summary.scope));
+    let row = |name: &str, text: &dyn std::fmt::Display| {
+        format!("{:<20}{}", format!("{name}:"), plain(text))
+    };
+    let headline = plain(format!("{}: {conclusion}", summary.scope));
     let mut lines = vec![format!("{}: {headline}", label(summary.level))];
     let [health, failover, data_loss] = verdicts.map(|(name, verdict)| {
         let answer = match verdict.answer {
@@ -280,6 +277,6 @@ fn member_text(member: &ClusterMember) -> String {
 }
 
 /// Monitoring systems read everything after a `|` as performance data.
-fn plain(text: &str) -> String {
+fn plain(text: impl ToString) -> String {
     printable(text).replace('|', "/")
 }

@@ -10,8 +10,9 @@ use super::client::ClusterArguments;
 use super::console::{Console, Outcome, Stop, Verdict};
 use super::session::{Connection, Session};
 use clap::{Args, Subcommand};
-use pgherd_managed_store::{Access, Agent, Agents, Command, Response, Secret};
+use pgherd_managed_store::{Access, Agent, Agents, Command, RequestError, Response, Secret};
 use pgherd_messages::store_manager::StoreStatus;
+use pgherd_types::{Result, ResultExt, bail};
 use std::time::Duration;
 
 const POLL_INTERVAL: Duration = Duration::from_millis(250);
@@ -89,7 +90,7 @@ struct Survey {
     /// The local agent comes first. Never empty.
     responding: Vec<(Agent, Response)>,
     /// The agents that did not respond, each with the cause.
-    unreachable: Vec<(Agent, String)>,
+    unreachable: Vec<(Agent, RequestError)>,
 }
 
 impl<'a> Store<'a> {
@@ -98,7 +99,7 @@ impl<'a> Store<'a> {
         Ok(Self {
             console: session.console,
             access,
-            agents: Agents::open(access, &scope).map_err(Stop::Error)?,
+            agents: Agents::open(access, &scope)?,
         })
     }
 
@@ -119,13 +120,11 @@ impl<'a> Store<'a> {
             }
         }
         if responding.is_empty() {
-            let describe = |(agent, cause): &(Agent, String)| {
+            let describe = |(agent, cause): &(Agent, RequestError)| {
                 format!("\n  {} at {}: {cause}", agent.name, agent.address)
             };
             let causes: String = unreachable.iter().map(describe).collect();
-            return Err(Stop::Error(format!(
-                "no agent of the store responded:{causes}"
-            )));
+            bail!("no agent of the store responded:{causes}");
         }
         Ok(Survey {
             responding,
@@ -139,7 +138,7 @@ impl<'a> Store<'a> {
         agent: &Agent,
         timeout: Duration,
         condition: impl Fn(&Response) -> bool,
-    ) -> Result<Response, String> {
+    ) -> Result<Response> {
         let deadline = pgherd_clock::boottime() + timeout;
         loop {
             let cause = match self.agents.query(agent).await {
@@ -151,7 +150,7 @@ impl<'a> Store<'a> {
                 Err(cause) => format!(": {cause}"),
             };
             if pgherd_clock::boottime() >= deadline {
-                return Err(format!("timed out after {} s{cause}", timeout.as_secs()));
+                bail!("timed out after {} s{cause}", timeout.as_secs());
             }
             tokio::time::sleep(POLL_INTERVAL).await;
         }
@@ -171,7 +170,7 @@ async fn remove(store: &Store<'_>, arguments: &RemoveArguments) -> Outcome {
     let (survey, member) = (store.survey().await?, &arguments.member);
     let command = Command::Remove(member.clone());
     let removed = store.agents.command(&survey.best().0, command).await;
-    removed.map_err(|cause| Stop::Error(format!("could not remove {member}: {cause}")))?;
+    removed.with_context(|| format!("could not remove {member}"))?;
     store
         .console
         .print(format!("Removed {member} from the store"))?;

@@ -13,8 +13,8 @@ use pgherd_api::events::{EventList, PgBouncerPaused, PgBouncerResumed};
 use pgherd_api::requests::LeaderChangeRequest;
 use pgherd_api_client::{RESPONSE_TIMEOUT, Request, RequestError, Response, printable};
 use pgherd_types::{
-    Cluster, DcsError, DcsWrite, FailoverKey, Member, MemberName, Revision, RevisionGuard, Role,
-    SyncName,
+    Cluster, DcsError, DcsWrite, Error, FailoverKey, Member, MemberName, Revision, RevisionGuard,
+    Role, SyncName, bail, err,
 };
 use serde_json::json;
 use std::time::Duration;
@@ -105,7 +105,7 @@ pub async fn switchover(session: &Session<'_>, arguments: &SwitchoverArguments) 
     };
     plan.at = schedule::parse(&text, &TimeZone::system())?;
     if plan.at.is_some() && paused(&plan.cluster) {
-        return Err(Stop::error("Can't schedule switchover in the paused state"));
+        bail!("Can't schedule switchover in the paused state");
     }
     plan.confirm_and_run(arguments.force).await
 }
@@ -116,9 +116,7 @@ pub async fn failover(session: &Session<'_>, arguments: &FailoverArguments) -> O
     plan.choose_candidate(arguments.candidate.as_ref(), arguments.force)
         .await?;
     if plan.candidate.is_none() {
-        return Err(Stop::error(
-            "Failover could be performed only to a specific candidate",
-        ));
+        bail!("Failover could be performed only to a specific candidate");
     }
     plan.primary_is_down = arguments.primary_is_down;
     plan.confirm_loss(arguments.force).await?;
@@ -154,7 +152,7 @@ impl Plan<'_> {
 
     async fn choose_leader(&mut self, given: Option<&String>, force: bool) -> Result<(), Stop> {
         let Some(leader) = self.leader_name().cloned() else {
-            return Err(Stop::error("This cluster has no leader"));
+            bail!("This cluster has no leader");
         };
         let is_standby_leader = self
             .cluster
@@ -176,10 +174,7 @@ impl Plan<'_> {
             }
         };
         if named != leader.as_str() {
-            return Err(Stop::Error(format!(
-                "Member {named} is not the leader of cluster {}",
-                self.scope
-            )));
+            bail!("Member {named} is not the leader of cluster {}", self.scope);
         }
         self.leader = Some(leader);
         Ok(())
@@ -191,12 +186,12 @@ impl Plan<'_> {
         candidate: Option<&String>,
     ) -> Result<(), Stop> {
         match site {
-            Some(_) if candidate.is_some() => Err(Stop::error(
-                "--candidate and --site are mutually exclusive options",
-            )),
-            Some(site) if self.cluster.members_in(site).next().is_none() => Err(Stop::Error(
-                format!("Site {site} does not exist in cluster {}", self.scope),
-            )),
+            Some(_) if candidate.is_some() => {
+                Err(err!("--candidate and --site are mutually exclusive options").into())
+            }
+            Some(site) if self.cluster.members_in(site).next().is_none() => {
+                Err(err!("Site {site} does not exist in cluster {}", self.scope).into())
+            }
             _ => {
                 self.site = site.cloned();
                 Ok(())
@@ -217,7 +212,7 @@ impl Plan<'_> {
             .site
             .as_ref()
             .or_else(|| site(self.candidate.as_ref()?))?;
-        (from != to).then(|| printable(&format!(" from site {from} to site {to}")))
+        (from != to).then(|| printable(format!(" from site {from} to site {to}")))
     }
 
     async fn choose_candidate(&mut self, given: Option<&String>, force: bool) -> Result<(), Stop> {
@@ -232,10 +227,7 @@ impl Plan<'_> {
             .map(|member| member.name.to_string())
             .collect();
         if candidates.is_empty() {
-            return Err(Stop::Error(format!(
-                "No candidates found to {} to",
-                self.action
-            )));
+            bail!("No candidates found to {} to", self.action);
         }
         let named = match given {
             Some(name) => name.clone(),
@@ -260,14 +252,11 @@ impl Plan<'_> {
             .leader_name()
             .is_some_and(|leader| leader.as_str() == named)
         {
-            return Err(Stop::Error(format!(
-                "Member {named} is already the leader of cluster {scope}"
-            )));
+            bail!("Member {named} is already the leader of cluster {scope}");
         }
         if !candidates.contains(&named) {
-            let text = format!(
-                "Member {named} does not exist in cluster {scope} or is tagged as nofailover"
-            );
+            let text =
+                err!("Member {named} does not exist in cluster {scope} or is tagged as nofailover");
             return Err(Stop::Error(text));
         }
         self.candidate = Some(MemberName(named));
@@ -284,7 +273,7 @@ impl Plan<'_> {
             format!("Are you sure you want to failover to the asynchronous node {candidate}?");
         let is_synchronous = key.has_member(&SyncName::from(candidate));
         if is_synchronous && key.quorum > 0 && !force && self.session.is_pgherd() {
-            self.session.console.print_error(printable(&format!(
+            self.session.console.print_error(printable(format!(
                 "Warning: {candidate} is one of several quorum standbys; if the primary has failed, \
                  commits that only the others have received are lost"
             )));
@@ -292,7 +281,7 @@ impl Plan<'_> {
         if force || is_synchronous || self.session.console.confirm(&prompt).await? {
             Ok(())
         } else {
-            Err(Stop::error("Aborting failover"))
+            Err(err!("Aborting failover").into())
         }
     }
 
@@ -325,12 +314,13 @@ impl Plan<'_> {
             } else {
                 continue;
             };
-            self.session
-                .console
-                .print_error(printable(&format!("Warning: {consequence}: {reported}")));
+            self.session.console.print_error(printable(format!(
+                "Warning: {consequence}: {}",
+                reported.message()
+            )));
         }
         if !force && !self.session.console.confirm(&prompt).await? {
-            return Err(Stop::Error(refusal));
+            return Err(Stop::Error(refusal.into()));
         }
         let before = self.last_event().await;
         match self.send().await {
@@ -379,9 +369,9 @@ impl Plan<'_> {
             }
         }
         Err(RequestError::NotSent(if errors.is_empty() {
-            "the leader's member key does not exist".to_owned()
+            err!("the leader's member key does not exist")
         } else {
-            errors.join("; ")
+            Error::join(&errors)
         }))
     }
 
@@ -508,7 +498,7 @@ impl Plan<'_> {
 
     /// Writes the request to the DCS, bypassing the checks that a member performs. This requires
     /// confirmation, except as `patronictl`, because Patroni does not prompt here.
-    async fn write_to_the_dcs(&self, cause: &str, force: bool) -> Outcome {
+    async fn write_to_the_dcs(&self, cause: &Error, force: bool) -> Outcome {
         let (session, action) = (self.session, self.action);
         let message = format!("Could not {action} using Patroni api, falling back to DCS");
         session
@@ -519,7 +509,7 @@ impl Plan<'_> {
             "Write the request into the DCS? No member has checked whether the {action} is possible"
         );
         if session.is_pgherd() && !force && !session.console.confirm(&prompt).await? {
-            return Err(Stop::Error(format!("Aborting {action}")));
+            bail!("Aborting {action}");
         }
         let request = FailoverKey {
             mod_revision: Revision::default(),
@@ -543,9 +533,10 @@ impl Plan<'_> {
                 schedule::stamp()
             ))?,
             Err(DcsError::Conflict) => {
-                return Err(Stop::error(
-                    "another switchover or failover was requested concurrently; hint: check the cluster and try again",
-                ));
+                bail!(
+                    "another switchover or failover was requested concurrently",
+                    hint = "check the cluster and try again"
+                );
             }
             Err(cause) => return Err(session.dcs_error("write the failover key", cause)),
         }

@@ -1,12 +1,13 @@
 //! `tls`: the CA that issues PostgreSQL's certificates.
 
 use super::application;
-use super::console::{Console, Outcome, Stop, Verdict};
+use super::console::{Console, Outcome, Verdict};
 use super::session::{Connection, Session};
 use clap::Subcommand;
 use pgherd_agent::wire::postgres_options;
 use pgherd_postgres::cached_config;
 use pgherd_tls::PostgresCa;
+use pgherd_types::err;
 
 #[derive(Subcommand)]
 pub enum TlsCommand {
@@ -17,7 +18,7 @@ pub enum TlsCommand {
 }
 
 pub fn print_new_key(console: &Console) -> Outcome {
-    console.print(PostgresCa::generate().map_err(|e| Stop::error(e.to_string()))?)?;
+    console.print(PostgresCa::generate()?)?;
     Ok(Verdict::Done)
 }
 
@@ -25,9 +26,9 @@ pub fn print_new_key(console: &Console) -> Outcome {
 pub async fn print_ca(session: &Session<'_>) -> Outcome {
     let settings = application::local_member(session, &session.scope(None)?)?;
     let tls = settings.postgresql.tls.as_ref().ok_or_else(|| {
-        Stop::error(
-            "pgherd does not issue this server's certificate, because postgresql.tls is not set; \
-             hint: generate a value for postgresql.tls.ca_keys with pgherd tls new-key",
+        err!(
+            "pgherd does not issue this server's certificate, because postgresql.tls is not set",
+            hint = "generate a value for postgresql.tls.ca_keys with pgherd tls new-key"
         )
     })?;
     let console = session.console;

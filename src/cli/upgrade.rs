@@ -1,13 +1,13 @@
 //! `upgrade`: requests a major upgrade, or its end, and shows the progress.
 
 use super::cluster_operation::{request, watch};
-use super::console::{Outcome, Stop, Verdict};
+use super::console::{Outcome, Verdict};
 use super::session::Session;
 use awc::http::Method;
 use clap::Args;
 use pgherd_api::requests::{UpgradeAction, UpgradeRequest};
 use pgherd_api_client::printable;
-use pgherd_types::{Cluster, Upgrade, UpgradePhase};
+use pgherd_types::{Cluster, Upgrade, UpgradePhase, bail, err};
 use serde_json::{Value, json};
 use std::collections::BTreeSet;
 
@@ -90,7 +90,7 @@ pub async fn upgrade(session: &Session<'_>, arguments: &UpgradeArguments) -> Out
             if let Some(question) = question.filter(|_| !arguments.force)
                 && !session.console.confirm(&question).await?
             {
-                return Err(Stop::error("Aborted upgrade"));
+                bail!("Aborted upgrade");
             }
             request(session, &cluster, (Method::POST, "/upgrade"), Some(body)).await?
         }
@@ -99,7 +99,13 @@ pub async fn upgrade(session: &Session<'_>, arguments: &UpgradeArguments) -> Out
                 .operation
                 .as_ref()
                 .filter(|it| it.upgrade().is_some());
-            last.ok_or_else(|| Stop::error("no major upgrade is recorded; hint: begin with pgherd upgrade --to VERSION --check"))?.id
+            last.ok_or_else(|| {
+                err!(
+                    "no major upgrade is recorded",
+                    hint = "begin with pgherd upgrade --to VERSION --check"
+                )
+            })?
+            .id
         }
     };
     let is_ending = arguments.abort || arguments.confirm || arguments.revert;
@@ -126,7 +132,7 @@ pub async fn upgrade(session: &Session<'_>, arguments: &UpgradeArguments) -> Out
     .await
 }
 
-fn line(label: &str, text: &str) -> String {
+fn line(label: &str, text: impl ToString) -> String {
     format!("{label:<12}{}", printable(text))
 }
 
@@ -144,7 +150,7 @@ fn completed_phases(upgrade: &Upgrade) -> Vec<String> {
     if let Some(estimate_ms) = upgrade.estimate_ms {
         lines.push(line(
             "checking",
-            &format!(
+            format!(
                 "rehearsal passed; writes will wait about {} s",
                 estimate_ms.div_ceil(1000)
             ),
@@ -153,7 +159,7 @@ fn completed_phases(upgrade: &Upgrade) -> Vec<String> {
     lines.extend(upgrade.shutdown.map(|it| {
         line(
             "stopping",
-            &format!("{} has stopped at {}", upgrade.leader, it.lsn),
+            format!("{} has stopped at {}", upgrade.leader, it.lsn),
         )
     }));
     let Some(converted) = &upgrade.converted else {
@@ -161,7 +167,7 @@ fn completed_phases(upgrade: &Upgrade) -> Vec<String> {
     };
     lines.push(line(
         "converting",
-        &format!("pg_upgrade took {}", seconds(converted.took_ms)),
+        format!("pg_upgrade took {}", seconds(converted.took_ms)),
     ));
     if upgrade.phase.precedes_commit() || upgrade.phase == Aborted {
         return lines;
@@ -170,7 +176,7 @@ fn completed_phases(upgrade: &Upgrade) -> Vec<String> {
         let (linked, received) = (converted.linked_bytes >> 20, converted.bundle_bytes >> 20);
         lines.push(line(
             "linking",
-            &format!("a standby links {linked} MB, and receives {received} MB"),
+            format!("a standby links {linked} MB, and receives {received} MB"),
         ));
     }
     if upgrade.phase != Switching {
@@ -179,7 +185,7 @@ fn completed_phases(upgrade: &Upgrade) -> Vec<String> {
             .map(|ms| format!("; clients waited {}", seconds(ms)));
         lines.push(line(
             "switching",
-            &format!(
+            format!(
                 "the primary runs PostgreSQL {}{}",
                 upgrade.to,
                 waited.unwrap_or_default()
@@ -210,7 +216,7 @@ fn member_errors(cluster: &Cluster, id: u64, upgrade: &Upgrade) -> Vec<String> {
             report
                 .errors
                 .iter()
-                .map(move |error| line("warning", &format!("{name}: {error}")))
+                .map(move |error| line("warning", format!("{name}: {error}")))
         })
         .collect()
 }

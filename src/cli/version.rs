@@ -54,7 +54,7 @@ async fn print_member(session: &Session<'_>, member: &Member) -> Result<Verdict,
         Ok(response) => {
             serde_json::from_str::<Status>(&response.body).map_err(|_| response.summary())
         }
-        Err(cause) => Err(cause.text().to_owned()),
+        Err(cause) => Err(cause.text().to_string()),
     };
     match document.and_then(|document| {
         versions(&document, session.is_pgherd())

@@ -3,15 +3,16 @@
 //! quote strings such as `12:30`, `0755` or `on`.
 
 use pgherd_node_config::{invisible, scalar, yaml};
+use pgherd_types::{Result, err};
 use serde_json::{Map, Value};
 
 /// Parses YAML. The error names the line.
-pub fn read(origin: &str, text: &str) -> Result<Value, String> {
+pub fn read(origin: &str, text: &str) -> Result<Value> {
     if let Some(found) = invisible::find(text).find(|found| !found.within_text) {
-        return Err(found.message(origin));
+        return Err(found.message(origin).into());
     }
     let root = yaml::parse(origin, text)?.root;
-    root.try_deserialize().map_err(|e| format!("{origin}: {e}"))
+    root.try_deserialize().map_err(|e| err!("{origin}: {e}"))
 }
 
 /// A whole document with a line break at its end.

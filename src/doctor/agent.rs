@@ -6,7 +6,7 @@ use super::{Node, Problem, Report};
 use pgherd_api::status::Status;
 use pgherd_messages::operation_progress::is_planned_stop;
 use pgherd_postgres::{agent_runs, state_dir_for};
-use pgherd_types::{Cluster, Member, MemberDoc};
+use pgherd_types::{Cluster, Error, Member, MemberDoc, err};
 
 const SEE_LOG: &str = "see `pgherd explain` for this member, the agent's log, and PostgreSQL's log";
 
@@ -27,19 +27,22 @@ pub async fn check(node: &Node<'_>, api: &Api, cluster: Option<&Cluster>, report
     let served = published.iter().flat_map(|doc| doc.certificates.clone());
     this.doc.certificates.extend(served);
     let state_dir = state_dir_for(&node.options.data_dir, node.options.state_dir.as_deref());
-    let trouble = published.and_then(|doc| doc.trouble.as_deref());
+    let trouble = published.and_then(|doc| doc.trouble.as_ref());
     let problem = match api.get::<Status>(&this, "/patroni").await {
         Ok(_) if cluster.is_some_and(|it| is_planned_stop(it, &settings.name)) => {
             trouble.map(|trouble| Problem::from_hinted(trouble, SEE_LOG))
         }
         Ok(status) => server_problem(&status, trouble),
         Err(cause) if agent_runs(&state_dir) => Some(Problem::new(
-            format!("the agent is running, but its REST API does not respond: {cause}"),
+            err!(
+                "the agent is running, but its REST API does not respond",
+                source = cause
+            ),
             "check restapi.listen, restapi.connect_address, the firewall and the agent's log",
         )),
         // The state directory may be unreadable for this user.
         Err(cause) if !node.is_agent_user => Some(Problem::new(
-            format!("the agent does not respond: {cause}"),
+            err!("the agent does not respond", source = cause),
             "check `systemctl status pgherd`",
         )),
         // `doctor` also validates a node before its first start.
@@ -58,22 +61,22 @@ pub async fn check(node: &Node<'_>, api: &Api, cluster: Option<&Cluster>, report
 }
 
 /// `status` is the response to `GET /patroni`, and `trouble` comes from the member key.
-fn server_problem(status: &Status, trouble: Option<&str>) -> Option<Problem> {
+fn server_problem(status: &Status, trouble: Option<&Error>) -> Option<Problem> {
     let state = status.state.as_str().unwrap_or("unknown");
     let has_leader = !status.cluster_unlocked;
     let problem = if state != "running" {
-        format!("PostgreSQL is not running normally on this node (state: {state})")
+        err!("PostgreSQL is not running normally on this node (state: {state})")
     } else if status.role.as_str() == Some("replica")
         && has_leader
         && status.replication_state.is_unset()
     {
-        "this replica is not receiving WAL".to_owned()
+        err!("this replica is not receiving WAL")
     } else {
         return trouble.map(|trouble| Problem::from_hinted(trouble, SEE_LOG));
     };
-    let reason = status.pgherd.get().and_then(|it| it.reason.text.as_deref());
+    let reason = status.pgherd.get().and_then(|it| it.reason.text.as_ref());
     let text = match trouble.or(reason) {
-        Some(cause) => format!("{problem}: {cause}"),
+        Some(cause) => err!("{problem}", source = cause),
         None => problem,
     };
     Some(Problem::from_hinted(&text, SEE_LOG))
@@ -85,7 +88,7 @@ mod tests {
     use serde_json::{Value, json};
 
     fn server_problem(status: &Value, trouble: Option<&str>) -> Option<Problem> {
-        super::server_problem(&status.into(), trouble)
+        super::server_problem(&status.into(), trouble.map(Error::from_wire).as_ref())
     }
 
     #[test]

@@ -6,7 +6,7 @@ use pgherd_postgres::{PostgresOptions, require_backup_support};
 pub fn check_version(options: &PostgresOptions) -> Option<Problem> {
     let repository = options.backup.as_ref()?;
     let major = options.binary_major_version()?;
-    let cause = require_backup_support(repository, major).err()?.to_string();
+    let cause = require_backup_support(repository, major).err()?;
     Some(Problem::from_hinted(
         &cause,
         "check the installation of pgBackRest",

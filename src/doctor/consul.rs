@@ -7,7 +7,7 @@ use awc::http::{Method, StatusCode};
 use pgherd_dcs::Layout;
 use pgherd_node_config::NodeSettings;
 use pgherd_node_config::consul::Consul;
-use pgherd_types::Cluster;
+use pgherd_types::{Cluster, Error, Result, err};
 use serde_json::json;
 
 fn key_prefix(settings: &NodeSettings) -> String {
@@ -49,12 +49,12 @@ pub async fn check(
         if consul.service.is_some() && is_running {
             report.add("consul", missing_service(&api, settings).await?);
         }
-        Ok::<_, String>(())
+        Ok::<_, Error>(())
     };
     if let Err(cause) = checks.await {
         report.skip(
             "consul",
-            format!("could not check permissions and services: {cause}"),
+            err!("could not check permissions and services", source = cause),
         );
     }
 }
@@ -72,7 +72,7 @@ async fn missing_write_permission(
     api: &DcsApi,
     settings: &NodeSettings,
     consul: &Consul,
-) -> Result<Option<Problem>, String> {
+) -> Result<Option<Problem>> {
     let key = format!("{}/config", key_prefix(settings));
     let write = json!([{"KV": {"Verb": "cas", "Key": key, "Index": 1_u64 << 52}}]);
     let path = in_datacenter("/v1/txn", consul);
@@ -90,10 +90,7 @@ async fn missing_write_permission(
 }
 
 /// Requests a session that can never be created. Consul checks the permission before the TTL.
-async fn missing_session_permission(
-    api: &DcsApi,
-    consul: &Consul,
-) -> Result<Option<Problem>, String> {
+async fn missing_session_permission(api: &DcsApi, consul: &Consul) -> Result<Option<Problem>> {
     let path = in_datacenter("/v1/session/create", consul);
     let session = json!({"TTL": "1000h", "Checks": []});
     let response = api.call(Method::PUT, &path, Some(session)).await?;
@@ -105,7 +102,7 @@ async fn missing_session_permission(
     }))
 }
 
-async fn missing_service(api: &DcsApi, settings: &NodeSettings) -> Result<Option<Problem>, String> {
+async fn missing_service(api: &DcsApi, settings: &NodeSettings) -> Result<Option<Problem>> {
     let id = format!("{}/{}", settings.scope, settings.name);
     let services = api.get("/v1/agent/services").await?.json()?;
     Ok(services.get(&id).is_none().then(|| {

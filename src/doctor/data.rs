@@ -63,7 +63,7 @@ fn unwritable(node: &Node) -> Option<Problem> {
     let state_dir = pgherd_postgres::state_dir_for(directory, options.state_dir.as_deref());
     let cause = pgherd_postgres::unwritable_reason(directory, &state_dir)?;
     Some(Problem::new(
-        format!("the data directory {cause}"),
+        cause.reword(|cause| format!("the data directory {cause}")),
         "make the directory writable; until then PostgreSQL cannot be restarted",
     ))
 }

@@ -5,7 +5,7 @@ use super::{Problem, Report, consul, kubernetes, zookeeper};
 use pgherd_dcs::Dcs;
 use pgherd_node_config::NodeSettings;
 use pgherd_node_config::store::Store;
-use pgherd_types::{Cluster, DcsError, DcsWrite, Instant, Revision};
+use pgherd_types::{Cluster, DcsError, DcsWrite, Instant, Revision, err};
 use std::time::Duration;
 
 const DCS_CHECK_TIMEOUT: Duration = Duration::from_secs(10);
@@ -105,15 +105,18 @@ fn read_error(error: &DcsError, dcs: &pgherd_node_config::Dcs, remedies: &Remedi
     let (store, names) = (dcs.product(), dcs.names());
     match error {
         _ if dcs.managed().is_some() => Problem::new(
-            format!("could not read the cluster from the managed store: {error}"),
+            err!(
+                "could not read the cluster from the managed store",
+                source = error
+            ),
             &remedies.unreachable,
         ),
         DcsError::Denied(cause) => Problem::new(
-            format!("{store} at {names} denied access: {cause}"),
+            err!("{store} at {names} denied access", source = cause),
             &remedies.denied,
         ),
         other => Problem::new(
-            format!("could not reach {store} at {names}: {other}"),
+            err!("could not reach {store} at {names}", source = other),
             &remedies.unreachable,
         ),
     }
@@ -128,9 +131,10 @@ async fn missing_write_permission(dcs: &dyn Dcs, remedies: &Remedies) -> Option<
     };
     match dcs.write(None, write, deadline()).await {
         Err(DcsError::Denied(cause)) => Some(Problem::new(
-            format!(
-                "this node can read the cluster's keys in {} but has no write permission: {cause}",
-                dcs.description()
+            err!(
+                "this node can read the cluster's keys in {} but has no write permission",
+                dcs.description(),
+                source = cause
             ),
             &remedies.read_only,
         )),

@@ -4,6 +4,7 @@ use awc::http::{Method, StatusCode};
 use pgherd_dcs::Endpoint;
 use pgherd_node_config::Dcs;
 use pgherd_node_config::secret::Secret;
+use pgherd_types::{Error, Result, ResultExt, bail, err};
 use serde_json::Value;
 use std::time::Duration;
 
@@ -25,17 +26,13 @@ pub struct Response {
 }
 
 impl DcsApi {
-    pub fn of(dcs: &Dcs) -> Result<Self, String> {
+    pub fn of(dcs: &Dcs) -> Result<Self> {
         let Some(([endpoint, ..], tls)) = dcs.connection() else {
-            return Err("no endpoint is configured".to_owned());
+            bail!("no endpoint is configured");
         };
         let connector = awc::Connector::new().timeout(REQUEST_TIMEOUT);
         let read_tls = || tls.read().and_then(|material| material.config());
-        let tls = endpoint
-            .is_tls()
-            .then(read_tls)
-            .transpose()
-            .map_err(|e| e.to_string())?;
+        let tls = endpoint.is_tls().then(read_tls).transpose()?;
         let credentials = match dcs {
             Dcs::Consul(consul) => consul.token.clone().map(|it| ("X-Consul-Token", it)),
             Dcs::Kubernetes(kubernetes) => {
@@ -51,16 +48,11 @@ impl DcsApi {
         })
     }
 
-    pub async fn get(&self, path: &str) -> Result<Response, String> {
+    pub async fn get(&self, path: &str) -> Result<Response> {
         self.call(Method::GET, path, None).await
     }
 
-    pub async fn call(
-        &self,
-        method: Method,
-        path: &str,
-        body: Option<Value>,
-    ) -> Result<Response, String> {
+    pub async fn call(&self, method: Method, path: &str, body: Option<Value>) -> Result<Response> {
         let mut request = self
             .client
             .request(method, format!("{}{path}", self.endpoint));
@@ -72,29 +64,28 @@ impl DcsApi {
                 Some(body) => request.send_json(body),
                 None => request.send(),
             };
-            let mut response = sent.await.map_err(|e| e.to_string())?;
+            let mut response = sent.await.map_err(Error::new)?;
             let bytes = response.body().limit(BODY_BYTES_MAX).await;
             let date = response.headers().get("date");
             Ok(Response {
                 status: response.status(),
                 date: date.and_then(|it| it.to_str().ok()).map(str::to_owned),
-                body: serde_json::from_slice(&bytes.map_err(|e| e.to_string())?)
-                    .unwrap_or_default(),
+                body: serde_json::from_slice(&bytes.map_err(Error::new)?).unwrap_or_default(),
             })
         };
         let result = tokio::time::timeout(REQUEST_TIMEOUT, exchange).await;
         result
-            .unwrap_or_else(|_| Err("the request timed out".to_owned()))
-            .map_err(|cause| format!("{}: {cause}", self.endpoint))
+            .unwrap_or_else(|_| Err(err!("the request timed out")))
+            .with_context(|| format!("{}", self.endpoint))
     }
 }
 
 impl Response {
     /// The body of a successful response.
-    pub fn json(self) -> Result<Value, String> {
+    pub fn json(self) -> Result<Value> {
         match self.status.is_success() {
             true => Ok(self.body),
-            false => Err(format!("the server responded with {}", self.status)),
+            false => bail!("the server responded with {}", self.status),
         }
     }
 }

@@ -6,7 +6,7 @@ use super::{Problem, Report};
 use pgherd_api::summary::{Answer, DEPARTED, Level, Summary};
 use pgherd_api_client::printable;
 use pgherd_node_config::NodeSettings;
-use pgherd_types::{Cluster, Member};
+use pgherd_types::{Cluster, Member, err};
 
 /// `responsive` are the other members that responded to this node.
 pub async fn check(
@@ -31,7 +31,10 @@ pub async fn check(
         if let Some(stall) = doc.stall {
             report.note(
                 "stall",
-                printable(&format!("the last failover replaced {name}, but {stall}")),
+                printable(format!(
+                    "the last failover replaced {name}, but {}",
+                    stall.warning()
+                )),
             );
         }
     }
@@ -39,11 +42,11 @@ pub async fn check(
     members.extend(cluster.members.get(&settings.name));
     // The leader has the most recent WAL positions.
     members.sort_by_key(|member| member.name != leader.name);
-    let mut cause = "no member that runs pgherd responds".to_owned();
+    let mut cause = err!("no member that runs pgherd responds");
     for member in members.iter().filter(|member| member.doc.pgherd.is_some()) {
         // An older agent treats the unknown path as a health check.
         let summary = api.get(member, "/summary").await.and_then(|document| {
-            let is_older = |_| "its version of pgherd has no GET /summary".to_owned();
+            let is_older = |_| err!("its version of pgherd has no GET /summary");
             serde_json::from_value::<Summary>(document).map_err(is_older)
         });
         match summary {
@@ -56,7 +59,7 @@ pub async fn check(
                 advise(&summary, report);
                 return check_local_commits(&summary, report);
             }
-            Err(error) => cause = format!("{}: {error}", member.name),
+            Err(error) => cause = err!("{}", member.name, source = error),
         }
     }
     report.skip("failover", cause);
@@ -94,7 +97,7 @@ fn check_sites(summary: &Summary, report: &mut Report) {
     let at_risk = sites.sites.iter();
     let at_risk = at_risk.filter(|site| site.verdict.answer != Answer::Yes);
     let problems = at_risk.map(|site| {
-        let text = format!("if site {} is lost: {}", site.name, site.verdict.text);
+        let text = err!("if site {} is lost", site.name, source = &site.verdict.text);
         Problem::from_hinted(&text, "see `pgherd explain --if site-lost=NAME`")
     });
     report.add("sites", problems);
@@ -132,6 +135,9 @@ fn obstacle(summary: &Summary) -> Option<Problem> {
         "see `pgherd explain --if leader-lost`"
     };
     let cause = &summary.failover.text;
-    let message = format!("no member could take over if the leader failed now: {cause}");
+    let message = err!(
+        "no member could take over if the leader failed now",
+        source = cause
+    );
     (summary.failover.answer == Answer::No).then(|| Problem::new(message, remedy))
 }

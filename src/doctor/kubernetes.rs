@@ -8,6 +8,7 @@ use futures_util::future::try_join_all;
 use pgherd_dcs::kubernetes::Objects;
 use pgherd_node_config::NodeSettings;
 use pgherd_node_config::kubernetes::Kubernetes;
+use pgherd_types::{Result, err};
 use serde_json::{Value, json};
 
 const CHECK: &str = "kubernetes";
@@ -38,11 +39,14 @@ pub async fn check(settings: &NodeSettings, kubernetes: &Kubernetes, report: &mu
         Err(cause) => return report.skip(CHECK, cause),
     };
     if let Err(cause) = check_permissions(&api, kubernetes, report).await {
-        report.skip(CHECK, format!("could not review the permissions: {cause}"));
+        report.skip(
+            CHECK,
+            err!("could not review the permissions", source = cause),
+        );
     }
     match check_pod(&api, settings, &kubernetes.objects).await {
         Ok(problems) => report.add(CHECK, problems),
-        Err(cause) => report.skip(CHECK, format!("could not read the Pod: {cause}")),
+        Err(cause) => report.skip(CHECK, err!("could not read the Pod", source = cause)),
     }
 }
 
@@ -50,7 +54,7 @@ async fn check_permissions(
     api: &DcsApi,
     kubernetes: &Kubernetes,
     report: &mut Report,
-) -> Result<(), String> {
+) -> Result<()> {
     let namespace = &kubernetes.objects.namespace;
     let uses_endpoints = kubernetes.objects.endpoints.is_some();
     let kind = if uses_endpoints {
@@ -91,7 +95,7 @@ async fn check_permissions(
 }
 
 /// A review stores nothing, and every authenticated user may request one.
-async fn is_allowed(api: &DcsApi, attributes: Value) -> Result<bool, String> {
+async fn is_allowed(api: &DcsApi, attributes: Value) -> Result<bool> {
     let path = "/apis/authorization.k8s.io/v1/selfsubjectaccessreviews";
     let review = json!({
         "apiVersion": "authorization.k8s.io/v1",
@@ -106,7 +110,7 @@ async fn check_pod(
     api: &DcsApi,
     settings: &NodeSettings,
     objects: &Objects,
-) -> Result<Vec<Problem>, String> {
+) -> Result<Vec<Problem>> {
     let (name, namespace) = (&settings.name, &objects.namespace);
     let path = format!("/api/v1/namespaces/{namespace}/pods/{name}");
     let response = api.get(&path).await?;

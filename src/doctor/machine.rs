@@ -1,7 +1,7 @@
 //! Checks the PostgreSQL binaries and port, and the watchdog.
 
 use super::{Node, Problem};
-use pgherd_types::FenceOrder;
+use pgherd_types::{FenceOrder, err};
 use pgherd_watchdog::{Watchdog, Wish};
 use std::io::ErrorKind;
 use std::net::TcpListener;
@@ -116,7 +116,10 @@ fn watchdog(node: &Node) -> Option<Problem> {
     }
     let remedy = "make the watchdog device usable, or set watchdog.mode: automatic; until then this node cannot be promoted";
     Some(Problem::new(
-        format!("the watchdog is required but cannot be used: {cause}"),
+        err!(
+            "the watchdog is required but cannot be used",
+            source = cause
+        ),
         remedy,
     ))
 }

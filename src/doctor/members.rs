@@ -6,7 +6,7 @@ use futures_util::future::join_all;
 use pgherd_api_client::{Request, Response, Rest};
 use pgherd_messages::operation_progress::is_planned_stop;
 use pgherd_node_config::NodeSettings;
-use pgherd_types::{Cluster, Member};
+use pgherd_types::{Cluster, Member, Result, err};
 use serde::de::DeserializeOwned;
 use serde_json::{Value, json};
 use std::time::Duration;
@@ -23,10 +23,10 @@ impl Api {
         Self(rest)
     }
 
-    pub async fn get<T: DeserializeOwned>(&self, member: &Member, path: &str) -> Result<T, String> {
+    pub async fn get<T: DeserializeOwned>(&self, member: &Member, path: &str) -> Result<T> {
         let response = self.call(member, Method::GET, path, None).await?;
         let document = serde_json::from_str(&response.body).ok();
-        let invalid = || format!("GET {path} returned status {}", response.status);
+        let invalid = || err!("GET {path} returned status {}", response.status);
         document
             .filter(|_| response.status == 200)
             .ok_or_else(invalid)
@@ -34,7 +34,7 @@ impl Api {
 
     /// Returns the status code of a request that changes nothing. pgherd checks the credentials of
     /// `POST /reach` before it rejects the empty body. Patroni has no such request.
-    async fn probe(&self, member: &Member) -> Result<u16, String> {
+    async fn probe(&self, member: &Member) -> Result<u16> {
         let response = match member.doc.pgherd {
             Some(_) => self.call(member, Method::POST, "/reach", Some(json!({}))),
             None => self.call(member, Method::GET, "/liveness", None),
@@ -48,7 +48,7 @@ impl Api {
         method: Method,
         path: &str,
         body: Option<Value>,
-    ) -> Result<Response, String> {
+    ) -> Result<Response> {
         let request = Request {
             method,
             path,
@@ -77,7 +77,7 @@ pub async fn check<'c>(
                 responsive.push(member);
             }
             Err(cause) => problems.push(Problem::new(
-                format!("member {} does not respond: {cause}", member.name),
+                err!("member {} does not respond", member.name, source = cause),
                 "check that its host and agent are running, and that the firewall allows connections to its REST API",
             )),
         }
@@ -106,8 +106,8 @@ fn rejection(member: &Member, status: u16) -> Option<Problem> {
 
 fn published_problem(Member { name, doc, .. }: &Member, is_planned_stop: bool) -> Option<Problem> {
     let text = match &doc.trouble {
-        Some(trouble) => format!("member {name}: {trouble}"),
-        None if doc.state != "running" && !is_planned_stop => format!(
+        Some(trouble) => err!("member {name}", source = trouble),
+        None if doc.state != "running" && !is_planned_stop => err!(
             "PostgreSQL is not running normally on member {name} (state: {})",
             doc.state
         ),

@@ -7,7 +7,7 @@ use pgherd_node_config::DatabaseCredentials;
 use pgherd_postgres::{cached_config, state_dir_for};
 use pgherd_sql_client::client::{ClientConnection, ClientLogin};
 use pgherd_sql_client::error::SqlError;
-use pgherd_types::Cluster;
+use pgherd_types::{Cluster, err};
 use tokio_postgres::error::SqlState;
 
 pub async fn check(node: &Node<'_>, cluster: Option<&Cluster>, report: &mut Report) {
@@ -32,9 +32,11 @@ pub async fn check(node: &Node<'_>, cluster: Option<&Cluster>, report: &mut Repo
         Ok(connection) => wal::check(&connection, cluster, &leader.name, report).await,
         // pg_hba.conf does not have to admit the superuser from other hosts.
         Err(error) => {
-            let cause = format!(
-                "could not connect to the leader {}: {error}; hint: run `pgherd doctor` there",
-                leader.name
+            let cause = err!(
+                "could not connect to the leader {}",
+                leader.name,
+                source = error,
+                hint = "run `pgherd doctor` there"
             );
             report.skip("archiving", &cause);
             report.skip("slots", &cause);
@@ -140,8 +142,12 @@ fn remedy(error: &SqlError, key: &str) -> String {
     let password = format!("correct the user name and password in {key}");
     let code = match error {
         SqlError::Server { code, .. } => SqlState::from_code(code),
-        SqlError::Unreachable(cause) if cause.contains("password missing") => return password,
-        SqlError::Unreachable(cause) if ["TLS", "ssl"].iter().any(|it| cause.contains(it)) => {
+        SqlError::Unreachable(cause) if cause.cause().contains("password missing") => {
+            return password;
+        }
+        SqlError::Unreachable(cause)
+            if ["TLS", "ssl"].iter().any(|it| cause.cause().contains(it)) =>
+        {
             return format!(
                 "correct sslmode and the certificates in {key}, or the server's TLS parameters"
             );
@@ -177,7 +183,7 @@ mod tests {
             code: code.to_owned(),
             message: String::new(),
         };
-        let client = |cause: &str| SqlError::Unreachable(cause.to_owned());
+        let client = |cause: &str| SqlError::Unreachable(cause.into());
         for (error, expected) in [
             (server("28000"), "pg_hba"),
             (server("28P01"), "password"),

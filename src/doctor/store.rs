@@ -2,8 +2,9 @@
 
 use super::{Problem, Report, clock, store_host};
 use futures_util::future::join_all;
-use pgherd_managed_store::{Agent, Agents, MemberOptions};
+use pgherd_managed_store::{Agent, Agents, MemberOptions, RequestError};
 use pgherd_messages::store_manager::StoreStatus;
+use pgherd_types::{Result, err};
 
 const NOT_CREATED: &str = "the store has not been created yet";
 
@@ -11,8 +12,8 @@ const NOT_CREATED: &str = "the store has not been created yet";
 pub struct Survey<'a> {
     options: &'a MemberOptions,
     /// An error means that no request could be signed.
-    agents: Result<Agents, String>,
-    responses: Vec<(Agent, Result<StoreStatus, String>)>,
+    agents: Result<Agents>,
+    responses: Vec<(Agent, Result<StoreStatus, RequestError>)>,
     /// This node's agent has run before.
     pub was_started: bool,
 }
@@ -41,9 +42,9 @@ impl<'a> Survey<'a> {
     }
 
     /// Why this node's agent did not respond. A rejection is a problem of the store instead.
-    pub fn own_failure(&self) -> Option<&str> {
+    pub fn own_failure(&self) -> Option<&RequestError> {
         let cause = self.responses.first()?.1.as_ref().err()?;
-        (!is_rejection(cause)).then_some(cause)
+        (!cause.is_rejection()).then_some(cause)
     }
 
     /// Why an attempt to read the cluster would fail.
@@ -104,13 +105,15 @@ impl<'a> Survey<'a> {
             let (Agent { name, address }, Err(cause)) = (agent, response) else {
                 continue;
             };
-            if is_rejection(cause) {
-                let text =
-                    format!("the agent {name} at {address} rejects this node's requests: {cause}");
+            if cause.is_rejection() {
+                let text = err!(
+                    "the agent {name} at {address} rejects this node's requests",
+                    source = cause
+                );
                 problems.push(Problem::from_hinted(&text, ""));
             } else if *name != self.options.name && !self.awaits_first_start() {
                 problems.push(Problem::new(
-                    format!("the agent {name} at {address} does not respond: {cause}"),
+                    err!("the agent {name} at {address} does not respond", source = cause),
                     "start pgherd there with the same store section, and allow connections to its REST API",
                 ));
             }
@@ -151,11 +154,6 @@ impl<'a> Survey<'a> {
         });
         problems.collect()
     }
-}
-
-/// An agent explains a rejection with a hint, whereas a network error has none.
-fn is_rejection(cause: &str) -> bool {
-    cause.contains("; hint: ")
 }
 
 #[cfg(test)]

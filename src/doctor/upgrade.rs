@@ -4,7 +4,7 @@
 use super::{Problem, Report};
 use pgherd_api_client::printable;
 use pgherd_messages::operation_progress::{describe, upgrade_errors};
-use pgherd_types::Cluster;
+use pgherd_types::{Cluster, err};
 
 pub fn check(cluster: &Cluster, report: &mut Report) {
     if let Some(text) = describe(cluster) {
@@ -13,7 +13,7 @@ pub fn check(cluster: &Cluster, report: &mut Report) {
     for name in cluster.members.keys() {
         let problems = upgrade_errors(cluster, name).iter().map(|error| {
             Problem::from_hinted(
-                &format!("member {name} cannot complete the major upgrade: {error}"),
+                err!("member {name} cannot complete the major upgrade", source = error),
                 "correct the cause that the agent's log on that member shows; the step is retried automatically",
             )
         });

@@ -3,7 +3,7 @@
 use super::{Problem, Report};
 use pgherd_messages::operation_progress::{self, kept_standby};
 use pgherd_sql_client::client::ClientConnection;
-use pgherd_types::{Cluster, MemberName, Stage};
+use pgherd_types::{Cluster, Error, MemberName, Result, Stage, bail, err};
 use std::time::Duration;
 
 const QUERY_TIMEOUT: Duration = Duration::from_secs(10);
@@ -54,7 +54,7 @@ pub async fn check(
             "archiving",
             rows.iter().filter_map(|it| archiving(member, it)),
         ),
-        Err(cause) => report.skip("archiving", format!("member {member}: {cause}")),
+        Err(cause) => report.skip("archiving", err!("member {member}", source = cause)),
     }
     match rows(connection, SLOTS).await {
         Ok(rows) => {
@@ -65,18 +65,18 @@ pub async fn check(
                 }
             }
         }
-        Err(cause) => report.skip("slots", format!("member {member}: {cause}")),
+        Err(cause) => report.skip("slots", err!("member {member}", source = cause)),
     }
 }
 
 type Row = Vec<Option<String>>;
 
-pub async fn rows(connection: &ClientConnection, query: &str) -> Result<Vec<Row>, String> {
+pub async fn rows(connection: &ClientConnection, query: &str) -> Result<Vec<Row>> {
     // A standby rejects queries if the default isolation level is serializable.
     let query = format!("SET TRANSACTION ISOLATION LEVEL READ COMMITTED; {query}");
     match tokio::time::timeout(QUERY_TIMEOUT, connection.command(&query)).await {
-        Ok(table) => table.map(|table| table.rows).map_err(|e| e.to_string()),
-        Err(_) => Err(format!("no response within {} s", QUERY_TIMEOUT.as_secs())),
+        Ok(table) => table.map(|table| table.rows).map_err(Error::from),
+        Err(_) => bail!("no response within {} s", QUERY_TIMEOUT.as_secs()),
     }
 }
 

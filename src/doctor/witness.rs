@@ -5,6 +5,7 @@ use super::{Problem, Report, addresses, certificates, file};
 use pgherd_managed_store::Agents;
 use pgherd_messages::store_manager::Role;
 use pgherd_node_config::WitnessSettings;
+use pgherd_types::err;
 use std::path::Path;
 
 /// Whether the agent of this configuration is running as a witness.
@@ -31,7 +32,7 @@ pub async fn diagnose_witness(path: &Path, settings: &WitnessSettings, report: &
     }
     let problem = |cause| {
         Problem::new(
-            format!("the witness does not respond: {cause}"),
+            err!("the witness does not respond", source = cause),
             "start `pgherd witness`; if it is running, check restapi.listen, restapi.connect_address and its log",
         )
     };

@@ -206,9 +206,9 @@ fn a_diverged_old_primary_stays_stopped_and_reports_the_reason() {
         (member["state"] == "stopped" && member["pgherd_reason"] == cause.as_str()).then_some(())
     });
     let list = cluster.run(new, &["list"]);
-    let (problem, remedy) = pgherd_conditions::split_hint(&cause);
+    assert!(cause.contains("; hint: "), "{cause}");
     assert!(
-        list.contains(&format!("{problem}; hint: {}", remedy.expect("a hint"))),
+        list.contains(&cause),
         "pgherd list reports the cause:\n{list}"
     );
     assert_eq!(cluster.nodes[old].postmaster(), None);

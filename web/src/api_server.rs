@@ -27,6 +27,7 @@ use arc_swap::{ArcSwap, ArcSwapOption};
 use pgherd_api::headers::AllHeaders;
 use pgherd_messages::events::EventFeed;
 use pgherd_messages::store_manager::ManagedStore;
+use pgherd_types::{err, log_error};
 use std::io;
 use std::net::{SocketAddr, TcpListener};
 use std::sync::Arc;
@@ -197,9 +198,12 @@ impl ApiServer {
         let explain = |e: io::Error| {
             io::Error::new(
                 e.kind(),
-                format!(
-                    "could not listen on {}:{} for the REST API: {e}; hint: check restapi.listen",
-                    options.host, options.port
+                err!(
+                    "could not listen on {}:{} for the REST API",
+                    options.host,
+                    options.port,
+                    source = e,
+                    hint = "check restapi.listen"
                 ),
             )
         };
@@ -258,7 +262,11 @@ impl Actor for ApiServer {
         log::info!("REST API listens on {}{how}", list(&self.addresses));
         ctx.spawn(server.into_actor(self).map(|ended, _, ctx| {
             if let Err(e) = ended {
-                log::error!(target: "critical", "the REST API stopped: {e}; hint: restart pgherd");
+                log_error!(
+                    target: "critical",
+                    "the REST API stopped: {e}",
+                    hint = "restart pgherd"
+                );
             }
             ctx.stop();
         }));

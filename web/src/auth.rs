@@ -13,7 +13,7 @@ use conditions::ALLOWLIST_ENTRY_IGNORED;
 use ctutils::CtEq;
 use futures_util::future::join_all;
 use ipnet::IpNet;
-use pgherd_types::Cluster;
+use pgherd_types::{Cluster, Result, bail, err, log_error};
 use std::fmt;
 use std::net::IpAddr;
 use std::sync::Arc;
@@ -86,8 +86,10 @@ impl Denied {
         match self {
             Self::Origin => Response::text(
                 StatusCode::FORBIDDEN,
-                "cross-origin request rejected: the Origin header does not match this server; \
-                 hint: a reverse proxy must forward the Host header or set X-Forwarded-Host",
+                err!(
+                    "cross-origin request rejected: the Origin header does not match this server",
+                    hint = "a reverse proxy must forward the Host header or set X-Forwarded-Host"
+                ),
             ),
             Self::Address => Response::text(StatusCode::FORBIDDEN, "Access is denied"),
             Self::NoCertificate => {
@@ -95,7 +97,10 @@ impl Denied {
             }
             Self::PlainHttp => Response::text(
                 StatusCode::FORBIDDEN,
-                "not authenticated; hint: open this address with https, and enter the password there",
+                err!(
+                    "not authenticated",
+                    hint = "open this address with https, and enter the password there"
+                ),
             ),
             Self::NoCredentials => unauthorized("no auth header received"),
             Self::WrongCredentials => unauthorized("not authenticated"),
@@ -160,16 +165,20 @@ impl Access {
                 Err(cause) => {
                     log::error!("restapi.allowlist: ignoring {name}: {cause}");
                     // Conditions are public, and a third party that registers the name would gain access.
-                    let text = format!("entry {number} of restapi.allowlist is ignored: {cause}");
+                    let text = err!(
+                        "entry {number} of restapi.allowlist is ignored",
+                        source = cause
+                    );
                     ignored.push((number, text));
                 }
             }
         }
         ALLOWLIST_ENTRY_IGNORED.set_all(ignored);
         if networks.is_empty() {
-            log::error!(
+            log_error!(
                 "restapi.allowlist: no entry is usable, so all changes through the REST API are \
-                 rejected; hint: correct the entries and reload"
+                 rejected",
+                hint = "correct the entries and reload"
             );
         }
         access
@@ -247,23 +256,25 @@ fn network(item: &str) -> Option<IpNet> {
     }
 }
 
-async fn look_up(name: &str) -> Result<Vec<IpAddr>, String> {
+async fn look_up(name: &str) -> Result<Vec<IpAddr>> {
     let name = name.trim();
     if name.is_empty() || name.contains(['/', ' ']) {
-        return Err("it is not a network, an address or a host name".to_owned());
+        bail!("it is not a network, an address or a host name");
     }
     let found = tokio::time::timeout(NAME_TIMEOUT, tokio::net::lookup_host((name, 0))).await;
     match found {
         Ok(Ok(addresses)) => Ok(addresses
             .map(|address| address.ip().to_canonical())
             .collect()),
-        Ok(Err(e)) => Err(format!(
-            "could not resolve the name: {e}; hint: reload the configuration once it resolves"
-        )),
-        Err(_) => Err(format!(
-            "could not resolve the name within {NAME_TIMEOUT:?}; hint: reload the configuration \
-             once it resolves"
-        )),
+        Ok(Err(e)) => bail!(
+            "could not resolve the name",
+            source = e,
+            hint = "reload the configuration once it resolves"
+        ),
+        Err(_) => bail!(
+            "could not resolve the name within {NAME_TIMEOUT:?}",
+            hint = "reload the configuration once it resolves"
+        ),
     }
 }
 

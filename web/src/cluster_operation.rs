@@ -85,7 +85,7 @@ pub(crate) fn document_response(document: Option<impl Serialize>, kind: &str) ->
         Some(document) => Response::json(StatusCode::OK, &document),
         None => Response::error(
             StatusCode::NOT_FOUND,
-            &format!("the last cluster operation, if any, is not a {kind}"),
+            format!("the last cluster operation, if any, is not a {kind}"),
         ),
     }
 }
@@ -126,7 +126,7 @@ pub(crate) fn restart_request(fields: &Map<String, Value>) -> Result<OperationRe
 /// A misspelled `check` must not start a real operation.
 pub(crate) fn reject_unknown(fields: &Map<String, Value>, known: &[&str]) -> Result<(), Response> {
     match fields.keys().find(|name| !known.contains(&name.as_str())) {
-        Some(name) => Err(bad(&format!(
+        Some(name) => Err(bad(format!(
             "unknown field {name:?}; expected {}",
             known.join(", ")
         ))),
@@ -147,7 +147,7 @@ pub(crate) fn flag(fields: &Map<String, Value>, name: &str) -> Result<bool, Resp
     fields
         .get(name)
         .map_or(Some(false), Value::as_bool)
-        .ok_or_else(|| bad(&format!("{name} must be true or false")))
+        .ok_or_else(|| bad(format!("{name} must be true or false")))
 }
 
 /// Needs the credentials for a change, and proof of the replication password even if there are none.

@@ -9,7 +9,8 @@ use actix_http::error::DispatchError;
 use actix_web::HttpRequest;
 use actix_web::dev::Extensions;
 use arc_swap::ArcSwapOption;
-use pgherd_tls::{ServerConfig, ServerMaterial, TlsError, VerifyClient};
+use pgherd_tls::{ServerConfig, ServerMaterial, VerifyClient};
+use pgherd_types::Result;
 use std::cell::Cell;
 use std::io;
 use std::net::SocketAddr;
@@ -37,7 +38,7 @@ pub struct ListenerTls {
 }
 
 impl ListenerTls {
-    pub fn new(material: &ServerMaterial) -> Result<Self, TlsError> {
+    pub fn new(material: &ServerMaterial) -> Result<Self> {
         Ok(Self {
             config: material.config()?,
             verify_client: material.verify_client(),

@@ -16,11 +16,12 @@ use actix_web::{HttpRequest, HttpResponse, web};
 use follower::Follower;
 use pgherd_api::events::EventList;
 use pgherd_messages::events::{Event, EventFeed};
+use pgherd_types::{Error, err};
 use query::Query;
 use std::sync::Arc;
 
 pub async fn serve(request: &HttpRequest, payload: web::Payload, state: &State) -> HttpResponse {
-    let refused = |code, cause: &str| Response::error(code, cause).respond(request);
+    let refused = |code, cause: &Error| Response::error(code, cause).respond(request);
     let last_id = request
         .headers()
         .get("last-event-id")
@@ -51,7 +52,10 @@ pub async fn serve(request: &HttpRequest, payload: web::Payload, state: &State) 
     let Some(follower) = Follower::begin(state.feed.clone(), query) else {
         return refused(
             StatusCode::SERVICE_UNAVAILABLE,
-            "too many clients are following this node's events; hint: try again later or use another member",
+            &err!(
+                "too many clients are following this node's events",
+                hint = "try again later or use another member"
+            ),
         );
     };
     if socket {

@@ -11,7 +11,7 @@ use pgherd_api::Field;
 use pgherd_api::assessment::store::election_obstacle;
 use pgherd_api::explain::Explanation;
 use pgherd_messages::explain::RequestExplanation;
-use pgherd_types::{Member, NodeStatus, site};
+use pgherd_types::{Member, NodeStatus, Result, bail, err, site};
 use std::time::Duration;
 use tokio::sync::Semaphore;
 
@@ -71,9 +71,10 @@ async fn of_site(
         .as_ref()
         .filter(|_| status.dcs_lost_since.is_none())
     else {
-        let text = format!(
-            "{} is unreachable; hint: query another member",
-            status.store
+        let text = err!(
+            "{} is unreachable",
+            status.store,
+            hint = "query another member"
         );
         return Err(Response::error(StatusCode::SERVICE_UNAVAILABLE, &text));
     };
@@ -95,7 +96,10 @@ async fn of_site(
         election: Some(&explained),
     };
     if !placement.sites().contains_key(site) {
-        let text = format!("if=site-lost={site}: no member is in that site; hint: see pgherd list");
+        let text = err!(
+            "if=site-lost={site}: no member is in that site",
+            hint = "see pgherd list"
+        );
         return Err(Response::error(StatusCode::BAD_REQUEST, &text));
     }
     let outcome = Some(placement.outcome(site).text);
@@ -105,7 +109,7 @@ async fn of_site(
     Ok(Explanation {
         condition: Some(format!("site-lost={site}")),
         decision: None,
-        outcome,
+        outcome: outcome.map(|it| it.to_string()),
         ..explained
     })
 }
@@ -139,13 +143,13 @@ pub async fn explanation(
     let Ok(Ok(_permit)) = tokio::time::timeout(EXPLAIN_TIMEOUT, PERMITS.acquire()).await else {
         return Err(Response::error(
             StatusCode::SERVICE_UNAVAILABLE,
-            "too many concurrent explain requests; hint: try again",
+            err!("too many concurrent explain requests", hint = "try again"),
         ));
     };
     ask(requests, |r| &r.explain, request, EXPLAIN_TIMEOUT).await
 }
 
-fn read(query: &str) -> Result<Option<Condition>, String> {
+fn read(query: &str) -> Result<Option<Condition>> {
     let parameters = Parameters::parse(query)?;
     let Some(text) = parameters.get("if") else {
         return Ok(None);
@@ -153,7 +157,7 @@ fn read(query: &str) -> Result<Option<Condition>, String> {
     match text.strip_prefix("site-lost=") {
         Some(name) if site::validate(name).is_ok() => Ok(Some(Condition::SiteLost(name.into()))),
         None if text == "leader-lost" => Ok(Some(Condition::LeaderLost)),
-        _ => Err(format!("if={text}: must be leader-lost or site-lost=NAME")),
+        _ => bail!("if={text}: must be leader-lost or site-lost=NAME"),
     }
 }
 

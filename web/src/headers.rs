@@ -17,8 +17,9 @@ pub fn add_headers(response: &mut HttpResponse, headers: &AllHeaders, encrypted:
 mod tests {
     use super::*;
     use pgherd_api::headers::{ExtraHeaders, ServerTokens};
+    use pgherd_types::Result;
 
-    fn of(name: &str, value: &str) -> Result<ExtraHeaders, String> {
+    fn of(name: &str, value: &str) -> Result<ExtraHeaders> {
         ExtraHeaders::new(
             &[(name.to_owned(), value.to_owned())],
             ServerTokens::Minimal,

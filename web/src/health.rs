@@ -4,7 +4,7 @@
 use crate::query::Parameters;
 use pgherd_api::assessment::synchronous;
 use pgherd_types::node_status::NodeStatus;
-use pgherd_types::{Instant, RunningServer, ServerPhase};
+use pgherd_types::{Error, Instant, RunningServer, ServerPhase};
 use std::time::Duration;
 
 /// The result of a health check.
@@ -15,7 +15,7 @@ pub enum Verdict {
     /// 503.
     Unhealthy,
     /// 400: invalid parameter. Ignoring it would route clients to a server they did not request.
-    Invalid(String),
+    Invalid(Error),
 }
 
 /// True if this node has the role or state that `path` names. An unknown path is never true.

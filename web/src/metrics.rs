@@ -11,7 +11,7 @@ mod upgrade;
 
 use page::Page;
 use pgherd_messages::store_manager::StoreStatus;
-use pgherd_types::{Instant, NodeStatus, PRODUCT_VERSION};
+use pgherd_types::{Instant, NodeStatus, PRODUCT_VERSION, Result};
 use std::time::Duration;
 
 /// `store` is `None` with an external DCS.
@@ -20,7 +20,7 @@ pub fn text(
     store: Option<&StoreStatus>,
     certificate_ends: Option<Duration>,
     now: Instant,
-) -> Result<String, String> {
+) -> Result<String> {
     let mut page = Page::new(&status.scope, status.name.as_str());
     compatible::put(&mut page, status, now);
     own::put(&mut page, status, now);
@@ -39,7 +39,7 @@ pub(crate) fn witness_text(
     (scope, name): (&str, &str),
     store: &StoreStatus,
     certificate_ends: Option<Duration>,
-) -> Result<String, String> {
+) -> Result<String> {
     let mut page = Page::new(scope, name);
     page.gauges(
         "pgherd_witness_info",

@@ -433,7 +433,7 @@ async fn ask_node(
 fn parse_failsafe_request(body: &Body) -> Result<RequestFailsafe, Response> {
     let request = FailsafeRequest::from(&Value::Object(body.needed()?));
     let required = |key: &str, text: String| match text.is_empty() {
-        true => Err(body::bad(&format!("{key}: must be text"))),
+        true => Err(body::bad(format!("{key}: must be text"))),
         false => Ok(text),
     };
     let slots = match request.slots {

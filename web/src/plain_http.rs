@@ -5,6 +5,7 @@ use crate::auth::Denied;
 use crate::connection::Client;
 use actix_web::HttpRequest;
 use actix_web::http::header;
+use pgherd_types::log_warning;
 use std::sync::Once;
 
 /// Whether the request crossed the network unencrypted although HTTPS is available.
@@ -21,10 +22,11 @@ pub fn warn_about_password(request: &HttpRequest) {
         && let Some(peer) = request.peer_addr()
     {
         WARNING.call_once(|| {
-            log::warn!(
+            log_warning!(
                 "REST API: {} sent a password over plain HTTP; further such requests are not \
-                 reported; hint: use https on the same port, with the CA of pgherd tls ca",
-                peer.ip().to_canonical()
+                 reported",
+                peer.ip().to_canonical(),
+                hint = "use https on the same port, with the CA of pgherd tls ca"
             );
         });
     }

@@ -4,7 +4,7 @@
 use crate::health::{Verdict, WalStage, dcs_unavailable, is_running, lag, leads, server};
 use crate::query::Parameters;
 use pgherd_types::node_status::NodeStatus;
-use pgherd_types::{Instant, Role};
+use pgherd_types::{Instant, Role, err};
 
 /// True if the coordinator has decided recently: on a leader within `ttl`, on others within twice
 /// that time.
@@ -29,7 +29,7 @@ pub fn readiness(status: &NodeStatus, parameters: &Parameters, now: Instant) -> 
     let stage = match parameters.get("mode") {
         None | Some("apply") => WalStage::Replayed,
         Some("write") => WalStage::Received,
-        Some(other) => return Verdict::Invalid(format!("mode={other}: must be apply or write")),
+        Some(other) => return Verdict::Invalid(err!("mode={other}: must be apply or write")),
     };
     if leads(status, now) {
         return Verdict::Healthy;

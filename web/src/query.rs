@@ -2,15 +2,16 @@
 //! unknown names are ignored.
 
 use actix_web::web::Query;
+use pgherd_types::{Result, err};
 
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
 pub struct Parameters(Vec<(String, String)>);
 
 impl Parameters {
     /// Reads a query string (without `?`).
-    pub fn parse(query: &str) -> Result<Self, String> {
+    pub fn parse(query: &str) -> Result<Self> {
         let pairs = Query::<Vec<(String, String)>>::from_query(query)
-            .map_err(|e| format!("bad query string: {e}"))?;
+            .map_err(|e| err!("bad query string: {e}"))?;
         Ok(Self(
             pairs
                 .into_inner()
@@ -33,12 +34,12 @@ impl Parameters {
             .filter_map(|(name, value)| Some((name.strip_prefix("tag_")?, value.as_str())))
     }
     /// `lag`, in bytes.
-    pub fn lag_bytes(&self) -> Result<Option<u64>, String> {
+    pub fn lag_bytes(&self) -> Result<Option<u64>> {
         let Some(text) = self.get("lag") else {
             return Ok(None);
         };
         bytes(text).map(Some).ok_or_else(|| {
-            format!("lag={text}: must be a number of bytes, or a number with B, kB, MB, GB or TB (letter case matters)")
+            err!("lag={text}: must be a number of bytes, or a number with B, kB, MB, GB or TB (letter case matters)")
         })
     }
 }

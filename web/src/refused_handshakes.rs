@@ -1,5 +1,6 @@
 //! Rate-limited logging of failed TLS handshakes, so that a retrying client cannot flood the log.
 
+use pgherd_types::log_warning;
 use std::collections::HashMap;
 use std::io;
 use std::net::IpAddr;
@@ -21,9 +22,10 @@ pub fn report(client: Option<IpAddr>, error: &io::Error) {
     // Load balancers open and close connections to see whether the port is open.
     let is_port_check = error.kind() == io::ErrorKind::UnexpectedEof;
     if !is_port_check && address.is_some_and(|ip| should_log(&mut logged, ip, Instant::now())) {
-        log::warn!(
-            "REST API: TLS handshake with {peer} failed: {error}; hint: check that the client uses \
-         TLS, trusts the server's CA and presents a valid certificate"
+        log_warning!(
+            "REST API: TLS handshake with {peer} failed: {error}",
+            hint = "check that the client uses TLS, trusts the server's CA and presents a valid \
+                    certificate"
         );
     } else {
         log::debug!("REST API: TLS handshake with {peer} failed: {error}");

@@ -18,6 +18,7 @@ use pgherd_messages::explain::RequestExplanation;
 use pgherd_messages::member_survey::SurveyMembers;
 use pgherd_messages::node::ReloadRequested;
 use pgherd_messages::store_manager::ManagedStore;
+use pgherd_types::{Error, err};
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
@@ -66,11 +67,16 @@ pub type SharedRequests = Arc<OnceLock<Requests>>;
 
 /// An error is the response for the client.
 pub(crate) fn started(requests: &SharedRequests) -> Result<&Requests, Response> {
-    let starting = || unavailable("the node is still starting; hint: try again in a few seconds");
+    let starting = || {
+        unavailable(&err!(
+            "the node is still starting",
+            hint = "try again in a few seconds"
+        ))
+    };
     requests.get().ok_or_else(starting)
 }
 
-fn unavailable(cause: &str) -> Response {
+fn unavailable(cause: &Error) -> Response {
     Response::error(StatusCode::SERVICE_UNAVAILABLE, cause)
 }
 
@@ -88,19 +94,20 @@ where
 {
     let to = recipient_of(started(requests)?)
         .as_ref()
-        .ok_or_else(|| unavailable("this node does not handle such requests"))?;
+        .ok_or_else(|| unavailable(&err!("this node does not handle such requests")))?;
     // Yield, so that even a fast reply is never ready at the first poll. An asynchronous request is
     // then rejected immediately only if the request itself is invalid.
     tokio::task::yield_now().await;
     match tokio::time::timeout(timeout, to.send(message)).await {
         Ok(Ok(response)) => Ok(response),
-        Ok(Err(_)) => Err(unavailable(
-            "pgherd is shutting down, or the request failed; hint: see this node's log",
-        )),
-        Err(_) => Err(unavailable(&format!(
-            "no response within {} seconds; the operation may still be in progress; hint: check \
-             pgherd list before retrying",
-            timeout.as_secs()
+        Ok(Err(_)) => Err(unavailable(&err!(
+            "pgherd is shutting down, or the request failed",
+            hint = "see this node's log"
+        ))),
+        Err(_) => Err(unavailable(&err!(
+            "no response within {} seconds; the operation may still be in progress",
+            timeout.as_secs(),
+            hint = "check pgherd list before retrying"
         ))),
     }
 }

@@ -5,6 +5,7 @@ use actix_web::http::{Method, StatusCode, header};
 use actix_web::{HttpRequest, HttpResponse};
 use pgherd_api::operations::TextResponse;
 use pgherd_messages::cluster_requests::Reply;
+use pgherd_types::err;
 use serde::Serialize;
 
 const JSON: &str = "application/json";
@@ -42,7 +43,7 @@ impl Response {
             Ok(text) => Self::raw_json(code, text),
             Err(e) => Self::error(
                 StatusCode::INTERNAL_SERVER_ERROR,
-                &format!("could not serialize the response: {e}"),
+                err!("could not serialize the response", source = e),
             ),
         }
     }
@@ -54,7 +55,7 @@ impl Response {
             headers: Vec::new(),
         }
     }
-    pub fn error(code: StatusCode, what: &str) -> Self {
+    pub fn error(code: StatusCode, what: impl ToString) -> Self {
         Self::text(code, what)
     }
     pub fn metrics(text: String) -> Self {
@@ -74,16 +75,16 @@ impl Response {
         }
     }
     /// A plain text message, wrapped in JSON if the client accepts it.
-    pub fn text(code: StatusCode, text: impl Into<String>) -> Self {
+    pub fn text(code: StatusCode, text: impl ToString) -> Self {
         Self {
             code,
-            body: Some(text.into()),
+            body: Some(text.to_string()),
             kind: Kind::Text,
             headers: Vec::new(),
         }
     }
     /// Status 400.
-    pub fn refused(text: impl Into<String>) -> Self {
+    pub fn refused(text: impl ToString) -> Self {
         Self::text(StatusCode::BAD_REQUEST, text)
     }
     /// An actor's reply as text.

@@ -40,14 +40,14 @@ fn respond_to_read(
     now: Instant,
 ) -> Response {
     if !is_reading(method) {
-        return error(
+        return Response::error(
             StatusCode::NOT_IMPLEMENTED,
             "Server does not support this operation",
         );
     }
     let parameters = match Parameters::parse(query) {
         Ok(parameters) => parameters,
-        Err(cause) => return error(StatusCode::BAD_REQUEST, &cause),
+        Err(cause) => return Response::error(StatusCode::BAD_REQUEST, &cause),
     };
     match Reading::named(first_segment(path)) {
         Reading::Liveness => liveness(status, now),
@@ -105,7 +105,7 @@ fn health_check(
     let code = match health::check(status, path, parameters, now) {
         Verdict::Healthy => StatusCode::OK,
         Verdict::Unhealthy => StatusCode::SERVICE_UNAVAILABLE,
-        Verdict::Invalid(cause) => return error(StatusCode::BAD_REQUEST, &cause),
+        Verdict::Invalid(cause) => return Response::error(StatusCode::BAD_REQUEST, &cause),
     };
     Response::raw_json(code, status::text(status, now))
 }
@@ -128,7 +128,7 @@ fn config(status: &NodeStatus) -> Response {
     };
     match cluster.config.as_ref().filter(|config| config.valid) {
         Some(config) => Response::raw_json(StatusCode::OK, config.text.clone()),
-        None => error(
+        None => Response::error(
             StatusCode::BAD_GATEWAY,
             "the cluster has no valid dynamic configuration",
         ),
@@ -143,7 +143,7 @@ fn failsafe(status: &NodeStatus) -> Response {
         .and_then(|(cluster, _)| cluster.failsafe.as_ref());
     match members.filter(|_| status.settings.failsafe_mode) {
         Some(members) => Response::json(StatusCode::OK, &FailsafeMembers(members.clone())),
-        None => error(
+        None => Response::error(
             StatusCode::BAD_GATEWAY,
             "failsafe_mode is not enabled, or its members are not known",
         ),
@@ -163,19 +163,15 @@ fn bare(verdict: Verdict) -> Response {
     match verdict {
         Verdict::Healthy => Response::bare(StatusCode::OK),
         Verdict::Unhealthy => Response::bare(StatusCode::SERVICE_UNAVAILABLE),
-        Verdict::Invalid(cause) => error(StatusCode::BAD_REQUEST, &cause),
+        Verdict::Invalid(cause) => Response::error(StatusCode::BAD_REQUEST, &cause),
     }
 }
 
 fn never_read(status: &NodeStatus) -> Response {
-    error(
+    Response::error(
         StatusCode::SERVICE_UNAVAILABLE,
-        &format!("the cluster has not been read from {} yet", status.store),
+        format!("the cluster has not been read from {} yet", status.store),
     )
-}
-
-fn error(code: StatusCode, what: &str) -> Response {
-    Response::error(code, what)
 }
 
 fn metrics(state: &State) -> Response {
@@ -187,7 +183,7 @@ fn metrics(state: &State) -> Response {
         pgherd_clock::boottime(),
     ) {
         Ok(text) => Response::metrics(text),
-        Err(cause) => error(StatusCode::INTERNAL_SERVER_ERROR, &cause),
+        Err(cause) => Response::error(StatusCode::INTERNAL_SERVER_ERROR, &cause),
     }
 }
 

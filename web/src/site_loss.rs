@@ -4,7 +4,7 @@
 use pgherd_api::explain::Explanation;
 use pgherd_api::summary::{Answer, Level, SiteLoss, SitesSummary, Verdict};
 use pgherd_messages::store_manager::{MemberState, MemberStatus, StoreStatus};
-use pgherd_types::{Cluster, CrossSite, Member, Settings, SyncMode};
+use pgherd_types::{Cluster, CrossSite, Error, Member, Settings, SyncMode, err};
 use std::collections::{BTreeMap, BTreeSet};
 
 /// Where the databases and the voters of the store are.
@@ -76,15 +76,17 @@ impl Placement<'_> {
         let verdict = match self.cluster.leader_member() {
             None => return unknown("the cluster has no leader"),
             Some(leader) if leader.doc.site.as_deref() == Some(site) => self.failover(site),
-            Some(leader) if self.commits_would_wait(leader, None) => {
-                no("commits already wait for a standby in strict mode; hint: start one")
-            }
-            Some(leader) if self.commits_would_wait(leader, Some(site)) => no(STRICT_MODE_BLOCKS),
+            Some(leader) if self.commits_would_wait(leader, None) => no(err!(
+                "commits already wait for a standby in strict mode",
+                hint = "start one"
+            )),
+            Some(leader) if self.commits_would_wait(leader, Some(site)) => no(strict_mode_blocks()),
             Some(leader) => yes(format!("{} remains the leader", leader.name)),
         };
         match self.machine_without_site() {
-            Some(name) if verdict.answer == Answer::Yes => unknown(format!(
-                "{name} has no site, and may be lost too; hint: set site in its configuration file"
+            Some(name) if verdict.answer == Answer::Yes => unknown(err!(
+                "{name} has no site, and may be lost too",
+                hint = "set site in its configuration file"
             )),
             _ => verdict,
         }
@@ -109,7 +111,7 @@ impl Placement<'_> {
             .iter()
             .all(|it| self.commits_would_wait(it, Some(site)))
         {
-            no(format!("{names} would take over, but {STRICT_MODE_BLOCKS}"))
+            no(strict_mode_blocks().reword(|it| format!("{names} would take over, but {it}")))
         } else if self.cluster.sync.active_in(mode).is_some() {
             yes(format!(
                 "{names} would take over, with every synchronous commit"
@@ -121,18 +123,26 @@ impl Placement<'_> {
         }
     }
 
-    fn no_successor(&self, site: &str) -> &'static str {
+    fn no_successor(&self, site: &str) -> Error {
         let prefers_remote = matches!(
             self.settings.sync.cross_site,
             CrossSite::RemoteOnly | CrossSite::PreferRemote | CrossSite::Balanced
         );
         if self.survivors(Some(site)).next().is_none() {
-            "no standby is running in another site; hint: start or add one"
+            err!(
+                "no standby is running in another site",
+                hint = "start or add one"
+            )
         } else if self.settings.sync_mode() != SyncMode::Off && !prefers_remote {
-            "no other site is certain to have every commit; hint: run pgherd edit-config -s \
-             synchronous_cross_site=prefer_remote"
+            err!(
+                "no other site is certain to have every commit",
+                hint = "run pgherd edit-config -s synchronous_cross_site=prefer_remote"
+            )
         } else {
-            "no standby in another site is eligible for promotion; hint: see pgherd explain"
+            err!(
+                "no standby in another site is eligible for promotion",
+                hint = "see pgherd explain"
+            )
         }
     }
 
@@ -164,8 +174,12 @@ impl Placement<'_> {
     }
 }
 
-const STRICT_MODE_BLOCKS: &str = "commits would wait, because no permitted standby would remain in \
-                                  strict mode; hint: add a standby in another site";
+fn strict_mode_blocks() -> Error {
+    err!(
+        "commits would wait, because no permitted standby would remain in strict mode",
+        hint = "add a standby in another site"
+    )
+}
 
 fn healthy_voters(store: &StoreStatus) -> impl Iterator<Item = &MemberStatus> {
     let members = store.members.iter();
@@ -180,21 +194,22 @@ fn lost_quorum(store: &StoreStatus, site: &str) -> Option<Verdict> {
         false => "no site may have half of the voters, so add a witness at a third site",
     };
     (2 * remaining <= voters).then(|| {
-        no(format!(
-            "the store would lose its quorum ({remaining} of {voters} voters remain); hint: {hint}"
+        no(err!(
+            "the store would lose its quorum ({remaining} of {voters} voters remain)",
+            hint = "{hint}"
         ))
     })
 }
 
-fn yes(text: impl Into<String>) -> Verdict {
+fn yes(text: impl Into<Error>) -> Verdict {
     Verdict::new(Level::Ok, Answer::Yes, text)
 }
 
-fn no(text: impl Into<String>) -> Verdict {
+fn no(text: impl Into<Error>) -> Verdict {
     Verdict::new(Level::Warning, Answer::No, text)
 }
 
-fn unknown(text: impl Into<String>) -> Verdict {
+fn unknown(text: impl Into<Error>) -> Verdict {
     Verdict::new(Level::Warning, Answer::Unknown, text)
 }
 
@@ -272,7 +287,12 @@ mod tests {
         assert_eq!(answers(&of(&["a1", "b1", "w"])), [Unknown, Unknown]);
         let two_sites = of(&["a1", "a2", "b1"]);
         assert_eq!(answers(&two_sites), [No, Yes]);
-        assert!(two_sites[0].text.contains("witness at a third site"));
+        assert!(
+            two_sites[0]
+                .text
+                .to_string()
+                .contains("witness at a third site")
+        );
     }
 
     #[test]
@@ -283,7 +303,7 @@ mod tests {
         let names = ["a1", "a2", "b1", "b2", "c1"];
         let local_standby = outcomes(&names, None, &settings);
         assert_eq!(answers(&local_standby), [No, Yes, Yes]);
-        assert!(local_standby[0].text.ends_with("prefer_remote"));
+        assert!(local_standby[0].text.to_string().ends_with("prefer_remote"));
         (settings.sync.strict, settings.sync.cross_site) = (true, CrossSite::LocalOnly);
         let of = |successor| answers(&outcomes(&names, Some(successor), &settings));
         assert_eq!((of("b1"), of("c1")), (vec![Yes; 3], vec![No, Yes, Yes]));

@@ -26,7 +26,7 @@ pub fn shown(status: &NodeStatus) -> IndexMap<String, Slot> {
     for SlotNote { slot, state, text } in &status.slot_notes {
         // A missing slot can have notes too.
         let notes = &mut slots.entry(slot.clone()).or_default().notes;
-        notes.insert((*state).to_owned(), text.clone());
+        notes.insert((*state).to_owned(), text.to_string());
     }
     slots
 }

@@ -17,11 +17,16 @@ use actix_web::{HttpRequest, HttpResponse, web};
 use pgherd_api::headers::AllHeaders;
 use pgherd_api::status::StandInStatus;
 use pgherd_messages::node::STAND_IN_HEADER;
-use pgherd_types::MEMBER_HEADER;
+use pgherd_types::{Error, MEMBER_HEADER, err};
 use std::sync::Arc;
 
-const AGENT_DOWN: &str = "the pgherd agent is not running, and only the primary's health checks \
-     are served until the fence deadline; hint: start pgherd on this node";
+fn agent_down() -> Error {
+    err!(
+        "the pgherd agent is not running, and only the primary's health checks are served until \
+         the fence deadline",
+        hint = "start pgherd on this node"
+    )
+}
 
 #[derive(Clone)]
 pub struct StandInState {
@@ -55,7 +60,7 @@ async fn serve(
             },
         )
     } else {
-        Response::error(StatusCode::SERVICE_UNAVAILABLE, AGENT_DOWN)
+        Response::error(StatusCode::SERVICE_UNAVAILABLE, agent_down())
     };
     let mut response = response
         .with_header(STAND_IN_HEADER, "true".to_owned())

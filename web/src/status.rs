@@ -245,7 +245,7 @@ fn extension(status: &NodeStatus) -> StatusExtension {
             .then(|| status.candidacy.as_str().to_owned()),
         refused_request: status.refused_request.as_ref().map(|refused| Refusal {
             revision: Some(refused.mod_revision),
-            cause: Some(refused.cause.clone()),
+            cause: Some(refused.cause.to_string()),
         }),
         virtual_ips: status.virtual_ips.clone(),
         early_failover: status.early.as_ref().map(early_failover),

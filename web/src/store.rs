@@ -5,6 +5,7 @@ use crate::requests::SharedRequests;
 use crate::response::Response;
 use actix_web::http::StatusCode;
 use pgherd_messages::store_manager::{ManagedStore, RequestStore, StoreStatus};
+use pgherd_types::err;
 use serde_json::Value;
 use std::time::Duration;
 
@@ -14,8 +15,11 @@ const REQUEST_TIMEOUT: Duration = Duration::from_secs(55);
 /// An error is the response for a node that has no managed store.
 pub(crate) fn of(requests: &SharedRequests) -> Result<&ManagedStore, Response> {
     let store = crate::requests::started(requests)?.store.as_ref();
-    let text = "this node uses an external DCS; hint: see the section store in the manual";
-    store.ok_or_else(|| Response::error(StatusCode::NOT_FOUND, text))
+    let text = err!(
+        "this node uses an external DCS",
+        hint = "see the section store in the manual"
+    );
+    store.ok_or_else(|| Response::error(StatusCode::NOT_FOUND, &text))
 }
 
 /// `None` with an external DCS, and while the node is starting.
@@ -37,7 +41,10 @@ pub(crate) async fn receive(store: &ManagedStore, body: &Body) -> Result<Respons
         Ok(Ok(Err(cause))) => Err(Response::error(StatusCode::FORBIDDEN, &cause)),
         Ok(Err(_)) | Err(_) => Err(Response::error(
             StatusCode::SERVICE_UNAVAILABLE,
-            "the store manager did not respond; hint: see this node's log",
+            err!(
+                "the store manager did not respond",
+                hint = "see this node's log"
+            ),
         )),
     }
 }

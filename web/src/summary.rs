@@ -23,7 +23,7 @@ use crate::response::Response;
 use actix_web::http::StatusCode;
 use pgherd_messages::explain::RequestExplanation;
 use pgherd_messages::member_survey::{PROBE_TIMEOUT, Probe, SurveyMembers};
-use pgherd_types::NodeStatus;
+use pgherd_types::{NodeStatus, err};
 use std::sync::Arc;
 use std::time::Duration;
 use tokio::sync::Semaphore;
@@ -37,7 +37,7 @@ pub async fn response(state: &State) -> Response {
     let Ok(Ok(_permit)) = tokio::time::timeout(PERMIT_TIMEOUT, PERMITS.acquire()).await else {
         return Response::error(
             StatusCode::SERVICE_UNAVAILABLE,
-            "too many concurrent summary requests; hint: try again",
+            err!("too many concurrent summary requests", hint = "try again"),
         );
     };
     let others = other_members(&state.status.load());

@@ -10,6 +10,7 @@ use crate::{metrics, store};
 use actix_web::http::{Method, StatusCode};
 use actix_web::{HttpRequest, HttpResponse, web};
 use pgherd_messages::store_manager::ManagedStore;
+use pgherd_types::err;
 
 #[derive(Clone)]
 pub(crate) struct Witness {
@@ -52,7 +53,10 @@ async fn respond(
         Reading::Liveness if is_reading(method) => Ok(Response::bare(StatusCode::OK)),
         _ => Err(Response::error(
             StatusCode::SERVICE_UNAVAILABLE,
-            "this node is a witness and has no database; hint: see /store",
+            err!(
+                "this node is a witness and has no database",
+                hint = "see /store"
+            ),
         )),
     }
 }

@@ -24,7 +24,6 @@ struct Peer {
 }
 
 #[derive(Clone, Debug)]
-#[expect(clippy::large_enum_variant, reason = "a run has few inputs")]
 enum Input {
     Postgres(Server),
     Cluster {

@@ -4,10 +4,10 @@ use crate::conditions::host::{
     VIRTUAL_IP_FAILED, VIRTUAL_IP_MISSING, VIRTUAL_IP_NOT_REMOVED, VIRTUAL_IP_UNUSABLE,
 };
 use pgherd_conditions::Kind;
-use pgherd_types::{AddressRole, VirtualIp};
+use pgherd_types::{AddressRole, Error, VirtualIp, err};
 use pgherd_virtual_ip::{is_present, is_servers_only_address, is_up, rights};
 
-const CAPABILITY_HINT: &str = "hint: add AmbientCapabilities=CAP_NET_ADMIN CAP_NET_RAW to the \
+const CAPABILITY_HINT: &str = "add AmbientCapabilities=CAP_NET_ADMIN CAP_NET_RAW to the \
                                [Service] section of the systemd unit, and restart pgherd";
 
 #[derive(Copy, Clone, PartialEq, Eq, Debug)]
@@ -19,7 +19,7 @@ pub enum Action {
 
 pub struct Failure {
     pub action: Action,
-    pub cause: String,
+    pub cause: Error,
 }
 
 /// Leaves at most one condition for the address.
@@ -36,7 +36,7 @@ pub fn publish(ip: &VirtualIp, failure: Option<&Failure>) {
     }
 }
 
-fn problem(ip: &VirtualIp, failure: Option<&Failure>) -> Option<(&'static Kind, String)> {
+fn problem(ip: &VirtualIp, failure: Option<&Failure>) -> Option<(&'static Kind, Error)> {
     let attempt = failure.map(|it| (it.action, it.cause.clone()));
     let (kind, what, cause) = match (attempt, obstacle(ip)) {
         (Some((Action::Add, cause)), obstacle) => (
@@ -49,9 +49,10 @@ fn problem(ip: &VirtualIp, failure: Option<&Failure>) -> Option<(&'static Kind, 
         }
         (_, Some(obstacle)) => (&VIRTUAL_IP_UNUSABLE, "cannot use", obstacle),
         _ if !rights().announces => {
-            let cause = format!(
+            let cause = err!(
                 "pgherd lacks the capability CAP_NET_RAW, so clients may reach the former holder \
-                 for minutes; {CAPABILITY_HINT}"
+                 for minutes",
+                hint = "{CAPABILITY_HINT}"
             );
             (&VIRTUAL_IP_UNUSABLE, "cannot announce", cause)
         }
@@ -66,24 +67,35 @@ fn problem(ip: &VirtualIp, failure: Option<&Failure>) -> Option<(&'static Kind, 
         AddressRole::Replica => &VIRTUAL_IP_FAILED,
     };
     let interface = &ip.interface;
-    let text = format!("{what} the virtual IP address {ip} on {interface}: {cause}");
+    let text = err!(
+        "{what} the virtual IP address {ip} on {interface}",
+        source = cause
+    );
     Some((kind, text))
 }
 
 /// What is known to be wrong without changing the interface.
-fn obstacle(ip: &VirtualIp) -> Option<String> {
+fn obstacle(ip: &VirtualIp) -> Option<Error> {
     Some(match is_up(&ip.interface) {
-        Ok(None) => "no such interface; hint: create the interface, or correct \
-                     virtual_ip.interface and restart pgherd"
-            .to_owned(),
-        Ok(Some(false)) => "the interface is down; hint: enable it with \"ip link set\"".to_owned(),
+        Ok(None) => err!(
+            "no such interface",
+            hint = "create the interface, or correct virtual_ip.interface and restart pgherd"
+        ),
+        Ok(Some(false)) => err!(
+            "the interface is down",
+            hint = "enable it with \"ip link set\""
+        ),
         _ if is_servers_only_address(ip) => {
-            "it is the only address of its interface and appears to belong to this host; hint: \
-             correct virtual_ip, or remove the address with \"ip address delete\""
-                .to_owned()
+            err!(
+                "it is the only address of its interface and appears to belong to this host",
+                hint = "correct virtual_ip, or remove the address with \"ip address delete\""
+            )
         }
         _ if !rights().changes_addresses => {
-            format!("pgherd lacks the capability CAP_NET_ADMIN; {CAPABILITY_HINT}")
+            err!(
+                "pgherd lacks the capability CAP_NET_ADMIN",
+                hint = "{CAPABILITY_HINT}"
+            )
         }
         _ => return None,
     })

@@ -2,7 +2,7 @@
 
 use pgherd_api::backup::{AttemptState, BackupAttempt};
 use pgherd_postgres::OperationControl;
-use pgherd_types::{BackupKind, Instant, WallTime};
+use pgherd_types::{BackupKind, Error, Instant, Result, WallTime, err};
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -21,7 +21,7 @@ pub(super) struct Attempts {
     recent: Vec<BackupAttempt>,
     running: Option<Running>,
     /// The last error and its time, until a backup has succeeded.
-    failure: Option<(String, WallTime)>,
+    failure: Option<(Error, WallTime)>,
     failures: u32,
     not_before: Instant,
 }
@@ -30,11 +30,11 @@ struct Running {
     control: Arc<OperationControl>,
     /// The size of the log, and since when.
     logged: (u64, Instant),
-    cancellation: Option<&'static str>,
+    cancellation: Option<Error>,
 }
 
 impl Running {
-    fn cancel(&mut self, cause: &'static str) {
+    fn cancel(&mut self, cause: Error) {
         self.cancellation = Some(cause);
         self.control.cancel();
     }
@@ -45,8 +45,8 @@ impl Attempts {
         &self.recent
     }
 
-    pub fn failure(&self) -> Option<&str> {
-        self.failure.as_ref().map(|(cause, _)| cause.as_str())
+    pub fn failure(&self) -> Option<&Error> {
+        self.failure.as_ref().map(|(cause, _)| cause)
     }
 
     pub fn running(&self) -> Option<BackupKind> {
@@ -106,7 +106,7 @@ impl Attempts {
         id
     }
 
-    pub fn refuse_request(&mut self, cause: &str) {
+    pub fn refuse_request(&mut self, cause: &Error) {
         if let Some(waiting) = self.with_state(AttemptState::Waiting) {
             (waiting.state, waiting.error) = (AttemptState::Failed, Some(cause.to_owned()));
         }
@@ -142,7 +142,10 @@ impl Attempts {
         if log_bytes != running.logged.0 {
             running.logged = (log_bytes, now);
         } else if now >= running.logged.1 + STALL_TIMEOUT {
-            running.cancel("it has made no progress for an hour; hint: check the repository");
+            running.cancel(err!(
+                "it has made no progress for an hour",
+                hint = "check the repository"
+            ));
         }
         if let Some(attempt) = self.with_state(AttemptState::Running) {
             attempt.percent = percent.or(attempt.percent);
@@ -150,12 +153,10 @@ impl Attempts {
     }
 
     /// Returns the error.
-    pub fn end(&mut self, result: Result<Vec<String>, String>, now: Instant) -> Option<String> {
+    pub fn end(&mut self, result: Result<Vec<Error>>, now: Instant) -> Option<Error> {
         let cancellation = self.running.take().and_then(|it| it.cancellation);
         let warnings = result.clone().unwrap_or_default();
-        let error = result
-            .err()
-            .map(|cause| cancellation.map_or(cause, str::to_owned));
+        let error = result.err().map(|cause| cancellation.unwrap_or(cause));
         if let Some(attempt) = self.with_state(AttemptState::Running) {
             attempt.state = if error.is_some() {
                 AttemptState::Failed
@@ -192,9 +193,9 @@ impl Attempts {
     /// This member has a new role.
     pub fn abandon(&mut self) {
         const CAUSE: &str = "this member is no longer the primary";
-        self.refuse_request(CAUSE);
+        self.refuse_request(&CAUSE.into());
         if let Some(running) = &mut self.running {
-            running.cancel(CAUSE);
+            running.cancel(CAUSE.into());
         }
         (self.failure, self.failures, self.not_before) = (None, 0, Instant::default());
     }
@@ -215,7 +216,7 @@ mod tests {
         assert!(attempts.begin(Some(Incremental), at(0)).is_some());
         assert_eq!(attempts.request(Incremental), attempts.request(Full));
         assert!(attempts.begin(None, at(1)).is_none());
-        attempts.end(Err("full disk".to_owned()), at(2));
+        attempts.end(Err("full disk".into()), at(2));
         assert!(!attempts.may_begin(at(11)) && attempts.may_begin(at(12)));
         assert_eq!(
             attempts.begin(None, at(3)).map(|(kind, _)| kind),
@@ -234,8 +235,9 @@ mod tests {
         assert!(control.check_cancelled().is_err());
         assert!(
             attempts
-                .end(Err("cancelled".to_owned()), at(4601))
+                .end(Err("cancelled".into()), at(4601))
                 .unwrap()
+                .to_string()
                 .contains("no progress")
         );
     }

@@ -7,8 +7,8 @@ use pgherd_clock::{boottime, wall};
 use pgherd_messages::coordinator::BackupReported;
 use pgherd_messages::events::EventInput;
 use pgherd_messages::operation_progress::timestamp;
-use pgherd_postgres::{ArchiverTrouble, Backup, Expiry, REPOSITORY_FULL, Survey, time_text};
-use pgherd_types::{BackupProblem, BackupReport, LatestBackup};
+use pgherd_postgres::{ArchiverTrouble, Backup, Expiry, Survey, repository_full, time_text};
+use pgherd_types::{BackupProblem, BackupReport, Error, LatestBackup, err};
 use serde_json::json;
 use std::time::Duration;
 
@@ -18,9 +18,14 @@ const SURVEY_DURATION_MAX: Duration = Duration::from_secs(150);
 const OVERDUE_AFTER_MS: i64 = 600_000;
 /// A gap that a later backup has bridged, or the loss of all backups, is reported for this long.
 const GAP_REPORT_MS: i64 = 86_400_000;
-pub(super) const RETENTION_UNSET: &str = "no backup is expired, because the repository has more full backups than the default retains; hint: run pgherd edit-config -s backup.retention=NUMBER";
+pub(super) fn retention_unset() -> Error {
+    err!(
+        "no backup is expired, because the repository has more full backups than the default retains",
+        hint = "run pgherd edit-config -s backup.retention=NUMBER"
+    )
+}
 
-fn damage(survey: &Survey) -> Option<String> {
+fn damage(survey: &Survey) -> Option<Error> {
     let ((member, files), label) = (survey.damage.as_ref()?, &survey.backups.last()?.label);
     let member = member.as_deref().unwrap_or("its source");
     let more = match files.len() {
@@ -34,9 +39,10 @@ fn damage(survey: &Survey) -> Option<String> {
         ),
         None => ("no clean backup reaches the current data".to_owned(), ""),
     };
-    Some(format!(
-        "the backup {label} has found damaged pages on {member}, in the file {}{more}; {kept}; hint: reinitialize {member}, after a switchover if it is the primary{repair}; then run pgherd backup --full",
-        files.first().map_or("?", String::as_str)
+    Some(err!(
+        "the backup {label} has found damaged pages on {member}, in the file {}{more}; {kept}",
+        files.first().map_or("?", String::as_str),
+        hint = "reinitialize {member}, after a switchover if it is the primary{repair}; then run pgherd backup --full"
     ))
 }
 
@@ -103,13 +109,17 @@ impl BackupKeeper {
         let is_hung = self
             .surveying_since
             .is_some_and(|at| boottime() >= at + SURVEY_DURATION_MAX);
-        let hung = is_hung
-            .then(|| "the backup repository does not respond; hint: check its storage".to_owned());
+        let hung = is_hung.then(|| {
+            err!(
+                "the backup repository does not respond",
+                hint = "check its storage"
+            )
+        });
         let failing = self.survey.as_ref().and_then(|it| it.result.clone().err());
         let full = self
             .survey()
             .filter(|it| it.is_full)
-            .map(|_| REPOSITORY_FULL.to_owned());
+            .map(|_| repository_full());
         let archiver = self
             .archiver
             .clone()
@@ -133,7 +143,10 @@ impl BackupKeeper {
                     .survey
                     .as_ref()
                     .is_some_and(|it| it.lacks_leaders_backup());
-                let text = "the backup repository lacks the primary's latest backup, so it is not the same one, and a failover would split the backups; hint: check backup.repository, and that it is mounted";
+                let text = err!(
+                    "the backup repository lacks the primary's latest backup, so it is not the same one, and a failover would split the backups",
+                    hint = "check backup.repository, and that it is mounted"
+                );
                 found.push((
                     BackupProblem::REPOSITORY_DIFFERS,
                     differs.then(|| text.to_owned()),
@@ -141,10 +154,10 @@ impl BackupKeeper {
             }
             Duty::Primary(..) => found.extend(self.problems_of_primary()),
         }
-        let warnings = self.survey().map(|it| it.warnings.join("; "));
+        let warnings = self.survey().map(|it| &it.warnings);
         found.push((
             BackupProblem::BACKUP_WARNING,
-            warnings.filter(|it| !it.is_empty()),
+            warnings.filter(|it| !it.is_empty()).map(Error::join),
         ));
         found
             .into_iter()
@@ -152,7 +165,7 @@ impl BackupKeeper {
             .collect()
     }
 
-    fn problems_of_primary(&self) -> [(&'static str, Option<String>); 5] {
+    fn problems_of_primary(&self) -> [(&'static str, Option<Error>); 5] {
         let (now, survey) = (wall(), self.survey());
         let gap = survey.and_then(|survey| {
             let (segment, at) = survey.gap.as_ref()?;
@@ -161,16 +174,18 @@ impl BackupKeeper {
                 Some(_) => "the time until the next backup cannot be restored",
                 None => "nothing later can be restored until the next backup",
             };
-            Some(format!(
-                "the archive lacks the WAL segment {segment}, written after {}; {consequence}; hint: see pgherd backup list",
-                time_text(*at)
+            Some(err!(
+                "the archive lacks the WAL segment {segment}, written after {}; {consequence}",
+                time_text(*at),
+                hint = "see pgherd backup list"
             ))
         });
         let emptied = self.emptied_at.filter(|at| now.0 <= at.0 + GAP_REPORT_MS);
         let emptied = emptied.map(|at| {
-            format!(
-                "all backups had disappeared from the repository by {}, so nothing earlier can be restored; hint: if that is unexpected, check that it is mounted; this warning ends after a day",
-                time_text(at)
+            err!(
+                "all backups had disappeared from the repository by {}, so nothing earlier can be restored",
+                time_text(at),
+                hint = "if that is unexpected, check that it is mounted; this warning ends after a day"
             )
         });
         let overdue = self.due(now).and_then(|(_, since)| since);
@@ -188,20 +203,21 @@ impl BackupKeeper {
                 BackupProblem::BACKUP_FAILED,
                 self.attempts
                     .failure()
-                    .map(|it| format!("the last backup has failed: {it}")),
+                    .map(|it| err!("the last backup has failed", source = it)),
             ),
             (
                 BackupProblem::BACKUP_OVERDUE,
                 overdue.map(|at| {
-                    format!(
-                        "the backup that was due at {} is overdue; hint: run pgherd backup",
-                        time_text(at)
+                    err!(
+                        "the backup that was due at {} is overdue",
+                        time_text(at),
+                        hint = "run pgherd backup"
                     )
                 }),
             ),
             (
                 BackupProblem::RETENTION_UNSET,
-                expires_nothing.then(|| RETENTION_UNSET.to_owned()),
+                expires_nothing.then(retention_unset),
             ),
         ]
     }

@@ -1,6 +1,6 @@
 //! The requests of the REST API.
 
-use super::{BackupKeeper, Duty, NOT_PRIMARY, on_thread};
+use super::{BackupKeeper, Duty, not_primary, on_thread};
 use actix::prelude::*;
 use pgherd_api::backup::BackupStatus;
 use pgherd_api::cluster_operation::ClusterOperationAccepted;
@@ -8,6 +8,7 @@ use pgherd_clock::boottime;
 use pgherd_messages::backup_keeper::{QueryBackups, RequestBackup};
 use pgherd_messages::cluster_requests::Reply;
 use pgherd_postgres::{OperationControl, Outcome, archive_now, create_repository, expire_backups};
+use pgherd_types::err;
 use serde_json::json;
 use std::time::Duration;
 
@@ -44,10 +45,11 @@ impl Handler<RequestBackup> for BackupKeeper {
                 return self.reply_after(move |control| {
                     Ok(
                         match expire_backups(&server, expiry, timeline, control)?.as_slice() {
-                            [] => {
-                                "no full backup is beyond the retention; hint: lower backup.retention with pgherd edit-config"
-                                    .to_owned()
-                            }
+                            [] => err!(
+                                "no full backup is beyond the retention",
+                                hint = "lower backup.retention with pgherd edit-config"
+                            )
+                            .to_string(),
                             labels => format!(
                                 "expired {}, with the dependent backups and WAL",
                                 labels.join(", ")
@@ -56,7 +58,7 @@ impl Handler<RequestBackup> for BackupKeeper {
                     )
                 });
             }
-            _ if !matches!(self.duty, Duty::Primary(..)) => Reply::new(409, NOT_PRIMARY),
+            _ if !matches!(self.duty, Duty::Primary(..)) => Reply::new(409, not_primary()),
             (RequestBackup::Take(kind), _) => {
                 let id = Some(self.attempts.request(kind));
                 self.is_outdated = true;

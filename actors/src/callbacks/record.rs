@@ -5,7 +5,7 @@
 use super::transitions::Event;
 use pgherd_postgres::Postgres;
 use pgherd_state_file::names;
-use pgherd_types::{CallbackAction, Role};
+use pgherd_types::{CallbackAction, Role, log_warning};
 use std::fs;
 use std::io::ErrorKind;
 use std::path::PathBuf;
@@ -27,10 +27,11 @@ pub fn before(server: &Postgres, event: &Event) {
     if event.role == Role::Primary && starts {
         let path = path(server);
         if let Err(e) = fs::write(&path, "") {
-            log::warn!(
+            log_warning!(
                 "could not write {}: {e}; if pgherd crashes now, it may not call on_role_change \
-                 demoted after restarting; hint: check disk space and permissions",
-                path.display()
+                 demoted after restarting",
+                path.display(),
+                hint = "check disk space and permissions"
             );
         }
     }

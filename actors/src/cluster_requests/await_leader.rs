@@ -5,7 +5,7 @@ use super::STATUS_POLL_INTERVAL;
 use arc_swap::ArcSwap;
 use pgherd_messages::cluster_requests::{Reply, RequestFailover};
 use pgherd_types::{
-    Cluster, FailoverKey, Instant, MemberName, NodeStatus, RefusedRequest, Revision, Role,
+    Cluster, Error, FailoverKey, Instant, MemberName, NodeStatus, RefusedRequest, Revision, Role,
 };
 use std::time::Duration;
 
@@ -141,10 +141,10 @@ impl Awaited {
             Some(seen) => revision == seen,
             None => revision.is_written_after(self.revision_before),
         };
-        let sounds_like_success = |text: &str| {
+        let sounds_like_success = |text: &Error| {
             ["switched over", "failed over"]
                 .iter()
-                .any(|word| text.contains(word))
+                .any(|word| text.to_string().contains(word))
         };
         let reason = refused.filter(|refused| {
             is_ours(refused.mod_revision) && !sounds_like_success(&refused.cause)

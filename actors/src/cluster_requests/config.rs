@@ -6,7 +6,7 @@ use super::{Access, Now, STATUS_POLL_INTERVAL};
 use pgherd_dynamic_config::{DynamicConfig, new_errors, null_slot_warnings, read};
 use pgherd_messages::cluster_requests::{Reply, RequestConfig};
 use pgherd_postgres::{PostgresOptions, validate_changed_parameters};
-use pgherd_types::{Cluster, ConfigKey, DcsError, DcsWrite, Revision};
+use pgherd_types::{Cluster, ConfigKey, DcsError, DcsWrite, Error, Revision, err};
 use serde_json::{Map, Value};
 use std::sync::Arc;
 use std::time::Duration;
@@ -58,7 +58,10 @@ pub(super) async fn perform(
             Err(DcsError::Conflict)
                 if tries < TRIES && matches!(request, RequestConfig::Patch(_)) => {}
             Err(DcsError::Conflict) => {
-                let text = "the configuration was changed concurrently; nothing was written; hint: read it again and retry";
+                let text = err!(
+                    "the configuration was changed concurrently; nothing was written",
+                    hint = "read it again and retry"
+                );
                 return Err(Reply::new(409, text));
             }
             Err(cause) => {
@@ -73,7 +76,7 @@ pub(super) async fn perform(
                 };
                 return Err(Reply::new(
                     code,
-                    format!("could not write the configuration: {cause}"),
+                    err!("could not write the configuration", source = cause),
                 ));
             }
         }
@@ -89,8 +92,10 @@ fn changed(key: Option<&ConfigKey>, request: &RequestConfig) -> Result<Option<St
         (RequestConfig::Patch(_), None) => {
             return Err(Reply::new(
                 503,
-                "the cluster has no valid dynamic configuration to change; hint: replace it with \
-                 PUT /config or pgherd edit-config --replace",
+                err!(
+                    "the cluster has no valid dynamic configuration to change",
+                    hint = "replace it with PUT /config or pgherd edit-config --replace"
+                ),
             ));
         }
     };
@@ -150,12 +155,12 @@ async fn reject_invalid_parameters(
     Ok(())
 }
 
-fn reject(errors: &[String]) -> Result<(), Reply> {
+fn reject(errors: &[Error]) -> Result<(), Reply> {
     match errors.is_empty() {
         true => Ok(()),
         false => Err(Reply::new(
             400,
-            format!("nothing was written: {}", errors.join("; ")),
+            Error::join(errors).context("nothing was written"),
         )),
     }
 }

@@ -14,7 +14,7 @@ use pgherd_kernel::{
 use pgherd_messages::cluster_requests::{Reply, RequestFailover};
 use pgherd_types::{
     Cluster, DcsError, DcsWrite, FailoverKey, Member, MemberName, PeerReport, PeerResponse,
-    PeerTarget, RefusedRequest, Revision, RevisionGuard, Schedule, Settings,
+    PeerTarget, RefusedRequest, Revision, RevisionGuard, Schedule, Settings, err,
 };
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -190,7 +190,7 @@ async fn leader_serves(access: &Access, cluster: &Cluster) -> bool {
 async fn probe(access: &Access, members: &[&Member], purpose: &str) -> Vec<PeerReport> {
     let probes = members.iter().map(|member| async {
         let Some(api_url) = member.doc.api_url.clone() else {
-            let response = PeerResponse::Silent("its member key has no api_url".to_owned());
+            let response = PeerResponse::Silent(err!("its member key has no api_url"));
             return PeerReport {
                 name: member.name.clone(),
                 response,
@@ -220,10 +220,10 @@ fn judge(
         && cluster.needs_down_statement(settings, candidate)
     {
         let command = cluster.failover_command(settings, candidate);
-        let text = format!(
+        let text = err!(
             "failover is not possible: {candidate} is not in the failsafe key, so the former \
-             primary may still be running in failsafe mode; hint: make sure that it is down, then \
-             run {command}"
+             primary may still be running in failsafe mode",
+            hint = "make sure that it is down, then run {command}"
         );
         return Err(Reply::new(412, text));
     }
@@ -257,15 +257,12 @@ fn judge(
         Err(cause) => cause,
     };
     let lacks_slots = matches!(&cause, NoCandidate::Able(members) if members.iter().any(|(_, cause)| matches!(cause, Obstacle::LacksSlots(_))));
-    let hint = if lacks_slots {
-        "; hint: GET /patroni on that member shows the cause; a failover to it is still possible"
-    } else {
-        ""
-    };
-    let text = format!(
-        "{} is not possible: no good candidates have been found: {cause}{hint}",
+    let hint = "GET /patroni on that member shows the cause; a failover to it is still possible";
+    let text = err!(
+        "{} is not possible: no good candidates have been found: {cause}",
         request.action
-    );
+    )
+    .with_hints(lacks_slots.then_some(hint));
     log::info!("{text}");
     Err(Reply::new(412, text))
 }

@@ -3,7 +3,7 @@
 use super::{Access, Now};
 use pgherd_api::cluster_operation::ClusterOperationAccepted;
 use pgherd_messages::cluster_requests::Reply;
-use pgherd_types::{DcsError, DcsWrite, OperationRequest};
+use pgherd_types::{DcsError, DcsWrite, OperationRequest, err};
 use serde_json::json;
 
 /// The leader may advance the operation between the read and the write.
@@ -25,9 +25,11 @@ pub(super) async fn perform(access: &Access, request: OperationRequest) -> Resul
             Ok(()) => return Ok(Reply::new(202, json!(accepted).to_string())),
             Err(DcsError::Conflict) => {}
             Err(cause) => {
-                let text = format!(
-                    "could not write the request to {}: {cause}; hint: check whether it has taken effect",
-                    access.store()
+                let text = err!(
+                    "could not write the request to {}",
+                    access.store(),
+                    source = cause,
+                    hint = "check whether it has taken effect"
                 );
                 return Err(Reply::new(503, text));
             }
@@ -35,6 +37,6 @@ pub(super) async fn perform(access: &Access, request: OperationRequest) -> Resul
     }
     Err(Reply::new(
         409,
-        "the operation keeps changing; hint: try again",
+        err!("the operation keeps changing", hint = "try again"),
     ))
 }

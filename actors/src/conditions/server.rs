@@ -1,6 +1,7 @@
 //! The conditions of the actors that manage PostgreSQL.
 
 use pgherd_conditions::{Kind, conditions};
+use pgherd_types::Error;
 use std::time::Duration;
 use tokio::task::JoinHandle;
 use tokio::time::{Instant, sleep};
@@ -48,7 +49,7 @@ impl FailingOrders {
     }
 
     /// Call this after each order.
-    pub fn record(&mut self, failure: Option<String>) {
+    pub fn record(&mut self, failure: Option<Error>) {
         let (kind, mut since) = (self.kind, Instant::now());
         if let Some((first, expiry)) = self.failing.take()
             && !expiry.is_finished()
@@ -82,10 +83,10 @@ mod tests {
         };
         let mut orders = FailingOrders::new(&SYNC_NOT_APPLIED);
         for _ in 0..2 {
-            orders.record(Some("failed".to_owned()));
+            orders.record(Some("failed".into()));
             sleep(FAILURE_GRACE).await;
             assert!(!is_active());
-            orders.record(Some("failed".to_owned()));
+            orders.record(Some("failed".into()));
             assert!(is_active());
             sleep(FAILURE_EXPIRY * 2).await;
             assert!(!is_active());

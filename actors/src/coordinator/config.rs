@@ -4,7 +4,7 @@
 
 use crate::conditions::node::DYNAMIC_CONFIG_INVALID;
 use pgherd_dynamic_config::DynamicConfig;
-use pgherd_types::{Cluster, LocalPolicy, Revision, Settings, StoreDescription};
+use pgherd_types::{Cluster, LocalPolicy, Revision, Settings, StoreDescription, log_error};
 use std::sync::Arc;
 
 /// The configuration in use.
@@ -19,8 +19,9 @@ impl ConfigTree {
     /// Starts with the local section `bootstrap.dcs` as JSON text.
     pub fn new(bootstrap_dcs: &str, policy: LocalPolicy) -> Self {
         let config = DynamicConfig::first(bootstrap_dcs).unwrap_or_else(|e| {
-            log::error!(
-                "{e}; using the default configuration; hint: correct it with pgherd edit-config"
+            log_error!(
+                "{e}; using the default configuration",
+                hint = "correct it with pgherd edit-config"
             );
             DynamicConfig::default()
         });

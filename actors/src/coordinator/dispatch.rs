@@ -18,7 +18,7 @@ use pgherd_messages::postgres_operator::{OperatorCommand, StartOperation};
 use pgherd_messages::responder::Responder;
 use pgherd_messages::slot_manager::AlignSlots;
 use pgherd_messages::sync_manager::AlignSync;
-use pgherd_types::{DcsError, DcsWrite, Instant, MemberName, Now, OperationEnd, Settings};
+use pgherd_types::{DcsError, DcsWrite, Instant, MemberName, Now, OperationEnd, Settings, err};
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -314,7 +314,7 @@ impl Coordinator {
         ctx.spawn(
             wrap_future::<_, Self>(request).map(|response, coordinator, ctx| {
                 let result = response
-                    .unwrap_or_else(|_| Err("the PostgreSQL operator did not respond".to_owned()));
+                    .unwrap_or_else(|_| Err(err!("the PostgreSQL operator did not respond")));
                 coordinator.turn(Observation::UpgradeTaskFinished(result), ctx);
             }),
         );
@@ -328,7 +328,7 @@ impl Coordinator {
         ctx.spawn(
             wrap_future::<_, Self>(request).map(move |response, coordinator, ctx| {
                 let result = response
-                    .unwrap_or_else(|_| Err("the PostgreSQL operator did not respond".to_owned()));
+                    .unwrap_or_else(|_| Err(err!("the PostgreSQL operator did not respond")));
                 coordinator.turn(Observation::RestoreChecked { id, result }, ctx);
             }),
         );
@@ -344,9 +344,9 @@ impl Coordinator {
             wrap_future::<_, Self>(request).map(move |result, coordinator, ctx| {
                 let refused = match result {
                     Ok(Ok(Ok(()))) => return,
-                    Ok(Ok(Err(busy))) => format!("operation {} is still running", busy.0.0),
+                    Ok(Ok(Err(busy))) => err!("operation {} is still running", busy.0.0),
                     Ok(Err(_)) | Err(_) => {
-                        "the internal PostgreSQL operator did not respond".to_owned()
+                        err!("the internal PostgreSQL operator did not respond")
                     }
                 };
                 coordinator.turn(
@@ -379,7 +379,7 @@ impl Coordinator {
         ctx.spawn(
             wrap_future::<_, Self>(request).map(move |result, coordinator, ctx| {
                 let result = result.ok().and_then(Result::ok);
-                let result = result.unwrap_or_else(|| Err("the query timed out".to_owned()));
+                let result = result.unwrap_or_else(|| Err(err!("the query timed out")));
                 coordinator
                     .sync_log
                     .standby_queried(&member, result.as_ref().err());
@@ -409,10 +409,10 @@ impl Coordinator {
                 let store = &coordinator.kernel.me().store;
                 let result = match result {
                     Ok(Ok(result)) => result,
-                    Ok(Err(e)) => Err(DcsError::OutcomeUnknown(format!(
+                    Ok(Err(e)) => Err(DcsError::OutcomeUnknown(err!(
                         "the {store} client of pgherd did not accept the request: {e}"
                     ))),
-                    Err(_) => Err(DcsError::OutcomeUnknown(format!(
+                    Err(_) => Err(DcsError::OutcomeUnknown(err!(
                         "the request to {store} timed out"
                     ))),
                 };

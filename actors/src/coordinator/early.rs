@@ -12,7 +12,7 @@ use pgherd_kernel::{EarlyFact, Observation};
 use pgherd_messages::coordinator::{EarlyResponse, RequestFencingVote, RequestReach, VoteRefusal};
 use pgherd_messages::dcs_watcher::{DcsCommand, FreshCluster, TookOver};
 use pgherd_messages::peer_prober::{ProberCommand, RequestFencingVotes};
-use pgherd_types::{DcsError, FencingVote, Revision, SyncWrite, TakeOver};
+use pgherd_types::{DcsError, FencingVote, Revision, SyncWrite, TakeOver, err};
 use std::future::ready;
 use std::time::Duration;
 use tokio::sync::oneshot;
@@ -61,7 +61,7 @@ impl Coordinator {
             if is_on_disk {
                 return coordinator.take_over(takeover, ctx);
             }
-            let cause = "this node's fencing vote is not yet durable".to_owned();
+            let cause = err!("this node's fencing vote is not yet durable");
             coordinator.turn(Observation::AcquireRefused(DcsError::Denied(cause)), ctx);
         });
     }

@@ -83,7 +83,7 @@ impl Coordinator {
     fn reason_text(&self, member: &MemberName, reason: &pgherd_kernel::Reason) -> ExplainedReason {
         ExplainedReason {
             id: reason.id().into(),
-            text: self.kernel.message_about(member, reason).into(),
+            text: self.kernel.message_about(member, reason).to_string().into(),
         }
     }
 }
@@ -145,7 +145,7 @@ fn facts(kernel: &Node, status: &NodeStatus, now: Instant) -> Vec<Fact> {
         facts.push(fact("early_failover", value, age(evidence.voted_at)));
     }
     if let Some(slow) = &status.slow_network {
-        facts.push(fact("slow_network", json!(slow.to_string()), None));
+        facts.push(fact("slow_network", json!(slow.warning()), None));
     }
     if status.settings.pause {
         facts.push(fact("maintenance_mode", json!(true), None));

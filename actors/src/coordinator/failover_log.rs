@@ -71,7 +71,9 @@ fn loss_line(
         let line = format!("{leader} has released the leader lock: {text}");
         (Level::Info, line)
     } else {
-        let stall = stall.map(|it| format!("; {it}")).unwrap_or_default();
+        let stall = stall
+            .map(|it| format!("; {}", it.warning()))
+            .unwrap_or_default();
         (
             Level::Warn,
             format!("the leader {leader} was lost: {text}{stall}"),

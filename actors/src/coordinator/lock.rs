@@ -8,7 +8,7 @@ use actix::prelude::*;
 use pgherd_kernel::Observation;
 use pgherd_messages::dcs_watcher::DcsCommand;
 use pgherd_messages::postgres_operator::OperatorCommand;
-use pgherd_types::{DcsError, Instant, LeaseId, RevisionGuard, StatusKey};
+use pgherd_types::{DcsError, Instant, LeaseId, Result, RevisionGuard, StatusKey, err};
 use std::time::Duration;
 
 /// How often to check whether the guard process is armed, before PostgreSQL is adopted.
@@ -58,7 +58,7 @@ impl Coordinator {
                     let cause = "could not write the lease record".to_owned();
                     coordinator.turn(
                         Observation::LeaseRefused {
-                            cause: DcsError::OutcomeUnknown(cause),
+                            cause: DcsError::OutcomeUnknown(cause.into()),
                         },
                         ctx,
                     );
@@ -113,7 +113,7 @@ impl Coordinator {
                 return coordinator.acquire(sync, until, ctx);
             }
             log::warn!("could not adopt PostgreSQL: the guard process is not ready; leaving it running and retrying");
-            let cause = "the guard process is not ready".to_owned();
+            let cause = err!("the guard process is not ready");
             coordinator.turn(Observation::AcquireRefused(DcsError::Denied(cause)), ctx);
         }));
     }
@@ -187,10 +187,7 @@ impl Coordinator {
     }
 
     /// Prevents other processes from starting PostgreSQL here. Fails if one already has.
-    fn block_server_start(
-        &self,
-        is_needed: bool,
-    ) -> impl Future<Output = Result<(), String>> + use<> {
+    fn block_server_start(&self, is_needed: bool) -> impl Future<Output = Result<()>> + use<> {
         let close = is_needed.then(|| {
             crate::mailbox::request(&self.links.operator, OperatorCommand::CloseDirectory)
         });

@@ -4,7 +4,7 @@ use super::Coordinator;
 use pgherd_api::events::{PgBouncerPaused, PgBouncerResumed};
 use pgherd_kernel::{Change, PauseFailures};
 use pgherd_messages::events::EventInput;
-use pgherd_types::{Instant, millis};
+use pgherd_types::{Instant, log_warning, millis};
 use serde_json::json;
 
 /// What was already reported.
@@ -49,18 +49,18 @@ impl Coordinator {
             problems,
         } = failures;
         if !failed.is_empty() {
-            log::warn!(
-                "stopping PostgreSQL although these PgBouncers could not be paused: {}; hint: \
-                 see the logs of their members",
-                failed.join(", ")
+            log_warning!(
+                "stopping PostgreSQL although these PgBouncers could not be paused: {}",
+                failed.join(", "),
+                hint = "see the logs of their members"
             );
         }
         if !busy.is_empty() {
-            log::warn!(
+            log_warning!(
                 "stopping PostgreSQL and terminating transactions that exceeded \
-                 pgbouncer.pause_timeout at {}; hint: raise pause_timeout, or set \
-                 on_pause_timeout: cancel",
-                busy.join(", ")
+                 pgbouncer.pause_timeout at {}",
+                busy.join(", "),
+                hint = "raise pause_timeout, or set on_pause_timeout: cancel"
             );
         }
         for problem in &problems {

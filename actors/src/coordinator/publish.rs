@@ -3,17 +3,18 @@
 use super::{Coordinator, conditions, reason_log, sync_log};
 use pgherd_kernel::{Breach, Status};
 use pgherd_messages::events::EventInput;
-use pgherd_types::{NodeStatus, Now};
+use pgherd_types::{NodeStatus, Now, log_error};
 use std::sync::Arc;
 
 impl Coordinator {
     pub(super) fn publish(&mut self, step: &Status, now: Now) {
         if let Some(Breach { id, what }) = &step.breach {
             self.metrics.breach();
-            log::error!(
+            log_error!(
                 target: "critical",
                 "a decision would violate invariant {id} ({what}); applying the safe fallback \
-                 instead; hint: please report this as a bug"
+                 instead",
+                hint = "please report this as a bug"
             );
             debug_assert!(false, "invariant {id}: {what}");
         }
@@ -27,7 +28,7 @@ impl Coordinator {
         };
         if reason_log::is_planned_election(&status) {
             // The hints are about an election that does not end, and suggest a loss of data.
-            status.reason.text = pgherd_conditions::split_hint(&status.reason.text).0;
+            status.reason.text = status.reason.text.without_hint();
         }
         conditions::update(&step.reason, &status);
         status.conditions = conditions::active(&status);

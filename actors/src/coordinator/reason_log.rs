@@ -11,7 +11,7 @@ pub(super) struct ReasonLog(Option<(String, Instant)>);
 impl ReasonLog {
     /// The debug level adds the reason id, which is stable across releases, unlike the message.
     pub fn decided(&mut self, reason: &Reason, status: &NodeStatus) {
-        let (text, now) = (status.reason.text.as_str(), status.turned_at);
+        let (text, now) = (&*status.reason.text.to_string(), status.turned_at);
         let loop_wait = status.settings.loop_wait;
         let subject = match reason {
             Reason::ShuttingDown { .. } => text, // log every step

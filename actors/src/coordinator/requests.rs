@@ -7,7 +7,7 @@ use pgherd_kernel::{Node, Observation};
 use pgherd_messages::coordinator::{FailsafeResponse, RequestFailsafe, RequestNodeOperation};
 use pgherd_messages::dcs_watcher::{DcsCommand, FreshCluster};
 use pgherd_messages::postgres_operator::{OperatorCommand, PrepareRestart};
-use pgherd_types::{NodeRequest, NodeRequestResult, PostgresState, RequestId};
+use pgherd_types::{NodeRequest, NodeRequestResult, PostgresState, RequestId, err};
 use std::collections::BTreeMap;
 use std::future::{Future, ready};
 use std::sync::Arc;
@@ -160,7 +160,7 @@ impl Coordinator {
         async move {
             match tokio::time::timeout(allowed, response).await {
                 Ok(Ok(end)) => end,
-                Ok(Err(_)) => NodeRequestResult::Failed("the agent is shutting down".to_owned()),
+                Ok(Err(_)) => NodeRequestResult::Failed(err!("the agent is shutting down")),
                 Err(_) => NodeRequestResult::StillStarting,
             }
         }

@@ -3,7 +3,7 @@
 
 use crate::conditions::node::ADDRESS_SHARED;
 use pgherd_messages::events::{EventInput, EventSink};
-use pgherd_types::{Cluster, MemberName};
+use pgherd_types::{Cluster, MemberName, log_error};
 use serde_json::json;
 
 /// What was already logged.
@@ -16,10 +16,10 @@ impl SharedAddresses {
         let shared = cluster.shared_addresses();
         for (address, members) in shared.iter().filter(|one| !self.0.contains(one)) {
             let names: Vec<&str> = members.iter().map(MemberName::as_str).collect();
-            log::error!(
-                "several members have the address {address}: {}; only one of them is reachable; \
-                 hint: correct connect_address on the others and restart pgherd there",
-                names.join(", ")
+            log_error!(
+                "several members have the address {address}: {}; only one of them is reachable",
+                names.join(", "),
+                hint = "correct connect_address on the others and restart pgherd there"
             );
             events.send(EventInput::Happened(
                 "member.address_shared",

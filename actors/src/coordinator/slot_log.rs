@@ -2,7 +2,7 @@
 //! logical slots are Patroni's, because tools match them.
 
 use crate::conditions::node::{SLOT_UNSAFE, SLOT_WARNING};
-use pgherd_types::SlotNote;
+use pgherd_types::{SlotNote, err};
 use std::collections::BTreeSet;
 
 /// A logical slot of a standby that is not safe to use yet. This is normal and takes a while.
@@ -54,7 +54,7 @@ pub(super) fn update_conditions(notes: &[SlotNote]) {
     let found = |SlotNote { slot, state, text }: &SlotNote| {
         (
             format!("{slot} {state}"),
-            format!("replication slot {slot}: {text}"),
+            err!("replication slot {slot}", source = text),
         )
     };
     // An unsafe promotion is a past event, an unknown slot can be deliberate, and the slot manager

@@ -14,13 +14,13 @@ impl SlowNetworkLog {
             return;
         }
         match found {
-            Some(slow) => log::warn!("{slow}"),
+            Some(slow) => log::warn!("{}", slow.warning()),
             None => log::info!("the network of this node is no longer reported as slow"),
         }
         let better = found.map(|slow| &slow.better);
         events.send(EventInput::Happened(
             "network.slow",
-            json!({"better": better, "text": found.map(SlowNetwork::to_string)}),
+            json!({"better": better, "text": found.map(SlowNetwork::warning)}),
         ));
         self.0 = found.cloned();
     }

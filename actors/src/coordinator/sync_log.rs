@@ -4,7 +4,8 @@
 use crate::conditions::node::STANDBY_NAME_SHARED;
 use pgherd_log_once::{Change, LogOnce};
 use pgherd_types::{
-    DcsWrite, LocalCommits, MemberName, PostgresState, SyncMode, SyncName, SyncNames, SyncWrite,
+    DcsWrite, Error, LocalCommits, MemberName, PostgresState, SyncMode, SyncName, SyncNames,
+    SyncWrite, log_warning,
 };
 use std::collections::BTreeMap;
 
@@ -13,7 +14,7 @@ use std::collections::BTreeMap;
 pub(super) struct SyncLog {
     commits_wait: LogOnce,
     /// Why the last query of a member's PostgreSQL failed.
-    query_errors: BTreeMap<MemberName, LogOnce<String>>,
+    query_errors: BTreeMap<MemberName, LogOnce<Error>>,
     local_commits: Vec<LocalCommits>,
 }
 
@@ -35,14 +36,15 @@ impl SyncLog {
     }
 
     /// Logs each new cause for which a member's PostgreSQL could not be queried.
-    pub fn standby_queried(&mut self, member: &MemberName, error: Option<&String>) {
+    pub fn standby_queried(&mut self, member: &MemberName, error: Option<&Error>) {
         let known = self.query_errors.entry(member.clone()).or_default();
         if let Change::New(cause) = known.update(error) {
-            log::warn!(
+            log_warning!(
                 "could not verify the replication connection named {member}: its agent has not \
-                 confirmed it, and its PostgreSQL could not be queried: {cause}; {member} cannot be \
-                 a synchronous standby until one of them responds; hint: check that member's agent, \
-                 and that its pg_hba.conf admits replication connections from this node"
+                 confirmed it, and its PostgreSQL could not be queried: {cause}; {member} cannot \
+                 be a synchronous standby until one of them responds",
+                hint = "check that member's agent, and that its pg_hba.conf admits replication \
+                        connections from this node"
             );
         }
     }
@@ -59,7 +61,7 @@ impl SyncLog {
             .filter(|it| !self.local_commits.contains(it))
         {
             if let Some(remedy) = setting.remedy() {
-                log::warn!("{setting}; hint: {remedy}");
+                log_warning!("{setting}", hint = "{remedy}");
             }
         }
         self.local_commits.clone_from(settings);

@@ -9,7 +9,7 @@ use pgherd_dcs::Dcs;
 use pgherd_messages::dcs_watcher::{Renewed, TookOver};
 use pgherd_types::{
     Cluster, DcsError, DcsWrite, Instant, LeaseGrant, LeaseId, MemberName, RevisionGuard,
-    StatusKey, SyncWrite, TakeOver,
+    StatusKey, SyncWrite, TakeOver, err,
 };
 use std::cell::{Cell, RefCell};
 use std::rc::Rc;
@@ -193,9 +193,10 @@ impl LeaseManager {
             .filter(|it| matches!(it, DcsError::Denied(_) | DcsError::OutcomeUnknown(_)))
             .filter(|_| self.reader.last().is_some());
         LEASE_RENEWAL_FAILING.set(error.map(|cause| {
-            format!(
-                "could not renew the lease in {}: {cause}",
-                self.dcs.description()
+            err!(
+                "could not renew the lease in {}",
+                self.dcs.description(),
+                source = cause
             )
         }));
     }
@@ -304,9 +305,9 @@ impl LeaseManager {
             Err(DcsError::LeaseExpired | DcsError::Conflict | DcsError::KeyMissing)
                 if self.lease_id() != Some(asked) =>
             {
-                Err(DcsError::OutcomeUnknown(
-                    "the lease was replaced during its renewal".to_owned(),
-                ))
+                Err(DcsError::OutcomeUnknown(err!(
+                    "the lease was replaced during its renewal"
+                )))
             }
             result => result,
         }
@@ -463,7 +464,7 @@ impl LeaseManager {
             return Ok(());
         };
         if let Some(own_member) = self.own_member.borrow().as_ref() {
-            own_member.exit_notice.send(Refusal::Name(cause));
+            own_member.exit_notice.send(Refusal::Name(cause.into()));
         }
         Err(DcsError::Conflict)
     }
@@ -499,7 +500,7 @@ impl LeaseManager {
         }
         let waited = tokio::time::timeout(left_until(deadline), self.granting.lock()).await;
         let _one_at_a_time = waited.map_err(|_| {
-            DcsError::OutcomeUnknown(format!(
+            DcsError::OutcomeUnknown(err!(
                 "an earlier lease request to {} is still pending",
                 self.dcs.description()
             ))

@@ -15,7 +15,7 @@ use pgherd_dcs::codec::Complaint;
 use pgherd_dcs::{Dcs, Reading};
 use pgherd_messages::coordinator::{ClusterObserved, DcsLost};
 use pgherd_messages::dcs_watcher::ChangeTimes;
-use pgherd_types::{ChangeIndex, Cluster, DcsError, Instant, Revision};
+use pgherd_types::{ChangeIndex, Cluster, DcsError, Error, Instant, Revision, err};
 use std::cell::{Cell, RefCell};
 use std::collections::BTreeMap;
 use std::rc::Rc;
@@ -252,7 +252,10 @@ impl Reader {
         // The coordinator validates the dynamic configuration.
         let others = complaints.iter().filter(|it| !it.key.ends_with("/config"));
         DCS_KEY_INVALID.set_all(others.map(|Complaint { key, what, .. }| {
-            (key, format!("{} key {key}: {what}", self.dcs.description()))
+            (
+                key,
+                err!("{} key {key}", self.dcs.description(), source = what),
+            )
         }));
         let mut reported = self.reported.borrow_mut();
         reported.retain(|key, _| complaints.iter().any(|c| c.key == *key));
@@ -290,7 +293,7 @@ impl Reader {
             }
             outage.reported_at = now;
         }
-        let (since, cause) = (outage.since, cause.to_string());
+        let (since, cause) = (outage.since, Error::from(&cause));
         send(&self.lost, DcsLost { since, cause });
         outage.pause
     }

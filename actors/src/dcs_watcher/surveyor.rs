@@ -9,7 +9,7 @@ use actix::prelude::*;
 use pgherd_clock::boottime;
 use pgherd_dcs::Dcs;
 use pgherd_messages::coordinator::DcsSurveyed;
-use pgherd_types::DcsSurvey;
+use pgherd_types::{DcsSurvey, Error, err};
 use std::collections::BTreeSet;
 use std::rc::Rc;
 use std::time::Duration;
@@ -39,7 +39,7 @@ pub(super) struct Surveyor {
     last: DcsSurvey,
     /// Consecutive surveys that found the DCS leader on this host.
     surveys_with_leader_here: u8,
-    logged_advisories: BTreeSet<String>,
+    logged_advisories: BTreeSet<Error>,
 }
 
 impl Surveyor {
@@ -103,7 +103,7 @@ impl Surveyor {
             .filter(|it| !survey.failures.contains(it));
         DCS_UNRELIABLE.set_all(
             others
-                .map(|it| format!("{store} has a problem: {it}"))
+                .map(|it| err!("{store} has a problem", source = it))
                 .enumerate(),
         );
         for advisory in &survey.advisories {
@@ -116,14 +116,11 @@ impl Surveyor {
             _ => 0,
         };
         if self.surveys_with_leader_here == 2 && survey.moved_to.is_none() {
-            let hint = self.dcs.move_leader_hint();
-            let hint = hint
-                .map(|hint| format!("; hint: {hint}"))
-                .unwrap_or_default();
-            log::info!(
+            let advice = err!(
                 "the {store} leader runs on the same host as the primary; if this host fails, \
-                 failover can take up to twice the ttl{hint}"
+                 failover can take up to twice the ttl"
             );
+            log::info!("{}", advice.with_hints(self.dcs.move_leader_hint()));
         }
         self.last = survey.clone();
         send(&self.listeners.surveyed, DcsSurveyed(survey));

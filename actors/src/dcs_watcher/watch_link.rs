@@ -6,7 +6,7 @@ use actix::prelude::*;
 use pgherd_clock::boottime;
 use pgherd_dcs::{Dcs, Watch};
 use pgherd_messages::dcs_watcher::{KeysChanged, LinkLost, News};
-use pgherd_types::ChangeIndex;
+use pgherd_types::{ChangeIndex, Error, err};
 use std::rc::Rc;
 use std::time::Duration;
 use tokio::sync::Notify;
@@ -54,7 +54,7 @@ impl WatchLink {
                     }
                     cause
                 }
-                Err(ended) => ended.to_string(),
+                Err(ended) => ended.into(),
             };
             self.dcs.watch_broke();
             send(&self.lost, LinkLost { cause });
@@ -65,7 +65,7 @@ impl WatchLink {
 
     /// The watch reports every change after its creation. The first message requests a read, which
     /// covers all earlier changes.
-    async fn listen(&mut self, mut watch: Box<dyn Watch>) -> String {
+    async fn listen(&mut self, mut watch: Box<dyn Watch>) -> Error {
         // A lower index than before means that this DCS member lags or that the DCS was restored
         // from a backup. The next read goes through the DCS leader and settles which.
         let created_at = watch.created_at();
@@ -87,10 +87,10 @@ impl WatchLink {
                         let news = if event.can_wait { News::Moved } else { News::Changed };
                         send(&self.changed, KeysChanged { index: event.index, news });
                     }
-                    Err(ended) => return ended.to_string(),
+                    Err(ended) => return ended.into(),
                 },
-                () = self.missed_change.notified() => return "it missed a change".to_owned(),
-                () = &mut reopen => return "it is replaced every ten minutes".to_owned(),
+                () = self.missed_change.notified() => return err!("it missed a change"),
+                () = &mut reopen => return err!("it is replaced every ten minutes"),
             }
         }
     }

@@ -7,7 +7,7 @@ mod conditions;
 mod node;
 mod slots;
 
-use pgherd_types::{Instant, MemberName, NodeStatus, millis};
+use pgherd_types::{Error, Instant, MemberName, NodeStatus, millis};
 use serde_json::Value;
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -50,9 +50,9 @@ struct Phases {
     /// Clone progress already reported, in tenths.
     tenths: u64,
     /// The stuck write that was reported last.
-    stuck_write: Option<String>,
+    stuck_write: Option<Error>,
     /// The replication error that was reported last.
-    stream_error: Option<String>,
+    stream_error: Option<Error>,
     slot_notes: BTreeSet<(String, &'static str)>,
     safe_slots: BTreeSet<String>,
 }

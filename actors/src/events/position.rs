@@ -3,6 +3,7 @@
 
 use pgherd_log_once::LogOnce;
 use pgherd_state_file::{StateFile, names};
+use pgherd_types::log_warning;
 use sha2::{Digest, Sha256};
 use std::path::{Path, PathBuf};
 
@@ -53,10 +54,11 @@ impl Position {
         if let Ok(Err(e)) = written
             && self.write_failure.is_first()
         {
-            log::warn!(
+            log_warning!(
                 "could not write {}: {e}; after a restart, pgherd may deliver events to the \
-                 webhook twice; hint: check disk space and permissions",
-                self.path.display()
+                 webhook twice",
+                self.path.display(),
+                hint = "check disk space and permissions"
             );
         }
     }

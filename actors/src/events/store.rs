@@ -5,6 +5,7 @@ use super::read;
 use pgherd_log_once::LogOnce;
 use pgherd_messages::events::{EVENTS_KEPT, Event};
 use pgherd_state_file::names;
+use pgherd_types::log_warning;
 use std::fs::{self, File, OpenOptions};
 use std::io::{self, ErrorKind, Read, Write};
 use std::os::unix::fs::OpenOptionsExt;
@@ -107,9 +108,9 @@ impl Store {
     fn log_error(&self, error: &io::Error) {
         if self.write_failure.is_first() {
             let path = self.newer.display();
-            log::warn!(
-                "could not write events to {path}: {error}; they will be lost when pgherd restarts; \
-             hint: check disk space and permissions"
+            log_warning!(
+                "could not write events to {path}: {error}; they will be lost when pgherd restarts",
+                hint = "check disk space and permissions"
             );
         }
     }

@@ -8,6 +8,7 @@ use hmac::{Hmac, KeyInit, Mac};
 use pgherd_messages::events::{Event, EventFeed, Events};
 use pgherd_messages::webhook::Webhook;
 use pgherd_tls::ClientConfig;
+use pgherd_types::log_warning;
 use sha2::Sha256;
 use std::path::PathBuf;
 use std::sync::Arc;
@@ -84,10 +85,10 @@ async fn deliver(client: &awc::Client, webhook: &Webhook, event: &Arc<Event>) {
         let text = format!("{webhook}: could not deliver events: {cause}");
         WEBHOOK_FAILED.set_for(webhook, Some(text));
         if !again {
-            log::warn!(
-                "{webhook}: dropping event {} after attempt {tries}: {cause}; hint: pgherd \
-                 events shows the missed events",
-                event.id
+            log_warning!(
+                "{webhook}: dropping event {} after attempt {tries}: {cause}",
+                event.id,
+                hint = "pgherd events shows the missed events"
             );
             return;
         }

@@ -28,7 +28,11 @@ pub fn is_local(error: &Error) -> bool {
 pub async fn connect(resolver: &Resolver, host: &str, port: u16) -> Result<TcpStream> {
     let local = |cause| Error::other(LocalError(cause));
     let (mut remote_error, mut local_cause) = (None, String::new());
-    for address in resolver.addresses(host).await.map_err(local)? {
+    for address in resolver
+        .addresses(host)
+        .await
+        .map_err(|it| local(it.cause()))?
+    {
         match TcpStream::connect((address, port)).await {
             Ok(stream) => {
                 // A request must not wait for the ACK of the TLS handshake's last message.

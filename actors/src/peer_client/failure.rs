@@ -5,16 +5,16 @@
 
 use super::connect::is_local;
 use awc::error::{ConnectError, SendRequestError};
-use pgherd_types::{Contact, PeerResponse};
+use pgherd_types::{Contact, PeerResponse, err};
 use std::error::Error as _;
 use std::io::{Error, ErrorKind};
 
 /// Classifies a failed request.
 pub fn answer_of(url: &str, error: &SendRequestError) -> PeerResponse {
     if is_unresponsive(url, error) {
-        PeerResponse::Silent(error.to_string())
+        PeerResponse::Silent(err!("{error}"))
     } else {
-        PeerResponse::Unreadable(error.to_string())
+        PeerResponse::Unreadable(err!("{error}"))
     }
 }
 

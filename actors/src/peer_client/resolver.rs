@@ -1,7 +1,7 @@
 //! Resolves the host names of members, and remembers their addresses. A name that stops resolving
 //! says nothing about the member, so the last known addresses are used until it resolves again.
 
-use pgherd_types::Instant;
+use pgherd_types::{Instant, Result, bail};
 use std::collections::BTreeMap;
 use std::io;
 use std::net::{IpAddr, ToSocketAddrs};
@@ -63,7 +63,7 @@ impl Resolver {
     }
 
     /// Waits without a limit only if no address is known. The caller sets the timeout.
-    pub async fn addresses(&self, host: &str) -> Result<Vec<IpAddr>, String> {
+    pub async fn addresses(&self, host: &str) -> Result<Vec<IpAddr>> {
         if let Some(address) = literal(host) {
             return Ok(vec![address]);
         }
@@ -80,7 +80,7 @@ impl Resolver {
         } = entry.borrow().clone();
         if addresses.is_empty() {
             let cause = error.as_deref().unwrap_or("the name has no address");
-            return Err(format!("could not resolve {host}: {cause}"));
+            bail!("could not resolve {host}: {cause}");
         }
         Ok(addresses)
     }
@@ -164,7 +164,7 @@ mod tests {
             },
         });
         let known = Ok(vec![IpAddr::from(Ipv4Addr::LOCALHOST)]);
-        let unknown = Err("could not resolve pg1: no such host".to_owned());
+        let unknown = Err("could not resolve pg1: no such host".into());
         assert_eq!(resolver.addresses("pg1").await, unknown);
         assert_eq!(resolver.resolution("pg1"), Resolution::Unknown);
         assert_eq!(resolver.addresses("pg1").await, known);

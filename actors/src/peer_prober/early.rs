@@ -20,7 +20,10 @@ use pgherd_log_once::LogOnce;
 use pgherd_messages::coordinator::EarlyResponse;
 use pgherd_messages::node::STAND_IN_HEADER;
 use pgherd_messages::peer_prober::{ContactMember, PollMembers, RequestFencingVotes};
-use pgherd_types::{Contact, FencingVote, MemberName, PeerTarget, RESIGNATION_HEADER, Reach};
+use pgherd_types::{
+    Contact, Error, FencingVote, MemberName, PeerTarget, RESIGNATION_HEADER, Reach, Result, bail,
+    err,
+};
 use serde_json::{Value, json};
 use std::cell::RefCell;
 use std::collections::BTreeMap;
@@ -219,16 +222,11 @@ impl PeerProber {
 /// The last error for each member and request type. A partitioned standby retries every second,
 /// possibly for hours.
 #[derive(Default)]
-pub(super) struct RequestFailures(RefCell<BTreeMap<(MemberName, &'static str), LogOnce<String>>>);
+pub(super) struct RequestFailures(RefCell<BTreeMap<(MemberName, &'static str), LogOnce<Error>>>);
 
 impl RequestFailures {
     /// Logs a failure unless it repeats the previous one. Returns whether it was logged.
-    fn note<T>(
-        &self,
-        member: &MemberName,
-        what: &'static str,
-        response: &Result<T, String>,
-    ) -> bool {
+    fn note<T>(&self, member: &MemberName, what: &'static str, response: &Result<T>) -> bool {
         let (mut known, query) = (self.0.borrow_mut(), (member.clone(), what));
         let Err(cause) = response else {
             known.remove(&query);
@@ -243,49 +241,39 @@ impl RequestFailures {
 }
 
 /// Sends a request to one member, with that member's timeout.
-async fn ask(
-    client: &PeerClient,
-    member: &PeerTarget,
-    path: &str,
-    body: String,
-) -> Result<Value, String> {
+async fn ask(client: &PeerClient, member: &PeerTarget, path: &str, body: String) -> Result<Value> {
     let timeout = Duration::from_millis(member.timeout_ms);
     let response = tokio::time::timeout(timeout, post(client, member, path, body)).await;
-    response.map_err(|_| format!("no response within {} ms", member.timeout_ms))?
+    response.map_err(|_| err!("no response within {} ms", member.timeout_ms))?
 }
 
-async fn post(
-    client: &PeerClient,
-    member: &PeerTarget,
-    path: &str,
-    body: String,
-) -> Result<Value, String> {
+async fn post(client: &PeerClient, member: &PeerTarget, path: &str, body: String) -> Result<Value> {
     let url = route(&member.api_url, path);
     let request = client
         .request_with_login(Method::POST, &member.name, &url)?
         .timeout(Duration::from_millis(member.timeout_ms))
         .content_type("application/json");
-    let mut response = request.send_body(body).await.map_err(|e| e.to_string())?;
+    let mut response = request.send_body(body).await.map_err(Error::new)?;
     let payload = response
         .body()
         .limit(RESPONSE_LIMIT)
         .await
-        .map_err(|e| e.to_string())?;
+        .map_err(Error::new)?;
     if response.status() != StatusCode::OK {
         let status = response.status();
-        return Err(format!("{status}: {}", String::from_utf8_lossy(&payload)));
+        bail!("{status}: {}", String::from_utf8_lossy(&payload));
     }
-    serde_json::from_slice(&payload).map_err(|e| e.to_string())
+    serde_json::from_slice(&payload).map_err(Error::from)
 }
 
-fn read_reach(payload: &Value, member: &MemberName) -> Result<Reach, String> {
+fn read_reach(payload: &Value, member: &MemberName) -> Result<Reach> {
     let reach = ReachResponse::from(payload).reach_of(member);
-    reach.map_err(|e| e.to_string())
+    reach.map_err(Error::new)
 }
 
-fn read_fencing_vote(payload: &Value, voter: &MemberName) -> Result<FencingVote, String> {
+fn read_fencing_vote(payload: &Value, voter: &MemberName) -> Result<FencingVote> {
     let vote = VoteResponse::from(payload).vote_of(voter);
-    vote.map_err(|e| e.to_string())
+    vote.map_err(Error::new)
 }
 
 #[cfg(test)]
@@ -402,7 +390,7 @@ mod tests {
     fn an_unresponsive_member_is_logged_once() {
         let (failures, pg2) = (RequestFailures::default(), MemberName::from("pg2"));
         let is_logged = |response: Result<(), &str>| {
-            let response = response.map_err(str::to_owned);
+            let response = response.map_err(Into::into);
             failures.note(&pg2, "could not get a fencing vote", &response)
         };
         let (late, refused) = (Err("no answer within 500 ms"), Err("refused"));
@@ -413,7 +401,7 @@ mod tests {
         );
     }
 
-    async fn fencing_vote_of(document: &Value) -> Result<FencingVote, String> {
+    async fn fencing_vote_of(document: &Value) -> Result<FencingVote> {
         let voter = PeerTarget {
             name: "pg2".into(),
             api_url: member(http("200 OK", &document.to_string()), None).await,

@@ -11,7 +11,7 @@ use pgherd_api::Field;
 use pgherd_api::requests::FailsafeRequest;
 use pgherd_messages::coordinator::FailsafeAcksReceived;
 use pgherd_messages::peer_prober::RequestFailsafeAcks;
-use pgherd_types::{Lsn, MEMBER_HEADER, MemberName, authority};
+use pgherd_types::{Error, Lsn, MEMBER_HEADER, MemberName, Result, authority, err, log_warning};
 use std::collections::BTreeMap;
 use std::rc::Rc;
 use std::time::Duration;
@@ -61,9 +61,7 @@ impl PeerProber {
                 match response {
                     Ok(position) => positions.extend(position.map(|at| (name, at))),
                     Err(cause) => {
-                        log::warn!("failsafe mode: {name} did not acknowledge this node as the primary: \
-                         {cause}; hint: restore that member or {store}, or the primary will be \
-                         demoted");
+                        log_warning!("failsafe mode: {name} did not acknowledge this node as the primary: {cause}", hint = "restore that member or {store}, or the primary will be demoted");
                         refused.push((name, cause));
                     }
                 }
@@ -83,7 +81,7 @@ struct AckRequest {
 }
 
 /// The acknowledging member's WAL position, if reported, or the reason for the rejection.
-type Ack = Result<Option<Lsn>, String>;
+type Ack = Result<Option<Lsn>>;
 
 /// Requests an acknowledgement, retrying once if there is no response, as Patroni does.
 async fn request_ack(client: Rc<PeerClient>, ack_request: AckRequest) -> (MemberName, Ack) {
@@ -95,7 +93,7 @@ async fn request_ack(client: Rc<PeerClient>, ack_request: AckRequest) -> (Member
 }
 
 /// The outer error means that there was no response.
-async fn post(client: &PeerClient, ack_request: &AckRequest) -> Result<Ack, String> {
+async fn post(client: &PeerClient, ack_request: &AckRequest) -> Result<Ack> {
     let AckRequest {
         name,
         url,
@@ -110,18 +108,15 @@ async fn post(client: &PeerClient, ack_request: &AckRequest) -> Result<Ack, Stri
         .content_type("application/json")
         .send_body(body.clone())
         .await;
-    let mut response = sent.map_err(|e| e.to_string())?;
+    let mut response = sent.map_err(Error::new)?;
     let payload = response
         .body()
         .limit(BODY_LIMIT)
         .await
-        .map_err(|e| e.to_string())?;
+        .map_err(Error::new)?;
     let status = response.status();
     if status != StatusCode::OK || payload.as_ref() != b"Accepted" {
-        return Ok(Err(format!(
-            "{status}: {}",
-            String::from_utf8_lossy(&payload)
-        )));
+        return Ok(Err(err!("{status}: {}", String::from_utf8_lossy(&payload))));
     }
     // An old version without this header may have acknowledged a request meant for another member.
     let is_addressed = response.headers().contains_key(MEMBER_HEADER);
@@ -132,10 +127,9 @@ async fn post(client: &PeerClient, ack_request: &AckRequest) -> Result<Ack, Stri
         .map(Lsn);
     Ok(match is_addressed || !shares_address {
         true => Ok(position),
-        false => {
-            Err("another member has the same restapi.connect_address, so the response cannot be attributed"
-                .to_owned())
-        }
+        false => Err(err!(
+            "another member has the same restapi.connect_address, so the response cannot be attributed"
+        )),
     })
 }
 

@@ -83,7 +83,7 @@ async fn probe_response(peers: &SharedPeers, api_url: String) -> PeerResponse {
 #[track_caller]
 fn assert_unreadable(response: &PeerResponse, part: &str) {
     assert!(
-        matches!(response, PeerResponse::Unreadable(cause) if cause.contains(part)),
+        matches!(response, PeerResponse::Unreadable(cause) if cause.to_string().contains(part)),
         "{part}: {response:?}"
     );
 }

@@ -8,7 +8,7 @@ use futures_util::future::{join_all, try_join_all};
 use pgherd_clock::{Stopwatch, boottime, left_until};
 use pgherd_pgbouncer::{Console, Database, PgbouncerOptions, Pooler, has_ended};
 use pgherd_sql_client::error::SqlError;
-use pgherd_types::{Instant, PauseId, PoolerTarget};
+use pgherd_types::{Error, Instant, PauseId, PoolerTarget, Result, err, log_warning};
 use std::time::Duration;
 use tokio::sync::{mpsc, watch};
 use tokio::time::{sleep, timeout};
@@ -52,7 +52,7 @@ pub(super) enum Update {
     State(State),
     /// Nothing is left to do for this change of the target.
     Applied(u64),
-    Problem(Option<String>),
+    Problem(Option<Error>),
 }
 
 pub(super) struct ConsoleTask {
@@ -82,7 +82,7 @@ pub(super) struct ConsoleTask {
     check_at: Instant,
     /// At the last check, PgBouncer did not point at the leader.
     was_misrouted: bool,
-    problem: Option<String>,
+    problem: Option<Error>,
 }
 
 impl ConsoleTask {
@@ -181,7 +181,7 @@ impl ConsoleTask {
         let _ = updates.send((*index, update));
     }
 
-    fn report_problem(&mut self, problem: Option<String>) {
+    fn report_problem(&mut self, problem: Option<Error>) {
         if problem == self.problem {
             return;
         }
@@ -248,10 +248,10 @@ impl ConsoleTask {
     }
 
     fn pause_failed(&self, pause: PauseId, cause: &SqlError) {
-        log::warn!(
-            "could not pause PgBouncer {}: {cause}; its clients may see errors; hint: check its \
-             address, the password and admin_users",
-            self.pooler
+        log_warning!(
+            "could not pause PgBouncer {}: {cause}; its clients may see errors",
+            self.pooler,
+            hint = "check its address, the password and admin_users"
         );
         self.report_state(State::Failed(pause));
     }
@@ -262,7 +262,7 @@ impl ConsoleTask {
     async fn prepare_pause(
         &mut self,
         target: Option<&PoolerTarget>,
-    ) -> Result<Result<Vec<Console>, String>, SqlError> {
+    ) -> Result<Result<Vec<Console>>, SqlError> {
         let opened = self.databases.iter().map(|_| Console::open(&self.pooler));
         let consoles = try_join_all(opened).await?;
         self.points_at_leader = false;
@@ -440,9 +440,11 @@ impl ConsoleTask {
             self.report_problem(None);
             return Duration::ZERO;
         }
-        self.report_problem(Some(format!(
-            "PgBouncer {} {what}: {cause}; hint: check its log, the password and admin_users",
-            self.pooler
+        self.report_problem(Some(err!(
+            "PgBouncer {} {what}",
+            self.pooler,
+            source = cause,
+            hint = "check its log, the password and admin_users"
         )));
         CONSOLE_RETRY_INTERVAL
     }

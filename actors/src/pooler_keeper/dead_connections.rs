@@ -9,7 +9,7 @@ use pgherd_clock::boottime;
 use pgherd_pgbouncer::{Console, NAME_BYTES_MAX, Pooler, Server, Watcher};
 use pgherd_sql_client::error::SqlError;
 use pgherd_state_file::{StateFile, names};
-use pgherd_types::PoolerTarget;
+use pgherd_types::{PoolerTarget, err};
 use std::collections::BTreeSet;
 use std::io;
 use std::net::IpAddr;
@@ -85,8 +85,9 @@ impl DeadConnections {
         }
         let (pooler, member) = (self.pooler.clone(), &lost.member);
         self.guard(&dead).await.map_err(|cause| {
-            SqlError::Unreachable(format!(
-                "could not start the process that resumes PgBouncer if pgherd crashes: {cause}"
+            SqlError::Unreachable(err!(
+                "could not start the process that resumes PgBouncer if pgherd crashes",
+                source = cause
             ))
         })?;
         for database in &dead {

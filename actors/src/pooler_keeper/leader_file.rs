@@ -2,6 +2,7 @@
 //! succeeds, PgBouncer points at the previous leader.
 
 use pgherd_pgbouncer::write;
+use pgherd_types::{Error, err};
 use std::path::Path;
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
@@ -16,12 +17,12 @@ pub(super) struct LeaderFile {
     /// Held during each attempt, so that a hung write cannot overwrite a later one.
     writing: Arc<Mutex<()>>,
     /// Why the last attempt failed.
-    failure: Option<String>,
+    failure: Option<Error>,
 }
 
 impl LeaderFile {
     /// Why the last write failed, if it did.
-    pub fn problem(&self) -> Option<&String> {
+    pub fn problem(&self) -> Option<&Error> {
         self.failure.as_ref()
     }
 
@@ -41,10 +42,13 @@ impl LeaderFile {
                 return changed;
             }
             Ok(Ok(Err(cause))) => cause,
-            Ok(Err(e)) => e.to_string(),
-            Err(_) => format!("could not write {} within 1 s", path.display()),
+            Ok(Err(e)) => Error::new(e),
+            Err(_) => err!("could not write {} within 1 s", path.display()),
         };
-        let problem = format!("PgBouncer cannot follow a change of the leader: {cause}");
+        let problem = err!(
+            "PgBouncer cannot follow a change of the leader",
+            source = cause
+        );
         if self.failure.as_ref() != Some(&problem) {
             log::error!("{problem}; retrying");
         }

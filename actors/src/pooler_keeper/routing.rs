@@ -4,7 +4,7 @@ use pgherd_clock::Stopwatch;
 use pgherd_log_once::LogOnce;
 use pgherd_pgbouncer::{Console, Database, PgbouncerOptions, Pooler, WILDCARD};
 use pgherd_sql_client::error::SqlError;
-use pgherd_types::PoolerTarget;
+use pgherd_types::{Error, PoolerTarget, err, log_warning};
 use std::time::Duration;
 use tokio::time::sleep;
 
@@ -39,10 +39,10 @@ impl Routing {
         if console.reload().await? {
             self.reload_failure.resolve();
         } else if self.reload_failure.is_first() {
-            log::warn!(
-                "PgBouncer {} found an error in its configuration files during RELOAD; \
-                 continuing; hint: see PgBouncer's log",
-                self.pooler
+            log_warning!(
+                "PgBouncer {} found an error in its configuration files during RELOAD; continuing",
+                self.pooler,
+                hint = "see PgBouncer's log"
             );
         }
         Ok(())
@@ -101,12 +101,13 @@ impl Routing {
     }
 
     /// Describes a PgBouncer that points at another server.
-    pub fn misrouted(&self, target: &PoolerTarget) -> String {
+    pub fn misrouted(&self, target: &PoolerTarget) -> Error {
         let PoolerTarget { member, host, port } = target;
-        format!(
-            "PgBouncer {} does not point at the leader {member} ({host}:{port}); hint: %include \
-             pgbouncer.databases_file in its configuration, and check its log for errors",
-            self.pooler
+        err!(
+            "PgBouncer {} does not point at the leader {member} ({host}:{port})",
+            self.pooler,
+            hint = "%include pgbouncer.databases_file in its configuration, and check its log for \
+                    errors"
         )
     }
 

@@ -6,6 +6,7 @@ use crate::mailbox::spawn_response;
 use actix::prelude::*;
 use pgherd_messages::responder::Responder;
 use pgherd_postgres::{Postgres, close_directory, hold_back_successor, open_directory};
+use pgherd_types::{Result, err};
 use std::sync::Arc;
 use std::time::Duration;
 use tokio::task::spawn_blocking;
@@ -27,7 +28,7 @@ async fn hold_back(server: Arc<Postgres>) {
 }
 
 impl PostgresOperator {
-    pub(super) fn close(&self, responder: Responder<Result<(), String>>, ctx: &mut Context<Self>) {
+    pub(super) fn close(&self, responder: Responder<Result<()>>, ctx: &mut Context<Self>) {
         let server = self.server.clone();
         match &self.running {
             // `pg_ctl restart` may wait for the end of this stop to start the server again
@@ -48,9 +49,9 @@ impl PostgresOperator {
         });
         spawn_response(responder, async move {
             match spawn_blocking(move || close_directory(&server)).await {
-                Ok(Ok(Some(pid))) => Err(format!(
-                    "another process has started PostgreSQL (pid {pid})"
-                )),
+                Ok(Ok(Some(pid))) => {
+                    Err(err!("another process has started PostgreSQL (pid {pid})"))
+                }
                 Ok(Ok(None)) | Err(_) => Ok(()),
                 Ok(Err(e)) => {
                     log::warn!(

@@ -11,7 +11,7 @@ use pgherd_messages::coordinator::PostgresObserved;
 use pgherd_messages::postgres_operator::PrepareRestart;
 use pgherd_messages::responder::Responder;
 use pgherd_postgres::{Postgres, announce_adoption, apply_dynamic, complete_roles, reload_config};
-use pgherd_types::PostgresState;
+use pgherd_types::{PostgresState, err};
 use std::sync::Arc;
 use std::time::Duration;
 use tokio::task::spawn_blocking;
@@ -148,7 +148,7 @@ impl PostgresOperator {
             }
             let failed = error.is_some();
             CONFIG_NOT_APPLIED
-                .set(error.map(|e| format!("could not apply PostgreSQL's configuration: {e}")));
+                .set(error.map(|e| err!("could not apply PostgreSQL's configuration", source = e)));
             let has_roles = complete_roles(&server).await;
             // From now on PostgreSQL reports pending restarts. If there is one, check whether it
             // would succeed. A file that could not be written would prevent any restart. So would

@@ -14,7 +14,7 @@ use pgherd_postgres::{
     OperationControl, Postgres, TEST_BUNDLE, bundle_proof, create_bundle, run_upgrade_task,
     upgrade_record,
 };
-use pgherd_types::{Converted, MemberName, OperationEnd, UpgradeTask};
+use pgherd_types::{Converted, Error, MemberName, OperationEnd, Result, UpgradeTask, bail, err};
 use std::io::Write;
 use std::ops::Deref;
 use std::sync::Arc;
@@ -31,11 +31,7 @@ pub(super) struct UpgradeLinks {
 }
 
 impl PostgresOperator {
-    pub(super) fn run_upgrade_task(
-        &self,
-        task: UpgradeTask,
-        responder: Responder<Result<(), String>>,
-    ) {
+    pub(super) fn run_upgrade_task(&self, task: UpgradeTask, responder: Responder<Result<()>>) {
         let (server, links) = (self.server.clone(), self.upgrade.clone());
         actix_rt::spawn(async move {
             let download_error = match (&task, &links) {
@@ -48,9 +44,10 @@ impl PostgresOperator {
                 ) => {
                     let cause = links.request(&server, source, TEST_BUNDLE).await.err();
                     cause.map(|it| {
-                        format!(
-                            "could not test the download of the new catalog from {}: {it}",
-                            source.0
+                        err!(
+                            "could not test the download of the new catalog from {}",
+                            source.0,
+                            source = it
                         )
                     })
                 }
@@ -77,7 +74,7 @@ impl PostgresOperator {
 impl UpgradeLinks {
     pub async fn report(&self, server: &Arc<Postgres>) {
         let server = server.clone();
-        match blocking(move || upgrade_record(&server).map_err(|error| error.to_string())).await {
+        match blocking(move || upgrade_record(&server).map_err(Error::from)).await {
             Ok(record) => drop(self.recorded.send(UpgradeRecorded(record)).await),
             Err(cause) => log::error!("major upgrade: {cause}"),
         }
@@ -91,7 +88,6 @@ impl UpgradeLinks {
         sha256: &str,
     ) -> Result<
         impl Stream<Item = Result<impl Deref<Target = [u8]> + use<>, PayloadError>> + Unpin + use<>,
-        String,
     > {
         let url = format!(
             "{}/upgrade/bundle",
@@ -103,12 +99,13 @@ impl UpgradeLinks {
         let request = request
             .insert_header((BUNDLE_PROOF_HEADER, proof))
             .timeout(DOWNLOAD_STALL_TIMEOUT);
-        let response = request.send().await.map_err(|error| error.to_string())?;
+        let response = request.send().await.map_err(Error::new)?;
         if !response.status().is_success() {
-            return Err(format!(
-                "status {}; hint: check that all members have the same replication password and REST API credentials",
-                response.status()
-            ));
+            bail!(
+                "status {}",
+                response.status(),
+                hint = "check that all members have the same replication password and REST API credentials"
+            );
         }
         Ok(response)
     }
@@ -120,33 +117,26 @@ impl UpgradeLinks {
         source: &(MemberName, String),
         bundle: &Converted,
         control: &OperationControl,
-    ) -> Result<(), String> {
+    ) -> Result<()> {
         let mut response = self.request(server, source, &bundle.bundle_sha256).await?;
         let own = server.clone();
-        let mut file =
-            blocking(move || create_bundle(&own).map_err(|error| error.to_string())).await?;
+        let mut file = blocking(move || create_bundle(&own).map_err(Error::from)).await?;
         let (mut buffer, mut remaining) = (Vec::new(), bundle.bundle_bytes);
         while remaining > 0 {
-            control
-                .check_cancelled()
-                .map_err(|error| error.to_string())?;
+            control.check_cancelled()?;
             let chunk = pgherd_clock::timeout(DOWNLOAD_STALL_TIMEOUT, response.next()).await;
             let chunk = chunk
                 .flatten()
                 .ok_or("the transfer has stopped")?
-                .map_err(|error| error.to_string())?;
+                .map_err(Error::new)?;
             remaining = remaining
                 .checked_sub(chunk.len() as u64)
                 .ok_or("the bundle is too large")?;
             buffer.extend_from_slice(&chunk);
             if buffer.len() >= WRITE_BUFFER_BYTES || remaining == 0 {
                 let part = std::mem::take(&mut buffer);
-                file = blocking(move || {
-                    file.write_all(&part)
-                        .map(|()| file)
-                        .map_err(|error| error.to_string())
-                })
-                .await?;
+                file = blocking(move || file.write_all(&part).map(|()| file).map_err(Error::from))
+                    .await?;
             }
         }
         Ok(())
@@ -154,9 +144,9 @@ impl UpgradeLinks {
 }
 
 async fn blocking<T: Send + 'static>(
-    work: impl FnOnce() -> Result<T, String> + Send + 'static,
-) -> Result<T, String> {
+    work: impl FnOnce() -> Result<T> + Send + 'static,
+) -> Result<T> {
     tokio::task::spawn_blocking(work)
         .await
-        .map_err(|error| error.to_string())?
+        .map_err(Error::new)?
 }

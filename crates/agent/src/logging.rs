@@ -16,6 +16,7 @@ use jiff::{Timestamp, Zoned};
 use log::{LevelFilter, Record};
 use pgherd_node_config::log::Log;
 use pgherd_node_config::log::levels::{Level, Levels};
+use pgherd_types::{Result, ResultExt, err};
 use queue::Queue;
 use std::io::{self, Write};
 use std::sync::{Arc, LazyLock, Mutex};
@@ -76,20 +77,24 @@ fn formatter(settings: &Log) -> impl Fn(&Record) -> String + use<> {
 }
 
 /// Installs the logger. Fails if the log cannot be opened.
-pub fn start(settings: &Log) -> Result<(), String> {
+pub fn start(settings: &Log) -> Result<()> {
     let output: Box<dyn Write + Send> = match &settings.file {
         None => Box::new(std::io::stderr()),
         Some(options) => Box::new(LogFile::open(options.clone()).map_err(|e| {
             let directory = options.directory.display();
-            format!("log.dir: could not open the log file in {directory}: {e}; hint: make the directory writable by the user that runs pgherd")
+            err!(
+                "log.dir: could not open the log file in {directory}",
+                source = e,
+                hint = "make the directory writable by the user that runs pgherd"
+            )
         })?),
     };
     let format = formatter(settings);
     let lost_line = move |number: usize| {
-        let text = format_args!(
-            "log records were lost because the log could not be written in time ({number} dropped); hint: check the journal or the disk of log.dir"
-        )
-        .to_string();
+        let text = err!(
+            "log records were lost because the log could not be written in time ({number} dropped)",
+            hint = "check the journal or the disk of log.dir"
+        );
         let mut record = Record::builder();
         format(
             &record
@@ -100,7 +105,7 @@ pub fn start(settings: &Log) -> Result<(), String> {
     };
     LazyLock::force(&TIME_ZONE);
     let queue = Queue::start(settings.queue_length, Box::new(Output(output)), lost_line)
-        .map_err(|e| format!("could not start the log writer thread: {e}"))?;
+        .context("could not start the log writer thread")?;
     let format = formatter(settings);
     let mut builder = Builder::new();
     builder
@@ -114,7 +119,7 @@ pub fn start(settings: &Log) -> Result<(), String> {
         last_heartbeat,
     };
     log::set_boxed_logger(Box::new(logger))
-        .map_err(|e| format!("could not install the logger: {e}"))?;
+        .map_err(|e| err!("could not install the logger: {e}"))?;
     set_levels(&settings.levels);
     Ok(())
 }

@@ -5,6 +5,7 @@
 //! The agent's own children are reaped by threads that need their exit status. A zombie is
 //! therefore treated as an orphan only after several consecutive checks have found it.
 
+use pgherd_types::log_error;
 use rustix::process::{Pid, WaitOptions, waitpid};
 use std::collections::HashMap;
 use std::time::Duration;
@@ -23,8 +24,9 @@ pub fn is_needed() -> bool {
 /// Runs for the lifetime of the agent.
 pub async fn run() {
     let Ok(mut child_exited) = signal(SignalKind::child()) else {
-        return log::error!(
-            "could not install a SIGCHLD handler; orphaned processes will remain as zombies; hint: check the process's resource limits"
+        return log_error!(
+            "could not install a SIGCHLD handler; orphaned processes will remain as zombies",
+            hint = "check the process's resource limits"
         );
     };
     let mut reaper = Reaper::default();

@@ -10,6 +10,7 @@ use pgherd_postgres::server_responds;
 use pgherd_postmaster::{PidFileStatus, Postmaster, find_postmaster};
 use pgherd_process::PidFd;
 use pgherd_tls::ServerMaterial;
+use pgherd_types::{Error, Result};
 use pgherd_web::{ApiOptions, ApiServer, ListenerTls, StandInState, StopServing};
 use serde::{Deserialize, Serialize};
 use std::io;
@@ -39,13 +40,13 @@ pub struct Config {
 }
 
 impl Config {
-    fn api_options(&self) -> Result<ApiOptions, String> {
+    fn api_options(&self) -> Result<ApiOptions> {
         let headers = |pairs| ExtraHeaders::new(pairs, ServerTokens::Original);
         let tls = self.tls.as_ref().map(ListenerTls::new).transpose();
         Ok(ApiOptions {
             host: self.host.clone(),
             port: self.port,
-            tls: tls.map_err(|e| e.to_string())?,
+            tls: tls?,
             also_plain: self.also_plain,
             headers: AllHeaders {
                 every: headers(&self.http_headers)?,
@@ -61,16 +62,12 @@ impl Config {
 pub fn run(stand_in: &StandIn) {
     stand_in.run(|config, log| {
         let served = actix::System::new().block_on(serve(stand_in, config, log));
-        served.map_or_else(|error| error, str::to_owned)
+        served.map_or_else(|error| error.to_string(), str::to_owned)
     });
 }
 
 /// Returns why the stand-in is no longer needed.
-async fn serve(
-    stand_in: &StandIn,
-    config: &[u8],
-    log: &dyn Fn(&str),
-) -> Result<&'static str, String> {
+async fn serve(stand_in: &StandIn, config: &[u8], log: &dyn Fn(&str)) -> Result<&'static str> {
     // The parser's message could quote a secret.
     let config: Config = serde_json::from_slice(config)
         .map_err(|_| "could not parse the configuration from the agent".to_owned())?;
@@ -89,7 +86,7 @@ async fn serve(
     tokio::select! {
         () = sleep_until(until) => Ok("the deadline has passed"),
         _ = process.exited() => Ok("the postmaster has exited"),
-        error = listen_while_responsive(stand_in, &options, &state, log) => Err(error.to_string()),
+        error = listen_while_responsive(stand_in, &options, &state, log) => Err(Error::from(error)),
     }
 }
 

@@ -44,7 +44,7 @@ use pgherd_messages::store_manager::ManagedStore;
 use pgherd_node_config::{NodeSettings, Source, WitnessSettings};
 use pgherd_postgres::{Postgres, PostgresOptions, cached_dynamic, open_directory_at_exit};
 use pgherd_postmaster::find_postmaster;
-use pgherd_types::{NodeStatus, StoreDescription};
+use pgherd_types::{NodeStatus, Result, ResultExt, StoreDescription};
 use pgherd_watchdog::Watchdog;
 use pgherd_web::{ApiServer, Requests, SharedRequests, StopServing};
 use prepared::{Prepared, PreparedWebhook};
@@ -80,16 +80,16 @@ pub fn run(source: Source, settings: NodeSettings) -> ExitCode {
 }
 
 /// Returns when the witness has shut down.
-pub fn run_witness(source: &Source, settings: WitnessSettings) -> Result<(), String> {
+pub fn run_witness(source: &Source, settings: WitnessSettings) -> Result<()> {
     let member = &settings.member;
     mounts::check_witness(member)?;
     pgherd_managed_store::relocate(member, store::default_witness_directory(member).as_deref())
-        .map_err(|cause| format!("store: {cause}"))?;
+        .context("store")?;
     witness::run(source, settings)
 }
 
 /// Logs the error of an agent that has exited.
-pub fn exit_code(result: Result<(), String>) -> ExitCode {
+pub fn exit_code(result: Result<()>) -> ExitCode {
     match result {
         Ok(()) => ExitCode::SUCCESS,
         Err(cause) => {
@@ -99,7 +99,7 @@ pub fn exit_code(result: Result<(), String>) -> ExitCode {
     }
 }
 
-fn prepare_and_serve(source: Source, settings: NodeSettings) -> Result<(), String> {
+fn prepare_and_serve(source: Source, settings: NodeSettings) -> Result<()> {
     // Detect an unusable configuration before anything is modified.
     mounts::check_member(&settings)?;
     let Prepared {
@@ -111,8 +111,8 @@ fn prepare_and_serve(source: Source, settings: NodeSettings) -> Result<(), Strin
     let store = dcs.description();
     let postgres = with_cached_dynamic_config(options::postgres(&settings));
     let bootstrap_dcs = postgres.bootstrap_dcs.clone();
-    let server = Postgres::open(postgres).map_err(|e| e.to_string())?;
-    let upgrade = pgherd_postgres::recover_upgrade(&server).map_err(|e| e.to_string())?;
+    let server = Postgres::open(postgres)?;
+    let upgrade = pgherd_postgres::recover_upgrade(&server)?;
     let status = Arc::new(ArcSwap::from_pointee(initial_status(&settings, &store)));
     let watch = Watch {
         watchdog: Watchdog::new(settings.watchdog.clone()),
@@ -137,7 +137,7 @@ fn prepare_and_serve(source: Source, settings: NodeSettings) -> Result<(), Strin
         &settings.scope,
         settings.name.as_str(),
     )
-    .map_err(|e| format!("could not start the event recorder thread: {e}"))?;
+    .context("could not start the event recorder thread")?;
     let peers = SharedPeers::new(Peers::new(&settings.scope, certificates.peers(&settings)));
     tls::report(&certificates.refusals(&settings), &events);
     let managed_store = store::open(&settings, &dcs, status.clone())?;
@@ -201,7 +201,7 @@ async fn serve(
         certificates,
         webhooks,
     }: ApiParts,
-) -> Result<(), String> {
+) -> Result<()> {
     let Signals {
         mut stop,
         mut hangup,
@@ -245,9 +245,7 @@ async fn serve(
     }
     let api = options::api(&settings.restapi, certificates.listener());
     let bind = || ApiServer::bind(&api, status.clone(), feed.clone(), shared_requests.clone());
-    let api = stand_in::take_port_over(&parts.inherited, bind)
-        .await
-        .map_err(|e| e.to_string())?;
+    let api = stand_in::take_port_over(&parts.inherited, bind).await?;
     let stand_in = StandInSettings::new(parts.inherited.fence.clone(), &settings, &certificates);
     let adopts_primary = parts.inherited.fence.is_armed() && dcs_responds;
     if reaper::is_needed() {
@@ -359,7 +357,7 @@ async fn serve(
 
 /// Must run before this node serves its REST API or writes its member key, so that any agent
 /// responding under this name is known to be a different one.
-async fn check_name(parts: &NodeParts, peers: &SharedPeers) -> Result<Admitted, String> {
+async fn check_name(parts: &NodeParts, peers: &SharedPeers) -> Result<Admitted> {
     let newcomer = Newcomer {
         me: &parts.me,
         scope: &parts.scope,

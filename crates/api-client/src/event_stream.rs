@@ -4,6 +4,7 @@ use crate::{FollowError, RequestError};
 use futures_util::{Stream, StreamExt};
 use pgherd_api::Verbatim;
 use pgherd_api::events::CloudEvent;
+use pgherd_types::{Error, Result, bail, err};
 use std::time::Duration;
 
 /// Members send a keepalive every 15 seconds, so a connection that is idle this long is broken.
@@ -16,15 +17,15 @@ pub async fn read<B: AsRef<[u8]>, E: std::fmt::Display, S>(
     mut chunks: impl Stream<Item = Result<B, E>> + Unpin,
     mut on_event: impl FnMut(&Verbatim<CloudEvent>) -> Result<(), S>,
 ) -> Result<(), FollowError<S>> {
-    let lost = |cause: String| FollowError::ConnectionLost(RequestError::OutcomeUnknown(cause));
+    let lost = |cause: Error| FollowError::ConnectionLost(RequestError::OutcomeUnknown(cause));
     let mut frames = Frames::default();
     loop {
         let chunk = match tokio::time::timeout(STREAM_IDLE_TIMEOUT, chunks.next()).await {
             Ok(Some(Ok(chunk))) => chunk,
-            Ok(Some(Err(e))) => return Err(lost(format!("the connection was lost: {e}"))),
+            Ok(Some(Err(e))) => return Err(lost(err!("the connection was lost: {e}"))),
             Ok(None) => return Ok(()),
             Err(_) => {
-                return Err(lost(format!(
+                return Err(lost(err!(
                     "no data received for {} s",
                     STREAM_IDLE_TIMEOUT.as_secs()
                 )));
@@ -42,7 +43,7 @@ struct Frames(Vec<u8>);
 
 impl Frames {
     /// Adds bytes. Returns the documents of all frames that are now complete.
-    fn push(&mut self, bytes: &[u8]) -> Result<Vec<Verbatim<CloudEvent>>, String> {
+    fn push(&mut self, bytes: &[u8]) -> Result<Vec<Verbatim<CloudEvent>>> {
         self.0.extend_from_slice(bytes);
         let mut found = Vec::new();
         while let Some(end) = self.0.windows(2).position(|pair| pair == b"\n\n") {
@@ -53,7 +54,7 @@ impl Frames {
         }
         match self.0.len() {
             len if len > FRAME_BYTES_MAX => {
-                Err(format!("an event is longer than {FRAME_BYTES_MAX} bytes"))
+                bail!("an event is longer than {FRAME_BYTES_MAX} bytes")
             }
             _ => Ok(found),
         }
@@ -102,7 +103,7 @@ mod tests {
         assert_eq!(seen, 2);
         let broken = read(of(vec![Err("reset")]), |_| Ok::<_, ()>(())).await;
         assert!(
-            matches!(broken, Err(FollowError::ConnectionLost(cause)) if cause.text().contains("reset"))
+            matches!(broken, Err(FollowError::ConnectionLost(cause)) if cause.text().to_string().contains("reset"))
         );
         let stopped = read(of(vec![Ok("data: {}\n\n")]), |_| Err("stop")).await;
         assert!(matches!(stopped, Err(FollowError::Stop("stop"))));

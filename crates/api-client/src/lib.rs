@@ -10,7 +10,7 @@ use pgherd_api::events::CloudEvent;
 use pgherd_api::status::Status;
 use pgherd_messages::node::STAND_IN_HEADER;
 use pgherd_tls::{ClientConfig, ClientFiles, MemberTls, Unnamed};
-use pgherd_types::{MEMBER_HEADER, Member, addressee};
+use pgherd_types::{Error, MEMBER_HEADER, Member, Result, ResultExt, addressee, bail, err};
 use serde_json::Value;
 use std::cell::{OnceCell, RefCell};
 use std::io::ErrorKind;
@@ -37,8 +37,9 @@ impl Response {
 }
 
 /// Replaces control characters and line breaks, because text from members is untrusted.
-pub fn printable(text: &str) -> String {
-    text.trim()
+pub fn printable(text: impl ToString) -> String {
+    text.to_string()
+        .trim()
         .chars()
         .map(|c| if c.is_control() { ' ' } else { c })
         .collect()
@@ -48,14 +49,14 @@ pub fn printable(text: &str) -> String {
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub enum RequestError {
     /// The member has not received the request.
-    NotSent(String),
+    NotSent(Error),
     /// The member may have received the request and may execute it.
-    OutcomeUnknown(String),
+    OutcomeUnknown(Error),
 }
 
 impl RequestError {
     /// The address and the error.
-    pub fn text(&self) -> &str {
+    pub fn text(&self) -> &Error {
         let (Self::NotSent(text) | Self::OutcomeUnknown(text)) = self;
         text
     }
@@ -91,7 +92,7 @@ pub struct Request<'a> {
 pub struct Rest {
     http: awc::Client,
     /// Created on the first HTTPS request, because the certificate files are not needed earlier.
-    https: OnceCell<Result<MemberTls, String>>,
+    https: OnceCell<Result<MemberTls>>,
     files: ClientFiles,
     /// The cluster whose members get the requests.
     scope: RefCell<String>,
@@ -170,7 +171,7 @@ impl Rest {
                 .files
                 .read()
                 .and_then(|material| material.for_members(Unnamed::Verified));
-            tls.map_err(|e| format!("ctl: {e}"))
+            tls.context("ctl")
         };
         self.https
             .get_or_init(create)
@@ -187,10 +188,7 @@ impl Rest {
         let url = url(member, request.path).map_err(RequestError::NotSent)?;
         let timeout = request.timeout;
         let timed_out = |_| {
-            RequestError::OutcomeUnknown(format!(
-                "{url}: no response within {} s",
-                timeout.as_secs()
-            ))
+            RequestError::OutcomeUnknown(err!("{url}: no response within {} s", timeout.as_secs()))
         };
         tokio::time::timeout(timeout, self.send(member, &url, request))
             .await
@@ -214,7 +212,7 @@ impl Rest {
         let response = self
             .call(member, identity)
             .await
-            .map_err(|cause| RequestError::NotSent(cause.text().to_owned()))?;
+            .map_err(|cause| RequestError::NotSent(cause.text().into()))?;
         let document: Status = serde_json::from_str(&response.body).unwrap_or_default();
         let (name, scope) = (document.name(), document.scope());
         let has_other_name = name.is_some_and(|name| name != member.name.as_str());
@@ -234,7 +232,7 @@ impl Rest {
         path: &str,
         on_event: impl FnMut(&Verbatim<CloudEvent>) -> Result<(), S>,
     ) -> Result<(), FollowError<S>> {
-        let lost = |cause: String| FollowError::ConnectionLost(RequestError::OutcomeUnknown(cause));
+        let lost = |cause: Error| FollowError::ConnectionLost(RequestError::OutcomeUnknown(cause));
         let url = url(member, path).map_err(lost)?;
         let sent = self.send_with_login(member, Method::GET, &url, |it| {
             it.insert_header(("Accept", "text/event-stream")).send()
@@ -245,7 +243,7 @@ impl Rest {
                 response.map_err(|e| FollowError::ConnectionLost(send_failure(&url, &e)))?
             }
             Err(_) => {
-                return Err(lost(format!(
+                return Err(lost(err!(
                     "{url}: no response within {} s",
                     RESPONSE_TIMEOUT.as_secs()
                 )));
@@ -253,7 +251,7 @@ impl Rest {
         };
         match response.status().as_u16() {
             200 => event_stream::read(response, on_event).await,
-            code => Err(lost(format!("{url}: status code={code}"))),
+            code => Err(lost(err!("{url}: status code={code}"))),
         }
     }
 
@@ -274,14 +272,15 @@ impl Rest {
             .await?;
         let mut response = sent.map_err(|e| send_failure(url, &e))?;
         if response.headers().contains_key(STAND_IN_HEADER) {
-            return Err(RequestError::NotSent(format!(
-                "{url}: the agent is not running; hint: start pgherd on {}",
+            return Err(RequestError::NotSent(err!(
+                "{url}: the agent is not running",
+                hint = "start pgherd on {}",
                 member.name
             )));
         }
         let body = response.body().limit(BODY_BYTES_MAX).await;
         let body = body.map_err(|e| {
-            RequestError::OutcomeUnknown(format!("{url}: could not read the response body: {e}"))
+            RequestError::OutcomeUnknown(err!("{url}: could not read the response body: {e}"))
         })?;
         let body = String::from_utf8_lossy(&body).into_owned();
         match response.status() {
@@ -300,8 +299,9 @@ fn wrong_member(member: &Member, response: &str) -> RequestError {
         &member.name,
         member.doc.api_url.as_deref().unwrap_or_default(),
     );
-    RequestError::NotSent(format!(
-        "another member responded at the address of {name}, {api} ({response}); hint: correct restapi.connect_address of {name}"
+    RequestError::NotSent(err!(
+        "another member responded at the address of {name}, {api} ({response})",
+        hint = "correct restapi.connect_address of {name}"
     ))
 }
 
@@ -320,7 +320,7 @@ fn client(tls: Option<Arc<ClientConfig>>) -> awc::Client {
 }
 
 /// Joins the host and port of the member's API with a path.
-fn url(member: &Member, path: &str) -> Result<String, String> {
+fn url(member: &Member, path: &str) -> Result<String> {
     let name = &member.name;
     let api = member
         .doc
@@ -329,20 +329,18 @@ fn url(member: &Member, path: &str) -> Result<String, String> {
         .ok_or_else(|| format!("member {name} has no api_url"))?;
     let uri: Uri = api
         .parse()
-        .map_err(|e| format!("invalid api_url {api} of member {name}: {e}"))?;
+        .map_err(|e| err!("invalid api_url {api} of member {name}: {e}"))?;
     match (uri.scheme_str(), uri.authority()) {
         (Some(scheme @ ("http" | "https")), Some(authority)) => {
             Ok(format!("{scheme}://{authority}{path}"))
         }
-        _ => Err(format!(
-            "invalid api_url {api} of member {name}: expected http[s]://host:port"
-        )),
+        _ => bail!("invalid api_url {api} of member {name}: expected http[s]://host:port"),
     }
 }
 
 /// A request is known to be undelivered only if no connection was established.
 fn send_failure(url: &str, error: &SendRequestError) -> RequestError {
-    let text = format!("{url}: {error}");
+    let text = err!("{url}: {error}");
     let refused = |e: &std::io::Error| {
         matches!(
             e.kind(),
@@ -361,6 +359,12 @@ fn send_failure(url: &str, error: &SendRequestError) -> RequestError {
             | ConnectError::Unresolved,
         ) => RequestError::NotSent(text),
         _ => RequestError::OutcomeUnknown(text),
+    }
+}
+
+impl From<RequestError> for Error {
+    fn from(error: RequestError) -> Self {
+        error.text().clone()
     }
 }
 
@@ -404,7 +408,10 @@ mod tests {
             Some("ftp://h:1/"),
             Some("/patroni"),
         ] {
-            assert!(of(bad).unwrap_err().contains("member a"), "{bad:?}");
+            assert!(
+                of(bad).unwrap_err().to_string().contains("member a"),
+                "{bad:?}"
+            );
         }
     }
 }

@@ -8,16 +8,17 @@ pub mod synchronous;
 
 use crate::summary::{Answer, Level, Problem, Summary, Verdict};
 use pgherd_membership::StoreStatus;
+use pgherd_types::Error;
 
 /// The summary if nothing is known about the databases. `name` is the reporting agent.
 pub fn without_cluster(
     (scope, name): (&str, &str),
-    cause: &str,
+    cause: &Error,
     store: Option<&StoreStatus>,
 ) -> Summary {
     let mut problems = vec![Problem::new("dcs_unreachable", Level::Critical, cause).of(name)];
     store::add_problems(store, &mut problems);
-    let unknown = |text: &str| Verdict::new(Level::Critical, Answer::Unknown, text);
+    let unknown = |text: &Error| Verdict::new(Level::Critical, Answer::Unknown, text);
     let failover = match store.and_then(store::obstacle) {
         Some(obstacle) => Verdict::new(Level::Critical, Answer::No, obstacle),
         None => unknown(cause),

@@ -2,7 +2,7 @@
 
 use crate::schemas;
 use crate::summary::{Level, Problem};
-use pgherd_types::{BackupKind, BackupProblem, MemberName, RestorePhase};
+use pgherd_types::{BackupKind, BackupProblem, Error, MemberName, RestorePhase};
 use serde::{Deserialize, Serialize};
 use utoipa::ToSchema;
 
@@ -73,11 +73,12 @@ pub struct BackupAttempt {
     /// How much has been copied; null until that is known.
     #[schema(required)]
     pub percent: Option<u8>,
-    #[schema(required)]
-    pub error: Option<String>,
+    #[schema(value_type = Option<String>, required)]
+    pub error: Option<Error>,
     /// The warnings of pgBackRest.
     #[serde(default)]
-    pub warnings: Vec<String>,
+    #[schema(value_type = Vec<String>)]
+    pub warnings: Vec<Error>,
 }
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize, ToSchema)]
@@ -106,7 +107,8 @@ pub struct RestoreStatus {
     /// Null until the check has passed.
     #[schema(required)]
     pub findings: Option<RestoreFindings>,
-    pub errors: Vec<String>,
+    #[schema(value_type = Vec<String>)]
+    pub errors: Vec<Error>,
 }
 
 #[derive(Clone, PartialEq, Debug, Serialize, ToSchema)]

@@ -1,7 +1,7 @@
 //! The responses of `/upgrade` and `/rolling-restart`.
 
 use crate::schemas;
-use pgherd_types::{MemberName, RestartPhase, Stage, UpgradePhase};
+use pgherd_types::{Error, MemberName, RestartPhase, Stage, UpgradePhase};
 use serde::Serialize;
 use utoipa::ToSchema;
 
@@ -35,9 +35,12 @@ pub struct UpgradeStatus {
     /// How long writes have waited.
     #[schema(required)]
     pub paused_ms: Option<u64>,
-    pub errors: Vec<String>,
-    pub notes: Vec<String>,
-    pub warnings: Vec<String>,
+    #[schema(value_type = Vec<String>)]
+    pub errors: Vec<Error>,
+    #[schema(value_type = Vec<String>)]
+    pub notes: Vec<Error>,
+    #[schema(value_type = Vec<String>)]
+    pub warnings: Vec<Error>,
     pub members: Vec<UpgradeMember>,
 }
 
@@ -48,7 +51,8 @@ pub struct UpgradeMember {
     /// What the member has completed; null if it reports nothing.
     #[schema(value_type = Option<String>, required)]
     pub stage: Option<Stage>,
-    pub errors: Vec<String>,
+    #[schema(value_type = Vec<String>)]
+    pub errors: Vec<Error>,
 }
 
 #[derive(Clone, PartialEq, Debug, Serialize, ToSchema)]
@@ -62,6 +66,6 @@ pub struct RollingRestartStatus {
     /// The number of completed steps.
     #[schema(value_type = u64)]
     pub completed: usize,
-    #[schema(required)]
-    pub error: Option<String>,
+    #[schema(value_type = Option<String>, required)]
+    pub error: Option<Error>,
 }

@@ -2,7 +2,7 @@
 //! conditions reads and writes only those fields.
 
 use pgherd_conditions::Kind;
-use pgherd_types::{BackupProblem, Condition, MemberDoc, Program};
+use pgherd_types::{BackupProblem, Condition, MemberDoc, Program, err};
 
 pgherd_conditions::conditions! {
     /// The member has a problem with its data directory, its server, its replication, a disk, its
@@ -140,7 +140,7 @@ pub fn replaced_binary(program: Program) -> Condition {
         Program::Agent => (&RESTART_AGENT, "pgherd"),
         Program::Witness => (&RESTART_WITNESS, "pgherd"),
     };
-    let text = format!("{name} is running a binary or library that has been replaced");
+    let text = err!("{name} is running a binary or library that has been replaced");
     kind.condition(&text, None)
 }
 

@@ -1,6 +1,7 @@
 //! `GET /events`, and the data of the events that clients interpret.
 
 use crate::Verbatim;
+use pgherd_types::Error;
 use serde_json::{Value, json};
 
 document! {
@@ -38,7 +39,8 @@ document! {
         failed: Vec<String>,
         /// The poolers whose transactions exceeded `pause_timeout`.
         busy: Vec<String>,
-        problems: Vec<String>,
+        #[schema(value_type = Vec<String>)]
+        problems: Vec<Error>,
     }
 
     /// The data of `pgbouncer.resumed`.

@@ -1,7 +1,7 @@
 //! Configured headers that are added to every response, including `Server`.
 
 use http::header::{self, HeaderName, HeaderValue};
-use pgherd_types::COMPATIBLE_VERSION;
+use pgherd_types::{COMPATIBLE_VERSION, Result, bail, err};
 
 /// Headers that describe the body. A wrong value would break every client.
 const RESERVED: &[HeaderName] = &[
@@ -51,7 +51,7 @@ impl AllHeaders {
 
 impl ExtraHeaders {
     /// The error names the header but not its value, which may be secret.
-    pub fn new(pairs: &[(String, String)], tokens: ServerTokens) -> Result<Self, String> {
+    pub fn new(pairs: &[(String, String)], tokens: ServerTokens) -> Result<Self> {
         let server = match tokens {
             ServerTokens::Original => None,
             ServerTokens::Minimal => Some(format!("Patroni/{COMPATIBLE_VERSION}")),
@@ -76,16 +76,16 @@ impl ExtraHeaders {
     }
 }
 
-fn checked(name: &str, value: &str) -> Result<(HeaderName, HeaderValue), String> {
+fn checked(name: &str, value: &str) -> Result<(HeaderName, HeaderValue)> {
     let parsed: HeaderName = name
         .parse()
-        .map_err(|_| format!("{name}: not a valid header name"))?;
+        .map_err(|_| err!("{name}: not a valid header name"))?;
     if RESERVED.contains(&parsed) {
-        return Err(format!("{name}: pgherd sets this header itself"));
+        bail!("{name}: pgherd sets this header itself");
     }
     let value = value
         .parse()
-        .map_err(|_| format!("{name}: not a valid header value"))?;
+        .map_err(|_| err!("{name}: not a valid header value"))?;
     Ok((parsed, value))
 }
 
@@ -104,6 +104,11 @@ mod tests {
         ] {
             assert!(checked(name, value).is_err(), "{name}");
         }
-        assert!(!checked("x", "secret\n").unwrap_err().contains("secret"));
+        assert!(
+            !checked("x", "secret\n")
+                .unwrap_err()
+                .to_string()
+                .contains("secret")
+        );
     }
 }

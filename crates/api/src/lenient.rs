@@ -1,7 +1,9 @@
 //! How each type of field is parsed.
 
 use indexmap::IndexMap;
-use pgherd_types::{Condition, CopyProgress, LocalCommits, Lsn, MemberName, Revision, Timeline};
+use pgherd_types::{
+    Condition, CopyProgress, Error, LocalCommits, Lsn, MemberName, Revision, Timeline,
+};
 use serde::Deserialize;
 use serde_json::{Map, Value};
 use std::collections::BTreeMap;
@@ -27,7 +29,15 @@ macro_rules! indivisible {
 pub(crate) use indivisible;
 
 indivisible!(bool, u16, u64, i32, i64, String, IpAddr, Value, Map<String, Value>);
-indivisible!(Condition, CopyProgress, Lsn, MemberName, Revision, Timeline);
+indivisible!(
+    Condition,
+    CopyProgress,
+    Error,
+    Lsn,
+    MemberName,
+    Revision,
+    Timeline
+);
 // Ignoring an element of these would hide a risk of data loss.
 indivisible!(Vec<LocalCommits>, BTreeMap<String, Lsn>);
 

@@ -6,6 +6,7 @@
 
 use pgherd_membership as membership;
 use pgherd_types as types;
+use pgherd_types::Error;
 use serde::{Deserialize, Serialize};
 use utoipa::ToSchema;
 
@@ -167,5 +168,8 @@ pub enum StoreMemberState {
 pub struct StoreProblem {
     pub id: String,
     pub critical: bool,
-    pub text: String,
+    #[schema(value_type = String)]
+    pub text: Error,
+    #[serde(skip)]
+    pub member: String,
 }

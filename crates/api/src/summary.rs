@@ -5,7 +5,7 @@ use crate::cluster::{ClusterMember, Failover};
 use crate::cluster_operation::UpgradeStatus;
 use crate::{Field, Verbatim, schemas};
 use pgherd_membership::StoreStatus;
-use pgherd_types::LocalCommits;
+use pgherd_types::{Error, LocalCommits};
 use serde::{Deserialize, Serialize};
 use utoipa::ToSchema;
 
@@ -34,11 +34,12 @@ pub enum Answer {
 pub struct Verdict {
     pub level: Level,
     pub answer: Answer,
-    pub text: String,
+    #[schema(value_type = String)]
+    pub text: Error,
 }
 
 impl Verdict {
-    pub fn new(level: Level, answer: Answer, text: impl Into<String>) -> Self {
+    pub fn new(level: Level, answer: Answer, text: impl Into<Error>) -> Self {
         Self {
             level,
             answer,
@@ -51,7 +52,8 @@ impl Verdict {
 pub struct Problem {
     pub id: String,
     pub level: Level,
-    pub text: String,
+    #[schema(value_type = String)]
+    pub text: Error,
     /// The affected member, unless the problem concerns the whole cluster.
     pub member: Option<String>,
     /// When a condition was raised, in RFC 3339 format.
@@ -61,7 +63,7 @@ pub struct Problem {
 }
 
 impl Problem {
-    pub fn new(id: &str, level: Level, text: impl Into<String>) -> Self {
+    pub fn new(id: &str, level: Level, text: impl Into<Error>) -> Self {
         Self {
             id: id.to_owned(),
             level,
@@ -116,7 +118,8 @@ pub struct FailoverTime {
     pub cause: Option<String>,
     /// The command or action that removes the cause.
     pub remedy: Option<String>,
-    pub text: String,
+    #[schema(value_type = String)]
+    pub text: Error,
 }
 
 /// A recommended action that is not urgent.
@@ -124,13 +127,15 @@ pub struct FailoverTime {
 pub struct Advice {
     pub id: String,
     pub members: Vec<String>,
-    pub text: String,
+    #[schema(value_type = String)]
+    pub text: Error,
 }
 
 /// A rolling restart, a major upgrade or a restore that is in progress.
 #[derive(Clone, PartialEq, Debug, Serialize, Deserialize, ToSchema)]
 pub struct OperationSummary {
-    pub text: String,
+    #[schema(value_type = String)]
+    pub text: Error,
     /// The body of `GET /upgrade`.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     #[schema(value_type = UpgradeStatus)]

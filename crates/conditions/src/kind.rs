@@ -1,6 +1,6 @@
 //! The declaration of a kind of condition, from which the reference is generated.
 
-use pgherd_types::{Condition, Severity, WallTime};
+use pgherd_types::{Condition, Error, Severity, WallTime};
 
 /// Every member reads every member key, so texts are truncated. The log has the full text.
 const TEXT_CHARS_MAX: usize = 700;
@@ -38,37 +38,17 @@ impl Kind {
         module: "",
     };
 
-    pub fn condition(&self, text: &str, since: Option<WallTime>) -> Condition {
-        let (cause, remedy) = split_hint(text);
+    pub fn condition(&self, error: &Error, since: Option<WallTime>) -> Condition {
+        let error = error.truncated(TEXT_CHARS_MAX);
         Condition {
             id: self.id.to_owned(),
             severity: self.severity,
             since,
-            cause: shortened(&cause),
-            remedy: shortened(remedy.unwrap_or(self.remedy)),
+            cause: error.cause(),
+            remedy: error.hint().unwrap_or_else(|| self.remedy.to_owned()),
             impairs_primary: self.impairs_primary,
             cluster_wide: self.cluster_wide,
         }
-    }
-}
-
-/// Splits a text of the form `cause; hint: remedy`.
-pub fn split_hint(text: &str) -> (String, Option<&str>) {
-    let Some((cause, remedy)) = text.split_once("; hint: ") else {
-        return (text.to_owned(), None);
-    };
-    // The hint may be the end of a parenthesis.
-    let is_open = cause.matches('(').count() > cause.matches(')').count();
-    match remedy.strip_suffix(')').filter(|_| is_open) {
-        Some(remedy) => (format!("{cause})"), Some(remedy)),
-        None => (cause.to_owned(), Some(remedy)),
-    }
-}
-
-fn shortened(text: &str) -> String {
-    match text.char_indices().nth(TEXT_CHARS_MAX) {
-        Some((end, _)) => format!("{}…", &text[..end]),
-        None => text.to_owned(),
     }
 }
 

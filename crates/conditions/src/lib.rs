@@ -10,10 +10,10 @@
 mod kind;
 mod registry;
 
-pub use kind::{Kind, split_hint};
+pub use kind::Kind;
 pub use pgherd_types::Severity;
 
-use pgherd_types::{Condition, Now};
+use pgherd_types::{Condition, Error, Now};
 use registry::Registry;
 use std::fmt::Display;
 use std::sync::{Mutex, PoisonError};
@@ -49,9 +49,9 @@ fn with_registry<T>(change: impl FnOnce(&mut Registry, Now) -> T) -> T {
 }
 
 /// Each new text is logged and written to the DCS, so a text must not contain secrets or values
-/// that keep changing. A text of the form `cause; hint: remedy` overrides the remedy of its kind.
+/// that keep changing. A hint overrides the remedy of its kind.
 impl Kind {
-    pub fn raise(&'static self, text: impl Display) {
+    pub fn raise(&'static self, text: impl Into<Error>) {
         self.set(Some(text));
     }
 
@@ -60,13 +60,13 @@ impl Kind {
     }
 
     /// Records the result of a check.
-    pub fn set(&'static self, text: Option<impl Display>) {
+    pub fn set(&'static self, text: Option<impl Into<Error>>) {
         self.set_for("", text);
     }
 
     /// Records the result of a check of one subject, such as a slot or a file.
-    pub fn set_for(&'static self, subject: impl Display, text: Option<impl Display>) {
-        let (subject, text) = (subject.to_string(), text.map(|it| it.to_string()));
+    pub fn set_for(&'static self, subject: impl Display, text: Option<impl Into<Error>>) {
+        let (subject, text) = (subject.to_string(), text.map(Into::into));
         with_registry(|registry, now| match text {
             Some(text) => registry.raise(self, subject, text, now),
             None => registry.clear(self, |it| it == subject),
@@ -78,10 +78,13 @@ impl Kind {
     }
 
     /// Records a text for each failing subject, and clears all other subjects.
-    pub fn set_all(&'static self, found: impl IntoIterator<Item = (impl Display, impl Display)>) {
+    pub fn set_all(
+        &'static self,
+        found: impl IntoIterator<Item = (impl Display, impl Into<Error>)>,
+    ) {
         let found: Vec<_> = found
             .into_iter()
-            .map(|(subject, text)| (subject.to_string(), text.to_string()))
+            .map(|(subject, text)| (subject.to_string(), text.into()))
             .collect();
         with_registry(|registry, now| {
             registry.clear(self, |it| found.iter().all(|(subject, _)| subject != it));

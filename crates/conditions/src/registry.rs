@@ -1,8 +1,8 @@
 //! The raised conditions, and what to log about their changes.
 
-use crate::kind::{Kind, split_hint};
+use crate::kind::Kind;
 use log::Level;
-use pgherd_types::{Condition, Now, Severity};
+use pgherd_types::{Condition, Error, Now, Severity};
 use std::collections::BTreeMap;
 use std::time::Duration;
 
@@ -19,7 +19,7 @@ pub struct Registry {
 
 struct Entry {
     kind: &'static Kind,
-    text: String,
+    text: Error,
     since: Now,
     is_active: bool,
 }
@@ -33,15 +33,14 @@ impl Entry {
     }
 
     fn message(&self) -> Message {
-        let (cause, remedy) = split_hint(&self.text);
         let level = match self.kind.severity {
-            _ if !self.is_active => return (self.kind, Level::Info, cause),
+            _ if !self.is_active => return (self.kind, Level::Info, self.text.cause()),
             Severity::Advice => Level::Info,
             Severity::Warning => Level::Warn,
             Severity::Critical => Level::Error,
         };
-        let remedy = remedy.unwrap_or(self.kind.remedy);
-        (self.kind, level, format!("{cause}; hint: {remedy}"))
+        let text = self.text.clone().or_hint(self.kind.remedy);
+        (self.kind, level, text.to_string())
     }
 }
 
@@ -57,10 +56,10 @@ impl Registry {
         self.entries.is_empty()
     }
 
-    pub fn raise(&mut self, kind: &'static Kind, subject: String, text: String, now: Now) {
+    pub fn raise(&mut self, kind: &'static Kind, subject: String, text: Error, now: Now) {
         let entry = self.entries.entry((kind.id, subject)).or_insert(Entry {
             kind,
-            text: String::new(),
+            text: Error::default(),
             since: now,
             is_active: false,
         });
@@ -149,8 +148,8 @@ mod tests {
     #[test]
     fn each_cause_is_logged_once_and_keeps_the_time_of_the_first() {
         let mut registry = Registry::new();
-        for (second, text) in [(1, "a"), (6, "a"), (7, "a"), (8, "b (c; hint: d)")] {
-            registry.raise(&SLOW, String::new(), text.into(), at(second));
+        for (second, text) in [(1, "a"), (6, "a"), (7, "a"), (8, "b (c); hint: d")] {
+            registry.raise(&SLOW, String::new(), Error::from_wire(text), at(second));
         }
         let active = registry.active(at(9));
         assert_eq!(active[0].to_string(), "b (c); hint: d");

@@ -25,7 +25,7 @@ pub(crate) use rewrite::{rewrite_status, rewrite_sync};
 pub use scalars::{encode_history, encode_status, is_config_object, read_timeline};
 pub use sync::{decode_sync, encode_sync};
 
-use pgherd_types::{DcsWrite, Revision};
+use pgherd_types::{DcsWrite, Error, Result, Revision, err};
 use serde_json::Value;
 
 /// The value of a key that only the holder of the leader lock writes, given its previous value.
@@ -50,7 +50,7 @@ pub struct Complaint {
     /// The revision of the key, which lets the caller report each problem only once.
     pub mod_revision: Revision,
     /// The problem, and what pgherd assumes instead.
-    pub what: String,
+    pub what: Error,
 }
 
 /// The limit for text fields that appear in the log or in the API.
@@ -58,24 +58,24 @@ const TEXT_LIMIT_BYTES: usize = 4096;
 
 /// The problems of one value.
 #[derive(Default)]
-pub(crate) struct Faults(Vec<String>);
+pub(crate) struct Faults(Vec<Error>);
 
 impl Faults {
-    fn add(&mut self, what: impl Into<String>) {
+    fn add(&mut self, what: impl Into<Error>) {
         // A corrupt value could have thousands of invalid fields. The first few suffice to identify
         // it.
         if self.0.len() < 8 {
             self.0.push(what.into());
         }
     }
-    fn into_text(self) -> Option<String> {
-        (!self.0.is_empty()).then(|| self.0.join("; "))
+    fn into_text(self) -> Option<Error> {
+        (!self.0.is_empty()).then(|| Error::join(&self.0))
     }
 }
 
 /// serde_json limits the nesting depth.
-fn json(value: &[u8]) -> Result<Value, String> {
-    serde_json::from_slice(value).map_err(|e| format!("not valid JSON ({e})"))
+fn json(value: &[u8]) -> Result<Value> {
+    serde_json::from_slice(value).map_err(|e| err!("not valid JSON ({e})"))
 }
 
 /// Accepts a number and a number in a string.

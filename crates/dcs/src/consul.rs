@@ -29,7 +29,7 @@ use crate::layout::Layout;
 use crate::port::{Capabilities, Dcs, DcsFuture, Reading, Watch, WatchEnded};
 use client::Client;
 use lease::Sessions;
-use pgherd_types::{ChangeIndex, DcsError, DcsSurvey, Instant, StoreDescription};
+use pgherd_types::{ChangeIndex, DcsError, DcsSurvey, Error, Instant, StoreDescription};
 use service::Registrar;
 use std::cell::{Cell, RefCell};
 use std::rc::Rc;
@@ -103,7 +103,7 @@ impl Dcs for Consul {
     ) -> DcsFuture<'_, Result<DcsSurvey, DcsError>> {
         Box::pin(self.survey_consul(deadline))
     }
-    fn login_refused(&self) -> Option<String> {
+    fn login_refused(&self) -> Option<Error> {
         self.client.login_refused()
     }
     fn index_seen(&self) -> ChangeIndex {

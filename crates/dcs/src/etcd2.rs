@@ -36,7 +36,7 @@ use crate::etcd::client::Client;
 use crate::etcd::{self, EtcdApi, SharedServer};
 use crate::layout::Layout;
 use crate::port::{Capabilities, Dcs, DcsFuture, Reading, Watch, WatchEnded};
-use pgherd_types::{ChangeIndex, DcsError, DcsSurvey, Instant, StoreDescription};
+use pgherd_types::{ChangeIndex, DcsError, DcsSurvey, Error, Instant, StoreDescription};
 use reading::LastReading;
 use std::cell::{Cell, RefCell};
 
@@ -90,7 +90,7 @@ impl Dcs for Etcd2 {
     ) -> DcsFuture<'_, Result<DcsSurvey, DcsError>> {
         Box::pin(self.survey_etcd(deadline))
     }
-    fn login_refused(&self) -> Option<String> {
+    fn login_refused(&self) -> Option<Error> {
         self.client.login_refused()
     }
     fn index_seen(&self) -> ChangeIndex {

@@ -36,7 +36,7 @@ use crate::etcd::client::Client;
 use crate::etcd::{self, EtcdApi, SharedServer};
 use crate::layout::Layout;
 use crate::port::{Capabilities, Dcs, DcsFuture, Reading, Watch, WatchEnded};
-use pgherd_types::{ChangeIndex, DcsError, DcsSurvey, Instant, StoreDescription};
+use pgherd_types::{ChangeIndex, DcsError, DcsSurvey, Error, Instant, StoreDescription};
 use reading::KeyCache;
 use renewal::Renewals;
 use std::cell::RefCell;
@@ -97,7 +97,7 @@ impl Dcs for Etcd3 {
     fn move_leader_hint(&self) -> Option<&'static str> {
         (!self.client.settings().move_leader).then_some("set etcd3.move_leader: true")
     }
-    fn login_refused(&self) -> Option<String> {
+    fn login_refused(&self) -> Option<Error> {
         self.client.login_refused()
     }
     fn index_seen(&self) -> ChangeIndex {

@@ -48,8 +48,8 @@ use crate::layout::Layout;
 use crate::port::{Capabilities, Dcs, DcsFuture, DcsWrites, Reading, Watch, WatchEnded};
 use object::{Id, Kind, Names};
 use pgherd_types::{
-    ChangeIndex, DcsError, DcsSurvey, DcsWrite, Instant, LeaseId, MemberName, Revision,
-    RevisionGuard, StatusKey, StoreDescription, SyncWrite, TakeOver,
+    ChangeIndex, DcsError, DcsSurvey, DcsWrite, Error, Instant, LeaseId, MemberName, Revision,
+    RevisionGuard, StatusKey, StoreDescription, SyncWrite, TakeOver, err,
 };
 use std::cell::{Cell, RefCell};
 use std::collections::{BTreeMap, BTreeSet};
@@ -121,7 +121,7 @@ struct Kubernetes {
     /// The Services that have been requested, each with the UID of its owner.
     services: RefCell<BTreeMap<Id, Option<String>>>,
     /// Why a patch of this member's Pod last failed.
-    pod_error: RefCell<String>,
+    pod_error: RefCell<Error>,
     labeling_failed: Cell<bool>,
 }
 
@@ -145,7 +145,7 @@ impl Kubernetes {
 fn report(task: &str, result: Result<(), DcsError>) {
     let text = result
         .err()
-        .map(|cause| format!("could not {task}: {cause}"));
+        .map(|cause| err!("could not {task}", source = cause));
     KUBERNETES_REQUEST_FAILED.set_for(task, text);
 }
 
@@ -189,7 +189,7 @@ impl Dcs for Rc<Kubernetes> {
             })
         })
     }
-    fn login_refused(&self) -> Option<String> {
+    fn login_refused(&self) -> Option<Error> {
         self.api.login_refused()
     }
     fn index_seen(&self) -> ChangeIndex {

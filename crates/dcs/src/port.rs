@@ -6,8 +6,8 @@
 use crate::codec::{self, Complaint, KeyValue};
 use crate::layout::Layout;
 use pgherd_types::{
-    ChangeIndex, Cluster, DcsError, DcsSurvey, DcsWrite, Instant, LeaseGrant, LeaseId, Revision,
-    RevisionGuard, StatusKey, StoreDescription, SyncWrite, TakeOver,
+    ChangeIndex, Cluster, DcsError, DcsSurvey, DcsWrite, Error, Instant, LeaseGrant, LeaseId,
+    Revision, RevisionGuard, StatusKey, StoreDescription, SyncWrite, TakeOver, err,
 };
 use std::fmt;
 use std::future::{Future, ready};
@@ -88,9 +88,9 @@ pub enum WatchEnded {
         index: ChangeIndex,
     },
     /// The server canceled the watch with this message.
-    Canceled(String),
+    Canceled(Error),
     /// The connection failed or could not be established.
-    Broken(String),
+    Broken(Error),
 }
 
 impl fmt::Display for WatchEnded {
@@ -107,7 +107,7 @@ impl fmt::Display for WatchEnded {
                 )
             }
             Self::Canceled(cause) => write!(f, "canceled by the server: {cause}"),
-            Self::Broken(cause) => f.write_str(cause),
+            Self::Broken(cause) => cause.fmt(f),
         }
     }
 }
@@ -166,12 +166,12 @@ pub trait Dcs: DcsLeases + DcsWrites {
     }
 
     /// The error if the DCS rejects the credentials and has never accepted a request.
-    fn login_refused(&self) -> Option<String> {
+    fn login_refused(&self) -> Option<Error> {
         None
     }
 
     /// The error if requests have shown that an agent cannot work with this kind of server.
-    fn incompatibility(&self) -> Option<String> {
+    fn incompatibility(&self) -> Option<Error> {
         None
     }
 
@@ -294,5 +294,14 @@ pub trait DcsWrites {
 }
 
 pub(crate) fn no_transactions() -> DcsError {
-    DcsError::Denied("this DCS does not support transactions".to_owned())
+    DcsError::Denied(err!("this DCS does not support transactions"))
+}
+
+impl From<WatchEnded> for Error {
+    fn from(ended: WatchEnded) -> Self {
+        match ended {
+            WatchEnded::Broken(cause) => cause,
+            other => Self::new(other),
+        }
+    }
 }

@@ -40,7 +40,7 @@ use crate::port::{Capabilities, Dcs, DcsFuture, Reading, Watch, WatchEnded};
 use ensemble::{Ensemble, Slot};
 use heartbeat::LeaderTimer;
 use lease::Session;
-use pgherd_types::{ChangeIndex, DcsError, DcsSurvey, Instant, LeaseId, StoreDescription};
+use pgherd_types::{ChangeIndex, DcsError, DcsSurvey, Error, Instant, LeaseId, StoreDescription};
 use session_file::SessionFile;
 use std::cell::{Cell, RefCell};
 use std::collections::BTreeMap;
@@ -119,12 +119,12 @@ impl Dcs for ZooKeeper {
     ) -> DcsFuture<'_, Result<DcsSurvey, DcsError>> {
         Box::pin(self.survey_ensemble(deadline))
     }
-    fn login_refused(&self) -> Option<String> {
+    fn login_refused(&self) -> Option<Error> {
         self.ensemble.login_refused()
     }
-    fn incompatibility(&self) -> Option<String> {
+    fn incompatibility(&self) -> Option<Error> {
         let is_incompatible = self.ensemble.resumes_sessions() == Some(false);
-        is_incompatible.then(|| failure::NO_RESUMPTION.to_owned())
+        is_incompatible.then(failure::no_resumption)
     }
     fn index_seen(&self) -> ChangeIndex {
         ChangeIndex(self.index_seen.get())

@@ -192,7 +192,7 @@ mod tests {
         };
         assert_eq!(
             errors(r#""full": "0 3 * * SAT", "incremental": "off", "retention": 4"#),
-            [""; 0]
+            []
         );
         for section in [
             r#""full": "daily""#,

@@ -3,6 +3,7 @@
 
 use crate::nearest::{nearest, unknown_key};
 use crate::values;
+use pgherd_types::Error;
 use serde_json::{Map, Value};
 use std::cell::RefCell;
 use std::collections::BTreeSet;
@@ -11,20 +12,24 @@ use std::time::Duration;
 
 #[derive(Default, Debug)]
 pub(crate) struct Diagnostics {
-    warnings: RefCell<Vec<String>>,
-    config_errors: RefCell<Vec<String>>,
+    warnings: RefCell<Vec<Error>>,
+    config_errors: RefCell<Vec<Error>>,
 }
 
 impl Diagnostics {
-    pub fn warn(&self, message: String) {
+    pub fn warn(&self, message: Error) {
         self.warnings.borrow_mut().push(message);
     }
     /// Records an invalid value. `fallback` describes the fallback.
-    pub fn config_error(&self, message: String, fallback: &str) {
-        self.warn(format!("{message}; {fallback}"));
-        self.config_errors.borrow_mut().push(message);
+    pub fn config_error(&self, path: &str, message: Error, fallback: &str) {
+        self.warn(
+            message
+                .reword(|it| format!("{it}; {fallback}"))
+                .context(path),
+        );
+        self.config_errors.borrow_mut().push(message.context(path));
     }
-    pub fn end(self) -> (Vec<String>, Vec<String>) {
+    pub fn end(self) -> (Vec<Error>, Vec<Error>) {
         (self.warnings.into_inner(), self.config_errors.into_inner())
     }
 }
@@ -66,14 +71,14 @@ impl<'a> Section<'a> {
         found.first().copied()
     }
 
-    pub fn warn(&self, key: &str, message: &str) {
+    pub fn warn(&self, key: &str, message: impl Into<Error>) {
         self.diagnostics
-            .warn(format!("{}{key}: {message}", self.path));
+            .warn(message.into().context(self.path.clone() + key));
     }
 
-    pub fn config_error(&self, key: &str, message: &str, fallback: &str) {
+    pub fn config_error(&self, key: &str, message: impl Into<Error>, fallback: &str) {
         self.diagnostics
-            .config_error(format!("{}{key}: {message}", self.path), fallback);
+            .config_error(&format!("{}{key}", self.path), message.into(), fallback);
     }
 
     /// Reads a value. An absent key gets the default, and an invalid value keeps the previous one.
@@ -89,7 +94,7 @@ impl<'a> Section<'a> {
             return default;
         };
         parse(value).unwrap_or_else(|| {
-            self.config_error(name, &format!("must be {expected}"), KEPT);
+            self.config_error(name, format!("must be {expected}"), KEPT);
             before
         })
     }
@@ -198,7 +203,7 @@ impl<'a> Section<'a> {
         let known = self.known.borrow();
         for (key, value) in self.map {
             if !known.contains(key) && !is_exempt(key, value) {
-                self.warn(key, &unknown_key(key, known.iter().map(String::as_str)));
+                self.warn(key, unknown_key(key, known.iter().map(String::as_str)));
             }
         }
     }

@@ -30,7 +30,7 @@ pub use standby_cluster::StandbySection;
 pub use values::{bytes, flag, is_set, seconds};
 
 use findings::{Diagnostics, Section};
-use pgherd_types::Settings;
+use pgherd_types::{Error, Settings};
 use serde_json::{Map, Value};
 use std::fmt;
 
@@ -68,10 +68,10 @@ impl DynamicConfig {
 #[derive(Clone, PartialEq, Debug)]
 pub struct Checked {
     pub config: DynamicConfig,
-    /// One message per problem, beginning with the key. Includes the errors.
-    pub warnings: Vec<String>,
+    /// One message per problem, with the key as its context. Includes the errors.
+    pub warnings: Vec<Error>,
     /// Invalid values. Requests that would introduce them are rejected.
-    pub config_errors: Vec<String>,
+    pub config_errors: Vec<Error>,
 }
 
 /// The text is not a JSON object, so the previous configuration stays in use.
@@ -148,17 +148,17 @@ pub fn oversized_section(text: &str) -> Option<String> {
 }
 
 /// Returns the errors that the change from `before` to `text` introduces.
-pub fn new_errors(before: &str, text: &str, all_pgherd: bool) -> Vec<String> {
+pub fn new_errors(before: &str, text: &str, all_pgherd: bool) -> Vec<Error> {
     introduced(before, text, |text| {
         match read(text, &DynamicConfig::default(), all_pgherd) {
             Ok(checked) => checked.config_errors,
-            Err(not_an_object) => vec![not_an_object.to_string()],
+            Err(not_an_object) => vec![Error::new(not_an_object)],
         }
     })
 }
 
 /// Returns the warnings that the change from `before` to `text` introduces.
-pub fn new_warnings(before: &str, text: &str, all_pgherd: bool) -> Vec<String> {
+pub fn new_warnings(before: &str, text: &str, all_pgherd: bool) -> Vec<Error> {
     introduced(before, text, |text| {
         let checked = read(text, &DynamicConfig::default(), all_pgherd);
         checked.map(|checked| checked.warnings).unwrap_or_default()
@@ -167,10 +167,10 @@ pub fn new_warnings(before: &str, text: &str, all_pgherd: bool) -> Vec<String> {
 
 /// The messages that `before` does not cause, or whose key has a new value. A map is exempt from
 /// the latter, so that it can be repaired one key at a time.
-fn introduced(before: &str, text: &str, messages: impl Fn(&str) -> Vec<String>) -> Vec<String> {
+fn introduced(before: &str, text: &str, messages: impl Fn(&str) -> Vec<Error>) -> Vec<Error> {
     let [old, new] = [before, text].map(|text| Value::Object(object(text).unwrap_or_default()));
-    let has_new_value = |message: &str| {
-        let path = message.split_once(": ").map_or(message, |(path, _)| path);
+    let has_new_value = |message: &Error| {
+        let path = message.split_context().map_or("", |(path, _)| path);
         let [old, new] = [&old, &new].map(|root| path.split('.').try_fold(root, Value::get));
         old != new && !new.is_some_and(Value::is_object)
     };

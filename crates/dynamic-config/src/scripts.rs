@@ -121,7 +121,7 @@ mod tests {
     fn shared(section: &str) -> Scripts {
         let text = format!("{{\"postgresql\":{section}}}");
         let checked = crate::read(&text, &crate::DynamicConfig::default(), true).unwrap();
-        assert_eq!(checked.warnings, [""; 0]);
+        assert_eq!(checked.warnings, []);
         checked.config.postgresql.scripts
     }
 

@@ -4,7 +4,7 @@ use crate::findings::Section;
 use crate::slots;
 use crate::standby_cluster::StandbySection;
 use crate::values::{flag, seconds, whole};
-use pgherd_types::{CrossSite, RewindPolicy, Settings, SyncMode, SyncSettings};
+use pgherd_types::{CrossSite, RewindPolicy, Settings, SyncMode, SyncSettings, err};
 use serde_json::Value;
 use std::time::Duration;
 
@@ -99,9 +99,11 @@ pub(crate) fn read(
     if settings.maximum_lag_on_failover == 0 && settings.sync.mode == SyncMode::Off {
         document.warn(
             "maximum_lag_on_failover",
-            "with 0, only a standby that has all of the leader's WAL can be promoted, and without \
-             synchronous_mode there may be none after a busy leader fails; hint: allow some lag, \
-             or enable synchronous_mode",
+            err!(
+                "with 0, only a standby that has all of the leader's WAL can be promoted, and \
+                  without synchronous_mode there may be none after a busy leader fails",
+                hint = "allow some lag, or enable synchronous_mode"
+            ),
         );
     }
     settings

@@ -2,7 +2,7 @@
 
 use crate::findings::{KEPT, Section};
 use crate::values::{bytes, flag};
-use pgherd_types::{Decoding, PermanentSlot, SlotKind, SlotMatcher, SlotSettings};
+use pgherd_types::{Decoding, Error, PermanentSlot, SlotKind, SlotMatcher, SlotSettings, err};
 use serde_json::{Map, Value};
 use std::collections::BTreeMap;
 
@@ -45,7 +45,7 @@ pub(crate) fn read(document: &Section<'_>, before: &SlotSettings) -> SlotSetting
 
 /// Warns about nonexistent slots that a change sets to null. Null removes a slot, but the user may
 /// have intended to create one.
-pub fn null_slot_warnings(before: &Map<String, Value>, change: &Map<String, Value>) -> Vec<String> {
+pub fn null_slot_warnings(before: &Map<String, Value>, change: &Map<String, Value>) -> Vec<Error> {
     let slots = |document: &Map<String, Value>, key: &str| {
         document.get(key).and_then(Value::as_object).cloned()
     };
@@ -59,9 +59,9 @@ pub fn null_slot_warnings(before: &Map<String, Value>, change: &Map<String, Valu
             .iter()
             .filter(|(name, value)| value.is_null() && !there.contains_key(*name))
         {
-            messages.push(format!(
-                "{key}: slot {name} was not created, because null removes a slot; hint: to create a physical slot, write \
-                 {name}: {{type: physical}}"
+            messages.push(err!(
+                "{key}: slot {name} was not created, because null removes a slot",
+                hint = "to create a physical slot, write {name}: {{type: physical}}"
             ));
         }
     }
@@ -82,7 +82,7 @@ fn permanent(
     let Some(slots) = value.as_object().filter(|slots| slots.len() <= SLOTS_MAX) else {
         document.config_error(
             key,
-            &format!("must be a map of at most {SLOTS_MAX} slots, keyed by name"),
+            format!("must be a map of at most {SLOTS_MAX} slots, keyed by name"),
             KEPT,
         );
         return before.clone();
@@ -102,7 +102,7 @@ fn permanent(
             None => {
                 document.config_error(
                     key,
-                    &format!("Bad value for slot '{name}' in permanent_slots: {value}"),
+                    format!("Bad value for slot '{name}' in permanent_slots: {value}"),
                     KEPT,
                 );
                 // A typo must not drop a slot that a consumer needs.
@@ -125,7 +125,7 @@ fn ignore(document: &Section<'_>, before: &[SlotMatcher]) -> Vec<SlotMatcher> {
     let Some(items) = value.as_array().filter(|items| items.len() <= SLOTS_MAX) else {
         document.config_error(
             key,
-            &format!("must be a list of at most {SLOTS_MAX} maps"),
+            format!("must be a list of at most {SLOTS_MAX} maps"),
             KEPT,
         );
         return before.to_vec();
@@ -139,7 +139,7 @@ fn ignore(document: &Section<'_>, before: &[SlotMatcher]) -> Vec<SlotMatcher> {
             }
             None => {
                 let expected = "an entry must be a map with name, type (physical, logical), database or plugin";
-                document.config_error(key, &format!("{expected}, not {item}"), "ignoring it");
+                document.config_error(key, format!("{expected}, not {item}"), "ignoring it");
             }
         }
     }

@@ -1,13 +1,14 @@
 //! Detects Unix sockets in the data directory. pg_rewind reads every file of the source's data
 //! directory and fails at a socket, so the error would otherwise appear only after a failover.
 
+use pgherd_types::{Error, err};
 use std::path::Path;
 
 const PARAMETER: &str = "unix_socket_directories";
 
 /// The warning about a PostgreSQL parameter that may place a socket in the data directory. Without
 /// `data_dir`, only relative directories are detected.
-pub fn socket_warning(name: &str, value: &str, data_dir: Option<&Path>) -> Option<String> {
+pub fn socket_warning(name: &str, value: &str, data_dir: Option<&Path>) -> Option<Error> {
     if !name.eq_ignore_ascii_case(PARAMETER) {
         return None;
     }
@@ -25,10 +26,10 @@ pub fn socket_warning(name: &str, value: &str, data_dir: Option<&Path>) -> Optio
         } else {
             return None;
         };
-        Some(format!(
+        Some(err!(
             "\"{directory}\" is {relation} the data directory, and a socket in the data directory \
-             makes pg_rewind fail after a failover; hint: use an absolute path outside the data \
-             directory, such as /var/run/postgresql"
+             makes pg_rewind fail after a failover",
+            hint = "use an absolute path outside the data directory, such as /var/run/postgresql"
         ))
     })
 }
@@ -58,8 +59,12 @@ mod tests {
             let [warning] = &checked.warnings[..] else {
                 panic!("{:?}", checked.warnings);
             };
-            assert!(warning.starts_with(&format!("postgresql.{key}.{PARAMETER}: ")));
-            assert!(warning.contains("pg_rewind") && checked.config_errors.is_empty());
+            assert!(
+                warning
+                    .to_string()
+                    .starts_with(&format!("postgresql.{key}.{PARAMETER}: "))
+            );
+            assert!(warning.to_string().contains("pg_rewind") && checked.config_errors.is_empty());
         }
     }
 }

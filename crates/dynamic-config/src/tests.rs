@@ -402,12 +402,11 @@ fn invalid_value_keeps_the_previous_one() {
         "{:?}",
         after.warnings
     );
-    assert!(
-        after
-            .warnings
-            .iter()
-            .any(|warning| warning.starts_with("postgresql.parameters.jit: "))
-    );
+    assert!(after.warnings.iter().any(|warning| {
+        warning
+            .to_string()
+            .starts_with("postgresql.parameters.jit: ")
+    }));
     let invalid = read(r#"{"postgresql":[]}"#, &before, true).unwrap().config;
     assert_eq!(
         (invalid.postgresql, invalid.settings.use_slots),
@@ -461,7 +460,7 @@ fn only_new_errors_block_a_change() {
     let new = |before: &str, text: &str| new_errors(before, text, true);
     assert_eq!(
         new(r#"{"ttl":"soon"}"#, r#"{"ttl":"soon","loop_wait":5}"#),
-        [""; 0]
+        []
     );
     for text in [
         r#"{"ttl":20,"postgresql":{"parameters":[]}}"#,
@@ -478,7 +477,7 @@ fn only_new_errors_block_a_change() {
             "{}",
             r#"{"mine":{"x":1},"postgresql":{"my_tool":{"command":"x"}}}"#
         ),
-        [""; 0]
+        []
     );
 }
 
@@ -486,7 +485,8 @@ fn only_new_errors_block_a_change() {
 fn unknown_keys_are_reported() {
     let warnings = checked(r#"{"ttll":30,"failsafe_mode":false}"#).warnings;
     assert_eq!(warnings.len(), 1, "{warnings:?}");
-    let hint = warnings[0].strip_prefix("ttll: ").expect("the unknown key");
+    let warning = warnings[0].to_string();
+    let hint = warning.strip_prefix("ttll: ").expect("the unknown key");
     assert!(hint.contains("ttl"), "{hint}");
 }
 
@@ -536,7 +536,7 @@ fn zero_lag_without_synchronous_mode_warns() {
         checked(text)
             .warnings
             .iter()
-            .any(|w| w.starts_with("maximum_lag_on_failover: "))
+            .any(|w| w.to_string().starts_with("maximum_lag_on_failover: "))
     };
     assert!(warned(r#"{"maximum_lag_on_failover":0}"#));
     assert!(!warned(
@@ -575,7 +575,7 @@ fn too_many_parameters_are_rejected() {
     let refused = with(20_000);
     assert!(
         refused.config.postgresql.parameters.is_empty()
-            && refused.config_errors[0].contains("1000")
+            && refused.config_errors[0].to_string().contains("1000")
     );
 }
 
@@ -614,8 +614,8 @@ fn misspelt_keys_are_reported_in_nested_sections() {
     ];
     let expected =
         expected.map(|(key, meant)| format!("{key}: unknown key, ignored; did you mean {meant}?"));
-    assert_eq!(warnings, expected);
-    assert_eq!(new_warnings(text, text, true), [""; 0]);
+    assert_eq!(warnings, expected.map(Into::into));
+    assert_eq!(new_warnings(text, text, true), []);
 }
 
 #[test]
@@ -623,6 +623,6 @@ fn an_invalid_value_cannot_be_replaced_with_another() {
     let before = r#"{"ttl": "soon"}"#;
     assert_eq!(new_errors(before, r#"{"ttl": "later"}"#, true).len(), 1);
     for after in [r#"{"ttl": "soon", "pause": true}"#, r#"{"ttl": 30}"#] {
-        assert_eq!(new_errors(before, after, true), [""; 0]);
+        assert_eq!(new_errors(before, after, true), []);
     }
 }

@@ -3,7 +3,7 @@
 //! stored text is not modified.
 
 use crate::findings::Diagnostics;
-use pgherd_types::Settings;
+use pgherd_types::{Settings, err};
 use std::time::Duration;
 
 pub(crate) fn correct(settings: &mut Settings, all_pgherd: bool, diagnostics: &Diagnostics) {
@@ -30,9 +30,10 @@ pub(crate) fn correct(settings: &mut Settings, all_pgherd: bool, diagnostics: &D
     } else {
         settings.loop_wait = Duration::from_secs(ttl - 2 * retry);
     }
-    diagnostics.warn(format!(
-        "Violated the rule \"loop_wait + 2*retry_timeout <= ttl\", where ttl={ttl}: loop_wait={loop_wait} and \
-         retry_timeout={retry} are used as loop_wait={} and retry_timeout={}",
+    diagnostics.warn(err!(
+        "Violated the rule \"loop_wait + 2*retry_timeout <= ttl\", where ttl={ttl}: \
+         loop_wait={loop_wait} and retry_timeout={retry} are used as loop_wait={} and \
+         retry_timeout={}",
         settings.loop_wait.as_secs(),
         settings.retry_timeout.as_secs()
     ));
@@ -47,9 +48,10 @@ fn raise(key: &str, value: &mut Duration, min_s: u64, diagnostics: &Diagnostics)
     *value = Duration::from_secs(min_s);
     match given {
         0 => diagnostics.config_error(
-            format!("{key}: must be more than 0 seconds"),
+            key,
+            err!("must be more than 0 seconds"),
             &format!("using {min_s}"),
         ),
-        _ => diagnostics.warn(format!("{key}={given} is below the minimum, using {min_s}")),
+        _ => diagnostics.warn(err!("{key}={given} is below the minimum, using {min_s}")),
     }
 }

@@ -9,7 +9,7 @@ use crate::{log_file, place, socket};
 use pgherd_clock::{Waker, boottime};
 use pgherd_postmaster::GuardedUntil;
 use pgherd_process::PidFd;
-use pgherd_types::{FenceOrder, Instant};
+use pgherd_types::{Error, FenceOrder, Instant, Result, ResultExt, bail, err};
 use rustix::fd::{AsFd, BorrowedFd, OwnedFd};
 use rustix::io::Errno;
 use rustix::net::{RecvFlags, SendFlags, recv, send, sockopt::socket_peercred};
@@ -67,7 +67,7 @@ struct Connection {
 enum Search {
     Idle,
     Running,
-    Finished(Result<OwnedFd, String>),
+    Finished(Result<OwnedFd>),
 }
 
 impl Link {
@@ -171,7 +171,7 @@ impl Link {
             .spawn(work)
         {
             *self.lock() = Search::Idle;
-            self.log_unavailable(&format!("could not start a thread: {e}"));
+            self.log_unavailable(&err!("could not start a thread", source = e));
         }
     }
 
@@ -307,10 +307,10 @@ impl Link {
         if leaving {
             return log::debug!("the guard process (pid {guard}) has exited");
         }
-        self.log_unavailable(&format!("lost the connection to pid {guard}: {cause}"));
+        self.log_unavailable(&err!("lost the connection to pid {guard}: {cause}"));
     }
 
-    fn log_unavailable(&mut self, cause: &str) {
+    fn log_unavailable(&mut self, cause: &Error) {
         if !std::mem::replace(&mut self.is_unavailable, true) {
             log::error!(
                 "the guard process is unavailable ({cause}); retrying, and this node cannot be \
@@ -327,14 +327,14 @@ fn deadline(order: FenceOrder) -> Option<Instant> {
     }
 }
 
-fn find_or_start(program: &GuardProgram, starting: &mut Option<Child>) -> Result<OwnedFd, String> {
+fn find_or_start(program: &GuardProgram, starting: &mut Option<Child>) -> Result<OwnedFd> {
     let state_dir = &program.post.state_dir;
     let mut child = match starting.take() {
         Some(child) => child,
         None => match place::connected(state_dir) {
             Ok(socket) => return Ok(socket),
             Err(_) => spawn(program)
-                .map_err(|e| format!("could not start {}: {e}", program.program.display()))?,
+                .with_context(|| format!("could not start {}", program.program.display()))?,
         },
     };
     let start_deadline = boottime() + START_TIMEOUT;
@@ -343,15 +343,15 @@ fn find_or_start(program: &GuardProgram, starting: &mut Option<Child>) -> Result
             Ok(socket) => break socket,
             Err(e) if boottime() >= start_deadline => {
                 *starting = Some(child);
-                return Err(format!("could not connect to the new process: {e}"));
+                bail!("could not connect to the new process: {e}");
             }
             Err(_) => {}
         }
         if let Ok(Some(status)) = child.try_wait() {
-            return Err(format!(
+            bail!(
                 "the new process failed to start ({status}): {}",
                 log_file::last_line(&place::log_path(state_dir))
-            ));
+            );
         }
         std::thread::sleep(START_POLL_INTERVAL);
     };

@@ -5,6 +5,7 @@
 use crate::message::{Request, VERSION, request};
 use pgherd_process::PidFd;
 use pgherd_state_file::names;
+use pgherd_types::{Result, bail, err};
 use rustix::fs::{FlockOperation, Mode, OFlags, flock};
 use rustix::io::Errno;
 use rustix::net::{
@@ -41,7 +42,7 @@ fn socket_name(version: u8) -> String {
 }
 
 /// Takes the lock that ensures one guard per data directory, and writes the PID to the lock file.
-pub(crate) fn lock(state_dir: &Path) -> Result<File, String> {
+pub(crate) fn lock(state_dir: &Path) -> Result<File> {
     let path = lock_path(state_dir);
     let failed = |e: std::io::Error| format!("could not lock {}: {e}", path.display());
     let open = OpenOptions::new()
@@ -54,10 +55,10 @@ pub(crate) fn lock(state_dir: &Path) -> Result<File, String> {
     let deadline = pgherd_clock::boottime() + LOCK_TIMEOUT;
     while let Err(e) = flock(&file, FlockOperation::NonBlockingLockExclusive) {
         if pgherd_clock::boottime() >= deadline {
-            return Err(format!(
+            bail!(
                 "could not lock {}: {e}; another guard process is running",
                 path.display()
-            ));
+            );
         }
         std::thread::sleep(LOCK_POLL_INTERVAL);
     }
@@ -68,9 +69,9 @@ pub(crate) fn lock(state_dir: &Path) -> Result<File, String> {
 }
 
 /// Creates the listening socket, and replaces an old one. Only the holder of the lock may do this.
-pub(crate) fn listening(state_dir: &Path) -> Result<OwnedFd, String> {
+pub(crate) fn listening(state_dir: &Path) -> Result<OwnedFd> {
     let path = socket_path(state_dir);
-    let failed = |e: std::io::Error| format!("could not listen on {}: {e}", path.display());
+    let failed = |e: std::io::Error| err!("could not listen on {}", path.display(), source = e);
     match std::fs::remove_file(&path) {
         Err(e) if e.kind() != std::io::ErrorKind::NotFound => return Err(failed(e)),
         _ => {}

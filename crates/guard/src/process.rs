@@ -12,7 +12,7 @@ use crate::watch::{Step, Watch};
 use crate::{place, socket};
 use pgherd_clock::{Alarm, boottime};
 use pgherd_postmaster::Fencer;
-use pgherd_types::FenceOrder;
+use pgherd_types::{FenceOrder, Result, ResultExt};
 use pgherd_virtual_ip::ADDRESS_REMOVAL_DELAY;
 use rustix::io::Errno;
 use rustix::net::{SendFlags, SocketFlags, accept_with, send};
@@ -29,7 +29,7 @@ const CONNECTIONS_MAX: usize = 8;
 
 /// Runs until the agent requests an exit, or until the idle timeout expires with no deadline set
 /// and no agent connected.
-pub fn run(post: &Post) -> Result<(), String> {
+pub fn run(post: &Post) -> Result<()> {
     let log = Log::start(place::log_path(&post.state_dir));
     let ended = Guard::start(post, &log).map(|mut guard| {
         guard.watch();
@@ -65,16 +65,15 @@ struct Guard<'a> {
 }
 
 impl<'a> Guard<'a> {
-    fn start(post: &'a Post, log: &'a Log) -> Result<Self, String> {
+    fn start(post: &'a Post, log: &'a Log) -> Result<Self> {
         // Start a new session, so that signals to the agent's terminal or process group do not
         // reach the guard. This fails only if the process is already a session leader.
         let _ = rustix::process::setsid();
         let _ = std::fs::write("/proc/self/comm", "pgherd-guard");
-        std::env::set_current_dir("/")
-            .map_err(|e| format!("could not change the working directory: {e}"))?;
+        std::env::set_current_dir("/").context("could not change the working directory")?;
         let lock = place::lock(&post.state_dir)?;
         let listener = place::listening(&post.state_dir)?;
-        let (alarm, _) = Alarm::new().map_err(|e| format!("could not create a timer: {e}"))?;
+        let (alarm, _) = Alarm::new().context("could not create a timer")?;
         let guard = Self {
             watch: Watch::default(),
             fencer: Fencer::new(&post.data_dir),
@@ -422,7 +421,12 @@ mod tests {
                 place::holder(&state),
                 i32::try_from(std::process::id()).ok()
             );
-            assert!(run(&post).unwrap_err().contains("another guard"));
+            assert!(
+                run(&post)
+                    .unwrap_err()
+                    .to_string()
+                    .contains("another guard")
+            );
             let number = if last == Request::Quit {
                 assert_eq!(
                     exchange(

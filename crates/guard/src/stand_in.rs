@@ -10,7 +10,7 @@ use crate::log_file::Log;
 use crate::message::StandInOrder;
 use crate::place;
 use crate::post::Post;
-use pgherd_types::{FenceOrder, Instant};
+use pgherd_types::{FenceOrder, Instant, Result, ResultExt, bail, err};
 use rustix::fs::{MemfdFlags, memfd_create};
 use rustix::process::{Pid, Signal, getppid, set_parent_process_death_signal};
 use std::ffi::OsString;
@@ -78,30 +78,30 @@ impl StandIn {
         let log = Log::start(place::log_path(&self.state_dir));
         let record = |what: &str| log.record(&format!("stand-in: {what}"));
         let cause = match self.tie_to_guard().and_then(|()| read_config()) {
-            Ok(config) => serve(&config, &record),
+            Ok(config) => serve(&config, &record).into(),
             Err(cause) => cause,
         };
         record(&format!("exiting: {cause}"));
         log.close();
     }
 
-    fn tie_to_guard(&self) -> Result<(), String> {
+    fn tie_to_guard(&self) -> Result<()> {
         set_parent_process_death_signal(Some(Signal::KILL))
-            .map_err(|e| format!("could not monitor the guard process: {e}"))?;
+            .map_err(|e| err!("could not monitor the guard process: {e}"))?;
         match getppid() == Pid::from_raw(self.guard) {
             true => Ok(()),
-            false => Err("the guard process has exited".to_owned()),
+            false => bail!("the guard process has exited"),
         }
     }
 }
 
 /// Rewinds first, because an earlier stand-in may have read the same open file.
-fn read_config() -> Result<Vec<u8>, String> {
+fn read_config() -> Result<Vec<u8>> {
     let mut config = Vec::new();
     rustix::fs::seek(io::stdin(), rustix::fs::SeekFrom::Start(0))
         .map_err(io::Error::from)
         .and_then(|_| io::stdin().read_to_end(&mut config))
-        .map_err(|e| format!("could not read the configuration: {e}"))?;
+        .context("could not read the configuration")?;
     Ok(config)
 }
 

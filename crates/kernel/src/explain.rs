@@ -27,13 +27,13 @@ use crate::state::view::{Me, Seen};
 use crate::{Action, Decision, LeaseView, Reason, View, decide};
 use alloc::sync::Arc;
 use alloc::{borrow::ToOwned, vec::Vec};
-use pgherd_types::Instant;
 use pgherd_types::postgres::ControlState;
 use pgherd_types::{
     Candidacy, Cluster, ControlData, DataDirectory, LeaseGrant, LeaseId, Lsn, Member, MemberName,
     Now, PeerReport, PeerResponse, PeerStatus, PostgresState, RunningServer, Server, SystemId,
     Timeline, millis,
 };
+use pgherd_types::{Error, Instant, err};
 
 /// At most this many members are evaluated.
 pub const MEMBERS_MAX: usize = 64;
@@ -107,21 +107,21 @@ fn standby(
     now: Now,
 ) -> Candidate {
     let name = &member.name;
-    let ineligible = |cause: &str| Reason::Ineligible {
+    let ineligible = |cause: &Error| Reason::Ineligible {
         cause: cause.to_owned(),
     };
     let published = if *name == view.me.name {
         // The hypothetical view has no failed requests.
         table::published(view, now.mono)
     } else if cluster.is_deposed(member) {
-        Some(ineligible(DEPOSED))
+        Some(ineligible(&DEPOSED.into()))
     } else {
-        member.doc.ineligible.as_deref().map(ineligible)
+        member.doc.ineligible.as_ref().map(ineligible)
     };
     let assumed = leaderless(view, cluster, name, lost_site, now);
     let reason = published.unwrap_or_else(|| match decide(&assumed, now).reason {
         // The member's next action does not explain why it is not a candidate.
-        Reason::StartingAsSecondary => ineligible("PostgreSQL is not running"),
+        Reason::StartingAsSecondary => ineligible(&err!("PostgreSQL is not running")),
         reason => reason,
     });
     let could_lead = match reason {
@@ -228,9 +228,9 @@ fn leaderless(
     let others = cluster.other_members(name);
     let report = |member: &Member| {
         let response = if lost.as_ref() == Some(&member.name) || is_in(member, lost_site) {
-            PeerResponse::Silent("assumed to have failed".to_owned())
+            PeerResponse::Silent(err!("assumed to have failed"))
         } else if member.name != view.me.name && cluster.is_deposed(member) {
-            PeerResponse::Silent(DEPOSED.to_owned())
+            PeerResponse::Silent(DEPOSED.into())
         } else {
             response_of(view, member, now)
         };
@@ -307,7 +307,7 @@ fn own_status(view: &View, now: Now) -> PeerResponse {
             safe_slots: None,
             ..race::own_status(view, now)
         }),
-        None => PeerResponse::Silent("PostgreSQL is not responding".to_owned()),
+        None => PeerResponse::Silent(err!("PostgreSQL is not responding")),
     }
 }
 

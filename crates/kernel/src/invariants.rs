@@ -7,10 +7,9 @@ mod takeover;
 mod upgrade;
 
 use crate::{Action, Decision, LeaderLock, View};
-use alloc::string::String;
 use core::time::Duration;
 use pgherd_types::{
-    Cluster, DataDirectory, DcsWrite, MemberName, Now, Operation, OperationId, Role,
+    Cluster, DataDirectory, DcsWrite, Error, MemberName, Now, Operation, OperationId, Role, err,
 };
 
 /// A violated invariant.
@@ -19,14 +18,14 @@ pub struct Breach {
     /// The identifier used in the documentation and in logs.
     pub id: &'static str,
     /// What was about to happen.
-    pub what: String,
+    pub what: Error,
 }
 
 pub fn check(view: &View, decision: &Decision, now: Now) -> Result<(), Breach> {
     let breach = |id, what: &str| {
         Err(Breach {
             id,
-            what: format!("{what}: {:?} because {:?}", decision.role, decision.reason),
+            what: err!("{what}: {:?} because {:?}", decision.role, decision.reason),
         })
     };
     let held_until = match view.lease.lock(now.mono) {

@@ -7,9 +7,10 @@ use alloc::{string::String, vec::Vec};
 use core::net::IpAddr;
 use core::time::Duration;
 use pgherd_types::{
-    Cluster, DcsError, DcsWrite, Disk, Instant, LeaseGrant, LeaseId, Lsn, MemberName, NodeRequest,
-    OperationEnd, OperationId, PauseResponse, PeerReport, PoolerSettings, PostgresState, Promotion,
-    RequestId, ServerWal, Settings, SlotReport, Tags, UpgradeRecord,
+    Cluster, DcsError, DcsWrite, Disk, Error, Instant, LeaseGrant, LeaseId, Lsn, MemberName,
+    NodeRequest, OperationEnd, OperationId, PauseResponse, PeerReport, PoolerSettings,
+    PostgresState, Promotion, RequestId, Result, ServerWal, Settings, SlotReport, Tags,
+    UpgradeRecord,
 };
 
 #[derive(Clone, Debug)]
@@ -115,7 +116,7 @@ pub enum Observation {
         /// The time before the first request was sent.
         requested_at: Instant,
         /// The members that gave no acknowledgement, each with the cause.
-        refused: Vec<(MemberName, String)>,
+        refused: Vec<(MemberName, Error)>,
         /// The WAL positions of the members that gave one.
         positions: BTreeMap<MemberName, Lsn>,
     },
@@ -124,7 +125,7 @@ pub enum Observation {
     /// The progress of the pause on this node's poolers.
     PoolersPaused(PauseResponse),
     /// Why this node's poolers cannot be paused or pointed at the leader; empty if they can.
-    PoolerProblems(Vec<String>),
+    PoolerProblems(Vec<Error>),
     /// The requested checkpoint has completed or failed.
     Checkpointed,
     /// The result of a step of an early failover.
@@ -140,12 +141,12 @@ pub enum Observation {
     /// The result of [`crate::Command::CheckRestore`].
     RestoreChecked {
         id: u64,
-        result: Result<pgherd_types::RestoreFindings, String>,
+        result: Result<pgherd_types::RestoreFindings>,
     },
     /// The record of the major upgrade in the state directory, after a step or a task.
     UpgradeRecorded(UpgradeRecord),
     /// The result of [`crate::Command::RunUpgradeTask`]. It follows the record.
-    UpgradeTaskFinished(Result<(), String>),
+    UpgradeTaskFinished(Result<()>),
     /// The agent must shut down.
     ShutdownRequested,
 }

@@ -36,8 +36,8 @@ use crate::state::update::ViewUpdate;
 use alloc::{collections::BTreeMap, string::String, vec::Vec};
 use core::time::Duration;
 use pgherd_types::{
-    Cluster, Instant, Member, MemberPoolers, PauseId, PauseReport, PauseRequest, PauseResponse,
-    PoolerOrder, ServerPhase, millis,
+    Cluster, Error, Instant, Member, MemberPoolers, PauseId, PauseReport, PauseRequest,
+    PauseResponse, PoolerOrder, ServerPhase, err, millis,
 };
 
 /// Poolers stay paused for this long after the last heartbeat of the requesting leader.
@@ -321,7 +321,7 @@ pub struct PauseFailures {
     pub failed: Vec<String>,
     pub busy: Vec<String>,
     /// The problems that members report with their poolers, each after the member's name.
-    pub problems: Vec<String>,
+    pub problems: Vec<Error>,
 }
 
 pub fn shortcomings(view: &View, change: &Change) -> PauseFailures {
@@ -339,7 +339,9 @@ pub fn shortcomings(view: &View, change: &Change) -> PauseFailures {
     let problems = [(&view.me.name, &view.poolers.problems)]
         .into_iter()
         .chain(others)
-        .flat_map(|(member, problems)| problems.iter().map(move |it| format!("{member}: {it}")));
+        .flat_map(|(member, problems)| {
+            problems.iter().map(move |it| err!("{member}", source = it))
+        });
     PauseFailures {
         failed: [with_members(failed), unreported].concat(),
         busy: with_members(busy),

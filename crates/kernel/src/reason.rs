@@ -9,7 +9,7 @@ mod message;
 use crate::state::lineage::Diverged;
 use crate::sync::Bar;
 use alloc::{string::String, vec::Vec};
-use pgherd_types::{DiskUse, HandoverKind, Lsn, MemberName, SystemId, Timeline};
+use pgherd_types::{DiskUse, Error, HandoverKind, Lsn, MemberName, SystemId, Timeline};
 
 #[derive(Clone, PartialEq, Debug)]
 pub enum Reason {
@@ -104,7 +104,7 @@ pub enum Reason {
     HandingOver { kind: HandoverKind },
     /// This node remains the leader because no candidate is known to have received its shutdown
     /// checkpoint.
-    HandoverGivenUp { cause: String },
+    HandoverGivenUp { cause: Error },
     /// WAL archiving has delayed a restart of the leader for 60 s and is being interrupted until
     /// PostgreSQL has started again.
     ArchivingCutShort,
@@ -112,7 +112,7 @@ pub enum Reason {
     /// the DCS.
     ManualRequestCleared {
         kind: HandoverKind,
-        cause: String,
+        cause: Error,
         done: bool,
     },
 
@@ -143,7 +143,7 @@ pub enum Reason {
 
     // Maintenance mode
     /// The cluster is in maintenance mode, and this node takes no automatic action.
-    Paused { what: &'static str, me: MemberName },
+    Paused { what: Error, me: MemberName },
     /// In maintenance mode, the leader is releasing the leader lock because PostgreSQL is stopped.
     ReleasedBecauseStopped,
     /// In maintenance mode, the leader is releasing the leader lock because PostgreSQL is running
@@ -160,13 +160,13 @@ pub enum Reason {
     PausingPoolers { awaits: String },
     /// A restart was cancelled because transactions in PgBouncer did not finish within
     /// `pause_timeout`.
-    RestartCalledOff { cause: String },
+    RestartCalledOff { cause: Error },
     /// A scheduled restart was cancelled because its conditions are not satisfied or PostgreSQL has
     /// already been restarted.
     ScheduledRestartNotNeeded,
     /// A scheduled restart was cancelled because PostgreSQL would not start with its current
     /// configuration.
-    ScheduledRestartWouldFail { cause: String },
+    ScheduledRestartWouldFail { cause: Error },
     /// PostgreSQL is being stopped so that the replica can be reinitialized.
     Reinitializing,
     /// A reinitialization is not carried out because this node is the leader.
@@ -195,7 +195,7 @@ pub enum Reason {
     /// The leader election is waiting for a member to report a current WAL position.
     AwaitingPeerPosition { peer: MemberName },
     /// The leader election is delayed by an unusable response from a member, such as a TLS error.
-    PeersUnreadable { peers: Vec<(MemberName, String)> },
+    PeersUnreadable { peers: Vec<(MemberName, Error)> },
     /// This node does not run for leader because another member is still running as a primary.
     PrimaryStillAlive { peer: MemberName },
     /// This candidate streams the WAL that it lacks from a member that cannot be promoted.
@@ -257,7 +257,7 @@ pub enum Reason {
     /// unresponsive.
     DiskUnfitForPrimary,
     /// A member is not eligible for promotion, for a cause that its member key shows.
-    Ineligible { cause: String },
+    Ineligible { cause: Error },
     /// The leader election is waiting until the former primary is certain to be fenced, to prevent
     /// split-brain.
     AwaitingFence {
@@ -316,10 +316,10 @@ pub enum Reason {
     /// first.
     AcquireRefused {
         /// The error of the DCS, unless another member was faster.
-        cause: Option<String>,
+        cause: Option<Error>,
     },
     /// The DCS has refused a write on which the next step depends.
-    WriteRefused { key: &'static str, cause: String },
+    WriteRefused { key: &'static str, cause: Error },
 
     // Replica
     /// This node is a replica and follows the leader.
@@ -332,7 +332,7 @@ pub enum Reason {
     NotStreaming {
         me: MemberName,
         leader: MemberName,
-        cause: String,
+        cause: Error,
     },
     /// With `early_failover`, this standby has suspended replication from an unresponsive leader so
     /// that another member can be promoted.
@@ -350,10 +350,10 @@ pub enum Reason {
     WalRemoved { leader: MemberName },
     /// WAL replay is paused because a parameter is lower than on the primary, and this standby is
     /// waiting for its turn to restart.
-    ReplayHeldUp { cause: String },
+    ReplayHeldUp { cause: Error },
     /// This standby is restarting to resume WAL replay, which was paused because a parameter is
     /// lower than on the primary.
-    RestartingToReplay { cause: String },
+    RestartingToReplay { cause: Error },
     /// This standby is waiting for the primary to publish further logical slots, so that it can
     /// copy all of them in one restart.
     AwaitingOtherSlots { slots: Vec<String> },
@@ -414,7 +414,7 @@ pub enum Reason {
     AdoptingData,
     /// The data directory is not accessible, for example because of a missing mount or wrong
     /// permissions.
-    DataUnusable { cause: String },
+    DataUnusable { cause: Error },
     /// The system ID of the data directory does not match the cluster's, so this node does not
     /// join.
     ForeignData { ours: SystemId, key: SystemId },
@@ -456,7 +456,7 @@ pub enum Reason {
     /// This standby keeps crashing, and its next restart is delayed by up to 10 s.
     CrashBackoff { crashes: u32, delay_s: u64 },
     /// The leader is releasing the leader lock because PostgreSQL could not be started or promoted.
-    StartFailedReleasing { cause: String },
+    StartFailedReleasing { cause: Error },
     /// The leader is releasing the leader lock for a failover instead of restarting PostgreSQL
     /// after a failure.
     StoppedToFailOver,
@@ -478,21 +478,21 @@ pub enum Reason {
     /// The leader is stepping down because a full or failing disk prevents crash recovery.
     DiskPreventsStart { disk: DiskUse },
     /// The leader's disk is full, failing or unresponsive, but no other member can take over.
-    DiskFailedAlone { disk: DiskUse, cause: String },
+    DiskFailedAlone { disk: DiskUse, cause: Error },
     /// An operation has failed and will be retried after a delay of up to 30 s.
     WaitingBeforeRetry {
         what: &'static str,
         failures: u32,
-        cause: String,
+        cause: Error,
     },
     /// PostgreSQL is starting and does not accept connections yet.
     StillStarting,
     /// PostgreSQL cannot finish starting, usually because the standby is waiting for WAL.
-    StartHeldUp { cause: String },
+    StartHeldUp { cause: Error },
     /// PostgreSQL is shutting down.
     StillStopping,
     /// PostgreSQL is running but does not respond to health checks.
-    Unresponsive { cause: String },
+    Unresponsive { cause: Error },
 
     // Shutdown
     /// The agent is shutting down.

@@ -10,8 +10,8 @@ use crate::{LeaderLock, View, early};
 use alloc::boxed::Box;
 use alloc::sync::Arc;
 use pgherd_types::{
-    Cluster, ControlData, DataDirectory, Initialize, Instant, Now, PostgresState, RunningServer,
-    ScheduledRestart, Server, StatusKey, SystemId,
+    Cluster, ControlData, DataDirectory, Error, Initialize, Instant, Now, PostgresState,
+    RunningServer, ScheduledRestart, Server, StatusKey, SystemId,
 };
 
 /// The situations, in order of precedence.
@@ -41,7 +41,7 @@ pub enum Situation<'v> {
     /// A cluster operation determines the next step.
     ClusterOperation(Box<Verdict>),
     /// The data directory cannot be used.
-    Unusable(&'v str),
+    Unusable(&'v Error),
     /// The DCS was never read.
     NoCluster,
     /// Another live node has the same name. Holds its API URL.

@@ -43,7 +43,7 @@ pub fn await_retry(
     what: &'static str,
 ) -> Option<Verdict> {
     let (failures, until) = backoff(view, operation).filter(|(_, until)| now < *until)?;
-    let cause = view.last_failure().unwrap_or_default().to_owned();
+    let cause = view.last_failure().cloned().unwrap_or_default();
     let reason = Reason::WaitingBeforeRetry {
         what,
         failures,

@@ -7,7 +7,7 @@ use crate::state::view::Me;
 use crate::{Action, Decision, Observation, View, decide, invariants};
 use pgherd_types::postgres::ControlState;
 use pgherd_types::*;
-use pgherd_types::{ChangeIndex, Revision};
+use pgherd_types::{ChangeIndex, Revision, err};
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -220,7 +220,7 @@ impl Case {
     /// The server keeps running but rejects the agent's connections.
     pub fn refusing(mut self) -> Self {
         if let Server::Running(known) = self.postgres.server {
-            let refuses = Some("too many clients".to_owned());
+            let refuses = Some(err!("too many clients"));
             self.postgres.server = Server::Refusing(RunningServer { refuses, ..known });
         }
         self

@@ -1021,7 +1021,7 @@ mod tests {
             state.observed_at = Instant::from_millis(ms);
             if let Server::Running(server) = &mut state.server {
                 (server.streaming, server.stream_error) =
-                    (false, Some(format!("the {ms}th reason")));
+                    (false, Some(format!("the {ms}th reason").into()));
             }
             view.apply(Observation::Postgres(std::sync::Arc::new(state)), at(ms));
             let decision = decide(&view, at(ms));

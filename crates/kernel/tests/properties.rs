@@ -605,7 +605,7 @@ fn observations(raw: Raw, view: &View, now: Now) -> Vec<Observation> {
             let refused = if agreed {
                 Vec::new()
             } else {
-                vec![(NAMES[1].into(), "no".to_owned())]
+                vec![(NAMES[1].into(), "no".into())]
             };
             let positions = BTreeMap::from([(NAMES[2].into(), Lsn(1000))]);
             Observation::FailsafeAcksReceived {

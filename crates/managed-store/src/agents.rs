@@ -1,14 +1,15 @@
 //! Sends signed requests to the agents of the store.
 
-use crate::directory;
 use crate::http::{self, PROBE_TIMEOUT};
 use crate::message::{Command, Request, Response, Signed};
 use crate::options::{Access, Agent};
 use crate::secret::{Secret, random};
+use crate::{RequestError, directory};
 use futures_util::future::join_all;
 use pgherd_api::status::Status;
 use pgherd_membership::Report;
 use pgherd_tls::{ClientFiles, Unnamed};
+use pgherd_types::{Result, ResultExt, bail, err};
 use std::time::Duration;
 
 /// An operator can wait longer than a health check, and a command fails if an agent is missed.
@@ -27,15 +28,14 @@ pub struct Agents {
 
 impl Agents {
     /// For a command. Blocks briefly to read files.
-    pub fn open(access: &Access, scope: &str) -> Result<Self, String> {
+    pub fn open(access: &Access, scope: &str) -> Result<Self> {
         let secret = match (&access.secret, &access.own) {
             (Some(secret), _) => secret.clone(),
             (None, Some((_, path))) => directory::generated_secret(path)?,
             (None, None) => {
-                return Err(
-                    "the store section has no members; hint: use the configuration file \
-                            of a node"
-                        .to_owned(),
+                bail!(
+                    "the store section has no members",
+                    hint = "use the configuration file of a node"
                 );
             }
         };
@@ -46,14 +46,14 @@ impl Agents {
     }
 
     /// Server certificates are not verified, because the signature identifies the agent.
-    pub(crate) fn new(access: &Access, scope: &str, secret: Secret) -> Result<Self, String> {
+    pub(crate) fn new(access: &Access, scope: &str, secret: Secret) -> Result<Self> {
         // The URL in a member key can use HTTPS even if the store's messages do not.
         let files = ClientFiles {
             insecure: true,
             ..access.https.clone().unwrap_or_default()
         };
         let tls = files.read().and_then(|it| it.for_members(Unnamed::Taken));
-        let tls = tls.map_err(|e| format!("ctl: {e}"))?;
+        let tls = tls.context("ctl")?;
         Ok(Self {
             http: http::client(Some(tls.for_member(&[]))),
             access: access.clone(),
@@ -63,7 +63,7 @@ impl Agents {
         })
     }
 
-    pub async fn query(&self, agent: &Agent) -> Result<Response, String> {
+    pub async fn query(&self, agent: &Agent) -> Result<Response, RequestError> {
         self.send(agent, None, None, self.query_timeout).await
     }
 
@@ -72,7 +72,7 @@ impl Agents {
         &self,
         agent: &Agent,
         from: (String, Report),
-    ) -> Result<Response, String> {
+    ) -> Result<Response, RequestError> {
         self.send(agent, None, Some(from), self.query_timeout).await
     }
 
@@ -86,7 +86,10 @@ impl Agents {
     }
 
     /// Queries the agents in parallel.
-    pub async fn query_all(&self, agents: Vec<Agent>) -> Vec<(Agent, Result<Response, String>)> {
+    pub async fn query_all(
+        &self,
+        agents: Vec<Agent>,
+    ) -> Vec<(Agent, Result<Response, RequestError>)> {
         let query = async |agent: Agent| {
             let response = self.query(&agent).await;
             (agent, response)
@@ -95,7 +98,7 @@ impl Agents {
     }
 
     /// An error is the agent's refusal, or the cause of a failure.
-    pub async fn command(&self, agent: &Agent, command: Command) -> Result<Response, String> {
+    pub async fn command(&self, agent: &Agent, command: Command) -> Result<Response> {
         let command = Some((self.query(agent).await?.challenge, command));
         let response = self.send(agent, command, None, COMMAND_TIMEOUT).await?;
         response.error.clone().map_or(Ok(response), Err)
@@ -107,7 +110,7 @@ impl Agents {
     }
 
     /// Reads the status document, which is not signed.
-    pub async fn status(&self, url: &str) -> Result<Status, String> {
+    pub async fn status(&self, url: &str) -> Result<Status> {
         let document = http::fetch(self.http.get(url).send(), self.query_timeout).await?;
         Ok(Status::from(&document))
     }
@@ -126,7 +129,7 @@ impl Agents {
         command: Option<(u64, Command)>,
         from: Option<(String, Report)>,
         timeout: Duration,
-    ) -> Result<Response, String> {
+    ) -> Result<Response, RequestError> {
         let request = Request {
             scope: self.scope.clone(),
             to: agent.name.clone(),
@@ -139,7 +142,7 @@ impl Agents {
         let response = Response::open(&http::fetch(sent, timeout).await?, &self.secret)?;
         match response.nonce == request.nonce {
             true => Ok(response),
-            false => Err("the response belongs to another request".to_owned()),
+            false => Err(err!("the response belongs to another request").into()),
         }
     }
 }

@@ -1,33 +1,36 @@
 //! Configures the DCS client for the managed store.
 
 use crate::agents::Agents;
-use crate::directory;
-use crate::message::WRONG_SECRET;
 use crate::options::{Access, Agent};
 use crate::secret::Secret;
+use crate::{RequestError, directory};
 use futures_util::future::select_ok;
 use pgherd_dcs::ClientTls;
 use pgherd_dcs::etcd::{EtcdServer, endpoint};
 use pgherd_membership::{EtcdMember, StoreId};
 use pgherd_tls::ClientFiles;
+use pgherd_types::{Result, ResultExt, bail, err};
 
 /// Finds the store for a command: through the first agent that responds or, because etcd can run
 /// without its agent, in this node's files.
-pub async fn locate(access: &Access, scope: &str) -> Result<EtcdServer, String> {
+pub async fn locate(access: &Access, scope: &str) -> Result<EtcdServer> {
     let agents = Agents::open(access, scope)?;
     let query = async |agent: Agent| {
         let response = agents.query(&agent).await.and_then(|response| {
             let store = response.report.record.store;
             let store = store.filter(|_| !response.members.is_empty());
             let cause = response.status.problems.first().map(|it| it.text.clone());
-            let cause = cause.unwrap_or_else(|| "it has no store yet".to_owned());
+            let cause = cause.unwrap_or_else(|| err!("it has no store yet"));
             Ok((store.ok_or(cause)?, response.members))
         });
-        response.map_err(|cause| format!("{} at {}: {cause}", agent.name, agent.address))
+        response.map_err(|cause| (agent, cause))
     };
     let listed = access.listed();
     if listed.is_empty() {
-        return Err("the store section has no members; hint: set store.members".to_owned());
+        bail!(
+            "the store section has no members",
+            hint = "set store.members"
+        );
     }
     let saved = || {
         let (_, path) = access.own.as_ref()?;
@@ -36,17 +39,20 @@ pub async fn locate(access: &Access, scope: &str) -> Result<EtcdServer, String> 
     };
     let (store, members) = match select_ok(listed.into_iter().map(|it| Box::pin(query(it)))).await {
         Ok((found, _)) => found,
-        Err(cause) => {
-            let saved = saved().filter(|_| !cause.ends_with(WRONG_SECRET));
-            saved.ok_or_else(|| format!("could not find the managed store: {cause}"))?
+        Err((Agent { name, address }, cause)) => {
+            let saved = saved().filter(|_| cause != RequestError::WrongSecret);
+            let cause = err!("{name} at {address}", source = cause);
+            saved
+                .ok_or(cause)
+                .context("could not find the managed store")?
         }
     };
     let urls = voters(&members).map(|voter| voter.client_url.clone());
     Ok(server(urls, tls(&agents.secret, store)?))
 }
 
-pub(crate) fn tls(secret: &Secret, store: StoreId) -> Result<ClientTls, String> {
-    ClientTls::read(&ClientFiles::issued_by(secret.store_issuer(store))).map_err(|e| e.to_string())
+pub(crate) fn tls(secret: &Secret, store: StoreId) -> Result<ClientTls> {
+    ClientTls::read(&ClientFiles::issued_by(secret.store_issuer(store)))
 }
 
 /// Learners do not serve clients.

@@ -4,6 +4,7 @@
 use crate::directory::{write, write_json};
 use crate::options::MemberOptions;
 use pgherd_tls::Issuer;
+use pgherd_types::Result;
 use serde_json::{Value, json};
 use std::path::{Path, PathBuf};
 
@@ -29,9 +30,9 @@ impl CertificatePaths {
         }
     }
 
-    fn write(&self, issuer: &Issuer) -> Result<(), String> {
-        write(&self.identity, &issuer.issue().map_err(|e| e.to_string())?)?;
-        write(&self.ca, &issuer.ca().map_err(|e| e.to_string())?)
+    fn write(&self, issuer: &Issuer) -> Result<()> {
+        write(&self.identity, &issuer.issue()?)?;
+        write(&self.ca, &issuer.ca()?)
     }
 
     /// The CA is written last, so the identity belongs to it.
@@ -41,7 +42,7 @@ impl CertificatePaths {
     }
 }
 
-pub(crate) fn write_certificates(options: &MemberOptions, issuer: &Issuer) -> Result<(), String> {
+pub(crate) fn write_certificates(options: &MemberOptions, issuer: &Issuer) -> Result<()> {
     CertificatePaths::of_store(&options.directory).write(issuer)?;
     match options
         .access
@@ -54,7 +55,7 @@ pub(crate) fn write_certificates(options: &MemberOptions, issuer: &Issuer) -> Re
     }
 }
 
-pub(crate) fn write_tool_files(options: &MemberOptions, urls: &[String]) -> Result<(), String> {
+pub(crate) fn write_tool_files(options: &MemberOptions, urls: &[String]) -> Result<()> {
     let CertificatePaths { ca, identity } = CertificatePaths::of_store(&options.directory);
     let mut ctl = options.ctl.clone();
     if options.access.https.iter().any(|it| it.issuer.is_some()) {

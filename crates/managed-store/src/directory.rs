@@ -4,6 +4,7 @@ use crate::keys::KeyCopy;
 use crate::secret::Secret;
 use pgherd_membership::{EtcdMember, Record, StoreId};
 use pgherd_state_file::StateFile;
+use pgherd_types::{Error, Result, ResultExt, bail, err};
 use rustix::fs::{FlockOperation, flock};
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
@@ -43,9 +44,9 @@ impl Saved {
     }
 }
 
-pub(crate) fn create_private(path: &Path) -> Result<(), String> {
+pub(crate) fn create_private(path: &Path) -> Result<()> {
     let created = DirBuilder::new().recursive(true).mode(0o700).create(path);
-    created.map_err(|e| format!("could not create the directory {}: {e}", path.display()))
+    created.with_context(|| format!("could not create the directory {}", path.display()))
 }
 
 /// True if an agent or a witness holds the lock.
@@ -55,20 +56,20 @@ pub fn is_in_use(directory: &Path) -> bool {
 }
 
 /// Creates the directory, and locks it for as long as the file is open.
-pub(crate) fn lock(directory: &Path) -> Result<File, String> {
+pub(crate) fn lock(directory: &Path) -> Result<File> {
     create_private(directory)?;
     let path = directory.display();
-    let file = File::open(directory).map_err(|e| format!("could not open {path}: {e}"))?;
+    let file = File::open(directory).with_context(|| format!("could not open {path}"))?;
     for _ in 0..LOCK_ATTEMPTS {
         if flock(&file, FlockOperation::NonBlockingLockExclusive).is_ok() {
             return Ok(file);
         }
         std::thread::sleep(LOCK_RETRY_INTERVAL);
     }
-    Err(format!(
-        "could not lock {path}, because another pgherd process is using it; hint: stop that \
-         process first"
-    ))
+    bail!(
+        "could not lock {path}, because another pgherd process is using it",
+        hint = "stop that process first"
+    )
 }
 
 /// A missing file means that the node has never had a store. A damaged file does not.
@@ -83,11 +84,11 @@ pub(crate) fn read_saved(directory: &Path) -> Saved {
 }
 
 /// An error is the damage that [`read_saved`] works around.
-pub(crate) fn check_saved(directory: &Path) -> Result<(), String> {
+pub(crate) fn check_saved(directory: &Path) -> Result<()> {
     read_json::<Saved>(&directory.join(SAVED)).map(drop)
 }
 
-pub(crate) fn write_saved(directory: &Path, saved: &Saved) -> Result<(), String> {
+pub(crate) fn write_saved(directory: &Path, saved: &Saved) -> Result<()> {
     write_json(&directory.join(SAVED_COPY), saved)?;
     write_json(&directory.join(SAVED), saved)
 }
@@ -98,7 +99,7 @@ pub(crate) fn has_store(directory: &Path) -> bool {
 
 /// Copies the files that are not generated from the configuration. The record of a later
 /// generation is never replaced.
-pub(crate) fn copy_state(from: &Path, to: &Path) -> Result<(), String> {
+pub(crate) fn copy_state(from: &Path, to: &Path) -> Result<()> {
     let saved = read_saved(from);
     if saved.record.generation < read_saved(to).record.generation {
         return Ok(());
@@ -116,25 +117,26 @@ pub(crate) fn read_keys(directory: &Path) -> KeyCopy {
     keys.ok().flatten().unwrap_or_default()
 }
 
-pub(crate) fn write_keys(directory: &Path, keys: &KeyCopy) -> Result<(), String> {
+pub(crate) fn write_keys(directory: &Path, keys: &KeyCopy) -> Result<()> {
     write_json(&directory.join(KEYS), keys)
 }
 
 /// The secret of a single node.
-pub(crate) fn generated_secret(directory: &Path) -> Result<Secret, String> {
+pub(crate) fn generated_secret(directory: &Path) -> Result<Secret> {
     let path = directory.join(SECRET);
-    let text = fs::read_to_string(&path).map_err(|e| e.to_string());
+    let text = fs::read_to_string(&path).map_err(Error::from);
     text.and_then(|text| Secret::new(&text)).map_err(|cause| {
-        format!(
-            "could not read the store's secret from {}: {cause}; hint: start the agent, and run \
-             commands as its user",
-            path.display()
+        err!(
+            "could not read the store's secret from {}",
+            path.display(),
+            source = cause,
+            hint = "start the agent, and run commands as its user"
         )
     })
 }
 
 /// No other node knows this secret, so a lost one is simply replaced.
-pub(crate) fn generate_secret_once(directory: &Path) -> Result<Secret, String> {
+pub(crate) fn generate_secret_once(directory: &Path) -> Result<Secret> {
     generated_secret(directory).or_else(|_| {
         let secret = Secret::generate();
         write(&directory.join(SECRET), secret.expose()).map(|()| secret)
@@ -142,26 +144,26 @@ pub(crate) fn generate_secret_once(directory: &Path) -> Result<Secret, String> {
 }
 
 /// `None` if the file does not exist.
-pub(crate) fn read_json<T: DeserializeOwned>(path: &Path) -> Result<Option<T>, String> {
+pub(crate) fn read_json<T: DeserializeOwned>(path: &Path) -> Result<Option<T>> {
     let parsed = match fs::read(path) {
         Err(e) if e.kind() == ErrorKind::NotFound => return Ok(None),
-        Err(e) => Err(e.to_string()),
-        Ok(bytes) => serde_json::from_slice(&bytes).map_err(|e| e.to_string()),
+        Err(e) => Err(e.into()),
+        Ok(bytes) => serde_json::from_slice(&bytes).map_err(Error::from),
     };
-    parsed.map_err(|cause| format!("could not read {}: {cause}", path.display()))
+    parsed.with_context(|| format!("could not read {}", path.display()))
 }
 
-pub(crate) fn write_json(path: &Path, value: &impl Serialize) -> Result<(), String> {
-    let text = serde_json::to_string_pretty(value).map_err(|e| e.to_string())?;
+pub(crate) fn write_json(path: &Path, value: &impl Serialize) -> Result<()> {
+    let text = serde_json::to_string_pretty(value)?;
     write(path, &(text + "\n"))
 }
 
 /// Does nothing if the file has this content, so that it succeeds on a full disk.
-pub(crate) fn write(path: &Path, text: &str) -> Result<(), String> {
+pub(crate) fn write(path: &Path, text: &str) -> Result<()> {
     if fs::read(path).is_ok_and(|bytes| bytes == text.as_bytes()) {
         return Ok(());
     }
     path.parent().map_or(Ok(()), create_private)?;
     let written = StateFile::durable(path).private(None).write(text);
-    written.map_err(|e| format!("could not write {}: {e}", path.display()))
+    written.with_context(|| format!("could not write {}", path.display()))
 }

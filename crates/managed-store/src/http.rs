@@ -1,15 +1,15 @@
 //! JSON over HTTP, with a limit on time and size.
 
+use crate::RequestError;
 use awc::http::StatusCode;
 use pgherd_tls::ClientConfig;
+use pgherd_types::{Error, Result, err};
 use serde_json::Value;
 use std::sync::Arc;
 use std::time::Duration;
 
 /// Time allowed for one request of a health check.
 pub(crate) const PROBE_TIMEOUT: Duration = Duration::from_secs(2);
-/// Begins the error of a request that has timed out.
-pub(crate) const NO_RESPONSE: &str = "no response within";
 const BODY_BYTES_MAX: usize = 8 << 20;
 const MESSAGE_CHARS_MAX: usize = 300;
 /// A TLS handshake costs much more than a health check.
@@ -26,14 +26,14 @@ pub(crate) fn client(tls: Option<Arc<ClientConfig>>) -> awc::Client {
 pub(crate) async fn fetch(
     request: awc::SendClientRequest,
     timeout: Duration,
-) -> Result<Value, String> {
+) -> Result<Value, RequestError> {
     let exchange = async {
-        let mut response = request.await.map_err(|e| e.to_string())?;
+        let mut response = request.await.map_err(Error::new)?;
         let body = response.body().limit(BODY_BYTES_MAX).await;
-        let body = body.map_err(|e| e.to_string())?;
+        let body = body.map_err(Error::new)?;
         let document = serde_json::from_slice::<Value>(&body);
         if response.status() == StatusCode::OK {
-            return document.map_err(|e| format!("invalid response: {e}"));
+            return document.map_err(|e| err!("invalid response", source = e).into());
         }
         let document = document.unwrap_or_default();
         let plain = str::from_utf8(&body)
@@ -45,13 +45,13 @@ pub(crate) async fn fetch(
                 .or(plain)
                 .filter(|it| !it.is_empty())
             {
-                Some(message) => printable(message),
-                None => format!("HTTP status {}", response.status()),
+                Some(message) => RequestError::from_wire(&printable(message)),
+                None => err!("HTTP status {}", response.status()).into(),
             },
         )
     };
     let result = tokio::time::timeout(timeout, exchange).await;
-    result.unwrap_or_else(|_| Err(format!("{NO_RESPONSE} {} s", timeout.as_secs())))
+    result.unwrap_or(Err(RequestError::Timeout(timeout)))
 }
 
 /// Makes text from another process safe for a log line or a terminal.

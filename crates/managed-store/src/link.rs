@@ -4,13 +4,13 @@
 use crate::callers::Callers;
 use crate::conditions::STALE;
 use crate::keys::KeyCopy;
-use crate::message::{Command, OTHER_AGENT, Position, Request, Response, Signed};
+use crate::message::{Command, Position, Request, Response, Signed};
 use crate::options::MemberOptions;
-use crate::problems;
 use crate::secret::{Secret, random};
+use crate::{RequestError, problems};
 use arc_swap::ArcSwap;
 use pgherd_membership::{EtcdMember, Problem, Report, Role, StoreStatus};
-use pgherd_types::Instant;
+use pgherd_types::{Error, Instant, Result, err};
 use serde_json::Value;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -42,11 +42,12 @@ pub(crate) struct Published {
 
 impl Published {
     /// Set if the supervisor has stopped publishing.
-    pub fn staleness(&self) -> Option<String> {
+    pub fn staleness(&self) -> Option<Error> {
         (pgherd_clock::boottime().since(self.at) > STATUS_MAX_AGE).then(|| {
-            format!(
-                "the store has not been checked for more than {} s; hint: check whether the disk of {} hangs",
+            err!(
+                "the store has not been checked for more than {} s",
                 STATUS_MAX_AGE.as_secs(),
+                hint = "check whether the disk of {} hangs",
                 self.options.directory.display()
             )
         })
@@ -54,7 +55,7 @@ impl Published {
 }
 
 pub(crate) enum Input {
-    Command(Command, oneshot::Sender<Result<(), String>>),
+    Command(Command, oneshot::Sender<Result<()>>),
     Reload(Box<MemberOptions>),
     /// Holds the argument of `Link::stop`.
     Stop(Option<bool>, oneshot::Sender<()>),
@@ -117,7 +118,7 @@ impl Link {
     }
 
     /// Applies the reloadable options, or none if that would be unsafe.
-    pub fn reload(&self, new: &MemberOptions) -> Result<(), String> {
+    pub fn reload(&self, new: &MemberOptions) -> Result<()> {
         let published = self.published.load();
         let options = published.options.reloaded(new, published.members.len())?;
         let sent = self.inputs.try_send(Input::Reload(Box::new(options)));
@@ -139,14 +140,13 @@ impl Link {
 
     /// Handles the body of `POST /store`. An error means that the request is not authentic or not
     /// meant for this agent.
-    pub async fn receive(&self, envelope: &Value) -> Result<Value, String> {
+    pub async fn receive(&self, envelope: &Value) -> Result<Value> {
         let received = self.published.load_full();
         let request = Request::open(envelope, &received.secret)?;
         let MemberOptions { scope, name, .. } = &received.options;
         if request.scope != *scope || request.to != *name {
-            return Err(format!(
-                "{OTHER_AGENT} {name} of cluster {scope}; hint: correct store.members"
-            ));
+            let (name, scope) = (name.clone(), scope.clone());
+            return Err(RequestError::OtherAgent { name, scope }.into());
         }
         if let Some((name, report)) = request.from {
             self.callers.note(name, report);
@@ -163,8 +163,7 @@ impl Link {
         };
         let published = self.published.load();
         let response = Response {
-            position: position
-                .unwrap_or_else(|_| Some(Err("reading the WAL has timed out".to_owned()))),
+            position: position.unwrap_or_else(|_| Some(Err(err!("reading the WAL has timed out")))),
             conditions: match published.report.role {
                 Role::Witness => problems::to_relay(),
                 Role::Primary | Role::Replica => Vec::new(),
@@ -182,10 +181,15 @@ impl Link {
         Ok(response.seal(&received.secret))
     }
 
-    async fn execute(&self, challenge: u64, command: Command) -> Result<(), String> {
+    async fn execute(&self, challenge: u64, command: Command) -> Result<()> {
         self.challenge
             .compare_exchange(challenge, random(), Ordering::SeqCst, Ordering::SeqCst)
-            .map_err(|_| "another command was received at the same time; hint: try again")?;
+            .map_err(|_| {
+                err!(
+                    "another command was received at the same time",
+                    hint = "try again"
+                )
+            })?;
         let (responder, result) = oneshot::channel();
         let sent = self.inputs.try_send(Input::Command(command, responder));
         sent.map_err(|_| busy())?;
@@ -196,9 +200,11 @@ impl Link {
     }
 }
 
-fn busy() -> String {
-    "the supervisor of the managed store does not respond; hint: check this node's disks and log"
-        .to_owned()
+fn busy() -> Error {
+    err!(
+        "the supervisor of the managed store does not respond",
+        hint = "check this node's disks and log"
+    )
 }
 
 #[cfg(test)]

@@ -6,6 +6,7 @@ use crate::directory::{self, LOG, read_json, write_json};
 use crate::etcd::{arguments, data_dir, log_file, process};
 use crate::options::{ETCD_DATA_DIR, MemberOptions};
 use pgherd_membership::Data;
+use pgherd_types::Result;
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
 use std::path::{Path, PathBuf};
@@ -59,7 +60,7 @@ impl Location {
         })
     }
 
-    pub fn record_in(&self, directory: &Path) -> Result<(), String> {
+    pub fn record_in(&self, directory: &Path) -> Result<()> {
         let recorded = Recorded {
             written_in: directory.to_owned(),
             location: self.clone(),

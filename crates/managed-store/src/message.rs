@@ -4,23 +4,18 @@
 //! A response repeats the request's nonce, and a command repeats a challenge that the agent accepts
 //! once. A recorded message therefore has no effect when it is sent again.
 
+use crate::RequestError;
 use crate::keys::KeyCopy;
 use crate::secret::Secret;
 use pgherd_api::requests::SignedMessage;
 use pgherd_membership::{EtcdMember, Report, StoreStatus};
-use pgherd_types::Condition;
+use pgherd_types::{Condition, Error, Result, err};
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
 
-/// The error for an agent that is running with another secret.
-pub const WRONG_SECRET: &str = "invalid signature; hint: set the same store.secret on all nodes";
-
-/// Begins the error for a request that has reached another agent than intended.
-pub(crate) const OTHER_AGENT: &str = "this address belongs to";
-
 /// A timeline and a position on it.
-pub type Position = Result<(u32, u64), String>;
+pub type Position = Result<(u32, u64)>;
 
 #[derive(Debug, Serialize, Deserialize)]
 pub(crate) struct Request {
@@ -65,7 +60,7 @@ pub struct Response {
     /// See [`system_time_ms`].
     pub(crate) time_ms: Option<i64>,
     /// Why the command was not executed.
-    pub(crate) error: Option<String>,
+    pub(crate) error: Option<Error>,
 }
 
 pub(crate) trait Signed: Serialize + DeserializeOwned {
@@ -80,14 +75,21 @@ pub(crate) trait Signed: Serialize + DeserializeOwned {
         })
     }
 
-    fn open(envelope: &Value, secret: &Secret) -> Result<Self, String> {
+    fn open(envelope: &Value, secret: &Secret) -> Result<Self, RequestError> {
         let envelope = SignedMessage::from(envelope);
         let signed = envelope.message.zip(envelope.signature);
         let (message, _) = signed
             .filter(|(message, signature)| secret.verify(Self::PURPOSE, message, signature))
-            .ok_or(WRONG_SECRET)?;
+            .ok_or(RequestError::WrongSecret)?;
         serde_json::from_str(&message)
-            .map_err(|e| format!("invalid message: {e}; hint: upgrade pgherd on all nodes"))
+            .map_err(|e| {
+                err!(
+                    "invalid message",
+                    source = e,
+                    hint = "upgrade pgherd on all nodes"
+                )
+            })
+            .map_err(RequestError::Rejected)
     }
 }
 

@@ -3,6 +3,7 @@
 use crate::secret::Secret;
 use pgherd_membership::Data;
 use pgherd_tls::ClientFiles;
+use pgherd_types::{Result, bail};
 use std::path::PathBuf;
 
 /// Distributions start their own etcd on 2379 and 2380.
@@ -112,13 +113,12 @@ impl MemberOptions {
 
     /// These options with the reloadable keys of `new`. `members` is the size of the store. A typing
     /// error in the secret must not cut a running primary off from the store.
-    pub fn reloaded(&self, new: &Self, members: usize) -> Result<Self, String> {
+    pub fn reloaded(&self, new: &Self, members: usize) -> Result<Self> {
         new.check_size(members)?;
         if members > 1 && new.access.secret != self.access.secret {
-            return Err(
-                "store.secret cannot be changed by a reload while the store has several \
-                        members; hint: restart pgherd on all nodes in maintenance mode"
-                    .to_owned(),
+            bail!(
+                "store.secret cannot be changed by a reload while the store has several members",
+                hint = "restart pgherd on all nodes in maintenance mode"
             );
         }
         let https = match (&self.access.https, &new.access.https) {
@@ -139,30 +139,32 @@ impl MemberOptions {
     }
 
     /// A copy of a machine that was turned into a cluster of its own must not use the original store.
-    pub(crate) fn check_owner(&self, data: &Data, members: usize) -> Result<(), String> {
+    pub(crate) fn check_owner(&self, data: &Data, members: usize) -> Result<()> {
         match data {
             Data::Claimed(owner)
                 if owner.name != self.name && members > 1 && self.access.listed().len() == 1 =>
             {
-                Err(format!(
-                    "{} belongs to {}, a member of a store with {members} members; hint: if this \
-                     machine is a copy, delete that directory and {}, and generate a new store.secret",
+                bail!(
+                    "{} belongs to {}, a member of a store with {members} members",
                     self.etcd_data_dir().display(),
                     owner.name,
+                    hint = "if this machine is a copy, delete that directory and {}, and generate \
+                            a new store.secret",
                     self.directory.display()
-                ))
+                )
             }
             _ => Ok(()),
         }
     }
 
     /// Without a list, etcd would move to the loopback interface and lose its peers.
-    pub(crate) fn check_size(&self, members: usize) -> Result<(), String> {
+    pub(crate) fn check_size(&self, members: usize) -> Result<()> {
         if members > 1 && self.access.members.is_empty() {
-            return Err(format!(
-                "store.members is not set, but the store has {members} members; hint: list them, \
-                 or list only this node and remove the others with pgherd store remove"
-            ));
+            bail!(
+                "store.members is not set, but the store has {members} members",
+                hint = "list them, or list only this node and remove the others with pgherd store \
+                        remove"
+            );
         }
         Ok(())
     }

@@ -6,18 +6,17 @@ use crate::conditions::{
 };
 use pgherd_conditions::{Kind, Severity};
 use pgherd_membership::{Problem, Wait};
-use pgherd_types::Condition;
+use pgherd_types::{Condition, Error};
 
 /// Also clears the conditions of all problems that have ended.
 pub(crate) fn raise(problems: &[Problem], wait: Option<&Wait>) {
     // A requested recovery is no failure, and its countdown changes the text every second.
     let is_recovering = matches!(wait, Some(Wait::Leases(_) | Wait::RecoveryBy(_)));
-    let texts = |kind: &'static Kind| {
+    let of_kind = |kind: &'static Kind| {
         let is_expected = is_recovering && kind.id == WAITING.id;
-        let found = problems
+        problems
             .iter()
-            .filter(move |it| it.id == kind.id && !is_expected);
-        found.map(|it| &it.text)
+            .filter(move |it| it.id == kind.id && !is_expected)
     };
     for kind in [
         &NO_QUORUM,
@@ -29,12 +28,11 @@ pub(crate) fn raise(problems: &[Problem], wait: Option<&Wait>) {
         &BINARY_UNUSABLE,
         &ACTION_FAILED,
     ] {
-        kind.set_all(texts(kind).enumerate());
+        kind.set_all(of_kind(kind).map(|it| &it.text).enumerate());
     }
-    // Each member has its own delay, so that those of a rolling restart do not add up. The text
-    // names the member before any colon, and the cause that follows can change.
+    // Each member has its own delay, so that those of a rolling restart do not add up.
     for kind in [&MEMBER_DOWN, &AGENT_DOWN, &MEMBER_ABSENT, &MEMBER_UNLISTED] {
-        kind.set_all(texts(kind).map(|text| (text.split(':').next().unwrap_or(text), text)));
+        kind.set_all(of_kind(kind).map(|it| (&it.member, &it.text)));
     }
 }
 
@@ -48,7 +46,8 @@ pub(crate) fn to_relay() -> Vec<Condition> {
 /// `relayed` has the name of the witness beside each condition.
 pub(crate) fn raise_relayed(relayed: &[(String, Condition)]) {
     WITNESS_FAILING.set_all(relayed.iter().map(|(name, condition)| {
-        let text = format!("on the witness {name}, {condition}");
+        let text = Error::from(condition)
+            .reword(|condition| format!("on the witness {name}, {condition}"));
         (text.clone(), text)
     }));
 }

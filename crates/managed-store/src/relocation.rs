@@ -9,6 +9,7 @@ use crate::etcd::{arguments, data_dir, process};
 use crate::location::Location;
 use crate::options::MemberOptions;
 use pgherd_membership::Data;
+use pgherd_types::{Error, Result, err};
 use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
 
@@ -16,7 +17,7 @@ use std::path::{Path, PathBuf};
 pub fn pending_relocation(
     options: &MemberOptions,
     candidate: Option<&Path>,
-) -> Result<Option<PathBuf>, String> {
+) -> Result<Option<PathBuf>> {
     let former = Location::last_used(options, candidate);
     former.map_or(Ok(None), |it| {
         data_to_move(&it, &Location::configured(options))
@@ -25,7 +26,7 @@ pub fn pending_relocation(
 
 /// Must precede `Supervisor::open`. `candidate` is a store directory that an earlier configuration
 /// may have used.
-pub fn relocate(options: &MemberOptions, candidate: Option<&Path>) -> Result<(), String> {
+pub fn relocate(options: &MemberOptions, candidate: Option<&Path>) -> Result<()> {
     let _lock = directory::lock(&options.directory)?;
     let new = Location::configured(options);
     if let Some(former) = Location::last_used(options, candidate).filter(|it| *it != new) {
@@ -35,7 +36,7 @@ pub fn relocate(options: &MemberOptions, candidate: Option<&Path>) -> Result<(),
     Ok(())
 }
 
-fn move_files(former: &Location, new: &Location) -> Result<(), String> {
+fn move_files(former: &Location, new: &Location) -> Result<()> {
     let source = data_to_move(former, new)?;
     let other_directory = Some(former.directory.as_path())
         .filter(|it| directory::has_store(it) && !is_same(it, &new.directory));
@@ -62,7 +63,7 @@ fn move_files(former: &Location, new: &Location) -> Result<(), String> {
 }
 
 /// `None` if the operator has moved the data already, or if it is lost.
-fn data_to_move(former: &Location, new: &Location) -> Result<Option<PathBuf>, String> {
+fn data_to_move(former: &Location, new: &Location) -> Result<Option<PathBuf>> {
     let source = former.data_after_move_to(&new.directory);
     let own = match data_dir::inspect(&source) {
         Data::Claimed(own) if !is_same(&source, &new.data) => own,
@@ -70,7 +71,7 @@ fn data_to_move(former: &Location, new: &Location) -> Result<Option<PathBuf>, St
     };
     let obstacle = match data_dir::inspect(&new.data) {
         Data::Claimed(other) if other.store != own.store || other.name != own.name => {
-            format!("it contains member {} of store {}", other.name, other.store)
+            err!("it contains member {} of store {}", other.name, other.store)
         }
         Data::Unreadable(cause) => cause,
         // A copy of this member may lack its latest votes and log entries, so it is replaced.
@@ -79,12 +80,13 @@ fn data_to_move(former: &Location, new: &Location) -> Result<Option<PathBuf>, St
     Err(failure(&source, &new.data, &obstacle))
 }
 
-fn failure(from: &Path, to: &Path, cause: &dyn std::fmt::Display) -> String {
+fn failure(from: &Path, to: &Path, cause: &dyn std::fmt::Display) -> Error {
     let (from, to) = (from.display(), to.display());
-    format!(
-        "could not move etcd's data directory from {from} to {to}: {cause}; hint: restore the \
-         previous configuration, or set store.data_dir to an empty directory of this user; if the \
-         former disk has failed, unmount it, and this member rejoins the store"
+    err!(
+        "could not move etcd's data directory from {from} to {to}: {cause}",
+        hint = "restore the previous configuration, or set store.data_dir to an empty directory of \
+                this user; if the former disk has failed, unmount it, and this member rejoins the \
+                store"
     )
 }
 

@@ -6,11 +6,12 @@ use crate::etcd::{arguments, data_dir, process};
 use crate::keys::KeyCopy;
 use crate::options::MemberOptions;
 use pgherd_membership::Record;
+use pgherd_types::Result;
 use std::path::Path;
 
 /// Called when an agent starts with an external DCS. Stops an etcd that an earlier agent has left.
 /// Its data directory is set aside later, because only a `store` section has its path.
-pub fn retire(directory: &Path) -> Result<(), String> {
+pub fn retire(directory: &Path) -> Result<()> {
     let Some(store) = directory::read_saved(directory).record.store else {
         return directory::check_saved(directory);
     };
@@ -25,7 +26,7 @@ pub fn retire(directory: &Path) -> Result<(), String> {
 }
 
 /// Called when an agent starts with the managed store.
-pub(crate) fn complete(options: &MemberOptions) -> Result<(), String> {
+pub(crate) fn complete(options: &MemberOptions) -> Result<()> {
     let Some(retired) = directory::read_saved(&options.directory).retired else {
         return Ok(());
     };

@@ -4,6 +4,7 @@ use base64::Engine;
 use base64::engine::general_purpose::STANDARD as BASE64;
 use pgherd_membership::StoreId;
 use pgherd_tls::Issuer;
+use pgherd_types::{Result, bail};
 use ring::hmac::{self, HMAC_SHA256, Key};
 use ring::rand::{self, SystemRandom};
 use std::collections::BTreeSet;
@@ -26,13 +27,13 @@ impl fmt::Debug for Secret {
 
 impl Secret {
     /// Surrounding white space is ignored. The error does not contain the text.
-    pub fn new(text: &str) -> Result<Self, String> {
+    pub fn new(text: &str) -> Result<Self> {
         let text = text.trim();
         if text.len() < LENGTH_MIN || text.chars().collect::<BTreeSet<_>>().len() < DISTINCT_MIN {
-            return Err(format!(
-                "must be at least {LENGTH_MIN} random characters; hint: generate one with pgherd \
-                 store secret"
-            ));
+            bail!(
+                "must be at least {LENGTH_MIN} random characters",
+                hint = "generate one with pgherd store secret"
+            );
         }
         Ok(Self(text.to_owned()))
     }

@@ -26,7 +26,7 @@ use pgherd_dcs::etcd::SharedServer;
 use pgherd_membership::{
     Action, LeaderPlacement, Planner, Record, Report, Role, StoreStatus, Wait,
 };
-use pgherd_types::Instant;
+use pgherd_types::{Error, Instant, Result, err, log_warning};
 use publish::Publisher;
 use std::collections::BTreeSet;
 use std::fs::File;
@@ -69,7 +69,7 @@ struct State {
     etcd: LocalEtcd,
     publisher: Publisher,
     /// The error and the end of the last defragmentation, if it failed.
-    maintenance_failure: Option<(String, Instant)>,
+    maintenance_failure: Option<(Error, Instant)>,
     _lock: File,
 }
 
@@ -87,11 +87,11 @@ impl Supervisor {
         options: MemberOptions,
         dcs: SharedServer,
         role: impl Fn() -> Role + Send + 'static,
-    ) -> Result<(Self, Link), String> {
+    ) -> Result<(Self, Link)> {
         let lock = directory::lock(&options.directory)?;
         retirement::complete(&options)?;
         if let Err(cause) = directory::check_saved(&options.directory) {
-            log::warn!("{cause}; rebuilding the file; hint: check the disk");
+            log_warning!("{cause}; rebuilding the file", hint = "check the disk");
         }
         let mut saved = directory::read_saved(&options.directory);
         let data = data_dir::inspect(&options.etcd_data_dir());
@@ -221,7 +221,11 @@ impl Running {
         })
         .await;
         let failure = secret.as_ref().err().map(|cause| {
-            format!("could not reload the store section: {cause}; hint: check disk space and permissions, and reload again")
+            err!(
+                "could not reload the store section",
+                source = cause,
+                hint = "check disk space and permissions, and reload again"
+            )
         });
         WRITE_FAILED.set_for("secret", failure);
         if let Ok(secret) = secret {
@@ -235,7 +239,7 @@ impl Running {
 
 impl State {
     /// Other actions are repeated in every step, but a failed maintenance persists through idle ones.
-    fn current_failure(&mut self, action: &Action, error: Option<&String>) -> Option<String> {
+    fn current_failure(&mut self, action: &Action, error: Option<&Error>) -> Option<Error> {
         let now = pgherd_clock::boottime();
         if matches!(action, Action::Defragment(_) | Action::ReclaimSpace) {
             self.maintenance_failure = error.map(|error| (error.clone(), now));
@@ -255,7 +259,7 @@ impl State {
     }
 }
 
-fn secret_of(options: &MemberOptions) -> Result<Secret, String> {
+fn secret_of(options: &MemberOptions) -> Result<Secret> {
     match &options.access.secret {
         Some(secret) => Ok(secret.clone()),
         None => directory::generate_secret_once(&options.directory),

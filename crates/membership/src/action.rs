@@ -4,7 +4,7 @@ use crate::facts::{EtcdMember, Facts, Identity, MemberId, Record, StoreId};
 use crate::version::Version;
 use alloc::string::String;
 use alloc::vec::Vec;
-use core::fmt;
+use pgherd_types::{Error, err};
 
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub enum Action {
@@ -100,7 +100,7 @@ pub enum Wait {
         oldest: Version,
         required: Version,
     },
-    Unreadable(String),
+    Unreadable(Error),
 }
 
 impl Wait {
@@ -108,107 +108,112 @@ impl Wait {
     pub const fn is_transient(&self) -> bool {
         matches!(self, Self::InProgress | Self::OtherLearner | Self::Contact)
     }
-}
 
-impl fmt::Display for Wait {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+    pub fn message(&self) -> Error {
         match self {
-            Self::InProgress => f.write_str("waiting for etcd"),
-            Self::ToFound(names) => write!(
-                f,
-                "no store was found, and one is created only when all members respond; waiting \
-                 for {}; hint: start pgherd there with the same store section",
-                names.join(", ")
+            Self::InProgress => err!("waiting for etcd"),
+            Self::ToFound(names) => err!(
+                "no store was found, and one is created only when all members respond; waiting for \
+                 {}",
+                names.join(", "),
+                hint = "start pgherd there with the same store section"
             ),
-            Self::Founder(name) => write!(f, "waiting for {name} to create the store"),
-            Self::ListDiffers(name) => write!(
-                f,
-                "cannot create the store, because {name} has a different store.members; hint: \
-                 list the same members in the same order everywhere"
+            Self::Founder(name) => err!("waiting for {name} to create the store"),
+            Self::ListDiffers(name) => err!(
+                "cannot create the store, because {name} has a different store.members",
+                hint = "list the same members in the same order everywhere"
             ),
-            Self::ToGrow(names) => write!(
-                f,
+            Self::ToGrow(names) => err!(
                 "not joining the store yet, because two voters would tolerate no failure; waiting \
-                 for {}; hint: start pgherd there with the same store section",
-                names.join(", ")
+                 for {}",
+                names.join(", "),
+                hint = "start pgherd there with the same store section"
             ),
-            Self::Contact => f.write_str("waiting for the agents of an existing store, if any"),
-            Self::Quorum => f.write_str("cannot join the store while it has no quorum"),
-            Self::Members(names) => write!(
-                f,
-                "cannot join the store until {} is healthy; hint: if that member is lost, delete \
-                 it from store.members and run pgherd store remove",
-                names.join(", ")
+            Self::Contact => err!("waiting for the agents of an existing store, if any"),
+            Self::Quorum => err!("cannot join the store while it has no quorum"),
+            Self::Members(names) => err!(
+                "cannot join the store until {} is healthy",
+                names.join(", "),
+                hint = "if that member is lost, delete it from store.members and run pgherd store \
+                        remove"
             ),
-            Self::OtherLearner => f.write_str("waiting for another member to finish joining"),
-            Self::Duplicate(id) => write!(
-                f,
+            Self::OtherLearner => err!("waiting for another member to finish joining"),
+            Self::Duplicate(id) => err!(
                 "cannot join the store, because the running member {id} has this node's name or \
-                 address; hint: give each node a unique name and restapi.connect_address"
+                 address",
+                hint = "give each node a unique name and restapi.connect_address"
             ),
-            Self::Consent(names) => write!(
-                f,
-                "not joining the store, because {} did not confirm this node at its address; hint: \
-                 if it was removed, stop pgherd here; otherwise correct store.members there and reload",
-                names.join(", ")
+            Self::Consent(names) => err!(
+                "not joining the store, because {} did not confirm this node at its address",
+                names.join(", "),
+                hint = "if it was removed, stop pgherd here; otherwise correct store.members there and reload"
             ),
-            Self::Unconfirmed => f.write_str(
+            Self::Unconfirmed => err!(
                 "not starting etcd, because this node's name or address has changed, and no other \
-                 agent has reached it; hint: correct store.members on the other nodes and reload them; \
-                 if this machine is a copy of a member, delete its store directory",
+                 agent has reached it",
+                hint = "correct store.members on the other nodes and reload them; if this machine \
+                        is a copy of a member, delete its store directory"
             ),
-            Self::Original => f.write_str(
+            Self::Original => err!(
                 "not starting etcd, because this member is running at another address, so this \
-                 machine is probably a copy of it; hint: delete the store directory here, and give the \
-                 node its own name and address",
+                 machine is probably a copy of it",
+                hint = "delete the store directory here, and give the node its own name and \
+                        address"
             ),
-            Self::ForeignData(name) => write!(
-                f,
-                "etcd's data directory belongs to the member {name}, and is replaced only while the \
-                 store has a quorum; hint: start the other members; if all names and addresses have \
-                 changed, run pgherd store recover"
+            Self::ForeignData(name) => err!(
+                "etcd's data directory belongs to the member {name}, and is replaced only while \
+                 the store has a quorum",
+                hint = "start the other members; if all names and addresses have changed, run \
+                        pgherd store recover"
             ),
-            Self::RecoveryBy(name) => write!(f, "waiting for {name} to recover the store"),
-            Self::Leases(seconds) => write!(
-                f,
+            Self::RecoveryBy(name) => err!("waiting for {name} to recover the store"),
+            Self::Leases(seconds) => err!(
                 "recovering the store; waiting {seconds} s for the leases of the old store to expire"
             ),
-            Self::Recovery => f.write_str(
-                "the old store was abandoned, and its recovery has not completed; hint: if no \
-                 recovery is in progress, run pgherd store recover again",
+            Self::Recovery => err!(
+                "the old store was abandoned, and its recovery has not completed",
+                hint = "if no recovery is in progress, run pgherd store recover again"
             ),
-            Self::Conflict(names) => write!(
-                f,
-                "{} created or recovered a different store, so the cluster can have two \
-                 primaries; hint: stop pgherd on the side that you want to abandon, delete its \
-                 store directory and etcd's data directory, and start it again",
-                names.join(", ")
+            Self::Conflict(names) => err!(
+                "{} created or recovered a different store, so the cluster can have two primaries",
+                names.join(", "),
+                hint = "stop pgherd on the side that you want to abandon, delete its store \
+                        directory and etcd's data directory, and start it again"
             ),
-            Self::Binary => write!(
-                f,
-                "cannot start etcd; hint: install etcd {} or later, or set store.binary",
+            Self::Binary => err!(
+                "cannot start etcd",
+                hint = "install etcd {} or later, or set store.binary",
                 Version::OLDEST
             ),
-            Self::Version { binary, store: Version { major, minor, .. } } => write!(
-                f,
+            Self::Version {
+                binary,
+                store: Version { major, minor, .. },
+            } => err!(
                 "the installed etcd {binary} cannot run in a store whose cluster version is \
-                 {major}.{minor}; hint: install etcd {major}.{minor}, or set store.binary"
+                 {major}.{minor}",
+                hint = "install etcd {major}.{minor}, or set store.binary"
             ),
-            Self::Prerequisite { binary, oldest, required } => write!(
-                f,
+            Self::Prerequisite {
+                binary,
+                oldest,
+                required,
+            } => err!(
                 "the installed etcd {binary} requires {required} or later on all members, but one \
-                 runs {oldest}; hint: first install the latest etcd {}.{} on all members, and run \
-                 pgherd store restart",
-                required.major, required.minor
+                 runs {oldest}",
+                hint = "first install the latest etcd {}.{} on all members, and run pgherd store \
+                        restart",
+                required.major,
+                required.minor
             ),
-            Self::UnknownStore => f.write_str(
+            Self::UnknownStore => err!(
                 "not creating a store, because a member whose store.json was damaged may have had \
-                 one; hint: start the other members; if none has the store, run pgherd store recover",
+                 one",
+                hint = "start the other members; if none has the store, run pgherd store recover"
             ),
-            Self::Unreadable(cause) => write!(
-                f,
-                "could not read etcd's data directory: {cause}; hint: repair the disk, or delete \
-                 the directory so that this member joins again"
+            Self::Unreadable(cause) => err!(
+                "could not read etcd's data directory",
+                source = cause,
+                hint = "repair the disk, or delete the directory so that this member joins again"
             ),
         }
     }

@@ -6,7 +6,7 @@ use alloc::string::String;
 use alloc::vec::Vec;
 use core::fmt;
 use core::time::Duration;
-use pgherd_types::Instant;
+use pgherd_types::{Error, Instant};
 use serde::{Deserialize, Serialize};
 
 /// Every request to the store passes through etcd's leader, so a more distant witness is avoided.
@@ -92,7 +92,7 @@ pub enum Data {
     Unclaimed,
     Claimed(Identity),
     /// Holds the cause. The directory may be intact.
-    Unreadable(String),
+    Unreadable(Error),
 }
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]

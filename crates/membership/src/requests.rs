@@ -2,16 +2,20 @@
 
 use crate::compatibility::{check_binary, check_change};
 use crate::facts::{EtcdMember, Facts, MemberId, Probe, majority};
-use alloc::string::{String, ToString};
+use alloc::string::ToString;
+use pgherd_types::{Error, Result, bail, err};
 
 /// `pgherd store restart`, for the local member. A single voter may be restarted: etcd extends all
 /// leases when it starts.
-pub fn check_restart(facts: &Facts) -> Result<(), String> {
+pub fn check_restart(facts: &Facts) -> Result<()> {
     let me = facts.identity().ok_or("it is not a member of the store")?;
     let view = quorum(facts)?;
-    check_change(facts).map_err(|wait| wait.to_string())?;
+    check_change(facts).map_err(|wait| wait.message())?;
     if view.members.iter().any(|member| member.is_learner) {
-        return Err("a member is joining the store; hint: try again when it is a voter".into());
+        bail!(
+            "a member is joining the store",
+            hint = "try again when it is a voter"
+        );
     }
     let voters = view.voters().count();
     match voters == 1 || healthy_voters_except(facts, view, me.member) >= majority(voters) {
@@ -21,20 +25,23 @@ pub fn check_restart(facts: &Facts) -> Result<(), String> {
 }
 
 /// `pgherd store remove`. `target` is a name or an ID.
-pub fn check_removal(facts: &Facts, target: &str) -> Result<MemberId, String> {
+pub fn check_removal(facts: &Facts, target: &str) -> Result<MemberId> {
     let view = quorum(facts)?;
     let is_target = |it: &&EtcdMember| it.name == target || it.id.to_string() == target;
     let member = view.members.iter().find(is_target).ok_or_else(|| {
-        format!("{target} is not a member of the store; hint: see pgherd store status")
+        err!(
+            "{target} is not a member of the store",
+            hint = "see pgherd store status"
+        )
     })?;
     let lists = facts.peers.iter().map(|(name, peer)| (name, &peer.listed));
     let mut lists = [(&facts.me, &facts.listed)].into_iter().chain(lists);
     if let Some((agent, _)) = lists.find(|(_, listed)| listed.contains(&member.name)) {
-        return Err(format!(
-            "{agent} still has {} in store.members; hint: change the list on every node, reload \
-             them, and try again",
-            member.name
-        ));
+        bail!(
+            "{agent} still has {} in store.members",
+            member.name,
+            hint = "change the list on every node, reload them, and try again"
+        );
     }
     let remaining = view.voters().filter(|voter| voter.id != member.id).count();
     match healthy_voters_except(facts, view, member.id) >= majority(remaining) {
@@ -44,25 +51,24 @@ pub fn check_removal(facts: &Facts, target: &str) -> Result<MemberId, String> {
 }
 
 /// `pgherd store recover`, with this node as the founder of the new store.
-pub fn check_recovery(facts: &Facts) -> Result<(), String> {
+pub fn check_recovery(facts: &Facts) -> Result<()> {
     if facts.quorum().is_some() {
         return Err("the store has a quorum, so it needs no recovery".into());
     }
     if !facts.is_listed() {
-        return Err(format!("{} is not in store.members", facts.me));
+        bail!("{} is not in store.members", facts.me);
     }
     if let Some((name, _)) = facts.peers.iter().find(|(_, peer)| peer.is_recovering) {
-        return Err(format!("{name} is already recovering the store"));
+        bail!("{name} is already recovering the store");
     }
-    check_binary(facts)
-        .map(drop)
-        .map_err(|wait| wait.to_string())
+    check_binary(facts).map(drop).map_err(|wait| wait.message())
 }
 
-fn quorum(facts: &Facts) -> Result<&Probe, &'static str> {
-    facts
-        .quorum()
-        .ok_or("the store has no quorum; hint: see pgherd store status")
+fn quorum(facts: &Facts) -> Result<&Probe> {
+    facts.quorum().ok_or(err!(
+        "the store has no quorum",
+        hint = "see pgherd store status"
+    ))
 }
 
 fn healthy_voters_except(facts: &Facts, view: &Probe, except: MemberId) -> usize {
@@ -71,8 +77,11 @@ fn healthy_voters_except(facts: &Facts, view: &Probe, except: MemberId) -> usize
         .count()
 }
 
-fn would_lose_quorum() -> String {
-    "the store would lose its quorum; hint: repair the unhealthy members first".into()
+fn would_lose_quorum() -> Error {
+    err!(
+        "the store would lose its quorum",
+        hint = "repair the unhealthy members first"
+    )
 }
 
 #[cfg(test)]
@@ -97,7 +106,12 @@ mod tests {
         let mut facts = member_of_three();
         facts.peers.remove("c");
         facts.listed[2] = "d".into();
-        assert!(check_removal(&facts, "c").unwrap_err().starts_with("b "));
+        assert!(
+            check_removal(&facts, "c")
+                .unwrap_err()
+                .to_string()
+                .starts_with("b ")
+        );
         facts.peers.get_mut("b").unwrap().listed[2] = "d".into();
         assert_eq!(check_removal(&facts, "c"), Ok(MemberId(3)));
         assert_eq!(check_removal(&facts, "3"), Ok(MemberId(3)));

@@ -7,12 +7,17 @@ use crate::planner::other_stores;
 use alloc::collections::BTreeMap;
 use alloc::string::{String, ToString};
 use alloc::vec::Vec;
-use pgherd_types::Program;
+use pgherd_types::{Error, Program, err};
 use serde::{Deserialize, Serialize};
 
 /// The other members may have a quorum on the far side of a network partition.
-const UNKNOWN_CAUSE: &str = "too few members respond; hint: check the network and start a majority \
-                             of the members; run pgherd store recover only if they are permanently lost";
+fn unknown_cause() -> Error {
+    err!(
+        "too few members respond",
+        hint = "check the network and start a majority of the members; run pgherd store recover \
+                only if they are permanently lost"
+    )
+}
 
 #[derive(Clone, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
 #[serde(default)]
@@ -73,19 +78,28 @@ pub struct Problem {
     pub id: String,
     /// No failover is possible, or split-brain is.
     pub critical: bool,
-    pub text: String,
+    pub text: Error,
+    /// The member concerned, if there is one. Known only to the agent that has found the problem.
+    #[serde(skip)]
+    pub member: String,
 }
 
 impl Problem {
-    pub fn warning(id: &str, text: impl Into<String>) -> Self {
+    pub fn warning(id: &str, text: impl Into<Error>) -> Self {
         Self {
             id: id.into(),
             critical: false,
             text: text.into(),
+            member: String::new(),
         }
     }
 
-    pub fn critical(id: &str, text: impl Into<String>) -> Self {
+    pub fn of(self, member: &str) -> Self {
+        let member = member.into();
+        Self { member, ..self }
+    }
+
+    pub fn critical(id: &str, text: impl Into<Error>) -> Self {
         Self {
             critical: true,
             ..Self::warning(id, text)
@@ -100,7 +114,7 @@ impl StoreStatus {
         facts: &Facts,
         known: &[EtcdMember],
         wait: Option<&Wait>,
-        cause: Option<&str>,
+        cause: Option<&Error>,
     ) -> Self {
         let view = facts.quorum().filter(|_| facts.record.store.is_some());
         let leader = view.and_then(|view| view.member(view.leader?));
@@ -158,20 +172,21 @@ impl StoreStatus {
         &self,
         facts: &Facts,
         wait: Option<&Wait>,
-        cause: Option<&str>,
+        cause: Option<&Error>,
     ) -> Vec<Problem> {
         let mut problems = Vec::new();
         let others = other_stores(facts);
         if !others.is_empty() {
-            let text = Wait::Conflict(others).to_string();
+            let text = Wait::Conflict(others).message();
             problems.push(Problem::critical("store_conflict", text));
         }
         if self.id.is_some() && !self.quorum {
             let moved = moved_voters(facts);
-            let cause = moved.as_deref().or(cause).unwrap_or(UNKNOWN_CAUSE);
-            let text = format!(
-                "{} cannot reach a quorum of the store, which the leader lock requires: {cause}",
-                facts.me
+            let cause = moved.or(cause.cloned()).unwrap_or_else(unknown_cause);
+            let text = err!(
+                "{} cannot reach a quorum of the store, which the leader lock requires",
+                facts.me,
+                source = cause
             );
             problems.push(Problem::critical("store_no_quorum", text));
         }
@@ -179,7 +194,7 @@ impl StoreStatus {
         if let Some(wait) = wait.filter(is_new).filter(|wait| !wait.is_transient()) {
             problems.push(Problem {
                 critical: !self.quorum && !matches!(wait, Wait::Leases(_) | Wait::RecoveryBy(_)),
-                ..Problem::warning("store_waiting", wait.to_string())
+                ..Problem::warning("store_waiting", wait.message())
             });
         }
         let has = |alarm| facts.probes.iter().any(|it| it.alarms.contains(&alarm));
@@ -192,8 +207,10 @@ impl StoreStatus {
         if has(Alarm::Corrupt) {
             problems.push(Problem::critical(
                 "store_corrupt",
-                "etcd has raised a CORRUPT alarm and rejects requests; hint: see \"Repairing a \
-                 member\" in the manual of the managed store",
+                err!(
+                    "etcd has raised a CORRUPT alarm and rejects requests",
+                    hint = "see \"Repairing a member\" in the manual of the managed store"
+                ),
             ));
         }
         if self.quorum {
@@ -202,16 +219,15 @@ impl StoreStatus {
             // Reported before a reboot or a crash starts that binary.
             let unusable = facts.identity().and(check_change(facts).err());
             let unusable = unusable.filter(|it| Some(it) != wait);
-            problems.extend(
-                unusable.map(|it| Problem::warning("store_binary_unusable", it.to_string())),
-            );
+            problems
+                .extend(unusable.map(|it| Problem::warning("store_binary_unusable", it.message())));
         }
         problems
     }
 }
 
 /// etcd records a new address only while it has a quorum.
-fn moved_voters(facts: &Facts) -> Option<String> {
+fn moved_voters(facts: &Facts) -> Option<Error> {
     let own = facts.identity().map(|it| (it.member, &facts.peer_url));
     let agents = facts.contacts().filter(|(_, it)| it.record == facts.record);
     let addresses = agents
@@ -230,10 +246,11 @@ fn moved_voters(facts: &Facts) -> Option<String> {
         .collect();
     let remaining = voters().count() - moved.len();
     (moved.len() > 1 && remaining < majority(voters().count())).then(|| {
-        format!(
-            "the addresses of {} have changed at the same time; hint: change one member at a \
-             time, or run pgherd store recover with all agents running",
-            moved.join(", ")
+        err!(
+            "the addresses of {} have changed at the same time",
+            moved.join(", "),
+            hint = "change one member at a time, or run pgherd store recover with all agents \
+                    running"
         )
     })
 }
@@ -247,28 +264,34 @@ fn member_problem(member: &MemberStatus, facts: &Facts) -> Option<Problem> {
             Some((other, _)) => format!("{other} lists it, so set the same list on every node"),
             None => format!("run pgherd store remove {name}"),
         };
-        let text = format!("store member {name} is not in store.members; hint: {hint}");
+        let text = err!(
+            "store member {name} is not in store.members",
+            hint = "{hint}"
+        );
         ("store_member_unlisted", text)
     } else if member.state != MemberState::Voter {
         let hint = match member.role {
             Some(_) => format!("see the log of {name}"),
             None => "start pgherd there, and check the network".into(),
         };
-        let text = format!("{name} is not a voter of the store yet; hint: {hint}");
+        let text = err!("{name} is not a voter of the store yet", hint = "{hint}");
         ("store_member_absent", text)
     } else if !member.healthy {
-        let text = format!("etcd on {name} is unhealthy; hint: check that machine and its log");
+        let text = err!(
+            "etcd on {name} is unhealthy",
+            hint = "check that machine and its log"
+        );
         ("store_member_down", text)
     } else if member.role.is_none() {
-        let text = format!(
-            "etcd on {name} is healthy, but its agent does not respond; hint: start pgherd there \
-             with the same store section"
+        let text = err!(
+            "etcd on {name} is healthy, but its agent does not respond",
+            hint = "start pgherd there with the same store section"
         );
         ("store_agent_down", text)
     } else {
         return None;
     };
-    Some(Problem::warning(id, text))
+    Some(Problem::warning(id, text).of(name))
 }
 
 /// The listed members in order, followed by etcd's other members.
@@ -375,13 +398,22 @@ mod tests {
                 .remove(0)
                 .text
         };
-        assert!(text(&facts, None).contains("check the network"));
-        assert!(text(&facts, Some("the disk is full")).ends_with(": the disk is full"));
+        assert!(text(&facts, None).to_string().contains("check the network"));
+        let cause = "the disk is full".into();
+        assert!(
+            text(&facts, Some(&cause))
+                .to_string()
+                .ends_with(": the disk is full")
+        );
         facts
             .peers
             .values_mut()
             .for_each(|it| it.peer_url = "https://new:2480".into());
-        assert!(text(&facts, None).contains("the addresses of b, c have changed"));
+        assert!(
+            text(&facts, None)
+                .to_string()
+                .contains("the addresses of b, c have changed")
+        );
     }
 
     #[test]
@@ -397,7 +429,7 @@ mod tests {
         let wait = Wait::ToFound(vec!["c".into()]);
         let status = StoreStatus::new(&new_node_of_three(), &[], Some(&wait), None);
         assert_eq!((status.id, status.quorum), (None, false));
-        let expected = Problem::critical("store_waiting", wait.to_string());
+        let expected = Problem::critical("store_waiting", wait.message());
         assert_eq!(status.problems, [expected]);
     }
 }

@@ -13,10 +13,10 @@ pub struct Reply {
 }
 
 impl Reply {
-    pub fn new(code: u16, text: impl Into<String>) -> Self {
+    pub fn new(code: u16, text: impl ToString) -> Self {
         Self {
             code,
-            text: text.into(),
+            text: text.to_string(),
         }
     }
 }

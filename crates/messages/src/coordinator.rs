@@ -2,9 +2,9 @@
 
 use actix::Message;
 use pgherd_types::{
-    Cluster, Contact, DcsSurvey, Disk, FencingVote, Instant, Lsn, MemberName, NodeRequest,
+    Cluster, Contact, DcsSurvey, Disk, Error, FencingVote, Instant, Lsn, MemberName, NodeRequest,
     NodeRequestResult, OperationEnd, OperationId, PauseResponse, PeerReport, PoolerSettings,
-    PostgresState, Promotion, Reach, Revision, Settings, SlotReport, Tags,
+    PostgresState, Promotion, Reach, Result, Revision, Settings, SlotReport, Tags,
 };
 use std::collections::BTreeMap;
 use std::net::IpAddr;
@@ -25,7 +25,7 @@ pub struct ClusterObserved {
 pub struct DcsLost {
     /// When the first request that failed was sent.
     pub since: Instant,
-    pub cause: String,
+    pub cause: Error,
 }
 
 /// The state of the DCS itself.
@@ -76,7 +76,7 @@ pub struct PeersProbed {
 pub struct SlotsAligned {
     /// The round number of the command.
     pub round: u64,
-    pub result: Result<SlotReport, String>,
+    pub result: Result<SlotReport>,
 }
 
 /// The result of a command to change synchronous replication.
@@ -85,7 +85,7 @@ pub struct SlotsAligned {
 pub struct SyncAligned {
     /// The round number of the command.
     pub round: u64,
-    pub result: Result<(), String>,
+    pub result: Result<()>,
 }
 
 /// The dynamic configuration has changed.
@@ -127,7 +127,7 @@ pub struct PoolersPaused(pub PauseResponse);
 /// Why this node's PgBouncer instances cannot be paused or pointed at the leader.
 #[derive(Message, Clone, PartialEq, Eq, Debug)]
 #[rtype(result = "()")]
-pub struct PoolerProblemsChanged(pub Vec<String>);
+pub struct PoolerProblemsChanged(pub Vec<Error>);
 
 /// The fingerprints of the certificates that the REST API may use from now on.
 #[derive(Message, Clone, PartialEq, Eq, Debug)]
@@ -173,7 +173,7 @@ pub struct FailsafeAcksReceived {
     /// The time before the first request was sent.
     pub requested_at: Instant,
     /// The members that gave no acknowledgement, each with the cause.
-    pub refused: Vec<(MemberName, String)>,
+    pub refused: Vec<(MemberName, Error)>,
     /// The WAL positions of the members that gave one.
     pub positions: BTreeMap<MemberName, Lsn>,
 }

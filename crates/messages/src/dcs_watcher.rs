@@ -4,7 +4,7 @@
 use crate::responder::Responder;
 use actix::Message;
 use pgherd_types::{
-    ChangeIndex, Cluster, DcsError, DcsWrite, Instant, LeaseGrant, LeaseId, Revision,
+    ChangeIndex, Cluster, DcsError, DcsWrite, Error, Instant, LeaseGrant, LeaseId, Revision,
     RevisionGuard, StatusKey, SyncWrite, TakeOver,
 };
 use std::sync::Arc;
@@ -135,7 +135,7 @@ pub struct KeysChanged {
 #[derive(Message, Clone, Debug)]
 #[rtype(result = "()")]
 pub struct LinkLost {
-    pub cause: String,
+    pub cause: Error,
 }
 
 /// The timing parameters of the DCS watcher.

@@ -1,7 +1,7 @@
 //! The event log. One recorder appends to it, and any number of readers follow it without blocking
 //! the recorder.
 
-use pgherd_types::NodeStatus;
+use pgherd_types::{Error, NodeStatus, Result, bail};
 use serde_json::Value;
 use std::collections::VecDeque;
 use std::fmt;
@@ -25,8 +25,8 @@ impl fmt::Display for EventId {
 }
 
 impl std::str::FromStr for EventId {
-    type Err = String;
-    fn from_str(text: &str) -> Result<Self, String> {
+    type Err = Error;
+    fn from_str(text: &str) -> Result<Self> {
         let wrong = || format!("{text}: must be an event ID, such as 3.142");
         let (term, seq) = text.trim().split_once('.').ok_or_else(wrong)?;
         Ok(Self {
@@ -52,7 +52,7 @@ const KINDS_MAX: usize = 32;
 pub struct Kinds(Vec<String>);
 
 impl Kinds {
-    pub fn read<'a>(words: impl IntoIterator<Item = &'a str>) -> Result<Self, String> {
+    pub fn read<'a>(words: impl IntoIterator<Item = &'a str>) -> Result<Self> {
         let words: Vec<&str> = words.into_iter().collect();
         let plain = |word: &str| {
             !word.is_empty()
@@ -61,12 +61,12 @@ impl Kinds {
                     .all(|b| b.is_ascii_lowercase() || b"._".contains(&b))
         };
         if words.len() > KINDS_MAX {
-            return Err(format!("must not list more than {KINDS_MAX} event types"));
+            bail!("must not list more than {KINDS_MAX} event types");
         }
         match words.iter().find(|word| !plain(word)) {
-            Some(word) => Err(format!(
-                "{word}: must be an event type, such as leader or pgherd.role.changed"
-            )),
+            Some(word) => {
+                bail!("{word}: must be an event type, such as leader or pgherd.role.changed")
+            }
             None => Ok(Self(
                 words
                     .iter()

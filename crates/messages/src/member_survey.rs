@@ -2,7 +2,7 @@
 
 use actix::Message;
 use pgherd_api::status::Status;
-use pgherd_types::MemberName;
+use pgherd_types::{Error, MemberName};
 use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
@@ -22,7 +22,7 @@ pub enum Probe {
     /// The member's status document.
     Responded(Arc<Status>),
     /// No response. Holds the cause.
-    Unreachable(String),
+    Unreachable(Error),
     /// A response without a status document of this member, or a TLS error. Holds the cause.
-    Invalid(String),
+    Invalid(Error),
 }

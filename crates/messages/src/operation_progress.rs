@@ -2,8 +2,8 @@
 //! the commands all use these functions, so that they agree on what is planned and what is a failure.
 
 use pgherd_types::{
-    Cluster, MemberName, MemberProgress, Plan, RestartPhase, Restore, RestorePhase, ServerPhase,
-    Stage, Upgrade, UpgradePhase, WallTime,
+    Cluster, Error, MemberName, MemberProgress, Plan, RestartPhase, Restore, RestorePhase,
+    ServerPhase, Stage, Upgrade, UpgradePhase, WallTime,
 };
 
 /// The upgrade, unless it has ended.
@@ -48,7 +48,7 @@ pub fn report<'c>(cluster: &'c Cluster, member: &MemberName) -> Option<&'c Membe
 }
 
 /// The member's errors since the commit. Earlier ones abort the upgrade, and are its result.
-pub fn upgrade_errors<'c>(cluster: &'c Cluster, member: &MemberName) -> &'c [String] {
+pub fn upgrade_errors<'c>(cluster: &'c Cluster, member: &MemberName) -> &'c [Error] {
     let is_committed = cluster.upgrade().is_some_and(|it| {
         !it.phase.precedes_commit()
             && !matches!(it.phase, UpgradePhase::Checked | UpgradePhase::Aborted)

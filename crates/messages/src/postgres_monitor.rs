@@ -2,7 +2,7 @@
 
 use crate::responder::Responder;
 use actix::Message;
-use pgherd_types::ServerWal;
+use pgherd_types::{Result, ServerWal};
 
 #[derive(Message, Debug)]
 #[rtype(result = "()")]
@@ -16,7 +16,7 @@ pub enum MonitorCommand {
     QueryStandby {
         server: (String, u16),
         timeout: std::time::Duration,
-        responder: Responder<Result<ServerWal, String>>,
+        responder: Responder<Result<ServerWal>>,
     },
 
     /// Changes the longest interval between two observations of PostgreSQL.

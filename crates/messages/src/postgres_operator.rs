@@ -4,7 +4,7 @@
 use crate::responder::Responder;
 use actix::Message;
 use pgherd_dynamic_config::DynamicConfig;
-use pgherd_types::{Instant, Operation, OperationId, PostgresState};
+use pgherd_types::{Instant, Operation, OperationId, PostgresState, Result};
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
@@ -23,7 +23,7 @@ pub enum OperatorCommand {
 
     /// Prevents other processes from starting PostgreSQL in the data directory for a few seconds.
     /// The response reports whether a server is already running.
-    CloseDirectory(Responder<Result<(), String>>),
+    CloseDirectory(Responder<Result<()>>),
 
     /// The dynamic configuration changed. The operator writes PostgreSQL's configuration files, and
     /// reloads PostgreSQL if they changed.
@@ -58,10 +58,10 @@ pub enum OperatorCommand {
     /// Runs beside any operation.
     CheckRestore(
         pgherd_types::RestoreQuery,
-        Responder<Result<pgherd_types::RestoreFindings, String>>,
+        Responder<Result<pgherd_types::RestoreFindings>>,
     ),
     /// Runs beside any operation. The response follows `UpgradeRecorded`.
-    RunUpgradeTask(pgherd_types::UpgradeTask, Responder<Result<(), String>>),
+    RunUpgradeTask(pgherd_types::UpgradeTask, Responder<Result<()>>),
 
     /// The upstream of this standby has just started. The standby reconnects at once instead of
     /// waiting for PostgreSQL's next attempt.

@@ -2,12 +2,13 @@
 
 use actix::{Message, Recipient};
 pub use pgherd_membership::{MemberState, MemberStatus, Problem, Role, StoreStatus};
+use pgherd_types::Result;
 use serde_json::Value;
 use std::sync::Arc;
 
 /// The body of `POST /store`. An error is the reason why it was not accepted as authentic.
 #[derive(Message, Clone, Debug)]
-#[rtype(result = "Result<Value, String>")]
+#[rtype(result = "Result<Value>")]
 pub struct RequestStore(pub Value);
 
 #[derive(Clone)]

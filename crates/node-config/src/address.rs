@@ -1,11 +1,11 @@
 //! Parsing of `host:port` addresses.
 
-use pgherd_types::HostPort;
+use pgherd_types::{HostPort, Result, bail};
 use std::net::Ipv6Addr;
 
 /// Parses `host:port`, `[v6]:port`, `v6:port`, `:port`, or a bare `host` if there is a default
 /// port. The host may be empty.
-pub fn host_port(text: &str, default_port: Option<u16>) -> Result<HostPort, String> {
+pub fn host_port(text: &str, default_port: Option<u16>) -> Result<HostPort> {
     let text = text.trim();
     let (host, port) = match text.strip_prefix('[').and_then(|rest| rest.split_once(']')) {
         Some((host, rest)) => (host, rest.strip_prefix(':')),
@@ -18,7 +18,7 @@ pub fn host_port(text: &str, default_port: Option<u16>) -> Result<HostPort, Stri
         },
     };
     if host.contains(':') && !is_ipv6(host) {
-        return Err(format!("{text}: write an IPv6 address as [address]:port"));
+        bail!("{text}: write an IPv6 address as [address]:port");
     }
     let port = match port {
         Some(port) => port.parse().ok().filter(|p| *p > 0),
@@ -29,9 +29,7 @@ pub fn host_port(text: &str, default_port: Option<u16>) -> Result<HostPort, Stri
             host: host.to_owned(),
             port,
         }),
-        None => Err(format!(
-            "must be host:port with a port between 1 and 65535, not {text}"
-        )),
+        None => bail!("must be host:port with a port between 1 and 65535, not {text}"),
     }
 }
 

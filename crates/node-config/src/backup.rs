@@ -7,7 +7,7 @@ use super::postgresql::Postgresql;
 use super::section::Section;
 use pgherd_dynamic_config::DynamicConfig;
 use pgherd_postgres::{BackupSource, Location, RepositoryOptions};
-use pgherd_types::{RecoveryEnd, RestoreTarget, Timeline};
+use pgherd_types::{Error, RecoveryEnd, RestoreTarget, Timeline, err};
 use std::collections::BTreeMap;
 
 /// The options of pgBackRest that pgherd derives from its own configuration.
@@ -49,7 +49,10 @@ fn repository(section: &Section, scope: &str) -> Result<RepositoryOptions, Setti
         (None, Some(_)) if !options.is_empty() => {
             return Err(section.error(
                 "options",
-                "cannot be combined with config; hint: set them in that file",
+                err!(
+                    "cannot be combined with config",
+                    hint = "set them in that file"
+                ),
             ));
         }
         (None, Some(file)) => Location::ConfigFile(file),
@@ -88,7 +91,10 @@ fn options(section: &Section) -> Result<BTreeMap<String, String>, SettingsError>
             ));
         }
         if OWN_OPTIONS.contains(&name.as_str()) || name.starts_with("pg1-") {
-            return Err(all.error(name, "is set by pgherd; hint: remove it, or use config"));
+            return Err(all.error(
+                name,
+                err!("is set by pgherd", hint = "remove it, or use config"),
+            ));
         }
         options.insert(name.clone(), text);
     }
@@ -143,19 +149,22 @@ pub fn check(
     bootstrap: &Bootstrap,
     postgresql: &Postgresql,
 ) -> Result<(), SettingsError> {
-    let error = |message: &str| Err(root.error("backup", message));
+    let error = |message: &Error| Err(root.error("backup", message));
     if bootstrap
         .from_backup
         .as_ref()
         .is_some_and(|it| it.repository.location.is_same(&backup.location))
     {
-        return error(
-            "has the repository of bootstrap.from_backup, but a copy must not write into that of its source; hint: use another directory or path",
-        );
+        return error(&err!(
+            "has the repository of bootstrap.from_backup, but a copy must not write into that of its source",
+            hint = "use another directory or path"
+        ));
     }
     if matches!(&backup.location, Location::Directory(dir) if dir.starts_with(&postgresql.data_dir))
     {
-        return error("the repository must not be inside the data directory");
+        return error(&err!(
+            "the repository must not be inside the data directory"
+        ));
     }
     let initial = DynamicConfig::first(&bootstrap.dcs)
         .unwrap_or_default()
@@ -169,8 +178,9 @@ pub fn check(
         if ["archive_command", "archive_library"].contains(&name.to_lowercase().as_str())
             && !value.is_empty()
         {
-            return error(&format!(
-                "cannot be combined with the parameter {name}, because pgherd configures archiving; hint: remove one of them"
+            return error(&err!(
+                "cannot be combined with the parameter {name}, because pgherd configures archiving",
+                hint = "remove one of them"
             ));
         }
     }
@@ -180,8 +190,9 @@ pub fn check(
 #[cfg(test)]
 mod tests {
     use crate::{Source, environment};
+    use pgherd_types::Error;
 
-    fn error(text: &str) -> Option<String> {
+    fn error(text: &str) -> Option<Error> {
         let base =
             "scope: demo\nname: a\nrestapi: {listen: '127.0.0.1:8008'}\netcd3: {host: 'h:1'}\n";
         let data = "postgresql: {listen: '127.0.0.1:5432', data_dir: /data, authentication: {replication: {username: r}}";
@@ -195,7 +206,7 @@ mod tests {
         }
         .load()
         .err()
-        .map(|it| it.to_string())
+        .map(Error::from)
     }
 
     #[test]
@@ -232,7 +243,7 @@ mod tests {
             ),
         ] {
             assert!(
-                error(text).unwrap().contains(expected),
+                error(text).unwrap().to_string().contains(expected),
                 "{text}: {:?}",
                 error(text)
             );

@@ -76,7 +76,7 @@ pub fn read(section: Section, scope: &str) -> Result<Bootstrap, SettingsError> {
         if INITDB_FORBIDDEN.contains(&name) {
             section.warn(
                 "initdb",
-                &format!(
+                format!(
                     "option {name} is not allowed, because initdb would not create a usable cluster"
                 ),
             );
@@ -104,7 +104,7 @@ fn method(section: &Section) -> Result<Option<BootstrapMethod>, SettingsError> {
     match &method {
         None => section.warn(
             "method",
-            &format!("bootstrap.{name} has no command; using initdb"),
+            format!("bootstrap.{name} has no command; using initdb"),
         ),
         Some(method) => {
             command_words(&method.command).ok_or_else(|| section.error(&name, UNUSABLE_COMMAND))?;
@@ -181,7 +181,7 @@ pub fn options(section: &Section, key: &str, own: &[&str]) -> Result<Vec<String>
         if own.contains(&name) {
             section.warn(
                 key,
-                &format!("option {name} is ignored, because the agent sets it"),
+                format!("option {name} is ignored, because the agent sets it"),
             );
             continue;
         }

@@ -9,7 +9,7 @@ use super::{files, identity, paths};
 use pgherd_dcs::consul::{self, Consistency, ConsulServer, Service};
 use pgherd_dcs::{Backend, ClientTls, Endpoint, Token};
 use pgherd_tls::{ClientFiles, IdentityFiles};
-use pgherd_types::HostPort;
+use pgherd_types::{HostPort, Result, ResultExt, bail, err};
 use std::path::{Path, PathBuf};
 
 const DEFAULT_HOST: &str = "127.0.0.1";
@@ -30,7 +30,7 @@ pub struct Consul {
 
 impl Consul {
     /// Blocks briefly to read the TLS and token files; an error names the file.
-    pub fn backend(&self) -> Result<Backend, String> {
+    pub fn backend(&self) -> Result<Backend> {
         let tls = self.endpoint.is_tls().then(|| ClientTls::read(&self.tls));
         let token = match &self.token_file {
             Some(path) => Some(read_token(path)?),
@@ -39,9 +39,9 @@ impl Consul {
         let token = token.map(|token| Token::new(token.expose()));
         let server = ConsulServer {
             endpoint: self.endpoint.clone(),
-            tls: tls.transpose().map_err(|e| {
-                format!("could not load the TLS files for Consul (consul.cacert, cert, key): {e}")
-            })?,
+            tls: tls
+                .transpose()
+                .context("could not load the TLS files for Consul (consul.cacert, cert, key)")?,
             token: token.transpose()?,
             datacenter: self.datacenter.clone(),
             consistency: self.consistency,
@@ -68,8 +68,11 @@ pub fn read(section: Section) -> Result<Consul, SettingsError> {
     if !consul.checks.is_empty() {
         section.warn(
             "checks",
-            "a failing check ends this member's session without notice, but does not shorten a \
-             failover, because pgherd members wait until ttl has passed; hint: remove this key",
+            err!(
+                "a failing check ends this member's session without notice, but does not shorten a \
+                 failover, because pgherd members wait until ttl has passed",
+                hint = "remove this key"
+            ),
         );
     }
     section.mark_known(&identity::DCS_KEYS);
@@ -110,26 +113,29 @@ fn endpoint(section: &Section) -> Result<Endpoint, SettingsError> {
 }
 
 /// Splits `[scheme://]host[:port]`.
-fn split_url(text: &str) -> Result<(Option<&str>, HostPort), String> {
+fn split_url(text: &str) -> Result<(Option<&str>, HostPort)> {
     if text.contains('@') {
-        return Err("must not contain credentials; hint: set consul.token".to_owned());
+        bail!("must not contain credentials", hint = "set consul.token");
     }
     let (scheme, bare) = match text.split_once("://") {
         Some((scheme @ ("http" | "https"), bare)) => (Some(scheme), bare),
-        Some((other, _)) => return Err(format!("the scheme must be http or https, not {other}")),
+        Some((other, _)) => bail!("the scheme must be http or https, not {other}"),
         None => (None, text),
     };
     if bare.contains(',') {
-        return Err("must be a single address; hint: use the Consul agent on this host".to_owned());
+        bail!(
+            "must be a single address",
+            hint = "use the Consul agent on this host"
+        );
     }
     let bare = bare.trim_end_matches('/');
     if bare.contains(['/', '?']) {
-        return Err("must not contain a path or a query".to_owned());
+        bail!("must not contain a path or a query");
     }
     Ok((scheme, host_port(bare, Some(DEFAULT_PORT))?))
 }
 
-fn join_url(scheme: &str, address: &HostPort) -> Result<Endpoint, String> {
+fn join_url(scheme: &str, address: &HostPort) -> Result<Endpoint> {
     consul::endpoint(&format!("{scheme}://{address}"))
 }
 
@@ -157,16 +163,18 @@ fn token(section: &Section) -> Result<(Option<Secret>, Option<PathBuf>), Setting
     Ok((Some(token), Some(path.into())))
 }
 
-fn read_token(path: &Path) -> Result<Secret, String> {
-    let text = files::read_text(path).map_err(|e| e.to_string())?;
+fn read_token(path: &Path) -> Result<Secret> {
+    let text = files::read_text(path)?;
     Token::new(&text).map(|_| Secret::new(text.trim()))
 }
 
 fn tls(section: &Section, is_used: bool) -> Result<ClientFiles, SettingsError> {
     for key in ["cacert", "cert", "key"] {
         if !is_used && section.raw(key).is_some() {
-            let message = "has no effect: the address of Consul does not use https; hint: set \
-                           consul.scheme: https, or begin consul.url with https://";
+            let message = err!(
+                "has no effect: the address of Consul does not use https",
+                hint = "set consul.scheme: https, or begin consul.url with https://"
+            );
             section.warn(key, message);
         }
     }
@@ -188,8 +196,10 @@ fn tls(section: &Section, is_used: bool) -> Result<ClientFiles, SettingsError> {
     };
     let insecure = !verify && cacert.is_none();
     if insecure && is_used {
-        let message =
-            "the certificate of the Consul agent is not verified; hint: set consul.cacert";
+        let message = err!(
+            "the certificate of the Consul agent is not verified",
+            hint = "set consul.cacert"
+        );
         section.warn("verify", message);
     }
     Ok(ClientFiles {

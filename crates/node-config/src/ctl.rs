@@ -59,7 +59,7 @@ pub fn read(
         } else {
             "cacert"
         };
-        return Err(section.error(key, tls::CONFLICTS_WITH_ISSUER));
+        return Err(section.error(key, tls::conflicts_with_issuer()));
     }
     let managed_tls = managed_ca.is_some();
     let inline = managed_ca.filter(|_| authorities.is_none());

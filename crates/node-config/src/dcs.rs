@@ -10,6 +10,7 @@ use super::zookeeper::ZooKeeper;
 use pgherd_dcs::etcd::{EtcdApi, EtcdServer};
 use pgherd_dcs::{Backend, Capabilities, Endpoint, consul, is_loopback, kubernetes, zookeeper};
 use pgherd_tls::ClientFiles;
+use pgherd_types::{Result, err};
 use serde_json::{Map, Value, json};
 use std::path::PathBuf;
 
@@ -154,7 +155,7 @@ impl Dcs {
 
     /// For an agent. The managed store has no endpoints until its supervisor sets them. Blocks
     /// briefly to read the TLS files; an error names the file.
-    pub fn backend(&self) -> Result<Backend, String> {
+    pub fn backend(&self) -> Result<Backend> {
         match self {
             Self::Etcd(etcd) => etcd.backend(),
             Self::Managed(_) => Ok(v3(EtcdServer::default())),
@@ -165,7 +166,7 @@ impl Dcs {
     }
 
     /// For a command, which has to query the agents of a managed store.
-    pub async fn locate(&self, scope: &str) -> Result<Backend, String> {
+    pub async fn locate(&self, scope: &str) -> Result<Backend> {
         match self {
             Self::Managed(store) => pgherd_managed_store::locate(&store.access, scope)
                 .await
@@ -284,7 +285,7 @@ fn check_second(root: &Section, used: Kind, other: Kind) -> Result<(), SettingsE
              leader lock causes split-brain"
         }
     };
-    let message = format!("conflicts with the {name} section; hint: {hint}");
+    let message = err!("conflicts with the {name} section", hint = "{hint}");
     Err(root.error(other.section(), message))
 }
 
@@ -296,15 +297,15 @@ fn check_unsupported(
     hint: &str,
     kind: Option<Kind>,
 ) -> Result<(), SettingsError> {
-    let message = format!("this DCS is not supported; hint: {hint}");
+    let message = err!("this DCS is not supported", hint = "{hint}");
     let Some(used) = kind.map(Kind::section) else {
         return Err(root.error(other, message));
     };
     if other < used || kind == Some(Kind::Managed) {
-        let message = format!(
-            "this DCS is not supported, and Patroni prefers it to {used}, so this member might \
-             use a different leader lock than its peers; hint: remove this section if the cluster \
-             uses {used}"
+        let message = err!(
+            "this DCS is not supported, and Patroni prefers it to {used}, so this member might use \
+             a different leader lock than its peers",
+            hint = "remove this section if the cluster uses {used}"
         );
         return Err(root.error(other, message));
     }

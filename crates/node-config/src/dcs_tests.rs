@@ -71,7 +71,7 @@ impl Host {
 
     fn kubernetes(&self, text: &str, variables: &[(&str, &str)]) -> Kubernetes {
         let loaded = self.load(text, variables).unwrap();
-        assert_eq!(loaded.warnings, [""; 0]);
+        assert_eq!(loaded.warnings, []);
         match loaded.settings.dcs {
             Dcs::Kubernetes(kubernetes) => *kubernetes,
             other => panic!("{other:?}"),
@@ -161,7 +161,7 @@ fn consul_can_be_configured_by_variables_alone() {
     ];
     let loaded = Host::new().load("", &variables).unwrap();
     assert!(!format!("{loaded:?}").contains("wax-seal"));
-    assert!(matches!(&loaded.warnings[..], [it] if it.contains("consul.checks")));
+    assert!(matches!(&loaded.warnings[..], [it] if it.to_string().contains("consul.checks")));
     assert_eq!(loaded.settings.namespace, "/db");
     let Ok(pgherd_dcs::Backend::Consul(server)) = loaded.settings.dcs.backend() else {
         panic!("{loaded:?}");
@@ -187,7 +187,13 @@ fn consuls_variables_are_defaults_for_the_token_and_tls() {
     assert!(!host.consul("verify: true", &unverified).tls.insecure);
     assert!(!host.consul("verify: false, cacert: /a", &[]).tls.insecure);
     let missing = host.consul("scheme: https, cacert: /nowhere.crt", &[]);
-    assert!(missing.backend().unwrap_err().contains("/nowhere.crt"));
+    assert!(
+        missing
+            .backend()
+            .unwrap_err()
+            .to_string()
+            .contains("/nowhere.crt")
+    );
 }
 
 #[test]
@@ -226,7 +232,7 @@ fn invalid_values_are_rejected_by_key_without_quoting_secrets() {
             let text = format!("{section}: {{{base}, {key}: {value}}}");
             let error = host.load(&text, &[]).expect_err(&text);
             assert_eq!(error.key, Some(format!("{section}.{key}")), "{error}");
-            assert!(!error.message.contains("wax-seal"), "{error}");
+            assert!(!error.message.to_string().contains("wax-seal"), "{error}");
         }
     }
     let too_long = "a".repeat(64);
@@ -259,7 +265,8 @@ fn a_pod_uses_its_service_account() {
     let error = Host::new().kubernetes(KUBERNETES, &IN_POD).backend();
     let error = error.unwrap_err();
     assert!(
-        error.contains("token does not exist") && error.contains(".kube/config"),
+        error.to_string().contains("token does not exist")
+            && error.to_string().contains(".kube/config"),
         "{error}"
     );
 }
@@ -289,7 +296,11 @@ kubernetes:
     assert_eq!(kubernetes.objects.roles.leader, "master");
     assert_eq!(kubernetes.objects.endpoints, None);
     let misspelt = Host::new().load("kubernetes: {labels: {}, use_endpoint: true}", &[]);
-    assert!(misspelt.unwrap().warnings[0].contains("use_endpoints"));
+    assert!(
+        misspelt.unwrap().warnings[0]
+            .to_string()
+            .contains("use_endpoints")
+    );
 }
 
 #[test]
@@ -394,7 +405,7 @@ fn unusable_kubeconfig_entries_are_named() {
     ] {
         let error = host.with_kubeconfig(cluster, user).backend().unwrap_err();
         assert!(
-            error.contains(part) && !error.contains("wax-seal"),
+            error.to_string().contains(part) && !error.to_string().contains("wax-seal"),
             "{error}"
         );
     }
@@ -480,7 +491,7 @@ fn zookeeper_hosts_are_a_list_or_text_with_an_optional_chroot() {
     ] {
         let error = zookeeper(&format!("hosts: {hosts}"), &[]).unwrap_err();
         assert_eq!(error.key.as_deref(), Some("zookeeper.hosts"), "{hosts}");
-        assert!(!error.message.contains("pw"));
+        assert!(!error.message.to_string().contains("pw"));
     }
 }
 
@@ -524,6 +535,6 @@ fn an_unsupported_dcs_names_its_replacement() {
         ("raft", "store section"),
     ] {
         let error = Host::new().load(&format!("{section}: {{port: 1}}"), &[]);
-        assert!(error.unwrap_err().message.contains(replacement));
+        assert!(error.unwrap_err().message.to_string().contains(replacement));
     }
 }

@@ -1,28 +1,40 @@
 //! Decodes text files: UTF-8, with or without a byte-order mark, and UTF-16 with one. Programs on
 //! Windows write the latter.
 
-use std::fmt;
+use pgherd_types::{Error, Result, err};
 use std::path::Path;
 
 /// A decoding error.
-#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+#[derive(Clone, PartialEq, Eq, Debug)]
 pub struct DecodeError {
     /// 1-based line number.
     pub line: usize,
-    /// The error and its remedy.
-    pub cause: &'static str,
+    pub cause: Error,
 }
 
-impl fmt::Display for DecodeError {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "line {}: {}", self.line, self.cause)
+impl From<DecodeError> for Error {
+    fn from(error: DecodeError) -> Self {
+        err!("line {}", error.line, source = error.cause)
     }
 }
 
-const NOT_UTF_8: &str = "invalid UTF-8; hint: save the file as UTF-8";
-const NOT_UTF_16: &str =
-    "invalid UTF-16 after a UTF-16 byte-order mark; hint: save the file as UTF-8";
-const HAS_NUL: &str = "the file contains a NUL character; hint: it may be corrupt, or UTF-16 without a byte-order mark";
+fn not_utf_8() -> Error {
+    err!("invalid UTF-8", hint = "save the file as UTF-8")
+}
+
+fn not_utf_16() -> Error {
+    err!(
+        "invalid UTF-16 after a UTF-16 byte-order mark",
+        hint = "save the file as UTF-8"
+    )
+}
+
+fn has_nul() -> Error {
+    err!(
+        "the file contains a NUL character",
+        hint = "it may be corrupt, or UTF-16 without a byte-order mark"
+    )
+}
 
 /// Decodes a text, and removes its byte-order mark.
 pub fn text_of(bytes: &[u8]) -> Result<String, DecodeError> {
@@ -36,16 +48,16 @@ pub fn text_of(bytes: &[u8]) -> Result<String, DecodeError> {
         // The YAML parser would ignore everything after a NUL.
         Some((before, _)) => Err(DecodeError {
             line: line_after(before),
-            cause: HAS_NUL,
+            cause: has_nul(),
         }),
         None => Ok(text),
     }
 }
 
 /// Reads and decodes a file.
-pub fn read_text(path: &Path) -> Result<String, String> {
-    let bytes = std::fs::read(path).map_err(|e| e.to_string())?;
-    text_of(&bytes).map_err(|e| e.to_string())
+pub fn read_text(path: &Path) -> Result<String> {
+    let bytes = std::fs::read(path)?;
+    text_of(&bytes).map_err(Error::from)
 }
 
 fn utf_8(bytes: &[u8]) -> Result<String, DecodeError> {
@@ -53,7 +65,7 @@ fn utf_8(bytes: &[u8]) -> Result<String, DecodeError> {
         let before = String::from_utf8_lossy(&bytes[..e.valid_up_to()]);
         DecodeError {
             line: line_after(&before),
-            cause: NOT_UTF_8,
+            cause: not_utf_8(),
         }
     })
 }
@@ -67,7 +79,7 @@ fn utf_16(bytes: &[u8], unit: fn([u8; 2]) -> u16) -> Result<String, DecodeError>
             Err(_) => {
                 return Err(DecodeError {
                     line: line_after(&text),
-                    cause: NOT_UTF_16,
+                    cause: not_utf_16(),
                 });
             }
         }
@@ -77,7 +89,7 @@ fn utf_16(bytes: &[u8], unit: fn([u8; 2]) -> u16) -> Result<String, DecodeError>
     } else {
         Err(DecodeError {
             line: line_after(&text),
-            cause: NOT_UTF_16,
+            cause: not_utf_16(),
         })
     }
 }
@@ -114,11 +126,11 @@ mod tests {
         cut.pop();
         let without_mark = &utf_16_of("a", [0, 0], u16::to_le_bytes)[2..];
         for (bytes, line, cause) in [
-            (&b"a: 1\nb: Z\xfcrich\n"[..], 2, NOT_UTF_8),
-            (&cut, 2, NOT_UTF_16),
-            (&[0xff, 0xfe, 0x00, 0xd8, b'a', 0], 1, NOT_UTF_16),
-            (b"a: 1\n\nb\0", 3, HAS_NUL),
-            (without_mark, 1, HAS_NUL),
+            (&b"a: 1\nb: Z\xfcrich\n"[..], 2, not_utf_8()),
+            (&cut, 2, not_utf_16()),
+            (&[0xff, 0xfe, 0x00, 0xd8, b'a', 0], 1, not_utf_16()),
+            (b"a: 1\n\nb\0", 3, has_nul()),
+            (without_mark, 1, has_nul()),
         ] {
             assert_eq!(
                 text_of(bytes),

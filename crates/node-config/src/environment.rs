@@ -7,6 +7,7 @@ use super::environment_table::{OLD_NAMES, OPEN_SECTIONS, TABLE};
 use super::error::SettingsError;
 use super::yaml;
 use config::{ConfigError, Map, Source, Value, ValueKind};
+use pgherd_types::{Error, err};
 
 /// The configuration layer from environment variables.
 #[derive(Clone, Debug, Default)]
@@ -55,13 +56,13 @@ pub fn configuration(variables: &[(String, String)]) -> Option<&str> {
 
 /// If `PATRONI_CONFIGURATION` is set, the other variables have no effect, as with Patroni. This
 /// warns about them.
-pub fn ignored(variables: &[(String, String)], warnings: &mut Vec<String>) -> Environment {
+pub fn ignored(variables: &[(String, String)], warnings: &mut Vec<Error>) -> Environment {
     let set = variables
         .iter()
         .filter(|(name, text)| name.starts_with("PATRONI_") && !text.is_empty());
     let others = set.filter(|(name, _)| name != CONFIGURATION);
     warnings.extend(others.map(|(name, _)| {
-        format!("{name} has no effect: the configuration is read from {CONFIGURATION}")
+        err!("{name} has no effect: the configuration is read from {CONFIGURATION}")
     }));
     Environment::default()
 }
@@ -69,7 +70,7 @@ pub fn ignored(variables: &[(String, String)], warnings: &mut Vec<String>) -> En
 /// Reads the `PATRONI_*` variables. An empty variable is treated as unset.
 pub fn read(
     variables: impl IntoIterator<Item = (String, String)>,
-    warnings: &mut Vec<String>,
+    warnings: &mut Vec<Error>,
 ) -> Result<Environment, SettingsError> {
     let mut environment = Environment::default();
     let mut settings: Vec<_> = variables
@@ -85,11 +86,11 @@ pub fn read(
                 put(&mut environment.entries, &path, value);
             }
             None if name == CONFIGURATION => {
-                warnings.push(format!(
+                warnings.push(err!(
                     "{name} has no effect: the configuration is read from the specified file"
                 ));
             }
-            None => warnings.push(format!("{name}: unknown environment variable, ignored")),
+            None => warnings.push(err!("{name}: unknown environment variable, ignored")),
         }
     }
     Ok(environment)
@@ -208,7 +209,7 @@ fn comma_list(name: &str, text: &str) -> Vec<Value> {
 
 fn parse_yaml(name: &str, text: &str) -> Result<ValueKind, SettingsError> {
     let document = yaml::parse(name, text)
-        .map_err(|cause| SettingsError::at(name, format!("not valid YAML: {cause}")))?;
+        .map_err(|cause| SettingsError::at(name, err!("not valid YAML", source = cause)))?;
     Ok(document.root.kind)
 }
 
@@ -231,7 +232,7 @@ mod tests {
                 .try_deserialize::<serde_json::Value>()
                 .unwrap()
                 .to_string(),
-            warnings,
+            warnings.iter().map(ToString::to_string).collect::<Vec<_>>(),
         )
     }
 

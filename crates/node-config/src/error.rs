@@ -1,6 +1,6 @@
 //! A configuration error, printed on one line with its location and key.
 
-use super::invisible;
+use pgherd_types::{Error, err};
 use std::fmt;
 
 #[derive(Clone, PartialEq, Eq, Debug)]
@@ -9,13 +9,13 @@ pub struct SettingsError {
     pub place: String,
     /// The dotted path of the key. `None` if the error is about a whole file or variable.
     pub key: Option<String>,
-    /// The error and its remedy.
-    pub message: String,
+
+    pub message: Error,
 }
 
 impl SettingsError {
     /// An error about a whole file or variable.
-    pub fn at(place: impl Into<String>, message: impl Into<String>) -> Self {
+    pub fn at(place: impl Into<String>, message: impl Into<Error>) -> Self {
         Self {
             place: place.into(),
             key: None,
@@ -23,27 +23,31 @@ impl SettingsError {
         }
     }
 
-    /// If `warnings` report an invisible character, puts it first, as the probable cause.
-    pub fn explained_by(self, warnings: &[String]) -> Self {
-        match invisible::first_reported(warnings).and_then(|it| it.split_once(": ")) {
-            Some((place, cause)) => Self::at(place, format!("{cause}; it may have caused: {self}")),
-            None => self,
+    /// Puts the warning about an invisible character first, as the probable cause.
+    pub fn explained_by(self, invisible: Option<&Self>) -> Self {
+        let Some(Self { place, message, .. }) = invisible else {
+            return self;
+        };
+        let effect = err!("it may have caused", source = self);
+        Self::at(place, Error::join([message, &effect]))
+    }
+}
+
+impl From<SettingsError> for Error {
+    fn from(error: SettingsError) -> Self {
+        // Messages from the YAML scanner may contain line breaks.
+        let one_line = |text: String| Vec::from_iter(text.split_whitespace()).join(" ");
+        let message = error.message.reword(one_line);
+        match error.key {
+            Some(key) => message.context(key).context(error.place),
+            None => message.context(error.place),
         }
     }
 }
 
 impl fmt::Display for SettingsError {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        // Messages from the YAML scanner may contain line breaks.
-        let message = self
-            .message
-            .split_whitespace()
-            .collect::<Vec<_>>()
-            .join(" ");
-        match &self.key {
-            Some(key) => write!(f, "{}: {key}: {message}", self.place),
-            None => write!(f, "{}: {message}", self.place),
-        }
+        Error::from(self).fmt(f)
     }
 }
 

@@ -9,6 +9,7 @@ use super::{identity, paths};
 use pgherd_dcs::etcd::{self, EtcdApi, EtcdLogin, EtcdServer, Srv};
 use pgherd_dcs::{Backend, ClientTls, Endpoint};
 use pgherd_tls::{ClientFiles, IdentityFiles};
+use pgherd_types::{Result, ResultExt, bail, err};
 use serde_json::Value;
 
 #[derive(Clone, PartialEq, Eq, Debug)]
@@ -40,7 +41,7 @@ pub const fn name(api: EtcdApi) -> &'static str {
 impl Etcd3 {
     /// Builds the etcd client options. Blocks briefly to read the TLS files; an error names the
     /// file.
-    pub fn backend(&self) -> Result<Backend, String> {
+    pub fn backend(&self) -> Result<Backend> {
         let login = self.login.as_ref();
         let section = name(self.api);
         let maybe_tls = self.srv.is_some() || self.endpoints.iter().any(Endpoint::is_tls);
@@ -50,8 +51,8 @@ impl Etcd3 {
             first_is_local: false,
             srv: self.srv.clone(),
             discover: !self.use_proxies,
-            tls: tls.transpose().map_err(|e| {
-                format!("could not load the TLS files for etcd ({section}.cacert, cert, key): {e}")
+            tls: tls.transpose().with_context(|| {
+                format!("could not load the TLS files for etcd ({section}.cacert, cert, key)")
             })?,
             login: login.map(|(username, password)| EtcdLogin {
                 username: username.clone(),
@@ -118,16 +119,16 @@ pub fn read(section: Section, api: EtcdApi) -> Result<Etcd3, SettingsError> {
         let srv = section.path_of("srv");
         section.warn(
             "srv_suffix",
-            &format!("has no effect: DNS discovery ({srv}) is not in use"),
+            format!("has no effect: DNS discovery ({srv}) is not in use"),
         );
     }
     if endpoints.is_empty() && srv.is_none() {
-        let mut message = "missing required key; hint: specify the etcd endpoints as host:port, \
-                           in a list or separated by commas"
-            .to_owned();
+        let mut hint =
+            "specify the etcd endpoints as host:port, in a list or separated by commas".to_owned();
         if !section.exists() {
-            message.push_str(", add a consul, kubernetes or zookeeper section, or add a store section so that pgherd runs etcd itself");
+            hint.push_str(", add a consul, kubernetes or zookeeper section, or add a store section so that pgherd runs etcd itself");
         }
+        let message = err!("missing required key").with_hint(hint);
         return Err(section.error("hosts", message));
     }
     let use_proxies =
@@ -175,7 +176,7 @@ fn sources(section: &Section) -> Result<Vec<(&'static str, String)>, SettingsErr
             false if !texts.is_empty() => {
                 section.warn(
                     source,
-                    &format!("has no effect: {} takes precedence", found[0].0),
+                    format!("has no effect: {} takes precedence", found[0].0),
                 );
             }
             false => {}
@@ -216,7 +217,10 @@ fn tls(section: &Section, maybe_used: bool) -> Result<ClientFiles, SettingsError
             let protocol = section.path_of("protocol");
             section.warn(
                 name,
-                &format!("has no effect: no endpoint uses https; hint: set {protocol}: https"),
+                err!(
+                    "has no effect: no endpoint uses https",
+                    hint = "set {protocol}: https"
+                ),
             );
         }
     }
@@ -279,22 +283,19 @@ fn decoded(text: &str) -> String {
 }
 
 /// Validates the domain and suffix of the SRV records.
-fn srv_domain(text: &str, suffix: Option<String>) -> Result<Srv, String> {
+fn srv_domain(text: &str, suffix: Option<String>) -> Result<Srv> {
     let is_name = |text: &str| {
         text.chars()
             .all(|c| c.is_ascii_alphanumeric() || matches!(c, '-' | '_' | '.'))
     };
     if text.is_empty() || text.len() > 200 || !is_name(text) {
-        return Err(format!("must be a domain name, not {text}"));
+        bail!("must be a domain name, not {text}");
     }
     if suffix
         .as_deref()
         .is_some_and(|suffix| suffix.is_empty() || suffix.len() > 40 || !is_name(suffix))
     {
-        return Err(
-            "srv_suffix must be the part of the SRV record name that follows _etcd-client-"
-                .to_owned(),
-        );
+        bail!("srv_suffix must be the part of the SRV record name that follows _etcd-client-");
     }
     Ok(Srv {
         domain: text.to_owned(),
@@ -304,16 +305,14 @@ fn srv_domain(text: &str, suffix: Option<String>) -> Result<Srv, String> {
     })
 }
 
-fn endpoint(text: &str, protocol: &str) -> Result<Endpoint, String> {
+fn endpoint(text: &str, protocol: &str) -> Result<Endpoint> {
     let (scheme, bare) = text.split_once("://").unwrap_or((protocol, text));
     if !matches!(scheme, "http" | "https") {
-        return Err(format!(
-            "must begin with http:// or https://, or be host:port, not {text}"
-        ));
+        bail!("must begin with http:// or https://, or be host:port, not {text}");
     }
     let address = host_port(bare.trim_end_matches('/'), Some(2379))?;
     if address.host.is_empty() || address.host.contains(['/', ' ']) {
-        return Err(format!("must be host:port, not {text}"));
+        bail!("must be host:port, not {text}");
     }
     etcd::endpoint(&format!("{scheme}://{address}"))
 }

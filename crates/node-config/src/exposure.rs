@@ -6,12 +6,13 @@ use crate::restapi::RestApi;
 use crate::secret::Secret;
 use pgherd_dcs::is_loopback;
 use pgherd_tls::VerifyClient;
+use pgherd_types::{Error, err};
 
 /// The prefix of every password in the sample configuration and in the manual.
 pub const SAMPLE_PASSWORD: &str = "change-me";
 
 /// Each warning has the form `problem; hint: remedy`.
-pub fn warnings(settings: &NodeSettings) -> Vec<String> {
+pub fn warnings(settings: &NodeSettings) -> Vec<Error> {
     let warnings = [open_api(&settings.restapi), sample_passwords(settings)];
     warnings.into_iter().flatten().collect()
 }
@@ -22,7 +23,7 @@ pub fn log_warnings(settings: &NodeSettings) {
     }
 }
 
-fn open_api(api: &RestApi) -> Option<String> {
+fn open_api(api: &RestApi) -> Option<Error> {
     let needs_certificate = |tls: &pgherd_tls::ServerFiles| tls.verify_client != VerifyClient::None;
     let has_allowlist = api.allowlist_include_members || !api.allowlist.is_empty();
     let lists_everyone = api.allowlist.iter().any(|it| it.trim().ends_with("/0"));
@@ -31,16 +32,16 @@ fn open_api(api: &RestApi) -> Option<String> {
         || api.tls.as_ref().is_some_and(needs_certificate)
         || (has_allowlist && !lists_everyone);
     (!is_protected).then(|| {
-        format!(
+        err!(
             "the REST API on {} accepts changes without authentication, so anyone who can connect \
-             to it can run commands as the PostgreSQL user; hint: set the same \
-             restapi.authentication on all members and reload them",
-            api.listen
+             to it can run commands as the PostgreSQL user",
+            api.listen,
+            hint = "set the same restapi.authentication on all members and reload them"
         )
     })
 }
 
-fn sample_passwords(settings: &NodeSettings) -> Option<String> {
+fn sample_passwords(settings: &NodeSettings) -> Option<Error> {
     let is_sample = |password: &str| password.starts_with(SAMPLE_PASSWORD);
     let has_sample = |password: Option<&Secret>| password.is_some_and(|it| is_sample(it.expose()));
     let (api, postgresql) = (&settings.restapi.authentication, &settings.postgresql);
@@ -78,10 +79,11 @@ fn sample_passwords(settings: &NodeSettings) -> Option<String> {
         .filter_map(|(key, is_sample)| is_sample.then_some(key))
         .collect();
     (!keys.is_empty()).then(|| {
-        format!(
-            "a publicly known sample password is in use in {}; hint: replace it on all members, \
-             and for a PostgreSQL role also with ALTER ROLE, then reload them",
-            keys.join(", ")
+        err!(
+            "a publicly known sample password is in use in {}",
+            keys.join(", "),
+            hint = "replace it on all members, and for a PostgreSQL role also with ALTER ROLE, \
+                    then reload them"
         )
     })
 }
@@ -91,7 +93,7 @@ mod tests {
     use super::*;
     use crate::{Source, environment};
 
-    fn warnings_of(text: &str) -> Vec<String> {
+    fn warnings_of(text: &str) -> Vec<Error> {
         let source = Source {
             path: None,
             variables: vec![(environment::CONFIGURATION.to_owned(), text.to_owned())],
@@ -139,8 +141,11 @@ mod tests {
             panic!("the sample requires authentication, so only its passwords are reported");
         };
         for key in ["restapi", "superuser", "replication", "pgbouncer"] {
-            assert!(warning.contains(key), "{key}: {warning}");
+            assert!(warning.to_string().contains(key), "{key}: {warning}");
         }
-        assert!(!warning.contains("rewind") && !warning.contains(SAMPLE_PASSWORD));
+        assert!(
+            !warning.to_string().contains("rewind")
+                && !warning.to_string().contains(SAMPLE_PASSWORD)
+        );
     }
 }

@@ -5,6 +5,7 @@ use super::encoding::text_of;
 use super::error::SettingsError;
 use super::{invisible, yaml};
 use config::{ConfigError, Map, Source, Value, ValueKind};
+use pgherd_types::{Error, err};
 use std::path::{Path, PathBuf};
 
 /// Larger files are rejected.
@@ -16,6 +17,8 @@ const INVISIBLE_WARNINGS_MAX: usize = 10;
 #[derive(Clone, Debug)]
 pub struct YamlFile {
     pub entries: Map<String, Value>,
+    /// The first warning about an invisible character.
+    pub invisible: Option<SettingsError>,
 }
 
 impl Source for YamlFile {
@@ -28,7 +31,7 @@ impl Source for YamlFile {
 }
 
 /// Reads the file at `path`, or the files of that directory.
-pub fn read(path: &Path, warnings: &mut Vec<String>) -> Result<Vec<YamlFile>, SettingsError> {
+pub fn read(path: &Path, warnings: &mut Vec<Error>) -> Result<Vec<YamlFile>, SettingsError> {
     let kind = std::fs::metadata(path)
         .map_err(|e| SettingsError::at(path.display().to_string(), plain(&e)))?;
     if !kind.is_dir() {
@@ -58,7 +61,7 @@ fn yaml_files_of(directory: &Path) -> Result<Vec<PathBuf>, SettingsError> {
     Ok(files)
 }
 
-fn read_file(path: &Path, warnings: &mut Vec<String>) -> Result<YamlFile, SettingsError> {
+fn read_file(path: &Path, warnings: &mut Vec<Error>) -> Result<YamlFile, SettingsError> {
     parse_file(&path.display().to_string(), &read_text(path)?, warnings)
 }
 
@@ -84,31 +87,32 @@ pub fn read_text(path: &Path) -> Result<String, SettingsError> {
 pub fn parse_file(
     name: &str,
     text: &str,
-    warnings: &mut Vec<String>,
+    warnings: &mut Vec<Error>,
 ) -> Result<YamlFile, SettingsError> {
     let found = invisible::find(text).take(INVISIBLE_WARNINGS_MAX);
     let found: Vec<_> = found.map(|it| it.message(name)).collect();
-    warnings.extend(found.iter().cloned());
-    parse_map(name, text, warnings).map_err(|error| error.explained_by(&found))
+    warnings.extend(found.iter().map(Error::from));
+    let entries = parse_map(name, text, warnings).map_err(|it| it.explained_by(found.first()))?;
+    let invisible = found.into_iter().next();
+    Ok(YamlFile { entries, invisible })
 }
 
 fn parse_map(
     name: &str,
     text: &str,
-    warnings: &mut Vec<String>,
-) -> Result<YamlFile, SettingsError> {
-    let document = yaml::parse(name, text).map_err(|cause| {
-        let (place, message) = cause.split_once(": ").unwrap_or((name, &cause));
-        SettingsError::at(place, format!("not valid YAML: {message}"))
-    })?;
+    warnings: &mut Vec<Error>,
+) -> Result<Map<String, Value>, SettingsError> {
+    let document = yaml::parse(name, text)
+        .map_err(|it| SettingsError::at(it.place, it.message.context("not valid YAML")))?;
     warnings.extend(document.warnings);
     match document.root.kind {
-        ValueKind::Table(entries) => Ok(YamlFile {
-            entries: without_paths(name, entries, warnings),
-        }),
+        ValueKind::Table(entries) => Ok(without_paths(name, entries, warnings)),
         ValueKind::Nil => Err(SettingsError::at(
             name,
-            "the file is empty; hint: at least scope and name are required",
+            err!(
+                "the file is empty",
+                hint = "at least scope and name are required"
+            ),
         )),
         _ => Err(SettingsError::at(
             name,
@@ -122,12 +126,13 @@ fn parse_map(
 fn without_paths(
     name: &str,
     entries: Map<String, Value>,
-    warnings: &mut Vec<String>,
+    warnings: &mut Vec<Error>,
 ) -> Map<String, Value> {
     let is_path = |key: &str| key.contains(['.', '[']);
     for key in entries.keys().filter(|key| is_path(key)) {
-        warnings.push(format!(
-            "{name}: {key}: unknown key, ignored; hint: write nested keys as nested maps"
+        warnings.push(err!(
+            "{name}: {key}: unknown key, ignored",
+            hint = "write nested keys as nested maps"
         ));
     }
     entries
@@ -137,15 +142,17 @@ fn without_paths(
 }
 
 /// Describes an I/O error, with its remedy.
-fn plain(error: &std::io::Error) -> String {
+fn plain(error: &std::io::Error) -> Error {
     match error.kind() {
         std::io::ErrorKind::NotFound => {
-            "no such file or directory; hint: check the path".to_owned()
+            err!("no such file or directory", hint = "check the path")
         }
         std::io::ErrorKind::PermissionDenied => {
-            "permission denied; hint: make the file readable by the user that runs pgherd"
-                .to_owned()
+            err!(
+                "permission denied",
+                hint = "make the file readable by the user that runs pgherd"
+            )
         }
-        _ => format!("could not read the file: {error}"),
+        _ => err!("could not read the file: {error}"),
     }
 }

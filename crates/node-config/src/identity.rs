@@ -9,7 +9,7 @@ use super::error::SettingsError;
 use super::kubernetes::names;
 use super::section::Section;
 use pgherd_dcs::etcd::EtcdApi;
-use pgherd_types::{MemberName, SyncName, site};
+use pgherd_types::{Error, MemberName, SyncName, err, site};
 
 /// The keys of the section `postgresql` that this module reads.
 pub const POSTGRESQL_KEYS: [&str; 2] = ["name", "scope"];
@@ -35,9 +35,12 @@ impl<'a> Identity<'a> {
         if group.is_some_and(|group| !group.is_null()) {
             return Err(root.error(
                 "citus.group",
-                "Citus is not supported: Patroni keeps the keys of such a cluster under \
-                 <scope>/<group>/, so this member would use a different leader lock than its \
-                 peers; hint: keep running this cluster with Patroni",
+                err!(
+                    "Citus is not supported: Patroni keeps the keys of such a cluster under \
+                     <scope>/<group>/, so this member would use a different leader lock than its \
+                     peers",
+                    hint = "keep running this cluster with Patroni"
+                ),
             ));
         }
         // Patroni does not know the section `store`, so it has none of these keys.
@@ -60,7 +63,7 @@ impl<'a> Identity<'a> {
             return Err(section.error("name", message));
         }
         if self.kind == Kind::Kubernetes {
-            let invalid = |cause| format!("{cause}; hint: use the name of this member's Pod");
+            let invalid = |cause: Error| cause.with_hint("use the name of this member's Pod");
             names::object_name(&name).map_err(|cause| section.error("name", invalid(cause)))?;
         }
         Ok(MemberName(name))
@@ -113,9 +116,12 @@ impl<'a> Identity<'a> {
         {
             return Err(section.error(
                 key,
-                "is not supported in this section, and this member might use a different leader \
-                 lock than its peers; hint: set namespace at the top level (or PATRONI_NAMESPACE) \
-                 to the prefix under which etcd has the keys of this cluster",
+                err!(
+                    "is not supported in this section, and this member might use a different \
+                      leader lock than its peers",
+                    hint = "set namespace at the top level (or PATRONI_NAMESPACE) \
+                 to the prefix under which etcd has the keys of this cluster"
+                ),
             ));
         }
         Ok(namespace)
@@ -127,7 +133,7 @@ impl<'a> Identity<'a> {
             return Ok("default".to_owned());
         };
         let hint = "with Kubernetes, this key is the namespace of the Pods and not a key prefix";
-        names::dns_label(&name).map_err(|e| section.error(key, format!("{e}; hint: {hint}")))?;
+        names::dns_label(&name).map_err(|e| section.error(key, e.with_hint(hint.to_string())))?;
         Ok(name)
     }
 

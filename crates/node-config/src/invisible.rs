@@ -2,8 +2,8 @@
 //! arrive when a configuration is copied from a web page or a chat, and cause errors that seem to
 //! be about something else.
 
-/// Identifies the messages of this module among the warnings.
-const EXPLANATION: &str = "which YAML does not treat as whitespace";
+use crate::error::SettingsError;
+use pgherd_types::err;
 
 /// An invisible character outside quotes and comments.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -16,19 +16,19 @@ pub struct Invisible {
 }
 
 impl Invisible {
-    pub fn message(&self, origin: &str) -> String {
+    pub fn message(&self, origin: &str) -> SettingsError {
         let (name, remedy) = match self.character {
             '\u{a0}' | '\u{2007}' | '\u{202f}' => ("a non-breaking space", REPLACE),
             other if other.is_whitespace() => ("a Unicode space", REPLACE),
             _ => ("a zero-width character", "delete it"),
         };
-        format!(
-            "{origin}:{}: column {} has {name} (U+{:04X}), {EXPLANATION}; hint: {remedy}, or quote \
-             the value that contains it",
-            self.line,
+        let message = err!(
+            "column {} has {name} (U+{:04X}), which YAML does not treat as whitespace",
             self.column,
-            u32::from(self.character)
-        )
+            u32::from(self.character),
+            hint = "{remedy}, or quote the value that contains it"
+        );
+        SettingsError::at(format!("{origin}:{}", self.line), message)
     }
 }
 
@@ -74,11 +74,6 @@ fn first_in(text: &str, line: usize) -> Option<Invisible> {
         previous = character;
     }
     None
-}
-
-/// The first warning that reports an invisible character.
-pub fn first_reported(warnings: &[String]) -> Option<&String> {
-    warnings.iter().find(|it| it.contains(EXPLANATION))
 }
 
 #[cfg(test)]

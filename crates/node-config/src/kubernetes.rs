@@ -10,13 +10,14 @@ use super::section::{Section, items};
 use access::Access;
 use pgherd_dcs::kubernetes::{ApiServer, LeaderAddress, Objects, Port, RoleLabels};
 use pgherd_dcs::{Backend, ClientTls};
+use pgherd_types::{Error, Result, ResultExt, err};
 use serde_json::Value;
 use std::collections::BTreeMap;
 
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Kubernetes {
     /// An error matters only to commands that connect.
-    pub access: Result<Access, String>,
+    pub access: Result<Access>,
     pub bypass_api_service: bool,
     pub retriable_http_codes: Vec<u16>,
     pub objects: Objects,
@@ -24,13 +25,13 @@ pub struct Kubernetes {
 
 impl Kubernetes {
     /// Blocks briefly to read the TLS and token files; an error names the file.
-    pub fn backend(&self) -> Result<Backend, String> {
-        let access = self.access.as_ref().map_err(String::clone)?;
+    pub fn backend(&self) -> Result<Backend> {
+        let access = self.access.as_ref().map_err(Error::clone)?;
         let is_tls = access.endpoint.is_tls();
         let tls = is_tls.then(|| ClientTls::read(&access.tls)).transpose();
         let server = ApiServer {
             endpoint: access.endpoint.clone(),
-            tls: tls.map_err(|e| format!("could not load the TLS files for Kubernetes: {e}"))?,
+            tls: tls.context("could not load the TLS files for Kubernetes")?,
             credentials: access.login.credentials()?,
             bypass_api_service: self.bypass_api_service,
             retriable_http_codes: self.retriable_http_codes.clone(),
@@ -100,7 +101,7 @@ fn objects(section: &Section, namespace: String) -> Result<Objects, SettingsErro
 fn checked(
     section: &Section,
     key: &str,
-    check: fn(&str) -> Result<(), String>,
+    check: fn(&str) -> Result<()>,
 ) -> Result<Option<String>, SettingsError> {
     let text = section.text(key)?;
     let verdict = text.as_deref().map_or(Ok(()), check);
@@ -139,10 +140,10 @@ fn check_changing_labels(section: &Section, objects: &Objects) -> Result<(), Set
         .chain(bootstrap.map(|label| ("bootstrap_labels", label)));
     for (key, label) in changing {
         if *label == objects.scope_label || objects.labels.contains_key(label) {
-            let message = format!(
+            let message = err!(
                 "the label {label} also selects the Pods of this cluster, so a Pod would leave the \
-                 cluster when pgherd changes the label; hint: use a label that is neither in \
-                 kubernetes.labels nor the scope_label"
+                 cluster when pgherd changes the label",
+                hint = "use a label that is neither in kubernetes.labels nor the scope_label"
             );
             return Err(section.error(key, message));
         }
@@ -155,9 +156,12 @@ fn uses_endpoints(section: &Section) -> Result<bool, SettingsError> {
     let key = "use_endpoints";
     let flag = section.flag(key)?.unwrap_or(false);
     if !flag && section.raw(key).is_some_and(Value::is_string) {
-        let message = "is a string, which Patroni may treat as true, so this member might use a \
-                       different leader lock than its peers; hint: write false or true without \
-                       quotes, depending on whether the cluster uses ConfigMaps or Endpoints";
+        let message = err!(
+            "is a string, which Patroni may treat as true, so this member might use a different \
+             leader lock than its peers",
+            hint = "write false or true without quotes, depending on whether the cluster uses \
+                    ConfigMaps or Endpoints"
+        );
         return Err(section.error(key, message));
     }
     Ok(flag)
@@ -192,7 +196,7 @@ const POSTGRESQL_PORT: u16 = 5432;
 fn port(item: Section) -> Result<Port, SettingsError> {
     let protocol = |text: &str| match text {
         "TCP" | "UDP" | "SCTP" => Ok(()),
-        other => Err(format!("must be TCP, UDP or SCTP, not {other}")),
+        other => Err(err!("must be TCP, UDP or SCTP, not {other}")),
     };
     let port = Port {
         port: item.port("port")?.unwrap_or(POSTGRESQL_PORT),

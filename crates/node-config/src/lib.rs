@@ -53,6 +53,7 @@ pub use postgresql::DatabaseCredentials;
 pub use witness::WitnessSettings;
 
 use config::{Config, Map, ValueKind};
+use pgherd_types::Error;
 use section::Diagnostics;
 use std::collections::HashMap;
 use std::path::{Path, PathBuf};
@@ -62,7 +63,7 @@ use std::path::{Path, PathBuf};
 pub struct Loaded<S = NodeSettings> {
     pub settings: S,
     /// One line each, with the location and the key.
-    pub warnings: Vec<String>,
+    pub warnings: Vec<Error>,
 }
 
 /// The source of a node's configuration, which is read again on reload.
@@ -85,7 +86,7 @@ impl Source {
             tree.insert("bootstrap".to_owned(), serde_json::json!({}));
         }
         let settings = node::read(&diagnostics, &tree)
-            .map_err(|e| e.explained_by(&diagnostics.warnings.borrow()))?;
+            .map_err(|e| e.explained_by(diagnostics.invisible.as_ref()))?;
         Ok(Loaded {
             settings,
             warnings: diagnostics.warnings.into_inner(),
@@ -96,7 +97,7 @@ impl Source {
     pub fn load_witness(&self) -> Result<Loaded<WitnessSettings>, SettingsError> {
         let (diagnostics, tree) = read_tree(self.path.as_deref(), self.variables.iter().cloned())?;
         let settings = witness::read(&diagnostics, &tree)
-            .map_err(|e| e.explained_by(&diagnostics.warnings.borrow()))?;
+            .map_err(|e| e.explained_by(diagnostics.invisible.as_ref()))?;
         Ok(Loaded {
             settings,
             warnings: diagnostics.warnings.into_inner(),
@@ -150,7 +151,7 @@ pub fn load_client(
         dcs.apply(&mut tree);
     }
     node::read_client(&diagnostics, &tree)
-        .map_err(|e| e.explained_by(&diagnostics.warnings.borrow()))
+        .map_err(|e| e.explained_by(diagnostics.invisible.as_ref()))
 }
 
 fn read_tree(
@@ -191,6 +192,7 @@ fn read_tree(
         |path| path.display().to_string(),
     );
     let unusable = |e: config::ConfigError| SettingsError::at(&name, e.to_string());
+    let invisible = files.iter().find_map(|file| file.invisible.clone());
     let layers = files
         .into_iter()
         .fold(Config::builder(), |layers, file| layers.add_source(file));
@@ -205,6 +207,7 @@ fn read_tree(
             file: name,
             origins,
             warnings: warnings.into(),
+            invisible,
             variables,
         },
         tree,

@@ -12,6 +12,7 @@ use field::Field;
 use file::FileOptions;
 use levels::{Level, Levels};
 use line::LineFormat;
+use pgherd_types::{Error, err};
 use serde_json::{Map, Value};
 
 #[derive(Clone, PartialEq, Eq, Debug)]
@@ -117,12 +118,13 @@ fn mode(section: &Section) -> Result<Option<u32>, SettingsError> {
 
 /// An invalid format causes only a warning, so that the agent still starts.
 fn format(section: &Section, json: bool) -> Result<LineFormat, SettingsError> {
-    let ignored = |key: &str, cause: &str| section.warn(key, &format!("has no effect: {cause}"));
+    let ignored =
+        |key: &str, cause: &Error| section.warn(key, err!("has no effect", source = cause));
     let mut format = LineFormat::default();
     if let Some(Value::Array(items)) = section.raw("format") {
         match json {
             true => format = json_fields(items, ignored),
-            false => ignored("format", "a list of fields requires log.type: json"),
+            false => ignored("format", &err!("a list of fields requires log.type: json")),
         }
     } else if let Some(text) = section.text("format")? {
         match LineFormat::parse(&text) {
@@ -150,7 +152,7 @@ fn format(section: &Section, json: bool) -> Result<LineFormat, SettingsError> {
 
 /// Reads the fields of JSON lines, such as `[asctime, levelname, {message: text}]`. In this example
 /// the field `message` is renamed to `text`.
-fn json_fields(items: &[Value], ignored: impl Fn(&str, &str)) -> LineFormat {
+fn json_fields(items: &[Value], ignored: impl Fn(&str, &Error)) -> LineFormat {
     let mut fields = Vec::new();
     let mut add = |name: &str, shown_as: &str| match Field::named(name) {
         Ok(field) => fields.push((shown_as.to_owned(), field)),
@@ -166,7 +168,7 @@ fn json_fields(items: &[Value], ignored: impl Fn(&str, &str)) -> LineFormat {
             }
             _ => ignored(
                 "format",
-                "an item is neither the name of a field nor `name: new name`",
+                &err!("an item is neither the name of a field nor `name: new name`"),
             ),
         }
     }

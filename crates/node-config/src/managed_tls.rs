@@ -4,9 +4,10 @@ use super::error::SettingsError;
 use super::section::Section;
 use pgherd_postgres::ManagedTls;
 use pgherd_tls::PostgresCa;
+use pgherd_types::err;
 use std::net::IpAddr;
 
-const KEY_HINT: &str = "hint: copy the whole value from another member, or generate the first one \
+const KEY_HINT: &str = "copy the whole value from another member, or generate the first one \
                         with pgherd tls new-key";
 
 pub fn read(section: Section) -> Result<Option<ManagedTls>, SettingsError> {
@@ -20,7 +21,7 @@ pub fn read_keys(section: &Section) -> Result<Option<ManagedTls>, SettingsError>
     if !section.exists() {
         return Ok(None);
     }
-    let invalid = |cause: &str| section.error("ca_keys", format!("{cause}; {KEY_HINT}"));
+    let invalid = |cause: &str| section.error("ca_keys", err!("{cause}", hint = "{KEY_HINT}"));
     let texts = section.texts("ca_keys")?.unwrap_or_default();
     let mut keys = texts.iter().zip(1..).map(|(text, number)| {
         PostgresCa::parse(text)

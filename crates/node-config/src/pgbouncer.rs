@@ -4,7 +4,7 @@ use super::error::SettingsError;
 use super::paths;
 use super::section::Section;
 use pgherd_pgbouncer::{NAME_BYTES_MAX, PgbouncerOptions, Pooler, WILDCARD, is_valid_name};
-use pgherd_types::{OnPauseTimeout, PoolerSettings};
+use pgherd_types::{OnPauseTimeout, PoolerSettings, err};
 use std::collections::BTreeMap;
 use std::path::PathBuf;
 use std::time::Duration;
@@ -51,7 +51,7 @@ fn poolers(section: &Section) -> Result<Vec<Pooler>, SettingsError> {
         return Err(section.error("poolers", message));
     }
     let read = |(at, text): (usize, &String)| {
-        let wrong = |cause| section.error("poolers", format!("item {}: {cause}", at + 1));
+        let wrong = |cause| section.error("poolers", err!("item {}", at + 1, source = cause));
         Pooler::read(text).map_err(wrong)
     };
     texts.iter().enumerate().map(read).collect()
@@ -89,15 +89,18 @@ fn databases(
     }
     for (name, database) in &databases {
         let cause = if name == "pgbouncer" {
-            "this name is reserved for PgBouncer's admin console"
+            err!("this name is reserved for PgBouncer's admin console")
         } else if database == WILDCARD && name != WILDCARD {
-            "only the wildcard \"*\" can be mapped to \"*\""
+            err!("only the wildcard \"*\" can be mapped to \"*\"")
         } else if are_written && !is_valid_name(name) {
-            "PgBouncer cannot parse this name in databases_file; hint: use only ASCII letters, digits and _.- or the wildcard \"*\": \"*\""
+            err!(
+                "PgBouncer cannot parse this name in databases_file",
+                hint = "use only ASCII letters, digits and _.- or the wildcard \"*\": \"*\""
+            )
         } else {
             continue;
         };
-        return Err(section.error("databases", format!("{name:?}: {cause}")));
+        return Err(section.error("databases", err!("{name:?}", source = cause)));
     }
     Ok(databases)
 }

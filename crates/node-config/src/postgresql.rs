@@ -10,7 +10,7 @@ use super::server_files::{self, ServerFiles};
 use super::{identity, managed_tls, paths};
 use pgherd_dynamic_config::{CallbackCommands, LocalScripts, Overlay, RoleClass, socket_warning};
 use pgherd_postgres::{ManagedTls, ReplicaMethod, VERSION_PLACEHOLDER, command_words};
-use pgherd_types::{CallbackAction, HostPort, LocalPolicy};
+use pgherd_types::{CallbackAction, Error, HostPort, LocalPolicy};
 use std::collections::BTreeMap;
 use std::path::PathBuf;
 use std::time::Duration;
@@ -253,7 +253,7 @@ fn replica_methods(
 /// Reads `host1,host2:port`. Returns all hosts, and the first host with the port.
 fn listen(section: &Section) -> Result<(String, HostPort), SettingsError> {
     let text = section.required_text("listen")?;
-    let wrong = |message: String| section.error("listen", message);
+    let wrong = |message: Error| section.error("listen", message);
     let (others, last) = match text.rsplit_once(',') {
         Some((others, last)) => (Some(others), last),
         None => (None, text.as_str()),

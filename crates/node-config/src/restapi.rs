@@ -7,7 +7,7 @@ use super::section::Section;
 use super::tls;
 use pgherd_api::headers::{AllHeaders, ExtraHeaders, ServerTokens};
 use pgherd_tls::{Issuer, ServerFiles, ServerIdentity};
-use pgherd_types::HostPort;
+use pgherd_types::{HostPort, err};
 
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct BasicCredentials {
@@ -89,7 +89,10 @@ pub(super) fn check_https_address(section: &Section, connect_address: &HostPort)
     if connect_address.host.contains(':') {
         section.warn(
             "connect_address",
-            "is an IPv6 address, which other members cannot reach over https; hint: use a host name",
+            err!(
+                "is an IPv6 address, which other members cannot reach over https",
+                hint = "use a host name"
+            ),
         );
     }
 }

@@ -6,6 +6,7 @@ use super::node::NodeSettings;
 use super::section::Section;
 use super::{managed_tls, paths, restapi, tls};
 use pgherd_tls::{PemFile, ServerFiles, ServerIdentity, VerifyClient};
+use pgherd_types::err;
 use std::collections::BTreeSet;
 
 /// `restapi.certfile` and `store.secure_restapi` take precedence.
@@ -37,8 +38,10 @@ pub fn authorities(root: &Section) -> Result<Option<PemFile>, SettingsError> {
         .map(file)
         .is_some_and(|it| it.certificates().is_err())
     {
-        let message = "is not a certificate in PEM format; hint: copy the output of pgherd tls ca \
-                       from a member";
+        let message = err!(
+            "is not a certificate in PEM format",
+            hint = "copy the output of pgherd tls ca from a member"
+        );
         return Err(section.error("ca_certificate", message));
     }
     let own = managed_tls::read_keys(&root.section("postgresql")?.section("tls")?)?;
@@ -56,8 +59,10 @@ pub fn add_certificate(root: &Section, settings: &mut NodeSettings) -> Result<()
     }
     let (section, postgresql) = (root.section("restapi")?, &settings.postgresql);
     let Some(managed) = settings.postgresql_tls() else {
-        let message = "has no effect without postgresql.tls.ca_keys, so the REST API is not \
-                       encrypted; hint: copy that key from another member, or set restapi.certfile";
+        let message = err!(
+            "has no effect without postgresql.tls.ca_keys, so the REST API is not encrypted",
+            hint = "copy that key from another member, or set restapi.certfile"
+        );
         section.warn("managed_tls", message);
         return Ok(());
     };

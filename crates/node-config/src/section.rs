@@ -3,6 +3,7 @@
 
 use super::error::SettingsError;
 use pgherd_dynamic_config::{nearest, too_many_parameters, unknown_key};
+use pgherd_types::{Error, err};
 use serde_json::{Map, Value};
 use std::cell::RefCell;
 use std::collections::{BTreeSet, HashMap};
@@ -13,7 +14,9 @@ pub struct Diagnostics {
     pub file: String,
     /// From the dotted path of a key to `file:line` or the name of a variable.
     pub origins: HashMap<String, String>,
-    pub warnings: RefCell<Vec<String>>,
+    pub warnings: RefCell<Vec<Error>>,
+    /// The first warning about an invisible character.
+    pub invisible: Option<SettingsError>,
     /// The environment, for the defaults that other tools define, such as `KUBECONFIG`.
     pub variables: Vec<(String, String)>,
 }
@@ -29,7 +32,7 @@ impl Diagnostics {
         }
     }
     /// An error about the key at `path`.
-    pub fn error(&self, path: &str, message: impl Into<String>) -> SettingsError {
+    pub fn error(&self, path: &str, message: impl Into<Error>) -> SettingsError {
         SettingsError {
             place: self.place(path).to_owned(),
             key: Some(path.to_owned()),
@@ -37,10 +40,10 @@ impl Diagnostics {
         }
     }
     /// A warning about the key at `path`.
-    pub fn warn(&self, path: &str, message: &str) {
+    pub fn warn(&self, path: &str, message: impl Into<Error>) {
         self.warnings
             .borrow_mut()
-            .push(format!("{}: {path}: {message}", self.place(path)));
+            .push(self.error(path, message).into());
     }
 }
 
@@ -73,23 +76,20 @@ impl<'a> Section<'a> {
         }
     }
     /// An error about a key.
-    pub fn error(&self, key: &str, message: impl Into<String>) -> SettingsError {
+    pub fn error(&self, key: &str, message: impl Into<Error>) -> SettingsError {
         self.diagnostics.error(&self.path_of(key), message)
     }
     /// A warning about a key.
-    pub fn warn(&self, key: &str, message: &str) {
+    pub fn warn(&self, key: &str, message: impl Into<Error>) {
         self.diagnostics.warn(&self.path_of(key), message);
     }
     /// A warning without a location, for messages that Patroni's tools match.
-    pub fn warn_verbatim(&self, message: String) {
+    pub fn warn_verbatim(&self, message: Error) {
         self.diagnostics.warnings.borrow_mut().push(message);
     }
-    /// Adds a warning about a key nested under `key`. `warning` begins with the relative path.
-    pub fn warn_below(&self, key: &str, warning: &str) {
-        match warning
-            .split_once(": ")
-            .filter(|(path, _)| !path.contains(' '))
-        {
+    /// Adds a warning about a key nested under `key`. The context of `warning` is its relative path.
+    pub fn warn_below(&self, key: &str, warning: &Error) {
+        match warning.split_context() {
             Some((path, message)) => self.warn(&format!("{key}.{path}"), message),
             None => self.warn(key, warning),
         }
@@ -144,7 +144,10 @@ impl<'a> Section<'a> {
             Some(Value::Number(number)) if !number.is_f64() => {
                 self.warn(
                     key,
-                    "is a YAML number and was converted to a string; hint: quote the value",
+                    err!(
+                        "is a YAML number and was converted to a string",
+                        hint = "quote the value"
+                    ),
                 );
                 Ok(Some(number.to_string()))
             }
@@ -168,7 +171,10 @@ impl<'a> Section<'a> {
                 place: self.diagnostics.place(&self.path_of(misspelt)).to_owned(),
                 ..self.error(
                     key,
-                    format!("missing required key; hint: write {key} instead of {misspelt}"),
+                    err!(
+                        "missing required key",
+                        hint = "write {key} instead of {misspelt}"
+                    ),
                 )
             },
             None => self.error(key, "missing required key"),
@@ -268,7 +274,7 @@ impl<'a> Section<'a> {
             .flatten()
             .filter(|(key, _)| !known.contains(*key))
         {
-            self.warn(key, &unknown_key(key, known.iter().map(String::as_str)));
+            self.warn(key, unknown_key(key, known.iter().map(String::as_str)));
         }
     }
 }

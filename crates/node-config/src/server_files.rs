@@ -6,6 +6,7 @@ use super::paths;
 use super::section::Section;
 use pgherd_dynamic_config::{Overlay, RoleClass};
 use pgherd_postmaster::is_server_name;
+use pgherd_types::err;
 use std::collections::BTreeMap;
 use std::path::PathBuf;
 
@@ -53,7 +54,10 @@ fn bin_name(section: &Section) -> Result<BTreeMap<String, String>, SettingsError
         if name.contains('/') {
             return Err(names.error(
                 program,
-                "must be a name, not a path; hint: set bin_dir for the directory",
+                err!(
+                    "must be a name, not a path",
+                    hint = "set bin_dir for the directory"
+                ),
             ));
         }
         if *program == "postgres" && !is_server_name(&name) {
@@ -77,7 +81,10 @@ fn base_name(section: &Section) -> Result<String, SettingsError> {
     match name.contains('/') {
         true => Err(section.error(
             key,
-            "must be a name, not a path; hint: set config_dir for the directory",
+            err!(
+                "must be a name, not a path",
+                hint = "set config_dir for the directory"
+            ),
         )),
         false => Ok(name),
     }

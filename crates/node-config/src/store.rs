@@ -9,7 +9,7 @@ use super::section::Section;
 use pgherd_managed_store::{Access, Agent, DEFAULT_PORT, MemberOptions, Secret};
 use pgherd_state_file::names;
 use pgherd_tls::{ClientFiles, Issuer};
-use pgherd_types::{HostPort, MemberName};
+use pgherd_types::{Error, HostPort, MemberName, Result, err};
 use serde_json::{Value, json};
 use std::path::{Path, PathBuf};
 
@@ -71,8 +71,10 @@ pub fn read(
         .map_or(DEFAULT_REST_PORT, |it| it.address.port);
     let (members, secret) = (members(&section, rest_port)?, secret(&section)?);
     if !members.is_empty() && secret.is_none() {
-        let message = "is required with store.members; hint: generate one with pgherd store \
-                       secret, and use it on all nodes";
+        let message = err!(
+            "is required with store.members",
+            hint = "generate one with pgherd store secret, and use it on all nodes"
+        );
         return Err(section.error("secret", message));
     }
     if let Some(node) = &node {
@@ -162,7 +164,7 @@ fn for_patronictl(ctl: &Ctl) -> Value {
 }
 
 fn members(section: &Section, default_port: u16) -> Result<Vec<Agent>, SettingsError> {
-    let invalid = |message: String| section.error("members", message);
+    let invalid = |message: Error| section.error("members", message);
     let Some(entries) = section.texts("members")? else {
         return Ok(Vec::new());
     };
@@ -172,30 +174,31 @@ fn members(section: &Section, default_port: u16) -> Result<Vec<Agent>, SettingsE
         let is_repeated = |it: &&Agent| it.name == agent.name || it.address == agent.address;
         if let Some(earlier) = members.iter().find(is_repeated) {
             let earlier = &earlier.name;
-            return Err(invalid(format!(
+            return Err(invalid(err!(
                 "{entry} has the name or address of {earlier}"
             )));
         }
         members.push(agent);
     }
     match members.len() {
-        0 => Err(invalid(
-            "is empty; hint: list the members, or omit the key for a single node".into(),
-        )),
-        2 => Err(invalid(
-            "has two members, and the loss of either would stop the cluster; hint: add a third \
-             machine that runs pgherd witness"
-                .into(),
-        )),
+        0 => Err(invalid(err!(
+            "is empty",
+            hint = "list the members, or omit the key for a single node"
+        ))),
+        2 => Err(invalid(err!(
+            "has two members, and the loss of either would stop the cluster",
+            hint = "add a third machine that runs pgherd witness"
+        ))),
         1 | 3..=MEMBERS_MAX => Ok(members),
-        _ => Err(invalid(format!(
-            "has more than {MEMBERS_MAX} members; hint: list three or five; other nodes are clients"
+        _ => Err(invalid(err!(
+            "has more than {MEMBERS_MAX} members",
+            hint = "list three or five; other nodes are clients"
         ))),
     }
 }
 
 /// Parses `NAME` or `NAME=HOST[:PORT]`.
-fn member(entry: &str, default_port: u16) -> Result<Agent, String> {
+fn member(entry: &str, default_port: u16) -> Result<Agent> {
     let (name, address) = entry.split_once('=').unwrap_or((entry, entry));
     let (name, is_bare) = (name.trim(), !entry.contains('='));
     let malformed = || format!("must have entries like NAME or NAME=HOST:PORT, not \"{entry}\"");
@@ -206,7 +209,7 @@ fn member(entry: &str, default_port: u16) -> Result<Agent, String> {
         || is_wildcard(&address.host)
         || !address.host.chars().all(is_host)
     {
-        return Err(malformed());
+        return Err(malformed().into());
     }
     Ok(Agent {
         name: name.to_owned(),
@@ -224,8 +227,11 @@ fn check_node(section: &Section, node: &Node, members: &[Agent]) -> Result<(), S
     }
     let is_listed = members.iter().any(|member| member.name == name);
     if is_listed && node.address.host.contains(':') {
-        let message = "includes this node, whose restapi.connect_address is an IPv6 address, \
-                       which other members cannot reach over TLS; hint: use a host name";
+        let message = err!(
+            "includes this node, whose restapi.connect_address is an IPv6 address, which other \
+             members cannot reach over TLS",
+            hint = "use a host name"
+        );
         return Err(section.error("members", message));
     }
     let address = node.address.to_string();
@@ -235,9 +241,9 @@ fn check_node(section: &Section, node: &Node, members: &[Agent]) -> Result<(), S
     {
         Some(other) => {
             let other = &other.name;
-            let message = format!(
-                "lists {other} at this node's address {address}, but this node is named {name}; \
-                 hint: correct name or restapi.connect_address"
+            let message = err!(
+                "lists {other} at this node's address {address}, but this node is named {name}",
+                hint = "correct name or restapi.connect_address"
             );
             Err(section.error("members", message))
         }
@@ -246,11 +252,11 @@ fn check_node(section: &Section, node: &Node, members: &[Agent]) -> Result<(), S
 }
 
 fn secret(section: &Section) -> Result<Option<Secret>, SettingsError> {
-    let invalid = |message: String| section.error("secret", message);
+    let invalid = |message: Error| section.error("secret", message);
     match section.raw("secret") {
         None => Ok(None),
         Some(Value::String(text)) => Secret::new(text).map(Some).map_err(invalid),
-        Some(_) => Err(invalid("must be a string; hint: put it in quotes".into())),
+        Some(_) => Err(invalid(err!("must be a string", hint = "put it in quotes"))),
     }
 }
 

@@ -3,7 +3,7 @@
 use super::error::SettingsError;
 use super::section::{Section, boolean};
 use pgherd_dynamic_config::{flag, nearest};
-use pgherd_types::Tags;
+use pgherd_types::{Tags, err};
 use serde_json::Value;
 
 /// Boolean tags.
@@ -69,7 +69,10 @@ fn check_flag(section: &Section, flag: &str) -> Result<(), SettingsError> {
     {
         section.warn(
             flag,
-            "is a string and was converted to a Boolean; hint: remove the quotes",
+            err!(
+                "is a string and was converted to a Boolean",
+                hint = "remove the quotes"
+            ),
         );
     }
     section.flag(flag).map(drop)
@@ -86,9 +89,9 @@ fn check_priority(section: &Section, key: &str, flag: &str) -> Result<(), Settin
         && excluded != (priority <= 0)
     {
         let value = if excluded { "True" } else { "False" };
-        section.warn_verbatim(format!(
-            "Conflicting configuration between {flag}: {value} and {key}: {priority}. \
-             Defaulting to {flag}: {value}"
+        section.warn_verbatim(err!(
+            "Conflicting configuration between {flag}: {value} and {key}: {priority}. Defaulting \
+             to {flag}: {value}"
         ));
     }
     Ok(())

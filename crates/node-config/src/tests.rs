@@ -3,6 +3,7 @@
 use super::*;
 use pgherd_api::headers::{ExtraHeaders, ServerTokens};
 use pgherd_dcs::etcd::EtcdApi;
+use pgherd_types::Error;
 use pgherd_watchdog::{WatchdogDriver, WatchdogMode};
 use std::path::PathBuf;
 
@@ -64,13 +65,20 @@ fn error_of(text: &str) -> String {
     line[line.find("pg.yml").unwrap_or(0)..].to_owned()
 }
 
+fn lines(warnings: &[Error]) -> String {
+    Vec::from_iter(warnings.iter().map(Error::to_string)).join("\n")
+}
+
 #[test]
 fn each_warning_about_the_rest_api_credentials_appears_once() {
     let with_login = "restapi: {authentication: {username: 7, password: 8, role: x}, ";
     let loaded = load_text(&GOOD.replace("restapi: {", with_login)).unwrap();
     for key in ["username", "password", "role"] {
         let path = format!("restapi.authentication.{key}:");
-        let warnings = loaded.warnings.iter().filter(|line| line.contains(&path));
+        let warnings = loaded
+            .warnings
+            .iter()
+            .filter(|line| line.to_string().contains(&path));
         assert_eq!(warnings.count(), 1, "{path} {:#?}", loaded.warnings);
     }
     let settings = loaded.settings;
@@ -140,7 +148,7 @@ fn valid_file_yields_typed_configuration() {
         loaded
             .warnings
             .iter()
-            .any(|w| w.contains("replication.password: ")),
+            .any(|w| w.to_string().contains("replication.password: ")),
         "{:?}",
         loaded.warnings
     );
@@ -182,7 +190,7 @@ fn commands_are_split_like_a_shell_line() {
     assert!(
         warnings
             .iter()
-            .any(|w| w.contains("postgresql.callbacks.on_wrong: ")),
+            .any(|w| w.to_string().contains("postgresql.callbacks.on_wrong: ")),
         "{warnings:?}"
     );
     let error = error_of(&text.replace("'two words'", "'two words"));
@@ -227,7 +235,9 @@ fn watchdog_modes_accept_patroni_spellings() {
         (Some("/x"), None)
     );
     assert!(
-        warnings.iter().any(|w| w.contains("watchdog.mode: ")),
+        warnings
+            .iter()
+            .any(|w| w.to_string().contains("watchdog.mode: ")),
         "{warnings:?}"
     );
     for (line, message) in [
@@ -505,7 +515,10 @@ fn all_forms_of_etcd_endpoints_are_accepted() {
     assert!(by_tls("{srv: db.test, protocol: https}") && !by_tls("{srv: db.test}"));
     let loaded = load_text(&with("{host: a, url: 'http://b'}")).unwrap();
     assert!(
-        loaded.warnings.iter().any(|w| w.contains("etcd3.url: ")),
+        loaded
+            .warnings
+            .iter()
+            .any(|w| w.to_string().contains("etcd3.url: ")),
         "{:?}",
         loaded.warnings
     );
@@ -533,7 +546,7 @@ fn v2_api_section_has_the_same_keys() {
         loaded
             .warnings
             .iter()
-            .any(|w| w.contains("etcd.move_leader: ")),
+            .any(|w| w.to_string().contains("etcd.move_leader: ")),
         "{:?}",
         loaded.warnings
     );
@@ -597,7 +610,7 @@ fn invalid_files_are_rejected_with_a_one_line_error() {
 fn unknown_keys_are_named_with_their_path() {
     let text = GOOD.replacen("data_dir: /data", "data_dir: /data\n  datadir: /x", 1)
         + "lgo: {a: 1}\npostgresql.port: 5\nlog: {level: debug, lewel: INFO}\n";
-    let warnings = load_text(&text).unwrap().warnings.join("\n");
+    let warnings = lines(&load_text(&text).unwrap().warnings);
     for part in [
         "pg.yml:13: postgresql.datadir: *data_dir",
         "pg.yml:24: lgo: *log",
@@ -607,7 +620,7 @@ fn unknown_keys_are_named_with_their_path() {
         assert!(mentions(&warnings, part), "{part} is not in\n{warnings}");
     }
     let text = GOOD.replacen("dcs: {ttl: 3", "dcs: {tttl: 3", 1);
-    let warnings = load_text(&text).unwrap().warnings.join("\n");
+    let warnings = lines(&load_text(&text).unwrap().warnings);
     assert!(
         mentions(&warnings, "bootstrap.dcs.tttl: *ttl"),
         "{warnings}"
@@ -643,7 +656,10 @@ fn replica_and_bootstrap_methods_are_read() {
     );
     assert_eq!(b.post_bootstrap.as_deref(), Some("p --x"));
     assert!(
-        loaded.warnings.iter().all(|w| !w.contains("unknown key")),
+        loaded
+            .warnings
+            .iter()
+            .all(|w| !w.to_string().contains("unknown key")),
         "{:?}",
         loaded.warnings
     );
@@ -677,7 +693,7 @@ fn virtual_ip_is_a_map_or_a_list() {
     };
     let read = |text: &str| {
         let loaded = load_text(&with(text)).unwrap();
-        let warnings = loaded.warnings.join("\n");
+        let warnings = lines(&loaded.warnings);
         assert!(!warnings.contains("virtual_ip"), "{warnings}");
         let shown = loaded.settings.virtual_ips.iter();
         let shown = shown.map(|ip| format!("{ip} {} {}", ip.interface, ip.role.as_str()));
@@ -734,7 +750,7 @@ fn virtual_ip_is_a_map_or_a_list() {
         assert!(mentions(&found, error), "{found}");
     }
     let elsewhere = format!("{GOOD}virtual_ip: {{address: 10.0.0.10/24, interface: eth0}}\n");
-    let warnings = load_text(&elsewhere).unwrap().warnings.join("\n");
+    let warnings = lines(&load_text(&elsewhere).unwrap().warnings);
     assert!(
         mentions(&warnings, "virtual_ip: *listen*10.0.0.10"),
         "{warnings}"
@@ -1114,7 +1130,7 @@ fn log_section_accepts_patroni_keys() {
     assert!(
         warnings
             .iter()
-            .any(|warning| mentions(warning, "log.format: *sender"))
+            .any(|warning| mentions(&warning.to_string(), "log.format: *sender"))
     );
     assert_eq!(
         (
@@ -1205,7 +1221,10 @@ fn one_variable_may_hold_the_whole_file() {
     assert_eq!(loaded.settings.name.as_str(), "pg1");
     let warning = "PATRONI_NAME*PATRONI_CONFIGURATION";
     assert!(
-        loaded.warnings.iter().any(|w| mentions(w, warning)),
+        loaded
+            .warnings
+            .iter()
+            .any(|w| mentions(&w.to_string(), warning)),
         "{:?}",
         loaded.warnings
     );
@@ -1367,7 +1386,9 @@ fn a_socket_in_the_data_directory_causes_a_warning() {
         let warnings = load_text(&GOOD.replace(old, new)).unwrap().warnings;
         let pattern = format!("pg.yml:*{key}.unix_socket_directories: *pg_rewind");
         assert!(
-            warnings.iter().any(|line| mentions(line, &pattern)),
+            warnings
+                .iter()
+                .any(|line| mentions(&line.to_string(), &pattern)),
             "{warnings:#?}"
         );
     }
@@ -1392,7 +1413,7 @@ fn conflicting_tags_cause_the_warnings_of_patroni() {
         let loaded = load_text(&GOOD.replace("nofailover: false", tags)).unwrap();
         let expected = format!("Conflicting configuration between {expected}");
         assert!(
-            loaded.warnings.contains(&expected),
+            loaded.warnings.contains(&expected.into()),
             "{:#?}",
             loaded.warnings
         );

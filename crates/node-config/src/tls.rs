@@ -4,9 +4,14 @@ use super::error::SettingsError;
 use super::paths;
 use super::section::Section;
 use pgherd_tls::{IdentityFiles, Issuer, Password, ServerFiles, ServerIdentity, VerifyClient};
+use pgherd_types::{Error, err};
 
-pub(super) const CONFLICTS_WITH_ISSUER: &str = "conflicts with store.secure_restapi, which derives all certificates from store.secret; hint: \
-     remove one of them";
+pub(super) fn conflicts_with_issuer() -> Error {
+    err!(
+        "conflicts with store.secure_restapi, which derives all certificates from store.secret",
+        hint = "remove one of them"
+    )
+}
 
 /// `certfile`, `keyfile` and `keyfile_password`.
 pub fn identity(section: &Section) -> Result<Option<IdentityFiles>, SettingsError> {
@@ -38,7 +43,7 @@ pub fn server(
             .into_iter()
             .find(|key| section.raw(key).is_some())
         {
-            return Err(section.error(key, CONFLICTS_WITH_ISSUER));
+            return Err(section.error(key, conflicts_with_issuer()));
         }
         return Ok(Some(ServerFiles {
             identity: ServerIdentity::Issued(issuer),

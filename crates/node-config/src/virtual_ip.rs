@@ -3,7 +3,7 @@
 use super::error::SettingsError;
 use super::node::NodeSettings;
 use super::section::{Section, items};
-use pgherd_types::{AddressRole, VirtualIp};
+use pgherd_types::{AddressRole, Result, VirtualIp, bail, err};
 use serde_json::Value;
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
 
@@ -48,14 +48,14 @@ fn virtual_ip(section: &Section) -> Result<VirtualIp, SettingsError> {
     })
 }
 
-fn network(text: &str) -> Result<(IpAddr, u8), String> {
+fn network(text: &str) -> Result<(IpAddr, u8)> {
     let example = "such as 10.0.0.10/24 or fd00::10/64";
     let Some((address, prefix_len)) = text.split_once('/') else {
-        return Err(format!("must include a prefix length, {example}"));
+        bail!("must include a prefix length, {example}");
     };
     let address: IpAddr = address
         .parse()
-        .map_err(|_| format!("must be an IP address, {example}"))?;
+        .map_err(|_| err!("must be an IP address, {example}"))?;
     let longest = if address.is_ipv6() { 128 } else { 32 };
     let prefix_len = prefix_len
         .parse()
@@ -63,9 +63,7 @@ fn network(text: &str) -> Result<(IpAddr, u8), String> {
         .filter(|len| (1..=longest).contains(len))
         .ok_or_else(|| format!("the prefix must be 1 to {longest} bits long, {example}"))?;
     if address.is_unspecified() || address.is_loopback() || address.is_multicast() {
-        return Err(format!(
-            "must be an address that clients can reach, {example}"
-        ));
+        bail!("must be an address that clients can reach, {example}");
     }
     Ok((address, prefix_len))
 }
@@ -111,16 +109,18 @@ pub fn check(root: &Section, settings: &NodeSettings) -> Result<(), SettingsErro
             .iter()
             .find(|(_, host)| host.parse::<IpAddr>() == Ok(ip.address));
         if let Some((key, _)) = stays {
-            let message = format!(
-                "{} is also {key}, which must stay with this node; hint: choose a different virtual IP address",
-                ip.address
+            let message = err!(
+                "{} is also {key}, which must stay with this node",
+                ip.address,
+                hint = "choose a different virtual IP address"
             );
             return Err(root.error(KEY, message));
         }
         if !listens(&settings.postgresql.listen_addresses, ip.address) {
-            let message = format!(
-                "PostgreSQL does not listen on {}; hint: use `*` as the host in postgresql.listen",
-                ip.address
+            let message = err!(
+                "PostgreSQL does not listen on {}",
+                ip.address,
+                hint = "use `*` as the host in postgresql.listen"
             );
             root.warn(KEY, &message);
         }

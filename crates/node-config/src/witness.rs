@@ -11,6 +11,7 @@ use super::restapi::RestApi;
 use super::section::{Diagnostics, Section};
 use super::store::{self, Node, Store};
 use pgherd_managed_store::MemberOptions;
+use pgherd_types::err;
 use serde_json::{Map, Value};
 
 const DATABASE_SECTIONS: [&str; 8] = [
@@ -40,8 +41,10 @@ pub fn read(
 ) -> Result<WitnessSettings, SettingsError> {
     let root = Section::root(diagnostics, map);
     let missing = || {
-        let message = "is required, because a witness runs only the managed store; hint: copy the \
-                       section from a database node";
+        let message = err!(
+            "is required, because a witness runs only the managed store",
+            hint = "copy the section from a database node"
+        );
         root.error("store", message)
     };
     let kind = Kind::of(&root)?.filter(|kind| *kind == Kind::Managed);

@@ -3,7 +3,9 @@
 //! are interpreted as in PyYAML.
 
 use super::scalar;
+use crate::error::SettingsError;
 use config::{Map, Value, ValueKind};
+use pgherd_types::{Error, Result, bail};
 use std::collections::HashMap;
 use std::fmt::Write as _;
 use yaml_rust2::parser::{Event, Parser, Tag};
@@ -18,11 +20,11 @@ pub struct Document {
     /// `Nil` for an empty text.
     pub root: Value,
     /// Warnings about repeated keys.
-    pub warnings: Vec<String>,
+    pub warnings: Vec<Error>,
 }
 
 /// Parses `text`. `origin` is the file name for errors and values. Errors also name the line.
-pub fn parse(origin: &str, text: &str) -> Result<Document, String> {
+pub fn parse(origin: &str, text: &str) -> Result<Document, SettingsError> {
     let mut parser = Parser::new_from_str(text);
     let mut loader = Loader {
         origin,
@@ -71,8 +73,8 @@ fn line_of(error: &ScanError, text: &str) -> usize {
     tab.map_or(begins, |(_, number)| number)
 }
 
-fn at(origin: &str, line: usize, cause: &str) -> String {
-    format!("{origin}:{line}: {cause}")
+fn at(origin: &str, line: usize, cause: impl Into<Error>) -> SettingsError {
+    SettingsError::at(format!("{origin}:{line}"), cause)
 }
 
 /// A list or map whose end has not been read yet.
@@ -102,11 +104,11 @@ struct Loader<'a> {
     anchors: HashMap<usize, (Value, usize)>,
     root: Option<Value>,
     values: usize,
-    warnings: Vec<String>,
+    warnings: Vec<Error>,
 }
 
 impl Loader<'_> {
-    fn take(&mut self, event: Event, mark: &Marker) -> Result<(), String> {
+    fn take(&mut self, event: Event, mark: &Marker) -> Result<()> {
         match event {
             Event::Scalar(text, style, anchor, tag) => {
                 self.scalar(text, style, anchor, tag.as_ref(), mark)
@@ -153,7 +155,7 @@ impl Loader<'_> {
         anchor: usize,
         tag: Option<&Tag>,
         mark: &Marker,
-    ) -> Result<(), String> {
+    ) -> Result<()> {
         let plain = matches!(style, TScalarStyle::Plain);
         if let Some(Open::Map {
             key: key @ None, ..
@@ -177,7 +179,7 @@ impl Loader<'_> {
             None if plain => scalar::resolve(&text),
             None | Some("str") => ValueKind::String(text),
             Some("int" | "float" | "bool" | "null") => scalar::resolve(&text),
-            Some(other) => return Err(format!("the tag !!{other} is not supported")),
+            Some(other) => bail!("the tag !!{other} is not supported"),
         };
         let value = self.value(kind, mark.line());
         self.place(value, 1, anchor, mark)
@@ -187,18 +189,18 @@ impl Loader<'_> {
         Value::new(Some(&format!("{}:{line}", self.origin)), kind)
     }
 
-    fn begin(&mut self, open: Open) -> Result<(), String> {
+    fn begin(&mut self, open: Open) -> Result<()> {
         if matches!(self.open.last(), Some(Open::Map { key: None, .. })) {
-            return Err("a list or map cannot be a key".to_owned());
+            bail!("a list or map cannot be a key");
         }
         if self.open.len() >= DEPTH_MAX {
-            return Err(format!("nested deeper than {DEPTH_MAX} levels"));
+            bail!("nested deeper than {DEPTH_MAX} levels");
         }
         self.open.push(open);
         Ok(())
     }
 
-    fn end(&mut self, mark: &Marker) -> Result<(), String> {
+    fn end(&mut self, mark: &Marker) -> Result<()> {
         let (kind, anchor, line) = match self.open.pop() {
             Some(Open::List {
                 items,
@@ -218,16 +220,10 @@ impl Loader<'_> {
         self.place(value, size, anchor, mark)
     }
 
-    fn place(
-        &mut self,
-        value: Value,
-        size: usize,
-        anchor: usize,
-        mark: &Marker,
-    ) -> Result<(), String> {
+    fn place(&mut self, value: Value, size: usize, anchor: usize, mark: &Marker) -> Result<()> {
         self.values += size;
         if self.values > VALUES_MAX {
-            return Err(format!("more than {VALUES_MAX} values"));
+            bail!("more than {VALUES_MAX} values");
         }
         if anchor > 0 {
             self.anchors.insert(anchor, (value.clone(), size));
@@ -254,7 +250,7 @@ impl Loader<'_> {
                             mark.line()
                         );
                         text.push_str("using the last value");
-                        self.warnings.push(text);
+                        self.warnings.push(text.into());
                     }
                     merged.retain(|m| *m != name);
                     entries.insert(name, value);
@@ -266,18 +262,14 @@ impl Loader<'_> {
 }
 
 /// Handles `<<: *defaults` and `<<: [*a, *b]`. It adds the keys that the map does not have itself.
-fn merge(
-    entries: &mut Map<String, Value>,
-    merged: &mut Vec<String>,
-    value: Value,
-) -> Result<(), String> {
+fn merge(entries: &mut Map<String, Value>, merged: &mut Vec<String>, value: Value) -> Result<()> {
     let sources = match value.kind {
         ValueKind::Array(items) => items,
         other => vec![Value::new(None, other)],
     };
     for source in sources {
         let ValueKind::Table(table) = source.kind else {
-            return Err("<< requires a map or a list of maps".to_owned());
+            bail!("<< requires a map or a list of maps");
         };
         for (name, value) in table {
             if !entries.contains_key(&name) {
@@ -298,23 +290,20 @@ fn size_of(value: &Value) -> usize {
 }
 
 /// The name of a standard tag: `str` for `!!str`. Other tags are an error.
-fn short_tag(tag: Option<&Tag>) -> Result<Option<&str>, String> {
+fn short_tag(tag: Option<&Tag>) -> Result<Option<&str>> {
     match tag {
         None => Ok(None),
         Some(tag) if tag.handle == "tag:yaml.org,2002:" => Ok(Some(&tag.suffix)),
         Some(tag) if tag.handle.is_empty() && tag.suffix == "!" => Ok(Some("str")),
-        Some(tag) => Err(format!(
-            "the tag {}{} is not supported",
-            tag.handle, tag.suffix
-        )),
+        Some(tag) => bail!("the tag {}{} is not supported", tag.handle, tag.suffix),
     }
 }
 
-fn known_tag(tag: Option<&Tag>, expected: &str) -> Result<(), String> {
+fn known_tag(tag: Option<&Tag>, expected: &str) -> Result<()> {
     match short_tag(tag)? {
         None => Ok(()),
         Some(name) if name == expected => Ok(()),
-        Some(other) => Err(format!("the tag !!{other} is not supported here")),
+        Some(other) => bail!("the tag !!{other} is not supported here"),
     }
 }
 
@@ -371,11 +360,11 @@ mod tests {
         ];
         for (text, part) in cases {
             let error = parse("f.yml", text).unwrap_err();
-            assert!(error.contains(part), "{text:?}: {error}");
+            assert!(error.to_string().contains(part), "{text:?}: {error}");
         }
         assert_eq!(
             parse("f", "a: 1\na: 2").unwrap().warnings,
-            ["f:2: the key a appears twice; using the last value"]
+            ["f:2: the key a appears twice; using the last value".into()]
         );
     }
 
@@ -386,7 +375,7 @@ mod tests {
         let block: String = (0..100)
             .map(|depth| format!("{}a:\n", " ".repeat(depth)))
             .collect();
-        assert!(parse("f", &block).unwrap_err().contains("nest"));
+        assert!(parse("f", &block).unwrap_err().to_string().contains("nest"));
         let mut bomb = "a0: &a0 [x,x,x,x,x,x,x,x,x,x]\n".to_owned();
         for level in 1..9 {
             let item = format!("*a{}", level - 1);
@@ -396,6 +385,11 @@ mod tests {
                 [item.as_str(); 10].join(",")
             );
         }
-        assert!(parse("f", &bomb).unwrap_err().contains("more than"));
+        assert!(
+            parse("f", &bomb)
+                .unwrap_err()
+                .to_string()
+                .contains("more than")
+        );
     }
 }

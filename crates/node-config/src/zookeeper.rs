@@ -7,7 +7,7 @@ use super::{identity, paths};
 use pgherd_dcs::zookeeper::{Acl, Credential, PERMISSIONS, ZooKeeperServer};
 use pgherd_dcs::{Backend, ClientTls};
 use pgherd_tls::{ClientFiles, IdentityFiles, Password};
-use pgherd_types::HostPort;
+use pgherd_types::{HostPort, Result, ResultExt, bail, err};
 use serde_json::Value;
 
 const DEFAULT_PORT: u16 = 2181;
@@ -32,15 +32,13 @@ impl ZooKeeper {
     }
 
     /// Blocks briefly to read the TLS files; an error names the file.
-    pub fn backend(&self) -> Result<Backend, String> {
+    pub fn backend(&self) -> Result<Backend> {
         let mut server = ZooKeeperServer::new(self.addresses.clone());
         if let Some(files) = &self.tls {
             let secured = ClientTls::read(files).and_then(|tls| server.with_tls(&tls));
-            server = secured.map_err(|e| {
-                format!(
-                    "could not load the TLS files for ZooKeeper (zookeeper.cacert, cert, key): {e}"
-                )
-            })?;
+            server = secured.context(
+                "could not load the TLS files for ZooKeeper (zookeeper.cacert, cert, key)",
+            )?;
         }
         server.credentials.clone_from(&self.credentials);
         if !self.acl.is_empty() {
@@ -72,26 +70,28 @@ pub fn read(section: Section) -> Result<ZooKeeper, SettingsError> {
 }
 
 /// Parses `host[:port],...[/chroot]`.
-fn hosts(text: &str) -> Result<(Vec<HostPort>, String), String> {
+fn hosts(text: &str) -> Result<(Vec<HostPort>, String)> {
     if text.contains('@') || text.contains("://") {
-        let message = "must be host:port without a scheme or credentials; hint: set \
-                       zookeeper.use_ssl or zookeeper.auth_data";
+        let message = err!(
+            "must be host:port without a scheme or credentials",
+            hint = "set zookeeper.use_ssl or zookeeper.auth_data"
+        );
         return Err(message.to_owned());
     }
     let (list, path) = text.split_once('/').unwrap_or((text, ""));
     if path.contains(',') {
-        return Err("only the last address may be followed by a path".to_owned());
+        bail!("only the last address may be followed by a path");
     }
     let mut addresses = Vec::new();
     for item in list.split(',').map(str::trim).filter(|it| !it.is_empty()) {
         let address = host_port(item, Some(DEFAULT_PORT))?;
         if address.host.is_empty() || address.host.contains(char::is_whitespace) {
-            return Err(format!("{item:?} is not host:port"));
+            bail!("{item:?} is not host:port");
         }
         addresses.push(address);
     }
     if addresses.is_empty() {
-        return Err("must list at least one server".to_owned());
+        bail!("must list at least one server");
     }
     let parts = path.trim().split('/').filter(|part| !part.is_empty());
     Ok((addresses, parts.flat_map(|part| ["/", part]).collect()))
@@ -100,7 +100,10 @@ fn hosts(text: &str) -> Result<(Vec<HostPort>, String), String> {
 fn tls(section: &Section) -> Result<Option<ClientFiles>, SettingsError> {
     if !section.flag("use_ssl")?.unwrap_or(false) {
         for key in TLS_KEYS.iter().filter(|key| section.raw(key).is_some()) {
-            section.warn(key, "has no effect; hint: set zookeeper.use_ssl: true");
+            section.warn(
+                key,
+                err!("has no effect", hint = "set zookeeper.use_ssl: true"),
+            );
         }
         return Ok(None);
     }
@@ -111,8 +114,10 @@ fn tls(section: &Section) -> Result<Option<ClientFiles>, SettingsError> {
     let password = section.text("key_password")?.map(Password::new);
     let insecure = !section.flag("verify")?.unwrap_or(true);
     if insecure {
-        let message = "the certificates of the ZooKeeper servers are not verified; hint: remove \
-                       this key, and set zookeeper.cacert";
+        let message = err!(
+            "the certificates of the ZooKeeper servers are not verified",
+            hint = "remove this key, and set zookeeper.cacert"
+        );
         section.warn("verify", message);
     }
     Ok(Some(ClientFiles {
@@ -147,8 +152,9 @@ fn acl(section: &Section) -> Result<Vec<Acl>, SettingsError> {
         for name in section.texts(principal)?.unwrap_or_default() {
             let mut known = PERMISSIONS.iter();
             let Some((_, bits)) = known.find(|(it, _)| it.eq_ignore_ascii_case(&name)) else {
-                let message = format!(
-                    "unknown permission {name}; hint: use CREATE, READ, WRITE, DELETE, ADMIN or ALL"
+                let message = err!(
+                    "unknown permission {name}",
+                    hint = "use CREATE, READ, WRITE, DELETE, ADMIN or ALL"
                 );
                 return Err(section.error(principal, message));
             };

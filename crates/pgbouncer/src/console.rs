@@ -14,6 +14,7 @@
 use crate::options::{Pooler, WILDCARD};
 use pgherd_sql_client::client::{ClientConnection, ClientLogin};
 use pgherd_sql_client::error::SqlError;
+use pgherd_types::{Error, err};
 use std::io::ErrorKind;
 use std::net::IpAddr;
 use std::time::Duration;
@@ -133,7 +134,7 @@ impl Console {
 
     /// Why pgherd must not pause this PgBouncer: with `so_reuseport`, each TCP connection reaches an
     /// arbitrary process, so `RESUME` may miss the process that was paused.
-    pub async fn why_ambiguous(&self, pooler: &Pooler) -> Result<Option<String>, SqlError> {
+    pub async fn why_ambiguous(&self, pooler: &Pooler) -> Result<Option<Error>, SqlError> {
         if pooler.is_unix_socket() {
             return Ok(None);
         }
@@ -142,10 +143,11 @@ impl Console {
             key.as_deref() == Some("so_reuseport") && value.as_deref() == Some("1")
         });
         Ok(is_shared.then(|| {
-            format!(
+            err!(
                 "PgBouncer {pooler} uses so_reuseport, so pgherd cannot reach each of its \
-                 processes; hint: give each process its own unix_socket_dir, and list these \
-                 directories in pgbouncer.poolers"
+                 processes",
+                hint = "give each process its own unix_socket_dir, and list these directories in \
+                        pgbouncer.poolers"
             )
         }))
     }

@@ -2,7 +2,7 @@
 
 use crate::options::WILDCARD;
 use pgherd_state_file::StateFile;
-use pgherd_types::PoolerTarget;
+use pgherd_types::{Error, PoolerTarget, Result, err};
 use rustix::fs::{Access, access};
 use std::collections::BTreeMap;
 use std::fs;
@@ -45,21 +45,21 @@ fn value(text: &str) -> String {
 }
 
 /// Returns the reason why pgherd would refuse to replace this file, if any.
-pub fn why_unusable(path: &Path) -> Option<String> {
+pub fn why_unusable(path: &Path) -> Option<Error> {
     match fs::read(path) {
         Ok(bytes) if bytes.trim_ascii().is_empty() || bytes.starts_with(MARK.as_bytes()) => None,
-        Ok(_) => Some(format!(
-            "{} was not written by pgherd and will not be overwritten; hint: move its content to \
-             pgbouncer.ini and empty the file",
-            path.display()
+        Ok(_) => Some(err!(
+            "{} was not written by pgherd and will not be overwritten",
+            path.display(),
+            hint = "move its content to pgbouncer.ini and empty the file"
         )),
         Err(e) if e.kind() == ErrorKind::NotFound => None,
-        Err(e) => Some(format!("could not read {}: {e}", path.display())),
+        Err(e) => Some(err!("could not read {}", path.display(), source = e)),
     }
 }
 
 /// Replaces the file atomically if its content differs. Returns true if it has changed.
-pub fn write(path: &Path, text: &str) -> Result<bool, String> {
+pub fn write(path: &Path, text: &str) -> Result<bool> {
     if let Some(cause) = why_unusable(path) {
         return Err(cause);
     }
@@ -75,7 +75,7 @@ pub fn write(path: &Path, text: &str) -> Result<bool, String> {
         written.map(|()| true)
     };
     replaced.map_err(|e| {
-        format!("could not replace {}: {e}; hint: make the directory writable for pgherd (ReadWritePaths if the systemd unit is sandboxed)", path.display())
+        err!("could not replace {}", path.display(), source = e, hint = "make the directory writable for pgherd (ReadWritePaths if the systemd unit is sandboxed)")
     })
 }
 
@@ -103,7 +103,12 @@ mod tests {
         assert_eq!(write(&path, &text), Ok(false));
         let theirs = "[databases]\napp = host=elsewhere\n";
         fs::write(&path, theirs).unwrap();
-        assert!(write(&path, &text).unwrap_err().contains("pgbouncer.ini"));
+        assert!(
+            write(&path, &text)
+                .unwrap_err()
+                .to_string()
+                .contains("pgbouncer.ini")
+        );
         assert_eq!(fs::read_to_string(&path).unwrap(), theirs);
         fs::write(&path, "\n").unwrap();
         assert_eq!(write(&path, &text), Ok(true));

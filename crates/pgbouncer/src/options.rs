@@ -1,7 +1,7 @@
 //! The `pgbouncer` section of the configuration.
 
 use pgherd_sql_client::conninfo;
-use pgherd_types::PoolerSettings;
+use pgherd_types::{PoolerSettings, Result, bail, err};
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
 use std::fmt;
@@ -70,7 +70,7 @@ impl Pooler {
 
     /// Parses a libpq connection string. Errors never quote the input, because any part of a
     /// malformed string may contain a password.
-    pub fn read(text: &str) -> Result<Self, String> {
+    pub fn read(text: &str) -> Result<Self> {
         if text.starts_with("postgres://") || text.starts_with("postgresql://") {
             return Self::read_url(text);
         }
@@ -83,7 +83,10 @@ impl Pooler {
             .keys()
             .any(|name| !KEYWORDS.contains(&name.as_str()))
         {
-            return Err("contains an unknown keyword; hint: quote values that contain spaces, such as password='a b'".to_owned());
+            bail!(
+                "contains an unknown keyword",
+                hint = "quote values that contain spaces, such as password='a b'"
+            );
         }
         Ok(Self {
             host: host.ok_or("requires host=…")?,
@@ -98,14 +101,17 @@ impl Pooler {
         self.host.starts_with('/')
     }
 
-    fn read_url(text: &str) -> Result<Self, String> {
-        let config: tokio_postgres::Config = text
-            .parse()
-            .map_err(|_| "is not a valid URL; hint: use host=… port=6432 user=… password=…")?;
+    fn read_url(text: &str) -> Result<Self> {
+        let config: tokio_postgres::Config = text.parse().map_err(|_| {
+            err!(
+                "is not a valid URL",
+                hint = "use host=… port=6432 user=… password=…"
+            )
+        })?;
         let host = match config.get_hosts() {
             [Host::Tcp(name)] => name.clone(),
             [Host::Unix(directory)] => directory.display().to_string(),
-            _ => return Err("requires exactly one host".to_owned()),
+            _ => bail!("requires exactly one host"),
         };
         let sslmode = match config.get_ssl_mode() {
             SslMode::Disable => "disable",
@@ -164,7 +170,7 @@ mod tests {
         ] {
             let cause = Pooler::read(text).unwrap_err();
             assert!(
-                !cause.contains("hunter2") && !cause.contains("swordfish"),
+                !cause.to_string().contains("hunter2") && !cause.to_string().contains("swordfish"),
                 "{cause}"
             );
         }

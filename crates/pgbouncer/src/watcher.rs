@@ -9,7 +9,7 @@
 use crate::console::{Console, has_ended};
 use crate::options::Pooler;
 use pgherd_clock::{boottime, left_until};
-use pgherd_types::Instant;
+use pgherd_types::{Instant, Result, ResultExt, bail};
 use rustix::event::{PollFd, PollFlags, Timespec, poll};
 use serde::{Deserialize, Serialize};
 use std::ffi::OsString;
@@ -97,19 +97,17 @@ pub fn is_wanted(mut arguments: impl Iterator<Item = OsString>) -> bool {
 }
 
 /// The entry point of the watcher process.
-pub fn run() -> Result<(), String> {
+pub fn run() -> Result<()> {
     // Start a new session, so that signals to the agent's terminal or process group are not
     // received.
     let _ = rustix::process::setsid();
     let _ = std::fs::write("/proc/self/comm", "pgherd-poolers");
     let input = io::stdin().as_fd().try_clone_to_owned();
-    let input = input.map_err(|e| format!("could not read standard input: {e}"))?;
+    let input = input.context("could not read standard input")?;
     let mut input = BufReader::new(File::from(input)).lines();
     let mut next = move || serde_json::from_str(&input.next()?.ok()?).ok();
     let Some(Line::Begin { poolers, databases }) = next() else {
-        return Err(format!(
-            "{ARGUMENT} is an internal command and must not be run manually"
-        ));
+        bail!("{ARGUMENT} is an internal command and must not be run manually");
     };
     let _ = io::stdout()
         .write_all(b".")
@@ -119,7 +117,7 @@ pub fn run() -> Result<(), String> {
     let runtime = tokio::runtime::Builder::new_current_thread()
         .enable_all()
         .build()
-        .map_err(|e| format!("could not start the runtime: {e}"))?;
+        .context("could not start the runtime")?;
     runtime.block_on(watch(&poolers, &databases, lines));
     Ok(())
 }

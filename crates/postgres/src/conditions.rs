@@ -1,6 +1,7 @@
 //! The conditions of the local PostgreSQL server.
 
-use pgherd_conditions::{Kind, conditions, split_hint};
+use pgherd_conditions::{Kind, conditions};
+use pgherd_types::Error;
 use std::fmt::Display;
 
 conditions! {
@@ -121,10 +122,9 @@ conditions! {
 }
 
 /// Reports all problems of one subject as one condition. Only a single problem keeps its hint.
-pub(crate) fn set_joined(kind: &'static Kind, subject: impl Display, problems: &[String]) {
+pub(crate) fn set_joined(kind: &'static Kind, subject: impl Display, problems: &[Error]) {
     if problems.len() <= 1 {
         return kind.set_for(subject, problems.first());
     }
-    let causes: Vec<_> = problems.iter().map(|it| split_hint(it).0).collect();
-    kind.set_for(subject, Some(causes.join("; ")));
+    kind.set_for(subject, Some(Error::join(problems).without_hint()));
 }

@@ -76,7 +76,7 @@ pub use process::control::{OperationControl, WatchdogGate};
 pub use process::error::{OperationError, Outcome};
 pub use repository::catalog::Backup;
 pub use repository::version::require_support as require_backup_support;
-pub use repository::{REPOSITORY_FULL, require_pgbackrest, time_text};
+pub use repository::{repository_full, require_pgbackrest, time_text};
 pub use server::Postgres;
 pub use server::accept::{probe_member, responds as server_responds};
 pub use server::archiving::only_archives;

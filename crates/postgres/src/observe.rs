@@ -55,7 +55,9 @@ use pgherd_clock::boottime;
 use pgherd_log_once::{Change, LogOnce};
 use pgherd_postmaster::{Alive, PidFileStatus, Postmaster, alive};
 use pgherd_sql_client::error::SqlError;
-use pgherd_types::{ControlData, DataDirectory, PostgresState, RunningServer, Server, Timeline};
+use pgherd_types::{
+    ControlData, DataDirectory, Error, PostgresState, RunningServer, Server, Timeline, err,
+};
 use serde_json::Value;
 use std::sync::atomic::Ordering;
 use std::sync::{Arc, Mutex, PoisonError};
@@ -99,11 +101,11 @@ pub struct Observer {
     settings_saver: SettingsSaver,
     path_saver: Mutex<PathSaver>,
     /// PostgreSQL rejects pgherd's connections.
-    refusal: LogOnce<String>,
+    refusal: LogOnce<Error>,
     /// PostgreSQL has paused replay because a parameter is too low.
-    replay_pause: LogOnce<String>,
+    replay_pause: LogOnce<Error>,
     /// This standby receives no WAL.
-    stream_problem: LogOnce<String>,
+    stream_problem: LogOnce<Error>,
 }
 
 impl Observer {
@@ -308,9 +310,8 @@ impl Observer {
         self.settings_saver
             .save_once(server, started, &session)
             .await;
-        let unreadable = || {
-            SqlError::Unreachable("could not parse the result of the monitoring query".to_owned())
-        };
+        let unreadable =
+            || SqlError::Unreachable(err!("could not parse the result of the monitoring query"));
         let mut running = running(&row).ok_or_else(unreadable)?;
         server
             .findings
@@ -418,7 +419,7 @@ impl Observer {
         }
     }
 
-    fn log_refusal(&self, refuses: Option<&String>) {
+    fn log_refusal(&self, refuses: Option<&Error>) {
         match self.refusal.update(refuses) {
             Change::New(refuses) => log::error!("{refuses}"),
             Change::Resolved => log::info!("PostgreSQL accepts pgherd's connections again"),
@@ -495,10 +496,12 @@ pub fn find_wal_end(server: &Postgres, control: &ControlData) {
         let extent = wal_end::wal_extent(&server.options, &control, end)?;
         Ok(WalEnd { end, extent })
     });
-    let failure = end
-        .as_ref()
-        .err()
-        .map(|cause| format!("could not determine the end of WAL on this former primary: {cause}"));
+    let failure = end.as_ref().err().map(|cause| {
+        err!(
+            "could not determine the end of WAL on this former primary",
+            source = cause
+        )
+    });
     WAL_END_UNKNOWN.set_for("primary", failure);
     server.findings.wal_end.set(control, end.ok(), boottime());
 }
@@ -545,9 +548,8 @@ fn read_data_directory(server: &Postgres) -> DataDirectory {
 }
 
 fn or_unusable(observed: Result<DataDirectory, JoinError>) -> DataDirectory {
-    observed.unwrap_or_else(|e| {
-        DataDirectory::Unusable(format!("could not read the data directory: {e}"))
-    })
+    observed
+        .unwrap_or_else(|e| DataDirectory::Unusable(err!("could not read the data directory: {e}")))
 }
 
 /// Has a server that is shutting down written its shutdown checkpoint, so that it only archives WAL
@@ -603,11 +605,9 @@ fn state_after_error(postmaster: Postmaster, error: &SqlError) -> Server {
         return Server::Stopping;
     }
     if error.is_timeout() && catalog_lock::has_waiting_login(postmaster) {
-        return Server::Unresponsive(format!(
-            "logins wait for a lock on a system catalog: {error}"
-        ));
+        return Server::Unresponsive(err!("logins wait for a lock on a system catalog: {error}"));
     }
-    Server::Unresponsive(error.to_string())
+    Server::Unresponsive(Error::from(error))
 }
 
 /// The monitoring connection, and the reason if PostgreSQL refuses new connections. In that case

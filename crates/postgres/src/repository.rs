@@ -19,7 +19,7 @@ pub(crate) mod version;
 use crate::config_files::passfile;
 use crate::process::control::OperationControl;
 use crate::process::environment::prefer_password_file;
-use crate::process::error::{OperationError, Outcome, Tried};
+use crate::process::error::{Outcome, Tried};
 use crate::server::Postgres;
 use crate::server::control_data::major_version;
 use crate::server::files;
@@ -30,6 +30,7 @@ use crate::settings::backup::{PROGRAM, RepositoryOptions, UNARCHIVED};
 use crate::settings::options::PostgresOptions;
 use output::Output;
 use pgherd_sql_client::connection::Address;
+use pgherd_types::{Error, bail, err};
 use push_lock::PushLock;
 use rustix::fs::{MemfdFlags, memfd_create};
 use std::collections::BTreeSet;
@@ -43,7 +44,13 @@ use tempfile::TempDir;
 
 /// The limit for a command that transfers at most one WAL segment, or lists the repository.
 pub(crate) const SHORT_TIMEOUT: Duration = Duration::from_secs(120);
-pub const REPOSITORY_FULL: &str = "the backup repository has no free space; hint: enlarge it, or lower backup.retention with pgherd edit-config and run pgherd backup expire";
+pub fn repository_full() -> Error {
+    err!(
+        "the backup repository has no free space",
+        hint = "enlarge it, or lower backup.retention with pgherd edit-config and run pgherd backup expire"
+    )
+}
+
 /// Less may not suffice for one WAL segment.
 const FREE_BYTES_MIN: u64 = 16 << 20;
 /// The libpq keywords of the superuser that pgBackRest gets as environment variables.
@@ -54,9 +61,10 @@ pub fn require_pgbackrest() -> Outcome<()> {
     let path = std::env::var_os("PATH").unwrap_or_default();
     match std::env::split_paths(&path).any(|dir| dir.join(PROGRAM).is_file()) {
         true => Ok(()),
-        false => Err(OperationError::failed(format!(
-            "{PROGRAM} was not found in PATH; hint: install the package pgbackrest, version 2.41 or later"
-        ))),
+        false => bail!(
+            "{PROGRAM} was not found in PATH",
+            hint = "install the package pgbackrest, version 2.41 or later"
+        ),
     }
 }
 
@@ -67,7 +75,7 @@ pub(crate) struct Repository<'a> {
     pub work: PathBuf,
     pub control: &'a OperationControl,
     /// The warnings of all commands. Those that the caller does not take are logged.
-    warnings: Mutex<BTreeSet<String>>,
+    warnings: Mutex<BTreeSet<Error>>,
 }
 
 impl Drop for Repository<'_> {
@@ -106,8 +114,9 @@ impl<'a> Repository<'a> {
     /// The repository of the section `backup`.
     pub fn of(server: &'a Postgres, control: &'a OperationControl) -> Outcome<Self> {
         let options = server.options.backup.as_ref().ok_or_else(|| {
-            OperationError::failed(
-                "this member has no backup section; hint: add it, and restart the agent",
+            err!(
+                "this member has no backup section",
+                hint = "add it, and restart the agent"
             )
         })?;
         Self::open(
@@ -127,7 +136,7 @@ impl<'a> Repository<'a> {
         free.is_some_and(|it| it < FREE_BYTES_MIN)
     }
 
-    pub fn take_warnings(&self) -> Vec<String> {
+    pub fn take_warnings(&self) -> Vec<Error> {
         let mut warnings = self.warnings.lock().unwrap_or_else(PoisonError::into_inner);
         std::mem::take(&mut *warnings).into_iter().collect()
     }
@@ -200,7 +209,9 @@ impl<'a> Repository<'a> {
 
     /// The output is kept in memory, because the disk may be full.
     pub fn run_within(&self, timeout: Duration, command: Command, what: &str) -> Outcome<String> {
-        let memory = memfd_create(PROGRAM, MemfdFlags::CLOEXEC).tried(|| what.to_owned())?;
+        let memory = memfd_create(PROGRAM, MemfdFlags::CLOEXEC)
+            .map_err(Error::new)
+            .tried(|| what.to_owned())?;
         let log = format!("/proc/self/fd/{}", memory.as_raw_fd());
         self.run_logged(command, what, log.as_ref(), timeout)
     }
@@ -219,10 +230,7 @@ impl<'a> Repository<'a> {
         let output = self.parse(&ended.stderr);
         match ended.success {
             true => Ok(output.result),
-            false => Err(OperationError::failed(format!(
-                "{context}: {}",
-                output.error()
-            ))),
+            false => bail!("{context}", source = &output.error()),
         }
     }
 

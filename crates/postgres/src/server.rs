@@ -52,6 +52,7 @@ use crate::settings::options::PostgresOptions;
 use pgherd_dynamic_config::DynamicConfig;
 use pgherd_postmaster::{Alive, Killer, alive, find_postmaster, startup_process};
 use pgherd_process::PidFd;
+use pgherd_types::{bail, log_error, log_warning};
 use rustix::process::Signal;
 use std::sync::Arc;
 use std::sync::atomic::AtomicBool;
@@ -115,9 +116,9 @@ impl Postgres {
         let state = StateDir::open(&options)?;
         leave_out_unknown(&mut options);
         if !options.bootstrap_users.is_empty() {
-            log::error!(
-                "bootstrap.users is no longer supported; hint: create these roles in a \
-                 post_bootstrap script: {:?}",
+            log_error!(
+                "bootstrap.users is no longer supported",
+                hint = "create these roles in a post_bootstrap script: {:?}",
                 options.bootstrap_users
             );
         }
@@ -193,14 +194,13 @@ impl Postgres {
     pub(crate) fn require_stopped(&self) -> Outcome<()> {
         match alive(&self.options.data_dir) {
             Alive::Nothing => Ok(()),
-            Alive::Postmaster(p) => Err(OperationError::failed(format!(
-                "PostgreSQL is already running (pid {})",
-                p.pid
-            ))),
+            Alive::Postmaster(p) => {
+                bail!("PostgreSQL is already running (pid {})", p.pid)
+            }
             Alive::Orphans(pids) | Alive::JustSpawned(pids) => {
-                log::warn!(
-                    "killing orphaned server processes whose postmaster has exited: {pids:?}; \
-                     hint: check the kernel log for out-of-memory kills"
+                log_warning!(
+                    "killing orphaned server processes whose postmaster has exited: {pids:?}",
+                    hint = "check the kernel log for out-of-memory kills"
                 );
                 self.kill_all()
             }

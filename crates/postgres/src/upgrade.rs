@@ -38,7 +38,7 @@ use crate::config_files::reload::reload_config;
 use crate::process::control::OperationControl;
 use crate::process::error::Outcome;
 use crate::server::Postgres;
-use pgherd_types::{UpgradeStep, UpgradeTask};
+use pgherd_types::{Error, UpgradeStep, UpgradeTask};
 
 /// PostgreSQL must be stopped. For a link, the bundle must have been downloaded.
 pub fn run_step(server: &Postgres, step: &UpgradeStep, control: &OperationControl) -> Outcome<()> {
@@ -66,7 +66,7 @@ pub fn run_step(server: &Postgres, step: &UpgradeStep, control: &OperationContro
 pub async fn run_task(
     server: &std::sync::Arc<Postgres>,
     task: UpgradeTask,
-    download_error: Option<String>,
+    download_error: Option<Error>,
     control: &OperationControl,
 ) -> Outcome<()> {
     match task {

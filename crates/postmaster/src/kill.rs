@@ -3,6 +3,7 @@
 
 use crate::{Directory, Postmaster, find_postmaster, server_processes};
 use pgherd_process::{PidFd, Stat, descendants, parent};
+use pgherd_types::Error;
 use rustix::process::Signal;
 use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant};
@@ -203,3 +204,9 @@ fn kill_if(pid: i32, is_meant: impl Fn() -> bool) -> Option<PidFd> {
      blocked on storage I/O"
 )]
 pub struct StillAlive(pub Vec<i32>);
+
+impl From<StillAlive> for Error {
+    fn from(error: StillAlive) -> Self {
+        Self::new(error)
+    }
+}

@@ -1,6 +1,7 @@
 //! Waits for a process to exit through a pidfd. This works for processes that are not children of
 //! pgherd, and is safe against pid reuse.
 
+use pgherd_types::{Error, err};
 use rustix::event::{PollFd, PollFlags, Timespec, poll};
 use rustix::fd::OwnedFd;
 use rustix::io::Errno;
@@ -10,14 +11,14 @@ use tokio::io::Interest;
 use tokio::io::unix::AsyncFd;
 
 /// Why processes cannot be watched on this machine, if they cannot.
-pub fn unwatchable_reason() -> Option<String> {
+pub fn unwatchable_reason() -> Option<Error> {
     let refusal = pidfd_open(rustix::process::getpid(), PidfdFlags::empty()).err()?;
     let release = rustix::system::uname();
-    Some(format!(
-        "could not monitor PostgreSQL processes on Linux {}: pidfd_open failed with {refusal}; \
-         hint: pgherd requires Linux 5.3 or later, and a container runtime that permits this \
-         system call (Docker 20.10 or later)",
-        release.release().to_string_lossy()
+    Some(err!(
+        "could not monitor PostgreSQL processes on Linux {}: pidfd_open failed with {refusal}",
+        release.release().to_string_lossy(),
+        hint = "pgherd requires Linux 5.3 or later, and a container runtime that permits this \
+                system call (Docker 20.10 or later)"
     ))
 }
 

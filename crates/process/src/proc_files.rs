@@ -4,6 +4,7 @@
 //! every read fails, and a running primary would appear stopped: the agent would release the leader
 //! lock and cause split-brain. Such a read is therefore repeated, and never reported as a failure.
 
+use pgherd_types::err;
 use rustix::io::Errno;
 use std::fs;
 use std::io;
@@ -39,11 +40,12 @@ fn outlast_shortage<T>(
     loop {
         match attempt() {
             Err(error) if is_shortage(&error) => {
-                assert!(
-                    Instant::now() < deadline,
-                    "could not determine whether PostgreSQL is running: {error}; hint: check the \
-                     free memory and the limits on open files"
+                let error = err!(
+                    "could not determine whether PostgreSQL is running",
+                    source = error,
+                    hint = "check the free memory and the limits on open files"
                 );
+                assert!(Instant::now() < deadline, "{error}");
                 std::thread::sleep(RETRY_INTERVAL);
             }
             result => return result,

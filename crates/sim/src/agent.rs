@@ -216,7 +216,7 @@ impl World {
     fn note_network(&mut self, n: usize, slow: Option<SlowNetwork>) {
         self.trace.count("happened:slow network state changed");
         self.trace.line(self.now, || match slow {
-            Some(slow) => format!("n{}    {slow}", n + 1),
+            Some(slow) => format!("n{}    {}", n + 1, slow.warning()),
             None => format!("n{}    network is no longer slow", n + 1),
         });
     }
@@ -446,7 +446,7 @@ impl World {
                 .count("happened:release refused after a manual start");
             let (inc, cause) = (
                 self.nodes[n].inc,
-                DcsError::Denied("PostgreSQL was started manually".to_owned()),
+                DcsError::Denied("PostgreSQL was started manually".into()),
             );
             self.push(self.now + 2, Ev::Observe { n, inc });
             return self.push(
@@ -666,7 +666,7 @@ impl World {
         let (now, inc) = (self.now, self.nodes[n].inc);
         let unresponsive = |p: &PeerTarget| PeerReport {
             name: p.name.clone(),
-            response: PeerResponse::Silent("no response".to_owned()),
+            response: PeerResponse::Silent("no response".into()),
         };
         let reports: Vec<PeerReport> = peers.iter().map(unresponsive).collect();
         if let Some(agent) = self.nodes[n].agent.as_mut() {
@@ -815,9 +815,11 @@ impl World {
                 });
             }
             Some(ProbeResponse::NoPosition) => {
-                *recorded = PeerResponse::Silent(PeerResponse::NO_POSITION.to_owned())
+                *recorded = PeerResponse::Silent(PeerResponse::NO_POSITION.into())
             }
-            Some(ProbeResponse::Unusable(cause)) => *recorded = PeerResponse::Unreadable(cause),
+            Some(ProbeResponse::Unusable(cause)) => {
+                *recorded = PeerResponse::Unreadable(cause.into())
+            }
             None => {}
         }
         if pending_round.awaited.contains(&true) {

@@ -457,7 +457,7 @@ impl World {
             n,
             call.kind,
             call.began,
-            Err(DcsError::OutcomeUnknown("request timed out".to_owned())),
+            Err(DcsError::OutcomeUnknown("request timed out".into())),
         );
     }
 
@@ -484,7 +484,7 @@ impl World {
                         if stale =>
                     {
                         Err(DcsError::OutcomeUnknown(
-                            "response refers to an old lease".to_owned(),
+                            "response refers to an old lease".into(),
                         ))
                     }
                     result => result,
@@ -532,7 +532,7 @@ impl World {
             }
             (_, Reply::All(cluster)) => self.read_back(n, call, &cluster),
             (_, Reply::Granted(..) | Reply::Ttl(_) | Reply::NoTtl) => {
-                Step::Done(Err(DcsError::Denied("unexpected response".to_owned())))
+                Step::Done(Err(DcsError::Denied("unexpected response".into())))
             }
         }
     }
@@ -591,7 +591,7 @@ impl World {
     fn move_step(&mut self, n: usize, call: &Call, reply: Reply) -> Step {
         let prove = matches!(call.kind, Kind::Renew(true) | Kind::Move(true, _));
         let (Some(from), Some(to)) = (call.moves_from, call.lease) else {
-            return Step::Done(Err(DcsError::Denied("nothing to move".to_owned())));
+            return Step::Done(Err(DcsError::Denied("nothing to move".into())));
         };
         match reply {
             Reply::Granted(lease, ttl_ms) => {

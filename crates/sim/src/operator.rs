@@ -152,7 +152,7 @@ impl World {
             }
             Operation::Rewind { .. } if self.nodes[n].pg.alive() => self.op_ends(
                 n,
-                OperationEnd::Failed("PostgreSQL was started manually".to_owned()),
+                OperationEnd::Failed("PostgreSQL was started manually".into()),
             ),
             Operation::Rewind { .. } => self.op_create(n, id, 200, 3000),
             Operation::StartPrimary => self.op_start(n, true),
@@ -217,9 +217,7 @@ impl World {
         if pg.alive() || pg.data.is_none() {
             return self.op_ends(
                 n,
-                OperationEnd::Failed(
-                    "a server is running or the data directory is empty".to_owned(),
-                ),
+                OperationEnd::Failed("a server is running or the data directory is empty".into()),
             );
         }
         if primary
@@ -229,7 +227,7 @@ impl World {
                 .as_ref()
                 .is_some_and(|d| d.standby_signal)
         {
-            return self.op_ends(n, OperationEnd::Failed("standby.signal exists".to_owned()));
+            return self.op_ends(n, OperationEnd::Failed("standby.signal exists".into()));
         }
         self.pg_start(n, primary);
     }
@@ -241,7 +239,7 @@ impl World {
         let late_by = late_by.or(pg.has_recovery_conflict().then_some(0));
         let recovers = matches!(pg.proc, Proc::Running | Proc::Starting);
         let Some(data) = pg.data.as_mut().filter(|_| recovers && pg.in_recovery) else {
-            return self.op_ends(n, OperationEnd::Failed("no running standby".to_owned()));
+            return self.op_ends(n, OperationEnd::Failed("no running standby".into()));
         };
         data.omits_slot = upstream.as_ref().is_some_and(|it| !it.has_slot);
         let upstream = std::mem::replace(&mut data.upstream, upstream.map(endpoint));
@@ -298,7 +296,7 @@ impl World {
         if pg.proc != Proc::Running || !pg.in_recovery || pg.stalled_until > self.now {
             return self.op_ends(
                 n,
-                OperationEnd::Failed("no responsive standby is running".to_owned()),
+                OperationEnd::Failed("no responsive standby is running".into()),
             );
         }
         if pg
@@ -308,12 +306,12 @@ impl World {
         {
             return self.op_ends(
                 n,
-                OperationEnd::Failed("the data directory is on a later timeline".to_owned()),
+                OperationEnd::Failed("the data directory is on a later timeline".into()),
             );
         }
         if pg.data.as_ref().is_some_and(|it| it.wal_end < min_lsn.0) {
             let cause = format!("WAL ends before {min_lsn}");
-            return self.op_ends(n, OperationEnd::Failed(cause));
+            return self.op_ends(n, OperationEnd::Failed(cause.into()));
         }
         let pid = pg.pid;
         self.nodes[n].recorded_promotion = true;
@@ -374,7 +372,7 @@ impl World {
             | Operation::Rewind { .. }
                 if fails =>
             {
-                self.op_ends(n, OperationEnd::Failed("injected failure".to_owned()));
+                self.op_ends(n, OperationEnd::Failed("injected failure".into()));
             }
             Operation::Bootstrap => {
                 let system = SystemId(self.rng.bits());
@@ -389,14 +387,14 @@ impl World {
             Operation::Restore => {
                 let end = match self.base_backup.clone() {
                     Some(backup) => self.install_replica(n, backup, None),
-                    None => OperationEnd::Failed("no backup to restore from".to_owned()),
+                    None => OperationEnd::Failed("no backup to restore from".into()),
                 };
                 self.op_ends(n, end);
             }
             Operation::Clone { replace: true, .. } if self.nodes[n].pg.alive() => {
                 self.op_ends(
                     n,
-                    OperationEnd::Failed("PostgreSQL was started manually".to_owned()),
+                    OperationEnd::Failed("PostgreSQL was started manually".into()),
                 );
             }
             Operation::Clone {
@@ -417,17 +415,17 @@ impl World {
             {
                 self.op_ends(
                     n,
-                    OperationEnd::Failed("the configuration has not been reloaded yet".to_owned()),
+                    OperationEnd::Failed("the configuration has not been reloaded yet".into()),
                 );
             }
             Operation::PrePromote if self.nodes[n].pre_promote_fails_until > self.now => {
-                self.op_ends(n, OperationEnd::Refused("pre_promote failed".to_owned()));
+                self.op_ends(n, OperationEnd::Refused("pre_promote failed".into()));
             }
             Operation::PrePromote | Operation::Follow { .. } => self.op_ends(n, OperationEnd::Done),
             Operation::Stop { .. } if self.nodes[n].pg.proc == Proc::Archiving => {}
             Operation::Stop { .. } => self.op_ends(
                 n,
-                OperationEnd::Failed("PostgreSQL did not stop in time".to_owned()),
+                OperationEnd::Failed("PostgreSQL did not stop in time".into()),
             ),
             Operation::StartReplica { .. }
                 if self.nodes[n].pg.needs_wal() || self.start_is_delayed(n) =>
@@ -466,7 +464,7 @@ impl World {
     ) -> OperationEnd {
         let backup = self.base_backup.clone().filter(|_| !basebackup_only);
         let Some(copy) = backup.or_else(|| Some(self.data_of(from, n)?.1)) else {
-            return OperationEnd::Failed("the source is unreachable".to_owned());
+            return OperationEnd::Failed("the source is unreachable".into());
         };
         let is_requested = std::mem::take(&mut self.checks.evidence[n].reinitialization_requested);
         if replace {
@@ -515,7 +513,7 @@ impl World {
             .data_of(from, n)
             .filter(|(s, _)| *s == REMOTE || !self.nodes[*s].pg.in_recovery)
         else {
-            return OperationEnd::Failed("the source is unreachable or not a primary".to_owned());
+            return OperationEnd::Failed("the source is unreachable or not a primary".into());
         };
         self.check_rewind(n, source, &theirs);
         if source == REMOTE {
@@ -626,7 +624,7 @@ impl World {
                 _,
             ) => None,
             (_, Notice::Dead) if op.cancelled => Some(OperationEnd::Cancelled),
-            (_, Notice::Dead) => Some(OperationEnd::Failed("PostgreSQL exited".to_owned())),
+            (_, Notice::Dead) => Some(OperationEnd::Failed("PostgreSQL exited".into())),
             _ => None,
         });
         if notice == Notice::Promoted && end == Some(OperationEnd::Done) {

@@ -300,7 +300,7 @@ impl Postgres {
         let server = match self.proc {
             Proc::Stopped => Server::Stopped,
             Proc::Orphaned => Server::Orphaned,
-            _ if stalled => Server::Unresponsive("health check timed out".to_owned()),
+            _ if stalled => Server::Unresponsive("health check timed out".into()),
             Proc::Starting => Server::Starting,
             Proc::Stopping | Proc::Dying => Server::Stopping,
             Proc::Archiving => Server::Archiving,
@@ -329,7 +329,7 @@ impl Postgres {
     /// The result of a health check when the server rejects the agent's connection, so that only
     /// files and processes can be inspected.
     pub fn without_login(running: RunningServer) -> Server {
-        let refuses = Some("too many clients".to_owned());
+        let refuses = Some("too many clients".into());
         Server::Refusing(RunningServer {
             refuses,
             slots: Vec::new(),
@@ -371,7 +371,7 @@ impl Postgres {
             in_recovery: standby,
             refuses: self
                 .is_broken
-                .then(|| "could not open shared memory segment".to_owned()),
+                .then(|| "could not open shared memory segment".into()),
             refuses_restart: None,
             history: if standby {
                 Vec::new()

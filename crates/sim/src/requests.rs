@@ -9,8 +9,8 @@ use crate::sync_settings;
 use crate::world::{Ev, World};
 use pgherd_kernel::Observation;
 use pgherd_types::{
-    ConfigKey, FailoverKey, Instant, Lsn, MemberName, NodeRequest, RequestId, RestartRequest,
-    Settings, SyncSettings,
+    ConfigKey, Error, FailoverKey, Instant, Lsn, MemberName, NodeRequest, RequestId,
+    RestartRequest, Settings, SyncSettings,
 };
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -22,7 +22,7 @@ pub struct FailsafeRound {
     round: u64,
     requested_at: Instant,
     awaited: Vec<MemberName>,
-    refused: Vec<(MemberName, String)>,
+    refused: Vec<(MemberName, Error)>,
 }
 
 /// The values that operators have written to the `config` key.
@@ -314,7 +314,7 @@ impl World {
         };
         pending_round.awaited.retain(|awaited| *awaited != name);
         if !acknowledged {
-            pending_round.refused.push((name, "refused".to_owned()));
+            pending_round.refused.push((name, "refused".into()));
         }
         if pending_round.awaited.is_empty() {
             self.finish_failsafe_round(n, round);
@@ -335,11 +335,7 @@ impl World {
             awaited,
             mut refused,
         } = finished;
-        refused.extend(
-            awaited
-                .into_iter()
-                .map(|name| (name, "no response".to_owned())),
-        );
+        refused.extend(awaited.into_iter().map(|name| (name, "no response".into())));
         self.trace.count(if refused.is_empty() {
             "happened:failsafe acknowledged by all members"
         } else {

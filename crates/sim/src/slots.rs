@@ -122,7 +122,7 @@ impl World {
                     faults.insert(
                         change.slot().to_owned(),
                         SlotFault {
-                            text,
+                            text: text.into(),
                             wal_is_gone: false,
                         },
                     );
@@ -297,7 +297,7 @@ impl World {
     pub fn op_copy_slots(&mut self, n: usize, from: &Upstream, named: &BTreeMap<String, Decoding>) {
         let copied = self.slots_to_copy(n, from, named);
         let Some(copied) = copied.filter(|_| !self.random_failure(100)) else {
-            return self.op_ends(n, OperationEnd::Failed("no slot can be copied".to_owned()));
+            return self.op_ends(n, OperationEnd::Failed("no slot can be copied".into()));
         };
         self.nodes[n].slots_being_copied = Some(copied);
         if self.nodes[n].pg.alive() {
@@ -316,7 +316,7 @@ impl World {
     ) {
         let end = match self.slots_to_copy(n, from, named) {
             Some(_) => OperationEnd::Done,
-            None => OperationEnd::Failed("no slot can be copied".to_owned()),
+            None => OperationEnd::Failed("no slot can be copied".into()),
         };
         self.op_ends(n, end);
     }

@@ -7,6 +7,7 @@ use crate::encryption::{self, TlsMode};
 use crate::error::SqlError;
 use crate::libpq_defaults::PasswordKey;
 use crate::startup::{Encrypted, Startup, Walsender};
+use pgherd_types::{Error, Result, err};
 use std::io;
 use std::net::SocketAddr;
 use std::path::{Path, PathBuf};
@@ -91,7 +92,7 @@ pub async fn connect(
                 .connect_raw(Startup::new(stream, walsender), NoTls)
                 .await
                 .map(Connected::new)
-                .map_err(|e| explain_missing_password(failed(e), absence.as_deref()));
+                .map_err(|e| explain_missing_password(failed(e), absence.as_ref()));
         }
     };
     connect_to_any(&config, credentials, (hosts, port), certificate, walsender).await
@@ -104,7 +105,7 @@ fn set_password(
     hosts: &[&str],
     port: u16,
     walsender: Option<Walsender>,
-) -> Result<(), String> {
+) -> Result<()> {
     let database = match walsender {
         Some(Walsender::Physical) => "replication",
         Some(Walsender::Database) | None => config.get_dbname().unwrap_or_default(),
@@ -120,10 +121,12 @@ fn set_password(
     Ok(())
 }
 
-fn explain_missing_password(error: SqlError, absence: Option<&str>) -> SqlError {
+fn explain_missing_password(error: SqlError, absence: Option<&Error>) -> SqlError {
     match (error, absence) {
-        (SqlError::Unreachable(message), Some(absence)) if message.contains(PASSWORD_MISSING) => {
-            SqlError::Unreachable(format!("{message} (none is configured, and {absence})"))
+        (SqlError::Unreachable(message), Some(absence))
+            if message.cause().contains(PASSWORD_MISSING) =>
+        {
+            SqlError::Unreachable(err!("{message} (none is configured, and {absence})"))
         }
         (error, _) => error,
     }
@@ -159,19 +162,20 @@ async fn connect_to_any(
                 Ok(connected) => return Ok(connected),
                 Err(e) => {
                     let no_server_responded = match &error {
-                        Some(SqlError::Unreachable(message)) => !message.contains(PASSWORD_MISSING),
+                        Some(SqlError::Unreachable(message)) => {
+                            !message.cause().contains(PASSWORD_MISSING)
+                        }
                         other => other.is_none(),
                     };
                     if no_server_responded {
-                        error = Some(explain_missing_password(e, absence.as_deref()));
+                        error = Some(explain_missing_password(e, absence.as_ref()));
                     }
                 }
             }
         }
     }
-    Err(error.unwrap_or_else(|| {
-        SqlError::Unreachable(format!("{hosts} does not resolve to any address"))
-    }))
+    Err(error
+        .unwrap_or_else(|| SqlError::Unreachable(err!("{hosts} does not resolve to any address"))))
 }
 
 async fn connect_at(
@@ -215,8 +219,7 @@ async fn connect_at(
             connected => return connected,
         }
     }
-    Err(earlier
-        .unwrap_or_else(|| SqlError::Unreachable("no connection method is available".to_owned())))
+    Err(earlier.unwrap_or_else(|| SqlError::Unreachable(err!("no connection method is available"))))
 }
 
 async fn connect_over(
@@ -266,13 +269,15 @@ fn with_earlier_error(error: SqlError, earlier: Option<&SqlError>) -> SqlError {
             code,
             message: format!("{earlier}; {message}"),
         },
-        SqlError::Unreachable(message) => SqlError::Unreachable(format!("{earlier}; {message}")),
+        SqlError::Unreachable(message) => {
+            SqlError::Unreachable(message.reword(|message| format!("{earlier}; {message}")))
+        }
         SqlError::Timeout(message) => SqlError::Timeout(message),
     }
 }
 
 fn unreachable(target: &str, error: &io::Error) -> SqlError {
-    SqlError::Unreachable(format!("could not connect to {target}: {error}"))
+    SqlError::Unreachable(err!("could not connect to {target}: {error}"))
 }
 
 fn failed(error: tokio_postgres::Error) -> SqlError {

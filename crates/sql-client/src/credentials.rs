@@ -1,6 +1,7 @@
 //! The role, password and TLS options of a connection.
 
 use crate::libpq_defaults::{PasswordKey, PasswordSources, keywords_of_environment};
+use pgherd_types::Result;
 use std::collections::BTreeMap;
 use std::fmt;
 
@@ -30,7 +31,7 @@ impl Credentials {
     }
 
     /// The password for a connection, or the reason why there is none.
-    pub(crate) fn password_for(&self, key: &PasswordKey<'_>) -> Result<Vec<u8>, String> {
+    pub(crate) fn password_for(&self, key: &PasswordKey<'_>) -> Result<Vec<u8>> {
         match &self.password {
             Some(password) => Ok(password.clone().into_bytes()),
             None => self.password_sources.find(key),

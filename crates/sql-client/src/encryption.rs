@@ -3,9 +3,8 @@
 
 use crate::credentials::Credentials;
 use crate::error::SqlError;
-use pgherd_tls::{
-    ClientFiles, IdentityFiles, Names, Password, Revocations, TlsError, fingerprint_of,
-};
+use pgherd_tls::{ClientFiles, IdentityFiles, Names, Password, Revocations, fingerprint_of};
+use pgherd_types::{Error, Result, bail, err};
 use std::path::{Path, PathBuf};
 use tokio_postgres::Config;
 use tokio_postgres::config::{ChannelBinding, SslMode, SslNegotiation};
@@ -45,7 +44,7 @@ pub(crate) fn tls_modes(
     certificate: Option<&Path>,
 ) -> Result<Vec<Result<TlsMode, SqlError>>, SqlError> {
     let unusable =
-        |cause: String| SqlError::Unreachable(format!("postgresql.authentication: {cause}"));
+        |cause: Error| SqlError::Unreachable(err!("postgresql.authentication", source = cause));
     let tls = || tls(credentials, certificate).map_err(unusable);
     Ok(match mode_of(credentials) {
         "disable" => vec![Ok(TlsMode::Plain)],
@@ -53,7 +52,7 @@ pub(crate) fn tls_modes(
         "prefer" => vec![tls().map(TlsMode::Preferred), Ok(TlsMode::Plain)],
         "require" | "verify-ca" | "verify-full" => vec![Ok(TlsMode::Required(tls()?))],
         other => {
-            let cause = format!(
+            let cause = err!(
                 "sslmode must be disable, allow, prefer, require, verify-ca or verify-full, not {other}"
             );
             return Err(unusable(cause));
@@ -93,7 +92,7 @@ fn mode_of(credentials: &Credentials) -> &str {
 }
 
 /// As in libpq, the server certificate is verified in every mode if a root certificate file exists.
-fn tls(credentials: &Credentials, certificate: Option<&Path>) -> Result<MakeRustlsConnect, String> {
+fn tls(credentials: &Credentials, certificate: Option<&Path>) -> Result<MakeRustlsConnect> {
     let keyword = |name: &str| credentials.extra.get(name).map(String::as_str);
     let mode = mode_of(credentials);
     let root_cert = keyword("sslrootcert");
@@ -106,9 +105,7 @@ fn tls(credentials: &Credentials, certificate: Option<&Path>) -> Result<MakeRust
     let has_no_ca = authorities.is_none() && !trusts_system;
     if has_no_ca && mode.starts_with("verify-") {
         let missing = root_cert.map_or_else(|| format!("~/{HOME}/root.crt"), str::to_owned);
-        return Err(format!(
-            "sslmode {mode} requires a root certificate: {missing} does not exist"
-        ));
+        bail!("sslmode {mode} requires a root certificate: {missing} does not exist");
     }
     let client_cert = file(keyword("sslcert"), "postgresql.crt");
     let identity = client_cert.map(|certificate| IdentityFiles {
@@ -139,9 +136,7 @@ fn tls(credentials: &Credentials, certificate: Option<&Path>) -> Result<MakeRust
     .and_then(|files| {
         files.for_postgresql(names, &own_server, Revocations::read(&revocation_lists)?)
     });
-    config
-        .map(MakeRustlsConnect::new)
-        .map_err(|e: TlsError| e.to_string())
+    config.map(MakeRustlsConnect::new)
 }
 
 /// The default file applies only if neither keyword is set. `openssl rehash` names the lists in a
@@ -178,7 +173,7 @@ fn file(configured: Option<&str>, default_name: &str) -> Option<PathBuf> {
 mod tests {
     use super::*;
 
-    fn shown(extra: &[(&str, &str)]) -> Result<Vec<SslMode>, String> {
+    fn shown(extra: &[(&str, &str)]) -> Result<Vec<SslMode>> {
         let extra = extra
             .iter()
             .map(|(keyword, value)| ((*keyword).to_owned(), (*value).to_owned()))
@@ -189,7 +184,7 @@ mod tests {
         };
         tls_modes(&credentials, None)
             .map(|tls_modes| tls_modes.iter().flatten().map(TlsMode::mode).collect())
-            .map_err(|e| e.to_string())
+            .map_err(Into::into)
     }
 
     #[test]
@@ -227,7 +222,7 @@ mod tests {
             ("sometimes", "sslmode must be disable"),
         ] {
             let found = shown(&[("sslmode", mode), ("sslrootcert", "/none")]).unwrap_err();
-            assert!(found.contains(cause), "{found}");
+            assert!(found.to_string().contains(cause), "{found}");
         }
     }
 }

@@ -1,5 +1,6 @@
 //! How a connection or a statement can fail.
 
+use pgherd_types::{Error, err};
 use std::time::Duration;
 use tokio_postgres::error::SqlState;
 
@@ -11,7 +12,7 @@ pub enum SqlError {
     Timeout(String),
     /// No server listens, or the connection broke.
     #[error("{0}")]
-    Unreachable(String),
+    Unreachable(Error),
     /// The server returned an error.
     #[error("{message} ({code})")]
     Server {
@@ -32,7 +33,7 @@ impl SqlError {
                 let cause = std::error::Error::source(error)
                     .map(|s| format!(": {s}"))
                     .unwrap_or_default();
-                Self::Unreachable(format!("{what}: {error}{cause}"))
+                Self::Unreachable(err!("{what}: {error}{cause}"))
             }
         }
     }
@@ -64,4 +65,13 @@ pub async fn within<T>(
 ) -> Result<T, SqlError> {
     let late = |_| SqlError::Timeout(format!("no {what} within {} s", timeout.as_secs()));
     tokio::time::timeout(timeout, done).await.map_err(late)?
+}
+
+impl From<SqlError> for Error {
+    fn from(error: SqlError) -> Self {
+        match error {
+            SqlError::Unreachable(cause) => cause,
+            other => Self::new(other),
+        }
+    }
 }

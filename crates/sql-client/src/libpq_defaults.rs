@@ -4,6 +4,7 @@
 //! Only credentials and TLS options are taken. The server, role, database and session options of
 //! pgherd's connections come from its configuration alone.
 
+use pgherd_types::{Error, Result, bail, err};
 use std::collections::BTreeMap;
 use std::fs;
 use std::os::unix::fs::PermissionsExt;
@@ -67,12 +68,14 @@ impl PasswordSources {
     }
 
     /// The password, or the reason why there is none.
-    pub(crate) fn find(&self, key: &PasswordKey<'_>) -> Result<Vec<u8>, String> {
+    pub(crate) fn find(&self, key: &PasswordKey<'_>) -> Result<Vec<u8>> {
         if let Some(password) = &self.variable {
             return Ok(password.clone().into_bytes());
         }
         let path = self.file.as_ref().ok_or("there is no password file")?;
-        let of_file = |problem: String| format!("password file {} {problem}", path.display());
+        let of_file = |problem: Error| {
+            problem.reword(|problem| format!("password file {} {problem}", path.display()))
+        };
         let text = read(path).map_err(of_file)?;
         password_in(&text, key).ok_or_else(|| {
             let host = key.hosts.first().unwrap_or(&"");
@@ -82,26 +85,22 @@ impl PasswordSources {
                 user,
                 ..
             } = key;
-            of_file(format!(
-                "has no password for {host}:{port}:{database}:{user}"
-            ))
+            of_file(err!("has no password for {host}:{port}:{database}:{user}"))
         })
     }
 }
 
-fn read(path: &Path) -> Result<Vec<u8>, String> {
+fn read(path: &Path) -> Result<Vec<u8>> {
     let unreadable = |e: std::io::Error| match e.kind() {
-        std::io::ErrorKind::NotFound => "does not exist".to_owned(),
-        _ => format!("could not be read: {e}"),
+        std::io::ErrorKind::NotFound => err!("does not exist"),
+        _ => err!("could not be read", source = e),
     };
     let metadata = fs::metadata(path).map_err(unreadable)?;
     if !metadata.is_file() {
-        return Err("is not a plain file".to_owned());
+        bail!("is not a plain file");
     }
     if metadata.permissions().mode() & 0o077 != 0 {
-        return Err(
-            "has group or world access; permissions should be u=rw (0600) or less".to_owned(),
-        );
+        bail!("has group or world access; permissions should be u=rw (0600) or less");
     }
     fs::read(path).map_err(unreadable)
 }
@@ -208,6 +207,7 @@ mod tests {
             sources
                 .find(&key)
                 .unwrap_err()
+                .to_string()
                 .contains("group or world access")
         );
         fs::set_permissions(&path, fs::Permissions::from_mode(0o400)).unwrap();

@@ -1,7 +1,7 @@
 //! The trusted certificate authorities (CAs): a CA bundle, or the system trust store.
 
-use crate::error::TlsError;
 use crate::pem::PemFile;
+use pgherd_types::Result;
 use rustls::pki_types::CertificateDer;
 use rustls::{CertificateError, Error, RootCertStore};
 use std::sync::Arc;
@@ -16,7 +16,7 @@ pub struct Authorities {
 
 impl Authorities {
     /// Loads a CA bundle. Every certificate in it must be usable.
-    pub fn of_bundle(file: &PemFile) -> Result<Self, TlsError> {
+    pub fn of_bundle(file: &PemFile) -> Result<Self> {
         let listed = file.certificates()?;
         let mut roots = RootCertStore::empty();
         for certificate in listed.iter().cloned() {

@@ -2,6 +2,7 @@
 //! exclusions are honored, as are the groups that contain suites supported by rustls. As in
 //! OpenSSL, TLS 1.3 suites are always enabled.
 
+use pgherd_types::{Result, bail};
 use rustls::{CipherSuite, SupportedCipherSuite};
 
 /// The OpenSSL names of the TLS 1.2 suites that rustls supports.
@@ -39,10 +40,7 @@ const EVERY: &[&str] = &[
 
 /// Returns the provider's suites that the list allows. A list that leaves no TLS 1.2 suite is an
 /// error, because it would lock out clients unexpectedly.
-pub fn chosen(
-    list: &str,
-    all: &[SupportedCipherSuite],
-) -> Result<Vec<SupportedCipherSuite>, String> {
+pub fn chosen(list: &str, all: &[SupportedCipherSuite]) -> Result<Vec<SupportedCipherSuite>> {
     let words = || {
         list.split([':', ',', ' '])
             .map(str::trim)
@@ -63,10 +61,10 @@ pub fn chosen(
     let chosen: Vec<_> = all.iter().filter(|suite| allowed(suite)).copied().collect();
     if chosen.iter().all(|suite| suite.tls13().is_some()) {
         let known: Vec<_> = NAMES.iter().map(|(name, _)| *name).collect();
-        return Err(format!(
+        bail!(
             "ciphers matches none of the supported cipher suites: {}",
             known.join(", ")
-        ));
+        );
     }
     Ok(chosen)
 }
@@ -96,7 +94,7 @@ fn includes(word: &str, name: &str) -> bool {
 mod tests {
     use super::*;
 
-    fn names(list: &str) -> Result<Vec<&'static str>, String> {
+    fn names(list: &str) -> Result<Vec<&'static str>> {
         let chosen = chosen(
             list,
             &rustls::crypto::ring::default_provider().cipher_suites,
@@ -130,6 +128,7 @@ mod tests {
         assert!(
             names("RC4-MD5")
                 .unwrap_err()
+                .to_string()
                 .contains("ECDHE-RSA-AES128-GCM-SHA256")
         );
         assert!(names("HIGH:!ECDHE").is_err());

@@ -1,7 +1,6 @@
 //! Client configuration: the trusted CAs and the client certificate.
 
 use crate::authorities::Authorities;
-use crate::error::TlsError;
 use crate::identity::{Identity, IdentityFiles};
 use crate::issuer::Issuer;
 use crate::members::{MemberTls, Unnamed};
@@ -9,6 +8,7 @@ use crate::pem::PemFile;
 use crate::revocation::Revocations;
 use crate::verify_server::{Names, VerifyServer};
 use crate::{HTTP_1_1, POSTGRESQL, provider};
+use pgherd_types::{Error, Result, bail};
 use rustls::ClientConfig;
 use rustls::sign::SingleCertAndKey;
 use std::path::PathBuf;
@@ -48,7 +48,7 @@ impl ClientFiles {
     }
 
     /// Blocks until the files are read.
-    pub fn read(&self) -> Result<ClientMaterial, TlsError> {
+    pub fn read(&self) -> Result<ClientMaterial> {
         let bundle = |path| PemFile::find_or_read(path, &self.inline);
         let identity = |files| Identity::find_or_read(files, &self.inline);
         let (authorities, identity) = match &self.issuer {
@@ -69,7 +69,7 @@ impl ClientFiles {
 
 impl ClientMaterial {
     /// Builds the rustls configuration. May block while it reads the system trust store.
-    pub fn config(&self) -> Result<Arc<ClientConfig>, TlsError> {
+    pub fn config(&self) -> Result<Arc<ClientConfig>> {
         let authorities = self.authorities()?;
         if self.unverified_if_unnamed && self.authorities.is_none() {
             return self
@@ -77,16 +77,16 @@ impl ClientMaterial {
                 .map(Arc::new);
         }
         if !self.insecure && authorities.roots.is_empty() {
-            return Err(TlsError::general(
-                "the system trust store is empty; hint: install the ca-certificates package or \
-                 configure a CA file",
-            ));
+            bail!(
+                "the system trust store is empty",
+                hint = "install the ca-certificates package or configure a CA file"
+            );
         }
         self.config_with(self.verifier(authorities)).map(Arc::new)
     }
 
     /// Like `config`, but a certificate from a trusted CA is accepted for any host name.
-    pub fn config_for_any_name(&self) -> Result<Arc<ClientConfig>, TlsError> {
+    pub fn config_for_any_name(&self) -> Result<Arc<ClientConfig>> {
         let verifier = self.verifier(self.authorities()?).with(Names::Any);
         self.config_with(verifier).map(Arc::new)
     }
@@ -98,7 +98,7 @@ impl ClientMaterial {
         names: Names,
         known: &[String],
         revocations: Revocations,
-    ) -> Result<ClientConfig, TlsError> {
+    ) -> Result<ClientConfig> {
         let authorities = if self.insecure {
             Authorities::none()
         } else {
@@ -112,7 +112,7 @@ impl ClientMaterial {
 
     /// Builds the configuration for requests to cluster members. May block. The system trust store
     /// is loaded only if it is needed, because it uses half a megabyte of memory.
-    pub fn for_members(&self, unnamed: Unnamed) -> Result<MemberTls, TlsError> {
+    pub fn for_members(&self, unnamed: Unnamed) -> Result<MemberTls> {
         let authorities = match (&self.authorities, unnamed) {
             (None, Unnamed::Taken) => Authorities::none(),
             _ => self.authorities()?,
@@ -132,7 +132,7 @@ impl ClientMaterial {
         self.identity.as_ref()
     }
 
-    fn authorities(&self) -> Result<Authorities, TlsError> {
+    fn authorities(&self) -> Result<Authorities> {
         self.authorities
             .as_ref()
             .map_or_else(|| Ok(Authorities::of_machine()), Authorities::of_bundle)
@@ -146,10 +146,10 @@ impl ClientMaterial {
         }
     }
 
-    fn config_with(&self, verifier: VerifyServer) -> Result<ClientConfig, TlsError> {
+    fn config_with(&self, verifier: VerifyServer) -> Result<ClientConfig> {
         let versions =
             ClientConfig::builder_with_provider(provider()).with_safe_default_protocol_versions();
-        let builder = versions.map_err(|e| TlsError::general(e.to_string()))?;
+        let builder = versions.map_err(Error::new)?;
         let builder = builder
             .dangerous()
             .with_custom_certificate_verifier(Arc::new(verifier));

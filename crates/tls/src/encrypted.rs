@@ -2,6 +2,7 @@
 //! 1.0.
 
 use crate::identity::Password;
+use pgherd_types::{Result, bail, err};
 use pkcs8::{EncryptedPrivateKeyInfoRef, SecretDocument};
 use rustls::pki_types::{PrivateKeyDer, PrivatePkcs8KeyDer};
 
@@ -10,26 +11,24 @@ const END: &str = "-----END ENCRYPTED PRIVATE KEY-----";
 /// OpenSSL's traditional format, whose key derivation is a single round of MD5.
 const TRADITIONAL: &str = "Proc-Type: 4,ENCRYPTED";
 
-const TO_PKCS8: &str =
-    "hint: convert it with `openssl pkcs8 -topk8 -v2 aes-256-cbc -in KEY -out NEW`";
+const TO_PKCS8: &str = "convert it with `openssl pkcs8 -topk8 -v2 aes-256-cbc -in KEY -out NEW`";
 
 /// True if the text contains an encrypted key.
 pub fn is_in(text: &str) -> bool {
     text.contains(BEGIN) || text.contains(TRADITIONAL)
 }
 
-pub fn decrypt(text: &str, password: Option<&Password>) -> Result<PrivateKeyDer<'static>, String> {
+pub fn decrypt(text: &str, password: Option<&Password>) -> Result<PrivateKeyDer<'static>> {
     if !text.contains(BEGIN) {
-        return Err(format!(
-            "the key is encrypted in OpenSSL's traditional format, which is not supported; \
-             {TO_PKCS8}"
-        ));
+        bail!(
+            "the key is encrypted in OpenSSL's traditional format, which is not supported",
+            hint = "{TO_PKCS8}"
+        );
     }
     let Some(password) = password else {
-        return Err(
-            "the key is encrypted and no password is configured; hint: set the password, or use \
-             an unencrypted key"
-                .to_owned(),
+        bail!(
+            "the key is encrypted and no password is configured",
+            hint = "set the password, or use an unencrypted key"
         );
     };
     let broken = || "the encrypted key is not valid PEM".to_owned();
@@ -37,11 +36,15 @@ pub fn decrypt(text: &str, password: Option<&Password>) -> Result<PrivateKeyDer<
     let length = text[from..].find(END).ok_or_else(broken)? + END.len();
     let (_, document) =
         SecretDocument::from_pem(&text[from..from + length]).map_err(|_| broken())?;
-    let sealed = EncryptedPrivateKeyInfoRef::try_from(document.as_bytes())
-        .map_err(|_| format!("the key is encrypted with an unsupported algorithm; {TO_PKCS8}"))?;
+    let sealed = EncryptedPrivateKeyInfoRef::try_from(document.as_bytes()).map_err(|_| {
+        err!(
+            "the key is encrypted with an unsupported algorithm",
+            hint = "{TO_PKCS8}"
+        )
+    })?;
     let key = sealed
         .decrypt(password.expose())
-        .map_err(|_| "could not decrypt the key; hint: check the password".to_owned())?;
+        .map_err(|_| err!("could not decrypt the key", hint = "check the password"))?;
     Ok(PrivatePkcs8KeyDer::from(key.as_bytes().to_vec()).into())
 }
 

@@ -1,11 +1,11 @@
 //! A certificate with its private key.
 
-use crate::error::TlsError;
 use crate::fingerprint::fingerprint;
 use crate::issuer::{Issuer, in_memory};
 use crate::legacy::parsable;
 use crate::pem::PemFile;
 use crate::{encrypted, provider};
+use pgherd_types::{Result, err};
 use rustls::pki_types::pem::{self, PemObject};
 use rustls::pki_types::{CertificateDer, PrivateKeyDer};
 use rustls::sign::CertifiedKey;
@@ -57,14 +57,11 @@ pub struct Identity {
 
 impl Identity {
     /// Blocks until the files are read.
-    pub fn read(files: &IdentityFiles) -> Result<Self, TlsError> {
+    pub fn read(files: &IdentityFiles) -> Result<Self> {
         Self::find_or_read(files, &[])
     }
 
-    pub(crate) fn find_or_read(
-        files: &IdentityFiles,
-        inline: &[PemFile],
-    ) -> Result<Self, TlsError> {
+    pub(crate) fn find_or_read(files: &IdentityFiles, inline: &[PemFile]) -> Result<Self> {
         let read = |path| PemFile::find_or_read(path, inline);
         let key = files.key.as_deref().filter(|key| *key != files.certificate);
         Ok(Self {
@@ -75,7 +72,7 @@ impl Identity {
     }
 
     /// A new certificate.
-    pub(crate) fn issued_by(issuer: &Issuer) -> Result<Self, TlsError> {
+    pub(crate) fn issued_by(issuer: &Issuer) -> Result<Self> {
         issuer.issue().map(Self::of_pem)
     }
 
@@ -89,12 +86,12 @@ impl Identity {
     }
 
     /// The certificate, followed by any intermediate certificates.
-    pub fn certificates(&self) -> Result<Vec<CertificateDer<'static>>, TlsError> {
+    pub fn certificates(&self) -> Result<Vec<CertificateDer<'static>>> {
         self.certificate.certificates()
     }
 
     /// The fingerprint of the certificate.
-    pub fn fingerprint(&self) -> Result<String, TlsError> {
+    pub fn fingerprint(&self) -> Result<String> {
         Ok(self
             .certificates()?
             .first()
@@ -115,34 +112,29 @@ impl Identity {
     }
 
     /// Loads the certificate and key, and verifies that they match.
-    pub fn certified(&self) -> Result<Arc<CertifiedKey>, TlsError> {
+    pub fn certified(&self) -> Result<Arc<CertifiedKey>> {
         let file = self.key.as_ref().unwrap_or(&self.certificate);
         let key = private_key(file, self.password.as_ref())?;
         let certificates = self.certificate.certificates()?;
         let for_comparison = certificates.iter().map(parsable).collect();
         let mut certified =
-            CertifiedKey::from_der(for_comparison, key, &provider()).map_err(|e| {
-                match e {
-            rustls::Error::InconsistentKeys(_) => file.error(format!(
-                "this key does not belong to the certificate in {}; hint: check whether both were \
-                 renewed",
-                self.certificate.path.display()
-            )),
-            rustls::Error::InvalidCertificate(cause) => {
-                self.certificate.error(format!("invalid certificate: {cause}"))
-            }
-            other => file.error(format!("could not load the key: {other}")),
-        }
+            CertifiedKey::from_der(for_comparison, key, &provider()).map_err(|e| match e {
+                rustls::Error::InconsistentKeys(_) => file.error(err!(
+                    "this key does not belong to the certificate in {}",
+                    self.certificate.path.display(),
+                    hint = "check whether both were renewed"
+                )),
+                rustls::Error::InvalidCertificate(cause) => self
+                    .certificate
+                    .error(format!("invalid certificate: {cause}")),
+                other => file.error(format!("could not load the key: {other}")),
             })?;
         certified.cert = certificates;
         Ok(Arc::new(certified))
     }
 }
 
-fn private_key(
-    file: &PemFile,
-    password: Option<&Password>,
-) -> Result<PrivateKeyDer<'static>, TlsError> {
+fn private_key(file: &PemFile, password: Option<&Password>) -> Result<PrivateKeyDer<'static>> {
     let text = String::from_utf8_lossy(&file.bytes);
     if encrypted::is_in(&text) {
         return encrypted::decrypt(&text, password).map_err(|what| file.error(what));

@@ -3,8 +3,8 @@
 //!
 //! The CA uses Ed25519, for which any 32 bytes are a private key and signatures are deterministic.
 
-use crate::error::TlsError;
 use crate::pem::PemFile;
+use pgherd_types::{Error, Result, err};
 use rcgen::{
     BasicConstraints, CertificateParams, DistinguishedName, DnType, ExtendedKeyUsagePurpose, IsCa,
     KeyPair, KeyUsagePurpose, PKCS_ED25519, date_time_ymd,
@@ -48,14 +48,14 @@ impl Issuer {
     }
 
     /// The CA's certificate in PEM format. It is the same on every node, and does not expire.
-    pub fn ca(&self) -> Result<String, TlsError> {
+    pub fn ca(&self) -> Result<String> {
         let certificate = ca_parameters().self_signed(&self.key()?).map_err(failed)?;
         Ok(certificate.pem())
     }
 
     /// A new certificate followed by its private key, in PEM format. etcd requires both key
     /// usages, because its JSON gateway connects to itself.
-    pub fn issue(&self) -> Result<String, TlsError> {
+    pub fn issue(&self) -> Result<String> {
         let mut parameters = leaf_parameters(&self.hosts)?;
         parameters.extended_key_usages = vec![
             ExtendedKeyUsagePurpose::ServerAuth,
@@ -67,18 +67,18 @@ impl Issuer {
         Ok(certificate.pem() + &key.serialize_pem())
     }
 
-    pub(crate) fn ca_file(&self) -> Result<PemFile, TlsError> {
+    pub(crate) fn ca_file(&self) -> Result<PemFile> {
         self.ca().map(in_memory)
     }
 
-    fn key(&self) -> Result<KeyPair, TlsError> {
+    fn key(&self) -> Result<KeyPair> {
         let der = PrivatePkcs8KeyDer::from([PKCS8_PREFIX, &self.seed].concat());
         KeyPair::from_pkcs8_der_and_sign_algo(&der, &PKCS_ED25519).map_err(failed)
     }
 }
 
 /// The validity begins in the past, so that a peer with a slow clock accepts the certificate.
-pub(crate) fn leaf_parameters(hosts: &[String]) -> Result<CertificateParams, TlsError> {
+pub(crate) fn leaf_parameters(hosts: &[String]) -> Result<CertificateParams> {
     let mut parameters = CertificateParams::new(hosts).map_err(failed)?;
     parameters.distinguished_name = name(DnType::OrganizationName, "pgherd");
     parameters.not_before = date_time_ymd(1975, 1, 1);
@@ -112,8 +112,8 @@ pub(crate) fn in_memory(pem: String) -> PemFile {
     }
 }
 
-pub(crate) fn failed(error: rcgen::Error) -> TlsError {
-    TlsError::general(format!("could not issue a certificate: {error}"))
+pub(crate) fn failed(error: rcgen::Error) -> Error {
+    err!("could not issue a certificate: {error}")
 }
 
 #[cfg(test)]

@@ -16,8 +16,7 @@ mod authorities;
 pub mod ciphers;
 pub mod client;
 mod encrypted;
-pub mod error;
-mod fingerprint;
+pub mod fingerprint;
 pub mod identity;
 mod issuer;
 mod legacy;
@@ -32,7 +31,7 @@ mod verify_client;
 mod verify_server;
 
 pub use client::{ClientFiles, ClientMaterial};
-pub use error::TlsError;
+
 pub use fingerprint::fingerprint_of;
 pub use identity::{IdentityFiles, Password};
 pub use issuer::Issuer;

@@ -1,6 +1,6 @@
 //! Reads and parses PEM files of limited size.
 
-use crate::error::TlsError;
+use pgherd_types::{Error, Result, err};
 use rustls::pki_types::CertificateDer;
 use rustls::pki_types::pem::PemObject;
 use serde::{Deserialize, Serialize};
@@ -26,13 +26,13 @@ impl fmt::Debug for PemFile {
 
 impl PemFile {
     /// Blocks until the file is read.
-    pub fn read(path: &Path) -> Result<Self, TlsError> {
-        let unreadable = |e: std::io::Error| TlsError::of(path, plain(&e));
+    pub fn read(path: &Path) -> Result<Self> {
+        let unreadable = |e: std::io::Error| in_file(path, plain(&e));
         let file = std::fs::File::open(path).map_err(unreadable)?;
         if !file.metadata().map_err(unreadable)?.is_file() {
-            return Err(TlsError::of(
+            return Err(in_file(
                 path,
-                "not a regular file; hint: specify a PEM file",
+                err!("not a regular file", hint = "specify a PEM file"),
             ));
         }
         let mut bytes = Vec::new();
@@ -40,10 +40,7 @@ impl PemFile {
             .read_to_end(&mut bytes)
             .map_err(unreadable)?;
         if bytes.len() as u64 > FILE_BYTES_MAX {
-            return Err(TlsError::of(
-                path,
-                format!("larger than {FILE_BYTES_MAX} bytes"),
-            ));
+            return Err(in_file(path, format!("larger than {FILE_BYTES_MAX} bytes")));
         }
         Ok(Self {
             path: path.to_owned(),
@@ -52,13 +49,13 @@ impl PemFile {
     }
 
     /// Like `read`, unless `inline` has the content for this path.
-    pub(crate) fn find_or_read(path: &Path, inline: &[Self]) -> Result<Self, TlsError> {
+    pub(crate) fn find_or_read(path: &Path, inline: &[Self]) -> Result<Self> {
         let found = inline.iter().find(|file| file.path == path);
         found.cloned().map_or_else(|| Self::read(path), Ok)
     }
 
     /// All certificates, in file order. Fails if there is none.
-    pub fn certificates(&self) -> Result<Vec<CertificateDer<'static>>, TlsError> {
+    pub fn certificates(&self) -> Result<Vec<CertificateDer<'static>>> {
         let certificates: Vec<_> = CertificateDer::pem_slice_iter(&self.bytes)
             .collect::<Result<_, _>>()
             .map_err(|e| self.error(format!("not valid PEM: {e}")))?;
@@ -70,19 +67,26 @@ impl PemFile {
         }
     }
 
-    pub fn error(&self, what: impl Into<String>) -> TlsError {
-        TlsError::of(&self.path, what)
+    pub fn error(&self, what: impl Into<Error>) -> Error {
+        in_file(&self.path, what)
     }
 }
 
 /// Describes an I/O error, with a hint where there is one.
-fn plain(error: &std::io::Error) -> String {
+fn plain(error: &std::io::Error) -> Error {
     match error.kind() {
-        ErrorKind::NotFound => "no such file".to_owned(),
+        ErrorKind::NotFound => err!("no such file"),
         ErrorKind::PermissionDenied => {
-            "permission denied; hint: make the file readable for the user that runs pgherd"
-                .to_owned()
+            err!(
+                "permission denied",
+                hint = "make the file readable for the user that runs pgherd"
+            )
         }
-        _ => format!("could not read the file: {error}"),
+        _ => err!("could not read the file: {error}"),
     }
+}
+
+/// The cause must not contain key material.
+fn in_file(path: &Path, cause: impl Into<Error>) -> Error {
+    err!("{}", path.display(), source = cause.into())
 }

@@ -5,10 +5,10 @@
 //! signature algorithm, and Ed25519 has none. ECDSA signatures are random, so the CA's certificate
 //! is stored with the key, which gives it the same fingerprint on every member.
 
-use crate::error::TlsError;
 use crate::issuer::{ca_parameters, failed, leaf_parameters, name};
 use base64::Engine;
 use base64::engine::general_purpose::URL_SAFE_NO_PAD as BASE64;
+use pgherd_types::Result;
 use pkcs8::der::pem::{self, LineEnding};
 use rcgen::{
     CertificateParams, DnType, ExtendedKeyUsagePurpose, KeyIdMethod, KeyPair,
@@ -35,7 +35,7 @@ impl fmt::Debug for PostgresCa {
 
 impl PostgresCa {
     /// A new CA as one secret word, `KEY.CERTIFICATE`, for `parse`.
-    pub fn generate() -> Result<String, TlsError> {
+    pub fn generate() -> Result<String> {
         let key = KeyPair::generate_for(&PKCS_ECDSA_P256_SHA256).map_err(failed)?;
         let certificate = parameters(&key).self_signed(&key).map_err(failed)?;
         let parts = [key.serialized_der(), certificate.der()];
@@ -74,7 +74,7 @@ impl PostgresCa {
     }
 
     /// A new server certificate followed by its private key, in PEM format.
-    pub fn issue(&self, hosts: &[String]) -> Result<String, TlsError> {
+    pub fn issue(&self, hosts: &[String]) -> Result<String> {
         let mut leaf = leaf_parameters(hosts)?;
         leaf.extended_key_usages = vec![ExtendedKeyUsagePurpose::ServerAuth];
         // Before version 15, libpq compares an IP address only with the DNS names.
@@ -90,7 +90,7 @@ impl PostgresCa {
     }
 }
 
-fn key_pair(der: &[u8]) -> Result<KeyPair, TlsError> {
+fn key_pair(der: &[u8]) -> Result<KeyPair> {
     KeyPair::from_pkcs8_der_and_sign_algo(&PrivatePkcs8KeyDer::from(der), &PKCS_ECDSA_P256_SHA256)
         .map_err(failed)
 }

@@ -4,8 +4,8 @@
 //! checked. webpki is not used, because it rejects the version 1 lists that `openssl ca -gencrl`
 //! creates without a CRL number.
 
-use crate::error::TlsError;
 use crate::pem::PemFile;
+use pgherd_types::Result;
 use rustls::pki_types::pem::PemObject;
 use rustls::pki_types::{CertificateDer, CertificateRevocationListDer};
 use std::path::PathBuf;
@@ -21,7 +21,7 @@ pub struct Revocations(Vec<(Name, Vec<RevokedCert>)>);
 
 impl Revocations {
     /// Blocks until the PEM files are read.
-    pub fn read(files: &[PathBuf]) -> Result<Self, TlsError> {
+    pub fn read(files: &[PathBuf]) -> Result<Self> {
         let mut lists = Vec::new();
         for path in files {
             let file = PemFile::read(path)?;

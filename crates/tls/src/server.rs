@@ -1,13 +1,13 @@
 //! Server configuration: the server certificate and the verification of client certificates.
 
 use crate::authorities::Authorities;
-use crate::error::TlsError;
 use crate::identity::{Identity, IdentityFiles};
 use crate::issuer::Issuer;
 use crate::pem::PemFile;
 use crate::postgres_ca::PostgresCa;
 use crate::verify_client::VerifyClientCertificate;
 use crate::{HTTP_1_1, ciphers, provider};
+use pgherd_types::{Error, Result, bail};
 use rustls::ServerConfig;
 use rustls::pki_types::UnixTime;
 use rustls::server::WebPkiClientVerifier;
@@ -70,7 +70,7 @@ pub struct ServerMaterial {
 
 impl ServerFiles {
     /// Blocks until the files are read.
-    pub fn read(&self) -> Result<ServerMaterial, TlsError> {
+    pub fn read(&self) -> Result<ServerMaterial> {
         let needed = self.verify_client != VerifyClient::None;
         let (authorities, identity) = match &self.identity {
             ServerIdentity::Issued(issuer) => {
@@ -102,7 +102,7 @@ impl ServerMaterial {
 
     /// Returns why a client with this certificate would be rejected. `None` if it is accepted, or
     /// if no certificate is requested.
-    pub fn refusal_of_client(&self, identity: &Identity) -> Result<Option<String>, TlsError> {
+    pub fn refusal_of_client(&self, identity: &Identity) -> Result<Option<String>> {
         let certificates = identity.certificates()?;
         let (Some(verifier), [own, intermediates @ ..]) =
             (self.client_verifier()?, certificates.as_slice())
@@ -116,16 +116,15 @@ impl ServerMaterial {
     }
 
     /// Builds the rustls configuration.
-    pub fn config(&self) -> Result<Arc<ServerConfig>, TlsError> {
+    pub fn config(&self) -> Result<Arc<ServerConfig>> {
         let mut provider = rustls::crypto::ring::default_provider();
         if let Some(text) = &self.ciphers {
-            provider.cipher_suites =
-                ciphers::chosen(text, &provider.cipher_suites).map_err(TlsError::general)?;
+            provider.cipher_suites = ciphers::chosen(text, &provider.cipher_suites)?;
         }
         let builder = ServerConfig::builder_with_provider(Arc::new(provider));
         let builder = builder
             .with_safe_default_protocol_versions()
-            .map_err(|e| TlsError::general(e.to_string()))?;
+            .map_err(Error::new)?;
         let builder = match self.client_verifier()? {
             Some(verifier) => builder.with_client_cert_verifier(verifier),
             None => builder.with_no_client_auth(),
@@ -136,14 +135,12 @@ impl ServerMaterial {
         Ok(Arc::new(config))
     }
 
-    fn client_verifier(&self) -> Result<Option<Arc<dyn ClientCertVerifier>>, TlsError> {
+    fn client_verifier(&self) -> Result<Option<Arc<dyn ClientCertVerifier>>> {
         if self.verify_client == VerifyClient::None {
             return Ok(None);
         }
         let Some(file) = &self.authorities else {
-            return Err(TlsError::general(
-                "verify_client requires a cafile with the CA of the client certificates",
-            ));
+            bail!("verify_client requires a cafile with the CA of the client certificates");
         };
         let authorities = Authorities::of_bundle(file)?;
         let builder =

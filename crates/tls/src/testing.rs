@@ -1,5 +1,6 @@
 //! Certificates and handshakes for tests.
 
+use pgherd_types::{Result, err};
 use rcgen::{BasicConstraints, CertificateParams, DnType, IsCa, KeyPair, date_time_ymd};
 use rustls::pki_types::ServerName;
 use rustls::{ClientConfig, ClientConnection, ServerConfig, ServerConnection};
@@ -49,7 +50,7 @@ pub fn handshake_with(
     host: &str,
     client: Arc<ClientConfig>,
     server: &Arc<ServerConfig>,
-) -> Result<(), String> {
+) -> Result<()> {
     let name = ServerName::try_from(host.to_owned()).unwrap();
     let mut client = ClientConnection::new(client, name).unwrap();
     let mut server = ServerConnection::new(server.clone()).unwrap();
@@ -63,7 +64,7 @@ pub fn handshake_with(
             server.read_tls(&mut unread).unwrap();
             server
                 .process_new_packets()
-                .map_err(|e| format!("server: {e}"))?;
+                .map_err(|e| err!("server: {e}"))?;
         }
         let mut sent = Vec::new();
         while server.wants_write() {
@@ -74,7 +75,7 @@ pub fn handshake_with(
             client.read_tls(&mut unread).unwrap();
             client
                 .process_new_packets()
-                .map_err(|e| format!("client: {e}"))?;
+                .map_err(|e| err!("client: {e}"))?;
         }
     }
     Ok(())

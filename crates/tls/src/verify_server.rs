@@ -6,6 +6,7 @@ use crate::legacy::{LegacyCertificate, parsable};
 use crate::provider;
 use crate::revocation::Revocations;
 use pgherd_log_once::LogOnce;
+use pgherd_types::log_warning;
 use rustls::client::WebPkiServerVerifier;
 use rustls::client::danger::{HandshakeSignatureValid, ServerCertVerified, ServerCertVerifier};
 use rustls::crypto::CryptoProvider;
@@ -159,10 +160,11 @@ impl ServerCertVerifier for VerifyServer {
         match (verdict, &self.untrusted_warning) {
             (Err(refusal), Some(warning)) => {
                 if warning.is_first() {
-                    log::warn!(
+                    log_warning!(
                         "could not verify the certificate of {} ({refusal}); continuing without \
-                         protection against man-in-the-middle attacks; hint: set cacert",
-                        name.to_str()
+                         protection against man-in-the-middle attacks",
+                        name.to_str(),
+                        hint = "set cacert"
                     );
                 }
                 Ok(ServerCertVerified::assertion())

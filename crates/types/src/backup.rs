@@ -1,6 +1,6 @@
 //! What a member with a `backup` section publishes about the repository.
 
-use crate::WallTime;
+use crate::{Error, WallTime};
 use serde::{Deserialize, Serialize};
 
 #[derive(Copy, Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
@@ -55,7 +55,7 @@ pub struct BackupProblem {
     /// One of [`Self::IDS`], unless a later release has published it.
     pub id: String,
     /// Includes a hint.
-    pub text: String,
+    pub text: Error,
 }
 
 impl BackupProblem {
@@ -83,11 +83,11 @@ impl BackupProblem {
     ];
 
     /// The member key has a limited size, so a long text is cut.
-    pub fn new(id: &str, text: &str) -> Self {
+    pub fn new(id: &str, text: &Error) -> Self {
         const CHARACTERS_MAX: usize = 700;
         Self {
             id: id.to_owned(),
-            text: text.chars().take(CHARACTERS_MAX).collect(),
+            text: text.truncated(CHARACTERS_MAX),
         }
     }
 }

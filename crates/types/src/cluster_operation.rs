@@ -3,7 +3,7 @@
 
 use crate::restore::{Restore, RestoreTarget, RestoredTimeline};
 use crate::upgrade::Upgrade;
-use crate::{Lsn, MemberName, Revision, SystemId};
+use crate::{Error, Lsn, MemberName, Revision, SystemId};
 use serde::{Deserialize, Serialize};
 
 /// The `operation` key. It remains after the operation has ended, until the next one begins.
@@ -98,7 +98,7 @@ pub struct RollingRestart {
     /// The leader's WAL position when the step began.
     pub position: Lsn,
     /// Why the restart has stopped.
-    pub error: Option<String>,
+    pub error: Option<Error>,
 }
 
 impl RollingRestart {
@@ -135,9 +135,9 @@ pub struct MemberProgress {
     pub step: usize,
     pub stage: Stage,
     /// Why the member cannot continue. For the check of an upgrade, the obstacles.
-    pub errors: Vec<String>,
+    pub errors: Vec<Error>,
     /// What an operator should know, although the operation can continue.
-    pub notes: Vec<String>,
+    pub notes: Vec<Error>,
     /// Check of an upgrade: this standby is streaming and has replayed [`Upgrade::position`]. `None`
     /// in other phases, and from a release that does not report it.
     #[serde(skip_serializing_if = "Option::is_none")]

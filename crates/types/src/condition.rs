@@ -1,6 +1,6 @@
 //! A lasting failure of a member, as its member key and its REST API report it.
 
-use crate::WallTime;
+use crate::{Error, WallTime};
 use serde::{Deserialize, Serialize};
 use std::fmt;
 
@@ -56,6 +56,12 @@ pub struct Condition {
 
 impl fmt::Display for Condition {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "{}; hint: {}", self.cause, self.remedy)
+        Error::from(self).fmt(f)
+    }
+}
+
+impl From<Condition> for Error {
+    fn from(condition: Condition) -> Self {
+        Self::from(condition.cause).with_hint(condition.remedy)
     }
 }

@@ -3,6 +3,7 @@
 //! An [`Error`] is for people. A caller that decides by the cause needs an enum instead.
 
 use serde::{Deserialize, Deserializer, Serialize, Serializer};
+use std::cmp::Ordering;
 use std::fmt::{self, Display};
 
 const HINT_LABEL: &str = "; hint: ";
@@ -28,8 +29,8 @@ impl Error {
     }
 
     /// Decodes an error from the DCS or the REST API, whose formats have one string for all parts.
-    pub fn from_wire(text: &str) -> Self {
-        let mut parts = text.split(HINT_LABEL);
+    pub fn from_wire(text: impl AsRef<str>) -> Self {
+        let mut parts = text.as_ref().split(HINT_LABEL);
         Self::new(parts.next().unwrap_or_default()).with_hints(parts)
     }
 
@@ -41,6 +42,12 @@ impl Error {
             hints: std::mem::take(&mut self.0.hints),
             source: Some(self),
         }))
+    }
+
+    /// The inverse of [`Self::context`], for a context that is a location, such as a key.
+    pub fn split_context(&self) -> Option<(&str, Self)> {
+        let source = self.0.source.clone()?;
+        Some((&self.0.message, source.with_hints(&self.0.hints)))
     }
 
     /// Embeds the cause in another sentence, and keeps the hint at the end.
@@ -131,6 +138,18 @@ impl PartialEq for Error {
 
 impl Eq for Error {}
 
+impl Ord for Error {
+    fn cmp(&self, other: &Self) -> Ordering {
+        self.to_string().cmp(&other.to_string())
+    }
+}
+
+impl PartialOrd for Error {
+    fn partial_cmp(&self, other: &Self) -> Option<Ordering> {
+        Some(self.cmp(other))
+    }
+}
+
 impl std::error::Error for Error {
     fn source(&self) -> Option<&(dyn std::error::Error + 'static)> {
         Some(self.0.source.as_ref()?)
@@ -145,7 +164,13 @@ impl Serialize for Error {
 
 impl<'de> Deserialize<'de> for Error {
     fn deserialize<D: Deserializer<'de>>(deserializer: D) -> Result<Self, D::Error> {
-        String::deserialize(deserializer).map(|text| Self::from_wire(&text))
+        String::deserialize(deserializer).map(Self::from_wire)
+    }
+}
+
+impl From<Error> for serde_json::Value {
+    fn from(error: Error) -> Self {
+        error.to_string().into()
     }
 }
 
@@ -164,10 +189,16 @@ impl From<&str> for Error {
     }
 }
 
+impl From<serde_json::Error> for Error {
+    fn from(error: serde_json::Error) -> Self {
+        Self::new(error)
+    }
+}
+
 /// An `io::Error` can carry an `Error` through an interface of the standard library.
 impl From<std::io::Error> for Error {
     fn from(error: std::io::Error) -> Self {
-        error.downcast().unwrap_or_else(Self::new)
+        error.downcast().unwrap_or_default()
     }
 }
 
@@ -241,6 +272,9 @@ macro_rules! log_warning {
 /// Logs an [`err!`] as an error.
 #[macro_export]
 macro_rules! log_error {
+    (target: $target:literal, $($error:tt)+) => {
+        ::log::error!(target: $target, "{}", $crate::err!($($error)+))
+    };
     ($($error:tt)+) => {
         ::log::error!("{}", $crate::err!($($error)+))
     };

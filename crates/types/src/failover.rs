@@ -1,6 +1,6 @@
 //! The loss of a leader, and the summary of the failover or switchover that follows it.
 
-use crate::{Instant, MemberName, Timeline, WallTime};
+use crate::{Error, Instant, MemberName, Timeline, WallTime, err};
 use serde::{Deserialize, Serialize};
 use std::fmt;
 
@@ -74,15 +74,14 @@ impl Stall {
     }
 }
 
-impl fmt::Display for Stall {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(
-            f,
-            "it was only stalled or unreachable for about {}.{} s; hint: `pgherd edit-config -s \
-             early_failover_timeout={}` tolerates that if the lease (ttl) outlasts the stall, and \
-             delays every early failover as long",
+impl Stall {
+    pub fn warning(&self) -> Error {
+        err!(
+            "it was only stalled or unreachable for about {}.{} s",
             self.ms / 1000,
             self.ms % 1000 / 100,
+            hint = "`pgherd edit-config -s early_failover_timeout={}` tolerates that if the lease \
+                    (ttl) outlasts the stall, and delays every early failover as long",
             self.tolerated_by_s()
         )
     }

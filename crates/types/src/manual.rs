@@ -1,6 +1,6 @@
 //! Operator requests: switchover, failover, restart and reinitialization.
 
-use crate::{MemberName, Revision, Role, WallTime};
+use crate::{Error, MemberName, Revision, Role, WallTime};
 use std::time::Duration;
 
 /// The scheduled time of a switchover.
@@ -149,6 +149,6 @@ pub enum NodeRequestResult {
     StillStarting,
     /// PostgreSQL cannot start with its current configuration. Holds the cause and what was done
     /// instead.
-    SettingsRefused(String),
-    Failed(String),
+    SettingsRefused(Error),
+    Failed(Error),
 }

@@ -1,8 +1,8 @@
 //! Cluster members, as described by their member keys.
 
 use crate::{
-    BackupReport, CopyProgress, LeaseId, Lsn, MemberPoolers, MemberProgress, ScheduledRestart,
-    ServerPhase, StandbyLag, Tags, Timeline, Upstream, kept_name,
+    BackupReport, CopyProgress, Error, LeaseId, Lsn, MemberPoolers, MemberProgress,
+    ScheduledRestart, ServerPhase, StandbyLag, Tags, Timeline, Upstream, kept_name,
 };
 use serde::{Deserialize, Serialize};
 use std::borrow::Cow;
@@ -148,9 +148,9 @@ pub struct MemberDoc {
     /// false). It is not yet a valid source for pg_rewind.
     pub checkpoint_pending: bool,
     /// pgherd extension (`pgherd_reason`): a description of the member's current problem.
-    pub trouble: Option<String>,
+    pub trouble: Option<Error>,
     /// pgherd extension: why the member cannot currently be promoted, apart from its tags and lag.
-    pub ineligible: Option<String>,
+    pub ineligible: Option<Error>,
     /// pgherd extension: the member has seen the DCS go back in time, and no leader has repaired
     /// the keys yet. Holds the highest timeline that had been reserved.
     pub dcs_rollback: Option<Timeline>,

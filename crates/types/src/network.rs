@@ -1,8 +1,7 @@
 //! The warning that the leader's network is slow. pgherd takes no action; an operator decides
 //! whether to switch over.
 
-use crate::MemberName;
-use std::fmt;
+use crate::{Error, MemberName, err};
 
 /// Evidence that the slow network is the leader's rather than a standby's. Times are in
 /// milliseconds.
@@ -20,8 +19,8 @@ pub struct SlowNetwork {
     pub better_dcs_ms: u64,
 }
 
-impl fmt::Display for SlowNetwork {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+impl SlowNetwork {
+    pub fn warning(&self) -> Error {
         let Self {
             store,
             dcs_ms,
@@ -29,11 +28,11 @@ impl fmt::Display for SlowNetwork {
             better,
             better_dcs_ms,
         } = self;
-        write!(
-            f,
+        err!(
             "the network of this leader is slow: {store} latency is at least {dcs_ms} ms \
-             ({better_dcs_ms} ms from {better}) and standby flush lag is at least {standbys_ms} ms; \
-             hint: consider pgherd switchover --candidate {better}"
+             ({better_dcs_ms} ms from {better}) and standby flush lag is at least {standbys_ms} \
+             ms",
+            hint = "consider pgherd switchover --candidate {better}"
         )
     }
 }

@@ -2,7 +2,7 @@
 //! a reader must compare their deadlines with the boot-time clock.
 
 use crate::{
-    Candidacy, Cluster, CopyProgress, Counts, DcsSurvey, Disk, EarlyReport, FailoverSummary,
+    Candidacy, Cluster, CopyProgress, Counts, DcsSurvey, Disk, EarlyReport, Error, FailoverSummary,
     Instant, LeaderLoss, MemberName, PostgresState, Resignation, Revision, Role, ScheduledRestart,
     ServerPhase, Settings, SlotNote, SlowNetwork, StoreDescription, SystemId, Tags, Timeline,
     WallTime,
@@ -18,7 +18,7 @@ pub struct ReasonText {
     /// A stable identifier, such as `LeaderWithLock`.
     pub id: String,
     /// The log message.
-    pub text: String,
+    pub text: Error,
 }
 
 /// A switchover or failover request that the leader rejected.
@@ -28,7 +28,7 @@ pub struct RefusedRequest {
     #[serde(rename = "revision")]
     pub mod_revision: Revision,
     #[serde(rename = "why")]
-    pub cause: String,
+    pub cause: Error,
 }
 
 /// A node's published state.
@@ -106,9 +106,9 @@ pub struct NodeStatus {
     /// The promotion that began this node's current term as the leader.
     pub own_failover: Option<FailoverSummary>,
     /// The problems that the kernel has found, each with its subject.
-    pub troubles: Vec<(&'static str, String)>,
+    pub troubles: Vec<(&'static str, Error)>,
     /// Why an operation on PostgreSQL keeps failing.
-    pub failing_operation: Option<String>,
+    pub failing_operation: Option<Error>,
     /// The most severe first.
     pub conditions: Vec<crate::Condition>,
     /// The reason for the current decision.

@@ -1,6 +1,6 @@
 //! Operations on PostgreSQL. Only one runs at a time.
 
-use crate::{Decoding, Lsn, MemberName, RestoreStep, Timeline, UpgradeStep};
+use crate::{Decoding, Error, Lsn, MemberName, RestoreStep, Timeline, UpgradeStep};
 use serde::Serialize;
 use std::collections::BTreeMap;
 
@@ -163,11 +163,10 @@ pub struct Progress {
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub enum OperationEnd {
     Done,
-    /// The state of PostgreSQL is unknown until the next observation. The text describes the
-    /// failure and includes a hint.
-    Failed(String),
+    /// The state of PostgreSQL is unknown until the next observation.
+    Failed(Error),
     /// The `pre_promote` script has vetoed the promotion.
-    Refused(String),
+    Refused(Error),
     Cancelled,
     /// The operation was skipped or aborted because its fence deadline had passed.
     TooLate,
@@ -175,7 +174,7 @@ pub enum OperationEnd {
 
 impl OperationEnd {
     /// The error, if the operation failed or was vetoed.
-    pub fn failure(&self) -> Option<&str> {
+    pub fn failure(&self) -> Option<&Error> {
         match self {
             Self::Failed(cause) | Self::Refused(cause) => Some(cause),
             Self::Done | Self::Cancelled | Self::TooLate => None,

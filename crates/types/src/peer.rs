@@ -1,6 +1,6 @@
 //! The status of other members, as probed before an election.
 
-use crate::{Instant, Lsn, MemberName, Timeline};
+use crate::{Error, Instant, Lsn, MemberName, Timeline};
 use std::collections::BTreeSet;
 
 #[derive(Clone, PartialEq, Eq, Debug)]
@@ -15,11 +15,11 @@ pub struct PeerTarget {
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub enum PeerResponse {
     /// The member is unreachable, or its PostgreSQL has no WAL position. Holds the cause.
-    Silent(String),
+    Silent(Error),
     /// The position is unavailable, but the member may be alive: its certificate is rejected, the
     /// response is an error or is malformed, or this node could not send the request. Holds the
     /// cause.
-    Unreadable(String),
+    Unreadable(Error),
     /// A valid status.
     Status(PeerStatus),
 }

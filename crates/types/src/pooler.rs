@@ -1,6 +1,6 @@
 //! Connection poolers (PgBouncer), which are paused during a switchover or a planned restart.
 
-use crate::{Instant, MemberName};
+use crate::{Error, Instant, MemberName};
 use serde::{Deserialize, Serialize};
 use std::time::Duration;
 
@@ -86,7 +86,7 @@ pub struct MemberPoolers {
     pub response: Option<PauseResponse>,
     /// Why the member cannot pause its poolers or point them at the leader.
     #[serde(skip_serializing_if = "Vec::is_empty")]
-    pub problems: Vec<String>,
+    pub problems: Vec<Error>,
 }
 
 /// The server to which poolers route their clients.

@@ -2,7 +2,7 @@
 
 pub use crate::slot::SeenSlot;
 use crate::{
-    HistoryRow, Instant, LocalCommits, Lsn, Now, Progress, Timeline, WalPadding, WallTime,
+    Error, HistoryRow, Instant, LocalCommits, Lsn, Now, Progress, Timeline, WalPadding, WallTime,
 };
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeSet;
@@ -93,7 +93,7 @@ pub enum DataDirectory {
     /// The directory is missing or contains no PostgreSQL files, so it may be initialized.
     Empty,
     /// The directory cannot be read or used. Holds the cause and a hint.
-    Unusable(String),
+    Unusable(Error),
     /// A PostgreSQL data directory.
     Present(ControlData),
 }
@@ -168,11 +168,11 @@ pub struct RunningServer {
     pub in_recovery: bool,
     /// Why the server rejects new connections from the agent, with a hint: too many clients, a
     /// changed password or a missing `pg_hba.conf` entry, for example.
-    pub refuses: Option<String>,
+    pub refuses: Option<Error>,
     /// The cause in `refuses` is a system error, such as lost shared memory.
     pub is_broken: bool,
     /// Why the server would fail to restart with its current configuration, if it would.
-    pub refuses_restart: Option<String>,
+    pub refuses_restart: Option<Error>,
     /// Primary: the rows of its timeline's history file (ancestors, oldest first; `at` and
     /// `new_leader` unset); empty on timeline 1 and on a standby.
     pub history: Vec<HistoryRow>,
@@ -192,16 +192,16 @@ pub struct RunningServer {
     pub replay_paused: bool,
     /// PostgreSQL has paused replay because a parameter is lower here than on the primary. Names
     /// the parameter and the required value. Replay resumes only after a restart.
-    pub replay_held_up: Option<String>,
+    pub replay_held_up: Option<Error>,
     /// Why replay has not advanced since an earlier observation, although there is WAL to replay.
-    pub replay_stall: Option<String>,
+    pub replay_stall: Option<Error>,
     /// Describes a process that has been blocked in one write for a long time, and its wait event.
-    pub stuck_write: Option<String>,
+    pub stuck_write: Option<Error>,
     /// The WAL receiver is streaming.
     pub streaming: bool,
     pub receiver_pid: Option<u32>,
     /// Why this standby has not been streaming for several seconds, with a hint.
-    pub stream_error: Option<String>,
+    pub stream_error: Option<Error>,
     /// Streaming fails because the upstream has removed WAL that this standby still needs.
     pub wal_removed: bool,
     /// The last position that the sender reported to the WAL receiver.
@@ -278,7 +278,7 @@ pub enum Server {
     /// committed. The server only archives WAL and sends it to standbys.
     Archiving,
     /// A postmaster is alive but did not respond in time. Holds a description of the failed check.
-    Unresponsive(String),
+    Unresponsive(Error),
     /// The server rejects the agent's connections or queries ([`RunningServer::refuses`]), but may
     /// still be serving clients. Role, timeline and position are derived from its files and
     /// processes. The fields about slots, standbys and synchronous replication are empty.
@@ -335,7 +335,7 @@ impl Promotion {
 /// Why a standby has not reached a consistent state and so accepts no connections.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct StartTrouble {
-    pub cause: String,
+    pub cause: Error,
     /// The upstream has removed WAL that the standby still needs.
     pub wal_removed: bool,
 }
@@ -367,8 +367,8 @@ impl PostgresState {
         matches!(self.server, Server::WarmStandby(_))
     }
     /// Why the server rejects the agent's connections, with a hint.
-    pub fn refusal(&self) -> Option<&str> {
-        self.serving()?.refuses.as_deref()
+    pub fn refusal(&self) -> Option<&Error> {
+        self.serving()?.refuses.as_ref()
     }
     /// The state after the promotion. Parameters, slots and connections are carried over from this
     /// observation. `None` if this observation does not show a running standby.

@@ -1,6 +1,6 @@
 //! A point-in-time recovery of the whole cluster: its state in the DCS, and the work on a member.
 
-use crate::{Lsn, MemberName, ShutdownCheckpoint, SystemId, Timeline, WallTime};
+use crate::{Error, Lsn, MemberName, ShutdownCheckpoint, SystemId, Timeline, WallTime};
 use serde::{Deserialize, Serialize};
 
 #[derive(Copy, Clone, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
@@ -132,13 +132,13 @@ pub struct RestoreFindings {
     /// The highest timeline in the archive.
     pub highest_timeline: Timeline,
     #[serde(skip_serializing_if = "Vec::is_empty")]
-    pub warnings: Vec<String>,
+    pub warnings: Vec<Error>,
     /// Without a primary: the end of the WAL in the archive and on this member.
     #[serde(skip)]
     pub wal_end: Option<ShutdownCheckpoint>,
     /// Without a primary: why this member cannot reach the target. One with more WAL may.
     #[serde(skip)]
-    pub obstacle: Option<String>,
+    pub obstacle: Option<Error>,
 }
 
 #[derive(Clone, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
@@ -160,7 +160,7 @@ pub struct Restore {
     /// The highest timeline that earlier work of this operation may have created.
     pub abandoned_timeline: Option<Timeline>,
     /// The obstacles, or why the restore was aborted or is reverted automatically.
-    pub errors: Vec<String>,
+    pub errors: Vec<Error>,
     /// No primary was running at the request. The member with the most WAL does the work.
     pub without_primary: bool,
     /// Every member keeps its data until the restore is finished, because none is known to work.

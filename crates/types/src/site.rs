@@ -1,6 +1,8 @@
 //! Sites: availability zones or data centers, whose members can be lost together. Their names are
 //! compared exactly.
 
+use crate::{Result, err};
+
 /// `synchronous_cross_site`: where synchronous standbys are chosen, relative to the primary.
 #[derive(Copy, Clone, PartialEq, Eq, Hash, Debug, Default)]
 pub enum CrossSite {
@@ -63,11 +65,11 @@ impl CrossSite {
 const NAME_BYTES_MAX: usize = 128;
 
 /// Returns the cause if this text is not the name of a site.
-pub fn validate(name: &str) -> Result<(), String> {
+pub fn validate(name: &str) -> Result<()> {
     if name.is_empty() || name != name.trim() {
-        Err("must not be empty, or begin or end with a space".to_owned())
+        Err(err!("must not be empty, or begin or end with a space"))
     } else if name.len() > NAME_BYTES_MAX || name.chars().any(char::is_control) {
-        Err(format!(
+        Err(err!(
             "must have at most {NAME_BYTES_MAX} bytes and no control characters"
         ))
     } else {

@@ -1,6 +1,6 @@
 //! Replication slots: their configuration, their observed state, and changes to them.
 
-use crate::{Lsn, MemberName, Upstream};
+use crate::{Error, Lsn, MemberName, Upstream};
 use std::collections::{BTreeMap, BTreeSet};
 
 /// The database and output plugin of a logical slot.
@@ -241,7 +241,7 @@ pub struct LeaderSlots {
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct SlotFault {
     /// The server's error message.
-    pub text: String,
+    pub text: Error,
     /// WAL that the slot needs is not available on this server.
     pub wal_is_gone: bool,
 }
@@ -265,7 +265,7 @@ pub struct SlotNote {
     /// The condition, as a single word.
     pub state: &'static str,
     /// A description with a hint.
-    pub text: String,
+    pub text: Error,
 }
 
 #[cfg(test)]

@@ -1,6 +1,6 @@
 //! A major upgrade: its state in the DCS, the work on each member, and what a member has recorded.
 
-use crate::{ControlData, Lsn, MemberName, Stage, SystemId, Timeline};
+use crate::{ControlData, Error, Lsn, MemberName, Stage, SystemId, Timeline};
 use serde::{Deserialize, Serialize};
 
 #[derive(Copy, Clone, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
@@ -86,10 +86,10 @@ pub struct Upgrade {
     /// Set once `pg_upgrade` has succeeded.
     pub converted: Option<Converted>,
     /// The obstacles, or why the upgrade was aborted.
-    pub errors: Vec<String>,
-    pub notes: Vec<String>,
+    pub errors: Vec<Error>,
+    pub notes: Vec<Error>,
     /// What has gone wrong after the commit without stopping the upgrade.
-    pub warnings: Vec<String>,
+    pub warnings: Vec<Error>,
     /// How long writes will probably wait, in milliseconds.
     pub estimate_ms: Option<u64>,
     /// How long writes have waited, in milliseconds; `None` if the leader has changed.
@@ -156,12 +156,12 @@ pub struct UpgradeRecord {
     pub to: u32,
     pub stage: Stage,
     /// The obstacles that the check has found.
-    pub errors: Vec<String>,
-    pub notes: Vec<String>,
+    pub errors: Vec<Error>,
+    pub notes: Vec<Error>,
     /// The check has found a WAL archive in use.
     pub uses_archive: bool,
     /// What the task `Finish` could not do.
-    pub warnings: Vec<String>,
+    pub warnings: Vec<Error>,
     /// Leader only.
     pub estimate_ms: Option<u64>,
     /// From the stage `Linked` on.

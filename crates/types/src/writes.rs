@@ -1,7 +1,7 @@
 //! The writes that a node makes to the DCS, each with its precondition.
 
 use crate::{
-    ClusterOperation, FailoverKey, FailoverSummary, HistoryRow, LeaderKey, Lsn, MemberDoc,
+    ClusterOperation, Error, FailoverKey, FailoverSummary, HistoryRow, LeaderKey, Lsn, MemberDoc,
     MemberName, Revision, StatusKey, SyncNames, SystemId, Timeline,
 };
 use std::collections::BTreeMap;
@@ -148,10 +148,10 @@ pub enum DcsError {
     LeaseExpired,
     /// The DCS rejected the request, for example for lack of permission or space. Nothing was
     /// written.
-    Denied(String),
+    Denied(Error),
     /// There was no usable response in time, and reading the key back did not show whether the
     /// request took effect.
-    OutcomeUnknown(String),
+    OutcomeUnknown(Error),
 }
 
 impl fmt::Display for DcsError {
@@ -160,7 +160,16 @@ impl fmt::Display for DcsError {
             Self::Conflict => f.write_str("the key was modified concurrently"),
             Self::KeyMissing => f.write_str("the leader key was removed"),
             Self::LeaseExpired => f.write_str("the lease has expired"),
-            Self::Denied(cause) | Self::OutcomeUnknown(cause) => f.write_str(cause),
+            Self::Denied(cause) | Self::OutcomeUnknown(cause) => cause.fmt(f),
+        }
+    }
+}
+
+impl From<DcsError> for Error {
+    fn from(error: DcsError) -> Self {
+        match error {
+            DcsError::Denied(cause) | DcsError::OutcomeUnknown(cause) => cause,
+            other => Self::new(other),
         }
     }
 }

@@ -3,6 +3,7 @@
 
 use crate::linux;
 use crate::options::{WatchdogDriver, WatchdogOptions};
+use pgherd_types::{Error, Result, bail, err};
 use rustix::fs::{Access, Mode, OFlags, Stat, access, major, minor};
 use rustix::io::{Errno, write};
 use std::os::fd::OwnedFd;
@@ -29,31 +30,30 @@ enum Driver {
 #[derive(Debug)]
 pub(crate) struct Unstoppable {
     pub device: Device,
-    pub cause: String,
+    pub cause: Error,
 }
 
 /// Checks write permission without opening the device, which would arm it.
-pub(crate) fn is_writable(path: &Path) -> Result<(), String> {
+pub(crate) fn is_writable(path: &Path) -> Result<()> {
     access(path, Access::WRITE_OK).map_err(|e| no_access(path, e))
 }
 
-fn no_access(path: &Path, e: Errno) -> String {
+fn no_access(path: &Path, e: Errno) -> Error {
+    let error = err!("could not open {} for writing: {e}", path.display());
     let hint = match e {
-        Errno::NOENT => {
-            "; hint: load a watchdog driver, or softdog if there is no hardware watchdog"
-        }
+        Errno::NOENT => "load a watchdog driver, or softdog if there is no hardware watchdog",
         Errno::ACCESS | Errno::PERM => {
-            "; hint: make the device writable for the user that runs pgherd, for example with a udev rule"
+            "make the device writable for the user that runs pgherd, for example with a udev rule"
         }
-        Errno::BUSY => "; hint: check whether another process is using the device",
-        Errno::NXIO => "; hint: check whether the device or FIFO has a reader",
-        _ => "",
+        Errno::BUSY => "check whether another process is using the device",
+        Errno::NXIO => "check whether the device or FIFO has a reader",
+        _ => return error,
     };
-    format!("could not open {} for writing: {e}{hint}", path.display())
+    error.with_hint(hint)
 }
 
 impl Device {
-    pub fn open(options: &WatchdogOptions) -> Result<Self, String> {
+    pub fn open(options: &WatchdogOptions) -> Result<Self> {
         let path = &options.device;
         // Opening must not block, even on a FIFO.
         let flags = OFlags::WRONLY | OFlags::NONBLOCK | OFlags::CLOEXEC | OFlags::NOCTTY;
@@ -68,7 +68,7 @@ impl Device {
                 Ok(features) => Driver::Linux(features),
                 Err(e) => {
                     // A file that rejects this ioctl has no timer that could keep running.
-                    return Err(format!("{} is not a watchdog device: {e}", path.display()));
+                    bail!("{} is not a watchdog device: {e}", path.display());
                 }
             },
         };
@@ -76,24 +76,24 @@ impl Device {
     }
 
     /// Sets the timeout, and returns the one that the device chose.
-    pub fn set_timeout(&self, seconds: u64) -> Result<u64, String> {
+    pub fn set_timeout(&self, seconds: u64) -> Result<u64> {
         match &self.driver {
             Driver::Testing(_) => write_all(&self.file, format!("Ctimeout={seconds}\n").as_bytes())
                 .map(|()| seconds)
-                .map_err(|e| format!("could not set the timeout: {e}")),
+                .map_err(|e| err!("could not set the timeout: {e}")),
             Driver::Linux(features) => {
                 if features.can_set_timeout {
                     linux::set_timeout(&self.file, seconds)
-                        .map_err(|e| format!("could not set a timeout of {seconds} s: {e}"))?;
+                        .map_err(|e| err!("could not set a timeout of {seconds} s: {e}"))?;
                 }
                 linux::timeout(&self.file)
-                    .map_err(|e| format!("could not read the current timeout: {e}"))
+                    .map_err(|e| err!("could not read the current timeout: {e}"))
             }
         }
     }
 
-    pub fn ping(&self) -> Result<(), String> {
-        write_all(&self.file, PING).map_err(|e| format!("could not ping the device: {e}"))
+    pub fn ping(&self) -> Result<()> {
+        write_all(&self.file, PING).map_err(|e| err!("could not ping the device: {e}"))
     }
 
     /// Stops and closes the device, or returns it if it cannot be stopped.
@@ -111,14 +111,14 @@ impl Device {
         if let Some(cause) = unstoppable(stopped, features) {
             return Err(Unstoppable {
                 device: self,
-                cause: cause.to_owned(),
+                cause: cause.into(),
             });
         }
         // Written even if the timer is already stopped, because some drivers restart it when the
         // device is closed without the magic character.
         write_all(&self.file, MAGIC_CLOSE).map_err(|e| Unstoppable {
             device: self,
-            cause: e.to_string(),
+            cause: Error::new(e),
         })
     }
 

@@ -2,7 +2,7 @@
 //! healthy machine.
 
 use crate::device::Device;
-use pgherd_types::Instant;
+use pgherd_types::{Instant, Result};
 use std::time::Duration;
 
 /// Assumed for a device that does not report its timeout. Short enough for every device.
@@ -16,7 +16,7 @@ pub(crate) struct Held {
 }
 
 impl Held {
-    pub fn new(device: Device, wanted_s: u64, now: Instant) -> Result<Self, String> {
+    pub fn new(device: Device, wanted_s: u64, now: Instant) -> Result<Self> {
         let timeout_s = device.set_timeout(wanted_s.max(1)).unwrap_or(UNKNOWN_S);
         let mut held = Self {
             device,
@@ -27,7 +27,7 @@ impl Held {
     }
 
     /// Pings the device if a ping is due. Returns the time of the next call.
-    pub fn tend(&mut self, now: Instant) -> Result<Instant, String> {
+    pub fn tend(&mut self, now: Instant) -> Result<Instant> {
         if now >= self.ping_at {
             self.device.ping()?;
             self.ping_at = now + Duration::from_secs(self.timeout_s) / 3;

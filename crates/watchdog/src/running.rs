@@ -2,7 +2,7 @@
 
 use crate::device::Device;
 use crate::span::Stretch;
-use pgherd_types::Instant;
+use pgherd_types::{Instant, Result};
 use std::time::Duration;
 
 #[derive(Debug)]
@@ -18,7 +18,7 @@ pub(crate) struct Running {
 
 impl Running {
     /// Keeps the device alive, with this timeout.
-    pub fn ping(&mut self, seconds: u64, now: Instant) -> Result<(), String> {
+    pub fn ping(&mut self, seconds: u64, now: Instant) -> Result<()> {
         if seconds == 0 {
             return Ok(()); // a ping would outlive the lease
         }

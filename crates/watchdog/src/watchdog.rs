@@ -7,7 +7,7 @@ use crate::options::{WatchdogMode, WatchdogOptions};
 use crate::running::Running;
 use crate::span::Span;
 use pgherd_log_once::LogOnce;
-use pgherd_types::{FenceOrder, Instant};
+use pgherd_types::{Error, FenceOrder, Instant, Result, bail, err, log_warning};
 use std::time::Duration;
 
 /// The inputs that determine the state of the device.
@@ -32,9 +32,9 @@ pub struct Watchdog {
     maybe_left: bool,
     /// The order for which the device was last armed or kept alive.
     served: Option<Instant>,
-    problem: Option<String>,
+    problem: Option<Error>,
     /// Never resolved, so a problem that comes and goes is logged once.
-    logged_problem: LogOnce<String>,
+    logged_problem: LogOnce<Error>,
 }
 
 impl Watchdog {
@@ -65,8 +65,8 @@ impl Watchdog {
     }
 
     /// Why the device cannot be used, as far as that is known.
-    pub fn problem(&self) -> Option<&str> {
-        self.problem.as_deref()
+    pub fn problem(&self) -> Option<&Error> {
+        self.problem.as_ref()
     }
 
     /// Arms, keeps alive or disarms the device. Returns when to call this again.
@@ -110,16 +110,16 @@ impl Watchdog {
     }
 
     /// Returns the timeout, or an error if it is shorter than the lease renewal interval.
-    fn fits(&self, wish: &Wish) -> Result<u64, String> {
+    fn fits(&self, wish: &Wish) -> Result<u64> {
         let timeout_s = self.options.timeout_s(wish.ttl);
         // The lease is renewed at least this often, regardless of loop_wait.
         let between = wish.loop_wait.min(wish.ttl * 2 / 5);
         if timeout_s == 0 || Duration::from_secs(timeout_s) < between {
-            return Err(format!(
+            bail!(
                 "its timeout of {timeout_s} s (ttl of {} s minus watchdog.safety_margin) is \
                  shorter than the lease renewal interval",
                 wish.ttl.as_secs()
-            ));
+            );
         }
         Ok(timeout_s)
     }
@@ -139,10 +139,10 @@ impl Watchdog {
         self.set_problem(kept.err());
     }
 
-    fn start(&mut self, wish: &Wish, span: &Span, now: Instant) -> Result<(), String> {
+    fn start(&mut self, wish: &Wish, span: &Span, now: Instant) -> Result<()> {
         let seconds = self.fits(wish)?.min(span.seconds_left(now));
         if seconds == 0 {
-            return Err("the lease expires too soon to arm the device".to_owned());
+            bail!("the lease expires too soon to arm the device");
         }
         let device = match self.held.take() {
             Some(held) => held.into_device(),
@@ -151,11 +151,11 @@ impl Watchdog {
         self.maybe_left = false;
         let in_force = device.set_timeout(seconds);
         let fitting = in_force.and_then(|timeout_s| match timeout_s {
-            long if long > seconds && self.is_required() => Err(format!(
+            long if long > seconds && self.is_required() => Err(err!(
                 "could not set the timeout to {seconds} s: the device uses {long} s"
             )),
             short if Duration::from_secs(short) < wish.loop_wait.min(wish.ttl * 2 / 5) => Err(
-                format!("could not set the timeout to {seconds} s: the device uses {short} s"),
+                err!("could not set the timeout to {seconds} s: the device uses {short} s"),
             ),
             fitting => Ok(fitting),
         });
@@ -167,9 +167,10 @@ impl Watchdog {
             }
         };
         if timeout_s > seconds {
-            log::warn!(
-                "the watchdog timeout is {timeout_s} s instead of {seconds} s, so another node \
-                 may be promoted before this machine is reset; hint: increase ttl"
+            log_warning!(
+                "the watchdog timeout is {timeout_s} s instead of {seconds} s, so another node may \
+                 be promoted before this machine is reset",
+                hint = "increase ttl"
             );
         }
         let fires_at = now + Duration::from_secs(timeout_s);
@@ -186,9 +187,10 @@ impl Watchdog {
             self.options.device.display()
         );
         if running.device.has_nowayout() {
-            log::warn!(
+            log_warning!(
                 "the watchdog driver was loaded with nowayout and will reset this machine even \
-                 after a graceful shutdown of pgherd; hint: load the driver without nowayout"
+                 after a graceful shutdown of pgherd",
+                hint = "load the driver without nowayout"
             );
         }
         self.running = Some(running);
@@ -294,7 +296,7 @@ impl Watchdog {
         }
     }
 
-    fn set_problem(&mut self, problem: Option<String>) {
+    fn set_problem(&mut self, problem: Option<Error>) {
         if let Some(cause) = &problem
             && self.logged_problem.is_new(cause)
         {

@@ -10,7 +10,7 @@ use pgherd_postgres::{
     CopyRequest, OperationControl, PostgresOptions, RecoveredCopy, state_dir_for,
 };
 use pgherd_state_file::names;
-use pgherd_types::{RestoreTarget, WallTime};
+use pgherd_types::{Error, RestoreTarget, WallTime, err};
 use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
@@ -61,9 +61,11 @@ pub async fn serve(
 ) -> Outcome {
     let (options, dir) = (local_options(session, scope)?, absolute(dir)?);
     std::net::TcpListener::bind(("127.0.0.1", port)).map_err(|e| {
-        Stop::Error(format!(
-            "cannot use port {port}: {e}; hint: choose another one with --port"
-        ))
+        err!(
+            "cannot use port {port}",
+            source = e,
+            hint = "choose another one with --port"
+        )
     })?;
     let (user, pg_ctl) = (
         options.user_of(&options.superuser),
@@ -87,12 +89,15 @@ pub async fn serve(
 
 fn absolute(path: &Path) -> Result<PathBuf, Stop> {
     std::path::absolute(path)
-        .map_err(|e| Stop::Error(format!("invalid directory {}: {e}", path.display())))
+        .map_err(|e| Stop::Error(err!("invalid directory {}", path.display(), source = e)))
 }
 
 fn local_options(session: &Session<'_>, scope: &str) -> Result<PostgresOptions, Stop> {
     let settings = session.local_member(scope).ok_or_else(|| {
-        Stop::error("this command needs the valid configuration file of a member; hint: run it on a member, and see pgherd check")
+        err!(
+            "this command needs the valid configuration file of a member",
+            hint = "run it on a member, and see pgherd check"
+        )
     })?;
     let options = postgres_options(&settings);
     let state_dir = || state_dir_for(&options.data_dir, options.state_dir.as_deref()).metadata();
@@ -103,10 +108,12 @@ fn local_options(session: &Session<'_>, scope: &str) -> Result<PostgresOptions, 
         .map(|it| it.uid());
     match owner.ok() == Some(rustix::process::geteuid().as_raw()) {
         true => Ok(options),
-        false => Err(Stop::Error(format!(
-            "this command must run as the owner of the data directory {}; hint: use sudo -u postgres",
-            options.data_dir.display()
-        ))),
+        false => Err(err!(
+            "this command must run as the owner of the data directory {}",
+            options.data_dir.display(),
+            hint = "use sudo -u postgres"
+        )
+        .into()),
     }
 }
 
@@ -121,11 +128,7 @@ async fn archive_current_wal(session: &Session<'_>, scope: &str) -> Option<WallT
         )
         .await
     };
-    let late = |_| {
-        Err(Stop::error(
-            "WAL archiving is behind; hint: see pgherd status",
-        ))
-    };
+    let late = |_| Err(err!("WAL archiving is behind", hint = "see pgherd status").into());
     match tokio::time::timeout(ARCHIVE_TIMEOUT, archived)
         .await
         .unwrap_or_else(late)
@@ -133,7 +136,7 @@ async fn archive_current_wal(session: &Session<'_>, scope: &str) -> Option<WallT
         Ok(_) => return Some(asked_at),
         Err(Stop::Error(cause)) => session
             .console
-            .warn(&format!("the latest commits may not be archived: {cause}")),
+            .warn(format!("the latest commits may not be archived: {cause}")),
         Err(_) => {}
     }
     None
@@ -185,6 +188,6 @@ async fn recover<T: Send + 'static>(
     }
     let result = result
         .await
-        .map_err(|_| Stop::error("the recovery has terminated unexpectedly"))?;
-    result.map_err(|e| Stop::Error(e.to_string()))
+        .map_err(|_| err!("the recovery has terminated unexpectedly"))?;
+    result.map_err(|e| Stop::Error(Error::from(e)))
 }

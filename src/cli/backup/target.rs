@@ -5,7 +5,7 @@ use jiff::civil::DateTime;
 use jiff::fmt::temporal::Pieces;
 use jiff::tz::TimeZone;
 use jiff::{Timestamp, Zoned};
-use pgherd_types::{Lsn, RecoveryEnd, RestoreTarget, Timeline};
+use pgherd_types::{Error, Lsn, RecoveryEnd, RestoreTarget, Result, Timeline, bail, err};
 use serde_json::{Map, Value, json};
 use std::collections::BTreeSet;
 
@@ -30,7 +30,7 @@ pub struct TargetArguments {
 }
 
 /// A local time that daylight saving time skips or repeats is refused.
-fn parse_time(text: &str, local: &TimeZone) -> Result<Zoned, String> {
+fn parse_time(text: &str, local: &TimeZone) -> Result<Zoned> {
     let text = text.trim();
     let is_abbreviation = |word: &str| word.bytes().all(|it| it.is_ascii_alphabetic());
     // PostgreSQL's log puts a space before the zone.
@@ -50,8 +50,10 @@ fn parse_time(text: &str, local: &TimeZone) -> Result<Zoned, String> {
     }
     let zoned = local.to_ambiguous_zoned(civil_time(&text)?).unambiguous();
     zoned.map_err(|_| {
-        "is skipped or repeated by daylight saving time; hint: add an offset, such as +01"
-            .to_owned()
+        err!(
+            "is skipped or repeated by daylight saving time",
+            hint = "add an offset, such as +01"
+        )
     })
 }
 
@@ -64,7 +66,7 @@ fn civil_time(text: &str) -> Result<DateTime, &'static str> {
 
 /// The local zone decides if it uses the abbreviation. Otherwise all zones that use it at that time
 /// must agree, which `CST` and `IST` do not.
-fn with_abbreviation(time: DateTime, name: &str, local: &TimeZone) -> Result<Zoned, String> {
+fn with_abbreviation(time: DateTime, name: &str, local: &TimeZone) -> Result<Zoned> {
     let offset_in = |zone: TimeZone| {
         let meanings = zone.to_ambiguous_timestamp(time);
         let instants = [meanings.earlier(), meanings.later()];
@@ -86,18 +88,18 @@ fn with_abbreviation(time: DateTime, name: &str, local: &TimeZone) -> Result<Zon
             .collect(),
     };
     match Vec::from_iter(offsets).as_slice() {
-        [offset] => time
-            .to_zoned(TimeZone::fixed(*offset))
-            .map_err(|e| e.to_string()),
-        [] => Err(format!(
-            "no time zone uses {name} at that time; hint: replace it with an offset, such as +01"
-        )),
+        [offset] => time.to_zoned(TimeZone::fixed(*offset)).map_err(Error::new),
+        [] => bail!(
+            "no time zone uses {name} at that time",
+            hint = "replace it with an offset, such as +01"
+        ),
         several => {
             let offsets: Vec<_> = several.iter().map(ToString::to_string).collect();
-            Err(format!(
-                "{name} is ambiguous; hint: replace it with {}",
+            bail!(
+                "{name} is ambiguous",
+                hint = "replace it with {}",
                 offsets.join(" or ")
-            ))
+            )
         }
     }
 }

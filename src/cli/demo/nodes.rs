@@ -9,6 +9,7 @@ use pgherd_postgres::state_dir;
 use pgherd_postmaster::{Killer, find_postmaster};
 use pgherd_process::PidFd;
 use pgherd_state_file::names;
+use pgherd_types::{Result, ResultExt, bail, err};
 use rustix::process::Signal;
 use serde::de::DeserializeOwned;
 use std::fs::{self, File};
@@ -64,12 +65,12 @@ impl Node {
     }
     /// Simulates a host failure by sending SIGKILL to the agent, its guard process, etcd and all
     /// PostgreSQL processes.
-    pub fn kill(&mut self) -> Result<(), String> {
+    pub fn kill(&mut self) -> Result<()> {
         if let Some(mut agent) = self.agent.take() {
             agent
                 .kill()
                 .and_then(|()| agent.wait())
-                .map_err(|e| format!("could not kill the agent of {}: {e}", self.name))?;
+                .with_context(|| format!("could not kill the agent of {}", self.name))?;
         }
         pgherd_guard::end(&state_dir(&self.data_dir()));
         if let Some(etcd) = self.etcd_pid().and_then(|pid| PidFd::open(pid).ok()) {
@@ -77,7 +78,7 @@ impl Node {
             etcd.wait(KILL_TIMEOUT);
         }
         let killed = Killer::new(&self.data_dir()).kill_all(KILL_TIMEOUT);
-        killed.map_err(|e| format!("processes {:?} of {} survived SIGKILL", e.0, self.name))
+        killed.map_err(|e| err!("processes {:?} of {} survived SIGKILL", e.0, self.name))
     }
     /// Sends SIGTERM to the agent.
     fn stop(&mut self) {
@@ -97,12 +98,12 @@ impl Node {
 
 impl Cluster {
     /// Chooses ports, and creates the directory and the configuration files.
-    pub fn prepare(bin_dir: Option<&Path>) -> Result<Self, String> {
+    pub fn prepare(bin_dir: Option<&Path>) -> Result<Self> {
         let bin_dir = installed_postgres::find(bin_dir, None)?.bin_dir;
         wire::check_etcd_binary(Path::new("etcd"))?;
         let directory = std::env::temp_dir().join(format!("pgherd-demo-{}", std::process::id()));
         fs::create_dir(&directory)
-            .map_err(|e| format!("could not create {}: {e}", directory.display()))?;
+            .with_context(|| format!("could not create {}", directory.display()))?;
         let mut cluster = Self {
             directory,
             bin_dir,
@@ -123,7 +124,7 @@ impl Cluster {
         for node in &cluster.nodes {
             cluster
                 .write_config(node, &secret)
-                .map_err(|e| format!("could not write the configuration of {}: {e}", node.name))?;
+                .with_context(|| format!("could not write the configuration of {}", node.name))?;
         }
         Ok(cluster)
     }
@@ -149,9 +150,8 @@ impl Cluster {
     }
 
     /// Starts the agents.
-    pub fn start(&mut self) -> Result<(), String> {
-        let program = std::env::current_exe()
-            .map_err(|e| format!("could not locate the pgherd binary: {e}"))?;
+    pub fn start(&mut self) -> Result<()> {
+        let program = std::env::current_exe().context("could not locate the pgherd binary")?;
         for node in &mut self.nodes {
             let mut command = Command::new(&program);
             command.arg("run").arg(node.config());
@@ -161,7 +161,7 @@ impl Cluster {
     }
 
     /// Waits until the loss of the primary's host would cause an early failover.
-    pub async fn wait_until_complete(&mut self, within: Duration) -> Result<(), String> {
+    pub async fn wait_until_complete(&mut self, within: Duration) -> Result<()> {
         let deadline = Instant::now() + within;
         loop {
             self.fail_on_dead_processes()?;
@@ -169,10 +169,10 @@ impl Cluster {
                 return Ok(());
             }
             if Instant::now() > deadline {
-                return Err(format!(
+                bail!(
                     "the cluster did not become ready within {} s",
                     within.as_secs()
-                ));
+                );
             }
             tokio::time::sleep(NODE_POLL_INTERVAL).await;
         }
@@ -204,7 +204,7 @@ impl Cluster {
         has_synchronous_standby
     }
 
-    fn fail_on_dead_processes(&mut self) -> Result<(), String> {
+    fn fail_on_dead_processes(&mut self) -> Result<()> {
         let has_ended = |child: &mut Option<Child>| {
             child
                 .as_mut()
@@ -212,7 +212,7 @@ impl Cluster {
         };
         for node in &mut self.nodes {
             if has_ended(&mut node.agent) {
-                return Err(format!("the agent of {} exited unexpectedly", node.name));
+                bail!("the agent of {} exited unexpectedly", node.name);
             }
         }
         Ok(())
@@ -317,14 +317,14 @@ impl Drop for Cluster {
 
 /// Starts a process in its own process group, so that Ctrl-C reaches only the demo, which then
 /// stops its children in the correct order.
-fn spawn(mut command: Command, log: &Path) -> Result<Child, String> {
+fn spawn(mut command: Command, log: &Path) -> Result<Child> {
     use std::os::unix::process::CommandExt;
     let program = command.get_program().to_string_lossy().into_owned();
     let log_file =
-        File::create(log).map_err(|e| format!("could not create {}: {e}", log.display()))?;
-    let error_file = log_file.try_clone().map_err(|e| {
+        File::create(log).with_context(|| format!("could not create {}", log.display()))?;
+    let error_file = log_file.try_clone().with_context(|| {
         format!(
-            "could not duplicate the file descriptor of {}: {e}",
+            "could not duplicate the file descriptor of {}",
             log.display()
         )
     })?;
@@ -335,7 +335,7 @@ fn spawn(mut command: Command, log: &Path) -> Result<Child, String> {
         .stderr(error_file);
     command
         .spawn()
-        .map_err(|e| format!("could not start {program}: {e}"))
+        .with_context(|| format!("could not start {program}"))
 }
 
 fn terminate(child: &Child) {
@@ -360,7 +360,7 @@ fn wait_or_kill(child: &mut Child) {
 }
 
 /// Returns the first of `count` consecutive free ports at or above `wanted`.
-fn free_ports(wanted: u16, count: u16) -> Result<u16, String> {
+fn free_ports(wanted: u16, count: u16) -> Result<u16> {
     static TAKEN: std::sync::Mutex<Vec<u16>> = std::sync::Mutex::new(Vec::new());
     let mut taken = TAKEN
         .lock()

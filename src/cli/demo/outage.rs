@@ -3,6 +3,7 @@
 
 use super::nodes::Cluster;
 use super::writer::{self, Ledger, connect, rows};
+use pgherd_types::{Result, ResultExt, bail, err};
 use std::collections::BTreeSet;
 use std::sync::PoisonError;
 use std::time::{Duration, Instant};
@@ -13,7 +14,7 @@ const RECOVERY_TIMEOUT: Duration = Duration::from_secs(60);
 const RECOVERY_POLL_INTERVAL: Duration = Duration::from_millis(20);
 
 /// Fails if no new primary is promoted or an acknowledged row is lost.
-pub async fn run(cluster: &mut Cluster) -> Result<(), String> {
+pub async fn run(cluster: &mut Cluster) -> Result<()> {
     let primary = cluster
         .primary()
         .await
@@ -22,7 +23,7 @@ pub async fn run(cluster: &mut Cluster) -> Result<(), String> {
     client
         .batch_execute("CREATE TABLE demo (id bigint PRIMARY KEY)")
         .await
-        .map_err(|e| format!("could not create the demo table: {e}"))?;
+        .map_err(|e| err!("could not create the demo table: {e}"))?;
     let ledger = Ledger::default();
     let ports = cluster.nodes.iter().map(|n| n.pg_port).collect();
     let writing = tokio::spawn(writer::write(ports, ledger.clone()));
@@ -31,11 +32,7 @@ pub async fn run(cluster: &mut Cluster) -> Result<(), String> {
     outcome
 }
 
-async fn kill_primary(
-    cluster: &mut Cluster,
-    primary: usize,
-    ledger: &Ledger,
-) -> Result<(), String> {
+async fn kill_primary(cluster: &mut Cluster, primary: usize, ledger: &Ledger) -> Result<()> {
     wait_for_rows(ledger, ROWS_BEFORE).await?;
     let replicated = rows_on_replicas(cluster, primary).await?;
     println!(
@@ -90,20 +87,20 @@ async fn kill_primary(
     );
     match (lost, lost_replicated.is_empty()) {
         (0, true) => Ok(()),
-        _ => Err(format!(
+        _ => bail!(
             "{lost} acknowledged rows are missing; missing rows that were visible on a replica: {lost_replicated:?}"
-        )),
+        ),
     }
 }
 
-async fn wait_for_rows(ledger: &Ledger, count: usize) -> Result<(), String> {
+async fn wait_for_rows(ledger: &Ledger, count: usize) -> Result<()> {
     let deadline = Instant::now() + RECOVERY_TIMEOUT;
     while ledger.lock().unwrap_or_else(PoisonError::into_inner).len() < count {
         if Instant::now() > deadline {
-            return Err(format!(
+            bail!(
                 "fewer than {count} rows were acknowledged within {} s",
                 RECOVERY_TIMEOUT.as_secs()
-            ));
+            );
         }
         tokio::time::sleep(RECOVERY_POLL_INTERVAL).await;
     }
@@ -111,7 +108,7 @@ async fn wait_for_rows(ledger: &Ledger, count: usize) -> Result<(), String> {
 }
 
 /// Returns the rows already visible on replicas. All of them must survive the failover.
-async fn rows_on_replicas(cluster: &Cluster, primary: usize) -> Result<BTreeSet<i64>, String> {
+async fn rows_on_replicas(cluster: &Cluster, primary: usize) -> Result<BTreeSet<i64>> {
     let mut ids = BTreeSet::new();
     for (_, node) in cluster
         .nodes
@@ -122,7 +119,7 @@ async fn rows_on_replicas(cluster: &Cluster, primary: usize) -> Result<BTreeSet<
         ids.extend(
             rows(node.pg_port)
                 .await
-                .map_err(|e| format!("could not read from {}: {e}", node.name))?,
+                .with_context(|| format!("could not read from {}", node.name))?,
         );
     }
     Ok(ids)

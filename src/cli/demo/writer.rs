@@ -1,6 +1,7 @@
 //! A simulated application that inserts rows into the primary sequentially and records which
 //! commits were acknowledged.
 
+use pgherd_types::{Error, Result};
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::{Duration, Instant};
 use tokio_postgres::{Client, NoTls};
@@ -22,7 +23,7 @@ pub struct Ack {
 pub type Ledger = Arc<Mutex<Vec<Ack>>>;
 
 /// Connects as superuser to the server on this port.
-pub async fn connect(port: u16) -> Result<Client, String> {
+pub async fn connect(port: u16) -> Result<Client> {
     let mut config = tokio_postgres::Config::new();
     config
         .host("127.0.0.1")
@@ -36,7 +37,7 @@ pub async fn connect(port: u16) -> Result<Client, String> {
     let connecting = tokio::time::timeout(WRITE_TIMEOUT, config.connect(NoTls)).await;
     let (client, connection) = connecting
         .map_err(|_| "connection timed out".to_owned())?
-        .map_err(|e| e.to_string())?;
+        .map_err(Error::new)?;
     tokio::spawn(connection);
     Ok(client)
 }
@@ -83,12 +84,12 @@ async fn write_until_error(client: &Client, port: u16, next: &mut i64, ledger: &
 }
 
 /// Reads all rows.
-pub async fn rows(port: u16) -> Result<Vec<i64>, String> {
+pub async fn rows(port: u16) -> Result<Vec<i64>> {
     let client = connect(port).await?;
     let rows = client
         .query("SELECT id FROM demo ORDER BY id", &[])
         .await
-        .map_err(|e| e.to_string())?;
+        .map_err(Error::new)?;
     Ok(rows.iter().map(|row| row.get(0)).collect())
 }
 

@@ -3,6 +3,7 @@
 use super::machine::Machine;
 use clap::Args;
 use ipnet::IpNet;
+use pgherd_types::{Result, bail, err};
 use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
 use std::collections::BTreeSet;
@@ -45,17 +46,20 @@ fn network(text: &str) -> Result<IpNet, &'static str> {
     parsed.map_err(|_| "must be an IP address with an optional prefix length, such as 10.0.0.0/24")
 }
 
-fn database_name(text: &str) -> Result<String, String> {
+fn database_name(text: &str) -> Result<String> {
     if RESERVED_NAMES.contains(&text) || text.starts_with("pg_") {
-        return Err("this name is reserved; hint: use the name of the application".to_owned());
+        bail!(
+            "this name is reserved",
+            hint = "use the name of the application"
+        );
     }
     if !(1..=NAME_BYTES_MAX).contains(&text.len())
         || text.contains(char::is_control)
         || text.trim() != text
     {
-        return Err(format!(
+        bail!(
             "must have 1 to {NAME_BYTES_MAX} bytes, without control characters or surrounding spaces"
-        ));
+        );
     }
     Ok(text.to_owned())
 }
@@ -65,21 +69,26 @@ impl Access {
     pub fn virtual_ip<'a>(
         &self,
         mut machines: impl Iterator<Item = &'a Machine>,
-    ) -> Result<Option<Value>, String> {
+    ) -> Result<Option<Value>> {
         let Some(given) = self.virtual_ip else {
             return Ok(None);
         };
         let address = given.addr();
         if let Some(owner) = machines.find(|it| it.host.parse() == Ok(address)) {
-            return Err(format!(
-                "the virtual IP address {address} belongs to {}; hint: choose an unused address",
-                owner.name
-            ));
+            bail!(
+                "the virtual IP address {address} belongs to {}",
+                owner.name,
+                hint = "choose an unused address"
+            );
         }
-        let (interface, own_prefix_len) = pgherd_virtual_ip::find_subnet(address).ok_or_else(|| {
-            format!("the virtual IP address {address} is in no subnet of this machine; hint: choose an \
-                     unused address in the members' subnet, or use a load balancer")
-        })?;
+        let (interface, own_prefix_len) =
+            pgherd_virtual_ip::find_subnet(address).ok_or_else(|| {
+                err!(
+                    "the virtual IP address {address} is in no subnet of this machine",
+                    hint = "choose an unused address in the members' subnet, or use a load \
+                            balancer"
+                )
+            })?;
         let prefix_len = match given.prefix_len() == given.max_prefix_len() {
             true => own_prefix_len,
             false => given.prefix_len(),
@@ -90,7 +99,7 @@ impl Access {
     }
 
     /// The allowed networks may also replicate, so that a member can be added there.
-    pub fn pg_hba(&self, members: &[Machine]) -> Result<Vec<String>, String> {
+    pub fn pg_hba(&self, members: &[Machine]) -> Result<Vec<String>> {
         let sources = match self.allow.is_empty() {
             true => vec!["all".to_owned()],
             false => self
@@ -111,7 +120,7 @@ impl Access {
     }
 
     /// Members are listed by address, because a name in `pg_hba.conf` depends on reverse DNS.
-    fn networks(&self, members: &[Machine]) -> Result<Vec<IpNet>, String> {
+    fn networks(&self, members: &[Machine]) -> Result<Vec<IpNet>> {
         let mut addresses =
             BTreeSet::from([Ipv4Addr::LOCALHOST.into(), Ipv6Addr::LOCALHOST.into()]);
         // A client on the primary connects to the virtual IP address from that same address.

@@ -10,6 +10,7 @@ use pgherd_postgres::{
     Location, OperationError, SourceReport, inspect_backup_source, require_pgbackrest,
     require_unused_repository,
 };
+use pgherd_types::{Error, Result, ResultExt, bail};
 use serde_json::{Map, Value, json};
 use std::fs::Permissions;
 use std::os::unix::fs::{MetadataExt, PermissionsExt};
@@ -45,15 +46,15 @@ pub struct BackupArguments {
 }
 
 impl BackupArguments {
-    pub fn validate(&self) -> Result<(), String> {
+    pub fn validate(&self) -> Result<()> {
         match self.target.is_given() && self.from_backup.is_none() {
-            true => Err("a recovery target requires --from-backup".to_owned()),
+            true => bail!("a recovery target requires --from-backup"),
             false => Ok(()),
         }
     }
 
     /// The section `backup`.
-    pub fn backup(&self) -> Result<Option<Value>, String> {
+    pub fn backup(&self) -> Result<Option<Value>> {
         self.backup
             .as_ref()
             .map(|it| section(it, PASSPHRASE).map(Value::Object))
@@ -61,7 +62,7 @@ impl BackupArguments {
     }
 
     /// The section `bootstrap.from_backup`.
-    pub fn source(&self) -> Result<Option<Value>, String> {
+    pub fn source(&self) -> Result<Option<Value>> {
         let Some(location) = &self.from_backup else {
             return Ok(None);
         };
@@ -79,7 +80,7 @@ impl BackupArguments {
     }
 }
 
-fn section(location: &Location, passphrase_variable: &str) -> Result<Map<String, Value>, String> {
+fn section(location: &Location, passphrase_variable: &str) -> Result<Map<String, Value>> {
     let mut section = Map::from_iter([("repository".to_owned(), json!(location.to_string()))]);
     let mut options = Map::new();
     if let Some(value) = std::env::var_os(passphrase_variable) {
@@ -98,8 +99,9 @@ fn section(location: &Location, passphrase_variable: &str) -> Result<Map<String,
         };
         options.extend(S3_VARIABLES.into_iter().filter_map(variable));
         if !options.contains_key("repo1-s3-key") || !options.contains_key("repo1-s3-key-secret") {
-            return Err(
-                "an S3 repository needs AWS_ACCESS_KEY_ID and AWS_SECRET_ACCESS_KEY; hint: export them and use sudo -E, or add the section backup by hand".to_owned(),
+            bail!(
+                "an S3 repository needs AWS_ACCESS_KEY_ID and AWS_SECRET_ACCESS_KEY",
+                hint = "export them and use sudo -E, or add the section backup by hand"
             );
         }
         if options.contains_key("repo1-s3-endpoint") {
@@ -118,9 +120,9 @@ pub fn check(
     settings: &NodeSettings,
     user: &ServiceUser,
     joins: bool,
-) -> Result<Option<SourceReport>, String> {
+) -> Result<Option<SourceReport>> {
     if let Some(backup) = &settings.backup {
-        require_pgbackrest().map_err(|e| e.to_string())?;
+        require_pgbackrest()?;
         if let Location::Directory(dir) = &backup.location {
             require_writable(dir, user)?;
         }
@@ -133,20 +135,20 @@ pub fn check(
         .prefix("pgherd-init-")
         .permissions(Permissions::from_mode(0o700))
         .tempdir()
-        .map_err(|e| format!("could not create a temporary directory: {e}"))?;
+        .context("could not create a temporary directory")?;
     let work = temporary.path();
     let (uid, gid) = user.owner.unzip();
     std::os::unix::fs::chown(work, uid, gid)
-        .map_err(|e| format!("could not change the owner of {}: {e}", work.display()))?;
+        .with_context(|| format!("could not change the owner of {}", work.display()))?;
     let options = pgherd_postgres::PostgresOptions {
         run_as: user.owner,
         ..postgres_options(settings)
     };
     let explain = |error: OperationError, variable| {
-        error.to_string().replace(
+        Error::from_wire(error.to_string().replace(
             "check repo1-cipher-type and repo1-cipher-pass",
             &format!("export {variable}, and use sudo -E"),
-        )
+        ))
     };
     require_unused_repository(&options, work)
         .map_err(|e| explain(e, PASSPHRASE))
@@ -174,15 +176,17 @@ pub fn print_source(report: &SourceReport) {
 }
 
 /// pgBackRest creates the last missing directories itself.
-fn require_writable(dir: &Path, user: &ServiceUser) -> Result<(), String> {
+fn require_writable(dir: &Path, user: &ServiceUser) -> Result<()> {
     let existing = dir.ancestors().find(|it| it.exists()).unwrap_or(dir);
     match user.can_write(existing) {
         true => Ok(()),
-        false => Err(format!(
-            "the repository {} is not writable for PostgreSQL's user ({} belongs to user {}); hint: mount it, and run sudo install -d -o postgres {0}",
+        false => bail!(
+            "the repository {} is not writable for PostgreSQL's user ({} belongs to user {})",
             dir.display(),
             existing.display(),
-            existing.metadata().map_or(0, |it| it.uid())
-        )),
+            existing.metadata().map_or(0, |it| it.uid()),
+            hint = "mount it, and run sudo install -d -o postgres {}",
+            dir.display()
+        ),
     }
 }

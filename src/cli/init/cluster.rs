@@ -17,6 +17,7 @@ use clap::{ArgGroup, Args};
 use pgherd_agent::wire;
 use pgherd_node_config::{Source, environment};
 use pgherd_postgres::require_backup_support;
+use pgherd_types::{Result, bail, err};
 use std::io::ErrorKind;
 use std::net::{TcpListener, UdpSocket};
 use std::path::{Path, PathBuf};
@@ -74,7 +75,7 @@ pub struct ClusterArguments {
     pub backups: Box<BackupArguments>,
 }
 
-fn site_name(text: &str) -> Result<String, String> {
+fn site_name(text: &str) -> Result<String> {
     pgherd_types::site::validate(text).map(|()| text.to_owned())
 }
 
@@ -94,7 +95,7 @@ struct Generated {
 }
 
 impl Generated {
-    fn witness(text: String, store_dir: PathBuf) -> Result<Self, String> {
+    fn witness(text: String, store_dir: PathBuf) -> Result<Self> {
         source(&text).load_witness().map_err(invalid)?;
         Ok(Self {
             text,
@@ -104,13 +105,7 @@ impl Generated {
         })
     }
 
-    fn install(
-        &self,
-        file: &Path,
-        user: &ServiceUser,
-        name: &str,
-        scope: &str,
-    ) -> Result<(), String> {
+    fn install(&self, file: &Path, user: &ServiceUser, name: &str, scope: &str) -> Result<()> {
         wire::check_mounts(&self.directories)?;
         user.create_home()?;
         self.directories
@@ -138,7 +133,7 @@ impl Generated {
 }
 
 /// The file is written only after all checks have passed.
-pub fn init(file: Option<&Path>, arguments: &ClusterArguments) -> Result<(), String> {
+pub fn init(file: Option<&Path>, arguments: &ClusterArguments) -> Result<()> {
     let file = file.unwrap_or_else(|| Path::new(OF_AGENT));
     check_target(file)?;
     let user = ServiceUser::find()?;
@@ -151,7 +146,7 @@ pub fn init(file: Option<&Path>, arguments: &ClusterArguments) -> Result<(), Str
     }
 }
 
-fn new_plan(arguments: &ClusterArguments) -> Result<Plan, String> {
+fn new_plan(arguments: &ClusterArguments) -> Result<Plan> {
     let scope = arguments.scope.as_deref().unwrap_or(DEFAULT_SCOPE);
     let mut plan = Plan::new(
         scope,
@@ -174,7 +169,7 @@ fn new_cluster(
     file: &Path,
     user: &ServiceUser,
     arguments: &ClusterArguments,
-) -> Result<(), String> {
+) -> Result<()> {
     plan.port = arguments.port.unwrap_or(plan.port);
     plan.resources = arguments.resources.or(&plan.resources);
     let machine = Machine {
@@ -209,7 +204,7 @@ fn running_cluster(
     file: &Path,
     user: &ServiceUser,
     arguments: &ClusterArguments,
-) -> Result<(), String> {
+) -> Result<()> {
     invitation.machine.site.clone_from(&arguments.site);
     invitation.port = arguments.port.unwrap_or(invitation.port);
     invitation.resources = arguments.resources.or(&invitation.resources);
@@ -219,10 +214,10 @@ fn running_cluster(
         .as_ref()
         .map_or_else(|| is_local(host), |it| it == name)
     {
-        return Err(format!(
-            "the join token is for {name} at {host}, which is not this machine; hint: print another \
-             with pgherd join-token, or behind NAT use --name {name}"
-        ));
+        bail!(
+            "the join token is for {name} at {host}, which is not this machine",
+            hint = "print another with pgherd join-token, or behind NAT use --name {name}"
+        );
     }
     let generated = if invitation.major.is_none() {
         let store_dir = arguments.resources.witness_dir(&user.home);
@@ -250,20 +245,23 @@ fn is_local(host: &str) -> bool {
     UdpSocket::bind((host, 0)).is_ok()
 }
 
-fn check_target(file: &Path) -> Result<(), String> {
+fn check_target(file: &Path) -> Result<()> {
     let path = file.display();
     match file.symlink_metadata() {
-        Ok(_) if !is_sample(file) => Err(format!(
-            "{path} already exists; hint: if no cluster uses its passwords, remove it first"
-        )),
-        Err(e) if e.kind() == ErrorKind::PermissionDenied => Err(format!(
-            "could not access {path}: {e}; hint: run the command with sudo"
-        )),
+        Ok(_) if !is_sample(file) => bail!(
+            "{path} already exists",
+            hint = "if no cluster uses its passwords, remove it first"
+        ),
+        Err(e) if e.kind() == ErrorKind::PermissionDenied => bail!(
+            "could not access {path}",
+            source = e,
+            hint = "run the command with sudo"
+        ),
         _ => Ok(()),
     }
 }
 
-fn this_machine<'a>(plan: &'a Plan, name: Option<&str>, host: &str) -> Result<&'a Machine, String> {
+fn this_machine<'a>(plan: &'a Plan, name: Option<&str>, host: &str) -> Result<&'a Machine> {
     let only = |is_match: &dyn Fn(&Machine) -> bool| {
         let mut matches = plan.machines().filter(|machine| is_match(machine));
         matches.next().filter(|_| matches.next().is_none())
@@ -272,7 +270,7 @@ fn this_machine<'a>(plan: &'a Plan, name: Option<&str>, host: &str) -> Result<&'
     let names = names.join(", ");
     if let Some(name) = name {
         let found = only(&|it| it.name == name);
-        return found.ok_or_else(|| format!("--name {name} is not one of {names}"));
+        return found.ok_or_else(|| err!("--name {name} is not one of {names}"));
     }
     // The address takes precedence, because cloned machines often share a host name. Behind NAT no
     // address is local.
@@ -280,9 +278,10 @@ fn this_machine<'a>(plan: &'a Plan, name: Option<&str>, host: &str) -> Result<&'
     only(&|it| is_local(&it.host))
         .or_else(|| only(&|it| it.name == host || it.name == short_name))
         .ok_or_else(|| {
-            format!(
+            err!(
                 "could not determine which of {names} this machine is from its addresses and its \
-                 host name {host}; hint: correct the list, or use --name"
+                 host name {host}",
+                hint = "correct the list, or use --name"
             )
         })
 }
@@ -294,8 +293,8 @@ fn database_text(
     user: &ServiceUser,
     tuning: &Tuning,
     arguments: &ClusterArguments,
-) -> Result<String, String> {
-    let generate = |plan: &Plan, major| -> Result<_, String> {
+) -> Result<String> {
+    let generate = |plan: &Plan, major| -> Result<_> {
         let installed = installed_postgres::find(arguments.bin_dir.as_deref(), major)?;
         Ok((
             installed.major,
@@ -308,7 +307,7 @@ fn database_text(
     let report = backups::check(&settings, user, arguments.join)?;
     let major = report.as_ref().map_or(major, |it| it.major_version);
     if let Some(repository) = &settings.backup {
-        require_backup_support(repository, major).map_err(|e| e.to_string())?;
+        require_backup_support(repository, major)?;
     }
     if let Some(report) = report {
         backups::print_source(&report);
@@ -318,24 +317,24 @@ fn database_text(
     plan.major = Some(major);
     let data_dir = settings.postgresql.data_dir;
     if !arguments.join && data_dir.join("PG_VERSION").exists() {
-        return Err(format!(
-            "{} already contains a database, which would reject the new passwords; hint: restore \
-             its configuration file, or move the directory away",
-            data_dir.display()
-        ));
+        bail!(
+            "{} already contains a database, which would reject the new passwords",
+            data_dir.display(),
+            hint = "restore its configuration file, or move the directory away"
+        );
     }
     check_port(plan.port).map(|()| text)
 }
 
-fn check_port(port: u16) -> Result<(), String> {
+fn check_port(port: u16) -> Result<()> {
     match TcpListener::bind(("0.0.0.0", port)) {
         Ok(_) => Ok(()),
-        Err(e) if e.kind() == ErrorKind::AddrInUse => Err(format!(
-            "port {port} is in use, probably by the distribution's own PostgreSQL instance; hint: \
-             if that instance is not needed, run sudo systemctl disable --now postgresql; \
-             otherwise choose another port with --port"
-        )),
-        Err(e) => Err(format!("could not listen on port {port}: {e}")),
+        Err(e) if e.kind() == ErrorKind::AddrInUse => bail!(
+            "port {port} is in use, probably by the distribution's own PostgreSQL instance",
+            hint = "if that instance is not needed, run sudo systemctl disable --now postgresql; \
+                    otherwise choose another port with --port"
+        ),
+        Err(e) => bail!("could not listen on port {port}", source = e),
     }
 }
 
@@ -389,8 +388,18 @@ mod tests {
         }
         assert_eq!(name(&plan, Some("c"), "a").unwrap(), "c");
         assert_eq!(name(&plan, None, "b.example").unwrap(), "b");
-        assert!(name(&plan, None, "d").unwrap_err().contains("--name"));
-        assert!(name(&plan, Some("d"), "a").unwrap_err().contains("a, b, c"));
+        assert!(
+            name(&plan, None, "d")
+                .unwrap_err()
+                .to_string()
+                .contains("--name")
+        );
+        assert!(
+            name(&plan, Some("d"), "a")
+                .unwrap_err()
+                .to_string()
+                .contains("a, b, c")
+        );
         plan.databases.truncate(1);
         assert_eq!(name(&plan, None, "d").unwrap(), "a");
     }

@@ -7,6 +7,7 @@ use super::token::Token;
 use crate::cli::variables;
 use clap::Args;
 use pgherd_node_config::NodeSettings;
+use pgherd_types::{Error, Result, ResultExt, bail, err};
 use std::path::Path;
 
 #[derive(Args)]
@@ -19,8 +20,9 @@ pub struct JoinTokenArguments {
     witness: bool,
 }
 
-pub fn print(file: &Path, arguments: &JoinTokenArguments) -> Result<(), String> {
-    let unusable = |e| format!("{e}; hint: run this command on a database server, as postgres");
+pub fn print(file: &Path, arguments: &JoinTokenArguments) -> Result<()> {
+    let unusable =
+        |e| Error::from(e).with_hint("run this command on a database server, as postgres");
     let settings = pgherd_node_config::load(file, variables())
         .map_err(unusable)?
         .settings;
@@ -43,10 +45,10 @@ pub fn print(file: &Path, arguments: &JoinTokenArguments) -> Result<(), String> 
 }
 
 /// A voter must have the name and the address that the other members expect.
-fn machine(arguments: &JoinTokenArguments, settings: &NodeSettings) -> Result<Machine, String> {
-    const HINT: &str = "hint: first change store.members on all machines, and reload them";
+fn machine(arguments: &JoinTokenArguments, settings: &NodeSettings) -> Result<Machine> {
+    const HINT: &str = "first change store.members on all machines, and reload them";
     let text = &arguments.machine;
-    let machine = Machine::parse(text).map_err(|e| format!("invalid machine {text}: {e}"))?;
+    let machine = Machine::parse(text).with_context(|| format!("invalid machine {text}"))?;
     let Some(store) = settings.dcs.managed() else {
         return Ok(machine);
     };
@@ -59,43 +61,49 @@ fn machine(arguments: &JoinTokenArguments, settings: &NodeSettings) -> Result<Ma
         if voter.name.eq_ignore_ascii_case(&machine.name)
             || (&voter.host, voter.rest_port) == (&machine.host, machine.rest_port)
         {
-            return Err(format!(
-                "{text} conflicts with the member {}; {HINT}",
-                voter.entry()
-            ));
+            bail!(
+                "{text} conflicts with the member {}",
+                voter.entry(),
+                hint = "{HINT}"
+            );
         }
     }
     if arguments.witness {
-        return Err(format!(
-            "the witness {} is not in store.members; {HINT}",
-            machine.name
-        ));
+        bail!(
+            "the witness {} is not in store.members",
+            machine.name,
+            hint = "{HINT}"
+        );
     }
     if voters.len() <= 1 {
-        return Err(
-            "the store has a single member, so the cluster could not fail over; hint: first \
-                    list three machines in store.members, and reload this member"
-                .to_owned(),
+        bail!(
+            "the store has a single member, so the cluster could not fail over",
+            hint = "first list three machines in store.members, and reload this member"
         );
     }
     Ok(machine)
 }
 
-fn check_pg_hba(machine: &Machine, settings: &NodeSettings) -> Result<(), String> {
+fn check_pg_hba(machine: &Machine, settings: &NodeSettings) -> Result<()> {
     let pg_hba = settings.postgresql.pg_hba.as_deref().unwrap_or_default();
     match excludes_replication(pg_hba, &machine.addresses()?) {
         false => Ok(()),
-        true => Err(format!(
-            "postgresql.pg_hba does not admit {}; hint: first add its address on all members, for \
-             all databases and for replication, and reload them",
-            machine.host
-        )),
+        true => bail!(
+            "postgresql.pg_hba does not admit {}",
+            machine.host,
+            hint = "first add its address on all members, for all databases and for replication, \
+                    and reload them"
+        ),
     }
 }
 
-fn major_version(data_dir: &Path) -> Result<u32, String> {
+fn major_version(data_dir: &Path) -> Result<u32> {
     let text = std::fs::read_to_string(data_dir.join("PG_VERSION")).unwrap_or_default();
     text.trim().parse().map_err(|_| {
-        format!("could not read the PostgreSQL version in {}; hint: run this command on a running member", data_dir.display())
+        err!(
+            "could not read the PostgreSQL version in {}",
+            data_dir.display(),
+            hint = "run this command on a running member"
+        )
     })
 }

@@ -1,7 +1,7 @@
 //! The name and address of one machine of a cluster.
 
 use pgherd_node_config::address::{host_port, is_wildcard};
-use pgherd_types::HostPort;
+use pgherd_types::{HostPort, Result, err};
 use serde::{Deserialize, Serialize};
 use std::net::{IpAddr, ToSocketAddrs};
 
@@ -19,7 +19,7 @@ pub struct Machine {
 
 impl Machine {
     /// Parses `NAME` or `NAME=HOST[:PORT]`, like an entry of `store.members`.
-    pub fn parse(entry: &str) -> Result<Self, String> {
+    pub fn parse(entry: &str) -> Result<Self> {
         let (name, address) = entry.split_once('=').unwrap_or((entry, entry));
         let HostPort { host, port } = host_port(address, Some(REST_PORT))?;
         if host.contains(':') {
@@ -46,10 +46,14 @@ impl Machine {
         format!("{}={}:{}", self.name, self.host, self.rest_port)
     }
 
-    pub fn addresses(&self) -> Result<Vec<IpAddr>, String> {
+    pub fn addresses(&self) -> Result<Vec<IpAddr>> {
         let Self { name, host, .. } = self;
         let resolved = (host.as_str(), 0).to_socket_addrs().map_err(|e| {
-            format!("could not resolve {host}, the host of {name}: {e}; hint: correct the name, or use an address")
+            err!(
+                "could not resolve {host}, the host of {name}",
+                source = e,
+                hint = "correct the name, or use an address"
+            )
         })?;
         Ok(resolved.map(|it| it.ip()).collect())
     }

@@ -1,6 +1,7 @@
 //! How much memory PostgreSQL may use on this machine.
 
 use pgherd_process::PidFd;
+use pgherd_types::{Result, err};
 use std::fs;
 use std::path::Path;
 use std::process::{Command, Stdio};
@@ -12,10 +13,10 @@ const MB_MAX: u64 = 16 << 20;
 const SYSTEMCTL_TIMEOUT: Duration = Duration::from_secs(3);
 
 /// The value of `--memory`.
-pub fn parse_mb(text: &str) -> Result<u64, String> {
+pub fn parse_mb(text: &str) -> Result<u64> {
     size_mb(text)
         .filter(|mb| (MB_MIN..=MB_MAX).contains(mb))
-        .ok_or_else(|| "must be a size between 128MB and 16TB, such as 8GB".to_owned())
+        .ok_or_else(|| err!("must be a size between 128MB and 16TB, such as 8GB"))
 }
 
 /// Parses a size such as `8GB`, `1.5G` or `512 MiB` into megabytes. All units are binary, as in
@@ -78,10 +79,11 @@ fn service_limit() -> Option<u64> {
     let mut child = command.stdout(Stdio::piped()).spawn().ok()?;
     if !PidFd::open(child.id().cast_signed()).is_ok_and(|it| it.wait(SYSTEMCTL_TIMEOUT)) {
         let _ = child.kill();
-        eprintln!(
-            "warning: systemctl did not respond, so a memory limit of pgherd.service is ignored; \
-             hint: if there is one, use --memory"
+        let message = err!(
+            "warning: systemctl did not respond, so a memory limit of pgherd.service is ignored",
+            hint = "if there is one, use --memory"
         );
+        eprintln!("{message}");
         return None;
     }
     let output = child.wait_with_output().ok()?;

@@ -9,6 +9,7 @@ use super::resources::Resources;
 use pgherd_dcs::is_loopback;
 use pgherd_managed_store::Secret;
 use pgherd_tls::PostgresCa;
+use pgherd_types::{Result, bail, err};
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
 use std::collections::BTreeMap;
@@ -60,7 +61,7 @@ impl Plan {
         databases: &[Machine],
         witness: Option<&Machine>,
         port: u16,
-    ) -> Result<Self, String> {
+    ) -> Result<Self> {
         let plan = Self {
             scope: scope.to_owned(),
             databases: databases.to_vec(),
@@ -76,7 +77,7 @@ impl Plan {
             api_password: passwords::generate()?,
             superuser_password: passwords::generate()?,
             replication_password: passwords::generate()?,
-            ca_key: Some(PostgresCa::generate().map_err(|e| e.to_string())?),
+            ca_key: Some(PostgresCa::generate()?),
             backup: None,
             from_backup: None,
             managed_tls: true,
@@ -88,13 +89,15 @@ impl Plan {
         plan.check_layout().map(|()| plan)
     }
 
-    fn check_layout(&self) -> Result<(), String> {
+    fn check_layout(&self) -> Result<()> {
         match (self.databases.len(), &self.witness) {
             (1, Some(_)) => return Err("a witness requires at least two --members".into()),
             (2, None) => {
-                let message = "two machines cannot keep a quorum when either fails; hint: add a \
-                               third, which needs no PostgreSQL, with --witness NAME=HOST";
-                return Err(message.into());
+                let message = err!(
+                    "two machines cannot keep a quorum when either fails",
+                    hint = "add a third, which needs no PostgreSQL, with --witness NAME=HOST"
+                );
+                return Err(message);
             }
             _ => {}
         }
@@ -102,13 +105,14 @@ impl Plan {
             let Machine { name, host, .. } = machine;
             let is_same = |it: &Machine| it.name.eq_ignore_ascii_case(name) || it.host == *host;
             if self.machines().take(index).any(is_same) {
-                return Err(format!("{name} has the name or host of another machine"));
+                bail!("{name} has the name or host of another machine");
             }
             if self.databases.len() > 1 && is_loopback(host) {
-                return Err(format!(
-                    "{name} has the loopback address {host}; hint: use an address that the other \
-                     machines can reach, or try a cluster on one host with pgherd demo"
-                ));
+                bail!(
+                    "{name} has the loopback address {host}",
+                    hint = "use an address that the other machines can reach, or try a cluster on \
+                            one host with pgherd demo"
+                );
             }
         }
         Ok(())
@@ -129,7 +133,7 @@ impl Plan {
 pub mod tests {
     use super::*;
 
-    pub fn plan(databases: &str, witness: Option<&str>) -> Result<Plan, String> {
+    pub fn plan(databases: &str, witness: Option<&str>) -> Result<Plan> {
         let databases: Result<Vec<_>, _> = databases.split(',').map(Machine::parse).collect();
         let witness = witness.map(Machine::parse).transpose()?;
         Plan::new("demo", &databases?, witness.as_ref(), 5432)
@@ -150,7 +154,7 @@ pub mod tests {
             ("a,b,", None, "NAME=HOST"),
         ] {
             let error = plan(databases, witness).err().expect(databases);
-            assert!(error.contains(cause), "{databases}: {error}");
+            assert!(error.to_string().contains(cause), "{databases}: {error}");
         }
     }
 }

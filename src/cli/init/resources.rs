@@ -3,6 +3,7 @@
 use super::memory;
 use super::tuning::Tuning;
 use clap::Args;
+use pgherd_types::{Result, bail};
 use serde::{Deserialize, Serialize};
 use std::io;
 use std::path::{Path, PathBuf};
@@ -65,28 +66,25 @@ impl Resources {
 
     /// The directories of a database server that `init` must create. `state_dir` is the value of
     /// `postgresql.state_dir`.
-    pub fn directories(
-        &self,
-        home: &Path,
-        state_dir: Option<PathBuf>,
-    ) -> Result<Vec<PathBuf>, String> {
+    pub fn directories(&self, home: &Path, state_dir: Option<PathBuf>) -> Result<Vec<PathBuf>> {
         let data_dir = self.data_dir(home);
         if self
             .store_dir
             .as_ref()
             .is_some_and(|it| it.starts_with(&data_dir))
         {
-            return Err(
+            bail!(
                 "the store directory is inside the data directory, which a reinitialization \
-                        replaces; hint: choose another --store-dir"
-                    .to_owned(),
+                 replaces",
+                hint = "choose another --store-dir"
             );
         }
         if has_files(&data_dir) && !data_dir.join("PG_VERSION").exists() {
-            return Err(format!(
-                "the data directory {} is not empty; hint: choose a new subdirectory with --data-dir",
-                data_dir.display()
-            ));
+            bail!(
+                "the data directory {} is not empty",
+                data_dir.display(),
+                hint = "choose a new subdirectory with --data-dir"
+            );
         }
         let mut directories = Vec::from_iter(self.store_dir.clone());
         // The agent could not create its state directory on a volume that belongs to root.

@@ -2,6 +2,7 @@
 
 use super::resources::has_files;
 use super::{SAMPLE, write_error};
+use pgherd_types::{Result, ResultExt, bail, err};
 use std::fs::{self, DirBuilder, OpenOptions};
 use std::io::{self, Write};
 use std::os::unix::fs::{DirBuilderExt, OpenOptionsExt, chown, fchown, lchown};
@@ -20,31 +21,34 @@ pub struct ServiceUser {
 
 impl ServiceUser {
     /// `postgres` for root, and otherwise the current user.
-    pub fn find() -> Result<Self, String> {
+    pub fn find() -> Result<Self> {
         let uid = rustix::process::geteuid();
         if !uid.is_root() {
             let home = passwd_entry(&uid.as_raw().to_string()).map(|user| user.home);
             let home = home.or_else(std::env::home_dir);
-            let home = home.ok_or("the current user has no home directory; hint: set HOME")?;
+            let home = home.ok_or(err!(
+                "the current user has no home directory",
+                hint = "set HOME"
+            ))?;
             return Ok(Self { home, owner: None });
         }
         passwd_entry(NAME).ok_or_else(|| {
-            format!(
-                "the user {NAME}, which runs the service, does not exist; hint: install \
-                 PostgreSQL, or on a witness run: sudo useradd --system --home-dir \
-                 /var/lib/postgresql {NAME}"
+            err!(
+                "the user {NAME}, which runs the service, does not exist",
+                hint = "install PostgreSQL, or on a witness run: sudo useradd --system --home-dir \
+                        /var/lib/postgresql {NAME}"
             )
         })
     }
 
     /// Only PostgreSQL's packages create the home directory, and a witness has none of them.
-    pub fn create_home(&self) -> Result<(), String> {
+    pub fn create_home(&self) -> Result<()> {
         let created = self.owner.map_or(Ok(()), |_| self.create_dirs(&self.home));
-        created.map_err(|e| format!("could not create {}: {e}", self.home.display()))
+        created.with_context(|| format!("could not create {}", self.home.display()))
     }
 
     /// Creates a directory for this user, or takes over an empty one such as a new volume.
-    pub fn claim_directory(&self, path: &Path) -> Result<(), String> {
+    pub fn claim_directory(&self, path: &Path) -> Result<()> {
         let (uid, gid) = self.owner.unzip();
         let claim = || {
             self.create_dirs(path)?;
@@ -54,14 +58,14 @@ impl ServiceUser {
                 chown(path, uid, gid)
             }
         };
-        claim().map_err(|e| format!("could not create {}: {e}", path.display()))?;
+        claim().with_context(|| format!("could not create {}", path.display()))?;
         match self.can_write(path) {
             true => Ok(()),
-            false => Err(format!(
-                "{} is not a directory in which PostgreSQL's user can write; hint: choose a new \
-                 subdirectory, and check the permissions of its parents",
-                path.display()
-            )),
+            false => bail!(
+                "{} is not a directory in which PostgreSQL's user can write",
+                path.display(),
+                hint = "choose a new subdirectory, and check the permissions of its parents"
+            ),
         }
     }
 
@@ -78,7 +82,7 @@ impl ServiceUser {
     }
 
     /// Creates a file with mode 0600. An existing file is replaced only if it is the sample.
-    pub fn write(&self, path: &Path, text: &str) -> Result<(), String> {
+    pub fn write(&self, path: &Path, text: &str) -> Result<()> {
         let write = || {
             self.create_dirs(path.parent().unwrap_or(path))?;
             if is_sample(path) {

@@ -5,6 +5,7 @@ use super::plan::Plan;
 use super::tuning::Tuning;
 use crate::cli::yaml_text::{block, flow};
 use pgherd_tls::PostgresCa;
+use pgherd_types::Result;
 use serde_json::{Value, json};
 use std::path::Path;
 
@@ -33,7 +34,7 @@ pub fn database(
     home: &Path,
     bin_dir: &Path,
     tuning: &Tuning,
-) -> Result<String, String> {
+) -> Result<String> {
     // Without this section, a member can never create an empty database in place of the real one.
     let bootstrap = match plan
         .databases
@@ -236,7 +237,7 @@ mod tests {
                 Path::new("/bin"),
             );
             let loaded = source(&text).load().unwrap();
-            assert_eq!(loaded.warnings, [""; 0]);
+            assert_eq!(loaded.warnings, []);
             let dcs: serde_json::Value = loaded.settings.bootstrap.dcs.parse().unwrap();
             json!([dcs["synchronous_mode"], dcs["failsafe_mode"], dcs["ttl"]])
         };
@@ -270,13 +271,13 @@ mod tests {
         let home = Path::new("/h");
         let text = database(&plan, &in_site(&plan.databases[0]), home, home);
         let loaded = source(&text).load().unwrap();
-        assert_eq!(loaded.warnings, [""; 0]);
+        assert_eq!(loaded.warnings, []);
         assert_eq!(loaded.settings.site.as_deref(), Some("eu: #1"));
         let dcs: serde_json::Value = loaded.settings.bootstrap.dcs.parse().unwrap();
         assert_eq!(dcs["synchronous_cross_site"], "prefer_remote");
         let text = witness(&plan, &in_site(plan.witness.as_ref().unwrap()), home);
         let loaded = source(&text).load_witness().unwrap();
-        assert_eq!(loaded.warnings, [""; 0]);
+        assert_eq!(loaded.warnings, []);
         assert_eq!(loaded.settings.member.site.as_deref(), Some("eu: #1"));
     }
 
@@ -320,11 +321,8 @@ mod tests {
             let text = database(&plan, &plan.databases[index], home, Path::new("/bin"));
             assert_eq!(text.contains("\nbootstrap:\n"), index == 0);
             let loaded = source(&text).load().unwrap();
-            assert_eq!(loaded.warnings, [""; 0]);
-            assert_eq!(
-                pgherd_node_config::exposure::warnings(&loaded.settings),
-                [""; 0]
-            );
+            assert_eq!(loaded.warnings, []);
+            assert_eq!(pgherd_node_config::exposure::warnings(&loaded.settings), []);
             loaded.settings
         });
         assert_eq!((&*second.scope, second.name.as_str()), ("a: #b", "007"));
@@ -337,7 +335,7 @@ mod tests {
         assert!(!text.contains(plan.ca_key.as_ref().unwrap()));
         assert!(!text.contains(&plan.superuser_password));
         let loaded = source(&text).load_witness().unwrap();
-        assert_eq!(loaded.warnings, [""; 0]);
+        assert_eq!(loaded.warnings, []);
         let of_witness = loaded.settings.member.access;
         for node in [first, second] {
             let access = node.store_options().unwrap().access;

@@ -5,6 +5,7 @@ use super::plan::Plan;
 use super::protect_redirected_output;
 use base64::Engine;
 use base64::engine::general_purpose::URL_SAFE_NO_PAD as BASE64;
+use pgherd_types::{Result, ResultExt, err};
 use serde::{Deserialize, Serialize};
 use std::io::{BufRead, IsTerminal, Read};
 
@@ -31,23 +32,26 @@ impl Token {
     }
 
     /// The error does not contain the text.
-    pub fn decode(text: &str) -> Result<Self, String> {
+    pub fn decode(text: &str) -> Result<Self> {
         let text: String = text
             .trim_start_matches('\u{feff}')
             .split_whitespace()
             .collect();
         let encoded = (1..=VERSION).find_map(|it| text.strip_prefix(&format!("pgherd{it}-")));
         let document = encoded.and_then(|it| BASE64.decode(it).ok());
-        document.and_then(|it| serde_json::from_slice(&it).ok()).ok_or_else(|| {
-            format!(
-                "the join token is missing, incomplete or from a newer release; hint: provide the \
-                 whole line that begins with pgherd{VERSION}- on standard input"
-            )
-        })
+        document
+            .and_then(|it| serde_json::from_slice(&it).ok())
+            .ok_or_else(|| {
+                err!(
+                    "the join token is missing, incomplete or from a newer release",
+                    hint = "provide the whole line that begins with pgherd{VERSION}- on standard \
+                            input"
+                )
+            })
     }
 
     /// The token is not an argument, because other users can read the process list.
-    pub fn read() -> Result<Self, String> {
+    pub fn read() -> Result<Self> {
         let (stdin, mut text) = (std::io::stdin(), String::new());
         let mut input = stdin.lock().take(BYTES_MAX);
         let read = if stdin.is_terminal() {
@@ -56,7 +60,7 @@ impl Token {
         } else {
             input.read_to_string(&mut text)
         };
-        read.map_err(|e| format!("could not read the join token: {e}"))?;
+        read.context("could not read the join token")?;
         Self::decode(&text)
     }
 

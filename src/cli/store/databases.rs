@@ -6,7 +6,7 @@ use futures_util::future::join_all;
 use pgherd_api::status::Status;
 use pgherd_managed_store::{Agent, Command, KeyCopy, Position};
 use pgherd_messages::store_manager::Role;
-use pgherd_types::Lsn;
+use pgherd_types::{Lsn, err};
 use std::collections::BTreeMap;
 
 /// By name; `None` for a database that does not respond.
@@ -25,7 +25,7 @@ pub(super) async fn find(store: &Store<'_>, survey: &Survey) -> Result<(KeyCopy,
     let (mut copies, mut positions) = (Vec::new(), BTreeMap::new());
     for (agent, _) in &survey.responding {
         let response = store.agents.command(agent, Command::Keys).await;
-        let failed = |cause| Stop::Error(format!("could not query {}: {cause}", agent.name));
+        let failed = |cause| Stop::Error(err!("could not query {}", agent.name, source = cause));
         let response = response.map_err(failed)?;
         copies.extend(response.keys);
         positions.insert(agent.name.clone(), response.position);
@@ -109,7 +109,7 @@ fn running_position(document: &Status) -> Position {
         .get()
         .zip(end)
         .map(|(timeline, end)| (timeline.0, end.0))
-        .ok_or_else(|| "PostgreSQL has not reported it".to_owned())
+        .ok_or_else(|| err!("PostgreSQL has not reported it"))
 }
 
 pub(super) fn describe(database: Option<&Database>) -> String {

@@ -5,9 +5,9 @@ use super::{Store, Survey, status};
 use crate::cli::console::{Outcome, Stop, Verdict};
 use clap::Args;
 use pgherd_api_client::printable;
-use pgherd_managed_store::{Agent, Command, KeyCopy, Response, WRONG_SECRET};
+use pgherd_managed_store::{Agent, Command, KeyCopy, RequestError, Response};
 use pgherd_messages::store_manager::Role;
-use pgherd_types::StoreRecovery;
+use pgherd_types::{StoreRecovery, bail, err};
 use std::collections::BTreeSet;
 use std::time::Duration;
 
@@ -33,11 +33,12 @@ pub(super) async fn recover(store: &Store<'_>, arguments: &RecoverArguments) -> 
     let witnesses: Vec<_> = absent.filter(|it| !databases.contains_key(*it)).collect();
     let is_known = |name: &&String| databases.contains_key(*name) || witnesses.contains(name);
     if let Some(name) = accepted.iter().find(|name| !is_known(name)) {
-        return Err(Stop::Error(format!(
-            "{} is not a database of this cluster; hint: name one of {}",
+        bail!(
+            "{} is not a database of this cluster",
             printable(name),
+            hint = "name one of {}",
             list(databases.keys())
-        )));
+        );
     }
     let silent = databases.iter().filter(|it| it.1.is_none()).map(|it| it.0);
     let absent = survey.unreachable.iter().map(|(agent, _)| &agent.name);
@@ -51,17 +52,15 @@ pub(super) async fn recover(store: &Store<'_>, arguments: &RecoverArguments) -> 
         console.warn(&warning);
     }
     for name in witnesses.iter().filter(|name| !accepted.contains(name)) {
-        let doubt = printable(&format!(
+        let doubt = printable(format!(
             "{name} was a witness at that time. If it has become a database since, the commits \
              that only it has will be lost"
         ));
         if accepted.is_empty() {
             let name = printable(name);
-            return Err(Stop::Error(format!(
-                "{doubt}; hint: start it, or add --accept-loss {name}"
-            )));
+            bail!("{doubt}", hint = "start it, or add --accept-loss {name}");
         }
-        console.warn(&format!("{doubt}."));
+        console.warn(format!("{doubt}."));
     }
     if !arguments.force && !console.confirm(&question(&unreachable)).await? {
         return Err(Stop::Aborted);
@@ -82,15 +81,18 @@ pub(super) async fn recover(store: &Store<'_>, arguments: &RecoverArguments) -> 
 
 fn require_lost_quorum(survey: &Survey) -> Result<(), Stop> {
     if survey.best().1.status.quorum {
-        return Err(Stop::error(
-            "the store has a quorum, so it needs no recovery; hint: see pgherd store status",
-        ));
+        bail!(
+            "the store has a quorum, so it needs no recovery",
+            hint = "see pgherd store status"
+        );
     }
     let mut unreachable = survey.unreachable.iter();
-    match unreachable.find(|(_, cause)| cause == WRONG_SECRET) {
-        Some((Agent { name, .. }, cause)) => Err(Stop::Error(format!(
-            "{name} is running and may be using the store, but rejected the request: {cause}"
-        ))),
+    match unreachable.find(|(_, cause)| *cause == RequestError::WrongSecret) {
+        Some((Agent { name, .. }, cause)) => Err(err!(
+            "{name} is running and may be using the store, but rejected the request",
+            source = cause
+        )
+        .into()),
         None => Ok(()),
     }
 }
@@ -100,11 +102,15 @@ fn require_no_writes(databases: &Databases) -> Result<(), Stop> {
     let mut all = databases.iter();
     let primary = all.find(|(_, it)| it.as_ref().is_some_and(|it| it.is_paused && it.is_primary));
     match (primary, unknown(databases).next()) {
-        (Some((primary, _)), Some(absent)) => Err(Stop::Error(printable(&format!(
-            "{primary} is accepting writes in maintenance mode, but {absent} may have been promoted \
-             meanwhile; hint: stop PostgreSQL on {primary} with pg_ctl, and run pgherd resume after \
-             the recovery"
-        )))),
+        (Some((primary, _)), Some(absent)) => Err(Stop::Error(
+            printable(err!(
+                "{primary} is accepting writes in maintenance mode, but {absent} may have been \
+             promoted meanwhile",
+                hint = "stop PostgreSQL on {primary} with pg_ctl, and run pgherd resume after the \
+                    recovery"
+            ))
+            .into(),
+        )),
         _ => Ok(()),
     }
 }
@@ -114,7 +120,7 @@ fn print_positions(store: &Store<'_>, databases: &Databases, keys: &KeyCopy) -> 
     console.print("The store has no quorum. Databases:")?;
     for (name, database) in databases {
         let position = databases::describe(database.as_ref());
-        console.print(printable(&format!("  {name}: {position}")))?;
+        console.print(printable(format!("  {name}: {position}")))?;
     }
     console.print(age(keys))?;
     Ok(())
@@ -136,7 +142,7 @@ fn next_step(awaited: &[&String]) -> String {
 }
 
 fn list<'a>(names: impl IntoIterator<Item = &'a String>) -> String {
-    printable(&Vec::from_iter(names.into_iter().map(String::as_str)).join(", "))
+    printable(Vec::from_iter(names.into_iter().map(String::as_str)).join(", "))
 }
 
 /// The databases whose WAL position is unknown.
@@ -172,7 +178,7 @@ fn warnings(survey: &Survey, databases: &Databases, awaited: &[&String]) -> Vec<
             }
             false => "They will be lost.".to_owned(),
         };
-        printable(&format!(
+        printable(format!(
             "{name} may have commits that the other databases lack. {consequence}"
         ))
     });
@@ -205,11 +211,13 @@ fn complete_system_identifier(
             keys.values.insert(KEY.to_owned(), (*identifier).to_owned());
             Ok(())
         }
-        _ => Err(Stop::error(
+        _ => Err(err!(
             "could not determine the cluster's system identifier, so a node without data might \
-             create an empty database; hint: start pgherd on a node that has the cluster's data, \
-             and stop it on nodes with other data",
-        )),
+             create an empty database",
+            hint = "start pgherd on a node that has the cluster's data, and stop it on nodes with \
+                    other data"
+        )
+        .into()),
     }
 }
 
@@ -238,13 +246,21 @@ fn founder<'a>(survey: &'a Survey, store: &Store<'_>) -> Result<&'a Agent, Stop>
         listed.min_by_key(|(_, it)| (series(it) > oldest, it.report.role == Role::Witness));
     let founder = founder.map(|(agent, _)| agent);
     founder.ok_or_else(|| {
-        Stop::error("no agent in store.members responds; hint: list a surviving node")
+        Stop::Error(err!(
+            "no agent in store.members responds",
+            hint = "list a surviving node"
+        ))
     })
 }
 
 async fn found(store: &Store<'_>, founder: &Agent, keys: KeyCopy) -> Result<Response, Stop> {
     let (name, ttl) = (&founder.name, keys.settings().ttl);
-    let failed = |cause| Stop::Error(format!("could not recover the store on {name}: {cause}"));
+    let failed = |cause| {
+        Stop::Error(err!(
+            "could not recover the store on {name}",
+            source = cause
+        ))
+    };
     let accepted = store.agents.command(founder, Command::Recover(keys)).await;
     let old_generation = accepted.map_err(failed)?.report.record.generation;
     store.console.print(format!(

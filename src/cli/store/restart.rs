@@ -1,10 +1,11 @@
 //! `store restart`: a rolling restart of etcd. It stops at the first failure.
 
 use super::Store;
-use crate::cli::console::{Outcome, Stop, Verdict};
+use crate::cli::console::{Outcome, Verdict};
 use clap::Args;
 use pgherd_managed_store::{Agent, Command, Response};
 use pgherd_messages::store_manager::MemberStatus;
+use pgherd_types::{Result, ResultExt, bail};
 use std::time::Duration;
 
 const START_TIMEOUT: Duration = Duration::from_secs(120);
@@ -20,23 +21,23 @@ pub(super) async fn restart(store: &Store<'_>, arguments: &RestartArguments) -> 
     let (mut agents, named) = (store.access.listed(), &arguments.members);
     let is_listed = |name: &String| agents.iter().any(|agent| agent.name == *name);
     if let Some(name) = named.iter().find(|name| !is_listed(name)) {
-        return Err(Stop::Error(format!("{name} is not in store.members")));
+        bail!("{name} is not in store.members");
     }
     agents.retain(|agent| named.is_empty() || named.contains(&agent.name));
     let survey = store.survey().await?;
     if let Some((agent, cause)) = survey.unreachable.iter().find(|it| agents.contains(&it.0)) {
         let name = &agent.name;
-        return Err(Stop::Error(format!(
-            "nothing was restarted, because {name} did not respond: {cause}"
-        )));
+        bail!(
+            "nothing was restarted, because {name} did not respond",
+            source = cause
+        );
     }
     let leader = survey.best().1.status.leader.as_ref();
     agents.sort_by_key(|agent| Some(&agent.name) == leader);
     for agent in &agents {
         let name = &agent.name;
         let version = restart_one(store, agent).await;
-        let version = version
-            .map_err(|cause| Stop::Error(format!("could not restart etcd on {name}: {cause}")))?;
+        let version = version.with_context(|| format!("could not restart etcd on {name}"))?;
         store
             .console
             .print(format!("Restarted etcd {version} on {name}"))?;
@@ -45,7 +46,7 @@ pub(super) async fn restart(store: &Store<'_>, arguments: &RestartArguments) -> 
 }
 
 /// Returns the version that is running afterwards.
-async fn restart_one(store: &Store<'_>, agent: &Agent) -> Result<String, String> {
+async fn restart_one(store: &Store<'_>, agent: &Agent) -> Result<String> {
     store.agents.command(agent, Command::Restart).await?;
     let version = |response: &Response| {
         let is_back = |member: &&MemberStatus| member.name == agent.name && member.healthy;

@@ -2,6 +2,7 @@
 
 use crate::query::Parameters;
 use pgherd_messages::events::{Event, EventId, Kinds};
+use pgherd_types::{Result, bail};
 
 /// The default and the maximum of `limit`.
 const LIMIT: usize = 100;
@@ -18,7 +19,7 @@ pub struct Query {
 impl Query {
     /// Reads the query string. A client that reconnects sends the last event in the header
     /// `Last-Event-ID`.
-    pub fn read(query: &str, last_id: Option<&str>) -> Result<Self, String> {
+    pub fn read(query: &str, last_id: Option<&str>) -> Result<Self> {
         let parameters = Parameters::parse(query)?;
         let limit = match parameters
             .get("limit")
@@ -27,9 +28,7 @@ impl Query {
             None => LIMIT,
             Some((_, Ok(limit))) if (1..=LIMIT_MAX).contains(&limit) => limit,
             Some((text, _)) => {
-                return Err(format!(
-                    "limit={text}: must be a number from 1 to {LIMIT_MAX}"
-                ));
+                bail!("limit={text}: must be a number from 1 to {LIMIT_MAX}");
             }
         };
         let since = last_id
@@ -47,9 +46,9 @@ impl Query {
     }
 }
 
-fn kinds(text: Option<&str>) -> Result<Kinds, String> {
+fn kinds(text: Option<&str>) -> Result<Kinds> {
     Kinds::read(text.into_iter().flat_map(|text| text.split(',')))
-        .map_err(|what| format!("type={what}"))
+        .map_err(|what| what.reword(|what| format!("type={what}")))
 }
 
 #[cfg(test)]

@@ -2,7 +2,7 @@
 //! labels and help texts and, unlike newer crates, does not append `_total` to counter names, which
 //! clients depend on.
 
-use pgherd_types::Times;
+use pgherd_types::{Result, Times, err};
 use prometheus::TextEncoder;
 use prometheus::proto::{
     Bucket, Counter, Gauge, Histogram, LabelPair, Metric, MetricFamily, MetricType,
@@ -66,10 +66,10 @@ impl Page {
         self.put(name, help, MetricType::HISTOGRAM, metrics);
     }
 
-    pub fn text(&self) -> Result<String, String> {
+    pub fn text(&self) -> Result<String> {
         TextEncoder::new()
             .encode_to_string(&self.families)
-            .map_err(|e| format!("could not encode the metrics: {e}"))
+            .map_err(|e| err!("could not encode the metrics: {e}"))
     }
 
     fn metric(&self, labels: &[Label<'_>]) -> Metric {

@@ -16,7 +16,7 @@ use actix_web::HttpRequest;
 use actix_web::http::StatusCode;
 use pgherd_api::operations::{OperationAccepted, OperationList};
 use pgherd_messages::events::{EventFeed, EventInput, EventSink};
-use pgherd_types::{NodeStatus, ServerPhase};
+use pgherd_types::{NodeStatus, ServerPhase, err};
 use record::Record;
 use serde_json::json;
 use std::collections::VecDeque;
@@ -70,7 +70,7 @@ impl Background {
         {
             return Response::error(
                 StatusCode::SERVICE_UNAVAILABLE,
-                "too many operations are running; hint: try again later",
+                err!("too many operations are running", hint = "try again later"),
             );
         }
         let since = feed.ends().map_or(0, |(_, last)| last.seq);
@@ -180,7 +180,10 @@ async fn await_reinitialization(
     }
     Response::error(
         StatusCode::GATEWAY_TIMEOUT,
-        "reinitialization has not completed yet and is no longer tracked; hint: see GET /cluster",
+        err!(
+            "reinitialization has not completed yet and is no longer tracked",
+            hint = "see GET /cluster"
+        ),
     )
 }
 

@@ -25,7 +25,7 @@ pub async fn read(request: &HttpRequest, payload: web::Payload) -> Result<Body, 
     }
     match tokio::time::timeout(BODY_READ_TIMEOUT, payload.to_bytes_limited(BODY_BYTES_MAX)).await {
         Ok(Ok(Ok(bytes))) => Ok(Body::Bytes(bytes)),
-        Ok(Ok(Err(e))) => Err(bad(&format!("could not read the body: {e}"))),
+        Ok(Ok(Err(e))) => Err(bad(format!("could not read the body: {e}"))),
         Ok(Err(_)) => {
             let what = format!("the body is larger than {BODY_BYTES_MAX} bytes");
             Err(Response::error(StatusCode::PAYLOAD_TOO_LARGE, &what))
@@ -71,11 +71,11 @@ fn object(bytes: &[u8]) -> Result<Map<String, Value>, Response> {
     match strict_json::read(bytes) {
         Ok(Value::Object(object)) => Ok(object),
         Ok(_) => Err(bad("the body must be a JSON object")),
-        Err(e) => Err(bad(&format!("the body is not JSON: {e}"))),
+        Err(e) => Err(bad(format!("the body is not JSON: {e}"))),
     }
 }
 
 /// Status 400, for errors that have no message in Patroni.
-pub fn bad(what: &str) -> Response {
+pub fn bad(what: impl ToString) -> Response {
     Response::error(StatusCode::BAD_REQUEST, what)
 }

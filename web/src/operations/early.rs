@@ -58,8 +58,8 @@ pub async fn fencing_vote(
         }
         Err(VoteRefusal::Refused) => Err(Response::error(
             StatusCode::PRECONDITION_FAILED,
-            "fencing vote refused: this node can reach the leader, is not one of its synchronous \
-             standbys, or is busy",
+            "fencing vote refused: this node can reach the leader, is not one of its \
+                 synchronous standbys, or is busy",
         )),
         Err(VoteRefusal::NotYet) => Err(Response::error(
             StatusCode::SERVICE_UNAVAILABLE,

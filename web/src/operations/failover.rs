@@ -81,7 +81,7 @@ fn name(fields: &Map<String, Value>, key: &str) -> Result<Option<MemberName>, Re
         Some(Value::String(name)) => Ok(Some(name.as_str())
             .filter(|name| !name.is_empty())
             .map(MemberName::from)),
-        Some(_) => Err(body::bad(&format!("{key}: must be the name of a member"))),
+        Some(_) => Err(body::bad(format!("{key}: must be the name of a member"))),
     }
 }
 

@@ -5,7 +5,7 @@ use super::{body, moment};
 use crate::response::Response;
 use actix_web::http::StatusCode;
 use pgherd_types::{
-    NodeRequest, NodeRequestResult, RestartRequest, Role, ScheduledRestart, WallTime,
+    NodeRequest, NodeRequestResult, RestartRequest, Role, ScheduledRestart, WallTime, err,
 };
 use serde_json::{Map, Value};
 use std::time::Duration;
@@ -143,7 +143,7 @@ fn flag(key: &str, value: &Value) -> Result<bool, Response> {
         },
         Value::Array(_) | Value::Object(_) => None,
     };
-    flag.ok_or_else(|| body::bad(&format!("{key}: must be true or false")))
+    flag.ok_or_else(|| body::bad(format!("{key}: must be true or false")))
 }
 
 /// Builds the response to `POST /restart`.
@@ -236,7 +236,10 @@ fn busy(action: &str) -> Response {
 fn unexpected_result() -> Response {
     Response::error(
         StatusCode::INTERNAL_SERVER_ERROR,
-        "the request returned an unexpected result; hint: please report this as a bug",
+        err!(
+            "the request returned an unexpected result",
+            hint = "please report this as a bug"
+        ),
     )
 }
 

@@ -45,7 +45,7 @@ pub fn summary(inputs: &Inputs) -> Summary {
         let cause = format!("{name} has not been able to read the cluster from {dcs}");
         return Summary {
             pause: status.settings.pause,
-            ..without_cluster((&status.scope, name), &cause, inputs.store)
+            ..without_cluster((&status.scope, name), &cause.into(), inputs.store)
         };
     };
     let leader = cluster.leader.as_ref().map(|leader| &leader.name);

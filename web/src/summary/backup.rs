@@ -33,7 +33,9 @@ pub fn verdict(cluster: &Cluster, conditions: &[Reported]) -> Option<Verdict> {
             "the current data cannot be restored until the next backup".to_owned(),
         ),
         (None, ..) if running.is_some() => (Answer::No, "the first backup is running".to_owned()),
-        (None, _, Some(problem)) => (Answer::Unknown, problem.text),
+        (None, _, Some(problem)) => {
+            return Some(Verdict::new(level, Answer::Unknown, problem.text));
+        }
         (None, ..) => (
             Answer::Unknown,
             "no primary has reported a backup".to_owned(),

@@ -8,7 +8,7 @@ use pgherd_messages::events::EventFeed;
 use pgherd_messages::operation_progress::{
     active_upgrade, describe, pausing_upgrade, report, upgrade_errors,
 };
-use pgherd_types::{Cluster, RestorePhase, UpgradePhase, WallTime};
+use pgherd_types::{Cluster, RestorePhase, UpgradePhase, WallTime, err};
 use std::time::Duration;
 
 /// No phase of the pause takes this long, apart from `pg_upgrade` itself.
@@ -34,7 +34,7 @@ pub fn phase_age(feed: &EventFeed, cluster: &Cluster, now: WallTime) -> Option<D
 
 pub fn summary(cluster: &Cluster) -> Option<OperationSummary> {
     Some(OperationSummary {
-        text: describe(cluster)?,
+        text: describe(cluster)?.into(),
         upgrade: upgrade_document(cluster).map(Into::into),
     })
 }
@@ -43,7 +43,7 @@ pub fn problems(observed: &Observed) -> impl Iterator<Item = Problem> {
     let cluster = observed.cluster;
     let failing = cluster.members.keys().filter_map(|name| {
         let error = upgrade_errors(cluster, name).first()?;
-        let text = format!("{name} cannot complete the major upgrade: {error}");
+        let text = err!("{name} cannot complete the major upgrade", source = error);
         Some(Problem::new("upgrade_failing", Level::Warning, text).of(name.as_str()))
     });
     let restore = cluster
@@ -54,7 +54,7 @@ pub fn problems(observed: &Observed) -> impl Iterator<Item = Problem> {
         Problem::new(
             "restore_failing",
             Level::Critical,
-            format!("the restore cannot be reverted: {it}"),
+            err!("the restore cannot be reverted", source = it),
         )
     });
     failing.chain(overdue(observed)).chain(stuck)
@@ -63,9 +63,10 @@ pub fn problems(observed: &Observed) -> impl Iterator<Item = Problem> {
 fn overdue(observed: &Observed) -> Option<Problem> {
     let (upgrade, age) = (active_upgrade(observed.cluster)?, observed.phase_age?);
     if upgrade.phase == UpgradePhase::Unconfirmed && age > UNCONFIRMED_MAX {
-        let text = format!(
-            "the major upgrade has been unconfirmed for {} hours, and the kept standby's slot retains WAL; hint: run pgherd upgrade --confirm",
-            age.as_secs() / 3600
+        let text = err!(
+            "the major upgrade has been unconfirmed for {} hours, and the kept standby's slot retains WAL",
+            age.as_secs() / 3600,
+            hint = "run pgherd upgrade --confirm"
         );
         return Some(Problem::new("upgrade_unconfirmed", Level::Warning, text));
     }
@@ -76,10 +77,11 @@ fn overdue(observed: &Observed) -> Option<Problem> {
         Duration::from_millis(estimate_ms.unwrap_or(0)).saturating_mul(ESTIMATE_FACTOR);
     pausing_upgrade(observed.cluster)?;
     (age > PAUSED_PHASE_MAX.max(conversion)).then(|| {
-        let text = format!(
-            "writes are blocked: the major upgrade has been in phase {} for {} minutes; hint: see pgherd explain",
+        let text = err!(
+            "writes are blocked: the major upgrade has been in phase {} for {} minutes",
             upgrade.phase.as_str(),
-            age.as_secs() / 60
+            age.as_secs() / 60,
+            hint = "see pgherd explain"
         );
         Problem::new("upgrade_stalled", Level::Critical, text)
     })

@@ -4,7 +4,7 @@ use super::observed::{Observed, ObservedMember};
 use pgherd_api::assessment::conditions::{Reported, merge, of_member};
 use pgherd_api::conditions::{ALL, MEMBER_WARNING, replaced_binary};
 use pgherd_api::summary::Advice;
-use pgherd_types::{Condition, Severity};
+use pgherd_types::{Condition, Error, Severity};
 use std::collections::BTreeMap;
 
 /// Omits what the summary takes from the status of the managed store.
@@ -51,7 +51,7 @@ pub fn advice(observed: &Observed, reported: &[Reported]) -> Vec<Advice> {
         if condition.severity == Severity::Advice {
             condition.remedy = condition.remedy.replace("CLUSTER", &observed.status.scope);
             let order = ALL.iter().position(|kind| kind.id == condition.id);
-            let key = (order, condition.to_string(), condition.id);
+            let key = (order, Error::from(&condition), condition.id);
             groups.entry(key).or_default().push(member.to_owned());
         }
     }
@@ -59,7 +59,7 @@ pub fn advice(observed: &Observed, reported: &[Reported]) -> Vec<Advice> {
         .into_iter()
         .map(|((_, text, id), mut members)| {
             members.sort();
-            let text = format!("{}: {text}", members.join(", "));
+            let text = text.context(members.join(", "));
             Advice { id, members, text }
         })
         .collect()

@@ -6,7 +6,7 @@ use pgherd_api::assessment::conditions::Reported;
 use pgherd_api::assessment::store;
 use pgherd_api::explain::{ExplainedMember, Explanation};
 use pgherd_api::summary::{Answer, Level, Verdict};
-use pgherd_types::{Upgrade, UpgradePhase};
+use pgherd_types::{Error, Upgrade, UpgradePhase, err};
 
 pub fn verdict(
     observed: &Observed,
@@ -39,12 +39,8 @@ pub fn verdict(
     let candidates = successors(observed, prediction);
     let successors = candidates.join(" or ");
     if successors.is_empty() {
-        let hint = last_resort(observed).unwrap_or_default();
-        return Verdict::new(
-            level,
-            Answer::No,
-            no_successor(observed, prediction) + &hint,
-        );
+        let cause = no_successor(observed, prediction);
+        return Verdict::new(level, Answer::No, cause.with_hints(last_resort(observed)));
     }
     if let (Some(status), Some(leader)) = (observed.store, observed.serving_leader())
         && store::depends_on(status, leader.name())
@@ -149,7 +145,7 @@ fn unavailability(observed: &Observed, member: &ObservedMember) -> Option<String
     }
 }
 
-fn no_successor(observed: &Observed, prediction: &Explanation) -> String {
+fn no_successor(observed: &Observed, prediction: &Explanation) -> Error {
     let cause = |predicted: &ExplainedMember| {
         let member = observed.member(predicted.name.as_str());
         let cause = member.and_then(|member| unavailability(observed, member));
@@ -165,7 +161,7 @@ fn no_successor(observed: &Observed, prediction: &Explanation) -> String {
         }
     };
     let causes: Vec<_> = prediction.members.iter().map(cause).collect();
-    format!("no replica can take over ({})", causes.join("; "))
+    err!("no replica can take over ({})", causes.join("; "))
 }
 
 /// If no member serves writes: the hint for a manual failover to the most advanced standby.
@@ -179,7 +175,7 @@ fn last_resort(observed: &Observed) -> Option<String> {
     let command = observed
         .cluster
         .failover_command(&observed.status.settings, &best.name);
-    let hint = format!("; hint: if the primary is lost, accept possible data loss with {command}");
+    let hint = format!("if the primary is lost, accept possible data loss with {command}");
     observed.serving_leader().is_none().then_some(hint)
 }
 

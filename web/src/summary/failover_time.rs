@@ -4,6 +4,7 @@
 use super::observed::{Observed, ObservedMember};
 use pgherd_api::explain::LeaseWait;
 use pgherd_api::summary::FailoverTime;
+use pgherd_types::Error;
 
 /// With the default `early_failover_timeout`, if a majority of the members confirms the failure.
 const EARLY_FAILOVER_S: u64 = 3;
@@ -57,12 +58,12 @@ pub fn estimate(observed: &Observed, lease: &LeaseWait) -> Option<FailoverTime> 
             observed.status.store
         ));
     }
-    parts.extend(remedy.iter().map(|it| format!("hint: {it}")));
+    let text = Error::from(parts.join("; ")).with_hints(&remedy);
     Some(FailoverTime {
         seconds,
         cause,
         remedy,
-        text: parts.join("; "),
+        text,
     })
 }
 

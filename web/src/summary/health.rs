@@ -11,7 +11,7 @@ use pgherd_api::summary::Level::{Critical, Warning};
 use pgherd_api::summary::{Answer, Level, Problem, Verdict};
 use pgherd_messages::member_survey::Probe;
 use pgherd_messages::operation_progress::describe;
-use pgherd_types::SyncMode;
+use pgherd_types::{SyncMode, err};
 use std::cmp::Reverse;
 
 /// One WAL segment. Lag below this is normal under load, whatever `maximum_lag_on_failover` is.
@@ -51,7 +51,7 @@ pub fn problems(
 
 pub fn verdict(observed: &Observed, problems: &[Problem]) -> Verdict {
     if let Some(worst) = problems.first() {
-        return Verdict::new(worst.level, Answer::No, worst.text.as_str());
+        return Verdict::new(worst.level, Answer::No, &worst.text);
     }
     if let Some(text) = observed.planned_pause().and(describe(observed.cluster)) {
         return Verdict::new(Level::Ok, Answer::Yes, text);
@@ -113,27 +113,30 @@ fn availability(observed: &Observed, member: &ObservedMember) -> Option<Problem>
         Some(Probe::Unreachable(cause)) => (
             "unreachable",
             level,
-            format!("{subject} is unreachable from {me}: {cause}"),
+            err!("{subject} is unreachable from {me}", source = cause),
         ),
         _ if !member.is_running() && member.is_operational() => (
             "not_running",
             level,
-            format!("{subject} accepts no sessions yet"),
+            err!("{subject} accepts no sessions yet"),
         ),
         _ if !member.is_running() => (
             "not_running",
             level,
-            format!("{subject} is not running (state: {})", member.state()),
+            err!("{subject} is not running (state: {})", member.state()),
         ),
         Some(Probe::Invalid(cause)) => (
             "invalid_response",
             Warning,
-            format!("{me} could not read the status of {subject}: {cause}"),
+            err!(
+                "{me} could not read the status of {subject}",
+                source = cause
+            ),
         ),
         _ if awaits_promotion => (
             "not_promoted",
             Critical,
-            format!("the leader {} has not been promoted yet", member.name()),
+            err!("the leader {} has not been promoted yet", member.name()),
         ),
         _ => return None,
     };

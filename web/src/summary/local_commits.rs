@@ -3,7 +3,7 @@
 use super::observed::{Observed, ObservedMember};
 use pgherd_api::Field;
 use pgherd_api::summary::{Level, Problem};
-use pgherd_types::{LocalCommits, SyncMode};
+use pgherd_types::{LocalCommits, SyncMode, err};
 use serde_json::Value;
 
 /// As the leader reports them. Otherwise the replicated catalogs of the standbys and the dynamic
@@ -30,7 +30,7 @@ pub fn find(observed: &Observed) -> Vec<LocalCommits> {
 
 pub fn problems(found: &[LocalCommits]) -> impl Iterator<Item = Problem> {
     found.iter().filter_map(|setting| {
-        let text = format!("{setting}; hint: {}", setting.remedy()?);
+        let text = err!("{setting}", hint = "{}", setting.remedy()?);
         Some(Problem::new(
             "asynchronous_subscription",
             Level::Warning,

@@ -137,7 +137,10 @@ fn a_healthy_asynchronous_cluster_is_ok_but_can_lose_data() {
     assert_eq!((summary.level, ids(&summary)), (Level::Ok, vec![]));
     assert_eq!(of(&summary.health), (Level::Ok, Yes));
     assert_eq!(of(&summary.data_loss), (Level::Ok, Yes));
-    assert!(summary.failover.text.starts_with("pg3 "), "{summary:?}");
+    assert!(
+        summary.failover.text.to_string().starts_with("pg3 "),
+        "{summary:?}"
+    );
 }
 
 #[test]
@@ -214,7 +217,10 @@ fn each_problem_has_an_id_and_a_level() {
 fn an_unreachable_member_is_no_successor() {
     let case = Case::new().unreachable("pg3");
     let failover = case.summary().failover;
-    assert!(failover.text.starts_with("pg2 "), "{failover:?}");
+    assert!(
+        failover.text.to_string().starts_with("pg2 "),
+        "{failover:?}"
+    );
 
     let mut case = case.synchronous(SyncMode::On, 0, &["pg3"]);
     case.reasons[0].1 = "NotSynchronous";

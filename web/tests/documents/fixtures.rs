@@ -149,7 +149,7 @@ fn detailed() -> NodeStatus {
     let note = |slot: &str, state| SlotNote {
         slot: slot.into(),
         state,
-        text: format!("{slot} is {state}"),
+        text: format!("{slot} is {state}").into(),
     };
     let mut status = NodeStatus {
         phase: ServerPhase::Running,

@@ -42,12 +42,7 @@ fn server(status: &NodeStatus) -> Option<&RunningServer> {
 /// Reports when PostgreSQL starts or stops rejecting pgherd's connections. An unresponsive server
 /// yields no event.
 fn login(last: &NodeStatus, status: &NodeStatus, happened: &mut Vec<Happening>) {
-    let refusal = |status: &NodeStatus| {
-        status
-            .postgres
-            .as_ref()
-            .and_then(|p| p.refusal().map(str::to_owned))
-    };
+    let refusal = |status: &NodeStatus| status.postgres.as_ref().and_then(|p| p.refusal().cloned());
     let (before, after) = (refusal(last), refusal(status));
     let serves = status
         .postgres

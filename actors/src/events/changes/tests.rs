@@ -78,7 +78,7 @@ fn nothing_happens_while_nothing_changes() {
 fn a_failover_is_one_chain_with_its_times() {
     let reason = |id: &str| ReasonText {
         id: id.into(),
-        text: format!("{id} in words"),
+        text: format!("{id} in words").into(),
     };
     let leaderless = |ms, id: &'static str| {
         at(ms, move |status, cluster| {
@@ -320,7 +320,7 @@ fn slot_notes_appear_and_clear_but_survive_a_restart() {
             let note = |(slot, state): &(&'static str, &'static str)| SlotNote {
                 slot: (*slot).to_owned(),
                 state,
-                text: format!("{state} in words"),
+                text: format!("{state} in words").into(),
             };
             status.slot_notes = notes.iter().map(note).collect();
             status.safe_slots = safe.iter().map(|slot| (*slot).to_owned()).collect();
@@ -588,7 +588,7 @@ fn a_rolling_restart_reports_each_step_and_its_end() {
             step,
             pending_only: false,
             position: Lsn(0),
-            error: error.map(str::to_owned),
+            error: error.map(Into::into),
         };
         with_operation(Plan::Restart(restart), |_, _| {})
     };

@@ -2,9 +2,10 @@
 //! configuration.
 
 use log::{Level, LevelFilter, Log, Metadata, Record};
+use pgherd_types::Error;
 use std::sync::{Mutex, PoisonError};
 
-static LINES: Mutex<Vec<String>> = Mutex::new(Vec::new());
+static LINES: Mutex<Vec<Error>> = Mutex::new(Vec::new());
 
 struct Collector;
 
@@ -17,7 +18,7 @@ impl Log for Collector {
             LINES
                 .lock()
                 .unwrap_or_else(PoisonError::into_inner)
-                .push(record.args().to_string());
+                .push(Error::new(record.args()));
         }
     }
     fn flush(&self) {}
@@ -31,6 +32,6 @@ pub fn start() {
 }
 
 /// Returns and clears the collected lines.
-pub fn take() -> Vec<String> {
+pub fn take() -> Vec<Error> {
     std::mem::take(&mut LINES.lock().unwrap_or_else(PoisonError::into_inner))
 }

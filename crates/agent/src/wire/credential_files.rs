@@ -3,6 +3,7 @@
 
 use pgherd_dcs::Backend;
 use pgherd_node_config::Dcs;
+use pgherd_types::Result;
 use std::fs;
 use std::os::unix::fs::MetadataExt;
 use std::path::PathBuf;
@@ -16,7 +17,7 @@ pub const CHECK_INTERVAL: Duration = Duration::from_secs(3);
 pub struct Versions(Vec<Option<(u64, u64, i64, i64)>>);
 
 /// Reads the credentials if a file differs from `known`. Blocks.
-pub fn read_if_changed(dcs: &Dcs, known: &Versions) -> Option<(Versions, Result<Backend, String>)> {
+pub fn read_if_changed(dcs: &Dcs, known: &Versions) -> Option<(Versions, Result<Backend>)> {
     let version = |path: PathBuf| {
         let file = fs::metadata(path).ok()?;
         Some((file.ino(), file.len(), file.ctime(), file.ctime_nsec()))

@@ -4,12 +4,13 @@
 use pgherd_managed_store::MemberOptions;
 use pgherd_node_config::NodeSettings;
 use pgherd_postmaster::{Alive, alive};
+use pgherd_types::{Result, bail};
 use rustix::io::Errno;
 use std::fs;
 use std::path::{Path, PathBuf};
 
 /// Always succeeds beside a running PostgreSQL, which the agent may have to fence.
-pub fn check_member(settings: &NodeSettings) -> Result<(), String> {
+pub fn check_member(settings: &NodeSettings) -> Result<()> {
     let postgresql = &settings.postgresql;
     let mut directories = vec![postgresql.data_dir.clone()];
     directories.extend(postgresql.state_dir.clone());
@@ -23,12 +24,12 @@ pub fn check_member(settings: &NodeSettings) -> Result<(), String> {
     }
 }
 
-pub fn check_witness(member: &MemberOptions) -> Result<(), String> {
+pub fn check_witness(member: &MemberOptions) -> Result<()> {
     check(std::slice::from_ref(&member.data_dir))
 }
 
 /// Fails if a missing or empty directory is on a volume of `/etc/fstab` that is not mounted.
-pub fn check(directories: &[PathBuf]) -> Result<(), String> {
+pub fn check(directories: &[PathBuf]) -> Result<()> {
     let (Ok(fstab), Ok(mounts)) = (fs::read("/etc/fstab"), fs::read("/proc/self/mounts")) else {
         return Ok(());
     };
@@ -36,10 +37,10 @@ pub fn check(directories: &[PathBuf]) -> Result<(), String> {
     for directory in directories {
         if let Some(volume) = missing_volume(directory, &fstab, &mounts) {
             let (directory, volume) = (directory.display(), volume.display());
-            return Err(format!(
-                "{directory} is on the volume {volume}, which is not mounted; hint: mount it, or \
-                 remove it from /etc/fstab if it is no longer used"
-            ));
+            bail!(
+                "{directory} is on the volume {volume}, which is not mounted",
+                hint = "mount it, or remove it from /etc/fstab if it is no longer used"
+            );
         }
     }
     Ok(())

@@ -5,7 +5,8 @@ use super::tls::{self, Certificates};
 use pgherd_dcs::DcsOptions;
 use pgherd_messages::webhook::Webhook;
 use pgherd_node_config::NodeSettings;
-use pgherd_tls::{ClientConfig, ClientFiles, TlsError};
+use pgherd_tls::{ClientConfig, ClientFiles};
+use pgherd_types::{Result, ResultExt};
 use std::sync::Arc;
 
 /// The TLS configuration is for webhooks with https.
@@ -21,7 +22,7 @@ pub struct Prepared {
 impl Prepared {
     /// An error names the section and the file. A valid but questionable configuration logs
     /// warnings.
-    pub fn read(settings: &NodeSettings) -> Result<Self, String> {
+    pub fn read(settings: &NodeSettings) -> Result<Self> {
         let dcs = settings.dcs_options(settings.dcs.backend()?);
         let certificates = Certificates::read(settings)?;
         tls::warn(settings);
@@ -29,12 +30,12 @@ impl Prepared {
         Ok(Self {
             dcs,
             certificates,
-            webhooks: webhooks.map_err(|e| format!("events.webhooks: {e}"))?,
+            webhooks: webhooks.context("events.webhooks")?,
         })
     }
 }
 
-fn prepare_webhook(webhook: &Webhook) -> Result<PreparedWebhook, TlsError> {
+fn prepare_webhook(webhook: &Webhook) -> Result<PreparedWebhook> {
     let files = ClientFiles {
         authorities: webhook.cacert.clone(),
         ..ClientFiles::default()

@@ -10,13 +10,14 @@ use pgherd_node_config::log::file::FileOptions;
 use pgherd_node_config::restapi::RestApi;
 use pgherd_node_config::{NodeSettings, WitnessSettings};
 use pgherd_postgres::{Location, agent_runs, cached_dynamic, state_dir_for, uncreatable_reason};
+use pgherd_types::{Error, Result, ResultExt, bail, err, log_warning};
 use std::path::Path;
 
 /// Runs the checks in the same order as startup. A valid but questionable configuration logs
 /// warnings.
-pub fn dry_run(settings: &NodeSettings, with_ports: bool) -> Result<(), String> {
+pub fn dry_run(settings: &NodeSettings, with_ports: bool) -> Result<()> {
     if let Some(cause) = settings.log.file.as_ref().and_then(unwritable_reason) {
-        return Err(format!("log.dir: {cause}"));
+        bail!("log.dir", source = cause);
     }
     mounts::check_member(settings)?;
     let prepared = Prepared::read(settings)?;
@@ -36,19 +37,19 @@ pub fn dry_run(settings: &NodeSettings, with_ports: bool) -> Result<(), String> 
     if !data_dir.exists()
         && let Some(cause) = uncreatable_reason(data_dir)
     {
-        return Err(format!("postgresql.data_dir: {cause}"));
+        bail!("postgresql.data_dir", source = cause);
     }
     if let Some(cause) = uncreatable_reason(&state_dir) {
-        return Err(format!("postgresql.state_dir: {cause}"));
+        bail!("postgresql.state_dir", source = cause);
     }
     if let Some(dir) = &settings.postgresql.files.config_dir
         && dir != data_dir
         && let Some(cause) = pgherd_postgres::unwritable_reason(dir, &state_dir)
     {
-        return Err(format!("postgresql.config_dir: {cause}"));
+        bail!("postgresql.config_dir", source = cause);
     }
     if let Some(backup) = &settings.backup {
-        check_repository(&backup.location).map_err(|cause| format!("backup: {cause}"))?;
+        check_repository(&backup.location).context("backup")?;
     }
     if let Some(path) = &settings.pgbouncer.databases_file
         && let Some(cause) = pgherd_pgbouncer::why_unusable(path)
@@ -70,9 +71,9 @@ pub fn dry_run(settings: &NodeSettings, with_ports: bool) -> Result<(), String> 
 }
 
 /// Like `dry_run`, for `pgherd witness`.
-pub fn dry_run_witness(settings: &WitnessSettings, with_ports: bool) -> Result<(), String> {
+pub fn dry_run_witness(settings: &WitnessSettings, with_ports: bool) -> Result<()> {
     if let Some(cause) = settings.log.file.as_ref().and_then(unwritable_reason) {
-        return Err(format!("log.dir: {cause}"));
+        bail!("log.dir", source = cause);
     }
     mounts::check_witness(&settings.member)?;
     tls::Certificates::of(&settings.restapi, &settings.ctl)?;
@@ -84,30 +85,30 @@ pub fn dry_run_witness(settings: &WitnessSettings, with_ports: bool) -> Result<(
     Ok(())
 }
 
-fn check_repository(location: &Location) -> Result<(), String> {
-    pgherd_postgres::require_pgbackrest().map_err(|e| e.to_string())?;
+fn check_repository(location: &Location) -> Result<()> {
+    pgherd_postgres::require_pgbackrest()?;
     match location {
         Location::Directory(dir) => uncreatable_reason(&dir.join("archive")).map_or(Ok(()), Err),
         Location::ConfigFile(file) => (std::fs::File::open(file).map(drop))
-            .map_err(|e| format!("could not read {}: {e}", file.display())),
+            .with_context(|| format!("could not read {}", file.display())),
         Location::S3 { .. } => Ok(()),
     }
 }
 
-fn try_to_listen(restapi: &RestApi, may_be_in_use: bool) -> Result<(), String> {
+fn try_to_listen(restapi: &RestApi, may_be_in_use: bool) -> Result<()> {
     let api = options::api(restapi, None);
     match pgherd_web::try_to_listen(&api) {
         Err(e) if may_be_in_use && e.kind() == std::io::ErrorKind::AddrInUse => Ok(()),
-        result => result.map_err(|e| format!("restapi.listen: {e}")),
+        result => result.context("restapi.listen"),
     }
 }
 
 /// A node that is not listed runs no etcd, but also keeps files in the store directory.
-fn check_store(member: &MemberOptions, former_directory: Option<&Path>) -> Result<(), String> {
+fn check_store(member: &MemberOptions, former_directory: Option<&Path>) -> Result<()> {
     let check_directory = |directory: &Path| {
         let existing = directory.ancestors().find(|path| path.exists());
         let file = existing.filter(|path| !path.is_dir());
-        let cause = file.map(|file| format!("{} is not a directory", file.display()));
+        let cause = file.map(|file| err!("{} is not a directory", file.display()));
         cause
             .or_else(|| uncreatable_reason(directory))
             .map_or(Ok(()), Err)
@@ -118,51 +119,49 @@ fn check_store(member: &MemberOptions, former_directory: Option<&Path>) -> Resul
         .iter()
         .any(|it| it.name == member.name)
     {
-        check_directory(&member.etcd_data_dir()).map_err(|e| format!("store.data_dir: {e}"))?;
-        check_etcd_binary(&member.binary).map_err(|e| format!("store.binary: {e}"))?;
+        check_directory(&member.etcd_data_dir()).context("store.data_dir")?;
+        check_etcd_binary(&member.binary).context("store.binary")?;
     }
-    if let Some(data) =
-        pending_relocation(member, former_directory).map_err(|e| format!("store: {e}"))?
-    {
-        log::warn!(
-            "store: the next start of pgherd stops etcd and moves its data directory from {} to \
-             {}; hint: restart one member at a time",
+    if let Some(data) = pending_relocation(member, former_directory).context("store")? {
+        log_warning!(
+            "store: the next start of pgherd stops etcd and moves its data directory from {} to {}",
             data.display(),
-            member.etcd_data_dir().display()
+            member.etcd_data_dir().display(),
+            hint = "restart one member at a time"
         );
     }
-    check_directory(&member.directory).map_err(|e| format!("store: {e}"))
+    check_directory(&member.directory).context("store")
 }
 
 /// Fails if the managed store cannot use this binary.
-pub fn check_etcd_binary(binary: &Path) -> Result<(), String> {
+pub fn check_etcd_binary(binary: &Path) -> Result<()> {
     let cause = match binary_version(binary) {
         Ok(version) if version >= Version::OLDEST => return Ok(()),
-        Ok(version) => format!("{} has version {version}", binary.display()),
+        Ok(version) => err!("{} has version {version}", binary.display()),
         Err(cause) => cause,
     };
-    Err(format!(
-        "{cause}; hint: install etcd {} or later (the package etcd-server on Debian and Ubuntu), \
+    Err(cause.with_hint(format!(
+        "install etcd {} or later (the package etcd-server on Debian and Ubuntu), \
          or set store.binary to its path",
         Version::OLDEST
-    ))
+    )))
 }
 
-fn unwritable_reason(file: &FileOptions) -> Option<String> {
+fn unwritable_reason(file: &FileOptions) -> Option<Error> {
     let directory: &Path = &file.directory;
-    uncreatable_reason(directory).or_else(|| file.unwritable_reason())
+    uncreatable_reason(directory).or_else(|| file.unwritable_reason().map(Error::from))
 }
 
 /// A dry run does not connect to the DCS, so it checks the copy of the dynamic configuration in the
 /// data directory.
-fn cached_socket_warnings(data_dir: &Path) -> Vec<String> {
+fn cached_socket_warnings(data_dir: &Path) -> Vec<Error> {
     let Some(Ok(config)) = cached_dynamic(data_dir).map(|text| DynamicConfig::first(&text)) else {
         return Vec::new();
     };
     let roles = config.postgresql.roles.values();
     let overrides = roles.flat_map(|overlay| overlay.parameters.iter().flatten());
     let warning = |(name, value): (&String, &String)| {
-        socket_warning(name, value, Some(data_dir)).map(|warning| format!("{name}: {warning}"))
+        socket_warning(name, value, Some(data_dir)).map(|warning| err!("{name}", source = warning))
     };
     let parameters = config.postgresql.parameters.iter().chain(overrides);
     parameters.filter_map(warning).collect()
@@ -176,7 +175,7 @@ mod tests {
     #[test]
     fn a_relative_socket_directory_in_the_cached_configuration_is_reported() {
         let directory = TestDir::new();
-        assert_eq!(cached_socket_warnings(directory.path()), [""; 0]);
+        assert_eq!(cached_socket_warnings(directory.path()), []);
         let text = r#"{"postgresql": {"parameters": {"unix_socket_directories": "."}}}"#;
         std::fs::write(directory.path().join("patroni.dynamic.json"), text).unwrap();
         assert_eq!(cached_socket_warnings(directory.path()).len(), 1);

@@ -4,6 +4,7 @@
 use crate::conditions::{CREDENTIALS_NOT_RENEWED, RELOAD_REJECTED};
 use pgherd_actors::conditions::host::{CALLBACK_FAILED, WEBHOOK_FAILED};
 use pgherd_node_config::SettingsError;
+use pgherd_types::{Error, Result};
 
 pub const CERTIFICATES: &str = "the certificates of the REST API";
 pub const DCS_CREDENTIALS: &str = "the credentials for the DCS";
@@ -11,11 +12,11 @@ pub const STORE: &str = "the section store";
 
 pub struct Rejection {
     location: String,
-    cause: String,
+    cause: Error,
 }
 
 impl Rejection {
-    pub fn of(location: &'static str) -> impl Fn(String) -> Self {
+    pub fn of(location: &'static str) -> impl Fn(Error) -> Self {
         move |cause| Self {
             location: location.to_owned(),
             cause,
@@ -33,7 +34,7 @@ impl From<SettingsError> for Rejection {
         };
         Self {
             location,
-            cause: error.to_string(),
+            cause: Error::from(error),
         }
     }
 }
@@ -56,7 +57,7 @@ pub fn applied() {
 }
 
 /// Reports the automatic renewal of `CERTIFICATES` or `DCS_CREDENTIALS`.
-pub fn renewed<T>(what: &str, result: Result<T, String>) -> Option<T> {
+pub fn renewed<T>(what: &str, result: Result<T>) -> Option<T> {
     let text = format!("could not renew {what}, so the previous ones stay in use");
     CREDENTIALS_NOT_RENEWED.set_for(what, result.is_err().then_some(&text));
     result

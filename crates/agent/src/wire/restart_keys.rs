@@ -20,7 +20,7 @@ use pgherd_node_config::zookeeper::ZooKeeper;
 use pgherd_node_config::{Dcs, NodeSettings, WitnessSettings};
 use pgherd_postgres::{BootstrapMethod, ReplicaMethod};
 use pgherd_tls::{ServerFiles as TlsFiles, ServerIdentity};
-use pgherd_types::LocalPolicy;
+use pgherd_types::{LocalPolicy, Result, log_warning};
 use std::collections::BTreeSet;
 
 /// Names of YAML keys. They are constants, so they cannot contain a configured value.
@@ -50,7 +50,10 @@ pub fn report(keys: Keys) {
     let text = format!("changes of the configuration file await a restart of the agent: {list}");
     AGENT_RESTART_PENDING.set((!keys.is_empty()).then_some(text));
     for key in keys {
-        log::warn!("{key} was changed in the configuration file; hint: restart pgherd to apply it");
+        log_warning!(
+            "{key} was changed in the configuration file",
+            hint = "restart pgherd to apply it"
+        );
     }
 }
 
@@ -308,7 +311,7 @@ fn dcs(old: &Dcs, new: &Dcs, keys: &mut Keys) {
 }
 
 /// Without access to the API server, the startup or the whole reload fails.
-fn access_if_found(old: &Result<Access, String>, new: &Result<Access, String>, keys: &mut Keys) {
+fn access_if_found(old: &Result<Access>, new: &Result<Access>, keys: &mut Keys) {
     if let (Ok(old), Ok(new)) = (old, new) {
         access(old, new, keys);
     }

@@ -21,6 +21,7 @@ use pgherd_node_config::{NodeSettings, Source};
 use pgherd_pgbouncer::PgbouncerOptions;
 use pgherd_postgres::Postgres;
 use pgherd_tls::Issuer;
+use pgherd_types::{Error, Result};
 use pgherd_web::{ApiServer, ChangeAccess, ChangeHeaders, ChangeTls, PublishedStatus};
 use std::sync::Arc;
 use std::time::Duration;
@@ -279,7 +280,7 @@ impl SettingsOwner {
         }));
     }
 
-    fn apply_dcs_credentials(&self, backend: Result<Backend, String>) {
+    fn apply_dcs_credentials(&self, backend: Result<Backend>) {
         let Some(dcs) = &self.dcs else { return };
         if reload_report::renewed(DCS_CREDENTIALS, backend).is_some_and(|it| dcs.reload(&it)) {
             log::info!(
@@ -401,7 +402,7 @@ impl Handler<ReloadRequested> for SettingsOwner {
         let work = async move {
             tokio::task::spawn_blocking(load)
                 .await
-                .unwrap_or_else(|e| Err(Rejection::of("the agent")(e.to_string())))
+                .unwrap_or_else(|e| Err(Rejection::of("the agent")(Error::new(e))))
         };
         AtomicResponse::new(Box::pin(
             work.into_actor(self)

@@ -1,5 +1,6 @@
 //! The signals that stop and reload an agent.
 
+use pgherd_types::{Result, ResultExt};
 use tokio::signal::unix::{Signal, SignalKind, signal};
 
 pub struct Signals {
@@ -14,9 +15,8 @@ pub struct Stop {
 
 impl Signals {
     /// Needs a running runtime.
-    pub fn install() -> Result<Self, String> {
-        let handle =
-            |kind| signal(kind).map_err(|e| format!("could not install signal handlers: {e}"));
+    pub fn install() -> Result<Self> {
+        let handle = |kind| signal(kind).context("could not install signal handlers");
         Ok(Self {
             stop: Stop {
                 terminate: handle(SignalKind::terminate())?,

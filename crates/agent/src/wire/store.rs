@@ -6,6 +6,7 @@ use pgherd_managed_store::{Link, MemberOptions, Supervisor, relocate};
 use pgherd_messages::store_manager::Role;
 use pgherd_node_config::NodeSettings;
 use pgherd_state_file::names;
+use pgherd_types::{Result, ResultExt};
 use pgherd_web::PublishedStatus;
 use std::path::{Path, PathBuf};
 
@@ -14,7 +15,7 @@ pub fn open(
     settings: &NodeSettings,
     dcs: &DcsOptions,
     status: PublishedStatus,
-) -> Result<Option<(Supervisor, Link)>, String> {
+) -> Result<Option<(Supervisor, Link)>> {
     let postgres = super::options::postgres(settings);
     let (Backend::Etcd { server, .. }, Some(options)) = (&dcs.backend, settings.store_options())
     else {
@@ -38,7 +39,7 @@ pub fn open(
     };
     let opened = relocate(&options, former_directory(settings).as_deref())
         .and_then(|()| Supervisor::open(options, server.clone(), role));
-    let (supervisor, link) = opened.map_err(|cause| format!("store: {cause}"))?;
+    let (supervisor, link) = opened.context("store")?;
     Ok(Some((supervisor, link.with_position(position))))
 }
 

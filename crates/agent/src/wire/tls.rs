@@ -10,7 +10,8 @@ use pgherd_messages::events::{EventInput, EventSink};
 use pgherd_node_config::NodeSettings;
 use pgherd_node_config::ctl::Ctl;
 use pgherd_node_config::restapi::RestApi;
-use pgherd_tls::{ClientMaterial, MemberTls, ServerMaterial, TlsError, Unnamed, VerifyClient};
+use pgherd_tls::{ClientMaterial, MemberTls, ServerMaterial, Unnamed, VerifyClient};
+use pgherd_types::{Error, Result, err, log_warning};
 use pgherd_web::ListenerTls;
 use serde_json::json;
 
@@ -22,12 +23,12 @@ pub struct Certificates {
 
 impl Certificates {
     /// The error names the section and the file.
-    pub fn read(settings: &NodeSettings) -> Result<Self, String> {
+    pub fn read(settings: &NodeSettings) -> Result<Self> {
         Self::of(&settings.restapi, &settings.ctl)
     }
 
-    pub fn of(restapi: &RestApi, ctl: &Ctl) -> Result<Self, String> {
-        let of = |section: &'static str| move |e: TlsError| format!("{section}: {e}");
+    pub fn of(restapi: &RestApi, ctl: &Ctl) -> Result<Self> {
+        let of = |section: &'static str| move |e: Error| err!("{section}", source = e);
         let server = restapi.tls.as_ref().map(|files| {
             let material = files.read()?;
             let tls = ListenerTls::new(&material)?;
@@ -69,9 +70,11 @@ impl Certificates {
                 true => "restapi.managed_tls",
                 false => "restapi.certfile",
             },
-            cause,
-            consequence: "pgherd members accept it by its fingerprint in the member key, but \
-                          Patroni and other clients that verify certificates do not",
+            cause: cause.into(),
+            consequence: err!(
+                "pgherd members accept it by its fingerprint in the member key, but Patroni and \
+                 other clients that verify certificates do not"
+            ),
             level: log::Level::Warn,
         });
         let cause = client
@@ -79,10 +82,12 @@ impl Certificates {
             .and_then(|identity| server.refusal_of_client(identity).ok()?);
         let refused_by_members = cause.map(|cause| Refusal {
             setting: "ctl.certfile",
-            cause,
-            consequence: "members with the same restapi.cafile will reject this node's requests, so \
-                          a failover cannot compare WAL positions; hint: add the certificate or \
-                          its CA to restapi.cafile on all members",
+            cause: cause.into(),
+            consequence: err!(
+                "members with the same restapi.cafile will reject this node's requests, so a \
+                 failover cannot compare WAL positions",
+                hint = "add the certificate or its CA to restapi.cafile on all members"
+            ),
             level: log::Level::Error,
         });
         refused_by_clients
@@ -122,9 +127,9 @@ impl Certificates {
 pub struct Refusal {
     /// The configuration key of the certificate.
     pub setting: &'static str,
-    pub cause: String,
+    pub cause: Error,
     /// Who rejects the certificate, and what fails as a result.
-    pub consequence: &'static str,
+    pub consequence: Error,
     pub level: log::Level,
 }
 
@@ -168,19 +173,22 @@ pub fn warn(settings: &NodeSettings) {
         .as_ref()
         .is_none_or(|tls| tls.identity.is_none() && tls.issuer.is_none());
     match verify_client {
-        VerifyClient::Required if has_no_certificate => log::warn!(
-            "restapi.verify_client is required, but ctl.certfile is not set: members with this configuration \
-             cannot query each other, so failover is impossible; hint: set ctl.certfile on all members"
+        VerifyClient::Required if has_no_certificate => log_warning!(
+            "restapi.verify_client is required, but ctl.certfile is not set: members with this \
+             configuration cannot query each other, so failover is impossible",
+            hint = "set ctl.certfile on all members"
         ),
-        VerifyClient::Optional if has_no_certificate => log::warn!(
-            "restapi.verify_client is optional, but ctl.certfile is not set: members with this configuration \
-             reject each other's requests in failsafe mode; hint: set ctl.certfile on all members"
+        VerifyClient::Optional if has_no_certificate => log_warning!(
+            "restapi.verify_client is optional, but ctl.certfile is not set: members with this \
+             configuration reject each other's requests in failsafe mode",
+            hint = "set ctl.certfile on all members"
         ),
         VerifyClient::None | VerifyClient::Optional | VerifyClient::Required => {}
     }
     if settings.ctl.tls.as_ref().is_some_and(|tls| tls.insecure) {
-        log::warn!(
-            "ctl.insecure is set: certificates of other members are not verified; hint: remove ctl.insecure and set ctl.cacert"
+        log_warning!(
+            "ctl.insecure is set: certificates of other members are not verified",
+            hint = "remove ctl.insecure and set ctl.cacert"
         );
     }
 }

@@ -11,24 +11,24 @@ use pgherd_managed_store::{Link, Supervisor};
 use pgherd_messages::store_manager::Role;
 use pgherd_node_config::{Source, WitnessSettings};
 use pgherd_tls::Issuer;
+use pgherd_types::{Result, ResultExt};
 use pgherd_web::{ApiServer, ChangeHeaders, ChangeTls, StopServing};
 
 /// Returns when the witness has shut down.
-pub fn run(source: &Source, settings: WitnessSettings) -> Result<(), String> {
+pub fn run(source: &Source, settings: WitnessSettings) -> Result<()> {
     let certificates = Certificates::of(&settings.restapi, &settings.ctl)?;
     // A witness has no DCS client.
     let unused_dcs = EtcdServer::default().shared();
     let (supervisor, link) =
-        Supervisor::open(settings.member.clone(), unused_dcs, || Role::Witness)
-            .map_err(|cause| format!("store: {cause}"))?;
+        Supervisor::open(settings.member.clone(), unused_dcs, || Role::Witness).context("store")?;
     actix::System::new().block_on(async {
         let mut signals = Signals::install()?;
         let options = options::api(&settings.restapi, certificates.listener());
         // etcd must not be left behind if the address is in use.
-        pgherd_web::try_to_listen(&options).map_err(|e| format!("restapi.listen: {e}"))?;
+        pgherd_web::try_to_listen(&options).context("restapi.listen")?;
         let (member, store) = (&settings.member, store_manager::start(supervisor, &link));
         let api = ApiServer::bind_witness(&options, (&member.scope, &member.name), store);
-        let api = api.map_err(|e| e.to_string())?.start();
+        let api = api?.start();
         if reaper::is_needed() {
             actix_rt::spawn(reaper::run());
         }

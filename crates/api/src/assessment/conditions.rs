@@ -2,9 +2,8 @@
 
 use crate::conditions::{BACKUP_UNCONFIGURED, kind, of_fields};
 use crate::summary::{Level, Problem};
-use pgherd_types::{BackupProblem, Cluster, Condition, Member, MemberName, Severity};
+use pgherd_types::{BackupProblem, Cluster, Condition, Error, Member, MemberName, Severity};
 use std::collections::BTreeMap;
-use std::fmt;
 
 pub struct Reported<'a> {
     pub member: &'a MemberName,
@@ -15,6 +14,14 @@ impl Reported<'_> {
     pub fn concerns_backups(&self) -> bool {
         let id = self.condition.id.as_str();
         BackupProblem::IDS.contains(&id) || id == BACKUP_UNCONFIGURED.id
+    }
+
+    pub fn message(&self) -> Error {
+        let message = Error::from(&self.condition);
+        match self.condition.cluster_wide {
+            true => message,
+            false => message.context(self.member.as_str()),
+        }
     }
 
     /// `None` for advice.
@@ -34,17 +41,8 @@ impl Reported<'_> {
         Some(Problem {
             member: (!cluster_wide).then(|| self.member.to_string()),
             since: since.map(|at| at.to_string()),
-            ..Problem::new(id, level, self.to_string())
+            ..Problem::new(id, level, self.message())
         })
-    }
-}
-
-impl fmt::Display for Reported<'_> {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        match self.condition.cluster_wide {
-            true => self.condition.fmt(f),
-            false => write!(f, "{}: {}", self.member, self.condition),
-        }
     }
 }
 
@@ -63,7 +61,7 @@ pub fn of_member(cluster: &Cluster, member: &Member) -> Vec<Condition> {
     let listed = &member.doc.conditions;
     let mut fields = of_fields(&member.doc);
     let unconfigured = backup_unconfigured(cluster, member);
-    fields.extend(unconfigured.map(|text| BACKUP_UNCONFIGURED.condition(text, None)));
+    fields.extend(unconfigured.map(|text| BACKUP_UNCONFIGURED.condition(&text.into(), None)));
     let is_listed = |field: &Condition| listed.iter().any(|it| it.to_string() == field.to_string());
     let is_current = |id: &str| {
         let mut of_id = fields.iter().filter(|it| it.id == id).peekable();
@@ -110,7 +108,7 @@ mod tests {
 
     #[test]
     fn each_problem_is_shown_once_also_for_an_agent_that_predates_conditions() {
-        let own = MEMBER_WARNING.condition("full; hint: enlarge", None);
+        let own = MEMBER_WARNING.condition(&"full; hint: enlarge".into(), None);
         let shared = Condition {
             id: "shared".into(),
             severity: Severity::Critical,
@@ -123,10 +121,10 @@ mod tests {
             ("old", vec![]),
             (
                 "other",
-                vec![shared, MEMBER_WARNING.condition("ended", None)],
+                vec![shared, MEMBER_WARNING.condition(&"ended".into(), None)],
             ),
         ] {
-            let trouble = (name != "other").then(|| "full; hint: enlarge".to_owned());
+            let trouble = (name != "other").then(|| Error::from_wire("full; hint: enlarge"));
             let doc = MemberDoc {
                 trouble,
                 conditions,
@@ -143,7 +141,7 @@ mod tests {
         }
         let shown: Vec<_> = of_cluster(&cluster)
             .iter()
-            .map(Reported::to_string)
+            .map(|it| it.message().to_string())
             .collect();
         assert_eq!(
             shown,

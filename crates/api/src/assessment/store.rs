@@ -25,7 +25,7 @@ pub fn summary(status: &StoreStatus) -> StoreSummary {
 /// others, because it is their cause.
 pub fn add_problems(status: Option<&StoreStatus>, problems: &mut Vec<Problem>) {
     let own = status.iter().flat_map(|status| &status.problems);
-    let own = own.map(|problem| Problem::new(&problem.id, level(problem), problem.text.as_str()));
+    let own = own.map(|problem| Problem::new(&problem.id, level(problem), &problem.text));
     let (critical, warnings): (Vec<_>, Vec<_>) = own.partition(|it| it.level == Level::Critical);
     problems.splice(..0, critical);
     problems.extend(warnings);

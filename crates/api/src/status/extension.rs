@@ -2,7 +2,7 @@
 
 use crate::{Field, schemas};
 use indexmap::IndexMap;
-use pgherd_types::{Condition, CopyProgress, LocalCommits, Lsn, MemberName, Revision};
+use pgherd_types::{Condition, CopyProgress, Error, LocalCommits, Lsn, MemberName, Revision};
 use std::net::IpAddr;
 
 document! {
@@ -59,7 +59,7 @@ document! {
     pub struct Reason {
         id: String,
         #[schema(value_type = String)]
-        text: Option<String>,
+        text: Option<Error>,
     }
 
     /// The server in `primary_conninfo`.

@@ -4,8 +4,8 @@ use super::member::decode_member;
 use super::{Complaint, Faults, failovers, manual, scalars};
 use crate::Layout;
 use pgherd_types::{
-    ChangeIndex, Cluster, LeaderKey, LeaseId, Lsn, Member, MemberName, Revision, TimelineCause,
-    TimelineOrigin,
+    ChangeIndex, Cluster, Error, LeaderKey, LeaseId, Lsn, Member, MemberName, Revision,
+    TimelineCause, TimelineOrigin,
 };
 
 /// A key as the DCS stores it.
@@ -131,7 +131,7 @@ fn name_in_member_key(key: &[u8]) -> Option<&[u8]> {
     is_direct_child.then_some(name)
 }
 
-fn complaint(kv: &KeyValue, what: String) -> Complaint {
+fn complaint(kv: &KeyValue, what: Error) -> Complaint {
     Complaint {
         key: printable(&kv.key),
         mod_revision: Revision::new(kv.mod_revision),

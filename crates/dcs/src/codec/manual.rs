@@ -3,7 +3,7 @@
 use super::{Faults, is_config_object, json};
 use pgherd_types::{
     DcsError, DcsWrite, FailoverKey, MemberName, RestartFilter, RestartRequest, Revision,
-    RevisionGuard, Role, Schedule, ScheduledRestart, WallTime,
+    RevisionGuard, Role, Schedule, ScheduledRestart, WallTime, err,
 };
 use serde_json::{Map, Value};
 use std::collections::BTreeMap;
@@ -50,7 +50,7 @@ pub(super) fn failover(value: &[u8], mod_revision: Revision, faults: &mut Faults
                 ..nothing
             },
             _ => {
-                faults.add(format!("{cause}: the request is ignored"));
+                faults.add(cause.reword(|cause| format!("{cause}: the request is ignored")));
                 nothing
             }
         },
@@ -116,7 +116,7 @@ pub fn operators_value(write: &DcsWrite) -> Result<(Vec<u8>, RevisionGuard), Dcs
             super::encode_operation(operation),
             RevisionGuard::At(operation.revision),
         )),
-        other => Err(DcsError::Denied(format!(
+        other => Err(DcsError::Denied(err!(
             "key {} cannot be written by an operator request",
             other.key()
         ))),

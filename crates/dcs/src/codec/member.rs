@@ -3,7 +3,7 @@
 use super::manual::{encode_scheduled_restart, scheduled_restart};
 use super::{Faults, TEXT_LIMIT_BYTES, json as parse, unsigned_integer};
 use pgherd_types::{
-    Condition, CopyProgress, Lsn, MemberDoc, MemberPoolers, Role, Stall, Tags, Timeline,
+    Condition, CopyProgress, Error, Lsn, MemberDoc, MemberPoolers, Role, Stall, Tags, Timeline, err,
 };
 use serde::Deserialize;
 use serde_json::{Map, Value, json};
@@ -24,13 +24,13 @@ pub(super) fn decode_member(value: &[u8], faults: &mut Faults) -> MemberDoc {
             faults,
         ),
         _ if value.starts_with(b"postgres") => old_url_form(value),
-        Ok(_) => empty(faults, "not an object"),
+        Ok(_) => empty(faults, &err!("not an object")),
         Err(e) => empty(faults, &e),
     }
 }
 
-fn empty(faults: &mut Faults, what: &str) -> MemberDoc {
-    faults.add(format!("{what}: the state of this member is unknown"));
+fn empty(faults: &mut Faults, what: &Error) -> MemberDoc {
+    faults.add(what.reword(|what| format!("{what}: the state of this member is unknown")));
     MemberDoc::default()
 }
 
@@ -109,8 +109,10 @@ fn fields(document: &Fields<'_>, faults: &mut Faults) -> MemberDoc {
         checkpoint_pending: document
             .get("checkpoint_after_promote")
             .is_some_and(|v| v.as_bool() == Some(false)),
-        trouble: document.text("pgherd_reason", faults),
-        ineligible: document.text("pgherd_ineligible", faults),
+        trouble: document.text("pgherd_reason", faults).map(Error::from_wire),
+        ineligible: document
+            .text("pgherd_ineligible", faults)
+            .map(Error::from_wire),
         dcs_rollback: document
             .get("pgherd_dcs_rollback")
             .and_then(|v| u32::try_from(v.as_u64()?).ok())

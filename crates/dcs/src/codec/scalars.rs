@@ -2,8 +2,8 @@
 
 use super::{Faults, TEXT_LIMIT_BYTES, json, unsigned_integer};
 use pgherd_types::{
-    ConfigKey, HistoryRow, Initialize, LeaseId, Lsn, MemberName, Revision, StatusKey, SystemId,
-    Timeline, WalPadding,
+    ConfigKey, Error, HistoryRow, Initialize, LeaseId, Lsn, MemberName, Revision, StatusKey,
+    SystemId, Timeline, WalPadding, err,
 };
 use serde::de::DeserializeOwned;
 use serde_json::{Map, Value};
@@ -31,10 +31,10 @@ pub(super) fn initialize(value: &[u8], lease: Option<LeaseId>, faults: &mut Faul
     if is_long_number && let Ok(id) = text.parse() {
         return Initialize::Done(SystemId(id));
     }
-    faults.add(
-        "neither empty nor a system identifier; hint: remove the key, or set it to the system \
-         identifier of the cluster",
-    );
+    faults.add(err!(
+        "neither empty nor a system identifier",
+        hint = "remove the key, or set it to the system identifier of the cluster"
+    ));
     Initialize::Garbage
 }
 
@@ -44,8 +44,13 @@ pub(super) fn status(value: &[u8], faults: &mut Faults) -> StatusKey {
         Ok(bare) if unsigned_integer(&bare).is_some() => {
             return optime_only(unsigned_integer(&bare));
         }
-        Ok(_) => return invalid_status(faults, "neither an object nor a number: treated as empty"),
-        Err(e) => return invalid_status(faults, &format!("{e}: treated as empty")),
+        Ok(_) => {
+            return invalid_status(
+                faults,
+                &err!("neither an object nor a number: treated as empty"),
+            );
+        }
+        Err(e) => return invalid_status(faults, &e.reword(|e| format!("{e}: treated as empty"))),
     };
     let optime = document.get("optime").filter(|v| !v.is_null());
     if optime.is_some_and(|v| unsigned_integer(v).is_none()) {
@@ -97,7 +102,7 @@ fn optime_only(optime: Option<u64>) -> StatusKey {
     }
 }
 
-fn invalid_status(faults: &mut Faults, what: &str) -> StatusKey {
+fn invalid_status(faults: &mut Faults, what: &Error) -> StatusKey {
     faults.add(what);
     StatusKey::default()
 }
@@ -194,8 +199,8 @@ pub fn encode_status(status: &StatusKey) -> Vec<u8> {
 pub(super) fn history(value: &[u8], faults: &mut Faults) -> Option<Vec<HistoryRow>> {
     let rows = match json(value) {
         Ok(Value::Array(rows)) => rows,
-        Ok(_) => return invalid_history(faults, "not an array: treated as absent"),
-        Err(e) => return invalid_history(faults, &format!("{e}: treated as absent")),
+        Ok(_) => return invalid_history(faults, &err!("not an array: treated as absent")),
+        Err(e) => return invalid_history(faults, &e.reword(|e| format!("{e}: treated as absent"))),
     };
     let parsed: Option<Vec<_>> = rows.iter().map(history_row).collect();
     if parsed.is_none() {
@@ -204,7 +209,7 @@ pub(super) fn history(value: &[u8], faults: &mut Faults) -> Option<Vec<HistoryRo
     parsed
 }
 
-fn invalid_history(faults: &mut Faults, what: &str) -> Option<Vec<HistoryRow>> {
+fn invalid_history(faults: &mut Faults, what: &Error) -> Option<Vec<HistoryRow>> {
     faults.add(what);
     None
 }

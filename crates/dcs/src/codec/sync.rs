@@ -4,11 +4,13 @@
 //! invalidates the whole value.
 
 use super::{TEXT_LIMIT_BYTES, json, unsigned_integer};
-use pgherd_types::{MemberName, Revision, SyncKey, SyncName, SyncNames, SyncSeen};
+use pgherd_types::{
+    Error, MemberName, Result, Revision, SyncKey, SyncName, SyncNames, SyncSeen, bail,
+};
 use serde_json::{Map, Value};
 
 /// Also returns a description of the problem if the value is invalid.
-pub fn decode_sync(value: &[u8], mod_revision: Revision) -> (SyncSeen, Option<String>) {
+pub fn decode_sync(value: &[u8], mod_revision: Revision) -> (SyncSeen, Option<Error>) {
     match fields(value) {
         Ok(key) => (
             SyncSeen::Valid(SyncKey {
@@ -18,16 +20,17 @@ pub fn decode_sync(value: &[u8], mod_revision: Revision) -> (SyncSeen, Option<St
             None,
         ),
         Err(cause) => {
-            let what =
-                format!("{cause}: only members listed in its last valid value can be promoted");
+            let what = cause.reword(|cause| {
+                format!("{cause}: only members listed in its last valid value can be promoted")
+            });
             (SyncSeen::Garbage { mod_revision }, Some(what))
         }
     }
 }
 
-fn fields(value: &[u8]) -> Result<SyncKey, String> {
+fn fields(value: &[u8]) -> Result<SyncKey> {
     let Value::Object(fields) = json(value)? else {
-        return Err("not an object".to_owned());
+        bail!("not an object");
     };
     let get = |name: &str| fields.get(name).filter(|value| !value.is_null());
     let leader = get("leader")
@@ -47,7 +50,7 @@ fn fields(value: &[u8]) -> Result<SyncKey, String> {
             .filter(|n| !n.is_empty())
             .map(SyncName::from)
             .collect(),
-        Some(_) => return Err("sync_standby is not a list of names".to_owned()),
+        Some(_) => bail!("sync_standby is not a list of names"),
     };
     Ok(SyncKey {
         mod_revision: Revision::new(0),
@@ -58,11 +61,11 @@ fn fields(value: &[u8]) -> Result<SyncKey, String> {
 }
 
 /// An empty name means that there is none.
-fn name(field: &str, value: &Value) -> Result<Option<MemberName>, String> {
+fn name(field: &str, value: &Value) -> Result<Option<MemberName>> {
     match value.as_str().map(str::trim) {
         Some("") => Ok(None),
         Some(name) if name.len() <= TEXT_LIMIT_BYTES => Ok(Some(MemberName::from(name))),
-        _ => Err(format!("{field} is not a member name")),
+        _ => bail!("{field} is not a member name"),
     }
 }
 
@@ -185,7 +188,10 @@ mod tests {
                 },
                 "{text}"
             );
-            assert!(what.unwrap().contains("last valid value"), "{text}");
+            assert!(
+                what.unwrap().to_string().contains("last valid value"),
+                "{text}"
+            );
         }
         assert_eq!(
             decode_sync(&[b'"', 0xff, b'"'], Revision::new(7)).0,

@@ -203,7 +203,10 @@ fn an_invalid_field_does_not_affect_other_fields() {
     );
     assert_eq!(complaints.len(), 1);
     for field in ["role", "xlog_location", "timeline", "tags", "api_url"] {
-        assert!(complaints[0].what.contains(field), "{complaints:?}");
+        assert!(
+            complaints[0].what.to_string().contains(field),
+            "{complaints:?}"
+        );
     }
 }
 
@@ -391,7 +394,7 @@ fn invalid_values_are_tolerated_and_reported() {
             assert!(
                 complaints
                     .iter()
-                    .all(|c| c.what.len() < 1000 && c.mod_revision == Revision::new(7)),
+                    .all(|c| c.what.to_string().len() < 1000 && c.mod_revision == Revision::new(7)),
                 "{name}: {complaints:?}"
             );
             (cluster, complaints.len())
@@ -542,7 +545,7 @@ fn the_size_of_a_member_key_is_bounded() {
     let oversized = MemberDoc {
         tags,
         pending_restart_reason: (0..50).map(reason).collect(),
-        trouble: Some(long("c ")),
+        trouble: Some(long("c ").into()),
         sync_names: Some(long("d")),
         ..full_member()
     };

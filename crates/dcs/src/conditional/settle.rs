@@ -10,7 +10,7 @@ use crate::codec::KeyValue;
 use crate::http::backoff::Backoff;
 use crate::http::failure::Failure;
 use crate::layout::Layout;
-use pgherd_types::{DcsError, Instant, LeaseId};
+use pgherd_types::{DcsError, Error, Instant, LeaseId};
 
 /// The key to write and the leader key, read at the same revision.
 #[derive(Default)]
@@ -132,10 +132,11 @@ impl<S: KeyStore> Writer<'_, S> {
                 NextStep::Fail(cause) => Err(cause),
                 NextStep::Try(_) => Err(refusal.error),
             },
-            Err(_) => Err(DcsError::OutcomeUnknown(format!(
-                "the DCS rejected a write ({}) but may have applied it",
-                refusal.error
-            ))),
+            Err(_) => Err(DcsError::OutcomeUnknown(
+                Error::from(&refusal.error).reword(|cause| {
+                    format!("the DCS rejected a write ({cause}) but may have applied it")
+                }),
+            )),
         }
     }
 

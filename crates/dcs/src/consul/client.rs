@@ -7,7 +7,7 @@ use crate::http::endpoint::Endpoint;
 use crate::http::transport::{BODY_LIMIT_BYTES, Transport};
 use crate::http::url::percent_encoded;
 use awc::http::Method;
-use pgherd_types::Instant;
+use pgherd_types::{Error, Instant};
 use serde::de::DeserializeOwned;
 use serde_json::Value;
 use std::cell::{Cell, RefCell};
@@ -19,7 +19,7 @@ pub(super) struct Client {
     in_force: RefCell<Arc<ConsulServer>>,
     transport: Transport,
     token_was_accepted: Cell<bool>,
-    token_error: RefCell<Option<String>>,
+    token_error: RefCell<Option<Error>>,
 }
 
 pub(super) struct Request {
@@ -119,7 +119,7 @@ impl Client {
     }
 
     /// The error if Consul does not know the token and has never returned a key for it.
-    pub fn login_refused(&self) -> Option<String> {
+    pub fn login_refused(&self) -> Option<Error> {
         let error = self.token_error.borrow().clone();
         error.filter(|_| !self.token_was_accepted.get())
     }
@@ -206,7 +206,8 @@ impl Client {
             if let Failure::Refused(rejection) = &failure
                 && String::from_utf8_lossy(&body).contains(UNKNOWN_TOKEN)
             {
-                self.token_error.replace(Some(rejection.error.to_string()));
+                self.token_error
+                    .replace(Some(Error::from(&rejection.error)));
             }
             return Err(failure);
         }

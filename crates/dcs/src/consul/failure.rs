@@ -4,7 +4,7 @@
 use crate::conditional::Rejection;
 use crate::http::failure::{self, Refusal, excerpt};
 use awc::error::SendRequestError;
-use pgherd_types::DcsError;
+use pgherd_types::{DcsError, Error};
 
 pub(super) type Failure = failure::Failure<Rejection>;
 
@@ -105,9 +105,7 @@ pub(super) fn permission_denied(what: &str) -> Failure {
     Failure::rejected(DcsError::Denied(with_hint(cause, PERMISSION_DENIED)))
 }
 
-fn with_hint(cause: String, error: &str) -> String {
-    match HINTS.iter().find(|(fragment, _)| error.contains(fragment)) {
-        Some((_, hint)) => format!("{cause}; hint: {hint}"),
-        None => cause,
-    }
+fn with_hint(cause: String, error: &str) -> Error {
+    let known = HINTS.iter().find(|(fragment, _)| error.contains(fragment));
+    Error::from(cause).with_hints(known.map(|(_, hint)| *hint))
 }

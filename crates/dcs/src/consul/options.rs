@@ -4,12 +4,13 @@ use crate::http::endpoint::Endpoint;
 use crate::http::tls::ClientTls;
 use crate::http::token::Token;
 use arc_swap::ArcSwap;
+use pgherd_types::Result;
 use std::sync::Arc;
 
 const HTTP_PORT: u16 = 8500;
 
 /// Parses the URL of a Consul agent. The scheme and the port are optional.
-pub fn endpoint(text: &str) -> Result<Endpoint, String> {
+pub fn endpoint(text: &str) -> Result<Endpoint> {
     Endpoint::parse(text, "Consul", HTTP_PORT)
 }
 

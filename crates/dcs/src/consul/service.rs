@@ -8,7 +8,7 @@ use super::options::Service;
 use crate::http::failure::excerpt;
 use crate::http::token::Token;
 use pgherd_clock::{boottime, left_until};
-use pgherd_types::{DcsError, Instant, MemberDoc, MemberName, Role, ServerPhase};
+use pgherd_types::{DcsError, Error, Instant, MemberDoc, MemberName, Role, ServerPhase, err};
 use serde_json::{Value, json};
 use std::cell::RefCell;
 use std::rc::Rc;
@@ -30,9 +30,9 @@ pub(super) struct Registrar {
     replaced: RefCell<Option<Heartbeat>>,
     /// Locked during requests, so that they take effect in order.
     registered: tokio::sync::Mutex<Registered>,
-    problem: RefCell<Option<String>>,
+    problem: RefCell<Option<Error>>,
     /// Why the health check fails.
-    check_failure: RefCell<Option<String>>,
+    check_failure: RefCell<Option<Error>>,
 }
 
 /// This member, as of its last member key.
@@ -80,7 +80,7 @@ impl Registrar {
     }
 
     /// The survey reports this as a failure.
-    pub fn problem(&self) -> Option<String> {
+    pub fn problem(&self) -> Option<Error> {
         let problem = self.problem.borrow().clone();
         problem.or_else(|| self.check_failure.borrow().clone())
     }
@@ -104,10 +104,10 @@ impl Registrar {
             .await
             .err()
             .map(|failure| {
-                format!(
-                    "could not update the registration of service {}: {}",
+                err!(
+                    "could not update the registration of service {}",
                     service_name(&self.scope),
-                    DcsError::from(failure)
+                    source = &DcsError::from(failure)
                 )
             });
         if let (None, Some(problem)) = (self.problem.replace(problem.clone()), problem) {
@@ -183,11 +183,11 @@ impl Registrar {
         let fails =
             check["Status"] == "critical" && !output.is_empty() && !output.contains(": 503 ");
         let failure = fails.then(|| {
-            format!(
-                "the health check of service {} fails, so DNS does not return this member: {}; \
-                 hint: make sure that the Consul agent can reach and trust the REST API",
+            err!(
+                "the health check of service {} fails, so DNS does not return this member: {}",
                 service_name(&self.scope),
-                excerpt(output.as_bytes())
+                excerpt(output.as_bytes()),
+                hint = "make sure that the Consul agent can reach and trust the REST API"
             )
         });
         self.check_failure.replace(failure);
@@ -201,7 +201,9 @@ impl Registrar {
         };
         let entry = json!({"Node": former.node, "ServiceID": self.service_id(&former.leader)});
         match self.put("catalog/deregister", &entry, deadline).await {
-            Err(Failure::NoResponse { cause, .. }) if cause.contains("Unknown service") => Ok(()),
+            Err(Failure::NoResponse { cause, .. }) if cause.cause().contains("Unknown service") => {
+                Ok(())
+            }
             result => result,
         }
     }

@@ -69,7 +69,7 @@ async fn list(
 ) -> Result<(i64, Vec<Entry>), WatchEnded> {
     let response = client.send_once(request, deadline).await;
     let listed = response.and_then(|response| wire::entries(&response));
-    listed.map_err(|failure| WatchEnded::Broken(DcsError::from(failure).to_string()))
+    listed.map_err(|failure| WatchEnded::Broken(DcsError::from(failure).into()))
 }
 
 impl PrefixWatch {

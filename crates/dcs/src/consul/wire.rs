@@ -4,6 +4,7 @@ use super::client::Response;
 use super::failure::Failure;
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
+use pgherd_types::err;
 use serde::{Deserialize, Deserializer};
 use serde_json::{Value, json};
 
@@ -36,9 +37,10 @@ fn base64_or_null<'de, D: Deserializer<'de>>(d: D) -> Result<Vec<u8>, D::Error> 
 /// if the response comes from Consul.
 pub(super) fn entries(response: &Response) -> Result<(i64, Vec<Entry>), Failure> {
     let index = response.index.ok_or_else(|| {
-        Failure::outcome_unknown(
-            "the response has no X-Consul-Index header; hint: check that the address is that of a Consul agent",
-        )
+        Failure::outcome_unknown(err!(
+            "the response has no X-Consul-Index header",
+            hint = "check that the address is that of a Consul agent"
+        ))
     })?;
     match response.status {
         404 => Ok((index, Vec::new())),

@@ -11,7 +11,7 @@ use crate::http::srv::SrvResolver;
 use crate::http::transport::{Reply, Transport};
 use crate::port::WatchEnded;
 use pgherd_clock::{boottime, left_until};
-use pgherd_types::{ChangeIndex, Instant};
+use pgherd_types::{ChangeIndex, Error, Instant, Result, bail, err, log_warning};
 use std::cell::{Cell, RefCell};
 use std::rc::Rc;
 use std::sync::Arc;
@@ -60,7 +60,7 @@ impl Client {
         ChangeIndex(self.revision.get())
     }
     /// The error if etcd rejects the credentials and has never accepted a request.
-    pub fn login_refused(&self) -> Option<String> {
+    pub fn login_refused(&self) -> Option<Error> {
         if self.responded_once.get() {
             return None;
         }
@@ -121,31 +121,34 @@ impl Client {
             ended = match tokio::time::timeout(share, open(endpoint)).await {
                 Ok(Ok(watch)) => return Ok(watch),
                 Ok(Err(WatchEnded::Broken(cause))) => {
-                    WatchEnded::Broken(format!("{endpoint}: {cause}"))
+                    WatchEnded::Broken(err!("{endpoint}", source = cause))
                 }
                 Ok(Err(WatchEnded::Canceled(cause)))
-                    if EtcdError::new(2, &cause).concerns_only_this_member() =>
+                    if EtcdError::new(2, cause.cause()).concerns_only_this_member() =>
                 {
-                    WatchEnded::Broken(format!("{endpoint}: {cause}"))
+                    WatchEnded::Broken(err!("{endpoint}", source = cause))
                 }
                 Ok(Err(other)) => return Err(other),
-                Err(_) => WatchEnded::Broken(format!(
-                    "{endpoint}: could not open a watch within {share:?}"
-                )),
+                Err(_) => {
+                    WatchEnded::Broken(err!("{endpoint}: could not open a watch within {share:?}"))
+                }
             };
         }
         Err(ended)
     }
 
     /// Applies a changed configuration and ensures that an endpoint is known.
-    pub async fn ready(&self, deadline: Instant) -> Result<(), String> {
+    pub async fn ready(&self, deadline: Instant) -> Result<()> {
         self.settings();
         if self.transport.endpoints.is_empty() {
             self.look_up(deadline).await?;
         }
         // The configuration of an external etcd always has an endpoint.
         if self.transport.endpoints.is_empty() {
-            return Err("no etcd endpoint is known yet; hint: see pgherd store status".to_owned());
+            bail!(
+                "no etcd endpoint is known yet",
+                hint = "see pgherd store status"
+            );
         }
         Ok(())
     }
@@ -206,10 +209,11 @@ impl Client {
         if other != 0 {
             let known = self.cluster.replace(other);
             self.transport.count_incident();
-            log::warn!(
+            log_warning!(
                 "etcd cluster {known:x} has been replaced by cluster {other:x}; using the new \
-                 cluster; hint: if etcd was recreated or restored from a backup, check with \
-                 `pgherd list` that the PostgreSQL cluster has one leader"
+                 cluster",
+                hint = "if etcd was recreated or restored from a backup, check with `pgherd list` \
+                        that the PostgreSQL cluster has one leader"
             );
         }
     }

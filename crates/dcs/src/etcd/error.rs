@@ -10,6 +10,8 @@ pub(crate) struct EtcdError {
     /// The gRPC code. 2 (unknown) if the response had none.
     pub code: u64,
     pub message: String,
+    /// A hint that does not follow from the message.
+    pub hint: Option<&'static str>,
     /// Duplicates of the request were sent and may still be applied.
     pub duplicates_sent: bool,
 }
@@ -19,6 +21,7 @@ impl EtcdError {
         Self {
             code,
             message: message.into(),
+            hint: None,
             duplicates_sent: false,
         }
     }

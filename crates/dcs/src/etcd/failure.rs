@@ -3,7 +3,7 @@
 use super::error::EtcdError;
 use crate::http::failure::{self, Refusal};
 use awc::error::SendRequestError;
-use pgherd_types::DcsError;
+use pgherd_types::{DcsError, Error, err};
 
 pub(crate) type Failure = failure::Failure<EtcdError>;
 
@@ -21,17 +21,14 @@ impl Failure {
         match self {
             Self::NoResponse { cause, .. } => DcsError::OutcomeUnknown(cause),
             Self::Refused(e) if e.is_lease_not_found() => DcsError::LeaseExpired,
-            Self::Refused(e) => DcsError::Denied(with_advice(e.message)),
+            Self::Refused(e) => DcsError::Denied(with_advice(e.message).with_hints(e.hint)),
         }
     }
 }
 
 pub(crate) fn from_send_error(url: &str, error: &SendRequestError) -> Failure {
     // The cause of a failed TLS handshake often appears only in the `Debug` text.
-    let cause = append_advice(
-        format!("{url}: {error}"),
-        advice(&format!("{error} {error:?}")),
-    );
+    let cause = err!("{url}: {error}").with_hints(advice(&format!("{error} {error:?}")));
     Failure::of_send_error(cause, error)
 }
 
@@ -40,10 +37,8 @@ pub(crate) fn from_etcd_error(url: &str, error: &EtcdError) -> Failure {
     let gateway_advice = || {
         (error.is_from_gateway() && url.starts_with("https:")).then_some(GATEWAY_CERTIFICATE_ADVICE)
     };
-    let cause = append_advice(
-        format!("{url}: {}", error.message),
-        advice(&error.message).or_else(gateway_advice),
-    );
+    let cause =
+        err!("{url}: {}", error.message).with_hints(advice(&error.message).or_else(gateway_advice));
     if error.concerns_only_this_member() {
         Failure::not_sent(cause)
     } else {
@@ -105,16 +100,9 @@ const ADVICE: &[(&str, &str)] = &[
 ];
 
 /// Appends a hint if the error is a known one.
-pub(crate) fn with_advice(text: String) -> String {
+pub(crate) fn with_advice(text: String) -> Error {
     let advice = advice(&text);
-    append_advice(text, advice)
-}
-
-fn append_advice(text: String, advice: Option<&str>) -> String {
-    match advice {
-        Some(advice) => format!("{text}; hint: {advice}"),
-        None => text,
-    }
+    Error::from(text).with_hints(advice)
 }
 
 fn advice(text: &str) -> Option<&'static str> {

@@ -3,6 +3,7 @@
 use crate::http::endpoint::Endpoint;
 use crate::http::tls::ClientTls;
 use arc_swap::ArcSwap;
+use pgherd_types::Result;
 use std::fmt;
 use std::net::SocketAddr;
 use std::sync::Arc;
@@ -10,7 +11,7 @@ use std::sync::Arc;
 const CLIENT_PORT: u16 = 2379;
 
 /// Parses a client URL. The scheme and the port are optional.
-pub fn endpoint(text: &str) -> Result<Endpoint, String> {
+pub fn endpoint(text: &str) -> Result<Endpoint> {
     Endpoint::parse(text, "etcd", CLIENT_PORT)
 }
 

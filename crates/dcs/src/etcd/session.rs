@@ -6,7 +6,7 @@
 
 use super::failure::Failure;
 use pgherd_clock::boottime;
-use pgherd_types::Instant;
+use pgherd_types::{Error, Instant, err};
 use std::cell::{Cell, RefCell};
 use std::rc::Rc;
 use std::time::Duration;
@@ -29,7 +29,7 @@ pub(crate) struct Session {
     number: Cell<u64>,
     last_login_at: Cell<Option<Instant>>,
     interval: Cell<Duration>,
-    refusal: RefCell<Option<String>>,
+    refusal: RefCell<Option<Error>>,
     in_flight: Cell<u32>,
     login_ended: Notify,
 }
@@ -78,11 +78,13 @@ impl Session {
             let left = interval.saturating_sub(now.since(last_login));
             let cause = self
                 .refusal()
-                .unwrap_or_else(|| "etcd rejected a newly issued token".to_owned());
-            return Err(Failure::outcome_unknown(format!(
-                "{cause} (next authentication attempt in {} ms)",
-                left.as_millis()
-            )));
+                .unwrap_or_else(|| err!("etcd rejected a newly issued token"));
+            return Err(Failure::outcome_unknown(cause.reword(|cause| {
+                format!(
+                    "{cause} (next authentication attempt in {} ms)",
+                    left.as_millis()
+                )
+            })));
         }
         self.last_login_at.set(Some(now));
         self.interval
@@ -95,11 +97,11 @@ impl Session {
         self.number.set(self.number.get() + 1);
     }
     /// Records that etcd has rejected the credentials. An existing token stays in use.
-    pub fn login_refused(&self, cause: String) {
+    pub fn login_refused(&self, cause: Error) {
         self.refusal.replace(Some(cause));
     }
     /// Why the last authentication failed. `None` if it succeeded.
-    pub fn refusal(&self) -> Option<String> {
+    pub fn refusal(&self) -> Option<Error> {
         self.refusal.borrow().clone()
     }
     /// Resets the backoff.
@@ -155,7 +157,14 @@ mod tests {
     fn an_authentication_error_is_kept_until_an_attempt_succeeds() {
         let session = Session::default();
         session.login_refused("wrong password".into());
-        assert_eq!(session.refusal().as_deref(), Some("wrong password"));
+        assert_eq!(
+            session
+                .refusal()
+                .as_ref()
+                .map(ToString::to_string)
+                .as_deref(),
+            Some("wrong password")
+        );
         session.logged_in(None);
         assert_eq!(session.refusal(), None);
         session.reset();

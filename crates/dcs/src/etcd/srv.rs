@@ -13,7 +13,7 @@ use super::wire::MemberInfo;
 use crate::http::endpoint::Endpoint;
 use crate::http::srv::records;
 use pgherd_clock::{boottime, left_until};
-use pgherd_types::Instant;
+use pgherd_types::{Instant, Result, err};
 use std::time::Duration;
 
 /// The timeout of one request to one etcd member.
@@ -65,18 +65,18 @@ struct Service {
 
 impl Client {
     /// Looks up the endpoints in DNS if a domain is configured. The resolver caches the response.
-    pub async fn look_up(&self, deadline: Instant) -> Result<(), String> {
+    pub async fn look_up(&self, deadline: Instant) -> Result<()> {
         let settings = self.settings();
         let Some(srv) = &settings.srv else {
             return Ok(());
         };
         let response = tokio::time::timeout(left_until(deadline), self.resolve(srv)).await;
         let found = response
-            .unwrap_or_else(|_| Err("the lookup timed out".to_owned()))
+            .unwrap_or_else(|_| Err(err!("the lookup timed out")))
             .map_err(|cause| {
                 // The name servers may have changed.
                 self.resolver.reset();
-                format!("could not discover etcd through DNS: {cause}")
+                err!("could not discover etcd through DNS", source = cause)
             })?;
         if self.transport.endpoints.set_from_dns(&found) {
             log::info!(
@@ -101,7 +101,7 @@ impl Client {
         }
     }
 
-    async fn resolve(&self, srv: &Srv) -> Result<Vec<Endpoint>, String> {
+    async fn resolve(&self, srv: &Srv) -> Result<Vec<Endpoint>> {
         let resolver = self.resolver.get(srv.name_server)?;
         let mut failures = Vec::new();
         for service in &SERVICES {
@@ -126,9 +126,11 @@ impl Client {
         Err(match failures.first() {
             Some(cause) => cause.clone(),
             None => {
-                format!(
+                err!(
                     "{} has no etcd SRV record (tried {} to {})",
-                    srv.domain, SERVICES[0].name, SERVICES[5].name
+                    srv.domain,
+                    SERVICES[0].name,
+                    SERVICES[5].name
                 )
             }
         })

@@ -8,7 +8,7 @@ use crate::codec::{self, KeyValue};
 use crate::emulated_lease::tag::Tag;
 use crate::etcd::failure::Failure;
 use crate::port::Reading;
-use pgherd_types::{ChangeIndex, DcsError, Instant, LeaseId};
+use pgherd_types::{ChangeIndex, DcsError, Instant, LeaseId, err, log_warning};
 use std::collections::BTreeMap;
 
 /// Keys that change constantly and whose corruption does little harm. All other keys determine what
@@ -78,11 +78,11 @@ impl Etcd2 {
         let (snapshot, now) = self.read_confirmed(deadline).await.map_err(dcs_error)?;
         let before = self.last_reading.borrow().index;
         if now.index < before {
-            log::warn!(
+            log_warning!(
                 "etcd's index decreased from {before} to {}: etcd was restored from a backup and \
-                 later changes are lost; hint: check with `pgherd list` that the cluster has one \
-                 leader",
-                now.index
+                 later changes are lost",
+                now.index,
+                hint = "check with `pgherd list` that the cluster has one leader"
             );
         }
         let keys: Vec<KeyValue> = snapshot
@@ -118,9 +118,10 @@ impl Etcd2 {
             }
             reading = next_reading;
         }
-        Err(Failure::outcome_unknown(
-            "etcd returned inconsistent responses; hint: check whether a proxy modifies them",
-        ))
+        Err(Failure::outcome_unknown(err!(
+            "etcd returned inconsistent responses",
+            hint = "check whether a proxy modifies them"
+        )))
     }
 
     async fn read_once(&self, deadline: Instant) -> Result<(Snapshot, LastReading), Failure> {

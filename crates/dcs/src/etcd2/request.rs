@@ -9,11 +9,15 @@ use crate::http::endpoint::Endpoint;
 use crate::http::failure::excerpt;
 use crate::http::transport::{BODY_LIMIT_BYTES, Reply};
 use awc::http::{Method, StatusCode, header::HeaderMap};
-use pgherd_types::{DcsError, Instant};
+use pgherd_types::{DcsError, Error, Instant, err};
 use std::rc::Rc;
 
-pub(super) const NO_API: &str =
-    "the v2 API is not available; hint: start etcd with --enable-v2, or use etcd3";
+pub(super) fn no_api() -> Error {
+    err!(
+        "the v2 API is not available",
+        hint = "start etcd with --enable-v2, or use etcd3"
+    )
+}
 
 /// Tries the endpoints until one responds.
 pub(super) async fn send(
@@ -33,10 +37,12 @@ pub(super) async fn send(
 /// Errors from the shared code refer to the `etcd3` configuration section. The v2 API uses `etcd`.
 pub(super) fn dcs_error(failure: Failure) -> DcsError {
     match failure.into_dcs_error() {
-        DcsError::OutcomeUnknown(cause) => {
-            DcsError::OutcomeUnknown(cause.replace("etcd3.", "etcd."))
-        }
-        DcsError::Denied(cause) => DcsError::Denied(cause.replace("etcd3.", "etcd.")),
+        DcsError::OutcomeUnknown(cause) => DcsError::OutcomeUnknown(Error::from_wire(
+            cause.to_string().replace("etcd3.", "etcd."),
+        )),
+        DcsError::Denied(cause) => DcsError::Denied(Error::from_wire(
+            cause.to_string().replace("etcd3.", "etcd."),
+        )),
         other => other,
     }
 }
@@ -128,9 +134,9 @@ fn check_header(
     is_key: bool,
 ) -> Result<(), Failure> {
     if is_key && (header.cluster_id == 0 || header.revision == 0) {
-        return Err(Failure::outcome_unknown(format!(
-            "{url}: the response is not from etcd; hint: check whether another service uses this \
-             address"
+        return Err(Failure::outcome_unknown(err!(
+            "{url}: the response is not from etcd",
+            hint = "check whether another service uses this address"
         )));
     }
     client.record_header(at, header)
@@ -145,7 +151,7 @@ fn classify_error(
     body: &[u8],
 ) -> Failure {
     match parse_error(body).filter(|_| header.cluster_id != 0) {
-        None if status == StatusCode::NOT_FOUND => Failure::not_sent(format!("{url}: {NO_API}")),
+        None if status == StatusCode::NOT_FOUND => Failure::not_sent(no_api().context(url)),
         None => {
             Failure::outcome_unknown(with_advice(format!("{url}: {status}, {}", excerpt(body))))
         }
@@ -170,24 +176,27 @@ fn classify_error(
 /// etcd reports a wrong password and a missing permission in the same way.
 fn login_error(client: &Client, e: EtcdError) -> Failure {
     let login = client.in_force.borrow().login.clone();
-    let message = match &login {
-        None => format!(
-            "{}; hint: etcd requires authentication, set etcd.username and etcd.password",
-            e.message
+    let (message, hint) = match &login {
+        None => (
+            e.message,
+            "etcd requires authentication, set etcd.username and etcd.password",
         ),
         Some(login) => {
-            let cause = format!(
+            let cause = err!(
                 "etcd authentication failed for user {}: {}",
-                login.username, e.message
+                login.username,
+                e.message
             );
             client.session.login_refused(cause.clone());
-            format!(
-                "{cause}; hint: check etcd.username and etcd.password, and that the user's role \
-                 has read and write permission on the cluster's key prefix"
+            (
+                cause.cause(),
+                "check etcd.username and etcd.password, and that the user's role \
+                 has read and write permission on the cluster's key prefix",
             )
         }
     };
-    Failure::Refused(EtcdError { message, ..e })
+    let hint = Some(hint);
+    Failure::Refused(EtcdError { message, hint, ..e })
 }
 
 /// The cluster's id is a hexadecimal number.

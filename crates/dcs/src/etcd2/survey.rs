@@ -10,7 +10,7 @@ use super::wire::Request;
 use crate::etcd::failure::Failure;
 use crate::http::endpoint::Endpoint;
 use pgherd_clock::{boottime, left_until};
-use pgherd_types::{DcsError, DcsSurvey, Instant};
+use pgherd_types::{DcsError, DcsSurvey, Error, Instant, err};
 use serde::Deserialize;
 use std::rc::Rc;
 use std::time::Duration;
@@ -65,7 +65,7 @@ impl Etcd2 {
     }
 
     /// Returns a warning if the clock skew is too large.
-    async fn clock_problem(&self, deadline: Instant) -> Option<String> {
+    async fn clock_problem(&self, deadline: Instant) -> Option<Error> {
         let endpoints = self.client.transport.endpoints.order(boottime());
         let requests = endpoints.iter().map(|at| self.clock_offset(at, deadline));
         let offsets = futures_util::future::join_all(requests).await;
@@ -73,11 +73,11 @@ impl Etcd2 {
         let difference_ms = smallest_difference_ms(&clocks);
         let limit_ms = i64::try_from(CLOCK_SKEW_MAX_S * 1000).unwrap_or(i64::MAX);
         (difference_ms > limit_ms).then(|| {
-            format!(
-                "the clocks of etcd's members differ by {} s or more, so the leader key may \
-                 expire too early with the v2 API; hint: synchronize the clocks with NTP, or use \
-                 etcd3",
-                difference_ms / 1000
+            err!(
+                "the clocks of etcd's members differ by {} s or more, so the leader key may expire \
+                 too early with the v2 API",
+                difference_ms / 1000,
+                hint = "synchronize the clocks with NTP, or use etcd3"
             )
         })
     }

@@ -2,7 +2,7 @@
 //! 1000 changes, so none is missed between two requests.
 
 use super::Etcd2;
-use super::request::{NO_API, PreparedRequest, dcs_error, header_of, prepare};
+use super::request::{PreparedRequest, dcs_error, header_of, no_api, prepare};
 use super::wire::{Node, Request, Response, code, parse_error};
 use crate::codec::MemberChanges;
 use crate::etcd::client::{Client, OPEN_TIMEOUT};
@@ -12,7 +12,7 @@ use crate::http::failure::excerpt;
 use crate::http::stream::{Chunks, HEALTH_CHECK_TIMEOUT, HealthCheck, next_chunk};
 use crate::port::{DcsFuture, Watch, WatchEnded, WatchEvent};
 use futures_util::StreamExt;
-use pgherd_types::{ChangeIndex, DcsError, Instant};
+use pgherd_types::{ChangeIndex, DcsError, Error, Instant, err};
 use std::pin::Pin;
 use std::rc::Rc;
 
@@ -51,7 +51,7 @@ impl Watch for Etcd2Watch {
                 let opened =
                     tokio::time::timeout(OPEN_TIMEOUT, (self.next_request)(self.last_index)).await;
                 let late = |_| {
-                    Err(WatchEnded::Broken(format!(
+                    Err(WatchEnded::Broken(err!(
                         "etcd did not resume the watch within {OPEN_TIMEOUT:?}"
                     )))
                 };
@@ -66,13 +66,13 @@ impl Watch for Etcd2Watch {
                         pending.body.extend(chunk)
                     }
                     Some(Ok(_)) => {
-                        let cause =
-                            format!("a watch event is larger than {EVENT_LIMIT_BYTES} bytes");
+                        let cause = err!("a watch event is larger than {EVENT_LIMIT_BYTES} bytes");
                         return Err(WatchEnded::Broken(cause));
                     }
                     Some(Err(cause)) => {
-                        return Err(WatchEnded::Broken(format!(
-                            "the watch connection failed: {cause}"
+                        return Err(WatchEnded::Broken(err!(
+                            "the watch connection failed",
+                            source = cause
                         )));
                     }
                     None => break,
@@ -109,7 +109,7 @@ fn event(body: &[u8]) -> Result<Node, WatchEnded> {
     .node();
     node.ok_or_else(|| match body.is_empty() {
         true => WatchEnded::Broken("etcd closed the watch connection".into()),
-        false => WatchEnded::Broken(format!(
+        false => WatchEnded::Broken(err!(
             "etcd returned an invalid watch response: {}",
             excerpt(body)
         )),
@@ -121,9 +121,9 @@ fn event(body: &[u8]) -> Result<Node, WatchEnded> {
 fn ended(code: u64, message: &str, body: &[u8]) -> WatchEnded {
     if code != code::INDEX_CLEARED {
         return WatchEnded::Canceled(if message.is_empty() {
-            excerpt(body)
+            excerpt(body).into()
         } else {
-            message.to_owned()
+            message.into()
         });
     }
     let oldest = message
@@ -150,9 +150,9 @@ async fn await_headers(
 ) -> Result<PendingEvent, WatchEnded> {
     let response = sending
         .await
-        .map_err(|e| WatchEnded::Broken(format!("{url}: {e}")))?;
+        .map_err(|e| WatchEnded::Broken(err!("{url}: {e}")))?;
     let (status, header) = (response.status(), header_of(response.headers()));
-    let chunks = response.map(|chunk| chunk.map(|c| c.to_vec()).map_err(|e| e.to_string()));
+    let chunks = response.map(|chunk| chunk.map(|c| c.to_vec()).map_err(Error::new));
     // The body of a response panics if it is polled again after its end.
     let mut chunks: Chunks = Box::pin(chunks.fuse());
     if status.is_success() && header.cluster_id != 0 {
@@ -168,15 +168,15 @@ async fn await_headers(
     };
     Err(match parse_error(&body) {
         Some(e) => ended(e.code, &e.message, &body),
-        None if status == 404 => WatchEnded::Broken(format!("{url}: {NO_API}")),
-        None => WatchEnded::Broken(format!("{url}: {status}")),
+        None if status == 404 => WatchEnded::Broken(no_api().context(url)),
+        None => WatchEnded::Broken(err!("{url}: {status}")),
     })
 }
 
 fn broken(failure: Failure) -> WatchEnded {
     match dcs_error(failure) {
         DcsError::OutcomeUnknown(cause) | DcsError::Denied(cause) => WatchEnded::Broken(cause),
-        other => WatchEnded::Broken(format!("{other:?}")),
+        other => WatchEnded::Broken(err!("{other:?}")),
     }
 }
 
@@ -239,7 +239,7 @@ impl Etcd2 {
             Box::pin(async move {
                 let sending = sending
                     .query(&request.parameters)
-                    .map_err(|e| WatchEnded::Broken(format!("{url}: {e}")))?;
+                    .map_err(|e| WatchEnded::Broken(err!("{url}: {e}")))?;
                 await_headers(url, sending.send()).await
             })
         })
@@ -261,11 +261,11 @@ impl Etcd2 {
                     .flatten()
                 {
                     Some(status) if status.is_success() => Ok(pgherd_clock::boottime()),
-                    Some(status) => Err(format!(
-                        "{url}: {status}: the etcd member has no leader, and its watch delivers \
-                         no events"
+                    Some(status) => Err(err!(
+                        "{url}: {status}: the etcd member has no leader, and its watch delivers no \
+                         events"
                     )),
-                    None => Err(format!(
+                    None => Err(err!(
                         "{url} is unresponsive, and its watch delivers no events"
                     )),
                 }
@@ -294,7 +294,7 @@ mod tests {
         );
         let denied = br#"{"errorCode":110,"message":"The request requires user authentication","cause":"Insufficient credentials"}"#;
         assert!(
-            matches!(event(denied), Err(WatchEnded::Canceled(cause)) if cause.contains("authentication"))
+            matches!(event(denied), Err(WatchEnded::Canceled(cause)) if cause.to_string().contains("authentication"))
         );
         for body in ["", "<html>", "{}", r#"{"node":{}}"#] {
             assert!(

@@ -14,7 +14,7 @@ use crate::etcd::failure::Failure;
 use crate::http::backoff::Backoff;
 use crate::port::{DcsFuture, DcsLeases};
 use pgherd_clock::boottime;
-use pgherd_types::{DcsError, Instant, LeaseGrant, LeaseId};
+use pgherd_types::{DcsError, Error, Instant, LeaseGrant, LeaseId, err};
 use serde_json::json;
 use std::time::Duration;
 
@@ -22,7 +22,12 @@ const ETCD_LEADER_CHANGED: &str =
     "etcd elected a new leader, which has not confirmed the lease yet";
 const LEASE_STILL_HAS_KEYS: &str =
     "etcd reports that the lease has expired, but this node's keys are still attached to it";
-const LEASE_ERROR_FOR_READ: &str = "a read request failed with a lease error; hint: check whether another service uses the etcd address";
+fn lease_error_for_read() -> Error {
+    err!(
+        "a read request failed with a lease error",
+        hint = "check whether another service uses the etcd address"
+    )
+}
 
 impl DcsLeases for Etcd3 {
     /// If the response is lost, a lease without keys remains in etcd until it expires.
@@ -216,7 +221,7 @@ impl Etcd3 {
                 maybe_done: true,
             },
             Err(Failure::Refused(e)) if e.is_lease_not_found() => {
-                Failure::outcome_unknown(LEASE_ERROR_FOR_READ)
+                Failure::outcome_unknown(lease_error_for_read())
             }
             Err(failure) => failure,
         }
@@ -240,7 +245,7 @@ impl Etcd3 {
             }
             Ok(_) => error,
             Err(Failure::Refused(e)) if e.is_lease_not_found() => {
-                DcsError::OutcomeUnknown(LEASE_ERROR_FOR_READ.into())
+                DcsError::OutcomeUnknown(lease_error_for_read())
             }
             Err(failure) => failure.into_dcs_error(),
         }

@@ -20,7 +20,7 @@ use crate::etcd::failure::Failure;
 use crate::etcd::wire::Header;
 use crate::port::Reading;
 use pgherd_clock::boottime;
-use pgherd_types::{ChangeIndex, DcsError, Instant};
+use pgherd_types::{ChangeIndex, DcsError, Instant, err, log_warning};
 use std::collections::BTreeMap;
 use std::rc::Rc;
 use std::time::Duration;
@@ -120,12 +120,12 @@ impl Etcd3 {
             .await
             .map_err(Failure::into_dcs_error)?;
         if now.is_older_than(&known) {
-            log::warn!(
+            log_warning!(
                 "etcd's revision decreased to {} from {}: etcd was replaced or restored from a \
-                 backup, and recent changes may be lost; hint: check with `pgherd list` that the \
-                 cluster has one leader",
+                 backup, and recent changes may be lost",
                 now.revision,
-                known.revision
+                known.revision,
+                hint = "check with `pgherd list` that the cluster has one leader"
             );
         }
         self.cache.replace(now.clone());
@@ -181,9 +181,10 @@ impl Etcd3 {
             }
             last = next;
         }
-        Err(Failure::outcome_unknown(
-            "etcd returned inconsistent responses; hint: check whether a proxy modifies them",
-        ))
+        Err(Failure::outcome_unknown(err!(
+            "etcd returned inconsistent responses",
+            hint = "check whether a proxy modifies them"
+        )))
     }
 
     async fn read_once(&self, known: &KeyCache, deadline: Instant) -> Result<KeyCache, Failure> {

@@ -13,7 +13,7 @@ use crate::http::failure::excerpt;
 use crate::http::transport::{BODY_LIMIT_BYTES, Reply};
 use crate::port::WatchEnded;
 use pgherd_clock::left_until;
-use pgherd_types::Instant;
+use pgherd_types::{Instant, err};
 use std::rc::Rc;
 
 impl Client {
@@ -93,14 +93,16 @@ impl Client {
                     None
                 }
                 Err(Failure::Refused(e)) => {
-                    let cause = format!(
+                    let cause = err!(
                         "etcd authentication failed for user {}: {}",
-                        login.username, e.message
+                        login.username,
+                        e.message
                     );
                     self.session.login_refused(cause.clone());
-                    let advice = "check etcd3.username and etcd3.password";
+
                     return Err(Failure::Refused(EtcdError {
-                        message: format!("{cause}; hint: {advice}"),
+                        message: cause.cause(),
+                        hint: Some("check etcd3.username and etcd3.password"),
                         ..e
                     }));
                 }
@@ -164,9 +166,9 @@ impl Client {
             Some(e) if e.is_inconclusive() => Err(from_etcd_error(&url, &e)),
             Some(e) => Err(Failure::Refused(e)),
             None if status == 404 => Ok(None),
-            None if status.is_success() => Err(Failure::outcome_unknown(format!(
-                "{url}: the response is not from etcd; hint: check whether another service uses \
-                 this address"
+            None if status.is_success() => Err(Failure::outcome_unknown(err!(
+                "{url}: the response is not from etcd",
+                hint = "check whether another service uses this address"
             ))),
             None => Err(Failure::outcome_unknown(with_advice(format!(
                 "{url}: {status}, {}",
@@ -193,11 +195,13 @@ impl Client {
             .unwrap_or_default();
         let document: serde_json::Value = serde_json::from_slice(&body).unwrap_or_default();
         let cluster = document["etcdcluster"].as_str().unwrap_or("unknown");
-        let api = api_for(cluster).map_err(|cause| Failure::not_sent(format!("{url}: {cause}")))?;
+        let api =
+            api_for(cluster).map_err(|cause| Failure::not_sent(err!("{url}", source = cause)))?;
         if self.api.replace(api) == api {
-            return Err(Failure::outcome_unknown(format!(
-                "{url}: the JSON gateway of etcd {cluster} is not available at {api}; hint: set \
-                 enable-grpc-gateway: true in etcd's configuration file (etcd 3.4 disables the gateway by default when it uses one)"
+            return Err(Failure::outcome_unknown(err!(
+                "{url}: the JSON gateway of etcd {cluster} is not available at {api}",
+                hint = "set enable-grpc-gateway: true in etcd's configuration file (etcd 3.4 \
+                        disables the gateway by default when it uses one)"
             )));
         }
         Ok(())
@@ -233,7 +237,8 @@ impl Client {
     /// reports an expired token as a permission error.
     pub fn watch_ended(&self, ended: &WatchEnded) {
         if let WatchEnded::Canceled(cause) = ended
-            && (EtcdError::new(2, cause).is_auth_error() || cause.contains("permission denied"))
+            && (EtcdError::new(2, cause.cause()).is_auth_error()
+                || cause.cause().contains("permission denied"))
         {
             self.session.discard_token();
         }

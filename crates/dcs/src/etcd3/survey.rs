@@ -20,7 +20,7 @@ use crate::etcd::wire::MemberInfo;
 use crate::http::backoff::Backoff;
 use futures_util::future::join_all;
 use pgherd_clock::{boottime, left_until};
-use pgherd_types::{DcsError, DcsSurvey, Instant};
+use pgherd_types::{DcsError, DcsSurvey, Instant, err};
 use serde::de::DeserializeOwned;
 use std::cell::Cell;
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr, UdpSocket};
@@ -56,10 +56,13 @@ const MOVE: OptionalRequest = OptionalRequest {
 impl OptionalRequest {
     fn report(&self, denial: Option<&EtcdError>) {
         let text = denial.map(|denial| {
-            format!(
-                "etcd denied {} ({}): {}; hint: this etcd version requires the root role for this \
-                 request; upgrade etcd or grant the role",
-                self.path, denial.message, self.consequence
+            err!(
+                "etcd denied {} ({}): {}",
+                self.path,
+                denial.message,
+                self.consequence,
+                hint = "this etcd version requires the root role for this request; upgrade etcd or \
+                        grant the role"
             )
         });
         DCS_FEATURE_UNAVAILABLE.set_for(self.path, text);
@@ -211,10 +214,12 @@ impl Etcd3 {
                 return None;
             }
             if let Err(Failure::Refused(e)) = result {
-                let text = format!(
-                    "could not move etcd's leadership from {} to {}: {}; hint: see `etcdctl \
-                     endpoint status --cluster`",
-                    leader.name, member.name, e.message
+                let text = err!(
+                    "could not move etcd's leadership from {} to {}: {}",
+                    leader.name,
+                    member.name,
+                    e.message,
+                    hint = "see `etcdctl endpoint status --cluster`"
                 );
                 DCS_FEATURE_UNAVAILABLE.set_for(MOVE.path, Some(text));
             } else if self.becomes_leader(member, deadline).await {

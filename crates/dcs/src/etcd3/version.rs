@@ -1,34 +1,37 @@
 //! The supported versions of etcd, and the path of the API in each.
 
+use pgherd_types::{Error, Result, bail, err};
+
 /// `cluster` is the cluster version, which is the version of its oldest member. The error includes
 /// a hint.
-pub(super) fn api_for(cluster: &str) -> Result<&'static str, String> {
+pub(super) fn api_for(cluster: &str) -> Result<&'static str> {
     let mut numbers = cluster
         .split('.')
         .map_while(|part| part.parse::<u32>().ok());
     match (numbers.next(), numbers.next()) {
         (Some(3), Some(3)) => Ok("/v3beta"),
         (Some(3), Some(4..)) | (Some(4..), Some(_)) => Ok("/v3"),
-        (Some(_), Some(_)) => Err(format!(
+        (Some(_), Some(_)) => bail!(
             "etcd {cluster} is too old: it cannot compare a key's lease in a transaction, which \
-             pgherd needs for every write; hint: upgrade etcd to 3.4 or later (3.3 is the oldest \
-             version that works)"
-        )),
-        _ => Err(format!(
+             pgherd needs for every write",
+            hint = "upgrade etcd to 3.4 or later (3.3 is the oldest version that works)"
+        ),
+        _ => bail!(
             "etcd's cluster version is {cluster:?}; etcd has not decided on a version yet, or \
              another service uses this address"
-        )),
+        ),
     }
 }
 
 /// Describes a serious bug in this server version, with a hint.
-pub(super) fn known_fault(server: &str) -> Option<String> {
+pub(super) fn known_fault(server: &str) -> Option<Error> {
     let patch: u32 = server.strip_prefix("3.5.")?.parse().ok()?;
     (patch <= 6).then(|| {
-        format!(
+        err!(
             "etcd {server} crashes when a client disconnects during a read-only transaction \
              (pgherd sends none, other clients may), and before 3.5.3 may also lose data when it \
-             is killed; hint: upgrade etcd to 3.5.7 or later"
+             is killed",
+            hint = "upgrade etcd to 3.5.7 or later"
         )
     })
 }
@@ -43,11 +46,12 @@ pub fn revokes_live_leases(server: &str) -> bool {
 }
 
 /// Warns about versions that revoke live leases.
-pub(super) fn advisory(server: &str) -> Option<String> {
+pub(super) fn advisory(server: &str) -> Option<Error> {
     revokes_live_leases(server).then(|| {
-        format!(
+        err!(
             "etcd {server} can revoke live leases after the disk of its leader has stalled, which \
-             causes an unnecessary failover; hint: upgrade etcd to 3.4.31, 3.5.13 or later"
+             causes an unnecessary failover",
+            hint = "upgrade etcd to 3.4.31, 3.5.13 or later"
         )
     })
 }
@@ -98,7 +102,10 @@ mod tests {
             ("not_decided", "not decided"),
             ("", "not"),
         ] {
-            assert!(api_for(version).unwrap_err().contains(word), "{version}");
+            assert!(
+                api_for(version).unwrap_err().to_string().contains(word),
+                "{version}"
+            );
         }
     }
 }

@@ -9,7 +9,7 @@ use crate::http::endpoint::Endpoint;
 use crate::http::stream::{Chunks, HealthCheck, next_chunk};
 use crate::port::{DcsFuture, Watch, WatchEnded, WatchEvent};
 use futures_util::{Stream, StreamExt};
-use pgherd_types::{ChangeIndex, DcsError, Instant};
+use pgherd_types::{ChangeIndex, DcsError, Error, Instant, Result, err};
 use std::collections::VecDeque;
 use std::rc::Rc;
 use std::time::Duration;
@@ -47,7 +47,7 @@ impl Watch for EtcdWatch {
 impl EtcdWatch {
     fn new(
         prefix: &str,
-        chunks: impl Stream<Item = Result<Vec<u8>, String>> + 'static,
+        chunks: impl Stream<Item = Result<Vec<u8>>> + 'static,
         health_check: HealthCheck,
     ) -> Self {
         // The body of a response panics if it is polled again after its end.
@@ -81,7 +81,9 @@ impl EtcdWatch {
                 Some(Framed {
                     error: Some(error), ..
                 }) => {
-                    return Err(WatchEnded::Canceled(EtcdError::from_frame(&error).message));
+                    return Err(WatchEnded::Canceled(
+                        EtcdError::from_frame(&error).message.into(),
+                    ));
                 }
                 Some(Framed {
                     result: Some(frame),
@@ -101,8 +103,9 @@ impl EtcdWatch {
         let chunk = match next_chunk(&mut self.chunks, &self.health_check).await? {
             Some(Ok(chunk)) => chunk,
             Some(Err(cause)) => {
-                return Err(WatchEnded::Broken(format!(
-                    "the watch connection failed: {cause}"
+                return Err(WatchEnded::Broken(err!(
+                    "the watch connection failed",
+                    source = cause
                 )));
             }
             None => return self.finish_stream(),
@@ -129,7 +132,7 @@ impl EtcdWatch {
 /// The server keeps the connection open after it has canceled a watch.
 fn ended(frame: WatchFrame) -> WatchEnded {
     match frame.compact_revision {
-        0 => WatchEnded::Canceled(frame.cancel_reason),
+        0 => WatchEnded::Canceled(frame.cancel_reason.into()),
         oldest => WatchEnded::Compacted {
             oldest: ChangeIndex(oldest),
         },
@@ -141,7 +144,9 @@ fn frames(line: &[u8]) -> Result<Vec<Framed<WatchFrame>>, WatchEnded> {
     serde_json::Deserializer::from_slice(line)
         .into_iter()
         .collect::<Result<_, _>>()
-        .map_err(|e| WatchEnded::Broken(format!("etcd returned an invalid watch response: {e}")))
+        .map_err(|e| {
+            WatchEnded::Broken(err!("etcd returned an invalid watch response", source = e))
+        })
 }
 
 /// A line may be spread over several chunks.
@@ -156,7 +161,7 @@ impl Lines {
         let mut parts = chunk.split(|b| *b == b'\n').peekable();
         while let Some(part) = parts.next() {
             if self.rest.len() + part.len() > FRAME_LIMIT_BYTES {
-                return Err(WatchEnded::Broken(format!(
+                return Err(WatchEnded::Broken(err!(
                     "a watch event is larger than {FRAME_LIMIT_BYTES} bytes"
                 )));
             }
@@ -197,7 +202,7 @@ impl Etcd3 {
                 DcsError::OutcomeUnknown(cause) | DcsError::Denied(cause) => {
                     WatchEnded::Broken(cause)
                 }
-                other => WatchEnded::Broken(format!("{other:?}")),
+                other => WatchEnded::Broken(err!("{other:?}")),
             })?;
         // With this header, an etcd member that has no leader cancels the watch. Otherwise the
         // watch would stall indefinitely.
@@ -205,16 +210,18 @@ impl Etcd3 {
         let response = request
             .send_body(body)
             .await
-            .map_err(|e| WatchEnded::Broken(e.to_string()))?;
+            .map_err(|e| WatchEnded::Broken(Error::new(e)))?;
         let status = response.status();
-        let chunks = response.map(|chunk| chunk.map(|c| c.to_vec()).map_err(|e| e.to_string()));
+        let chunks = response.map(|chunk| chunk.map(|c| c.to_vec()).map_err(Error::new));
         let mut watch = EtcdWatch::new(
             self.layout.prefix(),
             chunks,
             self.client.transport.health_check(endpoint, "/version"),
         );
         if !status.is_success() {
-            return Err(WatchEnded::Broken(watch.refusal(status.as_u16()).await));
+            return Err(WatchEnded::Broken(
+                watch.refusal(status.as_u16()).await.into(),
+            ));
         }
         let created = watch
             .created()
@@ -258,7 +265,7 @@ mod tests {
 
     /// A watch whose body panics if it is polled after its end.
     fn watch(chunks: &[&str]) -> EtcdWatch {
-        let chunks: Vec<Result<Vec<u8>, String>> =
+        let chunks: Vec<Result<Vec<u8>>> =
             chunks.iter().map(|c| Ok(c.as_bytes().to_vec())).collect();
         let (mut chunks, mut over) = (chunks.into_iter(), false);
         let chunks = futures_util::stream::poll_fn(move |_| {

@@ -8,7 +8,7 @@ use crate::etcd::wire::{Header, MemberInfo, int64, uint64};
 use crate::http::transport::Reply;
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
-use pgherd_types::LeaseId;
+use pgherd_types::{LeaseId, err};
 use serde::de::IgnoredAny;
 use serde::{Deserialize, Deserializer};
 use serde_json::{Value, json};
@@ -44,7 +44,7 @@ pub(super) fn txn_body(txn: &Txn) -> String {
 /// A response that cannot be parsed leaves the outcome unknown.
 pub(super) fn parse<T: serde::de::DeserializeOwned>(reply: &Reply) -> Result<T, Failure> {
     serde_json::from_slice(&reply.body).map_err(|e| Failure::NoResponse {
-        cause: format!("etcd returned an invalid response: {e}"),
+        cause: err!("etcd returned an invalid response", source = e),
         maybe_done: true,
     })
 }

@@ -5,7 +5,7 @@ use hickory_proto::op::{Message, Query, ResponseCode};
 use hickory_proto::rr::rdata::SRV;
 use hickory_proto::rr::{Name, RData, RecordType};
 use pgherd_clock::boottime;
-use pgherd_types::Instant;
+use pgherd_types::{Error, Instant, Result, bail, err};
 use std::cell::RefCell;
 use std::collections::BTreeMap;
 use std::io;
@@ -47,11 +47,11 @@ impl Resolver {
     }
 
     /// Uses the name servers and the search list of this machine.
-    pub fn of_machine() -> Result<Self, String> {
+    pub fn of_machine() -> Result<Self> {
         match std::fs::read(CONFIGURATION) {
             Ok(text) => Ok(Self::configured_by(&text)),
             Err(e) if e.kind() == io::ErrorKind::NotFound => Ok(Self::configured_by(b"")),
-            Err(e) => Err(format!("could not load {CONFIGURATION}: {e}")),
+            Err(e) => bail!("could not load {CONFIGURATION}", source = e),
         }
     }
 
@@ -70,7 +70,7 @@ impl Resolver {
 
     /// The records of the first name of the search list that has any, in no particular order. Empty
     /// if there are none.
-    pub async fn srv(&self, name: &str) -> Result<Vec<SRV>, String> {
+    pub async fn srv(&self, name: &str) -> Result<Vec<SRV>> {
         let mut failure = None;
         for candidate in self.search_list.candidates(name) {
             match self.srv_of_absolute(&candidate).await {
@@ -82,12 +82,12 @@ impl Resolver {
         failure.map_or(Ok(Vec::new()), Err)
     }
 
-    async fn srv_of_absolute(&self, name: &str) -> Result<Vec<SRV>, String> {
+    async fn srv_of_absolute(&self, name: &str) -> Result<Vec<SRV>> {
         let now = boottime();
         if let Some(known) = self.cache.borrow().get(name).filter(|it| now < it.until) {
             return Ok(known.records.clone());
         }
-        let of_name = |cause: String| format!("{name}: {cause}");
+        let of_name = |cause: Error| err!("{name}", source = cause);
         let request = request(name).map_err(of_name)?;
         let response = self.query_with_retries(&request).await.map_err(of_name)?;
         let records = response.records.clone();
@@ -95,13 +95,15 @@ impl Resolver {
         Ok(records)
     }
 
-    async fn query_with_retries(&self, request: &Message) -> Result<CacheEntry, String> {
-        let mut failure = "no name server is configured".to_owned();
+    async fn query_with_retries(&self, request: &Message) -> Result<CacheEntry> {
+        let mut failure = err!("no name server is configured");
         for _ in 0..ATTEMPTS {
             for server in &self.servers {
                 match query_server(*server, request).await {
                     Ok(response) => return Ok(read(&response)),
-                    Err(cause) => failure = format!("{cause} from name server {server}"),
+                    Err(cause) => {
+                        failure = cause.reword(|cause| format!("{cause} from name server {server}"))
+                    }
                 }
             }
         }
@@ -109,8 +111,8 @@ impl Resolver {
     }
 }
 
-fn request(name: &str) -> Result<Message, String> {
-    let name = Name::from_utf8(name).map_err(|e| e.to_string())?;
+fn request(name: &str) -> Result<Message> {
+    let name = Name::from_utf8(name).map_err(Error::new)?;
     let mut request = Message::query();
     request.metadata.recursion_desired = true;
     request.add_query(Query::query(name, RecordType::SRV));
@@ -118,7 +120,7 @@ fn request(name: &str) -> Result<Message, String> {
 }
 
 /// Queries one name server. A truncated response is retried over TCP.
-async fn query_server(server: SocketAddr, request: &Message) -> Result<Message, String> {
+async fn query_server(server: SocketAddr, request: &Message) -> Result<Message> {
     let within = |e: tokio::time::error::Elapsed| io::Error::new(io::ErrorKind::TimedOut, e);
     let by_udp = tokio::time::timeout(DNS_QUERY_TIMEOUT, query_udp(server, request)).await;
     let mut response = by_udp.map_err(within).flatten();
@@ -135,7 +137,7 @@ async fn query_server(server: SocketAddr, request: &Message) -> Result<Message, 
     })?;
     match response.metadata.response_code {
         ResponseCode::NoError | ResponseCode::NXDomain => Ok(response),
-        refused => Err(format!("response code \"{refused}\"")),
+        refused => bail!("response code \"{refused}\""),
     }
 }
 
@@ -253,7 +255,7 @@ mod tests {
         address
     }
 
-    async fn port_from(servers: Vec<SocketAddr>) -> Result<u16, String> {
+    async fn port_from(servers: Vec<SocketAddr>) -> Result<u16> {
         let records = Resolver::new(servers).srv("_dcs._tcp.test.").await?;
         Ok(records.first().ok_or("no record")?.port)
     }
@@ -309,7 +311,7 @@ mod tests {
         let (refusing, working) = (name_server(refuses).await, name_server(|_| ()).await);
         assert_eq!(port_from(vec![refusing, working]).await, Ok(8500));
         let cause = port_from(vec![refusing]).await.unwrap_err();
-        assert!(cause.contains("Refused"), "{cause}");
+        assert!(cause.to_string().contains("Refused"), "{cause}");
     }
 
     #[actix_rt::test]
@@ -318,6 +320,6 @@ mod tests {
         let cause = port_from(vec![name_server(another).await])
             .await
             .unwrap_err();
-        assert!(cause.contains("no response"), "{cause}");
+        assert!(cause.to_string().contains("no response"), "{cause}");
     }
 }

@@ -1,5 +1,6 @@
 //! The client URL of a DCS server.
 
+use pgherd_types::{Result, bail, err};
 use std::fmt;
 
 /// Has the form `http://host:port` or `https://host:port`.
@@ -8,7 +9,7 @@ pub struct Endpoint(String);
 
 impl Endpoint {
     /// Without a scheme, `http` is assumed. `name` is the name of the DCS, for error messages.
-    pub(crate) fn parse(text: &str, name: &str, default_port: u16) -> Result<Self, String> {
+    pub(crate) fn parse(text: &str, name: &str, default_port: u16) -> Result<Self> {
         let text = text.trim();
         let url = if text.contains("://") {
             text.to_owned()
@@ -17,12 +18,12 @@ impl Endpoint {
         };
         let uri: awc::http::Uri = url
             .parse()
-            .map_err(|_| format!("{name} endpoint {text:?} is not a URL"))?;
+            .map_err(|_| err!("{name} endpoint {text:?} is not a URL"))?;
         if uri.authority().is_some_and(|a| a.as_str().contains('@')) {
-            return Err(format!(
-                "{name} endpoint URLs must not contain credentials; hint: use the username and \
-                 password keys"
-            ));
+            bail!(
+                "{name} endpoint URLs must not contain credentials",
+                hint = "use the username and password keys"
+            );
         }
         let host = uri
             .host()
@@ -33,9 +34,7 @@ impl Endpoint {
                 "{scheme}://{host}:{}",
                 uri.port_u16().unwrap_or(default_port)
             ))),
-            _ => Err(format!(
-                "{name} endpoint {text:?} must begin with http:// or https://"
-            )),
+            _ => bail!("{name} endpoint {text:?} must begin with http:// or https://"),
         }
     }
     /// A server may listen on a wildcard address, but a client would connect to its own host.
@@ -79,7 +78,7 @@ impl fmt::Display for Endpoint {
 mod tests {
     use super::*;
 
-    fn parse(text: &str) -> Result<Endpoint, String> {
+    fn parse(text: &str) -> Result<Endpoint> {
         Endpoint::parse(text, "DCS", 2379)
     }
 
@@ -106,7 +105,7 @@ mod tests {
             "a b",
         ] {
             let refused = parse(text).unwrap_err();
-            assert!(!refused.contains("secret"), "{refused}");
+            assert!(!refused.to_string().contains("secret"), "{refused}");
         }
     }
 

@@ -1,6 +1,7 @@
 //! Why a request failed, and whether it may still take effect.
 
 use awc::error::{ConnectError, SendRequestError};
+use pgherd_types::Error;
 use std::io::ErrorKind;
 
 /// An error response of the DCS.
@@ -13,7 +14,7 @@ pub(crate) trait Refusal {
 pub(crate) enum Failure<E> {
     /// No usable response arrived.
     NoResponse {
-        cause: String,
+        cause: Error,
         /// True if the DCS may have received the request and may still apply it.
         maybe_done: bool,
     },
@@ -22,20 +23,20 @@ pub(crate) enum Failure<E> {
 }
 
 impl<E> Failure<E> {
-    pub fn outcome_unknown(cause: impl Into<String>) -> Self {
+    pub fn outcome_unknown(cause: impl Into<Error>) -> Self {
         Self::NoResponse {
             cause: cause.into(),
             maybe_done: true,
         }
     }
-    pub fn not_sent(cause: impl Into<String>) -> Self {
+    pub fn not_sent(cause: impl Into<Error>) -> Self {
         Self::NoResponse {
             cause: cause.into(),
             maybe_done: false,
         }
     }
     /// A request is known to be undelivered only if no connection was established.
-    pub fn of_send_error(cause: String, error: &SendRequestError) -> Self {
+    pub fn of_send_error(cause: Error, error: &SendRequestError) -> Self {
         let never_connected = match error {
             SendRequestError::Url(_) => true,
             SendRequestError::Connect(ConnectError::Io(e)) => matches!(

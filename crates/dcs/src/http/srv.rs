@@ -2,6 +2,7 @@
 
 use super::dns::Resolver;
 use super::endpoint::Endpoint;
+use pgherd_types::Result;
 use std::cell::RefCell;
 use std::net::SocketAddr;
 use std::rc::Rc;
@@ -12,7 +13,7 @@ pub(crate) struct SrvResolver(RefCell<Option<Rc<Resolver>>>);
 
 impl SrvResolver {
     /// `name_server` replaces the name servers from /etc/resolv.conf.
-    pub fn get(&self, name_server: Option<SocketAddr>) -> Result<Rc<Resolver>, String> {
+    pub fn get(&self, name_server: Option<SocketAddr>) -> Result<Rc<Resolver>> {
         if let Some(resolver) = &*self.0.borrow() {
             return Ok(resolver.clone());
         }
@@ -35,7 +36,7 @@ pub(crate) async fn records(
     resolver: &Resolver,
     name: &str,
     scheme: &str,
-) -> Result<Vec<Endpoint>, String> {
+) -> Result<Vec<Endpoint>> {
     let mut records = resolver.srv(name).await?;
     records.sort_by_key(|record| record.priority);
     // The root domain as the target means that the service does not exist (RFC 2782).

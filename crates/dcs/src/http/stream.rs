@@ -5,7 +5,7 @@ use super::transport::Transport;
 use crate::port::WatchEnded;
 use futures_util::{Stream, StreamExt};
 use pgherd_clock::{boottime, left_until};
-use pgherd_types::Instant;
+use pgherd_types::{Instant, Result, err};
 use std::pin::Pin;
 use std::rc::Rc;
 use std::time::Duration;
@@ -13,18 +13,18 @@ use std::time::Duration;
 /// A watch without events for this time causes a health check of its member.
 const WATCH_IDLE_TIMEOUT: Duration = Duration::from_secs(5);
 pub(crate) const HEALTH_CHECK_TIMEOUT: Duration = Duration::from_secs(2);
-pub(crate) type Chunks = Pin<Box<dyn Stream<Item = Result<Vec<u8>, String>>>>;
+pub(crate) type Chunks = Pin<Box<dyn Stream<Item = Result<Vec<u8>>>>>;
 
 /// Checks over another connection whether the DCS member is alive, because a frozen member keeps
 /// the watch open but sends no events. Returns the time of the member's last response.
 pub(crate) type HealthCheck = Box<dyn Fn() -> HealthCheckFuture>;
-type HealthCheckFuture = Pin<Box<dyn Future<Output = Result<Instant, String>>>>;
+type HealthCheckFuture = Pin<Box<dyn Future<Output = Result<Instant>>>>;
 
 /// Waits for the next part of a watch, for as long as its DCS member is alive.
 pub(crate) async fn next_chunk(
     chunks: &mut Chunks,
     health_check: &HealthCheck,
-) -> Result<Option<Result<Vec<u8>, String>>, WatchEnded> {
+) -> Result<Option<Result<Vec<u8>>>, WatchEnded> {
     let mut alive_at = boottime();
     loop {
         match pgherd_clock::timeout(left_until(alive_at + WATCH_IDLE_TIMEOUT), chunks.next()).await
@@ -54,9 +54,9 @@ impl Transport {
                     .await
                     .ok()
                     .flatten();
-                result.map(|_| boottime()).ok_or_else(|| {
-                    format!("{url} is unresponsive, and its watch delivers no events")
-                })
+                result
+                    .map(|_| boottime())
+                    .ok_or_else(|| err!("{url} is unresponsive, and its watch delivers no events"))
             })
         })
     }

@@ -1,6 +1,7 @@
 //! The TLS configuration for connections to a DCS.
 
-use pgherd_tls::{ClientConfig, ClientFiles, ClientMaterial, TlsError};
+use pgherd_tls::{ClientConfig, ClientFiles, ClientMaterial};
+use pgherd_types::Result;
 use std::fmt;
 use std::sync::Arc;
 
@@ -15,7 +16,7 @@ pub struct ClientTls {
 
 impl ClientTls {
     /// Blocks until the files are read. The error names the file.
-    pub fn read(files: &ClientFiles) -> Result<Self, TlsError> {
+    pub fn read(files: &ClientFiles) -> Result<Self> {
         let material = files.read()?;
         let config = material.config()?;
         let uses_system_store =
@@ -28,7 +29,7 @@ impl ClientTls {
     }
 
     /// Verifies the CA but not the host name.
-    pub(crate) fn for_any_name(&self) -> Result<Self, TlsError> {
+    pub(crate) fn for_any_name(&self) -> Result<Self> {
         Ok(Self {
             config: self.material.config_for_any_name()?,
             ..self.clone()

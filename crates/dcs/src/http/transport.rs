@@ -22,7 +22,7 @@ use super::tls::ClientTls;
 use futures_util::StreamExt;
 use futures_util::stream::FuturesUnordered;
 use pgherd_clock::{boottime, left_until};
-use pgherd_types::Instant;
+use pgherd_types::{Error, Instant};
 use std::cell::{Cell, RefCell};
 use std::rc::Rc;
 use std::time::Duration;
@@ -183,12 +183,12 @@ impl Transport {
 /// The failed attempts of one request.
 #[derive(Default)]
 struct Failures {
-    reasons: Vec<(Rc<Endpoint>, String)>,
+    reasons: Vec<(Rc<Endpoint>, Error)>,
     maybe_done: bool,
 }
 
 impl Failures {
-    fn add(&mut self, endpoint: &Rc<Endpoint>, reason: String, maybe_done: bool) {
+    fn add(&mut self, endpoint: &Rc<Endpoint>, reason: Error, maybe_done: bool) {
         self.reasons.push((endpoint.clone(), reason));
         self.maybe_done |= maybe_done;
     }
@@ -198,7 +198,7 @@ impl Failures {
             .retain(|(endpoint, _)| seen.insert(endpoint.clone()));
         let first_reasons: Vec<_> = self.reasons.into_iter().map(|(_, it)| it).collect();
         Failure::NoResponse {
-            cause: first_reasons.join("; "),
+            cause: Error::join(&first_reasons),
             maybe_done: self.maybe_done,
         }
     }

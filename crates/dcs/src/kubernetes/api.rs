@@ -19,7 +19,7 @@ use awc::http::Method;
 use awc::http::header::{self, HeaderMap};
 use futures_util::StreamExt;
 use pgherd_clock::{boottime, left_until};
-use pgherd_types::{Instant, WallTime};
+use pgherd_types::{Error, Instant, WallTime, err};
 use serde_json::Value;
 use std::cell::{Cell, RefCell};
 use std::rc::Rc;
@@ -115,7 +115,7 @@ pub(super) struct Api {
     pub discover_at: Cell<Option<Instant>>,
     authorization: Authorization,
     accepted: Cell<bool>,
-    unauthorized: RefCell<Option<String>>,
+    unauthorized: RefCell<Option<Error>>,
 }
 
 impl Api {
@@ -139,7 +139,7 @@ impl Api {
     pub fn has_accepted_credentials(&self) -> bool {
         self.accepted.get()
     }
-    pub fn login_refused(&self) -> Option<String> {
+    pub fn login_refused(&self) -> Option<Error> {
         let error = self.unauthorized.borrow().clone();
         error.filter(|_| !self.accepted.get())
     }
@@ -266,14 +266,12 @@ impl Api {
         };
         let response = sent.await.map_err(|error| {
             let is_untrusted = format!("{error:?}").contains("InvalidCertificate");
-            let hint = match is_untrusted {
-                true => "; hint: check kubernetes.cacert, or the CA in the kubeconfig",
-                false => "",
-            };
-            Failure::of_send_error(format!("{at}: {error}{hint}"), &error)
+            let hint =
+                is_untrusted.then_some("check kubernetes.cacert, or the CA in the kubeconfig");
+            Failure::of_send_error(err!("{at}: {error}").with_hints(hint), &error)
         })?;
         let (status, headers) = (response.status(), response.headers().clone());
-        let chunks = response.map(|chunk| chunk.map(Vec::from).map_err(|e| e.to_string()));
+        let chunks = response.map(|chunk| chunk.map(Vec::from).map_err(Error::new));
         let chunks: Chunks = Box::pin(chunks);
         if status.is_success() {
             self.accepted.set(true);
@@ -303,7 +301,7 @@ fn is_retriable(error: &ApiError, settings: &ApiServer) -> bool {
 async fn read_body(at: &Endpoint, mut chunks: Chunks) -> Result<Vec<u8>, Failure> {
     let mut body = Vec::new();
     while let Some(chunk) = chunks.next().await {
-        body.extend(chunk.map_err(|cause| Failure::outcome_unknown(format!("{at}: {cause}")))?);
+        body.extend(chunk.map_err(|cause| Failure::outcome_unknown(err!("{at}", source = cause)))?);
         if body.len() > BODY_LIMIT_BYTES {
             return Err(Failure::outcome_unknown(format!(
                 "{at}: the response exceeds {BODY_LIMIT_BYTES} bytes"

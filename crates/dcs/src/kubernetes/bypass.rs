@@ -9,7 +9,7 @@ use crate::conditions::DCS_FEATURE_UNAVAILABLE;
 use crate::http::endpoint::Endpoint;
 use crate::http::pools::Pools;
 use pgherd_clock::boottime;
-use pgherd_types::{DcsError, Instant};
+use pgherd_types::{DcsError, Instant, err};
 use serde_json::Value;
 use std::net::{IpAddr, SocketAddr};
 use std::rc::Rc;
@@ -31,7 +31,7 @@ impl Kubernetes {
                 let result = this.api.discover(deadline).await;
                 let text = result
                     .err()
-                    .map(|cause| format!("could not {TASK}: {cause}"));
+                    .map(|cause| err!("could not {TASK}", source = cause));
                 DCS_FEATURE_UNAVAILABLE.set_for(TASK, text);
             });
         }
@@ -55,9 +55,7 @@ impl Api {
             return Ok(());
         }
         let tls = settings.tls.as_ref().map(|tls| tls.for_any_name());
-        let tls = tls
-            .transpose()
-            .map_err(|e| DcsError::Denied(e.to_string()))?;
+        let tls = tls.transpose().map_err(DcsError::Denied)?;
         self.direct_pools
             .replace(Some(Rc::new(Pools::new(tls.as_ref()))));
         self.direct_endpoints.replace(endpoints.clone());

@@ -3,7 +3,7 @@
 use super::options::Credentials;
 use crate::conditions::KUBERNETES_TOKEN_UNREADABLE;
 use crate::http::token::Token;
-use pgherd_types::Instant;
+use pgherd_types::{Error, Instant, Result, ResultExt};
 use std::cell::{Cell, RefCell};
 use std::io::Read;
 use std::path::Path;
@@ -20,11 +20,7 @@ pub(super) struct Authorization {
 
 impl Authorization {
     /// If the token file cannot be read, the previous token stays in use.
-    pub fn header(
-        &self,
-        credentials: &Credentials,
-        now: Instant,
-    ) -> Result<Option<String>, String> {
+    pub fn header(&self, credentials: &Credentials, now: Instant) -> Result<Option<String>> {
         let bearer = |token: &Token| format!("Bearer {}", token.expose());
         if !matches!(credentials, Credentials::TokenFile(_)) && self.token.take().is_some() {
             KUBERNETES_TOKEN_UNREADABLE.clear();
@@ -43,9 +39,8 @@ impl Authorization {
                     KUBERNETES_TOKEN_UNREADABLE.clear();
                 }
                 Err(cause) if token.is_none() => return Err(cause),
-                Err(cause) => {
-                    KUBERNETES_TOKEN_UNREADABLE.raise(format!("{cause}; using the previous token"))
-                }
+                Err(cause) => KUBERNETES_TOKEN_UNREADABLE
+                    .raise(cause.reword(|cause| format!("{cause}; using the previous token"))),
             }
             self.read_again_at.set(now + TOKEN_MAX_AGE);
         }
@@ -59,13 +54,13 @@ impl Authorization {
 }
 
 /// Blocks only briefly, because Kubernetes mounts the token from a tmpfs.
-fn read_token(path: &Path) -> Result<Token, String> {
+fn read_token(path: &Path) -> Result<Token> {
     let mut text = String::new();
     std::fs::File::open(path)
         .and_then(|file| file.take(TOKEN_BYTES_MAX).read_to_string(&mut text))
-        .map_err(|error| error.to_string())
+        .map_err(Error::from)
         .and_then(|_| Token::new(&text))
-        .map_err(|cause| format!("could not read the token file {}: {cause}", path.display()))
+        .with_context(|| format!("could not read the token file {}", path.display()))
 }
 
 #[cfg(test)]
@@ -83,7 +78,7 @@ mod tests {
         let header =
             |seconds: u64| authorization.header(&file, Instant::from_millis(seconds * 1000));
         let bearer = |token: &str| Ok(Some(format!("Bearer {token}")));
-        assert!(header(0).unwrap_err().contains("token-file"));
+        assert!(header(0).unwrap_err().to_string().contains("token-file"));
         std::fs::write(&path, "one\n").unwrap();
         assert_eq!(header(0), bearer("one"));
         std::fs::write(&path, "two").unwrap();

@@ -2,7 +2,7 @@
 
 use crate::conditional::Rejection;
 use crate::http::failure::{self, Refusal, excerpt};
-use pgherd_types::DcsError;
+use pgherd_types::{DcsError, Error, err};
 use serde_json::Value;
 use std::time::Duration;
 
@@ -22,7 +22,7 @@ const MESSAGE_CHARS_MAX: usize = 600;
 pub(super) struct ApiError {
     pub code: u16,
     /// Names the request, and includes a hint if there is one.
-    pub message: String,
+    pub message: Error,
     pub retry_after: Option<Duration>,
     /// Another copy of the request may have been applied, or may still be.
     pub duplicates_sent: bool,
@@ -33,29 +33,29 @@ impl ApiError {
     pub fn new(code: u16, action: &str, body: &[u8]) -> Self {
         let status: Value = serde_json::from_slice(body).unwrap_or_default();
         let cause = message_of(&status).unwrap_or_else(|| excerpt(body));
-        let hint = match code {
-            UNAUTHORIZED => "; hint: check the service account's token, or the credentials in \
-                             the kubeconfig"
-                .to_owned(),
+        let error = err!("could not {action}: {cause} (HTTP {code})");
+        let message = match code {
+            UNAUTHORIZED => error.with_hint(
+                "check the service account's token, or the credentials in the kubeconfig",
+            ),
             FORBIDDEN if cause.contains("endpoint address") => {
-                "; hint: on OpenShift, grant the RBAC right to create endpoints/restricted".into()
+                error.with_hint("on OpenShift, grant the RBAC right to create endpoints/restricted")
             }
             FORBIDDEN if cause.contains(" cannot ") => {
-                format!("; hint: grant the RBAC right to {action}")
+                error.with_hint(format!("grant the RBAC right to {action}"))
             }
-            NOT_FOUND if status["details"]["kind"] == "pods" => {
-                "; hint: the member's name must be the name of its Pod, and kubernetes.namespace \
-                 the Pod's namespace"
-                    .to_owned()
-            }
+            NOT_FOUND if status["details"]["kind"] == "pods" => error.with_hint(
+                "the member's name must be the name of its Pod, and kubernetes.namespace the Pod's \
+                 namespace",
+            ),
             INVALID if cause.contains("subsets[") => {
-                "; hint: check kubernetes.pod_ip and kubernetes.ports".to_owned()
+                error.with_hint("check kubernetes.pod_ip and kubernetes.ports")
             }
-            _ => String::new(),
+            _ => error,
         };
         Self {
             code,
-            message: format!("could not {action}: {cause} (HTTP {code}){hint}"),
+            message,
             retry_after: None,
             duplicates_sent: false,
         }
@@ -79,7 +79,7 @@ impl Refusal for ApiError {
 }
 
 /// For an error that the adapter detects itself.
-pub(super) fn refused(message: String) -> Failure {
+pub(super) fn refused(message: Error) -> Failure {
     Failure::Refused(ApiError {
         code: 0,
         message,

@@ -15,7 +15,7 @@ use crate::conditional::{Change, Commit, Condition, KeyStore, Rejection, Txn};
 use crate::http::failure;
 use crate::layout::Layout;
 use pgherd_clock::boottime;
-use pgherd_types::{DcsError, Instant};
+use pgherd_types::{DcsError, Instant, err};
 use serde_json::{Value, json};
 
 impl KeyStore for Kubernetes {
@@ -59,7 +59,7 @@ impl KeyStore for Kubernetes {
         let homes: Vec<_> = changes.iter().map(|(key, _)| keys::home(key)).collect();
         let id = homes.first().cloned().flatten();
         let Some(id) = id.filter(|id| homes.iter().all(|home| home.as_ref() == Some(id))) else {
-            let cause = "Kubernetes cannot change these keys in one request";
+            let cause = err!("Kubernetes cannot change these keys in one request");
             return Err(failure::Failure::rejected(DcsError::Denied(
                 cause.to_owned(),
             )));
@@ -205,10 +205,11 @@ impl Kubernetes {
             return Ok(());
         }
         let (resource, selector) = (self.names.resource(id.kind()), self.names.selector());
-        Err(error::refused(format!(
-            "{resource}/{} does not have the labels {selector}, so no member can see it; hint: \
-             check kubernetes.labels and kubernetes.scope_label, or run `kubectl label {} {}`",
+        Err(error::refused(err!(
+            "{resource}/{} does not have the labels {selector}, so no member can see it",
             object.name,
+            hint =
+                "check kubernetes.labels and kubernetes.scope_label, or run `kubectl label {} {}`",
             self.names.for_kubectl(id),
             selector.replace(',', " ")
         )))

@@ -7,7 +7,7 @@ use super::options::{Objects, RoleLabels};
 use super::record::MEMBER;
 use super::{Kubernetes, report};
 use pgherd_clock::left_until;
-use pgherd_types::{DcsError, Instant, Role};
+use pgherd_types::{DcsError, Error, Instant, Role, err};
 use serde_json::{Value, json};
 use std::rc::Rc;
 
@@ -94,10 +94,10 @@ impl Kubernetes {
     }
 
     /// Describes a lasting refusal to change this member's Pod.
-    pub(super) fn pod_failure(&self) -> Option<String> {
+    pub(super) fn pod_failure(&self) -> Option<Error> {
         let has_wrong_labels = self.labeling_failed.get() && self.label_changes().is_some();
         (has_wrong_labels || self.pod_is_rejected.get()).then(|| {
-            format!(
+            err!(
                 "changes of Pod {} are rejected or time out, so its role label cannot follow its \
                  role: {}",
                 self.me(),
@@ -108,7 +108,7 @@ impl Kubernetes {
 
     /// The survey reports the cause if the failure lasts.
     pub(super) fn note_pod_error(&self, failure: Failure) {
-        let cause = DcsError::from(failure).to_string();
+        let cause = Error::from(DcsError::from(failure));
         if self.pod_error.replace(cause.clone()) != cause {
             log::info!("could not change Pod {}: {cause}; retrying", self.me());
         }

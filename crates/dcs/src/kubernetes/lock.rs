@@ -20,7 +20,7 @@ use super::object::{Id, Kind};
 use super::record::{ACQUIRE_TIME, LEADER, LEASE, Lock, RENEW_TIME, TRANSITIONS};
 use crate::conditional::{Commit, compared};
 use crate::http::backoff::Backoff;
-use pgherd_types::{DcsError, Instant, LeaseId, RevisionGuard};
+use pgherd_types::{DcsError, Instant, LeaseId, RevisionGuard, err};
 use serde_json::{Value, json};
 
 /// On the `sync` object: the `acquireTime` of the last acquisition.
@@ -271,7 +271,7 @@ impl Contention {
             self.0 = Some(Backoff::default());
             return Ok(());
         };
-        let cause = "another client keeps changing the cluster's Kubernetes objects";
+        let cause = err!("another client keeps changing the cluster's Kubernetes objects");
         let may_retry = backoff.wait_within(deadline).await;
         may_retry
             .then_some(())

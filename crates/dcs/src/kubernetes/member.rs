@@ -12,7 +12,7 @@ use super::object::{Id, Kind};
 use super::record::{self, HEARTBEAT, MEMBER, Record};
 use crate::codec;
 use pgherd_clock::left_until;
-use pgherd_types::{DcsError, Instant, LeaseId, MemberDoc};
+use pgherd_types::{DcsError, Instant, LeaseId, MemberDoc, err};
 use serde_json::{Value, json};
 use std::rc::Rc;
 use tokio::sync::MutexGuard;
@@ -92,7 +92,7 @@ impl Kubernetes {
     /// A renewal may copy the cached key, and must not overwrite a newer one.
     async fn member_turn(&self, deadline: Instant) -> Result<MutexGuard<'_, ()>, DcsError> {
         let turn = pgherd_clock::timeout(left_until(deadline), self.member_writes.lock()).await;
-        let cause = "the previous write of the member key has not finished";
+        let cause = err!("the previous write of the member key has not finished");
         turn.ok_or_else(|| DcsError::OutcomeUnknown(cause.to_owned()))
     }
 

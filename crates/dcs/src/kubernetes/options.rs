@@ -4,6 +4,7 @@ use crate::http::endpoint::Endpoint;
 use crate::http::tls::ClientTls;
 use crate::http::token::Token;
 use arc_swap::ArcSwap;
+use pgherd_types::Result;
 use std::collections::BTreeMap;
 use std::net::IpAddr;
 use std::path::PathBuf;
@@ -12,7 +13,7 @@ use std::sync::Arc;
 const HTTPS_PORT: u16 = 443;
 
 /// Parses the URL of an API server. The port is optional.
-pub fn endpoint(text: &str) -> Result<Endpoint, String> {
+pub fn endpoint(text: &str) -> Result<Endpoint> {
     Endpoint::parse(text, "Kubernetes", HTTPS_PORT)
 }
 

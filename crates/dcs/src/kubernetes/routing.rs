@@ -11,7 +11,7 @@ use super::error::{CONFLICT, FORBIDDEN, Failure, INVALID};
 use super::object::Id;
 use super::{Kubernetes, report};
 use crate::conditions::{DCS_FEATURE_UNAVAILABLE, KUBERNETES_ADDRESS_UNKNOWN};
-use pgherd_types::{DcsError, Instant};
+use pgherd_types::{DcsError, Instant, err};
 use serde_json::{Value, json};
 use std::rc::Rc;
 
@@ -103,10 +103,10 @@ impl Kubernetes {
             Ok(_) => None,
             Err(Failure::Refused(error)) if error.code == CONFLICT => None,
             Err(Failure::Refused(error)) if matches!(error.code, FORBIDDEN | INVALID) => {
-                Some(format!(
+                Some(err!(
                     "Kubernetes may delete the Endpoints {name} unless a Service of that name \
-                     exists: {}",
-                    error.message
+                     exists",
+                    source = &error.message
                 ))
             }
             Err(failure) => return Err(failure.into()),

@@ -11,7 +11,7 @@ use crate::http::transport::BODY_LIMIT_BYTES;
 use crate::port::{DcsFuture, Watch, WatchEnded, WatchEvent};
 use futures_util::StreamExt;
 use pgherd_clock::{boottime, sleep_until};
-use pgherd_types::{ChangeIndex, DcsError, Instant};
+use pgherd_types::{ChangeIndex, DcsError, Instant, err};
 use serde_json::Value;
 use std::rc::Rc;
 use std::time::Duration;
@@ -87,7 +87,7 @@ impl Kubernetes {
         match failure {
             Failure::Refused(error) if error.code == GONE => self.compacted(),
             Failure::Refused(error) => WatchEnded::Canceled(error.message),
-            failure => WatchEnded::Broken(DcsError::from(failure).to_string()),
+            failure => WatchEnded::Broken(DcsError::from(failure).into()),
         }
     }
 
@@ -113,7 +113,7 @@ impl Stream {
             if self.buffer.len() > BODY_LIMIT_BYTES {
                 return Err(WatchEnded::Broken("an event is too large".into()));
             }
-            let closed = || Err("the API server closed the watch".to_owned());
+            let closed = || Err(err!("the API server closed the watch"));
             let chunk = self.chunks.next().await.unwrap_or_else(closed);
             self.buffer.extend(chunk.map_err(WatchEnded::Broken)?);
         }
@@ -141,14 +141,18 @@ impl ObjectWatch {
     }
 
     fn apply(&mut self, kind: Kind, line: &[u8]) -> Result<(), WatchEnded> {
-        let invalid = || WatchEnded::Broken(format!("invalid event: {}", excerpt(line)));
+        let invalid = || WatchEnded::Broken(err!("invalid event: {}", excerpt(line)));
         let event: Value = serde_json::from_slice(line).map_err(|_| invalid())?;
         let document = &event["object"];
         let exists = match event["type"].as_str().ok_or_else(invalid)? {
             "ADDED" | "MODIFIED" => true,
             "DELETED" => false,
             "ERROR" if document["code"] == GONE => return Err(self.client.compacted()),
-            "ERROR" => return Err(message_of(document).map_or_else(invalid, WatchEnded::Canceled)),
+            "ERROR" => {
+                return Err(
+                    message_of(document).map_or_else(invalid, |it| WatchEnded::Canceled(it.into()))
+                );
+            }
             _ => return Ok(()),
         };
         let version = version_of(document).ok_or_else(invalid)?;
@@ -194,7 +198,7 @@ impl ObjectWatch {
         for stream in &mut self.streams {
             if stream.delivered < stream.expected {
                 let resource = self.client.names.resource(stream.kind);
-                return Err(WatchEnded::Broken(format!(
+                return Err(WatchEnded::Broken(err!(
                     "a change of {resource} was not reported within {LAG_MAX:?}"
                 )));
             }

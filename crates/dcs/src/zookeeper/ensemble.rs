@@ -9,7 +9,7 @@ use super::options::{SharedServer, ZooKeeperServer};
 use super::resolver::Resolver;
 use super::wire::{Operation, Outcome, Request, Response, SessionKey};
 use pgherd_clock::{boottime, left_until};
-use pgherd_types::{DcsError, HostPort, Instant};
+use pgherd_types::{DcsError, Error, HostPort, Instant};
 use std::cell::{Cell, RefCell};
 use std::collections::BTreeMap;
 use std::io::{self, ErrorKind};
@@ -71,7 +71,7 @@ pub(super) struct Ensemble {
     session_limit_ms: Cell<u32>,
     resumes_sessions: Cell<Option<bool>>,
     has_logged_in: Cell<bool>,
-    login_error: RefCell<Option<String>>,
+    login_error: RefCell<Option<Error>>,
 }
 
 impl Ensemble {
@@ -104,7 +104,7 @@ impl Ensemble {
         self.resumes_sessions.get()
     }
 
-    pub fn login_refused(&self) -> Option<String> {
+    pub fn login_refused(&self) -> Option<Error> {
         let error = self.login_error.borrow().clone();
         error.filter(|_| !self.has_logged_in.get())
     }
@@ -173,7 +173,7 @@ impl Ensemble {
                     } else {
                         attempts_left - 1
                     };
-                    errors.insert(address.to_string(), failure::explain(&error));
+                    errors.insert(address.to_string(), failure::explain(error));
                     self.leave(turn);
                 }
             }
@@ -201,7 +201,7 @@ impl Ensemble {
                 self.resumes_sessions
                     .set(self.resumes_sessions().max(Some(is_resumed)));
                 if !is_resumed {
-                    let cause = failure::NO_RESUMPTION.to_owned();
+                    let cause = failure::no_resumption();
                     return Ok(Err(Failure::rejected(DcsError::Denied(cause))));
                 }
             }
@@ -211,7 +211,7 @@ impl Ensemble {
                     let subject = format!("the {} credentials", credential.scheme);
                     let refusal = failure::from_code(code, &subject);
                     if let Failure::Refused(it) = &refusal {
-                        self.login_error.replace(Some(it.error.to_string()));
+                        self.login_error.replace(Some(Error::from(&it.error)));
                     }
                     return Ok(Err(refusal));
                 }

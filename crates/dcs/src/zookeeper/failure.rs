@@ -3,8 +3,8 @@
 use super::wire::{Code, NO_AUTH};
 use crate::conditional::Rejection;
 use crate::http::failure;
-use pgherd_conditions::split_hint;
-use pgherd_types::DcsError;
+
+use pgherd_types::{DcsError, Error, err};
 use std::collections::BTreeMap;
 use std::io::{self, ErrorKind};
 
@@ -12,9 +12,13 @@ pub(super) type Failure = failure::Failure<Rejection>;
 
 pub(super) const AUTH_FAILED: Code = -115;
 
-pub(super) const NO_RESUMPTION: &str = "the server does not support resuming a ZooKeeper session, \
-    so pgherd could not renew the leader lock; hint: use Apache ZooKeeper 3.6 or later; ClickHouse \
-    Keeper is not supported";
+pub(super) fn no_resumption() -> Error {
+    err!(
+        "the server does not support resuming a ZooKeeper session, so pgherd could not renew the \
+         leader lock",
+        hint = "use Apache ZooKeeper 3.6 or later; ClickHouse Keeper is not supported"
+    )
+}
 
 /// Pairs of a fragment of a TLS error and a hint.
 const TLS_HINTS: &[(&str, &str)] = &[
@@ -48,59 +52,68 @@ pub(super) fn from_code(code: Code, subject: &str) -> Failure {
         return failure;
     }
     let cause = match code {
-        NO_AUTH => "permission denied; hint: set zookeeper.auth_data or zookeeper.cert to an \
-                    identity that the ACL allows"
-            .to_owned(),
-        AUTH_FAILED => "authentication failed; hint: check zookeeper.auth_data".to_owned(),
-        -124 => "the server requires authentication; hint: set zookeeper.auth_data".to_owned(),
-        -114 => "invalid ACL; hint: check zookeeper.set_acls".to_owned(),
-        -6 => "the request is not supported; hint: upgrade to ZooKeeper 3.6 or later".to_owned(),
-        -8 => "invalid path; hint: check namespace, scope and name".to_owned(),
-        -120 => "ephemeral nodes are not allowed; hint: set localSessionsUpgradingEnabled on the \
-                 servers"
-            .to_owned(),
-        -125 => "the quota is exceeded; hint: see `zkCli.sh listquota`".to_owned(),
-        _ => format!("error {code}"),
+        NO_AUTH => err!(
+            "permission denied",
+            hint = "set zookeeper.auth_data or zookeeper.cert to an identity that the ACL allows"
+        ),
+        AUTH_FAILED => err!("authentication failed", hint = "check zookeeper.auth_data"),
+        -124 => err!(
+            "the server requires authentication",
+            hint = "set zookeeper.auth_data"
+        ),
+        -114 => err!("invalid ACL", hint = "check zookeeper.set_acls"),
+        -6 => err!(
+            "the request is not supported",
+            hint = "upgrade to ZooKeeper 3.6 or later"
+        ),
+        -8 => err!("invalid path", hint = "check namespace, scope and name"),
+        -120 => err!(
+            "ephemeral nodes are not allowed",
+            hint = "set localSessionsUpgradingEnabled on the servers"
+        ),
+        -125 => err!("the quota is exceeded", hint = "see `zkCli.sh listquota`"),
+        _ => err!("error {code}"),
     };
-    Failure::rejected(DcsError::Denied(format!(
-        "ZooKeeper rejected {subject}: {cause}"
+    Failure::rejected(DcsError::Denied(err!(
+        "ZooKeeper rejected {subject}",
+        source = cause
     )))
 }
 
 pub(super) fn invalid_response() -> io::Error {
-    let cause = "invalid response; hint: check that this is ZooKeeper's client port, and that \
-                 zookeeper.use_ssl matches it";
+    let cause = err!(
+        "invalid response",
+        hint = "check that this is ZooKeeper's client port, and that zookeeper.use_ssl matches it"
+    );
     io::Error::new(ErrorKind::InvalidData, cause)
 }
 
-/// Lists the error of each server, followed by the first hint.
-pub(super) fn no_server(errors: &BTreeMap<String, String>) -> Failure {
+/// Lists the error of each server, followed by the hints.
+pub(super) fn no_server(errors: &BTreeMap<String, Error>) -> Failure {
     if errors.is_empty() {
         return Failure::not_sent("no time was left to connect to ZooKeeper");
     }
-    let causes = errors
-        .iter()
-        .map(|(at, it)| format!("{at}: {}", split_hint(it).0));
-    let hint = errors.values().find_map(|it| split_hint(it).1);
-    let parts: Vec<_> = causes.chain(hint.map(|it| format!("hint: {it}"))).collect();
-    Failure::not_sent(parts.join("; "))
+    let causes = errors.iter().map(|(at, it)| it.clone().context(at));
+    Failure::not_sent(Error::join(&Vec::from_iter(causes)))
 }
 
 /// Describes a failure to establish a session.
-pub(super) fn explain(error: &io::Error) -> String {
+pub(super) fn explain(error: io::Error) -> Error {
     let cause = error.to_string();
     match TLS_HINTS.iter().find(|(part, _)| cause.contains(part)) {
-        Some((_, hint)) => format!("{cause}; hint: {hint}"),
+        Some((_, hint)) => err!("{cause}", hint = "{hint}"),
         None if matches!(
             error.kind(),
             ErrorKind::UnexpectedEof | ErrorKind::ConnectionReset | ErrorKind::BrokenPipe
         ) =>
         {
-            "the server closed the connection; hint: check that the ensemble has a quorum, that \
-             this host has not reached maxClientCnxns, and that zookeeper.use_ssl and the client \
-             certificate match the port"
-                .to_owned()
+            err!(
+                "the server closed the connection",
+                hint = "check that the ensemble has a quorum, that this host has not reached \
+                        maxClientCnxns, and that zookeeper.use_ssl and the client certificate \
+                        match the port"
+            )
         }
-        None => cause,
+        None => error.into(),
     }
 }

@@ -23,8 +23,8 @@ use crate::conditions::ZOOKEEPER_CONNECTIONS_REJECTED;
 use crate::http::backoff::with_retries;
 use crate::port::{DcsFuture, DcsLeases};
 use pgherd_clock::boottime;
-use pgherd_conditions::split_hint;
-use pgherd_types::{DcsError, Instant, LeaseGrant, LeaseId, millis};
+
+use pgherd_types::{DcsError, Instant, LeaseGrant, LeaseId, log_warning, millis};
 use std::cell::Cell;
 use std::rc::Rc;
 use std::time::Duration;
@@ -137,12 +137,12 @@ impl ZooKeeper {
         let link = self.ensemble.connect(requested, deadline).await?;
         let (mut key, mut link) = (link.connection.session, Some(link));
         if key.timeout_ms != requested.timeout_ms {
-            log::warn!(
-                "ZooKeeper granted a session timeout of {} ms for a ttl of {} ms; the fence deadline \
-                 follows the lower value; hint: set ttl between the servers' minSessionTimeout and \
-                 maxSessionTimeout",
+            log_warning!(
+                "ZooKeeper granted a session timeout of {} ms for a ttl of {} ms; the fence \
+                 deadline follows the lower value",
                 key.timeout_ms,
-                requested.timeout_ms
+                requested.timeout_ms,
+                hint = "set ttl between the servers' minSessionTimeout and maxSessionTimeout"
             );
         }
         // If the leader node is deleted, the other members wait only for the configured `ttl`.
@@ -324,7 +324,7 @@ async fn report_rejection(failure: Option<&Failure>, previous: &mut Link, deadli
             ZOOKEEPER_CONNECTIONS_REJECTED.raise(format!(
                 "ZooKeeper is running but rejects new connections from this host, probably because \
                  of maxClientCnxns ({}); a primary is demoted if it gets none to renew its lease",
-                split_hint(cause).0
+                cause.cause()
             ));
         }
         _ => ZOOKEEPER_CONNECTIONS_REJECTED.clear(),

@@ -2,7 +2,7 @@
 
 use crate::http::tls::ClientTls;
 use arc_swap::ArcSwap;
-use pgherd_types::HostPort;
+use pgherd_types::{HostPort, Result};
 use std::fmt;
 use std::sync::Arc;
 
@@ -46,7 +46,7 @@ impl ZooKeeperServer {
     }
 
     /// As in Patroni, the CA of a server's certificate is verified, but not its host name.
-    pub fn with_tls(self, tls: &ClientTls) -> Result<Self, pgherd_tls::TlsError> {
+    pub fn with_tls(self, tls: &ClientTls) -> Result<Self> {
         let tls = Some(tls.for_any_name()?);
         Ok(Self { tls, ..self })
     }

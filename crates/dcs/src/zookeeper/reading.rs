@@ -9,7 +9,7 @@ use super::wire::{NO_AUTH, Operation, Outcome, Request};
 use crate::http::backoff::Backoff;
 use crate::port::Reading;
 use pgherd_clock::boottime;
-use pgherd_types::{DcsError, DcsSurvey, Instant, LeaseId};
+use pgherd_types::{DcsError, DcsSurvey, Error, Instant, LeaseId, err};
 use std::rc::Rc;
 use std::time::Duration;
 use tokio::sync::MutexGuard;
@@ -107,7 +107,7 @@ impl ZooKeeper {
         if outcomes.first() == Some(&Outcome::Failed(NO_AUTH)) {
             let denial = failure::from_code(NO_AUTH, &format!("a write of {root}"));
             survey.refuses_writes = true;
-            survey.failures.push(DcsError::from(denial).to_string());
+            survey.failures.push(DcsError::from(denial).into());
         }
         survey.troubles.clone_from(&survey.failures);
         survey
@@ -117,15 +117,15 @@ impl ZooKeeper {
     }
 }
 
-fn ttl_too_long(ttl: Duration, limit_ms: u32) -> Option<String> {
+fn ttl_too_long(ttl: Duration, limit_ms: u32) -> Option<Error> {
     let limit = Duration::from_millis(limit_ms.into());
     (limit_ms < AUXILIARY_TIMEOUT_MS && limit < ttl).then(|| {
-        format!(
+        err!(
             "ttl is {} s, but ZooKeeper limits a session to {} s; pgherd uses that limit, whereas \
-             an isolated Patroni primary can outlive its lock; hint: lower ttl, or raise \
-             maxSessionTimeout on the servers",
+             an isolated Patroni primary can outlive its lock",
             ttl.as_secs(),
-            limit.as_secs_f64()
+            limit.as_secs_f64(),
+            hint = "lower ttl, or raise maxSessionTimeout on the servers"
         )
     })
 }

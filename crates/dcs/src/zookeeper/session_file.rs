@@ -7,7 +7,7 @@ use super::wire::SessionKey;
 use crate::conditions::ZOOKEEPER_SESSION_NOT_SAVED;
 use pgherd_clock::left_until;
 use pgherd_state_file::{StateFile, names};
-use pgherd_types::Instant;
+use pgherd_types::{Instant, Result, bail};
 use std::cell::Cell;
 use std::io::{self, ErrorKind};
 use std::path::Path;
@@ -52,7 +52,7 @@ impl SessionFile {
             && left_until(deadline) > DISK_TIMEOUT * 2
     }
 
-    pub async fn find(&self, id: i64) -> Result<Option<SessionKey>, String> {
+    pub async fn find(&self, id: i64) -> Result<Option<SessionKey>> {
         let path = self.file.path().to_owned();
         match in_background(move || std::fs::read(path)).await {
             Ok(bytes) => {
@@ -60,10 +60,7 @@ impl SessionFile {
                 Ok(text.lines().filter_map(parse).find(|it| it.id == id))
             }
             Err(e) if e.kind() == ErrorKind::NotFound => Ok(None),
-            Err(e) => Err(format!(
-                "could not read {}: {e}",
-                self.file.path().display()
-            )),
+            Err(e) => bail!("could not read {}", self.file.path().display(), source = e),
         }
     }
 }

@@ -23,7 +23,7 @@ use crate::codec::KeyValue;
 use crate::conditional::{Change, Commit, KeyStore, Transactional, Txn};
 use crate::layout::Layout;
 use pgherd_clock::boottime;
-use pgherd_types::{DcsError, Instant, LeaseId};
+use pgherd_types::{DcsError, Instant, LeaseId, err};
 use std::rc::Rc;
 
 /// A server closes the connection if a request exceeds `jute.maxbuffer`, by default just under 1 MiB.
@@ -109,7 +109,7 @@ fn check_size(path: &str, value: &[u8]) -> Result<(), Failure> {
     if value.len() <= VALUE_LIMIT_BYTES {
         return Ok(());
     }
-    Err(Failure::rejected(DcsError::Denied(format!(
+    Err(Failure::rejected(DcsError::Denied(err!(
         "the value of {path} has {} bytes, but ZooKeeper's limit is {VALUE_LIMIT_BYTES}",
         value.len()
     ))))

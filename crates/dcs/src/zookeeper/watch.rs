@@ -54,7 +54,7 @@ pub(super) async fn open(
 }
 
 fn ended(failure: Failure) -> WatchEnded {
-    WatchEnded::Broken(DcsError::from(failure).to_string())
+    WatchEnded::Broken(DcsError::from(failure).into())
 }
 
 impl TreeWatch {

@@ -31,7 +31,7 @@ async fn leases_are_renewed_and_the_cause_is_reported_when_etcd_is_full() {
         .write(Some(lease), DcsWrite::Status(status(1)), soon())
         .await;
     assert!(
-        matches!(&refused, Err(DcsError::Denied(cause)) if cause.contains("defrag")),
+        matches!(&refused, Err(DcsError::Denied(cause)) if cause.to_string().contains("defrag")),
         "{refused:?}"
     );
     assert!(
@@ -44,7 +44,9 @@ async fn leases_are_renewed_and_the_cause_is_reported_when_etcd_is_full() {
     assert!(!survey.failures.is_empty(), "{survey:?}");
     let troubles = survey.troubles;
     assert!(
-        troubles.iter().any(|trouble| trouble.contains("NOSPACE")),
+        troubles
+            .iter()
+            .any(|trouble| trouble.to_string().contains("NOSPACE")),
         "{troubles:?}"
     );
     let revision = a.read(soon()).await.unwrap().cluster.index.0;
@@ -56,7 +58,9 @@ async fn leases_are_renewed_and_the_cause_is_reported_when_etcd_is_full() {
         .unwrap();
     let troubles = a.survey(true, soon()).await.unwrap().troubles;
     assert!(
-        !troubles.iter().any(|trouble| trouble.contains("NOSPACE")),
+        !troubles
+            .iter()
+            .any(|trouble| trouble.to_string().contains("NOSPACE")),
         "{troubles:?}"
     );
 }

@@ -82,13 +82,15 @@ async fn a_disabled_v2_api_is_reported_and_retried() {
     let a = node2("a", &[etcd.url()]);
     let refused = a.read(soon()).await.map(drop);
     assert!(
-        matches!(&refused, Err(DcsError::OutcomeUnknown(cause)) if cause.contains("--enable-v2")),
+        matches!(&refused, Err(DcsError::OutcomeUnknown(cause)) if cause.to_string().contains("--enable-v2")),
         "{refused:?}"
     );
     // A grant retries until its deadline and returns the last error, which can be the timeout.
     eventually(PATIENCE, "a grant names the option", async || {
         match a.grant(TTL, in_ms(500)).await {
-            Err(DcsError::OutcomeUnknown(cause)) => cause.contains("--enable-v2").then_some(()),
+            Err(DcsError::OutcomeUnknown(cause)) => {
+                cause.to_string().contains("--enable-v2").then_some(())
+            }
             other => panic!("{other:?}"),
         }
     })
@@ -701,20 +703,19 @@ async fn credentials_are_sent_and_a_rejection_is_reported() {
     };
     let anonymous = node2("a", &[etcd.url()]).read(soon()).await.map(drop);
     assert!(
-        matches!(&anonymous, Err(DcsError::Denied(cause)) if cause.contains("etcd.username")),
+        matches!(&anonymous, Err(DcsError::Denied(cause)) if cause.to_string().contains("etcd.username")),
         "{anonymous:?}"
     );
     let shared = login("wrong").shared();
     let a = node2_at("a", shared.clone());
     let refused = a.read(soon()).await.map(drop);
     assert!(
-        matches!(&refused, Err(DcsError::Denied(cause)) if cause.contains("etcd.password")),
+        matches!(&refused, Err(DcsError::Denied(cause)) if cause.to_string().contains("etcd.password")),
         "{refused:?}"
     );
-    assert!(
-        a.login_refused()
-            .is_some_and(|cause| cause.contains("agent") && !cause.contains("wrong"))
-    );
+    assert!(a.login_refused().is_some_and(
+        |cause| cause.to_string().contains("agent") && !cause.to_string().contains("wrong")
+    ));
     shared.store(std::sync::Arc::new(login("se:cret")));
     script(&a, &node2_at("b", login("se:cret").shared())).await;
     assert_eq!(a.login_refused(), None);

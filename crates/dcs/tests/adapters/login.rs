@@ -166,7 +166,7 @@ async fn authentication_errors_are_reported_and_a_new_password_is_applied() {
     let anonymous = node("a", &[etcd.url()]);
     let refused = anonymous.read(soon()).await.map(drop);
     assert!(
-        matches!(&refused, Err(DcsError::Denied(cause)) if cause.contains("etcd3.username")),
+        matches!(&refused, Err(DcsError::Denied(cause)) if cause.to_string().contains("etcd3.username")),
         "{refused:?}"
     );
     assert_eq!(anonymous.login_refused(), None);
@@ -174,13 +174,13 @@ async fn authentication_errors_are_reported_and_a_new_password_is_applied() {
     let other = node_at("a", guarded(&etcd, "other", "secret of other"));
     let refused = other.read(soon()).await.map(drop);
     assert!(
-        matches!(&refused, Err(DcsError::Denied(cause)) if cause.contains("grant-permission")),
+        matches!(&refused, Err(DcsError::Denied(cause)) if cause.to_string().contains("grant-permission")),
         "{refused:?}"
     );
     assert_eq!(other.login_refused(), None, "etcd knows the user");
     let ended = watch_refused(&other, None).await;
     assert!(
-        matches!(&ended, WatchEnded::Canceled(cause) if cause.contains("permission denied")),
+        matches!(&ended, WatchEnded::Canceled(cause) if cause.to_string().contains("permission denied")),
         "{ended:?}"
     );
 
@@ -188,14 +188,14 @@ async fn authentication_errors_are_reported_and_a_new_password_is_applied() {
     let agent = shared_node("a", shared.clone());
     let refused = agent.read(soon()).await.map(drop);
     assert!(
-        matches!(&refused, Err(DcsError::Denied(cause)) if cause.contains("etcd3.password")),
+        matches!(&refused, Err(DcsError::Denied(cause)) if cause.to_string().contains("etcd3.password")),
         "{refused:?}"
     );
     let cause = agent.login_refused().expect("the error from etcd");
     assert!(
-        cause.contains("agent")
-            && cause.contains("authentication failed")
-            && !cause.contains("wrong"),
+        cause.to_string().contains("agent")
+            && cause.to_string().contains("authentication failed")
+            && !cause.to_string().contains("wrong"),
         "{cause}"
     );
     shared.store(std::sync::Arc::new(guarded(

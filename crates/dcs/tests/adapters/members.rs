@@ -115,7 +115,7 @@ async fn a_watch_on_a_frozen_member_ends() {
         .await
         .expect("the watch fails");
     assert!(
-        matches!(&ended, Err(pgherd_dcs::WatchEnded::Broken(cause)) if cause.contains(&urls[0])),
+        matches!(&ended, Err(pgherd_dcs::WatchEnded::Broken(cause)) if cause.to_string().contains(&urls[0])),
         "{ended:?}"
     );
     drop(watch);

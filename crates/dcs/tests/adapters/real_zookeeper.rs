@@ -51,7 +51,10 @@ async fn only_renewals_keep_a_session_alive_for_the_granted_timeout() {
     assert_eq!((grant.ttl_ms, grant.requested_ttl_ms), (6000, Some(TTL_MS)));
     a.acquire(grant.lease, NO_SYNC_KEY, soon()).await.unwrap();
     let troubles = b.survey(false, soon()).await.unwrap().troubles;
-    assert!(troubles[0].contains("session to 6 s"), "{troubles:?}");
+    assert!(
+        troubles[0].to_string().contains("session to 6 s"),
+        "{troubles:?}"
+    );
 
     let _watch = watching(&a).await;
     eventually(PATIENCE, "the session expires", async || {
@@ -163,7 +166,10 @@ async fn credentials_give_access_to_nodes_with_an_acl() {
             let Err(DcsError::Denied(cause)) = other.read(soon()).await else {
                 panic!("{scheme}: the read must be denied");
             };
-            assert!(cause.contains("zookeeper.auth_data") && !cause.contains(secret));
+            assert!(
+                cause.to_string().contains("zookeeper.auth_data")
+                    && !cause.to_string().contains(secret)
+            );
         }
         assert_eq!(wrong.login_refused().is_some(), scheme == "sasl");
     }
@@ -176,7 +182,7 @@ async fn a_value_above_the_limit_of_the_server_is_refused() {
     let text = format!("{{\"a\":\"{}\"}}", "x".repeat(1 << 20));
     let write = DcsWrite::ReplaceConfig { text, seen: None };
     let result = store.client("").write(None, write, soon()).await;
-    assert!(matches!(result, Err(DcsError::Denied(cause)) if cause.contains("limit")));
+    assert!(matches!(result, Err(DcsError::Denied(cause)) if cause.to_string().contains("limit")));
 }
 
 #[actix_rt::test]
@@ -206,7 +212,9 @@ async fn an_unreadable_node_fails_a_read_only_if_it_is_a_key() {
         store.put(name, "{}");
         store.deny(name);
         match store.client("a").read(soon()).await {
-            Err(DcsError::Denied(cause)) => assert!(is_key && cause.contains(name), "{cause}"),
+            Err(DcsError::Denied(cause)) => {
+                assert!(is_key && cause.to_string().contains(name), "{cause}")
+            }
             other => assert!(!is_key && other.is_ok(), "{name}: {other:?}"),
         }
     }

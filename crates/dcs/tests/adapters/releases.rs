@@ -158,7 +158,7 @@ async fn a_disabled_gateway_is_reported() {
         .read(soon())
         .await;
     assert!(
-        matches!(&refused, Err(DcsError::OutcomeUnknown(cause)) if cause.contains("enable-grpc-gateway: true")),
+        matches!(&refused, Err(DcsError::OutcomeUnknown(cause)) if cause.to_string().contains("enable-grpc-gateway: true")),
         "{refused:?}"
     );
 }

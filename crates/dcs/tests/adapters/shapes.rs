@@ -162,7 +162,7 @@ async fn refusals_are_final_and_keep_their_reason() {
         })
         .await;
         assert!(
-            matches!(&result, DcsError::Denied(cause) if cause.contains(reason)),
+            matches!(&result, DcsError::Denied(cause) if cause.to_string().contains(reason)),
             "{result:?}"
         );
         assert_eq!(paths, asked, "a rejected request is not retried");
@@ -338,5 +338,7 @@ async fn invalid_responses_leave_the_outcome_unknown() {
 #[actix_rt::test]
 async fn without_endpoints_nothing_is_reachable() {
     let refused = node(&[]).read(soon()).await.map(drop);
-    assert!(matches!(refused, Err(DcsError::OutcomeUnknown(cause)) if cause.contains("endpoint")));
+    assert!(
+        matches!(refused, Err(DcsError::OutcomeUnknown(cause)) if cause.to_string().contains("endpoint"))
+    );
 }

@@ -28,7 +28,7 @@ async fn late_records_are_found_and_kept_during_a_dns_outage() {
         panic!("no record exists yet")
     };
     assert!(
-        cause.contains("db.test") && cause.contains("_etcd-"),
+        cause.to_string().contains("db.test") && cause.to_string().contains("_etcd-"),
         "{cause}"
     );
     let order = [

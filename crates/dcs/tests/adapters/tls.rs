@@ -87,9 +87,9 @@ async fn cause(server: EtcdServer, expected: &str) -> String {
 async fn read_error(node: &Client, expected: &str) -> String {
     match node.read(soon()).await {
         Err(DcsError::OutcomeUnknown(cause) | DcsError::Denied(cause))
-            if cause.contains(expected) =>
+            if cause.to_string().contains(expected) =>
         {
-            cause
+            cause.to_string()
         }
         other => panic!("expected an error that mentions {expected}: {other:?}"),
     }

@@ -9,7 +9,14 @@ fn read_after(slots: &SlotSettings, dynamic: Value) -> (SlotSettings, Vec<String
     let mut before = DynamicConfig::default();
     before.settings.slots = slots.clone();
     let checked = crate::read(&dynamic.to_string(), &before, true).unwrap();
-    (checked.config.settings.slots, checked.config_errors)
+    (
+        checked.config.settings.slots,
+        checked
+            .config_errors
+            .iter()
+            .map(ToString::to_string)
+            .collect::<Vec<_>>(),
+    )
 }
 fn kinds(dynamic: Value) -> String {
     let (settings, warnings) = read(dynamic);
@@ -125,11 +132,11 @@ fn null_for_a_new_slot_warns_and_creates_nothing() {
     let warnings = |change: Value| null_slot_warnings(&before, &map(change));
     assert_eq!(
         warnings(json!({"slots": {"old": null, "other": {"type": "physical"}}, "ttl": null})),
-        [""; 0]
+        []
     );
     let warnings = warnings(json!({"slots": {"new": null}}));
     assert!(
-        warnings.len() == 1 && warnings[0].contains("new: {type: physical}"),
+        warnings.len() == 1 && warnings[0].to_string().contains("new: {type: physical}"),
         "{warnings:?}"
     );
 }

@@ -2,13 +2,12 @@
 
 use super::upgrade_state::lineage;
 use super::{restore_phases, restore_request, upgrade_keep};
-use alloc::borrow::ToOwned;
-use alloc::string::String;
 use alloc::vec::Vec;
 use alloc::{format, vec};
 use pgherd_types::{
     Cluster, ClusterOperation, Keep, Member, OperationRequest, Plan, RestartPhase, RestartStep,
-    RestorePhase, RollingRestart, ServerPhase, Settings, Stage, Upgrade, UpgradePhase, WallTime,
+    RestorePhase, Result, RollingRestart, ServerPhase, Settings, Stage, Upgrade, UpgradePhase,
+    WallTime, bail, err,
 };
 
 /// A standby cannot run with a lower value than its primary.
@@ -29,7 +28,7 @@ pub fn plan(
     settings: &Settings,
     request: &OperationRequest,
     now: WallTime,
-) -> Result<ClusterOperation, String> {
+) -> Result<ClusterOperation> {
     let active = cluster.operation.as_ref().filter(|it| it.is_active());
     let plan = match request {
         OperationRequest::RollingRestart { pending_only } => Plan::Restart(rolling_restart(
@@ -113,38 +112,36 @@ pub fn plan(
 }
 
 /// The revert would stop the primary, and promote no other one until maintenance mode ends.
-fn refuse_paused_revert(settings: &Settings, is_revert: bool) -> Result<(), String> {
+fn refuse_paused_revert(settings: &Settings, is_revert: bool) -> Result<()> {
     match is_revert && settings.pause {
-        true => Err("maintenance mode is on; hint: run pgherd resume first".to_owned()),
+        true => bail!("maintenance mode is on", hint = "run pgherd resume first"),
         false => Ok(()),
     }
 }
 
 /// The leader, if a new operation can begin.
-fn leader_for_new(cluster: &Cluster) -> Result<&Member, String> {
+fn leader_for_new(cluster: &Cluster) -> Result<&Member> {
     require_idle(cluster)?;
     cluster
         .leader_member()
-        .ok_or_else(|| "the cluster has no leader".to_owned())
+        .ok_or_else(|| err!("the cluster has no leader"))
 }
 
-fn require_idle(cluster: &Cluster) -> Result<(), String> {
+fn require_idle(cluster: &Cluster) -> Result<()> {
     if let Some(active) = cluster.operation.as_ref().filter(|it| it.is_active()) {
         let hint = match active.upgrade().map(|it| it.phase) {
             Some(UpgradePhase::Unconfirmed) => "confirm or revert it",
             None if active.restore().is_some() => "run pgherd restore --finish or --revert",
             Some(_) | None => "wait for it, or abort it",
         };
-        return Err(format!(
-            "a {} is in progress; hint: {hint}",
-            active.description()
-        ));
+        bail!("a {} is in progress", active.description(), hint = "{hint}");
     }
     if let Some(member) = cluster.members.values().find(|it| !it.doc.runs_operations) {
-        return Err(format!(
-            "{} runs Patroni or an older pgherd; hint: upgrade its agent first",
-            member.name
-        ));
+        bail!(
+            "{} runs Patroni or an older pgherd",
+            member.name,
+            hint = "upgrade its agent first"
+        );
     }
     Ok(())
 }
@@ -164,19 +161,21 @@ fn rolling_restart(
     leader: &Member,
     settings: &Settings,
     pending_only: bool,
-) -> Result<RollingRestart, String> {
+) -> Result<RollingRestart> {
     if settings.pause {
-        return Err("maintenance mode is on; hint: run pgherd resume first".to_owned());
+        bail!("maintenance mode is on", hint = "run pgherd resume first");
     }
     if let Some(member) = cluster
         .members
         .values()
         .find(|it| it.doc.state != ServerPhase::Running.as_str())
     {
-        return Err(format!(
-            "{} is in state {}; hint: wait until every member is running",
-            member.name, member.doc.state
-        ));
+        bail!(
+            "{} is in state {}",
+            member.name,
+            member.doc.state,
+            hint = "wait until every member is running"
+        );
     }
     let changes = leader
         .doc
@@ -215,7 +214,7 @@ fn end_upgrade(
     id: u64,
     upgrade: &Upgrade,
     request: &OperationRequest,
-) -> Result<Upgrade, String> {
+) -> Result<Upgrade> {
     use UpgradePhase::{Aborted, Confirming, Finishing, Reverting, Switching, Unconfirmed};
     let next = |phase, errors| {
         Ok(Upgrade {
@@ -225,16 +224,16 @@ fn end_upgrade(
         })
     };
     let refuse = |verb: &str, hint: &str| {
-        Err(format!(
-            "cannot {verb} the upgrade in phase {}; hint: {hint}",
-            upgrade.phase.as_str()
+        Err(err!(
+            "cannot {verb} the upgrade in phase {}",
+            upgrade.phase.as_str(),
+            hint = "{hint}"
         ))
     };
     match (request, upgrade.phase) {
-        (OperationRequest::AbortUpgrade, phase) if phase.precedes_commit() => next(
-            Aborted,
-            vec!["an operator has aborted the upgrade".to_owned()],
-        ),
+        (OperationRequest::AbortUpgrade, phase) if phase.precedes_commit() => {
+            next(Aborted, vec![err!("an operator has aborted the upgrade")])
+        }
         (OperationRequest::AbortUpgrade, Switching | Finishing | Unconfirmed)
             if upgrade.kept.is_some() =>
         {
@@ -251,13 +250,14 @@ fn end_upgrade(
         // A new version that does not start never gets beyond `switching`.
         (_, Switching | Finishing | Unconfirmed) => {
             let kept = upgrade.kept.as_ref().ok_or_else(|| {
-                format!("no standby was kept on the old version; hint: {CONTINUES}")
+                err!(
+                    "no standby was kept on the old version",
+                    hint = "{CONTINUES}"
+                )
             })?;
             match super::upgrade_state::report(cluster, id, kept).map(|it| it.stage) {
                 Some(Stage::Stopped) => next(Reverting, Vec::new()),
-                _ => Err(format!(
-                    "{kept} is down, or no longer has the old data directory"
-                )),
+                _ => bail!("{kept} is down, or no longer has the old data directory"),
             }
         }
         _ => refuse("revert", "before the phase switching, use --abort"),

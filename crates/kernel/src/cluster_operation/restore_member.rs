@@ -15,7 +15,7 @@ use alloc::borrow::ToOwned;
 use alloc::vec::Vec;
 use pgherd_types::{
     Cluster, ClusterOperation, DataDirectory, Instant, MemberProgress, Operation, Restore,
-    RestorePhase, RestoreStep, ShutdownCheckpoint, Stage,
+    RestorePhase, RestoreStep, ShutdownCheckpoint, Stage, err,
 };
 
 const fn reason(step: &'static str) -> Reason {
@@ -258,7 +258,9 @@ pub(super) fn progress(
         if is_idle && view.shutdown.is_none() && stopped_at(view) == Some(shutdown) {
             stage = Stage::Stopped;
         } else if restore.phase == RestorePhase::Keeping && has_missed(view, shutdown, now) {
-            errors.push("PostgreSQL has not replayed the primary's shutdown checkpoint".to_owned());
+            errors.push(err!(
+                "PostgreSQL has not replayed the primary's shutdown checkpoint"
+            ));
         }
     }
     Some(MemberProgress {

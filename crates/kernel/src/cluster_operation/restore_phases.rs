@@ -10,15 +10,15 @@ use super::restore_without_primary::{self as without_primary, is_in_first_phase}
 use super::upgrade_state::{report, stopped_at};
 use crate::View;
 use crate::state::cluster_operation::RestoreCheck;
-use alloc::borrow::ToOwned;
 use alloc::boxed::Box;
 use alloc::string::String;
-use alloc::{format, vec};
+use alloc::vec;
 use core::time::Duration;
 use pgherd_types::{
-    Bound, Cluster, ClusterOperation, DcsWrite, Instant, MemberName, Operation, OperationEnd, Plan,
-    RecoveryEnd, Restore, RestorePhase, RestorePoint, RestoreQuery, RestoreStep, RestoredTimeline,
-    Server, ShutdownCheckpoint, Stage, SyncNames, SyncWrite, SystemChange, Timeline,
+    Bound, Cluster, ClusterOperation, DcsWrite, Error, Instant, MemberName, Operation,
+    OperationEnd, Plan, RecoveryEnd, Restore, RestorePhase, RestorePoint, RestoreQuery,
+    RestoreStep, RestoredTimeline, Server, ShutdownCheckpoint, Stage, SyncNames, SyncWrite,
+    SystemChange, Timeline, err,
 };
 
 /// The limit for pausing the clients and stopping the primary, in addition to `ttl`.
@@ -154,7 +154,7 @@ pub(super) fn up_to(shutdown: ShutdownCheckpoint, backup: String) -> RestorePoin
     }
 }
 
-pub(super) fn abort(operation: &ClusterOperation, restore: &Restore, cause: String) -> DcsWrite {
+pub(super) fn abort(operation: &ClusterOperation, restore: &Restore, cause: Error) -> DcsWrite {
     let aborted = Restore {
         phase: RestorePhase::Aborted,
         errors: vec![cause],
@@ -170,7 +170,7 @@ pub(super) fn abort_cause(
     id: u64,
     restore: &Restore,
     now: Instant,
-) -> Option<String> {
+) -> Option<Error> {
     let leader = &restore.leader;
     if !restore.phase.can_abort() {
         return None;
@@ -180,7 +180,7 @@ pub(super) fn abort_cause(
             .or_else(|| without_primary::abort_cause(view, cluster, restore, now));
     }
     if !cluster.is_led_by(leader) {
-        return Some(format!("{leader} has lost the leader lock"));
+        return Some(err!("{leader} has lost the leader lock"));
     }
     if *leader != view.me.name {
         return None;
@@ -197,9 +197,9 @@ pub(super) fn abort_cause(
     if let Some(cause) = unsuitable(view) {
         Some(cause)
     } else if view.shutdown.is_some() {
-        Some(format!("the agent of {leader} was stopped"))
+        Some(err!("the agent of {leader} was stopped"))
     } else if is_standby || (has_changed && view.operation.is_none()) {
-        Some(format!(
+        Some(err!(
             "PostgreSQL on {leader} is not the primary, or was not shut down cleanly"
         ))
     } else if restore.phase == RestorePhase::Keeping {
@@ -209,14 +209,15 @@ pub(super) fn abort_cause(
     }
 }
 
-fn unsuitable(view: &View) -> Option<String> {
+fn unsuitable(view: &View) -> Option<Error> {
     if !view.me.transactions {
-        Some(format!(
-            "a restore in place needs transactions, which {} lacks; hint: use --into, or pgherd init --from-backup",
-            view.me.store
+        Some(err!(
+            "a restore in place needs transactions, which {} lacks",
+            view.me.store,
+            hint = "use --into, or pgherd init --from-backup"
         ))
     } else if view.settings.pause {
-        Some("maintenance mode was turned on".to_owned())
+        Some(err!("maintenance mode was turned on"))
     } else {
         None
     }
@@ -228,19 +229,19 @@ fn keeping_failure(
     id: u64,
     restore: &Restore,
     now: Instant,
-) -> Option<String> {
+) -> Option<Error> {
     if let Some(cause) = ended(view).and_then(|(_, end, _)| end.failure()) {
-        return Some(format!("could not save the unarchived WAL: {cause}"));
+        return Some(err!("could not save the unarchived WAL", source = cause));
     }
     let is_overdue = now >= view.cluster_operation.since() + KEEPING_TIMEOUT;
     if is_overdue && !has_archived(view) {
-        return Some("the unarchived WAL was not saved in time".to_owned());
+        return Some(err!("the unarchived WAL was not saved in time"));
     }
     let kept = restore.kept.as_ref()?;
     match report(cluster, id, kept).and_then(|it| it.errors.first()) {
-        Some(error) => Some(format!("{kept}: {error}")),
+        Some(error) => Some(err!("{kept}", source = error)),
         None => (is_overdue || !cluster.members.contains_key(kept))
-            .then(|| format!("{kept} has not stopped with the current data in time")),
+            .then(|| err!("{kept} has not stopped with the current data in time")),
     }
 }
 
@@ -276,9 +277,10 @@ fn after_check(view: &View, restore: &Restore) -> Option<Restore> {
             && restore.corrected.is_none()
             && findings.current_backup.is_none()
         {
-            true => {
-                Err("the current data would be lost, because the repository has a gap in its WAL; hint: run pgherd backup first".to_owned())
-            }
+            true => Err(err!(
+                "the current data would be lost, because the repository has a gap in its WAL",
+                hint = "run pgherd backup first"
+            )),
             false => Ok(*findings),
         }
     });
@@ -328,7 +330,7 @@ fn after_failure(view: &View, cluster: &Cluster, id: u64, restore: &Restore) -> 
         },
     };
     Some(Restore {
-        errors: vec![format!("{}: {cause}", view.me.name)],
+        errors: vec![err!("{}", view.me.name, source = cause)],
         ..next
     })
 }

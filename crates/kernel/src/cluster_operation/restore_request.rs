@@ -2,13 +2,11 @@
 
 use super::restore_phases::{reverting, with_intact_standby};
 use super::upgrade_state::report;
-use alloc::borrow::ToOwned;
 use alloc::boxed::Box;
-use alloc::string::String;
-use alloc::{format, vec};
+use alloc::vec;
 use pgherd_types::{
     Cluster, Keep, Member, MemberName, RecoveryEnd, Restore, RestoreEnding, RestorePhase,
-    RestoreTarget, Settings, Stage, SyncMode,
+    RestoreTarget, Result, Settings, Stage, SyncMode, bail, err,
 };
 
 const WITHOUT_KEPT: &str = "with --keep none, the current data survives only in the repository";
@@ -17,18 +15,22 @@ pub(super) fn begin(
     cluster: &Cluster,
     settings: &Settings,
     (target, keep, check_only): (&RestoreTarget, &Keep, bool),
-) -> Result<Restore, String> {
+) -> Result<Restore> {
     if settings.pause {
-        return Err("maintenance mode is on; hint: run pgherd resume first".to_owned());
+        bail!("maintenance mode is on", hint = "run pgherd resume first");
     }
     if settings.standby_cluster.is_some() {
-        return Err("a standby cluster cannot be restored; hint: restore its source".to_owned());
+        bail!(
+            "a standby cluster cannot be restored",
+            hint = "restore its source"
+        );
     }
     if let Some(member) = cluster.members.values().find(|it| it.doc.backup.is_none()) {
-        return Err(format!(
-            "{} has no backup section, or runs an older pgherd; hint: configure it, and restart its agent",
-            member.name
-        ));
+        bail!(
+            "{} has no backup section, or runs an older pgherd",
+            member.name,
+            hint = "configure it, and restart its agent"
+        );
     }
     let (primary, active) = (
         cluster.running_primary(),
@@ -44,10 +46,11 @@ pub(super) fn begin(
     if let Some(member) = cluster.members.values().find(is_older)
         && (primary.is_none() || active.is_some() || target.end == RecoveryEnd::Latest)
     {
-        return Err(format!(
-            "{} runs an older pgherd, which cannot take part in this restore; hint: upgrade its agent",
-            member.name
-        ));
+        bail!(
+            "{} runs an older pgherd, which cannot take part in this restore",
+            member.name,
+            hint = "upgrade its agent"
+        );
     }
     let leader = primary
         .or(cluster.members.values().next())
@@ -69,9 +72,10 @@ pub(super) fn begin(
             kept: kept(cluster, settings, leader, keep)?,
             ..new
         }),
-        (None, None, Keep::Member(_)) => {
-            Err("without a primary, every member keeps its data; hint: omit --keep".to_owned())
-        }
+        (None, None, Keep::Member(_)) => bail!(
+            "without a primary, every member keeps its data",
+            hint = "omit --keep"
+        ),
         (None, None, _) => Ok(Restore {
             keeps_all: *keep == Keep::Default,
             ..new
@@ -81,7 +85,7 @@ pub(super) fn begin(
 
 /// A second restore corrects the target of an unconfirmed one, or takes over from a member that was
 /// lost during one that cannot be reverted. What was kept remains so.
-fn correction(cluster: &Cluster, active: &Restore, mut new: Restore) -> Result<Restore, String> {
+fn correction(cluster: &Cluster, active: &Restore, mut new: Restore) -> Result<Restore> {
     let is_orphaned = !active.is_revertible() && !cluster.members.contains_key(&active.leader);
     match (active.phase, new.without_primary) {
         (RestorePhase::Unconfirmed, false) => {
@@ -96,8 +100,9 @@ fn correction(cluster: &Cluster, active: &Restore, mut new: Restore) -> Result<R
         (RestorePhase::Unconfirmed, true) if !active.is_revertible() => {}
         (RestorePhase::Restoring, true) if is_orphaned => {}
         _ => {
-            return Err(
-                "a restore is in progress, and no primary serves its data; hint: wait for it, or run pgherd restore --finish or --revert".to_owned(),
+            bail!(
+                "a restore is in progress, and no primary serves its data",
+                hint = "wait for it, or run pgherd restore --finish or --revert"
             );
         }
     }
@@ -106,9 +111,10 @@ fn correction(cluster: &Cluster, active: &Restore, mut new: Restore) -> Result<R
         .as_ref()
         .filter(|it| !cluster.members.contains_key(*it))
     {
-        return Err(format!(
-            "{kept}, which keeps the previous data, is down; hint: start it, or run pgherd restore --finish"
-        ));
+        bail!(
+            "{kept}, which keeps the previous data, is down",
+            hint = "start it, or run pgherd restore --finish"
+        );
     }
     Ok(Restore {
         kept: active.kept.clone(),
@@ -128,26 +134,33 @@ fn kept(
     settings: &Settings,
     leader: &Member,
     keep: &Keep,
-) -> Result<Option<MemberName>, String> {
+) -> Result<Option<MemberName>> {
     let standbys = || cluster.other_members(&leader.name);
     let mut streaming = standbys().filter(|it| it.doc.is_streaming());
     let kept = match keep {
         Keep::None => return Ok(None),
-        Keep::Member(name) => streaming
-            .find(|it| it.name == *name)
-            .ok_or_else(|| format!("{name} is not a streaming standby; hint: see pgherd list"))?,
+        Keep::Member(name) => streaming.find(|it| it.name == *name).ok_or_else(|| {
+            err!(
+                "{name} is not a streaming standby",
+                hint = "see pgherd list"
+            )
+        })?,
         Keep::Default => streaming
             .rfind(|it| it.doc.tags.allows_promotion())
             .ok_or_else(|| {
-                format!("no streaming standby that may be promoted can keep the current data; hint: add one, or use --into; {WITHOUT_KEPT}")
+                err!(
+                    "no streaming standby that may be promoted can keep the current data",
+                    hint = "add one, or use --into; {WITHOUT_KEPT}"
+                )
             })?,
     };
     let is_strict = settings.sync_mode() != SyncMode::Off && settings.sync.strict;
     if is_strict && standbys().all(|it| it.name == kept.name || it.doc.tags.nosync) {
-        return Err(format!(
-            "commits would wait for {}, which stays stopped until --finish; hint: disable synchronous_mode_strict for the restore; {WITHOUT_KEPT}",
-            kept.name
-        ));
+        bail!(
+            "commits would wait for {}, which stays stopped until --finish",
+            kept.name,
+            hint = "disable synchronous_mode_strict for the restore; {WITHOUT_KEPT}"
+        );
     }
     Ok(Some(kept.name.clone()))
 }
@@ -157,33 +170,35 @@ pub(super) fn end(
     id: u64,
     restore: &Restore,
     ending: RestoreEnding,
-) -> Result<Restore, String> {
+) -> Result<Restore> {
     let (phase, to_intact) = (restore.phase, with_intact_standby(cluster, id, restore));
     match ending {
         RestoreEnding::Finish if phase == RestorePhase::Unconfirmed => Ok(Restore {
             phase: RestorePhase::Done,
             ..restore.clone()
         }),
-        RestoreEnding::Finish => Err(format!(
-            "cannot finish the restore in phase {}; hint: wait for the phase unconfirmed",
-            phase.as_str()
-        )),
+        RestoreEnding::Finish => bail!(
+            "cannot finish the restore in phase {}",
+            phase.as_str(),
+            hint = "wait for the phase unconfirmed"
+        ),
         _ if phase.can_abort() => Ok(Restore {
             phase: RestorePhase::Aborted,
-            errors: vec!["an operator has aborted the restore".to_owned()],
+            errors: vec![err!("an operator has aborted the restore")],
             ..restore.clone()
         }),
         RestoreEnding::Revert if to_intact.kept.is_some() => to_kept(cluster, id, &to_intact),
-        _ if !restore.is_revertible() => {
-            Err("there is no working data to return to; hint: run pgherd restore again, with another target".to_owned())
-        }
+        _ if !restore.is_revertible() => bail!(
+            "there is no working data to return to",
+            hint = "run pgherd restore again, with another target"
+        ),
         RestoreEnding::Revert | RestoreEnding::RevertFromRepository => {
             from_repository(cluster, restore)
         }
     }
 }
 
-fn to_kept(cluster: &Cluster, id: u64, restore: &Restore) -> Result<Restore, String> {
+fn to_kept(cluster: &Cluster, id: u64, restore: &Restore) -> Result<Restore> {
     let kept = restore.kept.as_ref().unwrap_or(&restore.leader);
     let is_at_work = restore.phase == RestorePhase::Reverting && restore.leader == *kept;
     if is_at_work && cluster.members.contains_key(kept) {
@@ -191,16 +206,20 @@ fn to_kept(cluster: &Cluster, id: u64, restore: &Restore) -> Result<Restore, Str
     }
     match report(cluster, id, kept).map(|it| it.stage) {
         Some(Stage::Stopped) => Ok(reverting(restore, kept)),
-        _ => Err(format!(
-            "{kept} is down, or no longer has the previous data; hint: start it, or add --from-repository"
-        )),
+        _ => bail!(
+            "{kept} is down, or no longer has the previous data",
+            hint = "start it, or add --from-repository"
+        ),
     }
 }
 
 /// The kept standby is overwritten only if no other member is left.
-fn from_repository(cluster: &Cluster, restore: &Restore) -> Result<Restore, String> {
+fn from_repository(cluster: &Cluster, restore: &Restore) -> Result<Restore> {
     if (restore.findings.as_ref()).is_none_or(|it| it.current_backup.is_none()) {
-        return Err("the repository cannot recover the previous data, because of a gap in its WAL; hint: use the kept standby".to_owned());
+        bail!(
+            "the repository cannot recover the previous data, because of a gap in its WAL",
+            hint = "use the kept standby"
+        );
     }
     let leader = cluster.leader.as_ref().map(|key| &key.name);
     let rank = |member: &&Member| {

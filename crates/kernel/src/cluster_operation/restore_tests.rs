@@ -1,5 +1,6 @@
 use super::request::plan;
 use crate::testing::*;
+use pgherd_types::Result;
 use pgherd_types::postgres::ControlState;
 use pgherd_types::*;
 
@@ -154,7 +155,7 @@ fn with_stopped(case: Case, name: &str) -> Case {
     case.with_cluster(|c| c.members.get_mut(&name.into()).unwrap().doc.operation = Some(progress))
 }
 
-fn reverted(case: Case) -> Result<Restore, String> {
+fn reverted(case: Case) -> Result<Restore> {
     let ((view, now), request) = (
         case.build(),
         OperationRequest::EndRestore(RestoreEnding::Revert),

@@ -7,11 +7,10 @@
 use super::upgrade_state::report;
 use crate::View;
 use crate::state::cluster_operation::RestoreCheck;
-use alloc::borrow::ToOwned;
-use alloc::format;
-use alloc::string::String;
 use core::time::Duration;
-use pgherd_types::{Cluster, Initialize, Instant, MemberProgress, Restore, RestorePhase, Stage};
+use pgherd_types::{
+    Cluster, Error, Initialize, Instant, MemberProgress, Restore, RestorePhase, Stage, err,
+};
 
 /// No election takes place meanwhile. The search for a restore point may read the whole archive.
 const TIMEOUT: Duration = Duration::from_secs(1800);
@@ -52,7 +51,7 @@ pub(super) fn abort_cause(
     cluster: &Cluster,
     restore: &Restore,
     now: Instant,
-) -> Option<String> {
+) -> Option<Error> {
     let (name, replaced) = (
         &view.me.name,
         restore
@@ -62,16 +61,19 @@ pub(super) fn abort_cause(
             .map(|it| &it.leader),
     );
     if let RestoreCheck::Ended(Err(cause)) = &view.cluster_operation.restore_check {
-        Some(format!("{name}: {cause}"))
+        Some(err!("{name}", source = cause))
     } else if let Some(worker) = replaced.filter(|it| cluster.members.contains_key(*it)) {
-        Some(format!(
+        Some(err!(
             "{worker} has returned, and continues the previous restore"
         ))
     } else if !view.failsafe.is_released() && view.active_failsafe_ack(now).is_some() {
-        Some("a primary may be running in failsafe mode; hint: restore its access to the DCS, or stop it".to_owned())
+        Some(err!(
+            "a primary may be running in failsafe mode",
+            hint = "restore its access to the DCS, or stop it"
+        ))
     } else {
         (now >= view.cluster_operation.since() + TIMEOUT)
-            .then(|| "not all members have checked the target in time".to_owned())
+            .then(|| err!("not all members have checked the target in time"))
     }
 }
 
@@ -98,8 +100,12 @@ pub(super) fn advance(
         return None;
     }
     let is_foreign = cluster.initialize != Some(Initialize::Done(findings.wal_end?.system_id));
-    let foreign = is_foreign
-        .then(|| "the backups do not belong to the system in the DCS; hint: use pgherd init --from-backup".to_owned());
+    let foreign = is_foreign.then(|| {
+        err!(
+            "the backups do not belong to the system in the DCS",
+            hint = "use pgherd init --from-backup"
+        )
+    });
     let obstacle = foreign.or(findings.obstacle.clone());
     let mut findings = findings.as_ref().clone();
     let synchronous = cluster
@@ -110,11 +116,12 @@ pub(super) fn advance(
     let absent = synchronous
         .iter()
         .filter(|it| !cluster.members.contains_key(it.member()));
-    findings.warnings.extend(
-        absent.map(|name| {
-            format!("{name} is down, and may have acknowledged commits that this restore lacks; hint: start its agent first")
-        }),
-    );
+    findings.warnings.extend(absent.map(|name| {
+        err!(
+            "{name} is down, and may have acknowledged commits that this restore lacks",
+            hint = "start its agent first"
+        )
+    }));
     Some(Restore {
         phase: match obstacle {
             _ if restore.check_only => RestorePhase::Checked,

@@ -10,14 +10,12 @@
 
 use crate::state::cluster_operation::OwnRestart;
 use crate::{View, slots};
-use alloc::borrow::ToOwned;
 use alloc::boxed::Box;
-use alloc::format;
-use alloc::string::String;
 use core::time::Duration;
 use pgherd_types::{
     Cluster, ClusterOperation, DcsWrite, FailoverKey, Instant, MemberProgress, Plan, RestartPhase,
-    RestartStep, RevisionGuard, RollingRestart, RunningServer, Server, Stage, SyncMode,
+    RestartStep, Result, RevisionGuard, RollingRestart, RunningServer, Server, Stage, SyncMode,
+    bail, err,
 };
 
 /// The time for the shutdown and for catching up, in addition to the start timeout.
@@ -200,11 +198,11 @@ pub(super) fn advance(
     let error = if let Some(error) = report.and_then(|it| it.errors.first()) {
         error.clone()
     } else if view.settings.pause {
-        "maintenance mode was turned on".to_owned()
+        err!("maintenance mode was turned on")
     } else if member.is_none() && waited > view.settings.ttl {
-        "its agent is not running".to_owned()
+        err!("its agent is not running")
     } else if waited > view.settings.start_timeout() + STEP_ALLOWANCE {
-        format!(
+        err!(
             "it has not restarted and caught up within {} s",
             waited.as_secs()
         )
@@ -214,7 +212,7 @@ pub(super) fn advance(
             Err(cause) => cause,
         }
     };
-    let error = Some(format!("{}: {error}", step.member));
+    let error = Some(err!("{}", step.member, source = error));
     write(RollingRestart {
         phase: RestartPhase::Failed,
         error,
@@ -223,7 +221,7 @@ pub(super) fn advance(
 }
 
 /// On its own turn, the leader requests an ordinary switchover, which restarts it as a standby.
-fn switch_over(view: &View, cluster: &Cluster, now: Instant) -> Result<Option<DcsWrite>, String> {
+fn switch_over(view: &View, cluster: &Cluster, now: Instant) -> Result<Option<DcsWrite>> {
     let wanted = own_step(view).filter(|(_, step)| step.switches_over);
     let Some((own, _)) = wanted.and(old_server(view)) else {
         return Ok(None);
@@ -237,16 +235,19 @@ fn switch_over(view: &View, cluster: &Cluster, now: Instant) -> Result<Option<Dc
             view.cluster_operation.since() + view.settings.loop_wait + SWITCHOVER_RETRY_PERIOD;
         match view.operator.refused() {
             _ if !was_refused => return Ok(None),
-            None => return Err("the switchover failed: the request was canceled".to_owned()),
+            None => bail!("the switchover failed: the request was canceled"),
             Some(refused) if requested_at >= retries_until => {
-                return Err(format!("the switchover failed: {}", refused.cause));
+                bail!("the switchover failed", source = &refused.cause);
             }
             Some(_) if now < requested_at + SWITCHOVER_RETRY_INTERVAL => return Ok(None),
             Some(_) => {}
         }
     }
     if cluster.manual().is_some_and(|key| key.schedule.is_some()) {
-        return Err("a switchover is scheduled; hint: cancel it with pgherd flush".to_owned());
+        bail!(
+            "a switchover is scheduled",
+            hint = "cancel it with pgherd flush"
+        );
     }
     // The standby that was restarted last may not be synchronous again yet.
     let is_synchronous =

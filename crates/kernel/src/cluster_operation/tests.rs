@@ -1,6 +1,7 @@
 use super::request::plan;
 use crate::testing::*;
 use crate::{Decision, Observation, decide};
+use pgherd_types::Result;
 use pgherd_types::postgres::ControlState;
 use pgherd_types::*;
 
@@ -325,12 +326,21 @@ fn a_failed_start_of_the_new_version_is_reported() {
         OperationRequest::RevertUpgrade,
     ] {
         let refusal = plan(&case.cluster, &Settings::default(), &request, WallTime(1));
-        assert!(refusal.unwrap_err().contains("continues automatically"));
+        assert!(
+            refusal
+                .unwrap_err()
+                .to_string()
+                .contains("continues automatically")
+        );
     }
-    assert!(own_progress(case).errors[0].starts_with("could not load pg_hba.conf"));
+    assert!(
+        own_progress(case).errors[0]
+            .to_string()
+            .starts_with("could not load pg_hba.conf")
+    );
 }
 
-fn planned(mut case: Case, keep: Keep) -> Result<Upgrade, String> {
+fn planned(mut case: Case, keep: Keep) -> Result<Upgrade> {
     for member in case.cluster.members.values_mut() {
         member.doc.runs_operations = true;
     }
@@ -358,16 +368,28 @@ fn tagged(case: Case, name: &str, change: impl FnOnce(&mut Tags)) -> Case {
 fn a_standby_that_the_cluster_needs_is_not_kept() {
     let refusal = |case| planned(case, Keep::Member("c".into())).unwrap_err();
     let cascading = || tagged(primary(), "b", |it| it.replicatefrom = Some("c".into()));
-    assert!(refusal(cascading()).contains("b replicates from it"));
+    assert!(
+        refusal(cascading())
+            .to_string()
+            .contains("b replicates from it")
+    );
     assert_eq!(
         planned(cascading(), Keep::Default).unwrap().kept,
         Some("b".into())
     );
     let strict = tagged(primary(), "b", |it| it.nosync = true)
         .with_view(|v| (v.settings.sync.mode, v.settings.sync.strict) = (SyncMode::On, true));
-    assert!(refusal(strict).contains("synchronous_mode_strict"));
+    assert!(
+        refusal(strict)
+            .to_string()
+            .contains("synchronous_mode_strict")
+    );
     let unpromotable = tagged(primary(), "c", |it| it.nofailover = true);
-    assert!(refusal(unpromotable).contains("its tags forbid"));
+    assert!(
+        refusal(unpromotable)
+            .to_string()
+            .contains("its tags forbid")
+    );
 }
 
 /// The leader `a` in the phase `checking`, after every member has passed its check.
@@ -416,8 +438,12 @@ fn the_users_synchronous_standby_names_limit_the_kept_standby() {
     assert_eq!(next("C", true, None).kept, Some("b".into()));
     assert_eq!(next("ANY 2 (*)", true, None).kept, None);
     let refusal = |names| next(names, false, next(names, false, None).waited_for).errors;
-    assert!(refusal("ANY 2 (*)")[0].starts_with("cannot keep c"));
-    assert!(refusal("barman")[0].contains("not a member"));
+    assert!(
+        refusal("ANY 2 (*)")[0]
+            .to_string()
+            .starts_with("cannot keep c")
+    );
+    assert!(refusal("barman")[0].to_string().contains("not a member"));
 }
 
 #[test]
@@ -490,7 +516,11 @@ fn an_older_release_is_an_obstacle_only_with_a_wal_archive() {
         });
         written_upgrade(case.with_view(|v| v.me.upgrade.uses_archive = uses_archive)).unwrap()
     };
-    assert!(result(true).errors[0].starts_with("c runs an older release"));
+    assert!(
+        result(true).errors[0]
+            .to_string()
+            .starts_with("c runs an older release")
+    );
     assert_eq!(result(false).phase, UpgradePhase::Stopping);
 }
 
@@ -501,13 +531,17 @@ fn a_member_that_is_down_is_an_obstacle_only_with_a_wal_archive() {
             .with_cluster(|c| c.status.retain_slots = vec!["d".into()]);
         written_upgrade(case.with_view(|v| v.me.upgrade.uses_archive = uses_archive)).unwrap()
     };
-    assert!(result(true).errors[0].contains("slot d is down"));
+    assert!(
+        result(true).errors[0]
+            .to_string()
+            .contains("slot d is down")
+    );
     assert_eq!(result(false).phase, UpgradePhase::Stopping);
 }
 
 #[test]
 fn the_check_names_the_members_of_each_note_and_those_that_are_down() {
-    let note = || vec!["indexes must be rebuilt".to_owned()];
+    let note = || vec!["indexes must be rebuilt".into()];
     let case = checked(|it| it.position = Some(Lsn(1)))
         .with_view(|v| v.me.upgrade.notes = note())
         .with_cluster(|c| {
@@ -517,8 +551,8 @@ fn the_check_names_the_members_of_each_note_and_those_that_are_down() {
         });
     let notes = written_upgrade(case).unwrap().notes;
     assert_eq!(notes.len(), 2, "{notes:?}");
-    assert_eq!(notes[0], "a, c: indexes must be rebuilt");
-    assert!(notes[1].contains("slot d is down"));
+    assert_eq!(notes[0].to_string(), "a, c: indexes must be rebuilt");
+    assert!(notes[1].to_string().contains("slot d is down"));
 }
 
 #[test]
@@ -670,9 +704,14 @@ fn no_operation_begins_beside_patroni_or_another_operation() {
     };
     let refusal =
         |case: Case| plan(&case.cluster, &Settings::default(), &request, WallTime(1)).unwrap_err();
-    assert!(refusal(replica()).contains("a runs Patroni or an older pgherd"));
+    assert!(
+        refusal(replica())
+            .to_string()
+            .contains("a runs Patroni or an older pgherd")
+    );
     assert!(
         refusal(upgrading(replica(), "b", UpgradePhase::Unconfirmed, |_| {}))
+            .to_string()
             .contains("confirm or revert")
     );
 }

@@ -4,13 +4,13 @@
 use super::upgrade_keep;
 use super::upgrade_state::{foreign_standbys, older_release, record, report};
 use crate::View;
-use alloc::borrow::ToOwned;
 use alloc::string::String;
 use alloc::vec::Vec;
 use alloc::{format, vec};
 use core::time::Duration;
 use pgherd_types::{
-    Cluster, Instant, MemberName, RunningServer, ServerPhase, Stage, SyncName, Upgrade, millis,
+    Cluster, Error, Instant, MemberName, RunningServer, ServerPhase, Stage, SyncName, Upgrade, err,
+    millis,
 };
 
 /// A standby must replay this much within the pause.
@@ -35,7 +35,7 @@ pub(super) fn results(
     errors.extend(
         own.errors
             .iter()
-            .map(|error| format!("{}: {error}", view.me.name)),
+            .map(|error| err!("{}", view.me.name, source = error)),
     );
     errors.extend(of_kept_standby(view, cluster, upgrade));
     let is_overdue = now >= view.cluster_operation.since() + STANDBY_CHECK_TIMEOUT;
@@ -53,10 +53,10 @@ pub(super) fn results(
                 member_notes.push((name, &report.notes));
             }
             None if !is_running => {}
-            None if is_overdue => found.push("its check has not finished in time".to_owned()),
+            None if is_overdue => found.push(err!("its check has not finished in time")),
             None => return None,
         }
-        errors.extend(found.iter().map(|error| format!("{name}: {error}")));
+        errors.extend(found.iter().map(|error| err!("{name}", source = error)));
     }
     let mut notes = merged(&member_notes);
     notes.extend(foreign_standbys(cluster, running));
@@ -72,8 +72,8 @@ pub(super) fn results(
         let member = format!("the member with the replication slot {slot} is down");
         // Its release is unknown, and only its own agent can suspend its archive.
         match own.uses_archive {
-            true => errors.push(format!("{member}, and can mix the WAL archives if it returns with an older agent; hint: start it, or install this release of pgherd there and set member_slots_ttl to 0 for the upgrade")),
-            false => notes.push(format!("{member}, and will be reinitialized when it returns; its agent must run this release of pgherd by then")),
+            true => errors.push(err!("{member}, and can mix the WAL archives if it returns with an older agent", hint = "start it, or install this release of pgherd there and set member_slots_ttl to 0 for the upgrade")),
+            false => notes.push(err!("{member}, and will be reinitialized when it returns; its agent must run this release of pgherd by then")),
         }
     }
     notes.extend(revert_note(view, upgrade));
@@ -95,7 +95,7 @@ pub(super) fn unready_standbys(
     id: u64,
     upgrade: &Upgrade,
     now: Instant,
-) -> Option<Vec<String>> {
+) -> Option<Vec<Error>> {
     let is_unready =
         |name: &&MemberName| report(cluster, id, name).is_some_and(|it| it.is_ready == Some(false));
     let unready = upgrade
@@ -104,44 +104,60 @@ pub(super) fn unready_standbys(
         .chain(&upgrade.kept)
         .filter(is_unready);
     let mut errors: Vec<_> = unready
-        .map(|name| format!("{name}: its replay is paused or does not keep up; hint: see pg_is_wal_replay_paused() and the queries that conflict with recovery"))
+        .map(|name| {
+            err!(
+                "{name}: its replay is paused or does not keep up",
+                hint = "see pg_is_wal_replay_paused() and the queries that conflict with recovery"
+            )
+        })
         .collect();
     let key = cluster.sync.active_in(view.settings.sync_mode());
     let is_listed = |name: &&MemberName| {
         !upgrade.check_only && key.is_some_and(|key| key.standbys.contains(&SyncName::from(*name)))
     };
     let listed = upgrade.kept.iter().filter(is_listed);
-    errors.extend(listed.map(|name| format!("cannot keep {name}: no other standby has replaced it as a synchronous standby; hint: select another standby, or use --keep none")));
+    errors.extend(listed.map(|name| {
+        err!(
+            "cannot keep {name}: no other standby has replaced it as a synchronous standby",
+            hint = "select another standby, or use --keep none"
+        )
+    }));
     let limit = READY_TIMEOUT + view.settings.loop_wait;
     (errors.is_empty() || now >= view.cluster_operation.since() + limit).then_some(errors)
 }
 
-fn of_cluster(view: &View, cluster: &Cluster) -> Vec<String> {
+fn of_cluster(view: &View, cluster: &Cluster) -> Vec<Error> {
     let store = &view.me.store;
     let obstacles = [
-        (!view.me.transactions).then(|| format!("this DCS ({store}) cannot change several keys in one transaction, which the commit needs; hint: upgrade manually")),
-        view.settings.pause.then(|| "maintenance mode is on; hint: run pgherd resume".to_owned()),
-        view.settings.standby_cluster.as_ref().map(|_| "this is a standby cluster; hint: upgrade the primary cluster, and then clone this one again".to_owned()),
-        cluster.manual().map(|_| "a switchover is requested or scheduled; hint: cancel it with pgherd flush".to_owned()),
+        (!view.me.transactions).then(|| err!("this DCS ({store}) cannot change several keys in one transaction, which the commit needs", hint = "upgrade manually")),
+        view.settings.pause.then(|| err!("maintenance mode is on", hint = "run pgherd resume")),
+        view.settings.standby_cluster.as_ref().map(|_| err!("this is a standby cluster", hint = "upgrade the primary cluster, and then clone this one again")),
+        cluster.manual().map(|_| err!("a switchover is requested or scheduled", hint = "cancel it with pgherd flush")),
     ];
     obstacles.into_iter().flatten().collect()
 }
 
-fn of_kept_standby(view: &View, cluster: &Cluster, upgrade: &Upgrade) -> Option<String> {
+fn of_kept_standby(view: &View, cluster: &Cluster, upgrade: &Upgrade) -> Option<Error> {
     if upgrade_keep::lacks_acknowledgements(upgrade, None) {
-        return Some("commits wait for a standby that cannot be upgraded, because it is not connected or not a member; hint: change synchronous_standby_names for the upgrade".to_owned());
+        return Some(err!(
+            "commits wait for a standby that cannot be upgraded, because it is not connected or not a member",
+            hint = "change synchronous_standby_names for the upgrade"
+        ));
     }
     upgrade_keep::obstacle(cluster, &view.settings, upgrade, upgrade.kept.as_ref()?)
 }
 
-fn of_standby(cluster: &Cluster, primary: &RunningServer, name: &MemberName) -> Option<String> {
+fn of_standby(cluster: &Cluster, primary: &RunningServer, name: &MemberName) -> Option<Error> {
     let Some(member) = cluster.members.get(name) else {
-        return Some("its agent is not running".to_owned());
+        return Some(err!("its agent is not running"));
     };
     if member.doc.state != ServerPhase::Running.as_str()
         || member.doc.replication_state.as_deref() != Some("streaming")
     {
-        return Some("PostgreSQL is not streaming; hint: repair the member, or stop its agent to leave it out".to_owned());
+        return Some(err!(
+            "PostgreSQL is not streaming",
+            hint = "repair the member, or stop its agent to leave it out"
+        ));
     }
     let sender = primary
         .walsenders
@@ -149,22 +165,23 @@ fn of_standby(cluster: &Cluster, primary: &RunningServer, name: &MemberName) -> 
         .find(|it| it.application_name == name.application_name())?;
     let lag = primary.flushed.0.saturating_sub(sender.replayed?.0);
     (lag > LAG_BYTES_MAX).then(|| {
-        format!(
-            "its replay lags by {} MB; hint: wait until it has caught up",
-            lag >> 20
+        err!(
+            "its replay lags by {} MB",
+            lag >> 20,
+            hint = "wait until it has caught up"
         )
     })
 }
 
 /// Each note once, with the members to which it applies.
-fn merged(member_notes: &[(&MemberName, &Vec<String>)]) -> Vec<String> {
+fn merged(member_notes: &[(&MemberName, &Vec<Error>)]) -> Vec<Error> {
     let mut lines = Vec::new();
     for note in member_notes.iter().flat_map(|(_, notes)| *notes) {
         let members = member_notes
             .iter()
             .filter(|(_, notes)| notes.contains(note));
         let names: Vec<_> = members.map(|(name, _)| name.as_str()).collect();
-        let line = format!("{}: {note}", names.join(", "));
+        let line = err!("{}", names.join(", "), source = note);
         if !lines.contains(&line) {
             lines.push(line);
         }
@@ -178,28 +195,26 @@ fn absent_members(cluster: &Cluster) -> impl Iterator<Item = &String> {
     cluster.status.retain_slots.iter().filter(is_absent)
 }
 
-fn revert_note(view: &View, upgrade: &Upgrade) -> Option<String> {
+fn revert_note(view: &View, upgrade: &Upgrade) -> Option<Error> {
     match &upgrade.kept {
-        None if upgrade.keeps_by_default => Some(
+        None if upgrade.keeps_by_default => Some(err!(
             "no standby can be kept on the old version, so the upgrade cannot be reverted"
-                .to_owned(),
-        ),
-        Some(kept) if !view.settings.use_slots => Some(format!(
+        )),
+        Some(kept) if !view.settings.use_slots => Some(err!(
             "use_slots is off, so {kept} may need the WAL archive or a reinitialization after --confirm"
         )),
         Some(_) | None => None,
     }
 }
 
-fn pooler_note(view: &View, estimate_ms: u64) -> Option<String> {
+fn pooler_note(view: &View, estimate_ms: u64) -> Option<Error> {
     let limit = crate::poolers::pause_limit(view);
     if !crate::poolers::exist(view) {
-        Some(
+        Some(err!(
             "no PgBouncer is configured, so clients get connection errors during the pause"
-                .to_owned(),
-        )
+        ))
     } else if estimate_ms > millis(limit) {
-        Some(format!(
+        Some(err!(
             "PgBouncer is paused for at most {} s, and for no longer than its query_wait_timeout; clients get errors after that",
             limit.as_secs()
         ))

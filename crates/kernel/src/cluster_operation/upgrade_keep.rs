@@ -3,11 +3,10 @@
 use super::upgrade_state::acknowledgements_needed;
 use alloc::borrow::ToOwned;
 use alloc::format;
-use alloc::string::String;
 use alloc::vec::Vec;
 use pgherd_types::{
-    Cluster, Keep, Member, MemberName, RunningServer, Settings, StandbyNames, SyncMode, SyncName,
-    Upgrade, WaitedFor,
+    Cluster, Error, Keep, Member, MemberName, Result, RunningServer, Settings, StandbyNames,
+    SyncMode, SyncName, Upgrade, WaitedFor, bail, err,
 };
 
 /// Applies the operator's choice to an upgrade of all standbys.
@@ -16,14 +15,12 @@ pub(super) fn plan(
     settings: &Settings,
     upgrade: Upgrade,
     keep: &Keep,
-) -> Result<Upgrade, String> {
+) -> Result<Upgrade> {
     let kept = match keep {
         Keep::None => None,
         Keep::Default => by_default(cluster, settings, &upgrade),
         Keep::Member(name) if !upgrade.standbys.contains(name) => {
-            return Err(format!(
-                "cannot keep {name}: it is not a standby of this cluster"
-            ));
+            bail!("cannot keep {name}: it is not a standby of this cluster");
         }
         Keep::Member(name) => match obstacle(cluster, settings, &upgrade, name) {
             Some(cause) => return Err(cause),
@@ -111,7 +108,7 @@ pub(super) fn obstacle(
     settings: &Settings,
     upgrade: &Upgrade,
     name: &MemberName,
-) -> Option<String> {
+) -> Option<Error> {
     let others = || {
         let names = all_standbys(upgrade).filter(|it| *it != name);
         names.filter_map(|it| cluster.members.get(it))
@@ -134,7 +131,8 @@ pub(super) fn obstacle(
     } else {
         return None;
     };
-    Some(format!(
-        "cannot keep {name}: {cause}; hint: select another standby, or use --keep none"
+    Some(err!(
+        "cannot keep {name}: {cause}",
+        hint = "select another standby, or use --keep none"
     ))
 }

@@ -15,15 +15,14 @@
 use super::upgrade_state::{abort, acknowledgements_needed, record, report, stopped_at, write};
 use super::{upgrade_checks, upgrade_keep};
 use crate::View;
-use alloc::borrow::ToOwned;
 use alloc::boxed::Box;
-use alloc::string::String;
+use alloc::vec;
 use alloc::vec::Vec;
-use alloc::{format, vec};
 use core::time::Duration;
 use pgherd_types::{
-    Cluster, ClusterOperation, DcsWrite, Instant, MemberName, Plan, RunningServer, Server, Stage,
-    StandbyNames, SyncName, SyncNames, SyncWrite, SystemChange, Upgrade, UpgradePhase, millis,
+    Cluster, ClusterOperation, DcsWrite, Error, Instant, MemberName, Plan, RunningServer, Server,
+    Stage, StandbyNames, SyncName, SyncNames, SyncWrite, SystemChange, Upgrade, UpgradePhase, err,
+    millis,
 };
 
 /// Once enough standbys have linked, clients do not wait longer for the others, which link later.
@@ -109,13 +108,13 @@ pub(super) fn abort_cause(
     id: u64,
     upgrade: &Upgrade,
     now: Instant,
-) -> Option<String> {
+) -> Option<Error> {
     let (leader, memory) = (&upgrade.leader, &view.cluster_operation);
     if !upgrade.phase.precedes_commit() {
         return None;
     }
     if !cluster.is_led_by(leader) {
-        return Some(format!("{leader} has lost the leader lock"));
+        return Some(err!("{leader} has lost the leader lock"));
     }
     if *leader != view.me.name {
         return None;
@@ -133,13 +132,13 @@ pub(super) fn abort_cause(
         .shutdown
         .is_some_and(|it| cluster.latest_timeline() > Some(it.timeline));
     if let Some(failure) = &memory.failure {
-        Some(format!("{leader}: {}", failure.cause))
+        Some(err!("{leader}", source = &failure.cause))
     } else if !memory.has_witnessed(id) || view.shutdown.is_some() {
-        Some(format!("the agent of {leader} was stopped or restarted"))
+        Some(err!("the agent of {leader} was stopped or restarted"))
     } else if view.settings.pause && upgrade.phase != UpgradePhase::Checking {
-        Some("maintenance mode was turned on".to_owned())
+        Some(err!("maintenance mode was turned on"))
     } else if (is_idle && has_changed) || was_promoted || is_standby(view) {
-        Some(format!(
+        Some(err!(
             "PostgreSQL on {leader} was not shut down cleanly as the primary, or was started again"
         ))
     } else {
@@ -243,11 +242,11 @@ fn commit(
     }
     if !suffices {
         let describe = |name| match report(name).and_then(|it| it.errors.first()) {
-            Some(error) => format!("{name}: {error}"),
-            None => format!("{name} was not ready in time"),
+            Some(error) => err!("{name}", source = error),
+            None => err!("{name} was not ready in time"),
         };
-        let mut errors: Vec<_> = unready.into_iter().map(describe).collect();
-        errors.push("too few standbys are ready for the new version".to_owned());
+        let mut errors: Vec<Error> = unready.into_iter().map(describe).collect();
+        errors.push(err!("too few standbys are ready for the new version"));
         return Some(abort(operation, upgrade, errors));
     }
     let sync = sync.map(|(standbys, needed)| SyncWrite {
@@ -320,7 +319,10 @@ fn finished(view: &View, id: u64, upgrade: &Upgrade) -> Upgrade {
     let mut warnings = record(view, id).map_or_else(Vec::new, |it| it.warnings.clone());
     let primary = view.running();
     if primary.is_some_and(|it| !has_standbys(it)) {
-        warnings.push("commits are waiting for synchronous standbys that are not streaming; hint: see pgherd list".to_owned());
+        warnings.push(err!(
+            "commits are waiting for synchronous standbys that are not streaming",
+            hint = "see pgherd list"
+        ));
     }
     let phase = match upgrade.kept {
         Some(_) => UpgradePhase::Unconfirmed,

@@ -1,16 +1,13 @@
 //! Facts about a major upgrade that several rules need.
 
 use crate::View;
-use alloc::borrow::ToOwned;
 use alloc::boxed::Box;
-use alloc::format;
-use alloc::string::String;
 use alloc::vec::Vec;
 use core::time::Duration;
 use pgherd_types::{
-    Cluster, ClusterOperation, DcsWrite, Initialize, Instant, Lineage, MemberName, MemberProgress,
-    Plan, RunningServer, ShutdownCheckpoint, Stage, SyncKey, SystemId, Upgrade, UpgradePhase,
-    UpgradeRecord,
+    Cluster, ClusterOperation, DcsWrite, Error, Initialize, Instant, Lineage, MemberName,
+    MemberProgress, Plan, RunningServer, ShutdownCheckpoint, Stage, SyncKey, SystemId, Upgrade,
+    UpgradePhase, UpgradeRecord, err,
 };
 
 /// How long a standby may take to replay the shutdown checkpoint.
@@ -113,12 +110,12 @@ pub(super) fn is_ready(view: &View, upgrade: &Upgrade) -> bool {
 }
 
 /// PostgreSQL's error, while the new version does not start.
-fn start_failure(view: &View) -> Option<String> {
+fn start_failure(view: &View) -> Option<Error> {
     let last = view.ended.as_ref().filter(|it| it.is_failed_start())?;
     let cause = last.end.failure()?;
     let is_down = view.serving().is_none();
     is_down.then(|| {
-        format!("{cause}; hint: correct the cause, and the upgrade continues automatically")
+        Error::from(cause).with_hint("correct the cause, and the upgrade continues automatically")
     })
 }
 
@@ -126,7 +123,7 @@ fn start_failure(view: &View) -> Option<String> {
 pub(super) fn foreign_standbys<'a>(
     cluster: &'a Cluster,
     server: &'a RunningServer,
-) -> impl Iterator<Item = String> + 'a {
+) -> impl Iterator<Item = Error> + 'a {
     let is_member = |name: &str| {
         cluster
             .members
@@ -139,15 +136,15 @@ pub(super) fn foreign_standbys<'a>(
         .filter(move |it| !is_member(&it.application_name));
     foreign.map(|it| {
         let address = it.client_addr.as_deref().unwrap_or("local");
-        format!("the replication client {} ({address}) is not a member; a physical standby must be cloned again", it.application_name)
+        err!("the replication client {} ({address}) is not a member; a physical standby must be cloned again", it.application_name)
     })
 }
 
 /// A finding if this member's agent reports no readiness during the check. It is an obstacle if a WAL
 /// archive is in use.
-pub(super) fn older_release(cluster: &Cluster, id: u64, name: &MemberName) -> Option<String> {
+pub(super) fn older_release(cluster: &Cluster, id: u64, name: &MemberName) -> Option<Error> {
     report(cluster, id, name)?.is_ready.is_none().then(|| {
-        format!("{name} runs an older release of pgherd, which deletes directories named pg_* and can mix WAL archives; hint: upgrade its agent first")
+        err!("{name} runs an older release of pgherd, which deletes directories named pg_* and can mix WAL archives", hint = "upgrade its agent first")
     })
 }
 
@@ -179,7 +176,7 @@ pub(super) fn progress(
         Some(shutdown) if stopped_at(view) == Some(shutdown) => record.stage.max(Stage::Stopped),
         Some(shutdown) => {
             let missed = "PostgreSQL has not replayed the primary's shutdown checkpoint";
-            errors.extend(has_missed(view, shutdown, now).then(|| missed.to_owned()));
+            errors.extend(has_missed(view, shutdown, now).then(|| missed.into()));
             record.stage.min(Stage::Checked)
         }
         None => record.stage,
@@ -213,7 +210,7 @@ pub(super) fn write(operation: &ClusterOperation, upgrade: Upgrade) -> DcsWrite 
 pub(super) fn abort(
     operation: &ClusterOperation,
     upgrade: &Upgrade,
-    errors: Vec<String>,
+    errors: Vec<Error>,
 ) -> DcsWrite {
     write(
         operation,

@@ -80,7 +80,7 @@ fn leader_before_outage<'v>(
     let loss = view.leader_change.loss.as_ref()?;
     let responds = |report: &PeerReport| match &report.response {
         PeerResponse::Status(it) => matches!(it.candidacy, Candidacy::Runs | Candidacy::Barred),
-        PeerResponse::Silent(cause) => cause == PeerResponse::NO_POSITION,
+        PeerResponse::Silent(cause) => cause.cause() == PeerResponse::NO_POSITION,
         PeerResponse::Unreadable(_) => false,
     };
     let is_willing = match loss.leader == view.me.name {

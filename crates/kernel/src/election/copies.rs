@@ -151,7 +151,7 @@ impl Evidence<'_> {
 fn positions(reports: &[PeerReport]) -> impl Iterator<Item = (&MemberName, Lsn)> {
     reports.iter().filter_map(|report| match &report.response {
         PeerResponse::Status(status) => Some((&report.name, status.position)),
-        PeerResponse::Silent(cause) if cause == PeerResponse::NO_POSITION => {
+        PeerResponse::Silent(cause) if cause.cause() == PeerResponse::NO_POSITION => {
             Some((&report.name, Lsn(0)))
         }
         PeerResponse::Silent(_) | PeerResponse::Unreadable(_) => None,

@@ -5,10 +5,10 @@
 
 use crate::Reason;
 use alloc::borrow::Cow;
-use alloc::{string::String, vec::Vec};
+use alloc::vec::Vec;
 use pgherd_types::{
-    Candidacy, Cluster, Instant, Lsn, Member, MemberName, PeerReport, PeerResponse, PeerStatus,
-    Role,
+    Candidacy, Cluster, Error, Instant, Lsn, Member, MemberName, PeerReport, PeerResponse,
+    PeerStatus, Result, Role, bail,
 };
 
 /// The promotable members whose responses are unreadable, with the causes; `None` if there are
@@ -20,14 +20,14 @@ pub fn reason(cluster: &Cluster, reports: &[PeerReport]) -> Option<Reason> {
             .get(name)
             .is_none_or(|member| member.doc.tags.allows_promotion())
     };
-    let peers: Vec<(MemberName, String)> = unreadable(reports)
+    let peers: Vec<(MemberName, Error)> = unreadable(reports)
         .filter(|(name, _)| allows_promotion(name))
         .map(|(name, cause)| (name.clone(), cause.clone()))
         .collect();
     (!peers.is_empty()).then_some(Reason::PeersUnreadable { peers })
 }
 
-fn unreadable(reports: &[PeerReport]) -> impl Iterator<Item = (&MemberName, &String)> {
+fn unreadable(reports: &[PeerReport]) -> impl Iterator<Item = (&MemberName, &Error)> {
     reports.iter().filter_map(|report| match &report.response {
         PeerResponse::Unreadable(cause) => Some((&report.name, cause)),
         PeerResponse::Status(_) | PeerResponse::Silent(_) => None,
@@ -58,10 +58,10 @@ pub fn with_member_key_fallback<'r>(
 }
 
 /// The status according to the member key; `Err` if the member's PostgreSQL is not running.
-pub fn status_from_member_key(member: &Member, observed_at: Instant) -> Result<PeerStatus, String> {
+pub fn status_from_member_key(member: &Member, observed_at: Instant) -> Result<PeerStatus> {
     let doc = &member.doc;
     if !doc.is_operational() {
-        return Err(format!("PostgreSQL state is {}", doc.state));
+        bail!("PostgreSQL state is {}", doc.state);
     }
     Ok(PeerStatus {
         is_primary: matches!(doc.role, Some(Role::Primary | Role::Promoted)),

@@ -7,8 +7,8 @@ use alloc::collections::BTreeSet;
 use alloc::{borrow::ToOwned, string::String, vec::Vec};
 use core::fmt;
 use pgherd_types::{
-    Candidacy, Cluster, FailoverKey, MemberName, PeerReport, PeerResponse, PeerStatus, Settings,
-    SyncName,
+    Candidacy, Cluster, Error, FailoverKey, MemberName, PeerReport, PeerResponse, PeerStatus,
+    Settings, SyncName,
 };
 
 /// The requirements for taking over.
@@ -34,7 +34,7 @@ pub enum Obstacle {
     /// The agent responded without a WAL position, typically because PostgreSQL is not running.
     NoPosition,
     /// The response is unusable.
-    Unreadable(String),
+    Unreadable(Error),
     /// A row of the eligibility table applies. Holds its summary.
     Ineligible(&'static str),
     /// PostgreSQL is not in recovery.
@@ -154,7 +154,7 @@ impl Requirements<'_> {
         match response {
             PeerResponse::Status(status) => self.obstacle_of(name, status),
             PeerResponse::Unreadable(cause) => Some(Obstacle::Unreadable(cause.clone())),
-            PeerResponse::Silent(cause) if cause == PeerResponse::NO_POSITION => {
+            PeerResponse::Silent(cause) if cause.cause() == PeerResponse::NO_POSITION => {
                 Some(Obstacle::NoPosition)
             }
             PeerResponse::Silent(_) => Some(Obstacle::NotReachable),
@@ -328,8 +328,8 @@ mod tests {
             operator_override: false,
             last_resort: None,
         };
-        let stopped = PeerResponse::Silent(PeerResponse::NO_POSITION.to_owned());
-        let unreachable = PeerResponse::Silent("connection refused".to_owned());
+        let stopped = PeerResponse::Silent(PeerResponse::NO_POSITION.into());
+        let unreachable = PeerResponse::Silent("connection refused".into());
         assert_eq!(
             requirements.obstacle(&"b".into(), &stopped),
             Some(Obstacle::NoPosition)

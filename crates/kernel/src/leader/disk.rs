@@ -218,7 +218,7 @@ mod tests {
         assert!(view.leadership.handover().is_some());
         let alone = check(unfit(full(30_000)), "Hold", "DiskFailedAlone");
         assert!(
-            matches!(&alone.reason, crate::Reason::DiskFailedAlone { disk: pgherd_types::DiskUse::Data, cause } if cause.contains("write")),
+            matches!(&alone.reason, crate::Reason::DiskFailedAlone { disk: pgherd_types::DiskUse::Data, cause } if cause.to_string().contains("write")),
             "{:?}",
             alone.reason
         );
@@ -431,7 +431,7 @@ mod tests {
 
     #[test]
     fn postgresql_has_time_to_respond_after_its_disk_recovers() {
-        let unresponsive = Server::Unresponsive("timeout".to_owned());
+        let unresponsive = Server::Unresponsive("timeout".into());
         let case = with_candidate(hangs(20_000)).server(unresponsive);
         let (mut view, now) = case.since(20_000).build();
         assert_eq!(crate::decide(&view, now).reason.id(), "DiskHangs");

@@ -188,6 +188,7 @@ mod tests {
     use crate::state::requests::TrackedRequest;
     use crate::testing::*;
     use crate::{Observation, decide};
+    use pgherd_types::Error;
     use pgherd_types::*;
 
     /// A leader in failsafe mode that has just lost the DCS.
@@ -210,7 +211,7 @@ mod tests {
     fn response(
         round: u64,
         requested_at: Instant,
-        refused: Vec<(MemberName, String)>,
+        refused: Vec<(MemberName, Error)>,
     ) -> Observation {
         Observation::FailsafeAcksReceived {
             round,
@@ -220,7 +221,7 @@ mod tests {
         }
     }
     /// Runs a round of failsafe requests at this time.
-    fn asked(view: &mut crate::View, ms: u64, refused: Vec<(MemberName, String)>) {
+    fn asked(view: &mut crate::View, ms: u64, refused: Vec<(MemberName, Error)>) {
         let decision = decide(view, at(ms));
         let (round, members) = decision
             .upkeep

@@ -16,10 +16,9 @@ use crate::state::view::RunningOperation;
 use crate::steps::release_once;
 use crate::verdict::Verdict;
 use crate::{Action, Reason, View, status};
-use alloc::{borrow::ToOwned, string::String};
 use core::time::Duration;
 use pgherd_types::postgres::ControlState;
-use pgherd_types::{Cluster, ControlData, Instant, Operation, Server, StatusKey};
+use pgherd_types::{Cluster, ControlData, Error, Instant, Operation, Server, StatusKey, err};
 
 /// How long after the shutdown the leader waits for a successor to have the shutdown checkpoint.
 const SUCCESSOR_TIMEOUT: Duration = Duration::from_secs(5);
@@ -71,7 +70,7 @@ pub fn advance(view: &View, now: Instant) -> Option<Verdict> {
                 Handover::Requested(_) => None,
                 Handover::FailedDisk => disk::crashed_in_handover(view, now),
             };
-            let cause = "PostgreSQL did not shut down cleanly".to_owned();
+            let cause = err!("PostgreSQL did not shut down cleanly");
             failover.or_else(|| Some(abandon(view, cluster, handover, cause, now)))
         }
         Phase::Releasing(status) => {
@@ -117,7 +116,7 @@ fn await_successor(
         }
         CandidateSearch::Probing(step) => Verdict { reason, ..*step },
         CandidateSearch::NoCandidate(cause) if now >= stopped_at(view, now) + SUCCESSOR_TIMEOUT => {
-            abandon(view, cluster, handover, cause, now)
+            abandon(view, cluster, handover, cause.into(), now)
         }
         CandidateSearch::NoCandidate(_) => {
             probe_again(view, cluster, wanted, PROBE_INTERVAL, reason, now)
@@ -146,7 +145,7 @@ fn abandon(
     view: &View,
     cluster: &Cluster,
     handover: &Handover,
-    cause: String,
+    cause: Error,
     now: Instant,
 ) -> Verdict {
     if let (Some(key), Some(_)) = (cluster.manual(), handover.request()) {

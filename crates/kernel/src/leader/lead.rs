@@ -213,8 +213,7 @@ mod tests {
 
     #[test]
     fn a_failed_pre_promote_script_releases_the_lock_and_backs_off_for_ttl() {
-        let refused =
-            OperationEnd::Refused("pre_promote script /bin/false ended with 1".to_owned());
+        let refused = OperationEnd::Refused("pre_promote script /bin/false ended with 1".into());
         let (mut view, now) = replica().locked().build();
         view.promotion.approved = false;
         let start = decide(&view, now);
@@ -242,7 +241,7 @@ mod tests {
 
     #[test]
     fn failures_from_an_earlier_term_do_not_apply_to_the_next() {
-        let failed = OperationEnd::Refused("pre_promote script /bin/false ended with 1".to_owned());
+        let failed = OperationEnd::Refused("pre_promote script /bin/false ended with 1".into());
         let (mut view, now) = replica()
             .unlocked()
             .ended(
@@ -300,7 +299,7 @@ mod tests {
         }
         .stopped()
         .build();
-        let timeout = pgherd_types::DcsError::OutcomeUnknown("timeout".to_owned());
+        let timeout = pgherd_types::DcsError::OutcomeUnknown("timeout".into());
         view.apply(Observation::AcquireRefused(timeout), now);
         let proof = Observation::LeaseRenewed {
             grant: view.lease.current.unwrap(),
@@ -444,9 +443,9 @@ mod tests {
         let denied = DcsError::Denied("quota exceeded".into());
         view.apply(Observation::AcquireRefused(denied), now);
         let decision = decide(&view, now);
-        let cause = Some("quota exceeded".to_owned());
+        let cause = Some("quota exceeded".into());
         assert_eq!(decision.reason, crate::Reason::AcquireRefused { cause });
-        let reports_it = |write: &DcsWrite| matches!(write, DcsWrite::Member(doc) if doc.trouble.as_ref().is_some_and(|it| it.ends_with("quota exceeded")));
+        let reports_it = |write: &DcsWrite| matches!(write, DcsWrite::Member(doc) if doc.trouble.as_ref().is_some_and(|it| it.to_string().ends_with("quota exceeded")));
         let (mut idle, _) = primary().unlocked().build();
         idle.requests.refusals = view.requests.refusals.clone();
         assert!(decide(&idle, now).upkeep.writes.iter().any(reports_it));

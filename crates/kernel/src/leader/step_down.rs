@@ -11,10 +11,11 @@ use crate::state::update::ViewUpdate;
 use crate::steps::{release_once, start_unless_failing};
 use crate::verdict::Verdict;
 use crate::{Action, Reason, View};
-use alloc::{borrow::ToOwned, string::String};
+use alloc::borrow::ToOwned;
 use core::time::Duration;
 use pgherd_types::{
-    Candidacy, DiskUse, FailoverKey, HandoverKind, Instant, MemberName, Operation, PeerResponse,
+    Candidacy, DiskUse, Error, FailoverKey, HandoverKind, Instant, MemberName, Operation,
+    PeerResponse,
 };
 
 /// How often a degraded leader without a successor searches again.
@@ -133,10 +134,12 @@ pub fn step_down(view: &View, cause: Cause, now: Instant) -> Option<Verdict> {
         CandidateSearch::Probing(step) if lets_lease_expire => Some(Verdict { reason, ..*step }),
         CandidateSearch::Probing(step) => Some(*step),
         CandidateSearch::Able(_) => Some(leave(view, method, reason, now)),
-        CandidateSearch::NoCandidate(obstacle) => stay(alone, obstacle, now).map(|stay| Verdict {
-            update: lets_lease_expire.then_some(ViewUpdate::LetsLeaseExpire(false)),
-            ..stay
-        }),
+        CandidateSearch::NoCandidate(obstacle) => {
+            stay(alone, obstacle.into(), now).map(|stay| Verdict {
+                update: lets_lease_expire.then_some(ViewUpdate::LetsLeaseExpire(false)),
+                ..stay
+            })
+        }
     }
 }
 
@@ -170,7 +173,7 @@ fn leave(view: &View, method: Method, reason: Reason, now: Instant) -> Verdict {
     }
 }
 
-fn stay(alone: Alone, cause: String, now: Instant) -> Option<Verdict> {
+fn stay(alone: Alone, cause: Error, now: Instant) -> Option<Verdict> {
     match alone {
         Alone::Continue => None,
         Alone::ServeReads(disk) => Some(Verdict::hold(Reason::DiskFailedAlone { disk, cause })),

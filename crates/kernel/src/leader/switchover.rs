@@ -28,11 +28,10 @@ use crate::state::update::ViewUpdate;
 use crate::steps::{release_once, write_once};
 use crate::verdict::Verdict;
 use crate::{Reason, View};
-use alloc::{borrow::ToOwned, string::String};
 use core::time::Duration;
 use pgherd_types::{
-    Cluster, DcsWrite, FailoverKey, HandoverKind, Instant, MemberName, Now, PeerReport,
-    PeerResponse, RefusedRequest, RevisionGuard, RunningServer, Schedule, StatusKey,
+    Cluster, DcsWrite, Error, FailoverKey, HandoverKind, Instant, MemberName, Now, PeerReport,
+    PeerResponse, RefusedRequest, RevisionGuard, RunningServer, Schedule, StatusKey, err,
 };
 
 /// How long the leader waits before the shutdown for a candidate to start streaming. PostgreSQL
@@ -42,8 +41,13 @@ pub const CONNECT_TIMEOUT: Duration = Duration::from_secs(10);
 const REPLAY_TIMEOUT: Duration = Duration::from_secs(10);
 /// A promotion ends a pause of replay, and replays this much WAL within a second.
 const PAUSED_BACKLOG_MAX_BYTES: u64 = 64 << 20;
-const REPLAY_IS_BEHIND: &str = "WAL replay on the candidate is paused, delayed or too far behind, \
-    and writes would wait for it; hint: see pgherd status, and retry once replay has caught up";
+fn replay_is_behind() -> Error {
+    err!(
+        "WAL replay on the candidate is paused, delayed or too far behind, and writes would wait \
+         for it",
+        hint = "see pgherd status, and retry once replay has caught up"
+    )
+}
 
 /// The leader's next step for a switchover or failover request. `None` if there is nothing to do.
 pub fn requested(
@@ -55,8 +59,8 @@ pub fn requested(
     let key = cluster.manual()?;
     let at = now.mono;
     if view.is_restored_failover(key) {
-        let cause = "the request may have been restored from a backup of the DCS";
-        return Some(clear(view, key, cause.into(), at));
+        let cause = err!("the request may have been restored from a backup of the DCS");
+        return Some(clear(view, key, cause, at));
     }
     match due(view, key, now) {
         Due::Now => {}
@@ -110,7 +114,7 @@ pub fn requested(
                     at,
                 )
             } else {
-                clear(view, key, REPLAY_IS_BEHIND.into(), at)
+                clear(view, key, replay_is_behind(), at)
             })
         }
         CandidateSearch::Able(able) if key.site.is_some() => {
@@ -137,7 +141,7 @@ pub fn requested(
         CandidateSearch::NoCandidate(cause) => Some(clear(
             view,
             key,
-            format!("no healthy members found: {cause}"),
+            err!("no healthy members found: {cause}"),
             at,
         )),
         CandidateSearch::Able(_) if running.in_recovery => {
@@ -237,7 +241,7 @@ fn hand_standby_over(
 enum Due {
     Now,
     Later(Instant),
-    Invalid(String),
+    Invalid(Error),
     /// A scheduled request is neither run nor removed in maintenance mode.
     NotInPause,
 }
@@ -247,14 +251,14 @@ fn due(view: &View, key: &FailoverKey, now: Now) -> Due {
         None => return Due::Now,
         Some(_) if view.settings.pause => return Due::NotInPause,
         Some(Schedule::Garbage(text)) => {
-            return Due::Invalid(format!("'{text}' is not a timestamp with time zone"));
+            return Due::Invalid(err!("'{text}' is not a timestamp with time zone"));
         }
         Some(Schedule::At { at, .. }) => *at,
     };
     let ahead_ms = at.0 - now.wall.0;
     let stale_ms = i64::try_from(view.settings.loop_wait.as_millis()).unwrap_or(i64::MAX) * 3 / 2;
     if ahead_ms < -stale_ms {
-        return Due::Invalid("found a stale switchover value".to_owned());
+        return Due::Invalid(err!("found a stale switchover value"));
     }
     match u64::try_from(ahead_ms) {
         Ok(ms) if ms > 0 => Due::Later(now.mono + Duration::from_millis(ms)),
@@ -263,34 +267,34 @@ fn due(view: &View, key: &FailoverKey, now: Now) -> Due {
 }
 
 /// Why the request is invalid for this leader, if it is.
-fn validation_error(view: &View, key: &FailoverKey) -> Option<String> {
+fn validation_error(view: &View, key: &FailoverKey) -> Option<Error> {
     let me = &view.me.name;
     match (&key.leader, &key.candidate) {
         (Some(leader), _) if leader != me => {
-            Some(format!("the leader has changed from {leader} to {me}"))
+            Some(err!("the leader has changed from {leader} to {me}"))
         }
-        (_, Some(candidate)) if candidate == me => Some("I am already the leader".to_owned()),
+        (_, Some(candidate)) if candidate == me => Some(err!("I am already the leader")),
         (_, None) if key.site.is_some() && key.site == view.me.site => {
-            Some("the leader is already in the requested site".to_owned())
+            Some(err!("the leader is already in the requested site"))
         }
-        (_, None) if view.settings.pause => {
-            Some("possible only to a specific candidate in a paused state".to_owned())
-        }
+        (_, None) if view.settings.pause => Some(err!(
+            "possible only to a specific candidate in a paused state"
+        )),
         _ => None,
     }
 }
 
 /// The lock is released in one write with the `status` key. If the DCS refuses that, a handover
 /// would leave the cluster without a primary.
-pub(super) fn release_obstacle(view: &View, now: Instant) -> Option<String> {
+pub(super) fn release_obstacle(view: &View, now: Instant) -> Option<Error> {
     let cause = [RELEASE, "status"]
         .into_iter()
         .find_map(|key| view.requests.refusal(key, now))?;
-    Some(format!("the leader lock cannot be released: {cause}"))
+    Some(err!("the leader lock cannot be released", source = cause))
 }
 
 /// Removes a request that has succeeded or cannot succeed.
-pub fn clear(view: &View, key: &FailoverKey, cause: String, now: Instant) -> Verdict {
+pub fn clear(view: &View, key: &FailoverKey, cause: Error, now: Instant) -> Verdict {
     // If this node was not the one to step down, it is usually the successor, so the request
     // succeeded.
     let me = Some(&view.me.name);

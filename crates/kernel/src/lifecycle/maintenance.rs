@@ -26,7 +26,8 @@ use crate::steps::{acquire_once, follow_leader, reacquire, release_once};
 use crate::verdict::Verdict;
 use crate::{LeaderLock, Reason, View, standby_cluster};
 use pgherd_types::{
-    Cluster, ControlData, Initialize, Instant, Now, PostgresState, RunningServer, Server,
+    Cluster, ControlData, Error, Initialize, Instant, Now, PostgresState, RunningServer, Server,
+    err,
 };
 
 /// The next step in maintenance mode.
@@ -41,7 +42,7 @@ pub fn paused(view: &View, cluster: &Cluster, postgres: &PostgresState, now: Now
     match &postgres.server {
         Server::Stopped | Server::Orphaned => stopped(view, cluster, control, at),
         Server::Starting | Server::Stopping | Server::Archiving | Server::Unresponsive(_) => {
-            deadline::enforce(view, hold(view, "PostgreSQL is not responding"), at)
+            deadline::enforce(view, hold(view, err!("PostgreSQL is not responding")), at)
         }
         Server::WarmStandby(running) => standby(view, cluster, running, now),
         Server::Running(running) | Server::Refusing(running) if running.in_recovery => {
@@ -53,7 +54,7 @@ pub fn paused(view: &View, cluster: &Cluster, postgres: &PostgresState, now: Now
     }
 }
 
-fn hold(view: &View, what: &'static str) -> Verdict {
+fn hold(view: &View, what: Error) -> Verdict {
     Verdict::hold(Reason::Paused {
         what,
         me: view.me.name.clone(),
@@ -68,7 +69,7 @@ fn without_data(view: &View, now: Instant) -> Verdict {
     if owns_lock(view, now) {
         return release_once(view, now, None, Reason::DataEmptyWhileLeading);
     }
-    hold(view, "running with empty data directory")
+    hold(view, err!("running with empty data directory"))
 }
 
 fn foreign(view: &View, cluster: &Cluster, control: &ControlData, now: Instant) -> Option<Verdict> {
@@ -95,7 +96,7 @@ fn stopped(view: &View, cluster: &Cluster, control: &ControlData, now: Instant) 
     if view.operator.start_is_owed() {
         return start_again(view, cluster, control, now);
     }
-    let reason = hold(view, "postgres is not running");
+    let reason = hold(view, err!("postgres is not running"));
     if !owns_lock(view, now) {
         return reason;
     }
@@ -147,9 +148,10 @@ fn primary(
     match view.lock(now.mono) {
         LeaderLock::Held { .. } => lead::leading(view, cluster, running, now),
         LeaderLock::KeyMissing { .. } => reacquire(view, now.mono),
-        LeaderLock::NotHeld if view.dcs_lost_since.is_some() => {
-            hold(view, "DCS is not accessible; continuing to run as primary")
-        }
+        LeaderLock::NotHeld if view.dcs_lost_since.is_some() => hold(
+            view,
+            err!("DCS is not accessible; continuing to run as primary"),
+        ),
         LeaderLock::NotHeld if view.key_is_ours() => Verdict::hold(Reason::AwaitingProof),
         LeaderLock::NotHeld
             if requires_election(
@@ -160,8 +162,11 @@ fn primary(
         {
             hold(
                 view,
-                "running as primary without the lock, because another database may be ahead after the \
-             recovery of the store; hint: pgherd resume stops this server and holds an election",
+                err!(
+                    "running as primary without the lock, because another database may be ahead \
+                     after the recovery of the store",
+                    hint = "pgherd resume stops this server and holds an election"
+                ),
             )
         }
         LeaderLock::NotHeld
@@ -170,7 +175,7 @@ fn primary(
         {
             acquire_once(view, now.mono, Reason::Acquiring)
         }
-        LeaderLock::NotHeld => hold(view, "continue to run as primary without lock"),
+        LeaderLock::NotHeld => hold(view, err!("continue to run as primary without lock")),
     }
 }
 
@@ -192,7 +197,7 @@ fn standby(view: &View, cluster: &Cluster, running: &RunningServer, at: Now) -> 
             standby_cluster::follow_remote(view, running, now)
         }
         LeaderLock::Held { .. } => release_once(view, now, None, Reason::ReleasedBecauseStandby),
-        LeaderLock::KeyMissing { .. } => hold(view, "no action"),
+        LeaderLock::KeyMissing { .. } => hold(view, err!("no action")),
         LeaderLock::NotHeld if view.dcs_lost_since.is_some() => {
             Verdict::hold(Reason::DcsNotAccessible)
         }
@@ -201,11 +206,11 @@ fn standby(view: &View, cluster: &Cluster, running: &RunningServer, at: Now) -> 
         LeaderLock::NotHeld if cluster.leader.is_none() && wanted => {
             race::race(view, cluster, running, at)
         }
-        LeaderLock::NotHeld if cluster.leader.is_none() => hold(view, "no action"),
+        LeaderLock::NotHeld if cluster.leader.is_none() => hold(view, err!("no action")),
         LeaderLock::NotHeld => match upstream::wanted(view, cluster) {
             // The other recovery parameters are left to the operator.
             Some(upstream) if !running.follows(&upstream) => follow_leader(view, now, upstream),
-            _ => hold(view, "no action"),
+            _ => hold(view, err!("no action")),
         },
     }
 }

@@ -36,7 +36,7 @@ use core::time::Duration;
 use pgherd_types::postgres::ControlState;
 use pgherd_types::{
     Cluster, ControlData, DcsWrite, Initialize, Instant, LeaderKey, Member, Operation,
-    OperationEnd, SyncNames, SyncWrite, Upstream,
+    OperationEnd, SyncNames, SyncWrite, Upstream, err,
 };
 
 /// How long this node waits for a successor after releasing the lock.
@@ -95,7 +95,7 @@ fn with_lock(view: &View, cluster: &Cluster, control: &ControlData, now: Instant
     if has_failed && !early::replaces_recovery(view, now) {
         let cause = view
             .last_failure()
-            .unwrap_or("startup timed out")
+            .unwrap_or(&err!("startup timed out"))
             .to_owned();
         match disk::next_start_at(view, now) {
             None => {

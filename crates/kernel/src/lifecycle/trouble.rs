@@ -8,11 +8,11 @@ use crate::steps::{follow_leader, release_once};
 use crate::verdict::Verdict;
 use crate::{Reason, View};
 use alloc::borrow::ToOwned;
-use pgherd_types::{Cluster, Instant, Operation, OperationEnd, Server};
+use pgherd_types::{Cluster, Error, Instant, Operation, OperationEnd, Server};
 
 /// The data directory exists but is unusable. A leader releases the lock unless PostgreSQL is still
 /// serving.
-pub fn unusable(view: &View, cause: &str, now: Instant) -> Verdict {
+pub fn unusable(view: &View, cause: &Error, now: Instant) -> Verdict {
     let reason = Reason::DataUnusable {
         cause: cause.to_owned(),
     };
@@ -174,7 +174,7 @@ mod tests {
         let decision = check(refusing(), "Hold", "LeaderWithLock");
         assert!(
             decision.upkeep.writes.iter().any(
-                |write| matches!(write, DcsWrite::Member(doc) if doc.trouble.as_deref() == Some("too many clients")
+                |write| matches!(write, DcsWrite::Member(doc) if doc.trouble.as_ref().map(ToString::to_string).as_deref() == Some("too many clients")
                 && (doc.state.as_str(), doc.role) == ("running", Some(Role::Primary)))
             )
         );

@@ -17,8 +17,8 @@ use crate::{Reason, early};
 use alloc::{string::String, vec::Vec};
 use core::time::Duration;
 use pgherd_types::{
-    Cluster, FencingVote, Instant, MemberName, NodeRequest, NodeRequestResult, NodeStatus, Now,
-    Operation, PeerStatus, PostgresState, Reach, Resignation, Revision, Settings, SyncNames,
+    Cluster, Error, FencingVote, Instant, MemberName, NodeRequest, NodeRequestResult, NodeStatus,
+    Now, Operation, PeerStatus, PostgresState, Reach, Resignation, Revision, Settings, SyncNames,
 };
 
 /// The facts behind a decision that [`NodeStatus`] does not contain.
@@ -30,7 +30,7 @@ pub struct Evidence<'n> {
     pub peers: Option<&'n PeerRound>,
     pub operation_since: Option<Instant>,
     /// The error of the last operation, and when it occurred.
-    pub last_failure: Option<(&'n str, Instant)>,
+    pub last_failure: Option<(&'n Error, Instant)>,
     pub voted_at: Option<Instant>,
 }
 
@@ -87,12 +87,12 @@ impl Node {
     }
 
     /// The text of a reason, as it is logged.
-    pub fn message(&self, reason: &Reason) -> String {
+    pub fn message(&self, reason: &Reason) -> Error {
         self.message_about(&self.view.me.name, reason)
     }
 
     /// The text of a reason that is predicted for a member.
-    pub fn message_about(&self, member: &MemberName, reason: &Reason) -> String {
+    pub fn message_about(&self, member: &MemberName, reason: &Reason) -> Error {
         status::message(&self.view, member, reason)
     }
 }

@@ -132,7 +132,9 @@ fn hints_use_the_wording_of_the_store() {
     let (node, _) = node(replica().with_view(|view| view.me.store = store));
     let message = node.message(&crate::Reason::AwaitingRegistration { by: None });
     assert!(
-        message.ends_with("consul kv delete service/demo/initialize"),
+        message
+            .to_string()
+            .ends_with("consul kv delete service/demo/initialize"),
         "{message}"
     );
 }

@@ -7,7 +7,6 @@ use crate::state::update::ViewUpdate;
 use crate::sync::duty;
 use crate::verdict::Verdict;
 use crate::{Reason, View, poolers};
-use alloc::borrow::ToOwned;
 use pgherd_types::{Instant, Operation, ScheduledRestart, SyncMode};
 
 /// Stops PostgreSQL. The rule for a stopped server then starts it again.
@@ -33,7 +32,7 @@ pub fn restart(view: &View, now: Instant) -> Verdict {
 pub fn scheduled(view: &View, restart: &ScheduledRestart, now: Instant) -> Verdict {
     if let Some(cause) = validation::refuses_restart(view) {
         let reason = Reason::ScheduledRestartWouldFail {
-            cause: cause.to_owned(),
+            cause: cause.into(),
         };
         let hold = Verdict::hold_until(reason, now + core::time::Duration::from_millis(1));
         return hold.with_update(ViewUpdate::ScheduleDropped);
@@ -190,7 +189,10 @@ mod tests {
             now.mono,
         );
         let cause = "no such library; PostgreSQL was not stopped".to_owned();
-        assert_eq!(judged, Err(NodeRequestResult::SettingsRefused(cause)));
+        assert_eq!(
+            judged,
+            Err(NodeRequestResult::SettingsRefused(cause.into()))
+        );
         let (view, decision) = requested(refusing(), scheduled_at(0, "")).decide();
         assert_eq!(
             (decision.role, decision.reason.id()),
@@ -205,7 +207,7 @@ mod tests {
             let refuses = refuses.map(str::to_owned);
             let case = requested(primary(), NodeRequest::Restart(RestartRequest::default()));
             let case = case
-                .with_server(move |s| s.refuses_restart = refuses)
+                .with_server(move |s| s.refuses_restart = refuses.map(Into::into))
                 .with_view(|v| {
                     v.operator.server_stopped(Instant::from_millis(59_500));
                 });
@@ -216,7 +218,7 @@ mod tests {
             "no such library; PostgreSQL is running with the last working configuration".to_owned();
         assert_eq!(
             back(Some("no such library")),
-            [(ID, NodeRequestResult::SettingsRefused(cause))]
+            [(ID, NodeRequestResult::SettingsRefused(cause.into()))]
         );
     }
 

@@ -8,8 +8,8 @@ use crate::state::view::{FinishedOperation, RunningOperation};
 use alloc::borrow::ToOwned;
 use core::time::Duration;
 use pgherd_types::{
-    Instant, NodeRequest, NodeRequestResult, Operation, OperationEnd, RequestId, RestartFilter,
-    RestartRequest, Role, ScheduledRestart, Server,
+    Error, Instant, NodeRequest, NodeRequestResult, Operation, OperationEnd, RequestId,
+    RestartFilter, RestartRequest, Role, ScheduledRestart, Server, err,
 };
 
 /// The time allowed for the shutdown in a restart, in addition to the start timeout.
@@ -32,22 +32,28 @@ pub fn validate(view: &View, request: &NodeRequest, now: Instant) -> Result<(), 
                 return Err(NodeRequestResult::Busy(what.to_owned()));
             }
             if view.postgres.get().is_none_or(|p| p.control().is_none()) {
-                return Err(NodeRequestResult::Failed(
-                    "restart failed: the data directory is not initialized; hint: wait for the clone to complete".to_owned(),
-                ));
+                return Err(NodeRequestResult::Failed(err!(
+                    "restart failed: the data directory is not initialized",
+                    hint = "wait for the clone to complete"
+                )));
             }
             let writable = view.may_be_writable();
             if view.settings.pause && writable && !view.leads(now) {
-                let cause = "restart failed: this primary does not hold the leader lock and would restart read-only; hint: leave maintenance mode first (pgherd resume)";
+                let cause = err!(
+                    "restart failed: this primary does not hold the leader lock and would restart read-only",
+                    hint = "leave maintenance mode first (pgherd resume)"
+                );
                 return Err(NodeRequestResult::Failed(cause.to_owned()));
             }
             if !filter_holds(view, filter, now) {
                 return Err(NodeRequestResult::ConditionsNotMet);
             }
             match refuses_restart(view) {
-                Some(cause) => Err(NodeRequestResult::SettingsRefused(format!(
-                    "{cause}; PostgreSQL was not stopped"
-                ))),
+                Some(cause) => {
+                    Err(NodeRequestResult::SettingsRefused(cause.reword(|cause| {
+                        format!("{cause}; PostgreSQL was not stopped")
+                    })))
+                }
                 None => Ok(()),
             }
         }
@@ -66,7 +72,10 @@ pub fn validate(view: &View, request: &NodeRequest, now: Instant) -> Result<(), 
                 return Err(NodeRequestResult::IsLeader);
             }
             if cluster_operation::restore_member::is_needed_for_revert(view) {
-                let cause = "this member keeps the data from before the restore; hint: run pgherd restore --finish first";
+                let cause = err!(
+                    "this member keeps the data from before the restore",
+                    hint = "run pgherd restore --finish first"
+                );
                 return Err(NodeRequestResult::Failed(cause.to_owned()));
             }
             if *force { Ok(()) } else { not_busy(view) }
@@ -75,8 +84,8 @@ pub fn validate(view: &View, request: &NodeRequest, now: Instant) -> Result<(), 
 }
 
 /// Why the running server would fail to restart with its current configuration, if it would.
-pub fn refuses_restart(view: &View) -> Option<&str> {
-    view.running()?.refuses_restart.as_deref()
+pub fn refuses_restart(view: &View) -> Option<&Error> {
+    view.running()?.refuses_restart.as_ref()
 }
 
 /// Checks that no operation or other request is in progress.
@@ -158,18 +167,22 @@ pub fn restart_ended(view: &View, now: Instant) -> Option<(Option<RequestId>, No
         .is_some_and(|p| p.serving().is_some());
     if serves && view.operation.is_none() {
         let end = refuses_restart(view).map_or(NodeRequestResult::Done, |cause| {
-            NodeRequestResult::SettingsRefused(format!(
-                "{cause}; PostgreSQL is running with the last working configuration"
-            ))
+            NodeRequestResult::SettingsRefused(cause.reword(|cause| {
+                format!("{cause}; PostgreSQL is running with the last working configuration")
+            }))
         });
         return Some((*id, end));
     }
     match view.ended.as_ref().filter(|ended| ended.at >= stopped_at) {
         Some(ended) if starts(&ended.operation) && !start_continues(ended) => {
-            let cause = ended.end.failure().unwrap_or("the start was cancelled");
+            let cause = ended
+                .end
+                .failure()
+                .cloned()
+                .unwrap_or("the start was cancelled".into());
             Some((
                 *id,
-                NodeRequestResult::Failed(format!("restart failed: {cause}")),
+                NodeRequestResult::Failed(err!("restart failed", source = cause)),
             ))
         }
         _ => overdue,

@@ -1,7 +1,7 @@
 //! The state of connection pooler pauses on one node.
 
-use alloc::{string::String, vec::Vec};
-use pgherd_types::{Instant, PauseId, PauseResponse, PoolerSettings, PoolerTarget};
+use alloc::vec::Vec;
+use pgherd_types::{Error, Instant, PauseId, PauseResponse, PoolerSettings, PoolerTarget};
 
 /// A switchover or restart for which this node, the leader, requests a pause.
 #[derive(Clone, PartialEq, Eq, Debug)]
@@ -55,5 +55,5 @@ pub struct PoolerMemory {
     pub response: Option<PauseResponse>,
     pub route: Option<Route>,
     /// Why this node's own poolers cannot be paused or pointed at the leader.
-    pub problems: Vec<String>,
+    pub problems: Vec<Error>,
 }

@@ -7,7 +7,7 @@ use crate::verdict::Verdict;
 use crate::{Reason, View};
 use alloc::{borrow::ToOwned, boxed::Box, string::String};
 use core::time::Duration;
-use pgherd_types::{Instant, OnPauseTimeout};
+use pgherd_types::{Error, Instant, OnPauseTimeout, err};
 
 /// How often a decision confirms that it still needs the pause.
 const PAUSE_CONFIRMATION_INTERVAL: Duration = Duration::from_millis(500);
@@ -18,7 +18,7 @@ pub(crate) enum Pausing {
     /// The poolers are paused as far as possible, or there are none.
     Done,
     /// Transactions exceeded the timeout, and `on_pause_timeout` gives them precedence.
-    Cancelled(String),
+    Cancelled(Error),
 }
 
 /// The next step towards pausing the clients of this primary.
@@ -52,7 +52,7 @@ pub(crate) fn pause_first(view: &View, now: Instant) -> Pausing {
             OnPauseTimeout::Continue => Pausing::Done,
             OnPauseTimeout::Cancel => {
                 let seconds = view.poolers.settings.pause_timeout.as_secs();
-                Pausing::Cancelled(format!("{awaited} did not finish within {seconds} s"))
+                Pausing::Cancelled(err!("{awaited} did not finish within {seconds} s"))
             }
         },
     }

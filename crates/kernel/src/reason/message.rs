@@ -9,8 +9,8 @@ use alloc::{
     string::{String, ToString},
     vec::Vec,
 };
-use core::fmt;
-use pgherd_types::{Lsn, MemberName, StoreDescription, Timeline};
+
+use pgherd_types::{Error, Lsn, MemberName, StoreDescription, Timeline, err};
 
 fn position((timeline, lsn): &(Option<Timeline>, Lsn)) -> String {
     match timeline {
@@ -19,281 +19,243 @@ fn position((timeline, lsn): &(Option<Timeline>, Lsn)) -> String {
     }
 }
 
-struct Message<'a>(&'a Reason, &'a StoreDescription, &'a str);
-
-impl fmt::Display for Message<'_> {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        self.0.write(f, self.1, self.2)
-    }
-}
-
 impl Reason {
     /// The `state` of a server that is broken.
     pub(crate) const BROKEN: &str = "rejects logins with a system error";
 
     /// The message, with hints for this kind of DCS.
-    pub fn message<'a>(&'a self, store: &'a StoreDescription) -> impl fmt::Display + 'a {
+    pub fn message(&self, store: &StoreDescription) -> Error {
         self.message_with(store, "pgherd failover --candidate NAME")
     }
 
     /// Like [`Self::message`], with the command for a manual failover to the member concerned.
-    pub(crate) fn message_with<'a>(
-        &'a self,
-        store: &'a StoreDescription,
-        failover: &'a str,
-    ) -> impl fmt::Display + 'a {
-        Message(self, store, failover)
-    }
-
-    fn write(
-        &self,
-        f: &mut fmt::Formatter<'_>,
-        store: &StoreDescription,
-        failover: &str,
-    ) -> fmt::Result {
+    pub(crate) fn message_with(&self, store: &StoreDescription, failover: &str) -> Error {
         match self {
-            Self::NothingKnown => f.write_str("waiting for the first health check of PostgreSQL"),
-            Self::WaitingForDcs => write!(
-                f,
-                "waiting for the first response from the DCS; hint: if this persists, check \
-                 the {store} addresses, the network and the TLS certificates",
+            Self::NothingKnown => err!("waiting for the first health check of PostgreSQL"),
+            Self::WaitingForDcs => err!(
+                "waiting for the first response from the DCS",
+                hint = "if this persists, check the {store} addresses, the network and the TLS \
+                        certificates"
             ),
-            Self::NameTaken { me, api_url } => write!(
-                f,
-                "Can't start; there is already a node named '{me}' running at {api_url}; \
-                 hint: set a unique name in the configuration file"
+            Self::NameTaken { me, api_url } => err!(
+                "Can't start; there is already a node named '{me}' running at {api_url}",
+                hint = "set a unique name in the configuration file"
             ),
-            Self::DcsNotAccessible => f.write_str("DCS is not accessible"),
+            Self::DcsNotAccessible => err!("DCS is not accessible"),
             Self::OperationInProgress {
                 name,
                 renewed: true,
-            } => write!(f, "updated leader lock during {name}"),
+            } => err!("updated leader lock during {name}"),
             Self::OperationInProgress {
                 name,
                 renewed: false,
-            } => write!(f, "{name} in progress"),
-            Self::LockLostDuring { name } => write!(f, "lost leader lock during {name}"),
+            } => err!("{name} in progress"),
+            Self::LockLostDuring { name } => err!("lost leader lock during {name}"),
             Self::StartupNotNeeded { name } => {
-                write!(f, "cancelling {name}: it is no longer needed")
+                err!("cancelling {name}: it is no longer needed")
             }
-            Self::StartTimedOut => f.write_str(
-                "stopped PostgreSQL because of startup timeout; hint: see the PostgreSQL log, \
-                 and raise primary_start_timeout if crash recovery needs more time",
+            Self::StartTimedOut => err!(
+                "stopped PostgreSQL because of startup timeout",
+                hint = "see the PostgreSQL log, and raise primary_start_timeout if crash recovery \
+                        needs more time"
             ),
-            Self::StartTimedOutAlone => f.write_str(
+            Self::StartTimedOutAlone => err!(
                 "primary start has timed out, but continuing to wait because failover is not \
                  possible",
             ),
             Self::StartingUntil { left_s } => {
-                write!(
-                    f,
-                    "PostgreSQL is still starting up, {left_s} seconds until timeout"
-                )
+                err!("PostgreSQL is still starting up, {left_s} seconds until timeout")
             }
-            Self::ServingUnmanaged => write!(
-                f,
-                "could not adopt the running PostgreSQL server: the DCS is not accessible; \
-                 leaving the server unmanaged and retrying; hint: check the {store} addresses in \
-                 the configuration",
+            Self::ServingUnmanaged => err!(
+                "could not adopt the running PostgreSQL server: the DCS is not accessible; leaving \
+                 the server unmanaged and retrying",
+                hint = "check the {store} addresses in the configuration"
             ),
-            Self::AdoptingServer => f.write_str(
-                "PostgreSQL is running as a primary and the cluster has no leader; acquiring \
-                 the leader lock to adopt the server",
+            Self::AdoptingServer => err!(
+                "PostgreSQL is running as a primary and the cluster has no leader; acquiring the \
+                 leader lock to adopt the server",
             ),
-            Self::AwaitingRegistration { by: Some(leader) } => write!(
-                f,
-                "leaving PostgreSQL unmanaged until the leader {leader} has written its \
-                 system ID to the initialize key"
+            Self::AwaitingRegistration { by: Some(leader) } => err!(
+                "leaving PostgreSQL unmanaged until the leader {leader} has written its system ID \
+                 to the initialize key"
             ),
-            Self::AwaitingRegistration { by: None } => write!(
-                f,
-                "leaving PostgreSQL unmanaged: the initialize key shows that a bootstrap is \
-                 in progress in this scope; hint: if no node is bootstrapping, remove the \
-                 key: {command}",
-                command = store.delete_command("initialize"),
+            Self::AwaitingRegistration { by: None } => err!(
+                "leaving PostgreSQL unmanaged: the initialize key shows that a bootstrap is in \
+                 progress in this scope",
+                hint = "if no node is bootstrapping, remove the key: {command}",
+                command = store.delete_command("initialize")
             ),
-            Self::NotAdopted { leader } => write!(
-                f,
-                "could not adopt the running primary: {leader} is already the leader of a \
-                 cluster with the same system ID; exiting without stopping PostgreSQL; hint: \
-                 check scope, and decide which data to keep; to join as a replica, stop this \
-                 PostgreSQL server and start pgherd again"
+            Self::NotAdopted { leader } => err!(
+                "could not adopt the running primary: {leader} is already the leader of a cluster \
+                 with the same system ID; exiting without stopping PostgreSQL",
+                hint = "check scope, and decide which data to keep; to join as a replica, stop \
+                        this PostgreSQL server and start pgherd again"
             ),
-            Self::PrimaryHasNoAgent => f.write_str(
+            Self::PrimaryHasNoAgent => err!(
                 "no initialize key in DCS, and PostgreSQL is running as a standby; leaving it \
-                 unmanaged; hint: start pgherd on its primary first",
+                 unmanaged",
+                hint = "start pgherd on its primary first"
             ),
             Self::LeftUnmanaged => {
-                f.write_str("exiting without stopping PostgreSQL, which pgherd has not adopted yet")
+                err!("exiting without stopping PostgreSQL, which pgherd has not adopted yet")
             }
-            Self::FencedLeaseRanOut => write!(
-                f,
-                "demoting self because DCS is not accessible and I was a leader: could not \
-                 renew the lease in time; hint: restore access to {store}; failsafe_mode keeps \
-                 the primary running during a DCS outage",
+            Self::FencedLeaseRanOut => err!(
+                "demoting self because DCS is not accessible and I was a leader: could not renew \
+                 the lease in time",
+                hint = "restore access to {store}; failsafe_mode keeps the primary running during \
+                        a DCS outage"
             ),
-            Self::FencedLockLost => write!(
-                f,
-                "demoted self because failed to update leader lock in DCS; hint: check \
-                 whether this host or {store} stalled, or whether the leader key was modified",
+            Self::FencedLockLost => err!(
+                "demoted self because failed to update leader lock in DCS",
+                hint = "check whether this host or {store} stalled, or whether the leader key was \
+                        modified"
             ),
             Self::FencedWithoutLock {
                 leader: Some(leader),
             } => {
-                write!(
-                    f,
+                err!(
                     "demoting self because I do not have the lock and I was a leader; the lock is \
-                 held by {leader}"
+                     held by {leader}"
                 )
             }
             Self::FencedWithoutLock { leader: None } => {
-                f.write_str("demoting self because I do not have the lock and I was a leader")
+                err!("demoting self because I do not have the lock and I was a leader")
             }
-            Self::OrphanedBackends => f.write_str(
-                "the postmaster has exited but backends are still running; terminating them; \
-                 hint: check the kernel log for the OOM killer",
+            Self::OrphanedBackends => err!(
+                "the postmaster has exited but backends are still running; terminating them",
+                hint = "check the kernel log for the OOM killer"
             ),
-            Self::ReacquiringDeletedLock => f.write_str(
-                "the leader key was deleted although its lease is still valid; reacquiring \
-                 the leader lock; hint: use pgherd switchover to change the leader",
+            Self::ReacquiringDeletedLock => err!(
+                "the leader key was deleted although its lease is still valid; reacquiring the \
+                 leader lock",
+                hint = "use pgherd switchover to change the leader"
             ),
-            Self::ReacquiringExpiredLock => f.write_str(
-                "the leader lock expired during a DCS outage while failsafe mode kept this \
-                 node primary; reacquiring the lock",
+            Self::ReacquiringExpiredLock => err!(
+                "the leader lock expired during a DCS outage while failsafe mode kept this node \
+                 primary; reacquiring the lock",
             ),
             Self::LeaderWithLock { me } => {
-                write!(f, "no action. I am ({me}), the leader with the lock")
+                err!("no action. I am ({me}), the leader with the lock")
             }
             Self::LeaderHoldsWithoutDcs { me, left_s } => {
-                write!(
-                    f,
-                    "DCS is not accessible; I am ({me}), the leader, and will demote in {left_s} \
-                 s unless access is restored"
+                err!(
+                    "DCS is not accessible; I am ({me}), the leader, and will demote in {left_s} s \
+                     unless access is restored"
                 )
             }
-            Self::LeaderWithForeignInitialize { ours, key } => write!(
-                f,
-                "system ID {key} in the initialize key does not match system ID {ours} of \
-                 this cluster; continuing as the leader, but failover is not possible; hint: \
-                 correct the initialize key"
+            Self::LeaderWithForeignInitialize { ours, key } => err!(
+                "system ID {key} in the initialize key does not match system ID {ours} of this \
+                 cluster; continuing as the leader, but failover is not possible",
+                hint = "correct the initialize key"
             ),
             Self::PromotedByLock { timeline } => {
-                write!(
-                    f,
-                    "acquired the leader lock; promoting PostgreSQL to timeline {timeline}"
-                )
+                err!("acquired the leader lock; promoting PostgreSQL to timeline {timeline}")
             }
             Self::ReservingTimeline { timeline } => {
-                write!(f, "reserving timeline {timeline} before promotion")
+                err!("reserving timeline {timeline} before promotion")
             }
             Self::DemotedEarly => {
-                f.write_str("demoting self because DCS is not accessible and I was a leader")
+                err!("demoting self because DCS is not accessible and I was a leader")
             }
-            Self::Isolated => f.write_str(
-                "could not reach the DCS or the required synchronous standbys, so another \
-                 member may have been promoted; PostgreSQL serves no clients until that is \
-                 ruled out; hint: check the network of this host",
+            Self::Isolated => err!(
+                "could not reach the DCS or the required synchronous standbys, so another member \
+                 may have been promoted; PostgreSQL serves no clients until that is ruled out",
+                hint = "check the network of this host"
             ),
             // Patroni's wording, which monitoring tools match.
-            Self::FailsafeActive { refused_by, .. } if refused_by.is_empty() => f.write_str(
-                "continue to run as a leader because failsafe mode is enabled and all members \
-                 are accessible",
+            Self::FailsafeActive { refused_by, .. } if refused_by.is_empty() => err!(
+                "continue to run as a leader because failsafe mode is enabled and all members are \
+                 accessible",
             ),
-            Self::FailsafeActive { refused_by, left_s } => write!(
-                f,
+            Self::FailsafeActive { refused_by, left_s } => err!(
                 "continue to run as a leader because failsafe mode is enabled and the last \
-                 acknowledgement by all members is still valid; no new acknowledgement from \
-                 {}; PostgreSQL will be stopped in {left_s} s; hint: restore access to {store} \
-                 or to all members",
-                list(refused_by)
+                 acknowledgement by all members is still valid; no new acknowledgement from {}; \
+                 PostgreSQL will be stopped in {left_s} s",
+                list(refused_by),
+                hint = "restore access to {store} or to all members"
             ),
-            Self::AwaitingSwitchover { me } => write!(
-                f,
-                "no action. I am ({me}), the leader with the lock; a switchover is scheduled"
-            ),
+            Self::AwaitingSwitchover { me } => {
+                err!("no action. I am ({me}), the leader with the lock; a switchover is scheduled")
+            }
             Self::AwaitingReplay => {
-                f.write_str("waiting for the candidate to replay its WAL before the switchover")
+                err!("waiting for the candidate to replay its WAL before the switchover")
             }
             Self::LookingForSuccessor => {
-                f.write_str("probing the other members for a candidate to take over as the leader")
+                err!("probing the other members for a candidate to take over as the leader")
             }
-            Self::HandingOver { kind } => write!(f, "{kind}: demoting myself"),
+            Self::HandingOver { kind } => err!("{kind}: demoting myself"),
             Self::HandoverGivenUp { cause } => {
-                write!(
-                    f,
+                err!(
                     "could not confirm that a candidate has received the shutdown checkpoint, so \
-                 this node remains the leader: {cause}"
+                     this node remains the leader",
+                    source = cause
                 )
             }
-            Self::ArchivingCutShort => f.write_str(
+            Self::ArchivingCutShort => err!(
                 "WAL archiving is delaying the restart of the leader; terminating PostgreSQL, \
-                 which will archive the remaining files after startup; hint: check why \
-                 archive_command is slow",
+                 which will archive the remaining files after startup",
+                hint = "check why archive_command is slow"
             ),
             Self::ManualRequestCleared {
                 kind,
                 cause,
                 done: _,
-            } => write!(f, "{kind}: {cause}. Cleaning up failover key"),
-            Self::Paused { what, me } => write!(f, "PAUSE: {what}. I am ({me})"),
-            Self::ReleasedBecauseStopped => f.write_str(
-                "PAUSE: removed leader lock because postgres is not running; hint: use pgherd \
-                 restart to start it as the leader again",
+            } => cause.reword(|cause| format!("{kind}: {cause}. Cleaning up failover key")),
+            Self::Paused { what, me } => what.reword(|what| format!("PAUSE: {what}. I am ({me})")),
+            Self::ReleasedBecauseStopped => err!(
+                "PAUSE: removed leader lock because postgres is not running",
+                hint = "use pgherd restart to start it as the leader again"
             ),
-            Self::ReleasedBecauseStandby => f.write_str(
-                "PAUSE: removed leader lock because postgres is not running as primary; hint: \
-                 choose a new leader with pgherd failover --candidate NAME",
+            Self::ReleasedBecauseStandby => err!(
+                "PAUSE: removed leader lock because postgres is not running as primary",
+                hint = "choose a new leader with pgherd failover --candidate NAME"
             ),
-            Self::LeftPaused => f.write_str(
-                "Leader key is not deleted and Postgresql is not stopped due paused state; \
-                 hint: start pgherd again before ending maintenance mode",
+            Self::LeftPaused => err!(
+                "Leader key is not deleted and Postgresql is not stopped due paused state",
+                hint = "start pgherd again before ending maintenance mode"
             ),
-            Self::Restarting => f.write_str("restart initiated"),
+            Self::Restarting => err!("restart initiated"),
             Self::PausingPoolers { awaits } => {
-                write!(
-                    f,
-                    "pausing PgBouncer before PostgreSQL stops: waiting for {awaits}"
-                )
+                err!("pausing PgBouncer before PostgreSQL stops: waiting for {awaits}")
             }
             Self::RestartCalledOff { cause } => {
-                write!(f, "restart cancelled, PostgreSQL is still running: {cause}")
+                err!(
+                    "restart cancelled, PostgreSQL is still running",
+                    source = cause
+                )
             }
-            Self::ScheduledRestartNotNeeded => f.write_str(
-                "scheduled restart cancelled: its conditions are not satisfied, or PostgreSQL \
-                 has been restarted since it was scheduled",
+            Self::ScheduledRestartNotNeeded => err!(
+                "scheduled restart cancelled: its conditions are not satisfied, or PostgreSQL has \
+                 been restarted since it was scheduled",
             ),
             Self::Reinitializing => {
-                f.write_str("reinitialize: stopping PostgreSQL to replace its data directory")
+                err!("reinitialize: stopping PostgreSQL to replace its data directory")
             }
-            Self::LeaderIsNotReinitialized => f.write_str(
-                "I am the leader, can not reinitialize; hint: switch over to another member \
-                 first",
+            Self::LeaderIsNotReinitialized => err!(
+                "I am the leader, can not reinitialize",
+                hint = "switch over to another member first"
             ),
             Self::SourceReplaced {
                 name,
                 source,
                 leader,
-            } => write!(
-                f,
+            } => err!(
                 "cancelling {name}: its source {source} has been replaced by {leader} as the leader"
             ),
             Self::CancellingForRequest { name } => {
-                write!(f, "cancelling {name}: reinitialization was requested")
+                err!("cancelling {name}: reinitialization was requested")
             }
             Self::DeferringToCandidate { candidate } => {
-                write!(
-                    f,
+                err!(
                     "following a different leader because i am not the healthiest node: \
-                 {candidate} is the requested candidate"
+                     {candidate} is the requested candidate"
                 )
             }
-            Self::DeferringToPeer { to } => write!(
-                f,
+            Self::DeferringToPeer { to } => err!(
                 "following a different leader because i am not the healthiest node: this node \
                  defers to {to}"
             ),
-            Self::WalStillArrives { me } => write!(
-                f,
+            Self::WalStillArrives { me } => err!(
                 "My ({me}) wal position moved since last heart beat loop, waiting before the \
                  leader race"
             ),
@@ -301,46 +263,43 @@ impl Reason {
                 ours: Some(ours),
                 latest,
             } => {
-                write!(
-                    f,
-                    "My timeline {ours} is behind last known cluster timeline {latest}; hint: \
-                 start a member that is on the latest timeline, or accept the data loss with \
-                 {failover}"
+                err!(
+                    "My timeline {ours} is behind last known cluster timeline {latest}",
+                    hint = "start a member that is on the latest timeline, or accept the data loss \
+                            with {failover}"
                 )
             }
             Self::TimelineBehind { ours: None, .. } => {
-                f.write_str("Can not figure out my timeline")
+                err!("Can not figure out my timeline")
             }
             Self::WatchdogLostWhileLeading => {
-                f.write_str("Demoting self because watchdog could not be activated")
+                err!("Demoting self because watchdog could not be activated")
             }
-            Self::PromotionRefused => f.write_str(
-                "Promotion cancelled because the pre-promote script failed; hint: see the \
-                 output of the script in the log",
+            Self::PromotionRefused => err!(
+                "Promotion cancelled because the pre-promote script failed",
+                hint = "see the output of the script in the log"
             ),
-            Self::PromotionRefusedLately => f.write_str(
-                "backoff: skip leader race after pre_promote script failure and releasing the \
-                 lock voluntarily",
+            Self::PromotionRefusedLately => err!(
+                "backoff: skip leader race after pre_promote script failure and releasing the lock \
+                 voluntarily",
             ),
-            Self::RunningPrePromote => f.write_str(
-                "preparing for promotion: running the pre_promote script, if one is \
-                 configured",
+            Self::RunningPrePromote => err!(
+                "preparing for promotion: running the pre_promote script, if one is configured"
             ),
-            Self::PromotionBackoff { failures } => write!(
-                f,
-                "delaying the next promotion because PostgreSQL failed as the primary \
-                 (failure {failures}); hint: see the PostgreSQL log"
+            Self::PromotionBackoff { failures } => err!(
+                "delaying the next promotion because PostgreSQL failed as the primary (failure \
+                 {failures})",
+                hint = "see the PostgreSQL log"
             ),
             Self::DiskUnfitForPrimary => {
-                f.write_str("a disk of PostgreSQL is full, failing or unresponsive")
+                err!("a disk of PostgreSQL is full, failing or unresponsive")
             }
-            Self::Ineligible { cause } => write!(f, "not eligible for promotion: {cause}"),
+            Self::Ineligible { cause } => err!("not eligible for promotion", source = cause),
             Self::AwaitingFence {
                 holder: Some(holder),
                 left_s,
                 is_unexpected: false,
-            } => write!(
-                f,
+            } => err!(
                 "{holder} no longer holds the leader lock; waiting up to {left_s} s for \
                  confirmation that it has stopped accepting writes"
             ),
@@ -348,358 +307,329 @@ impl Reason {
                 holder: Some(holder),
                 left_s,
                 is_unexpected: true,
-            } => write!(
-                f,
-                "the leader lock of {holder} vanished without expiring or being released; \
-                 waiting up to {left_s} s until {holder} is fenced, to prevent split-brain; \
-                 hint: if no operator deleted the key or revoked the lease, check the {store} \
-                 logs, and upgrade {store} if it ended the lease early"
+            } => err!(
+                "the leader lock of {holder} vanished without expiring or being released; waiting \
+                 up to {left_s} s until {holder} is fenced, to prevent split-brain",
+                hint = "if no operator deleted the key or revoked the lease, check the {store} \
+                        logs, and upgrade {store} if it ended the lease early"
             ),
             Self::AwaitingFence {
                 holder: None,
                 left_s,
                 ..
-            } => write!(
-                f,
+            } => err!(
                 "the cluster has no leader, but this standby is still connected to a primary; \
-                 waiting up to {left_s} s until that primary is fenced, to prevent \
-                 split-brain"
+                 waiting up to {left_s} s until that primary is fenced, to prevent split-brain"
             ),
-            Self::VerifyingWal => f.write_str(
-                "comparing the local WAL with the positions of the other members before \
-                 starting as the primary",
+            Self::VerifyingWal => err!(
+                "comparing the local WAL with the positions of the other members before starting \
+                 as the primary",
             ),
-            Self::DcsRolledBack { missing } => write!(
-                f,
-                "{store} has gone back in time and no longer shows which member has every \
-                 commit; waiting for the WAL position of {}; hint: start every member, or accept \
-                 possible data loss with {failover}",
-                list(missing)
+            Self::DcsRolledBack { missing } => err!(
+                "{store} has gone back in time and no longer shows which member has every commit; \
+                 waiting for the WAL position of {}",
+                list(missing),
+                hint = "start every member, or accept possible data loss with {failover}"
             ),
-            Self::ReleasingOutdatedLock => write!(
-                f,
-                "the leader key names this member, but may stem from an earlier term; {store} \
-                 may have been restored from a backup; releasing the lock for an election"
+            Self::ReleasingOutdatedLock => err!(
+                "the leader key names this member, but may stem from an earlier term; {store} may \
+                 have been restored from a backup; releasing the lock for an election"
             ),
-            Self::UnrecordedTimeline { peer, timeline } => write!(
-                f,
-                "{peer} is on timeline {timeline}, which {store} does not record; {store} may \
-                 have been restored from a backup; postponing the promotion until {peer} has \
-                 updated its member key"
+            Self::UnrecordedTimeline { peer, timeline } => err!(
+                "{peer} is on timeline {timeline}, which {store} does not record; {store} may have \
+                 been restored from a backup; postponing the promotion until {peer} has updated \
+                 its member key"
             ),
-            Self::WalLost { end, flushed } => write!(
-                f,
-                "the local WAL ends at {end}, but this member had flushed up to {flushed}; \
-                 the data directory may have been restored from a snapshot; hint: start a \
-                 member that has this WAL, or accept the data loss with {failover}"
+            Self::WalLost { end, flushed } => err!(
+                "the local WAL ends at {end}, but this member had flushed up to {flushed}; the \
+                 data directory may have been restored from a snapshot",
+                hint = "start a member that has this WAL, or accept the data loss with {failover}"
             ),
-            Self::ArchiveSuspended => write!(
-                f,
-                "the archive may have more WAL, but is suspended until after_upgrade has succeeded; \
-                 hint: see the agent's log, or accept the data loss with {failover}",
+            Self::ArchiveSuspended => err!(
+                "the archive may have more WAL, but is suspended until after_upgrade has succeeded",
+                hint = "see the agent's log, or accept the data loss with {failover}"
             ),
-            Self::WatchdogUnusable => f.write_str("Watchdog device is not usable"),
+            Self::WatchdogUnusable => err!("Watchdog device is not usable"),
             Self::FailsafeAcknowledged { to } => {
-                write!(
-                    f,
-                    "no leader race: {to} is running as the leader in failsafe mode, and this \
-                 node has acknowledged it; hint: restore the leader's access to {store}"
+                err!(
+                    "no leader race: {to} is running as the leader in failsafe mode, and this node \
+                     has acknowledged it",
+                    hint = "restore the leader's access to {store}"
                 )
             }
-            Self::NotInFailsafeTopology => write!(
-                f,
-                "no leader race: failsafe mode is enabled and I am not in the failsafe \
-                 topology at this address; hint: check that no other node has my name, and start a \
-                 member that is in the topology; if the last primary is certainly down, accept \
-                 possible data loss with {failover}",
+            Self::NotInFailsafeTopology => err!(
+                "no leader race: failsafe mode is enabled and I am not in the failsafe topology at \
+                 this address",
+                hint = "check that no other node has my name, and start a member that is in the \
+                        topology; if the last primary is certainly down, accept possible data loss \
+                        with {failover}"
             ),
-            Self::AddressChanged { members } => write!(
-                f,
+            Self::AddressChanged { members } => err!(
                 "no leader race: no leader has registered the new address of {}, which may be an \
-                 outdated copy of that member; hint: start any member that is down; if the data \
-                 is current and no two nodes have the same name, run {failover}",
-                list(members)
+                 outdated copy of that member",
+                list(members),
+                hint = "start any member that is down; if the data is current and no two nodes \
+                        have the same name, run {failover}"
             ),
-            Self::FailsafeAckUnknown => f.write_str(
-                "no leader race yet: this agent may have acknowledged a leader in failsafe \
-                 mode before it was restarted; waiting until ttl has elapsed",
+            Self::FailsafeAckUnknown => err!(
+                "no leader race yet: this agent may have acknowledged a leader in failsafe mode \
+                 before it was restarted; waiting until ttl has elapsed",
             ),
             Self::AwaitingCheckpoint { leader } => {
-                write!(f, "Waiting for checkpoint on {leader} before rewind")
+                err!("Waiting for checkpoint on {leader} before rewind")
             }
             Self::Rewinding { leader, found } => {
-                write!(f, "running pg_rewind from {leader}; {}", found.text)
+                err!("running pg_rewind from {leader}; {}", found.text)
             }
             Self::ReplacingDiverged { found, .. } => {
-                write!(
-                    f,
-                    "reinitializing due to diverged timelines; {}",
-                    found.text
-                )
+                err!("reinitializing due to diverged timelines; {}", found.text)
             }
             Self::GivingUpKey => {
-                f.write_str("releasing the leader lock; the DCS has not confirmed the release yet")
+                err!("releasing the leader lock; the DCS has not confirmed the release yet")
             }
-            Self::StoppedToFailOver => f.write_str(
-                "stopped PostgreSQL to fail over after a crash or a hang; hint: see the PostgreSQL log",
+            Self::StoppedToFailOver => err!(
+                "stopped PostgreSQL to fail over after a crash or a hang",
+                hint = "see the PostgreSQL log"
             ),
-            Self::RecoveryTooSlow => f.write_str(
-                "crash recovery is expected to take longer than a failover; stopping PostgreSQL \
-                 to fail over; hint: set primary_start_timeout to wait for the recovery instead",
+            Self::RecoveryTooSlow => err!(
+                "crash recovery is expected to take longer than a failover; stopping PostgreSQL to \
+                 fail over",
+                hint = "set primary_start_timeout to wait for the recovery instead"
             ),
-            Self::SteppingDownStalled { state } => write!(
-                f,
+            Self::SteppingDownStalled { state } => err!(
                 "PostgreSQL {state}, and another member is eligible for promotion; stopping \
-                 PostgreSQL to fail over; hint: see the PostgreSQL log"
+                 PostgreSQL to fail over",
+                hint = "see the PostgreSQL log"
             ),
-            Self::RestartingStalled { state } => write!(
-                f,
-                "PostgreSQL {state}; restarting it; hint: see the PostgreSQL log"
+            Self::RestartingStalled { state } => err!(
+                "PostgreSQL {state}; restarting it",
+                hint = "see the PostgreSQL log"
             ),
-            Self::SteppingDownUnresponsive => f.write_str(
+            Self::SteppingDownUnresponsive => err!(
                 "PostgreSQL is not responding and another member is eligible for promotion; \
-                 stopping PostgreSQL to fail over; hint: check for hung storage and for \
-                 memory or CPU exhaustion",
+                 stopping PostgreSQL to fail over",
+                hint = "check for hung storage and for memory or CPU exhaustion"
             ),
-            Self::DiskHangs { disk } => write!(
-                f,
+            Self::DiskHangs { disk } => err!(
                 "the disk of {} is unresponsive and another member is eligible for promotion; \
-                 letting the lease expire unless the disk recovers; hint: check the storage",
-                disk.directory()
+                 letting the lease expire unless the disk recovers",
+                disk.directory(),
+                hint = "check the storage"
             ),
-            Self::DiskPreventsStart { disk } => write!(
-                f,
-                "could not start PostgreSQL: the disk of {} is full or failing; failing over \
-                 to another member; hint: free disk space or repair the disk",
-                disk.directory()
+            Self::DiskPreventsStart { disk } => err!(
+                "could not start PostgreSQL: the disk of {} is full or failing; failing over to \
+                 another member",
+                disk.directory(),
+                hint = "free disk space or repair the disk"
             ),
-            Self::DiskFailedAlone { disk, cause } => write!(
-                f,
-                "could not write to the disk of {}, and failover is not possible: {cause}; \
-                 hint: free disk space or repair the disk",
-                disk.directory()
+            Self::DiskFailedAlone { disk, cause } => err!(
+                "could not write to the disk of {}, and failover is not possible",
+                disk.directory(),
+                source = cause,
+                hint = "free disk space or repair the disk"
             ),
-            Self::NotAllowedToPromote => f.write_str(
-                "following a different leader because I am not allowed to promote; hint: see \
-                 the tags nofailover and failover_priority",
+            Self::NotAllowedToPromote => err!(
+                "following a different leader because I am not allowed to promote",
+                hint = "see the tags nofailover and failover_priority"
             ),
-            Self::StandbyLeaderWithLock { me } => write!(
-                f,
-                "no action. I am ({me}), the standby leader with the lock"
-            ),
+            Self::StandbyLeaderWithLock { me } => {
+                err!("no action. I am ({me}), the standby leader with the lock")
+            }
             Self::PromotedToStandbyLeader => {
-                f.write_str("promoted self to a standby leader because i had the session lock")
+                err!("promoted self to a standby leader because i had the session lock")
             }
             Self::StartingAsStandbyLeader => {
-                f.write_str("starting as a standby leader because i had the session lock")
+                err!("starting as a standby leader because i had the session lock")
             }
-            Self::DemotingToStandbyCluster => f.write_str(
-                "demoting to a standby cluster: cannot be a real primary in a standby cluster",
-            ),
+            Self::DemotingToStandbyCluster => {
+                err!("demoting to a standby cluster: cannot be a real primary in a standby cluster",)
+            }
             Self::PublishingShutdownCheckpoint => {
-                f.write_str("publishing the position of the shutdown checkpoint")
+                err!("publishing the position of the shutdown checkpoint")
             }
-            Self::LeavingRemotePrimary => f.write_str("stopping replication before promotion"),
-            Self::ComparingWithRemotePrimary => f.write_str(
-                "running pg_rewind from the remote primary: this node was a primary and may \
-                 have diverged",
+            Self::LeavingRemotePrimary => err!("stopping replication before promotion"),
+            Self::ComparingWithRemotePrimary => err!(
+                "running pg_rewind from the remote primary: this node was a primary and may have \
+                 diverged",
             ),
-            Self::WaitingForStandbyLeader => f.write_str(
-                "waiting for standby_leader to bootstrap; hint: if this persists, check that \
-                 the remote primary accepts replication connections",
+            Self::WaitingForStandbyLeader => err!(
+                "waiting for standby_leader to bootstrap",
+                hint = "if this persists, check that the remote primary accepts replication \
+                        connections"
             ),
             Self::BootstrappingStandbyLeader => {
-                f.write_str("trying to bootstrap a new standby leader")
+                err!("trying to bootstrap a new standby leader")
             }
-            Self::AwaitingProof => write!(f, "verifying ownership of the leader lock in {store}"),
-            Self::AwaitingSuccessor => f.write_str(
-                "waiting for a successor to acquire the leader lock before starting as a \
-                 secondary",
+            Self::AwaitingProof => err!("verifying ownership of the leader lock in {store}"),
+            Self::AwaitingSuccessor => err!(
+                "waiting for a successor to acquire the leader lock before starting as a secondary",
             ),
             Self::AwaitingOwnPosition => {
-                f.write_str("leader race: determining the local WAL position")
+                err!("leader race: determining the local WAL position")
             }
             Self::AskingPeers => {
-                f.write_str("leader race: requesting the WAL positions of the other members")
+                err!("leader race: requesting the WAL positions of the other members")
             }
             Self::AwaitingPeerPosition { peer } => {
-                write!(
-                    f,
+                err!(
                     "leader race: {peer} has not reported a current WAL position since the leader \
-                 was lost; retrying"
+                     was lost; retrying"
                 )
             }
             Self::PeersUnreadable { peers } => {
                 let peers: Vec<String> = peers
                     .iter()
-                    .map(|(name, cause)| format!("{name} ({cause})"))
+                    .map(|(name, cause)| format!("{name} ({})", cause.cause()))
                     .collect();
-                write!(
-                    f,
+                err!(
                     "leader race: could not get the WAL position of {}; retrying for 2 s, then \
-                 using the positions in the member keys; hint: check restapi.certfile, \
-                 ctl.cacert and restapi.connect_address",
-                    peers.join(", ")
+                     using the positions in the member keys",
+                    peers.join(", "),
+                    hint = "check restapi.certfile, ctl.cacert and restapi.connect_address"
                 )
             }
-            Self::PrimaryStillAlive { peer } => write!(
-                f,
-                "Primary ({peer}) is still alive; hint: check whether it has lost access to \
-                 {store} or was started manually"
+            Self::PrimaryStillAlive { peer } => err!(
+                "Primary ({peer}) is still alive",
+                hint = "check whether it has lost access to {store} or was started manually"
             ),
-            Self::CatchingUp { peer } => write!(
-                f,
-                "leader race: streaming the missing WAL from {peer}, which cannot be promoted; \
-                 hint: if this does not end, make {peer} eligible, as by removing its tag nofailover"
+            Self::CatchingUp { peer } => err!(
+                "leader race: streaming the missing WAL from {peer}, which cannot be promoted",
+                hint =
+                    "if this does not end, make {peer} eligible, as by removing its tag nofailover"
             ),
-            Self::PeerAhead { peer, theirs, ours } => write!(
-                f,
-                "following a different leader because i am not the healthiest node: Wal \
-                 position of {peer} ({}) is ahead of my wal position ({})",
+            Self::PeerAhead { peer, theirs, ours } => err!(
+                "following a different leader because i am not the healthiest node: Wal position \
+                 of {peer} ({}) is ahead of my wal position ({})",
                 position(theirs),
                 position(ours)
             ),
-            Self::PeerHasSlots { peer, slots } => write!(
-                f,
-                "following a different leader because i am not the healthiest node: {peer} \
-                 has an equally tolerable WAL position and safe logical slots that this node \
-                 lacks: {}",
+            Self::PeerHasSlots { peer, slots } => err!(
+                "following a different leader because i am not the healthiest node: {peer} has an \
+                 equally tolerable WAL position and safe logical slots that this node lacks: {}",
                 slots.join(", ")
             ),
-            Self::PeerInPreferredSite { peer } => write!(
-                f,
-                "following a different leader because i am not the healthiest node: {peer} \
-                 has equally tolerable WAL position and is in the preferred site"
+            Self::PeerInPreferredSite { peer } => err!(
+                "following a different leader because i am not the healthiest node: {peer} has \
+                 equally tolerable WAL position and is in the preferred site"
             ),
-            Self::ReturningToSite { site, candidate } => write!(
-                f,
+            Self::ReturningToSite { site, candidate } => err!(
                 "requesting a switchover to {candidate}, so that the primary stays in site {site}"
             ),
-            Self::PeerPreferred { peer, theirs, ours } => write!(
-                f,
-                "following a different leader because i am not the healthiest node: {peer} \
-                 has equally tolerable WAL position and priority {theirs}, while this node \
-                 has priority {ours}"
+            Self::PeerPreferred { peer, theirs, ours } => err!(
+                "following a different leader because i am not the healthiest node: {peer} has \
+                 equally tolerable WAL position and priority {theirs}, while this node has \
+                 priority {ours}"
             ),
             Self::NotSynchronous {
                 bar: Bar::NotListed,
                 members,
-            } => write!(
-                f,
-                "not healthy enough for leader race: I am not in the sync key; hint: start a \
-                 member that is listed there ({}), or accept the data loss with pgherd \
-                 failover --candidate",
+            } => err!(
+                "not healthy enough for leader race: I am not in the sync key",
+                hint = "start a member that is listed there ({}), or accept the data loss with \
+                        pgherd failover --candidate",
                 list(members)
             ),
             Self::NotSynchronous {
                 bar: Bar::NotInLastKey,
                 members,
-            } => write!(
-                f,
-                "not healthy enough for leader race: the sync key was deleted, and I was not \
-                 in it; hint: start a member that was listed there ({}), or accept the data \
-                 loss with {failover}",
+            } => err!(
+                "not healthy enough for leader race: the sync key was deleted, and I was not in it",
+                hint = "start a member that was listed there ({}), or accept the data loss with \
+                        {failover}",
                 list(members)
             ),
             Self::NotSynchronous {
                 bar: Bar::KeyUnreadable,
                 members,
-            } => write!(
-                f,
-                "not healthy enough for leader race: could not parse the sync key; hint: \
-                 start a member of the last valid key ({}), which will repair it",
+            } => err!(
+                "not healthy enough for leader race: could not parse the sync key",
+                hint = "start a member of the last valid key ({}), which will repair it",
                 list(members)
             ),
             Self::QuorumNotReached {
                 votes,
                 needed,
                 missing,
-            } => write!(
-                f,
-                "not healthy enough for leader race: quorum not reached (votes: {votes}, \
-                 required: {needed}, unreachable: {}); hint: start more of the members that \
-                 are listed in the sync key",
-                list(missing)
+            } => err!(
+                "not healthy enough for leader race: quorum not reached (votes: {votes}, required: \
+                 {needed}, unreachable: {})",
+                list(missing),
+                hint = "start more of the members that are listed in the sync key"
             ),
-            Self::PreparingSynchronous { step } => write!(
-                f,
-                "preparing synchronous replication before promotion: {step}"
-            ),
-            Self::ClearingSyncKey => f.write_str(
+            Self::PreparingSynchronous { step } => {
+                err!("preparing synchronous replication before promotion: {step}")
+            }
+            Self::ClearingSyncKey => err!(
                 "commits were waiting for a standby when PostgreSQL stopped; removing the standbys \
                  from the sync key until they have caught up",
             ),
-            Self::PostponingPromotion => f.write_str(
+            Self::PostponingPromotion => err!(
                 "Postponing promotion because synchronous replication state was updated by \
                  somebody else",
             ),
-            Self::Upgrading { step } => write!(f, "major upgrade: {step}"),
-            Self::PointInTimeRecovery { step } => write!(f, "restore: {step}"),
-            Self::DataPrecedesRestore => f.write_str(
+            Self::Upgrading { step } => err!("major upgrade: {step}"),
+            Self::PointInTimeRecovery { step } => err!("restore: {step}"),
+            Self::DataPrecedesRestore => err!(
                 "the data directory is from before a restore, and the operation key no longer \
-                 shows whether it is needed; hint: to discard the data, run pgherd reinit",
+                 shows whether it is needed",
+                hint = "to discard the data, run pgherd reinit"
             ),
             Self::KeepsPreviousData => {
-                f.write_str("keeping the previous data until pgherd restore --finish or --revert")
+                err!("keeping the previous data until pgherd restore --finish or --revert")
             }
-            Self::KeptOnOldVersion { version } => write!(
-                f,
-                "kept on PostgreSQL {version} until pgherd upgrade --confirm or --revert"
-            ),
+            Self::KeptOnOldVersion { version } => {
+                err!("kept on PostgreSQL {version} until pgherd upgrade --confirm or --revert")
+            }
             Self::AwaitingSyncRelease => {
-                f.write_str("Waiting for primary to release us from synchronous standby")
+                err!("Waiting for primary to release us from synchronous standby")
             }
             Self::LagTooLarge {
                 lag_bytes,
                 limit_bytes,
             } => {
-                write!(
-                    f,
+                err!(
                     "My wal position exceeds maximum replication lag: {lag_bytes} bytes, \
-                 maximum_lag_on_failover is {limit_bytes}; hint: start a more advanced \
-                 member or make it eligible, or accept the data loss with {failover}"
+                     maximum_lag_on_failover is {limit_bytes}",
+                    hint = "start a more advanced member or make it eligible, or accept the data \
+                            loss with {failover}"
                 )
             }
             Self::Acquiring => {
-                f.write_str("leader race: I am the healthiest node, acquiring the lock")
+                err!("leader race: I am the healthiest node, acquiring the lock")
             }
             Self::AcquireRefused { cause: Some(cause) } => {
-                write!(
-                    f,
-                    "could not acquire the leader lock in {store}; retrying: {cause}"
+                err!(
+                    "could not acquire the leader lock in {store}; retrying",
+                    source = cause
                 )
             }
-            Self::WriteRefused { key, cause } => write!(
-                f,
-                "could not write the key {key} to {store}, and cannot continue without it; retrying: {cause}"
+            Self::WriteRefused { key, cause } => err!(
+                "could not write the key {key} to {store}, and cannot continue without it; retrying",
+                source = cause
             ),
             Self::AcquireRefused { cause: None } => {
-                f.write_str("following new leader after trying and failing to obtain lock")
+                err!("following new leader after trying and failing to obtain lock")
             }
             Self::ScheduledRestartWouldFail { cause } => {
-                write!(
-                    f,
+                err!(
                     "scheduled restart cancelled because PostgreSQL would not start with its \
-                 current configuration: {cause}; hint: correct the configuration and schedule \
-                 the restart again"
+                     current configuration",
+                    source = cause,
+                    hint = "correct the configuration and schedule the restart again"
                 )
             }
             Self::AwaitingCandidate {
                 candidate: Some(name),
             } => {
-                write!(
-                    f,
-                    "waiting for {name} to start streaming before transferring leadership"
-                )
+                err!("waiting for {name} to start streaming before transferring leadership")
             }
-            Self::AwaitingCandidate { candidate: None } => f.write_str(
-                "waiting for a candidate to start streaming before transferring leadership",
-            ),
+            Self::AwaitingCandidate { candidate: None } => {
+                err!("waiting for a candidate to start streaming before transferring leadership",)
+            }
             Self::NotStreaming { me, leader, cause } => {
-                write!(
-                    f,
-                    "I am ({me}), a secondary of the leader ({leader}), but not receiving WAL: \
-                 {cause}"
+                err!(
+                    "I am ({me}), a secondary of the leader ({leader}), but not receiving WAL",
+                    source = cause
                 )
             }
             Self::Following {
@@ -712,113 +642,103 @@ impl Reason {
                 } else {
                     "a leader"
                 };
-                write!(
-                    f,
-                    "no action. I am ({me}), a secondary, and following {what} ({leader})"
-                )
+                err!("no action. I am ({me}), a secondary, and following {what} ({leader})")
             }
             Self::AwaitingOtherSlots { slots } => {
-                write!(
-                    f,
+                err!(
                     "waiting for the primary to publish logical slots {}, so that all slots are \
-                 copied in one restart",
+                     copied in one restart",
                     quoted(slots)
                 )
             }
-            Self::CopyingSlots { slots } => write!(
-                f,
-                "Copying logical slots {} from the primary",
-                quoted(slots)
-            ),
-            Self::ReplicationSuspended { leader } => write!(
-                f,
+            Self::CopyingSlots { slots } => {
+                err!("Copying logical slots {} from the primary", quoted(slots))
+            }
+            Self::ReplicationSuspended { leader } => err!(
                 "the leader {leader} is unresponsive or has resigned; suspending replication from \
                  it so that another member can be promoted"
             ),
             Self::ChangingUpstream { leader } => {
-                write!(f, "changing primary_conninfo to follow {leader}")
+                err!("changing primary_conninfo to follow {leader}")
             }
             Self::UpstreamLacksWal { upstream, leader } => {
-                write!(
-                    f,
+                err!(
                     "{upstream} does not have the WAL that this standby needs; replicating from \
-                 {leader} until this standby has caught up"
+                     {leader} until this standby has caught up"
                 )
             }
-            Self::WalRemoved { leader } => write!(
-                f,
-                "the leader {leader} has removed WAL that this standby needs; the standby \
-                 will be reinitialized unless restore_command supplies the WAL"
+            Self::WalRemoved { leader } => err!(
+                "the leader {leader} has removed WAL that this standby needs; the standby will be \
+                 reinitialized unless restore_command supplies the WAL"
             ),
-            Self::ReplayHeldUp { cause } => write!(
-                f,
-                "{cause}; PostgreSQL will be restarted once the other standbys are running"
-            ),
-            Self::RestartingToReplay { cause } => write!(f, "{cause}; restarting PostgreSQL"),
-            Self::LeaderKeyWithoutMember { leader } => write!(
-                f,
+            Self::ReplayHeldUp { cause } => cause.reword(|cause| {
+                format!("{cause}; PostgreSQL will be restarted once the other standbys are running")
+            }),
+            Self::RestartingToReplay { cause } => {
+                cause.reword(|cause| format!("{cause}; restarting PostgreSQL"))
+            }
+            Self::LeaderKeyWithoutMember { leader } => err!(
                 "the leader key names {leader}, which has no member key; waiting until {leader} \
                  publishes one or the lock expires"
             ),
-            Self::LeaderKeyWithoutLease { leader } => write!(
-                f,
-                "the leader key names {leader} but has no lease, so it will never expire; \
-                 hint: if {leader} is not running, remove the key: {command}",
+            Self::LeaderKeyWithoutLease { leader } => err!(
+                "the leader key names {leader} but has no lease, so it will never expire",
+                hint = "if {leader} is not running, remove the key: {command}",
                 command = store.delete_command("leader")
             ),
             Self::LeaderKeyNamesUsButIsNotOurs { me } => {
-                write!(
-                    f,
+                err!(
                     "the leader key names {me} but is attached to another agent's lease; waiting \
-                 for it to expire; hint: if this persists, check whether two nodes have the \
-                 same name"
+                     for it to expire",
+                    hint = "if this persists, check whether two nodes have the same name"
                 )
             }
-            Self::RemovingKeyWithoutLease => f.write_str(
-                "the leader key names this node but has no lease, which blocks leader \
-                 elections; removing the key; hint: do not write the leader key manually",
+            Self::RemovingKeyWithoutLease => err!(
+                "the leader key names this node but has no lease, which blocks leader elections; \
+                 removing the key",
+                hint = "do not write the leader key manually"
             ),
-            Self::CheckingDivergence(found) => write!(
-                f,
+            Self::CheckingDivergence(found) => err!(
                 "the data directory appears to have diverged; checking again before stopping \
                  PostgreSQL: {}",
                 found.text
             ),
             Self::Diverged(Diverged {
                 text, remark: None, ..
-            }) => f.write_str(text),
+            }) => text.into(),
             Self::Diverged(Diverged {
                 text,
                 remark: Some(remark),
                 ..
-            }) => write!(f, "{text} ({remark})"),
+            }) => remark.reword(|remark| format!("{text} ({remark})")),
             Self::DivergenceUnknown { cause } => {
-                write!(f, "not starting the former primary yet: {cause}")
+                err!("not starting the former primary yet: {cause}")
             }
-            Self::UnregisteredStandby => f.write_str(
+            Self::UnregisteredStandby => err!(
                 "not starting this standby: the DCS has no initialize key, and another member may \
-                 have newer data; hint: start pgherd on the primary or, if no member has newer \
-                 data, start this standby with pg_ctl so that it can be promoted",
+                 have newer data",
+                hint = "start pgherd on the primary or, if no member has newer data, start this \
+                        standby with pg_ctl so that it can be promoted"
             ),
-            Self::WaitingForLeaderToBootstrap => f.write_str(
-                "waiting for leader to bootstrap; hint: if this persists, start a member that \
-                 has data or, for a new cluster, add a bootstrap section on one node",
+            Self::WaitingForLeaderToBootstrap => err!(
+                "waiting for leader to bootstrap",
+                hint = "if this persists, start a member that has data or, for a new cluster, add \
+                        a bootstrap section on one node"
             ),
             Self::BootstrapRace => {
-                f.write_str("trying to acquire the initialize key to bootstrap a new cluster")
+                err!("trying to acquire the initialize key to bootstrap a new cluster")
             }
-            Self::Bootstrapping => f.write_str("trying to bootstrap a new cluster"),
-            Self::BootstrapFailed => f.write_str(
-                "removing initialize key after failed attempt to bootstrap the cluster; hint: \
-                 see the preceding errors in the log",
+            Self::Bootstrapping => err!("trying to bootstrap a new cluster"),
+            Self::BootstrapFailed => err!(
+                "removing initialize key after failed attempt to bootstrap the cluster",
+                hint = "see the preceding errors in the log"
             ),
-            Self::FinishingBootstrap => f.write_str("initialized a new cluster"),
+            Self::FinishingBootstrap => err!("initialized a new cluster"),
             Self::Cloning {
                 from,
                 is_synchronous: true,
                 ..
-            } => write!(
-                f,
+            } => err!(
                 "trying to bootstrap from leader '{from}' with pg_basebackup, because other \
                  sources may lack commits that this member has acknowledged"
             ),
@@ -826,86 +746,86 @@ impl Reason {
                 from,
                 is_leader: true,
                 ..
-            } => write!(f, "trying to bootstrap from leader '{from}'"),
+            } => err!("trying to bootstrap from leader '{from}'"),
             Self::Cloning {
                 from,
                 is_leader: false,
                 ..
-            } => write!(f, "trying to bootstrap from replica '{from}'"),
-            Self::Restoring => f.write_str("trying to bootstrap (without leader)"),
-            Self::RestoreWouldLoseCommits => f.write_str(
+            } => err!("trying to bootstrap from replica '{from}'"),
+            Self::Restoring => err!("trying to bootstrap (without leader)"),
+            Self::RestoreWouldLoseCommits => err!(
                 "not restoring a backup: the sync key lists this member, and the backup may lack \
-                 commits that it has acknowledged; waiting for a leader; hint: start a member \
-                 that has the data, or accept the data loss with pgherd failover --candidate NAME; \
-                 if no member has data, set synchronous_mode to off until there is a leader",
+                 commits that it has acknowledged; waiting for a leader",
+                hint = "start a member that has the data, or accept the data loss with pgherd \
+                        failover --candidate NAME; if no member has data, set synchronous_mode to \
+                        off until there is a leader"
             ),
-            Self::AdoptingData => f.write_str(
+            Self::AdoptingData => err!(
                 "no initialize key in DCS: registering the system ID of the existing data \
                  directory",
             ),
-            Self::DataUnusable { cause } => write!(
-                f,
-                "data directory is not accessible: {cause}; hint: check its mount, owner and \
-                 permissions"
+            Self::DataUnusable { cause } => err!(
+                "data directory is not accessible",
+                source = cause,
+                hint = "check its mount, owner and permissions"
             ),
-            Self::ForeignData { ours, key } => write!(
-                f,
-                "system ID mismatch, this node belongs to a different cluster: {key} \
-                 (initialize key) != {ours} (data directory); leaving the data directory \
-                 unchanged; hint: check scope and postgresql.data_dir, or move the data \
-                 directory away to clone the leader"
+            Self::ForeignData { ours, key } => err!(
+                "system ID mismatch, this node belongs to a different cluster: {key} (initialize \
+                 key) != {ours} (data directory); leaving the data directory unchanged",
+                hint = "check scope and postgresql.data_dir, or move the data directory away to \
+                        clone the leader"
             ),
-            Self::InitializeIsGarbage => f.write_str(
-                "the initialize key does not contain a valid system ID; hint: correct the \
-                 key, or remove it if this node has the right data directory",
+            Self::InitializeIsGarbage => err!(
+                "the initialize key does not contain a valid system ID",
+                hint = "correct the key, or remove it if this node has the right data directory"
             ),
-            Self::DataEmptyWhileLeading => f.write_str(
-                "released leader key voluntarily as data dir empty and currently leader",
-            ),
+            Self::DataEmptyWhileLeading => {
+                err!("released leader key voluntarily as data dir empty and currently leader",)
+            }
             Self::StartingPrimary => {
-                f.write_str("starting primary because i have the session lock")
+                err!("starting primary because i have the session lock")
             }
-            Self::StartingPrimaryAfterFailure => f.write_str("starting primary after failure"),
+            Self::StartingPrimaryAfterFailure => err!("starting primary after failure"),
             Self::StartingReadOnlyWithLock => {
-                f.write_str("starting as readonly because i had the session lock")
+                err!("starting as readonly because i had the session lock")
             }
-            Self::StartingAsSecondary => f.write_str("starting as a secondary"),
-            Self::RestartingAfterCrash { crashes } => write!(
-                f,
-                "PostgreSQL has crashed {}; starting as a secondary; hint: see the PostgreSQL \
-                 log, and check the kernel log for the OOM killer",
-                times(*crashes)
+            Self::StartingAsSecondary => err!("starting as a secondary"),
+            Self::RestartingAfterCrash { crashes } => err!(
+                "PostgreSQL has crashed {}; starting as a secondary",
+                times(*crashes),
+                hint = "see the PostgreSQL log, and check the kernel log for the OOM killer"
             ),
-            Self::CrashBackoff { crashes, delay_s } => write!(
-                f,
+            Self::CrashBackoff { crashes, delay_s } => err!(
                 "PostgreSQL has crashed {crashes} times in a row; delaying the restart by \
-                 {delay_s} s; hint: see the PostgreSQL log, and check the kernel log for the OOM \
-                 killer"
+                 {delay_s} s",
+                hint = "see the PostgreSQL log, and check the kernel log for the OOM killer"
             ),
-            Self::StartFailedReleasing { cause } => write!(
-                f,
-                "removed leader key after trying and failing to start postgres: {cause}"
-            ),
+            Self::StartFailedReleasing { cause } => {
+                err!(
+                    "removed leader key after trying and failing to start postgres",
+                    source = cause
+                )
+            }
             Self::WaitingBeforeRetry {
                 what,
                 failures,
                 cause,
             } => {
-                write!(
-                    f,
-                    "{what} failed {}; waiting before the next attempt: {cause}",
-                    times(*failures)
+                err!(
+                    "{what} failed {}; waiting before the next attempt",
+                    times(*failures),
+                    source = cause
                 )
             }
-            Self::StillStarting => f.write_str("PostgreSQL is still starting up"),
-            Self::StartHeldUp { cause } => write!(f, "PostgreSQL is still starting up: {cause}"),
-            Self::StillStopping => f.write_str("PostgreSQL is still stopping"),
-            Self::Unresponsive { cause } => write!(
-                f,
-                "PostgreSQL is not responding: {cause}; hint: check for hung storage and for \
-                 memory or CPU exhaustion"
+            Self::StillStarting => err!("PostgreSQL is still starting up"),
+            Self::StartHeldUp { cause } => err!("PostgreSQL is still starting up", source = cause),
+            Self::StillStopping => err!("PostgreSQL is still stopping"),
+            Self::Unresponsive { cause } => err!(
+                "PostgreSQL is not responding",
+                source = cause,
+                hint = "check for hung storage and for memory or CPU exhaustion"
             ),
-            Self::ShuttingDown { step } => write!(f, "shutting down: {step}"),
+            Self::ShuttingDown { step } => err!("shutting down: {step}"),
         }
     }
 }
@@ -933,8 +853,8 @@ fn quoted(names: &[String]) -> String {
 }
 
 #[cfg(test)]
-impl fmt::Display for Reason {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+impl core::fmt::Display for Reason {
+    fn fmt(&self, f: &mut core::fmt::Formatter<'_>) -> core::fmt::Result {
         self.message(&StoreDescription::default()).fmt(f)
     }
 }

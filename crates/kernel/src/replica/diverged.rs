@@ -32,7 +32,9 @@ use crate::verdict::Verdict;
 use crate::{Reason, View};
 use alloc::borrow::ToOwned;
 use core::time::Duration;
-use pgherd_types::{Cluster, ControlData, Instant, Member, MemberName, Operation, Upstream};
+use pgherd_types::{
+    Cluster, ControlData, Error, Instant, Member, MemberName, Operation, Upstream, err,
+};
 
 /// Failed `pg_rewind` attempts after which the member may be reinitialized.
 const REWINDS_MAX: u32 = 3;
@@ -40,11 +42,21 @@ const REWINDS_MAX: u32 = 3;
 /// state. A running server is stopped only if its divergence is still observed after this delay.
 const DIVERGENCE_CONFIRMATION_DELAY: Duration = Duration::from_secs(1);
 /// Neither a rewind nor a reinitialization is both allowed and possible.
-const MANUAL_REINIT_REQUIRED: &str = "automatic rewind is disabled or not possible; hint: save any data you need, \
-     then run pgherd reinit";
-const UNKNOWN_TIMELINE: &str = "the leader does not have this timeline, so this may be the only \
-     copy of its commits and it is not rewound or reinitialized automatically; hint: to discard \
-     the data, run pgherd reinit";
+fn manual_reinit_required() -> Error {
+    err!(
+        "automatic rewind is disabled or not possible",
+        hint = "save any data you need, then run pgherd reinit"
+    )
+}
+
+fn unknown_timeline() -> Error {
+    err!(
+        "the leader does not have this timeline, so this may be the only copy of its commits and \
+         it is not rewound or reinitialized automatically",
+        hint = "to discard the data, run pgherd reinit"
+    )
+}
+
 const NO_SOURCE: &str = "waiting for a running member to clone from";
 const NO_LEADER_ADDRESS: &str = "waiting for the leader to publish its address";
 
@@ -130,7 +142,7 @@ pub fn diverged(
             let cause = "the leader has not published its status yet";
             return Verdict::hold(Reason::DivergenceUnknown { cause });
         }
-        let remark = Some(UNKNOWN_TIMELINE.to_owned());
+        let remark = Some(unknown_timeline());
         return report(Diverged { remark, ..found });
     }
     let by_default = has_no_acknowledged_commit(cluster, &found) || control.rewind_interrupted;
@@ -157,7 +169,7 @@ pub fn diverged(
         policy.replace_on_divergence || half_rewound || (can_rewind && policy.replace_on_failure);
     if rewind_exhausted && may_replace {
         let Some(source) = Source::choose(view, cluster, false) else {
-            let remark = Some(NO_SOURCE.to_owned());
+            let remark = Some(NO_SOURCE.into());
             return report(Diverged { remark, ..found });
         };
         let update = ViewUpdate::Diverged(found.clone());
@@ -168,12 +180,12 @@ pub fn diverged(
         return start_unless_failing(view, now, source.operation(true), reason).with_update(update);
     }
     if !can_rewind {
-        let remark = Some(MANUAL_REINIT_REQUIRED.to_owned());
+        let remark = Some(manual_reinit_required());
         return report(Diverged { remark, ..found });
     }
     match leader.upstream() {
         None => {
-            let remark = Some(NO_LEADER_ADDRESS.to_owned());
+            let remark = Some(NO_LEADER_ADDRESS.into());
             report(Diverged { remark, ..found })
         }
         Some(from) => rewind(view, leader, from, found, failed, now),
@@ -201,8 +213,8 @@ fn rewind(
         crate::steps::backoff(view, &operation).filter(|(_, until)| now < *until)
         && failed >= REWINDS_MAX
     {
-        let cause = view.last_failure().unwrap_or_default();
-        let remark = Some(format!("pg_rewind failed {failed} times: {cause}"));
+        let cause = view.last_failure().cloned().unwrap_or_default();
+        let remark = Some(err!("pg_rewind failed {failed} times", source = cause));
         return report(Diverged { remark, ..found }).again_by(until);
     }
     rewinding(view, operation, leader.name.clone(), found, now)
@@ -385,7 +397,7 @@ mod tests {
             if let Some(running) = &view.operation {
                 let (id, end) = (
                     running.id,
-                    OperationEnd::Failed(format!("no WAL; {}", decision.reason)),
+                    OperationEnd::Failed(format!("no WAL; {}", decision.reason).into()),
                 );
                 view.apply(crate::Observation::OperationFinished { id, end }, now);
             }

@@ -143,7 +143,7 @@ mod tests {
             (s.streaming, s.stream_error) = (false, Some("wrong password".into()))
         });
         let decision = check(isolated, "Hold", "NotStreaming");
-        let shown = |write: &DcsWrite| matches!(write, DcsWrite::Member(doc) if doc.trouble.as_deref() == Some("wrong password"));
+        let shown = |write: &DcsWrite| matches!(write, DcsWrite::Member(doc) if doc.trouble.as_ref().map(ToString::to_string).as_deref() == Some("wrong password"));
         assert!(decision.upkeep.writes.iter().any(shown));
     }
 

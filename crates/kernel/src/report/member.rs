@@ -6,7 +6,7 @@ use crate::state::operator_requests::PendingRequest;
 use crate::sync::duty;
 use crate::verdict::Verdict;
 use crate::{Action, LeaderLock, View, early};
-use alloc::{borrow::ToOwned, string::ToString, vec::Vec};
+use alloc::{borrow::ToOwned, vec::Vec};
 use pgherd_types::{
     COMPATIBLE_VERSION, Instant, MemberDoc, Operation, PRODUCT_VERSION, Program, Role,
     RunningServer, Server, ServerPhase, SyncMode, Tags,
@@ -65,8 +65,7 @@ pub(crate) fn member_doc(view: &View, verdict: &Verdict, now: Instant) -> Option
         pause: view.settings.pause,
         checkpoint_pending: checkpoint_pending(view, now),
         trouble: troubles::first(view, &verdict.reason, now),
-        ineligible: table::published(view, now)
-            .map(|reason| reason.message(&view.me.store).to_string()),
+        ineligible: table::published(view, now).map(|reason| reason.message(&view.me.store)),
         dcs_rollback: view
             .rollback()
             .filter(|rollback| rollback.is_witnessed)

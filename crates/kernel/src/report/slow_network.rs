@@ -114,9 +114,9 @@ fn successors(view: &View, cluster: &Cluster) -> Vec<MemberName> {
 mod tests {
     use crate::testing::*;
     use crate::{Observation, View, decide};
-    use pgherd_types::Revision;
     use pgherd_types::postgres::WalSender;
     use pgherd_types::*;
+    use pgherd_types::{Error, Revision};
     use std::sync::Arc;
     use std::time::Duration;
 
@@ -197,7 +197,7 @@ mod tests {
         }
 
         /// What `pgherd list` shows below the table.
-        fn trouble(&self) -> Option<String> {
+        fn trouble(&self) -> Option<Error> {
             let writes = decide(&self.view, self.now).upkeep.writes;
             writes.into_iter().find_map(|write| match write {
                 DcsWrite::Member(doc) => Some(doc.trouble),
@@ -217,10 +217,21 @@ mod tests {
         let expected = "the network of this leader is slow: DCS latency is at least 300 ms \
              (8 ms from c) and standby flush lag is at least 305 ms; \
              hint: consider pgherd switchover --candidate c";
-        assert_eq!(leader.trouble().as_deref(), Some(expected));
+        assert_eq!(
+            leader
+                .trouble()
+                .as_ref()
+                .map(ToString::to_string)
+                .as_deref(),
+            Some(expected)
+        );
         leader.passes(60, 900, SLOW);
         assert_eq!(
-            leader.trouble().as_deref(),
+            leader
+                .trouble()
+                .as_ref()
+                .map(ToString::to_string)
+                .as_deref(),
             Some(expected),
             "changed latencies do not cause a write of the member key"
         );

@@ -5,12 +5,12 @@ use crate::election::race;
 use crate::report::{member, progress, slow_network, troubles};
 use crate::state::view::View;
 use crate::{Reason, early, slots};
-use alloc::{borrow::ToOwned, string::String};
+use alloc::borrow::ToOwned;
 use pgherd_types::node_status::ReasonText;
-use pgherd_types::{EarlyReport, MemberName, NodeStatus, Now, Operation};
+use pgherd_types::{EarlyReport, Error, MemberName, NodeStatus, Now, Operation};
 
 /// Prefix of every status line in maintenance mode. Patroni's tools match it.
-const PAUSE: &str = "PAUSE: ";
+const PAUSE: &str = "PAUSE";
 
 pub fn of(view: &View, reason: &Reason, now: Now) -> NodeStatus {
     let postgres = view.postgres.get();
@@ -66,12 +66,15 @@ pub fn of(view: &View, reason: &Reason, now: Now) -> NodeStatus {
     }
 }
 
-pub fn message(view: &View, member: &MemberName, reason: &Reason) -> String {
-    let text = troubles::message_about(view, member, reason);
-    if view.settings.pause && !text.starts_with(PAUSE) {
-        format!("{PAUSE}{text}")
-    } else {
-        text
+pub fn message(view: &View, member: &MemberName, reason: &Reason) -> Error {
+    let message = troubles::message_about(view, member, reason);
+    let has_prefix = matches!(
+        reason,
+        Reason::Paused { .. } | Reason::ReleasedBecauseStopped | Reason::ReleasedBecauseStandby
+    );
+    match view.settings.pause && !has_prefix {
+        true => message.context(PAUSE),
+        false => message,
     }
 }
 

@@ -3,30 +3,34 @@
 use crate::report::slow_network;
 use crate::state::requests::{LEASE, LOCK, RELEASE};
 use crate::{Reason, View, steps};
-use alloc::string::{String, ToString};
-use alloc::vec::Vec;
-use pgherd_types::{Disk, Instant, MemberName, PostgresState, SlowNetwork};
 
-/// The maximum length of the problem description in the member key.
+use alloc::vec::Vec;
+use pgherd_types::{Disk, Error, Instant, MemberName, PostgresState, SlowNetwork, err};
+
+/// Every member reads every member key. The log and `/patroni` have the full text.
 const TROUBLE_CHARS_MAX: usize = 1000;
-const WARM_STANDBY: &str = "PostgreSQL accepts no read-only sessions yet, but can replicate and be \
-    promoted; hint: wait for the end of the primary's transactions that have more than 64 \
-    subtransactions or lock a system catalog";
+fn warm_standby() -> Error {
+    err!(
+        "PostgreSQL accepts no read-only sessions yet, but can replicate and be promoted",
+        hint = "wait for the end of the primary's transactions that have more than 64 \
+                subtransactions or lock a system catalog"
+    )
+}
 
 /// The most important problem, for `pgherd_reason` in the member key.
-pub fn first(view: &View, reason: &Reason, now: Instant) -> Option<String> {
+pub fn first(view: &View, reason: &Reason, now: Instant) -> Option<Error> {
     publishable(view, reason, now)
         .next()
-        .map(|(_, text)| shortened(text))
+        .map(|(_, text)| text.truncated(TROUBLE_CHARS_MAX))
 }
 
 /// Each problem with its subject, including a refusal of the member key itself.
-pub fn all(view: &View, reason: &Reason, now: Instant) -> Vec<(&'static str, String)> {
+pub fn all(view: &View, reason: &Reason, now: Instant) -> Vec<(&'static str, Error)> {
     let store = &view.me.store;
     let own_key = view.requests.refusal("members", now).map(|cause| {
         (
             "member key",
-            format!("{store} refuses the member key: {cause}"),
+            err!("{store} refuses the member key", source = cause),
         )
     });
     publishable(view, reason, now).chain(own_key).collect()
@@ -36,7 +40,7 @@ fn publishable(
     view: &View,
     reason: &Reason,
     now: Instant,
-) -> impl Iterator<Item = (&'static str, String)> {
+) -> impl Iterator<Item = (&'static str, Error)> {
     let server = || server_trouble(view.postgres.get()?);
     let found = [
         (
@@ -48,7 +52,7 @@ fn publishable(
         ("disk", disk_trouble(view)),
         (
             "network",
-            slow_network::warning(view, now).map(SlowNetwork::to_string),
+            slow_network::warning(view, now).map(SlowNetwork::warning),
         ),
     ];
     found
@@ -57,27 +61,27 @@ fn publishable(
 }
 
 /// An operation that has failed more than once, until it succeeds or is no longer retried.
-pub fn failing_operation(view: &View, now: Instant) -> Option<String> {
+pub fn failing_operation(view: &View, now: Instant) -> Option<Error> {
     let last = view.ended.as_ref().filter(|it| it.failures > 1)?;
     let (_, retry_at) = steps::backoff(view, &last.operation)?;
     let is_retried = view.operation.is_some() || now < retry_at + view.settings.loop_wait;
     let (what, cause) = (last.operation.description(), last.end.failure()?);
-    is_retried.then(|| format!("{what} keeps failing: {cause}"))
+    is_retried.then(|| err!("{what} keeps failing", source = cause))
 }
 
 /// The message of a member's reason, in which a hint has the complete command.
-pub fn message_about(view: &View, member: &MemberName, reason: &Reason) -> String {
+pub fn message_about(view: &View, member: &MemberName, reason: &Reason) -> Error {
     let store = &view.me.store;
     match view.cluster.get() {
-        Some(cluster) => reason
-            .message_with(store, &cluster.failover_command(&view.settings, member))
-            .to_string(),
-        None => reason.message(store).to_string(),
+        Some(cluster) => {
+            reason.message_with(store, &cluster.failover_command(&view.settings, member))
+        }
+        None => reason.message(store),
     }
 }
 
 /// The reasons that `pgherd list` shows to the operator.
-fn trouble(view: &View, reason: &Reason) -> Option<String> {
+fn trouble(view: &View, reason: &Reason) -> Option<Error> {
     match reason {
         Reason::CatchingUp { .. } if !view.serving()?.wal_removed => None,
         Reason::Diverged(_)
@@ -97,12 +101,14 @@ fn trouble(view: &View, reason: &Reason) -> Option<String> {
 }
 
 /// The most important problem of a running server.
-fn server_trouble(postgres: &PostgresState) -> Option<String> {
+fn server_trouble(postgres: &PostgresState) -> Option<Error> {
     let serving = postgres.serving()?;
     let next_start = || {
         let cause = serving.refuses_restart.as_ref()?;
-        Some(format!(
-            "PostgreSQL would fail to restart: {cause}; hint: correct the configuration before the next restart"
+        Some(err!(
+            "PostgreSQL would fail to restart",
+            source = cause,
+            hint = "correct the configuration before the next restart"
         ))
     };
     let replays = || serving.replay_held_up.clone();
@@ -112,41 +118,29 @@ fn server_trouble(postgres: &PostgresState) -> Option<String> {
         .or(serving.stream_error.clone())
         .or_else(next_start)
         .or_else(replays)
-        .or_else(|| postgres.is_warm_standby().then(|| WARM_STANDBY.into()))
+        .or_else(|| postgres.is_warm_standby().then(warm_standby))
 }
 
 /// A stalled write in PostgreSQL, or else the first disk problem.
-fn disk_trouble(view: &View) -> Option<String> {
+fn disk_trouble(view: &View) -> Option<Error> {
     let mut troubles = view.disks.found.iter().filter_map(Disk::trouble);
     let running = view.running();
     let stuck_write = running.and_then(|running| running.stuck_write.clone());
-    stuck_write.or_else(|| troubles.next().map(|(_, text)| text))
+    stuck_write.or_else(|| troubles.next().map(|(_, text)| text.into()))
 }
 
 /// A request that the DCS has refused. A failed acquisition no longer matters once there is a leader.
-fn dcs_trouble(view: &View, now: Instant) -> Option<String> {
+fn dcs_trouble(view: &View, now: Instant) -> Option<Error> {
     let has_leader = view.cluster.get()?.leader.is_some();
     let store = &view.me.store;
     view.requests
         .refusals(now)
         .find_map(|(key, cause)| match key {
             LOCK if has_leader => None,
-            LOCK => Some(format!("could not acquire the leader lock: {cause}")),
-            RELEASE => Some(format!("could not release the leader lock: {cause}")),
+            LOCK => Some(err!("could not acquire the leader lock", source = cause)),
+            RELEASE => Some(err!("could not release the leader lock", source = cause)),
             // The member key could report these only after they have ended.
             LEASE | "members" => None,
-            _ => Some(format!("{store} refuses the key {key}: {cause}")),
+            _ => Some(err!("{store} refuses the key {key}", source = cause)),
         })
-}
-
-/// Every member reads every member key, so the text is truncated. The log and `/patroni` have the
-/// full text.
-fn shortened(text: String) -> String {
-    if text.chars().count() <= TROUBLE_CHARS_MAX {
-        return text;
-    }
-    text.chars()
-        .take(TROUBLE_CHARS_MAX)
-        .chain("…".chars())
-        .collect()
 }

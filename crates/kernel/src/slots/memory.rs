@@ -5,7 +5,7 @@ use alloc::collections::{BTreeMap, BTreeSet};
 use alloc::{borrow::ToOwned, string::String};
 use core::time::Duration;
 use pgherd_types::{
-    Instant, Lsn, MemberName, OperationEnd, RunningServer, SeenSlot, SlotFault, SlotReport,
+    Error, Instant, Lsn, MemberName, OperationEnd, RunningServer, SeenSlot, SlotFault, SlotReport,
     SlotSettings, SlotTarget, Timeline,
 };
 
@@ -34,7 +34,7 @@ pub struct Copies {
     /// When the last attempt began.
     pub last: Option<Instant>,
     /// The error of the last attempt.
-    pub failed: Option<String>,
+    pub failed: Option<Error>,
     /// Since when this standby has been waiting for the other configured slots.
     pub others_awaited_since: Option<Instant>,
     /// Since when this synchronous standby has needed a copy that is known to be possible.
@@ -130,7 +130,7 @@ pub struct SlotMemory {
     /// WAL positions from the members' failsafe acknowledgements.
     pub member_positions: BTreeMap<MemberName, Lsn>,
     /// Logical slots that were not safe when this node was promoted, and why.
-    pub unsafe_when_promoted: BTreeMap<String, String>,
+    pub unsafe_when_promoted: BTreeMap<String, Error>,
     /// The logical slots that this node has served as the primary, and on which timeline. They need
     /// no verification if it is promoted again before another member has been the leader.
     pub served: BTreeMap<String, Timeline>,
@@ -186,7 +186,7 @@ impl SlotMemory {
 
     pub(crate) fn copy_ended(&mut self, end: &OperationEnd) {
         self.copies.clear_pending();
-        self.copies.failed = end.failure().map(str::to_owned);
+        self.copies.failed = end.failure().cloned();
     }
 
     /// A failed check counts as a failed attempt.

@@ -5,8 +5,8 @@ use super::versions::major_version;
 use super::wanted::WantedSlots;
 use super::{unsafe_slots, wanted};
 use crate::View;
-use alloc::{borrow::ToOwned, string::String, vec::Vec};
-use pgherd_types::{Cluster, Instant, RunningServer, SeenSlot, SlotKind, SlotNote};
+use alloc::{borrow::ToOwned, vec::Vec};
+use pgherd_types::{Cluster, Error, Instant, RunningServer, SeenSlot, SlotKind, SlotNote, err};
 
 pub fn notes(view: &View, now: Instant) -> Vec<SlotNote> {
     let running = view.running();
@@ -30,7 +30,7 @@ pub fn notes(view: &View, now: Instant) -> Vec<SlotNote> {
     notes
 }
 
-fn note(slot: &str, state: &'static str, text: String) -> SlotNote {
+fn note(slot: &str, state: &'static str, text: Error) -> SlotNote {
     SlotNote {
         slot: slot.to_owned(),
         state,
@@ -50,10 +50,11 @@ fn of_slot(
         .held_bytes
         .filter(|_| view.slots.holding.contains(&slot.name))
     {
-        let text = format!(
-            "the slot retains {held} bytes of WAL (slot_wal_warning is {}); hint: check its \
-             consumer, drop the slot if it is unused, or set max_slot_wal_keep_size",
-            settings.wal_warning
+        let text = err!(
+            "the slot retains {held} bytes of WAL (slot_wal_warning is {})",
+            settings.wal_warning,
+            hint = "check its consumer, drop the slot if it is unused, or set \
+                    max_slot_wal_keep_size"
         );
         notes.push(note(&slot.name, "holds-wal", text));
     }
@@ -65,10 +66,11 @@ fn of_slot(
             || slot.synced
             || settings.drop_unknown => {}
         None => {
-            let text = format!(
-                "this {} slot is not managed by pgherd and retains WAL; hint: add it to slots or \
-                 ignore_slots, or drop it with pg_drop_replication_slot()",
-                if slot.physical { "physical" } else { "logical" }
+            let text = err!(
+                "this {} slot is not managed by pgherd and retains WAL",
+                if slot.physical { "physical" } else { "logical" },
+                hint = "add it to slots or ignore_slots, or drop it with \
+                        pg_drop_replication_slot()"
             );
             notes.push(note(&slot.name, "unknown", text));
         }
@@ -82,25 +84,31 @@ fn of_wanted(running: &RunningServer, slot: &SeenSlot, kind: &SlotKind) -> Optio
         SlotKind::Physical if !slot.physical => Some(note(
             &slot.name,
             "differs",
-            "the slot is logical, but a physical slot is required".to_owned(),
+            err!("the slot is logical, but a physical slot is required"),
         )),
         SlotKind::Logical(decoding) if !slot.decodes(decoding) => {
-            let text = "the slot's type, database or plugin does not match the configuration; \
-                pgherd recreates only inactive slots that it manages";
+            let text = err!(
+                "the slot's type, database or plugin does not match the configuration; pgherd \
+                 recreates only inactive slots that it manages"
+            );
             Some(note(&slot.name, "differs", text.to_owned()))
         }
         SlotKind::Logical(_) if slot.lost && !running.in_recovery => {
-            let text = "the slot is invalidated because required WAL or rows have been removed; \
-                hint: reinitialize its consumer and drop the slot with \
-                pg_drop_replication_slot(), and pgherd will recreate it";
+            let text = err!(
+                "the slot is invalidated because required WAL or rows have been removed",
+                hint = "reinitialize its consumer and drop the slot with \
+                        pg_drop_replication_slot(), and pgherd will recreate it"
+            );
             Some(note(&slot.name, "lost", text.to_owned()))
         }
         SlotKind::Logical(_)
             if major_version(running) >= super::versions::NATIVE_FAILOVER && !slot.failover =>
         {
-            let text = "the slot was created without failover=true, so PostgreSQL does not \
-                synchronize it to standbys; hint: drop it when its consumer allows, and \
-                pgherd will recreate it";
+            let text = err!(
+                "the slot was created without failover=true, so PostgreSQL does not synchronize it \
+                 to standbys",
+                hint = "drop it when its consumer allows, and pgherd will recreate it"
+            );
             (!running.in_recovery).then(|| note(&slot.name, "no-failover", text.to_owned()))
         }
         SlotKind::Physical | SlotKind::Logical(_) => None,
@@ -114,7 +122,7 @@ fn failing(view: &View, running: &RunningServer) -> Vec<SlotNote> {
             note(
                 name,
                 "failing",
-                format!("could not update the slot: {}", failing.fault.text),
+                err!("could not update the slot", source = &failing.fault.text),
             )
         })
         .collect()
@@ -129,7 +137,12 @@ fn not_safe(
     now: Instant,
 ) -> Vec<SlotNote> {
     let standby = unsafe_slots(view, cluster, running, now);
-    let text = |cause: &String| format!("not safe to use after a failover to this node: {cause}");
+    let text = |cause: &Error| {
+        err!(
+            "not safe to use after a failover to this node",
+            source = cause
+        )
+    };
     let mut notes: Vec<SlotNote> = standby
         .iter()
         .map(|(name, cause)| note(name, "not-safe-yet", text(cause)))
@@ -140,11 +153,10 @@ fn not_safe(
         .iter()
         .filter(|_| !running.in_recovery);
     notes.extend(promoted.map(|(name, cause)| {
-        let text = format!(
+        let text = cause.reword(|cause| format!(
             "the slot was unsafe when this node was promoted ({cause}), so its consumer may miss \
-             rows or fail; hint: compare the consumer's data with the tables, and reinitialize it \
-             if in doubt"
-        );
+             rows or fail"
+        )).with_hint("compare the consumer's data with the tables, and reinitialize it if in doubt");
         note(name, "unsafe", text)
     }));
     notes

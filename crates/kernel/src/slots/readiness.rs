@@ -2,7 +2,7 @@
 
 use alloc::collections::BTreeSet;
 use alloc::{borrow::ToOwned, string::String};
-use pgherd_types::{Instant, LeaderSlots, MemberName, SeenSlot, Timeline, Xid};
+use pgherd_types::{Error, Instant, LeaderSlots, MemberName, SeenSlot, Timeline, Xid, err};
 
 /// Valid for one promotion of one leader, and one run of the local postmaster.
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
@@ -19,7 +19,7 @@ pub struct Readiness {
     pub(super) late: BTreeSet<String>,
     pub(super) requested_at: Option<Instant>,
     /// A problem that makes every copy unsafe.
-    pub(super) obstacle: Option<String>,
+    pub(super) obstacle: Option<Error>,
 }
 
 impl Readiness {
@@ -90,15 +90,15 @@ impl Readiness {
             .map(|slot| slot.name.clone());
         self.late = logical.filter(|name| !in_time.contains(name)).collect();
         self.obstacle = match response.through {
-            None => Some(format!(
+            None => Some(err!(
                 "physical slot {through} does not exist on {}",
                 response.leader
             )),
-            Some(None) => Some(format!(
-                "{} does not retain catalog rows through slot {through} yet; hint: if this \
-                 persists, check that postgresql.auto.conf does not override hot_standby_feedback \
-                 on this or any upstream standby",
-                response.leader
+            Some(None) => Some(err!(
+                "{} does not retain catalog rows through slot {through} yet",
+                response.leader,
+                hint = "if this persists, check that postgresql.auto.conf does not override \
+                        hot_standby_feedback on this or any upstream standby"
             )),
             Some(Some(_)) => None,
         };

@@ -25,9 +25,11 @@ use super::wanted;
 use super::wanted::WantedSlots;
 use crate::View;
 use alloc::collections::{BTreeMap, BTreeSet};
-use alloc::{borrow::ToOwned, string::String};
+use alloc::string::String;
 use core::time::Duration;
-use pgherd_types::{Cluster, Decoding, Instant, RunningServer, Settings, SlotComparison, SlotKind};
+use pgherd_types::{
+    Cluster, Decoding, Error, Instant, RunningServer, Settings, SlotComparison, SlotKind, err,
+};
 
 /// While any copy is unsafe, the leader is queried at this interval or every `loop_wait`, whichever
 /// is longer.
@@ -117,28 +119,30 @@ fn obstacle(
     running: &RunningServer,
     name: &str,
     decoding: &Decoding,
-) -> Option<String> {
+) -> Option<Error> {
     let Some(slot) = running.slots.iter().find(|slot| slot.name == name) else {
         let failed = view.slots.copies.failed.as_ref();
         return Some(failed.map_or_else(
-            || "the slot does not exist on this node yet".to_owned(),
-            |cause| format!("could not copy the slot: {cause}"),
+            || err!("the slot does not exist on this node yet"),
+            |cause| err!("could not copy the slot", source = cause),
         ));
     };
     if !slot.decodes(decoding) {
-        return Some("a slot with this name has a different type, database or plugin".to_owned());
+        return Some(err!(
+            "a slot with this name has a different type, database or plugin"
+        ));
     }
     if slot.lost {
-        return Some("required WAL or rows have been removed".to_owned());
+        return Some(err!("required WAL or rows have been removed"));
     }
     if major_version(running) >= NATIVE_FAILOVER {
         return (!slot.synced)
-            .then(|| "PostgreSQL does not synchronize the slot with the primary".to_owned());
+            .then(|| err!("PostgreSQL does not synchronize the slot with the primary"));
     }
     if let Some(failing) = view.slots.failing.get(name) {
-        return Some(format!(
-            "could not advance the slot: {}",
-            failing.fault.text
+        return Some(err!(
+            "could not advance the slot",
+            source = &failing.fault.text
         ));
     }
     if view.slots.readiness.is_safe(name) {
@@ -152,11 +156,11 @@ fn obstacle(
             .readiness
             .late
             .contains(name)
-            .then(|| text.to_owned())
+            .then(|| text.into())
     };
     let cause = view.slots.readiness.obstacle.clone().or_else(late);
     Some(cause.unwrap_or_else(|| {
-        "it is not known yet whether all required catalog rows are retained".to_owned()
+        err!("it is not known yet whether all required catalog rows are retained")
     }))
 }
 
@@ -167,7 +171,7 @@ pub fn unsafe_slots(
     cluster: &Cluster,
     running: &RunningServer,
     now: Instant,
-) -> BTreeMap<String, String> {
+) -> BTreeMap<String, Error> {
     let there = |name: &String| {
         cluster.status.slots.contains_key(name)
             || running.slots.iter().any(|slot| slot.name == *name)
@@ -184,7 +188,7 @@ pub(super) fn unsafe_in_promotion(
     cluster: &Cluster,
     running: &RunningServer,
     now: Instant,
-) -> BTreeMap<String, String> {
+) -> BTreeMap<String, Error> {
     if !running.in_recovery || !view.settings.use_slots {
         return BTreeMap::new();
     }

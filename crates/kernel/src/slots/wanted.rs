@@ -5,7 +5,9 @@ use super::versions::{CAN_ADVANCE, major_version};
 use crate::View;
 use alloc::collections::BTreeMap;
 use alloc::{borrow::ToOwned, string::String, vec::Vec};
-use pgherd_types::{Cluster, Instant, Lsn, Member, RunningServer, SlotKind, SlotNote, Timeline};
+use pgherd_types::{
+    Cluster, Instant, Lsn, Member, RunningServer, SlotKind, SlotNote, Timeline, err,
+};
 
 /// A slot that should exist here.
 #[derive(Clone, PartialEq, Eq, Debug)]
@@ -81,9 +83,9 @@ impl Finder<'_> {
                 continue;
             }
             if wants.slots.contains_key(&slot) {
-                let text = format!(
-                    "several members share replication slot {slot}; hint: restart pgherd on one \
-                     of them to assign it a different slot"
+                let text = err!(
+                    "several members share replication slot {slot}",
+                    hint = "restart pgherd on one of them to assign it a different slot"
                 );
                 wants.refused.push(SlotNote {
                     slot,
@@ -212,7 +214,7 @@ impl Finder<'_> {
             })
         };
         if self.version < CAN_ADVANCE {
-            let text = format!(
+            let text = err!(
                 "could not create the slot: permanent logical slots require PostgreSQL 11 or \
                  later, but the server version is {}",
                 self.version
@@ -220,10 +222,11 @@ impl Finder<'_> {
             return note("refused", text);
         }
         if name == self.view.me.slot_name() || self.member_of(name).is_some() {
-            let text =
+            let text = err!(
                 "could not create the logical slot: its name is reserved for a member's physical \
-                 slot; hint: rename it"
-                    .to_owned();
+                 slot",
+                hint = "rename it"
+            );
             return note("refused", text);
         }
         None

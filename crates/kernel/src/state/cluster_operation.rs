@@ -3,8 +3,8 @@
 use alloc::boxed::Box;
 use alloc::string::String;
 use pgherd_types::{
-    ClusterOperation, Instant, Plan, Restore, RestoreFindings, RestorePhase, UpgradePhase,
-    UpgradeTask,
+    ClusterOperation, Error, Instant, Plan, Restore, RestoreFindings, RestorePhase, Result,
+    UpgradePhase, UpgradeTask,
 };
 
 #[derive(Clone, Debug, Default)]
@@ -35,7 +35,7 @@ pub enum RestoreCheck {
     #[default]
     NotBegun,
     Running,
-    Ended(Result<Box<RestoreFindings>, String>),
+    Ended(Result<Box<RestoreFindings>>),
 }
 
 #[derive(Copy, Clone, PartialEq, Eq, Debug)]
@@ -55,12 +55,12 @@ pub struct OwnRestart {
     pub has_begun: bool,
     /// When the DCS accepted this leader's last request for a switchover.
     pub switchover_at: Option<Instant>,
-    pub error: Option<String>,
+    pub error: Option<Error>,
 }
 
 #[derive(Clone, Debug)]
 pub struct Failure {
-    pub cause: String,
+    pub cause: Error,
     pub at: Instant,
 }
 
@@ -106,14 +106,14 @@ impl OperationMemory {
     }
 
     /// The check of an earlier restore may end late.
-    pub fn restore_checked(&mut self, id: u64, result: Result<RestoreFindings, String>) {
+    pub fn restore_checked(&mut self, id: u64, result: Result<RestoreFindings>) {
         if self.position.is_some_and(|(known, _)| known.id() == id) {
             self.restore_check = RestoreCheck::Ended(result.map(Box::new));
         }
     }
 
     /// A step or a task of the upgrade has ended.
-    pub fn work_finished(&mut self, error: Option<&str>, at: Instant) {
+    pub fn work_finished(&mut self, error: Option<&Error>, at: Instant) {
         self.failure = error.map(|cause| Failure {
             cause: cause.into(),
             at,

@@ -1,7 +1,7 @@
 //! What this agent remembers about the local data directory for [`crate::lineage`].
 
 use alloc::{string::String, vec::Vec};
-use pgherd_types::{Instant, Lsn, Timeline};
+use pgherd_types::{Error, Instant, Lsn, Timeline};
 
 /// The local WAL has diverged from the leader's history.
 #[derive(Clone, PartialEq, Eq, Debug)]
@@ -15,7 +15,7 @@ pub struct Diverged {
     pub text: String,
     /// Why the data directory is not being repaired yet. This is appended to the description but
     /// not stored in the view.
-    pub remark: Option<String>,
+    pub remark: Option<Error>,
 }
 
 impl Diverged {

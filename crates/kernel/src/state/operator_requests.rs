@@ -1,8 +1,9 @@
 //! The progress of operators' requests to this node.
 
-use alloc::string::String;
 use core::time::Duration;
-use pgherd_types::{Instant, Operation, OperationEnd, RefusedRequest, RequestId, ScheduledRestart};
+use pgherd_types::{
+    Error, Instant, Operation, OperationEnd, RefusedRequest, RequestId, ScheduledRestart, err,
+};
 
 /// An operator's request in progress.
 #[derive(Clone, PartialEq, Debug)]
@@ -15,7 +16,7 @@ pub enum PendingRequest {
         at: Instant,
         stopped_at: Option<Instant>,
         /// The error, if the restart has failed.
-        failed: Option<String>,
+        failed: Option<Error>,
     },
     Reinitialize {
         /// Clone only from the leader.
@@ -71,9 +72,9 @@ impl OperatorRequests {
         }
     }
 
-    pub fn restart_failed(&mut self, cause: &str) {
+    pub fn restart_failed(&mut self, cause: &Error) {
         if let Some(PendingRequest::Restart { failed, .. }) = &mut self.pending {
-            *failed = Some(format!("restart failed: {cause}"));
+            *failed = Some(err!("restart failed", source = cause));
         }
     }
 

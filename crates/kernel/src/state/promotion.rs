@@ -1,8 +1,7 @@
 //! The progress of this node's promotion, and the failures that delay its next election.
 
-use alloc::string::String;
 use core::time::Duration;
-use pgherd_types::{Instant, Lsn};
+use pgherd_types::{Error, Instant, Lsn};
 
 /// A failure after a longer interval than this counts as the first one again.
 const FAILURE_WINDOW: Duration = Duration::from_secs(300);
@@ -27,7 +26,7 @@ pub struct FailedAttempt {
     /// Its number in this term of leadership.
     pub count: u32,
     pub at: Instant,
-    pub error: String,
+    pub error: Error,
 }
 
 impl PromotionMemory {
@@ -42,7 +41,7 @@ impl PromotionMemory {
     }
 
     /// A promotion ended, with this error or successfully.
-    pub(crate) fn attempt_ended(&mut self, error: Option<&str>, now: Instant) {
+    pub(crate) fn attempt_ended(&mut self, error: Option<&Error>, now: Instant) {
         let count = self.last_attempt.as_ref().map_or(1, |last| last.count + 1);
         self.approved = false;
         self.last_attempt = error.map(|error| FailedAttempt {

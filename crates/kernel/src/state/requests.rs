@@ -1,9 +1,8 @@
 //! Outstanding requests and their responses. This state keeps decisions from repeating a request.
 
 use alloc::collections::{BTreeMap, VecDeque};
-use alloc::string::String;
 use core::time::Duration;
-use pgherd_types::{DcsError, DcsWrite, Instant, MemberDoc, SlotTarget, SyncApply};
+use pgherd_types::{DcsError, DcsWrite, Error, Instant, MemberDoc, SlotTarget, SyncApply};
 
 /// The delay before a failed request is retried.
 pub const REQUEST_RETRY_INTERVAL: Duration = Duration::from_secs(1);
@@ -100,7 +99,7 @@ pub struct TrackedRequests {
     /// Writes by key.
     pub writes: BTreeMap<&'static str, TrackedRequest<DcsWrite>>,
     /// By key, when and why the DCS refused the last request. A conflict is not a refusal.
-    pub refusals: BTreeMap<&'static str, (Instant, String)>,
+    pub refusals: BTreeMap<&'static str, (Instant, Error)>,
     /// The last writes of the member key.
     pub member_writes: MemberWrites,
     /// The repair of `config`.
@@ -165,19 +164,19 @@ impl TrackedRequests {
         };
     }
     /// The keys whose last request was refused, with the causes.
-    pub fn refusals(&self, now: Instant) -> impl Iterator<Item = (&'static str, &str)> {
+    pub fn refusals(&self, now: Instant) -> impl Iterator<Item = (&'static str, &Error)> {
         let current = self
             .refusals
             .iter()
             .filter(move |(_, (at, _))| now < *at + REFUSAL_MAX_AGE);
-        current.map(|(key, (_, cause))| (*key, cause.as_str()))
+        current.map(|(key, (_, cause))| (*key, cause))
     }
-    pub fn refusal(&self, key: &str, now: Instant) -> Option<&str> {
+    pub fn refusal(&self, key: &str, now: Instant) -> Option<&Error> {
         let mut refusals = self.refusals(now);
         refusals.find(|(it, _)| *it == key).map(|(_, cause)| cause)
     }
     /// Why the DCS has refused the leader lock, or the lease that it needs.
-    pub fn lock_refusal(&self, now: Instant) -> Option<&str> {
+    pub fn lock_refusal(&self, now: Instant) -> Option<&Error> {
         self.refusal(LOCK, now).or(self.refusal(LEASE, now))
     }
     pub fn round_begins(&mut self, round: u64) {

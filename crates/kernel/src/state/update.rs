@@ -3,8 +3,7 @@
 use super::leadership::Handover;
 use super::lineage::Diverged;
 use super::upstream::Detour;
-use alloc::string::String;
-use pgherd_types::RefusedRequest;
+use pgherd_types::{Error, RefusedRequest};
 
 /// A change that a decision makes to the view, apart from recording its requests.
 #[derive(Clone, PartialEq, Eq, Debug)]
@@ -63,5 +62,5 @@ pub enum ViewUpdate {
     /// A stopped standby is started to replay the primary's shutdown checkpoint.
     RestartsReplay,
     /// The requested restart is cancelled. Holds the cause.
-    RestartCalledOff(String),
+    RestartCalledOff(Error),
 }

@@ -33,10 +33,10 @@ use alloc::{string::String, vec::Vec};
 use core::net::IpAddr;
 use core::time::Duration;
 use pgherd_types::{
-    BackupReport, Cluster, Condition, ControlData, FailoverKey, Instant, LeaderKey, LeaseGrant,
-    LeaseId, MemberName, Operation, OperationEnd, OperationId, PostgresState, RevisionGuard,
-    RunningServer, Server, Settings, StoreDescription, SyncName, SystemId, Tags, UpgradeRecord,
-    Upstream,
+    BackupReport, Cluster, Condition, ControlData, Error, FailoverKey, Instant, LeaderKey,
+    LeaseGrant, LeaseId, MemberName, Operation, OperationEnd, OperationId, PostgresState,
+    RevisionGuard, RunningServer, Server, Settings, StoreDescription, SyncName, SystemId, Tags,
+    UpgradeRecord, Upstream,
 };
 
 /// How much later than its peers a member may reach a DCS that has recovered.
@@ -451,7 +451,7 @@ impl View {
         self.dcs_lost_since.is_some() || self.outages.dcs_regained_at().is_some_and(is_recent)
     }
     /// The error of the last operation, if it failed.
-    pub fn last_failure(&self) -> Option<&str> {
+    pub fn last_failure(&self) -> Option<&Error> {
         self.ended.as_ref()?.end.failure()
     }
     /// Whether `history`, `status`, `timeline` and `sync` describe a different system identifier,

@@ -3,11 +3,9 @@
 use crate::cluster_operation::rolling_restart;
 use crate::state::lineage::LineageMemory;
 use crate::state::view::View;
-use alloc::borrow::ToOwned;
-use alloc::string::String;
 use pgherd_types::{
-    Cluster, Instant, NodeRequestResult, Operation, OperationEnd, PostgresState, Server,
-    UpgradeStep,
+    Cluster, Instant, NodeRequestResult, Operation, OperationEnd, PostgresState, Result, Server,
+    UpgradeStep, err,
 };
 
 impl View {
@@ -70,7 +68,7 @@ impl View {
                     Some(cause)
                 }
                 NodeRequestResult::StillStarting => {
-                    Some("PostgreSQL has not started in time".to_owned())
+                    Some(err!("PostgreSQL has not started in time"))
                 }
                 _ => None,
             };
@@ -106,9 +104,9 @@ impl View {
         }
     }
 
-    pub(super) fn upgrade_task_finished(&mut self, result: Result<(), String>, now: Instant) {
+    pub(super) fn upgrade_task_finished(&mut self, result: Result<()>, now: Instant) {
         self.cluster_operation.task = None;
         self.cluster_operation
-            .work_finished(result.err().as_deref(), now);
+            .work_finished(result.err().as_ref(), now);
     }
 }

@@ -1,12 +1,14 @@
 //! Membership and maintenance requests through etcd's JSON gateway. Each goes to one given member.
 
+use crate::RequestError;
 use crate::http::{self, PROBE_TIMEOUT};
 use crate::keys::KeyCopy;
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD as BASE64;
 use pgherd_dcs::Layout;
 use pgherd_membership::{Alarm, EtcdMember, MemberId, Probe, Version};
-use pgherd_tls::{ClientFiles, Issuer, TlsError};
+use pgherd_tls::{ClientFiles, Issuer};
+use pgherd_types::{Error, Result, ResultExt, err};
 use serde_json::{Value, json};
 use std::time::Duration;
 
@@ -19,13 +21,13 @@ const MEMBER_KEY_TTL_S: u64 = 20;
 pub(crate) struct Admin(awc::Client);
 
 impl Admin {
-    pub fn new(issuer: Issuer) -> Result<Self, TlsError> {
+    pub fn new(issuer: Issuer) -> Result<Self> {
         let tls = ClientFiles::issued_by(issuer).read()?.config()?;
         Ok(Self(http::client(Some(tls))))
     }
 
     /// An error is the reason why the member does not respond.
-    pub async fn probe(&self, url: &str, is_local: bool) -> Result<Probe, String> {
+    pub async fn probe(&self, url: &str, is_local: bool) -> Result<Probe, RequestError> {
         let request = async |path, body| self.call(url, path, body, PROBE_TIMEOUT).await.ok();
         let status = self
             .call(url, "maintenance/status", json!({}), PROBE_TIMEOUT)
@@ -50,7 +52,7 @@ impl Admin {
             version: status["version"]
                 .as_str()
                 .and_then(Version::parse)
-                .ok_or("the response has no version")?,
+                .ok_or_else(|| err!("the response has no version"))?,
             cluster_version,
             leader,
             has_quorum: has_quorum && !members.is_empty(),
@@ -68,50 +70,52 @@ impl Admin {
         Version::parse(versions["etcdcluster"].as_str()?)
     }
 
-    pub async fn add_learner(&self, url: &str, peer_url: &str) -> Result<MemberId, String> {
+    pub async fn add_learner(&self, url: &str, peer_url: &str) -> Result<MemberId> {
         let body = json!({"peerURLs": [peer_url], "isLearner": true});
         let added = self.change(url, "cluster/member/add", body).await?;
         Ok(MemberId(number(&added["member"]["ID"])))
     }
 
     /// `verb` is `promote` or `remove`.
-    pub async fn change_member(&self, url: &str, verb: &str, id: MemberId) -> Result<(), String> {
+    pub async fn change_member(&self, url: &str, verb: &str, id: MemberId) -> Result<()> {
         let (path, body) = (format!("cluster/member/{verb}"), json!({"ID": text(id)}));
         self.change(url, &path, body).await.map(drop)
     }
 
-    pub async fn set_peer_url(&self, url: &str, id: MemberId, new: &str) -> Result<(), String> {
+    pub async fn set_peer_url(&self, url: &str, id: MemberId, new: &str) -> Result<()> {
         let body = json!({"ID": text(id), "peerURLs": [new]});
         let updated = self.change(url, "cluster/member/update", body).await;
         updated.map(drop)
     }
 
     /// Only etcd's leader accepts this request.
-    pub async fn transfer_leadership(&self, url: &str, to: MemberId) -> Result<(), String> {
+    pub async fn transfer_leadership(&self, url: &str, to: MemberId) -> Result<()> {
         let (path, body) = (
             "maintenance/transfer-leadership",
             json!({"targetID": text(to)}),
         );
-        self.call(url, path, body, PROBE_TIMEOUT).await.map(drop)
+        self.call(url, path, body, PROBE_TIMEOUT).await?;
+        Ok(())
     }
 
     /// Deletes all history. That is harmless, because watchers then read the keys again.
-    pub async fn compact(&self, url: &str) -> Result<(), String> {
+    pub async fn compact(&self, url: &str) -> Result<()> {
         let status = self.change(url, "maintenance/status", json!({})).await?;
         let body = json!({"revision": status["header"]["revision"], "physical": true});
         match self.change(url, "kv/compaction", body).await {
-            Err(cause) if !cause.contains("has been compacted") => Err(cause),
+            Err(cause) if !cause.cause().contains("has been compacted") => Err(cause),
             _ => Ok(()),
         }
     }
 
-    pub async fn defragment(&self, url: &str) -> Result<(), String> {
+    pub async fn defragment(&self, url: &str) -> Result<()> {
         let request = self.call(url, "maintenance/defragment", json!({}), DEFRAGMENT_TIMEOUT);
-        request.await.map(drop)
+        request.await?;
+        Ok(())
     }
 
     /// Each member raises its own alarm, and any of them blocks all writes.
-    pub async fn clear_space_alarms(&self, url: &str) -> Result<(), String> {
+    pub async fn clear_space_alarms(&self, url: &str) -> Result<()> {
         let path = "maintenance/alarm";
         let list = self.change(url, path, json!({"action": "GET"})).await?;
         for alarm in items(&list["alarms"]).filter(|alarm| alarm["alarm"] == "NOSPACE") {
@@ -139,12 +143,7 @@ impl Admin {
         Some(KeyCopy::new(version, all))
     }
 
-    pub async fn restore_keys(
-        &self,
-        url: &str,
-        layout: &Layout,
-        keys: &KeyCopy,
-    ) -> Result<(), String> {
+    pub async fn restore_keys(&self, url: &str, layout: &Layout, keys: &KeyCopy) -> Result<()> {
         let lease = json!({"TTL": MEMBER_KEY_TTL_S});
         let lease = self.change(url, "lease/grant", lease).await?;
         for (name, value, expires) in keys.to_restore() {
@@ -156,9 +155,9 @@ impl Admin {
         Ok(())
     }
 
-    async fn change(&self, url: &str, path: &str, body: Value) -> Result<Value, String> {
+    async fn change(&self, url: &str, path: &str, body: Value) -> Result<Value> {
         let result = self.call(url, path, body, CHANGE_TIMEOUT).await;
-        result.map_err(|cause| format!("etcd request {path} to {url} failed: {cause}"))
+        result.with_context(|| format!("etcd request {path} to {url} failed"))
     }
 
     async fn call(
@@ -167,20 +166,20 @@ impl Admin {
         path: &str,
         body: Value,
         timeout: Duration,
-    ) -> Result<Value, String> {
+    ) -> Result<Value, RequestError> {
         let request = self.0.post(format!("{url}/v3/{path}")).send_json(&body);
         http::fetch(request, timeout).await
     }
 }
 
 /// True if etcd rejects a membership change for now, as it does for 5 s after any other one.
-pub(crate) fn is_postponed(error: &str) -> bool {
+pub(crate) fn is_postponed(error: &Error) -> bool {
     let causes = [
         "unhealthy cluster",
         "in sync with leader",
         "too many learner",
     ];
-    causes.iter().any(|cause| error.contains(cause))
+    causes.iter().any(|cause| error.cause().contains(cause))
 }
 
 fn members(list: &Value) -> impl Iterator<Item = EtcdMember> {

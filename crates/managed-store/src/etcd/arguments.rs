@@ -3,6 +3,7 @@
 use crate::client_files::CertificatePaths;
 use crate::options::{ETCD_DATA_DIR, MemberOptions};
 use pgherd_membership::{EtcdMember, Launch, Version};
+use pgherd_types::{Result, err};
 use std::net::{SocketAddr, ToSocketAddrs};
 use std::path::{Path, PathBuf};
 
@@ -50,12 +51,12 @@ pub(crate) fn all(
     token: &str,
     launch: &Launch,
     version: Version,
-) -> Result<Vec<String>, String> {
+) -> Result<Vec<String>> {
     let host = options.listen_host();
     let resolved = (host, options.port).to_socket_addrs().ok();
     let clients = resolved
         .and_then(|addresses| addresses.min_by_key(SocketAddr::is_ipv6))
-        .ok_or_else(|| format!("could not resolve {host}; hint: check restapi.listen"))?;
+        .ok_or_else(|| err!("could not resolve {host}", hint = "check restapi.listen"))?;
     let peers = SocketAddr::new(clients.ip(), options.port + 1);
     let alone = format!("{}={}", options.name, options.peer_url());
     // With `existing`, an etcd whose data directory has just disappeared cannot create a cluster.

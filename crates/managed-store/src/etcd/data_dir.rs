@@ -2,6 +2,7 @@
 
 use crate::directory::{create_private, read_json, write_json};
 use pgherd_membership::{Data, Identity};
+use pgherd_types::{Result, ResultExt, err};
 use std::fs::{self, File};
 use std::hash::{DefaultHasher, Hash, Hasher};
 use std::io::{self, ErrorKind};
@@ -19,7 +20,7 @@ pub(crate) fn inspect(path: &Path) -> Data {
             _ if path.try_exists()? => Ok(Data::Unclaimed),
             _ => Ok(Data::Absent),
         };
-        state().map_err(|e: io::Error| format!("{}: {e}", path.display()))
+        state().map_err(|e: io::Error| err!("{}", path.display(), source = e))
     });
     inspected.unwrap_or_else(Data::Unreadable)
 }
@@ -43,13 +44,13 @@ pub(crate) fn database_stamp(path: &Path) -> u64 {
     hasher.finish()
 }
 
-pub(crate) fn claim(path: &Path, identity: &Identity) -> Result<(), String> {
+pub(crate) fn claim(path: &Path, identity: &Identity) -> Result<()> {
     write_json(&path.join(IDENTITY), identity)
 }
 
 /// Deletes the remains of an incomplete founding or join. The directory of a former member is
 /// renamed instead, and replaces the one that was kept before.
-pub(crate) fn discard(path: &Path) -> Result<(), String> {
+pub(crate) fn discard(path: &Path) -> Result<()> {
     let previous = path.with_extension("previous");
     let discard = || {
         if !path.join(IDENTITY).try_exists()? {
@@ -64,7 +65,7 @@ pub(crate) fn discard(path: &Path) -> Result<(), String> {
         );
         Ok(())
     };
-    discard().map_err(|e| format!("could not discard {}: {e}", path.display()))
+    discard().with_context(|| format!("could not discard {}", path.display()))
 }
 
 /// Detects an unusable destination while etcd is still running.

@@ -1,6 +1,7 @@
 //! etcd's log. Every function blocks.
 
 use crate::http::printable;
+use pgherd_types::Error;
 use serde_json::Value;
 use std::fs::{self, File, OpenOptions};
 use std::io::{self, Read, Seek, SeekFrom};
@@ -38,14 +39,16 @@ pub(crate) fn last_data_dir(path: &Path, certificate: &Path) -> Option<PathBuf> 
 }
 
 /// Why etcd exited, according to what it logged after the offset `from`.
-pub(crate) fn fatal_error(path: &Path, from: u64) -> Option<String> {
+pub(crate) fn fatal_error(path: &Path, from: u64) -> Option<Error> {
     let mut file = File::open(path).ok()?;
     let from = from.max(file.metadata().ok()?.len().saturating_sub(TAIL_BYTES));
     let mut bytes = Vec::new();
     file.seek(SeekFrom::Start(from)).ok()?;
     file.take(TAIL_BYTES).read_to_end(&mut bytes).ok()?;
     let text = String::from_utf8_lossy(&bytes);
-    text.lines().find_map(fatal_line).map(|it| printable(&it))
+    text.lines()
+        .find_map(fatal_line)
+        .map(|it| printable(&it).into())
 }
 
 fn fatal_line(line: &str) -> Option<String> {

@@ -5,6 +5,7 @@
 use super::{arguments, log_file};
 use pgherd_membership::Version;
 use pgherd_process::PidFd;
+use pgherd_types::{Result, ResultExt, bail, err};
 use rustix::process::{Signal, geteuid};
 use std::fs;
 use std::io::Read;
@@ -56,10 +57,10 @@ impl Etcd {
         })
     }
 
-    pub fn start(binary: &Path, arguments: Vec<String>, log: &Path) -> Result<Self, String> {
+    pub fn start(binary: &Path, arguments: Vec<String>, log: &Path) -> Result<Self> {
         let log_file = log_file::open(log).and_then(|file| Ok((file.metadata()?.len(), file)));
         let (log_offset, log_file) =
-            log_file.map_err(|e| format!("could not open {}: {e}", log.display()))?;
+            log_file.with_context(|| format!("could not open {}", log.display()))?;
         let mut command = command(binary);
         command.args(&arguments).stdout(Stdio::null());
         let (child, pid, process) = spawn(command.stderr(log_file).process_group(0))?;
@@ -94,7 +95,7 @@ impl Etcd {
         self.was_killed.load(Ordering::Relaxed)
     }
 
-    pub fn stop(&self) -> Result<(), String> {
+    pub fn stop(&self) -> Result<()> {
         let _ = self.process.signal(Signal::TERM);
         if !self.process.wait(TERMINATE_TIMEOUT) {
             self.kill();
@@ -102,10 +103,10 @@ impl Etcd {
         }
         match self.has_exited() {
             true => Ok(()),
-            false => Err(format!(
+            false => bail!(
                 "etcd (pid {}) is still alive after SIGKILL; it is probably blocked on storage I/O",
                 self.pid
-            )),
+            ),
         }
     }
 }
@@ -117,7 +118,7 @@ pub fn find_etcd(data_dir: &Path) -> Option<i32> {
 }
 
 /// Stops the etcd that has this argument, if any.
-pub(crate) fn stop_with_argument(argument: &str) -> Result<(), String> {
+pub(crate) fn stop_with_argument(argument: &str) -> Result<()> {
     Etcd::with_argument(argument, 0).map_or(Ok(()), |etcd| etcd.stop())
 }
 
@@ -149,7 +150,7 @@ pub(crate) fn cpu_ticks(pid: i32) -> Option<u64> {
 }
 
 /// Runs `etcd --version`.
-pub fn binary_version(binary: &Path) -> Result<Version, String> {
+pub fn binary_version(binary: &Path) -> Result<Version> {
     let mut command = command(binary);
     command.arg("--version").stdout(Stdio::piped());
     let (mut child, _, process) = spawn(command.stderr(Stdio::null()))?;
@@ -164,7 +165,7 @@ pub fn binary_version(binary: &Path) -> Result<Version, String> {
     lines
         .find_map(|line| Version::parse(line.strip_prefix("etcd Version:")?))
         .ok_or_else(|| {
-            format!(
+            err!(
                 "{} --version did not print an etcd version",
                 binary.display()
             )
@@ -183,17 +184,17 @@ fn command(binary: &Path) -> Command {
     command
 }
 
-fn spawn(command: &mut Command) -> Result<(Child, i32, PidFd), String> {
+fn spawn(command: &mut Command) -> Result<(Child, i32, PidFd)> {
     let binary = command.get_program().display().to_string();
     let mut child = command
         .spawn()
-        .map_err(|e| format!("could not run {binary}: {e}"))?;
+        .with_context(|| format!("could not run {binary}"))?;
     let pid = child.id().cast_signed();
     match PidFd::open(pid) {
         Ok(process) => Ok((child, pid, process)),
         Err(e) => {
             let _ = child.kill().and_then(|()| child.wait());
-            Err(format!("could not monitor {binary}: {e}"))
+            bail!("could not monitor {binary}: {e}")
         }
     }
 }

@@ -5,6 +5,7 @@ use super::observe::Round;
 use crate::etcd::admin::is_postponed;
 use crate::message::Command;
 use pgherd_membership::{Action, StoreStatus, check_recovery, check_removal, check_restart};
+use pgherd_types::Result;
 use std::time::Duration;
 use tokio::sync::oneshot;
 
@@ -18,7 +19,7 @@ impl Running {
     pub(super) async fn command(
         &mut self,
         command: Command,
-        responder: oneshot::Sender<Result<(), String>>,
+        responder: oneshot::Sender<Result<()>>,
     ) {
         self.state.etcd.forget_binary_version();
         let is_recovery = matches!(command, Command::Recover(_));
@@ -33,9 +34,7 @@ impl Running {
             }
             if is_recovery || attempt >= HEALTH_CHECKS_MAX || self.is_healthy(&round) {
                 let result = self.try_command(&command, &mut round).await;
-                if attempt >= POSTPONED_ATTEMPTS
-                    || !result.as_ref().is_err_and(|it| is_postponed(it))
-                {
+                if attempt >= POSTPONED_ATTEMPTS || !result.as_ref().is_err_and(is_postponed) {
                     self.publish(&round, Some(&Action::Idle), None).await;
                     let _ = responder.send(result);
                     return;
@@ -50,7 +49,7 @@ impl Running {
         members.all(|member| round.facts.is_healthy(member.id))
     }
 
-    async fn try_command(&mut self, command: &Command, round: &mut Round) -> Result<(), String> {
+    async fn try_command(&mut self, command: &Command, round: &mut Round) -> Result<()> {
         match command {
             Command::Keys => {}
             Command::Restart => {

@@ -9,7 +9,7 @@ use crate::conditions::WRITE_FAILED;
 use crate::etcd::admin::Admin;
 use pgherd_membership::StoreId;
 use pgherd_tls::Issuer;
-use pgherd_types::{WallTime, millis};
+use pgherd_types::{Result, WallTime, err, millis};
 use std::rc::Rc;
 
 #[derive(Default)]
@@ -29,17 +29,18 @@ pub(super) fn is_due(issued_at: WallTime) -> bool {
 impl Credentials {
     pub async fn refresh(&mut self, state: &State) {
         let cause = self.try_refresh(state).await.err();
-        let text = cause.map(|it| format!("could not renew the certificates of the store: {it}"));
+        let text =
+            cause.map(|it| err!("could not renew the certificates of the store", source = it));
         WRITE_FAILED.set_for("certificates", text);
     }
 
-    async fn try_refresh(&mut self, state: &State) -> Result<(), String> {
+    async fn try_refresh(&mut self, state: &State) -> Result<()> {
         let (options, issuer) = (state.options.clone(), state.issuer());
         let store = state.planner.store(state.saved.record);
         if self.issued.is_none_or(|(of, at)| of != store || is_due(at)) {
             (self.admin, self.has_files) = (None, false);
             let admin = issuer.clone().map(Admin::new).transpose();
-            self.admin = admin.map_err(|e| e.to_string())?.map(Rc::new);
+            self.admin = admin?.map(Rc::new);
             let secret = state.secret.clone();
             self.agents = Some(Rc::new(Agents::new(
                 &options.access,
@@ -56,7 +57,7 @@ impl Credentials {
     }
 
     /// Ensures that etcd finds its certificates. Older files suffice if the disk is full.
-    pub async fn prepare_for_etcd(&mut self, state: &State) -> Result<(), String> {
+    pub async fn prepare_for_etcd(&mut self, state: &State) -> Result<()> {
         self.has_files = false;
         let Err(cause) = self.try_refresh(state).await else {
             return Ok(());

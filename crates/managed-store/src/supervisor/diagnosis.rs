@@ -1,55 +1,70 @@
 //! Finds the cause of a lost quorum in the responses of the other agents.
 
 use super::observe::Round;
+use crate::RequestError;
 use crate::conditions::ETCD_FAILED;
-use crate::message::{Response, WRONG_SECRET, system_time_ms};
+use crate::message::{Response, system_time_ms};
 use pgherd_membership::Problem;
+use pgherd_types::{Error, err};
 
 /// Certificates are valid for a year, and do not depend on the clock otherwise.
 const CLOCK_OFFSET_DAYS_MAX: i64 = 360;
 const DAY_MS: i64 = 24 * 3_600_000;
 
 /// What is wrong with an agent that responds, with a hint.
-pub(super) fn of_agent(name: &str, response: &Response) -> Option<String> {
+pub(super) fn of_agent(name: &str, response: &Response) -> Option<Error> {
     let now_ms = system_time_ms();
     let days = response
         .time_ms
         .map_or(0, |theirs| (theirs.saturating_sub(now_ms) / DAY_MS).abs());
     if days >= CLOCK_OFFSET_DAYS_MAX {
-        return Some(format!(
+        return Some(err!(
             "the clock of {name} differs from this node's by {days} days, so certificates appear \
-             to have expired; hint: correct the wrong clock"
+             to have expired",
+            hint = "correct the wrong clock"
         ));
     }
     of_etcd(name, &response.status.problems)
 }
 
-fn of_etcd(name: &str, problems: &[Problem]) -> Option<String> {
+fn of_etcd(name: &str, problems: &[Problem]) -> Option<Error> {
     let failure = problems.iter().find(|it| it.id == ETCD_FAILED.id)?;
-    Some(format!("on {name}, {}", failure.text))
+    Some(failure.text.reword(|it| format!("on {name}, {it}")))
 }
 
 /// `None` if the members are simply unreachable. `local` is the problem of this node's etcd.
-pub(super) fn of_store(round: &Round, local: Option<&Problem>) -> Option<String> {
+pub(super) fn of_store(round: &Round, local: Option<&Problem>) -> Option<Error> {
     let rejecting = round
         .unreachable
         .iter()
-        .find(|(_, cause)| *cause == WRONG_SECRET);
-    let secret =
-        rejecting.map(|(name, _)| format!("{name} has rejected a request: {WRONG_SECRET}"));
+        .find(|(_, cause)| **cause == RequestError::WrongSecret);
+    let secret = rejecting.map(|(name, _)| {
+        err!(
+            "{name} has rejected a request",
+            source = RequestError::WrongSecret
+        )
+    });
     // The agent's own port is open, so the cause concerns only etcd's ports.
     let blocked = round.facts.peers.iter().find_map(|(name, peer)| {
         let cause = round.probe_failures.get(&peer.client_url)?;
         (peer.member.is_some() && round.has_quorum_elsewhere).then(|| {
-            format!("etcd on {name} does not respond at {}: {cause}; hint: allow connections to that port and the next one", peer.client_url)
+            err!(
+                "etcd on {name} does not respond at {}",
+                peer.client_url,
+                source = cause,
+                hint = "allow connections to that port and the next one"
+            )
         })
     });
     let expired = round
         .probe_failures
         .iter()
-        .find(|(_, cause)| cause.to_lowercase().contains("expired"));
+        .find(|(_, cause)| cause.to_string().to_lowercase().contains("expired"));
     let expired = expired.map(|(url, _)| {
-        format!("a certificate has expired in the connection to {url}; hint: correct the clock there or on this node")
+        err!(
+            "a certificate has expired in the connection to {url}",
+            hint = "correct the clock there or on this node"
+        )
     });
     secret
         .or_else(|| round.troubles.first().cloned())
@@ -72,6 +87,6 @@ mod tests {
             of_agent("b", &response)
         };
         assert_eq!(cause(30), None);
-        assert!(cause(-400).is_some_and(|it| it.contains("the clock of b")));
+        assert!(cause(-400).is_some_and(|it| it.to_string().contains("the clock of b")));
     }
 }

@@ -10,10 +10,11 @@ pub(super) use crate::etcd::admin::is_postponed;
 use crate::etcd::process::Etcd;
 use crate::etcd::{arguments, data_dir};
 use pgherd_membership::{Action, Identity, Launch, MemberId, Record};
+use pgherd_types::{Result, err};
 use std::time::Duration;
 
 impl Running {
-    pub(super) async fn execute(&mut self, action: &Action, round: &Round) -> Result<(), String> {
+    pub(super) async fn execute(&mut self, action: &Action, round: &Round) -> Result<()> {
         let peer_url = &round.facts.peer_url;
         match action {
             Action::Idle | Action::Wait(_) => {}
@@ -92,7 +93,7 @@ impl Running {
         self.state.saved = Saved::of(record);
     }
 
-    async fn start_etcd(&mut self, launch: &Launch, round: &Round) -> Result<(), String> {
+    async fn start_etcd(&mut self, launch: &Launch, round: &Round) -> Result<()> {
         self.credentials.prepare_for_etcd(&self.state).await?;
         let state = &mut self.state;
         let store = state.planner.store(state.saved.record);
@@ -112,7 +113,7 @@ impl Running {
     }
 
     /// Hands over etcd's leadership first, because an election blocks all requests for a second.
-    pub(super) async fn stop_etcd(&mut self, round: &Round) -> Result<(), String> {
+    pub(super) async fn stop_etcd(&mut self, round: &Round) -> Result<()> {
         if let Some(successor) = round.facts.successor() {
             let url = self.state.options.local_url();
             if let Err(cause) = self.admin()?.transfer_leadership(&url, successor).await {
@@ -144,15 +145,16 @@ impl Running {
         match admin.transfer_leadership(&url, target.id).await {
             Ok(()) => log::info!("transferred etcd's leadership to {name}"),
             Err(cause) => {
-                LEADER_MISPLACED.raise(format!(
-                    "could not transfer etcd's leadership to {name}: {cause}"
+                LEADER_MISPLACED.raise(err!(
+                    "could not transfer etcd's leadership to {name}",
+                    source = cause
                 ));
             }
         }
         Some(Duration::ZERO)
     }
 
-    async fn claim(&mut self, identity: Identity, restore_keys: bool) -> Result<(), String> {
+    async fn claim(&mut self, identity: Identity, restore_keys: bool) -> Result<()> {
         let state = &self.state;
         if restore_keys {
             let (url, layout) = (state.options.local_url(), state.layout());
@@ -163,14 +165,14 @@ impl Running {
         blocking(move || data_dir::claim(&path, &identity)).await
     }
 
-    pub(super) async fn remove(&self, id: MemberId, round: &Round) -> Result<(), String> {
+    pub(super) async fn remove(&self, id: MemberId, round: &Round) -> Result<()> {
         let url = round.quorum_url(Some(id))?;
         self.admin()?.change_member(url, "remove", id).await?;
         log::info!("removed member {id} from the store");
         Ok(())
     }
 
-    async fn reclaim_space(&self, round: &Round) -> Result<(), String> {
+    async fn reclaim_space(&self, round: &Round) -> Result<()> {
         let (admin, url) = (self.admin()?, round.quorum_url(None)?);
         admin.compact(url).await?;
         let healthy = round

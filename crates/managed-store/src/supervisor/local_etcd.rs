@@ -10,7 +10,7 @@ use pgherd_clock::{boottime, left_until};
 use pgherd_disks::free_bytes;
 use pgherd_membership::{Problem, Process, Version};
 use pgherd_process::PidFd;
-use pgherd_types::Instant;
+use pgherd_types::{Error, Instant, Result, err};
 use std::sync::Arc;
 use std::time::Duration;
 use tokio::sync::watch;
@@ -30,10 +30,10 @@ pub(super) struct LocalEtcd {
     next_backoff: Duration,
     start_after: Instant,
     /// Why etcd exited, until it responds again.
-    exit: Option<String>,
+    exit: Option<Error>,
     /// The number of consecutive exits with an error that points to the data directory.
     data_errors: u32,
-    binary: Option<(Result<Version, String>, Instant)>,
+    binary: Option<(Result<Version>, Instant)>,
     stall_target: watch::Sender<Option<Arc<Etcd>>>,
 }
 
@@ -64,7 +64,7 @@ impl LocalEtcd {
             let (path, volume) = (path.clone(), options.data_dir.clone());
             // On a full disk, etcd may be unable to log its error, or may report it as damage.
             let cause = blocking(move || match free_bytes(&volume) {
-                Ok(..FULL_BELOW_BYTES) => Some("no space left on device".to_owned()),
+                Ok(..FULL_BELOW_BYTES) => Some(err!("no space left on device")),
                 _ => log_file::fatal_error(&path, etcd.log_offset),
             });
             let cause = cause.await;
@@ -78,7 +78,8 @@ impl LocalEtcd {
         }
     }
 
-    fn exited(&mut self, cause: Option<String>, options: &MemberOptions) {
+    fn exited(&mut self, cause: Option<Error>, options: &MemberOptions) {
+        let cause = cause.map(|it| it.cause());
         let now = boottime();
         if now.since(self.started_at) >= STABLE_AFTER {
             (self.next_backoff, self.data_errors) = (Duration::ZERO, 0);
@@ -97,7 +98,7 @@ impl LocalEtcd {
             _ => format!("see {}", options.directory.join(LOG).display()),
         };
         let cause = cause.map(|it| format!(": {it}")).unwrap_or_default();
-        let message = format!("etcd exited unexpectedly{cause}; hint: {hint}");
+        let message = err!("etcd exited unexpectedly{cause}", hint = "{hint}");
         (self.exit, self.binary) = (Some(message), None);
     }
 
@@ -146,7 +147,7 @@ impl LocalEtcd {
         (self.process, self.started_at) = (Some(Arc::new(etcd)), boottime());
     }
 
-    pub async fn stop(&mut self) -> Result<(), String> {
+    pub async fn stop(&mut self) -> Result<()> {
         if let Some(etcd) = self.process.clone() {
             blocking(move || etcd.stop()).await?;
             log::info!("stopped etcd");

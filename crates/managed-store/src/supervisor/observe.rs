@@ -1,17 +1,16 @@
 //! Collects the facts for one step.
 
 use super::{Running, diagnosis};
-use crate::blocking;
 use crate::etcd::{arguments, data_dir, process};
-use crate::http::NO_RESPONSE;
-use crate::message::{OTHER_AGENT, Response};
+use crate::message::Response;
 use crate::options::Agent;
 use crate::secret::random;
+use crate::{RequestError, blocking};
 use futures_util::future::{join, join_all};
 use pgherd_dcs::revokes_live_leases;
 use pgherd_membership::{Facts, MemberId, Probe, Process, Role, Vitals};
 use pgherd_process::runs_replaced_binary;
-use pgherd_types::{Condition, Program};
+use pgherd_types::{Condition, Error, Program, Result, err};
 use std::collections::btree_map::Entry;
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -22,11 +21,11 @@ pub(super) struct Round {
     /// The URL at which each member responded.
     pub urls: BTreeMap<MemberId, String>,
     /// Why each of the other agents did not respond.
-    pub unreachable: BTreeMap<String, String>,
+    pub unreachable: BTreeMap<String, RequestError>,
     /// Why etcd did not respond, by URL.
-    pub probe_failures: BTreeMap<String, String>,
+    pub probe_failures: BTreeMap<String, RequestError>,
     /// What is wrong with the agents that responded.
-    pub troubles: Vec<String>,
+    pub troubles: Vec<Error>,
     /// Another agent is in contact with a quorum.
     pub has_quorum_elsewhere: bool,
     /// Another agent reports this node's etcd as healthy.
@@ -40,15 +39,15 @@ pub(super) struct Round {
 impl Round {
     /// A member that can execute a request. A member that is being removed may exit before it has
     /// responded, so it is passed as `avoid`.
-    pub fn quorum_url(&self, avoid: Option<MemberId>) -> Result<&str, String> {
+    pub fn quorum_url(&self, avoid: Option<MemberId>) -> Result<&str> {
         let healthy = self.facts.probes.iter().filter(|probe| probe.has_quorum);
         let probe = healthy.min_by_key(|probe| Some(probe.id) == avoid);
         let url = probe.and_then(|probe| self.urls.get(&probe.id));
         url.map(String::as_str)
-            .ok_or_else(|| "the store has no quorum".to_owned())
+            .ok_or_else(|| err!("the store has no quorum"))
     }
 
-    fn add(&mut self, responses: Vec<(String, Result<Probe, String>)>) {
+    fn add(&mut self, responses: Vec<(String, Result<Probe, RequestError>)>) {
         for (url, response) in responses {
             match response {
                 Ok(probe) => {
@@ -63,13 +62,14 @@ impl Round {
     }
 
     /// `instance` identifies this agent.
-    fn add_agent(&mut self, name: String, response: Result<Response, String>, instance: u64) {
+    fn add_agent(&mut self, name: String, response: Result<Response, RequestError>, instance: u64) {
         match response {
             Ok(response) if name == self.facts.me => {
                 self.facts.has_namesake = response.instance != Some(instance);
             }
             Err(cause) if name == self.facts.me => {
-                self.facts.has_namesake = cause.starts_with(&format!("{OTHER_AGENT} {name} "));
+                self.facts.has_namesake =
+                    matches!(cause, RequestError::OtherAgent { name: other, .. } if other == name);
             }
             Ok(mut response) => {
                 let replaced = response.status.replaced_binaries.remove_entry(&name);
@@ -123,14 +123,14 @@ impl Running {
         let (cpu_ticks, database_stamp) =
             blocking(move || (process::cpu_ticks(pid), data_dir::database_stamp(&path))).await;
         Some(Vitals {
-            has_timed_out: failure.is_some_and(|it| it.starts_with(NO_RESPONSE)),
+            has_timed_out: matches!(failure, Some(RequestError::Timeout(_))),
             serves_others: round.serves_others,
             cpu_ticks: cpu_ticks?,
             database_stamp,
         })
     }
 
-    async fn query(&self, listed: Vec<Agent>) -> Vec<(String, Result<Response, String>)> {
+    async fn query(&self, listed: Vec<Agent>) -> Vec<(String, Result<Response, RequestError>)> {
         let Some(agents) = &self.credentials.agents else {
             return Vec::new();
         };
@@ -193,7 +193,7 @@ impl Running {
         &self,
         urls: impl Iterator<Item = &String>,
         with_local: bool,
-    ) -> Vec<(String, Result<Probe, String>)> {
+    ) -> Vec<(String, Result<Probe, RequestError>)> {
         let Some(admin) = &self.credentials.admin else {
             return Vec::new();
         };

@@ -10,13 +10,13 @@ use crate::keys::KeyCopy;
 use crate::link::{Link, Published};
 use crate::options::MemberOptions;
 use crate::secret::Secret;
-use crate::{blocking, client, problems};
+use crate::{RequestError, blocking, client, problems};
 use arc_swap::ArcSwap;
 use pgherd_dcs::ClientTls;
 use pgherd_dcs::etcd::{EtcdServer, SharedServer};
 use pgherd_log_once::LogOnce;
 use pgherd_membership::{Action, Problem, Record, Report, Role, StoreId, StoreStatus, Wait};
-use pgherd_types::WallTime;
+use pgherd_types::{Error, Result, WallTime, err};
 use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
@@ -92,7 +92,7 @@ impl Running {
         &mut self,
         round: &Round,
         action: Option<&Action>,
-        error: Option<&String>,
+        error: Option<&Error>,
     ) -> StoreStatus {
         let (state, facts) = (&mut self.state, &round.facts);
         let wait = match action {
@@ -101,7 +101,7 @@ impl Running {
         };
         let local = state.etcd.problem();
         let cause = diagnosis::of_store(round, local.as_ref());
-        let mut status = StoreStatus::new(facts, &state.saved.members, wait, cause.as_deref());
+        let mut status = StoreStatus::new(facts, &state.saved.members, wait, cause.as_ref());
         status.problems.extend(local);
         status
             .replaced_binaries
@@ -109,8 +109,12 @@ impl Running {
         let failure = error.map(|error| Problem::warning(ACTION_FAILED.id, error.clone()));
         status.problems.extend(failure);
         if !status.quorum || matches!(wait, Some(Wait::ToGrow(_))) {
-            let problem = |(name, cause)| {
-                Problem::warning(AGENT_DOWN.id, format!("could not query {name}: {cause}"))
+            let problem = |(name, cause): (&String, &RequestError)| {
+                Problem::warning(
+                    AGENT_DOWN.id,
+                    err!("could not query {name}", source = cause),
+                )
+                .of(name)
             };
             status
                 .problems
@@ -167,7 +171,7 @@ impl Running {
 
 impl State {
     /// The client can reach only the recorded store, because it trusts only that store's CA.
-    pub(super) fn configure_dcs_client(&mut self) -> Result<(), String> {
+    pub(super) fn configure_dcs_client(&mut self) -> Result<()> {
         let first_is_local =
             client::voters(&self.saved.members).any(|it| it.name == self.options.name);
         let server = match self.saved.record.store {
@@ -183,7 +187,7 @@ impl State {
         Ok(())
     }
 
-    fn dcs_tls(&mut self, store: StoreId) -> Result<ClientTls, String> {
+    fn dcs_tls(&mut self, store: StoreId) -> Result<ClientTls> {
         if let Some((of, secret, at, tls)) = &self.publisher.dcs_tls
             && (*of, secret) == (store, &self.secret)
             && !is_due(*at)

@@ -2,6 +2,8 @@
 //! failed is awaited only briefly. It continues in the background, and a late success makes the next
 //! step wait for that target again.
 
+use crate::RequestError;
+use pgherd_types::{Error, Result};
 use std::cell::RefCell;
 use std::collections::BTreeMap;
 use std::rc::Rc;
@@ -11,15 +13,15 @@ const BRIEF_WAIT: Duration = Duration::from_millis(100);
 
 /// The cause of the last failure, by target.
 #[derive(Default)]
-pub(super) struct Unresponsive(Rc<RefCell<BTreeMap<String, String>>>);
+pub(super) struct Unresponsive(Rc<RefCell<BTreeMap<String, RequestError>>>);
 
 impl Unresponsive {
     /// `request` must have its own time limit.
     pub async fn run<T: 'static>(
         &self,
         target: &str,
-        request: impl Future<Output = Result<T, String>> + 'static,
-    ) -> Result<T, String> {
+        request: impl Future<Output = Result<T, RequestError>> + 'static,
+    ) -> Result<T, RequestError> {
         let (causes, name) = (self.0.clone(), target.to_owned());
         let known = causes.borrow().get(target).cloned();
         let task = tokio::task::spawn_local(async move {
@@ -36,7 +38,7 @@ impl Unresponsive {
                 .map_err(|_| cause)?,
             None => task.await,
         };
-        finished.map_err(|error| error.to_string())?
+        finished.map_err(Error::new)?
     }
 
     /// The next requests are awaited in full.
@@ -54,11 +56,15 @@ mod tests {
     async fn a_late_response_ends_the_brief_waits() {
         let test = async {
             let targets = Unresponsive::default();
-            let failed = targets.run::<()>("a", async { Err("down".to_owned()) });
-            assert_eq!(failed.await, Err("down".to_owned()));
+            let failed = targets.run::<()>("a", async { Err(RequestError::WrongSecret) });
+            assert_eq!(failed.await, Err(RequestError::WrongSecret));
             let (respond, response) = oneshot::channel();
-            let slow = targets.run("a", async { response.await.map_err(|_| String::new()) });
-            assert_eq!(slow.await, Err("down".to_owned()));
+            let slow = targets.run("a", async {
+                response
+                    .await
+                    .map_err(|_| RequestError::Timeout(BRIEF_WAIT))
+            });
+            assert_eq!(slow.await, Err(RequestError::WrongSecret));
             respond.send(()).unwrap();
             while !targets.0.borrow().is_empty() {
                 tokio::task::yield_now().await;

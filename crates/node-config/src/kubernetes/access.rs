@@ -8,7 +8,7 @@ use crate::{files, paths};
 use pgherd_dcs::kubernetes::{self, Credentials};
 use pgherd_dcs::{Endpoint, Token};
 use pgherd_tls::ClientFiles;
-use pgherd_types::HostPort;
+use pgherd_types::{HostPort, Result, ResultExt, err};
 use std::path::{Path, PathBuf};
 
 const SERVICE_ACCOUNT_DIR: &str = "/var/run/secrets/kubernetes.io/serviceaccount";
@@ -36,8 +36,13 @@ pub enum Login {
 
 impl Login {
     /// Fails if the token is invalid, or its file is unreadable.
-    pub fn credentials(&self) -> Result<Credentials, String> {
-        let invalid = |cause| format!("could not load the credentials for Kubernetes: {cause}");
+    pub fn credentials(&self) -> Result<Credentials> {
+        let invalid = |cause| {
+            err!(
+                "could not load the credentials for Kubernetes",
+                source = cause
+            )
+        };
         let token = |secret: &Secret| Token::new(secret.expose()).map_err(invalid);
         Ok(match self {
             Self::None => Credentials::None,
@@ -51,7 +56,7 @@ impl Login {
     }
 
     /// The value of the `Authorization` header.
-    pub fn header(&self) -> Result<Option<Secret>, String> {
+    pub fn header(&self) -> Result<Option<Secret>> {
         let header = |scheme, secret: &Secret| Secret::new(format!("{scheme} {}", secret.expose()));
         Ok(match self {
             Self::None => None,
@@ -62,14 +67,14 @@ impl Login {
     }
 }
 
-fn read_token(path: &Path) -> Result<Secret, String> {
-    let text = files::read_text(path).map_err(|e| e.to_string())?;
-    Token::new(&text).map_err(|cause| format!("{}: {cause}", path.display()))?;
+fn read_token(path: &Path) -> Result<Secret> {
+    let text = files::read_text(path)?;
+    Token::new(&text).with_context(|| format!("{}", path.display()))?;
     Ok(Secret::new(text.trim()))
 }
 
 /// The outer error is about the section, and the inner one about the environment.
-pub(super) fn read(section: &Section) -> Result<Result<Access, String>, SettingsError> {
+pub(super) fn read(section: &Section) -> Result<Result<Access>, SettingsError> {
     let (context, cacert) = (section.text("context")?, paths::read(section, "cacert")?);
     let directory = section.variable(SERVICE_ACCOUNT_VARIABLE);
     let directory = Path::new(directory.unwrap_or(SERVICE_ACCOUNT_DIR));
@@ -77,7 +82,7 @@ pub(super) fn read(section: &Section) -> Result<Result<Access, String>, Settings
     let service_account = |(host, port): (&str, &str)| {
         let port = port
             .parse()
-            .map_err(|_| format!("KUBERNETES_SERVICE_PORT must be a port number, not {port}"))?;
+            .map_err(|_| err!("KUBERNETES_SERVICE_PORT must be a port number, not {port}"))?;
         let host = host.to_owned();
         Ok(Access {
             endpoint: kubernetes::endpoint(&format!("https://{}", HostPort { host, port }))?,
@@ -122,10 +127,10 @@ pub(super) fn read(section: &Section) -> Result<Result<Access, String>, Settings
         .map(|path| format!(" at {}", path.display()))
         .collect::<Vec<_>>()
         .join(" or");
-    Ok(Err(format!(
+    Ok(Err(err!(
         "could not find credentials for Kubernetes: {no_pod}, and there is no kubeconfig \
-         file{places}; hint: run pgherd in a Pod that mounts its service account token, or set \
-         KUBECONFIG"
+         file{places}",
+        hint = "run pgherd in a Pod that mounts its service account token, or set KUBECONFIG"
     )))
 }
 

@@ -8,6 +8,7 @@ use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
 use pgherd_dcs::{Endpoint, kubernetes};
 use pgherd_tls::{ClientFiles, IdentityFiles, PemFile};
+use pgherd_types::{Error, Result, ResultExt, err};
 use serde_json::Value;
 use std::path::{Path, PathBuf};
 
@@ -27,23 +28,23 @@ struct Entry<'a> {
     fields: &'a Value,
 }
 
-pub fn read(paths: &[&PathBuf], context: Option<&str>) -> Result<Access, String> {
+pub fn read(paths: &[&PathBuf], context: Option<&str>) -> Result<Access> {
     let files: Result<Vec<_>, _> = paths.iter().map(|path| parse(path)).collect();
     let access = files.and_then(|files| access(&files, context));
-    access.map_err(|cause| format!("could not use the kubeconfig file: {cause}"))
+    access.context("could not use the kubeconfig file")
 }
 
-fn parse(path: &Path) -> Result<File, String> {
+fn parse(path: &Path) -> Result<File> {
     let name = path.display().to_string();
-    let text = files::read_text(path).map_err(|e| e.to_string())?;
+    let text = files::read_text(path)?;
     let tree = yaml::parse(&name, &text)?.root.try_deserialize();
     Ok(File {
-        path: std::path::absolute(path).map_err(|e| format!("{name}: {e}"))?,
-        tree: tree.map_err(|_| format!("{name}: not valid YAML"))?,
+        path: std::path::absolute(path).with_context(|| name.to_string())?,
+        tree: tree.map_err(|_| err!("{name}: not valid YAML"))?,
     })
 }
 
-fn access(files: &[File], context: Option<&str>) -> Result<Access, String> {
+fn access(files: &[File], context: Option<&str>) -> Result<Access> {
     let context = match context {
         Some(name) => find(files, "context", name),
         None => find(files, "context", DEFAULT_CONTEXT).or_else(|_| {
@@ -54,7 +55,7 @@ fn access(files: &[File], context: Option<&str>) -> Result<Access, String> {
         }),
     };
     let context = context
-        .map_err(|cause| format!("{cause}; hint: set kubernetes.context to an existing context"))?;
+        .map_err(|cause| cause.with_hint("set kubernetes.context to an existing context"))?;
     let cluster = find(files, "cluster", &context.required("cluster")?)?;
     cluster.reject(
         &["proxy-url", "tls-server-name"],
@@ -79,15 +80,15 @@ fn access(files: &[File], context: Option<&str>) -> Result<Access, String> {
     })
 }
 
-fn server(cluster: &Entry) -> Result<Endpoint, String> {
+fn server(cluster: &Entry) -> Result<Endpoint> {
     let url = cluster.required("server")?;
     let (scheme, rest) = url.split_once("://").unwrap_or(("https", &url));
     let authority = rest.trim_end_matches('/');
     if authority.contains(['/', '?', '@']) {
-        return Err(cluster.error(
-            "a server URL with a path or credentials is not supported; hint: use the address of \
-             the API server itself",
-        ));
+        return Err(cluster.error(err!(
+            "a server URL with a path or credentials is not supported",
+            hint = "use the address of the API server itself"
+        )));
     }
     let has_port = authority.contains(':') && !authority.ends_with(']');
     let port = if scheme == "http" && !has_port {
@@ -98,7 +99,7 @@ fn server(cluster: &Entry) -> Result<Endpoint, String> {
     kubernetes::endpoint(&format!("{scheme}://{authority}{port}")).map_err(|e| cluster.error(&e))
 }
 
-fn identity(user: &Entry, inline: &mut Vec<PemFile>) -> Result<Option<IdentityFiles>, String> {
+fn identity(user: &Entry, inline: &mut Vec<PemFile>) -> Result<Option<IdentityFiles>> {
     let key = user.pem("client-key", inline)?;
     let certificate = user.pem("client-certificate", inline)?;
     if certificate.is_none() && key.is_some() {
@@ -124,7 +125,7 @@ fn login_of(user: &Entry) -> Login {
     }
 }
 
-fn find<'a>(files: &'a [File], kind: &'static str, name: &str) -> Result<Entry<'a>, String> {
+fn find<'a>(files: &'a [File], kind: &'static str, name: &str) -> Result<Entry<'a>> {
     let entry = files.iter().find_map(|file| {
         let mut items = file.tree[format!("{kind}s")].as_array()?.iter();
         let item = items.find(|item| text(&item["name"]).as_deref() == Some(name))?;
@@ -138,7 +139,7 @@ fn find<'a>(files: &'a [File], kind: &'static str, name: &str) -> Result<Entry<'
     entry.ok_or_else(|| {
         let paths = files.iter().map(|file| file.path.display().to_string());
         let paths = paths.collect::<Vec<_>>().join(", ");
-        format!("{paths}: the {kind} {name} is not defined")
+        err!("{paths}: the {kind} {name} is not defined")
     })
 }
 
@@ -151,18 +152,18 @@ fn text(value: &Value) -> Option<String> {
 }
 
 impl Entry<'_> {
-    fn error(&self, message: &str) -> String {
+    fn error(&self, message: impl Into<Error>) -> Error {
         let (file, kind, name) = (self.file.display(), self.kind, &self.name);
-        format!("{file}: {kind} {name}: {message}")
+        err!("{file}: {kind} {name}", source = message.into())
     }
 
     fn text(&self, key: &str) -> Option<String> {
         text(&self.fields[key])
     }
 
-    fn required(&self, key: &str) -> Result<String, String> {
+    fn required(&self, key: &str) -> Result<String> {
         self.text(key)
-            .ok_or_else(|| self.error(&format!("{key} is missing")))
+            .ok_or_else(|| self.error(format!("{key} is missing")))
     }
 
     /// A relative path starts at the directory of the kubeconfig file.
@@ -172,12 +173,12 @@ impl Entry<'_> {
 
     /// The file that `key` names. The content of `<key>-data` takes precedence, and is added to
     /// `inline`.
-    fn pem(&self, key: &str, inline: &mut Vec<PemFile>) -> Result<Option<PathBuf>, String> {
+    fn pem(&self, key: &str, inline: &mut Vec<PemFile>) -> Result<Option<PathBuf>> {
         let Some(encoded) = self.text(&format!("{key}-data")) else {
             return Ok(self.path(key));
         };
         let bytes = STANDARD.decode(encoded.split_whitespace().collect::<String>());
-        let bytes = bytes.map_err(|_| self.error(&format!("{key}-data is not valid base64")))?;
+        let bytes = bytes.map_err(|_| self.error(format!("{key}-data is not valid base64")))?;
         let path = PathBuf::from(format!("{} ({key}-data)", self.file.display()));
         inline.push(PemFile {
             path: path.clone(),
@@ -186,10 +187,10 @@ impl Entry<'_> {
         Ok(Some(path))
     }
 
-    fn reject(&self, keys: &[&str], hint: &str) -> Result<(), String> {
+    fn reject(&self, keys: &[&str], hint: &str) -> Result<()> {
         let is_set = |key: &str| self.fields[key].is_object() || self.text(key).is_some();
         match keys.iter().find(|key| is_set(key)) {
-            Some(key) => Err(self.error(&format!("`{key}` is not supported; hint: {hint}"))),
+            Some(key) => Err(self.error(err!("`{key}` is not supported", hint = "{hint}"))),
             None => Ok(()),
         }
     }

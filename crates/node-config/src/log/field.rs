@@ -6,6 +6,7 @@
 use jiff::Zoned;
 use jiff::fmt::strtime;
 use log::Record;
+use pgherd_types::{Error, Result, err};
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Field {
@@ -40,15 +41,16 @@ const NAMES: [(&str, Field); 12] = [
 
 impl Field {
     /// Looks up a field by its Python name. The error lists the valid names.
-    pub fn named(name: &str) -> Result<Self, String> {
+    pub fn named(name: &str) -> Result<Self> {
         let field = NAMES
             .iter()
             .find(|(python_name, _)| *python_name == name)
             .map(|(_, field)| *field);
         field.ok_or_else(|| {
             let names: Vec<_> = NAMES.iter().map(|(name, _)| *name).collect();
-            format!(
-                "unknown field {name}; hint: valid fields are {}",
+            err!(
+                "unknown field {name}",
+                hint = "valid fields are {}",
                 names.join(", ")
             )
         })
@@ -74,10 +76,10 @@ impl Field {
 }
 
 /// Checks that `strftime` understands the format.
-pub fn check_date_format(format: &str) -> Result<(), String> {
+pub fn check_date_format(format: &str) -> Result<()> {
     strtime::format(format, &Zoned::now())
         .map(drop)
-        .map_err(|e| e.to_string())
+        .map_err(Error::new)
 }
 
 fn time(now: &Zoned, format: Option<&str>) -> String {

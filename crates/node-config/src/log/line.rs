@@ -6,6 +6,7 @@
 use super::field::{Field, check_date_format};
 use jiff::Zoned;
 use log::Record;
+use pgherd_types::{Result, bail};
 use serde_json::{Map, Value};
 use std::fmt::Write;
 
@@ -46,7 +47,7 @@ impl Default for LineFormat {
 
 impl LineFormat {
     /// The error identifies the invalid part of the format.
-    pub fn parse(format: &str) -> Result<Self, String> {
+    pub fn parse(format: &str) -> Result<Self> {
         let mut parts = Vec::new();
         let mut rest = format;
         while let Some((text, after)) = rest.split_once('%') {
@@ -105,7 +106,7 @@ impl LineFormat {
     }
 
     /// Sets the `strftime` format of timestamps.
-    pub fn with_date_format(self, format: &str) -> Result<Self, String> {
+    pub fn with_date_format(self, format: &str) -> Result<Self> {
         check_date_format(format)?;
         Ok(Self {
             date_format: Some(format.to_owned()),
@@ -156,7 +157,7 @@ fn plain(parts: &[Part], value: impl Fn(Field) -> String) -> String {
 
 /// Reads a field such as `(levelname)-8s`, without its percent sign. Also returns the text after
 /// it.
-fn field(text: &str) -> Result<(Part, &str), String> {
+fn field(text: &str) -> Result<(Part, &str)> {
     let name_and_rest = text.strip_prefix('(').and_then(|rest| rest.split_once(')'));
     let (name, rest) = name_and_rest
         .ok_or("a percent sign must begin a field such as %(message)s, or be written twice")?;
@@ -177,7 +178,7 @@ fn field(text: &str) -> Result<(Part, &str), String> {
             },
             rest,
         )),
-        None => Err(format!("%({name}) must end with an s, as in %({name})s")),
+        None => bail!("%({name}) must end with an s, as in %({name})s"),
     }
 }
 
@@ -225,7 +226,10 @@ mod tests {
             ("%(message)", "must end with an s"),
         ] {
             assert!(
-                LineFormat::parse(format).unwrap_err().contains(cause),
+                LineFormat::parse(format)
+                    .unwrap_err()
+                    .to_string()
+                    .contains(cause),
                 "{format}"
             );
         }

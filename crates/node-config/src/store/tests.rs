@@ -2,6 +2,7 @@
 
 use crate::{NodeSettings, Source, environment};
 use pgherd_testkit::managed_store::SECRET;
+use pgherd_types::Result;
 
 const WITNESS: &str = "scope: demo
 name: pg1
@@ -20,9 +21,9 @@ fn source(text: String) -> Source {
     }
 }
 
-fn node(lines: &str) -> Result<NodeSettings, String> {
+fn node(lines: &str) -> Result<NodeSettings> {
     let loaded = source(format!("{WITNESS}{DATABASE}{lines}")).load();
-    loaded.map(|it| it.settings).map_err(|e| e.to_string())
+    loaded.map(|it| it.settings).map_err(Into::into)
 }
 
 #[test]
@@ -31,7 +32,10 @@ fn an_empty_section_is_a_single_node_and_a_missing_one_is_an_error() {
     assert_eq!((options.access.members, options.port), (vec![], 2479));
     for missing in ["", "store:", "etdc3: {hosts: a}", "stroe: {}"] {
         assert!(
-            node(missing).unwrap_err().contains("etcd3.hosts"),
+            node(missing)
+                .unwrap_err()
+                .to_string()
+                .contains("etcd3.hosts"),
             "{missing}"
         );
     }
@@ -84,7 +88,7 @@ fn each_error_names_its_key_and_never_the_secret() {
     for (lines, key) in cases {
         let error = node(&lines).unwrap_err();
         assert!(
-            error.contains(key) && !error.contains(&SECRET[..20]),
+            error.to_string().contains(key) && !error.to_string().contains(&SECRET[..20]),
             "{lines}: {error}"
         );
     }
@@ -101,7 +105,7 @@ fn a_witness_needs_a_member_list_and_ignores_the_database() {
         load(&format!("{DATABASE}{store}")).unwrap(),
     );
     assert_eq!(alone.settings, with_database.settings);
-    assert_eq!(with_database.warnings, [""; 0]);
+    assert_eq!(with_database.warnings, []);
     assert!(
         load("store: {data_dir: /s}")
             .unwrap_err()

@@ -4,6 +4,7 @@ use crate::process::error::{OperationError, Outcome};
 use crate::server::Postgres;
 use crate::server::session::STATEMENT_TIMEOUT;
 use crate::sql::queries;
+use pgherd_types::{Error, err};
 
 /// A working archiver processes a file sooner than this.
 const ARCHIVE_DELAY_MAX_S: u64 = 60;
@@ -23,12 +24,12 @@ const ARCHIVER: &str = "\
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub enum ArchiverTrouble {
     /// No backup can succeed.
-    NotConfigured(String),
-    Failing(String),
+    NotConfigured(Error),
+    Failing(Error),
 }
 
 pub async fn archiver_trouble(server: &Postgres) -> Outcome<Option<ArchiverTrouble>> {
-    let failed = |e| OperationError::failed(format!("could not query the archiver: {e}"));
+    let failed = |e| OperationError::Failed(err!("could not query the archiver", source = e));
     let session = queries::open(server).await.map_err(failed)?;
     let rows = session
         .rows(ARCHIVER, STATEMENT_TIMEOUT)
@@ -38,27 +39,30 @@ pub async fn archiver_trouble(server: &Postgres) -> Outcome<Option<ArchiverTroub
     let is_own =
         column(1) == server.options.own_archive_command().as_deref() && column(2) == Some("");
     let waited_s = column(3).and_then(|it| it.parse::<u64>().ok()).unwrap_or(0);
-    let not_configured = |text: &str| Some(ArchiverTrouble::NotConfigured(text.to_owned()));
+    let not_configured = |text: &Error| Some(ArchiverTrouble::NotConfigured(text.to_owned()));
     let failing = |state: String| {
         let outlook = outlook(
             server,
             column(5).and_then(|it| it.parse().ok()).unwrap_or(0),
             waited_s,
         );
-        Some(ArchiverTrouble::Failing(format!(
-            "WAL archiving {state}, so recent commits cannot be restored, and {outlook}; hint: see PostgreSQL's log"
+        Some(ArchiverTrouble::Failing(err!(
+            "WAL archiving {state}, so recent commits cannot be restored, and {outlook}",
+            hint = "see PostgreSQL's log"
         )))
     };
     Ok(match column(4) {
-        _ if server.archive_is_suspended() => not_configured(
-            "WAL archiving is suspended until the major upgrade has prepared the repository",
-        ),
-        _ if column(0) == Some("off") => not_configured(
-            "archive_mode is off, so no backup can be taken; hint: remove any setting of it, and run pgherd restart",
-        ),
-        _ if !is_own => not_configured(
-            "the section backup is not in effect, because another archive_command or archive_library is set; hint: remove it from the dynamic configuration, postgresql.base.conf or ALTER SYSTEM",
-        ),
+        _ if server.archive_is_suspended() => not_configured(&err!(
+            "WAL archiving is suspended until the major upgrade has prepared the repository"
+        )),
+        _ if column(0) == Some("off") => not_configured(&err!(
+            "archive_mode is off, so no backup can be taken",
+            hint = "remove any setting of it, and run pgherd restart"
+        )),
+        _ if !is_own => not_configured(&err!(
+            "the section backup is not in effect, because another archive_command or archive_library is set",
+            hint = "remove it from the dynamic configuration, postgresql.base.conf or ALTER SYSTEM"
+        )),
         Some(_) if waited_s > ARCHIVE_RETRIES_S => failing("is failing".to_owned()),
         _ if waited_s > ARCHIVE_DELAY_MAX_S => {
             failing(format!("is more than {ARCHIVE_DELAY_MAX_S} s behind"))

@@ -139,7 +139,7 @@ fn archive_file(server: &Postgres, name: &str, control: &OperationControl) -> Ou
     };
     if !is_recycled(&file, name)? {
         match quietly(server, control, |it| it.push(&file)) {
-            Err(OperationError::Failed(cause)) if cause.contains(DUPLICATE) => {
+            Err(OperationError::Failed(cause)) if cause.cause().contains(DUPLICATE) => {
                 log::warn!("{cause}")
             }
             pushed => pushed?,

@@ -20,7 +20,9 @@ use crate::settings::options::PostgresOptions;
 use crate::settings::paths::{is_fixed, mounts_within};
 use crate::slots::state_file;
 use crate::sql::queries;
-use pgherd_types::{RestoreFindings, RestoreQuery, ShutdownCheckpoint, Timeline, WallTime};
+use pgherd_types::{
+    Error, RestoreFindings, RestoreQuery, ShutdownCheckpoint, Timeline, WallTime, bail, err,
+};
 use std::ops::ControlFlow::{Break, Continue};
 use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant};
@@ -53,9 +55,7 @@ pub fn check(
         return without_primary(server, &repository, query);
     }
     if complete_until.is_none() && !is_own_archiving(server) {
-        return Err(OperationError::failed(
-            "WAL archiving is off; hint: see pgherd status",
-        ));
+        bail!("WAL archiving is off", hint = "see pgherd status");
     }
     let contents = Contents::with_local_wal(&repository, Tail::Continued)?;
     let timeline = control_data(server)?.wal_timeline();
@@ -99,7 +99,7 @@ fn without_primary(
             timeline,
             lsn,
         }),
-        obstacle: found.as_ref().err().map(ToString::to_string),
+        obstacle: found.as_ref().err().map(Error::from),
         ..found.unwrap_or_default()
     })
 }
@@ -138,7 +138,7 @@ fn find(
 }
 
 /// What a data directory has, but no backup.
-fn losses(dir: &Path) -> impl Iterator<Item = String> {
+fn losses(dir: &Path) -> impl Iterator<Item = Error> {
     let list = |dir: PathBuf| {
         files::entries(&dir)
             .unwrap_or_default()
@@ -158,10 +158,10 @@ fn losses(dir: &Path) -> impl Iterator<Item = String> {
         .any(|it| it.to_string_lossy().ends_with("_init"));
     let found = [
         (slots > 0)
-            .then(|| format!("logical replication slots ({slots}) will be lost with their pending changes; hint: let their consumers catch up first, or synchronize them again")),
-        has_unlogged.then(|| "unlogged tables will be empty".to_owned()),
+            .then(|| err!("logical replication slots ({slots}) will be lost with their pending changes", hint = "let their consumers catch up first, or synchronize them again")),
+        has_unlogged.then(|| err!("unlogged tables will be empty")),
         (dir.join("pg_wal").is_symlink() && !dir.join("pg_wal").exists()).then(|| {
-            "the WAL directory is missing, so its commits are not recovered, and pg_wal will be inside the data directory; hint: check that it is mounted".to_owned()
+            err!("the WAL directory is missing, so its commits are not recovered, and pg_wal will be inside the data directory", hint = "check that it is mounted")
         }),
     ];
     found.into_iter().flatten()
@@ -177,17 +177,20 @@ fn require_place(server: &Postgres, bytes: u64, is_beside: bool) -> Outcome<()> 
         return require_space(&server.options, existing, bytes.saturating_sub(reusable));
     }
     let movable = match is_fixed(&dir) || !mounts_within(&dir).is_empty() {
-        true => Err(OperationError::failed(format!(
+        true => Err(err!(
             "{} cannot be renamed, or contains a mount point",
             dir.display()
-        ))),
+        )
+        .into()),
         false => require_space(&server.options, existing, bytes),
     };
     movable.map_err(|e| {
-        OperationError::failed(format!(
-            "{} cannot keep its data: {e}; --keep none overwrites it",
-            server.options.name
-        ))
+        OperationError::Failed(Error::from(e).reword(|e| {
+            format!(
+                "{} cannot keep its data: {e}; --keep none overwrites it",
+                server.options.name
+            )
+        }))
     })
 }
 
@@ -224,11 +227,12 @@ pub(super) fn require_space(options: &PostgresOptions, dir: &Path, bytes: u64) -
         (options.free_bytes)(dir).tried(|| format!("read the free space of {}", dir.display()))?;
     match bytes + SPARE_BYTES <= free {
         true => Ok(()),
-        false => Err(OperationError::failed(format!(
-            "the restore needs {} MB in {}, but only {} MB are free; hint: free disk space, or use another volume",
+        false => bail!(
+            "the restore needs {} MB in {}, but only {} MB are free",
             (bytes + SPARE_BYTES) >> 20,
             dir.display(),
-            free >> 20
-        ))),
+            free >> 20,
+            hint = "free disk space, or use another volume"
+        ),
     }
 }

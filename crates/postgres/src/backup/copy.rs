@@ -21,7 +21,7 @@ use crate::server::{KILL_TIMEOUT, files};
 use crate::settings::options::PostgresOptions;
 use pgherd_dynamic_config::Parameters;
 use pgherd_postmaster::{Killer, PidFileStatus, find_postmaster};
-use pgherd_types::{RestoreTarget, WallTime};
+use pgherd_types::{Error, RestoreTarget, WallTime, bail, err};
 use std::collections::BTreeSet;
 use std::fs;
 use std::os::unix::fs::{DirBuilderExt, PermissionsExt};
@@ -77,8 +77,9 @@ impl<'a> RecoveredCopy<'a> {
     ) -> Outcome<Self> {
         let (options, dir) = (request.options, request.dir);
         let source = options.backup.as_ref().ok_or_else(|| {
-            OperationError::failed(
-                "the configuration has no backup section; hint: run the command on a member",
+            err!(
+                "the configuration has no backup section",
+                hint = "run the command on a member"
             )
         })?;
         let mut copy = Self {
@@ -100,9 +101,10 @@ impl<'a> RecoveredCopy<'a> {
         let (contents, resolved) = (&plan.contents, &plan.resolved);
         require_space(options, dir, resolved.backup.bytes)?;
         if !plan.replayed_tablespaces()?.is_empty() {
-            return Err(OperationError::failed(
-                "a tablespace was created after the backup, and its replay could overwrite this member's files; hint: choose a target after the next backup, or use pgherd init --from-backup on another machine",
-            ));
+            bail!(
+                "a tablespace was created after the backup, and its replay could overwrite this member's files",
+                hint = "choose a target after the next backup, or use pgherd init --from-backup on another machine"
+            );
         }
         copy.options = options.for_version(contents.catalog.major_version);
         let latest = contents.catalog.backups.last();
@@ -124,9 +126,9 @@ impl<'a> RecoveredCopy<'a> {
         copy.within_space(|| {
             let restored = repository.run_within(Duration::MAX, command, "restore the backup");
             restored.map_err(|e| {
-                OperationError::failed(format!(
-                    "{e}; hint: if its files are damaged, run pgherd backup --full"
-                ))
+                OperationError::Failed(
+                    Error::from(e).with_hint("if its files are damaged, run pgherd backup --full"),
+                )
             })
         })?;
         for warning in BTreeSet::from_iter(plan.warnings.iter().chain(&repository.take_warnings()))
@@ -167,11 +169,13 @@ impl<'a> RecoveredCopy<'a> {
             let (watcher, result) = (scope.spawn(watch), work());
             drop(running);
             match watcher.join().unwrap_or_default() {
-                true => Err(OperationError::failed(format!(
-                    "the copy was abandoned, because less than {} MB were left in {}; hint: use a directory on another volume",
+                true => Err(err!(
+                    "the copy was abandoned, because less than {} MB were left in {}",
                     reserve >> 20,
-                    self.dir.display()
-                ))),
+                    self.dir.display(),
+                    hint = "use a directory on another volume"
+                )
+                .into()),
                 false => result,
             }
         })
@@ -269,7 +273,7 @@ impl<'a> RecoveredCopy<'a> {
 
     fn server_failure(&self) -> OperationError {
         let log = fs::read(self.dir.join("postgres.log")).unwrap_or_default();
-        OperationError::failed(format!(
+        OperationError::Failed(err!(
             "the restored server has failed; its log: {}",
             tail(&String::from_utf8_lossy(&log))
         ))
@@ -279,9 +283,10 @@ impl<'a> RecoveredCopy<'a> {
     pub fn check(&self) -> Outcome<bool> {
         let was_checked = self.within_space(|| self.run_amcheck())?;
         match &self.damaged_backup {
-            Some(label) => Err(OperationError::failed(format!(
-                "the recovery has succeeded, but the latest backup {label} has damaged pages; hint: see pgherd backup list"
-            ))),
+            Some(label) => bail!(
+                "the recovery has succeeded, but the latest backup {label} has damaged pages",
+                hint = "see pgherd backup list"
+            ),
             None => Ok(was_checked),
         }
     }
@@ -311,10 +316,10 @@ impl<'a> RecoveredCopy<'a> {
                 .run_long("pg_amcheck", command, &log, self.control, |_| Ok(()))?;
         match output.success {
             true => Ok(true),
-            false => Err(OperationError::failed(format!(
+            false => bail!(
                 "pg_amcheck has failed on the restored data: {}",
                 output.quote()
-            ))),
+            ),
         }
     }
 
@@ -358,15 +363,14 @@ impl Drop for RecoveredCopy<'_> {
 
 /// Makes `dir` an empty, private directory. Returns whether it had to be created.
 fn claim(options: &PostgresOptions, dir: &Path) -> Outcome<bool> {
-    let refuse = |cause: &str| {
-        Err(OperationError::failed(format!(
-            "cannot restore into {}: {cause}",
-            dir.display()
-        )))
-    };
+    let refuse =
+        |cause: &Error| Err(err!("cannot restore into {}", dir.display(), source = cause).into());
     // Once the missing directories exist, the path would lead to one that was not examined.
     if dir.ancestors().any(|it| it.ends_with("..") && !it.exists()) {
-        return refuse("a directory before `..` does not exist; hint: correct the path");
+        return refuse(&err!(
+            "a directory before `..` does not exist",
+            hint = "correct the path"
+        ));
     }
     let existing = dir
         .ancestors()
@@ -379,17 +383,22 @@ fn claim(options: &PostgresOptions, dir: &Path) -> Outcome<bool> {
         .chain([options.data_dir.clone()])
         .any(|it| it.canonicalize().is_ok_and(|it| existing.starts_with(it)))
     {
-        return refuse(
-            "it is inside the data directory or a tablespace; hint: choose another directory",
-        );
+        return refuse(&err!(
+            "it is inside the data directory or a tablespace",
+            hint = "choose another directory"
+        ));
     }
     if dir.as_os_str().len() > SOCKET_DIRECTORY_MAX {
-        return refuse("the path is too long for a Unix socket; hint: choose a shorter one");
+        return refuse(&err!(
+            "the path is too long for a Unix socket",
+            hint = "choose a shorter one"
+        ));
     }
     if !files::entries(dir)?.is_empty() {
-        return refuse(
-            "it is not empty; hint: choose another directory, or stop any server in it and remove it",
-        );
+        return refuse(&err!(
+            "it is not empty",
+            hint = "choose another directory, or stop any server in it and remove it"
+        ));
     }
     let is_new = !files::exists(dir)?;
     let created = fs::DirBuilder::new()

@@ -17,7 +17,7 @@ use crate::repository::resolve::Contents;
 use crate::server::control_data::{ControlFile, is_incomplete};
 use crate::server::{Postgres, files};
 use pgherd_dynamic_config::Parameters;
-use pgherd_types::{Bound, ControlData, RestorePoint, RestoreStep, Timeline};
+use pgherd_types::{Bound, ControlData, RestorePoint, RestoreStep, Timeline, bail};
 
 const OPERATION: &str = "restore";
 
@@ -55,10 +55,10 @@ pub async fn run_step(
 
 /// A primary that archives begins a new segment for its shutdown checkpoint.
 fn require_switched(server: &Postgres) -> Outcome<()> {
-    let files = WalFiles::of(&server.options).map_err(OperationError::Failed)?;
+    let files = WalFiles::of(&server.options)?;
     match control_data(server)?.redo_lsn.0 % files.segment == FIRST_PAGE_HEADER {
         true => Ok(()),
-        false => Err(OperationError::failed("WAL archiving was off")),
+        false => bail!("WAL archiving was off"),
     }
 }
 
@@ -145,7 +145,7 @@ async fn overwrite_and_replay(
 
 /// A recovery without a target, and any on PostgreSQL 12, also ends if a segment cannot be read.
 fn require_reached(server: &Postgres, point: &RestorePoint) -> Outcome<()> {
-    let files = WalFiles::of(&server.options).map_err(OperationError::Failed)?;
+    let files = WalFiles::of(&server.options)?;
     let wanted = match point.bound {
         Bound::ArchiveEnd => files.begin_of(files.number_at(point.lsn)),
         // The end of the previous record may precede the header of a page.
@@ -160,10 +160,11 @@ fn require_reached(server: &Postgres, point: &RestorePoint) -> Outcome<()> {
     let reached = history.last().map(|row| row.switch_lsn).unwrap_or_default();
     match reached >= wanted {
         true => Ok(()),
-        false => Err(OperationError::failed(format!(
-            "recovery has ended at {reached}, before its target {}; hint: check access to the repository",
-            point.lsn
-        ))),
+        false => bail!(
+            "recovery has ended at {reached}, before its target {}",
+            point.lsn,
+            hint = "check access to the repository"
+        ),
     }
 }
 

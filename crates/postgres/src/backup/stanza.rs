@@ -4,10 +4,11 @@
 //! existed, and then creates it again only on request.
 
 use crate::process::control::OperationControl;
-use crate::process::error::{OperationError, Outcome};
+use crate::process::error::Outcome;
 use crate::repository::Repository;
 use crate::server::control_data::major_version;
 use crate::server::{Postgres, files};
+use pgherd_types::bail;
 use std::process::Command;
 
 /// The file and its contents. Another location in the configuration is a new repository.
@@ -53,10 +54,12 @@ pub(super) fn create_if_new(server: &Postgres, repository: &Repository<'_>) -> O
 /// Fails if the missing stanza has existed before.
 pub(super) fn require_new(server: &Postgres, repository: &Repository<'_>) -> Outcome<()> {
     match is_expected(server)? {
-        true => Err(OperationError::failed(format!(
-            "the backups have disappeared from the repository {}; hint: check that it is mounted; if they are lost, run pgherd backup --create-repository",
-            repository.options.location
-        ))),
+        true => bail!(
+            "the backups have disappeared from the repository {}",
+            repository.options.location,
+            hint =
+                "check that it is mounted; if they are lost, run pgherd backup --create-repository"
+        ),
         false => Ok(()),
     }
 }

@@ -6,7 +6,7 @@ use crate::data_dir::removal::remove_entry;
 use crate::data_dir::timeline_files;
 use crate::data_dir::wal_files::{WalFiles, number_in};
 use crate::process::control::OperationControl;
-use crate::process::error::{OperationError, Outcome};
+use crate::process::error::Outcome;
 use crate::repository::Repository;
 use crate::repository::archive::History;
 use crate::repository::catalog::{Backup, MEMBER};
@@ -15,7 +15,7 @@ use crate::repository::version::require_support;
 use crate::server::Postgres;
 use crate::server::archive_status;
 use crate::server::control_data::major_version;
-use pgherd_types::{Timeline, WallTime};
+use pgherd_types::{Error, Timeline, WallTime, err};
 
 /// The repository as one member sees it. A standby only lists the backups.
 #[derive(Clone, Debug, Default)]
@@ -36,9 +36,9 @@ pub struct Survey {
     pub damage: Option<(Option<String>, Vec<String>)>,
     pub is_full: bool,
     /// Why another cluster seems to use the stanza.
-    pub foreign_timeline: Option<String>,
+    pub foreign_timeline: Option<Error>,
     /// About pgBackRest's version and configuration.
-    pub warnings: Vec<String>,
+    pub warnings: Vec<Error>,
 }
 
 /// Writes pgBackRest's configuration, which PostgreSQL needs from its start.
@@ -93,23 +93,22 @@ fn with_warnings(
     warnings.extend(
         require_support(repository.options, major)
             .err()
-            .map(|e| e.to_string()),
+            .map(|e| e.into()),
     );
     let is_set = |name| repository.options.value("archive-push", name).is_some();
     if ["repo2-path", "repo2-type", "repo2-host"]
         .into_iter()
         .any(is_set)
     {
-        warnings
-            .push("pgherd takes and expires backups only in repo1, but WAL is also archived to repo2; hint: schedule its backups yourself".to_owned());
+        warnings.push(err!(
+            "pgherd takes and expires backups only in repo1, but WAL is also archived to repo2",
+            hint = "schedule its backups yourself"
+        ));
     }
     match surveyed {
         Ok(survey) => Ok(Survey { warnings, ..survey }),
         Err(e) if warnings.is_empty() => Err(e),
-        Err(e) => Err(OperationError::failed(format!(
-            "{}; {e}",
-            warnings.join("; ")
-        ))),
+        Err(e) => Err(Error::join(warnings.iter().chain([&e.into()])).into()),
     }
 }
 
@@ -166,10 +165,7 @@ fn maintain(server: &Postgres, repository: &Repository<'_>, timeline: Timeline) 
 
 /// The first segment that the primary does not regard as archived.
 fn next_to_archive(server: &Postgres, timeline: Timeline) -> Outcome<u64> {
-    let (dir, files) = (
-        &server.options.data_dir,
-        WalFiles::of(&server.options).map_err(OperationError::Failed)?,
-    );
+    let (dir, files) = (&server.options.data_dir, WalFiles::of(&server.options)?);
     let mut written = files.written()?.into_iter();
     let current = written.rfind(|it| it.0 == timeline).map_or(0, |it| it.1);
     let ready = archive_status::ready_segments(dir).into_iter();

@@ -4,9 +4,9 @@ use super::expire::{self, Expiry};
 use crate::process::control::OperationControl;
 use crate::process::error::{OperationError, Outcome};
 use crate::repository::catalog::MEMBER;
-use crate::repository::{REPOSITORY_FULL, Repository};
+use crate::repository::{Repository, repository_full};
 use crate::server::Postgres;
-use pgherd_types::{BackupKind, Timeline};
+use pgherd_types::{BackupKind, Error, Timeline};
 use std::fs::File;
 use std::os::unix::fs::FileExt;
 use std::path::PathBuf;
@@ -25,7 +25,7 @@ pub fn take(
     kind: BackupKind,
     (expiry, timeline): (Expiry, Option<Timeline>),
     control: &OperationControl,
-) -> Outcome<Vec<String>> {
+) -> Outcome<Vec<Error>> {
     let repository = Repository::of(server, control)?;
     let mut command = repository.verbose_command("backup", "detail");
     repository.connect(&mut command, server)?;
@@ -39,9 +39,7 @@ pub fn take(
     match repository.run_logged(command, "take the backup", &log_path(server), Duration::MAX) {
         Err(OperationError::Failed(cause)) if repository.is_full() => {
             expire::remove_unfinished(&repository)?;
-            return Err(OperationError::failed(format!(
-                "{REPOSITORY_FULL}; {cause}"
-            )));
+            return Err(Error::join(&[repository_full(), cause]).into());
         }
         taken => taken?,
     };

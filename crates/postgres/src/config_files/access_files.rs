@@ -11,6 +11,7 @@ use crate::server::files;
 use crate::settings::access_file::AccessFile;
 use crate::settings::server_config::ServerConfig;
 use pgherd_state_file::names;
+use pgherd_types::{Error, log_error};
 use std::fs;
 use std::path::PathBuf;
 use std::sync::PoisonError;
@@ -145,7 +146,7 @@ pub(crate) fn put_back(server: &Postgres, replaced: &Replaced, error: &str) -> O
 /// A stopped server cannot check a new `pg_hba.conf`. If the server does not start and its error
 /// names that file, pgherd restores the copy from the last successful start. Returns true if it
 /// did, so that the caller can retry the start.
-pub(crate) fn restore_after_failed_start(server: &Postgres, cause: &str) -> bool {
+pub(crate) fn restore_after_failed_start(server: &Postgres, cause: &Error) -> bool {
     let (file, path) = (AccessFile::Hba, ConfigPaths::of(server).hba());
     let name = path
         .file_name()
@@ -156,7 +157,7 @@ pub(crate) fn restore_after_failed_start(server: &Postgres, cause: &str) -> bool
     let (Ok(new), Ok(old)) = (fs::read_to_string(&path), fs::read(copy)) else {
         return false;
     };
-    let is_to_blame = cause.contains(&name);
+    let is_to_blame = cause.cause().contains(&name);
     let is_generated = new.starts_with(HEAD);
     let has_changed = old != new.as_bytes();
     if !is_to_blame || !is_generated || !has_changed {
@@ -173,9 +174,10 @@ pub(crate) fn restore_after_failed_start(server: &Postgres, cause: &str) -> bool
         "the server did not start; see its log",
     );
     if let Err(e) = &put_back {
-        log::error!(
-            "could not start PostgreSQL with the new {name}, and could not restore the last \
-             valid version: {e}; hint: correct the file manually"
+        log_error!(
+            "could not start PostgreSQL with the new {name}, and could not restore the last valid \
+             version: {e}",
+            hint = "correct the file manually"
         );
     }
     put_back.unwrap_or(false)

@@ -7,6 +7,7 @@ use crate::server::Postgres;
 use crate::settings::options::PostgresOptions;
 use crate::settings::server_config::ServerConfig;
 use pgherd_dynamic_config::DynamicConfig;
+use pgherd_types::err;
 use std::fs;
 use std::path::Path;
 
@@ -43,9 +44,12 @@ pub fn cached_config(options: &PostgresOptions) -> ServerConfig {
 pub(crate) fn write(server: &Postgres) {
     let path = server.options.data_dir.join(NAME);
     let written = ConfigPaths::of(server).write_if_changed(server, &path, &server.dynamic().text);
-    let failure = written
-        .err()
-        .map(|e| format!("could not cache the dynamic configuration for the next start: {e}"));
+    let failure = written.err().map(|e| {
+        err!(
+            "could not cache the dynamic configuration for the next start",
+            source = e
+        )
+    });
     FILE_NOT_WRITTEN.set_for(NAME, failure);
 }
 

@@ -11,6 +11,7 @@ use crate::server::Postgres;
 use crate::settings::managed_tls::ManagedTls;
 use crate::settings::options::PostgresOptions;
 use pgherd_state_file::names;
+use pgherd_types::err;
 use std::collections::BTreeSet;
 use std::fs;
 use std::os::unix::fs::MetadataExt;
@@ -43,9 +44,12 @@ impl Postgres {
             log::info!("issued a new TLS certificate for PostgreSQL");
             self.reload();
         }
-        let failure = written
-            .err()
-            .map(|e| format!("could not renew the TLS certificate of PostgreSQL: {e}"));
+        let failure = written.err().map(|e| {
+            err!(
+                "could not renew the TLS certificate of PostgreSQL",
+                source = e
+            )
+        });
         FILE_NOT_WRITTEN.set_for("certificate", failure);
     }
 }

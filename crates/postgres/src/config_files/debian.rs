@@ -6,6 +6,7 @@ use crate::config_files::users_data::is_same;
 use crate::process::error::{OperationError, Outcome};
 use crate::server::Postgres;
 use crate::settings::options::PostgresOptions;
+use pgherd_types::{Error, err};
 use std::fs;
 use std::path::{Path, PathBuf};
 
@@ -22,7 +23,7 @@ pub(crate) fn require_compatible(server: &Postgres, version: u32) -> Outcome<()>
 }
 
 /// The problem and its remedy, if the data directory is registered under another version.
-pub fn misregistration(options: &PostgresOptions, version: u32) -> Option<String> {
+pub fn misregistration(options: &PostgresOptions, version: u32) -> Option<Error> {
     let root = std::env::var_os(ROOT_VARIABLE).map_or_else(|| ROOT.into(), PathBuf::from);
     let mut found = registrations(&root, &options.data_dir).into_iter();
     let (registered, dir) = found.find(|(registered, _)| *registered != version)?;
@@ -38,11 +39,11 @@ pub fn misregistration(options: &PostgresOptions, version: u32) -> Option<String
         true => format!(" set postgresql.config_dir to {},", target.display()),
         false => String::new(),
     };
-    Some(format!(
+    Some(err!(
         "the data directory is registered as Debian's cluster {registered}/{name}, so \
-         \"pg_dropcluster {registered} {name}\" or purging postgresql-{registered} would delete the \
-         data of PostgreSQL {version}; hint: stop pgherd on this member, run \"mv -T {} {}\",{edit} \
-         and start pgherd",
+         \"pg_dropcluster {registered} {name}\" or purging postgresql-{registered} would delete \
+         the data of PostgreSQL {version}",
+        hint = "stop pgherd on this member, run \"mv -T {} {}\",{edit} and start pgherd",
         dir.display(),
         target.display()
     ))

@@ -7,6 +7,7 @@
 use crate::config_files::{self, Recovery};
 use crate::process::error::Outcome;
 use crate::server::Postgres;
+use pgherd_types::log_warning;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
@@ -41,10 +42,11 @@ fn binary_has_sync_startup_bug(server: &Postgres) -> Outcome<bool> {
     let version = output.stdout.trim();
     let forgets = has_sync_startup_bug(version);
     if forgets {
-        log::warn!(
+        log_warning!(
             "{version} may acknowledge commits without a synchronous standby immediately after \
              startup; delaying its first sessions by 1 s, which does not cover an automatic \
-             restart after a backend crash; hint: install the latest minor release"
+             restart after a backend crash",
+            hint = "install the latest minor release"
         );
     }
     Ok(forgets)

@@ -1,10 +1,10 @@
 //! Five parameters must be at least as large on a standby as on its primary. Otherwise PostgreSQL
 //! refuses to replay WAL. The control file has the values of the primary.
 
-use crate::process::error::{OperationError, Outcome};
+use crate::process::error::Outcome;
 use crate::server::Postgres;
 use pgherd_dynamic_config::RoleClass;
-use pgherd_types::RunningServer;
+use pgherd_types::{Error, RunningServer, err};
 use serde_json::Value;
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -22,7 +22,7 @@ const AT_LEAST_AS_PRIMARY: [(&str, &str); 5] = [
 pub(crate) struct Raised {
     pub parameters: BTreeMap<String, String>,
     /// One warning for each parameter that was raised above its configured value.
-    pub warnings: Vec<String>,
+    pub warnings: Vec<Error>,
 }
 
 /// Raises the parameters that are too low for a start in recovery.
@@ -38,10 +38,7 @@ pub(crate) fn raise(
             warnings,
         });
     }
-    let file = server
-        .known_control
-        .read(&server.options)
-        .map_err(OperationError::Failed)?;
+    let file = server.known_control.read(&server.options)?;
     for (name, label) in AT_LEAST_AS_PRIMARY {
         let needed = file
             .text(label)
@@ -53,9 +50,9 @@ pub(crate) fn raise(
             .and_then(|text| text.parse().ok())
             .unwrap_or(0);
         if needed > configured {
-            warnings.push(format!(
-                "{name} value in pg_controldata: {needed}, in the global configuration: {configured}. \
-                 pg_controldata value will be used. Setting 'Pending restart' flag"
+            warnings.push(err!(
+                "{name} value in pg_controldata: {needed}, in the global configuration: \
+                 {configured}. pg_controldata value will be used. Setting 'Pending restart' flag"
             ));
             parameters.insert(name.to_owned(), needed.to_string());
         }
@@ -76,7 +73,7 @@ pub(crate) async fn pause_reason(
     server: &Arc<Postgres>,
     running: &RunningServer,
     settings: &[Value],
-) -> Option<String> {
+) -> Option<Error> {
     let is_paused = running.in_recovery && running.replay_paused;
     if !is_paused {
         return None;
@@ -86,7 +83,7 @@ pub(crate) async fn pause_reason(
 
 /// Compares the current values with the control file, which holds the values the primary had when
 /// it wrote the WAL to be replayed next.
-async fn too_low_parameters(server: &Arc<Postgres>, settings: &[Value]) -> Option<String> {
+async fn too_low_parameters(server: &Arc<Postgres>, settings: &[Value]) -> Option<Error> {
     let server = server.clone();
     let file = spawn_blocking(move || server.known_control.read(&server.options))
         .await
@@ -109,7 +106,7 @@ async fn too_low_parameters(server: &Arc<Postgres>, settings: &[Value]) -> Optio
     if too_low.is_empty() {
         return None;
     }
-    Some(format!(
+    Some(err!(
         "PostgreSQL has paused replay until it is restarted, because {}",
         too_low.join(" and ")
     ))

@@ -13,6 +13,7 @@ use crate::server::files;
 use crate::server::{Postgres, server_binary};
 use crate::settings::units;
 use pgherd_state_file::names;
+use pgherd_types::err;
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::PoisonError;
 use std::time::Duration;
@@ -112,7 +113,7 @@ fn usable(
                 ParameterError::Beyond { limit, cause } if usable.get(&name) != Some(&limit) => {
                     problems
                         .invalid
-                        .push(format!("setting parameter {name} to {limit}: {cause}"));
+                        .push(err!("setting parameter {name} to {limit}: {cause}"));
                     usable.insert(name, limit);
                 }
                 ParameterError::Beyond { cause, .. } | ParameterError::Refused(cause) => {
@@ -120,7 +121,7 @@ fn usable(
                         true => &mut problems.unknown,
                         false => &mut problems.invalid,
                     };
-                    list.push(format!("ignoring parameter {name}: {cause}"));
+                    list.push(err!("ignoring parameter {name}: {cause}"));
                     usable.remove(&name);
                 }
             }
@@ -153,7 +154,7 @@ fn check_halves(
         );
         return Ok(parameters);
     }
-    problems.invalid.push(format!(
+    problems.invalid.push(err!(
         "ignoring parameter {middle:?}: PostgreSQL cannot parse a configuration file that contains it"
     ));
     Ok(BTreeMap::new())

@@ -6,12 +6,13 @@
 
 use crate::config_files::parameter_check::READABLE_MESSAGES;
 use crate::config_files::render;
-use crate::process::error::{OperationError, Outcome, Tried};
+use crate::process::error::{Outcome, Tried};
 use crate::server::programs::ProgramOutput;
 use crate::settings::controlled::{is_controlled, unmet_requirement};
 use crate::settings::options::PostgresOptions;
 use crate::settings::server_config::{is_recovery_parameter, is_user_recovery_parameter};
 use pgherd_dynamic_config::{DynamicConfig, Overlay, Parameters, RoleClass, nearest};
+use pgherd_types::{Error, bail, err};
 use rustix::fs::{MemfdFlags, memfd_create};
 use std::collections::BTreeMap;
 use std::fs::File;
@@ -35,8 +36,8 @@ const RECOVERY_CONF: &str = "recovery_conf";
 /// Each error and warning begins with the path of its key.
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
 pub struct ParameterReport {
-    pub errors: Vec<String>,
-    pub warnings: Vec<String>,
+    pub errors: Vec<Error>,
+    pub warnings: Vec<Error>,
     /// Why `postgres` could not validate the parameters, if it could not.
     pub not_validated: Option<String>,
 }
@@ -51,8 +52,8 @@ struct Parameter {
 }
 
 impl Parameter {
-    fn message(&self, text: &str) -> String {
-        format!("postgresql.{}.{}: {text}", self.section, self.name)
+    fn message(&self, text: &Error) -> Error {
+        err!("postgresql.{}.{}", self.section, self.name, source = text)
     }
 
     /// False if the agent never passes the parameter to PostgreSQL.
@@ -87,7 +88,7 @@ pub fn validate_changed_parameters(
     changed.retain(|parameter| {
         let requirement = unmet_requirement(&parameter.name, &parameter.value)
             .filter(|_| parameter.section == PARAMETERS);
-        let error = requirement.map(|text| parameter.message(&format!("must be {text}")));
+        let error = requirement.map(|text| parameter.message(&err!("must be {text}")));
         let is_met = error.is_none();
         report.errors.extend(error);
         is_met
@@ -164,17 +165,17 @@ struct Validator<'a> {
     options: &'a PostgresOptions,
     started_at: Instant,
     unknown: Vec<&'a Parameter>,
-    errors: &'a mut Vec<String>,
+    errors: &'a mut Vec<Error>,
 }
 
 impl<'a> Validator<'a> {
     fn validate(&mut self, parameters: &'a [Parameter]) -> Outcome<()> {
         let empty = self.load(&[])?;
         if !empty.success {
-            return Err(OperationError::failed(format!(
+            bail!(
                 "postgres rejects an empty configuration file: {}",
                 empty.quote()
-            )));
+            );
         }
         // One section at a time, because `postgres` ignores all but the last value of a name.
         for section in parameters.chunk_by(|a, b| a.section == b.section) {
@@ -202,12 +203,12 @@ impl<'a> Validator<'a> {
             return self.bisect(second);
         };
         let cause = cause(&output.stderr);
-        if cause.is_empty() {
-            return Err(OperationError::failed("postgres exited without a message"));
+        if cause.cause().is_empty() {
+            bail!("postgres exited without a message");
         }
         // Values are quoted, so only a name can cause a syntax error.
         let unknown = ["unrecognized configuration parameter", "syntax error"];
-        match unknown.iter().any(|start| cause.starts_with(start)) {
+        match unknown.iter().any(|start| cause.cause().starts_with(start)) {
             true => self.unknown.push(parameter),
             false => self.errors.push(parameter.message(&cause)),
         }
@@ -238,11 +239,11 @@ impl<'a> Validator<'a> {
     fn run(&self, configure: impl FnOnce(&mut Command)) -> Outcome<ProgramOutput> {
         let left = VALIDATION_TIMEOUT
             .checked_sub(self.started_at.elapsed())
-            .ok_or_else(|| OperationError::failed("the validation timed out"))?;
+            .ok_or_else(|| err!("the validation timed out"))?;
         self.options.run_short("postgres", configure, left)
     }
 
-    fn unknown_name_warnings(&self) -> Vec<String> {
+    fn unknown_name_warnings(&self) -> Vec<Error> {
         if self.unknown.is_empty() {
             return Vec::new();
         }
@@ -253,22 +254,22 @@ impl<'a> Validator<'a> {
             let suggestion = nearest(&parameter.name, names)
                 .map(|name| format!("; did you mean {name}?"))
                 .unwrap_or_default();
-            parameter.message(&format!("unknown parameter, ignored{suggestion}"))
+            parameter.message(&err!("unknown parameter, ignored{suggestion}"))
         };
         self.unknown.iter().map(warning).collect()
     }
 }
 
 /// The messages of `postgres`, with details and hints, on one line.
-fn cause(stderr: &str) -> String {
-    let part = |line: &str| {
-        let (severity, message) = line.split_once(":  ")?;
-        let is_about_file = ["skipping missing configuration file", "configuration file "]
-            .iter()
-            .any(|start| message.starts_with(start));
-        let label = if severity == "HINT" { "hint: " } else { "" };
-        (!is_about_file).then(|| format!("{label}{}", message.trim_end_matches('.')))
-    };
-    let parts: Vec<_> = stderr.lines().filter_map(part).collect();
-    parts.join("; ")
+fn cause(stderr: &str) -> Error {
+    const ABOUT_FILE: [&str; 2] = ["skipping missing configuration file", "configuration file "];
+    let (mut causes, mut hints) = (Vec::new(), Vec::new());
+    for (severity, message) in stderr.lines().filter_map(|line| line.split_once(":  ")) {
+        match severity {
+            _ if ABOUT_FILE.iter().any(|start| message.starts_with(start)) => {}
+            "HINT" => hints.push(message.trim_end_matches('.')),
+            _ => causes.push(message.trim_end_matches('.')),
+        }
+    }
+    Error::from(causes.join("; ")).with_hints(hints)
 }

@@ -7,12 +7,13 @@
 //! other lines. A password that is not configured is never copied: libpq reads the user's file.
 
 use crate::conditions::PGPASS_NOT_WRITTEN;
-use crate::process::error::{OperationError, Outcome, Tried};
+use crate::process::error::{Outcome, Tried};
 use crate::server::Postgres;
 use crate::server::state_dir::{make_parents, write_private};
 use pgherd_sql_client::credentials::Credentials;
 use pgherd_sql_client::libpq_defaults::fields;
 use pgherd_state_file::names;
+use pgherd_types::{Error, bail};
 use std::fs;
 use std::io::ErrorKind;
 use std::path::{Path, PathBuf};
@@ -63,7 +64,11 @@ pub(crate) fn for_replication(
         .as_ref()
         .map_or(Ok(()), |shared| add(shared, &lines, options.run_as));
     let problem = shared.err().map(|e| {
-        format!("could not update postgresql.pgpass: {e}; replication does not depend on this file")
+        Error::from(e).reword(|e| {
+            format!(
+                "could not update postgresql.pgpass: {e}; replication does not depend on this file"
+            )
+        })
     });
     PGPASS_NOT_WRITTEN.set(problem);
     Ok(Some(own))
@@ -73,10 +78,7 @@ pub(crate) fn for_replication(
 /// matches.
 fn add(path: &Path, lines: &str, owner: Option<(u32, u32)>) -> Outcome<()> {
     if path.is_dir() {
-        return Err(OperationError::failed(format!(
-            "{} is a directory",
-            path.display()
-        )));
+        bail!("{} is a directory", path.display());
     }
     make_parents(path, owner)?;
     // The file may be the user's own `~/.pgpass`, or a link to it.
@@ -109,9 +111,7 @@ fn merged(old: &[u8], lines: &[u8]) -> Vec<u8> {
 
 fn lines(host: &str, port: u16, user: &str, password: &str) -> Outcome<String> {
     if password.contains('\n') {
-        return Err(OperationError::failed(
-            "a password file cannot store a password that contains a line break",
-        ));
+        bail!("a password file cannot store a password that contains a line break");
     }
     let mut text = String::new();
     for host in host.split(',').map(str::trim) {

@@ -4,6 +4,7 @@
 
 use crate::settings::units;
 use pgherd_dynamic_config::Parameters;
+use pgherd_types::{Error, Result, err};
 use std::fs;
 use std::path::Path;
 
@@ -45,7 +46,7 @@ pub(crate) fn in_files(dir: &Path) -> Parameters {
 
 /// Adds the target of the restored files to `recovery_conf`. An empty value in `recovery_conf`
 /// removes a target. Returns an error if the two contradict each other.
-pub(crate) fn merged(recovery_conf: &Parameters, files: &Parameters) -> Result<Parameters, String> {
+pub(crate) fn merged(recovery_conf: &Parameters, files: &Parameters) -> Result<Parameters> {
     let end = |parameters: &Parameters| {
         ENDS.iter().find_map(|name| {
             let value = parameters.get(*name).filter(|value| !value.is_empty())?;
@@ -90,10 +91,13 @@ pub(crate) fn describe(target: &Parameters) -> String {
     }
 }
 
-fn contradiction(ours: &(String, String), theirs: &(String, String)) -> String {
-    format!(
+fn contradiction(ours: &(String, String), theirs: &(String, String)) -> Error {
+    err!(
         "the restored configuration sets {} = '{}', but recovery_conf sets {} = '{}'",
-        theirs.0, theirs.1, ours.0, ours.1
+        theirs.0,
+        theirs.1,
+        ours.0,
+        ours.1
     )
 }
 
@@ -207,7 +211,9 @@ mod tests {
         ] {
             let cause = merged(&parameters(&[ours]), &files).unwrap_err();
             assert!(
-                cause.contains(&format!("{} = '{}'", ours.0, ours.1)),
+                cause
+                    .to_string()
+                    .contains(&format!("{} = '{}'", ours.0, ours.1)),
                 "{cause}"
             );
         }

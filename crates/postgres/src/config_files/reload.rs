@@ -10,6 +10,7 @@ use crate::server::session::Session;
 use crate::sql::queries;
 use pgherd_dynamic_config::DynamicConfig;
 use pgherd_postmaster::find_postmaster;
+use pgherd_types::{Error, log_error, log_warning};
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 use tokio::runtime::Handle;
@@ -58,6 +59,7 @@ pub(crate) async fn rewrite_in_background(server: &Arc<Postgres>, when: Reload) 
     let work = move || runtime.block_on(rewrite(&server, Recovery::Keep, when));
     tokio::task::spawn_blocking(work)
         .await
+        .map_err(Error::new)
         .tried(|| "write the configuration".to_owned())?
 }
 
@@ -134,9 +136,10 @@ async fn check_access(server: &Postgres, session: &Session, replaced: &[Replaced
             match queries::config_errors(session, replaced.file, &replaced.path).await {
                 Ok(config_errors) => config_errors,
                 Err(e) => {
-                    log::warn!(
-                        "could not validate {}: {e}; hint: check the file manually",
-                        replaced.path.display()
+                    log_warning!(
+                        "could not validate {}: {e}",
+                        replaced.path.display(),
+                        hint = "check the file manually"
                     );
                     continue;
                 }
@@ -149,9 +152,10 @@ async fn check_access(server: &Postgres, session: &Session, replaced: &[Replaced
             log::error!("{place}: {config_error}");
         }
         if !access_files::put_back(server, replaced, &format!("{place}: {first_error}"))? {
-            log::error!(
-                "no valid version of {} is available to restore; hint: correct the file before the next restart of PostgreSQL",
-                replaced.path.display()
+            log_error!(
+                "no valid version of {} is available to restore",
+                replaced.path.display(),
+                hint = "correct the file before the next restart of PostgreSQL"
             );
         }
     }

@@ -11,6 +11,7 @@ use crate::server::session::Session;
 use crate::settings::server_config::is_recovery_parameter;
 use crate::sql::queries;
 use pgherd_state_file::names;
+use pgherd_types::{Error, Result, err, log_error};
 use std::collections::BTreeMap;
 use std::fs;
 use std::path::PathBuf;
@@ -71,10 +72,12 @@ impl SettingsSaver {
         let Ok(settings) = queries::settings_of_the_start(session).await else {
             return;
         };
-        let failure = save(server, settings)
-            .await
-            .err()
-            .map(|cause| format!("could not save the parameters of the running server: {cause}"));
+        let failure = save(server, settings).await.err().map(|cause| {
+            err!(
+                "could not save the parameters of the running server",
+                source = cause
+            )
+        });
         if failure.is_none() {
             *saved_for() = Some(postmaster);
         }
@@ -82,7 +85,7 @@ impl SettingsSaver {
     }
 }
 
-async fn save(server: &Arc<Postgres>, settings: BTreeMap<String, String>) -> Result<(), String> {
+async fn save(server: &Arc<Postgres>, settings: BTreeMap<String, String>) -> Result<()> {
     let text = serde_json::Value::from_iter(settings).to_string();
     let server = server.clone();
     let written = spawn_blocking(move || match fs::read_to_string(file(&server)) {
@@ -90,8 +93,8 @@ async fn save(server: &Arc<Postgres>, settings: BTreeMap<String, String>) -> Res
         _ => server.state.write(&file(&server), &text),
     });
     match written.await {
-        Ok(written) => written.map_err(|e| e.to_string()),
-        Err(e) => Err(e.to_string()),
+        Ok(written) => written.map_err(Error::from),
+        Err(e) => Err(Error::new(e)),
     }
 }
 
@@ -131,8 +134,9 @@ fn start_with_saved(
         return start(&Settings::new());
     }
     let refused = settings_trial::refusal(server).unwrap_or_default();
+    let output = cause.cause();
     let is_settings_error = |text: &str| SETTINGS_ERRORS.iter().any(|part| text.contains(part));
-    let settings_are_to_blame = refused.is_some() || is_settings_error(cause);
+    let settings_are_to_blame = refused.is_some() || is_settings_error(&output);
     if !settings_are_to_blame {
         return Err(error);
     }
@@ -142,12 +146,12 @@ fn start_with_saved(
     log::error!("could not start PostgreSQL with the current configuration: {cause}");
     match start(&saved) {
         Ok(()) => {
-            let line = cause.lines().rfind(|line| is_settings_error(line));
-            let cause = refused.unwrap_or_else(|| line.unwrap_or_default().to_owned());
-            log::error!(
-                "started PostgreSQL with the last working configuration, because it fails to \
-                 start with the new one: {cause}; hint: correct the configuration, then run \
-                 pgherd restart"
+            let line = output.lines().rfind(|line| is_settings_error(line));
+            let cause = refused.unwrap_or_else(|| line.unwrap_or_default().into());
+            log_error!(
+                "started PostgreSQL with the last working configuration, because it fails to start \
+                 with the new one: {cause}",
+                hint = "correct the configuration, then run pgherd restart"
             );
             server.next_start.refused_by_server(cause);
             // After a reload, PostgreSQL reports which of the new values are pending a restart.

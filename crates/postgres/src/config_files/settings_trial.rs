@@ -21,6 +21,7 @@ use crate::server::state_dir::set_owner;
 use crate::settings::units;
 use pgherd_log_once::Change;
 use pgherd_state_file::names;
+use pgherd_types::{Error, err};
 use std::fs::{self, DirBuilder};
 use std::os::unix::fs::{DirBuilderExt, symlink};
 use std::path::PathBuf;
@@ -66,11 +67,11 @@ impl NextStart {
     }
 
     /// Records that a server did not start, even if the trial succeeds.
-    pub fn refused_by_server(&self, cause: String) {
+    pub fn refused_by_server(&self, cause: Error) {
         self.note(Some(cause));
     }
 
-    fn note(&self, refused: Option<String>) {
+    fn note(&self, refused: Option<Error>) {
         match self.problem.update(refused.as_ref()) {
             Change::New(cause) => log::error!(
                 "PostgreSQL would not start again with the current configuration: {cause}; \
@@ -107,13 +108,13 @@ impl Postgres {
     }
 
     /// The reason why PostgreSQL would not start again, according to the last trial.
-    pub fn refuses_next_start(&self) -> Option<String> {
+    pub fn refuses_next_start(&self) -> Option<Error> {
         let refused = self.next_start.refused.borrow();
         refused.as_ref().map(|(cause, _)| cause.clone())
     }
 
     /// Repeats a failed trial and returns the reason if PostgreSQL would still not start.
-    pub(crate) fn still_refuses_next_start(&self) -> Option<String> {
+    pub(crate) fn still_refuses_next_start(&self) -> Option<Error> {
         self.refuses_next_start()?;
         // The caller has already written the files.
         self.try_settings();
@@ -138,7 +139,7 @@ impl Postgres {
 
 /// The reason why PostgreSQL would not start; `None` if it would, or if its version is too old for
 /// a trial.
-pub(crate) fn refusal(server: &Postgres) -> Outcome<Option<String>> {
+pub(crate) fn refusal(server: &Postgres) -> Outcome<Option<Error>> {
     let Some(version) = major_version(&server.options.data_dir).filter(|version| *version >= SINCE)
     else {
         return Ok(None);
@@ -158,7 +159,7 @@ pub(crate) fn refusal(server: &Postgres) -> Outcome<Option<String>> {
     Ok(refused)
 }
 
-fn refused_once(server: &Postgres, version: u32) -> Outcome<Option<String>> {
+fn refused_once(server: &Postgres, version: u32) -> Outcome<Option<Error>> {
     let stage = Stage::set(server)?;
     let reports_memory = version >= REPORTS_MEMORY_SINCE;
     let parameter = if reports_memory { MEMORY } else { BUFFERS };
@@ -232,12 +233,12 @@ pub(crate) fn reason_in(messages: &str) -> String {
 
 /// Linux either rejects an allocation that exceeds its memory, or overcommits and later kills the
 /// server that uses it.
-fn too_much_memory(wanted_mb: f64) -> Option<String> {
+fn too_much_memory(wanted_mb: f64) -> Option<Error> {
     let mode = fs::read_to_string("/proc/sys/vm/overcommit_memory").unwrap_or_default();
     let known = fs::read_to_string("/proc/meminfo").unwrap_or_default();
     let limit_mb = limit_mb(mode.trim(), &known)?;
     (wanted_mb > limit_mb).then(|| {
-        format!("the server requires {wanted_mb:.0} MB of shared memory, but this machine has {limit_mb:.0} MB (shared_buffers is too large)")
+        err!("the server requires {wanted_mb:.0} MB of shared memory, but this machine has {limit_mb:.0} MB (shared_buffers is too large)")
     })
 }
 
@@ -297,10 +298,10 @@ impl Stage {
 
     /// The reason why `postgres` refused to start. Errors about the trial's own files are ignored:
     /// the control file may have been copied while PostgreSQL was writing it.
-    fn refusal(&self, output: &ProgramOutput) -> Option<String> {
+    fn refusal(&self, output: &ProgramOutput) -> Option<Error> {
         let is_about_trial = output.stderr.contains("pg_control")
             || output.stderr.contains(&self.0.display().to_string());
-        (!is_about_trial).then(|| reason_in(&output.quote()))
+        (!is_about_trial).then(|| reason_in(&output.quote()).into())
     }
 
     /// Removes the directory and the links in it, but not their targets.

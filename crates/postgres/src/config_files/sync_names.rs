@@ -18,7 +18,7 @@ use crate::server::control_data::has_signal_file;
 use crate::server::session::Session;
 use crate::sql::queries;
 use pgherd_process::sleep_number;
-use pgherd_types::{StandbyNames, SyncApply};
+use pgherd_types::{Error, Result, ResultExt, StandbyNames, SyncApply, bail, err};
 use std::path::Path;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
@@ -46,7 +46,7 @@ pub async fn apply(
     server: &Arc<Postgres>,
     apply: &SyncApply,
     may_continue: impl Fn() -> bool,
-) -> Result<(), String> {
+) -> Result<()> {
     let is_standby = has_signal_file(&server.options.data_dir);
     // On a primary a step may write WAL, which must not block the monitoring connection.
     let session = if !is_standby {
@@ -57,12 +57,12 @@ pub async fn apply(
         Some(queries::reuse_or_open(server).await)
     };
     if !may_continue() {
-        return Err("the fence deadline has passed".to_owned());
+        bail!("the fence deadline has passed");
     }
     let Some(session) = session else {
         return apply_without_session(server, apply).await;
     };
-    let session = session.map_err(|e| format!("could not connect to PostgreSQL: {e}"))?;
+    let session = session.context("could not connect to PostgreSQL")?;
     match apply {
         SyncApply::Names(names) => set(server, &session, names).await,
         SyncApply::UserNames => restore_user_names(server, &session).await,
@@ -70,11 +70,11 @@ pub async fn apply(
     }
 }
 
-async fn apply_without_session(server: &Arc<Postgres>, apply: &SyncApply) -> Result<(), String> {
+async fn apply_without_session(server: &Arc<Postgres>, apply: &SyncApply) -> Result<()> {
     let names = match apply {
         SyncApply::Names(names) => Some(names.to_string()),
         SyncApply::UserNames => None,
-        SyncApply::ForceWal => return Err("a standby cannot write WAL".to_owned()),
+        SyncApply::ForceWal => bail!("a standby cannot write WAL"),
     };
     let owner = &server.standby_names;
     owner.change_begins(&owner.set_by_agent().unwrap_or_default());
@@ -89,24 +89,20 @@ struct Shown {
 }
 
 impl Shown {
-    async fn read(session: &Session) -> Result<Self, String> {
+    async fn read(session: &Session) -> Result<Self> {
         let read = queries::standby_names(session).await;
         read.map(|(names, file)| Self { names, file })
-            .map_err(|e| format!("could not read synchronous_standby_names: {e}"))
+            .context("could not read synchronous_standby_names")
     }
-    async fn by_new_connection(server: &Postgres) -> Result<Self, String> {
+    async fn by_new_connection(server: &Postgres) -> Result<Self> {
         let session = queries::open(server)
             .await
-            .map_err(|e| format!("could not connect to PostgreSQL: {e}"))?;
+            .context("could not connect to PostgreSQL")?;
         Self::read(&session).await
     }
 }
 
-async fn set(
-    server: &Arc<Postgres>,
-    session: &Session,
-    wanted: &StandbyNames,
-) -> Result<(), String> {
+async fn set(server: &Arc<Postgres>, session: &Session, wanted: &StandbyNames) -> Result<()> {
     let started_at = Instant::now();
     let names = wanted.to_string();
     let before = Shown::read(session).await?.names;
@@ -139,11 +135,10 @@ async fn set(
 }
 
 /// Restores the user's value. A value in the user's own file is not changed.
-async fn restore_user_names(server: &Arc<Postgres>, session: &Session) -> Result<(), String> {
+async fn restore_user_names(server: &Arc<Postgres>, session: &Session) -> Result<()> {
     let started_at = Instant::now();
     let in_recovery = queries::in_recovery(session).await;
-    let in_recovery = in_recovery
-        .map_err(|e| format!("could not check whether PostgreSQL is in recovery: {e}"))?;
+    let in_recovery = in_recovery.context("could not check whether PostgreSQL is in recovery")?;
     let wanted = server.users_standby_names(in_recovery);
     if server.standby_names.set_by_agent().is_some() {
         log::info!("Assigning synchronous_standby_names to the user's value '{wanted}'");
@@ -163,26 +158,22 @@ async fn restore_user_names(server: &Arc<Postgres>, session: &Session) -> Result
     }
 }
 
-async fn record(server: &Arc<Postgres>, names: Option<String>) -> Result<(), String> {
+async fn record(server: &Arc<Postgres>, names: Option<String>) -> Result<()> {
     let owner = server.clone();
     let set = spawn_blocking(move || owner.standby_names.set(&owner.state, names.as_deref())).await;
-    set.map_err(|e| e.to_string())?.map_err(|e| e.to_string())
+    set.map_err(Error::new)?.map_err(Error::from)
 }
 
 /// Writes the state file, then the configuration file, and reloads it.
-async fn write_and_reload(server: &Arc<Postgres>, names: Option<String>) -> Result<(), String> {
+async fn write_and_reload(server: &Arc<Postgres>, names: Option<String>) -> Result<()> {
     record(server, names).await?;
     rewrite_in_background(server, Reload::Always)
         .await
         .map(drop)
-        .map_err(|e| e.to_string())
+        .map_err(Error::from)
 }
 
-async fn wait_until_shown(
-    server: &Arc<Postgres>,
-    names: &str,
-    started_at: Instant,
-) -> Result<(), String> {
+async fn wait_until_shown(server: &Arc<Postgres>, names: &str, started_at: Instant) -> Result<()> {
     let mut cleaned = false;
     loop {
         let shown = Shown::by_new_connection(server).await?;
@@ -209,40 +200,40 @@ async fn wait_until_shown(
     }
 }
 
-fn not_shown(names: &str, shown: &Shown) -> String {
+fn not_shown(names: &str, shown: &Shown) -> Error {
     let from = match shown.file.as_str() {
-        "" => "no file sets that value; hint: check whether it is on the command line of the \
-             server, or whether the server uses a different config_file"
-            .to_owned(),
-        file => format!("that value is set in {file}; hint: remove it from that file"),
+        "" => err!(
+            "no file sets that value",
+            hint = "check whether it is on the command line of the server, or whether the server \
+                    uses a different config_file"
+        ),
+        file => err!(
+            "that value is set in {file}",
+            hint = "remove it from that file"
+        ),
     };
-    format!(
+    from.reword(|from| format!(
         "synchronous_standby_names was set to '{names}', but PostgreSQL shows '{}' after {} s; {from}",
         shown.names,
         APPLY_TIMEOUT.as_secs()
-    )
+    ))
 }
 
 /// Removes the value with `ALTER SYSTEM`, because the server locks that file. If the server does
 /// not allow this (`allow_alter_system`), pgherd changes the file itself.
-async fn remove_from_auto_conf(server: &Arc<Postgres>) -> Result<(), String> {
+async fn remove_from_auto_conf(server: &Arc<Postgres>) -> Result<()> {
     let session = queries::open(server)
         .await
-        .map_err(|e| format!("could not connect to PostgreSQL: {e}"))?;
+        .context("could not connect to PostgreSQL")?;
     if let Err(e) = queries::reset_standby_names(&session).await {
         log::info!("ALTER SYSTEM RESET failed, {AUTO_CONF} is changed instead: {e}");
         let owner = server.clone();
         let clean =
             spawn_blocking(move || config_files::clean_auto_conf(&owner, &owner.options.data_dir))
                 .await;
-        clean
-            .map_err(|e| e.to_string())?
-            .map_err(|e| e.to_string())?;
+        clean.map_err(Error::new)??;
     }
-    reload_config(server)
-        .await
-        .map(drop)
-        .map_err(|e| e.to_string())
+    reload_config(server).await.map(drop).map_err(Error::from)
 }
 
 /// Returns true as soon as the checkpointer is known to have handled its signal, and false after
@@ -274,21 +265,20 @@ async fn is_asleep_in_main_loop(session: &Session, checkpointer: i32) -> bool {
 
 /// Waits until the checkpointer has read the new value. Until then commits do not wait for
 /// standbys.
-async fn wait_for_checkpointer(session: &Session, started_at: Instant) -> Result<(), String> {
+async fn wait_for_checkpointer(session: &Session, started_at: Instant) -> Result<()> {
     let since = Instant::now();
     loop {
         let waits_for = queries::checkpointer_waits_for(session).await;
-        let waits_for = waits_for
-            .map_err(|e| format!("could not read the wait event of the checkpointer: {e}"))?;
+        let waits_for = waits_for.context("could not read the wait event of the checkpointer")?;
         match waits_for.as_deref() {
             Some(CHECKPOINTER_IDLE) => return Ok(()),
             Some("CheckpointWriteDelay") if since.elapsed() >= CHECKPOINT_PAUSE => return Ok(()),
             _ if started_at.elapsed() >= APPLY_TIMEOUT => {
-                return Err(format!(
+                bail!(
                     "a checkpoint is in progress, and the checkpointer did not reload \
                      synchronous_standby_names within {} s",
                     APPLY_TIMEOUT.as_secs()
-                ));
+                );
             }
             _ => sleep(APPLY_POLL_INTERVAL).await,
         }
@@ -311,10 +301,10 @@ async fn release_commits(session: &Session, names: &StandbyNames) {
     }
 }
 
-async fn trigger_reply_if_commits_wait(session: &Session) -> Result<(), String> {
+async fn trigger_reply_if_commits_wait(session: &Session) -> Result<()> {
     let commits_wait = queries::commits_wait(session)
         .await
-        .map_err(|e| format!("could not check for commits waiting for a standby: {e}"))?;
+        .context("could not check for commits waiting for a standby")?;
     if commits_wait {
         log::info!(
             "commits are waiting for a standby; writing a WAL record to trigger a reply from the \
@@ -322,18 +312,18 @@ async fn trigger_reply_if_commits_wait(session: &Session) -> Result<(), String> 
         );
         queries::force_wal(session)
             .await
-            .map_err(|e| format!("could not write WAL: {e}"))?;
+            .context("could not write WAL")?;
     }
     Ok(())
 }
 
 /// Writes a little WAL and waits until the standbys have flushed it, so that the next observation
 /// shows this.
-async fn force_wal(session: &Session) -> Result<(), String> {
+async fn force_wal(session: &Session) -> Result<()> {
     let started_at = Instant::now();
     let written = queries::force_wal(session)
         .await
-        .map_err(|e| format!("could not write WAL: {e}"))?;
+        .context("could not write WAL")?;
     let position = written.ok_or("PostgreSQL did not return its WAL insert position")?;
     while started_at.elapsed() < FORCED_TIMEOUT {
         match queries::standbys_have(session, &position).await {

@@ -6,6 +6,7 @@
 use crate::config_files::config_paths::ConfigPaths;
 use crate::server::Postgres;
 use pgherd_log_once::Change;
+use pgherd_types::err;
 use std::fs;
 use std::path::{Path, PathBuf};
 use std::process::Command;
@@ -27,12 +28,13 @@ pub(crate) fn report(server: &Postgres, dir: &Path) {
     };
     let named = named_in(server, &file).filter(|named| !is_same(named, dir));
     let problem = named.map(|named| {
-        format!(
-            "data_directory is set to {} in {}, but postgresql.data_dir is {}; starting \
-             PostgreSQL with postgresql.data_dir; hint: remove or correct that line",
+        err!(
+            "data_directory is set to {} in {}, but postgresql.data_dir is {}; starting PostgreSQL \
+             with postgresql.data_dir",
             named.display(),
             file.display(),
-            dir.display()
+            dir.display(),
+            hint = "remove or correct that line"
         )
     });
     if let Change::New(problem) = server

@@ -10,6 +10,7 @@ use crate::settings::server_config::ServerConfig;
 use crate::sql::queries;
 use crate::sql::slot_queries;
 use pgherd_sql_client::error::SqlError;
+use pgherd_types::{Error, log_warning};
 use std::collections::BTreeSet;
 
 pub(crate) const PARAMETER: &str = "synchronized_standby_slots";
@@ -53,14 +54,15 @@ pub(crate) async fn keep_connected(server: &Postgres) {
             rewrite(server, Recovery::Keep, Reload::IfChanged)
                 .await
                 .map(drop)
-                .map_err(|e| e.to_string())
+                .map_err(Error::from)
         }
-        Err(e) => Err(e.to_string()),
+        Err(e) => Err(e.into()),
     };
     if let Err(cause) = changed {
-        log::warn!(
+        log_warning!(
             "could not update {PARAMETER}: {cause}; logical consumers may delay the shutdown if a \
-             listed standby is disconnected; hint: disconnect the consumers if the shutdown hangs"
+             listed standby is disconnected",
+            hint = "disconnect the consumers if the shutdown hangs"
         );
     }
 }

@@ -10,6 +10,7 @@ use crate::server::accept::await_postmaster;
 use crate::server::standby_names::PARAMETER;
 use pgherd_postmaster::{checkpointer, find_postmaster};
 use pgherd_process::sleep_number;
+use pgherd_types::{Error, Result, bail};
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 use tokio::task::spawn_blocking;
@@ -22,11 +23,11 @@ const PAUSE: Duration = Duration::from_millis(40);
 const PAUSES_REQUIRED: u32 = 3;
 
 /// Returns once the recorded value applies to the first commit after a promotion.
-pub(crate) async fn apply_standby_names(server: &Arc<Postgres>) -> Result<(), String> {
+pub(crate) async fn apply_standby_names(server: &Arc<Postgres>) -> Result<()> {
     let owner = server.clone();
     spawn_blocking(move || write_and_check(&owner))
         .await
-        .map_err(|e| e.to_string())??;
+        .map_err(Error::new)??;
     server.reload();
     await_postmaster(server).await?;
     await_checkpointer(server).await?;
@@ -34,31 +35,30 @@ pub(crate) async fn apply_standby_names(server: &Arc<Postgres>) -> Result<(), St
     Ok(())
 }
 
-fn write_and_check(server: &Postgres) -> Result<(), String> {
-    config_files::clean_auto_conf(server, &server.options.data_dir).map_err(|e| e.to_string())?;
-    config_files::write(server, Recovery::Keep).map_err(|e| e.to_string())?;
+fn write_and_check(server: &Postgres) -> Result<()> {
+    config_files::clean_auto_conf(server, &server.options.data_dir)?;
+    config_files::write(server, Recovery::Keep)?;
     match server.standby_names.set_by_agent() {
-        Some(names) if configured_value(server, PARAMETER).as_ref() != Some(&names) => {
-            Err(format!(
-                "could not set {PARAMETER} to '{names}': a configuration file overrides it or has \
-             an error; hint: see the server log"
-            ))
-        }
+        Some(names) if configured_value(server, PARAMETER).as_ref() != Some(&names) => bail!(
+            "could not set {PARAMETER} to '{names}': a configuration file overrides it or has an \
+             error",
+            hint = "see the server log"
+        ),
         _ => Ok(()),
     }
 }
 
-async fn await_checkpointer(server: &Postgres) -> Result<(), String> {
+async fn await_checkpointer(server: &Postgres) -> Result<()> {
     let checkpointer = find_postmaster(&server.options.data_dir)
         .and_then(|it| checkpointer(&it))
         .ok_or("could not reload the configuration: the checkpointer is not running")?;
     let (started_at, mut pauses) = (Instant::now(), 0);
     while pauses < PAUSES_REQUIRED {
         if started_at.elapsed() >= RELOAD_TIMEOUT {
-            return Err(format!(
+            bail!(
                 "the checkpointer did not reload {PARAMETER} within {} s",
                 RELOAD_TIMEOUT.as_secs()
-            ));
+            );
         }
         let before = sleep_number(checkpointer);
         tokio::time::sleep(PAUSE).await;

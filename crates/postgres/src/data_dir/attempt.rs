@@ -8,6 +8,7 @@ use crate::server::entries::{is_server_file, is_wal};
 use crate::server::{Postgres, files};
 use pgherd_postmaster::running_data_directories;
 use pgherd_state_file::names;
+use pgherd_types::log_warning;
 use std::fs::{self, Metadata};
 use std::os::unix::fs::{MetadataExt, symlink};
 use std::path::{Path, PathBuf};
@@ -48,10 +49,11 @@ impl Attempt {
             || (!external.is_wal() && self.is_older(&external.place))
             || is_used_by_another_server(dir, external);
         if is_foreign {
-            log::warn!(
+            log_warning!(
                 "not clearing {}: it predates the failed attempt or is in use, so it may belong to \
-                 another cluster; hint: remove it if no cluster needs it",
-                external.place.display()
+                 another cluster",
+                external.place.display(),
+                hint = "remove it if no cluster needs it"
             );
         }
         Ok(!is_foreign)

@@ -5,7 +5,7 @@ use crate::process::error::Outcome;
 use crate::server::control_data::{ControlFile, is_empty, is_incomplete, read_major_version};
 use crate::settings::options::PostgresOptions;
 use pgherd_postmaster::find_postmaster;
-use pgherd_types::{ControlData, DataDirectory};
+use pgherd_types::{ControlData, DataDirectory, Error, Result, bail, err};
 
 /// Older versions need `recovery.conf`, which pgherd does not support.
 const OLDEST_MAJOR_VERSION: u32 = 12;
@@ -18,7 +18,7 @@ pub fn observe_data_directory(options: &PostgresOptions) -> DataDirectory {
 /// from a cache.
 pub(crate) fn observe_data_directory_with(
     options: &PostgresOptions,
-    read: impl FnOnce() -> Result<ControlFile, String>,
+    read: impl FnOnce() -> Result<ControlFile>,
 ) -> DataDirectory {
     let data_dir = &options.data_dir;
     let interrupted = match Interrupted::read(options) {
@@ -26,7 +26,7 @@ pub(crate) fn observe_data_directory_with(
         // The state directory may be on another volume, whose failure does not affect a running
         // server.
         Err(_) if find_postmaster(data_dir).is_some() => Interrupted::default(),
-        Err(e) => return DataDirectory::Unusable(e.to_string()),
+        Err(e) => return DataDirectory::Unusable(Error::from(e)),
     };
     if interrupted.is_incomplete {
         return DataDirectory::Empty;
@@ -35,7 +35,11 @@ pub(crate) fn observe_data_directory_with(
         Ok(true) => return DataDirectory::Empty,
         Ok(false) => {}
         Err(e) => {
-            return DataDirectory::Unusable(format!("could not read {}: {e}", data_dir.display()));
+            return DataDirectory::Unusable(err!(
+                "could not read {}",
+                data_dir.display(),
+                source = e
+            ));
         }
     }
     match present(options, read) {
@@ -44,27 +48,26 @@ pub(crate) fn observe_data_directory_with(
             needs_reinitialization: interrupted.needs_reinitialization,
             ..control
         }),
-        Err(cause) => DataDirectory::Unusable(format!("{}: {cause}", data_dir.display())),
+        Err(cause) => DataDirectory::Unusable(err!("{}", data_dir.display(), source = cause)),
     }
 }
 
 fn present(
     options: &PostgresOptions,
-    read: impl FnOnce() -> Result<ControlFile, String>,
-) -> Result<ControlData, String> {
-    let version = read_major_version(&options.data_dir).map_err(|e| e.to_string())?;
+    read: impl FnOnce() -> Result<ControlFile>,
+) -> Result<ControlData> {
+    let version = read_major_version(&options.data_dir)?;
     let Some(version) = version else {
-        return Err(
-            "is not empty and has no PG_VERSION, so it is not a PostgreSQL data directory; hint: \
-             move its contents elsewhere"
-                .to_owned(),
+        bail!(
+            "is not empty and has no PG_VERSION, so it is not a PostgreSQL data directory",
+            hint = "move its contents elsewhere"
         );
     };
     if version < OLDEST_MAJOR_VERSION {
-        return Err(format!(
+        bail!(
             "PostgreSQL {version} is not supported; version {OLDEST_MAJOR_VERSION} or later is \
              required"
-        ));
+        );
     }
     read()?.control_data(&options.data_dir, version)
 }
@@ -109,7 +112,7 @@ mod tests {
             let found = observe_data_directory(&options);
             let expected = format!("could not read {}", file.display());
             assert!(
-                matches!(&found, DataDirectory::Unusable(cause) if cause.contains(&expected)),
+                matches!(&found, DataDirectory::Unusable(cause) if cause.to_string().contains(&expected)),
                 "{found:?}"
             );
             fs::remove_dir_all(home).unwrap();

@@ -15,7 +15,7 @@ use crate::server::entries::is_wal;
 use crate::server::files;
 use crate::server::state_dir::make_parents;
 use crate::settings::options::unquoted;
-use pgherd_types::Upstream;
+use pgherd_types::{Upstream, err};
 use serde::Deserialize;
 use std::ffi::{OsStr, OsString};
 use std::fs;
@@ -309,11 +309,11 @@ fn refuse_foreign_files(dir: &Path, is_foreign: impl Fn(&OsStr) -> bool) -> Outc
 }
 
 fn foreign_file(path: &Path) -> OperationError {
-    OperationError::failed(format!(
+    OperationError::Failed(err!(
         "{} occupies the WAL or tablespace location of the clone and is not known to belong to \
-         this node's data directory; nothing was removed; hint: remove it if it is no longer \
-         needed",
-        path.display()
+         this node's data directory; nothing was removed",
+        path.display(),
+        hint = "remove it if it is no longer needed"
     ))
 }
 

@@ -68,7 +68,7 @@ fn save_segments(
     divergence: Divergence,
     control: &OperationControl,
 ) -> Outcome<()> {
-    let local = WalFiles::of(&server.options).map_err(OperationError::Failed)?;
+    let local = WalFiles::of(&server.options)?;
     let root = server.state.path().join(names::DIVERGED_WAL_DIR);
     let Divergence { timeline, lsn } = divergence;
     let saved = WalFiles {

@@ -13,7 +13,7 @@ use crate::process::error::{OperationError, Outcome, Tried};
 use crate::server::Postgres;
 use crate::server::control_data::is_empty;
 use crate::sql::replication;
-use pgherd_types::Upstream;
+use pgherd_types::{Upstream, bail, err, log_warning};
 use std::fs;
 use std::os::unix::fs::MetadataExt;
 use std::path::Path;
@@ -38,11 +38,11 @@ pub(crate) async fn ensure(server: &Postgres, from: &Upstream) -> Outcome<()> {
     };
     let free = (server.options.free_bytes)(parent);
     let (Ok(free), Some(size)) = (free, source_bytes(server, from).await) else {
-        log::warn!(
-            "could not determine whether a base backup of {} fits into {}; hint: check the free \
-             disk space",
+        log_warning!(
+            "could not determine whether a base backup of {} fits into {}",
             from.member,
-            parent.display()
+            parent.display(),
+            hint = "check the free disk space"
         );
         return Ok(());
     };
@@ -51,23 +51,23 @@ pub(crate) async fn ensure(server: &Postgres, from: &Upstream) -> Outcome<()> {
         return Ok(());
     }
     if is_vacant(server)? {
-        log::warn!(
-            "a base backup of {} needs about {needed} bytes, but only {free} are free in {}; \
-             hint: free some disk space",
+        log_warning!(
+            "a base backup of {} needs about {needed} bytes, but only {free} are free in {}",
             from.member,
-            parent.display()
+            parent.display(),
+            hint = "free some disk space"
         );
         return Ok(());
     }
     let present = used_bytes(&place);
     if free + present < needed {
-        return Err(OperationError::failed(format!(
+        bail!(
             "a base backup of {} needs about {needed} bytes, but even without the existing data \
              directory only {} would be free in {}; nothing was removed",
             from.member,
             free + present,
             parent.display()
-        )));
+        );
     }
     require_replication_connection(server, from).await?;
     log::warn!(
@@ -126,10 +126,13 @@ pub(crate) async fn remove_leftovers(server: &Postgres, from: &Upstream) -> Outc
 /// Fails if the source rejects the credentials that pg_basebackup will use.
 async fn require_replication_connection(server: &Postgres, from: &Upstream) -> Outcome<()> {
     replication::reach(server, &from.host, from.port).await.map_err(|e| {
-        OperationError::failed(format!(
-            "not enough disk space for a base backup next to the existing data directory, which \
-             is kept because a replication connection to {} ({}:{}) failed: {e}",
-            from.member, from.host, from.port
+        OperationError::Failed(err!(
+            "not enough disk space for a base backup next to the existing data directory, which is \
+             kept because a replication connection to {} ({}:{}) failed",
+            from.member,
+            from.host,
+            from.port,
+            source = e
         ))
     })
 }

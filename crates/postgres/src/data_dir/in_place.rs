@@ -22,6 +22,7 @@ use crate::server::control_data::{in_place_record, is_data, is_empty, is_incompl
 use crate::server::files;
 use crate::server::state_dir::{make_parents, set_owner};
 use crate::settings::paths::{INSIDE, is_fixed};
+use pgherd_types::{bail, err, log_warning};
 use serde::{Deserialize, Serialize};
 use std::ffi::OsStr;
 use std::fs;
@@ -249,10 +250,10 @@ impl InPlace {
     fn has_all_previous_parts(&self) -> Outcome<bool> {
         for (_, replaced) in &self.replaced {
             if !files::exists(replaced)? {
-                log::warn!(
-                    "not restoring the previous data directory because {} is missing; hint: remove \
-                     what remains of {} if it is not needed",
+                log_warning!(
+                    "not restoring the previous data directory because {} is missing",
                     replaced.display(),
+                    hint = "remove what remains of {} if it is not needed",
                     self.replaced_paths()
                 );
                 return Ok(false);
@@ -309,11 +310,12 @@ impl InPlace {
                 self.replaced_paths()
             ),
         };
-        OperationError::failed(format!(
-            "an attempt to create {} did not finish, and the cluster in that directory may be either \
-             its incomplete result or an operator's; nothing was removed{previous}; hint: empty the \
-             directory or, only if you have put a complete cluster there, remove {}",
+        OperationError::Failed(err!(
+            "an attempt to create {} did not finish, and the cluster in that directory may be \
+             either its incomplete result or an operator's; nothing was removed{previous}",
             server.options.data_dir.display(),
+            hint = "empty the directory or, only if you have put a complete cluster there, remove \
+                    {}",
             in_place_record(&server.options).display()
         ))
     }
@@ -403,10 +405,10 @@ pub(crate) fn require_data(dir: &Path, program: &str) -> Outcome<()> {
         .find(|file| !dir.join(file).is_file());
     match missing {
         None => Ok(()),
-        Some(file) => Err(OperationError::failed(format!(
+        Some(file) => bail!(
             "{program} succeeded, but {} is not a PostgreSQL data directory: {file} is missing",
             dir.display()
-        ))),
+        ),
     }
 }
 

@@ -6,12 +6,13 @@ use crate::data_dir::operation_marker::{end, finish, kill_tagged, marker, note};
 use crate::data_dir::replaced_data::{keep_failed, remove_tree};
 use crate::data_dir::rewind_marker;
 use crate::data_dir::swap;
-use crate::process::error::{OperationError, Outcome, Tried};
+use crate::process::error::{Outcome, Tried};
 use crate::server::files;
 use crate::server::{KILL_TIMEOUT, Postgres};
 use crate::settings::options::PostgresOptions;
 use pgherd_postmaster::Killer;
 use pgherd_process::start_ticks;
+use pgherd_types::bail;
 
 /// Writes the marker. Called before any file is created.
 pub(crate) fn begin(server: &Postgres, operation: &str) -> Outcome<()> {
@@ -72,11 +73,11 @@ pub(crate) fn clear_staging(server: &Postgres) -> Outcome<()> {
     let staging = server.staging();
     let is_ours = staging.starts_with(server.real_data_dir()) || files::exists(&marker(server))?;
     if !is_ours && !files::entries(&staging)?.is_empty() {
-        return Err(OperationError::failed(format!(
-            "{} already exists and is not known to belong to pgherd; nothing was removed; hint: \
-             rename or remove it",
-            staging.display()
-        )));
+        bail!(
+            "{} already exists and is not known to belong to pgherd; nothing was removed",
+            staging.display(),
+            hint = "rename or remove it"
+        );
     }
     discard_staging(server)
 }

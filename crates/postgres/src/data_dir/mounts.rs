@@ -2,10 +2,11 @@
 //! replaced directory, and hide the new files after the next reboot.
 
 use crate::data_dir::outside::externals;
-use crate::process::error::{OperationError, Outcome};
+use crate::process::error::Outcome;
 use crate::server::Postgres;
 use crate::server::control_data::is_data;
 use crate::settings::paths::{is_fixed, mounts_within};
+use pgherd_types::bail;
 use std::fs;
 use std::path::PathBuf;
 
@@ -14,12 +15,12 @@ pub(crate) fn require_none(server: &Postgres) -> Outcome<()> {
     let Some(mount) = find(server)?.into_iter().next() else {
         return Ok(());
     };
-    Err(OperationError::failed(format!(
-        "{} is a mount point, so the directory that contains it cannot be replaced; hint: stop \
-         pgherd on this member and mount the volume outside the data directory; for WAL, make \
-         pg_wal a symbolic link to it",
-        mount.display()
-    )))
+    bail!(
+        "{} is a mount point, so the directory that contains it cannot be replaced",
+        mount.display(),
+        hint = "stop pgherd on this member and mount the volume outside the data directory; for \
+                WAL, make pg_wal a symbolic link to it"
+    )
 }
 
 fn find(server: &Postgres) -> Outcome<Vec<PathBuf>> {

@@ -4,12 +4,13 @@
 
 use crate::data_dir::removal::remove_entry;
 use crate::data_dir::tree::{Selection, selected_entries};
-use crate::process::error::{OperationError, Outcome, Tried};
+use crate::process::error::{Outcome, Tried};
 use crate::server::control_data::is_data;
 use crate::server::entries::is_wal;
 use crate::server::state_dir::set_owner;
 use crate::server::{Postgres, files};
 use crate::settings::paths::{INSIDE, WAL_INSIDE};
+use pgherd_types::{bail, log_error};
 use std::fs::{self, DirBuilder, File, Permissions};
 use std::io::{self, ErrorKind};
 use std::os::unix::fs::{DirBuilderExt, MetadataExt, PermissionsExt, symlink};
@@ -22,10 +23,7 @@ pub(crate) fn move_to_new(from: &Path, to: &Path) -> Outcome<()> {
         return move_in(from, to);
     }
     if files::entry_exists(to)? {
-        return Err(OperationError::failed(format!(
-            "{} already exists; nothing was moved",
-            to.display()
-        )));
+        bail!("{} already exists; nothing was moved", to.display());
     }
     if to.starts_with(from) || is_for_wal(to) {
         return move_out(from, to, moves_with(to));
@@ -149,10 +147,11 @@ fn move_data(from: &Path, to: &Path, moves: Selection<'_>) -> io::Result<()> {
 fn put_back(moved: &[(PathBuf, PathBuf)]) {
     for (old, new) in moved {
         if let Err(e) = fs::rename(new, old) {
-            log::error!(
-                "could not move {} back to {}: {e}; hint: stop pgherd and move it manually",
+            log_error!(
+                "could not move {} back to {}: {e}",
                 new.display(),
-                old.display()
+                old.display(),
+                hint = "stop pgherd and move it manually"
             );
         }
     }

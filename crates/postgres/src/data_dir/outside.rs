@@ -21,6 +21,7 @@ use crate::server::state_dir::write_private;
 use crate::settings::options::PostgresOptions;
 use crate::settings::paths::{INSIDE, WAL_INSIDE};
 use pgherd_state_file::names;
+use pgherd_types::{bail, err, log_warning};
 use serde::{Deserialize, Serialize};
 use std::ffi::OsStr;
 use std::fs::{self, File};
@@ -266,11 +267,12 @@ pub(crate) fn require_no_unlinked_parts(server: &Postgres, replace: bool) -> Out
                 .to_owned()
         }
     };
-    Err(OperationError::failed(format!(
-        "{} is empty, but its former WAL or tablespaces remain in {}; nothing was removed; hint: {hint}",
+    bail!(
+        "{} is empty, but its former WAL or tablespaces remain in {}; nothing was removed",
         dir.display(),
-        places.join(", ")
-    )))
+        places.join(", "),
+        hint = "{hint}"
+    )
 }
 
 /// Does all WAL in this directory belong to this cluster?
@@ -326,10 +328,10 @@ pub(crate) fn move_wal_to(server: &Postgres, place: &Path) {
             "moved the WAL of the clone to its previous location {}",
             place.display()
         ),
-        Err(e) => log::warn!(
-            "could not move the WAL of the clone to {}: {e}; it remains in the data directory; \
-             hint: stop the node and move pg_wal manually",
-            place.display()
+        Err(e) => log_warning!(
+            "could not move the WAL of the clone to {}: {e}; it remains in the data directory",
+            place.display(),
+            hint = "stop the node and move pg_wal manually"
         ),
     }
 }
@@ -421,9 +423,12 @@ pub(crate) fn save(options: &PostgresOptions) {
     let written = serde_json::to_string(&record)
         .tried(|| "serialize the WAL and tablespace locations".to_owned())
         .and_then(|text| write_private(&file(options), &text, options.run_as));
-    let failure = written
-        .err()
-        .map(|e| format!("could not record the WAL and tablespace locations: {e}"));
+    let failure = written.err().map(|e| {
+        err!(
+            "could not record the WAL and tablespace locations",
+            source = e
+        )
+    });
     FILE_NOT_WRITTEN.set_for("locations", failure);
 }
 

@@ -12,7 +12,7 @@ use crate::data_dir::outside::links;
 use crate::data_dir::removal::{remove_if, remove_plainly, remove_server_files};
 use crate::data_dir::replaced_data::free_name;
 use crate::data_dir::tree::{Selection, Tree};
-use crate::process::error::{OperationError, Outcome, Tried};
+use crate::process::error::{Outcome, Tried};
 use crate::server::control_data::{is_empty, major_version};
 use crate::server::entries::{Entry, is_server_file};
 use crate::server::log_files::is_server_log;
@@ -20,6 +20,7 @@ use crate::server::state_dir::{make_parents, set_owner};
 use crate::server::{Postgres, files};
 use crate::settings::paths::INSIDE;
 use pgherd_state_file::names;
+use pgherd_types::{bail, log_warning};
 use std::collections::BTreeSet;
 use std::fs::{self, DirBuilder, File, FileType};
 use std::io::{self, BufRead, BufReader, ErrorKind, Read};
@@ -46,22 +47,23 @@ pub(crate) fn retire(server: &Postgres, replaced: &Path, place: &Path) {
     };
     match kept {
         Ok(kept) => report(replaced, &kept),
-        Err(e) => log::warn!(
-            "could not remove the replaced directory {}: {e}; hint: move your own files out of it, and remove it",
-            replaced.display()
+        Err(e) => log_warning!(
+            "could not remove the replaced directory {}: {e}",
+            replaced.display(),
+            hint = "move your own files out of it, and remove it"
         ),
     }
 }
 
 fn report(dir: &Path, kept: &[PathBuf]) {
     if let Some(first) = kept.first() {
-        log::warn!(
+        log_warning!(
             "kept {} files of the previous data directory in {}, for example {}; pgherd does not \
-             recognize them, and the current data directory has other versions or none; hint: \
-             remove the directory if they are not needed",
+             recognize them, and the current data directory has other versions or none",
             kept.len(),
             dir.display(),
-            first.display()
+            first.display(),
+            hint = "remove the directory if they are not needed"
         );
     }
 }
@@ -186,11 +188,11 @@ pub(crate) fn require_unshared_tablespaces(server: &Postgres) -> Outcome<()> {
     for (_, target) in links(&dir)? {
         let mut entries = files::entries(&target)?.into_iter();
         if let Some(other) = entries.find(|it| is_other_version(&dir, it.file_name().as_ref())) {
-            return Err(OperationError::failed(format!(
-                "pg_rewind would delete {}, which belongs to another cluster; hint: remove it if no \
-                 cluster uses it, or run pgherd reinit",
-                other.path().display()
-            )));
+            bail!(
+                "pg_rewind would delete {}, which belongs to another cluster",
+                other.path().display(),
+                hint = "remove it if no cluster uses it, or run pgherd reinit"
+            );
         }
     }
     Ok(())
@@ -307,7 +309,7 @@ fn merge(server: &Postgres, old: &Path, new: &Path) -> Outcome<Vec<PathBuf>> {
         let carry_over = || {
             make_parents(&to, server.options.run_as)
                 .and_then(|()| move_file(server, &from, &to))
-                .inspect_err(|e| log::warn!("{e}; hint: copy the file manually"))
+                .inspect_err(|e| log_warning!("{e}", hint = "copy the file manually"))
         };
         Ok(is_carried_over && carry_over().is_ok())
     })

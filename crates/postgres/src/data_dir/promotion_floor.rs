@@ -9,7 +9,7 @@ use crate::process::control::OperationControl;
 use crate::process::error::{OperationError, Outcome};
 use crate::server::Postgres;
 use pgherd_postmaster::Postmaster;
-use pgherd_types::Lsn;
+use pgherd_types::{Lsn, bail};
 use std::sync::atomic::Ordering;
 
 /// The lowest acceptable switch point of the new timeline: the end of the last complete record at
@@ -50,12 +50,12 @@ pub(crate) fn find(
         }
         end = end.max(reader.lsn());
     }
-    Err(OperationError::failed(format!(
+    bail!(
         "promotion refused: valid WAL in pg_wal ends at {end}, but this standby was elected with \
-         WAL up to {min_lsn}; a segment was overwritten, removed or damaged; hint: fail over to \
-         another member, or restore the segment from a member or the archive; restarting the \
-         standby accepts the data loss"
-    )))
+         WAL up to {min_lsn}; a segment was overwritten, removed or damaged",
+        hint = "fail over to another member, or restore the segment from a member or the archive; \
+                restarting the standby accepts the data loss"
+    )
 }
 
 /// `None` if this reader's WAL falls short of `min_lsn`.

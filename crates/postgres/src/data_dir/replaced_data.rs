@@ -14,6 +14,7 @@ use crate::server::files;
 use crate::server::state_dir::make_parents;
 use crate::settings::paths::{is_fixed, name_for_copy};
 use pgherd_state_file::names;
+use pgherd_types::{log_error, log_warning};
 use serde::{Deserialize, Serialize};
 use std::fs;
 use std::io::ErrorKind;
@@ -44,10 +45,10 @@ pub(crate) fn remove_externals(dir: &Path, other: Option<&Path>, attempt: Attemp
             continue;
         }
         if dir.starts_with(&external.place) {
-            log::warn!(
-                "not following the symbolic link {}, which points to one of its parent \
-                 directories; hint: remove the link",
-                external.link.display()
+            log_warning!(
+                "not following the symbolic link {}, which points to one of its parent directories",
+                external.link.display(),
+                hint = "remove the link"
             );
             continue;
         }
@@ -83,10 +84,10 @@ pub(crate) fn clear(place: &Path, is_wal_dir: bool) -> Outcome<()> {
         let target = place.parent().filter(|_| !is_wal_dir).unwrap_or(place);
         let aside = free_name_inside(target, is_wal_dir, "old");
         move_to_new(place, &aside)?;
-        log::warn!(
-            "moved files that pgherd does not recognize to {}; hint: remove the directory if they \
-             are not needed",
-            aside.display()
+        log_warning!(
+            "moved files that pgherd does not recognize to {}",
+            aside.display(),
+            hint = "remove the directory if they are not needed"
         );
     }
     Ok(())
@@ -94,10 +95,11 @@ pub(crate) fn clear(place: &Path, is_wal_dir: bool) -> Outcome<()> {
 
 fn remove_recognized(dir: &Path, part: &Path) -> Outcome<()> {
     if let Some(first) = remove_server_files(dir, part)?.first() {
-        log::warn!(
-            "kept files that pgherd does not recognize in {}, for example {}; hint: move or remove them",
+        log_warning!(
+            "kept files that pgherd does not recognize in {}, for example {}",
             dir.display(),
-            first.display()
+            first.display(),
+            hint = "move or remove them"
         );
     }
     Ok(())
@@ -188,10 +190,10 @@ pub(crate) fn remove_stray_files(server: &Postgres) {
     let is_unreadable =
         fs::read_dir(&lost_found).is_err_and(|e| e.kind() == ErrorKind::PermissionDenied);
     if is_unreadable && let Err(e) = fs::remove_dir(&lost_found) {
-        log::warn!(
-            "could not read or remove {}: {e}; base backups of this node will fail; hint: change \
-             its owner",
-            lost_found.display()
+        log_warning!(
+            "could not read or remove {}: {e}; base backups of this node will fail",
+            lost_found.display(),
+            hint = "change its owner"
         );
     }
     for copy in kept_copies(server) {
@@ -203,8 +205,9 @@ pub(crate) fn remove_stray_files(server: &Postgres) {
                 "removed {} because the data directory is now in use",
                 copy.path.display()
             ),
-            Err(e) => log::warn!(
-                "could not remove the files of a failed bootstrap: {e}; hint: remove them manually"
+            Err(e) => log_warning!(
+                "could not remove the files of a failed bootstrap: {e}",
+                hint = "remove them manually"
             ),
         }
     }
@@ -267,8 +270,9 @@ pub(crate) fn keep_failed(
             .and_then(|()| relink(&dir.join(&external.link), &to));
         match moved {
             Ok(()) => more.push(to),
-            Err(e) => log::warn!(
-                "could not move part of the failed data directory: {e}; hint: remove it manually"
+            Err(e) => log_warning!(
+                "could not move part of the failed data directory: {e}",
+                hint = "remove it manually"
             ),
         }
     }
@@ -295,9 +299,10 @@ pub(crate) fn keep_failed(
     server
         .state
         .write(&server.state.path().join(names::FAILED_COPIES), &text)?;
-    log::error!(
-        "the files of the failed bootstrap were moved to {}; hint: remove them after inspection",
-        path.display()
+    log_error!(
+        "the files of the failed bootstrap were moved to {}",
+        path.display(),
+        hint = "remove them after inspection"
     );
     Ok(Some(path))
 }

@@ -8,13 +8,14 @@
 
 use crate::data_dir::operation_marker::end;
 use crate::data_dir::saved_wal;
-use crate::process::error::{OperationError, Outcome, Tried};
+use crate::process::error::{Outcome, Tried};
 use crate::server::Postgres;
 use crate::server::files;
 use crate::settings::options::PostgresOptions;
 use pgherd_postmaster::programs_on;
 use pgherd_process::{PidFd, start_ticks};
 use pgherd_state_file::names;
+use pgherd_types::{bail, log_error};
 use serde::{Deserialize, Serialize};
 use std::fs::{self, Metadata};
 use std::hash::{DefaultHasher, Hash, Hasher};
@@ -94,11 +95,11 @@ pub(crate) fn require_intact(server: &Postgres) -> Outcome<()> {
     if !forbids_start(&server.options)? {
         return Ok(());
     }
-    Err(OperationError::failed(format!(
-        "pg_rewind was interrupted in {} and left the data directory inconsistent; PostgreSQL \
-         will not be started until a rewind succeeds or the member is reinitialized",
+    bail!(
+        "pg_rewind was interrupted in {} and left the data directory inconsistent; PostgreSQL will \
+         not be started until a rewind succeeds or the member is reinitialized",
         server.options.data_dir.display()
-    )))
+    )
 }
 
 /// `None` if the marker is missing or invalid.
@@ -237,18 +238,17 @@ pub(crate) fn clean_up(server: &Postgres) -> Outcome<()> {
         end(pid);
         let has_exited = PidFd::open(pid).map_or(true, |process| process.wait(KILL_TIMEOUT));
         if !has_exited {
-            return Err(OperationError::failed(format!(
-                "could not terminate pg_rewind (pid {pid}) of an interrupted rewind"
-            )));
+            bail!("could not terminate pg_rewind (pid {pid}) of an interrupted rewind");
         }
     }
     if settle(server)? {
         log::warn!("a rewind was interrupted before it modified the data directory");
     } else {
-        log::error!(
+        log_error!(
             "pg_rewind was interrupted in {}; PostgreSQL will not be started until a rewind \
-             succeeds; hint: if use_pg_rewind is off, run pgherd reinit",
-            server.options.data_dir.display()
+             succeeds",
+            server.options.data_dir.display(),
+            hint = "if use_pg_rewind is off, run pgherd reinit"
         );
     }
     Ok(())

@@ -7,11 +7,12 @@ use crate::data_dir::in_place;
 use crate::data_dir::outside;
 use crate::data_dir::replaced_data::remove_stray_files;
 use crate::data_dir::swap;
-use crate::process::error::{OperationError, Outcome, Tried};
+use crate::process::error::{Outcome, Tried};
 use crate::server::control_data::is_empty;
 use crate::server::control_data::is_incomplete;
 use crate::server::{Postgres, files};
 use crate::settings::paths::{is_fixed, staging_dir};
+use pgherd_types::{bail, log_warning};
 use std::fs;
 use std::io::ErrorKind;
 use std::os::unix::fs::MetadataExt;
@@ -51,10 +52,10 @@ pub(crate) fn require_replaceable(server: &Postgres, replace: bool) -> Outcome<(
     in_place::require_own_contents(server)?;
     let (dir, place) = (&server.options.data_dir, server.real_data_dir());
     if !replace && !is_vacant(server)? {
-        return Err(OperationError::failed(format!(
+        bail!(
             "{} is not empty; existing data is never overwritten",
             dir.display()
-        )));
+        );
     }
     if is_fixed(&place) {
         return require_owner(server, &place);
@@ -62,11 +63,11 @@ pub(crate) fn require_replaceable(server: &Postgres, replace: bool) -> Outcome<(
     let has_entries = fs::read_dir(&place).is_ok_and(|mut entries| entries.next().is_some());
     let has_only_hidden_files = has_entries && is_empty(dir).unwrap_or(false);
     if has_only_hidden_files {
-        return Err(OperationError::failed(format!(
-            "could not replace the empty directory {}: it contains hidden files; hint: remove \
-             them, or use a subdirectory as data_dir",
-            place.display()
-        )));
+        bail!(
+            "could not replace the empty directory {}: it contains hidden files",
+            place.display(),
+            hint = "remove them, or use a subdirectory as data_dir"
+        );
     }
     Ok(())
 }
@@ -83,11 +84,12 @@ fn require_owner(server: &Postgres, place: &Path) -> Outcome<()> {
     if owner == uid {
         return Ok(());
     }
-    Err(OperationError::failed(format!(
+    bail!(
         "{} is owned by user {owner}, but PostgreSQL runs as user {uid} and must own its data \
-         directory; hint: change the owner (chown), or use a subdirectory as data_dir",
-        place.display()
-    )))
+         directory",
+        place.display(),
+        hint = "change the owner (chown), or use a subdirectory as data_dir"
+    )
 }
 
 /// Replaces the data directory with the complete staging directory and removes the previous
@@ -110,7 +112,10 @@ pub(crate) fn install(server: &Postgres, layout: &CopyLayout, replace: bool) -> 
     }
     swap::execute(server, &layout.swap(&place, &server.staging())?)?;
     if let Err(e) = layout.clear() {
-        log::warn!("could not remove an empty directory: {e}; hint: remove it manually");
+        log_warning!(
+            "could not remove an empty directory: {e}",
+            hint = "remove it manually"
+        );
     }
     remove_stray_files(server);
     in_place::forget(server)?;

@@ -5,11 +5,12 @@
 use crate::data_dir::moving::{move_to_new, relink};
 use crate::data_dir::own_files;
 use crate::data_dir::rewind_marker;
-use crate::process::error::{OperationError, Outcome, Tried};
+use crate::process::error::{Outcome, Tried};
 use crate::server::Postgres;
 use crate::server::files;
 use pgherd_postmaster::{Alive, alive};
 use pgherd_state_file::names;
+use pgherd_types::{bail, err};
 use serde::{Deserialize, Serialize};
 use std::path::PathBuf;
 
@@ -55,10 +56,11 @@ pub(crate) fn execute(server: &Postgres, swap: &Swap) -> Outcome<()> {
         // Old and new parts are mixed then, and neither may be used or removed. The panic
         // terminates the agent, and the record makes the next one complete the swap first.
         if let Err(undo) = roll_back(swap, completed) {
-            panic!(
-                "could not replace the data directory ({e}) or restore it ({undo}); hint: correct \
-                 the cause, and start pgherd again"
+            let message = err!(
+                "could not replace the data directory ({e}) or restore it ({undo})",
+                hint = "correct the cause, and start pgherd again"
             );
+            panic!("{message}");
         }
         forget(server)?;
         return Err(e);
@@ -74,11 +76,12 @@ pub(crate) fn resume(server: &Postgres) -> Outcome<()> {
     let path = record(server);
     let swap: Swap = serde_json::from_slice(&text).tried(|| format!("read {}", path.display()))?;
     if alive(&server.options.data_dir) != Alive::Nothing {
-        return Err(OperationError::failed(format!(
+        bail!(
             "could not complete an interrupted replacement of the data directory: PostgreSQL is \
-             running in {}; hint: stop that server first",
-            server.options.data_dir.display()
-        )));
+             running in {}",
+            server.options.data_dir.display(),
+            hint = "stop that server first"
+        );
     }
     log::warn!("the replacement of the data directory was interrupted; completing it now");
     roll_forward(&swap, &mut 0)?;

@@ -5,10 +5,10 @@
 //! reads it does not follow that timeline.
 
 use crate::data_dir::removal::remove_entry;
-use crate::process::error::{OperationError, Outcome};
+use crate::process::error::Outcome;
 use crate::server::Postgres;
 use crate::server::file_modes::write_server_file;
-use pgherd_types::{ControlData, HistoryRow, Lsn, Timeline};
+use pgherd_types::{ControlData, HistoryRow, Lsn, Timeline, bail};
 use std::collections::BTreeSet;
 use std::fs;
 use std::path::{Path, PathBuf};
@@ -108,7 +108,7 @@ pub(crate) fn reserve(server: &Postgres, wanted: Timeline) -> Outcome<()> {
         .known_control
         .read(options)
         .and_then(|control| control.checkpoint_timeline());
-    let present = present.map_err(OperationError::failed)?;
+    let present = present?;
     skip_between(&options.data_dir, present, wanted, options.run_as)
 }
 
@@ -119,14 +119,10 @@ pub(crate) fn skip_between(
     owner: Option<(u32, u32)>,
 ) -> Outcome<()> {
     if let Some(used) = newest_real(data_dir).filter(|newest| *newest >= wanted) {
-        return Err(OperationError::failed(format!(
-            "could not promote to timeline {wanted}: timeline {used} is already in use"
-        )));
+        bail!("could not promote to timeline {wanted}: timeline {used} is already in use");
     }
     if wanted.0.saturating_sub(present.0) > SKIPPED_MAX {
-        return Err(OperationError::failed(format!(
-            "promotion to timeline {wanted} would skip more than {SKIPPED_MAX} timeline IDs"
-        )));
+        bail!("promotion to timeline {wanted} would skip more than {SKIPPED_MAX} timeline IDs");
     }
     let existing = numbers(data_dir);
     if existing.contains(&wanted.0) {

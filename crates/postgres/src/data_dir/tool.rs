@@ -4,8 +4,9 @@
 use crate::data_dir::operation_marker::{TAG_VARIABLE, kill_tagged, note_tagged};
 use crate::process::control::OperationControl;
 use crate::process::environment::{prefer_password_file, remove_agent_variables};
-use crate::process::error::{OperationError, Outcome, Tried};
+use crate::process::error::{Outcome, Tried};
 use crate::server::Postgres;
+use pgherd_types::{bail, err};
 use std::os::unix::process::CommandExt;
 use std::path::Path;
 use std::process::{Command, Stdio};
@@ -28,10 +29,10 @@ impl Tool<'_> {
     /// Runs the command. An error quotes the end of its output.
     pub fn run(self, server: &Postgres, control: &OperationControl) -> Outcome<()> {
         let words = words(self.command).ok_or_else(|| {
-            OperationError::failed(format!(
+            err!(
                 "{}: the command is empty or has an unterminated quote",
                 self.what
-            ))
+            )
         })?;
         let Some((program, first)) = words.split_first() else {
             return Ok(());
@@ -65,11 +66,11 @@ impl Tool<'_> {
         } else {
             format!("output: {quoted}")
         };
-        Err(OperationError::failed(format!(
+        bail!(
             "{} failed ({program}, see {}); {output_text}",
             self.what,
             log.display()
-        )))
+        )
     }
 }
 

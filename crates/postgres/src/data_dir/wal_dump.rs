@@ -3,7 +3,7 @@
 use crate::data_dir::wal_files::WalFiles;
 use crate::server::programs::ProgramOutput;
 use crate::settings::options::PostgresOptions;
-use pgherd_types::{Lsn, Timeline};
+use pgherd_types::{Error, Lsn, Result, Timeline};
 use std::process::Command;
 use std::time::Duration;
 
@@ -18,7 +18,7 @@ pub(crate) struct WalDump<'o> {
 }
 
 impl<'o> WalDump<'o> {
-    pub fn new(options: &'o PostgresOptions, timeline: Timeline) -> Result<Self, String> {
+    pub fn new(options: &'o PostgresOptions, timeline: Timeline) -> Result<Self> {
         Ok(Self {
             options,
             timeline,
@@ -28,12 +28,7 @@ impl<'o> WalDump<'o> {
 
     /// Reads the WAL between two positions. The files must exist, because `pg_waldump` waits for
     /// several seconds for a missing one.
-    pub fn run(
-        &self,
-        from: Lsn,
-        to: Lsn,
-        extra_arguments: &[&str],
-    ) -> Result<ProgramOutput, String> {
+    pub fn run(&self, from: Lsn, to: Lsn, extra_arguments: &[&str]) -> Result<ProgramOutput> {
         let Self {
             options,
             timeline,
@@ -53,6 +48,6 @@ impl<'o> WalDump<'o> {
         };
         options
             .run_short("pg_waldump", arguments, WALDUMP_TIMEOUT)
-            .map_err(|e| e.to_string())
+            .map_err(Error::from)
     }
 }

@@ -13,17 +13,15 @@ use crate::data_dir::wal_reader::{WalReader, record_end};
 use crate::server::files;
 use crate::server::programs::ProgramOutput;
 use crate::settings::options::PostgresOptions;
-use pgherd_types::{ControlData, DataDirectory, Lsn, Timeline};
+use pgherd_types::{ControlData, DataDirectory, Error, Lsn, Result, Timeline, bail, err};
 
 /// The end of the WAL of a stopped primary, or the reason why it cannot be determined.
-pub fn wal_end(options: &PostgresOptions, control: &ControlData) -> Result<Lsn, String> {
+pub fn wal_end(options: &PostgresOptions, control: &ControlData) -> Result<Lsn> {
     let timeline = control.wal_timeline();
     if let Some(newest) = timeline_files::newest_real(&options.data_dir)
         && newest > timeline
     {
-        return Err(format!(
-            "the promotion to timeline {newest} did not complete"
-        ));
+        bail!("the promotion to timeline {newest} did not complete");
     }
     LastRecords::new(WalDump::new(options, timeline)?, begin(options, control)?)?.end()
 }
@@ -35,7 +33,7 @@ pub(crate) fn wal_extent(
     options: &PostgresOptions,
     control: &ControlData,
     end: Lsn,
-) -> Result<Lsn, String> {
+) -> Result<Lsn> {
     let files = WalFiles::of(options)?;
     let timeline = control.wal_timeline();
     let mut reader = WalReader::new(files.segment, |number| files.path(timeline, number));
@@ -50,7 +48,7 @@ pub(crate) fn standby_wal_end(
     options: &PostgresOptions,
     timeline: Timeline,
     replayed: Lsn,
-) -> Result<(Timeline, Lsn), String> {
+) -> Result<(Timeline, Lsn)> {
     let files = WalFiles::of(options)?;
     let (timeline, begin) =
         received_later(options, &files, timeline, replayed)?.unwrap_or((timeline, replayed));
@@ -66,7 +64,7 @@ pub(crate) fn standby_wal_end(
         files,
     };
     match LastRecords::new(dump, begin)?.end() {
-        Err(cause) if cause.contains(NO_RECORD_AFTER) => Ok((timeline, begin)),
+        Err(cause) if cause.cause().contains(NO_RECORD_AFTER) => Ok((timeline, begin)),
         end => Ok((timeline, end?)),
     }
 }
@@ -75,15 +73,15 @@ pub(crate) fn standby_wal_end(
 pub(crate) fn standby_wal_end_without_position(
     options: &PostgresOptions,
     control: &ControlData,
-) -> Result<(Timeline, Lsn), String> {
+) -> Result<(Timeline, Lsn)> {
     standby_wal_end(options, control.wal_timeline(), begin(options, control)?)
 }
 
 /// The end of the WAL in a data directory whose server is stopped or in crash recovery.
-pub fn wal_end_on_disk(options: &PostgresOptions) -> Result<(Timeline, Lsn), String> {
+pub fn wal_end_on_disk(options: &PostgresOptions) -> Result<(Timeline, Lsn)> {
     match observe_data_directory(options) {
         DataDirectory::Present(control) => standby_wal_end_without_position(options, &control),
-        DataDirectory::Empty => Err("the data directory is empty".to_owned()),
+        DataDirectory::Empty => bail!("the data directory is empty"),
         DataDirectory::Unusable(cause) => Err(cause),
     }
 }
@@ -94,7 +92,7 @@ fn received_later(
     files: &WalFiles,
     replays: Timeline,
     replayed: Lsn,
-) -> Result<Option<(Timeline, Lsn)>, String> {
+) -> Result<Option<(Timeline, Lsn)>> {
     for (newer, history) in timeline_files::newer(&options.data_dir, replays) {
         let is_descendant = history
             .iter()
@@ -122,7 +120,7 @@ struct LastRecords<'o> {
 
 impl<'o> LastRecords<'o> {
     /// `begin` must be the start of a record, or the end of the WAL.
-    fn new(dump: WalDump<'o>, begin: Lsn) -> Result<Self, String> {
+    fn new(dump: WalDump<'o>, begin: Lsn) -> Result<Self> {
         let (files, timeline) = (&dump.files, dump.timeline);
         let first = files.number_at(begin);
         let last = files.last_written(timeline, first)?.unwrap_or(first);
@@ -131,13 +129,12 @@ impl<'o> LastRecords<'o> {
             .max(begin);
         // The next file has no WAL yet. If the last record ends with its segment, `pg_waldump`
         // reports that record only if it can read the next file.
-        let next_exists =
-            files::exists(&files.path(timeline, last + 1)).map_err(|e| e.to_string())?;
+        let next_exists = files::exists(&files.path(timeline, last + 1))?;
         let to = files.begin_of(if next_exists { last + 2 } else { last + 1 });
         Ok(Self { dump, from, to })
     }
 
-    fn end(&self) -> Result<Lsn, String> {
+    fn end(&self) -> Result<Lsn> {
         // PostgreSQL 12 does not have `--quiet`. With `--stats` the output is short, too.
         let summary = self.dump.run(self.from, self.to, &["--stats"])?;
         let last = match last_record_before_error(&summary.stderr) {
@@ -149,10 +146,10 @@ impl<'o> LastRecords<'o> {
         };
         let record = listed(&self.dump.run(last, self.to, &["-n", "1"])?)?;
         if record.start != last {
-            return Err(format!(
+            bail!(
                 "pg_waldump returned a record at {} instead of the one at {last}",
                 record.start
-            ));
+            );
         }
         Ok(record.end(self.dump.files.segment))
     }
@@ -160,7 +157,7 @@ impl<'o> LastRecords<'o> {
 
 /// The position at which reading begins: the last checkpoint, or the start of a newer timeline
 /// after a promotion.
-fn begin(options: &PostgresOptions, control: &ControlData) -> Result<Lsn, String> {
+fn begin(options: &PostgresOptions, control: &ControlData) -> Result<Lsn> {
     let timeline = control.wal_timeline();
     if timeline == control.checkpoint_timeline {
         return Ok(control.checkpoint_lsn);
@@ -169,16 +166,16 @@ fn begin(options: &PostgresOptions, control: &ControlData) -> Result<Lsn, String
     history
         .last()
         .map(|parent| parent.switch_lsn)
-        .ok_or_else(|| format!("timeline {timeline} has no history file"))
+        .ok_or_else(|| err!("timeline {timeline} has no history file"))
 }
 
-fn listed(output: &ProgramOutput) -> Result<Record, String> {
+fn listed(output: &ProgramOutput) -> Result<Record> {
     last_listed(&output.stdout).ok_or_else(|| unreadable(output))
 }
 
-fn unreadable(output: &ProgramOutput) -> String {
+fn unreadable(output: &ProgramOutput) -> Error {
     let message = output.stderr.trim();
-    format!(
+    err!(
         "pg_waldump found no record: {}",
         if message.is_empty() {
             "no error message"

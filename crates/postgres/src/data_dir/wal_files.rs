@@ -5,7 +5,7 @@ use crate::process::error::{Outcome, Tried};
 use crate::server::control_data::ControlFile;
 use crate::server::files;
 use crate::settings::options::PostgresOptions;
-use pgherd_types::{Lsn, Timeline};
+use pgherd_types::{Lsn, Result, Timeline};
 use std::collections::BTreeSet;
 use std::fs::File;
 use std::io::{self, ErrorKind, Read};
@@ -68,12 +68,12 @@ impl SegmentHeader {
 
 impl WalFiles {
     /// Reads the segment size from the control file of this server.
-    pub fn of(options: &PostgresOptions) -> Result<Self, String> {
+    pub fn of(options: &PostgresOptions) -> Result<Self> {
         Self::by(options, &ControlFile::read(options)?)
     }
 
     /// Takes the segment size from `file`.
-    pub fn by(options: &PostgresOptions, file: &ControlFile) -> Result<Self, String> {
+    pub fn by(options: &PostgresOptions, file: &ControlFile) -> Result<Self> {
         let text = file.text("Bytes per WAL segment")?;
         let segment = text.parse().ok().filter(|bytes| *bytes >= PAGE);
         let segment = segment.ok_or_else(|| {
@@ -133,13 +133,9 @@ impl WalFiles {
     /// The last segment with WAL, beginning with segment `first`; `None` if `first` has no WAL.
     /// PostgreSQL preallocates and recycles files. These are empty or contain older WAL, and their
     /// first page does not have their own position.
-    pub fn last_written(&self, timeline: Timeline, first: u64) -> Result<Option<u64>, String> {
+    pub fn last_written(&self, timeline: Timeline, first: u64) -> Result<Option<u64>> {
         let mut next = first;
-        while self
-            .first_page(timeline, next)
-            .map_err(|e| e.to_string())?
-            .is_some()
-        {
+        while self.first_page(timeline, next)?.is_some() {
             next += 1;
         }
         Ok((first..next).last())

@@ -5,7 +5,7 @@
 use crate::data_dir::source_query::query_source;
 use crate::server::Postgres;
 use crate::server::session::literal;
-use pgherd_types::{Lsn, Upstream};
+use pgherd_types::{Lsn, Upstream, log_warning};
 use std::fs;
 use std::path::Path;
 
@@ -29,11 +29,12 @@ pub(crate) async fn warn(server: &Postgres, dir: &Path, from: &Upstream) {
         return;
     };
     if !is_kept(start, response.parse().ok()) {
-        log::warn!(
-            "the restored backup starts at {start}, but slot {slot} on {} does not retain WAL \
-             from that position; hint: unless wal_keep_size covers the gap, set restore_command \
-             or restore a newer backup",
-            from.member
+        log_warning!(
+            "the restored backup starts at {start}, but slot {slot} on {} does not retain WAL from \
+             that position",
+            from.member,
+            hint = "unless wal_keep_size covers the gap, set restore_command or restore a newer \
+                    backup"
         );
     }
 }

@@ -3,7 +3,7 @@
 use crate::server::session::Session;
 use crate::sql::queries;
 use crate::sql::recovery_conflicts::Resource;
-use pgherd_types::{Lsn, RunningServer};
+use pgherd_types::{Error, Lsn, RunningServer, err};
 use std::sync::{Mutex, PoisonError};
 use std::time::{Duration, Instant};
 
@@ -15,7 +15,7 @@ pub(crate) struct ReplayStall(Mutex<Option<(Lsn, Instant)>>);
 
 impl ReplayStall {
     /// A pause is reported separately, and `recovery_min_apply_delay` is intended.
-    pub async fn cause(&self, session: &Session, running: &RunningServer) -> Option<String> {
+    pub async fn cause(&self, session: &Session, running: &RunningServer) -> Option<Error> {
         if self.waiting_since(running)?.elapsed() < STALL_TIME || running.replay_paused {
             return None;
         }
@@ -26,7 +26,7 @@ impl ReplayStall {
             None if wait_event == "RecoveryApplyDelay" => return None,
             None => format!("the startup process makes no progress (wait event: {wait_event})"),
         };
-        Some(format!("WAL replay is stalled: {cause}"))
+        Some(err!("WAL replay is stalled: {cause}"))
     }
 
     fn waiting_since(&self, running: &RunningServer) -> Option<Instant> {

@@ -12,7 +12,7 @@ use crate::process::error::{OperationError, Outcome};
 use crate::server::Postgres;
 use crate::server::control_data::major_version;
 use pgherd_state_file::names;
-use pgherd_types::{SystemId, Timeline, Upstream};
+use pgherd_types::{SystemId, Timeline, Upstream, bail, err};
 use std::process::Command;
 use std::time::{Duration, Instant};
 
@@ -182,35 +182,37 @@ impl<'a> Source<'a> {
 
     fn check(&self, state: &SourceState, own: SystemId) -> Outcome<()> {
         if state.system_id != own.0 {
-            return Err(OperationError::failed(format!(
+            bail!(
                 "could not rewind: {} belongs to a different cluster (system identifier {}, \
                  expected {own})",
-                self.name, state.system_id
-            )));
+                self.name,
+                state.system_id
+            );
         }
         if state.in_recovery {
-            return Err(OperationError::failed(format!(
-                "could not rewind: {} is not a primary",
-                self.name
-            )));
+            bail!("could not rewind: {} is not a primary", self.name);
         }
         Ok(())
     }
 
     fn no_checkpoint_yet(&self, state: &SourceState) -> OperationError {
-        OperationError::failed(format!(
+        OperationError::Failed(err!(
             "waiting for checkpoint on {} before rewind: it is on timeline {}, but its control \
              file still shows timeline {}, so pg_rewind would do nothing; role {} is not allowed \
-             to run CHECKPOINT; hint: run CHECKPOINT there as a superuser, or grant pg_checkpoint \
-             (PostgreSQL 15 or later)",
-            self.name, state.writing_timeline, state.control_timeline, self.user
+             to run CHECKPOINT",
+            self.name,
+            state.writing_timeline,
+            state.control_timeline,
+            self.user,
+            hint = "run CHECKPOINT there as a superuser, or grant pg_checkpoint (PostgreSQL 15 or \
+                    later)"
         ))
     }
 
     fn state(&self, control: &OperationControl) -> Outcome<SourceState> {
         let output = self.psql(QUERY, SOURCE_QUERY_TIMEOUT, control)?;
         SourceState::parse(&output).ok_or_else(|| {
-            OperationError::failed(format!(
+            OperationError::Failed(err!(
                 "could not parse the response of {}: {output}",
                 self.name
             ))
@@ -249,22 +251,21 @@ impl<'a> Source<'a> {
             .join(names::SOURCE_LOG.with(self.purpose));
         let output = options.run_within(timeout, "psql", command, &log, control, |_| Ok(()));
         let output = match output {
-            Err(OperationError::Failed(cause)) => Err(OperationError::Failed(format!(
-                "could not query {}: {cause}",
-                self.name
-            ))),
+            Err(OperationError::Failed(cause)) => {
+                Err(err!("could not query {}", self.name, source = cause).into())
+            }
             other => other,
         }?;
         if output.success {
             return Ok(output.stderr);
         }
-        Err(OperationError::failed(format!(
+        bail!(
             "could not query {} as role {} ({}): {}",
             self.name,
             self.user,
             self.purpose,
             output.quote()
-        )))
+        )
     }
 }
 

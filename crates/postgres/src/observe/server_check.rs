@@ -17,7 +17,7 @@ use crate::sql::queries;
 use crate::sql::server_facts::{self, ServerFacts};
 use pgherd_conditions::Kind;
 use pgherd_sql_client::error::SqlError;
-use pgherd_types::{PostgresState, RunningServer, Server};
+use pgherd_types::{Error, PostgresState, RunningServer, Server, err};
 use std::sync::Arc;
 use std::time::Duration;
 use tokio::sync::watch;
@@ -100,11 +100,11 @@ impl Drop for ServerCheck {
 struct Problem {
     kind_id: &'static str,
     subject: String,
-    text: String,
+    text: Error,
 }
 
 impl Problem {
-    fn new(kind: &Kind, subject: &str, text: String) -> Self {
+    fn new(kind: &Kind, subject: &str, text: Error) -> Self {
         Self {
             kind_id: kind.id,
             subject: subject.to_owned(),
@@ -170,7 +170,7 @@ async fn check(
             parameters.loaded_at.clone_from(&facts.loaded_at);
         }
         problems.extend(parameters.errors.iter().map(|(place, error)| {
-            let text = format!("PostgreSQL rejected {place}: {error}");
+            let text = err!("PostgreSQL rejected {place}: {error}");
             Problem::new(&FILE_INVALID, place, text)
         }));
     }
@@ -197,7 +197,7 @@ fn evaluate(
     // The backup keeper reports on its own archiver.
     if facts.archiver_is_stuck && server.options.backup.is_none() && !server.archive_is_suspended()
     {
-        let text = "WAL archiving is failing".to_owned();
+        let text = err!("WAL archiving is failing");
         problems.push(Problem::new(&ARCHIVE_COMMAND_FAILING, "", text));
     }
     problems.extend(plugins::check(server, replication, facts));
@@ -221,7 +221,7 @@ fn pre_promote(server: &Postgres) -> Option<Problem> {
     let program = command.first().filter(|it| !is_executable(it))?;
     // No shell runs the command, so a leading assignment, which may hold a secret, is the program.
     let program = program.split_inclusive('=').next()?;
-    let text = format!(
+    let text = err!(
         "the pre_promote script {program} is missing or not executable, so a promotion would fail"
     );
     Some(Problem::new(&PRE_PROMOTE_UNUSABLE, "", text))

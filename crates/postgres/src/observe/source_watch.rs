@@ -9,7 +9,7 @@ use crate::process::control::OperationControl;
 use crate::process::error::{OperationError, Outcome};
 use crate::server::Postgres;
 use crate::server::accept::probe_member_blocking;
-use pgherd_types::Upstream;
+use pgherd_types::{Upstream, bail};
 use std::sync::mpsc::{RecvTimeoutError, channel};
 use std::thread::JoinHandle;
 use std::time::{Duration, Instant};
@@ -44,16 +44,15 @@ pub(crate) fn unless_source_hangs<T>(
         step(own)
     });
     match outcome {
-        Err(OperationError::Cancelled) if control.check_cancelled().is_ok() => {
-            Err(OperationError::failed(format!(
-                "the source {} ({}:{}) has sent no data and has not responded to new connections \
-                 for {} s; hint: check that member and the network",
-                from.member,
-                from.host,
-                from.port,
-                SOURCE_TIMEOUT.as_secs()
-            )))
-        }
+        Err(OperationError::Cancelled) if control.check_cancelled().is_ok() => bail!(
+            "the source {} ({}:{}) has sent no data and has not responded to new connections for \
+             {} s",
+            from.member,
+            from.host,
+            from.port,
+            SOURCE_TIMEOUT.as_secs(),
+            hint = "check that member and the network"
+        ),
         outcome => outcome,
     }
 }

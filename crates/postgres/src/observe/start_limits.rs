@@ -4,7 +4,7 @@
 //! replication slots need is raised at the start instead (`slots/demand.rs`).
 
 use crate::server::session::{STATEMENT_TIMEOUT, Session};
-use pgherd_types::RunningServer;
+use pgherd_types::{Error, RunningServer, err};
 
 /// A standby shows no prepared transactions. It starts with at least the limit of its primary.
 const PREPARED: &str = "SELECT count(*) FROM pg_prepared_xacts";
@@ -13,7 +13,7 @@ const ORIGINS: &str = "SELECT count(*) FROM pg_replication_origin_status";
 const ORIGIN_LIMIT_SINCE: u32 = 180_000;
 
 /// Why PostgreSQL would not start. It is queried only while such a change is pending.
-pub(crate) async fn refusal(session: &Session, running: &RunningServer) -> Option<String> {
+pub(crate) async fn refusal(session: &Session, running: &RunningServer) -> Option<Error> {
     let (origin_limit, origin_limit_min) = match running.server_version < ORIGIN_LIMIT_SINCE {
         true => ("max_replication_slots", running.slots.len()),
         false => ("max_active_replication_origins", 0),
@@ -40,7 +40,7 @@ pub(crate) async fn refusal(session: &Session, running: &RunningServer) -> Optio
             && let Some(count) = count(session, query).await
             && limit.max(min) < count
         {
-            return Some(format!(
+            return Some(err!(
                 "{name} = {limit} is lower than the number of {objects} ({count})"
             ));
         }

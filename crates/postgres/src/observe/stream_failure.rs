@@ -11,7 +11,7 @@ use crate::server::control_data::has_signal_file;
 use crate::server::findings::{StreamFailure, StreamFailureState};
 use crate::sql::replication;
 use pgherd_log_once::LogOnce;
-use pgherd_types::{RunningServer, StartTrouble};
+use pgherd_types::{Error, RunningServer, StartTrouble, err};
 use std::fs::{self, File};
 use std::os::unix::fs::FileExt;
 use std::path::PathBuf;
@@ -68,7 +68,7 @@ const STREAMS: &str = "started streaming WAL from primary";
 /// if that is missing.
 pub(crate) async fn explain(
     server: &Arc<Postgres>,
-    problem: &LogOnce<String>,
+    problem: &LogOnce<Error>,
     running: &mut RunningServer,
 ) {
     let upstream = if running.in_recovery {
@@ -84,7 +84,7 @@ pub(crate) async fn explain(
         let stored = passfile::for_replication(&reader, &upstream_host, port);
         let failure = stored
             .err()
-            .map(|e| format!("could not store the password for streaming: {e}"));
+            .map(|e| err!("could not store the password for streaming", source = e));
         FILE_NOT_WRITTEN.set_for(PASSWORD_FILE, failure);
         if is_streaming {
             reader.findings.stream_failure.reset(&reader);
@@ -122,7 +122,7 @@ pub(crate) async fn explain(
         return;
     }
     running.wal_removed = is_about_removed_wal(&cause);
-    let cause = format!("{cause}{}", help(&cause));
+    let cause = Error::from(&cause).with_hints(help(&cause));
     if problem.is_new(&cause) {
         log::error!("this standby receives no WAL from {host}:{port}: {cause}");
     }
@@ -153,14 +153,15 @@ pub(crate) async fn explain_start(server: &Arc<Postgres>) -> Option<StartTrouble
         let logged = server.findings.stream_failure.logged(&server);
         let wal_removed = logged.as_deref().is_some_and(is_about_removed_wal);
         let cause = match (logged, upstream) {
-            (Some(cause), _) => format!("{cause}{}", help(&cause)),
+            (Some(cause), _) => Error::from(&cause).with_hints(help(&cause)),
             (None, Some((host, port))) => {
-                format!("recovery needs more WAL from {host}:{port} to reach a consistent state")
+                err!("recovery needs more WAL from {host}:{port} to reach a consistent state")
             }
             (None, None) => {
-                "recovery needs more WAL to reach a consistent state, but the standby has no \
-                 upstream"
-                    .to_owned()
+                err!(
+                    "recovery needs more WAL to reach a consistent state, but the standby has no \
+                     upstream"
+                )
             }
         };
         Some(StartTrouble { cause, wal_removed })
@@ -204,29 +205,31 @@ fn is_about_removed_wal(cause: &str) -> bool {
     cause.contains("has already been removed")
 }
 
-fn help(cause: &str) -> &'static str {
+fn help(cause: &str) -> Option<&'static str> {
     let contains_any = |parts: &[&str]| parts.iter().any(|part| cause.contains(part));
-    if contains_any(&[
-        "no password supplied",
-        "password authentication failed",
-        "28P01",
-    ]) {
-        "; hint: the password of the role must match postgresql.authentication.replication"
-    } else if contains_any(&["pg_hba.conf", "28000"]) {
-        "; hint: pg_hba.conf on the upstream must allow replication connections from this host"
-    } else if contains_any(&[
-        "certificate",
-        "does not support SSL",
-        "does not support TLS",
-    ]) {
-        "; hint: all members need the same postgresql.tls.ca_keys, or a matching sslmode and \
+    Some(
+        if contains_any(&[
+            "no password supplied",
+            "password authentication failed",
+            "28P01",
+        ]) {
+            "the password of the role must match postgresql.authentication.replication"
+        } else if contains_any(&["pg_hba.conf", "28000"]) {
+            "pg_hba.conf on the upstream must allow replication connections from this host"
+        } else if contains_any(&[
+            "certificate",
+            "does not support SSL",
+            "does not support TLS",
+        ]) {
+            "all members need the same postgresql.tls.ca_keys, or a matching sslmode and \
          sslrootcert in postgresql.authentication"
-    } else if is_about_removed_wal(cause) {
-        "; hint: the upstream has removed the required WAL, so run pgherd reinit or provide it \
+        } else if is_about_removed_wal(cause) {
+            "the upstream has removed the required WAL, so run pgherd reinit or provide it \
          through restore_command"
-    } else {
-        ""
-    }
+        } else {
+            return None;
+        },
+    )
 }
 
 impl StreamFailure {
@@ -257,7 +260,7 @@ impl StreamFailure {
     }
 
     /// Called when the standby streams, or when it has no upstream.
-    fn ended(&self, problem: &LogOnce<String>) {
+    fn ended(&self, problem: &LogOnce<Error>) {
         self.with(|state| state.since = None);
         if problem.resolve() {
             log::info!("the WAL streaming problem is resolved");
@@ -352,7 +355,7 @@ mod tests {
             cause,
             "could not connect to the primary server: fe_sendauth: no password supplied"
         );
-        assert!(help(&cause).contains("authentication.replication"));
+        assert!(help(&cause).unwrap().contains("authentication.replication"));
         assert_eq!(
             last_error(&format!("{refused}{streams}{other}"), None),
             None

@@ -5,7 +5,7 @@
 //! not scheduled it in between.
 
 use pgherd_log_once::{Change, LogOnce};
-use pgherd_types::Instant;
+use pgherd_types::{Error, Instant, err, log_warning};
 use std::collections::BTreeMap;
 use std::sync::{Mutex, PoisonError};
 use std::time::Duration;
@@ -27,17 +27,20 @@ pub(crate) struct Write {
 pub(crate) struct StuckWrites {
     /// When each write of the last observation was first seen.
     seen_at: Mutex<BTreeMap<Write, Instant>>,
-    problem: LogOnce<String>,
+    problem: LogOnce<Error>,
 }
 
 impl StuckWrites {
     /// Records the writes of an observation. Returns a message about the oldest one if it is
     /// stalled.
-    pub fn observe(&self, writes: impl Iterator<Item = Write>, now: Instant) -> Option<String> {
+    pub fn observe(&self, writes: impl Iterator<Item = Write>, now: Instant) -> Option<Error> {
         let stuck = self.oldest_stuck(writes, now).as_ref().map(describe);
         match self.problem.update(stuck.as_ref()) {
             Change::New(text) => {
-                log::warn!("{text}; hint: check the storage, including that of tablespaces")
+                log_warning!(
+                    "{text}",
+                    hint = "check the storage, including that of tablespaces"
+                )
             }
             Change::Resolved => log::info!("PostgreSQL writes are no longer stalled"),
             Change::Unchanged => {}
@@ -57,8 +60,8 @@ impl StuckWrites {
     }
 }
 
-fn describe(write: &Write) -> String {
-    format!(
+fn describe(write: &Write) -> Error {
+    err!(
         "a PostgreSQL write is stalled: {} {} has waited for {} for more than {} s",
         write.backend_type,
         write.pid,
@@ -82,7 +85,7 @@ mod tests {
     use super::*;
 
     /// Observes a checkpointer that is flushing a file after this many waits, or no write at all.
-    fn observe(stuck: &StuckWrites, waits: Option<u64>, second: u64) -> Option<String> {
+    fn observe(stuck: &StuckWrites, waits: Option<u64>, second: u64) -> Option<Error> {
         let write = waits.map(|waits| Write {
             pid: 7,
             backend_type: "checkpointer".to_owned(),
@@ -98,7 +101,7 @@ mod tests {
         assert_eq!(observe(&stuck, Some(5), 100), None);
         assert_eq!(observe(&stuck, Some(5), 129), None);
         assert_eq!(
-            observe(&stuck, Some(5), 130).unwrap(),
+            observe(&stuck, Some(5), 130).unwrap().to_string(),
             "a PostgreSQL write is stalled: checkpointer 7 has waited for DataFileSync for more \
              than 30 s"
         );

@@ -8,6 +8,7 @@ use crate::server::session::{STATEMENT_TIMEOUT, literal};
 use crate::sql::pending_restart::shown;
 use crate::sql::queries;
 use pgherd_dynamic_config::DynamicConfig;
+use pgherd_types::{Error, log_warning};
 use std::collections::BTreeMap;
 use std::sync::Arc;
 use tokio::task::spawn_blocking;
@@ -56,8 +57,9 @@ pub async fn announce(server: &Arc<Postgres>, dynamic: &Arc<DynamicConfig>) {
                 );
             }
         }
-        Err(e) => log::warn!(
-            "could not determine which parameters will change: {e}; hint: compare them before the next restart"
+        Err(e) => log_warning!(
+            "could not determine which parameters will change: {e}",
+            hint = "compare them before the next restart"
         ),
     }
 }
@@ -66,7 +68,9 @@ async fn changes(server: &Arc<Postgres>, dynamic: &Arc<DynamicConfig>) -> Outcom
     server.take_dynamic(dynamic.clone());
     let reader = server.clone();
     let new = spawn_blocking(move || config_files::main_parameters(&reader, &Recovery::Keep)).await;
-    let new = new.tried(|| "read the configuration".to_owned())??;
+    let new = new
+        .map_err(Error::new)
+        .tried(|| "read the configuration".to_owned())??;
     let session = queries::open(server)
         .await
         .tried(|| "connect to PostgreSQL".to_owned())?;

@@ -5,11 +5,11 @@ use crate::data_dir::flush;
 use crate::data_dir::operation_marker;
 use crate::observe::source_watch::unless_source_hangs;
 use crate::process::control::OperationControl;
-use crate::process::error::{OperationError, Outcome};
+use crate::process::error::Outcome;
 use crate::server::Postgres;
 use crate::settings::options::argument;
 use pgherd_state_file::names;
-use pgherd_types::{Progress, Upstream};
+use pgherd_types::{Progress, Upstream, bail, log_warning};
 use std::fs::File;
 use std::os::unix::fs::FileExt;
 use std::path::{Path, PathBuf};
@@ -134,10 +134,7 @@ pub(crate) fn copy(
         .collect();
     output.stderr = messages.join("\n");
     let source = format!("{} ({}:{})", from.member, from.host, from.port);
-    Err(OperationError::failed(format!(
-        "pg_basebackup from {source} failed: {}",
-        output.quote()
-    )))
+    bail!("pg_basebackup from {source} failed: {}", output.quote())
 }
 
 /// The user's options without the forbidden ones. Adds a fast checkpoint unless the user has set
@@ -146,9 +143,9 @@ fn allowed(options: &[(String, Option<String>)]) -> Vec<String> {
     let is_allowed = |(name, value): &&(String, Option<String>)| {
         let refused = refusal(name, value.as_deref());
         if let Some(cause) = refused {
-            log::warn!(
-                "ignoring option {name} of postgresql.basebackup: {cause}; hint: remove it from \
-                 the configuration"
+            log_warning!(
+                "ignoring option {name} of postgresql.basebackup: {cause}",
+                hint = "remove it from the configuration"
             );
         }
         refused.is_none()

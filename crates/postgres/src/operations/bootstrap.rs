@@ -28,6 +28,7 @@ use crate::server::session::{STATEMENT_TIMEOUT, Session};
 use pgherd_sql_client::conninfo::pair;
 use pgherd_sql_client::credentials::Credentials;
 use pgherd_state_file::names;
+use pgherd_types::log_warning;
 use std::fs;
 use std::io::ErrorKind;
 use std::path::Path;
@@ -195,10 +196,10 @@ async fn log_encoding(session: &Session) {
     };
     log::info!("the new cluster has encoding {encoding} and collation {collation}");
     if encoding == "SQL_ASCII" {
-        log::warn!(
-            "the new cluster uses SQL_ASCII and does not validate text encoding; hint: if that is \
-             unintended, set encoding and locale in bootstrap.initdb, or LANG for pgherd, and \
-             bootstrap the cluster again"
+        log_warning!(
+            "the new cluster uses SQL_ASCII and does not validate text encoding",
+            hint = "if that is unintended, set encoding and locale in bootstrap.initdb, or LANG \
+                    for pgherd, and bootstrap the cluster again"
         );
     }
 }

@@ -9,6 +9,7 @@ use crate::operations::start::{READY_POLL_INTERVAL, Spawned};
 use crate::process::error::{OperationError, Outcome};
 use crate::server::Postgres;
 use pgherd_postmaster::{Alive, alive, pg_ctl_works_on};
+use pgherd_types::err;
 use std::path::Path;
 use std::time::{Duration, Instant};
 
@@ -61,10 +62,11 @@ pub(crate) fn start_or_take_over(
         }
     }
     Err(failure.unwrap_or_else(|| {
-        OperationError::failed(
+        OperationError::Failed(err!(
             "PostgreSQL was repeatedly started outside pgherd in this data directory and exited \
-             each time; hint: see the server log",
-        )
+             each time",
+            hint = "see the server log"
+        ))
     }))
 }
 

@@ -27,7 +27,7 @@ use crate::server::{Postgres, control_data, files};
 use crate::settings::methods::{CloneMethod, ReplicaMethod};
 use pgherd_sql_client::conninfo::pair;
 use pgherd_state_file::names;
-use pgherd_types::Upstream;
+use pgherd_types::{Error, Upstream, bail};
 use std::path::Path;
 
 /// Clones the member `from`. PostgreSQL is left stopped and configured as its standby. A non-empty
@@ -77,9 +77,9 @@ pub async fn restore(server: &Postgres, control: &OperationControl) -> Outcome<(
         .filter(CloneMethod::needs_no_source)
         .collect();
     if methods.is_empty() {
-        return Err(OperationError::failed(
-            "no method in postgresql.create_replica_methods works without a leader (no_leader: true)",
-        ));
+        bail!(
+            "no method in postgresql.create_replica_methods works without a leader (no_leader: true)"
+        );
     }
     create(server, None, methods, false, control).await
 }
@@ -132,10 +132,10 @@ fn require_system(server: &Postgres, source: Option<u64>) -> Outcome<()> {
         .zip(source)
         .filter(|(restored, source)| restored != source)
     {
-        Some((restored, source)) => Err(OperationError::failed(format!(
-            "the backup has the system identifier {restored}, but the source has {source}; hint: \
-             after a major upgrade or a revert, take a new backup"
-        ))),
+        Some((restored, source)) => bail!(
+            "the backup has the system identifier {restored}, but the source has {source}",
+            hint = "after a major upgrade or a revert, take a new backup"
+        ),
         None => Ok(()),
     }
 }
@@ -176,7 +176,7 @@ async fn try_in_order(
             Err(cancelled) => return Err(cancelled),
         }
     }
-    Err(OperationError::Failed(failures.join("; ")))
+    Err(Error::join(&failures).into())
 }
 
 /// pg_basebackup writes to the staging directory, which then replaces the data directory.

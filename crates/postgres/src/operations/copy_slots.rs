@@ -5,12 +5,12 @@
 use crate::data_dir::wal_files::{WalFiles, number_in};
 use crate::operations::stop::stop_fast;
 use crate::process::control::OperationControl;
-use crate::process::error::{OperationError, Outcome};
+use crate::process::error::Outcome;
 use crate::server::Postgres;
 use crate::slots::leader::{self, SlotFiles};
 use crate::slots::{slot_files, snapshots, state_file};
 use pgherd_postmaster::find_postmaster;
-use pgherd_types::{Decoding, Lsn, Upstream};
+use pgherd_types::{Decoding, Lsn, Result, Upstream, bail};
 use std::collections::BTreeMap;
 use std::fs;
 
@@ -82,10 +82,7 @@ fn fetch(
 ) -> Outcome<Files> {
     let (usable, problems) = check(server, leader::files(server, from, slots, control)?);
     if usable.is_empty() {
-        return Err(OperationError::failed(format!(
-            "could not copy any slot: {}",
-            problems.join("; ")
-        )));
+        bail!("could not copy any slot: {}", problems.join("; "));
     }
     for cause in &problems {
         log::warn!("could not copy a logical slot: {cause}");
@@ -94,10 +91,7 @@ fn fetch(
 }
 
 /// The usable slots, and the reasons why the others are not usable.
-fn check(
-    server: &Postgres,
-    files: BTreeMap<String, Result<SlotFiles, String>>,
-) -> (Files, Vec<String>) {
+fn check(server: &Postgres, files: BTreeMap<String, Result<SlotFiles>>) -> (Files, Vec<String>) {
     let oldest = oldest_wal(server);
     let (mut usable, mut problems) = (Files::new(), Vec::new());
     for (name, files) in files {
@@ -114,15 +108,15 @@ fn check(
 }
 
 /// Fails if this server lacks WAL that the slot needs.
-fn require_wal(state: &[u8], name: &str, oldest: Option<Lsn>) -> Result<(), String> {
+fn require_wal(state: &[u8], name: &str, oldest: Option<Lsn>) -> Result<()> {
     let needs = state_file::restart_lsn(state, name)?;
     match oldest {
         Some(oldest) if oldest <= needs => Ok(()),
-        Some(oldest) => Err(format!(
+        Some(oldest) => bail!(
             "the slot needs WAL from {needs}, but the oldest WAL on this server starts at \
              {oldest}; it will be copied once its consumer has advanced"
-        )),
-        None => Err("could not determine the oldest WAL on this server".to_owned()),
+        ),
+        None => bail!("could not determine the oldest WAL on this server"),
     }
 }
 

@@ -9,7 +9,7 @@ use crate::data_dir::tool::{Tool, file_name, one_time_password};
 use crate::operations::bootstrap::FirstLogin;
 use crate::operations::restored;
 use crate::process::control::OperationControl;
-use crate::process::error::{OperationError, Outcome, Tried};
+use crate::process::error::{Outcome, Tried};
 use crate::server::Postgres;
 use crate::server::control_data::major_version;
 use crate::server::files;
@@ -19,6 +19,7 @@ use crate::server::state_dir::write_private;
 use crate::settings::bootstrap_method::BootstrapMethod;
 use pgherd_sql_client::credentials::Credentials;
 use pgherd_state_file::names;
+use pgherd_types::bail;
 use std::fs::File;
 use std::path::Path;
 use std::process::{Command, Stdio};
@@ -124,11 +125,10 @@ pub(crate) fn temporary_superuser(server: &Postgres, dir: &Path) -> Outcome<Firs
     let _ = files::remove(&file);
     let output = output?;
     if !output.success {
-        return Err(OperationError::failed(format!(
-            "could not create a temporary superuser in single-user mode: \
-             {}",
+        bail!(
+            "could not create a temporary superuser in single-user mode: {}",
             output.quote()
-        )));
+        );
     }
     let credentials = Credentials {
         username: Some(name),
@@ -167,6 +167,7 @@ mod tests {
         assert!(
             BootstrapMethod::from_section("own", wrong.as_object().unwrap())
                 .unwrap_err()
+                .to_string()
                 .contains("recovery_conf")
         );
     }

@@ -8,13 +8,13 @@ use crate::operations::start::start_replica;
 use crate::operations::stop::stop_fast;
 use crate::operations::stop_receiving::stop_receiving;
 use crate::process::control::OperationControl;
-use crate::process::error::{OperationError, Outcome};
+use crate::process::error::Outcome;
 use crate::server::Postgres;
 use crate::server::control_data::{has_signal_file, major_version, starts_in_recovery};
 use crate::server::known_drift::DriftInputs;
 use crate::sql::{queries, recovery_parameters};
 use pgherd_postmaster::find_postmaster;
-use pgherd_types::Upstream;
+use pgherd_types::{Upstream, bail};
 
 /// Makes the running standby follow this upstream, or none. Without an upstream it succeeds only if
 /// this standby certainly receives no more WAL.
@@ -25,9 +25,7 @@ pub async fn follow(
 ) -> Outcome<()> {
     let dir = &server.options.data_dir;
     if find_postmaster(dir).is_none() || !starts_in_recovery(dir) {
-        return Err(OperationError::failed(
-            "could not change the upstream: no standby is running",
-        ));
+        bail!("could not change the upstream: no standby is running");
     }
     control.check_cancelled()?;
     // A former primary may have been started outside pgherd with the signal file that pgherd wrote

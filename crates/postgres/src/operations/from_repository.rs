@@ -27,7 +27,9 @@ use crate::settings::backup::{BackupSource, PROGRAM};
 use crate::settings::options::PostgresOptions;
 use pgherd_dynamic_config::Parameters;
 use pgherd_state_file::names;
-use pgherd_types::{BackupKind, Bound, RestorePoint, SystemId, Timeline, Upstream};
+use pgherd_types::{
+    BackupKind, Bound, RestorePoint, SystemId, Timeline, Upstream, bail, err, log_warning,
+};
 use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant};
 
@@ -142,9 +144,10 @@ fn own_location(server: &Postgres, parts: &[External], tablespace: &Tablespace) 
 pub(crate) fn require_separate_state(server: &Postgres) -> Outcome<()> {
     let state = server.state.path().canonicalize().unwrap_or_default();
     match state.starts_with(server.real_data_dir()) {
-        true => Err(OperationError::failed(
-            "a restore would remove the state directory, which is inside the data directory; hint: set postgresql.state_dir",
-        )),
+        true => bail!(
+            "a restore would remove the state directory, which is inside the data directory",
+            hint = "set postgresql.state_dir"
+        ),
         false => Ok(()),
     }
 }
@@ -200,9 +203,8 @@ impl ReplicaPlan {
         let text = query_source(server, from, &[SOURCE])
             .await
             .unwrap_or_default();
-        let (system_id, segment, timeline) = parse_source(&text).ok_or_else(|| {
-            OperationError::failed(format!("could not query the timeline of {}", from.member))
-        })?;
+        let (system_id, segment, timeline) = parse_source(&text)
+            .ok_or_else(|| err!("could not query the timeline of {}", from.member))?;
         let deadline = Instant::now() + HISTORY_TIMEOUT;
         loop {
             let catalog = repository.catalog_of(Some(system_id))?;
@@ -228,9 +230,9 @@ impl ReplicaPlan {
         let backup = backup
             .filter(|it| !it.is_damaged && archive.latest_timeline() == timeline)
             .ok_or_else(|| {
-                OperationError::failed(format!(
+                err!(
                     "the repository has no undamaged backup with complete WAL up to timeline {timeline}"
-                ))
+                )
             })?;
         Ok(Self {
             label: backup.label.clone(),
@@ -251,10 +253,11 @@ impl ReplicaPlan {
             return Ok(self);
         }
         files::remove(&record)?;
-        Err(OperationError::failed(format!(
-            "the last clone already used the backup {}, whose WAL may be damaged; hint: run pgherd backup verify",
-            self.label
-        )))
+        bail!(
+            "the last clone already used the backup {}, whose WAL may be damaged",
+            self.label,
+            hint = "run pgherd backup verify"
+        )
     }
 
     /// Makes the restored backup follow the source's timeline, although the placeholders of skipped
@@ -323,9 +326,10 @@ pub(crate) fn bootstrap(
         .get("max_prepared_transactions")
         .and_then(|it| it.parse().ok());
     match prepared > limit.unwrap_or(0) {
-        true => Err(OperationError::failed(format!(
-            "the recovered data has {prepared} prepared transactions; hint: raise max_prepared_transactions in bootstrap.dcs.postgresql.parameters, and restart the agent"
-        ))),
+        true => bail!(
+            "the recovered data has {prepared} prepared transactions",
+            hint = "raise max_prepared_transactions in bootstrap.dcs.postgresql.parameters, and restart the agent"
+        ),
         false => Ok(()),
     }
 }
@@ -347,10 +351,11 @@ fn require_unused_tablespaces(
             if entry.file_name().to_string_lossy().starts_with(&prefix)
                 && !files::entries(&entry.path())?.is_empty()
             {
-                return Err(OperationError::failed(format!(
-                    "the recovery would overwrite the tablespace {}; hint: use another machine, or remove it if no cluster uses it",
-                    entry.path().display()
-                )));
+                bail!(
+                    "the recovery would overwrite the tablespace {}",
+                    entry.path().display(),
+                    hint = "use another machine, or remove it if no cluster uses it"
+                );
             }
         }
     }
@@ -362,9 +367,10 @@ fn require_unused_tablespaces(
 pub(crate) async fn detach_subscriptions(session: &Session) -> Outcome<()> {
     let rows = session.rows(DETACH_SUBSCRIPTIONS, STATEMENT_TIMEOUT).await;
     for row in rows.tried(|| "disable the subscriptions".to_owned())? {
-        log::warn!(
-            "a subscription in the database {} was disabled, because the source cluster may still use its slot; hint: if this cluster replaces the source, run {}",
+        log_warning!(
+            "a subscription in the database {} was disabled, because the source cluster may still use its slot",
             row.get(0).unwrap_or_default(),
+            hint = "if this cluster replaces the source, run {}",
             row.get(1).unwrap_or_default()
         );
     }
@@ -381,10 +387,12 @@ pub(crate) fn require_unused_repository(
         return Ok(());
     };
     match Repository::open(own, options, work, control)?.catalog()? {
-        Some(_) => Err(OperationError::failed(format!(
-            "the repository {} already has the stanza {}, which belongs to another cluster; hint: choose another repository for the backups of the new one",
-            own.location, own.stanza
-        ))),
+        Some(_) => bail!(
+            "the repository {} already has the stanza {}, which belongs to another cluster",
+            own.location,
+            own.stanza,
+            hint = "choose another repository for the backups of the new one"
+        ),
         None => Ok(()),
     }
 }

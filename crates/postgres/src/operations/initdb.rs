@@ -3,12 +3,13 @@
 use crate::data_dir::flush;
 use crate::data_dir::operation_marker;
 use crate::process::control::OperationControl;
-use crate::process::error::{OperationError, Outcome};
+use crate::process::error::Outcome;
 use crate::server::Postgres;
 use crate::server::files;
 use crate::server::state_dir::write_private;
 use crate::settings::options::argument;
 use pgherd_state_file::names;
+use pgherd_types::bail;
 use std::path::Path;
 use std::process::Command;
 
@@ -37,9 +38,10 @@ pub(crate) fn run(
         .iter()
         .find(|(name, _)| FORBIDDEN.contains(&name.as_str()));
     if let Some((name, _)) = forbidden {
-        return Err(OperationError::failed(format!(
-            "option {name} is not allowed in bootstrap.initdb; hint: remove it"
-        )));
+        bail!(
+            "option {name} is not allowed in bootstrap.initdb",
+            hint = "remove it"
+        );
     }
     // The new cluster inherits encoding, locale and language from pgherd's environment, as if an
     // operator had run initdb there.
@@ -66,10 +68,7 @@ pub(crate) fn run(
     let _ = files::remove(&secret);
     let output = output?;
     if !output.success {
-        return Err(OperationError::failed(format!(
-            "initdb failed: {}",
-            output.quote()
-        )));
+        bail!("initdb failed: {}", output.quote());
     }
     Ok(pgherd_flushes)
 }

@@ -7,6 +7,7 @@
 use crate::operations::shell;
 use crate::server::Postgres;
 use crate::server::control_data::major_version;
+use pgherd_types::{Error, err};
 use std::collections::BTreeMap;
 use std::fs;
 use std::path::Path;
@@ -29,7 +30,7 @@ pub(crate) fn raise(
     server: &Postgres,
     dir: &Path,
     parameters: &mut BTreeMap<String, String>,
-) -> Option<String> {
+) -> Option<Error> {
     let needed = fs::read(dir.join(FILE))
         .ok()
         .and_then(|content| count(&content))
@@ -47,10 +48,10 @@ pub(crate) fn raise(
         return None;
     }
     parameters.insert(limit.to_owned(), needed.to_string());
-    Some(format!(
+    Some(err!(
         "setting {limit} to {needed} instead of the configured {configured}, because PostgreSQL \
-         would not start with {needed} replication origins; hint: drop subscriptions before \
-         lowering it"
+         would not start with {needed} replication origins",
+        hint = "drop subscriptions before lowering it"
     ))
 }
 

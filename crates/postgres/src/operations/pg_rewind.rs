@@ -15,7 +15,7 @@ use crate::server::files;
 use crate::server::programs::{ProgramOutput, tail};
 use crate::settings::options::argument;
 use pgherd_state_file::names;
-use pgherd_types::{Lsn, Timeline};
+use pgherd_types::{Lsn, Timeline, bail, err, log_warning};
 use std::fs::{self, File};
 use std::io::{Read, Seek, SeekFrom};
 use std::path::Path;
@@ -105,10 +105,10 @@ impl<'a> PgRewind<'a> {
                 Err(other) => return Err(other),
             }
         }
-        Err(OperationError::failed(format!(
+        bail!(
             "pg_rewind is still missing WAL after {ROUNDS_MAX} files were restored from the \
              archive"
-        )))
+        )
     }
 
     /// Runs pg_rewind, which modifies the data directory.
@@ -134,7 +134,7 @@ impl<'a> PgRewind<'a> {
     }
 
     fn failed(&self, messages: &str, details: &str) -> OperationError {
-        OperationError::failed(format!(
+        OperationError::Failed(err!(
             "pg_rewind from {} failed (see rewind.log in the state directory): {}{details}",
             self.source.name,
             tail(messages)
@@ -221,18 +221,15 @@ impl<'a> PgRewind<'a> {
             control,
         )?;
         if !output.success {
-            return Err(OperationError::failed(format!(
-                "could not restore {name}: {}",
-                output.quote()
-            )));
+            bail!("could not restore {name}: {}", output.quote());
         }
         let found = fs::metadata(&temporary)
             .tried(|| format!("find {name} although restore_command succeeded"))?;
         if found.len() != wanted {
-            return Err(OperationError::failed(format!(
+            bail!(
                 "{name} has {} bytes in the archive instead of {wanted}",
                 found.len()
-            )));
+            );
         }
         log::info!("restored WAL file {name} from the archive");
         let final_path = data_dir.join("pg_wal").join(name);
@@ -310,8 +307,9 @@ fn user_options(options: &[(String, Option<String>)]) -> Vec<String> {
     let is_allowed = |(name, _): &&(String, Option<String>)| {
         let is_forbidden = FORBIDDEN.contains(&name.as_str());
         if is_forbidden {
-            log::warn!(
-                "ignoring option {name} of postgresql.rewind, which is not allowed; hint: remove it"
+            log_warning!(
+                "ignoring option {name} of postgresql.rewind, which is not allowed",
+                hint = "remove it"
             );
         }
         !is_forbidden

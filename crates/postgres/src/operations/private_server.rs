@@ -4,7 +4,7 @@
 
 use crate::operations::start::{READY_POLL_INTERVAL, Spawned, spawn, wait_for};
 use crate::process::control::OperationControl;
-use crate::process::error::{OperationError, Outcome, Tried};
+use crate::process::error::{Outcome, Tried};
 use crate::server::control_data::ControlFile;
 use crate::server::files;
 use crate::server::session::{STATEMENT_TIMEOUT, Session, identifier};
@@ -14,6 +14,7 @@ use pgherd_postmaster::{Alive, Killer, PidFileStatus, alive};
 use pgherd_sql_client::connection::Address;
 use pgherd_sql_client::credentials::Credentials;
 use pgherd_state_file::names;
+use pgherd_types::{bail, log_error};
 use rustix::process::Signal;
 use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant};
@@ -158,7 +159,7 @@ impl<'a> PrivateServer<'a> {
         Killer::new(&self.dir).signal_postmaster(Signal::INT);
         while alive(&self.dir) != Alive::Nothing {
             if started_at.elapsed() > START_STOP_TIMEOUT {
-                return Err(OperationError::failed("could not stop the new cluster"));
+                bail!("could not stop the new cluster");
             }
             std::thread::sleep(READY_POLL_INTERVAL);
         }
@@ -169,7 +170,10 @@ impl<'a> PrivateServer<'a> {
 impl Drop for PrivateServer<'_> {
     fn drop(&mut self) {
         if let Err(e) = Killer::new(&self.dir).kill_all(KILL_TIMEOUT) {
-            log::error!("could not terminate the bootstrap server: {e}; hint: stop it manually");
+            log_error!(
+                "could not terminate the bootstrap server: {e}",
+                hint = "stop it manually"
+            );
         }
         let _ = files::remove(&self.hba);
         let _ = files::remove(&self.hba.with_file_name(names::PRIVATE_IDENT));

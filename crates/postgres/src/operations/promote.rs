@@ -11,7 +11,7 @@ use crate::data_dir::timeline_files;
 use crate::operations::start::start_replica;
 use crate::operations::stop::stop_fast;
 use crate::process::control::OperationControl;
-use crate::process::error::{OperationError, Outcome, Tried};
+use crate::process::error::{Outcome, Tried};
 use crate::server::Postgres;
 use crate::server::control_data::major_version;
 use crate::server::file_modes::file_mode;
@@ -24,7 +24,7 @@ use pgherd_postmaster::{PidFileStatus, find_postmaster, startup_process};
 use pgherd_process::PidFd;
 use pgherd_state_file::names;
 use pgherd_types::postgres::ControlState;
-use pgherd_types::{DataDirectory, Lsn, Promotion, Timeline};
+use pgherd_types::{DataDirectory, Lsn, Promotion, Timeline, bail, log_warning};
 use rustix::process::Signal;
 use std::fs::File;
 use std::os::unix::fs::OpenOptionsExt;
@@ -65,9 +65,7 @@ pub async fn promote(
     leave_unreplayed_timelines(server, control).await?;
     if queries::accepts_no_sessions(server).await {
         // An earlier agent may have recorded the synchronous standbys without applying them.
-        warm_reload::apply_standby_names(server)
-            .await
-            .map_err(OperationError::Failed)?;
+        warm_reload::apply_standby_names(server).await?;
     }
     let postmaster =
         find_postmaster(&options.data_dir).filter(|it| it.status != PidFileStatus::Stopping);
@@ -75,9 +73,7 @@ pub async fn promote(
     let startup = startup_pid.and_then(|pid| PidFd::open(pid).ok());
     let (Some(postmaster), Some(startup_pid), Some(startup)) = (postmaster, startup_pid, startup)
     else {
-        return Err(OperationError::failed(
-            "could not promote: no standby is running",
-        ));
+        bail!("could not promote: no standby is running");
     };
     let floor = promotion_floor::find(server, postmaster, min_lsn, control)?;
     timeline_files::reserve(server, timeline)?;
@@ -211,9 +207,10 @@ fn wait_until_writable(
                 history,
             })
         }
-        _ => Err(OperationError::failed(
-            "PostgreSQL exited during promotion; hint: see the server log",
-        )),
+        _ => bail!(
+            "PostgreSQL exited during promotion",
+            hint = "see the server log"
+        ),
     }
 }
 
@@ -223,12 +220,13 @@ fn require_floor(floor: Lsn, promotion: Promotion) -> Outcome<Promotion> {
     if switch_point >= floor {
         return Ok(promotion);
     }
-    Err(OperationError::failed(format!(
+    bail!(
         "promotion lost WAL: timeline {} begins at {switch_point}, but this standby was elected \
          with WAL up to {floor}; PostgreSQL was stopped, because acknowledged commits may be \
-         missing; hint: fail over to a member that has the WAL, then reinitialize this one",
-        promotion.timeline()
-    )))
+         missing",
+        promotion.timeline(),
+        hint = "fail over to a member that has the WAL, then reinitialize this one"
+    )
 }
 
 fn verify(wanted: Timeline, promotion: &Promotion) -> Outcome<()> {
@@ -236,10 +234,10 @@ fn verify(wanted: Timeline, promotion: &Promotion) -> Outcome<()> {
     if reached == wanted {
         return Ok(());
     }
-    Err(OperationError::failed(format!(
+    bail!(
         "PostgreSQL was promoted to timeline {reached} instead of {wanted}: the archive contains \
          history files of timelines that are unknown to the cluster"
-    )))
+    )
 }
 
 /// Runs a checkpoint, because `pg_control` shows the old timeline until then. pg_rewind and a
@@ -256,8 +254,9 @@ fn checkpoint_in_background(server: &Arc<Postgres>) {
         if let Ok(Err(e)) = result
             && postmaster.is_some_and(|it| it.accepts_clients())
         {
-            log::warn!(
-                "checkpoint after the promotion failed: {e}; hint: run CHECKPOINT, because rewinds of other members wait for it"
+            log_warning!(
+                "checkpoint after the promotion failed: {e}",
+                hint = "run CHECKPOINT, because rewinds of other members wait for it"
             );
         }
     };
@@ -265,8 +264,9 @@ fn checkpoint_in_background(server: &Arc<Postgres>) {
         .name("checkpoint".to_owned())
         .spawn(work);
     if let Err(e) = spawned {
-        log::warn!(
-            "could not start the checkpoint after the promotion: {e}; hint: run CHECKPOINT, because rewinds of other members wait for it"
+        log_warning!(
+            "could not start the checkpoint after the promotion: {e}",
+            hint = "run CHECKPOINT, because rewinds of other members wait for it"
         );
     }
 }

@@ -10,7 +10,7 @@ use crate::server::archive_status::ready;
 use crate::server::control_data::{ControlFile, major_version};
 use crate::server::file_modes::write_server_file;
 use crate::server::files;
-use pgherd_types::Timeline;
+use pgherd_types::{Error, Timeline, bail, log_error};
 use std::time::{Duration, Instant};
 
 /// Timeout for one file.
@@ -26,7 +26,7 @@ const HAS_ARCHIVE_LIBRARY: u32 = 15;
 pub(crate) struct Report {
     pub archived: u32,
     /// File and reason.
-    pub failed: Vec<(String, String)>,
+    pub failed: Vec<(String, Error)>,
     /// The number of files that were not tried, because the archive does not work.
     pub left: u32,
 }
@@ -55,10 +55,10 @@ pub(crate) fn archive(
         );
     }
     let Some(command) = command(server)? else {
-        log::error!(
-            "could not archive the pending WAL files ({}): archive_command is not set; hint: the \
-             archive has a gap, so take a new base backup",
-            files.len()
+        log_error!(
+            "could not archive the pending WAL files ({}): archive_command is not set",
+            files.len(),
+            hint = "the archive has a gap, so take a new base backup"
         );
         return Ok(Report {
             left: count(&files),
@@ -79,17 +79,16 @@ pub(crate) fn archive_last(server: &Postgres, control: &OperationControl) -> Out
     let Some(command) = command(server)? else {
         return Ok(());
     };
-    let last = ControlFile::read(&server.options)
-        .and_then(|file| {
-            file.text("Latest checkpoint's REDO WAL file")
-                .map(str::to_owned)
-        })
-        .map_err(OperationError::Failed)?;
+    let last = ControlFile::read(&server.options).and_then(|file| {
+        file.text("Latest checkpoint's REDO WAL file")
+            .map(str::to_owned)
+    })?;
     match archive_one(server, &command, &last, FILE_TIMEOUT, control) {
         Err(OperationError::Failed(cause)) => {
-            log::error!(
+            log_error!(
                 "could not archive WAL file {last}, which contains the shutdown checkpoint: \
-                 {cause}; hint: fix archive_command and take a new base backup"
+                 {cause}",
+                hint = "fix archive_command and take a new base backup"
             );
             Ok(())
         }
@@ -111,8 +110,9 @@ fn command(server: &Postgres) -> Outcome<Option<String>> {
     let has_library = major_version(&server.options.data_dir)
         .is_some_and(|version| version >= HAS_ARCHIVE_LIBRARY);
     if has_library && !shell::setting(server, "archive_library")?.is_empty() {
-        log::error!(
-            "could not archive the pending WAL files: archive_library requires a running server; hint: the archive may have a gap, so take a new base backup"
+        log_error!(
+            "could not archive the pending WAL files: archive_library requires a running server",
+            hint = "the archive may have a gap, so take a new base backup"
         );
         return Ok(None);
     }
@@ -167,10 +167,7 @@ fn archive_one(
         control,
     )?;
     if !output.success {
-        return Err(OperationError::failed(format!(
-            "archive_command failed: {}",
-            output.quote()
-        )));
+        bail!("archive_command failed: {}", output.quote());
     }
     note_archived(server, file)
 }
@@ -193,9 +190,9 @@ fn log_report(report: &Report) {
         log::info!("pending WAL files archived by pgherd: {}", report.archived);
     }
     for (file, cause) in &report.failed {
-        log::error!(
-            "could not archive WAL file {file}: {cause}; the archive has a gap; hint: fix \
-             archive_command and take a new base backup"
+        log_error!(
+            "could not archive WAL file {file}: {cause}; the archive has a gap",
+            hint = "fix archive_command and take a new base backup"
         );
     }
     if report.left > 0 {

@@ -18,7 +18,7 @@ use crate::server::files;
 use crate::settings::bootstrap_method::BootstrapMethod;
 use crate::settings::server_config::ServerConfig;
 use pgherd_dynamic_config::Parameters;
-use pgherd_types::Timeline;
+use pgherd_types::{Error, Timeline, err};
 use std::fs;
 use std::path::Path;
 use std::sync::atomic::Ordering;
@@ -136,9 +136,10 @@ fn recover_in_place(
 /// The recovery parameters: the configured ones, and the target that the restore tool has written.
 fn parameters(server: &Postgres, method: &BootstrapMethod, dir: &Path) -> Outcome<Parameters> {
     let section = format!("bootstrap.{}", method.name);
-    let refused = |cause: String| {
-        OperationError::failed(format!(
-            "custom bootstrap failed before any WAL was replayed: {cause}"
+    let refused = |cause: Error| {
+        OperationError::Failed(err!(
+            "custom bootstrap failed before any WAL was replayed",
+            source = cause
         ))
     };
     let mut recovery_conf = method.recovery_conf.clone().unwrap_or_default();
@@ -162,25 +163,21 @@ fn parameters(server: &Postgres, method: &BootstrapMethod, dir: &Path) -> Outcom
     };
     if !keeps_existing && method.recovery_conf.is_none() && !target_in_files.is_empty() {
         let target = recovery_target::describe(&target_in_files);
-        return Err(refused(format!(
+        return Err(refused(err!(
             "the restored configuration requests recovery to {target}, which requires \
              {section}.keep_existing_recovery_conf: true"
         )));
     }
-    let parameters =
-        recovery_target::merged(&recovery_conf, &target_in_files).map_err(|cause| {
-            refused(format!(
-                "{cause}; hint: set the recovery target in one place only"
-            ))
-        })?;
+    let parameters = recovery_target::merged(&recovery_conf, &target_in_files)
+        .map_err(|cause| refused(cause.with_hint("set the recovery target in one place only")))?;
     let mut target = parameters.clone();
     target.retain(|name, _| recovery_target::is_target(name));
     let (usable, problems) = server.check_parameters(&target)?;
     if usable != target {
         let target = recovery_target::describe(&target);
-        return Err(refused(format!(
+        return Err(refused(err!(
             "PostgreSQL rejects the recovery target {target} ({})",
-            [problems.invalid, problems.unknown].concat().join("; ")
+            Error::join(problems.invalid.iter().chain(&problems.unknown)).cause()
         )));
     }
     log::info!(

@@ -22,7 +22,7 @@ use crate::server::control_data::ControlFile;
 use pgherd_postmaster::server_processes;
 use pgherd_state_file::names;
 use pgherd_types::postgres::ControlState;
-use pgherd_types::{SystemId, Timeline, Upstream};
+use pgherd_types::{Error, SystemId, Timeline, Upstream, bail, err};
 use std::fs;
 
 /// Rewinds a stopped server to the source's timeline history and configures it as a standby of the
@@ -65,10 +65,10 @@ pub fn rewind(server: &Postgres, from: &Upstream, control: &OperationControl) ->
 fn refuse_single_user(server: &Postgres) -> Outcome<()> {
     match server_processes(&server.options.data_dir).as_slice() {
         [] => Ok(()),
-        pids => Err(OperationError::failed(format!(
-            "a single-user server is using the data directory (pids {pids:?}); hint: stop it, \
-             then retry"
-        ))),
+        pids => bail!(
+            "a single-user server is using the data directory (pids {pids:?})",
+            hint = "stop it, then retry"
+        ),
     }
 }
 
@@ -84,11 +84,10 @@ fn control_state(server: &Postgres) -> Outcome<ControlState> {
 
 pub(crate) fn system_id(server: &Postgres) -> Outcome<SystemId> {
     let file = control_file(server)?;
-    let text = file
-        .text("Database system identifier")
-        .map_err(OperationError::Failed)?;
+    let text = file.text("Database system identifier")?;
     text.parse()
         .map(SystemId)
+        .map_err(Error::new)
         .tried(|| format!("read the system identifier '{text}'"))
 }
 
@@ -98,10 +97,10 @@ fn needs_reinitialization(server: &Postgres, cause: &str) -> OperationError {
         .err()
         .map(|e| format!(" ({e})"))
         .unwrap_or_default();
-    OperationError::failed(format!(
-        "{cause} {}; the data directory can no longer be rewound{details}; hint: run pgherd \
-         reinit",
-        server.options.data_dir.display()
+    OperationError::Failed(err!(
+        "{cause} {}; the data directory can no longer be rewound{details}",
+        server.options.data_dir.display(),
+        hint = "run pgherd reinit"
     ))
 }
 
@@ -112,11 +111,13 @@ fn unfinished(server: &Postgres, error: OperationError) -> OperationError {
         (Ok(true), error) => own_files::restore(server).err().unwrap_or(error),
         (settled, OperationError::Failed(cause)) => {
             let details = settled.err().map(|e| format!(" ({e})")).unwrap_or_default();
-            OperationError::Failed(format!(
-                "{cause}; {} is now inconsistent, and PostgreSQL will not be started until a \
+            OperationError::Failed(cause.reword(|cause| {
+                format!(
+                    "{cause}; {} is now inconsistent, and PostgreSQL will not be started until a \
                  rewind succeeds or the member is reinitialized{details}",
-                server.options.data_dir.display()
-            ))
+                    server.options.data_dir.display()
+                )
+            }))
         }
         (_, error) => {
             log::error!(
@@ -251,10 +252,7 @@ fn flush(server: &Postgres, control: &OperationControl) -> Outcome<()> {
             rewind_marker::note(server, pid)
         })?;
     if !output.success {
-        return Err(OperationError::failed(format!(
-            "initdb --sync-only failed: {}",
-            output.quote()
-        )));
+        bail!("initdb --sync-only failed: {}", output.quote());
     }
     Ok(())
 }

@@ -9,6 +9,7 @@ use crate::settings::options::PostgresOptions;
 use crate::sql::queries;
 use pgherd_postmaster::find_postmaster;
 use pgherd_sql_client::credentials::Credentials;
+use pgherd_types::err;
 use postgres_protocol::password::{md5, scram_sha_256};
 use std::sync::Arc;
 
@@ -179,8 +180,12 @@ pub async fn complete(server: &Arc<Postgres>) -> bool {
             .err()
             .filter(|_| accepts_clients()),
     };
-    let problem =
-        error.map(|e| format!("a role of postgresql.authentication is missing or incomplete: {e}"));
+    let problem = error.map(|e| {
+        err!(
+            "a role of postgresql.authentication is missing or incomplete",
+            source = e
+        )
+    });
     ROLE_INCOMPLETE.set(problem.as_ref());
     problem.is_none()
 }
@@ -332,8 +337,9 @@ async fn create_role(
         ),
     )
     .await;
-    result
-        .map_err(|e| OperationError::failed(format!("could not create or alter role {name}: {e}")))
+    result.map_err(|e| {
+        OperationError::Failed(err!("could not create or alter role {name}", source = e))
+    })
 }
 
 /// The form in which PostgreSQL stores a password. So no statement contains the password itself, as

@@ -4,10 +4,11 @@
 
 use crate::config_files::config_paths::ConfigPaths;
 use crate::process::control::OperationControl;
-use crate::process::error::{OperationError, Outcome};
+use crate::process::error::Outcome;
 use crate::server::Postgres;
 use crate::server::programs::ProgramOutput;
 use pgherd_state_file::names;
+use pgherd_types::bail;
 use std::path::Path;
 use std::process::Command;
 use std::time::Duration;
@@ -34,10 +35,7 @@ pub(crate) fn setting_in(server: &Postgres, dir: &Path, name: &str) -> Outcome<S
         .options
         .run_short("postgres", arguments, SETTING_TIMEOUT)?;
     if !output.success {
-        return Err(OperationError::failed(format!(
-            "could not read parameter {name}: {}",
-            output.quote()
-        )));
+        bail!("could not read parameter {name}: {}", output.quote());
     }
     Ok(output.stdout.trim_end_matches('\n').to_owned())
 }

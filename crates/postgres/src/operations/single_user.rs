@@ -8,12 +8,13 @@ use crate::data_dir::leftovers;
 use crate::data_dir::rewind_marker;
 use crate::operations::start::ignore_stale_lock_file;
 use crate::process::control::OperationControl;
-use crate::process::error::{OperationError, Outcome};
+use crate::process::error::Outcome;
 use crate::server::Postgres;
 use crate::server::control_data::{ControlFile, major_version};
 use crate::server::file_modes::write_server_file;
 use crate::server::files;
 use pgherd_state_file::names;
+use pgherd_types::bail;
 use pgherd_types::postgres::ControlState;
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
@@ -37,11 +38,12 @@ pub(crate) fn recover(server: &Postgres, control: &OperationControl) -> Outcome<
     let dir = &server.options.data_dir;
     let version = major_version(dir).unwrap_or_default();
     if version >= BACKUP_LABEL_IS_A_COPY && files::exists(&dir.join("backup_label"))? {
-        return Err(OperationError::failed(format!(
+        bail!(
             "{} contains a backup_label: pg_rewind cannot process a base backup that has not \
-             reached a consistent state; hint: start it as a standby, or run pgherd reinit",
-            dir.display()
-        )));
+             reached a consistent state",
+            dir.display(),
+            hint = "start it as a standby, or run pgherd reinit"
+        );
     }
     leftovers::repair(server);
     let removed = remove_signals(dir)?;
@@ -50,13 +52,9 @@ pub(crate) fn recover(server: &Postgres, control: &OperationControl) -> Outcome<
         write_server_file(dir, &dir.join(name), "", server.options.run_as)?;
     }
     recovered?;
-    let state = ControlFile::read(&server.options)
-        .and_then(|file| file.state())
-        .map_err(OperationError::Failed)?;
+    let state = ControlFile::read(&server.options).and_then(|file| file.state())?;
     if state != ControlState::ShutDown {
-        return Err(OperationError::failed(format!(
-            "the cluster state is still {state:?} after crash recovery in single-user mode"
-        )));
+        bail!("the cluster state is still {state:?} after crash recovery in single-user mode");
     }
     Ok(())
 }
@@ -99,10 +97,10 @@ fn run(server: &Postgres, version: u32, control: &OperationControl) -> Outcome<(
             rewind_marker::note(server, pid)
         })?;
     if !output.success {
-        return Err(OperationError::failed(format!(
+        bail!(
             "crash recovery in single-user mode failed: {}",
             output.quote()
-        )));
+        );
     }
     Ok(())
 }

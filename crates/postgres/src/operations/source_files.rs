@@ -6,6 +6,7 @@
 use crate::observe::rewind_source::Source;
 use crate::process::control::OperationControl;
 use crate::process::error::{OperationError, Outcome};
+use pgherd_types::bail;
 use std::time::{Duration, Instant};
 
 /// The query reads a byte of each file, and there may be many WAL files.
@@ -71,18 +72,18 @@ pub(crate) fn require_readable(source: &Source<'_>, control: &OperationControl) 
     if unreadable.is_empty() {
         return Ok(());
     }
-    Err(OperationError::failed(format!(
+    bail!(
         "not running pg_rewind, because it would fail partway: PostgreSQL on {} cannot read all \
-         files in its data directory ({}); the local data directory is unchanged; hint: move \
-         these files elsewhere (for sockets, see unix_socket_directories), or change their owner \
-         to the PostgreSQL user",
+         files in its data directory ({}); the local data directory is unchanged",
         source.name,
         unreadable
             .into_iter()
             .take(NAMED_MAX)
             .collect::<Vec<_>>()
-            .join("; ")
-    )))
+            .join("; "),
+        hint = "move these files elsewhere (for sockets, see unix_socket_directories), or change \
+                their owner to the PostgreSQL user"
+    )
 }
 
 /// The problem with each such file.

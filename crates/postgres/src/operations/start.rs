@@ -30,7 +30,7 @@ use pgherd_dynamic_config::RoleClass;
 use pgherd_postmaster::{PidFileStatus, Postmaster, belongs_to, find_postmaster};
 use pgherd_process::PidFd;
 use pgherd_sql_client::connection::default_socket_directory;
-use pgherd_types::{DataDirectory, Upstream};
+use pgherd_types::{DataDirectory, Error, Upstream, bail};
 use std::collections::BTreeMap;
 use std::fs;
 use std::os::unix::fs::FileExt;
@@ -173,11 +173,11 @@ fn kill_foreign_primary(
         return Err(cause);
     };
     server.kill_all()?;
-    Err(OperationError::failed(format!(
+    bail!(
         "PostgreSQL was started outside pgherd (pid {}) while this node must not be primary; \
          pgherd stopped it",
         other.pid
-    )))
+    )
 }
 
 /// No server may be running here.
@@ -356,7 +356,9 @@ fn spawn_child(mut command: Command) -> Outcome<(i32, PidFd)> {
         .spawn()
         .tried(|| "spawn postgres through setsid (util-linux)".to_owned())?;
     let pid = i32::try_from(child.id()).unwrap_or(-1);
-    let exit = PidFd::open(pid).tried(|| "watch postgres".to_owned());
+    let exit = PidFd::open(pid)
+        .map_err(Error::new)
+        .tried(|| "watch postgres".to_owned());
     // A thread reaps the process, so that it does not remain a zombie while pgherd runs.
     let reaper = std::thread::Builder::new()
         .name("reaper".to_owned())
@@ -470,10 +472,10 @@ pub(crate) fn wait_for(
         }
         check_cancelled()?;
         if spawned.exit.wait(READY_POLL_INTERVAL) {
-            return Err(OperationError::failed(format!(
+            bail!(
                 "PostgreSQL exited during startup; server log: {}",
                 log_since(server, spawned.log_from)
-            )));
+            );
         }
         if timeout.is_some_and(|timeout| started_at.elapsed() >= timeout) {
             return Ok(());

@@ -258,9 +258,7 @@ pub async fn stop_fast_after(
     if !server.killer().anything_alive() {
         return Ok(());
     }
-    server
-        .kill_all()
-        .map_err(|e| OperationError::failed(e.to_string()))
+    server.kill_all().map_err(OperationError::failed)
 }
 
 impl Postgres {

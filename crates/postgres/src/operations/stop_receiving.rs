@@ -24,6 +24,7 @@ use crate::server::settings_mark::PARAMETER;
 use crate::sql::queries;
 use pgherd_postmaster::{ChildKind, Postmaster, child_kind, find_postmaster};
 use pgherd_process::{PidFd, descendants};
+use pgherd_types::{Error, bail, err};
 use rustix::process::Signal;
 use std::time::{Duration, Instant};
 
@@ -35,10 +36,10 @@ const RECEIVER_POLL_INTERVAL: Duration = Duration::from_millis(2);
 pub(crate) async fn stop_receiving(server: &Postgres, control: &OperationControl) -> Outcome<()> {
     let dir = &server.options.data_dir;
     if config_files::auto_conf::sets(dir, PARAMETER) {
-        return Err(unproven(
-            "ALTER SYSTEM has set application_name, by which PostgreSQL shows that it has read its settings; run \
-             ALTER SYSTEM RESET application_name",
-        ));
+        return Err(unproven(&err!(
+            "ALTER SYSTEM has set application_name, by which PostgreSQL shows that it has read its \
+             settings; run ALTER SYSTEM RESET application_name"
+        )));
     }
     let mark = server.config_writers.settings_mark.renew();
     let end = prove(server, &mark, control).await;
@@ -49,9 +50,10 @@ pub(crate) async fn stop_receiving(server: &Postgres, control: &OperationControl
     })
 }
 
-fn unproven(cause: &str) -> OperationError {
-    OperationError::failed(format!(
-        "this standby may still receive WAL from its previous upstream: {cause}"
+fn unproven(cause: &Error) -> OperationError {
+    OperationError::Failed(err!(
+        "this standby may still receive WAL from its previous upstream",
+        source = cause
     ))
 }
 
@@ -68,24 +70,22 @@ async fn prove(server: &Postgres, mark: &str, control: &OperationControl) -> Out
     reload::rewrite_without_waiting(server, no_upstream, &session).await?;
     let deadline = Instant::now() + RECEIVER_STOP_TIMEOUT;
     await_startup_process(&session, mark, control, deadline).await?;
-    let postmaster = find_postmaster(&server.options.data_dir)
-        .ok_or_else(|| OperationError::failed("PostgreSQL has exited"))?;
+    let postmaster =
+        find_postmaster(&server.options.data_dir).ok_or_else(|| err!("PostgreSQL has exited"))?;
     terminate_receivers(&postmaster, deadline)?;
     while Instant::now() < deadline {
         control.check_cancelled()?;
-        await_postmaster(server)
-            .await
-            .map_err(OperationError::Failed)?;
+        await_postmaster(server).await?;
         require_no_upstream(&session).await?;
         let another_has_started = terminate_receivers(&postmaster, deadline)?;
         if !another_has_started {
             return Ok(());
         }
     }
-    Err(OperationError::failed(format!(
+    bail!(
         "the WAL receiver did not stop within {} s",
         RECEIVER_STOP_TIMEOUT.as_secs()
-    )))
+    )
 }
 
 fn reload_check_action() -> String {
@@ -108,12 +108,11 @@ async fn await_startup_process(
             return Ok(());
         }
         if Instant::now() >= deadline {
-            return Err(OperationError::failed(format!(
-                "the startup process did not reload the configuration within {} s (wait event: \
-                 {})",
+            bail!(
+                "the startup process did not reload the configuration within {} s (wait event: {})",
                 RECEIVER_STOP_TIMEOUT.as_secs(),
                 startup.waits_for.as_deref().unwrap_or("nothing")
-            )));
+            );
         }
         tokio::time::sleep(RECEIVER_POLL_INTERVAL).await;
     }
@@ -128,9 +127,7 @@ async fn require_no_upstream(session: &Session) -> Outcome<()> {
     if conninfo.is_empty() {
         return Ok(());
     }
-    Err(OperationError::failed(
-        "primary_conninfo has a value that pgherd did not set",
-    ))
+    bail!("primary_conninfo has a value that pgherd did not set")
 }
 
 /// Terminates the running WAL receivers. Returns true if there was one. Blocks the thread.
@@ -162,10 +159,10 @@ fn terminate_if_receiver(postmaster: &Postmaster, pid: i32, deadline: Instant) -
             } else {
                 "process"
             };
-            return Err(OperationError::failed(format!(
+            bail!(
                 "the {what} (pid {pid}) did not exit within {} s",
                 RECEIVER_STOP_TIMEOUT.as_secs()
-            )));
+            );
         }
         process.wait(RECEIVER_POLL_INTERVAL);
     }

@@ -20,7 +20,7 @@ use crate::server::files;
 use pgherd_postmaster::{find_postmaster, is_process, server_processes, title};
 use pgherd_process::PidFd;
 use pgherd_state_file::names;
-use pgherd_types::{RunningServer, Timeline};
+use pgherd_types::{Error, RunningServer, Timeline, bail, err};
 use rustix::process::Signal;
 use std::fs;
 use std::ops::Range;
@@ -90,10 +90,10 @@ impl GapArchiver {
 
     fn failed(&mut self, error: &OperationError) {
         if !matches!(error, OperationError::Cancelled) {
-            HISTORY_NOT_ARCHIVED.raise(format!(
+            HISTORY_NOT_ARCHIVED.raise(Error::from(error).reword(|error| format!(
                 "could not archive the history files of skipped timeline IDs: {error}; a restore \
                  of an older backup may stop at the gap"
-            ));
+            )));
         }
         let delay = FIRST_RETRY_DELAY.saturating_mul(2_u32.saturating_pow(self.failures));
         self.due_at = Some(Instant::now() + delay.min(RETRY_DELAY_MAX));
@@ -124,10 +124,7 @@ fn fill(
         return Ok(());
     }
     if !newest.wait_for_archiver()? {
-        return Err(OperationError::failed(format!(
-            "the archive refuses {}",
-            newest.name
-        )));
+        bail!("the archive refuses {}", newest.name);
     }
     // Archiving was enabled after the promotion, so no base backup is older.
     if !newest.status("done").exists() {
@@ -180,10 +177,7 @@ fn archive_missing(files: &[WalFile], present: &WalFile, command: &str) -> Outco
             return Err(OperationError::failed(cause));
         }
         if !file.is_restorable(command)? && !file.archive()? {
-            return Err(OperationError::failed(format!(
-                "the archive refuses {}",
-                file.name
-            )));
+            bail!("the archive refuses {}", file.name);
         }
     }
     Ok(())
@@ -205,7 +199,7 @@ fn archive_blindly(files: &[WalFile], is_own_gap: bool) -> Outcome<()> {
     }
     match refused.is_empty() {
         true => Ok(()),
-        false => Err(OperationError::Refused(format!(
+        false => Err(OperationError::Refused(err!(
             "the archive refuses {}, which is harmless if it has these files",
             refused.join(", ")
         ))),
@@ -280,7 +274,7 @@ impl<'a> WalFile<'a> {
         let archiver =
             processes.find(|pid| title(*pid).is_some_and(|it| is_process(&it, "archiver")));
         let Some(archiver) = archiver else {
-            return Err(OperationError::failed("the archiver is not running"));
+            bail!("the archiver is not running");
         };
         let refusal = format!("failed on {}", self.name);
         let is_refused = || title(archiver).is_some_and(|it| it.contains(&refusal));

@@ -11,14 +11,14 @@ use crate::data_dir::removal::remove_entry;
 use crate::data_dir::segment_copies::holds_more_wal;
 use crate::data_dir::wal_files::WalFiles;
 use crate::operations::shell;
-use crate::process::error::{OperationError, Outcome, Tried};
+use crate::process::error::{Outcome, Tried};
 use crate::repository::path_argument;
 use crate::server::state_dir::make_parents;
 use crate::server::{Postgres, archive_status, files};
 use crate::settings::backup::UNARCHIVED;
 use pgherd_postmaster::title;
 use pgherd_process::PidFd;
-use pgherd_types::Lsn;
+use pgherd_types::{Lsn, bail};
 use rustix::process::Signal;
 use std::fs;
 use std::os::unix::fs::MetadataExt;
@@ -62,10 +62,10 @@ pub(crate) fn save(server: &Postgres, file: &Path, name: &str) -> Outcome<()> {
         return flush_parent(&to);
     }
     match (server.options.free_bytes)(&dir).is_ok_and(|free| free < reserve_bytes(&dir)) {
-        true => Err(OperationError::failed(format!(
+        true => bail!(
             "could not save the unarchived WAL file {name}: {} has too little free space",
             dir.display()
-        ))),
+        ),
         false => copy_file(server, file, &to),
     }
 }
@@ -109,7 +109,7 @@ pub(crate) fn unlink_for_rewind(server: &Postgres, checkpoint: Option<Lsn>) -> O
     if files::entries(&dir(server))?.is_empty() {
         return Ok(());
     }
-    let wal = WalFiles::of(&server.options).map_err(OperationError::Failed)?;
+    let wal = WalFiles::of(&server.options)?;
     for (timeline, number) in wal.written()? {
         let file = wal.path(timeline, number);
         if files::metadata(&file)?.is_none_or(|it| it.nlink() == 1) {

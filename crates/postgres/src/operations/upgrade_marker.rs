@@ -7,13 +7,13 @@ use crate::data_dir::wal_files::system_id_in;
 use crate::operations::rewind::system_id;
 use crate::operations::shell;
 use crate::process::control::OperationControl;
-use crate::process::error::{OperationError, Outcome, Tried};
+use crate::process::error::{Outcome, Tried};
 use crate::server::control_data::major_version;
 use crate::server::entries::{UPGRADE_MARKER, is_wal};
 use crate::server::file_modes::write_server_file;
 use crate::server::{Postgres, files};
 use pgherd_state_file::names;
-use pgherd_types::SystemId;
+use pgherd_types::{SystemId, bail};
 use serde::{Deserialize, Serialize};
 use std::path::Path;
 use std::time::Duration;
@@ -84,10 +84,11 @@ pub(crate) fn require_own_for_recovery(
     if let Some(marker) = &marker
         && let Some(segment) = foreign_segment(server, marker, &command, &log, control)?
     {
-        return Err(OperationError::failed(format!(
-            "restore_command reads the archive of another major version or upgrade attempt \
-             (it returns {segment}); hint: point it at the archive of PostgreSQL {version}"
-        )));
+        bail!(
+            "restore_command reads the archive of another major version or upgrade attempt (it \
+             returns {segment})",
+            hint = "point it at the archive of PostgreSQL {version}"
+        );
     }
     // The segments in the marker may have expired, but not those of the backup itself.
     let label = files::read(&dir.join("backup_label"))?.unwrap_or_default();
@@ -96,11 +97,12 @@ pub(crate) fn require_own_for_recovery(
         && shell::setting(server, "recovery_target")? != "immediate"
         && system_in_archive(server, &command, segment, &log, control)? != Some(own)
     {
-        return Err(OperationError::failed(format!(
+        bail!(
             "restore_command does not return this backup's first WAL segment {segment}, so later \
-             commits would be missing; hint: point it at the archive of PostgreSQL {version}, or set \
-             recovery_target to immediate to restore only the backup"
-        )));
+             commits would be missing",
+            hint = "point it at the archive of PostgreSQL {version}, or set recovery_target to \
+                    immediate to restore only the backup"
+        );
     }
     Ok(())
 }

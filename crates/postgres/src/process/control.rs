@@ -3,7 +3,7 @@
 
 use crate::process::error::{OperationError, Outcome};
 use pgherd_postmaster::GuardedUntil;
-use pgherd_types::{Instant, Promotion};
+use pgherd_types::{Error, Instant, Promotion, bail, err};
 use std::sync::atomic::{AtomicBool, AtomicU8, AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
@@ -26,7 +26,7 @@ enum Gate {
     /// The device is armed, or not needed now.
     Open,
     /// The device cannot be used, for this reason.
-    Shut(String),
+    Shut(Error),
 }
 
 impl WatchdogGate {
@@ -35,7 +35,7 @@ impl WatchdogGate {
         self.set(Gate::Open);
     }
     /// The device cannot be used.
-    pub fn shut(&self, cause: &str) {
+    pub fn shut(&self, cause: &Error) {
         self.set(Gate::Shut(cause.to_owned()));
     }
     /// No pending request needs the device.
@@ -50,10 +50,11 @@ impl WatchdogGate {
         match &*self.0.lock().unwrap_or_else(PoisonError::into_inner) {
             Gate::Unknown => None,
             Gate::Open => Some(Ok(())),
-            Gate::Shut(cause) => Some(Err(OperationError::failed(format!(
-                "PostgreSQL must not become writable, because the required watchdog is \
-                 unavailable: {cause}"
-            )))),
+            Gate::Shut(cause) => Some(Err(err!(
+                "PostgreSQL must not become writable, because the required watchdog is unavailable",
+                source = cause
+            )
+            .into())),
         }
     }
 }
@@ -178,10 +179,11 @@ impl OperationControl {
         let deadline = pgherd_clock::boottime() + GUARD_TIMEOUT;
         while !guarded.armed() {
             if pgherd_clock::boottime() >= deadline {
-                return Err(OperationError::failed(
+                bail!(
                     "PostgreSQL must not become writable, because the guard process was not armed \
-                     within 1 s; hint: see the pgherd log and guard.log in the state directory",
-                ));
+                     within 1 s",
+                    hint = "see the pgherd log and guard.log in the state directory"
+                );
             }
             std::thread::sleep(GUARD_POLL_INTERVAL);
         }
@@ -195,9 +197,10 @@ impl OperationControl {
                 return verdict;
             }
             if pgherd_clock::boottime() >= deadline {
-                return Err(OperationError::failed(
-                    "the required watchdog was not armed within 1 s; hint: see the pgherd log",
-                ));
+                bail!(
+                    "the required watchdog was not armed within 1 s",
+                    hint = "see the pgherd log"
+                );
             }
             std::thread::sleep(GUARD_POLL_INTERVAL);
         }
@@ -226,7 +229,7 @@ mod tests {
         let control = OperationControl::new(None).watched_by(Some(gate.clone()));
         let refused = control.may_become_writable().unwrap_err();
         assert!(refused.to_string().contains("armed"), "{refused}");
-        gate.shut("no such device");
+        gate.shut(&"no such device".into());
         let refused = control.may_become_writable().unwrap_err();
         assert!(refused.to_string().contains("watchdog"), "{refused}");
         assert!(refused.to_string().contains("no such device"), "{refused}");

@@ -1,16 +1,16 @@
 //! How an operation on PostgreSQL can fail.
 
-use pgherd_types::OperationEnd;
+use pgherd_types::{Error, OperationEnd, err};
 
 /// Why an operation stopped.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum OperationError {
-    /// The operation failed. The message has the cause, and a hint where possible.
+    /// The operation failed.
     #[error("{0}")]
-    Failed(String),
+    Failed(#[from] Error),
     /// The user's script `pre_promote` refuses the promotion.
     #[error("{0}")]
-    Refused(String),
+    Refused(Error),
     /// The operation was cancelled.
     #[error("cancelled")]
     Cancelled,
@@ -21,13 +21,13 @@ pub enum OperationError {
 
 impl OperationError {
     /// A failure with this message.
-    pub fn failed(text: impl Into<String>) -> Self {
+    pub fn failed(text: impl Into<Error>) -> Self {
         Self::Failed(text.into())
     }
     /// Prefixes the message of a failure with `what: `; other errors are unchanged.
     pub(crate) fn with_context(self, what: &str) -> Self {
         match self {
-            Self::Failed(cause) => Self::Failed(format!("{what}: {cause}")),
+            Self::Failed(cause) => Self::Failed(cause.context(what)),
             other => other,
         }
     }
@@ -42,6 +42,15 @@ impl OperationError {
     }
 }
 
+impl From<OperationError> for Error {
+    fn from(error: OperationError) -> Self {
+        match error {
+            OperationError::Failed(cause) | OperationError::Refused(cause) => cause,
+            other => Self::new(other),
+        }
+    }
+}
+
 /// Result of an operation or a part of it.
 pub type Outcome<T> = Result<T, OperationError>;
 
@@ -51,8 +60,8 @@ pub(crate) trait Tried<T> {
     fn tried(self, what: impl FnOnce() -> String) -> Outcome<T>;
 }
 
-impl<T, E: std::fmt::Display> Tried<T> for Result<T, E> {
+impl<T, E: Into<Error>> Tried<T> for Result<T, E> {
     fn tried(self, what: impl FnOnce() -> String) -> Outcome<T> {
-        self.map_err(|e| OperationError::Failed(format!("could not {}: {e}", what())))
+        self.map_err(|e| OperationError::Failed(err!("could not {}", what(), source = e.into())))
     }
 }

@@ -1,9 +1,10 @@
 //! Starts the postmaster as a child of PID 1. In a Pod with a shared process namespace, sidecars
 //! identify it by that parent, for example to signal it after a certificate has changed.
 
-use crate::process::error::{OperationError, Outcome, Tried};
+use crate::process::error::{Outcome, Tried};
 use pgherd_postmaster::server_processes;
 use pgherd_process::{PidFd, descendants, start_ticks};
+use pgherd_types::{Error, bail};
 use std::os::unix::process::CommandExt;
 use std::path::Path;
 use std::process::Command;
@@ -31,9 +32,7 @@ pub(crate) fn spawn(mut setsid: Command, dir: &Path) -> Outcome<(i32, PidFd)> {
     while child.try_wait().tried(spawning)?.is_none() {
         if Instant::now() >= deadline {
             let _ = child.kill().and_then(|()| child.wait());
-            return Err(OperationError::failed(
-                "could not spawn postgres: setsid did not fork",
-            ));
+            bail!("could not spawn postgres: setsid did not fork");
         }
         std::thread::sleep(POLL_INTERVAL);
     }
@@ -46,6 +45,11 @@ pub(crate) fn spawn(mut setsid: Command, dir: &Path) -> Outcome<(i32, PidFd)> {
         .min();
     match oldest.and_then(|(_, pid)| Some((pid, PidFd::open(pid).ok()?))) {
         Some(postmaster) => Ok(postmaster),
-        None => Ok((child_pid, child_exit.tried(|| "watch postgres".to_owned())?)),
+        None => Ok((
+            child_pid,
+            child_exit
+                .map_err(Error::new)
+                .tried(|| "watch postgres".to_owned())?,
+        )),
     }
 }

@@ -9,7 +9,7 @@ use crate::data_dir::wal_files::{WalFiles, number_in, timeline_in};
 use crate::process::error::Outcome;
 use crate::server::files;
 use crate::server::state_dir::write_private;
-use pgherd_types::{Lsn, Timeline, WallTime};
+use pgherd_types::{Error, Lsn, Timeline, WallTime, err};
 use serde::Deserialize;
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
@@ -166,7 +166,7 @@ impl Archive {
 
     /// A parallel archiver completes segments out of order, and may be interrupted. If only its last
     /// uploads follow a missing segment, they are omitted, and the result describes that.
-    pub fn omit_premature(&mut self, catalog: &Catalog) -> Option<String> {
+    pub fn omit_premature(&mut self, catalog: &Catalog) -> Option<Error> {
         let timeline = self.latest_timeline();
         let history = self.history(timeline);
         let missing = history.first_missing(history.backups(catalog).pop()?.stop_lsn);
@@ -175,7 +175,7 @@ impl Archive {
         let times = segments.range(missing..).map(|(_, it)| it.archived_at.0);
         (times.clone().max()? - times.min()? <= UPLOAD_MS_MAX).then(|| {
             let count = segments.split_off(&missing).len();
-            format!(
+            err!(
                 "the WAL segment {name} is not archived, so the {count} after it cannot be replayed"
             )
         })
@@ -204,10 +204,11 @@ impl Archive {
     }
 
     /// Describes a timeline above that of the primary. Only another cluster can have archived it.
-    pub fn foreign_timeline(&self, own: Timeline) -> Option<String> {
+    pub fn foreign_timeline(&self, own: Timeline) -> Option<Error> {
         let latest = Some(self.latest_timeline()).filter(|it| *it > own)?;
-        Some(format!(
-            "the archive has timeline {latest}, but the primary is on timeline {own}, so a copy of this cluster may be writing into the repository; hint: give the copy another one, and restore only with --timeline"
+        Some(err!(
+            "the archive has timeline {latest}, but the primary is on timeline {own}, so a copy of this cluster may be writing into the repository",
+            hint = "give the copy another one, and restore only with --timeline"
         ))
     }
 

@@ -2,8 +2,8 @@
 
 use super::Repository;
 use crate::data_dir::wal_files::number_in;
-use crate::process::error::{OperationError, Outcome};
-use pgherd_types::{BackupKind, Lsn, SystemId, Timeline, WallTime};
+use crate::process::error::Outcome;
+use pgherd_types::{BackupKind, Lsn, SystemId, Timeline, WallTime, bail, err};
 use serde::Deserialize;
 use serde::de::IgnoredAny;
 use std::collections::BTreeMap;
@@ -225,14 +225,16 @@ impl Repository<'_> {
     pub fn catalog_of(&self, system_id: Option<SystemId>) -> Outcome<Catalog> {
         let (location, stanza) = (&self.options.location, &self.options.stanza);
         match self.catalog()? {
-            None => Err(OperationError::failed(format!(
-                "the repository {location} has no stanza {stanza}; hint: check its location, that it is mounted, and the name of the cluster"
-            ))),
+            None => bail!(
+                "the repository {location} has no stanza {stanza}",
+                hint = "check its location, that it is mounted, and the name of the cluster"
+            ),
             Some(found) if system_id.is_some_and(|it| it != found.system_id) => {
-                Err(OperationError::failed(format!(
-                    "the stanza {stanza} in the repository {location} belongs to another cluster (system identifier {}); hint: set backup.stanza, or use another repository; after a manual major upgrade, run pgbackrest stanza-upgrade",
-                    found.system_id
-                )))
+                bail!(
+                    "the stanza {stanza} in the repository {location} belongs to another cluster (system identifier {})",
+                    found.system_id,
+                    hint = "set backup.stanza, or use another repository; after a manual major upgrade, run pgbackrest stanza-upgrade"
+                )
             }
             Some(found) => Ok(found),
         }
@@ -249,9 +251,7 @@ impl Repository<'_> {
             .map(|it| it.backup)
             .unwrap_or_default();
         let backup = backups.into_iter().find(|it| it.label == label);
-        let backup = backup.ok_or_else(|| {
-            OperationError::failed(format!("the backup {label} no longer exists"))
-        })?;
+        let backup = backup.ok_or_else(|| err!("the backup {label} no longer exists"))?;
         Ok(backup.details)
     }
 
@@ -279,10 +279,11 @@ impl Repository<'_> {
             false => "check the section backup, and access to the storage",
         };
         let cause = status.message.lines().next().unwrap_or_default();
-        Err(OperationError::failed(format!(
-            "could not read the repository {}: {}; hint: {hint}",
+        bail!(
+            "could not read the repository {}: {}",
             self.options.location,
-            cause.trim_end_matches(':')
-        )))
+            cause.trim_end_matches(':'),
+            hint = "{hint}"
+        )
     }
 }

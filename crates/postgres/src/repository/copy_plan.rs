@@ -5,14 +5,14 @@ use super::records::Kind;
 use super::resolve::{Contents, Resolved};
 use crate::data_dir::wal_files::timeline_in;
 use crate::process::error::Outcome;
-use pgherd_types::{RestoreTarget, WallTime};
+use pgherd_types::{Error, RestoreTarget, WallTime};
 use std::ops::ControlFlow::{Break, Continue};
 use std::path::{Path, PathBuf};
 
 pub(crate) struct CopyPlan<'a> {
     pub contents: Contents<'a>,
     pub resolved: Resolved,
-    pub warnings: Vec<String>,
+    pub warnings: Vec<Error>,
 }
 
 impl<'a> CopyPlan<'a> {

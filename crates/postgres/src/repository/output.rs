@@ -1,5 +1,7 @@
 //! Separates the result of a pgBackRest command from its warnings and errors.
 
+use pgherd_types::{Error, err};
+
 const WARNINGS_MAX: usize = 10;
 
 /// Parts of the warnings that result from pgherd's normal use.
@@ -18,7 +20,7 @@ fn is_routine(warning: &str) -> bool {
 #[derive(Default)]
 pub(crate) struct Output {
     pub result: String,
-    pub warnings: Vec<String>,
+    pub warnings: Vec<Error>,
 }
 
 impl Output {
@@ -32,7 +34,7 @@ impl Output {
             is_in_warning = warning.is_some() || (is_in_warning && line.starts_with(' '));
             match warning {
                 Some(text) if output.warnings.len() < WARNINGS_MAX && !is_routine(text) => {
-                    output.warnings.push(format!("pgBackRest: {}", text.trim()));
+                    output.warnings.push(err!("pgBackRest: {}", text.trim()));
                 }
                 _ if is_in_warning => {}
                 _ => output.result.push_str(line),
@@ -42,13 +44,16 @@ impl Output {
     }
 
     /// The cause of a failed command.
-    pub fn error(&self) -> String {
+    pub fn error(&self) -> Error {
         let text = &self.result[self.result.find("ERROR").unwrap_or(0)..];
         // pgBackRest's own hint blames `archive_command`, which pgherd sets.
         if text.starts_with("ERROR: [082]") {
-            return "WAL archiving is behind or failing; hint: see pgherd status".to_owned();
+            return err!(
+                "WAL archiving is behind or failing",
+                hint = "see pgherd status"
+            );
         }
         let lines: Vec<_> = text.lines().take(3).map(str::trim).collect();
-        lines.join(" ")
+        lines.join(" ").into()
     }
 }

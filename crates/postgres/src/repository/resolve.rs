@@ -18,7 +18,7 @@ use crate::process::error::{OperationError, Outcome, Tried};
 use crate::server::control_data::ControlFile;
 use crate::settings::backup::UNARCHIVED;
 use pgherd_types::{
-    Bound, Lsn, RecoveryEnd, RestorePoint, RestoreTarget, SystemId, Timeline, WallTime,
+    Bound, Error, Lsn, RecoveryEnd, RestorePoint, RestoreTarget, SystemId, Timeline, WallTime, err,
 };
 use std::cell::OnceCell;
 use std::ops::ControlFlow::{Break, Continue};
@@ -64,9 +64,9 @@ impl std::fmt::Display for Resolved {
 }
 
 impl Resolved {
-    pub fn warning(&self) -> Option<String> {
+    pub fn warning(&self) -> Option<Error> {
         self.backup.is_damaged.then(|| {
-            format!(
+            err!(
                 "the backup {} has damaged pages, and no clean one reaches the target",
                 self.backup.label
             )
@@ -165,7 +165,7 @@ impl<'a> Contents<'a> {
             .timeline
             .filter(|it| !self.archive.timelines.contains_key(it))
         {
-            return Err(refused(format!("the archive has no timeline {timeline}")));
+            return Err(refused(err!("the archive has no timeline {timeline}")));
         }
         let latest = target.timeline.unwrap_or(self.archive.latest_timeline());
         match &target.end {
@@ -217,8 +217,9 @@ impl<'a> Contents<'a> {
             if let Some((previous, _)) = timelines.peek().filter(|_| may_have_existed)
                 && !self.archive.continues(*timeline, **previous)
             {
-                return Err(refused(format!(
-                    "the cluster changed from timeline {previous} to {timeline} at about that time, and they have different data; hint: choose one with --timeline"
+                return Err(refused(err!(
+                    "the cluster changed from timeline {previous} to {timeline} at about that time, and they have different data",
+                    hint = "choose one with --timeline"
                 )));
             }
         }
@@ -282,7 +283,7 @@ impl<'a> Contents<'a> {
             (kept, Some(record)) => {
                 self.point(history, &record, Bound::Before, kept.map(|(_, at)| at))
             }
-            (_, None) => Err(refused(format!(
+            (_, None) => Err(refused(err!(
                 "the WAL of the backup {} is not archived",
                 backup.label
             ))),
@@ -343,18 +344,20 @@ impl<'a> Contents<'a> {
             .gap(backup.start_lsn)
             .or(is_cut.then(|| files.name(tip, files.number_at(end))));
         if let Some(segment) = missing {
-            return Err(refused(format!(
-                "the WAL segment {segment} is missing or unreadable, so the archive has a gap after about {}; hint: --to-lsn {end} recovers up to the gap; or choose a target after the next backup",
-                time_text(archived_at)
+            return Err(refused(err!(
+                "the WAL segment {segment} is missing or unreadable, so the archive has a gap after about {}",
+                time_text(archived_at),
+                hint = "--to-lsn {end} recovers up to the gap; or choose a target after the next backup"
             )));
         }
         let known_until = complete_until.unwrap_or(archived_at).max(archived_at);
         let has_ended = tip < self.archive.latest_timeline() && history.tip().to == Lsn(u64::MAX);
         match has_ended || target <= known_until {
             true => Ok(()),
-            false => Err(refused(format!(
-                "the archive ends at {}; hint: choose an earlier target",
-                time_text(known_until)
+            false => Err(refused(err!(
+                "the archive ends at {}",
+                time_text(known_until),
+                hint = "choose an earlier target"
             ))),
         }
     }
@@ -399,7 +402,7 @@ impl<'a> Contents<'a> {
                 }
             }
         }
-        Err(refused(format!(
+        Err(refused(err!(
             "the WAL since the oldest backup has no restore point {name:?}"
         )))
     }
@@ -420,9 +423,10 @@ impl<'a> Contents<'a> {
             (None, Some(record)) if record.end >= lsn => {
                 self.point(history, &record, Bound::After, None)
             }
-            (None, _) => Err(refused(format!(
-                "the archive does not have {lsn} in the history of timeline {}; hint: for a position that a restore has discarded, add --timeline",
-                history.tip().timeline
+            (None, _) => Err(refused(err!(
+                "the archive does not have {lsn} in the history of timeline {}",
+                history.tip().timeline,
+                hint = "for a position that a restore has discarded, add --timeline"
             ))),
         }
     }
@@ -451,7 +455,7 @@ impl<'a> Contents<'a> {
             .ok_or_else(|| too_early(&backups))?;
         let missing = history.first_missing(backup.start_lsn);
         if missing <= last {
-            return Err(refused(format!(
+            return Err(refused(err!(
                 "the WAL segment {} is missing between the backup {} and the target",
                 files.name(history.timeline_of(missing), missing),
                 backup.label
@@ -490,18 +494,22 @@ struct Search {
     end: Lsn,
 }
 
-fn refused(cause: String) -> OperationError {
-    OperationError::failed(format!("the target cannot be reached: {cause}"))
+fn refused(cause: Error) -> OperationError {
+    OperationError::Failed(err!("the target cannot be reached", source = cause))
 }
 
 fn too_early(backups: &[&Backup]) -> OperationError {
     refused(match backups.first() {
-        Some(oldest) => format!(
-            "the earliest recoverable time is {}; hint: see pgherd backup list",
-            time_text(oldest.consistent_at())
+        Some(oldest) => err!(
+            "the earliest recoverable time is {}",
+            time_text(oldest.consistent_at()),
+            hint = "see pgherd backup list"
         ),
         None => {
-            "the repository has no backup from before it; hint: see pgherd backup list".to_owned()
+            err!(
+                "the repository has no backup from before it",
+                hint = "see pgherd backup list"
+            )
         }
     })
 }

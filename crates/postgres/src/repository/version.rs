@@ -1,8 +1,9 @@
 //! Checks that the installed pgBackRest supports a PostgreSQL version and a configuration.
 
-use crate::process::error::{OperationError, Outcome};
+use crate::process::error::Outcome;
 use crate::server::programs::run_piped;
 use crate::settings::backup::{PROGRAM, RepositoryOptions};
+use pgherd_types::bail;
 use std::process::Command;
 use std::time::Duration;
 
@@ -30,9 +31,10 @@ pub fn require_support(repository: &RepositoryOptions, major: u32) -> Outcome<()
         .map(|_| ("repo1-host".to_owned(), REMOTE_BACKUP_SINCE));
     let mut requirements = of_host.into_iter().chain(of_server);
     match requirements.find(|(_, needed)| numbers(installed) < numbers(needed)) {
-        Some((subject, needed)) => Err(OperationError::failed(format!(
-            "{subject} needs pgBackRest {needed} or later, but {installed} is installed; hint: install the package of the PostgreSQL project on every member"
-        ))),
+        Some((subject, needed)) => bail!(
+            "{subject} needs pgBackRest {needed} or later, but {installed} is installed",
+            hint = "install the package of the PostgreSQL project on every member"
+        ),
         None => Ok(()),
     }
 }

@@ -9,6 +9,7 @@ use crate::server::Postgres;
 use crate::server::session::own_address;
 use pgherd_sql_client::connection::{Address, CONNECT_TIMEOUT, socket_path};
 use pgherd_sql_client::error::SqlError;
+use pgherd_types::{Result, bail, err};
 use std::fs;
 use std::io::{self, Read, Write};
 use std::net::{Ipv4Addr, ToSocketAddrs};
@@ -42,10 +43,10 @@ pub async fn responds(data_dir: &Path) -> bool {
 /// second connection is accepted in a later iteration of its main loop than the first, and each
 /// iteration ends by handling those. The first response of a backend shows that its connection was
 /// accepted, so no authentication is needed.
-pub(crate) async fn await_postmaster(server: &Postgres) -> Result<(), String> {
+pub(crate) async fn await_postmaster(server: &Postgres) -> Result<()> {
     for _ in 0..2 {
         if !responds(&server.options.data_dir).await {
-            return Err("PostgreSQL does not respond to new connections".to_owned());
+            bail!("PostgreSQL does not respond to new connections");
         }
     }
     Ok(())
@@ -114,7 +115,7 @@ async fn probe_at(address: &Address) -> Result<(), SqlError> {
             CONNECT_TIMEOUT.as_secs()
         ))
     })?;
-    response.map_err(|e| SqlError::Unreachable(format!("could not open a new connection: {e}")))
+    response.map_err(|e| SqlError::Unreachable(err!("could not open a new connection", source = e)))
 }
 
 async fn connect_and_request(address: &Address) -> io::Result<()> {

@@ -18,6 +18,7 @@ use crate::server::file_modes::write_server_file;
 use crate::server::files;
 use pgherd_postmaster::{Alive, alive, belongs_to, find_postmaster};
 use pgherd_state_file::names;
+use pgherd_types::log_warning;
 use std::fs;
 use std::io::{self, ErrorKind};
 use std::path::{Path, PathBuf};
@@ -162,9 +163,9 @@ pub fn open_directory(server: &Postgres) {
     if pid_in(&path) == Some(own_pid())
         && let Err(e) = files::remove(&path)
     {
-        log::warn!(
-            "{e}; pgherd created this file to block server starts; hint: check the permissions of \
-             the data directory"
+        log_warning!(
+            "{e}; pgherd created this file to block server starts",
+            hint = "check the permissions of the data directory"
         );
     }
 }

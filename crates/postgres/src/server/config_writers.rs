@@ -4,6 +4,7 @@
 use crate::server::server_binary::BinaryId;
 use crate::server::settings_mark::SettingsMark;
 use pgherd_log_once::LogOnce;
+use pgherd_types::Error;
 use std::collections::{BTreeMap, VecDeque};
 use std::sync::atomic::AtomicBool;
 use std::sync::{Mutex, MutexGuard, PoisonError};
@@ -14,9 +15,9 @@ type Parameters = BTreeMap<String, String>;
 
 #[derive(Clone, Debug, Default)]
 pub(crate) struct ParameterProblems {
-    pub invalid: Vec<String>,
+    pub invalid: Vec<Error>,
     /// An unknown name may be meant for another version of PostgreSQL.
-    pub unknown: Vec<String>,
+    pub unknown: Vec<Error>,
 }
 
 #[derive(Debug, Default)]
@@ -33,7 +34,7 @@ pub(crate) struct ConfigWriters {
     /// Why PostgreSQL last rejected an authentication file, by the parameter that names the file.
     pub access_errors: Mutex<BTreeMap<&'static str, String>>,
     /// `data_directory` in the user's file names another directory.
-    pub data_directory_problem: LogOnce<String>,
+    pub data_directory_problem: LogOnce<Error>,
 }
 
 impl ConfigWriters {

@@ -8,7 +8,7 @@ use crate::settings::options::PostgresOptions;
 use pgherd_postmaster::find_postmaster;
 use pgherd_state_file::names;
 use pgherd_types::postgres::ControlState;
-use pgherd_types::{ControlData, Lsn, SystemId, Timeline};
+use pgherd_types::{ControlData, Error, Lsn, Result, SystemId, Timeline, bail, err};
 use std::collections::BTreeMap;
 use std::ffi::OsStr;
 use std::fs;
@@ -26,28 +26,26 @@ pub(crate) struct ControlFile(BTreeMap<String, String>);
 
 impl ControlFile {
     /// Runs `pg_controldata`.
-    pub fn read(options: &PostgresOptions) -> Result<Self, String> {
+    pub fn read(options: &PostgresOptions) -> Result<Self> {
         Self::read_at(options, &options.data_dir)
     }
-    pub fn read_at(options: &PostgresOptions, data_dir: &Path) -> Result<Self, String> {
-        let output = options
-            .for_directory(data_dir)
-            .run_short(
-                "pg_controldata",
-                |c| _ = c.arg(data_dir),
-                CONTROLDATA_TIMEOUT,
-            )
-            .map_err(|e| e.to_string())?;
+    pub fn read_at(options: &PostgresOptions, data_dir: &Path) -> Result<Self> {
+        let output = options.for_directory(data_dir).run_short(
+            "pg_controldata",
+            |c| _ = c.arg(data_dir),
+            CONTROLDATA_TIMEOUT,
+        )?;
         if !output.success {
-            return Err(format!("pg_controldata failed: {}", output.quote()));
+            bail!("pg_controldata failed: {}", output.quote());
         }
         // A running server may have been writing the file, and repairs it at its next checkpoint.
         let is_damaged = [&output.stdout, &output.stderr]
             .iter()
             .any(|it| it.contains("CRC checksum does not match"));
         if is_damaged && find_postmaster(data_dir).is_none() {
-            return Err(
-                "the control file is damaged, or belongs to another major version; hint: run pgherd reinit, or pgherd restore --to-latest if no member is intact".to_owned(),
+            bail!(
+                "the control file is damaged, or belongs to another major version",
+                hint = "run pgherd reinit, or pgherd restore --to-latest if no member is intact"
             );
         }
         Ok(Self::parse(&output))
@@ -64,33 +62,33 @@ impl ControlFile {
         Self(output.stdout.lines().filter_map(pair).collect())
     }
     /// The value with this label.
-    pub fn text(&self, key: &str) -> Result<&str, String> {
+    pub fn text(&self, key: &str) -> Result<&str> {
         self.0
             .get(key)
             .map(String::as_str)
-            .ok_or_else(|| format!("pg_controldata did not report '{key}'"))
+            .ok_or_else(|| err!("pg_controldata did not report '{key}'"))
     }
     /// Was this a primary that was shut down cleanly?
     pub fn was_shut_down(&self) -> bool {
         self.state() == Ok(ControlState::ShutDown)
     }
-    fn number<T: std::str::FromStr>(&self, key: &str) -> Result<T, String> {
+    fn number<T: std::str::FromStr>(&self, key: &str) -> Result<T> {
         let text = self.text(key)?;
         text.parse()
-            .map_err(|_| format!("pg_controldata reported '{key}: {text}', which is not a number"))
+            .map_err(|_| err!("pg_controldata reported '{key}: {text}', which is not a number"))
     }
-    fn lsn(&self, key: &str) -> Result<Lsn, String> {
+    fn lsn(&self, key: &str) -> Result<Lsn> {
         let text = self.text(key)?;
         text.parse().map_err(|_| {
-            format!("pg_controldata reported '{key}: {text}', which is not a WAL position")
+            err!("pg_controldata reported '{key}: {text}', which is not a WAL position")
         })
     }
     /// The timeline of the last checkpoint or restartpoint.
-    pub fn checkpoint_timeline(&self) -> Result<Timeline, String> {
+    pub fn checkpoint_timeline(&self) -> Result<Timeline> {
         self.number("Latest checkpoint's TimeLineID").map(Timeline)
     }
     /// The value of `Database cluster state`.
-    pub fn state(&self) -> Result<ControlState, String> {
+    pub fn state(&self) -> Result<ControlState> {
         Ok(match self.text("Database cluster state")? {
             "starting up" => ControlState::StartingUp,
             "shut down" => ControlState::ShutDown,
@@ -100,16 +98,14 @@ impl ControlFile {
             "in archive recovery" => ControlState::InArchiveRecovery,
             "in production" => ControlState::InProduction,
             other => {
-                return Err(format!(
-                    "pg_controldata reported the unrecognized cluster state '{other}'"
-                ));
+                bail!("pg_controldata reported the unrecognized cluster state '{other}'");
             }
         })
     }
     /// The fields that pgherd uses for its decisions.
-    pub fn control_data(&self, data_dir: &Path, major_version: u32) -> Result<ControlData, String> {
+    pub fn control_data(&self, data_dir: &Path, major_version: u32) -> Result<ControlData> {
         let state = self.state()?;
-        let exists = |name| files::exists(&data_dir.join(name)).map_err(|e| e.to_string());
+        let exists = |name| files::exists(&data_dir.join(name)).map_err(Error::from);
         let has_signal_file = exists("standby.signal")? || exists("recovery.signal")?;
         // pgherd itself wrote the signal file of such a former primary.
         let is_held_back_primary = state == ControlState::ShutDown && is_held_back(data_dir);
@@ -248,6 +244,7 @@ mod tests {
             file(&invalid)
                 .control_data(Path::new("/x"), 15)
                 .unwrap_err()
+                .to_string()
                 .contains("dreaming")
         );
         assert!(file("").control_data(Path::new("/x"), 15).is_err());

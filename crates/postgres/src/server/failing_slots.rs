@@ -2,7 +2,7 @@
 //! longer needed, so observations remove the obsolete ones.
 
 use crate::conditions::SLOT_FAILING;
-use pgherd_types::{RunningServer, Server, Settings, SlotChange};
+use pgherd_types::{Error, RunningServer, Server, Settings, SlotChange};
 use std::collections::BTreeMap;
 use std::sync::{Mutex, PoisonError};
 use std::time::{Duration, Instant};
@@ -47,7 +47,7 @@ impl Failure {
 
 impl FailingSlots {
     /// Records the result of a change.
-    pub fn record(&self, change: &SlotChange, settings: &Settings, error: Option<String>) {
+    pub fn record(&self, change: &SlotChange, settings: &Settings, error: Option<Error>) {
         let mut state = self.0.lock().unwrap_or_else(PoisonError::into_inner);
         let name = change.slot();
         state.failures.remove(name);

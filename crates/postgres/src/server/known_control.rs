@@ -4,6 +4,7 @@
 
 use crate::server::control_data::ControlFile;
 use crate::settings::options::PostgresOptions;
+use pgherd_types::Result;
 use std::fs::File;
 use std::io::{self, Read};
 use std::os::unix::fs::MetadataExt;
@@ -46,7 +47,7 @@ impl KnownControl {
     /// Returns the contents of the control file. Runs `pg_controldata` only if the file has
     /// changed. When a server exits, several callers arrive at once: the first runs the command,
     /// and the others wait for its result.
-    pub fn read(&self, options: &PostgresOptions) -> Result<ControlFile, String> {
+    pub fn read(&self, options: &PostgresOptions) -> Result<ControlFile> {
         let mut known = self.0.lock().unwrap_or_else(PoisonError::into_inner);
         let path = options.data_dir.join("global/pg_control");
         let stamp = Stamp::of(&path).ok();

@@ -4,6 +4,7 @@
 use crate::conditions::{SETTING_IGNORED, set_joined};
 use crate::settings::options::PostgresOptions;
 use pgherd_sql_client::credentials::Credentials;
+use pgherd_types::{Error, err};
 
 /// The first version whose libpq knows a keyword.
 pub(crate) const KNOWN_SINCE: [(&str, u32); 4] = [
@@ -18,7 +19,7 @@ pub(crate) fn leave_out_unknown(options: &mut PostgresOptions) {
     set_joined(&SETTING_IGNORED, "authentication", &remove_unknown(options));
 }
 
-fn remove_unknown(options: &mut PostgresOptions) -> Vec<String> {
+fn remove_unknown(options: &mut PostgresOptions) -> Vec<Error> {
     let mut ignored = Vec::new();
     let is_recent = |keyword: &String| KNOWN_SINCE.iter().any(|(recent, _)| recent == keyword);
     let logins = [
@@ -53,10 +54,10 @@ fn remove_unknown(options: &mut PostgresOptions) -> Vec<String> {
         for (keyword, since) in KNOWN_SINCE {
             let is_unknown = installed < since;
             if is_unknown && extra.remove(keyword).is_some() {
-                ignored.push(format!(
+                ignored.push(err!(
                     "ignoring postgresql.authentication.{section}.{keyword}: it requires \
-                     PostgreSQL {since} or later, but version {installed} is installed; hint: \
-                     remove it, or upgrade PostgreSQL"
+                     PostgreSQL {since} or later, but version {installed} is installed",
+                    hint = "remove it, or upgrade PostgreSQL"
                 ));
             }
         }

@@ -7,6 +7,7 @@
 use crate::process::error::Outcome;
 use crate::server::state_dir::StateDir;
 use pgherd_state_file::names;
+use pgherd_types::log_warning;
 use std::collections::BTreeSet;
 use std::fs;
 use std::io::ErrorKind;
@@ -30,10 +31,11 @@ impl ManagedSlots {
         let path = state.path().join(names::MANAGED_SLOTS);
         let text = fs::read_to_string(&path).unwrap_or_else(|e| {
             if e.kind() != ErrorKind::NotFound {
-                log::warn!(
+                log_warning!(
                     "could not read {}: {e}; pgherd will not drop the slots that it created \
-                     earlier; hint: drop unused slots manually",
-                    path.display()
+                     earlier",
+                    path.display(),
+                    hint = "drop unused slots manually"
                 );
             }
             String::new()

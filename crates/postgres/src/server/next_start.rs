@@ -2,6 +2,7 @@
 //! (`config_files/settings_trial.rs`), and every observation reports its result.
 
 use pgherd_log_once::LogOnce;
+use pgherd_types::Error;
 use std::sync::Mutex;
 use std::time::Instant;
 use tokio::sync::watch;
@@ -9,8 +10,8 @@ use tokio::sync::watch;
 #[derive(Debug, Default)]
 pub(crate) struct NextStart {
     /// The cause and time of the last failed trial.
-    pub refused: watch::Sender<Option<(String, Instant)>>,
-    pub problem: LogOnce<String>,
+    pub refused: watch::Sender<Option<(Error, Instant)>>,
+    pub problem: LogOnce<Error>,
     /// Held during a trial, because trials share a directory.
     pub trying: Mutex<()>,
 }

@@ -5,6 +5,7 @@ use crate::process::environment;
 use crate::process::error::{OperationError, Outcome, Tried};
 use crate::settings::options::PostgresOptions;
 use pgherd_process::{PidFd, descendants};
+use pgherd_types::{Error, bail};
 use rustix::process::{Pid, Signal, kill_process_group};
 use std::ffi::OsString;
 use std::fs::{self, File};
@@ -224,6 +225,7 @@ fn wait_or_kill(
     control: Option<&OperationControl>,
 ) -> Outcome<std::process::ExitStatus> {
     let process = PidFd::open(i32::try_from(child.id()).unwrap_or(-1))
+        .map_err(Error::new)
         .tried(|| "monitor a child process".to_owned())?;
     let started_at = Instant::now();
     loop {
@@ -249,10 +251,10 @@ fn wait_or_kill(
         }
         if started_at.elapsed() >= timeout {
             kill_with_children(child, &process);
-            return Err(OperationError::failed(format!(
+            bail!(
                 "the command timed out after {} s and was killed",
                 timeout.as_secs()
-            )));
+            );
         }
     }
 }

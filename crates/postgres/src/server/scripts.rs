@@ -7,6 +7,7 @@ use crate::process::environment::remove_agent_variables;
 use crate::process::error::{OperationError, Outcome};
 use crate::settings::options::PostgresOptions;
 use pgherd_process::{PidFd, descendants};
+use pgherd_types::err;
 use rustix::fs::{Access, access};
 use rustix::process::{Pid, Signal, kill_process_group};
 use std::collections::BTreeMap;
@@ -210,7 +211,7 @@ pub(crate) fn pre_promote(
     ) {
         ScriptEnd::Exited(0) => Ok(()),
         ScriptEnd::GivenUp => Err(OperationError::Cancelled),
-        end => Err(OperationError::Refused(format!(
+        end => Err(OperationError::Refused(err!(
             "pre_promote script {program} {end}; this node is not promoted"
         ))),
     }

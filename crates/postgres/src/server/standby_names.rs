@@ -3,10 +3,11 @@
 //! Otherwise a primary could acknowledge commits alone for a moment after its start. The state file
 //! is written before the configuration file.
 
-use crate::process::error::{OperationError, Outcome, Tried};
+use crate::process::error::{Outcome, Tried};
 use crate::server::files;
 use crate::server::state_dir::StateDir;
 use pgherd_state_file::names;
+use pgherd_types::bail;
 use std::fs::{self, File};
 use std::io::ErrorKind;
 use std::path::PathBuf;
@@ -49,11 +50,12 @@ impl StandbyNamesOwner {
             Ok(text) => Some(text),
             Err(e) if e.kind() == ErrorKind::NotFound => None,
             Err(e) => {
-                return Err(OperationError::failed(format!(
-                    "could not read {}, which stores the synchronous standby names: {e}; hint: \
-                     make it readable, or remove it if synchronous mode is not used",
-                    path.display()
-                )));
+                bail!(
+                    "could not read {}, which stores the synchronous standby names",
+                    path.display(),
+                    source = e,
+                    hint = "make it readable, or remove it if synchronous mode is not used"
+                );
             }
         };
         Ok(Self {

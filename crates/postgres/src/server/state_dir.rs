@@ -8,6 +8,7 @@ use crate::process::error::{Outcome, Tried};
 use crate::settings::options::PostgresOptions;
 use crate::settings::paths::{is_writable, state_dir};
 use pgherd_state_file::{StateFile, names};
+use pgherd_types::{Error, log_warning};
 use rustix::fs::{FlockOperation, flock};
 use rustix::io::Errno;
 use std::fs::{self, DirBuilder, File, OpenOptions, Permissions};
@@ -43,11 +44,11 @@ pub fn locate(data_dir: &Path, configured: Option<&Path>) -> PathBuf {
         if let Some(configured) = configured
             && configured != used
         {
-            log::warn!(
-                "continuing to use the state directory {} instead of {} (postgresql.state_dir); \
-                 hint: to move it, stop pgherd and PostgreSQL and rename the directory",
+            log_warning!(
+                "continuing to use the state directory {} instead of {} (postgresql.state_dir)",
                 used.display(),
-                configured.display()
+                configured.display(),
+                hint = "to move it, stop pgherd and PostgreSQL and rename the directory"
             );
         }
         return used.clone();
@@ -158,7 +159,7 @@ impl StateDir {
             .mode(0o600)
             .open(&lock_path);
         let lock = file.tried(|| format!("open {}", lock_path.display()))?;
-        lock_soon(&lock).tried(|| {
+        lock_soon(&lock).map_err(Error::new).tried(|| {
             format!(
                 "lock {} (another agent works on this data directory; stop it first)",
                 lock_path.display()

@@ -2,6 +2,7 @@
 
 use crate::settings::methods::{is_true, text};
 use crate::settings::options::PostgresOptions;
+use pgherd_types::{Result, bail};
 use serde_json::{Map, Value};
 use std::collections::BTreeMap;
 
@@ -26,7 +27,7 @@ pub struct BootstrapMethod {
 
 impl BootstrapMethod {
     /// `None` if the section names no command. An error names the key.
-    pub fn from_section(name: &str, section: &Map<String, Value>) -> Result<Option<Self>, String> {
+    pub fn from_section(name: &str, section: &Map<String, Value>) -> Result<Option<Self>> {
         let Some(command) = section.get("command").filter(|v| !v.is_null()) else {
             return Ok(None);
         };
@@ -42,9 +43,9 @@ impl BootstrapMethod {
             Some(Value::Object(map)) => Some(
                 map.iter()
                     .map(|(k, v)| Ok((k.to_lowercase(), parameter(k, v)?)))
-                    .collect::<Result<_, String>>()?,
+                    .collect::<Result<_>>()?,
             ),
-            Some(_) => return Err("recovery_conf must be a map of parameters".to_owned()),
+            Some(_) => bail!("recovery_conf must be a map of parameters"),
         };
         Ok(Some(Self {
             name: name.to_owned(),
@@ -58,7 +59,7 @@ impl BootstrapMethod {
                 .iter()
                 .filter(|(key, _)| is_argument(key))
                 .map(|(key, value)| Ok((key.clone(), text(key, value)?)))
-                .collect::<Result<_, String>>()?,
+                .collect::<Result<_>>()?,
         }))
     }
 
@@ -77,7 +78,7 @@ impl BootstrapMethod {
 }
 
 /// The value in PostgreSQL's notation.
-fn parameter(key: &str, value: &Value) -> Result<String, String> {
+fn parameter(key: &str, value: &Value) -> Result<String> {
     match value {
         Value::Bool(flag) => Ok(if *flag { "on" } else { "off" }.to_owned()),
         other => text(key, other),

@@ -4,6 +4,7 @@
 use crate::conditions::SETTING_REJECTED;
 use crate::settings::options::PostgresOptions;
 use crate::settings::units;
+use pgherd_types::err;
 use std::collections::BTreeMap;
 
 /// Name and default of a parameter, and the values that pgherd accepts.
@@ -122,9 +123,10 @@ fn configured(
 
 fn report_invalid(name: &str, invalid: Option<&str>, default: &str) {
     let text = invalid.map(|value| {
-        format!(
+        err!(
             "invalid value '{value}' for parameter {name} in the dynamic configuration; using \
-             {default}; hint: correct it with pgherd edit-config"
+             {default}",
+            hint = "correct it with pgherd edit-config"
         )
     });
     SETTING_REJECTED.set_for(name, text);

@@ -6,6 +6,7 @@ use crate::conditions::{SETTING_REJECTED, set_joined};
 use crate::settings::backup::REPLICA_METHOD;
 use crate::settings::options::PostgresOptions;
 use pgherd_dynamic_config::DynamicConfig;
+use pgherd_types::{Result, ResultExt, bail};
 use serde_json::{Map, Value};
 
 /// This name in the list means pg_basebackup.
@@ -30,7 +31,7 @@ pub struct ReplicaMethod {
 
 impl ReplicaMethod {
     /// Reads the section of the method. An error names the key.
-    pub fn from_section(name: &str, section: &Map<String, Value>) -> Result<Self, String> {
+    pub fn from_section(name: &str, section: &Map<String, Value>) -> Result<Self> {
         let flag = |key: &str| section.get(key).is_some_and(is_true);
         let no_params = flag("no_params");
         let is_argument = |key: &str| match key {
@@ -77,14 +78,14 @@ impl ReplicaMethod {
 
 /// A value as a command-line argument. Booleans are formatted as Patroni formats them, because
 /// users' scripts expect that.
-pub(crate) fn text(key: &str, value: &Value) -> Result<String, String> {
+pub(crate) fn text(key: &str, value: &Value) -> Result<String> {
     match value {
         Value::Null => Ok("None".to_owned()),
         Value::Bool(true) => Ok("True".to_owned()),
         Value::Bool(false) => Ok("False".to_owned()),
         Value::Number(number) => Ok(number.to_string()),
         Value::String(text) => Ok(text.clone()),
-        Value::Array(_) | Value::Object(_) => Err(format!("{key} must be a single value")),
+        Value::Array(_) | Value::Object(_) => bail!("{key} must be a single value"),
     }
 }
 
@@ -157,7 +158,7 @@ fn tool(
     options: &PostgresOptions,
     shared: &Map<String, Value>,
     name: &str,
-) -> Result<ReplicaMethod, String> {
+) -> Result<ReplicaMethod> {
     if let Some(method) = options
         .replica_methods
         .iter()
@@ -171,7 +172,7 @@ fn tool(
         .and_then(Value::as_object)
         .unwrap_or(&empty);
     ReplicaMethod::from_section(name, section)
-        .map_err(|e| format!("ignoring replica method {name}: {e}"))
+        .with_context(|| format!("ignoring replica method {name}"))
 }
 
 #[cfg(test)]
@@ -224,6 +225,7 @@ mod tests {
         assert!(
             ReplicaMethod::from_section("x", wrong.as_object().unwrap())
                 .unwrap_err()
+                .to_string()
                 .contains("list")
         );
     }

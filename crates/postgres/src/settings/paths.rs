@@ -1,6 +1,7 @@
 //! The paths of pgherd's own directories. They are next to the data directory, or inside it if it
 //! cannot be renamed.
 
+use pgherd_types::{Error, err};
 use rustix::fs::{Access, access};
 use std::fs;
 use std::path::{Path, PathBuf};
@@ -41,7 +42,7 @@ pub(crate) fn is_writable(dir: &Path) -> bool {
 }
 
 /// Why this process cannot create the directory, or cannot write in an existing one.
-pub fn uncreatable_reason(dir: &Path) -> Option<String> {
+pub fn uncreatable_reason(dir: &Path) -> Option<Error> {
     let existing = dir
         .ancestors()
         .find(|ancestor| ancestor.exists() && !ancestor.as_os_str().is_empty())?;
@@ -50,9 +51,9 @@ pub fn uncreatable_reason(dir: &Path) -> Option<String> {
     }
     let hint = "the user that runs pgherd needs write permission there";
     Some(if existing == dir {
-        format!("{} is not writable; {hint}", dir.display())
+        err!("{} is not writable; {hint}", dir.display())
     } else {
-        format!(
+        err!(
             "{} does not exist and cannot be created in {}; {hint}",
             dir.display(),
             existing.display()

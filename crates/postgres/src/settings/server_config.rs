@@ -6,7 +6,7 @@ use crate::settings::options::PostgresOptions;
 use pgherd_dynamic_config::{
     DynamicConfig, Overlay, Parameters, RoleClass, Scripts, StandbySection,
 };
-use pgherd_types::{Settings, SyncMode};
+use pgherd_types::{Error, Settings, SyncMode, err};
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
@@ -174,14 +174,14 @@ fn overlays(
     merged
 }
 
-fn usable_in_overlay(parameters: &Parameters, key: &str, ignored: &mut Vec<String>) -> Parameters {
+fn usable_in_overlay(parameters: &Parameters, key: &str, ignored: &mut Vec<Error>) -> Parameters {
     let mut usable = lower_case(parameters);
     usable.retain(|name, _| {
         let refused = is_controlled(name) || is_recovery_parameter(name);
         if refused {
-            ignored.push(format!(
-                "ignoring parameter {name} in postgresql.{key}: it cannot depend on the role; \
-                 hint: set it in postgresql.parameters"
+            ignored.push(err!(
+                "ignoring parameter {name} in postgresql.{key}: it cannot depend on the role",
+                hint = "set it in postgresql.parameters"
             ));
         }
         !refused
@@ -203,15 +203,15 @@ fn take_recovery_parameters(parameters: &mut Parameters, recovery: &mut Paramete
             continue;
         };
         if is_user_recovery_parameter(&name) {
-            ignored.push(format!(
-                "parameter {name} in postgresql.parameters is applied as a recovery parameter; \
-                 hint: move it to postgresql.recovery_conf"
+            ignored.push(err!(
+                "parameter {name} in postgresql.parameters is applied as a recovery parameter",
+                hint = "move it to postgresql.recovery_conf"
             ));
             recovery.insert(name, value);
         } else {
-            ignored.push(format!(
-                "ignoring parameter {name} in postgresql.parameters: it is managed by pgherd; \
-                 hint: remove it"
+            ignored.push(err!(
+                "ignoring parameter {name} in postgresql.parameters: it is managed by pgherd",
+                hint = "remove it"
             ));
         }
     }

@@ -9,7 +9,9 @@ use crate::server::session::{STATEMENT_TIMEOUT, Session, own_address};
 use crate::settings::libraries::{INSTALL_HINT, allow_hint};
 use crate::sql::slot_queries;
 use pgherd_sql_client::error::SqlError;
-use pgherd_types::{SlotChange, SlotFault, SlotReport, SlotTarget, Upstream};
+use pgherd_types::{
+    Error, Result, SlotChange, SlotFault, SlotReport, SlotTarget, Upstream, bail, err,
+};
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use tokio::task::spawn_blocking;
@@ -21,7 +23,7 @@ pub async fn align(
     server: &Arc<Postgres>,
     target: &SlotTarget,
     may_continue: impl Fn() -> bool,
-) -> Result<SlotReport, String> {
+) -> Result<SlotReport> {
     let mut report = SlotReport::default();
     if !target.claim.is_empty() {
         let claim = target.claim.clone();
@@ -47,7 +49,7 @@ pub async fn align(
     }
     for change in &target.changes {
         if !may_continue() {
-            return Err("the fence deadline passed before the slots were updated".to_owned());
+            bail!("the fence deadline passed before the slots were updated");
         }
         let error = match apply_change(server, &mut sessions, change).await {
             Ok(()) => None,
@@ -63,7 +65,7 @@ pub async fn align(
         }
         if let Some(error) = error {
             let fault = SlotFault {
-                text: error.to_string(),
+                text: Error::from(&error),
                 wal_is_gone: error.has_code(&SqlState::UNDEFINED_FILE),
             };
             report.faults.insert(change.slot().to_owned(), fault);
@@ -73,8 +75,8 @@ pub async fn align(
         let server = server.clone();
         let response = spawn_blocking(move || leader::query_slots(&server, &comparison)).await;
         let response = response
-            .map_err(|e| e.to_string())
-            .and_then(|response| response.map_err(|e| e.to_string()));
+            .map_err(Error::new)
+            .and_then(|response| response.map_err(Error::from));
         match response {
             Ok(slots) => report.leader = Some(slots),
             Err(cause) => log::info!("could not query the leader's slots: {cause}"),
@@ -89,7 +91,7 @@ async fn copies_in_time(
     server: &Arc<Postgres>,
     sessions: &mut Sessions<'_>,
     leader: &Upstream,
-) -> Result<BTreeSet<String>, String> {
+) -> Result<BTreeSet<String>> {
     let copies = async { slot_queries::logical_slots(sessions.of(None).await?).await };
     let copies = copies.await.map_err(|e: SqlError| e.to_string())?;
     let (server, leader) = (server.clone(), leader.clone());
@@ -109,12 +111,12 @@ async fn copies_in_time(
         }
         Ok(in_time.into_iter().map(|copy| copy.name).collect())
     };
-    let examined: Outcome<_> = spawn_blocking(examine).await.map_err(|e| e.to_string())?;
-    examined.map_err(|e| e.to_string())
+    let examined: Outcome<_> = spawn_blocking(examine).await.map_err(Error::new)?;
+    examined.map_err(Error::from)
 }
 
 enum ChangeError {
-    Disk(String),
+    Disk(Error),
     Sql(SqlError),
 }
 
@@ -159,7 +161,7 @@ impl Sessions<'_> {
         }
         self.open
             .get(name)
-            .ok_or_else(|| SqlError::Unreachable("the session is closed".to_owned()))
+            .ok_or_else(|| SqlError::Unreachable(err!("the session is closed")))
     }
 }
 
@@ -218,12 +220,12 @@ async fn forget(
     server: &Arc<Postgres>,
     sessions: &mut Sessions<'_>,
     names: &BTreeSet<String>,
-) -> Result<(), String> {
+) -> Result<()> {
     if names.is_empty() {
         return Ok(());
     }
     let existing = async { slot_queries::names(sessions.of(None).await?).await };
-    let existing = existing.await.map_err(|e| e.to_string())?;
+    let existing = existing.await?;
     let gone: Vec<String> = names.difference(&existing).cloned().collect();
     update_managed(server, move |server| {
         server.managed_slots.remove(&server.state, &gone)
@@ -245,10 +247,10 @@ async fn save_name(server: &Arc<Postgres>, name: &str) -> Result<(), ChangeError
 async fn update_managed(
     server: &Arc<Postgres>,
     work: impl FnOnce(&Postgres) -> Outcome<()> + Send + 'static,
-) -> Result<(), String> {
+) -> Result<()> {
     let server = server.clone();
     let done = spawn_blocking(move || work(&server)).await;
-    done.map_err(|e| e.to_string())?.map_err(|e| e.to_string())
+    done.map_err(Error::new)?.map_err(Error::from)
 }
 
 /// Does the slot already exist, or is it already gone? The next observation shows the current
@@ -263,14 +265,14 @@ fn is_harmless(error: &SqlError) -> bool {
     .any(|code| error.has_code(code))
 }
 
-fn describe(change: &SlotChange, error: &SqlError) -> String {
-    let cause = format!(
+fn describe(change: &SlotChange, error: &SqlError) -> Error {
+    let cause = err!(
         "replication slot {}: could not {}: {error}",
         change.slot(),
         verb(change)
     );
     match hint(change, error) {
-        Some(hint) => format!("{cause}; hint: {hint}"),
+        Some(hint) => cause.with_hint(hint.to_string()),
         None => cause,
     }
 }

@@ -10,7 +10,7 @@ use crate::data_dir::timeline_files;
 use crate::data_dir::wal_dump::WalDump;
 use crate::server::Postgres;
 use crate::sql::slot_queries::SlotCopy;
-use pgherd_types::{HistoryRow, Lsn, Timeline, Xid};
+use pgherd_types::{HistoryRow, Lsn, Result, Timeline, Xid};
 
 /// pgherd does not read more WAL than this. When the server itself has decoded it, there is a
 /// snapshot.
@@ -68,7 +68,7 @@ fn becomes_consistent(records: &[Running]) -> bool {
     false
 }
 
-fn running_transactions(server: &Postgres, from: Lsn, to: Lsn) -> Result<Vec<Running>, String> {
+fn running_transactions(server: &Postgres, from: Lsn, to: Lsn) -> Result<Vec<Running>> {
     let data_dir = &server.options.data_dir;
     let newest = timeline_files::newest_real(data_dir).unwrap_or(Timeline(1));
     let mut records = Vec::new();
@@ -76,7 +76,7 @@ fn running_transactions(server: &Postgres, from: Lsn, to: Lsn) -> Result<Vec<Run
     {
         let output = WalDump::new(&server.options, timeline)?.run(from, to, &["--rmgr=Standby"])?;
         if !output.success && output.stdout.is_empty() {
-            return Err(output.quote());
+            return Err(output.quote().into());
         }
         records.extend(output.stdout.lines().filter_map(running));
     }

@@ -6,6 +6,7 @@
 
 use super::state_file;
 use crate::server::control_data::major_version;
+use pgherd_types::{Error, err};
 use std::collections::BTreeMap;
 use std::fs;
 use std::path::Path;
@@ -16,7 +17,7 @@ const LOGICAL_WITH_REPLICA_SINCE: u32 = 19;
 
 /// Raises the parameters that are too low for the slots in this data directory, and returns a
 /// warning for each.
-pub(crate) fn raise(dir: &Path, parameters: &mut BTreeMap<String, String>) -> Vec<String> {
+pub(crate) fn raise(dir: &Path, parameters: &mut BTreeMap<String, String>) -> Vec<Error> {
     let mut warnings = Vec::new();
     let (count, logical) = found(dir);
     let needs_level = major_version(dir).is_none_or(|version| version < LOGICAL_WITH_REPLICA_SINCE)
@@ -25,9 +26,10 @@ pub(crate) fn raise(dir: &Path, parameters: &mut BTreeMap<String, String>) -> Ve
             .is_some_and(|level| level != "logical");
     if needs_level && let Some(slot) = logical {
         parameters.insert("wal_level".to_owned(), "logical".to_owned());
-        warnings.push(format!(
+        warnings.push(err!(
             "keeping wal_level at logical, because PostgreSQL would not start while a logical \
-             replication slot exists ({slot}); hint: drop the logical slots first"
+             replication slot exists ({slot})",
+            hint = "drop the logical slots first"
         ));
     }
     let max_slots = parameters
@@ -35,10 +37,10 @@ pub(crate) fn raise(dir: &Path, parameters: &mut BTreeMap<String, String>) -> Ve
         .and_then(|text| text.parse::<usize>().ok());
     if max_slots.is_some_and(|max| max < count) {
         parameters.insert("max_replication_slots".to_owned(), count.to_string());
-        warnings.push(format!(
+        warnings.push(err!(
             "setting max_replication_slots to {count} instead of the configured value, because \
-             PostgreSQL would not start with {count} replication slots; hint: drop slots before \
-             lowering it"
+             PostgreSQL would not start with {count} replication slots",
+            hint = "drop slots before lowering it"
         ));
     }
     warnings

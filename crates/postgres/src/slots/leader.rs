@@ -8,7 +8,7 @@ use crate::server::Postgres;
 use crate::server::session::from_hex;
 use crate::sql::slot_queries;
 use crate::sql::slot_queries::SlotCopy;
-use pgherd_types::{Decoding, LeaderSlots, SlotComparison, Upstream, Xid};
+use pgherd_types::{Decoding, LeaderSlots, Result, SlotComparison, Upstream, Xid, err};
 use std::collections::BTreeMap;
 use std::time::Duration;
 
@@ -57,7 +57,7 @@ pub(crate) fn files(
     from: &Upstream,
     slots: &BTreeMap<String, Decoding>,
     control: &OperationControl,
-) -> Outcome<BTreeMap<String, Result<SlotFiles, String>>> {
+) -> Outcome<BTreeMap<String, Result<SlotFiles>>> {
     let source = Source::for_purpose(server, from, "slot-copy")?;
     let output = source.psql(
         &slot_queries::states_query(slots),
@@ -70,11 +70,11 @@ pub(crate) fn files(
         .map(|(name, is_as_configured, files)| (name, (is_as_configured, files)))
         .collect();
     let files_of = |name: &String| match found.get(name.as_str()) {
-        None => Err(format!("{} has no such slot", source.name)),
+        None => Err(err!("{} has no such slot", source.name)),
         Some(("t", files)) => {
-            slot_files(files).ok_or_else(|| "could not read its state file".to_owned())
+            slot_files(files).ok_or_else(|| err!("could not read its state file"))
         }
-        Some(_) => Err(format!(
+        Some(_) => Err(err!(
             "its type, database or plugin differs on {}",
             source.name
         )),

@@ -1,7 +1,7 @@
 //! Reads some fields of a slot's `state` file. PostgreSQL 11 to 16 have them at the same offsets.
 //! pgherd does not use a file with another format.
 
-use pgherd_types::Lsn;
+use pgherd_types::{Lsn, Result, bail};
 
 const MAGIC: u32 = 0x0105_1CA1;
 /// Magic, checksum, version and length come first, then the slot's name.
@@ -12,7 +12,7 @@ const RESTART_LSN: usize = 96;
 const SHORTEST: usize = 160;
 
 /// The oldest WAL that the slot needs, if this is the state of the slot of this name.
-pub(crate) fn restart_lsn(state: &[u8], name: &str) -> Result<Lsn, String> {
+pub(crate) fn restart_lsn(state: &[u8], name: &str) -> Result<Lsn> {
     let length = number(state, 12).and_then(|length| usize::try_from(length).ok());
     let is_known_format = number(state, 0) == Some(MAGIC)
         && state.len() >= SHORTEST
@@ -21,13 +21,13 @@ pub(crate) fn restart_lsn(state: &[u8], name: &str) -> Result<Lsn, String> {
         .get(NAME)
         .map(|field| field.split(|byte| *byte == 0).next().unwrap_or_default());
     if !is_known_format || name_in_file != Some(name.as_bytes()) {
-        return Err("its state file has an unrecognized format".to_owned());
+        bail!("its state file has an unrecognized format");
     }
     let bytes: [u8; 8] = state[RESTART_LSN..RESTART_LSN + 8]
         .try_into()
         .map_err(|_| "too short".to_owned())?;
     match u64::from_ne_bytes(bytes) {
-        0 => Err("it retains no WAL (it is incomplete or was invalidated)".to_owned()),
+        0 => bail!("it retains no WAL (it is incomplete or was invalidated)"),
         at => Ok(Lsn(at)),
     }
 }
@@ -73,6 +73,7 @@ pub(crate) mod tests {
         assert!(
             restart_lsn(&state("cdc", 0), "cdc")
                 .unwrap_err()
+                .to_string()
                 .contains("invalidated")
         );
         for other in [
@@ -85,6 +86,7 @@ pub(crate) mod tests {
             assert!(
                 restart_lsn(&other, "cdc")
                     .unwrap_err()
+                    .to_string()
                     .contains("state file")
             );
         }

@@ -7,6 +7,7 @@ use crate::settings::access_file::AccessFile;
 use crate::sql::pending_restart;
 use crate::sql::recovery_parameters;
 use pgherd_sql_client::error::SqlError;
+use pgherd_types::err;
 use std::collections::BTreeMap;
 use std::path::Path;
 use std::time::Duration;
@@ -88,7 +89,7 @@ pub(crate) async fn monitoring_row(
     let rows = session.rows(&text, STATEMENT_TIMEOUT).await?;
     rows.into_iter()
         .next()
-        .ok_or_else(|| SqlError::Unreachable("the monitoring query returned no row".to_owned()))
+        .ok_or_else(|| SqlError::Unreachable(err!("the monitoring query returned no row")))
 }
 
 /// A session for short statements on this node's server. If the server refuses a new connection,

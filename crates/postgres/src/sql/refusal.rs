@@ -3,11 +3,15 @@
 
 use crate::settings::options::PostgresOptions;
 use pgherd_sql_client::error::SqlError;
+use pgherd_types::{Error, err};
 
 /// The text for the log, the member key and the events.
-pub(crate) fn message(error: &SqlError, options: &PostgresOptions) -> String {
+pub(crate) fn message(error: &SqlError, options: &PostgresOptions) -> Error {
     let help = help(error, options);
-    format!("PostgreSQL is running, but rejects pgherd's connections: {error}; hint: {help}")
+    err!(
+        "PostgreSQL is running, but rejects pgherd's connections: {error}",
+        hint = "{help}"
+    )
 }
 
 /// Whether the error is in SQLSTATE class 58 (system error) or XX (internal error). Unlike a full
@@ -61,14 +65,19 @@ mod tests {
             message: "no".to_owned(),
         };
         assert_eq!(
-            message(&error("53300"), &options),
+            message(&error("53300"), &options).to_string(),
             "PostgreSQL is running, but rejects pgherd's connections: no (53300); hint: close \
              some connections, or raise max_connections and max_wal_senders"
         );
-        assert!(message(&error("3D000"), &options).contains("postgresql.database"));
+        assert!(
+            message(&error("3D000"), &options)
+                .to_string()
+                .contains("postgresql.database")
+        );
         let unreachable = message(&SqlError::Unreachable("no socket".into()), &options);
         assert!(
-            unreachable.contains("no socket") && unreachable.contains("postgresql.listen"),
+            unreachable.to_string().contains("no socket")
+                && unreachable.to_string().contains("postgresql.listen"),
             "{unreachable}"
         );
     }

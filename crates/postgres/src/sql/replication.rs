@@ -8,7 +8,7 @@ use crate::server::session::{STATEMENT_TIMEOUT, login, own_replication_address};
 use pgherd_sql_client::connection::{Address, CONNECT_TIMEOUT, Connected, Driver, connect};
 use pgherd_sql_client::error::{SqlError, within};
 use pgherd_sql_client::startup::Walsender;
-use pgherd_types::{Lsn, ServerWal, SystemId, Timeline};
+use pgherd_types::{Lsn, ServerWal, SystemId, Timeline, err};
 use std::time::Duration;
 use tokio_postgres::{Client, SimpleQueryMessage};
 
@@ -78,7 +78,7 @@ impl Replication {
         let messages = tokio::select! {
             response = query => response?,
             ended = self.driver => {
-                return Err(SqlError::Unreachable(format!("replication connection closed: {ended:?}")));
+                return Err(SqlError::Unreachable(err!("replication connection closed: {ended:?}")));
             }
         };
         let identified = |message: &SimpleQueryMessage| match message {
@@ -118,7 +118,7 @@ pub async fn wal_of(
             flushed: identified.position?,
         })
     };
-    wal().ok_or_else(|| SqlError::Unreachable("invalid response to IDENTIFY_SYSTEM".to_owned()))
+    wal().ok_or_else(|| SqlError::Unreachable(err!("invalid response to IDENTIFY_SYSTEM")))
 }
 
 fn failed(error: tokio_postgres::Error) -> SqlError {

@@ -3,6 +3,7 @@
 
 use crate::server::session::{STATEMENT_TIMEOUT, Session, literal};
 use pgherd_sql_client::error::SqlError;
+use pgherd_types::err;
 use serde::Deserialize;
 
 /// A rule that has an error but also a type, such as `hostssl` without TLS, does not prevent a start.
@@ -90,5 +91,5 @@ pub(crate) async fn read(
     let text = rows.first().and_then(|row| row.get(0)).unwrap_or_default();
     // The parser's error could quote a hash.
     serde_json::from_str(text)
-        .map_err(|_| SqlError::Unreachable("could not parse the result of a query".to_owned()))
+        .map_err(|_| SqlError::Unreachable(err!("could not parse the result of a query")))
 }

@@ -18,7 +18,7 @@ use crate::server::control_data::major_version;
 use crate::server::scripts::{ScriptEnd, run_script};
 use crate::server::{Postgres, files};
 use pgherd_state_file::names;
-use pgherd_types::{Converted, ShutdownCheckpoint, Stage, SystemId, Timeline};
+use pgherd_types::{Converted, ShutdownCheckpoint, Stage, SystemId, Timeline, bail};
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Duration;
@@ -184,10 +184,10 @@ fn run_after_upgrade(
     let may_continue = || control.check_cancelled().is_ok();
     match run_script(&options, &command, |_| {}, SCRIPT_TIMEOUT, may_continue) {
         ScriptEnd::Exited(0) => Ok(()),
-        end => Err(OperationError::failed(format!(
+        end => bail!(
             "the after_upgrade script {} {end}; the WAL archive stays suspended, and the script is retried",
             command[0]
-        ))),
+        ),
     }
 }
 
@@ -200,12 +200,13 @@ fn require_separate(server: &Postgres, marker: &Marker, control: &OperationContr
     create_dir(server, &work_dir(server), 0o700)?;
     let log = work_dir(server).join("restore_command.log");
     match foreign_segment(server, marker, command, &log, control)? {
-        Some(segment) => Err(OperationError::failed(format!(
+        Some(segment) => bail!(
             "the archive still contains WAL of another major version or upgrade attempt \
-             (restore_command returns {segment}), so it stays suspended; hint: make \
-             postgresql.after_upgrade select a separate location for PostgreSQL {}; it is retried",
+             (restore_command returns {segment}), so it stays suspended",
+            hint = "make postgresql.after_upgrade select a separate location for PostgreSQL {}; it \
+                    is retried",
             marker.to
-        ))),
+        ),
         None => Ok(()),
     }
 }

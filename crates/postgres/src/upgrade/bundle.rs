@@ -6,11 +6,12 @@
 
 use super::places::{Places, work_dir};
 use super::record::Record;
-use crate::process::error::{OperationError, Outcome, Tried};
+use crate::process::error::{Outcome, Tried};
 use crate::server::entries::Entry;
 use crate::server::state_dir::write_private;
 use crate::server::{Postgres, files};
 use crate::settings::options::PostgresOptions;
+use pgherd_types::bail;
 use ring::{digest, hmac};
 use serde::{Deserialize, Serialize};
 use std::collections::{BTreeSet, HashMap};
@@ -205,10 +206,7 @@ fn tree(places: &Places, dir: &Path, version: u32) -> Outcome<Vec<(PathBuf, Meta
     let mut found = Vec::new();
     while let Some(path) = pending.pop() {
         let Some(metadata) = files::metadata(&dir.join(&path))? else {
-            return Err(OperationError::failed(format!(
-                "{} has disappeared",
-                dir.join(path).display()
-            )));
+            bail!("{} has disappeared", dir.join(path).display());
         };
         let is_listed =
             path != Path::new("pg_tblspc") && !EMPTIED.iter().any(|it| path == Path::new(it));

@@ -1,10 +1,11 @@
 //! What an upgrade needs to know about the running server, and the obstacles that queries reveal.
 
-use crate::process::error::{OperationError, Outcome, Tried};
+use crate::process::error::{Outcome, Tried};
 use crate::server::Postgres;
 use crate::server::session::{Session, own_address};
 use crate::settings::libraries::library_names;
 use pgherd_sql_client::error::SqlError;
+use pgherd_types::err;
 use serde::Deserialize;
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -284,8 +285,5 @@ pub(super) async fn query<T: serde::de::DeserializeOwned>(
     let session = connect(server, database, TIMEOUT).await.tried(what)?;
     let rows = session.rows(statement, TIMEOUT).await.tried(what)?;
     let text = rows.first().and_then(|row| row.get(0));
-    serde_json::from_str(
-        text.ok_or_else(|| OperationError::failed("a catalog query returned no row"))?,
-    )
-    .tried(what)
+    serde_json::from_str(text.ok_or_else(|| err!("a catalog query returned no row"))?).tried(what)
 }

@@ -8,10 +8,10 @@ use super::tools::Tools;
 use super::{bundle, cleanup, layout, losses, output_plugins, rehearsal, subscriptions};
 use crate::config_files::{auto_conf, debian};
 use crate::process::control::OperationControl;
-use crate::process::error::{OperationError, Outcome};
+use crate::process::error::Outcome;
 use crate::repository::version::require_support;
 use crate::server::Postgres;
-use pgherd_types::Stage;
+use pgherd_types::{Error, Stage, bail, err};
 
 #[derive(Clone, Copy)]
 pub(super) struct Scope {
@@ -24,7 +24,7 @@ pub(super) async fn run(
     server: &Postgres,
     id: u64,
     scope: Scope,
-    download_error: Option<String>,
+    download_error: Option<Error>,
     control: &OperationControl,
 ) -> Outcome<()> {
     let from = Record::begin(server, id, scope.to)?.summary.from;
@@ -46,9 +46,7 @@ pub(super) async fn run(
 async fn find(tools: &Tools<'_>, from: u32, scope: Scope, findings: &mut Findings) -> Outcome<()> {
     let (server, to) = (tools.server, scope.to);
     if to <= from {
-        return Err(OperationError::failed(format!(
-            "PostgreSQL {from} is running, so it cannot be upgraded to {to}"
-        )));
+        bail!("PostgreSQL {from} is running, so it cannot be upgraded to {to}");
     }
     let (places, catalog) = (Places::of(server)?, Catalog::read(server).await?);
     create_dir(server, &places.work, 0o700)?;
@@ -71,9 +69,10 @@ async fn find(tools: &Tools<'_>, from: u32, scope: Scope, findings: &mut Finding
         binaries(server, version)?;
     }
     let Some(install_user) = catalog.install_user.clone() else {
-        return Err(OperationError::failed(
-            "the bootstrap superuser cannot log in, which pg_upgrade requires; hint: grant it LOGIN",
-        ));
+        bail!(
+            "the bootstrap superuser cannot log in, which pg_upgrade requires",
+            hint = "grant it LOGIN"
+        );
     };
     let allowed_plugins = match scope.is_leader {
         true => output_plugins::check(server, &catalog, (from, to), findings)?,
@@ -97,12 +96,12 @@ fn of_member(server: &Postgres, catalog: &Catalog, findings: &mut Findings) {
     let options = server.current();
     findings.refuse_if(
         bundle::key(&options).is_none(),
-        "postgresql.authentication.replication.password is not set; hint: set the same value on every member, because it protects the transfer of the new catalog",
+        err!("postgresql.authentication.replication.password is not set", hint = "set the same value on every member, because it protects the transfer of the new catalog"),
     );
     let has_archive = catalog.uses_archive();
     findings.refuse_if(
         has_archive && options.after_upgrade.is_empty() && options.backup.is_none(),
-        "a WAL archive is in use, but postgresql.after_upgrade is not set; hint: set it to a script that prepares the archive for the new cluster, for example with pgbackrest stanza-upgrade",
+        err!("a WAL archive is in use, but postgresql.after_upgrade is not set", hint = "set it to a script that prepares the archive for the new cluster, for example with pgbackrest stanza-upgrade"),
     );
     // A name without a directory is looked up when the script runs.
     if let Some(script) = options
@@ -112,52 +111,69 @@ fn of_member(server: &Postgres, catalog: &Catalog, findings: &mut Findings) {
     {
         findings.refuse_if(
             rustix::fs::access(script.as_str(), rustix::fs::Access::EXEC_OK).is_err(),
-            format!("the after_upgrade script {script} cannot be run; hint: install it, and make it executable"),
+            err!(
+                "the after_upgrade script {script} cannot be run",
+                hint = "install it, and make it executable"
+            ),
         );
     }
     let archiving = ["archive_command", "archive_library"];
     findings.refuse_if(
         archiving.iter().all(|it| !matches!(catalog.setting(it), "" | "(disabled)")),
-        "both archive_command and archive_library are set, and PostgreSQL 16 and later then archive nothing; hint: remove archive_command, which has no effect",
+        err!("both archive_command and archive_library are set, and PostgreSQL 16 and later then archive nothing", hint = "remove archive_command, which has no effect"),
     );
     for name in archiving {
         findings.refuse_if(
             has_archive && auto_conf::sets(&options.data_dir, name),
-            format!("{name} was set with ALTER SYSTEM, so it would override a new value for the new version; hint: move it to postgresql.parameters"),
+            err!("{name} was set with ALTER SYSTEM, so it would override a new value for the new version", hint = "move it to postgresql.parameters"),
         );
     }
     findings.refuse_if(
         !matches!(catalog.setting("recovery_min_apply_delay"), "" | "0"),
-        "recovery_min_apply_delay is set; hint: remove it for the upgrade",
+        err!(
+            "recovery_min_apply_delay is set",
+            hint = "remove it for the upgrade"
+        ),
     );
 }
 
 fn of_primary(catalog: &Catalog, (from, to): (u32, u32), findings: &mut Findings) {
     findings.refuse_if(
         from < 18 && to >= 18 && !catalog.nullable_children.is_empty(),
-        format!(
-            "inherited columns lack the NOT NULL of their parent, which PostgreSQL {to} requires: {}; hint: run ALTER TABLE ... SET NOT NULL",
-            listed(&catalog.nullable_children)
+        err!(
+            "inherited columns lack the NOT NULL of their parent, which PostgreSQL {to} requires: {}",
+            listed(&catalog.nullable_children),
+            hint = "run ALTER TABLE ... SET NOT NULL"
         ),
     );
     findings.refuse_if(
         !catalog.catalog_functions.is_empty(),
-        format!(
-            "pg_upgrade would omit user-defined functions in pg_catalog: {}; hint: run ALTER FUNCTION ... SET SCHEMA",
-            listed(&catalog.catalog_functions)
+        err!(
+            "pg_upgrade would omit user-defined functions in pg_catalog: {}",
+            listed(&catalog.catalog_functions),
+            hint = "run ALTER FUNCTION ... SET SCHEMA"
         ),
     );
     let archives = catalog.setting("archive_mode") != "off";
     findings.refuse_if(
         catalog.prepared_transactions > 0,
-        "there are prepared transactions; hint: commit or roll back those in pg_prepared_xacts",
+        err!(
+            "there are prepared transactions",
+            hint = "commit or roll back those in pg_prepared_xacts"
+        ),
     );
     findings.refuse_if(
         archives && catalog.archiver_fails,
-        "WAL archiving is failing, and the old WAL would be removed; hint: see pg_stat_archiver",
+        err!(
+            "WAL archiving is failing, and the old WAL would be removed",
+            hint = "see pg_stat_archiver"
+        ),
     );
     for name in &catalog.closed_databases {
-        findings.errors.push(format!("pg_upgrade requires that every database except template0 accepts connections; hint: alter or drop {name}"));
+        findings.errors.push(err!(
+            "pg_upgrade requires that every database except template0 accepts connections",
+            hint = "alter or drop {name}"
+        ));
     }
 }
 
@@ -169,10 +185,11 @@ fn binaries(server: &Postgres, version: u32) -> Outcome<()> {
     let place = options
         .bin_dir_for(version)
         .map(|dir| format!(" in {}", dir.display()));
-    Err(OperationError::failed(format!(
-        "PostgreSQL {version} is not installed{}; hint: install it, or set postgresql.bin_dir_template",
-        place.unwrap_or_default()
-    )))
+    bail!(
+        "PostgreSQL {version} is not installed{}",
+        place.unwrap_or_default(),
+        hint = "install it, or set postgresql.bin_dir_template"
+    )
 }
 
 /// Creates the new cluster now, so that clients do not wait for `initdb`.

@@ -1,6 +1,7 @@
 //! The results of the check, and their size limits.
 
 use crate::process::error::{OperationError, Outcome};
+use pgherd_types::{Error, err};
 
 /// The findings are published in the member key, which has a limited size.
 pub(super) const ERROR_BYTES_MAX: usize = 3500;
@@ -10,8 +11,8 @@ const NAMES_MAX: usize = 8;
 
 #[derive(Default)]
 pub(super) struct Findings {
-    pub errors: Vec<String>,
-    pub notes: Vec<String>,
+    pub errors: Vec<Error>,
+    pub notes: Vec<Error>,
     pub estimate_ms: Option<u64>,
 }
 
@@ -27,7 +28,7 @@ impl Findings {
         }
     }
 
-    pub fn refuse_if(&mut self, condition: bool, obstacle: impl Into<String>) {
+    pub fn refuse_if(&mut self, condition: bool, obstacle: impl Into<Error>) {
         self.errors.extend(condition.then(|| obstacle.into()));
     }
 }
@@ -43,21 +44,22 @@ pub(super) fn listed(names: &[String]) -> String {
 }
 
 /// The first findings that fit in `limit` bytes, and a count of the others.
-pub(super) fn shortened(findings: Vec<String>, limit: usize) -> Vec<String> {
+pub(super) fn shortened(findings: Vec<Error>, limit: usize) -> Vec<Error> {
     let (total, mut remaining) = (findings.len(), limit);
     let mut kept = Vec::new();
-    for mut finding in findings {
+    for mut finding in findings.iter().map(Error::to_string) {
         let end = (0..=limit / 2).rfind(|end| finding.is_char_boundary(*end));
         finding.truncate(end.unwrap_or(0));
         let Some(rest) = remaining.checked_sub(finding.len()) else {
-            kept.push(format!(
-                "{} more findings are not shown; hint: see the agent's log",
-                total - kept.len()
+            kept.push(err!(
+                "{} more findings are not shown",
+                total - kept.len(),
+                hint = "see the agent's log"
             ));
             break;
         };
         remaining = rest;
-        kept.push(finding);
+        kept.push(Error::from_wire(finding));
     }
     kept
 }
@@ -65,12 +67,16 @@ pub(super) fn shortened(findings: Vec<String>, limit: usize) -> Vec<String> {
 #[cfg(test)]
 mod tests {
     use super::shortened;
+    use pgherd_types::Error;
 
     #[test]
     fn findings_beyond_the_limit_are_counted() {
-        let findings = vec!["é".repeat(40), "b".repeat(40), "c".repeat(40), "d".into()];
+        let findings = ["é".repeat(40), "b".repeat(40), "c".repeat(40), "d".into()];
         assert_eq!(
-            shortened(findings, 102),
+            shortened(findings.map(Error::from).into(), 102)
+                .iter()
+                .map(ToString::to_string)
+                .collect::<Vec<_>>(),
             [
                 "é".repeat(25),
                 "b".repeat(40),

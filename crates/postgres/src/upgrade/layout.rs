@@ -9,6 +9,7 @@ use crate::data_dir::{mounts, own_files};
 use crate::process::error::{OperationError, Outcome, Tried};
 use crate::server::{Postgres, files};
 use crate::settings::paths::is_writable;
+use pgherd_types::err;
 use std::fs;
 use std::path::{Path, PathBuf};
 
@@ -26,7 +27,7 @@ pub(super) fn check(
     let (from, to) = (record.summary.from, record.summary.to);
     let occupied = places.version_dirs(to)?.into_iter();
     for dir in occupied.chain(cleanup::is_occupied(server, places)?.then(|| places.new.clone())) {
-        findings.errors.push(already_exists(&dir).to_string());
+        findings.errors.push(already_exists(&dir).into());
     }
     findings.check(mounts::require_none(server))?;
     foreign_files(places, findings)?;
@@ -58,7 +59,7 @@ pub(super) fn check(
         .chain(tablespaces)
         .filter(|it| names_version(it, from))
     {
-        findings.notes.push(format!(
+        findings.notes.push(err!(
             "the path {} contains the old version, but stays in use; do not remove it after the upgrade",
             path.display()
         ));
@@ -70,9 +71,10 @@ pub(super) fn check(
 }
 
 pub(super) fn already_exists(dir: &Path) -> OperationError {
-    OperationError::failed(format!(
-        "{} already exists; hint: rename it, or remove it if no cluster uses it",
-        dir.display()
+    OperationError::Failed(err!(
+        "{} already exists",
+        dir.display(),
+        hint = "rename it, or remove it if no cluster uses it"
     ))
 }
 
@@ -80,16 +82,17 @@ fn foreign_files(places: &Places, findings: &mut Findings) -> Outcome<()> {
     let found = own_files::foreign_files(&places.old)?.into_iter();
     let (links, others): (Vec<_>, Vec<_>) = found.partition(|(_, kind)| kind.is_symlink());
     for (link, _) in links {
-        findings.errors.push(format!(
-            "{} is a symbolic link, which the new data directory would lack; hint: replace it with its target, or use a tablespace",
-            places.old.join(link).display()
+        findings.errors.push(err!(
+            "{} is a symbolic link, which the new data directory would lack",
+            places.old.join(link).display(),
+            hint = "replace it with its target, or use a tablespace"
         ));
     }
     let names: Vec<_> = others
         .iter()
         .map(|(path, _)| path.display().to_string())
         .collect();
-    findings.notes.extend((!names.is_empty()).then(|| format!(
+    findings.notes.extend((!names.is_empty()).then(|| err!(
         "files in PostgreSQL's own directories are not upgraded, and stay in a directory that the agent's log will name: {}",
         listed(&names)
     )));
@@ -109,12 +112,16 @@ fn externals(places: &Places, findings: &mut Findings) -> Outcome<()> {
     let entries = files::entries(&places.old.join("pg_tblspc"))?;
     findings.refuse_if(
         entries.iter().any(|it| !it.path().is_symlink()) || targets().any(is_inside),
-        "a tablespace or the target of pg_wal is inside the data directory; hint: move it elsewhere",
+        err!(
+            "a tablespace or the target of pg_wal is inside the data directory",
+            hint = "move it elsewhere"
+        ),
     );
     for target in targets().filter(|it| !is_writable(it)) {
-        findings.errors.push(format!(
-            "{} is not writable; hint: change its owner or mode",
-            target.display()
+        findings.errors.push(err!(
+            "{} is not writable",
+            target.display(),
+            hint = "change its owner or mode"
         ));
     }
     Ok(())

@@ -8,10 +8,10 @@ use crate::config_files::{debian, set_standby_signal};
 use crate::data_dir::removal::remove_entry;
 use crate::data_dir::{flush, mounts};
 use crate::process::control::OperationControl;
-use crate::process::error::{OperationError, Outcome, Tried};
+use crate::process::error::{Outcome, Tried};
 use crate::server::state_dir::set_owner;
 use crate::server::{Postgres, files};
-use pgherd_types::{Converted, ShutdownCheckpoint, Stage};
+use pgherd_types::{Converted, ShutdownCheckpoint, Stage, bail, err};
 use std::fs::{self, File};
 use std::io::{self, BufReader};
 use std::os::unix::fs::{OpenOptionsExt, symlink};
@@ -26,14 +26,10 @@ pub(super) fn run(
 ) -> Outcome<()> {
     let places = Places::of(server)?;
     if switch::shutdown_checkpoint(server, &places.old)? != Some(shutdown) {
-        return Err(OperationError::failed(
-            "this standby has not stopped at the primary's shutdown checkpoint",
-        ));
+        bail!("this standby has not stopped at the primary's shutdown checkpoint");
     }
     if bundle::checksum(server)? != (converted.bundle_bytes, converted.bundle_sha256.clone()) {
-        return Err(OperationError::failed(
-            "the bundle from the primary has the wrong checksum",
-        ));
+        bail!("the bundle from the primary has the wrong checksum");
     }
     // This member may have been down during the check, or may have only suspended its archive since.
     let known = Record::read(server)?.summary;
@@ -117,10 +113,10 @@ fn within(dir: &Path, relative: &Path) -> Outcome<PathBuf> {
         .all(|it| matches!(it, Component::Normal(_)))
     {
         true => Ok(dir.join(relative)),
-        false => Err(OperationError::failed(format!(
+        false => bail!(
             "the bundle contains the invalid path {}",
             relative.display()
-        ))),
+        ),
     }
 }
 
@@ -134,10 +130,12 @@ fn link_file(places: &Places, file: &Linked) -> Outcome<()> {
     let name = file.old.file_name().unwrap_or_default().to_string_lossy();
     let is_map = name.contains("_fsm") || name.contains("_vm");
     let mismatch = |what| {
-        Err(OperationError::failed(format!(
-            "{} {what}; hint: reinitialize this member",
-            old.display()
-        )))
+        Err(err!(
+            "{} {what}",
+            old.display(),
+            hint = "reinitialize this member"
+        )
+        .into())
     };
     match files::metadata(&old)? {
         // A truncation leaves empty segments behind.

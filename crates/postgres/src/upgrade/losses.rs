@@ -5,6 +5,7 @@ use super::check::Scope;
 use super::findings::{Findings, listed};
 use crate::server::Postgres;
 use crate::server::session::literal;
+use pgherd_types::err;
 
 /// From this version on, `pg_upgrade` preserves logical slots and the state of subscriptions.
 pub(super) const LOGICAL_STATE_SINCE: u32 = 17;
@@ -27,17 +28,26 @@ pub(super) fn of_replication(
         .iter()
         .filter(|_| scope.is_leader && !is_preserved)
     {
-        findings.errors.push(format!("subscription {name} would lose its state; hint: drop it, and create it again after the upgrade"));
+        findings.errors.push(err!(
+            "subscription {name} would lose its state",
+            hint = "drop it, and create it again after the upgrade"
+        ));
     }
     for slot in &catalog.slots {
         let name = &slot.name;
         let is_recreated = slot.synced || server.managed_slots.has(name);
         if slot.plugin.is_none() {
             findings.notes.extend((!is_recreated).then(|| {
-                format!("physical slot {name} will be lost; create it again after the upgrade")
+                err!("physical slot {name} will be lost; create it again after the upgrade")
             }));
         } else if is_preserved {
-            findings.refuse_if(!slot.active, format!("logical slot {name} has no consumer to read it to the end; hint: start the consumer, or drop the slot"));
+            findings.refuse_if(
+                !slot.active,
+                err!(
+                    "logical slot {name} has no consumer to read it to the end",
+                    hint = "start the consumer, or drop the slot"
+                ),
+            );
         } else if scope.is_leader || !is_recreated {
             let origin = if scope.is_leader {
                 format!("from PostgreSQL {from}")
@@ -45,13 +55,18 @@ pub(super) fn of_replication(
                 "on a standby".to_owned()
             };
             match scope.drop_slots {
-                true => findings.notes.push(format!("logical slot {name} will be lost, and its consumer must be synchronized again")),
-                false => findings.errors.push(format!("logical slot {name} cannot be upgraded {origin}; hint: drop it, or use --drop-slots")),
+                true => findings.notes.push(err!(
+                    "logical slot {name} will be lost, and its consumer must be synchronized again"
+                )),
+                false => findings.errors.push(err!(
+                    "logical slot {name} cannot be upgraded {origin}",
+                    hint = "drop it, or use --drop-slots"
+                )),
             }
         }
     }
     if scope.is_leader && !catalog.origins.is_empty() {
-        findings.notes.push(format!(
+        findings.notes.push(err!(
             "these replication origins and their positions will be lost: {}",
             listed(&catalog.origins)
         ));
@@ -61,20 +76,19 @@ pub(super) fn of_replication(
 /// The same on every member, so only the primary reports it.
 pub(super) fn of_cluster(catalog: &Catalog, (from, to): (u32, u32), findings: &mut Findings) {
     if catalog.setting("archive_mode") != "off" {
-        findings.notes.push("take a new base backup after the upgrade; older backups and WAL cannot restore the new version".to_owned());
+        findings.notes.push(err!("take a new base backup after the upgrade; older backups and WAL cannot restore the new version"));
     }
-    findings.notes.push(
+    findings.notes.push(err!(
         "the cumulative statistics, including those of pg_stat_statements, will be reset"
-            .to_owned(),
-    );
+    ));
     if catalog.setting("track_commit_timestamp") == "on" {
-        findings
-            .notes
-            .push("the commit timestamps of earlier transactions will be lost".to_owned());
+        findings.notes.push(err!(
+            "the commit timestamps of earlier transactions will be lost"
+        ));
     }
     let indexes = &catalog.text_search_indexes;
     if (from + 1..=to).contains(&TEXT_SEARCH_PROVIDER_SINCE) && !indexes.is_empty() {
-        findings.notes.push(format!(
+        findings.notes.push(err!(
             "PostgreSQL {to} applies the database's collation provider to text search; run REINDEX after the upgrade for {}",
             listed(indexes)
         ));
@@ -104,9 +118,9 @@ pub(super) fn of_collations(collations: &[Collation], output: &str, findings: &m
             collation.locale
         );
         match line.map(|it| it.trim_matches([' ', '|'])) {
-            None => findings.errors.push(format!("the new version does not support {name}; hint: install the locale, or a build that supports its provider")),
+            None => findings.errors.push(err!("the new version does not support {name}", hint = "install the locale, or a build that supports its provider")),
             Some(new) if new.is_empty() || new == collation.version => {}
-            Some(new) => findings.notes.push(format!(
+            Some(new) => findings.notes.push(err!(
                 "{name} changes from version {} to {new}, so queries can return wrong results until REINDEX has run for {}",
                 collation.version,
                 listed(&collation.indexes)
@@ -130,7 +144,9 @@ mod tests {
         let output = " version of collation 0: | 153.128\n version of collation 1: | 153.120\n";
         let mut findings = Findings::default();
         of_collations(&collations, output, &mut findings);
-        assert!(matches!(&findings.notes[..], [it] if it.ends_with("for shop.public.de_idx")));
-        assert!(matches!(&findings.errors[..], [it] if it.contains("icu locale xx")));
+        assert!(
+            matches!(&findings.notes[..], [it] if it.to_string().ends_with("for shop.public.de_idx"))
+        );
+        assert!(matches!(&findings.errors[..], [it] if it.to_string().contains("icu locale xx")));
     }
 }

@@ -7,6 +7,7 @@ use super::losses::LOGICAL_STATE_SINCE;
 use crate::process::error::Outcome;
 use crate::server::Postgres;
 use crate::settings::libraries::{ALLOWED_PLUGINS, library_names};
+use pgherd_types::err;
 use std::process::Command;
 use std::time::Duration;
 
@@ -35,9 +36,10 @@ pub(super) fn check(
         let Some(plugin) = &slot.plugin else { continue };
         findings.refuse_if(
             !library_names(&allowed).any(|name| name == plugin),
-            format!(
-                "logical slot {} uses the output plugin {plugin}, which PostgreSQL {to} would not allow; hint: add it to {ALLOWED_PLUGINS} in postgresql.parameters",
-                slot.name
+            err!(
+                "logical slot {} uses the output plugin {plugin}, which PostgreSQL {to} would not allow",
+                slot.name,
+                hint = "add it to {ALLOWED_PLUGINS} in postgresql.parameters"
             ),
         );
     }

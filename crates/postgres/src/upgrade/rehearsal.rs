@@ -18,7 +18,7 @@ use crate::server::session::literal;
 use crate::server::session_defaults::{as_options, of_tools};
 use pgherd_clock::Stopwatch;
 use pgherd_postmaster::Killer;
-use pgherd_types::millis;
+use pgherd_types::{bail, err, millis};
 use std::path::Path;
 
 /// Stopping, linking on the standbys, and starting.
@@ -78,8 +78,9 @@ pub(super) fn run(
     let (loading, versions) = output.split_once(LOADED).unwrap_or((&output, ""));
     losses::of_collations(&catalog.collations, versions, findings);
     findings.errors.extend(errors_in(loading).map(|it| {
-        format!(
-            "PostgreSQL {to} lacks a library: {it}; hint: install the extension for that version"
+        err!(
+            "PostgreSQL {to} lacks a library: {it}",
+            hint = "install the extension for that version"
         )
     }));
     findings.check(trial_start::run(tools, places, &record, &tried))?;
@@ -94,7 +95,7 @@ pub(super) fn run(
     let existing_role = format!("role \"{}\" already exists", record.install_user);
     let output = run_psql(tools, &record, from, &old, "", &[schema])?.stderr;
     if let Some(error) = errors_in(&output).find(|it| !it.contains(&existing_role)) {
-        findings.notes.push(format!(
+        findings.notes.push(err!(
             "the rehearsal did not cover the whole schema: {error}"
         ));
     }
@@ -102,8 +103,10 @@ pub(super) fn run(
     let upgraded = tools
         .pg_upgrade(&record, &old, &new)
         .map_err(|error| match error {
-            OperationError::Failed(cause) => OperationError::failed(format!(
-                "the rehearsal failed: {cause}; hint: {}",
+            OperationError::Failed(cause) => OperationError::Failed(err!(
+                "the rehearsal failed",
+                source = cause,
+                hint = "{}",
                 schema_hint(to)
             )),
             other => other,
@@ -117,10 +120,9 @@ pub(super) fn run(
         remove_plainly(&tried)?;
     }
     if places.work.join("update_extensions.sql").exists() {
-        findings.notes.push(
+        findings.notes.push(err!(
             "extensions have newer versions; run ALTER EXTENSION ... UPDATE after the upgrade"
-                .to_owned(),
-        );
+        ));
     }
     Ok(())
 }
@@ -164,10 +166,11 @@ fn restore_like_pg_upgrade(tools: &Tools<'_>, record: &Record, dir: &Path) -> Ou
         }
         false => schema_hint(to),
     };
-    Err(OperationError::failed(format!(
-        "pg_upgrade would fail to restore the schema: {error}{}; hint: {hint}",
-        context.unwrap_or_default()
-    )))
+    bail!(
+        "pg_upgrade would fail to restore the schema: {error}{}",
+        context.unwrap_or_default(),
+        hint = "{hint}"
+    )
 }
 
 /// A minor release can add to the schema what earlier releases of a later major version reject.

@@ -10,6 +10,7 @@ use crate::process::control::OperationControl;
 use crate::process::error::{OperationError, Outcome, Tried};
 use crate::server::Postgres;
 use pgherd_sql_client::error::SqlError;
+use pgherd_types::{Error, err};
 use std::time::Duration;
 
 /// From this version on, `pg_upgrade` keeps the column statistics, which the first stages of
@@ -28,8 +29,10 @@ pub(super) async fn collect(server: &Postgres, control: &OperationControl) -> Ou
     let record = Record::read(server)?;
     let failures = match analyze(server, record.summary.to, control).await {
         Err(OperationError::Failed(cause)) if record.statistics_attempts >= ATTEMPTS_MAX => {
-            vec![format!(
-                "could not collect statistics: {cause}; hint: run vacuumdb --all --analyze-only"
+            vec![err!(
+                "could not collect statistics",
+                source = cause,
+                hint = "run vacuumdb --all --analyze-only"
             )]
         }
         result => result?,
@@ -48,7 +51,7 @@ async fn analyze(
     server: &Postgres,
     version: u32,
     control: &OperationControl,
-) -> Outcome<Vec<String>> {
+) -> Outcome<Vec<Error>> {
     let mode = match version >= KEPT_SINCE {
         true => "--analyze-only",
         false => "--analyze-in-stages",
@@ -73,8 +76,9 @@ async fn analyze(
     for database in databases {
         match analyze_tables(server, &database, &mut failures).await {
             Err(cause) if is_permanent(&cause) => {
-                failures.push(format!(
-                    "could not analyze the database {database}: {cause}"
+                failures.push(err!(
+                    "could not analyze the database {database}",
+                    source = cause
                 ));
             }
             result => result.tried(|| format!("analyze the database {database}"))?,
@@ -86,7 +90,7 @@ async fn analyze(
 async fn analyze_tables(
     server: &Postgres,
     database: &str,
-    failures: &mut Vec<String>,
+    failures: &mut Vec<Error>,
 ) -> Result<(), SqlError> {
     let session = catalog::connect(server, database, TABLE_TIMEOUT).await?;
     let (name, value) = LOCK_TIMEOUT.split_once('=').unwrap_or_default();
@@ -95,9 +99,14 @@ async fn analyze_tables(
         .await?;
     // The output of `regclass` is quoted and qualified.
     for table in rows.iter().filter_map(|row| row.get(0)) {
-        match session.rows(&format!("ANALYZE {table}"), TABLE_TIMEOUT).await {
-            Err(cause) if is_permanent(&cause) => failures.push(format!(
-                "could not analyze {table} in the database {database}: {cause}; hint: correct the cause, and run ANALYZE"
+        match session
+            .rows(&format!("ANALYZE {table}"), TABLE_TIMEOUT)
+            .await
+        {
+            Err(cause) if is_permanent(&cause) => failures.push(err!(
+                "could not analyze {table} in the database {database}",
+                source = cause,
+                hint = "correct the cause, and run ANALYZE"
             )),
             result => drop(result?),
         }

@@ -5,6 +5,7 @@ use super::check::Scope;
 use super::findings::{Findings, listed};
 use super::losses::LOGICAL_STATE_SINCE;
 use crate::server::Postgres;
+use pgherd_types::err;
 
 pub(super) const ORIGIN_LIMIT: &str = "max_active_replication_origins";
 /// In earlier versions, `max_replication_slots` also limits the replication origins.
@@ -32,16 +33,18 @@ pub(super) fn check(
     let (count, limit) = (catalog.subscriptions.len(), origin_limit(server, catalog));
     findings.refuse_if(
         count > limit,
-        format!(
-            "there are {count} subscriptions, but {ORIGIN_LIMIT} would be {limit} on PostgreSQL {}; hint: set it in postgresql.parameters to {count} plus a reserve for table synchronization",
-            scope.to
+        err!(
+            "there are {count} subscriptions, but {ORIGIN_LIMIT} would be {limit} on PostgreSQL {}",
+            scope.to,
+            hint = "set it in postgresql.parameters to {count} plus a reserve for table synchronization"
         ),
     );
     findings.refuse_if(
         scope.is_leader && !catalog.unready_subscriptions.is_empty(),
-        format!(
-            "pg_upgrade rejects subscriptions that are synchronizing a table or have no replication origin: {}; hint: wait until pg_subscription_rel shows the state r, or drop the subscription",
-            listed(&catalog.unready_subscriptions)
+        err!(
+            "pg_upgrade rejects subscriptions that are synchronizing a table or have no replication origin: {}",
+            listed(&catalog.unready_subscriptions),
+            hint = "wait until pg_subscription_rel shows the state r, or drop the subscription"
         ),
     );
 }

@@ -9,10 +9,10 @@ use crate::data_dir::mounts;
 use crate::data_dir::outside::{self, externals};
 use crate::data_dir::replaced_data::{free_name, free_name_inside};
 use crate::data_dir::swap::{self, Part, Swap};
-use crate::process::error::{OperationError, Outcome};
+use crate::process::error::Outcome;
 use crate::server::Postgres;
 use crate::server::control_data::{ControlFile, major_version};
-use pgherd_types::{ShutdownCheckpoint, Stage};
+use pgherd_types::{ShutdownCheckpoint, Stage, bail};
 use std::path::Path;
 
 /// `None` if the server of this directory was not shut down cleanly.
@@ -22,9 +22,7 @@ pub(super) fn shutdown_checkpoint(
 ) -> Outcome<Option<ShutdownCheckpoint>> {
     let file = ControlFile::read_at(&server.current(), dir);
     let control = file.and_then(|it| it.control_data(dir, major_version(dir).unwrap_or(0)));
-    Ok(ShutdownCheckpoint::of(
-        &control.map_err(OperationError::Failed)?,
-    ))
+    Ok(ShutdownCheckpoint::of(&control?))
 }
 
 pub(super) fn run(server: &Postgres) -> Outcome<()> {
@@ -34,9 +32,10 @@ pub(super) fn run(server: &Postgres) -> Outcome<()> {
         if record.built_from.is_none()
             || shutdown_checkpoint(server, &places.old)? != record.built_from
         {
-            return Err(OperationError::failed(
-                "the old data directory has changed since the new one was built; hint: reinitialize this member",
-            ));
+            bail!(
+                "the old data directory has changed since the new one was built",
+                hint = "reinitialize this member"
+            );
         }
         mounts::require_none(server)?;
         server.suspend_archive()?;

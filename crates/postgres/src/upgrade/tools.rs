@@ -6,7 +6,7 @@ use super::subscriptions::{ORIGIN_LIMIT, ORIGIN_LIMIT_SINCE};
 use crate::config_files::tool_login::ToolLogin;
 use crate::config_files::{ARCHIVE_LIBRARY_SINCE, render};
 use crate::process::control::OperationControl;
-use crate::process::error::{OperationError, Outcome};
+use crate::process::error::Outcome;
 use crate::server::Postgres;
 use crate::server::control_data::major_version;
 use crate::server::programs::ProgramOutput;
@@ -16,7 +16,7 @@ use crate::server::state_dir::{private_temp_dir, write_private};
 use crate::settings::libraries::ALLOWED_PLUGINS;
 use pgherd_process::start_ticks;
 use pgherd_sql_client::connection::{Address, default_socket_directory};
-use pgherd_types::Upstream;
+use pgherd_types::{Error, Upstream, bail, err};
 use std::collections::BTreeMap;
 use std::fs;
 use std::path::{Path, PathBuf};
@@ -82,10 +82,7 @@ impl Tools<'_> {
         let output = self.run(version, tool, configure)?;
         match output.success {
             true => Ok(output),
-            false => Err(OperationError::failed(format!(
-                "{tool} of PostgreSQL {version} failed: {}",
-                output.quote()
-            ))),
+            false => bail!("{tool} of PostgreSQL {version} failed: {}", output.quote()),
         }
     }
 
@@ -132,7 +129,7 @@ impl Tools<'_> {
 
     /// Upgrades `old` to the empty cluster `new`, with hard links and without flushing. Returns the
     /// checks that ended with a warning.
-    pub fn pg_upgrade(&self, record: &Record, old: &Path, new: &Path) -> Outcome<Vec<String>> {
+    pub fn pg_upgrade(&self, record: &Record, old: &Path, new: &Path) -> Outcome<Vec<Error>> {
         let (from, to) = (record.summary.from, record.summary.to);
         let sandbox = Sandbox::new(self.server, &record.parameters)?;
         let bin_dir = |version| {
@@ -198,9 +195,10 @@ impl Tools<'_> {
                 .filter_map(|it| it.strip_suffix(" warning"));
             return Ok(checks
                 .map(|it| {
-                    format!(
-                        "pg_upgrade reports a warning for \"{}\"; hint: see the release notes",
-                        it.trim()
+                    err!(
+                        "pg_upgrade reports a warning for \"{}\"",
+                        it.trim(),
+                        hint = "see the release notes"
                     )
                 })
                 .collect());
@@ -215,10 +213,7 @@ impl Tools<'_> {
         summary.reverse();
         details.truncate(REPORTED_LINES_MAX);
         let summary: String = summary.join(" ").chars().take(400).collect();
-        Err(OperationError::failed(format!(
-            "pg_upgrade failed: {}; {summary}",
-            details.join("; ")
-        )))
+        bail!("pg_upgrade failed: {}; {summary}", details.join("; "))
     }
 }
 

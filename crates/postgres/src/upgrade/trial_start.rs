@@ -9,9 +9,10 @@ use crate::config_files::config_paths::ConfigPaths;
 use crate::config_files::parameter_check::READABLE_MESSAGES;
 use crate::config_files::settings_trial::reason_in;
 use crate::operations::shell;
-use crate::process::error::{OperationError, Outcome, Tried};
+use crate::process::error::{Outcome, Tried};
 use crate::server::state_dir::set_owner;
 use crate::server::{Postgres, files};
+use pgherd_types::{Error, bail};
 use std::fs;
 use std::os::unix::fs::{MetadataExt, symlink};
 use std::path::Path;
@@ -39,6 +40,7 @@ pub(super) fn run(tools: &Tools<'_>, places: &Places, record: &Record, dir: &Pat
     let sandbox = Sandbox::new(server, &record.parameters)?;
     let arguments = arguments(server, to, dir, sandbox.path());
     let options = shlex::try_join(arguments.iter().map(String::as_str))
+        .map_err(Error::new)
         .tried(|| "quote the options of postgres".to_owned())?;
     let output = tools.run(to, "pg_ctl", |command| {
         command.args(["start", "--silent", "--timeout=600", "--options", &options]);
@@ -47,10 +49,11 @@ pub(super) fn run(tools: &Tools<'_>, places: &Places, record: &Record, dir: &Pat
     if !output.success {
         let messages = output.stderr.split("pg_ctl: ").next().unwrap_or_default();
         let reason = Some(reason_in(messages)).filter(|it| !it.is_empty());
-        return Err(OperationError::failed(format!(
-            "PostgreSQL {to} does not start with this member's configuration: {}; hint: correct the configuration, or install a build with the missing feature",
-            reason.unwrap_or_else(|| output.quote())
-        )));
+        bail!(
+            "PostgreSQL {to} does not start with this member's configuration: {}",
+            reason.unwrap_or_else(|| output.quote()),
+            hint = "correct the configuration, or install a build with the missing feature"
+        );
     }
     let stopped = tools.require(to, "pg_ctl", |command| {
         command

@@ -263,13 +263,13 @@ async fn a_server_falls_back_to_the_last_working_parameters_and_reports_it() {
         apply(&it, &format!(r#"{bad},"work_mem":"7MB""#)).await;
         it.server.try_next_start();
         let reported = running(&it).await.refuses_restart.unwrap_or_default();
-        assert!(reported.contains(cause), "{bad}: {reported}");
+        assert!(reported.to_string().contains(cause), "{bad}: {reported}");
         // Even if the server is stopped, it starts again.
         restart_primary(&it).await;
         let seen = running(&it).await;
         assert!(
             seen.refuses_restart
-                .is_some_and(|reported| reported.contains(cause)),
+                .is_some_and(|reported| reported.to_string().contains(cause)),
             "{bad}"
         );
         assert_eq!(
@@ -412,7 +412,7 @@ async fn paused_replay_is_not_resumed_and_the_too_low_parameter_is_reported() {
     assert!(
         ["max_connections", "100", "120"]
             .iter()
-            .all(|part| cause.contains(part)),
+            .all(|part| cause.to_string().contains(part)),
         "{cause}"
     );
     reload_config(&b.server).await.unwrap();

@@ -61,7 +61,8 @@ async fn a_restart_is_refused_while_the_configuration_cannot_be_written() {
     a.server.try_next_start();
     let cause = a.server.refuses_next_start().unwrap_or_default();
     assert!(
-        cause.contains("could not write") && cause.contains("postgresql.conf"),
+        cause.to_string().contains("could not write")
+            && cause.to_string().contains("postgresql.conf"),
         "{cause}"
     );
     fs::remove_dir(&obstacle).unwrap();

@@ -74,7 +74,10 @@ async fn a_password_file_suffices_for_cloning_streaming_and_monitoring() {
         }
     })
     .await;
-    assert!(cause.contains("group or world access"), "{cause}");
+    assert!(
+        cause.to_string().contains("group or world access"),
+        "{cause}"
+    );
 }
 
 /// Parameter and value, for every session of the cluster.

@@ -45,13 +45,12 @@ async fn servers_that_reject_the_agent_are_observed_and_can_be_promoted() {
     [&a, &b].into_iter().for_each(forget_passwords);
 
     let (leader, follower) = (refusing(&a).await, refusing(&b).await);
-    assert!(
-        leader
-            .refuses
-            .as_ref()
-            .is_some_and(|cause| cause.contains("28P01")
-                && cause.contains("postgresql.authentication.superuser"))
-    );
+    assert!(leader.refuses.as_ref().is_some_and(|cause| {
+        cause.to_string().contains("28P01")
+            && cause
+                .to_string()
+                .contains("postgresql.authentication.superuser")
+    }));
     assert_eq!(
         (leader.in_recovery, leader.timeline, leader.position()),
         (false, Some(Timeline(1)), None)
@@ -103,7 +102,10 @@ async fn the_monitoring_connection_is_kept_while_new_ones_are_rejected() {
         .unwrap();
     let seen = running(&it).await;
     assert_eq!(StandbyNames::read(&seen.sync.names), names);
-    assert!(seen.refuses.is_some_and(|cause| cause.contains("28P01")));
+    assert!(
+        seen.refuses
+            .is_some_and(|cause| cause.to_string().contains("28P01"))
+    );
 }
 
 #[tokio::test]
@@ -171,10 +173,11 @@ async fn a_standby_recovers_its_password_file_and_reports_why_it_is_not_streamin
         .unwrap();
     a.sql(hang_up).await.unwrap();
     eventually(PATIENCE, "the cause is reported", async || {
-        running(&b)
-            .await
-            .stream_error
-            .filter(|cause| cause.contains("postgresql.authentication.replication"))
+        running(&b).await.stream_error.filter(|cause| {
+            cause
+                .to_string()
+                .contains("postgresql.authentication.replication")
+        })
     })
     .await;
 }

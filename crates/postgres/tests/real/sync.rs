@@ -9,7 +9,7 @@ use pgherd_postgres::{
 };
 use pgherd_testkit::eventually::{eventually, eventually_blocking};
 use pgherd_testkit::postgres::{TestDir, TestPostgres, options, replace_program, sql};
-use pgherd_types::{Lsn, StandbyNames, SyncApply, SyncKind, SyncName, SyncNames, Timeline};
+use pgherd_types::{Lsn, Result, StandbyNames, SyncApply, SyncKind, SyncName, SyncNames, Timeline};
 use std::process::Command;
 use std::sync::Arc;
 use std::time::Duration;
@@ -38,7 +38,7 @@ fn names(list: &[&str]) -> StandbyNames {
     )
 }
 
-async fn order(it: &TestPostgres, step: SyncApply) -> Result<(), String> {
+async fn order(it: &TestPostgres, step: SyncApply) -> Result<()> {
     apply_sync(&it.server, &step, || true).await
 }
 
@@ -189,7 +189,7 @@ async fn a_request_after_the_fence_deadline_changes_nothing() {
     let dir = TestDir::new();
     let it = primary(&dir, "a1").await;
     let late = apply_sync(&it.server, &SyncApply::Names(names(&["b1"])), || false).await;
-    assert_eq!(late, Err("the fence deadline has passed".to_owned()));
+    assert_eq!(late, Err("the fence deadline has passed".into()));
     let report = running(&it).await.sync;
     assert_eq!((report.names.as_str(), report.managed), ("", false));
 }

@@ -184,7 +184,7 @@ impl World {
                     ..RestoreFindings::default()
                 })
             }
-            _ => Err("injected failure".to_owned()),
+            _ => Err("injected failure".into()),
         };
         let fact = Box::new(Observation::RestoreChecked { id, result });
         let (inc, took) = (self.nodes[n].inc, self.rng.range(300, 3000));
@@ -226,7 +226,7 @@ impl World {
                 .restore()
                 .is_some_and(|it| !it.is_revertible());
         if !is_last_resort && self.random_failure(FAILURE_PERMILLE) {
-            return self.op_ends(n, OperationEnd::Failed("injected failure".to_owned()));
+            return self.op_ends(n, OperationEnd::Failed("injected failure".into()));
         }
         let local = self.nodes[n].pg.data.clone();
         let forked = match step {

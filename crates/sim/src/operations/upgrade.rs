@@ -99,7 +99,7 @@ impl World {
                 failed => failed,
             },
         };
-        let failed = |cause: &str| OperationEnd::Failed(cause.to_owned());
+        let failed = |cause: &str| OperationEnd::Failed(cause.into());
         self.end_upgrade_step(n, result.map_or_else(failed, |()| OperationEnd::Done));
     }
 
@@ -266,7 +266,7 @@ impl World {
         }
         self.report_record(n);
         let result = if fails {
-            Err("injected failure".to_owned())
+            Err("injected failure".into())
         } else {
             Ok(())
         };

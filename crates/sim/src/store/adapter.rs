@@ -275,5 +275,5 @@ impl World {
 }
 
 fn unknown_outcome(cause: &str) -> Step {
-    Step::Done(Err(DcsError::OutcomeUnknown(cause.to_owned())))
+    Step::Done(Err(DcsError::OutcomeUnknown(cause.into())))
 }

@@ -6,6 +6,7 @@ use crate::pem::PemFile;
 use crate::testing::handshake_with;
 use crate::verify_server::VerifyServer;
 use crate::{ClientFiles, IdentityFiles, Names, Revocations, ServerFiles, Unnamed, VerifyClient};
+use pgherd_types::Result;
 use rustls::client::danger::ServerCertVerifier;
 use rustls::sign::{CertifiedKey, SingleCertAndKey};
 use rustls::{ServerConfig, SupportedProtocolVersion};
@@ -54,7 +55,7 @@ fn client(certificate: &str) -> ClientFiles {
 }
 
 /// Also asserts that the checks at startup predict the result.
-fn handshake(host: &str, client_certificate: &str, server_certificate: &str) -> Result<(), String> {
+fn handshake(host: &str, client_certificate: &str, server_certificate: &str) -> Result<()> {
     let client = client(client_certificate).read().unwrap();
     let server = server(server_certificate).read().unwrap();
     let result = handshake_with(host, client.config().unwrap(), &server.config().unwrap());
@@ -72,9 +73,12 @@ fn handshake(host: &str, client_certificate: &str, server_certificate: &str) -> 
 }
 
 #[track_caller]
-fn assert_rejected(result: Result<(), String>, side: &str, part: &str) {
+fn assert_rejected(result: Result<()>, side: &str, part: &str) {
     let cause = result.unwrap_err();
-    assert!(cause.starts_with(side) && cause.contains(part), "{cause}");
+    assert!(
+        cause.to_string().starts_with(side) && cause.to_string().contains(part),
+        "{cause}"
+    );
 }
 
 #[test]
@@ -164,7 +168,7 @@ fn the_peer_must_hold_the_key_in_both_tls_versions() {
         .unwrap()
         .config()
         .unwrap_err();
-    assert!(mismatch.what.contains("does not belong"), "{mismatch}");
+    assert!(mismatch.cause().contains("does not belong"), "{mismatch}");
 }
 
 #[test]

@@ -4,6 +4,7 @@
 use super::*;
 use crate::testing::{Directory, TestCertificate, handshake_with, made, openssl_style};
 use crate::{ClientFiles, IdentityFiles, ServerFiles, VerifyClient};
+use pgherd_types::Result;
 use rustls::ServerConfig;
 
 const FAR: i32 = 2200;
@@ -50,7 +51,7 @@ fn trusting(directory: &Directory, authorities: Option<&str>) -> ClientFiles {
 }
 
 /// Performs a full handshake with a server addressed as 127.0.0.1.
-fn handshake(client: Arc<ClientConfig>, server: &Arc<ServerConfig>) -> Result<(), String> {
+fn handshake(client: Arc<ClientConfig>, server: &Arc<ServerConfig>) -> Result<()> {
     handshake_with("127.0.0.1", client, server)
 }
 
@@ -77,10 +78,11 @@ fn a_member_is_known_by_the_fingerprint_in_its_key() {
                 handshake(members.for_member(&fingerprints), &server)
             };
             assert_eq!(handshake(&["00", &fingerprint]), Ok(()));
-            assert!(
-                handshake(&["00"])
-                    .is_err_and(|cause| cause.starts_with("client: invalid peer certificate"))
-            );
+            assert!(handshake(&["00"]).is_err_and(|cause| {
+                cause
+                    .to_string()
+                    .starts_with("client: invalid peer certificate")
+            }));
             // Patroni publishes no fingerprint.
             assert_eq!(handshake(&[]).is_ok(), authorities.is_none());
         }

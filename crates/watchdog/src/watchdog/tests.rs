@@ -308,11 +308,12 @@ fn an_unusable_device_is_reported_and_retried_at_the_next_renewal() {
     watchdog.tend(&renewed(0, 20), at(10));
     let problem = watchdog.problem().unwrap().to_owned();
     assert!(
-        problem.contains(fifo.path.to_str().unwrap()) && problem.contains("softdog"),
+        problem.to_string().contains(fifo.path.to_str().unwrap())
+            && problem.to_string().contains("softdog"),
         "{problem}"
     );
     watchdog.check(&disarmed());
-    assert_eq!(watchdog.problem(), Some(problem.as_str()));
+    assert_eq!(watchdog.problem(), Some(&problem));
 
     let fifo = Fifo::new();
     watchdog.options.device = fifo.path.clone();
@@ -325,11 +326,17 @@ fn an_unusable_device_is_reported_and_retried_at_the_next_renewal() {
     let mut watchdog = fifo.watchdog(WatchdogMode::Required);
     watchdog.options.safety_margin_s = Some(17);
     watchdog.tend(&renewed(0, 20), at(10));
-    assert!(watchdog.problem().unwrap().contains("renewal"));
+    assert!(watchdog.problem().unwrap().to_string().contains("renewal"));
     watchdog.options.driver = WatchdogDriver::Linux;
     watchdog.options.safety_margin_s = Some(5);
     watchdog.tend(&renewed(1_000, 20), at(1_010));
-    assert!(watchdog.problem().unwrap().contains("watchdog device"));
+    assert!(
+        watchdog
+            .problem()
+            .unwrap()
+            .to_string()
+            .contains("watchdog device")
+    );
 }
 
 #[test]
@@ -345,7 +352,7 @@ fn a_failed_ping_is_reported() {
     watchdog.tend(&renewed(5_000, 20), at(5_010));
     assert!(!watchdog.is_armed());
     assert!(
-        watchdog.problem().unwrap().contains("ping"),
+        watchdog.problem().unwrap().to_string().contains("ping"),
         "{:?}",
         watchdog.problem()
     );

@@ -57,7 +57,7 @@ fn the_pause_and_the_kept_standby_are_no_problems() {
         );
     }
     assert_eq!(
-        paused(Converting).summary().health.text,
+        paused(Converting).summary().health.text.to_string(),
         "major upgrade to PostgreSQL 18: converting; writes are paused"
     );
 }

@@ -31,7 +31,7 @@ fn consul(
 #[track_caller]
 fn denial<T: std::fmt::Debug>(result: Result<T, DcsError>) -> String {
     match result {
-        Err(DcsError::Denied(cause)) if !cause.contains("s3cret") => cause,
+        Err(DcsError::Denied(cause)) if !cause.to_string().contains("s3cret") => cause.to_string(),
         other => panic!("{other:?}"),
     }
 }
@@ -69,7 +69,7 @@ async fn an_unknown_token_is_fatal_at_startup() {
     let (_server, a) = consul("", |_| (403, "ACL not found"));
     let cause = denial(a.survey(false, soon()).await);
     assert!(cause.contains("existing ACL token"), "{cause}");
-    assert_eq!(a.login_refused(), Some(cause));
+    assert_eq!(a.login_refused(), Some(cause.into()));
 }
 
 #[actix_rt::test]
@@ -77,7 +77,7 @@ async fn a_consul_without_a_leader_is_an_outage() {
     let (_server, a) = consul("", |_| (500, "No cluster leader"));
     let result = a.read(soon()).await;
     assert!(
-        matches!(&result, Err(DcsError::OutcomeUnknown(cause)) if cause.contains("majority")),
+        matches!(&result, Err(DcsError::OutcomeUnknown(cause)) if cause.to_string().contains("majority")),
         "{result:?}"
     );
 }

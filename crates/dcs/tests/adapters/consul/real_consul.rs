@@ -230,7 +230,7 @@ async fn the_service_follows_the_role() {
     );
     a.renew(lease, false, soon()).await.unwrap();
     await_instances(&consul, json!([])).await;
-    assert_eq!(a.survey(false, soon()).await.unwrap().troubles, [""; 0]);
+    assert_eq!(a.survey(false, soon()).await.unwrap().troubles, []);
 }
 
 /// A restarted server can deny that a session exists. The adapter then creates another, while the

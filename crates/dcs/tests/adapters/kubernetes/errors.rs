@@ -56,13 +56,13 @@ async fn errors_name_the_missing_right_and_only_401_is_fatal() {
         panic!("the request is denied");
     };
     let hint = "hint: grant the RBAC right to list configmaps in namespace db";
-    assert!(cause.ends_with(hint), "{cause}");
+    assert!(cause.to_string().ends_with(hint), "{cause}");
     assert_eq!(a.login_refused(), None);
 
     let unauthorized = Scripted::start(|_| error(401, "Unauthorized"));
     let a = client("a", &unauthorized);
     let cause = a.survey(false, soon()).await.unwrap_err().to_string();
-    assert_eq!(a.login_refused(), Some(cause));
+    assert_eq!(a.login_refused(), Some(cause.into()));
 }
 
 #[actix_rt::test]
@@ -196,7 +196,7 @@ async fn a_watch_ends_with_the_servers_error() {
         });
         match watch_refused(&client("a", &scripted), None).await {
             WatchEnded::Compacted { .. } if is_compacted => {}
-            WatchEnded::Canceled(cause) if !is_compacted => assert_eq!(cause, "no"),
+            WatchEnded::Canceled(cause) if !is_compacted => assert_eq!(cause.to_string(), "no"),
             other => panic!("{other:?}"),
         }
     }

@@ -35,7 +35,10 @@ fn a_replaced_primary_reports_the_length_of_its_stall() {
             cluster.leader.as_mut().unwrap().name = "b".into();
         });
         let loss = node.view.leader_change.loss.unwrap();
-        let text = loss.stall.map(|it| it.to_string()).unwrap_or_default();
+        let text = loss
+            .stall
+            .map(|it| it.warning().to_string())
+            .unwrap_or_default();
         assert!(
             text.contains("4.2 s") && text.contains("early_failover_timeout=6"),
             "{state}: {loss:?}"

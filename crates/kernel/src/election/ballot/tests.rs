@@ -624,5 +624,5 @@ fn a_candidate_publishes_that_its_source_has_removed_the_wal() {
     let (view, now) = case.build();
     let verdict = crate::verdict::Verdict::hold(crate::decide(&view, now).reason);
     let doc = crate::report::member::member_doc(&view, &verdict, now.mono).unwrap();
-    assert!(doc.trouble.unwrap().contains("nofailover"));
+    assert!(doc.trouble.unwrap().to_string().contains("nofailover"));
 }

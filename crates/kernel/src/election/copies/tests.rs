@@ -47,7 +47,7 @@ fn outcome(case: Case, b: PeerResponse, c: PeerResponse) -> &'static str {
 }
 
 fn stopped() -> PeerResponse {
-    PeerResponse::Silent(PeerResponse::NO_POSITION.to_owned())
+    PeerResponse::Silent(PeerResponse::NO_POSITION.into())
 }
 
 fn acknowledging() -> PeerResponse {

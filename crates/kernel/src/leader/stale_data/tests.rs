@@ -192,7 +192,7 @@ fn a_promotion_that_ended_below_the_elected_position_is_not_repeated() {
                 view.leadership.reserve(Some(Timeline(2)));
                 view.promotion.reset(Lsn(5000));
                 view.promotion
-                    .attempt_ended(Some("lost WAL"), Instant::default());
+                    .attempt_ended(Some(&"lost WAL".into()), Instant::default());
             });
         let (view, decision) = failed.decide();
         assert!(matches!(decision.role, Action::Release(_)));

@@ -464,11 +464,11 @@ fn poolers_and_their_problems_are_reported_with_their_members() {
     view.apply(Observation::PoolerProblems(vec!["no file".into()]), now);
     turn(&mut view, now);
     let published = poolers::published(&view, None, now.mono).0.unwrap();
-    assert_eq!(published.problems, ["no file"]);
+    assert_eq!(published.problems, ["no file".into()]);
     let failed = response(&view, &[], &["127.0.0.1:6432"]);
     c_responds(&mut view, now, failed.clone());
     view.apply(Observation::PoolersPaused(failed), now);
     let found = poolers::shortcomings(&view, view.poolers.change.as_ref().unwrap());
     assert_eq!(found.failed, ["127.0.0.1:6432 (members a, c)"]);
-    assert_eq!(found.problems, ["a: no file"]);
+    assert_eq!(found.problems, ["a: no file".into()]);
 }

@@ -256,7 +256,10 @@ fn every_copy_attempt_increases_the_backoff() {
         view.postgres.get().unwrap().running().unwrap(),
         at(11).mono,
     );
-    assert_eq!(cause["one"], "the slot does not exist on this node yet");
+    assert_eq!(
+        cause["one"].to_string(),
+        "the slot does not exist on this node yet"
+    );
 }
 
 #[test]

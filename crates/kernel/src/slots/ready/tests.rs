@@ -2,7 +2,9 @@ use super::*;
 use crate::Observation;
 use crate::slots::{notes, plan};
 use crate::testing::*;
-use pgherd_types::{LeaderSlots, Lsn, Now, PermanentSlot, SeenSlot, SlotReport, SlotTarget, Xid};
+use pgherd_types::{
+    Error, LeaderSlots, Lsn, Now, PermanentSlot, SeenSlot, SlotReport, SlotTarget, Xid,
+};
 use std::sync::Arc;
 
 fn slot(xmin: u32) -> SeenSlot {
@@ -94,7 +96,7 @@ fn observed(view: &mut View, now: Now, change: impl FnOnce(&mut RunningServer)) 
     }
     view.apply(Observation::Postgres(Arc::new(state)), now);
 }
-fn cause(view: &View, now: Now) -> Option<String> {
+fn cause(view: &View, now: Now) -> Option<Error> {
     let running = view.postgres.get().unwrap().running().unwrap();
     unsafe_slots(view, view.cluster.get().unwrap(), running, now.mono).remove("cdc")
 }
@@ -104,16 +106,22 @@ fn a_copy_is_safe_once_the_primary_keeps_all_that_it_needs() {
     let (mut view, _) = case(replica(), vec![slot(999)]).build();
     assert_eq!(comparison_at(&view, at(0)).unwrap().through, "a");
     leader_reports(&mut view, at(0), None, 1000);
-    assert!(cause(&view, at(0)).unwrap().contains("physical slot a"));
+    assert!(
+        cause(&view, at(0))
+            .unwrap()
+            .to_string()
+            .contains("physical slot a")
+    );
     leader_reports(&mut view, at(10), Some(None), 1000);
     assert!(
         cause(&view, at(10))
             .unwrap()
+            .to_string()
             .contains("hot_standby_feedback")
     );
     leader_reports(&mut view, at(20), Some(Some(999)), 1000);
     assert!(
-        cause(&view, at(20)).unwrap().contains("known"),
+        cause(&view, at(20)).unwrap().to_string().contains("known"),
         "what lies between 999 and 1000 may be gone"
     );
     observed(&mut view, at(25), |s| s.slots = vec![slot(1002)]);
@@ -168,7 +176,12 @@ fn only_a_cascading_standby_verifies_its_copy_again_after_a_dcs_outage() {
 fn a_copy_that_lacks_its_consistent_point_is_not_safe() {
     let (mut view, _) = case(replica(), vec![slot(1000)]).build();
     leader_reports_with(&mut view, at(0), Some(Some(999)), 1000, &[]);
-    assert!(cause(&view, at(0)).unwrap().contains("snapshot"));
+    assert!(
+        cause(&view, at(0))
+            .unwrap()
+            .to_string()
+            .contains("snapshot")
+    );
     assert!(safe(&view, at(0).mono).is_empty());
     assert!(
         comparison_at(&view, at(10)).is_some(),
@@ -285,6 +298,7 @@ fn postgresql_17_reports_slot_safety_itself() {
     assert!(
         cause(&newer(slot(5)), at(0))
             .unwrap()
+            .to_string()
             .contains("does not synchronize")
     );
     let synced = newer(SeenSlot {

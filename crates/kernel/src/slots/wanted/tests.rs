@@ -135,7 +135,7 @@ fn permanent_slots_are_kept_wherever_supported() {
     assert_eq!(names(old(physical(replica()))), "");
     assert_eq!(names(old(physical(primary()))), "b backup c");
     let refused = of(old(permanent(primary(), "cdc", logical()))).refused;
-    assert!(refused[0].slot == "cdc" && refused[0].text.contains("PostgreSQL 11"));
+    assert!(refused[0].slot == "cdc" && refused[0].text.to_string().contains("PostgreSQL 11"));
 }
 
 #[test]
@@ -177,7 +177,10 @@ fn a_permanent_slot_with_a_members_name_is_the_members_and_never_expires() {
     let without_b = named(primary()).with_cluster(|c| drop(c.members.remove(&"b".into())));
     assert_eq!(names(at_once(without_b)), "b c");
     let refused = of(permanent(primary(), "b", logical())).refused;
-    assert!(refused[0].text.contains("member"), "{refused:?}");
+    assert!(
+        refused[0].text.to_string().contains("member"),
+        "{refused:?}"
+    );
 }
 
 #[test]

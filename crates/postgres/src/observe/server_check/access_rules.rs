@@ -5,14 +5,15 @@ use crate::conditions::{FILE_INVALID, REPLICATION_NOT_ALLOWED};
 use crate::config_files::access_files::without_option_value;
 use crate::server::Postgres;
 use crate::sql::server_facts::{AccessRule, ServerFacts};
+use pgherd_types::err;
 use std::net::IpAddr;
 
 const LOOPBACK: [&str; 3] = ["localhost", "127.0.0.1", "::1"];
 pub(super) const REPLICATION: &str = "replication";
 
 pub(super) fn errors(facts: &ServerFacts) -> Option<Problem> {
-    let error = facts.access_error.as_deref()?;
-    let text = format!("pg_hba.conf is invalid: {}", without_option_value(error));
+    let error = facts.access_error.as_ref()?;
+    let text = err!("pg_hba.conf is invalid: {}", without_option_value(error));
     Some(Problem::new(&FILE_INVALID, "pg_hba.conf", text))
 }
 
@@ -92,7 +93,7 @@ impl<'a> MemberRules<'a> {
         {
             return None;
         }
-        let text = format!(
+        let text = err!(
             "pg_hba.conf allows no replication connection for {user} from {host}, so replication \
              would fail after a promotion of this member"
         );

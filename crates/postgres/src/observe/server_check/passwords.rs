@@ -7,6 +7,7 @@ use crate::conditions::PASSWORD_INVALID;
 use crate::server::Postgres;
 use crate::server::session::from_hex;
 use crate::sql::server_facts::{Role, Scram, ServerFacts};
+use pgherd_types::err;
 use postgres_protocol::password::md5;
 use ring::{digest, hmac, pbkdf2};
 use std::num::NonZeroU32;
@@ -45,7 +46,7 @@ pub(super) fn check(
             } else {
                 return None;
             };
-            let text = format!("{cause}, so this member may fail to rejoin after a leader change");
+            let text = err!("{cause}, so this member may fail to rejoin after a leader change");
             Some(Problem::new(&PASSWORD_INVALID, key, text))
         });
     problems.collect()

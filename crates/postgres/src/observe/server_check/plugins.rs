@@ -9,6 +9,7 @@ use crate::server::Postgres;
 use crate::settings::libraries::{ALLOWED_PLUGINS, INSTALL_HINT, allow_hint, library_names};
 use crate::sql::server_facts::ServerFacts;
 use pgherd_dynamic_config::RoleClass;
+use pgherd_types::err;
 use std::path::Path;
 
 pub(super) fn check(
@@ -34,13 +35,15 @@ pub(super) fn check(
     let problems = slots.filter_map(|(name, decoding)| {
         let plugin = &decoding.plugin;
         let cause = if !is_installed(plugin, facts, &server.options.data_dir) {
-            format!("is not installed; hint: {INSTALL_HINT}")
+            err!("is not installed", hint = "{INSTALL_HINT}")
         } else if !is_allowed(plugin) {
-            format!("is not allowed; hint: {}", allow_hint(plugin))
+            err!("is not allowed", hint = "{}", allow_hint(plugin))
         } else {
             return None;
         };
-        let text = format!("the output plugin {plugin} of replication slot {name} {cause}");
+        let text = cause.reword(|cause| {
+            format!("the output plugin {plugin} of replication slot {name} {cause}")
+        });
         Some(Problem::new(&OUTPUT_PLUGIN_UNAVAILABLE, name, text))
     });
     problems.collect()
@@ -53,9 +56,10 @@ pub(super) fn preload_errors(server: &Postgres, list: &str, facts: &ServerFacts)
         library_names(list).filter(|it| !is_installed(it, facts, &server.options.data_dir));
     missing
         .map(|name| {
-            let text = format!(
+            let text = err!(
                 "every login fails, because session_preload_libraries names the missing library \
-                 {name}; hint: install it, or correct the parameter"
+                 {name}",
+                hint = "install it, or correct the parameter"
             );
             Problem::new(&FILE_INVALID, name, text)
         })
