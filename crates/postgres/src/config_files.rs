@@ -5,31 +5,31 @@
 //! reads a partial file.
 
 pub(crate) mod access_files;
-pub(crate) mod auto_conf;
-pub(crate) mod cache_file;
+pub mod auto_conf;
+pub mod cache_file;
 pub(crate) mod certificate;
 pub(crate) mod check_link;
 pub(crate) mod commit_release;
 pub(crate) mod config_backup;
-pub(crate) mod config_paths;
-pub(crate) mod debian;
-pub(crate) mod first_commits;
+pub mod config_paths;
+pub mod debian;
+pub mod first_commits;
 pub(crate) mod hot_standby;
 pub(crate) mod last_options;
-pub(crate) mod parameter_check;
+pub mod parameter_check;
 pub(crate) mod parameter_validation;
 pub(crate) mod passfile;
 pub(crate) mod recovery_drift;
 pub(crate) mod recovery_section;
-pub(crate) mod recovery_target;
-pub(crate) mod reload;
-pub(crate) mod restore_command;
+pub mod recovery_target;
+pub mod reload;
+pub mod restore_command;
 pub(crate) mod settings_that_worked;
-pub(crate) mod settings_trial;
+pub mod settings_trial;
 pub(crate) mod shutdown_timeout;
 pub(crate) mod sync_names;
 pub(crate) mod tcp_timeouts;
-pub(crate) mod tool_login;
+pub mod tool_login;
 pub(crate) mod users_data;
 pub(crate) mod users_file;
 pub(crate) mod waited_slots;
@@ -64,7 +64,7 @@ pub(crate) const RECOVERY_HEAD: &str = "# recovery.conf\n";
 const WAL_KEEP_SIZE_SINCE: u32 = 13;
 
 /// The first version with `archive_library`.
-pub(crate) const ARCHIVE_LIBRARY_SINCE: u32 = 15;
+pub const ARCHIVE_LIBRARY_SINCE: u32 = 15;
 
 /// The first version with built-in synchronization of logical slots to standbys.
 const COPIES_SLOTS_SINCE: u32 = 17;
@@ -305,7 +305,7 @@ fn include(server: &Postgres, paths: &ConfigPaths) -> Outcome<String> {
 }
 
 /// One line `name = 'value'` for each parameter.
-pub(crate) fn render(parameters: &BTreeMap<String, String>) -> String {
+pub fn render(parameters: &BTreeMap<String, String>) -> String {
     let mut text = String::new();
     for (name, value) in parameters {
         let _ = writeln!(text, "{name} = '{}'", quoted(value));
@@ -322,7 +322,7 @@ fn quoted(value: &str) -> String {
 
 /// Creates or removes `standby.signal`, which makes the server start in recovery. A restarting
 /// standby already has the file, so no disk write is needed.
-pub(crate) fn set_standby_signal(server: &Postgres, dir: &Path, wanted: bool) -> Outcome<()> {
+pub fn set_standby_signal(server: &Postgres, dir: &Path, wanted: bool) -> Outcome<()> {
     let signal = dir.join("standby.signal");
     if wanted {
         let exists = fs::read(&signal).is_ok_and(|content| content.is_empty());

@@ -6,15 +6,15 @@
 //! - `resolve` turns an operator's target into a backup, a timeline and a WAL position.
 //! - `copy_plan` does so for a copy.
 
-pub(crate) mod archive;
-pub(crate) mod catalog;
-pub(crate) mod copy_plan;
+pub mod archive;
+pub mod catalog;
+pub mod copy_plan;
 pub(crate) mod output;
 mod push_lock;
-pub(crate) mod records;
-pub(crate) mod resolve;
+pub mod records;
+pub mod resolve;
 pub(crate) mod skeleton;
-pub(crate) mod version;
+pub mod version;
 
 use crate::config_files::passfile;
 use crate::process::control::OperationControl;
@@ -68,7 +68,7 @@ pub fn require_pgbackrest() -> Outcome<()> {
     }
 }
 
-pub(crate) struct Repository<'a> {
+pub struct Repository<'a> {
     pub options: &'a RepositoryOptions,
     pub postgres: &'a PostgresOptions,
     /// Holds the generated configuration, logs and temporary files.

@@ -2,19 +2,19 @@
 //! opens connections.
 
 pub(crate) mod accept;
-pub(crate) mod archive_status;
+pub mod archive_status;
 mod archive_suspension;
 pub(crate) mod archiving;
 pub(crate) mod closed;
 pub(crate) mod config_writers;
 mod configuration;
-pub(crate) mod control_data;
+pub mod control_data;
 pub(crate) mod data_copy;
 pub(crate) mod directives;
-pub(crate) mod entries;
+pub mod entries;
 pub(crate) mod failing_slots;
 pub(crate) mod file_modes;
-pub(crate) mod files;
+pub mod files;
 pub(crate) mod findings;
 pub(crate) mod known_control;
 pub(crate) mod known_drift;
@@ -24,14 +24,14 @@ pub(crate) mod log_files;
 pub(crate) mod managed_slots;
 pub(crate) mod monitoring;
 pub(crate) mod next_start;
-pub(crate) mod programs;
-pub(crate) mod scripts;
+pub mod programs;
+pub mod scripts;
 pub(crate) mod server_binary;
-pub(crate) mod session;
-pub(crate) mod session_defaults;
+pub mod session;
+pub mod session_defaults;
 pub(crate) mod settings_mark;
 pub(crate) mod standby_names;
-pub(crate) mod state_dir;
+pub mod state_dir;
 
 use crate::process::error::{OperationError, Outcome, Tried};
 use crate::server::closed::StartBlock;
@@ -59,7 +59,7 @@ use std::sync::atomic::AtomicBool;
 use std::time::Duration;
 
 /// Server processes without a postmaster must be killed within this time, or the operation fails.
-pub(crate) const KILL_TIMEOUT: Duration = Duration::from_secs(30);
+pub const KILL_TIMEOUT: Duration = Duration::from_secs(30);
 /// The delays before a standby's connection attempts after its upstream has started.
 const RECONNECT_DELAYS_MS: [u64; 5] = [0, 200, 400, 800, 1600];
 
@@ -71,8 +71,8 @@ const RECONNECT_DELAYS_MS: [u64; 5] = [0, 200, 400, 800, 1600];
 pub struct Postgres {
     /// The options that pgherd was started with. Used for values that never change, such as the
     /// data directory.
-    pub(crate) options: PostgresOptions,
-    pub(crate) state: StateDir,
+    pub options: PostgresOptions,
+    pub state: StateDir,
     /// Replaced by the operator and the settings owner, read by all.
     configuration: Configuration,
     /// Set by the operator, read by the writers of the configuration files.
@@ -82,7 +82,7 @@ pub struct Postgres {
     /// Set by the sync manager, read by the writers of the configuration files and by observations.
     pub(crate) standby_names: StandbyNamesOwner,
     /// Changed by the slot manager and the operator, read by observations.
-    pub(crate) managed_slots: ManagedSlots,
+    pub managed_slots: ManagedSlots,
     /// Set by the slot manager, pruned by observations.
     pub(crate) failing_slots: FailingSlots,
     /// Set by the operator, read by observations.
@@ -98,7 +98,7 @@ pub struct Postgres {
     /// The output of pg_controldata, cached for all as long as the control file is unchanged.
     pub(crate) known_control: KnownControl,
     /// Set by the operator. Observations must not connect to the private server of `pg_upgrade`.
-    pub(crate) runs_pg_upgrade: AtomicBool,
+    pub runs_pg_upgrade: AtomicBool,
 }
 
 impl Postgres {
@@ -153,6 +153,11 @@ impl Postgres {
         &self.state
     }
 
+    /// Call this after replacing the data directory.
+    pub fn forget_wal_end(&self) {
+        self.findings.wal_end.forget();
+    }
+
     /// Stops this server by signals.
     pub fn killer(&self) -> Killer {
         Killer::new(&self.options.data_dir)
@@ -191,7 +196,7 @@ impl Postgres {
 
     /// Makes sure that no process of PostgreSQL uses the data directory. A running postmaster is an
     /// error. Backends without a postmaster are killed.
-    pub(crate) fn require_stopped(&self) -> Outcome<()> {
+    pub fn require_stopped(&self) -> Outcome<()> {
         match alive(&self.options.data_dir) {
             Alive::Nothing => Ok(()),
             Alive::Postmaster(p) => {

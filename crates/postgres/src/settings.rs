@@ -1,15 +1,15 @@
 //! The configuration that the server must run with: local, dynamic, and the merged result.
 
 pub(crate) mod access_file;
-pub(crate) mod backup;
+pub mod backup;
 pub(crate) mod binaries;
 pub(crate) mod bootstrap_method;
 pub(crate) mod controlled;
-pub(crate) mod libraries;
+pub mod libraries;
 pub(crate) mod local_options;
 pub(crate) mod managed_tls;
 pub(crate) mod methods;
-pub(crate) mod options;
-pub(crate) mod paths;
-pub(crate) mod server_config;
+pub mod options;
+pub mod paths;
+pub mod server_config;
 pub(crate) mod units;

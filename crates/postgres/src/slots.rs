@@ -6,4 +6,4 @@ pub(crate) mod demand;
 pub(crate) mod leader;
 pub(crate) mod slot_files;
 pub(crate) mod snapshots;
-pub(crate) mod state_file;
+pub mod state_file;

@@ -1,7 +1,7 @@
 //! Every statement that pgherd sends to PostgreSQL, except those that create roles.
 
 pub(crate) mod pending_restart;
-pub(crate) mod queries;
+pub mod queries;
 pub(crate) mod recovery_conflicts;
 pub(crate) mod recovery_parameters;
 pub(crate) mod refusal;

@@ -80,7 +80,7 @@ pub(crate) fn remove_from(
 }
 
 /// Does `postgresql.auto.conf` set this parameter?
-pub(crate) fn sets(dir: &Path, name: &str) -> bool {
+pub fn sets(dir: &Path, name: &str) -> bool {
     let text = fs::read(dir.join(FILE)).unwrap_or_default();
     text.split(|byte| *byte == b'\n')
         .any(|line| parameter_in(line) == name)

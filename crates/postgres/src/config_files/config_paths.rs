@@ -22,7 +22,7 @@ const DEFAULT_NAME: &str = "postgresql";
 
 /// The configuration files of one server.
 #[derive(Clone, PartialEq, Eq, Debug)]
-pub(crate) struct ConfigPaths {
+pub struct ConfigPaths {
     data_dir: PathBuf,
     dir: PathBuf,
     name: String,

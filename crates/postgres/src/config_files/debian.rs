@@ -18,7 +18,7 @@ const INCLUDE_DEPTH_MAX: u32 = 10;
 const DEFAULT_PORT: u16 = 5432;
 
 /// Fails if the data directory must not get this version.
-pub(crate) fn require_compatible(server: &Postgres, version: u32) -> Outcome<()> {
+pub fn require_compatible(server: &Postgres, version: u32) -> Outcome<()> {
     misregistration(&server.current(), version).map_or(Ok(()), |it| Err(OperationError::Failed(it)))
 }
 

@@ -12,7 +12,7 @@ use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 /// Its value is in seconds.
-pub(crate) const PARAMETER: &str = "post_auth_delay";
+pub const PARAMETER: &str = "post_auth_delay";
 /// `postgres --version` only prints a line.
 const VERSION_QUERY_TIMEOUT: Duration = Duration::from_secs(10);
 /// Major versions, each with the first minor release that fixes this bug.

@@ -28,7 +28,7 @@ const CHECKED_KEPT: usize = 4;
 
 /// Overrides the logging parameters of the file, because pgherd must parse the messages. The values
 /// in the file are still validated.
-pub(crate) const READABLE_MESSAGES: [&str; 6] = [
+pub const READABLE_MESSAGES: [&str; 6] = [
     "--log_destination=stderr",
     "--logging_collector=off",
     "--log_min_messages=warning",

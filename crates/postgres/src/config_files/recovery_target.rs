@@ -113,7 +113,7 @@ fn is_same(name: &str, one: &str, other: &str) -> bool {
 }
 
 /// The name and the value in a line of a configuration file.
-pub(crate) fn setting(line: &str) -> Option<(String, String)> {
+pub fn setting(line: &str) -> Option<(String, String)> {
     let line = line.trim_start();
     let (name, rest) =
         line.split_at(line.find(|c: char| !c.is_ascii_alphanumeric() && !matches!(c, '_' | '.'))?);

@@ -22,7 +22,7 @@ const RELOAD_POLL_INTERVAL: Duration = Duration::from_millis(2);
 
 /// When a running server must reload its files.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub(crate) enum Reload {
+pub enum Reload {
     /// If a file has changed.
     IfChanged,
     /// Always.
@@ -54,7 +54,7 @@ async fn reload_and_reconnect(server: &Arc<Postgres>, when: Reload) -> Outcome<b
 }
 
 /// Writes the files on a thread that may block on disk I/O.
-pub(crate) async fn rewrite_in_background(server: &Arc<Postgres>, when: Reload) -> Outcome<bool> {
+pub async fn rewrite_in_background(server: &Arc<Postgres>, when: Reload) -> Outcome<bool> {
     let (server, runtime) = (server.clone(), Handle::current());
     let work = move || runtime.block_on(rewrite(&server, Recovery::Keep, when));
     tokio::task::spawn_blocking(work)

@@ -42,7 +42,7 @@ fn request_mark(server: &Postgres) -> PathBuf {
 }
 
 /// Has no effect on a user's own command.
-pub(crate) fn request_archive(server: &Postgres, is_wanted: bool) -> Outcome<()> {
+pub fn request_archive(server: &Postgres, is_wanted: bool) -> Outcome<()> {
     let mark = request_mark(server);
     match is_wanted && server.options.backup.is_some() {
         true => server.state.write(&mark, ""),

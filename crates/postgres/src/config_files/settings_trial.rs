@@ -212,7 +212,7 @@ fn try_in(server: &Postgres, stage: &Stage, overrides: &[&str]) -> Outcome<Progr
 
 /// The reason in messages such as `FATAL:  could not access file "x": No such file or directory`,
 /// without the level and the hints.
-pub(crate) fn reason_in(messages: &str) -> String {
+pub fn reason_in(messages: &str) -> String {
     let is_reason = |line: &&str| {
         !line.trim().is_empty() && !line.starts_with("HINT:") && !line.ends_with(SHUTDOWN_MESSAGE)
     };

@@ -37,7 +37,7 @@ const OVERRIDING_VARIABLES: [&str; 15] = [
 ];
 
 /// The service file and the password file. They are removed when this value is dropped.
-pub(crate) struct ToolLogin {
+pub struct ToolLogin {
     service: PathBuf,
     pgpass: PathBuf,
     passwords: PasswordSources,

@@ -271,7 +271,7 @@ pub(crate) fn removal(server: &Postgres, dir: &Path) -> Outcome<Swap> {
 }
 
 /// The removal of an external part.
-pub(crate) fn removal_of(old: &External) -> Part {
+pub fn removal_of(old: &External) -> Part {
     Part {
         place: old.place.clone(),
         fresh: None,

@@ -65,7 +65,7 @@ pub(crate) fn first_start(
 }
 
 /// Flushes the file systems of a data directory, its WAL and its tablespaces.
-pub(crate) fn data(directory: &Path) -> Outcome<()> {
+pub fn data(directory: &Path) -> Outcome<()> {
     let mut flushed = BTreeSet::new();
     let places =
         places(directory).tried(|| format!("list the tablespaces of {}", directory.display()))?;

@@ -147,7 +147,7 @@ async fn source_bytes(server: &Postgres, from: &Upstream) -> Option<u64> {
 }
 
 /// The disk space of the files in a directory. Does not follow links.
-pub(crate) fn used_bytes(dir: &Path) -> u64 {
+pub fn used_bytes(dir: &Path) -> u64 {
     let mut sum = 0;
     let mut to_read = vec![dir.to_owned()];
     while let Some(next) = to_read.pop() {
@@ -163,7 +163,7 @@ pub(crate) fn used_bytes(dir: &Path) -> u64 {
 }
 
 /// The free space of this directory's volume that a copy must leave to PostgreSQL.
-pub(crate) fn reserve_bytes(dir: &Path) -> u64 {
+pub fn reserve_bytes(dir: &Path) -> u64 {
     let size = rustix::fs::statvfs(dir).map_or(0, |it| it.f_blocks.saturating_mul(it.f_frsize));
     (size / 10).clamp(256 << 20, 4 << 30)
 }

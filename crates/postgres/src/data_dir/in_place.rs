@@ -34,7 +34,7 @@ const CONTROL_FILE: &str = "global/pg_control";
 
 /// The record of a running method.
 #[derive(Clone, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
-pub(crate) struct InPlace {
+pub struct InPlace {
     /// A failed attempt leaves its files for the next one.
     pub keep_data: bool,
     /// The method bootstraps a new cluster. The files of a failed attempt are kept for inspection.
@@ -69,7 +69,7 @@ pub(crate) struct InPlace {
 }
 
 /// Like `begin`, for a restore from the repository of the section `backup`.
-pub(crate) fn begin_restore(server: &Postgres, is_delta: bool) -> Outcome<InPlace> {
+pub fn begin_restore(server: &Postgres, is_delta: bool) -> Outcome<InPlace> {
     let work = InPlace {
         is_own_restore: true,
         ..begin(server, is_delta, false)?

@@ -15,7 +15,7 @@ use pgherd_process::start_ticks;
 use pgherd_types::bail;
 
 /// Writes the marker. Called before any file is created.
-pub(crate) fn begin(server: &Postgres, operation: &str) -> Outcome<()> {
+pub fn begin(server: &Postgres, operation: &str) -> Outcome<()> {
     Attempt::begin(server)?;
     note(server, operation, None)
 }

@@ -11,7 +11,7 @@ use std::fs;
 use std::path::PathBuf;
 
 /// Fails if the data directory or one of its tablespaces cannot be replaced because of a mount.
-pub(crate) fn require_none(server: &Postgres) -> Outcome<()> {
+pub fn require_none(server: &Postgres) -> Outcome<()> {
     let Some(mount) = find(server)?.into_iter().next() else {
         return Ok(());
     };

@@ -159,7 +159,7 @@ fn put_back(moved: &[(PathBuf, PathBuf)]) {
 
 /// Atomic and durable. A symbolic link is copied as a link. The copy of another user's file is
 /// private, because PostgreSQL rejects a key of its own that the group can read.
-pub(crate) fn copy_file(server: &Postgres, from: &Path, to: &Path) -> Outcome<()> {
+pub fn copy_file(server: &Postgres, from: &Path, to: &Path) -> Outcome<()> {
     let what = || format!("copy {} to {}", from.display(), to.display());
     let temporary = to.with_file_name(format!("{INSIDE}copy"));
     let _ = files::remove(&temporary);
@@ -185,7 +185,7 @@ pub(crate) fn copy_file(server: &Postgres, from: &Path, to: &Path) -> Outcome<()
 }
 
 /// Flushes the directory that contains this path.
-pub(crate) fn flush_parent(path: &Path) -> Outcome<()> {
+pub fn flush_parent(path: &Path) -> Outcome<()> {
     let Some(parent) = path.parent() else {
         return Ok(());
     };

@@ -16,7 +16,7 @@ pub(crate) const TAG_VARIABLE: &str = "PGHERD_COMMAND_ID";
 /// A worker may start another one before it is killed.
 const KILL_ROUNDS_MAX: usize = 10;
 
-pub(crate) fn marker(server: &Postgres) -> PathBuf {
+pub fn marker(server: &Postgres) -> PathBuf {
     server.state.path().join(names::OPERATION)
 }
 
@@ -40,12 +40,12 @@ pub(crate) fn note_tagged(
 }
 
 /// Removes the marker. Called after the staging directory has replaced the data directory.
-pub(crate) fn finish(server: &Postgres) -> Outcome<()> {
+pub fn finish(server: &Postgres) -> Outcome<()> {
     files::remove(&marker(server))
 }
 
 /// Kills a process and all its descendants.
-pub(crate) fn end(pid: i32) {
+pub fn end(pid: i32) {
     let pids = descendants(pid).into_iter().chain([pid]);
     let processes: Vec<PidFd> = pids.filter_map(|pid| PidFd::open(pid).ok()).collect();
     for process in &processes {

@@ -41,7 +41,7 @@ const STACK_BYTES: usize = 256 << 10;
 
 /// An external part of a data directory.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
-pub(crate) struct External {
+pub struct External {
     /// The link, relative to the data directory: `pg_wal` or `pg_tblspc/<oid>`.
     pub link: PathBuf,
     /// The target of the link.
@@ -106,7 +106,7 @@ impl External {
 }
 
 /// The links of a data directory to its external parts, with their targets.
-pub(crate) fn links(dir: &Path) -> Outcome<Vec<(PathBuf, PathBuf)>> {
+pub fn links(dir: &Path) -> Outcome<Vec<(PathBuf, PathBuf)>> {
     let mut candidates = vec![PathBuf::from(WAL)];
     for entry in files::entries(&dir.join(TABLESPACES))? {
         let name = entry.file_name();
@@ -135,7 +135,7 @@ fn target_of(link: &Path) -> Outcome<Option<PathBuf>> {
 }
 
 /// The external parts that the links of a data directory point to.
-pub(crate) fn externals(dir: &Path) -> Outcome<Vec<External>> {
+pub fn externals(dir: &Path) -> Outcome<Vec<External>> {
     let mut externals = Vec::new();
     for (link, target) in links(dir)? {
         let place = if link == Path::new(WAL) {
@@ -221,7 +221,7 @@ fn inode(path: &Path) -> Option<u64> {
 
 /// The external parts of this data directory, including those of contents that an operator has
 /// removed from it.
-pub(crate) fn known_externals(server: &Postgres, dir: &Path) -> Outcome<Vec<External>> {
+pub fn known_externals(server: &Postgres, dir: &Path) -> Outcome<Vec<External>> {
     let mut all = externals(dir)?;
     for old in Record::read(&server.options)?.without_link(dir)? {
         let is_new = all.iter().all(|known| known.place != old.place);
@@ -289,7 +289,7 @@ fn holds_only_wal_of(dir: &Path, system_id: Option<u64>) -> Outcome<bool> {
 /// The path for a temporary version of an external part: its replacement until that is complete, or
 /// the old part until it is removed. It is inside the same directory, which is known to be writable
 /// and on the same volume.
-pub(crate) fn inside(target: &Path, is_wal: bool, word: &str) -> PathBuf {
+pub fn inside(target: &Path, is_wal: bool, word: &str) -> PathBuf {
     target.join(format!(
         "{}{word}",
         if is_wal { WAL_INSIDE } else { INSIDE }
@@ -384,7 +384,7 @@ fn start_saver(server: &Postgres) -> Option<SyncSender<()>> {
 }
 
 /// Records the paths, if the data directory is complete.
-pub(crate) fn save(options: &PostgresOptions) {
+pub fn save(options: &PostgresOptions) {
     let Ok(dir) = fs::canonicalize(&options.data_dir) else {
         return;
     };

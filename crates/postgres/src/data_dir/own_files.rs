@@ -70,7 +70,7 @@ fn report(dir: &Path, kept: &[PathBuf]) {
 
 /// The files in PostgreSQL's own directories that PostgreSQL has not created, and symbolic links
 /// other than those to the WAL and tablespaces. The paths are relative.
-pub(crate) fn foreign_files(dir: &Path) -> Outcome<Vec<(PathBuf, FileType)>> {
+pub fn foreign_files(dir: &Path) -> Outcome<Vec<(PathBuf, FileType)>> {
     let is_data = |entry: &Path| Entry::of(entry.as_os_str()) == Entry::Data;
     let mut found = Tree::read(dir, is_data)?.files;
     found.retain(|(path, kind)| {
@@ -143,7 +143,7 @@ pub(crate) fn save(server: &Postgres) -> Outcome<()> {
 }
 
 /// Like `save`, with the server logs, which an operator needs to find the target of a restore.
-pub(crate) fn save_with_logs(server: &Postgres) -> Outcome<()> {
+pub fn save_with_logs(server: &Postgres) -> Outcome<()> {
     save(server)?;
     let (dir, config) = (server.real_data_dir(), server.config());
     for (path, kind) in Tree::read(&dir, |it| Entry::of(it.as_os_str()) == Entry::Other)?.files {
@@ -223,7 +223,7 @@ pub(crate) fn keep_changed_credentials(server: &Postgres) -> Outcome<()> {
 }
 
 /// Returns the saved files, if any, to the data directory.
-pub(crate) fn restore(server: &Postgres) -> Outcome<()> {
+pub fn restore(server: &Postgres) -> Outcome<()> {
     let saved = saved_dir(server);
     let kept = merge(server, &saved, &server.real_data_dir())?;
     if !kept.is_empty() {
@@ -316,7 +316,7 @@ fn merge(server: &Postgres, old: &Path, new: &Path) -> Outcome<Vec<PathBuf>> {
 }
 
 /// `promote` or `logrotate`, which may also be the name of a user's directory.
-pub(crate) fn is_signal(path: &Path) -> bool {
+pub fn is_signal(path: &Path) -> bool {
     path.is_file()
         && path
             .file_name()

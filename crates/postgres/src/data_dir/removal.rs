@@ -16,7 +16,7 @@ use std::io::{self, ErrorKind};
 use std::path::{Path, PathBuf};
 
 /// Removes a file, or a directory with all its contents. The path may be missing.
-pub(crate) fn remove_entry(path: &Path) -> Outcome<()> {
+pub fn remove_entry(path: &Path) -> Outcome<()> {
     match files::if_present(path, path.symlink_metadata())? {
         Some(found) if found.is_dir() => require_no_mounts(path)
             .and_then(|()| fs::remove_dir_all(path))
@@ -27,7 +27,7 @@ pub(crate) fn remove_entry(path: &Path) -> Outcome<()> {
 
 /// Removes a directory without following its links. The links of a replaced data directory point to
 /// the files of its replacement.
-pub(crate) fn remove_plainly(dir: &Path) -> Outcome<()> {
+pub fn remove_plainly(dir: &Path) -> Outcome<()> {
     remove(dir).tried(|| format!("remove {}", dir.display()))
 }
 

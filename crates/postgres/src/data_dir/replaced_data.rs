@@ -106,12 +106,12 @@ fn remove_recognized(dir: &Path, part: &Path) -> Outcome<()> {
 }
 
 /// An unused path to move this directory to. It contains `word` and a timestamp.
-pub(crate) fn free_name(path: &Path, word: &str) -> PathBuf {
+pub fn free_name(path: &Path, word: &str) -> PathBuf {
     free(word, |word| name_for_copy(path, word))
 }
 
 /// An unused path to move an external part to, inside the directory of that part.
-pub(crate) fn free_name_inside(dir: &Path, is_wal: bool, word: &str) -> PathBuf {
+pub fn free_name_inside(dir: &Path, is_wal: bool, word: &str) -> PathBuf {
     free(word, |word| inside(dir, is_wal, word))
 }
 

@@ -56,7 +56,7 @@ fn path(options: &PostgresOptions) -> PathBuf {
 }
 
 /// Is there a marker, valid or not?
-pub(crate) fn exists(options: &PostgresOptions) -> Outcome<bool> {
+pub fn exists(options: &PostgresOptions) -> Outcome<bool> {
     files::entry_exists(&path(options))
 }
 

@@ -20,7 +20,7 @@ use std::path::{Path, PathBuf};
 
 impl Postgres {
     /// The real path of the data directory, which may be a link.
-    pub(crate) fn real_data_dir(&self) -> PathBuf {
+    pub fn real_data_dir(&self) -> PathBuf {
         let dir = &self.options.data_dir;
         if let Ok(real) = fs::canonicalize(dir) {
             return real;
@@ -47,7 +47,7 @@ pub(crate) fn is_vacant(server: &Postgres) -> Outcome<bool> {
 
 /// Fails early, before a long base backup, if a new data directory could not replace the current
 /// one. A non-empty directory is an error unless it is to be replaced.
-pub(crate) fn require_replaceable(server: &Postgres, replace: bool) -> Outcome<()> {
+pub fn require_replaceable(server: &Postgres, replace: bool) -> Outcome<()> {
     server.require_stopped()?;
     in_place::require_own_contents(server)?;
     let (dir, place) = (&server.options.data_dir, server.real_data_dir());

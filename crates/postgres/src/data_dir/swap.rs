@@ -16,7 +16,7 @@ use std::path::PathBuf;
 
 /// One directory that is swapped.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
-pub(crate) struct Part {
+pub struct Part {
     /// The path of the directory.
     pub place: PathBuf,
     /// The new directory; `None` if the location is to be left empty.
@@ -35,7 +35,7 @@ impl Part {
 
 /// Everything that is swapped together.
 #[derive(Clone, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
-pub(crate) struct Swap {
+pub struct Swap {
     /// The directories, the data directory last.
     pub parts: Vec<Part>,
     /// Links in the new data directory, relative to it, and their targets.
@@ -47,7 +47,7 @@ fn record(server: &Postgres) -> PathBuf {
 }
 
 /// Swaps the directories. Only unrecognized files of the old ones remain (`own_files.rs`).
-pub(crate) fn execute(server: &Postgres, swap: &Swap) -> Outcome<()> {
+pub fn execute(server: &Postgres, swap: &Swap) -> Outcome<()> {
     let text =
         serde_json::to_string(swap).tried(|| "serialize the directory swap record".to_owned())?;
     server.state.write(&record(server), &text)?;

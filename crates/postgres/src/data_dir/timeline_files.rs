@@ -47,7 +47,7 @@ fn numbers(data_dir: &Path) -> BTreeSet<u32> {
 }
 
 /// The highest timeline with a history file that is not a placeholder.
-pub(crate) fn newest_real(data_dir: &Path) -> Option<Timeline> {
+pub fn newest_real(data_dir: &Path) -> Option<Timeline> {
     numbers(data_dir)
         .into_iter()
         .rev()
@@ -77,7 +77,7 @@ pub(crate) fn fork(data_dir: &Path, ours: Timeline) -> Option<(Timeline, Lsn)> {
 }
 
 /// The ancestors of a timeline, the oldest first. Returns nothing if there is no history file.
-pub(crate) fn history(data_dir: &Path, timeline: Timeline) -> Vec<HistoryRow> {
+pub fn history(data_dir: &Path, timeline: Timeline) -> Vec<HistoryRow> {
     fs::read_to_string(path(data_dir, timeline.0))
         .map(|text| parse(&text))
         .unwrap_or_default()

@@ -15,12 +15,12 @@ use std::path::{Path, PathBuf};
 pub(crate) const PAGE: u64 = 8192;
 /// The size of a page header in bytes. The first page of a segment has a longer one.
 pub(crate) const PAGE_HEADER: u64 = 24;
-pub(crate) const FIRST_PAGE_HEADER: u64 = 40;
+pub const FIRST_PAGE_HEADER: u64 = 40;
 
 /// The segments of one data directory. Segment number n begins at position n * segment size, on
 /// every timeline.
 #[derive(Debug)]
-pub(crate) struct WalFiles {
+pub struct WalFiles {
     pub dir: PathBuf,
     /// The size of a segment in bytes.
     pub segment: u64,
@@ -190,7 +190,7 @@ pub(crate) fn system_id_in(path: &Path) -> Outcome<Option<u64>> {
 }
 
 /// The number of the segment with this file name; `None` for other files.
-pub(crate) fn number_in(name: &str, segment: u64) -> Option<u64> {
+pub fn number_in(name: &str, segment: u64) -> Option<u64> {
     if name.len() != 24 || !name.bytes().all(|b| b.is_ascii_hexdigit()) {
         return None;
     }
@@ -198,7 +198,7 @@ pub(crate) fn number_in(name: &str, segment: u64) -> Option<u64> {
     Some(number(&name[8..16])? * ((1 << 32) / segment.max(1)) + number(&name[16..])?)
 }
 
-pub(crate) fn timeline_in(name: &str) -> Option<Timeline> {
+pub fn timeline_in(name: &str) -> Option<Timeline> {
     u32::from_str_radix(name.get(..8)?, 16).ok().map(Timeline)
 }
 

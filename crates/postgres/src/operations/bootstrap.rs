@@ -88,7 +88,7 @@ async fn create(server: &Postgres, staging: &Path, control: &OperationControl) -
 }
 
 /// Gives the roles of a restored data directory the configured passwords again.
-pub(crate) async fn reset_passwords(server: &Postgres, control: &OperationControl) -> Outcome<()> {
+pub async fn reset_passwords(server: &Postgres, control: &OperationControl) -> Outcome<()> {
     let dir = &server.options.data_dir;
     let login = custom_bootstrap::temporary_superuser(server, dir)?;
     with_roles(server, dir, &login, false, control).await

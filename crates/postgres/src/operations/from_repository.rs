@@ -96,7 +96,7 @@ pub(crate) fn overwrite(
 
 /// Like `overwrite`, for a recovery to `point`. A damaged file in the repository is noticed only now,
 /// so the earlier full backups with complete WAL are tried, too.
-pub(crate) fn overwrite_for(
+pub fn overwrite_for(
     server: &Postgres,
     contents: &Contents<'_>,
     point: &RestorePoint,
@@ -141,7 +141,7 @@ fn own_location(server: &Postgres, parts: &[External], tablespace: &Tablespace) 
 }
 
 /// pgBackRest would back up the state directory, and remove it in a restore.
-pub(crate) fn require_separate_state(server: &Postgres) -> Outcome<()> {
+pub fn require_separate_state(server: &Postgres) -> Outcome<()> {
     let state = server.state.path().canonicalize().unwrap_or_default();
     match state.starts_with(server.real_data_dir()) {
         true => bail!(
@@ -153,7 +153,7 @@ pub(crate) fn require_separate_state(server: &Postgres) -> Outcome<()> {
 }
 
 /// The parameters that recover a restored backup to this point.
-pub(crate) fn recovery_parameters(
+pub fn recovery_parameters(
     repository: &Repository<'_>,
     point: &RestorePoint,
     dir: &Path,
@@ -378,7 +378,7 @@ pub(crate) async fn detach_subscriptions(session: &Session) -> Outcome<()> {
 }
 
 /// All copies have the system identifier of their source, so pgBackRest would let them share a stanza.
-pub(crate) fn require_unused_repository(
+pub fn require_unused_repository(
     options: &PostgresOptions,
     work: PathBuf,
     control: &OperationControl,

@@ -43,7 +43,7 @@ pub(crate) fn recover(
 
 /// Like `recover`, with these recovery parameters only. Without any, it runs a crash recovery.
 /// `timelines` are the one that is recovered, and the one to create.
-pub(crate) fn replay(
+pub fn replay(
     server: &Postgres,
     recovery: Parameters,
     timelines: Option<(Timeline, Timeline)>,

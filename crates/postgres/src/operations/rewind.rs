@@ -82,7 +82,7 @@ fn control_state(server: &Postgres) -> Outcome<ControlState> {
         .map_err(OperationError::Failed)
 }
 
-pub(crate) fn system_id(server: &Postgres) -> Outcome<SystemId> {
+pub fn system_id(server: &Postgres) -> Outcome<SystemId> {
     let file = control_file(server)?;
     let text = file.text("Database system identifier")?;
     text.parse()

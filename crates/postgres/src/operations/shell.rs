@@ -19,7 +19,7 @@ const SETTING_TIMEOUT: Duration = Duration::from_secs(10);
 const OLDEST_FILE: &str = "000000010000000000000001";
 
 /// The value of a parameter in the configuration files of the data directory.
-pub(crate) fn setting(server: &Postgres, name: &str) -> Outcome<String> {
+pub fn setting(server: &Postgres, name: &str) -> Outcome<String> {
     setting_in(server, &server.options.data_dir, name)
 }
 

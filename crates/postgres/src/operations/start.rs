@@ -39,7 +39,7 @@ use std::process::Command;
 use std::time::{Duration, Instant};
 
 /// How often pgherd checks whether PostgreSQL is ready.
-pub(crate) const READY_POLL_INTERVAL: Duration = Duration::from_millis(15);
+pub const READY_POLL_INTERVAL: Duration = Duration::from_millis(15);
 /// How often pgherd checks for a warm standby, which involves reading its WAL.
 const WARM_POLL_INTERVAL: Duration = Duration::from_millis(300);
 /// How much of the end of the server log is searched for the cause of a failure.

@@ -28,19 +28,19 @@ use std::sync::{Mutex, PoisonError};
 /// An operation and the backup keeper would use the same temporary file.
 static SAVING: Mutex<()> = Mutex::new(());
 
-pub(crate) fn dir(server: &Postgres) -> PathBuf {
+pub fn dir(server: &Postgres) -> PathBuf {
     server.options.backup_dir().join(UNARCHIVED)
 }
 
 /// Whether the archiving of the section `backup` is in effect.
-pub(crate) fn is_own_archiving(server: &Postgres) -> bool {
+pub fn is_own_archiving(server: &Postgres) -> bool {
     let has = |name, value: &str| shell::setting(server, name).is_ok_and(|it| it == value);
     let command = server.options.own_archive_command();
     command.is_some_and(|it| has("archive_command", &it) && has("archive_mode", "on"))
 }
 
 /// The segments that wait for pgherd's own `archive_command`, the oldest first.
-pub(crate) fn waiting(server: &Postgres) -> Vec<String> {
+pub fn waiting(server: &Postgres) -> Vec<String> {
     let ready = (server.options.backup.as_ref())
         .map(|_| archive_status::ready_segments(&server.options.data_dir));
     ready
@@ -50,7 +50,7 @@ pub(crate) fn waiting(server: &Postgres) -> Vec<String> {
 
 /// Preserves a file under the name that it will have in the archive. A partial segment replaces a
 /// shorter one.
-pub(crate) fn save(server: &Postgres, file: &Path, name: &str) -> Outcome<()> {
+pub fn save(server: &Postgres, file: &Path, name: &str) -> Outcome<()> {
     let _one_writer = SAVING.lock().unwrap_or_else(PoisonError::into_inner);
     let (dir, to) = (dir(server), dir(server).join(name));
     make_parents(&to, server.options.run_as)?;
@@ -72,7 +72,7 @@ pub(crate) fn save(server: &Postgres, file: &Path, name: &str) -> Outcome<()> {
 
 /// Called before the data directory of a stopped server is changed. Returns whether the agent
 /// will archive all waiting segments.
-pub(crate) fn save_waiting(server: &Postgres) -> bool {
+pub fn save_waiting(server: &Postgres) -> bool {
     stop_background_archiver(server);
     let (names, wal) = (waiting(server), server.options.data_dir.join("pg_wal"));
     let saved = names
@@ -83,7 +83,7 @@ pub(crate) fn save_waiting(server: &Postgres) -> bool {
 
 /// pgBackRest's asynchronous processes outlive the server, and could read a half-written segment.
 /// Their acknowledgements would also apply to another file of the same name.
-pub(crate) fn stop_background_archiver(server: &Postgres) {
+pub fn stop_background_archiver(server: &Postgres) {
     if server.options.backup.is_none() {
         return;
     }

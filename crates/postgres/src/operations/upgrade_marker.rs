@@ -23,7 +23,7 @@ const PROBE_FILE: &str = "pg_wal/.pgherd.probe";
 const PROBES_MAX: usize = 4;
 
 #[derive(Debug, Serialize, Deserialize)]
-pub(crate) struct Marker {
+pub struct Marker {
     /// The ID of the operation.
     pub id: u64,
     /// The arguments of `after_upgrade`.
@@ -114,7 +114,7 @@ fn first_segment(backup_label: &str) -> Option<&str> {
 }
 
 /// A segment of a replaced system that this `restore_command` returns.
-pub(crate) fn foreign_segment<'a>(
+pub fn foreign_segment<'a>(
     server: &Postgres,
     marker: &'a Marker,
     command: &str,

@@ -25,7 +25,7 @@ impl OperationError {
         Self::Failed(text.into())
     }
     /// Prefixes the message of a failure with `what: `; other errors are unchanged.
-    pub(crate) fn with_context(self, what: &str) -> Self {
+    pub fn with_context(self, what: &str) -> Self {
         match self {
             Self::Failed(cause) => Self::Failed(cause.context(what)),
             other => other,
@@ -55,7 +55,7 @@ impl From<OperationError> for Error {
 pub type Outcome<T> = Result<T, OperationError>;
 
 /// Turns any error into a failure with the text "could not …: error".
-pub(crate) trait Tried<T> {
+pub trait Tried<T> {
     /// `what` completes "could not …".
     fn tried(self, what: impl FnOnce() -> String) -> Outcome<T>;
 }

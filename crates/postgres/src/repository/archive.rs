@@ -1,6 +1,6 @@
 //! An index of the archived WAL: the timelines, their history and their segments.
 
-pub(crate) mod local;
+pub mod local;
 
 use super::Repository;
 use super::catalog::{Backup, Catalog};
@@ -18,7 +18,7 @@ use std::path::{Path, PathBuf};
 const UPLOAD_MS_MAX: i64 = 60_000;
 
 #[derive(Debug)]
-pub(crate) struct Archive {
+pub struct Archive {
     /// Provides the names and the size of segments.
     pub files: WalFiles,
     /// Without the placeholders of skipped IDs.
@@ -30,7 +30,7 @@ pub(crate) struct Archive {
 }
 
 #[derive(Default, Debug)]
-pub(crate) struct ArchivedTimeline {
+pub struct ArchivedTimeline {
     /// Each ancestor and where it was left, the oldest first.
     pub ancestors: Vec<(Timeline, Lsn)>,
     /// When the history file was archived.
@@ -39,7 +39,7 @@ pub(crate) struct ArchivedTimeline {
 }
 
 #[derive(Copy, Clone, Debug)]
-pub(crate) struct Segment {
+pub struct Segment {
     /// By the repository's clock, rounded down to a second.
     pub archived_at: WallTime,
     pub is_partial: bool,
@@ -47,14 +47,14 @@ pub(crate) struct Segment {
 
 /// The part of a history that was written on one timeline.
 #[derive(Copy, Clone, PartialEq, Eq, Debug)]
-pub(crate) struct Span {
+pub struct Span {
     pub timeline: Timeline,
     pub from: Lsn,
     pub to: Lsn,
 }
 
 /// The WAL that leads to one timeline.
-pub(crate) struct History<'a> {
+pub struct History<'a> {
     pub archive: &'a Archive,
     /// The oldest first; never empty.
     pub spans: Vec<Span>,

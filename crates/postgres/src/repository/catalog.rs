@@ -10,7 +10,7 @@ use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
 
 /// The annotation that names the member on which a backup was taken.
-pub(crate) const MEMBER: &str = "member";
+pub const MEMBER: &str = "member";
 /// The status codes of `info`.
 const NO_STANZA: [u32; 2] = [1, 3];
 const READABLE: [u32; 2] = [0, 2];
@@ -44,7 +44,7 @@ impl Backup {
 
 /// The current system of a stanza. A major upgrade or its revert begins a new one.
 #[derive(Clone, Debug)]
-pub(crate) struct Catalog {
+pub struct Catalog {
     pub system_id: SystemId,
     pub major_version: u32,
     /// The directory of its WAL, such as `15-1`.
@@ -113,7 +113,7 @@ struct BackupInfo {
 
 /// What `info` reports only for a single backup.
 #[derive(Deserialize)]
-pub(crate) struct Details {
+pub struct Details {
     tablespace: Option<Vec<Tablespace>>,
     #[serde(rename = "error-list", default)]
     pub damaged_files: Vec<String>,
@@ -125,7 +125,7 @@ pub(crate) struct Details {
 }
 
 #[derive(Deserialize)]
-pub(crate) struct Database {
+pub struct Database {
     pub oid: u32,
 }
 
@@ -152,7 +152,7 @@ struct StoredSize {
 }
 
 #[derive(Deserialize)]
-pub(crate) struct Tablespace {
+pub struct Tablespace {
     pub oid: u32,
     /// Its location on the member that took the backup.
     pub destination: PathBuf,

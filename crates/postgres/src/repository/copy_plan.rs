@@ -9,7 +9,7 @@ use pgherd_types::{Error, RestoreTarget, WallTime};
 use std::ops::ControlFlow::{Break, Continue};
 use std::path::{Path, PathBuf};
 
-pub(crate) struct CopyPlan<'a> {
+pub struct CopyPlan<'a> {
     pub contents: Contents<'a>,
     pub resolved: Resolved,
     pub warnings: Vec<Error>,

@@ -18,7 +18,7 @@ fn is_routine(warning: &str) -> bool {
 }
 
 #[derive(Default)]
-pub(crate) struct Output {
+pub struct Output {
     pub result: String,
     pub warnings: Vec<Error>,
 }

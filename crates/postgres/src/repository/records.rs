@@ -22,7 +22,7 @@ const COMMIT_PREPARED: (u8, u8) = (1, 0x30);
 const CREATE_TABLESPACE: (u8, u8) = (5, 0x00);
 
 #[derive(Clone, PartialEq, Eq, Debug)]
-pub(crate) struct Record {
+pub struct Record {
     pub start: Lsn,
     pub end: Lsn,
     pub kind: Kind,
@@ -30,7 +30,7 @@ pub(crate) struct Record {
 
 /// Times are in microseconds since the Unix epoch.
 #[derive(Clone, PartialEq, Eq, Debug)]
-pub(crate) enum Kind {
+pub enum Kind {
     Commit(i64),
     RestorePoint(i64, String),
     CreateTablespace(PathBuf),

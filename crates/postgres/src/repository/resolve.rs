@@ -31,7 +31,7 @@ const CLOCK_ALLOWANCE_MS: i64 = 2000;
 const NAME_SEARCH_SEGMENTS: u64 = 4;
 
 /// A repository, with its contents at one moment.
-pub(crate) struct Contents<'a> {
+pub struct Contents<'a> {
     pub repository: &'a Repository<'a>,
     pub catalog: Catalog,
     pub archive: Archive,
@@ -40,7 +40,7 @@ pub(crate) struct Contents<'a> {
     skeleton: Option<OnceCell<Skeleton>>,
 }
 
-pub(crate) struct Resolved {
+pub struct Resolved {
     pub point: RestorePoint,
     pub backup: Backup,
     /// The first position that is not replayed.

@@ -30,7 +30,7 @@ pub(crate) fn ready(data_dir: &Path) -> Vec<String> {
 }
 
 /// Like `ready`, without history, backup and partial files.
-pub(crate) fn ready_segments(data_dir: &Path) -> Vec<String> {
+pub fn ready_segments(data_dir: &Path) -> Vec<String> {
     ready(data_dir)
         .into_iter()
         .filter(|it| !it.contains('.'))
@@ -38,12 +38,12 @@ pub(crate) fn ready_segments(data_dir: &Path) -> Vec<String> {
 }
 
 /// `status` is `ready` or `done`.
-pub(crate) fn path(data_dir: &Path, name: &str, status: &str) -> PathBuf {
+pub fn path(data_dir: &Path, name: &str, status: &str) -> PathBuf {
     data_dir.join(format!("pg_wal/archive_status/{name}.{status}"))
 }
 
 /// Lets PostgreSQL remove a file that is ready. This needs no disk space.
-pub(crate) fn mark_done(data_dir: &Path, name: &str) -> Outcome<()> {
+pub fn mark_done(data_dir: &Path, name: &str) -> Outcome<()> {
     let [ready, done] = ["ready", "done"].map(|it| path(data_dir, name, it));
     files::if_present(&ready, fs::rename(&ready, done)).map(drop)
 }

@@ -16,11 +16,11 @@ impl Postgres {
         self.suspension_marker().exists()
     }
 
-    pub(crate) fn suspend_archive(&self) -> Outcome<()> {
+    pub fn suspend_archive(&self) -> Outcome<()> {
         self.state.write(&self.suspension_marker(), "")
     }
 
-    pub(crate) fn resume_archive(&self) -> Outcome<()> {
+    pub fn resume_archive(&self) -> Outcome<()> {
         files::remove(&self.suspension_marker())
     }
 }

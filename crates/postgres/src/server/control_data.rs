@@ -22,7 +22,7 @@ const CONTROLDATA_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// The output of `pg_controldata`: labels and values.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub(crate) struct ControlFile(BTreeMap<String, String>);
+pub struct ControlFile(BTreeMap<String, String>);
 
 impl ControlFile {
     /// Runs `pg_controldata`.
@@ -147,7 +147,7 @@ pub(crate) fn starts_in_recovery(data_dir: &Path) -> bool {
 }
 
 /// Does the data directory belong to a standby, or to a backup that is being restored?
-pub(crate) fn has_signal_file(data_dir: &Path) -> bool {
+pub fn has_signal_file(data_dir: &Path) -> bool {
     starts_in_recovery(data_dir) && !is_held_back(data_dir)
 }
 
@@ -158,7 +158,7 @@ pub(crate) fn read_major_version(data_dir: &Path) -> Outcome<Option<u32>> {
 }
 
 /// Like `read_major_version`, but also `None` after an I/O error.
-pub(crate) fn major_version(data_dir: &Path) -> Option<u32> {
+pub fn major_version(data_dir: &Path) -> Option<u32> {
     read_major_version(data_dir).ok()?
 }
 
@@ -168,12 +168,12 @@ pub(crate) fn in_place_record(options: &PostgresOptions) -> PathBuf {
 }
 
 /// Did a custom method fail to finish, leaving the data directory incomplete?
-pub(crate) fn is_incomplete(options: &PostgresOptions) -> Outcome<bool> {
+pub fn is_incomplete(options: &PostgresOptions) -> Outcome<bool> {
     files::exists(&in_place_record(options))
 }
 
 /// Is the directory missing, or does it contain only hidden files and `lost+found`?
-pub(crate) fn is_empty(data_dir: &Path) -> std::io::Result<bool> {
+pub fn is_empty(data_dir: &Path) -> std::io::Result<bool> {
     let entries = match fs::read_dir(data_dir) {
         Err(e) if e.kind() == ErrorKind::NotFound => return Ok(true),
         other => other?,
@@ -188,7 +188,7 @@ pub(crate) fn is_empty(data_dir: &Path) -> std::io::Result<bool> {
 
 /// Is a file of this name part of the cluster? Hidden files are not, and neither is `lost+found`,
 /// which every ext4 volume has.
-pub(crate) fn is_data(name: &OsStr) -> bool {
+pub fn is_data(name: &OsStr) -> bool {
     !name.as_bytes().starts_with(b".") && name != "lost+found"
 }
 

@@ -76,7 +76,7 @@ pub(crate) const UPGRADE_MARKER: &str = "pgherd.upgrade.json";
 
 /// An entry at the top of a data directory.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub(crate) enum Entry {
+pub enum Entry {
     /// The databases, their WAL and the transaction status.
     Data,
     /// Describes one run of the server, one backup or one operation of pgherd.
@@ -227,7 +227,7 @@ pub(crate) fn is_wal_cache(name: &OsStr) -> bool {
 }
 
 /// Is this the name of a file or directory that PostgreSQL creates in `pg_wal`?
-pub(crate) fn is_wal(name: &OsStr) -> bool {
+pub fn is_wal(name: &OsStr) -> bool {
     let name = name.to_string_lossy();
     let is_segment_or_history = match name.split('.').collect::<Vec<_>>()[..] {
         [segment] | [segment, "partial"] => is_hex(segment, 24),

@@ -10,7 +10,7 @@ use std::io::{self, ErrorKind};
 use std::path::Path;
 
 /// The result of reading `path`, or `None` if the path does not exist.
-pub(crate) fn if_present<T>(path: &Path, result: io::Result<T>) -> Outcome<Option<T>> {
+pub fn if_present<T>(path: &Path, result: io::Result<T>) -> Outcome<Option<T>> {
     match result {
         Err(e) if is_missing(&e) => Ok(None),
         other => other.map(Some).tried(|| format!("read {}", path.display())),
@@ -18,32 +18,32 @@ pub(crate) fn if_present<T>(path: &Path, result: io::Result<T>) -> Outcome<Optio
 }
 
 /// Follows symbolic links.
-pub(crate) fn metadata(path: &Path) -> Outcome<Option<Metadata>> {
+pub fn metadata(path: &Path) -> Outcome<Option<Metadata>> {
     if_present(path, fs::metadata(path))
 }
 
 /// False for a dangling symbolic link.
-pub(crate) fn exists(path: &Path) -> Outcome<bool> {
+pub fn exists(path: &Path) -> Outcome<bool> {
     Ok(metadata(path)?.is_some())
 }
 
 /// True even for a dangling symbolic link.
-pub(crate) fn entry_exists(path: &Path) -> Outcome<bool> {
+pub fn entry_exists(path: &Path) -> Outcome<bool> {
     Ok(if_present(path, path.symlink_metadata())?.is_some())
 }
 
-pub(crate) fn read(path: &Path) -> Outcome<Option<Vec<u8>>> {
+pub fn read(path: &Path) -> Outcome<Option<Vec<u8>>> {
     if_present(path, fs::read(path))
 }
 
 /// A missing directory has no entries.
-pub(crate) fn entries(dir: &Path) -> Outcome<Vec<DirEntry>> {
+pub fn entries(dir: &Path) -> Outcome<Vec<DirEntry>> {
     let entries = fs::read_dir(dir).and_then(Iterator::collect);
     Ok(if_present(dir, entries)?.unwrap_or_default())
 }
 
 /// Removes a file or a link if it exists. For database files, use `data_dir/removal.rs`.
-pub(crate) fn remove(path: &Path) -> Outcome<()> {
+pub fn remove(path: &Path) -> Outcome<()> {
     match fs::remove_file(path) {
         Err(e) if is_missing(&e) => Ok(()),
         other => other.tried(|| format!("remove {}", path.display())),

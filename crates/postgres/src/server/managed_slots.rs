@@ -16,7 +16,7 @@ use std::sync::{Mutex, MutexGuard, PoisonError};
 
 /// The list and the file that holds it.
 #[derive(Debug)]
-pub(crate) struct ManagedSlots {
+pub struct ManagedSlots {
     path: PathBuf,
     names: Mutex<BTreeSet<String>>,
     /// Held during a change, because the slot manager and the PostgreSQL operator both change the

@@ -20,7 +20,7 @@ const QUOTED_BYTES: usize = 1000;
 const CANCEL_POLL_INTERVAL: Duration = Duration::from_millis(20);
 
 /// The result of a command that has exited.
-pub(crate) struct ProgramOutput {
+pub struct ProgramOutput {
     /// The exit code was 0.
     pub success: bool,
     pub stdout: String,
@@ -40,7 +40,7 @@ impl ProgramOutput {
 
 /// The last part of a text. If the text is truncated, the part begins with a whole line where
 /// possible.
-pub(crate) fn tail(text: &str) -> String {
+pub fn tail(text: &str) -> String {
     let text = text.trim();
     let mut from = text.len().saturating_sub(QUOTED_BYTES);
     while !text.is_char_boundary(from) {
@@ -64,7 +64,7 @@ impl PostgresOptions {
 
     /// A command for a PostgreSQL binary. Its messages are in English and without color, because
     /// pgherd parses them.
-    pub(crate) fn command(&self, tool: &str) -> Command {
+    pub fn command(&self, tool: &str) -> Command {
         let mut command = self.in_clean_environment(Command::new(self.program(tool)));
         command.env_remove("PG_COLOR");
         set_english_messages(&mut command, std::env::var_os("LC_ALL"));
@@ -97,7 +97,7 @@ impl PostgresOptions {
     }
 
     /// Runs a short command and returns its output.
-    pub(crate) fn run_short(
+    pub fn run_short(
         &self,
         tool: &str,
         configure: impl FnOnce(&mut Command),
@@ -111,7 +111,7 @@ impl PostgresOptions {
 
     /// Runs a long command until it exits or the operation is cancelled. Its messages go to the
     /// file `log`. `started` receives its pid; if `started` fails, the command is killed.
-    pub(crate) fn run_long(
+    pub fn run_long(
         &self,
         tool: &str,
         command: Command,
@@ -123,7 +123,7 @@ impl PostgresOptions {
     }
 
     /// Like `run_long`, but kills the command after `timeout`.
-    pub(crate) fn run_within(
+    pub fn run_within(
         &self,
         timeout: Duration,
         tool: &str,

@@ -17,7 +17,7 @@ use tokio_postgres::{Client, Config, SimpleQueryMessage, SimpleQueryRow};
 pub const STATEMENT_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// The address of this node's PostgreSQL.
-pub(crate) fn own_address(server: &Postgres) -> Address {
+pub fn own_address(server: &Postgres) -> Address {
     address(server, server.current().use_unix_socket)
 }
 
@@ -57,7 +57,7 @@ fn address(server: &Postgres, use_socket: bool) -> Address {
 
 /// A shared connection. It is closed when the last clone is dropped.
 #[derive(Clone, Debug)]
-pub(crate) struct Session(Arc<Connection>);
+pub struct Session(Arc<Connection>);
 
 #[derive(Debug)]
 struct Connection {
@@ -200,7 +200,7 @@ pub(crate) fn identifier(name: &str) -> String {
 }
 
 /// Quotes a text for SQL, for every value of `standard_conforming_strings`.
-pub(crate) fn literal(text: &str) -> String {
+pub fn literal(text: &str) -> String {
     format!(" E'{}'", text.replace('\\', "\\\\").replace('\'', "''"))
 }
 

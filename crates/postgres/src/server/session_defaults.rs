@@ -81,7 +81,7 @@ pub(crate) fn statements_after_connecting(major_version: u32) -> Option<String> 
 
 /// The parameters for a session of one of PostgreSQL's binaries. Without the server's version, only
 /// those that every version has.
-pub(crate) fn of_tools(major_version: Option<u32>) -> impl Iterator<Item = Parameter> {
+pub fn of_tools(major_version: Option<u32>) -> impl Iterator<Item = Parameter> {
     let recent = recent_timeouts(major_version.unwrap_or_default());
     COMMON.into_iter().chain(OF_TOOLS).chain(recent)
 }
@@ -94,7 +94,7 @@ fn recent_timeouts(major_version: u32) -> impl Iterator<Item = Parameter> {
 }
 
 /// The syntax of `PGOPTIONS`.
-pub(crate) fn as_options(parameters: impl Iterator<Item = Parameter>) -> String {
+pub fn as_options(parameters: impl Iterator<Item = Parameter>) -> String {
     let option = |(name, value): Parameter| format!("-c {name}={}", value.replace(' ', "\\ "));
     parameters.map(option).collect::<Vec<_>>().join(" ")
 }

@@ -223,13 +223,13 @@ impl StateDir {
         FILE_NOT_WRITTEN.set_for("log", failure);
     }
     /// Writes a file atomically. Only the server's user can read it.
-    pub(crate) fn write(&self, path: &Path, content: &(impl AsRef<[u8]> + ?Sized)) -> Outcome<()> {
+    pub fn write(&self, path: &Path, content: &(impl AsRef<[u8]> + ?Sized)) -> Outcome<()> {
         write_private(path, content, self.run_as)
     }
 }
 
 /// Replaces a file atomically and durably. It gets mode 0600.
-pub(crate) fn write_private(
+pub fn write_private(
     path: &Path,
     content: &(impl AsRef<[u8]> + ?Sized),
     owner: Option<(u32, u32)>,
@@ -241,7 +241,7 @@ pub(crate) fn write_private(
 }
 
 /// Creates a directory with a random name that only the server's user can enter.
-pub(crate) fn private_temp_dir(
+pub fn private_temp_dir(
     parent: &Path,
     prefix: &str,
     owner: Option<(u32, u32)>,
@@ -256,7 +256,7 @@ pub(crate) fn private_temp_dir(
 }
 
 /// Makes the server's user the owner of a path, if pgherd runs as another user.
-pub(crate) fn set_owner(path: &Path, owner: Option<(u32, u32)>) -> Outcome<()> {
+pub fn set_owner(path: &Path, owner: Option<(u32, u32)>) -> Outcome<()> {
     let Some((uid, gid)) = owner else {
         return Ok(());
     };

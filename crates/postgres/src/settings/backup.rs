@@ -11,7 +11,7 @@ pub(crate) const PROGRAM: &str = "pgbackrest";
 /// The built-in entry of `create_replica_methods`.
 pub const REPLICA_METHOD: &str = "repository";
 /// The number of full backups in a repository that pgherd configures.
-pub(crate) const DEFAULT_RETENTION: u32 = 2;
+pub const DEFAULT_RETENTION: u32 = 2;
 /// A standby that waits for a hung repository does not stream.
 const RESTORE_TIMEOUT_S: u32 = 60;
 /// One process with the default compression falls far behind a bulk load.
@@ -165,7 +165,7 @@ impl RepositoryOptions {
     }
 
     /// The value that pgBackRest uses for an option of this command, unless it is the default.
-    pub(crate) fn value(&self, command: &str, name: &str) -> Option<String> {
+    pub fn value(&self, command: &str, name: &str) -> Option<String> {
         let variable = format!("PGBACKREST_{}", name.to_uppercase().replace('-', "_"));
         let (text, stanza) = (self.effective_text(), &self.stanza);
         let in_section = |header: String| {
@@ -184,7 +184,7 @@ impl RepositoryOptions {
     }
 
     /// `archive-push-queue-max` in bytes.
-    pub(crate) fn queue_limit(&self) -> Option<u64> {
+    pub fn queue_limit(&self) -> Option<u64> {
         let text = self
             .value("archive-push", "archive-push-queue-max")?
             .to_lowercase();
@@ -194,7 +194,7 @@ impl RepositoryOptions {
     }
 
     /// `None` unless the repository is a directory on this machine.
-    pub(crate) fn directory(&self) -> Option<PathBuf> {
+    pub fn directory(&self) -> Option<PathBuf> {
         let value = |name| self.value("backup", name);
         let is_local = value("repo1-host").is_none()
             && matches!(
@@ -270,17 +270,17 @@ impl RepositoryOptions {
 
 impl PostgresOptions {
     /// The directory of pgherd's files for its own repository.
-    pub(crate) fn backup_dir(&self) -> PathBuf {
+    pub fn backup_dir(&self) -> PathBuf {
         self.state_dir().join(names::BACKUP_DIR)
     }
 
     /// Names the stanza that is known to have existed.
-    pub(crate) fn known_stanza_file(&self) -> PathBuf {
+    pub fn known_stanza_file(&self) -> PathBuf {
         self.backup_dir().join("known_stanza")
     }
 
     /// `None` without a `backup` section.
-    pub(crate) fn own_archive_command(&self) -> Option<String> {
+    pub fn own_archive_command(&self) -> Option<String> {
         let command = (self.backup.as_ref()?).shell_command(&self.backup_dir(), &self.data_dir);
         Some(format!("{command} archive-push \"%p\""))
     }

@@ -52,7 +52,7 @@ impl PostgresOptions {
     }
 
     /// Where the binaries of this version are expected.
-    pub(crate) fn bin_dir_for(&self, version: u32) -> Option<PathBuf> {
+    pub fn bin_dir_for(&self, version: u32) -> Option<PathBuf> {
         match &self.bin_dir_template {
             Some(template) => Some(
                 template
@@ -64,7 +64,7 @@ impl PostgresOptions {
     }
 
     /// These options with the binaries of another version.
-    pub(crate) fn for_version(&self, version: u32) -> Self {
+    pub fn for_version(&self, version: u32) -> Self {
         let binary_version = BinaryVersion {
             fixed: Some(version),
             ..BinaryVersion::default()
@@ -76,7 +76,7 @@ impl PostgresOptions {
     }
 
     /// These options with the binaries that match any data directory.
-    pub(crate) fn for_directory(&self, dir: &Path) -> Self {
+    pub fn for_directory(&self, dir: &Path) -> Self {
         version_in(dir).map_or_else(|| self.clone(), |version| self.for_version(version))
     }
 

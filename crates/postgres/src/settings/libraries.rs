@@ -1,7 +1,7 @@
 //! Parameters that list libraries, and the remedies for an unusable output plugin.
 
 /// A minor release added this parameter, so any major version may lack it.
-pub(crate) const ALLOWED_PLUGINS: &str = "output_plugin_libraries";
+pub const ALLOWED_PLUGINS: &str = "output_plugin_libraries";
 pub(crate) const INSTALL_HINT: &str =
     "install the plugin on every member, or correct its name in slots with pgherd edit-config";
 
@@ -12,7 +12,7 @@ pub(crate) fn allow_hint(plugin: &str) -> String {
     )
 }
 
-pub(crate) fn library_names(list: &str) -> impl Iterator<Item = &str> {
+pub fn library_names(list: &str) -> impl Iterator<Item = &str> {
     let names = list.split(',').map(|it| it.trim().trim_matches('"'));
     names.filter(|it| !it.is_empty())
 }

@@ -32,12 +32,12 @@ pub(crate) const WAL_INSIDE: &str = ".pgherd.wal.";
 
 /// Is it impossible to rename this directory? It may be a mount point, or its parent may not be
 /// writable.
-pub(crate) fn is_fixed(dir: &Path) -> bool {
+pub fn is_fixed(dir: &Path) -> bool {
     dir.is_dir() && (is_mount_point(dir) || !dir.parent().is_some_and(is_writable))
 }
 
 /// May this process create and remove entries in the directory?
-pub(crate) fn is_writable(dir: &Path) -> bool {
+pub fn is_writable(dir: &Path) -> bool {
     access(dir, Access::WRITE_OK | Access::EXEC_OK).is_ok()
 }
 
@@ -66,7 +66,7 @@ pub(crate) fn is_mount_point(path: &Path) -> bool {
 }
 
 /// The mount points at and below a canonical path.
-pub(crate) fn mounts_within(path: &Path) -> Vec<PathBuf> {
+pub fn mounts_within(path: &Path) -> Vec<PathBuf> {
     let mut mounts = mount_points(&fs::read("/proc/self/mountinfo").unwrap_or_default());
     mounts.retain(|mount| mount.starts_with(path));
     mounts
@@ -110,7 +110,7 @@ fn mount_points(mountinfo: &[u8]) -> Vec<PathBuf> {
 }
 
 /// `<dir>.<word>`, or `<dir>/.pgherd.<word>` if the directory cannot be renamed.
-pub(crate) fn name_for_copy(dir: &Path, word: &str) -> PathBuf {
+pub fn name_for_copy(dir: &Path, word: &str) -> PathBuf {
     if is_fixed(dir) {
         return dir.join(format!("{INSIDE}{word}"));
     }

@@ -50,7 +50,7 @@ pub struct ServerConfig {
 
 impl ServerConfig {
     /// The `restore_command` in pgherd's configuration, unless it is empty.
-    pub(crate) fn restore_command(&self) -> Option<&str> {
+    pub fn restore_command(&self) -> Option<&str> {
         let name = "restore_command";
         let command = self.recovery.get(name).or(self.parameters.get(name))?;
         Some(command.as_str()).filter(|it| !it.trim().is_empty())
@@ -225,7 +225,7 @@ fn primary_stop_timeout(settings: &Settings) -> Option<Duration> {
 }
 
 /// Does this parameter belong in the recovery section of the configuration file?
-pub(crate) fn is_recovery_parameter(name: &str) -> bool {
+pub fn is_recovery_parameter(name: &str) -> bool {
     matches!(
         name,
         "primary_conninfo"

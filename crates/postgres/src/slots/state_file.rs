@@ -12,7 +12,7 @@ const RESTART_LSN: usize = 96;
 const SHORTEST: usize = 160;
 
 /// The oldest WAL that the slot needs, if this is the state of the slot of this name.
-pub(crate) fn restart_lsn(state: &[u8], name: &str) -> Result<Lsn> {
+pub fn restart_lsn(state: &[u8], name: &str) -> Result<Lsn> {
     let length = number(state, 12).and_then(|length| usize::try_from(length).ok());
     let is_known_format = number(state, 0) == Some(MAGIC)
         && state.len() >= SHORTEST
@@ -46,7 +46,7 @@ pub(crate) fn is_kept(state: &[u8]) -> bool {
 }
 
 /// Is this the state of a logical slot? Only these belong to a database.
-pub(crate) fn is_logical(state: &[u8]) -> bool {
+pub fn is_logical(state: &[u8]) -> bool {
     number(state, DATABASE).is_some_and(|database| database != 0)
 }
 

@@ -94,7 +94,7 @@ pub(crate) async fn monitoring_row(
 
 /// A session for short statements on this node's server. If the server refuses a new connection,
 /// the monitoring connection is shared.
-pub(crate) async fn open(server: &Postgres) -> Result<Session, SqlError> {
+pub async fn open(server: &Postgres) -> Result<Session, SqlError> {
     match open_new(server).await {
         Err(refused) if refused.is_refusal() => server.monitoring.session().ok_or(refused),
         opened => opened,

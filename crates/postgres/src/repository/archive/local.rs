@@ -10,7 +10,7 @@ use std::path::{Path, PathBuf};
 
 /// What the last, incomplete segment in `pg_wal` is.
 #[derive(Copy, Clone, PartialEq, Eq)]
-pub(crate) enum Tail {
+pub enum Tail {
     /// A running primary completes it at its shutdown.
     Continued,
     /// It has only the shutdown checkpoint.
