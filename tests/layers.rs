@@ -50,8 +50,6 @@ const FOLDERS: &[(&str, &[&str])] = &[
             "slots",
             "repository",
             "operations",
-            "backup",
-            "upgrade",
         ],
     ),
     (

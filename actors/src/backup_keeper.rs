@@ -12,15 +12,15 @@ mod requests;
 use actix::prelude::*;
 use arc_swap::ArcSwap;
 use attempts::Attempts;
+use pgherd_backup::{
+    ArchiverTrouble, Expiry, Survey, archiver_trouble, expect_repository, request_archive,
+    survey_as_primary, survey_as_standby, survey_without_primary, take_backup,
+};
 use pgherd_clock::{boottime, wall};
 use pgherd_messages::coordinator::BackupReported;
 use pgherd_messages::events::{EventInput, EventSink};
 use pgherd_messages::operation_progress::active_restore;
-use pgherd_postgres::{
-    ArchiverTrouble, Expiry, OperationControl, Outcome, Postgres, Survey, archiver_trouble,
-    expect_repository, request_archive, survey_as_primary, survey_as_standby,
-    survey_without_primary, take_backup,
-};
+use pgherd_postgres::{OperationControl, Outcome, Postgres};
 use pgherd_types::{
     BackupKind, BackupReport, Error, Instant, MemberName, NodeStatus, Result, ResultExt, Role,
     Server, SystemId, Timeline, WallTime, bail, err,
@@ -394,7 +394,7 @@ impl BackupKeeper {
             return;
         }
         let server = self.server.clone();
-        let read = tokio::task::spawn_blocking(move || pgherd_postgres::backup_progress(&server));
+        let read = tokio::task::spawn_blocking(move || pgherd_backup::backup_progress(&server));
         ctx.spawn(read.into_actor(self).map(|progress, keeper, _| {
             keeper
                 .attempts

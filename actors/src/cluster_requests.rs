@@ -21,8 +21,9 @@ use pgherd_messages::cluster_requests::{
     RequestConfig, RequestFailover,
 };
 use pgherd_messages::dcs_watcher::{DcsCommand, FreshCluster};
-use pgherd_postgres::{Postgres, PostgresOptions, open_bundle};
+use pgherd_postgres::{Postgres, PostgresOptions};
 use pgherd_types::{Cluster, DcsError, DcsWrite, Instant, NodeStatus, Settings, err};
+use pgherd_upgrade::open_bundle;
 use std::future::Future;
 use std::rc::Rc;
 use std::sync::{Arc, OnceLock};

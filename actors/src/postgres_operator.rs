@@ -13,6 +13,7 @@ use crate::peer_client::SharedPeers;
 use actix::prelude::*;
 use config_lane::ConfigLane;
 use perform::{copies_data, perform, starts};
+use pgherd_backup::{check_restore, switch_wal};
 use pgherd_messages::callbacks::Reloaded;
 use pgherd_messages::coordinator::{
     OperationFinished, PostgresObserved, PostgresPromoted, UpgradeRecorded,
@@ -20,8 +21,7 @@ use pgherd_messages::coordinator::{
 use pgherd_messages::postgres_operator::{Busy, OperatorCommand, StartOperation};
 use pgherd_messages::responder::Responder;
 use pgherd_postgres::{
-    Observer, OperationControl, Postgres, StopPreparation, WatchdogGate, check_restore,
-    complete_roles, switch_wal,
+    Observer, OperationControl, Postgres, StopPreparation, WatchdogGate, complete_roles,
 };
 use pgherd_postmaster::GuardedUntil;
 use pgherd_types::{Operation, OperationEnd, OperationId, StopMode, UpgradeStep, err};

@@ -3,7 +3,8 @@
 
 use super::{BackupKeeper, on_thread};
 use actix::prelude::*;
-use pgherd_postgres::{archive_backlog, discard_kept_data, protect_backlog};
+use pgherd_backup::{archive_backlog, protect_backlog};
+use pgherd_postgres::discard_kept_data;
 use pgherd_types::RestorePhase;
 use std::time::Duration;
 

@@ -3,11 +3,12 @@
 use super::{BackupKeeper, Duty, latest_starts};
 use pgherd_api::backup::{BackupEntry, BackupStatus, NextBackup, RecoverablePeriod, level};
 use pgherd_api::summary::Problem;
+use pgherd_backup::{ArchiverTrouble, Expiry, Survey};
 use pgherd_clock::{boottime, wall};
 use pgherd_messages::coordinator::BackupReported;
 use pgherd_messages::events::EventInput;
 use pgherd_messages::operation_progress::timestamp;
-use pgherd_postgres::{ArchiverTrouble, Backup, Expiry, Survey, repository_full, time_text};
+use pgherd_postgres::{Backup, repository_full, time_text};
 use pgherd_types::{BackupProblem, BackupReport, Error, LatestBackup, err};
 use serde_json::json;
 use std::time::Duration;

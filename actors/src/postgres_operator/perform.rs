@@ -1,12 +1,13 @@
 //! Calls the function that carries out an operation.
 
+use pgherd_backup::run_restore_step;
 use pgherd_postgres::{
     OperationControl, Outcome, Postgres, StopPreparation, bootstrap, check_slot_copy,
-    clone_by_basebackup, clone_from, copy_slots, discard_staged_upgrade, follow, pre_promote,
-    promote, restore, rewind, run_restore_step, run_upgrade_step, start_primary, start_replica,
-    stop_fast_after, stop_immediately, suspend_unprepared_archive,
+    clone_by_basebackup, clone_from, copy_slots, follow, pre_promote, promote, restore, rewind,
+    start_primary, start_replica, stop_fast_after, stop_immediately,
 };
 use pgherd_types::{Operation, OperationEnd, StopMode};
+use pgherd_upgrade::{discard_staged_upgrade, run_upgrade_step, suspend_unprepared_archive};
 use std::sync::Arc;
 
 /// May block the thread.

@@ -10,11 +10,9 @@ use futures_util::StreamExt;
 use pgherd_messages::cluster_requests::BUNDLE_PROOF_HEADER;
 use pgherd_messages::coordinator::UpgradeRecorded;
 use pgherd_messages::responder::Responder;
-use pgherd_postgres::{
-    OperationControl, Postgres, TEST_BUNDLE, bundle_proof, create_bundle, run_upgrade_task,
-    upgrade_record,
-};
+use pgherd_postgres::{OperationControl, Postgres};
 use pgherd_types::{Converted, Error, MemberName, OperationEnd, Result, UpgradeTask, bail, err};
+use pgherd_upgrade::{TEST_BUNDLE, bundle_proof, create_bundle, run_upgrade_task, upgrade_record};
 use std::io::Write;
 use std::ops::Deref;
 use std::sync::Arc;

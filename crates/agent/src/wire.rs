@@ -112,7 +112,7 @@ fn prepare_and_serve(source: Source, settings: NodeSettings) -> Result<()> {
     let postgres = with_cached_dynamic_config(options::postgres(&settings));
     let bootstrap_dcs = postgres.bootstrap_dcs.clone();
     let server = Postgres::open(postgres)?;
-    let upgrade = pgherd_postgres::recover_upgrade(&server)?;
+    let upgrade = pgherd_upgrade::recover_upgrade(&server)?;
     let status = Arc::new(ArcSwap::from_pointee(initial_status(&settings, &store)));
     let watch = Watch {
         watchdog: Watchdog::new(settings.watchdog.clone()),
@@ -128,7 +128,7 @@ fn prepare_and_serve(source: Source, settings: NodeSettings) -> Result<()> {
     if let Some(Err(e)) = settings
         .backup
         .as_ref()
-        .map(|_| pgherd_postgres::prepare_backups(&server))
+        .map(|_| pgherd_backup::prepare_backups(&server))
     {
         log::error!("could not prepare backups: {e}");
     }

@@ -13,38 +13,21 @@
 //! 8. `slots`: manages replication slots
 //! 9. `repository`: runs pgBackRest, and reads the backups and the archive
 //! 10. `operations`: one file for each operation that the kernel can request
-//! 11. `backup`: backups, restores and copies
-//! 12. `upgrade`: the steps of a major upgrade
+//!
+//! The modules are public for `pgherd-backup` and `pgherd-upgrade`. Other crates use the re-exports.
 
-mod backup;
 pub mod conditions;
-mod config_files;
-mod data_dir;
+pub mod config_files;
+pub mod data_dir;
 mod observe;
-mod operations;
-mod process;
-mod repository;
-mod server;
-mod settings;
-mod slots;
-mod sql;
-mod upgrade;
+pub mod operations;
+pub mod process;
+pub mod repository;
+pub mod server;
+pub mod settings;
+pub mod slots;
+pub mod sql;
 
-pub use backup::archiver::{ArchiverTrouble, archiver_trouble};
-pub use backup::backlog::{archive as archive_backlog, protect as protect_backlog};
-pub use backup::check::{check as check_restore, switch_wal};
-pub use backup::copy::{CopyRequest, RecoveredCopy};
-pub use backup::expire::{Expiry, expire as expire_backups};
-pub use backup::in_place::run_step as run_restore_step;
-pub use backup::source::{
-    SourceReport, inspect as inspect_backup_source, require_unused as require_unused_repository,
-};
-pub use backup::stanza::{create as create_repository, expect_unless_moved as expect_repository};
-pub use backup::survey::{
-    Survey, of_primary as survey_as_primary, of_standby as survey_as_standby,
-    prepare as prepare_backups, request_archive, without_primary as survey_without_primary,
-};
-pub use backup::take::{archive_now, progress as backup_progress, take as take_backup};
 pub use config_files::cache_file::{cached_config, cached_dynamic};
 pub use config_files::debian::{competing_debian_cluster, misregistration};
 pub use config_files::parameter_validation::{
@@ -96,10 +79,3 @@ pub use settings::paths::{staging_dir, state_dir, uncreatable_reason};
 pub use settings::server_config::ServerConfig;
 pub use slots::align::align as align_slots;
 pub use sql::replication::wal_of;
-pub use upgrade::archive::suspend_if_unprepared as suspend_unprepared_archive;
-pub use upgrade::bundle::{
-    TEST_BUNDLE, create as create_bundle, open as open_bundle, proof as bundle_proof,
-};
-pub use upgrade::cleanup::{discard_staged as discard_staged_upgrade, recover as recover_upgrade};
-pub use upgrade::record::summary as upgrade_record;
-pub use upgrade::{run_step as run_upgrade_step, run_task as run_upgrade_task};

@@ -6,9 +6,8 @@ use crate::cli::session::Session;
 use pgherd_agent::wire::postgres_options;
 use pgherd_api::requests::BackupRequestKind;
 use pgherd_api_client::printable;
-use pgherd_postgres::{
-    CopyRequest, OperationControl, PostgresOptions, RecoveredCopy, state_dir_for,
-};
+use pgherd_backup::{CopyRequest, RecoveredCopy};
+use pgherd_postgres::{OperationControl, PostgresOptions, state_dir_for};
 use pgherd_state_file::names;
 use pgherd_types::{Error, RestoreTarget, WallTime, err};
 use std::os::unix::fs::MetadataExt;

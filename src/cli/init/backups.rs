@@ -5,11 +5,9 @@ use crate::cli::backup::target::TargetArguments;
 use clap::Args;
 use pgherd_agent::wire::postgres_options;
 use pgherd_api_client::printable;
+use pgherd_backup::{SourceReport, inspect_backup_source, require_unused_repository};
 use pgherd_node_config::NodeSettings;
-use pgherd_postgres::{
-    Location, OperationError, SourceReport, inspect_backup_source, require_pgbackrest,
-    require_unused_repository,
-};
+use pgherd_postgres::{Location, OperationError, require_pgbackrest};
 use pgherd_types::{Error, Result, ResultExt, bail};
 use serde_json::{Map, Value, json};
 use std::fs::Permissions;

@@ -1,0 +1,34 @@
+//! Backups and point-in-time recovery with pgBackRest (docs/reference/backups.md).
+//!
+//! - `stanza` prepares the repository, and `survey` inspects it.
+//! - `archiver` watches the primary's archiver, and `backlog` archives what that has left.
+//! - `take` runs a backup, and `expire` removes old ones.
+//! - `check` finds the target of a restore, and `in_place` carries out its steps.
+//! - `copy` recovers a backup in another directory, and `source` inspects one for a new cluster.
+
+mod archiver;
+mod backlog;
+mod check;
+mod copy;
+mod expire;
+mod in_place;
+mod source;
+pub mod stanza;
+mod survey;
+mod take;
+
+pub use archiver::{ArchiverTrouble, archiver_trouble};
+pub use backlog::{archive as archive_backlog, protect as protect_backlog};
+pub use check::{check as check_restore, switch_wal};
+pub use copy::{CopyRequest, RecoveredCopy};
+pub use expire::{Expiry, expire as expire_backups};
+pub use in_place::run_step as run_restore_step;
+pub use source::{
+    SourceReport, inspect as inspect_backup_source, require_unused as require_unused_repository,
+};
+pub use stanza::{create as create_repository, expect_unless_moved as expect_repository};
+pub use survey::{
+    Survey, of_primary as survey_as_primary, of_standby as survey_as_standby,
+    prepare as prepare_backups, request_archive, without_primary as survey_without_primary,
+};
+pub use take::{archive_now, progress as backup_progress, take as take_backup};

@@ -1,0 +1,77 @@
+//! Takes a backup of the local primary.
+
+use super::expire::{self, Expiry};
+use pgherd_postgres::process::control::OperationControl;
+use pgherd_postgres::process::error::{OperationError, Outcome};
+use pgherd_postgres::repository::catalog::MEMBER;
+use pgherd_postgres::repository::{Repository, repository_full};
+use pgherd_postgres::server::Postgres;
+use pgherd_types::{BackupKind, Error, Timeline};
+use std::fs::File;
+use std::os::unix::fs::FileExt;
+use std::path::PathBuf;
+use std::time::Duration;
+
+/// The last lines of the log have the progress.
+const LOG_TAIL_BYTES: u64 = 4096;
+
+fn log_path(server: &Postgres) -> PathBuf {
+    server.options.backup_dir().join("backup.log")
+}
+
+/// Returns pgBackRest's warnings. The caller must cancel a backup whose [`progress`] has stopped.
+pub fn take(
+    server: &Postgres,
+    kind: BackupKind,
+    (expiry, timeline): (Expiry, Option<Timeline>),
+    control: &OperationControl,
+) -> Outcome<Vec<Error>> {
+    let repository = Repository::of(server, control)?;
+    let mut command = repository.verbose_command("backup", "detail");
+    repository.connect(&mut command, server)?;
+    command.arg("--repo=1").arg(match kind {
+        BackupKind::Full => "--type=full",
+        BackupKind::Differential => "--type=diff",
+        BackupKind::Incremental => "--type=incr",
+    });
+    command.arg("--no-expire-auto");
+    command.arg(format!("--annotation={MEMBER}={}", server.options.name));
+    match repository.run_logged(command, "take the backup", &log_path(server), Duration::MAX) {
+        Err(OperationError::Failed(cause)) if repository.is_full() => {
+            expire::remove_unfinished(&repository)?;
+            return Err(Error::join(&[repository_full(), cause]).into());
+        }
+        taken => taken?,
+    };
+    if repository.options.value("backup", "expire-auto").as_deref() != Some("n") {
+        expire::run(&repository, expiry, timeline)?;
+    }
+    Ok(repository.take_warnings())
+}
+
+/// Returns once all WAL up to now is in the repository.
+pub fn archive_now(server: &Postgres, control: &OperationControl) -> Outcome<()> {
+    let repository = Repository::of(server, control)?;
+    let mut command = repository.command("check");
+    repository.connect(&mut command, server)?;
+    repository.run(command, "archive the current WAL").map(drop)
+}
+
+/// The size of the running backup's log, and the percentage of the files that it has copied.
+pub fn progress(server: &Postgres) -> (u64, Option<u8>) {
+    let read = || {
+        let file = File::open(log_path(server)).ok()?;
+        let size = file.metadata().ok()?.len();
+        let from = size.saturating_sub(LOG_TAIL_BYTES);
+        let mut tail = vec![0; (size - from) as usize];
+        file.read_exact_at(&mut tail, from).ok()?;
+        Some((size, percentage(&String::from_utf8_lossy(&tail))))
+    };
+    read().unwrap_or((0, None))
+}
+
+/// A line ends with `(768KB, 3.41%) checksum …`.
+fn percentage(log: &str) -> Option<u8> {
+    let (before, _) = log.rsplit_once("%)")?;
+    before.rsplit(' ').next()?.split('.').next()?.parse().ok()
+}
