@@ -62,7 +62,7 @@ impl Problem {
         }
     }
 
-    /// Splits a text of the form `problem; hint: remedy`.
+    /// The error's hint takes precedence over the default.
     fn from_hinted(error: impl Into<Error>, default_remedy: &str) -> Self {
         let error = error.into();
         Self::new(

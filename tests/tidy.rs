@@ -317,3 +317,30 @@ fn state_files_are_named_in_one_list() {
         "take the file name from pgherd_state_file::names"
     );
 }
+
+#[test]
+fn only_actors_write_to_the_registry_of_conditions() {
+    // The supervisor of the managed store is the body of an actor.
+    let is_actor = |it: &String| ["agent", "conditions", "managed-store"].contains(&it.as_str());
+    let mut libraries = find(r"crates/([\w-]+)/src/lib.rs", &files("crates/").join("\n"));
+    libraries.retain(|it| !is_actor(it));
+    let libraries = Vec::from_iter(libraries).join("|");
+    let write = r"\b([A-Z_]{8,})\s*\.(?:raise|clear|set)(?:_for|_all)?\(";
+    assert_eq!(
+        find(write, &code(&format!("(src|crates/({libraries}))/.*"))),
+        Names::new()
+    );
+}
+
+#[test]
+fn errors_are_not_strings() {
+    let product = code("(src|actors|web|crates)/.*").replace(&code("crates/sim/.*"), "");
+    assert_eq!(
+        find(r"(Result<[^<>]*(?:<[^<>]*>)?, String>)", &product),
+        Names::new()
+    );
+    assert_eq!(
+        find(r"(.*;[\s\\]*hint:[\s\\])", &product),
+        Names::from(["const HINT_LABEL: &str = \"; hint: ".to_owned()])
+    );
+}

@@ -166,6 +166,7 @@ impl Actor for DcsWatcher {
         self.tasks = vec![
             actix_rt::spawn(self.reader.clone().run()),
             actix_rt::spawn(link.run()),
+            actix_rt::spawn(self.dcs.findings().publish()),
         ];
         if let Some(listeners) = self.survey.take() {
             let surveyor = Surveyor::new(self.dcs.clone(), self.leases.clone(), listeners);

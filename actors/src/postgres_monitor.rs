@@ -240,6 +240,8 @@ impl Actor for PostgresMonitor {
     type Context = Context<Self>;
     fn started(&mut self, ctx: &mut Self::Context) {
         ctx.set_mailbox_capacity(crate::mailbox::MAILBOX_CAPACITY);
+        let findings = self.observer.server().conditions.clone();
+        ctx.spawn(findings.publish().into_actor(self));
         self.start_observation(ctx);
     }
 }

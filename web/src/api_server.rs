@@ -4,6 +4,7 @@
 //! would require custom code for connection limits and graceful shutdown.
 //! `restapi.thread_pool_size` has no effect, because no request waits for a thread.
 
+use crate::auth::conditions::ALLOWLIST_ENTRY_IGNORED;
 use crate::auth::{Access, AccessOptions, SharedAccess};
 use crate::connection::{self, ListenerTls, SharedTls};
 use crate::headers::SharedHeaders;
@@ -241,7 +242,10 @@ impl ApiServer {
     /// Host names in the allowlist match no client until they are resolved.
     fn look_up_names(&mut self, ctx: &mut Context<Self>) {
         let looked_up = Access::with_names(self.access_wanted.clone()).into_actor(self);
-        let stored = looked_up.map(|access, server, _| server.access.store(Arc::new(access)));
+        let stored = looked_up.map(|(access, ignored), server, _| {
+            ALLOWLIST_ENTRY_IGNORED.set_all(ignored);
+            server.access.store(Arc::new(access));
+        });
         let before = self.names_looked_up.replace(ctx.spawn(stored));
         before.map(|before| ctx.cancel_future(before));
     }

@@ -9,11 +9,10 @@ use actix_web::http::{StatusCode, Uri};
 use arc_swap::ArcSwap;
 use base64::Engine;
 use base64::prelude::BASE64_STANDARD;
-use conditions::ALLOWLIST_ENTRY_IGNORED;
 use ctutils::CtEq;
 use futures_util::future::join_all;
 use ipnet::IpNet;
-use pgherd_types::{Cluster, Result, bail, err, log_error};
+use pgherd_types::{Cluster, Error, Result, bail, err, log_error};
 use std::fmt;
 use std::net::IpAddr;
 use std::sync::Arc;
@@ -148,11 +147,11 @@ impl Access {
     }
 
     /// The rules with all host names resolved. Entries that cannot be used are reported and ignored.
-    pub async fn with_names(options: AccessOptions) -> Self {
+    /// Also returns the number and the error of each ignored entry.
+    pub async fn with_names(options: AccessOptions) -> (Self, Vec<(usize, Error)>) {
         let mut access = Self::without_names(&options);
         let Some(networks) = &mut access.networks else {
-            ALLOWLIST_ENTRY_IGNORED.clear();
-            return access;
+            return (access, Vec::new());
         };
         let entries = options.allowlist.iter().zip(1_usize..);
         let lookups = entries
@@ -173,7 +172,7 @@ impl Access {
                 }
             }
         }
-        ALLOWLIST_ENTRY_IGNORED.set_all(ignored);
+
         if networks.is_empty() {
             log_error!(
                 "restapi.allowlist: no entry is usable, so all changes through the REST API are \
@@ -181,7 +180,7 @@ impl Access {
                 hint = "correct the entries and reload"
             );
         }
-        access
+        (access, ignored)
     }
 
     pub async fn check(&self, caller: Caller<'_>, members: Members<'_>) -> Result<(), Denied> {

@@ -4,12 +4,15 @@
 //! component raises a condition whenever a check or an attempt fails, and clears it after a success
 //! or when the subject no longer exists. Both are idempotent and never wait for I/O.
 //!
-//! Like the log, the registry belongs to the process, so that any layer can reach it. The
-//! coordinator publishes [`active`]. Nothing is persisted, and no decision depends on a condition.
+//! Only actors write to the registry. A library returns [`Finding`]s, or keeps them in a
+//! [`FindingSet`]. The coordinator publishes [`active`]. Nothing is persisted, and no decision
+//! depends on a condition.
 
+mod finding;
 mod kind;
 mod registry;
 
+pub use finding::{Finding, FindingSet};
 pub use kind::Kind;
 pub use pgherd_types::Severity;
 

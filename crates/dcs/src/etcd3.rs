@@ -36,6 +36,7 @@ use crate::etcd::client::Client;
 use crate::etcd::{self, EtcdApi, SharedServer};
 use crate::layout::Layout;
 use crate::port::{Capabilities, Dcs, DcsFuture, Reading, Watch, WatchEnded};
+use pgherd_conditions::FindingSet;
 use pgherd_types::{ChangeIndex, DcsError, DcsSurvey, Error, Instant, StoreDescription};
 use reading::KeyCache;
 use renewal::Renewals;
@@ -49,6 +50,7 @@ pub(crate) struct Etcd3 {
     cache: RefCell<KeyCache>,
     renewals: Renewals,
     moves: LeadershipMoves,
+    findings: FindingSet,
 }
 
 impl Etcd3 {
@@ -60,6 +62,7 @@ impl Etcd3 {
             cache: RefCell::default(),
             renewals: Renewals::default(),
             moves: LeadershipMoves::default(),
+            findings: FindingSet::default(),
         }
     }
 }
@@ -100,6 +103,10 @@ impl Dcs for Etcd3 {
     fn login_refused(&self) -> Option<Error> {
         self.client.login_refused()
     }
+    fn findings(&self) -> FindingSet {
+        self.findings.clone()
+    }
+
     fn index_seen(&self) -> ChangeIndex {
         self.client.index_seen()
     }

@@ -47,6 +47,7 @@ use crate::emulated_lease::Leases;
 use crate::layout::Layout;
 use crate::port::{Capabilities, Dcs, DcsFuture, DcsWrites, Reading, Watch, WatchEnded};
 use object::{Id, Kind, Names};
+use pgherd_conditions::FindingSet;
 use pgherd_types::{
     ChangeIndex, DcsError, DcsSurvey, DcsWrite, Error, Instant, LeaseId, MemberName, Revision,
     RevisionGuard, StatusKey, StoreDescription, SyncWrite, TakeOver, err,
@@ -142,11 +143,11 @@ impl Kubernetes {
 }
 
 /// For tasks that are repeated with every renewal. `task` completes "could not".
-fn report(task: &str, result: Result<(), DcsError>) {
+fn report(api: &api::Api, task: &str, result: Result<(), DcsError>) {
     let text = result
         .err()
         .map(|cause| err!("could not {task}", source = cause));
-    KUBERNETES_REQUEST_FAILED.set_for(task, text);
+    api.findings.set(&KUBERNETES_REQUEST_FAILED, task, text);
 }
 
 impl Dcs for Rc<Kubernetes> {
@@ -192,6 +193,10 @@ impl Dcs for Rc<Kubernetes> {
     fn login_refused(&self) -> Option<Error> {
         self.api.login_refused()
     }
+    fn findings(&self) -> FindingSet {
+        self.api.findings.clone()
+    }
+
     fn index_seen(&self) -> ChangeIndex {
         self.cache.borrow().index()
     }

@@ -5,6 +5,7 @@
 
 use crate::codec::{self, Complaint, KeyValue};
 use crate::layout::Layout;
+use pgherd_conditions::FindingSet;
 use pgherd_types::{
     ChangeIndex, Cluster, DcsError, DcsSurvey, DcsWrite, Error, Instant, LeaseGrant, LeaseId,
     Revision, RevisionGuard, StatusKey, StoreDescription, SyncWrite, TakeOver, err,
@@ -173,6 +174,11 @@ pub trait Dcs: DcsLeases + DcsWrites {
     /// The error if requests have shown that an agent cannot work with this kind of server.
     fn incompatibility(&self) -> Option<Error> {
         None
+    }
+
+    /// The lasting failures that no request's result shows.
+    fn findings(&self) -> FindingSet {
+        FindingSet::default()
     }
 
     /// The index in the latest response.

@@ -40,6 +40,7 @@ use crate::port::{Capabilities, Dcs, DcsFuture, Reading, Watch, WatchEnded};
 use ensemble::{Ensemble, Slot};
 use heartbeat::LeaderTimer;
 use lease::Session;
+use pgherd_conditions::FindingSet;
 use pgherd_types::{ChangeIndex, DcsError, DcsSurvey, Error, Instant, LeaseId, StoreDescription};
 use session_file::SessionFile;
 use std::cell::{Cell, RefCell};
@@ -68,6 +69,7 @@ pub(crate) fn open(server: SharedServer, layout: Layout, state_dir: Option<&Path
         has_had_session: Cell::new(false),
         inherited: Cell::new(None),
         session_file: state_dir.map(SessionFile::new),
+        findings: FindingSet::default(),
         view: RefCell::new(View::new(layout.clone())),
         leader_timer: Rc::default(),
         index_seen: Cell::new(0),
@@ -86,6 +88,7 @@ struct ZooKeeper {
     /// The lease of a previous agent whose session cannot be resumed, until its keys have moved.
     inherited: Cell<Option<LeaseId>>,
     session_file: Option<SessionFile>,
+    findings: FindingSet,
     view: RefCell<View>,
     leader_timer: Rc<LeaderTimer>,
     index_seen: Cell<i64>,
@@ -126,6 +129,10 @@ impl Dcs for ZooKeeper {
         let is_incompatible = self.ensemble.resumes_sessions() == Some(false);
         is_incompatible.then(failure::no_resumption)
     }
+    fn findings(&self) -> FindingSet {
+        self.findings.clone()
+    }
+
     fn index_seen(&self) -> ChangeIndex {
         ChangeIndex(self.index_seen.get())
     }

@@ -11,7 +11,6 @@ use pgherd_types::{Error, err};
 /// The prefix of every password in the sample configuration and in the manual.
 pub const SAMPLE_PASSWORD: &str = "change-me";
 
-/// Each warning has the form `problem; hint: remedy`.
 pub fn warnings(settings: &NodeSettings) -> Vec<Error> {
     let warnings = [open_api(&settings.restapi), sample_passwords(settings)];
     warnings.into_iter().flatten().collect()

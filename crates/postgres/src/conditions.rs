@@ -1,8 +1,6 @@
 //! The conditions of the local PostgreSQL server.
 
-use pgherd_conditions::{Kind, conditions};
-use pgherd_types::Error;
-use std::fmt::Display;
+use pgherd_conditions::conditions;
 
 conditions! {
     /// PostgreSQL refuses to create, advance or drop a replication slot.
@@ -119,12 +117,4 @@ conditions! {
         remedy: "check archive_command and restore_command",
         delay_s: 30,
     }
-}
-
-/// Reports all problems of one subject as one condition. Only a single problem keeps its hint.
-pub(crate) fn set_joined(kind: &'static Kind, subject: impl Display, problems: &[Error]) {
-    if problems.len() <= 1 {
-        return kind.set_for(subject, problems.first());
-    }
-    kind.set_for(subject, Some(Error::join(problems).without_hint()));
 }

@@ -56,7 +56,8 @@ use pgherd_log_once::{Change, LogOnce};
 use pgherd_postmaster::{Alive, PidFileStatus, Postmaster, alive};
 use pgherd_sql_client::error::SqlError;
 use pgherd_types::{
-    ControlData, DataDirectory, Error, PostgresState, RunningServer, Server, Timeline, err,
+    ControlData, DataDirectory, Error, PostgresState, ResultExt, RunningServer, Server, Timeline,
+    err,
 };
 use serde_json::Value;
 use std::sync::atomic::Ordering;
@@ -182,10 +183,10 @@ impl Observer {
             .activity
             .observe(server, postmaster, &data, &state)
             .await;
-        clear_obsolete_conditions(&data, &state);
+        clear_obsolete_conditions(server, &data, &state);
         server
             .failing_slots
-            .observed(&state, &server.dynamic().settings);
+            .observed(&state, &server.dynamic().settings, &server.conditions);
         let (progress, observed_at, wall) = (server.progress(), now.mono, now.wall);
         Observation {
             state: PostgresState {
@@ -429,7 +430,7 @@ impl Observer {
 }
 
 /// Clears the conditions whose checks do not run in this state.
-fn clear_obsolete_conditions(data: &DataDirectory, state: &Server) {
+fn clear_obsolete_conditions(server: &Postgres, data: &DataDirectory, state: &Server) {
     let standby = match state {
         Server::Unresponsive(_) => return,
         Server::WarmStandby(it) => Some(it),
@@ -437,17 +438,21 @@ fn clear_obsolete_conditions(data: &DataDirectory, state: &Server) {
         _ => None,
     };
     if standby.is_none_or(|it| it.upstream.is_none()) {
-        FILE_NOT_WRITTEN.clear_for(stream_failure::PASSWORD_FILE);
-        PGPASS_NOT_WRITTEN.clear();
-        RECOVERY_PARAMETERS_NOT_APPLIED.clear();
+        server
+            .conditions
+            .clear(&FILE_NOT_WRITTEN, stream_failure::PASSWORD_FILE);
+        server.conditions.clear(&PGPASS_NOT_WRITTEN, "");
+        server
+            .conditions
+            .clear(&RECOVERY_PARAMETERS_NOT_APPLIED, "");
     }
     if standby.is_none_or(|it| !it.received.is_zero()) {
-        WAL_END_UNKNOWN.clear_for("standby");
+        server.conditions.clear(&WAL_END_UNKNOWN, "standby");
     }
     let was_primary =
         matches!(data, DataDirectory::Present(it) if !it.standby_signal && !it.rewind_interrupted);
     if *state != Server::Stopped || !was_primary {
-        WAL_END_UNKNOWN.clear_for("primary");
+        server.conditions.clear(&WAL_END_UNKNOWN, "primary");
     }
 }
 
@@ -496,13 +501,11 @@ pub fn find_wal_end(server: &Postgres, control: &ControlData) {
         let extent = wal_end::wal_extent(&server.options, &control, end)?;
         Ok(WalEnd { end, extent })
     });
-    let failure = end.as_ref().err().map(|cause| {
-        err!(
-            "could not determine the end of WAL on this former primary",
-            source = cause
-        )
-    });
-    WAL_END_UNKNOWN.set_for("primary", failure);
+    let failure = end
+        .as_ref()
+        .context("could not determine the end of WAL on this former primary")
+        .err();
+    server.conditions.set(&WAL_END_UNKNOWN, "primary", failure);
     server.findings.wal_end.set(control, end.ok(), boottime());
 }
 
@@ -574,7 +577,8 @@ async fn processes(server: &Arc<Postgres>) -> Alive {
     }
     let server = server.clone();
     let find = move || {
-        server.state.trim_log(LOG_LIMIT_BYTES);
+        let failure = server.state.trim_log(LOG_LIMIT_BYTES).err();
+        server.conditions.set(&FILE_NOT_WRITTEN, "log", failure);
         alive(&server.options.data_dir)
     };
     spawn_blocking(find).await.unwrap_or(Alive::Nothing)

@@ -49,6 +49,7 @@ use crate::server::next_start::NextStart;
 use crate::server::standby_names::StandbyNamesOwner;
 use crate::server::state_dir::{StateDir, make_parents};
 use crate::settings::options::PostgresOptions;
+use pgherd_conditions::FindingSet;
 use pgherd_dynamic_config::DynamicConfig;
 use pgherd_postmaster::{Alive, Killer, alive, find_postmaster, startup_process};
 use pgherd_process::PidFd;
@@ -73,6 +74,8 @@ pub struct Postgres {
     /// data directory.
     pub options: PostgresOptions,
     pub state: StateDir,
+    /// Set by all, published by the monitor.
+    pub conditions: FindingSet,
     /// Replaced by the operator and the settings owner, read by all.
     configuration: Configuration,
     /// Set by the operator, read by the writers of the configuration files.
@@ -114,7 +117,8 @@ impl Postgres {
             options.state_dir.as_deref(),
         ));
         let state = StateDir::open(&options)?;
-        leave_out_unknown(&mut options);
+        let conditions = FindingSet::default();
+        leave_out_unknown(&mut options, &conditions);
         if !options.bootstrap_users.is_empty() {
             log_error!(
                 "bootstrap.users is no longer supported",
@@ -125,7 +129,8 @@ impl Postgres {
         let dynamic = DynamicConfig::first(&options.bootstrap_dcs)
             .map_err(|e| OperationError::failed(e.to_string()))?;
         Ok(Self {
-            configuration: Configuration::new(&options, dynamic),
+            configuration: Configuration::new(&options, dynamic, &conditions),
+            conditions,
             standby_names: StandbyNamesOwner::open(&state)?,
             managed_slots: ManagedSlots::open(&state),
             failing_slots: FailingSlots::default(),

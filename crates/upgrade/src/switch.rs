@@ -42,7 +42,7 @@ pub(super) fn run(server: &Postgres) -> Outcome<()> {
         swap::execute(server, &plan(&places)?)?;
     }
     archive::suspend_if_unprepared(server)?;
-    outside::save(&server.options);
+    outside::save(&server.options, &server.conditions);
     server.forget_wal_end();
     Record::update(server, |record| {
         (record.summary.stage, record.is_staging_released) = (Stage::Switched, true)

@@ -16,6 +16,7 @@ fn options(allowlist: &[&str], members: bool) -> AccessOptions {
 async fn allows(options: AccessOptions, from: &str, members: Members<'_>) -> bool {
     let response = Access::with_names(options)
         .await
+        .0
         .check(
             Caller {
                 address: Some(from.parse().unwrap()),

@@ -54,7 +54,7 @@ const MOVE: OptionalRequest = OptionalRequest {
 };
 
 impl OptionalRequest {
-    fn report(&self, denial: Option<&EtcdError>) {
+    fn report(&self, etcd: &Etcd3, denial: Option<&EtcdError>) {
         let text = denial.map(|denial| {
             err!(
                 "etcd denied {} ({}): {}",
@@ -65,7 +65,7 @@ impl OptionalRequest {
                         grant the role"
             )
         });
-        DCS_FEATURE_UNAVAILABLE.set_for(self.path, text);
+        etcd.findings.set(&DCS_FEATURE_UNAVAILABLE, self.path, text);
     }
 }
 
@@ -130,7 +130,7 @@ impl Etcd3 {
         survey.troubles = troubles.chain(known_fault(&status.version)).collect();
         survey.advisories = advisory(&status.version).into_iter().collect();
         if !leading || members.len() < 2 {
-            MOVE.report(None);
+            MOVE.report(self, None);
             return Ok(survey);
         }
         let Some(leader) = members.iter().find(|member| member.id == status.leader) else {
@@ -144,7 +144,7 @@ impl Etcd3 {
         {
             survey.moved_to = self.move_leader(leader, &members, deadline).await;
         } else {
-            MOVE.report(None);
+            MOVE.report(self, None);
         }
         Ok(survey)
     }
@@ -157,10 +157,10 @@ impl Etcd3 {
     ) -> Result<Option<T>, Failure> {
         match self.client.call(request.path, "{}", deadline).await {
             Err(Failure::Refused(e)) if e.is_permission_denied() => {
-                request.report(Some(&e));
+                request.report(self, Some(&e));
                 Ok(None)
             }
-            result => parse(&result.inspect(|_| request.report(None))?).map(Some),
+            result => parse(&result.inspect(|_| request.report(self, None))?).map(Some),
         }
     }
 
@@ -210,7 +210,7 @@ impl Etcd3 {
             if let Err(Failure::Refused(e)) = &result
                 && e.is_permission_denied()
             {
-                MOVE.report(Some(e));
+                MOVE.report(self, Some(e));
                 return None;
             }
             if let Err(Failure::Refused(e)) = result {
@@ -221,14 +221,15 @@ impl Etcd3 {
                     e.message,
                     hint = "see `etcdctl endpoint status --cluster`"
                 );
-                DCS_FEATURE_UNAVAILABLE.set_for(MOVE.path, Some(text));
+                self.findings
+                    .set(&DCS_FEATURE_UNAVAILABLE, MOVE.path, Some(text));
             } else if self.becomes_leader(member, deadline).await {
                 log::info!(
                     "etcd's leadership was moved from {}, which is on this host, to {}",
                     leader.name,
                     member.name
                 );
-                MOVE.report(None);
+                MOVE.report(self, None);
                 self.moves.done(boottime());
                 return Some(member.name.clone());
             }

@@ -19,6 +19,7 @@ use awc::http::Method;
 use awc::http::header::{self, HeaderMap};
 use futures_util::StreamExt;
 use pgherd_clock::{boottime, left_until};
+use pgherd_conditions::FindingSet;
 use pgherd_types::{Error, Instant, WallTime, err};
 use serde_json::Value;
 use std::cell::{Cell, RefCell};
@@ -115,6 +116,7 @@ pub(super) struct Api {
     pub discover_at: Cell<Option<Instant>>,
     authorization: Authorization,
     accepted: Cell<bool>,
+    pub findings: FindingSet,
     unauthorized: RefCell<Option<Error>>,
 }
 
@@ -131,6 +133,7 @@ impl Api {
             direct_endpoints: RefCell::default(),
             discover_at: Cell::new(Some(Instant::default())),
             authorization: Authorization::default(),
+            findings: FindingSet::default(),
             accepted: Cell::new(false),
             unauthorized: RefCell::default(),
         }
@@ -254,7 +257,9 @@ impl Api {
         let mut builder = client
             .request(request.method.clone(), format!("{at}{}", request.path))
             .insert_header((header::ACCEPT, "application/json"));
-        let authorization = self.authorization.header(&settings.credentials, boottime());
+        let authorization =
+            self.authorization
+                .header(&settings.credentials, boottime(), &self.findings);
         if let Some(value) = authorization.map_err(refused)? {
             builder = builder.insert_header((header::AUTHORIZATION, value));
         }

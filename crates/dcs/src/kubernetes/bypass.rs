@@ -24,7 +24,7 @@ impl Kubernetes {
         let is_enabled = self.api.settings().bypass_api_service && !self.is_command();
         let now = boottime();
         if !is_enabled {
-            DCS_FEATURE_UNAVAILABLE.clear_for(TASK);
+            self.api.findings.clear(&DCS_FEATURE_UNAVAILABLE, TASK);
         } else if self.api.discover_at.get().is_some_and(|at| at <= now) {
             self.api.discover_at.set(Some(now + DISCOVERY_INTERVAL));
             self.in_background(async |this, deadline| {
@@ -32,7 +32,7 @@ impl Kubernetes {
                 let text = result
                     .err()
                     .map(|cause| err!("could not {TASK}", source = cause));
-                DCS_FEATURE_UNAVAILABLE.set_for(TASK, text);
+                this.api.findings.set(&DCS_FEATURE_UNAVAILABLE, TASK, text);
             });
         }
     }

@@ -3,6 +3,7 @@
 use super::options::Credentials;
 use crate::conditions::KUBERNETES_TOKEN_UNREADABLE;
 use crate::http::token::Token;
+use pgherd_conditions::FindingSet;
 use pgherd_types::{Error, Instant, Result, ResultExt};
 use std::cell::{Cell, RefCell};
 use std::io::Read;
@@ -20,10 +21,15 @@ pub(super) struct Authorization {
 
 impl Authorization {
     /// If the token file cannot be read, the previous token stays in use.
-    pub fn header(&self, credentials: &Credentials, now: Instant) -> Result<Option<String>> {
+    pub fn header(
+        &self,
+        credentials: &Credentials,
+        now: Instant,
+        findings: &FindingSet,
+    ) -> Result<Option<String>> {
         let bearer = |token: &Token| format!("Bearer {}", token.expose());
         if !matches!(credentials, Credentials::TokenFile(_)) && self.token.take().is_some() {
-            KUBERNETES_TOKEN_UNREADABLE.clear();
+            findings.clear(&KUBERNETES_TOKEN_UNREADABLE, "");
         }
         let path = match credentials {
             Credentials::None => return Ok(None),
@@ -36,11 +42,14 @@ impl Authorization {
             match read_token(path) {
                 Ok(new) => {
                     *token = Some(new);
-                    KUBERNETES_TOKEN_UNREADABLE.clear();
+                    findings.clear(&KUBERNETES_TOKEN_UNREADABLE, "");
                 }
                 Err(cause) if token.is_none() => return Err(cause),
-                Err(cause) => KUBERNETES_TOKEN_UNREADABLE
-                    .raise(cause.reword(|cause| format!("{cause}; using the previous token"))),
+                Err(cause) => findings.set(
+                    &KUBERNETES_TOKEN_UNREADABLE,
+                    "",
+                    Some(cause.reword(|cause| format!("{cause}; using the previous token"))),
+                ),
             }
             self.read_again_at.set(now + TOKEN_MAX_AGE);
         }
@@ -75,15 +84,31 @@ mod tests {
             Authorization::default(),
             Credentials::TokenFile(path.clone()),
         );
-        let header =
-            |seconds: u64| authorization.header(&file, Instant::from_millis(seconds * 1000));
+        let header = |seconds: u64| {
+            authorization.header(
+                &file,
+                Instant::from_millis(seconds * 1000),
+                &FindingSet::default(),
+            )
+        };
         let bearer = |token: &str| Ok(Some(format!("Bearer {token}")));
-        assert!(header(0).unwrap_err().to_string().contains("token-file"));
+        assert!(
+            header(0, &FindingSet::default())
+                .unwrap_err()
+                .to_string()
+                .contains("token-file")
+        );
         std::fs::write(&path, "one\n").unwrap();
-        assert_eq!(header(0), bearer("one"));
+        assert_eq!(header(0, &FindingSet::default()), bearer("one"));
         std::fs::write(&path, "two").unwrap();
-        assert_eq!((header(59), header(60)), (bearer("one"), bearer("two")));
+        assert_eq!(
+            (
+                header(59, &FindingSet::default()),
+                header(60, &FindingSet::default())
+            ),
+            (bearer("one"), bearer("two"))
+        );
         std::fs::remove_file(&path).unwrap();
-        assert_eq!(header(120), bearer("two"));
+        assert_eq!(header(120, &FindingSet::default()), bearer("two"));
     }
 }

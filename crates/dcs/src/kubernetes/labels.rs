@@ -169,11 +169,11 @@ impl Kubernetes {
                 if result.is_ok() {
                     log::info!("removed the leader's role label from Pod {name}");
                 }
-                report(REMOVE_STALE_LABEL, result);
+                report(&this.api, REMOVE_STALE_LABEL, result);
             });
         }
         if !has_found_any {
-            report(REMOVE_STALE_LABEL, Ok(()));
+            report(&self.api, REMOVE_STALE_LABEL, Ok(()));
         }
     }
 }

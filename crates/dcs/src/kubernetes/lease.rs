@@ -55,10 +55,10 @@ impl DcsLeases for Rc<Kubernetes> {
             if prove_leader && self.has_other_keys(lease) {
                 self.in_background(async move |this, deadline| {
                     let result = this.renew_other_keys(lease, ttl_s, deadline).await;
-                    report(RENEW_MEMBER_KEY, result);
+                    report(&this.api, RENEW_MEMBER_KEY, result);
                 });
             } else {
-                report(RENEW_MEMBER_KEY, Ok(()));
+                report(&self.api, RENEW_MEMBER_KEY, Ok(()));
             }
             let result = if prove_leader {
                 self.prove_lock(lease, ttl_s, deadline).await
@@ -207,7 +207,7 @@ impl Kubernetes {
         if let Some(document) = self.member_document(from) {
             // The kernel rewrites a member key that is on the wrong lease.
             let moved = self.put_member(to, &document, halfway_to(deadline)).await;
-            report(RENEW_MEMBER_KEY, moved);
+            report(&self.api, RENEW_MEMBER_KEY, moved);
         }
         Ok(())
     }

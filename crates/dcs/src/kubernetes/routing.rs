@@ -21,8 +21,8 @@ impl Kubernetes {
         self.update_labels_soon();
         self.remove_stale_leader_labels_soon(lock_is_proven);
         if self.objects.endpoints.is_some() {
-            KUBERNETES_ADDRESS_UNKNOWN.set(self.subsets().is_none().then(|| {
-                format!(
+            self.api.findings.set(&KUBERNETES_ADDRESS_UNKNOWN, "", self.subsets().is_none().then(|| {
+                err!(
                     "the IP address of Pod {} is unknown, so the Service cannot lead clients to it \
                      as the primary",
                     self.me()
@@ -41,7 +41,7 @@ impl Kubernetes {
         let owner = match (&id, self.cache.borrow().object(&id)) {
             (Id::Config, _) => None,
             (_, Some(object)) => Some(object.uid.clone()),
-            (_, None) => return report(&task, Ok(())),
+            (_, None) => return report(&self.api, &task, Ok(())),
         };
         if self.services.borrow_mut().insert(id.clone(), owner.clone()) == Some(owner.clone()) {
             return;
@@ -51,7 +51,7 @@ impl Kubernetes {
             if result.is_err() {
                 this.services.borrow_mut().remove(&id);
             }
-            report(&task, result);
+            report(&this.api, &task, result);
         });
     }
 
@@ -111,7 +111,9 @@ impl Kubernetes {
             }
             Err(failure) => return Err(failure.into()),
         };
-        DCS_FEATURE_UNAVAILABLE.set_for(name, denial);
+        self.api
+            .findings
+            .set(&DCS_FEATURE_UNAVAILABLE, &name, denial);
         Ok(())
     }
 }

@@ -23,8 +23,9 @@ use crate::conditions::ZOOKEEPER_CONNECTIONS_REJECTED;
 use crate::http::backoff::with_retries;
 use crate::port::{DcsFuture, DcsLeases};
 use pgherd_clock::boottime;
+use pgherd_conditions::FindingSet;
 
-use pgherd_types::{DcsError, Instant, LeaseGrant, LeaseId, log_warning, millis};
+use pgherd_types::{DcsError, Instant, LeaseGrant, LeaseId, err, log_warning, millis};
 use std::cell::Cell;
 use std::rc::Rc;
 use std::time::Duration;
@@ -62,7 +63,7 @@ impl DcsLeases for ZooKeeper {
             let grant = async || self.grant_once(ttl, deadline).await;
             let grant = with_retries(deadline, grant).await?;
             if let Some(file) = &self.session_file {
-                file.replace(&self.session_keys()).await;
+                file.replace(&self.session_keys(), &self.findings).await;
             }
             self.move_inherited_keys(grant.lease, deadline).await;
             Ok(LeaseGrant {
@@ -87,7 +88,7 @@ impl DcsLeases for ZooKeeper {
             if let Some(file) = &self.session_file
                 && file.should_retry(deadline)
             {
-                file.replace(&self.session_keys()).await;
+                file.replace(&self.session_keys(), &self.findings).await;
             }
             // A new leader of the ensemble uses a session's original timeout. If the servers' limit
             // was raised, only a new session gets the configured `ttl`.
@@ -223,7 +224,7 @@ impl ZooKeeper {
         let sent_at = boottime();
         let resumed = self.resume(&session, deadline).await;
         if let Some(previous) = &mut previous {
-            report_rejection(resumed.as_ref().err(), previous, deadline).await;
+            report_rejection(resumed.as_ref().err(), previous, deadline, &self.findings).await;
         }
         *link = Some(resumed?);
         let key = session.key.get();
@@ -318,15 +319,20 @@ impl ZooKeeper {
 
 /// A server closes a new connection without a response both at its connection limit and without a
 /// quorum. Only at the limit does it keep serving the previous one.
-async fn report_rejection(failure: Option<&Failure>, previous: &mut Link, deadline: Instant) {
+async fn report_rejection(
+    failure: Option<&Failure>,
+    previous: &mut Link,
+    deadline: Instant,
+    findings: &FindingSet,
+) {
     match failure {
         Some(Failure::NoResponse { cause, .. }) if previous.responds(deadline).await => {
-            ZOOKEEPER_CONNECTIONS_REJECTED.raise(format!(
+            findings.set(&ZOOKEEPER_CONNECTIONS_REJECTED, "", Some(err!(
                 "ZooKeeper is running but rejects new connections from this host, probably because \
                  of maxClientCnxns ({}); a primary is demoted if it gets none to renew its lease",
                 cause.cause()
-            ));
+            )));
         }
-        _ => ZOOKEEPER_CONNECTIONS_REJECTED.clear(),
+        _ => findings.clear(&ZOOKEEPER_CONNECTIONS_REJECTED, ""),
     }
 }

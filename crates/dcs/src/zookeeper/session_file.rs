@@ -6,8 +6,9 @@
 use super::wire::SessionKey;
 use crate::conditions::ZOOKEEPER_SESSION_NOT_SAVED;
 use pgherd_clock::left_until;
+use pgherd_conditions::FindingSet;
 use pgherd_state_file::{StateFile, names};
-use pgherd_types::{Instant, Result, bail};
+use pgherd_types::{Instant, Result, bail, err};
 use std::cell::Cell;
 use std::io::{self, ErrorKind};
 use std::path::Path;
@@ -32,13 +33,13 @@ impl SessionFile {
         }
     }
 
-    pub async fn replace(&self, sessions: &[SessionKey]) {
+    pub async fn replace(&self, sessions: &[SessionKey], findings: &FindingSet) {
         let file = self.file.clone();
         let text: String = sessions.iter().map(line).collect();
         let error = in_background(move || file.write(text)).await.err();
         self.is_outdated.set(error.is_some());
-        ZOOKEEPER_SESSION_NOT_SAVED.set(error.map(|e| {
-            format!(
+        findings.set(&ZOOKEEPER_SESSION_NOT_SAVED, "", error.map(|e| {
+            err!(
                 "could not write {}: {e}; a restart of pgherd would stop a primary on this node",
                 self.file.path().display()
             )

@@ -11,7 +11,7 @@ use crate::server::files;
 use crate::settings::access_file::AccessFile;
 use crate::settings::server_config::ServerConfig;
 use pgherd_state_file::names;
-use pgherd_types::{Error, log_error};
+use pgherd_types::{Error, err, log_error};
 use std::fs;
 use std::path::PathBuf;
 use std::sync::PoisonError;
@@ -65,7 +65,9 @@ pub(crate) fn write(
     for file in AccessFile::ALL {
         let (path, lines) = (file.path(paths), file.lines(config));
         if !file.is_managed(paths, config) {
-            ACCESS_RULES_REJECTED.clear_for(file.parameter());
+            server
+                .conditions
+                .clear(&ACCESS_RULES_REJECTED, file.parameter());
             continue;
         }
         let new = format!("{HEAD}\n{}\n", lines.join("\n"));
@@ -75,7 +77,9 @@ pub(crate) fn write(
             report_rejected(server, file, None);
             continue;
         }
-        ACCESS_RULES_REJECTED.clear_for(file.parameter());
+        server
+            .conditions
+            .clear(&ACCESS_RULES_REJECTED, file.parameter());
         let old = files::read(&path)?;
         if old.as_deref() != Some(new.as_bytes()) {
             if let Some(old) = &old {
@@ -102,12 +106,14 @@ fn report_rejected(server: &Postgres, file: AccessFile, error: Option<&str>) {
         .get(file.parameter())
         .map_or("see the agent's earlier log", String::as_str);
     let path = file.path(&ConfigPaths::of(server));
-    let text = format!(
+    let text = err!(
         "PostgreSQL rejected the new {}, and uses the last valid version: {}",
         path.file_name().unwrap_or_default().display(),
         without_option_value(error)
     );
-    ACCESS_RULES_REJECTED.set_for(file.parameter(), Some(text));
+    server
+        .conditions
+        .set(&ACCESS_RULES_REJECTED, file.parameter(), Some(text));
 }
 
 /// An error about an authentication option may quote a part of an LDAP or RADIUS secret.

@@ -6,8 +6,9 @@ use crate::config_files::config_paths::ConfigPaths;
 use crate::server::Postgres;
 use crate::settings::options::PostgresOptions;
 use crate::settings::server_config::ServerConfig;
+use pgherd_conditions::FindingSet;
 use pgherd_dynamic_config::DynamicConfig;
-use pgherd_types::err;
+use pgherd_types::ResultExt;
 use std::fs;
 use std::path::Path;
 
@@ -36,7 +37,11 @@ pub fn cached_dynamic(data_dir: &Path) -> Option<String> {
 pub fn cached_config(options: &PostgresOptions) -> ServerConfig {
     let cached = cached_dynamic(&options.data_dir);
     let dynamic = DynamicConfig::first(cached.as_ref().unwrap_or(&options.bootstrap_dcs));
-    ServerConfig::merge(options, &dynamic.unwrap_or_default())
+    ServerConfig::merge(
+        options,
+        &dynamic.unwrap_or_default(),
+        &FindingSet::default(),
+    )
 }
 
 /// Writes the current configuration into the data directory, which must exist. A failure is only
@@ -44,13 +49,10 @@ pub fn cached_config(options: &PostgresOptions) -> ServerConfig {
 pub(crate) fn write(server: &Postgres) {
     let path = server.options.data_dir.join(NAME);
     let written = ConfigPaths::of(server).write_if_changed(server, &path, &server.dynamic().text);
-    let failure = written.err().map(|e| {
-        err!(
-            "could not cache the dynamic configuration for the next start",
-            source = e
-        )
-    });
-    FILE_NOT_WRITTEN.set_for(NAME, failure);
+    let failure = written
+        .context("could not cache the dynamic configuration for the next start")
+        .err();
+    server.conditions.set(&FILE_NOT_WRITTEN, NAME, failure);
 }
 
 #[cfg(test)]

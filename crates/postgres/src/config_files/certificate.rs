@@ -11,7 +11,7 @@ use crate::server::Postgres;
 use crate::settings::managed_tls::ManagedTls;
 use crate::settings::options::PostgresOptions;
 use pgherd_state_file::names;
-use pgherd_types::err;
+use pgherd_types::ResultExt;
 use std::collections::BTreeSet;
 use std::fs;
 use std::os::unix::fs::MetadataExt;
@@ -36,7 +36,7 @@ impl Postgres {
     /// promotion.
     pub fn renew_certificate(&self) {
         if self.current().tls.is_none() {
-            return FILE_NOT_WRITTEN.clear_for("certificate");
+            return self.conditions.clear(&FILE_NOT_WRITTEN, "certificate");
         }
         let _one_writer = self.config_writers.lock();
         let written = write(self, UNIX_EPOCH.elapsed().unwrap_or_default());
@@ -44,13 +44,11 @@ impl Postgres {
             log::info!("issued a new TLS certificate for PostgreSQL");
             self.reload();
         }
-        let failure = written.err().map(|e| {
-            err!(
-                "could not renew the TLS certificate of PostgreSQL",
-                source = e
-            )
-        });
-        FILE_NOT_WRITTEN.set_for("certificate", failure);
+        let failure = written
+            .context("could not renew the TLS certificate of PostgreSQL")
+            .err();
+        self.conditions
+            .set(&FILE_NOT_WRITTEN, "certificate", failure);
     }
 }
 

@@ -5,7 +5,7 @@
 //! An out-of-range value is clamped, and a rejected parameter is omitted. Both are reported as
 //! conditions. Names that contain a dot belong to extensions and are not validated.
 
-use crate::conditions::{SETTING_IGNORED, SETTING_REJECTED, set_joined};
+use crate::conditions::{SETTING_IGNORED, SETTING_REJECTED};
 use crate::config_files::render;
 use crate::process::error::Outcome;
 use crate::server::config_writers::ParameterProblems;
@@ -13,7 +13,7 @@ use crate::server::files;
 use crate::server::{Postgres, server_binary};
 use crate::settings::units;
 use pgherd_state_file::names;
-use pgherd_types::err;
+use pgherd_types::{err, log_warning};
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::PoisonError;
 use std::time::Duration;
@@ -60,8 +60,10 @@ impl Postgres {
         wanted: &BTreeMap<String, String>,
     ) -> Outcome<BTreeMap<String, String>> {
         let (usable, problems) = self.check_parameters(wanted)?;
-        set_joined(&SETTING_REJECTED, section, &problems.invalid);
-        set_joined(&SETTING_IGNORED, section, &problems.unknown);
+        self.conditions
+            .set_joined(&SETTING_REJECTED, section, &problems.invalid);
+        self.conditions
+            .set_joined(&SETTING_IGNORED, section, &problems.unknown);
         Ok(usable)
     }
 
@@ -148,9 +150,10 @@ fn check_halves(
     }
     let accepts_empty_file = check(server, &BTreeMap::new())?.accepted;
     if !accepts_empty_file {
-        log::warn!(
+        log_warning!(
             "could not validate parameter {middle:?}: postgres also rejects an empty \
-             configuration file; hint: correct the other configuration errors first"
+             configuration file",
+            hint = "correct the other configuration errors first"
         );
         return Ok(parameters);
     }

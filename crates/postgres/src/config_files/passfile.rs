@@ -50,7 +50,7 @@ pub(crate) fn for_replication(
     let options = server.current();
     let credentials = &options.replication;
     let Some(password) = &credentials.password else {
-        PGPASS_NOT_WRITTEN.clear();
+        server.conditions.clear(&PGPASS_NOT_WRITTEN, "");
         return Ok(None);
     };
     let lines = lines(host, port, &options.user_of(credentials), password)?;
@@ -70,7 +70,7 @@ pub(crate) fn for_replication(
             )
         })
     });
-    PGPASS_NOT_WRITTEN.set(problem);
+    server.conditions.set(&PGPASS_NOT_WRITTEN, "", problem);
     Ok(Some(own))
 }
 

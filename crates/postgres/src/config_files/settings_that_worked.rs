@@ -11,7 +11,7 @@ use crate::server::session::Session;
 use crate::settings::server_config::is_recovery_parameter;
 use crate::sql::queries;
 use pgherd_state_file::names;
-use pgherd_types::{Error, Result, err, log_error};
+use pgherd_types::{Error, Result, ResultExt, log_error};
 use std::collections::BTreeMap;
 use std::fs;
 use std::path::PathBuf;
@@ -72,16 +72,16 @@ impl SettingsSaver {
         let Ok(settings) = queries::settings_of_the_start(session).await else {
             return;
         };
-        let failure = save(server, settings).await.err().map(|cause| {
-            err!(
-                "could not save the parameters of the running server",
-                source = cause
-            )
-        });
+        let failure = save(server, settings)
+            .await
+            .context("could not save the parameters of the running server")
+            .err();
         if failure.is_none() {
             *saved_for() = Some(postmaster);
         }
-        FILE_NOT_WRITTEN.set_for("working parameters", failure);
+        server
+            .conditions
+            .set(&FILE_NOT_WRITTEN, "working parameters", failure);
     }
 }
 

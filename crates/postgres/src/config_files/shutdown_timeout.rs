@@ -7,6 +7,7 @@
 use crate::conditions::SETTING_REJECTED;
 use crate::server::Postgres;
 use crate::settings::units;
+use pgherd_types::{Error, err};
 use std::time::Duration;
 
 pub(crate) const PARAMETER: &str = "wal_sender_shutdown_timeout";
@@ -18,7 +19,9 @@ pub(crate) fn value(server: &Postgres, configured: Option<&str>) -> String {
     let primary_stop_timeout = server.config().primary_stop_timeout.unwrap_or_default();
     let for_checkpoint = server.current().ctl_timeout.max(primary_stop_timeout);
     let (value, too_short) = with_time_for_checkpoint(configured, for_checkpoint);
-    SETTING_REJECTED.set_for(PARAMETER, too_short);
+    server
+        .conditions
+        .set(&SETTING_REJECTED, PARAMETER, too_short);
     value
 }
 
@@ -27,7 +30,7 @@ pub(crate) fn value(server: &Postgres, configured: Option<&str>) -> String {
 fn with_time_for_checkpoint(
     configured: Option<&str>,
     for_checkpoint: Duration,
-) -> (String, Option<String>) {
+) -> (String, Option<Error>) {
     let shortest = format!("{}s", for_checkpoint.as_secs().saturating_mul(2));
     let Some(configured) = configured else {
         return (shortest, None);
@@ -38,7 +41,7 @@ fn with_time_for_checkpoint(
     if !is_too_short {
         return (configured.to_owned(), None);
     }
-    let cause = format!(
+    let cause = err!(
         "setting parameter {PARAMETER} to {shortest}: with '{configured}', PostgreSQL could shut \
          down before a standby has received all WAL, and a switchover would fail"
     );

@@ -194,7 +194,7 @@ impl InPlace {
             outside::move_wal_to(server, &wal.place);
         }
         forget(server)?;
-        outside::save(&server.options);
+        outside::save(&server.options, &server.conditions);
         remove_stray_files(server);
         Ok(())
     }

@@ -20,8 +20,9 @@ use crate::server::files;
 use crate::server::state_dir::write_private;
 use crate::settings::options::PostgresOptions;
 use crate::settings::paths::{INSIDE, WAL_INSIDE};
+use pgherd_conditions::FindingSet;
 use pgherd_state_file::names;
-use pgherd_types::{bail, err, log_warning};
+use pgherd_types::{ResultExt, bail, log_warning};
 use serde::{Deserialize, Serialize};
 use std::ffi::OsStr;
 use std::fs::{self, File};
@@ -371,11 +372,11 @@ impl PathSaver {
 /// The thread records the paths once per message, and exits when the sender is dropped.
 fn start_saver(server: &Postgres) -> Option<SyncSender<()>> {
     let (saver, requests) = sync_channel(1);
-    let options = server.options.clone();
+    let (options, findings) = (server.options.clone(), server.conditions.clone());
     let started = std::thread::Builder::new()
         .name("outside".to_owned())
         .stack_size(STACK_BYTES)
-        .spawn(move || requests.iter().for_each(|()| save(&options)));
+        .spawn(move || requests.iter().for_each(|()| save(&options, &findings)));
     if let Err(e) = started {
         log::warn!("could not start the thread that records the WAL and tablespace locations: {e}");
         return None;
@@ -384,7 +385,7 @@ fn start_saver(server: &Postgres) -> Option<SyncSender<()>> {
 }
 
 /// Records the paths, if the data directory is complete.
-pub fn save(options: &PostgresOptions) {
+pub fn save(options: &PostgresOptions, findings: &FindingSet) {
     let Ok(dir) = fs::canonicalize(&options.data_dir) else {
         return;
     };
@@ -418,18 +419,15 @@ pub fn save(options: &PostgresOptions) {
         parts,
     };
     if record == known {
-        return FILE_NOT_WRITTEN.clear_for("locations");
+        return findings.clear(&FILE_NOT_WRITTEN, "locations");
     }
     let written = serde_json::to_string(&record)
         .tried(|| "serialize the WAL and tablespace locations".to_owned())
         .and_then(|text| write_private(&file(options), &text, options.run_as));
-    let failure = written.err().map(|e| {
-        err!(
-            "could not record the WAL and tablespace locations",
-            source = e
-        )
-    });
-    FILE_NOT_WRITTEN.set_for("locations", failure);
+    let failure = written
+        .context("could not record the WAL and tablespace locations")
+        .err();
+    findings.set(&FILE_NOT_WRITTEN, "locations", failure);
 }
 
 /// The system identifier, which is the first field of the control file.
@@ -471,7 +469,7 @@ mod tests {
         std::os::unix::fs::symlink(dir.join("nowhere"), dir.join("data/pg_tblspc/16401")).unwrap();
         let server =
             Postgres::open(PostgresOptions::new("a".into(), "s", &dir.join("data"))).unwrap();
-        save(&server.options);
+        save(&server.options, &server.conditions);
         let places = || {
             known_externals(&server, &dir.join("data"))
                 .unwrap()
@@ -486,7 +484,7 @@ mod tests {
         fs::remove_dir(dir.join("data")).unwrap();
         fs::rename(dir.join("mounted"), dir.join("data")).unwrap();
         fs::remove_dir_all(dir.join("data")).unwrap();
-        save(&server.options);
+        save(&server.options, &server.conditions);
         assert_eq!(places(), [dir.join("wal"), dir.join("space/PG_15_1")]);
 
         // WAL of another cluster and a recreated directory do not belong to this data directory.

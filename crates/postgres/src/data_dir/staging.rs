@@ -119,6 +119,6 @@ pub(crate) fn install(server: &Postgres, layout: &CopyLayout, replace: bool) -> 
     }
     remove_stray_files(server);
     in_place::forget(server)?;
-    outside::save(&server.options);
+    outside::save(&server.options, &server.conditions);
     Ok(())
 }

@@ -31,7 +31,9 @@ pub(crate) async fn are_outdated(
             .inspect_err(|e| log::debug!("could not compare the recovery parameters: {e}"))
             .ok()?;
         if names.is_empty() {
-            RECOVERY_PARAMETERS_NOT_APPLIED.clear();
+            server
+                .conditions
+                .clear(&RECOVERY_PARAMETERS_NOT_APPLIED, "");
         } else {
             log::info!(
                 "recovery parameters differ from pgherd's configuration: {}",

@@ -15,9 +15,9 @@ use crate::server::Postgres;
 use crate::server::scripts::is_executable;
 use crate::sql::queries;
 use crate::sql::server_facts::{self, ServerFacts};
-use pgherd_conditions::Kind;
+use pgherd_conditions::{Finding, Kind};
 use pgherd_sql_client::error::SqlError;
-use pgherd_types::{Error, PostgresState, RunningServer, Server, err};
+use pgherd_types::{PostgresState, RunningServer, Server, err};
 use std::sync::Arc;
 use std::time::Duration;
 use tokio::sync::watch;
@@ -78,14 +78,16 @@ impl ServerCheck {
                 self.task = Some((tokio::spawn(run(server.clone(), receiver)), sender));
             }
             (Server::Unresponsive(_), _) => {}
-            _ => self.stop(),
+            _ => {
+                self.stop();
+                record(server, &[]);
+            }
         }
     }
 
     fn stop(&mut self) {
         if let Some((task, _)) = self.task.take() {
             task.abort();
-            publish(&[]);
         }
     }
 }
@@ -96,28 +98,10 @@ impl Drop for ServerCheck {
     }
 }
 
-#[derive(PartialEq, Eq)]
-struct Problem {
-    kind_id: &'static str,
-    subject: String,
-    text: Error,
-}
-
-impl Problem {
-    fn new(kind: &Kind, subject: &str, text: Error) -> Self {
-        Self {
-            kind_id: kind.id,
-            subject: subject.to_owned(),
-            text,
-        }
-    }
-}
-
-fn publish(problems: &[Problem]) {
-    for kind in KINDS {
-        let of_kind = problems.iter().filter(|it| it.kind_id == kind.id);
-        kind.set_all(of_kind.map(|it| (&it.subject, &it.text)));
-    }
+fn record(server: &Postgres, found: &[Finding]) {
+    server
+        .conditions
+        .replace(&|it| KINDS.contains(&it.kind), found);
 }
 
 async fn run(server: Arc<Postgres>, replication: watch::Receiver<Replication>) {
@@ -131,7 +115,7 @@ async fn run(server: Arc<Postgres>, replication: watch::Receiver<Replication>) {
         let mut interval = CHECK_INTERVAL;
         match check(&server, replication, &mut parameter_files).await {
             Ok(problems) => {
-                publish(&problems);
+                record(&server, &problems);
                 if problems.iter().any(|it| !known.contains(it)) {
                     interval = CONFIRMATION_INTERVAL;
                 }
@@ -155,7 +139,7 @@ async fn check(
     server: &Arc<Postgres>,
     replication: Replication,
     parameters: &mut ParameterFiles,
-) -> Result<Vec<Problem>, SqlError> {
+) -> Result<Vec<Finding>, SqlError> {
     // Not the monitoring connection: reading `pg_file_settings` changes a session's `pending_restart`.
     let session = queries::open_new(server).await?;
     let options = server.current();
@@ -171,7 +155,7 @@ async fn check(
         }
         problems.extend(parameters.errors.iter().map(|(place, error)| {
             let text = err!("PostgreSQL rejected {place}: {error}");
-            Problem::new(&FILE_INVALID, place, text)
+            Finding::new(&FILE_INVALID, place, text)
         }));
     }
     drop(session);
@@ -189,7 +173,7 @@ fn evaluate(
     replication: &Replication,
     facts: Option<&ServerFacts>,
     preloaded_libraries: &str,
-) -> Vec<Problem> {
+) -> Vec<Finding> {
     let mut problems = Vec::from_iter(pre_promote(server));
     let Some(facts) = facts else {
         return problems;
@@ -198,7 +182,7 @@ fn evaluate(
     if facts.archiver_is_stuck && server.options.backup.is_none() && !server.archive_is_suspended()
     {
         let text = err!("WAL archiving is failing");
-        problems.push(Problem::new(&ARCHIVE_COMMAND_FAILING, "", text));
+        problems.push(Finding::new(&ARCHIVE_COMMAND_FAILING, "", text));
     }
     problems.extend(plugins::check(server, replication, facts));
     problems.extend(plugins::preload_errors(server, preloaded_libraries, facts));
@@ -216,7 +200,7 @@ fn evaluate(
     problems
 }
 
-fn pre_promote(server: &Postgres) -> Option<Problem> {
+fn pre_promote(server: &Postgres) -> Option<Finding> {
     let command = server.scripts().pre_promote;
     let program = command.first().filter(|it| !is_executable(it))?;
     // No shell runs the command, so a leading assignment, which may hold a secret, is the program.
@@ -224,5 +208,5 @@ fn pre_promote(server: &Postgres) -> Option<Problem> {
     let text = err!(
         "the pre_promote script {program} is missing or not executable, so a promotion would fail"
     );
-    Some(Problem::new(&PRE_PROMOTE_UNUSABLE, "", text))
+    Some(Finding::new(&PRE_PROMOTE_UNUSABLE, "", text))
 }

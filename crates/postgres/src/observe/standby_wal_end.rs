@@ -9,7 +9,7 @@ use crate::conditions::WAL_END_UNKNOWN;
 use crate::data_dir::wal_end;
 use crate::server::Postgres;
 use pgherd_postmaster::{Postmaster, startup_process};
-use pgherd_types::{Lsn, Timeline};
+use pgherd_types::{Error, Lsn, Timeline, err};
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 use tokio::task::spawn_blocking;
@@ -49,10 +49,14 @@ enum Search {
     Failed(pgherd_types::Instant),
 }
 
-pub(super) fn report(failure: Option<&impl std::fmt::Display>) {
-    let text =
-        failure.map(|cause| format!("could not determine the end of WAL on this standby: {cause}"));
-    WAL_END_UNKNOWN.set_for("standby", text);
+pub(super) fn report(server: &Postgres, failure: Option<&Error>) {
+    let text = failure.map(|cause| {
+        err!(
+            "could not determine the end of WAL on this standby",
+            source = cause
+        )
+    });
+    server.conditions.set(&WAL_END_UNKNOWN, "standby", text);
 }
 
 impl StandbyWalEnd {
@@ -91,7 +95,7 @@ impl StandbyWalEnd {
         let (server, known) = (server.clone(), self.clone());
         let search = spawn_blocking(move || {
             let found = wal_end::standby_wal_end(&server.options, timeline, replayed);
-            report(found.as_ref().err());
+            report(&server, found.as_ref().err());
             let end = found.ok();
             let result = match end {
                 Some((timeline, end)) => Search::Found(timeline, end),

@@ -11,7 +11,7 @@ use crate::server::control_data::has_signal_file;
 use crate::server::findings::{StreamFailure, StreamFailureState};
 use crate::sql::replication;
 use pgherd_log_once::LogOnce;
-use pgherd_types::{Error, RunningServer, StartTrouble, err};
+use pgherd_types::{Error, ResultExt, RunningServer, StartTrouble, err};
 use std::fs::{self, File};
 use std::os::unix::fs::FileExt;
 use std::path::PathBuf;
@@ -83,9 +83,11 @@ pub(crate) async fn explain(
     let read = spawn_blocking(move || {
         let stored = passfile::for_replication(&reader, &upstream_host, port);
         let failure = stored
-            .err()
-            .map(|e| err!("could not store the password for streaming", source = e));
-        FILE_NOT_WRITTEN.set_for(PASSWORD_FILE, failure);
+            .context("could not store the password for streaming")
+            .err();
+        reader
+            .conditions
+            .set(&FILE_NOT_WRITTEN, PASSWORD_FILE, failure);
         if is_streaming {
             reader.findings.stream_failure.reset(&reader);
             return None;

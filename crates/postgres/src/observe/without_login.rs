@@ -116,15 +116,15 @@ async fn end_of_wal(
     if search.is_running.swap(true, Ordering::Relaxed) {
         return None;
     }
-    let (server, is_running) = (server.clone(), search.is_running.clone());
+    let (shared, is_running) = (server.clone(), search.is_running.clone());
     let task = spawn_blocking(move || {
-        let end = standby_wal_end_without_position(&server.options, &control);
+        let end = standby_wal_end_without_position(&shared.options, &control);
         is_running.store(false, Ordering::Relaxed);
         end
     });
     match tokio::time::timeout(WAL_END_TIMEOUT, task).await {
         Ok(Ok(found)) => {
-            super::standby_wal_end::report(found.as_ref().err());
+            super::standby_wal_end::report(&server, found.as_ref().err());
             found.ok()
         }
         Ok(Err(_)) | Err(_) => None,

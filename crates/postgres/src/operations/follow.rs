@@ -14,7 +14,7 @@ use crate::server::control_data::{has_signal_file, major_version, starts_in_reco
 use crate::server::known_drift::DriftInputs;
 use crate::sql::{queries, recovery_parameters};
 use pgherd_postmaster::find_postmaster;
-use pgherd_types::{Upstream, bail};
+use pgherd_types::{Upstream, bail, err};
 
 /// Makes the running standby follow this upstream, or none. Without an upstream it succeeds only if
 /// this standby certainly receives no more WAL.
@@ -105,8 +105,8 @@ async fn drift(server: &Postgres, upstream: &Upstream) -> Option<(DriftInputs, V
 /// Another `Follow` would not change the remaining parameters either. So they are not reported as
 /// outdated until a value or the configuration changes.
 fn accept(server: &Postgres, inputs: DriftInputs, remaining: &[String]) {
-    RECOVERY_PARAMETERS_NOT_APPLIED.set((!remaining.is_empty()).then(|| {
-        format!(
+    server.conditions.set(&RECOVERY_PARAMETERS_NOT_APPLIED, "", (!remaining.is_empty()).then(|| {
+        err!(
             "PostgreSQL has not applied these recovery parameters: {}; the server's command line \
              may override them, or a configuration file has an error",
             remaining.join(", ")

@@ -186,7 +186,7 @@ pub async fn complete(server: &Arc<Postgres>) -> bool {
             source = e
         )
     });
-    ROLE_INCOMPLETE.set(problem.as_ref());
+    server.conditions.set(&ROLE_INCOMPLETE, "", problem.clone());
     problem.is_none()
 }
 

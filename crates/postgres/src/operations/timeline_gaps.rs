@@ -58,49 +58,49 @@ impl GapArchiver {
     pub fn observed(&mut self, server: &Arc<Postgres>, running: &RunningServer) {
         if let Some(attempt) = self.attempt.take_if(|it| it.is_finished()) {
             match attempt.join() {
-                Ok(Err(error)) => self.failed(&error),
-                _ => HISTORY_NOT_ARCHIVED.clear(),
+                Ok(Err(error)) => self.failed(server, &error),
+                _ => server.conditions.clear(&HISTORY_NOT_ARCHIVED, ""),
             }
         }
         let Some(timeline) = running.timeline.filter(|_| !running.in_recovery) else {
-            return HISTORY_NOT_ARCHIVED.clear();
+            return server.conditions.clear(&HISTORY_NOT_ARCHIVED, "");
         };
         if self.attempt.is_some() {
             return;
         }
         if self.timeline.replace(timeline) != Some(timeline) {
-            HISTORY_NOT_ARCHIVED.clear();
+            server.conditions.clear(&HISTORY_NOT_ARCHIVED, "");
             (self.failures, self.due_at) = (0, Some(Instant::now()));
         }
         if self.due_at.take_if(|at| *at <= Instant::now()).is_none() {
             return;
         }
         let ancestors = running.history.iter().map(|row| row.timeline);
-        let (server, gaps) = (server.clone(), gaps(ancestors.chain([timeline])));
+        let (shared, gaps) = (server.clone(), gaps(ancestors.chain([timeline])));
         if gaps.is_empty() {
             return;
         }
         let parent = running.history.last().map_or(timeline, |row| row.timeline);
-        let work = move || fill(&server, (parent, timeline), gaps);
+        let work = move || fill(&shared, (parent, timeline), gaps);
         match thread::Builder::new().name("archive".into()).spawn(work) {
             Ok(attempt) => self.attempt = Some(attempt),
-            Err(e) => self.failed(&OperationError::failed(e.to_string())),
+            Err(e) => self.failed(server, &OperationError::failed(e.to_string())),
         }
     }
 
-    fn failed(&mut self, error: &OperationError) {
+    fn failed(&mut self, server: &Postgres, error: &OperationError) {
         if !matches!(error, OperationError::Cancelled) {
-            HISTORY_NOT_ARCHIVED.raise(Error::from(error).reword(|error| format!(
+            server.conditions.set(&HISTORY_NOT_ARCHIVED, "", Some(Error::from(error).reword(|error| format!(
                 "could not archive the history files of skipped timeline IDs: {error}; a restore \
                  of an older backup may stop at the gap"
-            )));
+            ))));
         }
         let delay = FIRST_RETRY_DELAY.saturating_mul(2_u32.saturating_pow(self.failures));
         self.due_at = Some(Instant::now() + delay.min(RETRY_DELAY_MAX));
         self.failures += 1;
         if matches!(error, OperationError::Refused(_)) && self.failures >= REFUSALS_MAX {
             self.due_at = None;
-            HISTORY_NOT_ARCHIVED.clear();
+            server.conditions.clear(&HISTORY_NOT_ARCHIVED, "");
         }
     }
 }

@@ -11,6 +11,7 @@ use crate::settings::methods::{self, CloneMethod};
 use crate::settings::options::PostgresOptions;
 use crate::settings::server_config::ServerConfig;
 use arc_swap::ArcSwap;
+use pgherd_conditions::FindingSet;
 use pgherd_dynamic_config::{DynamicConfig, RoleClass, Scripts};
 use std::sync::{Arc, PoisonError, RwLock, RwLockReadGuard, RwLockWriteGuard};
 
@@ -22,10 +23,10 @@ pub(super) struct Configuration {
 }
 
 impl Configuration {
-    pub fn new(local: &PostgresOptions, dynamic: DynamicConfig) -> Self {
+    pub fn new(local: &PostgresOptions, dynamic: DynamicConfig, findings: &FindingSet) -> Self {
         Self {
             local: ArcSwap::from_pointee(local.clone()),
-            in_force: RwLock::new(InForce::of(local, Arc::new(dynamic))),
+            in_force: RwLock::new(InForce::of(local, Arc::new(dynamic), findings)),
         }
     }
 
@@ -50,10 +51,10 @@ struct InForce {
 }
 
 impl InForce {
-    fn of(local: &PostgresOptions, dynamic: Arc<DynamicConfig>) -> Self {
+    fn of(local: &PostgresOptions, dynamic: Arc<DynamicConfig>, findings: &FindingSet) -> Self {
         let (merged, clone_methods) = (
-            ServerConfig::merge(local, &dynamic),
-            methods::clone_methods(local, &dynamic),
+            ServerConfig::merge(local, &dynamic, findings),
+            methods::clone_methods(local, &dynamic, findings),
         );
         Self {
             dynamic,
@@ -116,7 +117,7 @@ impl Postgres {
         if self.dynamic() == dynamic {
             return;
         }
-        let new = InForce::of(&self.current(), dynamic);
+        let new = InForce::of(&self.current(), dynamic, &self.conditions);
         *self.configuration.write() = new;
     }
 
@@ -124,9 +125,9 @@ impl Postgres {
     /// restart of pgherd keep their old values.
     pub fn take_local(&self, new: PostgresOptions) {
         let mut new = local_options::changeable(&self.options, new);
-        leave_out_unknown(&mut new);
+        leave_out_unknown(&mut new, &self.conditions);
         let mut config = self.configuration.write();
-        *config = InForce::of(&new, config.dynamic.clone());
+        *config = InForce::of(&new, config.dynamic.clone(), &self.conditions);
         self.configuration.local.store(Arc::new(new));
     }
 

@@ -2,6 +2,7 @@
 //! longer needed, so observations remove the obsolete ones.
 
 use crate::conditions::SLOT_FAILING;
+use pgherd_conditions::FindingSet;
 use pgherd_types::{Error, RunningServer, Server, Settings, SlotChange};
 use std::collections::BTreeMap;
 use std::sync::{Mutex, PoisonError};
@@ -47,7 +48,13 @@ impl Failure {
 
 impl FailingSlots {
     /// Records the result of a change.
-    pub fn record(&self, change: &SlotChange, settings: &Settings, error: Option<Error>) {
+    pub fn record(
+        &self,
+        change: &SlotChange,
+        settings: &Settings,
+        error: Option<Error>,
+        findings: &FindingSet,
+    ) {
         let mut state = self.0.lock().unwrap_or_else(PoisonError::into_inner);
         let name = change.slot();
         state.failures.remove(name);
@@ -62,10 +69,10 @@ impl FailingSlots {
             };
             state.failures.insert(name.to_owned(), failure);
         }
-        SLOT_FAILING.set_for(name, error);
+        findings.set(&SLOT_FAILING, name, error);
     }
 
-    pub fn observed(&self, server: &Server, settings: &Settings) {
+    pub fn observed(&self, server: &Server, settings: &Settings, findings: &FindingSet) {
         let mut state = self.0.lock().unwrap_or_else(PoisonError::into_inner);
         let in_same_role = match server {
             Server::Unresponsive(_) | Server::Refusing(_) => return,
@@ -79,7 +86,7 @@ impl FailingSlots {
         state.failures.retain(|name, failure| {
             let applies = in_same_role.is_some_and(|it| failure.applies(name, it, settings));
             if !applies {
-                SLOT_FAILING.clear_for(name);
+                findings.clear(&SLOT_FAILING, name);
             }
             applies
         });

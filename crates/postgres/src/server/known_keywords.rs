@@ -1,8 +1,9 @@
 //! Removes keywords from `postgresql.authentication` that the installed libpq does not know yet.
 //! With such a keyword PostgreSQL's client tools could not connect at all.
 
-use crate::conditions::{SETTING_IGNORED, set_joined};
+use crate::conditions::SETTING_IGNORED;
 use crate::settings::options::PostgresOptions;
+use pgherd_conditions::FindingSet;
 use pgherd_sql_client::credentials::Credentials;
 use pgherd_types::{Error, err};
 
@@ -15,8 +16,8 @@ pub(crate) const KNOWN_SINCE: [(&str, u32); 4] = [
 ];
 
 /// Removes the keywords that the installed version does not know, and reports them.
-pub(crate) fn leave_out_unknown(options: &mut PostgresOptions) {
-    set_joined(&SETTING_IGNORED, "authentication", &remove_unknown(options));
+pub(crate) fn leave_out_unknown(options: &mut PostgresOptions, findings: &FindingSet) {
+    findings.set_joined(&SETTING_IGNORED, "authentication", &remove_unknown(options));
 }
 
 fn remove_unknown(options: &mut PostgresOptions) -> Vec<Error> {

@@ -3,12 +3,11 @@
 //! the data directory, or below the home directory if that is not possible, or at the configured
 //! path.
 
-use crate::conditions::FILE_NOT_WRITTEN;
 use crate::process::error::{Outcome, Tried};
 use crate::settings::options::PostgresOptions;
 use crate::settings::paths::{is_writable, state_dir};
 use pgherd_state_file::{StateFile, names};
-use pgherd_types::{Error, log_warning};
+use pgherd_types::{Error, Result, ResultExt, log_warning};
 use rustix::fs::{FlockOperation, flock};
 use rustix::io::Errno;
 use std::fs::{self, DirBuilder, File, OpenOptions, Permissions};
@@ -209,18 +208,14 @@ impl StateDir {
     /// Empties the log when it exceeds the limit, and keeps one old part. Otherwise a server that
     /// runs for years would fill the disk. The server opened the file for appending, so it
     /// continues at the new end.
-    pub(crate) fn trim_log(&self, limit_bytes: u64) {
+    pub(crate) fn trim_log(&self, limit_bytes: u64) -> Result<()> {
         let (log, old) = (self.log_path(), self.path.join(names::OLD_POSTGRES_LOG));
         if !fs::metadata(&log).is_ok_and(|m| m.len() > limit_bytes) {
-            return FILE_NOT_WRITTEN.clear_for("log");
+            return Ok(());
         }
-        let trim = || {
-            fs::copy(&log, &old).and_then(|_| OpenOptions::new().write(true).open(&log)?.set_len(0))
-        };
-        let failure = trim()
-            .err()
-            .map(|e| format!("could not truncate the log {}: {e}", log.display()));
-        FILE_NOT_WRITTEN.set_for("log", failure);
+        fs::copy(&log, &old)
+            .and_then(|_| OpenOptions::new().write(true).open(&log)?.set_len(0))
+            .with_context(|| format!("could not truncate the log {}", log.display()))
     }
     /// Writes a file atomically. Only the server's user can read it.
     pub fn write(&self, path: &Path, content: &(impl AsRef<[u8]> + ?Sized)) -> Outcome<()> {
@@ -288,9 +283,9 @@ mod tests {
         let state = StateDir::open(&PostgresOptions::new("a".into(), "s", &dir)).unwrap();
         let mut log = state.open_log().unwrap();
         log.write_all(b"long enough").unwrap();
-        state.trim_log(100);
+        state.trim_log(100).unwrap();
         assert_eq!(fs::read(state.log_path()).unwrap(), b"long enough");
-        state.trim_log(5);
+        state.trim_log(5).unwrap();
         log.write_all(b"new").unwrap();
         assert_eq!(fs::read(state.log_path()).unwrap(), b"new");
         assert_eq!(

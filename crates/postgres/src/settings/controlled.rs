@@ -4,6 +4,7 @@
 use crate::conditions::SETTING_REJECTED;
 use crate::settings::options::PostgresOptions;
 use crate::settings::units;
+use pgherd_conditions::FindingSet;
 use pgherd_types::err;
 use std::collections::BTreeMap;
 
@@ -91,14 +92,15 @@ fn keeps_enough_wal(size: &str) -> bool {
 pub(crate) fn controlled(
     options: &PostgresOptions,
     shared: &BTreeMap<String, String>,
+    findings: &FindingSet,
 ) -> BTreeMap<String, String> {
     let mut all = BTreeMap::new();
     for (name, default, accepted) in &RULES {
-        let value =
-            configured(shared, name, default, *accepted).unwrap_or_else(|| (*default).to_owned());
+        let value = configured(shared, name, default, *accepted, findings)
+            .unwrap_or_else(|| (*default).to_owned());
         all.insert((*name).to_owned(), value);
     }
-    let locks = configured(shared, LOCKS, "its default", LOCKS_ACCEPTED);
+    let locks = configured(shared, LOCKS, "its default", LOCKS_ACCEPTED, findings);
     if let Some(locks) = locks {
         all.insert(LOCKS.to_owned(), locks);
     }
@@ -114,14 +116,20 @@ fn configured(
     name: &str,
     default: &str,
     accepted: Accepted,
+    findings: &FindingSet,
 ) -> Option<String> {
     let value = shared.get(name).map(|it| it.trim());
     let normalized = value.and_then(|it| accepted.normalize(it));
-    report_invalid(name, value.filter(|_| normalized.is_none()), default);
+    report_invalid(
+        name,
+        value.filter(|_| normalized.is_none()),
+        default,
+        findings,
+    );
     normalized
 }
 
-fn report_invalid(name: &str, invalid: Option<&str>, default: &str) {
+fn report_invalid(name: &str, invalid: Option<&str>, default: &str, findings: &FindingSet) {
     let text = invalid.map(|value| {
         err!(
             "invalid value '{value}' for parameter {name} in the dynamic configuration; using \
@@ -129,7 +137,7 @@ fn report_invalid(name: &str, invalid: Option<&str>, default: &str) {
             hint = "correct it with pgherd edit-config"
         )
     });
-    SETTING_REJECTED.set_for(name, text);
+    findings.set(&SETTING_REJECTED, name, text);
 }
 
 /// Adds the default that depends on the version of the data directory, if the configuration has no
@@ -163,10 +171,10 @@ fn cluster_name(scope: &str) -> String {
 }
 
 /// The value of `wal_keep_size`, or of the older `wal_keep_segments` at 16 MB each.
-pub(crate) fn wal_keep_size(shared: &BTreeMap<String, String>) -> String {
+pub(crate) fn wal_keep_size(shared: &BTreeMap<String, String>, findings: &FindingSet) -> String {
     let size = shared.get("wal_keep_size").map(String::as_str);
     let invalid = size.filter(|it| !keeps_enough_wal(it));
-    report_invalid("wal_keep_size", invalid, WAL_KEEP_DEFAULT);
+    report_invalid("wal_keep_size", invalid, WAL_KEEP_DEFAULT, findings);
     if let Some(size) = size {
         return invalid.map_or(size, |_| WAL_KEEP_DEFAULT).to_owned();
     }
@@ -231,9 +239,13 @@ mod tests {
     fn values_are_normalized_as_in_postgresql() {
         let options = PostgresOptions::new("a".into(), "demo", std::path::Path::new("/data"));
         let of = |name: &str, value: &str| {
-            controlled(&options, &[(name.to_owned(), value.to_owned())].into())
-                .remove(name)
-                .unwrap()
+            controlled(
+                &options,
+                &[(name.to_owned(), value.to_owned())].into(),
+                &FindingSet::default(),
+            )
+            .remove(name)
+            .unwrap()
         };
         for (name, value, taken) in [
             ("wal_level", "LOGICAL", "logical"),
@@ -264,7 +276,7 @@ mod tests {
                 .iter()
                 .map(|(name, value)| ((*name).to_owned(), (*value).to_owned()))
                 .collect();
-            let mut all = controlled(&options, &shared);
+            let mut all = controlled(&options, &shared, &FindingSet::default());
             add_versions_default(&mut all, version);
             all.remove(LOCKS).unwrap()
         };
@@ -278,8 +290,12 @@ mod tests {
 
     #[test]
     fn wal_to_keep_is_a_size_or_a_number_of_segments() {
-        let of =
-            |name: &str, value: &str| wal_keep_size(&[(name.to_owned(), value.to_owned())].into());
+        let of = |name: &str, value: &str| {
+            wal_keep_size(
+                &[(name.to_owned(), value.to_owned())].into(),
+                &FindingSet::default(),
+            )
+        };
         for (name, value, size) in [
             ("wal_keep_size", "1GB", "1GB"),
             ("wal_keep_size", "32", "32"),

@@ -2,9 +2,10 @@
 //! list and its order come from the local configuration, or else from the dynamic one. In a standby cluster they come
 //! from the section `standby_cluster`.
 
-use crate::conditions::{SETTING_REJECTED, set_joined};
+use crate::conditions::SETTING_REJECTED;
 use crate::settings::backup::REPLICA_METHOD;
 use crate::settings::options::PostgresOptions;
+use pgherd_conditions::FindingSet;
 use pgherd_dynamic_config::DynamicConfig;
 use pgherd_types::{Result, ResultExt, bail};
 use serde_json::{Map, Value};
@@ -128,6 +129,7 @@ impl CloneMethod {
 pub(crate) fn clone_methods(
     options: &PostgresOptions,
     dynamic: &DynamicConfig,
+    findings: &FindingSet,
 ) -> Vec<CloneMethod> {
     let names = match &dynamic.standby_cluster {
         Some(section) => &section.create_replica_methods,
@@ -147,7 +149,7 @@ pub(crate) fn clone_methods(
             }
         }
     }
-    set_joined(&SETTING_REJECTED, "create_replica_methods", &invalid);
+    findings.set_joined(&SETTING_REJECTED, "create_replica_methods", &invalid);
     if methods.is_empty() {
         methods.push(CloneMethod::Basebackup);
     }
@@ -234,10 +236,14 @@ mod tests {
     fn the_method_list_comes_from_the_first_source_that_has_one() {
         let mut options = PostgresOptions::new("a".into(), "demo", Path::new("/data"));
         let named = |options: &PostgresOptions, dynamic: &str| {
-            clone_methods(options, &DynamicConfig::first(dynamic).unwrap())
-                .iter()
-                .map(|w| w.name().to_owned())
-                .collect::<Vec<_>>()
+            clone_methods(
+                options,
+                &DynamicConfig::first(dynamic).unwrap(),
+                &FindingSet::default(),
+            )
+            .iter()
+            .map(|w| w.name().to_owned())
+            .collect::<Vec<_>>()
         };
         assert_eq!(named(&options, "{}"), ["basebackup"]);
         let shared = r#"{"postgresql":{"create_replica_method":["walg","basebackup"],"walg":{"command":"w","no_leader":1}}}"#;

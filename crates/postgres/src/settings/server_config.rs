@@ -1,8 +1,9 @@
 //! The effective configuration, merged from defaults, the dynamic configuration and the local one.
 
-use crate::conditions::{SETTING_IGNORED, set_joined};
+use crate::conditions::SETTING_IGNORED;
 use crate::settings::controlled::{controlled, is_controlled, wal_keep_size};
 use crate::settings::options::PostgresOptions;
+use pgherd_conditions::FindingSet;
 use pgherd_dynamic_config::{
     DynamicConfig, Overlay, Parameters, RoleClass, Scripts, StandbySection,
 };
@@ -68,7 +69,11 @@ impl ServerConfig {
     }
 
     /// Merges the dynamic configuration with the local one.
-    pub fn merge(options: &PostgresOptions, dynamic: &DynamicConfig) -> Self {
+    pub fn merge(
+        options: &PostgresOptions,
+        dynamic: &DynamicConfig,
+        findings: &FindingSet,
+    ) -> Self {
         let (shared, settings) = (&dynamic.postgresql, &dynamic.settings);
         let mut parameters = lower_case(&options.default_parameters);
         parameters.extend(shared.parameters.clone());
@@ -77,7 +82,7 @@ impl ServerConfig {
             .recovery_conf
             .as_ref()
             .map_or_else(|| shared.recovery_conf.clone(), lower_case);
-        take_recovery_parameters(&mut parameters, &mut recovery);
+        take_recovery_parameters(&mut parameters, &mut recovery, findings);
         recovery.retain(|name, _| is_user_recovery_parameter(name));
         if let Some(section) = &dynamic.standby_cluster {
             let commands = [
@@ -101,15 +106,15 @@ impl ServerConfig {
         parameters.retain(|name, _| !is_controlled(name));
         parameters.insert(
             "wal_keep_size".to_owned(),
-            wal_keep_size(&shared.parameters),
+            wal_keep_size(&shared.parameters, findings),
         );
         Self {
-            controlled: controlled(options, &shared.parameters),
+            controlled: controlled(options, &shared.parameters, findings),
             parameters,
             pg_hba: local_or(&options.pg_hba, &shared.pg_hba),
             pg_ident: local_or(&options.pg_ident, &shared.pg_ident),
             recovery,
-            overlays: overlays(options, &shared.roles),
+            overlays: overlays(options, &shared.roles, findings),
             is_synchronous: settings.sync_mode() != SyncMode::Off,
             is_strict: settings.sync.strict,
             use_slots: settings.use_slots,
@@ -156,6 +161,7 @@ impl ServerConfig {
 fn overlays(
     options: &PostgresOptions,
     shared: &BTreeMap<RoleClass, Overlay>,
+    findings: &FindingSet,
 ) -> BTreeMap<RoleClass, Overlay> {
     let (mut merged, mut ignored) = (BTreeMap::new(), Vec::new());
     for role in RoleClass::ALL {
@@ -170,7 +176,7 @@ fn overlays(
             merged.insert(role, overlay);
         }
     }
-    set_joined(&SETTING_IGNORED, "role parameters", &ignored);
+    findings.set_joined(&SETTING_IGNORED, "role parameters", &ignored);
     merged
 }
 
@@ -191,7 +197,11 @@ fn usable_in_overlay(parameters: &Parameters, key: &str, ignored: &mut Vec<Error
 
 /// Moves recovery parameters from `postgresql.parameters` to those of `recovery_conf`, where they
 /// belong. They replace the values there.
-fn take_recovery_parameters(parameters: &mut Parameters, recovery: &mut Parameters) {
+fn take_recovery_parameters(
+    parameters: &mut Parameters,
+    recovery: &mut Parameters,
+    findings: &FindingSet,
+) {
     let names: Vec<String> = parameters
         .keys()
         .filter(|name| is_recovery_parameter(name))
@@ -215,7 +225,7 @@ fn take_recovery_parameters(parameters: &mut Parameters, recovery: &mut Paramete
             ));
         }
     }
-    set_joined(&SETTING_IGNORED, "recovery parameters", &ignored);
+    findings.set_joined(&SETTING_IGNORED, "recovery parameters", &ignored);
 }
 
 /// Applies in a synchronous mode only. Zero means that it is not set.

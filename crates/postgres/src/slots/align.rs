@@ -59,9 +59,12 @@ pub async fn align(
         // If a slot is recreated, the failure to drop it takes precedence.
         if !report.faults.contains_key(change.slot()) {
             let text = error.as_ref().map(|error| describe(change, error));
-            server
-                .failing_slots
-                .record(change, &server.dynamic().settings, text);
+            server.failing_slots.record(
+                change,
+                &server.dynamic().settings,
+                text,
+                &server.conditions,
+            );
         }
         if let Some(error) = error {
             let fault = SlotFault {

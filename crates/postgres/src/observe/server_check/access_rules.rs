@@ -1,6 +1,6 @@
 //! Determines which rules of `pg_hba.conf` may apply to connections from other members.
 
-use super::{Problem, Replication};
+use super::{Finding, Replication};
 use crate::conditions::{FILE_INVALID, REPLICATION_NOT_ALLOWED};
 use crate::config_files::access_files::without_option_value;
 use crate::server::Postgres;
@@ -11,10 +11,10 @@ use std::net::IpAddr;
 const LOOPBACK: [&str; 3] = ["localhost", "127.0.0.1", "::1"];
 pub(super) const REPLICATION: &str = "replication";
 
-pub(super) fn errors(facts: &ServerFacts) -> Option<Problem> {
+pub(super) fn errors(facts: &ServerFacts) -> Option<Finding> {
     let error = facts.access_error.as_ref()?;
     let text = err!("pg_hba.conf is invalid: {}", without_option_value(error));
-    Some(Problem::new(&FILE_INVALID, "pg_hba.conf", text))
+    Some(Finding::new(&FILE_INVALID, "pg_hba.conf", text))
 }
 
 /// The addresses of the other members are unknown here, so every remote address counts.
@@ -78,7 +78,7 @@ impl<'a> MemberRules<'a> {
         &self,
         server: &Postgres,
         replication: &Replication,
-    ) -> Option<Problem> {
+    ) -> Option<Finding> {
         let options = server.current();
         let user = options.user_of(&options.replication);
         let is_member = server.dynamic().settings.standby_cluster.is_none();
@@ -97,7 +97,7 @@ impl<'a> MemberRules<'a> {
             "pg_hba.conf allows no replication connection for {user} from {host}, so replication \
              would fail after a promotion of this member"
         );
-        Some(Problem::new(&REPLICATION_NOT_ALLOWED, "", text))
+        Some(Finding::new(&REPLICATION_NOT_ALLOWED, "", text))
     }
 }
 

@@ -1,7 +1,7 @@
 //! Compares the passwords that a member needs after a leader change with the stored hashes. An open
 //! replication connection survives a password change, and a primary uses neither password.
 
-use super::Problem;
+use super::Finding;
 use super::access_rules::{MemberRules, REPLICATION};
 use crate::conditions::PASSWORD_INVALID;
 use crate::server::Postgres;
@@ -20,7 +20,7 @@ pub(super) fn check(
     server: &Postgres,
     rules: &MemberRules<'_>,
     facts: &ServerFacts,
-) -> Vec<Problem> {
+) -> Vec<Finding> {
     let options = server.current();
     let mut logins = vec![("replication", &options.replication, REPLICATION)];
     if let Some(rewind) = &options.rewind {
@@ -47,7 +47,7 @@ pub(super) fn check(
                 return None;
             };
             let text = err!("{cause}, so this member may fail to rejoin after a leader change");
-            Some(Problem::new(&PASSWORD_INVALID, key, text))
+            Some(Finding::new(&PASSWORD_INVALID, key, text))
         });
     problems.collect()
 }

@@ -3,7 +3,7 @@
 //! A standby copies and advances a slot without loading its plugin, and a minor upgrade can disallow
 //! the plugin of an existing slot.
 
-use super::{Problem, Replication};
+use super::{Finding, Replication};
 use crate::conditions::{FILE_INVALID, OUTPUT_PLUGIN_UNAVAILABLE};
 use crate::server::Postgres;
 use crate::settings::libraries::{ALLOWED_PLUGINS, INSTALL_HINT, allow_hint, library_names};
@@ -16,7 +16,7 @@ pub(super) fn check(
     server: &Postgres,
     replication: &Replication,
     facts: &ServerFacts,
-) -> Vec<Problem> {
+) -> Vec<Finding> {
     let (dynamic, config) = (server.dynamic(), server.config());
     if !config.use_slots {
         return Vec::new();
@@ -44,14 +44,14 @@ pub(super) fn check(
         let text = cause.reword(|cause| {
             format!("the output plugin {plugin} of replication slot {name} {cause}")
         });
-        Some(Problem::new(&OUTPUT_PLUGIN_UNAVAILABLE, name, text))
+        Some(Finding::new(&OUTPUT_PLUGIN_UNAVAILABLE, name, text))
     });
     problems.collect()
 }
 
 /// Checks `session_preload_libraries`. The agent's own sessions override the parameter,
 /// so they succeed while every other login fails.
-pub(super) fn preload_errors(server: &Postgres, list: &str, facts: &ServerFacts) -> Vec<Problem> {
+pub(super) fn preload_errors(server: &Postgres, list: &str, facts: &ServerFacts) -> Vec<Finding> {
     let missing =
         library_names(list).filter(|it| !is_installed(it, facts, &server.options.data_dir));
     missing
@@ -61,7 +61,7 @@ pub(super) fn preload_errors(server: &Postgres, list: &str, facts: &ServerFacts)
                  {name}",
                 hint = "install it, or correct the parameter"
             );
-            Problem::new(&FILE_INVALID, name, text)
+            Finding::new(&FILE_INVALID, name, text)
         })
         .collect()
 }

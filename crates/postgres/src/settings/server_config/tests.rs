@@ -17,7 +17,7 @@ fn read(dynamic: &str) -> DynamicConfig {
 }
 
 fn merged(local: &[(&str, &str)], dynamic: &str) -> ServerConfig {
-    ServerConfig::merge(&options(local), &read(dynamic))
+    ServerConfig::merge(&options(local), &read(dynamic), &FindingSet::default())
 }
 
 #[test]
@@ -73,7 +73,7 @@ fn lists_of_the_local_configuration_replace_the_shared_ones() {
     let mut options = options(&[]);
     options.pg_hba = vec!["local".to_owned()];
     assert_eq!(
-        ServerConfig::merge(&options, &read(dynamic)).pg_hba,
+        ServerConfig::merge(&options, &read(dynamic), &FindingSet::default()).pg_hba,
         ["local"]
     );
 }
@@ -113,7 +113,7 @@ fn a_role_overlay_merges_parameters_and_replaces_lists() {
         ..Overlay::default()
     };
     options.overlays.insert(RoleClass::Primary, local);
-    let config = ServerConfig::merge(&options, &read(dynamic));
+    let config = ServerConfig::merge(&options, &read(dynamic), &FindingSet::default());
     let primary = config.for_role(RoleClass::Primary);
     assert_eq!(
         (primary.pg_hba, primary.pg_ident),
@@ -177,7 +177,7 @@ fn the_dynamic_configuration_overrides_default_parameters() {
         .postgresql
         .parameters
         .insert("work_mem".into(), "5MB".into());
-    let merged = ServerConfig::merge(&options, &dynamic).parameters;
+    let merged = ServerConfig::merge(&options, &dynamic, &FindingSet::default()).parameters;
     assert_eq!(
         [&merged["work_mem"], &merged["shared_buffers"]],
         ["5MB", "8MB"]
