@@ -50,6 +50,9 @@ pub struct Problem {
     pub message: String,
     /// The suggested operator action.
     pub remedy: String,
+    /// The ID of the condition with which this node's agent reports the same problem.
+    #[serde(skip)]
+    condition: String,
 }
 
 impl Problem {
@@ -57,9 +60,15 @@ impl Problem {
     pub fn new(message: impl ToString, remedy: impl Into<String>) -> Self {
         Self {
             check: "",
+            condition: String::new(),
             message: printable(message),
             remedy: printable(remedy.into()),
         }
+    }
+
+    fn same_as(self, condition: &str) -> Self {
+        let condition = condition.to_owned();
+        Self { condition, ..self }
     }
 
     /// The error's hint takes precedence over the default.
@@ -110,6 +119,10 @@ impl Report {
     fn advise(&mut self, check: &'static str, advice: impl IntoIterator<Item = Problem>) {
         let named = |item| Problem { check, ..item };
         self.advice.extend(advice.into_iter().map(named));
+    }
+
+    fn covers(&self, condition: &str) -> bool {
+        self.problems.iter().any(|it| it.condition == condition)
     }
 
     fn note(&mut self, check: &'static str, message: String) {
@@ -191,7 +204,7 @@ pub async fn diagnose(path: &Path, settings: &NodeSettings, report: &mut Report)
     upgrade::check(cluster, report);
     let (member_problems, responsive) = members::check(settings, &api, cluster).await;
     report.add("members", member_problems);
-    conditions::check(&settings.name, cluster, report);
+    conditions::check(&settings.name, (cluster, &responsive), report);
     failover::check(settings, &api, (cluster, &responsive), report).await;
 }
 

@@ -30,7 +30,7 @@ pub async fn check(node: &Node<'_>, api: &Api, cluster: Option<&Cluster>, report
     let trouble = published.and_then(|doc| doc.trouble.as_ref());
     let problem = match api.get::<Status>(&this, "/patroni").await {
         Ok(_) if cluster.is_some_and(|it| is_planned_stop(it, &settings.name)) => {
-            trouble.map(|trouble| Problem::from_hinted(trouble, SEE_LOG))
+            trouble.map(warning)
         }
         Ok(status) => server_problem(&status, trouble),
         Err(cause) if agent_runs(&state_dir) => Some(Problem::new(
@@ -65,21 +65,27 @@ fn server_problem(status: &Status, trouble: Option<&Error>) -> Option<Problem> {
     let state = status.state.as_str().unwrap_or("unknown");
     let has_leader = !status.cluster_unlocked;
     let problem = if state != "running" {
-        err!("PostgreSQL is not running normally on this node (state: {state})")
+        format!("PostgreSQL is not running normally on this node (state: {state})")
     } else if status.role.as_str() == Some("replica")
         && has_leader
         && status.replication_state.is_unset()
     {
-        err!("this replica is not receiving WAL")
+        "this replica is not receiving WAL".to_owned()
     } else {
-        return trouble.map(|trouble| Problem::from_hinted(trouble, SEE_LOG));
+        return trouble.map(warning);
     };
     let reason = status.pgherd.get().and_then(|it| it.reason.text.as_ref());
-    let text = match trouble.or(reason) {
-        Some(cause) => err!("{problem}", source = cause),
-        None => problem,
-    };
-    Some(Problem::from_hinted(&text, SEE_LOG))
+    Some(match (trouble, reason) {
+        (Some(cause), _) => warning(&cause.clone().context(problem)),
+        (None, Some(cause)) => {
+            Problem::from_hinted(cause.clone().context(problem), SEE_LOG).same_as("member_stuck")
+        }
+        (None, None) => Problem::new(problem, SEE_LOG),
+    })
+}
+
+fn warning(trouble: &Error) -> Problem {
+    Problem::from_hinted(trouble, SEE_LOG).same_as("member_warning")
 }
 
 #[cfg(test)]

@@ -7,8 +7,8 @@ pub fn check_version(options: &PostgresOptions) -> Option<Problem> {
     let repository = options.backup.as_ref()?;
     let major = options.binary_major_version()?;
     let cause = require_backup_support(repository, major).err()?;
-    Some(Problem::from_hinted(
-        &cause,
-        "check the installation of pgBackRest",
-    ))
+    Some(
+        Problem::from_hinted(&cause, "check the installation of pgBackRest")
+            .same_as("backup_warning"),
+    )
 }

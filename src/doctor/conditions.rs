@@ -2,32 +2,32 @@
 
 use super::{Problem, Report};
 use pgherd_api::assessment::conditions::{Reported, of_cluster};
-use pgherd_api::conditions::PGBOUNCER_FAILING;
-use pgherd_types::{Cluster, MemberName, Severity};
+use pgherd_api::conditions::{MEMBER_WARNING, PGBOUNCER_FAILING};
+use pgherd_types::{Cluster, Member, MemberName, Severity};
 
-pub fn check(me: &MemberName, cluster: &Cluster, report: &mut Report) {
-    let found: Vec<_> = report
-        .problems
-        .iter()
-        .map(|it| it.message.clone())
-        .collect();
-    for reported in of_cluster(cluster) {
-        let Reported { member, condition } = &reported;
-        let cause = &condition.cause;
-        let message = match condition.cluster_wide {
-            true => cause.clone(),
-            false => format!("member {member}: {cause}"),
-        };
-        let is_same = |other: &String| {
-            other.contains(&message)
-                || (*member == me && (other.contains(cause) || cause.contains(other)))
-        };
-        // The summary has the advice, grouped by member.
-        if condition.severity == Severity::Advice || found.iter().any(is_same) {
-            continue;
+pub fn check(me: &MemberName, (cluster, responsive): (&Cluster, &[&Member]), report: &mut Report) {
+    let is_known = |Reported { member, condition }: &Reported| {
+        let is_covered = (*member == me || condition.cluster_wide) && report.covers(&condition.id);
+        if condition.id != MEMBER_WARNING.id {
+            return is_covered;
         }
-        let problem = Problem::new(message, &condition.remedy);
-        report.add(check_name(&reported), [problem]);
+        // The checks of this agent and of the responsive members show only the first warning.
+        let first = cluster.members[*member].doc.trouble.as_ref();
+        first.is_some_and(|it| MEMBER_WARNING.condition(it, condition.since) == *condition)
+            && (is_covered || responsive.iter().any(|it| it.name == **member))
+    };
+    let mut found = of_cluster(cluster);
+    // The summary has the advice, grouped by member.
+    found.retain(|it| it.condition.severity != Severity::Advice && !is_known(it));
+    for reported @ Reported { member, condition } in &found {
+        let message = match condition.cluster_wide {
+            true => condition.cause.clone(),
+            false => format!("member {member}: {}", condition.cause),
+        };
+        report.add(
+            check_name(reported),
+            [Problem::new(message, &condition.remedy)],
+        );
     }
 }
 

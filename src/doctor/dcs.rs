@@ -144,11 +144,13 @@ async fn missing_write_permission(dcs: &dyn Dcs, remedies: &Remedies) -> Option<
 
 async fn troubles(dcs: &dyn Dcs, remedy: &str) -> Vec<Problem> {
     let survey = dcs.survey(false, deadline()).await.unwrap_or_default();
-    survey
-        .troubles
-        .into_iter()
-        .map(|message| Problem::new(message, remedy))
-        .collect()
+    let problem = |trouble| {
+        Problem::new(trouble, remedy).same_as(match survey.failures.contains(trouble) {
+            true => "dcs_failure",
+            false => "dcs_unreliable",
+        })
+    };
+    survey.troubles.iter().map(problem).collect()
 }
 
 fn duplicate_name(settings: &NodeSettings, cluster: &Cluster) -> Option<Problem> {

@@ -30,5 +30,5 @@ async fn console_problem(pooler: &Pooler) -> Option<Error> {
 }
 
 fn problem(text: &Error) -> Problem {
-    Problem::from_hinted(text, "see the member's log")
+    Problem::from_hinted(text, "see the member's log").same_as("pgbouncer_failing")
 }

@@ -2,9 +2,11 @@
 //! the WAL checks on this server and on the leader.
 
 use super::{Node, Problem, Report, checklist, wal};
+use pgherd_conditions::Finding;
 use pgherd_messages::operation_progress::pauses_writes;
 use pgherd_node_config::DatabaseCredentials;
-use pgherd_postgres::{cached_config, state_dir_for};
+use pgherd_postgres::conditions::PASSWORD_INVALID;
+use pgherd_postgres::{cached_config, check_server, state_dir_for};
 use pgherd_sql_client::client::{ClientConnection, ClientLogin};
 use pgherd_sql_client::error::SqlError;
 use pgherd_types::{Cluster, err};
@@ -114,11 +116,22 @@ async fn check_own_server(node: &Node<'_>, cluster: Option<&Cluster>, report: &m
     if let Err(error) = replica_connection {
         let from = format!("{address}, as replicas do");
         let problem = connection_problem(&postgresql.replication, &from, &error, "replication");
-        report.add("postgresql", [problem]);
+        report.add("postgresql", [problem.same_as(PASSWORD_INVALID.id)]);
     }
     if let Ok(connection) = agent_connection {
         wal::check(&connection, cluster, &node.settings.name, report).await;
         checklist::check_server(node, &connection, report).await;
+        let mut findings = check_server(node.options.clone()).await.unwrap_or_default();
+        // What would impair a primary is only advice for a member that is never promoted.
+        let may_lead = node.settings.tags.allows_promotion();
+        findings.retain(|it| !report.covers(it.kind.id) && (may_lead || !it.kind.impairs_primary));
+        for Finding { kind, error, .. } in findings {
+            let error = error.context(format!("member {}", node.settings.name));
+            report.add(
+                "conditions",
+                [Problem::from_hinted(error, kind.remedy).same_as(kind.id)],
+            );
+        }
     }
 }
 

@@ -133,7 +133,8 @@ impl<'a> Survey<'a> {
             .iter()
             .chain(own.filter(|it| !best.problems.contains(it)));
         let port = self.options.port;
-        let problems = reported.filter_map(|problem| match problem.id.as_str() {
+        let problems = reported.filter_map(|problem| {
+            match problem.id.as_str() {
             // The failed request is reported with its cause.
             "store_agent_down" if has_failure => None,
             // The usual hint, a recovery, would be harmful.
@@ -150,7 +151,8 @@ impl<'a> Survey<'a> {
             _ => Some(Problem::from_hinted(
                 &problem.text,
                 "see `pgherd store status`, the agent's log, and etcd.log in the store's directory",
-            )),
+            ).same_as(&problem.id)),
+        }
         });
         problems.collect()
     }

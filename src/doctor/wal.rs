@@ -2,23 +2,13 @@
 
 use super::{Problem, Report};
 use pgherd_messages::operation_progress::{self, kept_standby};
+use pgherd_postgres::ARCHIVE_BACKLOG;
 use pgherd_sql_client::client::ClientConnection;
 use pgherd_types::{Cluster, Error, MemberName, Result, Stage, bail, err};
 use std::time::Duration;
 
 const QUERY_TIMEOUT: Duration = Duration::from_secs(10);
 
-/// `pg_stat_archiver` does not count a command that hangs, is missing or is killed, so the age of
-/// the waiting files is checked too.
-const ARCHIVING: &str = "\
-    SELECT ready.files, ready.age_s, \
-        CASE WHEN last_failed_time > COALESCE(last_archived_time, '-infinity') \
-            THEN last_failed_wal END \
-    FROM pg_catalog.pg_stat_archiver, ( \
-        SELECT count(*) AS files, extract(epoch FROM now() - min(modification))::bigint AS age_s \
-        FROM pg_catalog.pg_ls_archive_statusdir() WHERE name LIKE '%.ready') AS ready \
-    WHERE ready.files > 0 AND (current_setting('archive_mode') = 'always' \
-        OR current_setting('archive_mode') = 'on' AND NOT pg_catalog.pg_is_in_recovery())";
 /// A working archiver processes a file sooner than this.
 const ARCHIVE_DELAY_MAX_S: i64 = 60;
 
@@ -45,7 +35,7 @@ pub async fn check(
     let is_suspended = progress.is_some_and(|it| it.stage == Stage::Switched);
     let kept_slot = cluster.and_then(kept_standby).map(MemberName::slot_name);
     let member = member.as_str();
-    match rows(connection, ARCHIVING).await {
+    match rows(connection, ARCHIVE_BACKLOG).await {
         Ok(_) if is_suspended => report.skip(
             "archiving",
             format!("member {member} is still finishing the major upgrade"),
@@ -81,7 +71,7 @@ pub async fn rows(connection: &ClientConnection, query: &str) -> Result<Vec<Row>
 }
 
 fn archiving(member: &str, row: &Row) -> Option<Problem> {
-    let [Some(files), Some(age_s), failed] = row.as_slice() else {
+    let [Some(files), Some(age_s), failed, ..] = row.as_slice() else {
         return None;
     };
     let state = match failed {

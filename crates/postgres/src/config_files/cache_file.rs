@@ -35,13 +35,12 @@ pub fn cached_dynamic(data_dir: &Path) -> Option<String> {
 
 /// The effective configuration that the agent last applied, for commands.
 pub fn cached_config(options: &PostgresOptions) -> ServerConfig {
+    ServerConfig::merge(options, &dynamic(options), &FindingSet::default())
+}
+
+pub(crate) fn dynamic(options: &PostgresOptions) -> DynamicConfig {
     let cached = cached_dynamic(&options.data_dir);
-    let dynamic = DynamicConfig::first(cached.as_ref().unwrap_or(&options.bootstrap_dcs));
-    ServerConfig::merge(
-        options,
-        &dynamic.unwrap_or_default(),
-        &FindingSet::default(),
-    )
+    DynamicConfig::first(cached.as_ref().unwrap_or(&options.bootstrap_dcs)).unwrap_or_default()
 }
 
 /// Writes the current configuration into the data directory, which must exist. A failure is only

@@ -11,11 +11,17 @@ use crate::conditions::{
     ARCHIVE_COMMAND_FAILING, FILE_INVALID, OUTPUT_PLUGIN_UNAVAILABLE, PASSWORD_INVALID,
     PRE_PROMOTE_UNUSABLE, REPLICATION_NOT_ALLOWED,
 };
+use crate::config_files::cache_file;
 use crate::server::Postgres;
+use crate::server::control_data::has_signal_file;
 use crate::server::scripts::is_executable;
+use crate::server::session::{self, Session};
+use crate::settings::options::PostgresOptions;
+use crate::settings::server_config::ServerConfig;
 use crate::sql::queries;
 use crate::sql::server_facts::{self, ServerFacts};
 use pgherd_conditions::{Finding, Kind};
+use pgherd_dynamic_config::DynamicConfig;
 use pgherd_sql_client::error::SqlError;
 use pgherd_types::{PostgresState, RunningServer, Server, err};
 use std::sync::Arc;
@@ -113,7 +119,13 @@ async fn run(server: Arc<Postgres>, replication: watch::Receiver<Replication>) {
         let _ = timeout(Duration::ZERO, requested.notified()).await;
         let replication = replication.borrow().clone();
         let mut interval = CHECK_INTERVAL;
-        match check(&server, replication, &mut parameter_files).await {
+        let inputs = Inputs {
+            options: server.current(),
+            dynamic: server.dynamic(),
+            config: server.config(),
+            archive_is_suspended: server.archive_is_suspended(),
+        };
+        match check(inputs, replication, &mut parameter_files).await {
             Ok(problems) => {
                 record(&server, &problems);
                 if problems.iter().any(|it| !known.contains(it)) {
@@ -135,14 +147,40 @@ struct ParameterFiles {
     preloaded_libraries: String,
 }
 
+/// The configuration of the server that is checked.
+struct Inputs {
+    options: Arc<PostgresOptions>,
+    dynamic: Arc<DynamicConfig>,
+    config: ServerConfig,
+    archive_is_suspended: bool,
+}
+
+/// Runs the agent's check in another process, which needs no running agent.
+pub async fn check_server(options: PostgresOptions) -> Result<Vec<Finding>, SqlError> {
+    let inputs = Inputs {
+        dynamic: Arc::new(cache_file::dynamic(&options)),
+        config: cache_file::cached_config(&options),
+        // Only the agent knows. `doctor` has a more detailed check of the archiver.
+        archive_is_suspended: true,
+        options: Arc::new(options),
+    };
+    let replication = Replication {
+        in_recovery: has_signal_file(&inputs.options.data_dir),
+        is_replaying_stream: false,
+        upstream_host: None,
+    };
+    check(inputs, replication, &mut ParameterFiles::default()).await
+}
+
 async fn check(
-    server: &Arc<Postgres>,
+    server: Inputs,
     replication: Replication,
     parameters: &mut ParameterFiles,
 ) -> Result<Vec<Finding>, SqlError> {
+    let options = &server.options;
+    let address = session::address(options, &server.config, options.use_unix_socket);
     // Not the monitoring connection: reading `pg_file_settings` changes a session's `pending_restart`.
-    let session = queries::open_new(server).await?;
-    let options = server.current();
+    let session = Session::open(options, &address, session::STATEMENT_TIMEOUT).await?;
     let rewind = options.rewind.as_ref().unwrap_or(&options.superuser);
     let roles = [&options.replication, rewind].map(|it| options.user_of(it));
     let facts = server_facts::read(&session, &roles).await?;
@@ -159,7 +197,6 @@ async fn check(
         }));
     }
     drop(session);
-    let server = server.clone();
     let preloaded = parameters.preloaded_libraries.clone();
     let evaluated =
         spawn_blocking(move || evaluate(&server, &replication, facts.as_ref(), &preloaded));
@@ -169,7 +206,7 @@ async fn check(
 
 /// Blocks on disk I/O and password hashing.
 fn evaluate(
-    server: &Postgres,
+    server: &Inputs,
     replication: &Replication,
     facts: Option<&ServerFacts>,
     preloaded_libraries: &str,
@@ -179,8 +216,7 @@ fn evaluate(
         return problems;
     };
     // The backup keeper reports on its own archiver.
-    if facts.archiver_is_stuck && server.options.backup.is_none() && !server.archive_is_suspended()
-    {
+    if facts.archiver_is_stuck && server.options.backup.is_none() && !server.archive_is_suspended {
         let text = err!("WAL archiving is failing");
         problems.push(Finding::new(&ARCHIVE_COMMAND_FAILING, "", text));
     }
@@ -200,8 +236,8 @@ fn evaluate(
     problems
 }
 
-fn pre_promote(server: &Postgres) -> Option<Finding> {
-    let command = server.scripts().pre_promote;
+fn pre_promote(server: &Inputs) -> Option<Finding> {
+    let command = &server.config.scripts.pre_promote;
     let program = command.first().filter(|it| !is_executable(it))?;
     // No shell runs the command, so a leading assignment, which may hold a secret, is the program.
     let program = program.split_inclusive('=').next()?;

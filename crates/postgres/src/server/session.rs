@@ -4,6 +4,7 @@
 use crate::server::Postgres;
 use crate::server::session_defaults::{self, Parameter, SUPERUSER_ONLY};
 use crate::settings::options::PostgresOptions;
+use crate::settings::server_config::ServerConfig;
 use pgherd_sql_client::connection::{self, Address, CONNECT_TIMEOUT, Connected};
 use pgherd_sql_client::credentials::Credentials;
 use pgherd_sql_client::error::{SqlError, within};
@@ -18,16 +19,27 @@ pub const STATEMENT_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// The address of this node's PostgreSQL.
 pub fn own_address(server: &Postgres) -> Address {
-    address(server, server.current().use_unix_socket)
+    address(
+        &server.options,
+        &server.config(),
+        server.current().use_unix_socket,
+    )
 }
 
 /// The address of this node's PostgreSQL for replication connections.
 pub(crate) fn own_replication_address(server: &Postgres) -> Address {
-    address(server, server.current().use_unix_socket_repl)
+    address(
+        &server.options,
+        &server.config(),
+        server.current().use_unix_socket_repl,
+    )
 }
 
-fn address(server: &Postgres, use_socket: bool) -> Address {
-    let (options, config) = (&server.options, server.config());
+pub(crate) fn address(
+    options: &PostgresOptions,
+    config: &ServerConfig,
+    use_socket: bool,
+) -> Address {
     let tcp = || {
         let file = config
             .parameters

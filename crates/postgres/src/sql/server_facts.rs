@@ -6,6 +6,17 @@ use pgherd_sql_client::error::SqlError;
 use pgherd_types::err;
 use serde::Deserialize;
 
+/// `pg_stat_archiver` does not count a command that hangs, is missing or is killed, so the age of
+/// the waiting files is checked too.
+pub const ARCHIVE_BACKLOG: &str = "\
+    SELECT ready.files, ready.age_s, \
+        CASE WHEN last_failed_time > COALESCE(last_archived_time, '-infinity') \
+            THEN last_failed_wal END AS failed_file, last_archived_time \
+    FROM pg_catalog.pg_stat_archiver, ( \
+        SELECT count(*) AS files, extract(epoch FROM now() - min(modification))::bigint AS age_s \
+        FROM pg_catalog.pg_ls_archive_statusdir() WHERE name LIKE '%.ready') AS ready \
+    WHERE ready.files > 0 AND (current_setting('archive_mode') = 'always' \
+        OR current_setting('archive_mode') = 'on' AND NOT pg_catalog.pg_is_in_recovery())";
 /// A rule that has an error but also a type, such as `hostssl` without TLS, does not prevent a start.
 const QUERY: &str = "WITH rules AS (SELECT * FROM pg_hba_file_rules)
 SELECT json_build_object(
@@ -20,12 +31,9 @@ SELECT json_build_object(
       'scram', CASE WHEN part[1] = 'SCRAM-SHA-256' THEN json_build_object('iterations', part[2],
         'salt', encode(decode(part[3], 'base64'), 'hex'), 'stored_key', encode(decode(part[4], 'base64'), 'hex')) END)
     FROM pg_authid, regexp_split_to_array(rolpassword, '[$:]') AS part WHERE rolname IN ({roles})),
-  'archiver_is_stuck', EXISTS (SELECT FROM pg_stat_archiver, pg_ls_archive_statusdir()
-    WHERE name LIKE '%.ready'
-      AND (current_setting('archive_mode') = 'always' OR current_setting('archive_mode') = 'on' AND NOT pg_is_in_recovery())
-      AND (last_failed_time > COALESCE(last_archived_time, '-infinity')
-        OR GREATEST(modification, last_archived_time) < now() - interval '1 minute')),
-  'slots', ARRAY(SELECT slot_name FROM pg_replication_slots),
+  'archiver_is_stuck', EXISTS (SELECT FROM ({backlog}) AS backlog WHERE failed_file IS NOT NULL
+        OR age_s > 60 AND (last_archived_time > now() - interval '1 minute') IS NOT TRUE),
+    'slots', ARRAY(SELECT slot_name FROM pg_replication_slots),
   'allowed_plugins', (SELECT current_setting('output_plugin_libraries', true) WHERE NOT EXISTS
     (SELECT FROM pg_db_role_setting WHERE setconfig::text LIKE '%output_plugin_libraries=%')),
   'library_path', current_setting('dynamic_library_path'),
@@ -86,7 +94,9 @@ pub(crate) async fn read(
         return Ok(None);
     }
     let roles: Vec<_> = roles.iter().map(|name| literal(name)).collect();
-    let query = QUERY.replace("{roles}", &roles.join(","));
+    let query = QUERY
+        .replace("{backlog}", ARCHIVE_BACKLOG)
+        .replace("{roles}", &roles.join(","));
     let rows = session.rows(&query, STATEMENT_TIMEOUT).await?;
     let text = rows.first().and_then(|row| row.get(0)).unwrap_or_default();
     // The parser's error could quote a hash.

@@ -1,9 +1,8 @@
 //! Determines which rules of `pg_hba.conf` may apply to connections from other members.
 
-use super::{Finding, Replication};
+use super::{Finding, Inputs, Replication};
 use crate::conditions::{FILE_INVALID, REPLICATION_NOT_ALLOWED};
 use crate::config_files::access_files::without_option_value;
-use crate::server::Postgres;
 use crate::sql::server_facts::{AccessRule, ServerFacts};
 use pgherd_types::err;
 use std::net::IpAddr;
@@ -22,12 +21,8 @@ pub(super) struct MemberRules<'a>(Vec<&'a AccessRule>);
 
 impl<'a> MemberRules<'a> {
     /// `None` if the file does not show the rules that this member would use as the primary.
-    pub fn of(
-        server: &Postgres,
-        replication: &Replication,
-        facts: &'a ServerFacts,
-    ) -> Option<Self> {
-        let (options, config) = (server.current(), server.config());
+    pub fn of(server: &Inputs, replication: &Replication, facts: &'a ServerFacts) -> Option<Self> {
+        let (options, config) = (&server.options, &server.config);
         let depends_on_role = config.overlays.values().any(|overlay| {
             let parameters = overlay.parameters.as_ref();
             overlay.pg_hba.is_some() || parameters.is_some_and(|it| it.contains_key("hba_file"))
@@ -74,14 +69,10 @@ impl<'a> MemberRules<'a> {
 
     /// Assumes that the upstream would follow this member, with the same replication role. The
     /// upstream of a standby cluster may belong to another cluster.
-    pub fn check_replication(
-        &self,
-        server: &Postgres,
-        replication: &Replication,
-    ) -> Option<Finding> {
-        let options = server.current();
+    pub fn check_replication(&self, server: &Inputs, replication: &Replication) -> Option<Finding> {
+        let options = &server.options;
         let user = options.user_of(&options.replication);
-        let is_member = server.dynamic().settings.standby_cluster.is_none();
+        let is_member = server.dynamic.settings.standby_cluster.is_none();
         let host = replication
             .upstream_host
             .as_deref()

@@ -1,10 +1,9 @@
 //! Compares the passwords that a member needs after a leader change with the stored hashes. An open
 //! replication connection survives a password change, and a primary uses neither password.
 
-use super::Finding;
 use super::access_rules::{MemberRules, REPLICATION};
+use super::{Finding, Inputs};
 use crate::conditions::PASSWORD_INVALID;
-use crate::server::Postgres;
 use crate::server::session::from_hex;
 use crate::sql::server_facts::{Role, Scram, ServerFacts};
 use pgherd_types::err;
@@ -16,16 +15,12 @@ const PASSWORD_METHODS: [&str; 3] = ["scram-sha-256", "md5", "password"];
 /// A more expensive hash is not checked.
 const ITERATIONS_MAX: u32 = 1_000_000;
 
-pub(super) fn check(
-    server: &Postgres,
-    rules: &MemberRules<'_>,
-    facts: &ServerFacts,
-) -> Vec<Finding> {
-    let options = server.current();
+pub(super) fn check(server: &Inputs, rules: &MemberRules<'_>, facts: &ServerFacts) -> Vec<Finding> {
+    let options = &server.options;
     let mut logins = vec![("replication", &options.replication, REPLICATION)];
     if let Some(rewind) = &options.rewind {
         logins.push(("rewind", rewind, &options.database));
-    } else if server.dynamic().settings.rewind.use_pg_rewind == Some(true) {
+    } else if server.dynamic.settings.rewind.use_pg_rewind == Some(true) {
         logins.push(("superuser", &options.superuser, &options.database));
     }
     let problems = logins

@@ -3,9 +3,8 @@
 //! A standby copies and advances a slot without loading its plugin, and a minor upgrade can disallow
 //! the plugin of an existing slot.
 
-use super::{Finding, Replication};
+use super::{Finding, Inputs, Replication};
 use crate::conditions::{FILE_INVALID, OUTPUT_PLUGIN_UNAVAILABLE};
-use crate::server::Postgres;
 use crate::settings::libraries::{ALLOWED_PLUGINS, INSTALL_HINT, allow_hint, library_names};
 use crate::sql::server_facts::ServerFacts;
 use pgherd_dynamic_config::RoleClass;
@@ -13,11 +12,11 @@ use pgherd_types::err;
 use std::path::Path;
 
 pub(super) fn check(
-    server: &Postgres,
+    server: &Inputs,
     replication: &Replication,
     facts: &ServerFacts,
 ) -> Vec<Finding> {
-    let (dynamic, config) = (server.dynamic(), server.config());
+    let (dynamic, config) = (&server.dynamic, &server.config);
     if !config.use_slots {
         return Vec::new();
     }
@@ -51,7 +50,7 @@ pub(super) fn check(
 
 /// Checks `session_preload_libraries`. The agent's own sessions override the parameter,
 /// so they succeed while every other login fails.
-pub(super) fn preload_errors(server: &Postgres, list: &str, facts: &ServerFacts) -> Vec<Finding> {
+pub(super) fn preload_errors(server: &Inputs, list: &str, facts: &ServerFacts) -> Vec<Finding> {
     let missing =
         library_names(list).filter(|it| !is_installed(it, facts, &server.options.data_dir));
     missing
