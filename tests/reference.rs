@@ -344,7 +344,7 @@ fn conditions() {
         pgherd_actors::conditions::node::ALL,
         pgherd_actors::conditions::server::ALL,
         pgherd_agent::conditions::ALL,
-        pgherd_api::conditions::ALL,
+        pgherd_conditions::member_key::ALL,
         pgherd_dcs::conditions::ALL,
         pgherd_managed_store::conditions::ALL,
         pgherd_postgres::conditions::ALL,
@@ -353,7 +353,7 @@ fn conditions() {
     let found = Command::new("grep")
         .args([
             "-rE",
-            "^(pgherd_conditions::)?conditions! ",
+            "^(pgherd_conditions::|crate::)?conditions! ",
             "--include=*.rs",
         ])
         .args(["actors", "crates", "src", "web"].map(path))

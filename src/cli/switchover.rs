@@ -8,10 +8,10 @@ use awc::http::Method;
 use clap::Args;
 use jiff::tz::TimeZone;
 use pgherd_api::assessment::conditions;
-use pgherd_api::conditions::PGBOUNCER_FAILING;
 use pgherd_api::events::{EventList, PgBouncerPaused, PgBouncerResumed};
 use pgherd_api::requests::LeaderChangeRequest;
 use pgherd_api_client::{RESPONSE_TIMEOUT, Request, RequestError, Response, printable};
+use pgherd_conditions::member_key::PGBOUNCER_FAILING;
 use pgherd_types::{
     Cluster, DcsError, DcsWrite, Error, FailoverKey, Member, MemberName, Revision, RevisionGuard,
     Role, SyncName, bail, err,

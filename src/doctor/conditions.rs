@@ -2,7 +2,7 @@
 
 use super::{Problem, Report};
 use pgherd_api::assessment::conditions::{Reported, of_cluster};
-use pgherd_api::conditions::{MEMBER_WARNING, PGBOUNCER_FAILING};
+use pgherd_conditions::member_key::{MEMBER_WARNING, PGBOUNCER_FAILING};
 use pgherd_types::{Cluster, Member, MemberName, Severity};
 
 pub fn check(me: &MemberName, (cluster, responsive): (&Cluster, &[&Member]), report: &mut Report) {

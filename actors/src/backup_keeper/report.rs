@@ -97,7 +97,7 @@ impl BackupKeeper {
         }
         for kind in BackupProblem::IDS
             .into_iter()
-            .filter_map(pgherd_api::conditions::kind)
+            .filter_map(pgherd_conditions::member_key::kind)
         {
             let problems = report.problems.iter().filter(|it| it.id == kind.id);
             kind.set_all(problems.map(|it| &it.text).enumerate());

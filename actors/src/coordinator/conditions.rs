@@ -5,7 +5,7 @@ use super::{Coordinator, reason_log, slot_log};
 use crate::conditions::node::*;
 use actix::prelude::*;
 use pgherd_api::assessment::conditions::backup_unconfigured;
-use pgherd_api::conditions::{BACKUP_UNCONFIGURED, MEMBER_WARNING};
+use pgherd_conditions::member_key::{BACKUP_UNCONFIGURED, MEMBER_WARNING};
 use pgherd_kernel::{Observation, Reason};
 use pgherd_messages::operation_progress::is_planned_stop;
 use pgherd_types::{Condition, NodeStatus, RunningServer, ServerPhase, Severity};

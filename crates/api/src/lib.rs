@@ -14,7 +14,7 @@ pub mod assessment;
 pub mod backup;
 pub mod cluster;
 pub mod cluster_operation;
-pub mod conditions;
+
 pub mod early;
 pub mod events;
 pub mod explain;

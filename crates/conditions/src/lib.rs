@@ -10,6 +10,7 @@
 
 mod finding;
 mod kind;
+pub mod member_key;
 mod registry;
 
 pub use finding::{Finding, FindingSet};

@@ -1,7 +1,7 @@
 //! Reports when the binaries of PostgreSQL or of the agent have been replaced on disk. The managed
 //! store does the same for etcd and for witnesses.
 
-use pgherd_api::conditions::{RESTART_AGENT, RESTART_POSTGRES, replaced_binary};
+use pgherd_conditions::member_key::{RESTART_AGENT, RESTART_POSTGRES, replaced_binary};
 use pgherd_postmaster::find_postmaster;
 use pgherd_process::{PidFd, runs_replaced_binary};
 use pgherd_types::Program;

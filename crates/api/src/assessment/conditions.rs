@@ -1,7 +1,7 @@
 //! The conditions of all members, as `status`, `list` and `doctor` show them.
 
-use crate::conditions::{BACKUP_UNCONFIGURED, kind, of_fields};
 use crate::summary::{Level, Problem};
+use pgherd_conditions::member_key::{BACKUP_UNCONFIGURED, kind, of_fields};
 use pgherd_types::{BackupProblem, Cluster, Condition, Error, Member, MemberName, Severity};
 use std::collections::BTreeMap;
 
@@ -103,7 +103,7 @@ pub fn merge<'a>(
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::conditions::MEMBER_WARNING;
+    use pgherd_conditions::member_key::MEMBER_WARNING;
     use pgherd_types::MemberDoc;
 
     #[test]

@@ -76,6 +76,7 @@ pub fn logger_name<'a>(record: &Record<'a>) -> &'a str {
     match record.target().split("::").next().unwrap_or_default() {
         "pgherd_agent" | "pgherd_node_config" => "pgherd",
         "pgherd_backup" | "pgherd_upgrade" => "pgherd_postgres",
+        "pgherd_conditions" => "pgherd_api",
         "pgherd_managed_store" => "pgherd_store",
         package => package,
     }

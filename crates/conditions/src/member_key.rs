@@ -1,10 +1,10 @@
 //! The conditions that the member key also has in fields of their own. An agent that predates
 //! conditions reads and writes only those fields.
 
-use pgherd_conditions::Kind;
+use crate::Kind;
 use pgherd_types::{BackupProblem, Condition, MemberDoc, Program, err};
 
-pgherd_conditions::conditions! {
+crate::conditions! {
     /// The member has a problem with its data directory, its server, its replication, a disk, its
     /// network or a write to the DCS.
     MEMBER_WARNING {
@@ -145,7 +145,7 @@ pub fn replaced_binary(program: Program) -> Condition {
 }
 
 /// The conditions in the separate fields of a member key.
-pub(crate) fn of_fields(doc: &MemberDoc) -> Vec<Condition> {
+pub fn of_fields(doc: &MemberDoc) -> Vec<Condition> {
     let trouble = doc.trouble.iter().map(|text| (&MEMBER_WARNING, text));
     let poolers = doc.poolers.iter().flat_map(|it| &it.problems);
     let backup = doc.backup.iter().flat_map(|it| &it.problems);
