@@ -70,6 +70,7 @@ pub struct BackupKeeper {
     stream: Stream,
     leader: Option<MemberName>,
     published: BackupReport,
+    published_findings: Vec<pgherd_conditions::Finding>,
 }
 
 #[derive(Copy, Clone, PartialEq, Eq, Debug)]
@@ -164,6 +165,7 @@ impl BackupKeeper {
             stream: Stream::Unknown,
             leader: None,
             published: BackupReport::default(),
+            published_findings: Vec::new(),
         }
     }
 

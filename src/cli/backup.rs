@@ -14,7 +14,8 @@ use pgherd_api::backup::{AttemptState, BackupEntry, BackupStatus};
 use pgherd_api::cluster_operation::ClusterOperationAccepted;
 use pgherd_api::requests::{BackupRequest, BackupRequestKind};
 use pgherd_api_client::{Request, Response, printable};
-use pgherd_types::{BackupProblem, Cluster, Member, bail, err};
+use pgherd_conditions::member_key::{BACKUP_DAMAGED, REPOSITORY_FAILING};
+use pgherd_types::{Cluster, Member, bail, err};
 use serde_json::{Value, json};
 use std::path::PathBuf;
 use std::time::Duration;
@@ -213,11 +214,7 @@ async fn take(session: &Session<'_>, leader: &Member, is_full: bool) -> Outcome 
         tokio::time::sleep(POLL_INTERVAL).await;
     }
     let mut status = status(session, leader, "/backup?look=now").await?;
-    if let Some(damage) = status
-        .problems
-        .iter()
-        .find(|it| it.id == BackupProblem::BACKUP_DAMAGED)
-    {
+    if let Some(damage) = status.problems.iter().find(|it| it.id == BACKUP_DAMAGED.id) {
         return Err(Stop::Error(printable(&damage.text).into()));
     }
     let latest = status.backups.pop();
@@ -260,7 +257,7 @@ async fn list(session: &Session<'_>, cluster: &Cluster, is_json: bool) -> Outcom
     let is_unreadable = status
         .problems
         .iter()
-        .any(|it| it.id == BackupProblem::REPOSITORY_FAILING);
+        .any(|it| it.id == REPOSITORY_FAILING.id);
     session.console.print(if is_json {
         json!(status).to_string()
     } else {

@@ -1,15 +1,20 @@
 //! What the keeper publishes: its report in the member key, and the body of `GET /backup`.
 
 use super::{BackupKeeper, Duty, latest_starts};
-use pgherd_api::backup::{BackupEntry, BackupStatus, NextBackup, RecoverablePeriod, level};
+use pgherd_api::backup::{BackupEntry, BackupStatus, NextBackup, RecoverablePeriod};
 use pgherd_api::summary::Problem;
 use pgherd_backup::{ArchiverTrouble, Expiry, Survey};
 use pgherd_clock::{boottime, wall};
+use pgherd_conditions::member_key::{
+    ARCHIVE_FAILING, ARCHIVE_GAP, BACKUP_DAMAGED, BACKUP_FAILED, BACKUP_KINDS, BACKUP_OVERDUE,
+    BACKUP_WARNING, REPOSITORY_DIFFERS, REPOSITORY_FAILING, REPOSITORY_FULL, RETENTION_UNSET,
+};
+use pgherd_conditions::{Finding, Kind, TEXT_CHARS_MAX};
 use pgherd_messages::coordinator::BackupReported;
 use pgherd_messages::events::EventInput;
 use pgherd_messages::operation_progress::timestamp;
 use pgherd_postgres::{Backup, repository_full, time_text};
-use pgherd_types::{BackupProblem, BackupReport, Error, LatestBackup, err};
+use pgherd_types::{BackupReport, Error, LatestBackup, err};
 use serde_json::json;
 use std::time::Duration;
 
@@ -66,47 +71,34 @@ impl BackupKeeper {
             recoverable_from: survey
                 .and_then(|it| Some(it.usable.as_ref().and(it.ranges.last())?.0)),
             running: self.attempts.running(),
-            problems: self.problems(),
             ..BackupReport::default()
         };
-        if report == self.published {
-            return;
+        self.publish_findings();
+        if report != self.published {
+            self.published = report.clone();
+            self.reported.do_send(BackupReported(report));
         }
-        let has = |report: &BackupReport, id: &str| report.problems.iter().any(|it| it.id == id);
-        for BackupProblem { id, text } in report
-            .problems
-            .iter()
-            .filter(|it| !has(&self.published, &it.id))
-        {
-            log::warn!("{text}");
-            self.events.send(EventInput::Happened(
-                "backup.problem",
-                json!({"id": id, "text": text}),
-            ));
-        }
-        for BackupProblem { id, .. } in self
-            .published
-            .problems
-            .iter()
-            .filter(|it| !has(&report, &it.id))
-        {
-            self.events.send(EventInput::Happened(
-                "backup.problem",
-                json!({"id": id, "text": null}),
-            ));
-        }
-        for kind in BackupProblem::IDS
-            .into_iter()
-            .filter_map(pgherd_conditions::member_key::kind)
-        {
-            let problems = report.problems.iter().filter(|it| it.id == kind.id);
-            kind.set_all(problems.map(|it| &it.text).enumerate());
-        }
-        self.published = report.clone();
-        self.reported.do_send(BackupReported(report));
     }
 
-    fn problems(&self) -> Vec<BackupProblem> {
+    fn publish_findings(&mut self) {
+        let found = self.findings();
+        for kind in BACKUP_KINDS {
+            let [old, new] = [&self.published_findings, &found]
+                .map(|all| all.iter().find(|it| it.kind == kind).map(|it| &it.error));
+            if old.is_some() != new.is_some() {
+                new.inspect(|error| log::warn!("{error}"));
+                let data = json!({"id": kind.id, "text": new});
+                self.events
+                    .send(EventInput::Happened("backup.problem", data));
+            }
+            if old != new {
+                kind.set(new);
+            }
+        }
+        self.published_findings = found;
+    }
+
+    fn findings(&self) -> Vec<Finding> {
         let is_hung = self
             .surveying_since
             .is_some_and(|at| boottime() >= at + SURVEY_DURATION_MAX);
@@ -126,16 +118,10 @@ impl BackupKeeper {
             .clone()
             .map(|(ArchiverTrouble::NotConfigured(text) | ArchiverTrouble::Failing(text))| text);
         let mut found = vec![
-            (BackupProblem::REPOSITORY_FAILING, hung.or(failing)),
-            (
-                BackupProblem::BACKUP_DAMAGED,
-                self.survey().and_then(damage),
-            ),
-            (BackupProblem::REPOSITORY_FULL, full),
-            (
-                BackupProblem::ARCHIVE_FAILING,
-                archiver.or(self.backlog_failure.clone()),
-            ),
+            (&REPOSITORY_FAILING, hung.or(failing)),
+            (&BACKUP_DAMAGED, self.survey().and_then(damage)),
+            (&REPOSITORY_FULL, full),
+            (&ARCHIVE_FAILING, archiver.or(self.backlog_failure.clone())),
         ];
         match self.duty {
             Duty::None => {}
@@ -148,25 +134,24 @@ impl BackupKeeper {
                     "the backup repository lacks the primary's latest backup, so it is not the same one, and a failover would split the backups",
                     hint = "check backup.repository, and that it is mounted"
                 );
-                found.push((
-                    BackupProblem::REPOSITORY_DIFFERS,
-                    differs.then(|| text.to_owned()),
-                ));
+                found.push((&REPOSITORY_DIFFERS, differs.then(|| text.to_owned())));
             }
             Duty::Primary(..) => found.extend(self.problems_of_primary()),
         }
         let warnings = self.survey().map(|it| &it.warnings);
         found.push((
-            BackupProblem::BACKUP_WARNING,
+            &BACKUP_WARNING,
             warnings.filter(|it| !it.is_empty()).map(Error::join),
         ));
         found
             .into_iter()
-            .filter_map(|(id, text)| Some(BackupProblem::new(id, &text?)))
+            .filter_map(|(kind, error)| {
+                Some(Finding::new(kind, "", error?.truncated(TEXT_CHARS_MAX)))
+            })
             .collect()
     }
 
-    fn problems_of_primary(&self) -> [(&'static str, Option<Error>); 5] {
+    fn problems_of_primary(&self) -> [(&'static Kind, Option<Error>); 5] {
         let (now, survey) = (wall(), self.survey());
         let gap = survey.and_then(|survey| {
             let (segment, at) = survey.gap.as_ref()?;
@@ -196,18 +181,18 @@ impl BackupKeeper {
             && survey.is_some_and(|it| Expiry::of(&self.server, it) == Expiry::None);
         [
             (
-                BackupProblem::REPOSITORY_DIFFERS,
+                &REPOSITORY_DIFFERS,
                 emptied.or_else(|| survey?.foreign_timeline.clone()),
             ),
-            (BackupProblem::ARCHIVE_GAP, gap),
+            (&ARCHIVE_GAP, gap),
             (
-                BackupProblem::BACKUP_FAILED,
+                &BACKUP_FAILED,
                 self.attempts
                     .failure()
                     .map(|it| err!("the last backup has failed", source = it)),
             ),
             (
-                BackupProblem::BACKUP_OVERDUE,
+                &BACKUP_OVERDUE,
                 overdue.map(|at| {
                     err!(
                         "the backup that was due at {} is overdue",
@@ -216,10 +201,7 @@ impl BackupKeeper {
                     )
                 }),
             ),
-            (
-                BackupProblem::RETENTION_UNSET,
-                expires_nothing.then(retention_unset),
-            ),
+            (&RETENTION_UNSET, expires_nothing.then(retention_unset)),
         ]
     }
 
@@ -243,7 +225,7 @@ impl BackupKeeper {
             .filter(|_| matches!(self.duty, Duty::Primary(..)))
             .and_then(latest_starts);
         let next = starts.and_then(|(full_at, any_at)| schedule.next(full_at, any_at));
-        let problem = |it: BackupProblem| Problem::new(&it.id, level(&it.id), it.text);
+        let problem = |it: Finding| Problem::new(it.kind.id, it.kind.severity.into(), it.error);
         BackupStatus {
             repository: self
                 .server
@@ -268,7 +250,7 @@ impl BackupKeeper {
                 time_zone: schedule.time_zone.clone(),
             }),
             attempts: self.attempts.recent().to_vec(),
-            problems: self.problems().into_iter().map(problem).collect(),
+            problems: self.findings().into_iter().map(problem).collect(),
         }
     }
 }

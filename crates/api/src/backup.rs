@@ -1,18 +1,10 @@
 //! The responses of `/backup` and `/restore`. Times are in RFC 3339 format.
 
 use crate::schemas;
-use crate::summary::{Level, Problem};
-use pgherd_types::{BackupKind, BackupProblem, Error, MemberName, RestorePhase};
+use crate::summary::Problem;
+use pgherd_types::{BackupKind, Error, MemberName, RestorePhase};
 use serde::{Deserialize, Serialize};
 use utoipa::ToSchema;
-
-/// The severity of a backup problem.
-pub fn level(id: &str) -> Level {
-    match id {
-        BackupProblem::BACKUP_DAMAGED => Level::Critical,
-        _ => Level::Warning,
-    }
-}
 
 /// The repository as the responding member sees it. While a primary runs, a standby reports only
 /// the backups.

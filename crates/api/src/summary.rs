@@ -5,7 +5,7 @@ use crate::cluster::{ClusterMember, Failover};
 use crate::cluster_operation::UpgradeStatus;
 use crate::{Field, Verbatim, schemas};
 use pgherd_membership::StoreStatus;
-use pgherd_types::{Error, LocalCommits};
+use pgherd_types::{Error, LocalCommits, Severity};
 use serde::{Deserialize, Serialize};
 use utoipa::ToSchema;
 
@@ -227,5 +227,15 @@ impl Verbatim<SummaryMember> {
     /// The fields that `/cluster` also has. A departed member has only `name` and `state`.
     pub fn entry(&self) -> ClusterMember {
         self.json().into()
+    }
+}
+
+impl From<Severity> for Level {
+    fn from(severity: Severity) -> Self {
+        match severity {
+            Severity::Advice => Self::Ok,
+            Severity::Warning => Self::Warning,
+            Severity::Critical => Self::Critical,
+        }
     }
 }

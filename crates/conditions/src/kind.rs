@@ -3,7 +3,7 @@
 use pgherd_types::{Condition, Error, Severity, WallTime};
 
 /// Every member reads every member key, so texts are truncated. The log has the full text.
-const TEXT_CHARS_MAX: usize = 700;
+pub const TEXT_CHARS_MAX: usize = 700;
 
 #[derive(PartialEq, Eq, Debug)]
 pub struct Kind {

@@ -14,7 +14,7 @@ pub mod member_key;
 mod registry;
 
 pub use finding::{Finding, FindingSet};
-pub use kind::Kind;
+pub use kind::{Kind, TEXT_CHARS_MAX};
 pub use pgherd_types::Severity;
 
 use pgherd_types::{Condition, Error, Now};

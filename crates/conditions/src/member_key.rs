@@ -2,7 +2,7 @@
 //! conditions reads and writes only those fields.
 
 use crate::Kind;
-use pgherd_types::{BackupProblem, Condition, MemberDoc, Program, err};
+use pgherd_types::{Condition, Program, err};
 
 crate::conditions! {
     /// The member has a problem with its data directory, its server, its replication, a disk, its
@@ -23,14 +23,14 @@ crate::conditions! {
     /// The member cannot read the backup repository, the stanza has disappeared, or it belongs to
     /// another database system.
     REPOSITORY_FAILING {
-        id: BackupProblem::REPOSITORY_FAILING,
+        id: "repository_failing",
         severity: Warning,
         remedy: "check the repository's storage and the backup section",
         is_logged: false,
     }
     /// A directory repository has less than 16 MB of free space.
     REPOSITORY_FULL {
-        id: BackupProblem::REPOSITORY_FULL,
+        id: "repository_full",
         severity: Warning,
         remedy: "enlarge the volume, or lower backup.retention",
         is_logged: false,
@@ -39,7 +39,7 @@ crate::conditions! {
     /// than the primary, which suggests that a copy writes into it. Also reported for a day if all
     /// backups disappear while the agent runs.
     REPOSITORY_DIFFERS {
-        id: BackupProblem::REPOSITORY_DIFFERS,
+        id: "repository_differs",
         severity: Warning,
         remedy: "check that all members, and no other cluster, use this repository",
         is_logged: false,
@@ -47,28 +47,28 @@ crate::conditions! {
     /// The archiver fails, has been busy with one file for a minute, or runs another command; or a
     /// former primary cannot archive its remaining WAL.
     ARCHIVE_FAILING {
-        id: BackupProblem::ARCHIVE_FAILING,
+        id: "archive_failing",
         severity: Warning,
         remedy: "see PostgreSQL's log, and check the repository",
         is_logged: false,
     }
     /// A WAL segment is missing. Reported until a later backup exists, and for at least a day.
     ARCHIVE_GAP {
-        id: BackupProblem::ARCHIVE_GAP,
+        id: "archive_gap",
         severity: Warning,
         remedy: "check with pgherd backup list that a later backup exists",
         is_logged: false,
     }
     /// The latest backup has pages with an invalid checksum.
     BACKUP_DAMAGED {
-        id: BackupProblem::BACKUP_DAMAGED,
+        id: "backup_damaged",
         severity: Critical,
         remedy: "reinitialize the damaged member, then run pgherd backup --full",
         is_logged: false,
     }
     /// pgBackRest warns about its configuration, is too old, or has a second repository.
     BACKUP_WARNING {
-        id: BackupProblem::BACKUP_WARNING,
+        id: "backup_warning",
         severity: Warning,
         remedy: "check pgBackRest's version and configuration",
         is_logged: false,
@@ -76,21 +76,21 @@ crate::conditions! {
     /// The last backup has failed, or has made no progress for an hour. It is retried after 10 s to
     /// 15 minutes.
     BACKUP_FAILED {
-        id: BackupProblem::BACKUP_FAILED,
+        id: "backup_failed",
         severity: Warning,
         remedy: "see the primary's log, then run pgherd backup",
         is_logged: false,
     }
     /// A backup has been due for ten minutes, and none is running.
     BACKUP_OVERDUE {
-        id: BackupProblem::BACKUP_OVERDUE,
+        id: "backup_overdue",
         severity: Warning,
         remedy: "run pgherd backup",
         is_logged: false,
     }
     /// No backup is expired until you set `backup.retention`.
     RETENTION_UNSET {
-        id: BackupProblem::RETENTION_UNSET,
+        id: "retention_unset",
         severity: Warning,
         remedy: "run pgherd edit-config -s backup.retention=NUMBER",
         is_logged: false,
@@ -128,8 +128,22 @@ crate::conditions! {
     }
 }
 
-pub fn kind(id: &str) -> Option<&'static Kind> {
-    ALL.iter().copied().find(|kind| kind.id == id)
+/// The findings of the backup keeper.
+pub static BACKUP_KINDS: [&Kind; 10] = [
+    &REPOSITORY_FAILING,
+    &REPOSITORY_DIFFERS,
+    &ARCHIVE_FAILING,
+    &ARCHIVE_GAP,
+    &BACKUP_FAILED,
+    &BACKUP_OVERDUE,
+    &RETENTION_UNSET,
+    &BACKUP_WARNING,
+    &BACKUP_DAMAGED,
+    &REPOSITORY_FULL,
+];
+
+pub fn backup_kind(id: &str) -> Option<&'static Kind> {
+    BACKUP_KINDS.into_iter().find(|kind| kind.id == id)
 }
 
 /// The recommendation to restart a program.
@@ -142,17 +156,4 @@ pub fn replaced_binary(program: Program) -> Condition {
     };
     let text = err!("{name} is running a binary or library that has been replaced");
     kind.condition(&text, None)
-}
-
-/// The conditions in the separate fields of a member key.
-pub fn of_fields(doc: &MemberDoc) -> Vec<Condition> {
-    let trouble = doc.trouble.iter().map(|text| (&MEMBER_WARNING, text));
-    let poolers = doc.poolers.iter().flat_map(|it| &it.problems);
-    let backup = doc.backup.iter().flat_map(|it| &it.problems);
-    trouble
-        .chain(poolers.map(|text| (&PGBOUNCER_FAILING, text)))
-        .chain(backup.filter_map(|it| Some((kind(&it.id)?, &it.text))))
-        .map(|(kind, text)| kind.condition(text, None))
-        .chain(doc.replaced_binaries.iter().copied().map(replaced_binary))
-        .collect()
 }

@@ -8,6 +8,7 @@ mod cluster;
 mod failovers;
 mod manual;
 mod member;
+mod older_fields;
 mod operation;
 mod position;
 mod rewrite;

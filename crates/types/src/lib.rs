@@ -51,7 +51,7 @@ pub mod virtual_ip;
 pub mod writes;
 
 pub use address::{MEMBER_HEADER, addressee, authority, is_addressee};
-pub use backup::{BackupKind, BackupProblem, BackupReport, LatestBackup};
+pub use backup::{BackupKind, BackupReport, LatestBackup};
 pub use callback::CallbackAction;
 pub use cluster::{Cluster, ConfigKey, Initialize, LeaderKey, LockEnd, StatusKey, StoreRecovery};
 pub use cluster_operation::{

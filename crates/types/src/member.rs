@@ -195,8 +195,6 @@ pub struct MemberDoc {
     pub poolers: Option<MemberPoolers>,
     /// pgherd extension: the virtual IP addresses assigned to the member.
     pub virtual_ips: Vec<IpAddr>,
-    /// The running programs whose executable or libraries have been replaced on disk.
-    pub replaced_binaries: Vec<crate::Program>,
     /// pgherd extension: the member's conditions, the most severe first.
     pub conditions: Vec<crate::Condition>,
     /// pgherd extension: the local settings that must agree between members, by key.

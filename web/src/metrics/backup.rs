@@ -1,8 +1,9 @@
 //! The metrics of backups and restores. A member without a `backup` section has none.
 
 use super::page::Page;
+use pgherd_conditions::member_key::BACKUP_KINDS;
 use pgherd_messages::operation_progress::active_restore;
-use pgherd_types::{BackupProblem, NodeStatus, WallTime};
+use pgherd_types::{NodeStatus, WallTime};
 
 pub fn put(page: &mut Page, status: &NodeStatus) {
     let Some((cluster, _)) = &status.cluster else {
@@ -31,11 +32,11 @@ pub fn put(page: &mut Page, status: &NodeStatus) {
         "Value is 1 while this node takes a backup.",
         report.running.is_some(),
     );
-    let has = |id| f64::from(u8::from(report.problems.iter().any(|it| it.id == id)));
+    let has = |id| f64::from(u8::from(status.conditions.iter().any(|it| it.id == id)));
     page.gauges(
         "pgherd_backup_problem",
         "Value is 1 while this node reports the problem in the label.",
-        BackupProblem::IDS.map(|id| (vec![("problem", id)], has(id))),
+        BACKUP_KINDS.map(|it| (vec![("problem", it.id)], has(it.id))),
     );
     page.gauges(
         "pgherd_restore_phase",

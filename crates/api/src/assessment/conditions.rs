@@ -1,8 +1,10 @@
 //! The conditions of all members, as `status`, `list` and `doctor` show them.
 
 use crate::summary::{Level, Problem};
-use pgherd_conditions::member_key::{BACKUP_UNCONFIGURED, kind, of_fields};
-use pgherd_types::{BackupProblem, Cluster, Condition, Error, Member, MemberName, Severity};
+use pgherd_conditions::member_key::{
+    BACKUP_UNCONFIGURED, MEMBER_WARNING, PGBOUNCER_FAILING, backup_kind,
+};
+use pgherd_types::{Cluster, Condition, Error, Member, MemberName};
 use std::collections::BTreeMap;
 
 pub struct Reported<'a> {
@@ -13,7 +15,7 @@ pub struct Reported<'a> {
 impl Reported<'_> {
     pub fn concerns_backups(&self) -> bool {
         let id = self.condition.id.as_str();
-        BackupProblem::IDS.contains(&id) || id == BACKUP_UNCONFIGURED.id
+        backup_kind(id).is_some() || id == BACKUP_UNCONFIGURED.id
     }
 
     pub fn message(&self) -> Error {
@@ -32,11 +34,7 @@ impl Reported<'_> {
             cluster_wide,
             ..
         } = &self.condition;
-        let level = match self.condition.severity {
-            Severity::Advice => return None,
-            Severity::Warning => Level::Warning,
-            Severity::Critical => Level::Critical,
-        };
+        let level = Some(Level::from(self.condition.severity)).filter(|it| *it != Level::Ok)?;
         let since = since.and_then(|at| jiff::Timestamp::from_second(at.0 / 1000).ok());
         Some(Problem {
             member: (!cluster_wide).then(|| self.member.to_string()),
@@ -56,24 +54,27 @@ pub fn of_cluster(cluster: &Cluster) -> Vec<Reported<'_>> {
     )
 }
 
-/// The separate fields are written up to a second earlier than the list, so they take precedence.
+/// The kernel writes its own fields up to a second earlier than the list, so they take precedence.
 pub fn of_member(cluster: &Cluster, member: &Member) -> Vec<Condition> {
-    let listed = &member.doc.conditions;
-    let mut fields = of_fields(&member.doc);
-    let unconfigured = backup_unconfigured(cluster, member);
-    fields.extend(unconfigured.map(|text| BACKUP_UNCONFIGURED.condition(&text.into(), None)));
-    let is_listed = |field: &Condition| listed.iter().any(|it| it.to_string() == field.to_string());
-    let is_current = |id: &str| {
-        let mut of_id = fields.iter().filter(|it| it.id == id).peekable();
-        kind(id).is_none() || (of_id.peek().is_some() && of_id.all(is_listed))
-    };
-    let newer = fields.iter().filter(|it| !is_current(&it.id));
-    listed
-        .iter()
-        .filter(|it| is_current(&it.id))
-        .chain(newer)
-        .cloned()
-        .collect()
+    let (doc, mut conditions) = (&member.doc, member.doc.conditions.clone());
+    let unconfigured = backup_unconfigured(cluster, member).map(Error::from);
+    let of_poolers = doc.poolers.as_ref().map_or(&[][..], |it| &it.problems);
+    for (kind, errors) in [
+        (&MEMBER_WARNING, doc.trouble.as_slice()),
+        (&PGBOUNCER_FAILING, of_poolers),
+        (&BACKUP_UNCONFIGURED, unconfigured.as_slice()),
+    ] {
+        let is_listed = |error| {
+            conditions
+                .iter()
+                .any(|it| *it == kind.condition(error, it.since))
+        };
+        if errors.is_empty() || !errors.iter().all(is_listed) {
+            conditions.retain(|it| it.id != kind.id);
+            conditions.extend(errors.iter().map(|error| kind.condition(error, None)));
+        }
+    }
+    conditions
 }
 
 /// Any reader of the keys can determine this, also for a Patroni member.
@@ -103,12 +104,12 @@ pub fn merge<'a>(
 #[cfg(test)]
 mod tests {
     use super::*;
-    use pgherd_conditions::member_key::MEMBER_WARNING;
-    use pgherd_types::MemberDoc;
+
+    use pgherd_types::{MemberDoc, Severity};
 
     #[test]
     fn each_problem_is_shown_once_also_for_an_agent_that_predates_conditions() {
-        let own = MEMBER_WARNING.condition(&"full; hint: enlarge".into(), None);
+        let own = MEMBER_WARNING.condition(&Error::from_wire("full; hint: enlarge"), None);
         let shared = Condition {
             id: "shared".into(),
             severity: Severity::Critical,

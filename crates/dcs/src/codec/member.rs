@@ -1,11 +1,12 @@
 //! The values of the keys `members/<name>`.
 
 use super::manual::{encode_scheduled_restart, scheduled_restart};
-use super::{Faults, TEXT_LIMIT_BYTES, json as parse, unsigned_integer};
+use super::{Faults, TEXT_LIMIT_BYTES, json as parse, older_fields, unsigned_integer};
 use pgherd_types::{
-    Condition, CopyProgress, Error, Lsn, MemberDoc, MemberPoolers, Role, Stall, Tags, Timeline, err,
+    Condition, Error, Lsn, MemberDoc, MemberPoolers, Role, Stall, Tags, Timeline, err,
 };
 use serde::Deserialize;
+use serde::de::DeserializeOwned;
 use serde_json::{Map, Value, json};
 use std::net::IpAddr;
 
@@ -57,6 +58,13 @@ impl Fields<'_> {
     fn get(&self, name: &str) -> Option<&Value> {
         self.document.get(name).filter(|v| !v.is_null())
     }
+    /// An invalid value is not reported, because a later release may have written it.
+    fn or_default<T: DeserializeOwned + Default>(&self, name: &str) -> T {
+        self.get(name)
+            .and_then(|it| T::deserialize(it).ok())
+            .unwrap_or_default()
+    }
+
     fn text(&self, name: &str, faults: &mut Faults) -> Option<String> {
         let value = self.get(name)?;
         let text = value
@@ -109,26 +117,22 @@ fn fields(document: &Fields<'_>, faults: &mut Faults) -> MemberDoc {
         checkpoint_pending: document
             .get("checkpoint_after_promote")
             .is_some_and(|v| v.as_bool() == Some(false)),
-        trouble: document.text("pgherd_reason", faults).map(Error::from_wire),
+        trouble: document
+            .text("pgherd_reason", faults)
+            .map(older_fields::error),
         ineligible: document
             .text("pgherd_ineligible", faults)
             .map(Error::from_wire),
-        dcs_rollback: document
-            .get("pgherd_dcs_rollback")
-            .and_then(|v| u32::try_from(v.as_u64()?).ok())
-            .map(Timeline),
+        dcs_rollback: document.or_default("pgherd_dcs_rollback"),
         sync_names: document.text("pgherd_sync_names", faults),
         slot: document.text("pgherd_slot", faults),
         replay_held_up: is_true("pgherd_replay_held_up"),
         early_failover: is_true("pgherd_early_failover"),
         supports_challenges: is_true("pgherd_challenges"),
-        heartbeat: document.get("pgherd_heartbeat").and_then(Value::as_u64),
+        heartbeat: document.or_default("pgherd_heartbeat"),
         failsafe_hold: is_true("pgherd_failsafe_hold"),
-        failsafe_ack: document.get("pgherd_failsafe_ack").and_then(Value::as_u64),
-        failsafe_releases: document
-            .get("pgherd_failsafe_releases")
-            .and_then(|releases| Deserialize::deserialize(releases).ok())
-            .unwrap_or_default(),
+        failsafe_ack: document.or_default("pgherd_failsafe_ack"),
+        failsafe_releases: document.or_default("pgherd_failsafe_releases"),
         commits_wait: is_true("pgherd_commits_wait"),
         stall: document
             .get("pgherd_stall_ms")
@@ -139,33 +143,18 @@ fn fields(document: &Fields<'_>, faults: &mut Faults) -> MemberDoc {
         certificates: certificates(document.get("pgherd_certificates")),
         poolers: poolers(document, faults),
         virtual_ips: virtual_ips(document.get("pgherd_virtual_ips")),
-        replaced_binaries: document
-            .get("pgherd_replaced_binaries")
-            .and_then(|programs| Deserialize::deserialize(programs).ok())
-            .unwrap_or_default(),
-        conditions: document
-            .get("pgherd_conditions")
-            .and_then(|conditions| Deserialize::deserialize(conditions).ok())
-            .unwrap_or_default(),
-        shared_settings: document
-            .get("pgherd_shared_settings")
-            .and_then(|settings| Deserialize::deserialize(settings).ok())
-            .unwrap_or_default(),
-        etcd_ms: document.get("pgherd_etcd_ms").and_then(Value::as_u64),
-        progress: document
-            .get("pgherd_progress")
-            .and_then(|value| CopyProgress::deserialize(value).ok()),
-        standbys: document
-            .get("pgherd_standbys")
-            .and_then(|lags| Deserialize::deserialize(lags).ok())
-            .unwrap_or_default(),
+        conditions: older_fields::complete(
+            document.or_default("pgherd_conditions"),
+            document.or_default("pgherd_replaced_binaries"),
+            document.or_default("pgherd_backup"),
+        ),
+        shared_settings: document.or_default("pgherd_shared_settings"),
+        etcd_ms: document.or_default("pgherd_etcd_ms"),
+        progress: document.or_default("pgherd_progress"),
+        standbys: document.or_default("pgherd_standbys"),
         runs_operations: is_true("pgherd_runs_operations"),
-        operation: document
-            .get("pgherd_operation")
-            .and_then(|value| Deserialize::deserialize(value).ok()),
-        backup: document
-            .get("pgherd_backup")
-            .and_then(|value| Deserialize::deserialize(value).ok()),
+        operation: document.or_default("pgherd_operation"),
+        backup: document.or_default("pgherd_backup"),
     }
 }
 
@@ -248,136 +237,77 @@ fn pending_reasons(value: Option<&Value>) -> Vec<(String, String, String)> {
 /// If the document is too large, its largest values are removed.
 pub fn encode_member(doc: &MemberDoc) -> Vec<u8> {
     let mut out = Map::new();
-    let mut put = |name: &str, value: Option<Value>| {
-        if let Some(value) = value {
+    let mut put = |name: &str, value: Value| {
+        if !value.is_null() {
             out.insert(name.to_owned(), value);
         }
     };
-    put("conn_url", doc.conn_url.clone().map(Value::from));
-    put("api_url", doc.api_url.clone().map(Value::from));
-    put("state", Some(doc.state.clone().into()));
-    put("role", doc.role.map(|role| role.as_str().into()));
-    put("version", doc.version.clone().map(Value::from));
-    put("proxy_url", doc.proxy_url.clone().map(Value::from));
-    put("site", doc.site.clone().map(Value::from));
+    let flag = |is_set: bool| json!(is_set.then_some(true));
+    let position = |lsn: Option<Lsn>| json!(lsn.filter(|lsn| !lsn.is_zero()));
+    let unless_empty = |it: Value| json!((it != json!([]) && it != json!({})).then_some(it));
+    put("conn_url", json!(doc.conn_url));
+    put("api_url", json!(doc.api_url));
+    put("state", json!(doc.state));
+    put("role", json!(doc.role.map(Role::as_str)));
+    put("version", json!(doc.version));
+    put("proxy_url", json!(doc.proxy_url));
+    put("site", json!(doc.site));
     put(
         "checkpoint_after_promote",
-        doc.checkpoint_pending.then_some(Value::Bool(false)),
+        json!(doc.checkpoint_pending.then_some(false)),
     );
-    put("tags", shown_tags(&doc.tags));
-    put(
-        "pending_restart",
-        doc.pending_restart.then_some(Value::Bool(true)),
-    );
+    put("tags", json!(shown_tags(&doc.tags)));
+    put("pending_restart", flag(doc.pending_restart));
     put(
         "pending_restart_reason",
-        encode_reasons(&doc.pending_restart_reason),
+        json!(encode_reasons(&doc.pending_restart_reason)),
     );
-    put("xlog_location", doc.xlog_location.map(|lsn| lsn.0.into()));
-    put(
-        "receive_lsn",
-        doc.receive_lsn
-            .filter(|lsn| !lsn.is_zero())
-            .map(|lsn| lsn.0.into()),
-    );
-    put(
-        "replay_lsn",
-        doc.replay_lsn
-            .filter(|lsn| !lsn.is_zero())
-            .map(|lsn| lsn.0.into()),
-    );
-    put(
-        "replication_state",
-        doc.replication_state.clone().map(Value::from),
-    );
-    put("timeline", doc.timeline.map(|timeline| timeline.0.into()));
+    put("xlog_location", json!(doc.xlog_location));
+    put("receive_lsn", position(doc.receive_lsn));
+    put("replay_lsn", position(doc.replay_lsn));
+    put("replication_state", json!(doc.replication_state));
+    put("timeline", json!(doc.timeline));
     put(
         "scheduled_restart",
-        doc.scheduled_restart.as_ref().map(encode_scheduled_restart),
+        json!(doc.scheduled_restart.as_ref().map(encode_scheduled_restart)),
     );
-    put("pause", doc.pause.then_some(Value::Bool(true)));
-    put("pgherd", doc.pgherd.clone().map(Value::from));
-    put("pgherd_reason", doc.trouble.clone().map(Value::from));
-    put("pgherd_sync_names", doc.sync_names.clone().map(Value::from));
-    put("pgherd_slot", doc.slot.clone().map(Value::from));
-    put(
-        "pgherd_certificates",
-        (!doc.certificates.is_empty()).then(|| doc.certificates.clone().into()),
-    );
+    put("pause", flag(doc.pause));
+    put("pgherd", json!(doc.pgherd));
+    put("pgherd_reason", json!(doc.trouble));
+    put("pgherd_sync_names", json!(doc.sync_names));
+    put("pgherd_slot", json!(doc.slot));
+    put("pgherd_certificates", unless_empty(json!(doc.certificates)));
     put(
         "pgherd_replaced_binaries",
-        (!doc.replaced_binaries.is_empty()).then(|| serde_json::json!(doc.replaced_binaries)),
+        unless_empty(json!(older_fields::replaced_binaries(doc))),
     );
-    let virtual_ips = doc.virtual_ips.iter().map(|address| address.to_string());
-    put(
-        "pgherd_virtual_ips",
-        (!doc.virtual_ips.is_empty()).then(|| virtual_ips.collect::<Vec<_>>().into()),
-    );
-    put(
-        "pgherd_early_failover",
-        doc.early_failover.then_some(Value::Bool(true)),
-    );
-    put(
-        "pgherd_challenges",
-        doc.supports_challenges.then_some(Value::Bool(true)),
-    );
-    put(
-        "pgherd_failsafe_hold",
-        doc.failsafe_hold.then_some(Value::Bool(true)),
-    );
-    put("pgherd_failsafe_ack", doc.failsafe_ack.map(Value::from));
+    put("pgherd_virtual_ips", unless_empty(json!(doc.virtual_ips)));
+    put("pgherd_early_failover", flag(doc.early_failover));
+    put("pgherd_challenges", flag(doc.supports_challenges));
+    put("pgherd_failsafe_hold", flag(doc.failsafe_hold));
+    put("pgherd_failsafe_ack", json!(doc.failsafe_ack));
     put(
         "pgherd_failsafe_releases",
-        (!doc.failsafe_releases.is_empty()).then(|| json!(doc.failsafe_releases)),
+        unless_empty(json!(doc.failsafe_releases)),
     );
-    put("pgherd_heartbeat", doc.heartbeat.map(Value::from));
-    put(
-        "pgherd_commits_wait",
-        doc.commits_wait.then_some(Value::Bool(true)),
-    );
-    put(
-        "pgherd_detects_rollback",
-        doc.detects_rollback.then_some(Value::Bool(true)),
-    );
-    put(
-        "pgherd_shutting_down",
-        doc.shutting_down.then_some(Value::Bool(true)),
-    );
-    put("pgherd_stall_ms", doc.stall.map(|it| it.ms.into()));
-    put(
-        "pgherd_replay_held_up",
-        doc.replay_held_up.then_some(Value::Bool(true)),
-    );
-    put("pgherd_ineligible", doc.ineligible.clone().map(Value::from));
-    put(
-        "pgherd_dcs_rollback",
-        doc.dcs_rollback.map(|it| it.0.into()),
-    );
-    put("pgherd_etcd_ms", doc.etcd_ms.map(Value::from));
-    put(
-        "pgherd_progress",
-        doc.progress.map(|progress| json!(progress)),
-    );
-    put(
-        "pgherd_standbys",
-        (!doc.standbys.is_empty()).then(|| json!(doc.standbys)),
-    );
-    put(
-        "pgherd_poolers",
-        doc.poolers.as_ref().map(|poolers| json!(poolers)),
-    );
-    put(
-        "pgherd_runs_operations",
-        doc.runs_operations.then_some(Value::Bool(true)),
-    );
-    put(
-        "pgherd_operation",
-        doc.operation.as_ref().map(|it| json!(it)),
-    );
-    put("pgherd_backup", doc.backup.as_ref().map(|it| json!(it)));
+    put("pgherd_heartbeat", json!(doc.heartbeat));
+    put("pgherd_commits_wait", flag(doc.commits_wait));
+    put("pgherd_detects_rollback", flag(doc.detects_rollback));
+    put("pgherd_shutting_down", flag(doc.shutting_down));
+    put("pgherd_stall_ms", json!(doc.stall.map(|it| it.ms)));
+    put("pgherd_replay_held_up", flag(doc.replay_held_up));
+    put("pgherd_ineligible", json!(doc.ineligible));
+    put("pgherd_dcs_rollback", json!(doc.dcs_rollback));
+    put("pgherd_etcd_ms", json!(doc.etcd_ms));
+    put("pgherd_progress", json!(doc.progress));
+    put("pgherd_standbys", unless_empty(json!(doc.standbys)));
+    put("pgherd_poolers", json!(doc.poolers));
+    put("pgherd_runs_operations", flag(doc.runs_operations));
+    put("pgherd_operation", json!(doc.operation));
+    put("pgherd_backup", older_fields::backup(doc));
     put(
         "pgherd_shared_settings",
-        (!doc.shared_settings.is_empty()).then(|| json!(doc.shared_settings)),
+        unless_empty(json!(doc.shared_settings)),
     );
     add_conditions(&mut out, &doc.conditions);
     let mut document = Value::Object(out);

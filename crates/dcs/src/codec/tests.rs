@@ -107,7 +107,6 @@ fn full_member() -> MemberDoc {
             problems: vec!["no file".into()],
         }),
         virtual_ips: vec!["10.0.0.10".parse().unwrap(), "fd00::10".parse().unwrap()],
-        replaced_binaries: Vec::new(),
         conditions: Vec::new(),
         shared_settings: Default::default(),
         etcd_ms: Some(8),

@@ -8,8 +8,8 @@ use crate::verdict::Verdict;
 use crate::{Action, LeaderLock, View, early};
 use alloc::{borrow::ToOwned, vec::Vec};
 use pgherd_types::{
-    COMPATIBLE_VERSION, Instant, MemberDoc, Operation, PRODUCT_VERSION, Program, Role,
-    RunningServer, Server, ServerPhase, SyncMode, Tags,
+    COMPATIBLE_VERSION, Instant, MemberDoc, Operation, PRODUCT_VERSION, Role, RunningServer,
+    Server, ServerPhase, SyncMode, Tags,
 };
 
 /// The first minor releases in which commits wait for synchronous standbys immediately after a
@@ -94,15 +94,6 @@ pub(crate) fn member_doc(view: &View, verdict: &Verdict, now: Instant) -> Option
         certificates: view.me.certificates.clone(),
         poolers: None,
         virtual_ips: view.virtual_ips.clone(),
-        replaced_binaries: [Program::Postgres, Program::Agent]
-            .into_iter()
-            .filter(|program| {
-                view.me
-                    .conditions
-                    .iter()
-                    .any(|it| it.id == program.restart_id())
-            })
-            .collect(),
         conditions: view.me.conditions.clone(),
         shared_settings: view.me.shared_settings.clone(),
         etcd_ms: view.network.shown_dcs_ms,
