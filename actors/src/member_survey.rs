@@ -10,7 +10,7 @@ use actix::{Actor, Context, Handler, ResponseFuture};
 use futures_util::future::{FutureExt, LocalBoxFuture, Shared, join_all, ready};
 use pgherd_clock::boottime;
 use pgherd_messages::member_survey::{PROBE_TIMEOUT, Probe, Survey, SurveyMembers};
-use pgherd_types::{Instant, MemberName, PeerResponse, err};
+use pgherd_types::{Error, Instant, MemberName, PeerResponse, err};
 use std::collections::BTreeMap;
 use std::rc::Rc;
 use std::sync::Arc;
@@ -105,7 +105,7 @@ impl Handler<SurveyMembers> for MemberSurveyor {
 async fn probe(client: Rc<PeerClient>, name: MemberName, api_url: String) -> Dated {
     let probe = match tokio::time::timeout(PROBE_TIMEOUT, fetch(&client, &name, &api_url)).await {
         Ok(Ok(document)) => Probe::Responded(Arc::new(document)),
-        Ok(Err(PeerResponse::Silent(cause))) => Probe::Unreachable(cause),
+        Ok(Err(PeerResponse::Silent(cause))) => Probe::Unreachable(Error::new(cause)),
         Ok(Err(PeerResponse::Unreadable(cause))) => Probe::Invalid(cause),
         Ok(Err(PeerResponse::Status(_))) => Probe::Invalid(err!("unexpected response")),
         Err(_) => Probe::Unreachable(err!("no response within {} s", PROBE_TIMEOUT.as_secs())),

@@ -15,8 +15,8 @@ use pgherd_messages::coordinator::{EarlyResponse, FailsafeAcksReceived, PeersPro
 use pgherd_messages::node::STAND_IN_HEADER;
 use pgherd_messages::peer_prober::{ProbePeers, ProberCommand};
 use pgherd_types::{
-    Error, MemberName, PeerReport, PeerResponse, PeerTarget, RefusedRequest, StoreDescription,
-    addressee, err, log_error,
+    Error, MemberName, PeerReport, PeerResponse, PeerTarget, RefusedRequest, Silence,
+    StoreDescription, addressee, err, log_error,
 };
 use std::rc::Rc;
 use std::time::Duration;
@@ -105,7 +105,7 @@ pub(crate) async fn ask(client: Rc<PeerClient>, peer: PeerTarget, purpose: &str)
             "its host name was not resolved within {timeout_ms} ms"
         )),
         Resolution::Current | Resolution::Remembered => {
-            PeerResponse::Silent(err!("no response within {timeout_ms} ms"))
+            PeerResponse::Silent(err!("no response within {timeout_ms} ms").into())
         }
     };
     let url = with_fresh_observation(&api_url);
@@ -163,7 +163,7 @@ async fn status_of(client: &PeerClient, name: &MemberName, url: &str) -> PeerRes
     match fetch(client, name, url).await {
         Ok(document) => match document.peer_status(requested_at, pgherd_clock::boottime()) {
             Some(reported) => PeerResponse::Status(reported),
-            None => PeerResponse::Silent(PeerResponse::NO_POSITION.into()),
+            None => PeerResponse::Silent(Silence::NoPosition),
         },
         Err(response) => response,
     }
@@ -182,7 +182,7 @@ pub(crate) async fn fetch(
         .await
         .map_err(|e| failure::answer_of(url, &e))?;
     if response.headers().contains_key(STAND_IN_HEADER) {
-        return Err(PeerResponse::Silent(err!("the agent is not running")));
+        return Err(PeerResponse::Silent("the agent is not running".into()));
     }
     let status = response.status();
     let body = response

@@ -134,7 +134,13 @@ fn diagnostics(file: Option<&Path>, options: CheckOptions) -> (Vec<Error>, Optio
     }
     let file_name = file.map(|file| file.display().to_string());
     let with_file_name = |text: Error| match &file_name {
-        Some(name) if !text.cause().starts_with(name) => err!("{name}", source = text),
+        Some(name)
+            if text
+                .split_context()
+                .is_none_or(|(place, _)| !place.starts_with(name)) =>
+        {
+            err!("{name}", source = text)
+        }
         _ => text,
     };
     let warnings = warnings.into_iter().map(with_file_name).collect();

@@ -190,7 +190,7 @@ async fn leader_serves(access: &Access, cluster: &Cluster) -> bool {
 async fn probe(access: &Access, members: &[&Member], purpose: &str) -> Vec<PeerReport> {
     let probes = members.iter().map(|member| async {
         let Some(api_url) = member.doc.api_url.clone() else {
-            let response = PeerResponse::Silent(err!("its member key has no api_url"));
+            let response = PeerResponse::Silent("its member key has no api_url".into());
             return PeerReport {
                 name: member.name.clone(),
                 response,

@@ -211,7 +211,7 @@ fn sync(kernel: &Node) -> Value {
 fn peers(reports: &[pgherd_types::PeerReport]) -> Value {
     let one = |report: &pgherd_types::PeerReport| {
         let reported = match &report.response {
-            PeerResponse::Silent(cause) => json!({"silent": cause}),
+            PeerResponse::Silent(cause) => json!({"silent": cause.to_string()}),
             PeerResponse::Unreadable(cause) => json!({"unreadable": cause}),
             PeerResponse::Status(reported) => json!({
                 "primary": reported.is_primary,

@@ -12,7 +12,7 @@ use std::io::{Error, ErrorKind};
 /// Classifies a failed request.
 pub fn answer_of(url: &str, error: &SendRequestError) -> PeerResponse {
     if is_unresponsive(url, error) {
-        PeerResponse::Silent(err!("{error}"))
+        PeerResponse::Silent(err!("{error}").into())
     } else {
         PeerResponse::Unreadable(err!("{error}"))
     }

@@ -228,7 +228,7 @@ fn leaderless(
     let others = cluster.other_members(name);
     let report = |member: &Member| {
         let response = if lost.as_ref() == Some(&member.name) || is_in(member, lost_site) {
-            PeerResponse::Silent(err!("assumed to have failed"))
+            PeerResponse::Silent("assumed to have failed".into())
         } else if member.name != view.me.name && cluster.is_deposed(member) {
             PeerResponse::Silent(DEPOSED.into())
         } else {
@@ -292,7 +292,8 @@ fn response_of(view: &View, member: &Member, now: Now) -> PeerResponse {
     if member.name == view.me.name {
         return own_status(view, now);
     }
-    status_from_member_key(member, now.mono).map_or_else(PeerResponse::Silent, PeerResponse::Status)
+    status_from_member_key(member, now.mono)
+        .map_or_else(|it| PeerResponse::Silent(it.into()), PeerResponse::Status)
 }
 
 fn own_status(view: &View, now: Now) -> PeerResponse {
@@ -307,7 +308,7 @@ fn own_status(view: &View, now: Now) -> PeerResponse {
             safe_slots: None,
             ..race::own_status(view, now)
         }),
-        None => PeerResponse::Silent(err!("PostgreSQL is not responding")),
+        None => PeerResponse::Silent("PostgreSQL is not responding".into()),
     }
 }
 

@@ -70,6 +70,7 @@ fn repository(section: &Section, scope: &str) -> Result<RepositoryOptions, Setti
         location,
         stanza,
         options,
+        passphrase_variable: None,
     })
 }
 

@@ -17,7 +17,7 @@ use pgherd_kernel::{
 use pgherd_types::{
     AddressClaim, DcsError, DcsWrite, FenceOrder, Instant, NodeRequestResult, Now, Operation,
     OperationId, PeerReport, PeerResponse, PeerStatus, PeerTarget, Progress, RevisionGuard,
-    RunningServer, Server, Settings, SlowNetwork, StatusKey, WallTime,
+    RunningServer, Server, Settings, Silence, SlowNetwork, StatusKey, WallTime,
 };
 use std::mem::discriminant;
 use std::sync::Arc;
@@ -815,7 +815,7 @@ impl World {
                 });
             }
             Some(ProbeResponse::NoPosition) => {
-                *recorded = PeerResponse::Silent(PeerResponse::NO_POSITION.into())
+                *recorded = PeerResponse::Silent(Silence::NoPosition)
             }
             Some(ProbeResponse::Unusable(cause)) => {
                 *recorded = PeerResponse::Unreadable(cause.into())

@@ -80,7 +80,7 @@ pub use network::SlowNetwork;
 pub use node_status::{NodeStatus, RefusedRequest};
 pub use observed_lease::ObservedLease;
 pub use operation::{Operation, OperationEnd, OperationId, Progress, StopMode, Upstream};
-pub use peer::{Candidacy, PeerReport, PeerResponse, PeerStatus, PeerTarget, ServerWal};
+pub use peer::{Candidacy, PeerReport, PeerResponse, PeerStatus, PeerTarget, ServerWal, Silence};
 pub use pooler::{
     MemberPoolers, OnPauseTimeout, PauseId, PauseReport, PauseRequest, PauseResponse, PoolerOrder,
     PoolerSettings, PoolerTarget,

@@ -14,8 +14,8 @@ pub struct PeerTarget {
 
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub enum PeerResponse {
-    /// The member is unreachable, or its PostgreSQL has no WAL position. Holds the cause.
-    Silent(Error),
+    /// The member is unreachable, or its PostgreSQL has no WAL position.
+    Silent(Silence),
     /// The position is unavailable, but the member may be alive: its certificate is rejected, the
     /// response is an error or is malformed, or this node could not send the request. Holds the
     /// cause.
@@ -32,9 +32,19 @@ pub struct ServerWal {
     pub flushed: Lsn,
 }
 
-impl PeerResponse {
-    /// The cause in [`Self::Silent`] if the agent responded without a WAL position.
-    pub const NO_POSITION: &str = "its status has no WAL position";
+#[derive(Clone, PartialEq, Eq, Debug, thiserror::Error)]
+pub enum Silence {
+    /// The agent has responded.
+    #[error("its status has no WAL position")]
+    NoPosition,
+    #[error(transparent)]
+    Unreachable(Error),
+}
+
+impl<E: Into<Error>> From<E> for Silence {
+    fn from(cause: E) -> Self {
+        Self::Unreachable(cause.into())
+    }
 }
 
 /// Whether a member would acquire the leader lock if it were free. Each member reports this itself,

@@ -7,8 +7,8 @@ use pgherd_agent::wire::postgres_options;
 use pgherd_api_client::printable;
 use pgherd_backup::{SourceReport, inspect_backup_source, require_unused_repository};
 use pgherd_node_config::NodeSettings;
-use pgherd_postgres::{Location, OperationError, require_pgbackrest};
-use pgherd_types::{Error, Result, ResultExt, bail};
+use pgherd_postgres::{Location, require_pgbackrest};
+use pgherd_types::{Result, ResultExt, bail};
 use serde_json::{Map, Value, json};
 use std::fs::Permissions;
 use std::os::unix::fs::{MetadataExt, PermissionsExt};
@@ -138,24 +138,19 @@ pub fn check(
     let (uid, gid) = user.owner.unzip();
     std::os::unix::fs::chown(work, uid, gid)
         .with_context(|| format!("could not change the owner of {}", work.display()))?;
-    let options = pgherd_postgres::PostgresOptions {
+    let mut options = pgherd_postgres::PostgresOptions {
         run_as: user.owner,
         ..postgres_options(settings)
     };
-    let explain = |error: OperationError, variable| {
-        Error::from_wire(error.to_string().replace(
-            "check repo1-cipher-type and repo1-cipher-pass",
-            &format!("export {variable}, and use sudo -E"),
-        ))
+    if let Some(repository) = &mut options.backup {
+        repository.passphrase_variable = Some(PASSPHRASE);
+    }
+    require_unused_repository(&options, work)?;
+    let Some(mut source) = source.cloned() else {
+        return Ok(None);
     };
-    require_unused_repository(&options, work)
-        .map_err(|e| explain(e, PASSPHRASE))
-        .and_then(|()| {
-            let report = source.map(|it| inspect_backup_source(&options, it, work));
-            report
-                .transpose()
-                .map_err(|e| explain(e, SOURCE_PASSPHRASE))
-        })
+    source.repository.passphrase_variable = Some(SOURCE_PASSPHRASE);
+    Ok(Some(inspect_backup_source(&options, &source, work)?))
 }
 
 pub fn print_source(report: &SourceReport) {

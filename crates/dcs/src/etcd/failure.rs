@@ -16,19 +16,36 @@ impl Refusal for EtcdError {
     }
 }
 
-impl Failure {
-    pub fn into_dcs_error(self) -> DcsError {
-        match self {
-            Self::NoResponse { cause, .. } => DcsError::OutcomeUnknown(cause),
-            Self::Refused(e) if e.is_lease_not_found() => DcsError::LeaseExpired,
-            Self::Refused(e) => DcsError::Denied(with_advice(e.message).with_hints(e.hint)),
+impl From<Failure> for DcsError {
+    fn from(failure: Failure) -> Self {
+        match failure {
+            Failure::NoResponse { cause, .. } => Self::OutcomeUnknown(cause),
+            Failure::Refused(e) if e.is_lease_not_found() => Self::LeaseExpired,
+            Failure::Refused(e) => Self::Denied(with_advice(e.message).with_hints(e.hint)),
         }
     }
 }
 
-pub(crate) fn from_send_error(url: &str, error: &SendRequestError) -> Failure {
+/// `section` is the name of the configuration section.
+pub(crate) fn from_send_error(section: &str, url: &str, error: &SendRequestError) -> Failure {
     // The cause of a failed TLS handshake often appears only in the `Debug` text.
-    let cause = err!("{url}: {error}").with_hints(advice(&format!("{error} {error:?}")));
+    let (details, cause) = (format!("{error} {error:?}"), err!("{url}: {error}"));
+    let set_identity = format!("set {section}.cert and {section}.key");
+    let cause = if details.contains("BadCertificate") {
+        cause.with_hint(
+            set_identity + " to a client certificate signed by a CA in etcd's trusted-ca-file",
+        )
+    } else if details.contains("CertificateRequired") {
+        cause.with_hint(format!(
+            "etcd requires a client certificate, {set_identity}"
+        ))
+    } else if details.contains("UnknownIssuer") {
+        cause.with_hint(format!(
+            "set {section}.cacert to the CA that signed etcd's certificate"
+        ))
+    } else {
+        cause.with_hints(advice(&details))
+    };
     Failure::of_send_error(cause, error)
 }
 
@@ -70,19 +87,6 @@ const ADVICE: &[(&str, &str)] = &[
         "etcdserver: permission denied",
         "grant the user's role read and write permission on the cluster's key prefix \
          (etcdctl role grant-permission --prefix)",
-    ),
-    (
-        "BadCertificate",
-        "set etcd3.cert and etcd3.key to a client certificate signed by a CA in etcd's \
-         trusted-ca-file",
-    ),
-    (
-        "CertificateRequired",
-        "etcd requires a client certificate, set etcd3.cert and etcd3.key",
-    ),
-    (
-        "UnknownIssuer",
-        "set etcd3.cacert to the CA that signed etcd's certificate",
     ),
     (
         "NotValidForName",

@@ -5,7 +5,7 @@
 //! write fails if a new leader has written that key.
 
 use super::Etcd2;
-use super::request::{dcs_error, send};
+use super::request::send;
 use super::settle::{CurrentKeys, NextStep};
 use super::wire::{Guard, Request};
 use crate::codec;
@@ -32,7 +32,7 @@ impl Etcd2 {
             match send(&self.client, &request, deadline).await {
                 Ok(_) => return Ok(()), // even if there were no keys
                 Err(Failure::NoResponse { .. }) if backoff.wait_within(deadline).await => {}
-                Err(failure) => return Err(dcs_error(failure)),
+                Err(failure) => return Err(DcsError::from(failure)),
             }
         }
     }
@@ -58,8 +58,7 @@ impl Etcd2 {
         let lease = lease.ok_or(DcsError::LeaseExpired)?;
         let ttl_s = self
             .key_ttl_s(lease, deadline)
-            .await
-            .map_err(dcs_error)?
+            .await?
             .ok_or(DcsError::LeaseExpired)?;
         match write {
             DcsWrite::ClaimInitialize => self.claim_initialize(lease, ttl_s, deadline).await,

@@ -8,7 +8,7 @@
 //! key, and its key was deleted before ours was created.
 
 use super::Etcd2;
-use super::request::{dcs_error, send};
+use super::request::send;
 use super::settle::{CurrentKeys, NextStep};
 use super::wire::{Guard, Node, Request};
 use crate::codec;
@@ -120,8 +120,7 @@ impl Etcd2 {
     ) -> Result<(), DcsError> {
         let ttl_s = self
             .key_ttl_s(lease, deadline)
-            .await
-            .map_err(dcs_error)?
+            .await?
             .ok_or(DcsError::LeaseExpired)?;
         let (key, me) = (self.layout.key("leader"), self.layout.me().as_str());
         let create = Request::put(&key, me, Some(ttl_s), Guard::Absent);
@@ -234,7 +233,7 @@ impl Etcd2 {
         lease: LeaseId,
         deadline: Instant,
     ) -> Result<(), DcsError> {
-        let snapshot = self.read_snapshot(deadline).await.map_err(dcs_error)?;
+        let snapshot = self.read_snapshot(deadline).await?;
         let current = CurrentKeys::of(self, &snapshot);
         let stray = current.leader().filter(|node| {
             node.value == self.layout.me().as_str()
@@ -249,9 +248,7 @@ impl Etcd2 {
                 "removing this node's leader key, because etcd never confirmed that it was created"
             );
             let request = Request::delete(&self.layout.key("leader"), node.modified);
-            send(&self.client, &request, deadline)
-                .await
-                .map_err(dcs_error)?;
+            send(&self.client, &request, deadline).await?;
         }
         let now = boottime();
         self.leases.with(lease, |state| {

@@ -2,13 +2,12 @@
 //! that the key has not changed since the last write.
 
 use super::Etcd2;
-use super::request::{dcs_error, send};
+use super::request::send;
 use super::settle::{CurrentKeys, NextStep, Settled};
 use super::wire::{Guard, Node, Request};
 use crate::emulated_lease::state::{LastWrite, LeaseState, latest};
 use crate::emulated_lease::synthetic_lease;
 use crate::emulated_lease::tag::Tag;
-use crate::etcd::failure::Failure;
 use crate::port::{DcsFuture, DcsLeases};
 use futures_util::future::{Either, select};
 use pgherd_clock::boottime;
@@ -49,12 +48,7 @@ impl DcsLeases for Etcd2 {
         deadline: Instant,
     ) -> DcsFuture<'_, Result<LeaseGrant, DcsError>> {
         Box::pin(async move {
-            if self
-                .key_ttl_s(lease, deadline)
-                .await
-                .map_err(dcs_error)?
-                .is_none()
-            {
+            if self.key_ttl_s(lease, deadline).await?.is_none() {
                 return Err(DcsError::LeaseExpired);
             }
             let sent_at = if prove_leader {
@@ -90,7 +84,7 @@ impl DcsLeases for Etcd2 {
     ) -> DcsFuture<'_, Result<Option<Duration>, DcsError>> {
         Box::pin(async move {
             let snapshot = self.read_snapshot(deadline).await;
-            let snapshot = snapshot.map_err(Failure::into_dcs_error)?;
+            let snapshot = snapshot?;
             let ttl_s = snapshot
                 .get(&self.layout.key("leader"))
                 .and_then(|key| key.ttl);
@@ -290,8 +284,7 @@ impl Etcd2 {
         let key = self.layout.my_member();
         let ttl_s = self
             .key_ttl_s(lease, deadline)
-            .await
-            .map_err(dcs_error)?
+            .await?
             .ok_or(DcsError::LeaseExpired)?;
         let tag = self.leases.tag(lease).ok_or(DcsError::LeaseExpired)?;
         let value = tag.add_to(document);
@@ -333,10 +326,9 @@ impl Etcd2 {
     ) -> Result<(), DcsError> {
         let ttl_s = self
             .key_ttl_s(to, deadline)
-            .await
-            .map_err(dcs_error)?
+            .await?
             .ok_or(DcsError::LeaseExpired)?;
-        let _ = self.key_ttl_s(from, deadline).await.map_err(dcs_error)?;
+        let _ = self.key_ttl_s(from, deadline).await?;
         let leader_key = self.layout.key("leader");
         let next_step = |current: &CurrentKeys<'_>| match current
             .leader_key_of(from)

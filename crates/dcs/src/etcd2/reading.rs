@@ -2,7 +2,6 @@
 
 use super::Etcd2;
 use super::lease::foreign_lease;
-use super::request::dcs_error;
 use super::wire::{Node, Snapshot};
 use crate::codec::{self, KeyValue};
 use crate::emulated_lease::tag::Tag;
@@ -75,7 +74,7 @@ impl LastReading {
 
 impl Etcd2 {
     pub(super) async fn read_prefix(&self, deadline: Instant) -> Result<Reading, DcsError> {
-        let (snapshot, now) = self.read_confirmed(deadline).await.map_err(dcs_error)?;
+        let (snapshot, now) = self.read_confirmed(deadline).await?;
         let before = self.last_reading.borrow().index;
         if now.index < before {
             log_warning!(

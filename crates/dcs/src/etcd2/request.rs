@@ -9,7 +9,7 @@ use crate::http::endpoint::Endpoint;
 use crate::http::failure::excerpt;
 use crate::http::transport::{BODY_LIMIT_BYTES, Reply};
 use awc::http::{Method, StatusCode, header::HeaderMap};
-use pgherd_types::{DcsError, Error, Instant, err};
+use pgherd_types::{Error, Instant, err};
 use std::rc::Rc;
 
 pub(super) fn no_api() -> Error {
@@ -32,19 +32,6 @@ pub(super) async fn send(
             deadline,
         )
         .await
-}
-
-/// Errors from the shared code refer to the `etcd3` configuration section. The v2 API uses `etcd`.
-pub(super) fn dcs_error(failure: Failure) -> DcsError {
-    match failure.into_dcs_error() {
-        DcsError::OutcomeUnknown(cause) => DcsError::OutcomeUnknown(Error::from_wire(
-            cause.to_string().replace("etcd3.", "etcd."),
-        )),
-        DcsError::Denied(cause) => DcsError::Denied(Error::from_wire(
-            cause.to_string().replace("etcd3.", "etcd."),
-        )),
-        other => other,
-    }
 }
 
 /// With `stream` the request uses the connections for watches.
@@ -92,7 +79,9 @@ pub(super) async fn attempt(
     request: &Request,
 ) -> Result<Response, Failure> {
     let PreparedRequest { url, sending } = prepare(client, at, request, false)?;
-    let mut response = sending.await.map_err(|e| from_send_error(&url, &e))?;
+    let mut response = sending
+        .await
+        .map_err(|e| from_send_error("etcd", &url, &e))?;
     let body = response.body().limit(BODY_LIMIT_BYTES).await;
     let body = body.map_err(|e| {
         Failure::outcome_unknown(format!("{url}: could not read the response: {e}"))

@@ -8,7 +8,7 @@
 //! A response can be corrupt, so a failure is reported only if two consecutive reads confirm it.
 
 use super::Etcd2;
-use super::request::{dcs_error, send};
+use super::request::send;
 use super::wire::{Node, Request, Snapshot, code};
 use crate::etcd::failure::Failure;
 use crate::http::backoff::Backoff;
@@ -142,11 +142,11 @@ impl Etcd2 {
                 Err(Failure::NoResponse { cause, maybe_done }) => {
                     maybe_written |= maybe_done;
                     if !backoff.wait_within(deadline).await {
-                        return Err(dcs_error(Failure::NoResponse { cause, maybe_done }));
+                        return Err(DcsError::from(Failure::NoResponse { cause, maybe_done }));
                     }
                     continue;
                 }
-                Err(refused) => return Err(dcs_error(refused)),
+                Err(refused) => return Err(DcsError::from(refused)),
             }
             rounds += 1;
             if rounds >= ROUNDS_MAX {

@@ -5,7 +5,7 @@
 
 use super::Etcd2;
 use super::lease_state::CLOCK_SKEW_MAX_S;
-use super::request::{dcs_error, send};
+use super::request::send;
 use super::wire::Request;
 use crate::etcd::failure::Failure;
 use crate::http::endpoint::Endpoint;
@@ -41,11 +41,9 @@ struct ClockOffset {
 impl Etcd2 {
     pub(super) async fn survey_etcd(&self, deadline: Instant) -> Result<DcsSurvey, DcsError> {
         self.client.refresh_from_dns(deadline).await;
-        let reply = send(&self.client, &Request::get("/v2/members"), deadline)
-            .await
-            .map_err(dcs_error)?;
+        let reply = send(&self.client, &Request::get("/v2/members"), deadline).await?;
         let invalid = |e| {
-            dcs_error(Failure::outcome_unknown(format!(
+            DcsError::from(Failure::outcome_unknown(format!(
                 "etcd returned an invalid member list: {e}"
             )))
         };

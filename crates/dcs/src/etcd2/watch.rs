@@ -2,7 +2,7 @@
 //! 1000 changes, so none is missed between two requests.
 
 use super::Etcd2;
-use super::request::{PreparedRequest, dcs_error, header_of, no_api, prepare};
+use super::request::{PreparedRequest, header_of, no_api, prepare};
 use super::wire::{Node, Request, Response, code, parse_error};
 use crate::codec::MemberChanges;
 use crate::etcd::client::{Client, OPEN_TIMEOUT};
@@ -174,7 +174,7 @@ async fn await_headers(
 }
 
 fn broken(failure: Failure) -> WatchEnded {
-    match dcs_error(failure) {
+    match DcsError::from(failure) {
         DcsError::OutcomeUnknown(cause) | DcsError::Denied(cause) => WatchEnded::Broken(cause),
         other => WatchEnded::Broken(err!("{other:?}")),
     }

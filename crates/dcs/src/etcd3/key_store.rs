@@ -55,7 +55,7 @@ fn classify(failure: Failure) -> failure::Failure<Rejection> {
         }
         Failure::Refused(error) => failure::Failure::Refused(Rejection {
             maybe_applied: error.may_have_been_applied(),
-            error: Failure::Refused(error).into_dcs_error(),
+            error: Failure::Refused(error).into(),
         }),
     }
 }
@@ -69,7 +69,7 @@ impl Etcd3 {
             match self.client.call("/kv/deleterange", &body, deadline).await {
                 Ok(_) => return Ok(()),
                 Err(Failure::NoResponse { .. }) if backoff.wait_within(deadline).await => {}
-                Err(failure) => return Err(failure.into_dcs_error()),
+                Err(failure) => return Err(DcsError::from(failure)),
             }
         }
     }

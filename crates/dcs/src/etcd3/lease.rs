@@ -54,7 +54,7 @@ impl DcsLeases for Etcd3 {
                         });
                     }
                     Err(Failure::NoResponse { .. }) if backoff.wait_within(deadline).await => {}
-                    Err(failure) => return Err(failure.into_dcs_error()),
+                    Err(failure) => return Err(DcsError::from(failure)),
                 }
             }
         })
@@ -97,7 +97,7 @@ impl DcsLeases for Etcd3 {
                     }
                     Ok(grant) => return Ok(grant),
                     Err(Failure::NoResponse { .. }) if backoff.wait_within(deadline).await => {}
-                    Err(failure) => return Err(failure.into_dcs_error()),
+                    Err(failure) => return Err(DcsError::from(failure)),
                 }
             }
         })
@@ -125,7 +125,7 @@ impl DcsLeases for Etcd3 {
                 }
                 Ok(_) => Ok(None),
                 Err(Failure::Refused(e)) if e.is_lease_not_found() => Ok(None),
-                Err(failure) => Err(failure.into_dcs_error()),
+                Err(failure) => Err(DcsError::from(failure)),
             }
         })
     }
@@ -247,7 +247,7 @@ impl Etcd3 {
             Err(Failure::Refused(e)) if e.is_lease_not_found() => {
                 DcsError::OutcomeUnknown(lease_error_for_read())
             }
-            Err(failure) => failure.into_dcs_error(),
+            Err(failure) => DcsError::from(failure),
         }
     }
 
@@ -259,7 +259,7 @@ impl Etcd3 {
                 Ok(None) => return Ok(()),
                 Ok(Some(error)) => return Err(error),
                 Err(Failure::NoResponse { .. }) if backoff.wait_within(deadline).await => {}
-                Err(failure) => return Err(failure.into_dcs_error()),
+                Err(failure) => return Err(DcsError::from(failure)),
             }
         }
     }

@@ -115,10 +115,7 @@ impl KeyCache {
 impl Etcd3 {
     pub(super) async fn read_prefix(&self, deadline: Instant) -> Result<Reading, DcsError> {
         let known = self.cache.borrow().clone();
-        let now = self
-            .read_confirmed(&known, deadline)
-            .await
-            .map_err(Failure::into_dcs_error)?;
+        let now = self.read_confirmed(&known, deadline).await?;
         if now.is_older_than(&known) {
             log_warning!(
                 "etcd's revision decreased to {} from {}: etcd was replaced or restored from a \

@@ -150,7 +150,7 @@ impl Client {
         let mut response = request
             .send_body(body.to_owned())
             .await
-            .map_err(|e| from_send_error(&url, &e))?;
+            .map_err(|e| from_send_error("etcd3", &url, &e))?;
         let status = response.status();
         let body = response.body().limit(BODY_LIMIT_BYTES).await;
         let body = body.map_err(|e| {
@@ -187,7 +187,7 @@ impl Client {
             .get(&url)
             .send()
             .await
-            .map_err(|e| from_send_error(&url, &e))?;
+            .map_err(|e| from_send_error("etcd3", &url, &e))?;
         let body = response
             .body()
             .limit(BODY_LIMIT_BYTES)

@@ -97,7 +97,7 @@ impl Etcd3 {
     ) -> Result<DcsSurvey, DcsError> {
         self.read_survey(leading, deadline)
             .await
-            .map_err(Failure::into_dcs_error)
+            .map_err(DcsError::from)
     }
 
     async fn read_survey(&self, leading: bool, deadline: Instant) -> Result<DcsSurvey, Failure> {

@@ -198,7 +198,7 @@ impl Etcd3 {
             .client
             .stream_request(endpoint, "/watch")
             .await
-            .map_err(|f| match f.into_dcs_error() {
+            .map_err(|f| match DcsError::from(f) {
                 DcsError::OutcomeUnknown(cause) | DcsError::Denied(cause) => {
                     WatchEnded::Broken(cause)
                 }

@@ -24,7 +24,7 @@ use crate::{Reason, View};
 use core::cmp::Ordering;
 use pgherd_types::{
     Candidacy, FailoverKey, Instant, Lsn, MemberName, PeerReport, PeerResponse, PeerStatus,
-    RunningServer, SyncName, Timeline,
+    RunningServer, Silence, SyncName, Timeline,
 };
 
 /// The inputs to the order of precedence.
@@ -80,7 +80,7 @@ fn leader_before_outage<'v>(
     let loss = view.leader_change.loss.as_ref()?;
     let responds = |report: &PeerReport| match &report.response {
         PeerResponse::Status(it) => matches!(it.candidacy, Candidacy::Runs | Candidacy::Barred),
-        PeerResponse::Silent(cause) => cause.cause() == PeerResponse::NO_POSITION,
+        PeerResponse::Silent(cause) => *cause == Silence::NoPosition,
         PeerResponse::Unreadable(_) => false,
     };
     let is_willing = match loss.leader == view.me.name {

@@ -23,7 +23,7 @@ use crate::{Reason, View};
 use alloc::vec::Vec;
 use pgherd_types::{
     Cluster, Instant, Lsn, MemberName, PeerReport, PeerResponse, PeerStatus, RunningServer,
-    SyncName, Timeline,
+    Silence, SyncName, Timeline,
 };
 
 /// Whether this node has moved or is unregistered while a primary may be running without the DCS.
@@ -151,9 +151,7 @@ impl Evidence<'_> {
 fn positions(reports: &[PeerReport]) -> impl Iterator<Item = (&MemberName, Lsn)> {
     reports.iter().filter_map(|report| match &report.response {
         PeerResponse::Status(status) => Some((&report.name, status.position)),
-        PeerResponse::Silent(cause) if cause.cause() == PeerResponse::NO_POSITION => {
-            Some((&report.name, Lsn(0)))
-        }
+        PeerResponse::Silent(Silence::NoPosition) => Some((&report.name, Lsn(0))),
         PeerResponse::Silent(_) | PeerResponse::Unreadable(_) => None,
     })
 }

@@ -46,7 +46,7 @@ pub fn with_member_key_fallback<'r>(
         (PeerResponse::Unreadable(_), Some(member)) => {
             // The age of the key is unknown, so it does not count as a vote.
             let response = status_from_member_key(member, Instant::default())
-                .map_or_else(PeerResponse::Silent, PeerResponse::Status);
+                .map_or_else(|it| PeerResponse::Silent(it.into()), PeerResponse::Status);
             PeerReport {
                 name: report.name.clone(),
                 response,

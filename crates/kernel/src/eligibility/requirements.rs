@@ -8,7 +8,7 @@ use alloc::{borrow::ToOwned, string::String, vec::Vec};
 use core::fmt;
 use pgherd_types::{
     Candidacy, Cluster, Error, FailoverKey, MemberName, PeerReport, PeerResponse, PeerStatus,
-    Settings, SyncName,
+    Settings, Silence, SyncName,
 };
 
 /// The requirements for taking over.
@@ -154,9 +154,7 @@ impl Requirements<'_> {
         match response {
             PeerResponse::Status(status) => self.obstacle_of(name, status),
             PeerResponse::Unreadable(cause) => Some(Obstacle::Unreadable(cause.clone())),
-            PeerResponse::Silent(cause) if cause.cause() == PeerResponse::NO_POSITION => {
-                Some(Obstacle::NoPosition)
-            }
+            PeerResponse::Silent(Silence::NoPosition) => Some(Obstacle::NoPosition),
             PeerResponse::Silent(_) => Some(Obstacle::NotReachable),
         }
     }
@@ -328,7 +326,7 @@ mod tests {
             operator_override: false,
             last_resort: None,
         };
-        let stopped = PeerResponse::Silent(PeerResponse::NO_POSITION.into());
+        let stopped = PeerResponse::Silent(Silence::NoPosition);
         let unreachable = PeerResponse::Silent("connection refused".into());
         assert_eq!(
             requirements.obstacle(&"b".into(), &stopped),

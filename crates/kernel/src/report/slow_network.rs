@@ -91,7 +91,7 @@ fn successors(view: &View, cluster: &Cluster) -> Vec<MemberName> {
     let report = |member: &Member| PeerReport {
         name: member.name.clone(),
         response: status_from_member_key(member, Instant::default())
-            .map_or_else(PeerResponse::Silent, PeerResponse::Status),
+            .map_or_else(|it| PeerResponse::Silent(it.into()), PeerResponse::Status),
     };
     let reports: Vec<_> = cluster
         .other_members(&view.me.name)

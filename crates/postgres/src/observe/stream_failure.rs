@@ -11,6 +11,7 @@ use crate::server::control_data::has_signal_file;
 use crate::server::findings::{StreamFailure, StreamFailureState};
 use crate::sql::replication;
 use pgherd_log_once::LogOnce;
+use pgherd_sql_client::error::SqlError;
 use pgherd_types::{Error, ResultExt, RunningServer, StartTrouble, err};
 use std::fs::{self, File};
 use std::os::unix::fs::FileExt;
@@ -18,6 +19,7 @@ use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 use tokio::task::spawn_blocking;
+use tokio_postgres::error::SqlState;
 
 /// A standby does not stream for a moment when its upstream changes or its primary restarts.
 /// PostgreSQL connects again after 5 s, so pgherd reports only a longer interruption.
@@ -48,17 +50,20 @@ const PROBLEMS: [&str; 11] = [
     "terminating walreceiver due to timeout",
     "terminating walreceiver process",
 ];
-/// Fragments of the errors while the upstream stops, is down, starts, or creates its slots.
-const RESTART_SYMPTOMS: [&str; 8] = [
+/// Fragments of what a WAL receiver logs while the upstream restarts or creates its slots.
+const RESTART_MESSAGES: [&str; 7] = [
     "Connection refused",
     "Connection reset",
     "server closed the connection",
     "closed unexpectedly",
     "the database system is",
-    "57P03",
     "due to administrator command",
     "replication slot \"",
 ];
+const PASSWORD_HINT: &str =
+    "the password of the role must match postgresql.authentication.replication";
+const HBA_HINT: &str =
+    "pg_hba.conf on the upstream must allow replication connections from this host";
 /// The subject of the condition about the password file.
 pub(super) const PASSWORD_FILE: &str = "replication password";
 /// A part of the message that a WAL receiver logs when it begins to stream.
@@ -112,19 +117,24 @@ pub(crate) async fn explain(
     if logged.is_none() && since.elapsed() >= UPSTREAM_PROBE_DELAY {
         try_to_connect(server, host.clone(), port);
     }
-    let Some(cause) = logged.or_else(|| {
-        server
-            .findings
-            .stream_failure
-            .with(|state| state.refused.clone())
-    }) else {
-        return;
+    let refused = server.findings.stream_failure.with(|it| it.refused.clone());
+    let (cause, is_like_restart) = match (&logged, refused) {
+        (Some(line), _) => (
+            Error::from(line).with_hints(help(line)),
+            may_be_restart(line),
+        ),
+        (None, Some(error)) => {
+            let is_down = error.is_cannot_connect_now()
+                || matches!(error, SqlError::Unreachable(ref of_driver) if may_be_restart(&of_driver.cause()));
+            let hint = help_for_probe(&error);
+            (Error::from(error).with_hints(hint), is_down)
+        }
+        (None, None) => return,
     };
-    if since.elapsed() < RESTART_GRACE && may_be_restart(&cause) {
+    if since.elapsed() < RESTART_GRACE && is_like_restart {
         return;
     }
-    running.wal_removed = is_about_removed_wal(&cause);
-    let cause = Error::from(&cause).with_hints(help(&cause));
+    running.wal_removed = logged.as_deref().is_some_and(is_about_removed_wal);
     if problem.is_new(&cause) {
         log::error!("this standby receives no WAL from {host}:{port}: {cause}");
     }
@@ -188,10 +198,7 @@ fn try_to_connect(server: &Arc<Postgres>, host: String, port: u16) {
         .with(|state| state.tried_at = Some(Instant::now()));
     let server = server.clone();
     tokio::spawn(async move {
-        let refused = replication::reach(&server, &host, port)
-            .await
-            .err()
-            .map(|e| e.to_string());
+        let refused = replication::reach(&server, &host, port).await.err();
         server
             .findings
             .stream_failure
@@ -200,24 +207,29 @@ fn try_to_connect(server: &Arc<Postgres>, host: String, port: u16) {
 }
 
 fn may_be_restart(cause: &str) -> bool {
-    RESTART_SYMPTOMS.iter().any(|it| cause.contains(it))
+    RESTART_MESSAGES.iter().any(|it| cause.contains(it))
 }
 
 fn is_about_removed_wal(cause: &str) -> bool {
     cause.contains("has already been removed")
 }
 
+fn help_for_probe(error: &SqlError) -> Option<&'static str> {
+    match error {
+        _ if error.has_code(&SqlState::INVALID_PASSWORD) => Some(PASSWORD_HINT),
+        _ if error.has_code(&SqlState::INVALID_AUTHORIZATION_SPECIFICATION) => Some(HBA_HINT),
+        SqlError::Unreachable(of_driver) => help(&of_driver.cause()),
+        _ => None,
+    }
+}
+
 fn help(cause: &str) -> Option<&'static str> {
     let contains_any = |parts: &[&str]| parts.iter().any(|part| cause.contains(part));
     Some(
-        if contains_any(&[
-            "no password supplied",
-            "password authentication failed",
-            "28P01",
-        ]) {
-            "the password of the role must match postgresql.authentication.replication"
-        } else if contains_any(&["pg_hba.conf", "28000"]) {
-            "pg_hba.conf on the upstream must allow replication connections from this host"
+        if contains_any(&["no password supplied", "password authentication failed"]) {
+            PASSWORD_HINT
+        } else if contains_any(&["pg_hba.conf"]) {
+            HBA_HINT
         } else if contains_any(&[
             "certificate",
             "does not support SSL",

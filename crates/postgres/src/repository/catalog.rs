@@ -272,11 +272,11 @@ impl Repository<'_> {
         let is_garbled = ["[FormatError]", "[CryptoError]"]
             .iter()
             .any(|it| status.message.starts_with(it));
-        let hint = match is_garbled {
-            true => {
-                "the passphrase may be missing or wrong; check repo1-cipher-type and repo1-cipher-pass"
-            }
-            false => "check the section backup, and access to the storage",
+        let suspect = "the passphrase may be missing or wrong";
+        let hint = match self.options.passphrase_variable {
+            _ if !is_garbled => "check the section backup, and access to the storage".to_owned(),
+            Some(variable) => format!("{suspect}; export {variable}, and use sudo -E"),
+            None => format!("{suspect}; check repo1-cipher-type and repo1-cipher-pass"),
         };
         let cause = status.message.lines().next().unwrap_or_default();
         bail!(

@@ -14,6 +14,7 @@ pub(super) fn with_repository(test: impl FnOnce(&Postgres, &Repository<'_>)) {
         location: Location::Directory(home.path().join("repository")),
         stanza: "s".to_owned(),
         options: Default::default(),
+        passphrase_variable: None,
     };
     let control = OperationControl::new(None);
     let repository = Repository {

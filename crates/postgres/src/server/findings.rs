@@ -4,6 +4,7 @@
 use crate::server::known_drift::KnownDrift;
 use crate::server::known_wal_end::KnownWalEnd;
 use pgherd_postmaster::Postmaster;
+use pgherd_sql_client::error::SqlError;
 use pgherd_types::{Lsn, Timeline};
 use std::path::PathBuf;
 use std::sync::atomic::AtomicBool;
@@ -46,7 +47,7 @@ pub(crate) struct StreamFailureState {
     pub upstream: Option<(String, u16)>,
     /// When pgherd itself last tried to connect to the upstream, and the error.
     pub tried_at: Option<Instant>,
-    pub refused: Option<String>,
+    pub refused: Option<SqlError>,
 }
 
 impl StreamFailure {

@@ -92,6 +92,8 @@ pub struct RepositoryOptions {
     pub stanza: String,
     /// Further options of pgBackRest, which may be secrets. They are only ever written to a file.
     pub options: BTreeMap<String, String>,
+    /// The environment variable from which a command has taken the passphrase, for hints.
+    pub passphrase_variable: Option<&'static str>,
 }
 
 impl fmt::Debug for RepositoryOptions {
@@ -326,6 +328,7 @@ mod tests {
             location: Location::parse("s3://bucket/a").unwrap(),
             stanza: "demo".to_owned(),
             options: [("repo1-s3-key-secret".to_owned(), "hidden".to_owned())].into(),
+            passphrase_variable: None,
         };
         let work = Path::new("/state dir/100%");
         assert!(

@@ -2,6 +2,7 @@
 
 use crate::testing::*;
 use crate::{Action, decide, registry};
+use pgherd_types::Silence;
 use pgherd_types::*;
 
 const ELECTED: &str = "Acquiring";
@@ -47,7 +48,7 @@ fn outcome(case: Case, b: PeerResponse, c: PeerResponse) -> &'static str {
 }
 
 fn stopped() -> PeerResponse {
-    PeerResponse::Silent(PeerResponse::NO_POSITION.into())
+    PeerResponse::Silent(Silence::NoPosition)
 }
 
 fn acknowledging() -> PeerResponse {
