@@ -111,11 +111,11 @@ fn after_a_switchover_the_new_primary_serves_while_the_old_one_still_archives() 
 /// risks split-brain.
 #[test]
 fn a_manual_restart_that_completes_after_a_switchover_causes_no_split_brain() {
-    // The agent runs pg_waldump before it starts a former primary. Blocking it lets pg_ctl win.
+    // The agent runs pg_controldata before it starts a former primary. Blocking it lets pg_ctl win.
     let slow = |node: &Node| {
-        let hold = node_file(node, "hold_waldump").display().to_string();
+        let hold = node_file(node, "hold_controldata").display().to_string();
         let script = format!("while test -e {hold}; do sleep 0.05; done; exec \"$real\" \"$@\"");
-        replace_program_of(node, "pg_waldump", &script);
+        replace_program_of(node, "pg_controldata", &script);
     };
     let mut cluster = archiving_cluster(options_with(60, 20, 5), slow);
     let old = cluster.await_primary();
@@ -125,7 +125,7 @@ fn a_manual_restart_that_completes_after_a_switchover_causes_no_split_brain() {
     let (code, text) = switch_over(&cluster, new, &json!({"leader": cluster.nodes[old].name}));
     assert_eq!(code, 200, "{text}");
     assert_only_archives(&cluster.nodes[old]);
-    hold(&cluster.nodes[old], "hold_waldump");
+    hold(&cluster.nodes[old], "hold_controldata");
     let mut restart = pg_ctl_command(&cluster.nodes[old], "restart")
         .stdout(Stdio::piped())
         .spawn()
@@ -145,7 +145,7 @@ fn a_manual_restart_that_completes_after_a_switchover_causes_no_split_brain() {
 
     release(&cluster.nodes[old], "hold");
     restart.wait().expect("wait for pg_ctl");
-    release(&cluster.nodes[old], "hold_waldump");
+    release(&cluster.nodes[old], "hold_controldata");
     cluster.await_acks(&writer, 20);
     assert_eq!(cluster.await_complete(), new);
     let log =

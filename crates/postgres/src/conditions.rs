@@ -106,7 +106,7 @@ conditions! {
     WAL_END_UNKNOWN {
         id: "wal_end_unknown",
         severity: Warning,
-        remedy: "check that pg_waldump is installed; if the WAL is damaged, run pgherd reinit",
+        remedy: "check that pg_wal is readable; if the WAL is damaged, run pgherd reinit",
         delay_s: 10,
     }
     /// The archive lacks the history files of skipped timeline IDs, so a restore of an older backup

@@ -1,19 +1,17 @@
 //! Finds the end of the WAL on disk: the first position after its last complete record, as recovery
 //! would find it.
 //!
-//! `pg_waldump` checks each record, which takes seconds for a few gigabytes. It is therefore
-//! started close to the end. PostgreSQL flushes a segment before it writes to the next one, so
+//! Checking each record takes seconds for a few gigabytes, so the search begins close to the
+//! end. PostgreSQL flushes a segment before it writes to the next one, so
 //! after a crash only the last segment can be incomplete.
 
 use crate::data_dir::contents::observe_data_directory;
 use crate::data_dir::timeline_files;
-use crate::data_dir::wal_dump::WalDump;
 use crate::data_dir::wal_files::WalFiles;
-use crate::data_dir::wal_reader::{WalReader, record_end};
-use crate::server::files;
-use crate::server::programs::ProgramOutput;
+use crate::data_dir::wal_reader::WalReader;
 use crate::settings::options::PostgresOptions;
-use pgherd_types::{ControlData, DataDirectory, Error, Lsn, Result, Timeline, bail, err};
+use pgherd_types::{ControlData, DataDirectory, Lsn, Result, ResultExt, Timeline, bail, err};
+use std::path::PathBuf;
 
 /// The end of the WAL of a stopped primary, or the reason why it cannot be determined.
 pub fn wal_end(options: &PostgresOptions, control: &ControlData) -> Result<Lsn> {
@@ -23,7 +21,9 @@ pub fn wal_end(options: &PostgresOptions, control: &ControlData) -> Result<Lsn> 
     {
         bail!("the promotion to timeline {newest} did not complete");
     }
-    LastRecords::new(WalDump::new(options, timeline)?, begin(options, control)?)?.end()
+    let begin = begin(options, control)?;
+    last_record_end(&WalFiles::of(options)?, timeline, begin)?
+        .ok_or_else(|| err!("pg_wal has no valid record at {begin} on timeline {timeline}"))
 }
 
 /// The highest position that a stopped primary whose WAL ends at `end` can have flushed. PostgreSQL
@@ -52,21 +52,8 @@ pub(crate) fn standby_wal_end(
     let files = WalFiles::of(options)?;
     let (timeline, begin) =
         received_later(options, &files, timeline, replayed)?.unwrap_or((timeline, replayed));
-    let has_wal = files
-        .last_written(timeline, files.number_at(begin))?
-        .is_some();
-    if !has_wal {
-        return Ok((timeline, begin));
-    }
-    let dump = WalDump {
-        options,
-        timeline,
-        files,
-    };
-    match LastRecords::new(dump, begin)?.end() {
-        Err(cause) if cause.cause().contains(NO_RECORD_AFTER) => Ok((timeline, begin)),
-        end => Ok((timeline, end?)),
-    }
+    let end = last_record_end(&files, timeline, begin)?;
+    Ok((timeline, end.unwrap_or(begin)))
 }
 
 /// The end of the WAL of a standby whose replayed position is unknown.
@@ -107,52 +94,22 @@ fn received_later(
     Ok(None)
 }
 
-/// A part of the message of `pg_waldump` if there is no record after the position at which it
-/// begins.
-const NO_RECORD_AFTER: &str = "could not find a valid record after";
-
-/// The last records of a timeline.
-struct LastRecords<'o> {
-    dump: WalDump<'o>,
-    from: Lsn,
-    to: Lsn,
-}
-
-impl<'o> LastRecords<'o> {
-    /// `begin` must be the start of a record, or the end of the WAL.
-    fn new(dump: WalDump<'o>, begin: Lsn) -> Result<Self> {
-        let (files, timeline) = (&dump.files, dump.timeline);
-        let first = files.number_at(begin);
-        let last = files.last_written(timeline, first)?.unwrap_or(first);
-        let from = files
-            .begin_of(files.record_begins_before(timeline, last, first))
-            .max(begin);
-        // The next file has no WAL yet. If the last record ends with its segment, `pg_waldump`
-        // reports that record only if it can read the next file.
-        let next_exists = files::exists(&files.path(timeline, last + 1))?;
-        let to = files.begin_of(if next_exists { last + 2 } else { last + 1 });
-        Ok(Self { dump, from, to })
-    }
-
-    fn end(&self) -> Result<Lsn> {
-        // PostgreSQL 12 does not have `--quiet`. With `--stats` the output is short, too.
-        let summary = self.dump.run(self.from, self.to, &["--stats"])?;
-        let last = match last_record_before_error(&summary.stderr) {
-            Some(lsn) => lsn,
-            // If the last record continues in a missing file, `pg_waldump` reports no error. Then
-            // all records are listed.
-            None if summary.success => listed(&self.dump.run(self.from, self.to, &[])?)?.start,
-            None => return Err(unreadable(&summary)),
-        };
-        let record = listed(&self.dump.run(last, self.to, &["-n", "1"])?)?;
-        if record.start != last {
-            bail!(
-                "pg_waldump returned a record at {} instead of the one at {last}",
-                record.start
-            );
-        }
-        Ok(record.end(self.dump.files.segment))
-    }
+/// The end of the last complete record of a timeline; `None` if none starts at `begin` or later.
+fn last_record_end(files: &WalFiles, timeline: Timeline, begin: Lsn) -> Result<Option<Lsn>> {
+    let first = files.number_at(begin);
+    let Some(last) = files.last_written(timeline, first)? else {
+        return Ok(None);
+    };
+    let from = begin.max(files.begin_of(files.record_begins_before(timeline, last, first)));
+    // A later file may have valid pages of an abandoned timeline.
+    let mut reader = WalReader::new(files.segment, |number| match number <= last {
+        true => files.path(timeline, number),
+        false => PathBuf::new(),
+    });
+    reader.seek_page(from);
+    let record = reader.by_ref().last().filter(|it| it.start >= from);
+    reader.finish().context("could not read pg_wal")?;
+    Ok(record.map(|it| it.end))
 }
 
 /// The position at which reading begins: the last checkpoint, or the start of a newer timeline
@@ -167,113 +124,4 @@ fn begin(options: &PostgresOptions, control: &ControlData) -> Result<Lsn> {
         .last()
         .map(|parent| parent.switch_lsn)
         .ok_or_else(|| err!("timeline {timeline} has no history file"))
-}
-
-fn listed(output: &ProgramOutput) -> Result<Record> {
-    last_listed(&output.stdout).ok_or_else(|| unreadable(output))
-}
-
-fn unreadable(output: &ProgramOutput) -> Error {
-    let message = output.stderr.trim();
-    err!(
-        "pg_waldump found no record: {}",
-        if message.is_empty() {
-            "no error message"
-        } else {
-            message
-        }
-    )
-}
-
-/// The last good record, from an error such as
-/// `pg_waldump: error: error in WAL record at 0/15D6F28: invalid record length at …`.
-fn last_record_before_error(stderr: &str) -> Option<Lsn> {
-    let (_, rest) = stderr.split_once("error in WAL record at ")?;
-    rest.split([':', ' ']).next()?.parse().ok()
-}
-
-/// A record in the output of `pg_waldump`.
-#[derive(Debug, PartialEq, Eq)]
-struct Record {
-    start: Lsn,
-    total_bytes: u64,
-    /// It is a segment switch.
-    switches: bool,
-}
-
-/// The last record in the output.
-fn last_listed(stdout: &str) -> Option<Record> {
-    let line = stdout.lines().rev().find(|l| l.contains(", lsn: "))?;
-    let start = line
-        .split_once(", lsn: ")?
-        .1
-        .split(',')
-        .next()?
-        .parse()
-        .ok()?;
-    let lengths = line.split_once("len (rec/tot):")?.1.split(',').next()?;
-    let total_bytes = lengths.rsplit('/').next()?.trim().parse().ok()?;
-    let switches = line.starts_with("rmgr: XLOG ") && line.contains("desc: SWITCH");
-    Some(Record {
-        start,
-        total_bytes,
-        switches,
-    })
-}
-
-impl Record {
-    /// The position after the record. After a segment switch the rest of the segment is unused.
-    fn end(&self, segment: u64) -> Lsn {
-        let end = record_end(self.start, self.total_bytes, segment);
-        if self.switches {
-            Lsn(end.0.next_multiple_of(segment))
-        } else {
-            end
-        }
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    const LINE: &str = "rmgr: XLOG        len (rec/tot):    114/   114, tx:          0, lsn: 0/01000028, prev 0/00000000, desc: CHECKPOINT_SHUTDOWN";
-    const SEGMENT: u64 = 16 << 20;
-
-    #[test]
-    fn both_outputs_are_parsed() {
-        let stderr = "pg_waldump: error: error in WAL record at 0/1000028: invalid record length at 0/10000A0: wanted 24, got 0\n";
-        assert_eq!(last_record_before_error(stderr), Some(Lsn(0x100_0028)));
-        assert_eq!(
-            last_record_before_error("pg_waldump: error: could not find file"),
-            None
-        );
-        let record = last_listed(LINE).unwrap();
-        assert_eq!(
-            record,
-            Record {
-                start: Lsn(0x100_0028),
-                total_bytes: 114,
-                switches: false
-            }
-        );
-        assert_eq!(record.end(SEGMENT), Lsn(0x100_00A0));
-    }
-
-    #[test]
-    fn the_record_end_includes_page_headers() {
-        let record = |start, total_bytes| Record {
-            start: Lsn(start),
-            total_bytes,
-            switches: false,
-        };
-        assert_eq!(record(8192 - 24, 24).end(SEGMENT), Lsn(8192));
-        assert_eq!(record(8192 - 24, 32).end(SEGMENT), Lsn(8192 + 24 + 8));
-        assert_eq!(record(SEGMENT - 8, 16).end(SEGMENT), Lsn(SEGMENT + 40 + 8));
-        let switch = Record {
-            switches: true,
-            ..record(100 * 8, 24)
-        };
-        assert_eq!(switch.end(SEGMENT), Lsn(SEGMENT));
-    }
 }

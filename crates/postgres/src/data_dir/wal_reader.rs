@@ -7,6 +7,7 @@ use crate::data_dir::wal_files::{FIRST_PAGE_HEADER, PAGE, PAGE_HEADER, WalFiles,
 use crc32c::crc32c_append;
 use pgherd_types::{Lsn, Timeline};
 use std::fs::File;
+use std::io::{self, ErrorKind};
 use std::os::unix::fs::FileExt;
 use std::path::{Path, PathBuf};
 
@@ -77,6 +78,7 @@ pub(crate) struct WalReader<'a> {
     previous: Option<u64>,
     incomplete: Option<IncompleteRecord>,
     head: Vec<u8>,
+    io_error: Option<io::Error>,
 }
 
 impl<'a> WalReader<'a> {
@@ -91,6 +93,7 @@ impl<'a> WalReader<'a> {
             previous: None,
             incomplete: None,
             head: Vec::with_capacity(HEAD_BYTES),
+            io_error: None,
         }
     }
 
@@ -175,18 +178,33 @@ impl<'a> WalReader<'a> {
         self.load(page_of(position.0)).is_some()
     }
 
+    /// Fails if a file was unreadable, so that the WAL may continue.
+    pub fn finish(self) -> io::Result<()> {
+        self.io_error.map_or(Ok(()), Err)
+    }
+
+    fn read_page(&mut self, page: u64) -> io::Result<()> {
+        let number = page / self.segment;
+        let (_, file) = match self.file.take().filter(|(open, _)| *open == number) {
+            Some(open) => self.file.insert(open),
+            None => self
+                .file
+                .insert((number, File::open((self.locate)(number))?)),
+        };
+        file.read_exact_at(&mut self.page, page % self.segment)
+    }
+
     fn load(&mut self, page: u64) -> Option<PageHeader> {
         if let Some((_, header)) = self.loaded.filter(|(loaded, _)| *loaded == page) {
             return Some(header);
         }
         self.loaded = None;
-        let number = page / self.segment;
-        if self.file.as_ref().is_none_or(|(open, _)| *open != number) {
-            self.file = Some((number, File::open((self.locate)(number)).ok()?));
+        if let Err(error) = self.read_page(page) {
+            if !matches!(error.kind(), ErrorKind::NotFound | ErrorKind::UnexpectedEof) {
+                self.io_error = Some(error);
+            }
+            return None;
         }
-        let (_, file) = self.file.as_ref()?;
-        file.read_exact_at(&mut self.page, page % self.segment)
-            .ok()?;
         let magic = u16::from_ne_bytes(field(&self.page, 0));
         if magic == 0 || u64::from_ne_bytes(field(&self.page, 8)) != page {
             return None;
@@ -323,5 +341,23 @@ fn page_header_bytes(page: u64, segment: u64) -> u64 {
         FIRST_PAGE_HEADER
     } else {
         PAGE_HEADER
+    }
+}
+
+#[test]
+fn the_record_end_includes_page_headers() {
+    let segment = 16 << 20;
+    let end = |start, total_bytes| record_end(Lsn(start), total_bytes, segment).0;
+    assert_eq!(end(8192 - 24, 24), 8192);
+    assert_eq!(end(8192 - 24, 32), 8192 + 24 + 8);
+    assert_eq!(end(segment - 8, 16), segment + 40 + 8);
+}
+
+#[test]
+fn an_unreadable_segment_is_an_error_but_a_missing_one_is_the_end() {
+    for (path, is_error) in [("/", true), ("", false)] {
+        let mut reader = WalReader::new(16 << 20, |_| path.into());
+        assert_eq!(reader.next(), None);
+        assert_eq!(reader.finish().is_err(), is_error);
     }
 }

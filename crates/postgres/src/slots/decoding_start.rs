@@ -7,7 +7,7 @@
 
 use super::snapshots;
 use crate::data_dir::timeline_files;
-use crate::data_dir::wal_dump::WalDump;
+use crate::data_dir::wal_dump::standby_records;
 use crate::server::Postgres;
 use crate::sql::slot_queries::SlotCopy;
 use pgherd_types::{HistoryRow, Lsn, Result, Timeline, Xid};
@@ -74,7 +74,7 @@ fn running_transactions(server: &Postgres, from: Lsn, to: Lsn) -> Result<Vec<Run
     let mut records = Vec::new();
     for (timeline, from, to) in parts(&timeline_files::history(data_dir, newest), newest, from, to)
     {
-        let output = WalDump::new(&server.options, timeline)?.run(from, to, &["--rmgr=Standby"])?;
+        let output = standby_records(&server.options, timeline, from, to)?;
         if !output.success && output.stdout.is_empty() {
             return Err(output.quote().into());
         }

@@ -668,7 +668,7 @@ async fn the_wal_end_is_where_crash_recovery_ends() {
     let aside = dir.path().join("wal-aside");
     std::fs::rename(&wal, &aside).unwrap();
     let cause = wal_end(a.server.options(), &control).unwrap_err();
-    assert!(cause.to_string().contains("pg_waldump"), "{cause}");
+    assert!(cause.to_string().contains("no valid record"), "{cause}");
     std::fs::rename(&aside, &wal).unwrap();
     end_is_found_by_recovery(&a).await;
     // The last record switched to a segment that does not exist yet.
