@@ -5,12 +5,12 @@
 //! allowlist may otherwise exclude the members on purpose.
 
 use crate::conditions::host::PEER_ACCESS_DENIED;
-use crate::peer_client::resolver::Resolution;
 use crate::peer_client::{PeerClient, SharedPeers, failure};
 use crate::peer_prober::route;
 use arc_swap::ArcSwap;
 use awc::http::{Method, StatusCode};
 use futures_util::future::join_all;
+use pgherd_http_client::resolver::Resolution;
 use pgherd_types::{Error, Instant, MemberName, NodeStatus, PeerResponse, err};
 use std::collections::BTreeMap;
 use std::sync::Arc;

@@ -3,16 +3,15 @@
 
 pub(crate) mod connect;
 pub(crate) mod failure;
-pub(crate) mod resolver;
 
 use crate::conditions::host::HOST_NAME_UNRESOLVED;
 use actix_tls::connect::{ConnectError, ConnectInfo, Connection};
 use arc_swap::ArcSwap;
 use awc::http::header::HeaderValue;
 use awc::http::{Method, Uri};
+use pgherd_http_client::resolver::{Resolution, Resolver};
 use pgherd_tls::{ClientConfig, MemberTls};
 use pgherd_types::{Cluster, MEMBER_HEADER, MemberName, Result, addressee, err, log_warning};
-use resolver::{Resolution, Resolver};
 use std::cell::RefCell;
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;

@@ -4,13 +4,13 @@
 mod early;
 mod failsafe;
 
-use crate::peer_client::resolver::Resolution;
 use crate::peer_client::{PeerClient, SharedPeers, failure};
 use actix::fut::wrap_future;
 use actix::prelude::*;
 use awc::http::{Method, StatusCode};
 use futures_util::future::join_all;
 use pgherd_api::status::Status;
+use pgherd_http_client::resolver::Resolution;
 use pgherd_messages::coordinator::{EarlyResponse, FailsafeAcksReceived, PeersProbed};
 use pgherd_messages::node::STAND_IN_HEADER;
 use pgherd_messages::peer_prober::{ProbePeers, ProberCommand};

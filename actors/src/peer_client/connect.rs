@@ -1,7 +1,7 @@
 //! Opens TCP connections to members, and separates this node's own errors from those that the
 //! member or the network has caused.
 
-use super::resolver::Resolver;
+use pgherd_http_client::resolver::Resolver;
 use std::fmt;
 use std::io::{Error, ErrorKind, Result};
 use tokio::net::TcpStream;

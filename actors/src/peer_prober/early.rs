@@ -9,13 +9,13 @@
 
 use super::{PeerProber, route};
 use crate::peer_client::connect::connect;
-use crate::peer_client::resolver::Resolution;
 use crate::peer_client::{PeerClient, failure};
 use actix::fut::wrap_future;
 use actix::prelude::*;
 use awc::http::{Method, StatusCode};
 use futures_util::future::{Either, join_all, select};
 use pgherd_api::early::{ReachRequest, ReachResponse, VoteRequest, VoteResponse};
+use pgherd_http_client::resolver::Resolution;
 use pgherd_log_once::LogOnce;
 use pgherd_messages::coordinator::EarlyResponse;
 use pgherd_messages::node::STAND_IN_HEADER;
@@ -280,7 +280,8 @@ fn read_fencing_vote(payload: &Value, voter: &MemberName) -> Result<FencingVote>
 mod tests {
     use super::super::response_tests::{Behaviour, http, member};
     use super::*;
-    use crate::peer_client::{Peers, resolver::Resolver};
+    use crate::peer_client::Peers;
+    use pgherd_http_client::resolver::Resolver;
     use pgherd_testkit::ports::lasting_port;
     use pgherd_types::{Lsn, Revision, Timeline};
     use std::sync::atomic::{AtomicBool, Ordering};

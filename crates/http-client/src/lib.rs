@@ -1,5 +1,7 @@
 //! Builds every HTTP client: for the DCS, the members' REST APIs and webhooks.
 
+pub mod resolver;
+
 use actix_rt::net::TcpStream;
 use actix_service::Service;
 use actix_tls::connect::{ConnectError, ConnectInfo, Connection};

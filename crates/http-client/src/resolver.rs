@@ -50,7 +50,7 @@ impl Default for Resolver {
 }
 
 impl Resolver {
-    pub(crate) fn with(lookup: Lookup) -> Self {
+    pub fn with(lookup: Lookup) -> Self {
         let hosts = Mutex::default();
         Self { lookup, hosts }
     }
