@@ -4,7 +4,11 @@
 use pgherd_http_client::resolver::Resolver;
 use std::fmt;
 use std::io::{Error, ErrorKind, Result};
+use std::time::Duration;
 use tokio::net::TcpStream;
+
+/// The last known addresses are used if a lookup takes longer. A probe has 500 ms in total.
+const LOOKUP_GRACE: Duration = Duration::from_millis(100);
 
 /// No connection attempt has left this node, so nothing is known about the member.
 #[derive(Debug)]
@@ -29,7 +33,7 @@ pub async fn connect(resolver: &Resolver, host: &str, port: u16) -> Result<TcpSt
     let local = |cause| Error::other(LocalError(cause));
     let (mut remote_error, mut local_cause) = (None, String::new());
     for address in resolver
-        .addresses(host)
+        .addresses(host, LOOKUP_GRACE)
         .await
         .map_err(|it| local(it.cause()))?
     {

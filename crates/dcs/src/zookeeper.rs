@@ -24,7 +24,7 @@ mod lease;
 mod nodes;
 mod options;
 mod reading;
-mod resolver;
+
 mod sasl;
 mod session_file;
 mod tree;

@@ -1,5 +1,5 @@
-//! Resolves the host names of members, and remembers their addresses. A name that stops resolving
-//! says nothing about the member, so the last known addresses are used until it resolves again.
+//! Resolves the host names of servers, and remembers their addresses. A name that stops resolving
+//! says nothing about the server, so the last known addresses are used until it resolves again.
 
 use pgherd_types::{Instant, Result, bail};
 use std::collections::BTreeMap;
@@ -9,8 +9,6 @@ use std::sync::{Mutex, PoisonError};
 use std::time::Duration;
 use tokio::sync::watch;
 
-/// The last known addresses are used if a lookup takes longer. A probe has 500 ms in total.
-const LOOKUP_GRACE: Duration = Duration::from_millis(100);
 /// Addresses of this age are still considered current while the next lookup runs.
 const CURRENT_FOR: Duration = Duration::from_secs(5);
 /// How often the name of a member is resolved while no connection to it is opened.
@@ -62,8 +60,8 @@ impl Resolver {
         }
     }
 
-    /// Waits without a limit only if no address is known. The caller sets the timeout.
-    pub async fn addresses(&self, host: &str) -> Result<Vec<IpAddr>> {
+    /// Waits at most `grace` if an address is known. Otherwise the caller must set a timeout.
+    pub async fn addresses(&self, host: &str, grace: Duration) -> Result<Vec<IpAddr>> {
         if let Some(address) = literal(host) {
             return Ok(vec![address]);
         }
@@ -71,7 +69,7 @@ impl Resolver {
         let is_known = !entry.borrow().addresses.is_empty();
         let finished = async { drop(entry.wait_for(|it| !it.is_running).await) };
         if is_known {
-            let _ = tokio::time::timeout(LOOKUP_GRACE, finished).await;
+            let _ = tokio::time::timeout(grace, finished).await;
         } else {
             finished.await;
         }
@@ -165,12 +163,21 @@ mod tests {
         });
         let known = Ok(vec![IpAddr::from(Ipv4Addr::LOCALHOST)]);
         let unknown = Err("could not resolve pg1: no such host".into());
-        assert_eq!(resolver.addresses("pg1").await, unknown);
+        assert_eq!(
+            resolver.addresses("pg1", Duration::from_millis(100)).await,
+            unknown
+        );
         assert_eq!(resolver.resolution("pg1"), Resolution::Unknown);
-        assert_eq!(resolver.addresses("pg1").await, known);
+        assert_eq!(
+            resolver.addresses("pg1", Duration::from_millis(100)).await,
+            known
+        );
         assert_eq!(resolver.resolution("pg1"), Resolution::Current);
         for _ in 0..4 {
-            assert_eq!(resolver.addresses("pg1").await, known);
+            assert_eq!(
+                resolver.addresses("pg1", Duration::from_millis(100)).await,
+                known
+            );
             assert_eq!(resolver.resolution("pg1"), Resolution::Remembered);
         }
         assert!(LOOKUPS.load(Ordering::SeqCst) <= 4, "one lookup at a time");

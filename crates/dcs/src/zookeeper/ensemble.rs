@@ -6,9 +6,9 @@
 use super::connection::Connection;
 use super::failure::{self, Failure};
 use super::options::{SharedServer, ZooKeeperServer};
-use super::resolver::Resolver;
 use super::wire::{Operation, Outcome, Request, Response, SessionKey};
 use pgherd_clock::{boottime, left_until};
+use pgherd_http_client::resolver::Resolver;
 use pgherd_types::{DcsError, Error, HostPort, Instant};
 use std::cell::{Cell, RefCell};
 use std::collections::BTreeMap;
@@ -22,6 +22,8 @@ const TIMEOUT_MIN: Duration = Duration::from_millis(500);
 const TIMEOUT_MAX: Duration = Duration::from_secs(4);
 /// The TCP handshake does not depend on the load of the ensemble.
 const TCP_TIMEOUT_MAX: Duration = Duration::from_secs(1);
+/// Every renewal opens a connection, and must not fail because DNS is slow.
+const LOOKUP_GRACE: Duration = Duration::from_millis(50);
 /// Requested for a session that is not a lease. Servers usually grant their maximum instead.
 pub(super) const AUXILIARY_TIMEOUT_MS: u32 = 3_600_000;
 
@@ -225,12 +227,18 @@ impl Ensemble {
     /// A name may stand for several servers, so each round begins with another of its addresses.
     async fn dial(&self, to: &HostPort, round: usize, deadline: Instant) -> io::Result<TcpStream> {
         let timeout = self.timeout.get().min(left_until(deadline));
-        let addresses = self.resolver.resolve(to, timeout).await?;
+        let lookup = self.resolver.addresses(&to.host, LOOKUP_GRACE.min(timeout));
+        let timed_out = |_| io::Error::new(io::ErrorKind::TimedOut, "the DNS lookup timed out");
+        let found = tokio::time::timeout(timeout, lookup)
+            .await
+            .map_err(timed_out)?;
+        let mut addresses = found.map_err(io::Error::other)?;
+        addresses.sort_unstable();
         let limit = (self.timeout.get() / 2).min(TCP_TIMEOUT_MAX);
         let mut result = Err(io::Error::other("the host name has no address"));
         for at in 0..addresses.len() {
             let address = addresses[(round + at) % addresses.len()];
-            let connecting = TcpStream::connect(address);
+            let connecting = TcpStream::connect((address, to.port));
             result = self.limited(limit, deadline, connecting).await;
             if result.is_ok() {
                 break;
