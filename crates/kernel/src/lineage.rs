@@ -9,7 +9,7 @@
 //! | superseded by a restore | never | no | reinitialization |
 //! | unknown | by its position | a former primary waits | none |
 //!
-//! The functions here need only the keys. [`divergence`] compares the local WAL with the history of
+//! [`classify`] is the entry point. [`divergence`] compares the local WAL with the history of
 //! a leader, and [`timelines`] keeps the IDs unique on which all of this relies.
 
 pub mod divergence;
@@ -18,8 +18,12 @@ pub mod timelines;
 
 use crate::View;
 use crate::state::lineage::Diverged;
+use divergence::{of_running, of_stopped};
 use lost_wal::LostWal;
-use pgherd_types::{Cluster, Initialize, Lsn, MemberName, Timeline, TimelineCause};
+use pgherd_types::{
+    Cluster, ControlData, Initialize, Lsn, Member, MemberName, RunningServer, Timeline,
+    TimelineCause,
+};
 
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub enum Lineage {
@@ -35,22 +39,33 @@ pub enum Lineage {
     Unknown(&'static str),
 }
 
-/// Classifies the position that a member reports.
-pub fn of_member(
-    cluster: &Cluster,
-    name: &MemberName,
-    timeline: Option<Timeline>,
-    end: Lsn,
-) -> Lineage {
-    let lost = lost_wal::of_member(cluster, name, timeline, end);
-    superseded(cluster, timeline, end)
-        .or(lost.map(Lineage::LacksWal))
-        .unwrap_or(Lineage::Current)
+/// What is known about a data directory.
+#[derive(Copy, Clone)]
+pub enum Evidence<'a> {
+    /// The position that a member reports.
+    Reported(&'a MemberName, Option<Timeline>, Lsn),
+    /// The local data directory, for an election.
+    Local(&'a View),
+    /// The running local server, and the leader with whose history it is compared.
+    Running(&'a View, &'a RunningServer, &'a Member),
+    /// The same for a stopped server.
+    Stopped(&'a View, &'a ControlData, &'a Member),
+}
+
+pub fn classify(cluster: &Cluster, evidence: Evidence) -> Lineage {
+    match evidence {
+        Evidence::Reported(name, timeline, end) => superseded(cluster, timeline, end)
+            .or(lost_wal::of_member(cluster, name, timeline, end).map(Lineage::LacksWal))
+            .unwrap_or(Lineage::Current),
+        Evidence::Local(view) => of_local(view, cluster),
+        Evidence::Running(view, running, leader) => of_running(view, cluster, leader, running),
+        Evidence::Stopped(view, control, leader) => of_stopped(view, cluster, leader, control),
+    }
 }
 
 /// Classifies the local data directory. A loss of WAL is remembered, because the next leader
 /// overwrites the published position while the `sync` key may still list this node.
-pub fn of_local(view: &View, cluster: &Cluster) -> Lineage {
+fn of_local(view: &View, cluster: &Cluster) -> Lineage {
     if let Some(restored) = cluster
         .restored_timeline()
         .filter(|_| precedes_restore(view))

@@ -2,7 +2,7 @@
 
 use super::synchronous;
 use crate::View;
-use crate::lineage::{self, Lineage};
+use crate::lineage::{Evidence, Lineage, classify};
 use pgherd_types::{
     Cluster, FailoverKey, Instant, Lsn, MemberName, PeerStatus, Settings, SyncMode, Timeline,
 };
@@ -85,8 +85,11 @@ impl<'a> Facts<'a> {
 
     pub(super) fn lineage(&self) -> Lineage {
         match self.local {
-            Some((view, _)) => lineage::of_local(view, self.cluster),
-            None => lineage::of_member(self.cluster, self.name, self.timeline, self.position),
+            Some((view, _)) => classify(self.cluster, Evidence::Local(view)),
+            None => classify(
+                self.cluster,
+                Evidence::Reported(self.name, self.timeline, self.position),
+            ),
         }
     }
 

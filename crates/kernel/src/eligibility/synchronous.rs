@@ -1,7 +1,7 @@
 //! Whether the `sync` key admits this node to an election.
 
 use crate::View;
-use crate::lineage::{self, Lineage};
+use crate::lineage::{Evidence, Lineage, classify};
 use crate::sync::{Ballot, Bar, RaceRule, may_race};
 use alloc::vec::Vec;
 use pgherd_types::{Cluster, FailoverKey, Member, MemberName, SyncKey, SyncName, SyncSeen};
@@ -53,7 +53,10 @@ fn as_substitute(cluster: &Cluster, seen: &SyncSeen) -> Option<Ballot> {
         let position = it.position();
         !it.doc.is_eligible()
             || matches!(
-                lineage::of_member(cluster, &it.name, it.doc.timeline, position),
+                classify(
+                    cluster,
+                    Evidence::Reported(&it.name, it.doc.timeline, position)
+                ),
                 Lineage::LacksWal(_)
             )
     };

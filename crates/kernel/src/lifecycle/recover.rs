@@ -18,9 +18,8 @@
 
 use crate::leader::step_down::{Cause, step_down};
 use crate::leader::{disk, handover, slow_recovery, stale_data};
-use crate::lineage::Lineage;
-use crate::lineage::divergence::of_stopped;
 use crate::lineage::timelines::may_resume;
+use crate::lineage::{Evidence, Lineage, classify};
 use crate::replica::diverged::{diverged, half_rewound};
 use crate::replica::follow::copy_slots;
 use crate::replica::upstream;
@@ -233,11 +232,12 @@ fn start_standby(view: &View, upstream: Option<Upstream>, now: Instant) -> Verdi
 /// Without the DCS, a standby follows the last known leader. A data directory that may have
 /// diverged from that leader starts without an upstream.
 fn without_dcs(view: &View, cluster: &Cluster, control: &ControlData, now: Instant) -> Verdict {
-    let may_follow = |leader: &&Member| match of_stopped(view, cluster, leader, control) {
-        Lineage::Current | Lineage::LacksWal(_) => true,
-        Lineage::Unknown(_) => control.standby_signal,
-        Lineage::Diverged(_) | Lineage::Superseded(..) => false,
-    };
+    let may_follow =
+        |leader: &&Member| match classify(cluster, Evidence::Stopped(view, control, leader)) {
+            Lineage::Current | Lineage::LacksWal(_) => true,
+            Lineage::Unknown(_) => control.standby_signal,
+            Lineage::Diverged(_) | Lineage::Superseded(..) => false,
+        };
     let last_known = || {
         upstream::wanted(view, cluster)
             .filter(|_| cluster.leader_member().is_some_and(|it| may_follow(&it)))
@@ -278,7 +278,7 @@ fn rejoin(
             false => Reason::LeaderKeyWithoutLease { leader },
         });
     };
-    match of_stopped(view, cluster, member, control) {
+    match classify(cluster, Evidence::Stopped(view, control, member)) {
         Lineage::Diverged(found) => diverged(view, cluster, member, control, found, now),
         Lineage::Unknown(cause) if !control.standby_signal => {
             standby_cluster::former_primary(view, now)

@@ -1,7 +1,7 @@
 //! PostgreSQL or its data directory is unusable. Usually the agent can only wait and report.
 
 use crate::leader::{deadline, disk, slow_recovery};
-use crate::lineage::{Lineage, divergence::of_stopped};
+use crate::lineage::{Evidence, Lineage, classify};
 use crate::replica::diverged::stop_once_confirmed;
 use crate::replica::{lacks_wal, upstream};
 use crate::steps::{follow_leader, release_once};
@@ -52,7 +52,7 @@ fn starting_standby(
     let leader = cluster.leader_member()?;
     if let (None, Lineage::Diverged(found)) = (
         view.dcs_lost_since,
-        of_stopped(view, cluster, leader, control),
+        classify(cluster, Evidence::Stopped(view, control, leader)),
     ) {
         return Some(stop_once_confirmed(view, found, now));
     }

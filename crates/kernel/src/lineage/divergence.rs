@@ -13,7 +13,7 @@ use pgherd_types::{
 /// Checks a running standby. One that streams from the leader has not diverged, because PostgreSQL
 /// verifies that before it sends WAL. The timeline must be that of the WAL position; the control
 /// file may still show an older one.
-pub fn of_running(
+pub(super) fn of_running(
     view: &View,
     cluster: &Cluster,
     leader: &Member,
@@ -51,7 +51,7 @@ fn cluster_state_is_stale(view: &View) -> bool {
 
 /// Checks a stopped server: a former primary by the end of its WAL, a standby by its minimum
 /// recovery point.
-pub fn of_stopped(
+pub(super) fn of_stopped(
     view: &View,
     cluster: &Cluster,
     leader: &Member,

@@ -1,7 +1,7 @@
 //! PostgreSQL is running as a standby, and another member is the leader.
 
-use crate::lineage::Lineage;
-use crate::lineage::divergence::{of_running, still_suspected};
+use crate::lineage::divergence::still_suspected;
+use crate::lineage::{Evidence, Lineage, classify};
 use crate::operator::restart;
 use crate::replica::diverged::{stop_once_confirmed, suspected};
 use crate::replica::upstream::{differs, wanted_upstream};
@@ -39,7 +39,7 @@ pub fn follow(view: &View, cluster: &Cluster, running: &RunningServer, now: Inst
     // If the server rejects the agent's connections, its slots are unknown and its timeline is
     // uncertain.
     let rejects_agent = view.controllable().is_none();
-    let lineage = of_running(view, cluster, member, running);
+    let lineage = classify(cluster, Evidence::Running(view, running, member));
     match (lineage, still_suspected(view, member, running)) {
         _ if rejects_agent => {}
         (Lineage::Diverged(found), _) => return stop_once_confirmed(view, found, now),
