@@ -44,7 +44,7 @@ use std::path::Path;
 
 /// An actual or potential problem.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize)]
-pub struct Problem {
+pub struct Diagnosis {
     /// The stable name of the check, which [`Report::add`] sets.
     check: &'static str,
     pub message: String,
@@ -55,7 +55,7 @@ pub struct Problem {
     condition: String,
 }
 
-impl Problem {
+impl Diagnosis {
     /// Control characters are replaced, because the texts quote other members and servers.
     pub fn new(message: impl ToString, remedy: impl Into<String>) -> Self {
         Self {
@@ -81,7 +81,7 @@ impl Problem {
     }
 }
 
-impl fmt::Display for Problem {
+impl fmt::Display for Diagnosis {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(f, "{}\n  Remedy: {}", self.message, self.remedy)
     }
@@ -103,21 +103,21 @@ pub struct Note {
 
 #[derive(Debug, Default, Serialize)]
 pub struct Report {
-    pub problems: Vec<Problem>,
+    pub problems: Vec<Diagnosis>,
     pub skipped: Vec<Skipped>,
     pub notes: Vec<Note>,
     /// Recommendations, which do not affect the exit code.
-    pub advice: Vec<Problem>,
+    pub advice: Vec<Diagnosis>,
 }
 
 impl Report {
-    pub fn add(&mut self, check: &'static str, problems: impl IntoIterator<Item = Problem>) {
-        let named = |problem| Problem { check, ..problem };
+    pub fn add(&mut self, check: &'static str, problems: impl IntoIterator<Item = Diagnosis>) {
+        let named = |problem| Diagnosis { check, ..problem };
         self.problems.extend(problems.into_iter().map(named));
     }
 
-    fn advise(&mut self, check: &'static str, advice: impl IntoIterator<Item = Problem>) {
-        let named = |item| Problem { check, ..item };
+    fn advise(&mut self, check: &'static str, advice: impl IntoIterator<Item = Diagnosis>) {
+        let named = |item| Diagnosis { check, ..item };
         self.advice.extend(advice.into_iter().map(named));
     }
 
@@ -158,7 +158,9 @@ pub async fn diagnose(path: &Path, settings: &NodeSettings, report: &mut Report)
     report.add("security", file::check(path));
     report.add(
         "security",
-        exposures.iter().map(|text| Problem::from_hinted(text, "")),
+        exposures
+            .iter()
+            .map(|text| Diagnosis::from_hinted(text, "")),
     );
     report.add("virtual_ip", virtual_ip::check(&node));
     report.add("certificates", certificates::check(settings));

@@ -2,7 +2,7 @@
 
 use super::run::is_for_witness;
 use super::{check, fail};
-use crate::doctor::{Problem, Report, diagnose, diagnose_witness, is_running_as_witness};
+use crate::doctor::{Diagnosis, Report, diagnose, diagnose_witness, is_running_as_witness};
 use clap::{Args, ValueEnum};
 use pgherd_types::Result;
 use serde_json::json;
@@ -58,7 +58,7 @@ async fn examine(file: &Path, report: &mut Report) -> Result<()> {
     let error = validation.verdict.err();
     let errors = validation.warnings.into_iter().chain(error.clone());
     let remedy = "correct the configuration, then validate it with `pgherd check`";
-    report.add("configuration", errors.map(|it| Problem::new(it, remedy)));
+    report.add("configuration", errors.map(|it| Diagnosis::new(it, remedy)));
     match (validation.settings, witness.filter(|_| is_witness)) {
         (Some(settings), _) => diagnose(file, &settings, report).await,
         (None, Some(settings)) => diagnose_witness(file, &settings, report).await,

@@ -1,6 +1,6 @@
 //! Checks that the advertised addresses are reachable by other members.
 
-use super::{Problem, other_members};
+use super::{Diagnosis, other_members};
 use pgherd_dcs::is_loopback;
 use pgherd_node_config::address::host_port;
 use pgherd_node_config::store::Store;
@@ -12,7 +12,7 @@ use tokio::time::timeout;
 
 const LOOKUP_TIMEOUT: Duration = Duration::from_secs(5);
 
-pub async fn check(settings: &NodeSettings, cluster: Option<&Cluster>) -> Vec<Problem> {
+pub async fn check(settings: &NodeSettings, cluster: Option<&Cluster>) -> Vec<Diagnosis> {
     let addresses = [
         ("restapi.connect_address", &settings.restapi.connect_address),
         (
@@ -32,7 +32,7 @@ pub async fn check(settings: &NodeSettings, cluster: Option<&Cluster>) -> Vec<Pr
     .await
 }
 
-pub async fn check_witness(settings: &WitnessSettings) -> Vec<Problem> {
+pub async fn check_witness(settings: &WitnessSettings) -> Vec<Diagnosis> {
     let address = ("restapi.connect_address", &settings.restapi.connect_address);
     problems(&[address], has_other_machines(&settings.store)).await
 }
@@ -50,7 +50,7 @@ fn has_other_machines(store: &Store) -> bool {
 }
 
 /// If the whole cluster runs on one machine, loopback addresses are correct.
-async fn problems(addresses: &[(&str, &HostPort)], uses_other_machines: bool) -> Vec<Problem> {
+async fn problems(addresses: &[(&str, &HostPort)], uses_other_machines: bool) -> Vec<Diagnosis> {
     let mut problems = Vec::new();
     for (key, address) in addresses {
         let lookup = lookup_host((address.host.as_str(), address.port));
@@ -58,13 +58,13 @@ async fn problems(addresses: &[(&str, &HostPort)], uses_other_machines: bool) ->
         if uses_other_machines && is_loopback(&address.host) {
             let message =
                 format!("{key} is {address}, a loopback address that other hosts cannot reach");
-            problems.push(Problem::new(
+            problems.push(Diagnosis::new(
                 message,
                 format!("set {key} to an address that the other members can reach"),
             ));
         } else if !has_address {
             let message = format!("could not resolve host name {} in {key}", address.host);
-            problems.push(Problem::new(
+            problems.push(Diagnosis::new(
                 message,
                 "add the name to DNS or to /etc/hosts on all servers, or use an IP address",
             ));

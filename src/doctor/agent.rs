@@ -2,7 +2,7 @@
 //! if they are not.
 
 use super::members::Api;
-use super::{Node, Problem, Report};
+use super::{Diagnosis, Node, Report};
 use pgherd_api::status::Status;
 use pgherd_messages::operation_progress::is_planned_stop;
 use pgherd_postgres::{agent_runs, state_dir_for};
@@ -33,7 +33,7 @@ pub async fn check(node: &Node<'_>, api: &Api, cluster: Option<&Cluster>, report
             trouble.map(warning)
         }
         Ok(status) => server_problem(&status, trouble),
-        Err(cause) if agent_runs(&state_dir) => Some(Problem::new(
+        Err(cause) if agent_runs(&state_dir) => Some(Diagnosis::new(
             err!(
                 "the agent is running, but its REST API does not respond",
                 source = cause
@@ -41,7 +41,7 @@ pub async fn check(node: &Node<'_>, api: &Api, cluster: Option<&Cluster>, report
             "check restapi.listen, restapi.connect_address, the firewall and the agent's log",
         )),
         // The state directory may be unreadable for this user.
-        Err(cause) if !node.is_agent_user => Some(Problem::new(
+        Err(cause) if !node.is_agent_user => Some(Diagnosis::new(
             err!("the agent does not respond", source = cause),
             "check `systemctl status pgherd`",
         )),
@@ -49,7 +49,7 @@ pub async fn check(node: &Node<'_>, api: &Api, cluster: Option<&Cluster>, report
         Err(_) if matches!(state_dir.try_exists(), Ok(false)) => {
             return report.skip("agent", "the agent has not been started on this node yet");
         }
-        Err(_) => Some(Problem::new(
+        Err(_) => Some(Diagnosis::new(
             match node.postgres_running {
                 true => "the agent is not running, so no agent manages the running PostgreSQL",
                 false => "neither the agent nor PostgreSQL is running",
@@ -61,7 +61,7 @@ pub async fn check(node: &Node<'_>, api: &Api, cluster: Option<&Cluster>, report
 }
 
 /// `status` is the response to `GET /patroni`, and `trouble` comes from the member key.
-fn server_problem(status: &Status, trouble: Option<&Error>) -> Option<Problem> {
+fn server_problem(status: &Status, trouble: Option<&Error>) -> Option<Diagnosis> {
     let state = status.state.as_str().unwrap_or("unknown");
     let has_leader = !status.cluster_unlocked;
     let problem = if state != "running" {
@@ -78,14 +78,14 @@ fn server_problem(status: &Status, trouble: Option<&Error>) -> Option<Problem> {
     Some(match (trouble, reason) {
         (Some(cause), _) => warning(&cause.clone().context(problem)),
         (None, Some(cause)) => {
-            Problem::from_hinted(cause.clone().context(problem), SEE_LOG).same_as("member_stuck")
+            Diagnosis::from_hinted(cause.clone().context(problem), SEE_LOG).same_as("member_stuck")
         }
-        (None, None) => Problem::new(problem, SEE_LOG),
+        (None, None) => Diagnosis::new(problem, SEE_LOG),
     })
 }
 
-fn warning(trouble: &Error) -> Problem {
-    Problem::from_hinted(trouble, SEE_LOG).same_as("member_warning")
+fn warning(trouble: &Error) -> Diagnosis {
+    Diagnosis::from_hinted(trouble, SEE_LOG).same_as("member_warning")
 }
 
 #[cfg(test)]
@@ -93,7 +93,7 @@ mod tests {
     use super::*;
     use serde_json::{Value, json};
 
-    fn server_problem(status: &Value, trouble: Option<&str>) -> Option<Problem> {
+    fn server_problem(status: &Value, trouble: Option<&str>) -> Option<Diagnosis> {
         super::server_problem(&status.into(), trouble.map(Error::from_wire).as_ref())
     }
 

@@ -1,14 +1,14 @@
 //! Checks the installed pgBackRest.
 
-use super::Problem;
+use super::Diagnosis;
 use pgherd_postgres::{PostgresOptions, require_backup_support};
 
-pub fn check_version(options: &PostgresOptions) -> Option<Problem> {
+pub fn check_version(options: &PostgresOptions) -> Option<Diagnosis> {
     let repository = options.backup.as_ref()?;
     let major = options.binary_major_version()?;
     let cause = require_backup_support(repository, major).err()?;
     Some(
-        Problem::from_hinted(&cause, "check the installation of pgBackRest")
+        Diagnosis::from_hinted(&cause, "check the installation of pgBackRest")
             .same_as("backup_warning"),
     )
 }

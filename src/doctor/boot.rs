@@ -1,13 +1,13 @@
 //! Finds a service of the distribution that starts another PostgreSQL at the next boot.
 
-use super::Problem;
+use super::Diagnosis;
 use pgherd_postgres::competing_debian_cluster;
 use std::path::Path;
 
 const DEFAULT_PORT: u16 = 5432;
 
 /// `etc` is `/etc` except in tests.
-pub fn competing_service(etc: &Path, port: u16, data_dir: &Path) -> Option<Problem> {
+pub fn competing_service(etc: &Path, port: u16, data_dir: &Path) -> Option<Diagnosis> {
     let unit = enabled_unit(&etc.join("systemd/system"))?;
     let registry = etc.join("postgresql");
     let server = if registry.is_dir() {
@@ -20,7 +20,7 @@ pub fn competing_service(etc: &Path, port: u16, data_dir: &Path) -> Option<Probl
     } else {
         return None;
     };
-    Some(Problem::new(
+    Some(Diagnosis::new(
         format!(
             "{unit} is enabled, so at the next boot {server} can take port {port} or the data directory"
         ),

@@ -1,7 +1,7 @@
 //! Checks for certificates that expire soon. The agent's startup checks detect other certificate
 //! problems.
 
-use super::Problem;
+use super::Diagnosis;
 use pgherd_node_config::ctl::Ctl;
 use pgherd_node_config::restapi::RestApi;
 use pgherd_node_config::{Dcs, NodeSettings};
@@ -11,11 +11,11 @@ use std::time::{Duration, SystemTime, UNIX_EPOCH};
 /// A certificate that expires within this time should be renewed.
 const RENEW_BEFORE: Duration = Duration::from_secs(30 * 24 * 3600);
 
-pub fn check(settings: &NodeSettings) -> Vec<Problem> {
+pub fn check(settings: &NodeSettings) -> Vec<Diagnosis> {
     problems(settings, now())
 }
 
-pub fn check_rest(restapi: &RestApi, ctl: &Ctl) -> Vec<Problem> {
+pub fn check_rest(restapi: &RestApi, ctl: &Ctl) -> Vec<Diagnosis> {
     rest_problems(restapi, ctl, now())
 }
 
@@ -26,7 +26,7 @@ fn now() -> Duration {
 }
 
 /// `now` is measured from the Unix epoch.
-fn problems(settings: &NodeSettings, now: Duration) -> Vec<Problem> {
+fn problems(settings: &NodeSettings, now: Duration) -> Vec<Diagnosis> {
     let key = match &settings.dcs {
         Dcs::Kubernetes(_) => "the kubeconfig file".to_owned(),
         other => format!("{}.cert", other.section()),
@@ -38,7 +38,7 @@ fn problems(settings: &NodeSettings, now: Duration) -> Vec<Problem> {
 }
 
 /// Only files are checked, because the agent renews the certificates that it issues.
-fn rest_problems(restapi: &RestApi, ctl: &Ctl, now: Duration) -> Vec<Problem> {
+fn rest_problems(restapi: &RestApi, ctl: &Ctl, now: Duration) -> Vec<Diagnosis> {
     let server = restapi
         .tls
         .as_ref()
@@ -62,7 +62,7 @@ fn client_expiry(files: &ClientFiles) -> Option<Duration> {
 }
 
 /// Both times are measured from the Unix epoch.
-fn expiry_problem(key: &str, expiry: Duration, now: Duration) -> Option<Problem> {
+fn expiry_problem(key: &str, expiry: Duration, now: Duration) -> Option<Diagnosis> {
     let left = expiry.saturating_sub(now);
     let message = if left.is_zero() {
         format!("the certificate in {key} has expired")
@@ -73,7 +73,7 @@ fn expiry_problem(key: &str, expiry: Duration, now: Duration) -> Option<Problem>
     } else {
         return None;
     };
-    Some(Problem::new(
+    Some(Diagnosis::new(
         message,
         "renew the certificate, then run pgherd reload",
     ))

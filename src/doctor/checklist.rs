@@ -1,7 +1,7 @@
 //! Lists what remains of the production checklist. Each item can be a deliberate choice, so it is
 //! advice rather than a problem.
 
-use super::{Node, Problem, Report, boot, wal};
+use super::{Diagnosis, Node, Report, boot, wal};
 use pgherd_dcs::is_loopback;
 use pgherd_node_config::restapi::RestApi;
 use pgherd_sql_client::client::ClientConnection;
@@ -57,26 +57,26 @@ pub async fn check_server(node: &Node<'_>, connection: &ClientConnection, report
     for item in backups.into_iter().chain([MEMORY, OPEN_HBA]) {
         match wal::rows(connection, item.query).await {
             Ok(rows) if rows.is_empty() => {}
-            Ok(_) => report.advise(item.check, [Problem::new(item.message, item.remedy)]),
+            Ok(_) => report.advise(item.check, [Diagnosis::new(item.message, item.remedy)]),
             Err(cause) => report.skip(item.check, cause),
         }
     }
 }
 
-fn plain_http(api: &RestApi) -> Option<Problem> {
+fn plain_http(api: &RestApi) -> Option<Diagnosis> {
     (api.tls.is_none() && !is_loopback(&api.listen.host)).then(|| {
-        Problem::new(
+        Diagnosis::new(
             "the REST API uses plain HTTP, so its password and the configuration cross the network in clear text",
             "set restapi.managed_tls, or restapi.certfile, on all members; see Security in the manual",
         )
     })
 }
 
-fn shared_disk(node: &Node) -> Option<Problem> {
+fn shared_disk(node: &Node) -> Option<Diagnosis> {
     let device = |path: &Path| path.metadata().ok().map(|it| it.dev());
     let etcd = node.settings.store_options()?.etcd_data_dir();
     (device(&etcd)? == device(&node.options.data_dir)?).then(|| {
-        Problem::new(
+        Diagnosis::new(
             "etcd shares a file system with PostgreSQL, so heavy I/O or a full disk can stall the store",
             "set store.data_dir to another disk, and restart one agent at a time; pgherd moves the data",
         )

@@ -2,7 +2,7 @@
 //!
 //! pgherd's decisions do not depend on the wall clock, but certificates, logs and schedules do.
 
-use super::Problem;
+use super::Diagnosis;
 use super::dcs_api::DcsApi;
 use jiff::Timestamp;
 use pgherd_managed_store::{Agent, Agents};
@@ -10,7 +10,7 @@ use pgherd_node_config::{Dcs, NodeSettings};
 
 const DIFFERENCE_MAX_S: i64 = 10;
 
-pub async fn check(settings: &NodeSettings) -> Option<Problem> {
+pub async fn check(settings: &NodeSettings) -> Option<Diagnosis> {
     let api = DcsApi::of(&settings.dcs).ok()?;
     let path = match settings.dcs {
         Dcs::Consul(_) => "/v1/status/leader",
@@ -21,7 +21,7 @@ pub async fn check(settings: &NodeSettings) -> Option<Problem> {
     difference(&other, parse(&date)?, Timestamp::now())
 }
 
-pub async fn check_agent(agents: &Agents, agent: &Agent) -> Option<Problem> {
+pub async fn check_agent(agents: &Agents, agent: &Agent) -> Option<Diagnosis> {
     let date = agents.date(agent).await?;
     difference(&agent.name, parse(&date)?, Timestamp::now())
 }
@@ -30,14 +30,14 @@ fn parse(date: &str) -> Option<Timestamp> {
     Some(jiff::fmt::rfc2822::parse(date).ok()?.timestamp())
 }
 
-fn difference(other: &str, other_time: Timestamp, own_time: Timestamp) -> Option<Problem> {
+fn difference(other: &str, other_time: Timestamp, own_time: Timestamp) -> Option<Diagnosis> {
     let seconds = (own_time.as_second() - other_time.as_second()).abs();
     if seconds <= DIFFERENCE_MAX_S {
         return None;
     }
     let message = format!("the clocks of this host and {other} differ by {seconds} s");
     let remedy = "synchronize the clocks of all servers with chrony or systemd-timesyncd";
-    Some(Problem::new(message, remedy))
+    Some(Diagnosis::new(message, remedy))
 }
 
 #[cfg(test)]

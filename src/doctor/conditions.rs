@@ -1,6 +1,6 @@
 //! Reports the conditions of all members that no other check has found.
 
-use super::{Problem, Report};
+use super::{Diagnosis, Report};
 use pgherd_api::assessment::conditions::{Reported, of_cluster};
 use pgherd_conditions::member_key::{MEMBER_WARNING, PGBOUNCER_FAILING};
 use pgherd_types::{Cluster, Member, MemberName, Severity};
@@ -26,7 +26,7 @@ pub fn check(me: &MemberName, (cluster, responsive): (&Cluster, &[&Member]), rep
         };
         report.add(
             check_name(reported),
-            [Problem::new(message, &condition.remedy)],
+            [Diagnosis::new(message, &condition.remedy)],
         );
     }
 }

@@ -2,7 +2,7 @@
 
 use super::dcs::Remedies;
 use super::dcs_api::DcsApi;
-use super::{Problem, Report};
+use super::{Diagnosis, Report};
 use awc::http::{Method, StatusCode};
 use pgherd_dcs::Layout;
 use pgherd_node_config::NodeSettings;
@@ -72,7 +72,7 @@ async fn missing_write_permission(
     api: &DcsApi,
     settings: &NodeSettings,
     consul: &Consul,
-) -> Result<Option<Problem>> {
+) -> Result<Option<Diagnosis>> {
     let key = format!("{}/config", key_prefix(settings));
     let write = json!([{"KV": {"Verb": "cas", "Key": key, "Index": 1_u64 << 52}}]);
     let path = in_datacenter("/v1/txn", consul);
@@ -82,7 +82,7 @@ async fn missing_write_permission(
         .unwrap_or_default();
     let is_denied = response.status == StatusCode::FORBIDDEN || cause.contains("Permission denied");
     Ok(is_denied.then(|| {
-        Problem::new(
+        Diagnosis::new(
             "this node can read the cluster's keys in Consul but has no write permission",
             remedies(settings).read_only,
         )
@@ -90,23 +90,23 @@ async fn missing_write_permission(
 }
 
 /// Requests a session that can never be created. Consul checks the permission before the TTL.
-async fn missing_session_permission(api: &DcsApi, consul: &Consul) -> Result<Option<Problem>> {
+async fn missing_session_permission(api: &DcsApi, consul: &Consul) -> Result<Option<Diagnosis>> {
     let path = in_datacenter("/v1/session/create", consul);
     let session = json!({"TTL": "1000h", "Checks": []});
     let response = api.call(Method::PUT, &path, Some(session)).await?;
     Ok((response.status == StatusCode::FORBIDDEN).then(|| {
-        Problem::new(
+        Diagnosis::new(
             "this node has no permission to create sessions in Consul, so it cannot join the cluster",
             "add the ACL rule `session_prefix \"\" { policy = \"write\" }` to the policy of consul.token",
         )
     }))
 }
 
-async fn missing_service(api: &DcsApi, settings: &NodeSettings) -> Result<Option<Problem>> {
+async fn missing_service(api: &DcsApi, settings: &NodeSettings) -> Result<Option<Diagnosis>> {
     let id = format!("{}/{}", settings.scope, settings.name);
     let services = api.get("/v1/agent/services").await?.json()?;
     Ok(services.get(&id).is_none().then(|| {
-        Problem::new(
+        Diagnosis::new(
             format!("consul.register_service is set, but the Consul agent lists no service {id}"),
             "give consul.token write permission on the service, which is named after the cluster, \
              then run `pgherd reload`; the agent's log has the cause",

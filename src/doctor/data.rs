@@ -2,7 +2,7 @@
 //! disk.
 
 use super::user::ROOT;
-use super::{Node, Problem};
+use super::{Diagnosis, Node};
 use std::io::ErrorKind;
 use std::os::unix::fs::MetadataExt;
 use std::path::Path;
@@ -12,7 +12,7 @@ const FREE_BYTES_MIN: u64 = 256 << 20;
 /// A new database needs about 300 files.
 const FREE_INODES_MIN: u64 = 1000;
 
-pub fn check(node: &Node) -> Vec<Problem> {
+pub fn check(node: &Node) -> Vec<Diagnosis> {
     let directory = &node.options.data_dir;
     if let Some(problem) = unreadable(directory) {
         return vec![problem];
@@ -39,14 +39,14 @@ pub fn check(node: &Node) -> Vec<Problem> {
 }
 
 /// An I/O error must not be reported as a data directory that does not exist yet.
-fn unreadable(directory: &Path) -> Option<Problem> {
+fn unreadable(directory: &Path) -> Option<Diagnosis> {
     let error = directory.metadata().err()?;
     let is_path_problem = matches!(
         error.kind(),
         ErrorKind::NotFound | ErrorKind::NotADirectory | ErrorKind::PermissionDenied
     );
     (!is_path_problem).then(|| {
-        Problem::new(
+        Diagnosis::new(
             format!(
                 "could not read the data directory {}: {error}",
                 directory.display()
@@ -57,22 +57,22 @@ fn unreadable(directory: &Path) -> Option<Problem> {
 }
 
 /// `pgherd check` reports a data directory that does not exist and cannot be created.
-fn unwritable(node: &Node) -> Option<Problem> {
+fn unwritable(node: &Node) -> Option<Diagnosis> {
     let options = &node.options;
     let directory = Some(&options.data_dir).filter(|it| node.is_agent_user && it.exists())?;
     let state_dir = pgherd_postgres::state_dir_for(directory, options.state_dir.as_deref());
     let cause = pgherd_postgres::unwritable_reason(directory, &state_dir)?;
-    Some(Problem::new(
+    Some(Diagnosis::new(
         cause.reword(|cause| format!("the data directory {cause}")),
         "make the directory writable; until then PostgreSQL cannot be restarted",
     ))
 }
 
-fn permissions(directory: &Path) -> Option<Problem> {
+fn permissions(directory: &Path) -> Option<Diagnosis> {
     let metadata = std::fs::metadata(directory).ok()?;
     let path = directory.display();
     if metadata.uid() == ROOT {
-        return Some(Problem::new(
+        return Some(Diagnosis::new(
             format!("the data directory {path} is owned by root, so PostgreSQL cannot use it"),
             format!("if the agent runs as postgres: chown -R postgres: {path}"),
         ));
@@ -86,10 +86,10 @@ fn permissions(directory: &Path) -> Option<Problem> {
     let message = format!(
         "the data directory {path} has permissions that PostgreSQL rejects; pgherd corrects them only at the next start"
     );
-    Some(Problem::new(message, format!("chmod 700 {path}")))
+    Some(Diagnosis::new(message, format!("chmod 700 {path}")))
 }
 
-fn low_space(path: &Path, free_bytes: u64) -> Option<Problem> {
+fn low_space(path: &Path, free_bytes: u64) -> Option<Diagnosis> {
     if free_bytes >= FREE_BYTES_MIN {
         return None;
     }
@@ -99,11 +99,11 @@ fn low_space(path: &Path, free_bytes: u64) -> Option<Problem> {
         path.display()
     );
     let remedy = "free disk space or enlarge the volume; check for replication slots that retain WAL and for a failing archive_command";
-    Some(Problem::new(message, remedy))
+    Some(Diagnosis::new(message, remedy))
 }
 
 /// A file system without a limit on inodes reports a total of zero.
-fn low_inodes(path: &Path, free: u64, total: u64) -> Option<Problem> {
+fn low_inodes(path: &Path, free: u64, total: u64) -> Option<Diagnosis> {
     if total == 0 || free >= FREE_INODES_MIN {
         return None;
     }
@@ -113,7 +113,7 @@ fn low_inodes(path: &Path, free: u64, total: u64) -> Option<Problem> {
     );
     let remedy =
         "remove unneeded files or enlarge the volume; du --inodes shows where the files are";
-    Some(Problem::new(message, remedy))
+    Some(Diagnosis::new(message, remedy))
 }
 
 #[cfg(test)]

@@ -1,7 +1,7 @@
 //! Checks that the DCS is reachable and healthy, that this node has the permissions that it needs,
 //! and that no other node uses its name.
 
-use super::{Problem, Report, consul, kubernetes, zookeeper};
+use super::{Diagnosis, Report, consul, kubernetes, zookeeper};
 use pgherd_dcs::Dcs;
 use pgherd_node_config::NodeSettings;
 use pgherd_node_config::store::Store;
@@ -33,7 +33,7 @@ pub async fn check(settings: &NodeSettings, report: &mut Report) -> Option<Clust
     let dcs = match settings.dcs.locate(&settings.scope).await {
         Ok(backend) => settings.dcs_options(backend).open(),
         Err(cause) => {
-            report.add(check, [Problem::new(cause, remedies.unusable_files)]);
+            report.add(check, [Diagnosis::new(cause, remedies.unusable_files)]);
             return None;
         }
     };
@@ -41,7 +41,7 @@ pub async fn check(settings: &NodeSettings, report: &mut Report) -> Option<Clust
         Ok(reading) => Ok(reading.cluster),
         Err(error) => {
             let problem = match dcs.incompatibility() {
-                Some(cause) => Problem::from_hinted(&cause, remedies.unhealthy),
+                Some(cause) => Diagnosis::from_hinted(&cause, remedies.unhealthy),
                 None => read_error(&error, &settings.dcs, &remedies),
             };
             report.add(check, [problem]);
@@ -101,21 +101,21 @@ fn store_remedies(store: &Store) -> Remedies {
     }
 }
 
-fn read_error(error: &DcsError, dcs: &pgherd_node_config::Dcs, remedies: &Remedies) -> Problem {
+fn read_error(error: &DcsError, dcs: &pgherd_node_config::Dcs, remedies: &Remedies) -> Diagnosis {
     let (store, names) = (dcs.product(), dcs.names());
     match error {
-        _ if dcs.managed().is_some() => Problem::new(
+        _ if dcs.managed().is_some() => Diagnosis::new(
             err!(
                 "could not read the cluster from the managed store",
                 source = error
             ),
             &remedies.unreachable,
         ),
-        DcsError::Denied(cause) => Problem::new(
+        DcsError::Denied(cause) => Diagnosis::new(
             err!("{store} at {names} denied access", source = cause),
             &remedies.denied,
         ),
-        other => Problem::new(
+        other => Diagnosis::new(
             err!("could not reach {store} at {names}", source = other),
             &remedies.unreachable,
         ),
@@ -124,13 +124,13 @@ fn read_error(error: &DcsError, dcs: &pgherd_node_config::Dcs, remedies: &Remedi
 
 /// Attempts a write that can never succeed. etcd checks write permission before it compares the
 /// revision.
-async fn missing_write_permission(dcs: &dyn Dcs, remedies: &Remedies) -> Option<Problem> {
+async fn missing_write_permission(dcs: &dyn Dcs, remedies: &Remedies) -> Option<Diagnosis> {
     let write = DcsWrite::ReplaceConfig {
         text: "{}".to_owned(),
         seen: Some(NO_REVISION),
     };
     match dcs.write(None, write, deadline()).await {
-        Err(DcsError::Denied(cause)) => Some(Problem::new(
+        Err(DcsError::Denied(cause)) => Some(Diagnosis::new(
             err!(
                 "this node can read the cluster's keys in {} but has no write permission",
                 dcs.description(),
@@ -142,10 +142,10 @@ async fn missing_write_permission(dcs: &dyn Dcs, remedies: &Remedies) -> Option<
     }
 }
 
-async fn troubles(dcs: &dyn Dcs, remedy: &str) -> Vec<Problem> {
+async fn troubles(dcs: &dyn Dcs, remedy: &str) -> Vec<Diagnosis> {
     let survey = dcs.survey(false, deadline()).await.unwrap_or_default();
     let problem = |trouble| {
-        Problem::new(trouble, remedy).same_as(match survey.failures.contains(trouble) {
+        Diagnosis::new(trouble, remedy).same_as(match survey.failures.contains(trouble) {
             true => "dcs_failure",
             false => "dcs_unreliable",
         })
@@ -153,7 +153,7 @@ async fn troubles(dcs: &dyn Dcs, remedy: &str) -> Vec<Problem> {
     survey.troubles.iter().map(problem).collect()
 }
 
-fn duplicate_name(settings: &NodeSettings, cluster: &Cluster) -> Option<Problem> {
+fn duplicate_name(settings: &NodeSettings, cluster: &Cluster) -> Option<Diagnosis> {
     let (name, own_url) = (&settings.name, settings.restapi.api_url());
     let url = cluster.members.get(name)?.doc.api_url.as_ref()?;
     if *url == own_url {
@@ -162,5 +162,5 @@ fn duplicate_name(settings: &NodeSettings, cluster: &Cluster) -> Option<Problem>
     let message = format!(
         "another node uses the name {name}: its REST API is {url}, whereas this node's is {own_url}"
     );
-    Some(Problem::new(message, "give each node a unique `name`"))
+    Some(Diagnosis::new(message, "give each node a unique `name`"))
 }

@@ -2,7 +2,7 @@
 //! failover could lose in a synchronous mode.
 
 use super::members::Api;
-use super::{Problem, Report};
+use super::{Diagnosis, Report};
 use pgherd_api::summary::{Answer, DEPARTED, Level, Summary};
 use pgherd_api_client::printable;
 use pgherd_node_config::NodeSettings;
@@ -21,7 +21,7 @@ pub async fn check(
     let Some(leader) = &cluster.leader else {
         // A cluster that has never been started has no leader to lose.
         let exists = cluster.initialize.is_some() || !cluster.members.is_empty();
-        let problem = Problem::new(
+        let problem = Diagnosis::new(
             "the cluster has no leader",
             "`pgherd explain` shows why no member is promoted",
         );
@@ -72,14 +72,14 @@ fn advise(summary: &Summary, report: &mut Report) {
         } else {
             "conditions"
         };
-        report.advise(check, [Problem::from_hinted(&advice.text, "")]);
+        report.advise(check, [Diagnosis::from_hinted(&advice.text, "")]);
     }
     // In a synchronous mode, possible data loss has a higher level.
     let is_asynchronous = summary.data_loss.answer == Answer::Yes
         && summary.data_loss.level == Level::Ok
         && summary.operation.is_none();
     if is_asynchronous && summary.failover.answer == Answer::Yes {
-        let advice = Problem::new(
+        let advice = Diagnosis::new(
             "replication is asynchronous, so a failover can lose commits",
             "unless your RPO allows that, run `pgherd edit-config -s synchronous_mode=true`",
         );
@@ -98,7 +98,7 @@ fn check_sites(summary: &Summary, report: &mut Report) {
     let at_risk = at_risk.filter(|site| site.verdict.answer != Answer::Yes);
     let problems = at_risk.map(|site| {
         let text = err!("if site {} is lost", site.name, source = &site.verdict.text);
-        Problem::from_hinted(&text, "see `pgherd explain --if site-lost=NAME`")
+        Diagnosis::from_hinted(&text, "see `pgherd explain --if site-lost=NAME`")
     });
     report.add("sites", problems);
 }
@@ -108,13 +108,13 @@ fn check_local_commits(summary: &Summary, report: &mut Report) {
     for setting in &summary.local_commits {
         let message = format!("data loss is possible: {setting}");
         match setting.remedy() {
-            Some(remedy) => report.add("data_loss", [Problem::new(message, remedy)]),
+            Some(remedy) => report.add("data_loss", [Diagnosis::new(message, remedy)]),
             None => report.note("data_loss", printable(&message)),
         }
     }
 }
 
-fn obstacle(summary: &Summary) -> Option<Problem> {
+fn obstacle(summary: &Summary) -> Option<Diagnosis> {
     let has_replica = summary
         .members
         .iter()
@@ -139,5 +139,5 @@ fn obstacle(summary: &Summary) -> Option<Problem> {
         "no member could take over if the leader failed now",
         source = cause
     );
-    (summary.failover.answer == Answer::No).then(|| Problem::new(message, remedy))
+    (summary.failover.answer == Answer::No).then(|| Diagnosis::new(message, remedy))
 }

@@ -2,7 +2,7 @@
 
 use super::dcs::Remedies;
 use super::dcs_api::DcsApi;
-use super::{Problem, Report};
+use super::{Diagnosis, Report};
 use awc::http::{Method, StatusCode};
 use futures_util::future::try_join_all;
 use pgherd_dcs::kubernetes::Objects;
@@ -77,7 +77,7 @@ async fn check_permissions(
         let allowed = try_join_all(verbs.iter().map(review)).await?;
         let denied = verbs.iter().zip(allowed).filter(|(_, allowed)| !allowed);
         let denied = denied.map(|(verb, _)| *verb).collect::<Vec<_>>().join(", ");
-        let problem = Problem::new(
+        let problem = Diagnosis::new(
             format!("this node lacks permissions on {resource} in namespace {namespace}: {denied}"),
             "add these verbs to the Role of the service account",
         );
@@ -110,12 +110,12 @@ async fn check_pod(
     api: &DcsApi,
     settings: &NodeSettings,
     objects: &Objects,
-) -> Result<Vec<Problem>> {
+) -> Result<Vec<Diagnosis>> {
     let (name, namespace) = (&settings.name, &objects.namespace);
     let path = format!("/api/v1/namespaces/{namespace}/pods/{name}");
     let response = api.get(&path).await?;
     if response.status == StatusCode::NOT_FOUND {
-        return Ok(vec![Problem::new(
+        return Ok(vec![Diagnosis::new(
             format!(
                 "there is no Pod {name} in namespace {namespace}, so this member cannot publish its state"
             ),
@@ -125,7 +125,7 @@ async fn check_pod(
     Ok(pod_problems(&response.json()?, &settings.scope, objects))
 }
 
-fn pod_problems(pod: &Value, scope: &str, objects: &Objects) -> Vec<Problem> {
+fn pod_problems(pod: &Value, scope: &str, objects: &Objects) -> Vec<Diagnosis> {
     let name = pod["metadata"]["name"].as_str().unwrap_or_default();
     let labels = objects.labels.iter().map(|(key, value)| (key, &**value));
     let missing: Vec<_> = labels
@@ -135,7 +135,7 @@ fn pod_problems(pod: &Value, scope: &str, objects: &Objects) -> Vec<Problem> {
         .collect();
     let mut problems = Vec::new();
     if !missing.is_empty() {
-        problems.push(Problem::new(
+        problems.push(Diagnosis::new(
             format!(
                 "the Pod {name} is not a member of the cluster, because it lacks these labels: {}",
                 missing.join(", ")
@@ -148,7 +148,7 @@ fn pod_problems(pod: &Value, scope: &str, objects: &Objects) -> Vec<Problem> {
         .as_ref()
         .is_some_and(|it| it.pod_ip.is_none());
     if needs_address && pod["status"]["podIP"].is_null() {
-        problems.push(Problem::new(
+        problems.push(Diagnosis::new(
             format!("the Pod {name} has no IP address to publish in the Endpoints of the leader"),
             "set kubernetes.pod_ip",
         ));

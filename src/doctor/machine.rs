@@ -1,6 +1,6 @@
 //! Checks the PostgreSQL binaries and port, and the watchdog.
 
-use super::{Node, Problem};
+use super::{Diagnosis, Node};
 use pgherd_types::{FenceOrder, err};
 use pgherd_watchdog::{Watchdog, Wish};
 use std::io::ErrorKind;
@@ -16,7 +16,7 @@ const PROGRAMS: [&str; 6] = [
     "pg_waldump",
 ];
 
-pub fn check(node: &Node) -> Vec<Problem> {
+pub fn check(node: &Node) -> Vec<Diagnosis> {
     [
         programs(node),
         version(node),
@@ -29,7 +29,7 @@ pub fn check(node: &Node) -> Vec<Problem> {
     .collect()
 }
 
-fn programs(node: &Node) -> Option<Problem> {
+fn programs(node: &Node) -> Option<Diagnosis> {
     let missing: Vec<_> = PROGRAMS
         .into_iter()
         .filter(|name| {
@@ -47,17 +47,17 @@ fn programs(node: &Node) -> Option<Problem> {
         missing.join(", ")
     );
     let remedy = "install the PostgreSQL server package, and set postgresql.bin_dir to the directory of its binaries";
-    (!missing.is_empty()).then(|| Problem::new(message, remedy))
+    (!missing.is_empty()).then(|| Diagnosis::new(message, remedy))
 }
 
 /// An earlier release, or a manual upgrade, may have left the old registration.
-fn registration(node: &Node) -> Option<Problem> {
+fn registration(node: &Node) -> Option<Diagnosis> {
     let text = std::fs::read_to_string(node.options.data_dir.join("PG_VERSION")).ok()?;
     let problem = pgherd_postgres::misregistration(&node.options, text.trim().parse().ok()?)?;
-    Some(Problem::from_hinted(&problem, "remove the registration"))
+    Some(Diagnosis::from_hinted(&problem, "remove the registration"))
 }
 
-fn version(node: &Node) -> Option<Problem> {
+fn version(node: &Node) -> Option<Diagnosis> {
     let data_version = std::fs::read_to_string(node.options.data_dir.join("PG_VERSION")).ok()?;
     let binary_version = node.options.binary_major_version()?;
     if data_version.trim().parse() == Ok(binary_version) {
@@ -67,14 +67,14 @@ fn version(node: &Node) -> Option<Problem> {
         "the data directory was initialized by PostgreSQL {}, but the binaries are version {binary_version}",
         data_version.trim()
     );
-    Some(Problem::new(
+    Some(Diagnosis::new(
         message,
         "correct postgresql.bin_dir or bin_dir_template; changing the major version requires `pgherd upgrade` or pg_upgrade",
     ))
 }
 
 /// If another server already listens on PostgreSQL's port, clients would reach that one.
-fn port(node: &Node) -> Option<Problem> {
+fn port(node: &Node) -> Option<Diagnosis> {
     let postgresql = &node.settings.postgresql;
     let host = if postgresql.listen_addresses.contains('*') {
         "0.0.0.0"
@@ -87,18 +87,18 @@ fn port(node: &Node) -> Option<Problem> {
     }
     let address = format!("{host}:{}", postgresql.port);
     match error.kind() {
-        ErrorKind::AddrInUse => Some(Problem::new(
+        ErrorKind::AddrInUse => Some(Diagnosis::new(
             format!("PostgreSQL's listen address {address} is in use by another process"),
             "stop that process and disable its service, or change postgresql.listen",
         )),
-        _ => Some(Problem::new(
+        _ => Some(Diagnosis::new(
             format!("could not bind PostgreSQL's listen address {address}: {error}"),
             "set postgresql.listen to an address of this host",
         )),
     }
 }
 
-fn watchdog(node: &Node) -> Option<Problem> {
+fn watchdog(node: &Node) -> Option<Diagnosis> {
     let options = &node.settings.watchdog;
     let mut watchdog = Watchdog::new(options.clone());
     let settings = pgherd_dynamic_config::DynamicConfig::first(&node.settings.bootstrap.dcs)
@@ -115,7 +115,7 @@ fn watchdog(node: &Node) -> Option<Problem> {
         return None;
     }
     let remedy = "make the watchdog device usable, or set watchdog.mode: automatic; until then this node cannot be promoted";
-    Some(Problem::new(
+    Some(Diagnosis::new(
         err!(
             "the watchdog is required but cannot be used",
             source = cause

@@ -1,6 +1,6 @@
 //! Checks that the other members are healthy, respond to this node and accept its credentials.
 
-use super::{Problem, other_members};
+use super::{Diagnosis, other_members};
 use awc::http::Method;
 use futures_util::future::join_all;
 use pgherd_api_client::{Request, Response, Rest};
@@ -65,7 +65,7 @@ pub async fn check<'c>(
     settings: &NodeSettings,
     api: &Api,
     cluster: &'c Cluster,
-) -> (Vec<Problem>, Vec<&'c Member>) {
+) -> (Vec<Diagnosis>, Vec<&'c Member>) {
     let others = other_members(settings, Some(cluster));
     let probes = others.map(|member| async move { (member, api.probe(member).await) });
     let (mut problems, mut responsive) = (Vec::new(), Vec::new());
@@ -76,7 +76,7 @@ pub async fn check<'c>(
                 problems.extend(published_problem(member, is_planned_stop(cluster, &member.name)));
                 responsive.push(member);
             }
-            Err(cause) => problems.push(Problem::new(
+            Err(cause) => problems.push(Diagnosis::new(
                 err!("member {} does not respond", member.name, source = cause),
                 "check that its host and agent are running, and that the firewall allows connections to its REST API",
             )),
@@ -85,7 +85,7 @@ pub async fn check<'c>(
     (problems, responsive)
 }
 
-fn rejection(member: &Member, status: u16) -> Option<Problem> {
+fn rejection(member: &Member, status: u16) -> Option<Diagnosis> {
     let (what, remedy) = match status {
         401 => (
             "REST API credentials",
@@ -101,10 +101,13 @@ fn rejection(member: &Member, status: u16) -> Option<Problem> {
         "member {} rejects this node's {what}, so failsafe mode, early failover and commands such as `pgherd restart` fail between them",
         member.name
     );
-    Some(Problem::new(message, remedy))
+    Some(Diagnosis::new(message, remedy))
 }
 
-fn published_problem(Member { name, doc, .. }: &Member, is_planned_stop: bool) -> Option<Problem> {
+fn published_problem(
+    Member { name, doc, .. }: &Member,
+    is_planned_stop: bool,
+) -> Option<Diagnosis> {
     let text = match &doc.trouble {
         Some(trouble) => err!("member {name}", source = trouble),
         None if doc.state != "running" && !is_planned_stop => err!(
@@ -113,7 +116,7 @@ fn published_problem(Member { name, doc, .. }: &Member, is_planned_stop: bool) -
         ),
         None => return None,
     };
-    Some(Problem::from_hinted(
+    Some(Diagnosis::from_hinted(
         &text,
         "run `pgherd doctor` on that member",
     ))

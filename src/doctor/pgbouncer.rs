@@ -1,11 +1,11 @@
 //! Checks that this member can pause its PgBouncers and point them at the leader.
 
-use super::Problem;
+use super::Diagnosis;
 use pgherd_node_config::NodeSettings;
 use pgherd_pgbouncer::{Console, Pooler, has_ended};
 use pgherd_types::{Error, err};
 
-pub async fn check(settings: &NodeSettings) -> Vec<Problem> {
+pub async fn check(settings: &NodeSettings) -> Vec<Diagnosis> {
     let mut own = Vec::new();
     for pooler in &settings.pgbouncer.poolers {
         own.extend(console_problem(pooler).await);
@@ -29,6 +29,6 @@ async fn console_problem(pooler: &Pooler) -> Option<Error> {
     }
 }
 
-fn problem(text: &Error) -> Problem {
-    Problem::from_hinted(text, "see the member's log").same_as("pgbouncer_failing")
+fn problem(text: &Error) -> Diagnosis {
+    Diagnosis::from_hinted(text, "see the member's log").same_as("pgbouncer_failing")
 }

@@ -1,7 +1,7 @@
 //! Checks that the running server accepts connections from the agent and from replicas, and runs
 //! the WAL checks on this server and on the leader.
 
-use super::{Node, Problem, Report, checklist, wal};
+use super::{Diagnosis, Node, Report, checklist, wal};
 use pgherd_conditions::Finding;
 use pgherd_messages::operation_progress::pauses_writes;
 use pgherd_node_config::DatabaseCredentials;
@@ -129,7 +129,7 @@ async fn check_own_server(node: &Node<'_>, cluster: Option<&Cluster>, report: &m
             let error = error.context(format!("member {}", node.settings.name));
             report.add(
                 "conditions",
-                [Problem::from_hinted(error, kind.remedy).same_as(kind.id)],
+                [Diagnosis::from_hinted(error, kind.remedy).same_as(kind.id)],
             );
         }
     }
@@ -141,8 +141,8 @@ fn connection_problem(
     from: &str,
     error: &SqlError,
     key: &str,
-) -> Problem {
-    Problem::new(
+) -> Diagnosis {
+    Diagnosis::new(
         format!(
             "user {} could not connect to PostgreSQL at {from}: {error}",
             role.username

@@ -1,6 +1,6 @@
 //! Checks the managed store through its agents. `store_host` checks this machine.
 
-use super::{Problem, Report, clock, store_host};
+use super::{Diagnosis, Report, clock, store_host};
 use futures_util::future::join_all;
 use pgherd_managed_store::{Agent, Agents, MemberOptions, RequestError};
 use pgherd_messages::store_manager::StoreStatus;
@@ -94,11 +94,12 @@ impl<'a> Survey<'a> {
         !self.was_started && self.obstacle() == Some(NOT_CREATED)
     }
 
-    fn problems(&self) -> Vec<Problem> {
+    fn problems(&self) -> Vec<Diagnosis> {
         let mut problems = Vec::new();
         if !self.awaits_first_start() {
             let unsigned = self.agents.as_ref().err();
-            problems.extend(unsigned.map(|it| Problem::from_hinted(it, "correct the ctl section")));
+            problems
+                .extend(unsigned.map(|it| Diagnosis::from_hinted(it, "correct the ctl section")));
             problems.extend(self.reported());
         }
         for (agent, response) in &self.responses {
@@ -110,9 +111,9 @@ impl<'a> Survey<'a> {
                     "the agent {name} at {address} rejects this node's requests",
                     source = cause
                 );
-                problems.push(Problem::from_hinted(&text, ""));
+                problems.push(Diagnosis::from_hinted(&text, ""));
             } else if *name != self.options.name && !self.awaits_first_start() {
-                problems.push(Problem::new(
+                problems.push(Diagnosis::new(
                     err!("the agent {name} at {address} does not respond", source = cause),
                     "start pgherd there with the same store section, and allow connections to its REST API",
                 ));
@@ -122,7 +123,7 @@ impl<'a> Survey<'a> {
     }
 
     /// The problems that the best agent and this node's agent report.
-    fn reported(&self) -> Vec<Problem> {
+    fn reported(&self) -> Vec<Diagnosis> {
         let Some((agent, best)) = self.best() else {
             return Vec::new();
         };
@@ -138,7 +139,7 @@ impl<'a> Survey<'a> {
             // The failed request is reported with its cause.
             "store_agent_down" if has_failure => None,
             // The usual hint, a recovery, would be harmful.
-            "store_no_quorum" if best.quorum => Some(Problem::new(
+            "store_no_quorum" if best.quorum => Some(Diagnosis::new(
                 format!(
                     "this node cannot reach a quorum of the store, but {} can",
                     agent.name
@@ -148,7 +149,7 @@ impl<'a> Survey<'a> {
                     port + 1
                 ),
             )),
-            _ => Some(Problem::from_hinted(
+            _ => Some(Diagnosis::from_hinted(
                 &problem.text,
                 "see `pgherd store status`, the agent's log, and etcd.log in the store's directory",
             ).same_as(&problem.id)),
@@ -162,7 +163,7 @@ impl<'a> Survey<'a> {
 pub(super) mod tests {
     use super::*;
     use pgherd_managed_store::{Access, Secret};
-    use pgherd_messages::store_manager::Problem as Reported;
+    use pgherd_messages::store_manager::Diagnosis as Reported;
 
     /// The options of the first of these members.
     pub fn options(hosts: &[&str]) -> MemberOptions {

@@ -2,7 +2,7 @@
 //! the addresses.
 
 use super::addresses::resolves_to_loopback;
-use super::{Problem, Report};
+use super::{Diagnosis, Report};
 use futures_util::future::join_all;
 use pgherd_dcs::{is_loopback, revokes_live_leases};
 use pgherd_managed_store::{Agent, MemberOptions, binary_version, find_etcd};
@@ -39,16 +39,16 @@ fn lease_bug(version: &str, members: usize) -> Option<String> {
     })
 }
 
-fn ports(options: &MemberOptions) -> Vec<Problem> {
+fn ports(options: &MemberOptions) -> Vec<Diagnosis> {
     let host = options.listen_host();
     let problem = |port: u16| {
         let error = TcpListener::bind((host, port)).err()?;
         Some(match error.kind() {
-            ErrorKind::AddrInUse => Problem::new(
+            ErrorKind::AddrInUse => Diagnosis::new(
                 format!("etcd's address {host}:{port} is in use by another process"),
                 "stop that process, or change store.port; etcd uses that port and the next one",
             ),
-            _ => Problem::new(
+            _ => Diagnosis::new(
                 format!("could not bind etcd's address {host}:{port}: {error}"),
                 "set restapi.listen to an address of this host, and store.port to 1024 or higher",
             ),
@@ -70,7 +70,7 @@ fn ports(options: &MemberOptions) -> Vec<Problem> {
 }
 
 /// Loopback addresses are correct only if all members run on one machine.
-async fn loopback_addresses(options: &MemberOptions, is_listed: bool) -> Vec<Problem> {
+async fn loopback_addresses(options: &MemberOptions, is_listed: bool) -> Vec<Diagnosis> {
     let is_local = async |agent: &Agent| {
         let host = host_port(&agent.address, None)
             .map(|it| it.host)
@@ -88,7 +88,7 @@ async fn loopback_addresses(options: &MemberOptions, is_listed: bool) -> Vec<Pro
         return Vec::new();
     }
     let problem = |subject: String, key: &str| {
-        Problem::new(
+        Diagnosis::new(
             format!(
                 "{subject}, which is a loopback address, but the store has members on other machines"
             ),

@@ -1,7 +1,7 @@
 //! Reports a cluster operation that is in progress, and members that cannot
 //! complete an upgrade.
 
-use super::{Problem, Report};
+use super::{Diagnosis, Report};
 use pgherd_api_client::printable;
 use pgherd_messages::operation_progress::{describe, upgrade_errors};
 use pgherd_types::{Cluster, err};
@@ -12,7 +12,7 @@ pub fn check(cluster: &Cluster, report: &mut Report) {
     }
     for name in cluster.members.keys() {
         let problems = upgrade_errors(cluster, name).iter().map(|error| {
-            Problem::from_hinted(
+            Diagnosis::from_hinted(
                 err!("member {name} cannot complete the major upgrade", source = error),
                 "correct the cause that the agent's log on that member shows; the step is retried automatically",
             )

@@ -1,18 +1,18 @@
 //! Checks that this command runs as the agent's user, who owns the data directory.
 
-use super::Problem;
+use super::Diagnosis;
 use std::os::unix::fs::MetadataExt;
 use std::path::Path;
 
 pub const ROOT: u32 = 0;
 
-pub fn check(data_dir: &Path) -> Option<Problem> {
+pub fn check(data_dir: &Path) -> Option<Diagnosis> {
     let owner = data_dir.metadata().ok().map(|metadata| metadata.uid());
     wrong_user(rustix::process::geteuid().as_raw(), owner)
 }
 
 /// A data directory that belongs to root is reported by the check of the directory.
-fn wrong_user(current: u32, owner: Option<u32>) -> Option<Problem> {
+fn wrong_user(current: u32, owner: Option<u32>) -> Option<Diagnosis> {
     let owner = owner.filter(|owner| *owner != ROOT);
     let name = owner.map_or_else(|| "postgres".to_owned(), pgherd_postgres::user_name);
     let message = match owner {
@@ -23,7 +23,7 @@ fn wrong_user(current: u32, owner: Option<u32>) -> Option<Problem> {
         _ => return None,
     };
     let remedy = format!("run the agent and this command as {name}: sudo -u {name} pgherd doctor");
-    Some(Problem::new(message, remedy))
+    Some(Diagnosis::new(message, remedy))
 }
 
 #[cfg(test)]

@@ -1,15 +1,15 @@
 //! Checks that this node can configure its virtual IP addresses, and holds none of another leader.
 
-use super::{Node, Problem};
+use super::{Diagnosis, Node};
 use pgherd_types::{AddressRole, Cluster, VirtualIp};
 
-pub fn check(node: &Node) -> Vec<Problem> {
+pub fn check(node: &Node) -> Vec<Diagnosis> {
     let addresses = &node.settings.virtual_ips;
     let missing = addresses
         .iter()
         .filter(|ip| !pgherd_virtual_ip::exists(&ip.interface))
         .map(|ip| {
-            Problem::new(
+            Diagnosis::new(
                 format!(
                     "interface {} for virtual IP address {ip} does not exist",
                     ip.interface
@@ -23,13 +23,13 @@ pub fn check(node: &Node) -> Vec<Problem> {
 
 /// Finds addresses of the leader that are still on this server although another member is the
 /// leader.
-pub fn check_leftovers(node: &Node, cluster: Option<&Cluster>) -> Vec<Problem> {
+pub fn check_leftovers(node: &Node, cluster: Option<&Cluster>) -> Vec<Diagnosis> {
     let leader = cluster.and_then(|cluster| cluster.leader.as_ref());
     let Some(leader) = leader.filter(|leader| leader.name != node.settings.name) else {
         return Vec::new();
     };
     let problem = |ip: &VirtualIp| {
-        Problem::new(
+        Diagnosis::new(
             format!(
                 "this server has the leader's virtual IP address {}, but the leader is {}: clients may reach the wrong server",
                 ip.address, leader.name
@@ -46,7 +46,7 @@ pub fn check_leftovers(node: &Node, cluster: Option<&Cluster>) -> Vec<Problem> {
 
 /// Inspects the guard process, which has the agent's capabilities. Without a running agent they are
 /// unknown, because this command runs with different ones.
-fn rights(node: &Node) -> Option<Problem> {
+fn rights(node: &Node) -> Option<Diagnosis> {
     let guard = pgherd_guard::holder(&node.options.state_dir())?;
     let rights = pgherd_virtual_ip::rights_of(guard)?;
     let lacks = match (rights.changes_addresses, rights.announces) {
@@ -54,7 +54,7 @@ fn rights(node: &Node) -> Option<Problem> {
         (true, false) => "CAP_NET_RAW: it cannot announce virtual IP addresses",
         (true, true) => return None,
     };
-    Some(Problem::new(
+    Some(Diagnosis::new(
         format!("pgherd is running without {lacks}"),
         "restart pgherd with the supplied systemd unit, or add AmbientCapabilities=CAP_NET_ADMIN CAP_NET_RAW to yours; a container must also be granted both",
     ))

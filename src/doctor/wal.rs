@@ -1,6 +1,6 @@
 //! Checks for WAL that a server cannot remove: failing archiving and inactive replication slots.
 
-use super::{Problem, Report};
+use super::{Diagnosis, Report};
 use pgherd_messages::operation_progress::{self, kept_standby};
 use pgherd_postgres::ARCHIVE_BACKLOG;
 use pgherd_sql_client::client::ClientConnection;
@@ -70,7 +70,7 @@ pub async fn rows(connection: &ClientConnection, query: &str) -> Result<Vec<Row>
     }
 }
 
-fn archiving(member: &str, row: &Row) -> Option<Problem> {
+fn archiving(member: &str, row: &Row) -> Option<Diagnosis> {
     let [Some(files), Some(age_s), failed, ..] = row.as_slice() else {
         return None;
     };
@@ -81,7 +81,7 @@ fn archiving(member: &str, row: &Row) -> Option<Problem> {
         }
         None => return None,
     };
-    Some(Problem::new(
+    Some(Diagnosis::new(
         format!(
             "WAL archiving {state} (files waiting: {files}, the oldest for {age_s} s); WAL accumulates on disk and is missing from backups"
         ),
@@ -89,11 +89,11 @@ fn archiving(member: &str, row: &Row) -> Option<Problem> {
     ))
 }
 
-fn slot(member: &str, row: &Row) -> Option<Problem> {
+fn slot(member: &str, row: &Row) -> Option<Diagnosis> {
     let [Some(name), Some(size)] = row.as_slice() else {
         return None;
     };
-    Some(Problem::new(
+    Some(Diagnosis::new(
         format!("inactive replication slot {name} on member {member} retains {size} of WAL"),
         "start its consumer, or drop the slot with pg_drop_replication_slot() and remove it from `slots` in the dynamic configuration; max_slot_wal_keep_size limits the retained WAL",
     ))

@@ -1,7 +1,7 @@
 //! The checks for a witness, which has no database.
 
 use super::store::Survey;
-use super::{Problem, Report, addresses, certificates, file};
+use super::{Diagnosis, Report, addresses, certificates, file};
 use pgherd_managed_store::Agents;
 use pgherd_messages::store_manager::Role;
 use pgherd_node_config::WitnessSettings;
@@ -31,7 +31,7 @@ pub async fn diagnose_witness(path: &Path, settings: &WitnessSettings, report: &
         return report.skip("agent", "the witness has not been started on this node yet");
     }
     let problem = |cause| {
-        Problem::new(
+        Diagnosis::new(
             err!("the witness does not respond", source = cause),
             "start `pgherd witness`; if it is running, check restapi.listen, restapi.connect_address and its log",
         )

@@ -21,7 +21,7 @@ static PERMITS: Semaphore = Semaphore::const_new(2);
 
 /// The parameter `if`.
 #[derive(PartialEq, Debug)]
-enum Condition {
+enum Assumption {
     LeaderLost,
     SiteLost(String),
 }
@@ -30,10 +30,10 @@ pub async fn response(query: &str, status: &NodeStatus, requests: &SharedRequest
     let explained = match read(query) {
         Err(cause) => Err(Response::error(StatusCode::BAD_REQUEST, &cause)),
         Ok(None) => of_leader(RequestExplanation::CURRENT, status, requests).await,
-        Ok(Some(Condition::LeaderLost)) => {
+        Ok(Some(Assumption::LeaderLost)) => {
             of_leader(RequestExplanation::without_leader(None), status, requests).await
         }
-        Ok(Some(Condition::SiteLost(site))) => of_site(&site, status, requests).await,
+        Ok(Some(Assumption::SiteLost(site))) => of_site(&site, status, requests).await,
     };
     explained.map_or_else(|error| error, |it| Response::json(StatusCode::OK, &it))
 }
@@ -149,14 +149,14 @@ pub async fn explanation(
     ask(requests, |r| &r.explain, request, EXPLAIN_TIMEOUT).await
 }
 
-fn read(query: &str) -> Result<Option<Condition>> {
+fn read(query: &str) -> Result<Option<Assumption>> {
     let parameters = Parameters::parse(query)?;
     let Some(text) = parameters.get("if") else {
         return Ok(None);
     };
     match text.strip_prefix("site-lost=") {
-        Some(name) if site::validate(name).is_ok() => Ok(Some(Condition::SiteLost(name.into()))),
-        None if text == "leader-lost" => Ok(Some(Condition::LeaderLost)),
+        Some(name) if site::validate(name).is_ok() => Ok(Some(Assumption::SiteLost(name.into()))),
+        None if text == "leader-lost" => Ok(Some(Assumption::LeaderLost)),
         _ => bail!("if={text}: must be leader-lost or site-lost=NAME"),
     }
 }
@@ -168,8 +168,8 @@ mod tests {
     #[actix_rt::test]
     async fn unknown_conditions_are_rejected_and_a_missing_coordinator_yields_503() {
         assert_eq!(read(""), Ok(None));
-        assert_eq!(read("if=leader-lost&x=1"), Ok(Some(Condition::LeaderLost)));
-        let site = Condition::SiteLost("dc 1".into());
+        assert_eq!(read("if=leader-lost&x=1"), Ok(Some(Assumption::LeaderLost)));
+        let site = Assumption::SiteLost("dc 1".into());
         assert_eq!(read("if=site-lost=dc%201"), Ok(Some(site)));
         let (status, requests) = (NodeStatus::default(), SharedRequests::default());
         for (query, code) in [("if=rain", 400), ("if=site-lost=", 400), ("", 503)] {

@@ -130,7 +130,7 @@ pub struct StoreStatus {
     #[schema(value_type = Vec<StoreMember>)]
     pub members: Vec<membership::MemberStatus>,
     #[schema(value_type = Vec<StoreProblem>)]
-    pub problems: Vec<membership::Problem>,
+    pub problems: Vec<membership::StoreProblem>,
     /// By member, `etcd` and `witness` if their binaries have been replaced since they started.
     #[serde(default)]
     #[schema(value_type = std::collections::BTreeMap<String, Vec<String>>)]
@@ -164,7 +164,7 @@ pub enum StoreMemberState {
 }
 
 #[derive(Deserialize, ToSchema)]
-#[serde(remote = "membership::Problem")]
+#[serde(remote = "membership::StoreProblem")]
 pub struct StoreProblem {
     pub id: String,
     pub critical: bool,

@@ -15,7 +15,7 @@ mod writes;
 
 pub(crate) use settle::CurrentKeys;
 pub(crate) use transactional::Transactional;
-pub(crate) use txn::{Change, Condition, Txn};
+pub(crate) use txn::{Change, Precondition, Txn};
 
 use crate::codec::KeyValue;
 use crate::http::failure::Failure;

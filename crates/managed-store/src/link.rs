@@ -9,7 +9,7 @@ use crate::options::MemberOptions;
 use crate::secret::{Secret, random};
 use crate::{RequestError, problems};
 use arc_swap::ArcSwap;
-use pgherd_membership::{EtcdMember, Problem, Report, Role, StoreStatus};
+use pgherd_membership::{EtcdMember, Report, Role, StoreProblem, StoreStatus};
 use pgherd_types::{Error, Instant, Result, err};
 use serde_json::Value;
 use std::sync::Arc;
@@ -102,7 +102,7 @@ impl Link {
         let mut status = published.status.clone();
         let stale = published
             .staleness()
-            .map(|text| Problem::warning(STALE.id, text));
+            .map(|text| StoreProblem::warning(STALE.id, text));
         status.problems.extend(stale);
         status
     }

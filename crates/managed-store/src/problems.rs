@@ -5,11 +5,11 @@ use crate::conditions::{
     MEMBER_ABSENT, MEMBER_DOWN, MEMBER_UNLISTED, NO_QUORUM, WAITING, WITNESS_FAILING,
 };
 use pgherd_conditions::{Kind, Severity};
-use pgherd_membership::{Problem, Wait};
+use pgherd_membership::{StoreProblem, Wait};
 use pgherd_types::{Condition, Error};
 
 /// Also clears the conditions of all problems that have ended.
-pub(crate) fn raise(problems: &[Problem], wait: Option<&Wait>) {
+pub(crate) fn raise(problems: &[StoreProblem], wait: Option<&Wait>) {
     // A requested recovery is no failure, and its countdown changes the text every second.
     let is_recovering = matches!(wait, Some(Wait::Leases(_) | Wait::RecoveryBy(_)));
     let of_kind = |kind: &'static Kind| {

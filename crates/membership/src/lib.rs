@@ -37,5 +37,5 @@ pub use facts::{
 pub use placement::LeaderPlacement;
 pub use planner::Planner;
 pub use requests::{check_recovery, check_removal, check_restart};
-pub use status::{MemberState, MemberStatus, Problem, StoreStatus};
+pub use status::{MemberState, MemberStatus, StoreProblem, StoreStatus};
 pub use version::Version;

@@ -31,7 +31,7 @@ pub struct StoreStatus {
     /// How many more voters can fail without the loss of the quorum.
     pub failures_tolerated: usize,
     pub members: Vec<MemberStatus>,
-    pub problems: Vec<Problem>,
+    pub problems: Vec<StoreProblem>,
     /// By member, `etcd` and `witness` if their binaries have been replaced since they started.
     #[serde(skip_serializing_if = "BTreeMap::is_empty")]
     pub replaced_binaries: BTreeMap<String, Vec<Program>>,
@@ -73,7 +73,7 @@ impl MemberState {
 }
 
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
-pub struct Problem {
+pub struct StoreProblem {
     /// Stable, for programs.
     pub id: String,
     /// No failover is possible, or split-brain is.
@@ -84,7 +84,7 @@ pub struct Problem {
     pub member: String,
 }
 
-impl Problem {
+impl StoreProblem {
     pub fn warning(id: &str, text: impl Into<Error>) -> Self {
         Self {
             id: id.into(),
@@ -173,12 +173,12 @@ impl StoreStatus {
         facts: &Facts,
         wait: Option<&Wait>,
         cause: Option<&Error>,
-    ) -> Vec<Problem> {
+    ) -> Vec<StoreProblem> {
         let mut problems = Vec::new();
         let others = other_stores(facts);
         if !others.is_empty() {
             let text = Wait::Conflict(others).message();
-            problems.push(Problem::critical("store_conflict", text));
+            problems.push(StoreProblem::critical("store_conflict", text));
         }
         if self.id.is_some() && !self.quorum {
             let moved = moved_voters(facts);
@@ -188,24 +188,24 @@ impl StoreStatus {
                 facts.me,
                 source = cause
             );
-            problems.push(Problem::critical("store_no_quorum", text));
+            problems.push(StoreProblem::critical("store_no_quorum", text));
         }
         let is_new = |wait: &&Wait| !matches!(wait, Wait::Conflict(_) | Wait::Quorum);
         if let Some(wait) = wait.filter(is_new).filter(|wait| !wait.is_transient()) {
-            problems.push(Problem {
+            problems.push(StoreProblem {
                 critical: !self.quorum && !matches!(wait, Wait::Leases(_) | Wait::RecoveryBy(_)),
-                ..Problem::warning("store_waiting", wait.message())
+                ..StoreProblem::warning("store_waiting", wait.message())
             });
         }
         let has = |alarm| facts.probes.iter().any(|it| it.alarms.contains(&alarm));
         if has(Alarm::NoSpace) {
-            problems.push(Problem::critical(
+            problems.push(StoreProblem::critical(
                 "store_full",
                 "etcd has reached its quota and rejects writes; pgherd is reclaiming space",
             ));
         }
         if has(Alarm::Corrupt) {
-            problems.push(Problem::critical(
+            problems.push(StoreProblem::critical(
                 "store_corrupt",
                 err!(
                     "etcd has raised a CORRUPT alarm and rejects requests",
@@ -219,8 +219,9 @@ impl StoreStatus {
             // Reported before a reboot or a crash starts that binary.
             let unusable = facts.identity().and(check_change(facts).err());
             let unusable = unusable.filter(|it| Some(it) != wait);
-            problems
-                .extend(unusable.map(|it| Problem::warning("store_binary_unusable", it.message())));
+            problems.extend(
+                unusable.map(|it| StoreProblem::warning("store_binary_unusable", it.message())),
+            );
         }
         problems
     }
@@ -255,7 +256,7 @@ fn moved_voters(facts: &Facts) -> Option<Error> {
     })
 }
 
-fn member_problem(member: &MemberStatus, facts: &Facts) -> Option<Problem> {
+fn member_problem(member: &MemberStatus, facts: &Facts) -> Option<StoreProblem> {
     let name = &member.name;
     let (id, text) = if !facts.listed.contains(name) {
         // This node's own list may be the outdated one.
@@ -291,7 +292,7 @@ fn member_problem(member: &MemberStatus, facts: &Facts) -> Option<Problem> {
     } else {
         return None;
     };
-    Some(Problem::warning(id, text).of(name))
+    Some(StoreProblem::warning(id, text).of(name))
 }
 
 /// The listed members in order, followed by etcd's other members.
@@ -429,7 +430,7 @@ mod tests {
         let wait = Wait::ToFound(vec!["c".into()]);
         let status = StoreStatus::new(&new_node_of_three(), &[], Some(&wait), None);
         assert_eq!((status.id, status.quorum), (None, false));
-        let expected = Problem::critical("store_waiting", wait.message());
+        let expected = StoreProblem::critical("store_waiting", wait.message());
         assert_eq!(status.problems, [expected]);
     }
 }

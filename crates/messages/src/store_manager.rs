@@ -1,7 +1,7 @@
 //! Access to the managed store from the REST API.
 
 use actix::{Message, Recipient};
-pub use pgherd_membership::{MemberState, MemberStatus, Problem, Role, StoreStatus};
+pub use pgherd_membership::{MemberState, MemberStatus, Role, StoreProblem, StoreStatus};
 use pgherd_types::Result;
 use serde_json::Value;
 use std::sync::Arc;

@@ -57,7 +57,7 @@ pub fn depends_on(status: &StoreStatus, name: &str) -> bool {
         && members.any(|it| it.name == name && it.state == MemberState::Voter && it.healthy)
 }
 
-fn level(problem: &pgherd_membership::Problem) -> Level {
+fn level(problem: &pgherd_membership::StoreProblem) -> Level {
     match problem.critical {
         true => Level::Critical,
         false => Level::Warning,

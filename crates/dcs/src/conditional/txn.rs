@@ -5,12 +5,12 @@ use pgherd_types::LeaseId;
 
 #[derive(Clone, Default, Debug)]
 pub(crate) struct Txn {
-    pub conditions: Vec<(String, Condition)>,
+    pub conditions: Vec<(String, Precondition)>,
     pub changes: Vec<(String, Change)>,
 }
 
 #[derive(Clone, PartialEq, Eq, Debug)]
-pub(crate) enum Condition {
+pub(crate) enum Precondition {
     Absent,
     /// The key was last changed at this revision. 0 means that it does not exist.
     Modified(i64),
@@ -31,16 +31,16 @@ impl Txn {
         Self::default()
     }
     pub fn if_absent(self, key: &str) -> Self {
-        self.only_if(key, Condition::Absent)
+        self.only_if(key, Precondition::Absent)
     }
     pub fn if_modified(self, key: &str, revision: i64) -> Self {
-        self.only_if(key, Condition::Modified(revision))
+        self.only_if(key, Precondition::Modified(revision))
     }
     pub fn if_lease(self, key: &str, lease: LeaseId) -> Self {
-        self.only_if(key, Condition::Lease(lease))
+        self.only_if(key, Precondition::Lease(lease))
     }
     pub fn if_value(self, key: &str, value: &[u8]) -> Self {
-        self.only_if(key, Condition::Value(value.to_vec()))
+        self.only_if(key, Precondition::Value(value.to_vec()))
     }
     pub fn put(self, key: &str, value: &[u8], lease: Option<LeaseId>) -> Self {
         self.then(key, Change::Put(value.to_vec(), lease))
@@ -55,15 +55,15 @@ impl Txn {
         self.conditions.iter().all(|(key, condition)| {
             let kv = keys.iter().find(|kv| kv.key == key.as_bytes());
             match condition {
-                Condition::Absent => kv.is_none(),
-                Condition::Modified(revision) => kv.map_or(0, |kv| kv.mod_revision) == *revision,
-                Condition::Lease(lease) => kv.is_some_and(|kv| kv.lease == Some(*lease)),
-                Condition::Value(value) => kv.is_some_and(|kv| kv.value == *value),
+                Precondition::Absent => kv.is_none(),
+                Precondition::Modified(revision) => kv.map_or(0, |kv| kv.mod_revision) == *revision,
+                Precondition::Lease(lease) => kv.is_some_and(|kv| kv.lease == Some(*lease)),
+                Precondition::Value(value) => kv.is_some_and(|kv| kv.value == *value),
             }
         })
     }
 
-    fn only_if(mut self, key: &str, condition: Condition) -> Self {
+    fn only_if(mut self, key: &str, condition: Precondition) -> Self {
         self.conditions.push((key.to_owned(), condition));
         self
     }

@@ -11,7 +11,7 @@ use super::lease::Session;
 use super::view::Snapshot;
 use super::wire::{self, Operation, TxnReply, stored_name};
 use crate::codec::KeyValue;
-use crate::conditional::{Change, Commit, Condition, KeyStore, Txn};
+use crate::conditional::{Change, Commit, KeyStore, Precondition, Txn};
 use crate::layout::Layout;
 use pgherd_clock::boottime;
 use pgherd_types::{DcsError, Instant, LeaseId};
@@ -124,7 +124,7 @@ fn translate(
     let mut operations = Vec::new();
     for (key, condition) in &txn.conditions {
         match (condition, session_of(key)) {
-            (Condition::Lease(_), Some(session)) => {
+            (Precondition::Lease(_), Some(session)) => {
                 operations.push((key.clone(), Operation::CheckSession(session)))
             }
             // Without a session, the heartbeat determines whether the leader lock is held.

@@ -2,7 +2,7 @@
 //! default values are omitted.
 
 use crate::codec::KeyValue;
-use crate::conditional::{Change, Condition, Txn};
+use crate::conditional::{Change, Precondition, Txn};
 use crate::etcd::failure::Failure;
 use crate::etcd::wire::{Header, MemberInfo, int64, uint64};
 use crate::http::transport::Reply;
@@ -24,10 +24,10 @@ pub(super) fn b64(bytes: impl AsRef<[u8]>) -> String {
 pub(super) fn txn_body(txn: &Txn) -> String {
     let compare = txn.conditions.iter().map(|(key, condition)| {
         let (target, field, expected) = match condition {
-            Condition::Absent => ("CREATE", "create_revision", "0".to_owned()),
-            Condition::Modified(revision) => ("MOD", "mod_revision", revision.to_string()),
-            Condition::Lease(lease) => ("LEASE", "lease", lease.as_i64().to_string()),
-            Condition::Value(value) => ("VALUE", "value", b64(value)),
+            Precondition::Absent => ("CREATE", "create_revision", "0".to_owned()),
+            Precondition::Modified(revision) => ("MOD", "mod_revision", revision.to_string()),
+            Precondition::Lease(lease) => ("LEASE", "lease", lease.as_i64().to_string()),
+            Precondition::Value(value) => ("VALUE", "value", b64(value)),
         };
         json!({"target": target, "key": b64(key), field: expected})
     });

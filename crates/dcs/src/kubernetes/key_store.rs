@@ -11,7 +11,7 @@ use super::object::{Id, Kind, Object};
 use super::record::Lock;
 use super::{Kubernetes, record};
 use crate::codec::KeyValue;
-use crate::conditional::{Change, Commit, Condition, KeyStore, Rejection, Txn};
+use crate::conditional::{Change, Commit, KeyStore, Precondition, Rejection, Txn};
 use crate::http::failure;
 use crate::layout::Layout;
 use pgherd_clock::boottime;
@@ -65,7 +65,7 @@ impl KeyStore for Kubernetes {
             )));
         };
         let needs_lock = txn.conditions.iter().any(|(key, condition)| {
-            self.relative(key) == "leader" && matches!(condition, Condition::Lease(_))
+            self.relative(key) == "leader" && matches!(condition, Precondition::Lease(_))
         });
         if (needs_lock && id != Id::Leader) || !self.cache.borrow().is_listed(Kind::State) {
             self.list(Kind::State, deadline).await.map_err(rejection)?;

@@ -13,7 +13,7 @@
 
 use super::available::{available, has_older_agent, is_available, supports_challenges};
 use super::memory::{EarlyStep, VOTER_PROBE_INTERVAL};
-use crate::state::server_history::Condition;
+use crate::state::server_history::TimedState;
 use crate::{LeaderLock, View};
 use alloc::vec::Vec;
 use core::time::Duration;
@@ -193,7 +193,7 @@ pub fn awaits_confirmation(view: &View, now: Instant) -> bool {
     let lease_decides = view.cluster.get().is_some_and(|it| has_older_agent(it));
     view.may_be_succeeded_early()
         && !lease_decides
-        && view.server.since(Condition::Stopped).is_some()
+        && view.server.since(TimedState::Stopped).is_some()
         && view.operation.is_none()
         && confirmed_at < Some(now.minus(LOCK_CONFIRMATION_MAX_AGE))
         && !view.lease.agreed(now)

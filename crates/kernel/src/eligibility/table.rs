@@ -35,7 +35,7 @@ const TABLE: &[Row] = {
 };
 
 pub struct Row {
-    condition: Condition,
+    condition: Rule,
     effect: Effect,
     pub manual: Override,
     /// The member's WAL position still proves that another member has every commit.
@@ -47,7 +47,7 @@ pub struct Row {
     pub summary: &'static str,
 }
 
-type Condition = fn(&Facts) -> Option<Verdict>;
+type Rule = fn(&Facts) -> Option<Verdict>;
 
 #[derive(Copy, Clone, PartialEq, Eq)]
 enum Effect {
@@ -70,7 +70,7 @@ pub enum Override {
 }
 
 const fn row(
-    condition: Condition,
+    condition: Rule,
     effect: Effect,
     manual: Override,
     votes: bool,

@@ -2,7 +2,7 @@
 //! manually. For example, `pg_ctl restart` waits for the old server to exit and then starts a new
 //! one, which must not come up as a primary.
 
-use crate::state::server_history::Condition;
+use crate::state::server_history::TimedState;
 use crate::{LeaderLock, View};
 use core::time::Duration;
 use pgherd_types::{Instant, Operation, Server};
@@ -32,7 +32,7 @@ impl View {
             Server::Archiving => true,
             Server::Stopped => self
                 .server
-                .since(Condition::Stopped)
+                .since(TimedState::Stopped)
                 .is_some_and(|since| now < since + MANUAL_RESTART_WINDOW),
             _ => false,
         }
@@ -47,7 +47,7 @@ impl View {
 
 #[cfg(test)]
 mod tests {
-    use crate::state::server_history::Condition;
+    use crate::state::server_history::TimedState;
     use crate::state::view::RunningOperation;
     use crate::testing::*;
     use pgherd_types::postgres::ControlState;
@@ -73,7 +73,7 @@ mod tests {
         let stopped_at = |ms| {
             without_lock(primary().stopped()).with_view(move |v| {
                 v.server
-                    .entered(Condition::Stopped, Instant::from_millis(ms))
+                    .entered(TimedState::Stopped, Instant::from_millis(ms))
             })
         };
         assert!(forbids(stopped_at(50_001)) && !forbids(stopped_at(50_000)));

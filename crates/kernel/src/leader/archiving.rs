@@ -12,7 +12,7 @@
 
 use crate::leader::candidates::{CandidateCriteria, CandidateSearch, find, probe_again};
 use crate::leader::handover;
-use crate::state::server_history::Condition;
+use crate::state::server_history::TimedState;
 use crate::state::view::RunningOperation;
 use crate::steps::release_once;
 use crate::verdict::Verdict;
@@ -40,7 +40,7 @@ pub fn archiving(view: &View, running: &RunningOperation, now: Instant) -> Optio
         let reason = Reason::ShuttingDown {
             step: "releasing the leader lock while PostgreSQL archives WAL",
         };
-        let since = view.server.since(Condition::Archiving)?;
+        let since = view.server.since(TimedState::Archiving)?;
         let wanted = CandidateCriteria::after_shutdown(None, control, since);
         return Some(match find(view, cluster, &wanted, now) {
             CandidateSearch::Able(_) => release_once(
@@ -68,7 +68,7 @@ fn interrupt_after_timeout(
 ) -> Option<Verdict> {
     // After a restart as a standby, PostgreSQL would not archive the remaining files.
     view.settings.standby_cluster.is_none().then_some(())?;
-    let until = view.server.since(Condition::Archiving)? + ARCHIVE_TIMEOUT;
+    let until = view.server.since(TimedState::Archiving)? + ARCHIVE_TIMEOUT;
     if running.cancelled {
         return None;
     }
@@ -86,7 +86,7 @@ fn interrupt_after_timeout(
 #[cfg(test)]
 mod tests {
     use crate::state::leadership::Handover;
-    use crate::state::server_history::Condition;
+    use crate::state::server_history::TimedState;
     use crate::state::view::RunningOperation;
     use crate::testing::*;
     use crate::{Action, Observation, decide};
@@ -111,7 +111,7 @@ mod tests {
             .with_view(|v| {
                 v.operation = Some(running);
                 v.server
-                    .entered(Condition::Archiving, Instant::from_millis(seen_ms));
+                    .entered(TimedState::Archiving, Instant::from_millis(seen_ms));
                 v.requests.last_operation = 3;
             })
     }

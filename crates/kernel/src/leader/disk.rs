@@ -134,7 +134,7 @@ pub fn hangs(view: &View, now: Instant) -> Option<Verdict> {
 mod tests {
     use crate::Observation;
     use crate::state::leadership::Handover;
-    use crate::state::server_history::Condition;
+    use crate::state::server_history::TimedState;
     use crate::state::view::RunningOperation;
     use crate::testing::*;
     use pgherd_types::*;
@@ -332,7 +332,7 @@ mod tests {
                 with_disk(primary().server(Server::Starting), disk.clone()).with_view(|view| {
                     view.settings.disk_stall_timeout = Duration::from_secs(timeout_s);
                     view.server
-                        .entered(Condition::Starting, Instant::from_millis(59_000));
+                        .entered(TimedState::Starting, Instant::from_millis(59_000));
                 })
             };
             check(

@@ -10,7 +10,7 @@ use crate::leader::disk;
 use crate::leader::switchover::{clear, release_obstacle};
 use crate::state::leadership::Handover;
 use crate::state::peers::PROBE_INTERVAL;
-use crate::state::server_history::Condition;
+use crate::state::server_history::TimedState;
 use crate::state::update::ViewUpdate;
 use crate::state::view::RunningOperation;
 use crate::steps::release_once;
@@ -128,7 +128,9 @@ fn await_successor(
 /// server stopped.
 fn stopped_at(view: &View, now: Instant) -> Instant {
     let down = || view.ended.as_ref().map_or(now, |ended| ended.at);
-    view.server.since(Condition::Archiving).unwrap_or_else(down)
+    view.server
+        .since(TimedState::Archiving)
+        .unwrap_or_else(down)
 }
 
 /// A member that has the shutdown checkpoint keeps it, so responses to probes sent during the

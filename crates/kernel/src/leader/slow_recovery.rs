@@ -6,7 +6,7 @@
 //! releases the lock.
 
 use crate::leader::step_down::{Cause, step_down};
-use crate::state::server_history::Condition;
+use crate::state::server_history::TimedState;
 use crate::state::update::ViewUpdate;
 use crate::steps::start_unless_failing;
 use crate::verdict::Verdict;
@@ -31,7 +31,7 @@ pub fn fail_over(view: &View, now: Instant) -> Option<Verdict> {
 /// A late takeover is still possible after the timeout, so the commits count as stranded.
 fn await_takeover(view: &View, now: Instant) -> Option<Verdict> {
     let reason = Reason::RecoveryTooSlow;
-    let verdict = match (&view.operation, view.server.since(Condition::Stopped)) {
+    let verdict = match (&view.operation, view.server.since(TimedState::Stopped)) {
         (Some(start), _) => Verdict::act(Action::Cancel(start.id), reason),
         (None, None) => {
             let mode = StopMode::Immediate;

@@ -4,7 +4,7 @@
 use crate::lineage::lost_wal::{self, LostWal};
 use crate::registry::listed_members;
 use crate::state::peers::{FRESHNESS_TIMEOUT, PROBE_INTERVAL, PROBE_TIMEOUT_MS, PeerRound};
-use crate::state::server_history::Condition;
+use crate::state::server_history::TimedState;
 use crate::state::update::ViewUpdate;
 use crate::steps::{probe_once, release_once, start_unless_failing};
 use crate::verdict::Verdict;
@@ -30,7 +30,7 @@ pub fn before_start(
     if view.lineage.primary_verified() || view.settings.pause || view.system_id_changed(cluster) {
         return None;
     }
-    let stopped_since = view.server.since(Condition::Stopped).unwrap_or(now);
+    let stopped_since = view.server.since(TimedState::Stopped).unwrap_or(now);
     let standbys = standbys(view, cluster);
     let round = view.peers.round();
     let reports = match round.filter(|round| round.requested_at >= stopped_since) {

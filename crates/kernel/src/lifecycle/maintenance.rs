@@ -21,7 +21,7 @@ use crate::lifecycle::recover;
 use crate::lineage::timelines::{may_resume, requires_election};
 use crate::replica::upstream;
 use crate::state::operator_requests::PendingRequest;
-use crate::state::server_history::Condition;
+use crate::state::server_history::TimedState;
 use crate::steps::{acquire_once, follow_leader, reacquire, release_once};
 use crate::verdict::Verdict;
 use crate::{LeaderLock, Reason, View, standby_cluster};
@@ -100,7 +100,7 @@ fn stopped(view: &View, cluster: &Cluster, control: &ControlData, now: Instant) 
     if !owns_lock(view, now) {
         return reason;
     }
-    let until = view.server.since(Condition::Stopped).unwrap_or(now) + view.settings.loop_wait;
+    let until = view.server.since(TimedState::Stopped).unwrap_or(now) + view.settings.loop_wait;
     match now < until && !view.leadership.is_aborting() {
         true => reason.again_by(until),
         false => release_once(view, now, None, Reason::ReleasedBecauseStopped),
@@ -217,7 +217,7 @@ fn standby(view: &View, cluster: &Cluster, running: &RunningServer, at: Now) -> 
 
 #[cfg(test)]
 mod tests {
-    use crate::state::server_history::Condition;
+    use crate::state::server_history::TimedState;
     use crate::testing::*;
     use crate::{Observation, invariants};
     use pgherd_types::Revision;
@@ -326,7 +326,7 @@ mod tests {
         let stopped_for = |ms: u64| {
             let since = Instant::from_millis(60_000 - ms);
             paused(primary().stopped())
-                .with_view(move |v| v.server.entered(Condition::Stopped, since))
+                .with_view(move |v| v.server.entered(TimedState::Stopped, since))
         };
         assert_eq!(
             check(stopped_for(9_999), "Hold", "Paused").decide_again_at,

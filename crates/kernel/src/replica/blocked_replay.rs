@@ -4,7 +4,7 @@
 
 use crate::operator::restart;
 use crate::operator::validation::refuses_restart;
-use crate::state::server_history::Condition;
+use crate::state::server_history::TimedState;
 use crate::state::update::ViewUpdate;
 use crate::verdict::Verdict;
 use crate::{Reason, View};
@@ -28,7 +28,7 @@ pub fn held_up(
         .replay_held_up
         .clone()
         .filter(|_| refuses_restart(view).is_none())?;
-    let since = view.server.since(Condition::ReplayBlocked)?;
+    let since = view.server.since(TimedState::ReplayBlocked)?;
     let standbys_ahead = u32::try_from(standbys_ahead(view, cluster))
         .unwrap_or(u32::MAX)
         .min(100);
@@ -78,7 +78,7 @@ fn standbys_ahead(view: &View, cluster: &Cluster) -> usize {
 #[cfg(test)]
 mod tests {
     use crate::state::operator_requests::PendingRequest;
-    use crate::state::server_history::Condition;
+    use crate::state::server_history::TimedState;
     use crate::testing::*;
     use crate::{Observation, decide};
     use pgherd_types::{Instant, Now, OperationEnd, OperationId, PostgresState, Server, Timeline};
@@ -90,7 +90,7 @@ mod tests {
             .with_view(|v| {
                 (v.me.name, v.requests.has_written_member_key) = ("c".into(), true);
                 v.server
-                    .entered(Condition::ReplayBlocked, Instant::from_millis(since_ms));
+                    .entered(TimedState::ReplayBlocked, Instant::from_millis(since_ms));
             })
             .with_server(|s| {
                 s.replay_held_up = Some("max_connections is 100 and must be 120".into())

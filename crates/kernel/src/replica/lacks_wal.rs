@@ -6,7 +6,7 @@
 //! requires that the standby has made no progress for 10 s, or for 60 s with a `restore_command`.
 
 use crate::replica::upstream::{self, is_avoided};
-use crate::state::server_history::Condition;
+use crate::state::server_history::TimedState;
 use crate::state::update::ViewUpdate;
 use crate::state::upstream::Detour;
 use crate::steps::set_upstream;
@@ -53,7 +53,7 @@ pub fn starting(view: &View, cluster: &Cluster, leader: &Member, now: Instant) -
         cluster,
         leader,
         &(from.host, from.port),
-        view.server.since(Condition::Starting)? + NO_PROGRESS_WITH_ARCHIVE_TIMEOUT,
+        view.server.since(TimedState::Starting)? + NO_PROGRESS_WITH_ARCHIVE_TIMEOUT,
         now,
     )
 }

@@ -12,7 +12,7 @@ const CRASH_SERIES_GAP: Duration = Duration::from_secs(60);
 
 /// A state of PostgreSQL whose duration matters. At most one applies at a time.
 #[derive(Copy, Clone, PartialEq, Eq, Debug)]
-pub enum Condition {
+pub enum TimedState {
     Stopped,
     /// Starting, although no operation is running.
     Starting,
@@ -22,7 +22,7 @@ pub enum Condition {
     ReplayBlocked,
 }
 
-impl Condition {
+impl TimedState {
     fn of(server: &Server, operation_runs: bool) -> Option<Self> {
         match server {
             Server::Stopped => Some(Self::Stopped),
@@ -48,7 +48,7 @@ pub enum ServedAs {
 
 #[derive(Clone, Debug, Default)]
 pub struct ServerHistory {
-    condition: Option<(Condition, Instant)>,
+    condition: Option<(TimedState, Instant)>,
     /// `None` once the server is seen to have exited.
     served_as: Option<ServedAs>,
     has_crashed: bool,
@@ -64,7 +64,7 @@ pub struct ServerHistory {
 
 impl ServerHistory {
     /// Since when the condition has held without interruption, if it holds.
-    pub fn since(&self, condition: Condition) -> Option<Instant> {
+    pub fn since(&self, condition: TimedState) -> Option<Instant> {
         let (current, since) = self.condition?;
         (current == condition).then_some(since)
     }
@@ -133,7 +133,7 @@ impl ServerHistory {
             Some(it) => it.sync.waits_for_standbys() && it.sync.local_commits.is_empty(),
             None => self.commits_wait && !state.crashed_with_local_commits,
         };
-        match Condition::of(&state.server, operation_runs) {
+        match TimedState::of(&state.server, operation_runs) {
             Some(condition) if self.since(condition).is_some() => {}
             Some(condition) => self.entered(condition, state.observed_at),
             None => self.condition = None,
@@ -152,7 +152,7 @@ impl ServerHistory {
     }
 
     /// The condition counts as having begun at this time.
-    pub fn entered(&mut self, condition: Condition, at: Instant) {
+    pub fn entered(&mut self, condition: TimedState, at: Instant) {
         self.condition = Some((condition, at));
     }
 

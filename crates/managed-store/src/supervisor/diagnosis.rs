@@ -4,7 +4,7 @@ use super::observe::Round;
 use crate::RequestError;
 use crate::conditions::ETCD_FAILED;
 use crate::message::{Response, system_time_ms};
-use pgherd_membership::Problem;
+use pgherd_membership::StoreProblem;
 use pgherd_types::{Error, err};
 
 /// Certificates are valid for a year, and do not depend on the clock otherwise.
@@ -27,13 +27,13 @@ pub(super) fn of_agent(name: &str, response: &Response) -> Option<Error> {
     of_etcd(name, &response.status.problems)
 }
 
-fn of_etcd(name: &str, problems: &[Problem]) -> Option<Error> {
+fn of_etcd(name: &str, problems: &[StoreProblem]) -> Option<Error> {
     let failure = problems.iter().find(|it| it.id == ETCD_FAILED.id)?;
     Some(failure.text.reword(|it| format!("on {name}, {it}")))
 }
 
 /// `None` if the members are simply unreachable. `local` is the problem of this node's etcd.
-pub(super) fn of_store(round: &Round, local: Option<&Problem>) -> Option<Error> {
+pub(super) fn of_store(round: &Round, local: Option<&StoreProblem>) -> Option<Error> {
     let rejecting = round
         .unreachable
         .iter()

@@ -8,7 +8,7 @@ use crate::etcd::process::{Etcd, binary_version};
 use crate::options::MemberOptions;
 use pgherd_clock::{boottime, left_until};
 use pgherd_disks::free_bytes;
-use pgherd_membership::{Problem, Process, Version};
+use pgherd_membership::{Process, StoreProblem, Version};
 use pgherd_process::PidFd;
 use pgherd_types::{Error, Instant, Result, err};
 use std::sync::Arc;
@@ -110,11 +110,11 @@ impl LocalEtcd {
         self.exit = None;
     }
 
-    pub fn problem(&self) -> Option<Problem> {
+    pub fn problem(&self) -> Option<StoreProblem> {
         let binary = self.binary.as_ref().filter(|_| self.process.is_none());
         let cause = binary.and_then(|(version, _)| version.as_ref().err());
         let cause = cause.or(self.exit.as_ref())?;
-        Some(Problem::warning(ETCD_FAILED.id, cause.clone()))
+        Some(StoreProblem::warning(ETCD_FAILED.id, cause.clone()))
     }
 
     /// The time until etcd may be started again.

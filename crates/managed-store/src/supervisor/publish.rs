@@ -15,7 +15,7 @@ use arc_swap::ArcSwap;
 use pgherd_dcs::ClientTls;
 use pgherd_dcs::etcd::{EtcdServer, SharedServer};
 use pgherd_log_once::LogOnce;
-use pgherd_membership::{Action, Problem, Record, Report, Role, StoreId, StoreStatus, Wait};
+use pgherd_membership::{Action, Record, Report, Role, StoreId, StoreProblem, StoreStatus, Wait};
 use pgherd_types::{Error, Result, WallTime, err};
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -106,11 +106,11 @@ impl Running {
         status
             .replaced_binaries
             .clone_from(&round.replaced_binaries);
-        let failure = error.map(|error| Problem::warning(ACTION_FAILED.id, error.clone()));
+        let failure = error.map(|error| StoreProblem::warning(ACTION_FAILED.id, error.clone()));
         status.problems.extend(failure);
         if !status.quorum || matches!(wait, Some(Wait::ToGrow(_))) {
             let problem = |(name, cause): (&String, &RequestError)| {
-                Problem::warning(
+                StoreProblem::warning(
                     AGENT_DOWN.id,
                     err!("could not query {name}", source = cause),
                 )
@@ -123,7 +123,7 @@ impl Running {
         if let Err(cause) = state.configure_dcs_client() {
             status
                 .problems
-                .push(Problem::critical(ACTION_FAILED.id, cause));
+                .push(StoreProblem::critical(ACTION_FAILED.id, cause));
         }
         // The REST API must serve while this node waits for the contact of other agents.
         let is_brief = |wait: &Wait| wait.is_transient() && *wait != Wait::Contact;
