@@ -173,7 +173,9 @@ fn metric_references() {
 fn events() {
     let derived = find(
         r#""([a-z]+\.[a-z._]+)""#,
-        &code("actors/src/events(/changes/.*)?|.*/background/remembered"),
+        &code(
+            "actors/src/events(/changes/.*)?|.*/background/remembered|crates/types/src/(cluster_operation|restore|upgrade)",
+        ),
     );
     let reported = find(
         r#"(?:Happened\(\s*|"type":\s*)"(?:pgherd\.)?([a-z._]+)""#,

@@ -8,12 +8,10 @@ mod config_lane;
 mod perform;
 mod upgrade;
 
-use crate::backup_keeper::on_thread;
 use crate::peer_client::SharedPeers;
 use actix::prelude::*;
 use config_lane::ConfigLane;
 use perform::{copies_data, perform, starts};
-use pgherd_backup::{check_restore, switch_wal};
 use pgherd_messages::callbacks::Reloaded;
 use pgherd_messages::coordinator::{
     OperationFinished, PostgresObserved, PostgresPromoted, UpgradeRecorded,
@@ -357,21 +355,9 @@ impl Handler<OperatorCommand> for PostgresOperator {
                 self.request_trial(prepare, responder, ctx)
             }
             OperatorCommand::PrepareStop(responder) => self.prepare_stop(responder, ctx),
-            OperatorCommand::RunUpgradeTask(task, responder) => {
-                self.run_upgrade_task(task, responder)
-            }
-            OperatorCommand::CheckRestore(query, responder) => {
-                let server = self.server.clone();
-                actix_rt::spawn(async move {
-                    let until = match query.without_primary {
-                        true => None,
-                        false => switch_wal(&server).await,
-                    };
-                    responder.respond(
-                        on_thread(move |control| check_restore(&server, &query, until, control))
-                            .await,
-                    )
-                });
+            OperatorCommand::RunTask(task, responder) => {
+                let work = perform::run_task(self.server.clone(), self.upgrade.clone(), task);
+                actix_rt::spawn(async move { responder.respond(work.await) });
             }
             OperatorCommand::ConnectToUpstream => {
                 actix_rt::spawn(self.server.clone().reconnect());

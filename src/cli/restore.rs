@@ -11,7 +11,6 @@ use jiff::Timestamp;
 use jiff::tz::TimeZone;
 use pgherd_api::requests::{RestoreAction, RestoreRequest};
 use pgherd_api_client::{Request, printable};
-use pgherd_messages::operation_progress::report;
 use pgherd_types::{
     Cluster, ClusterOperation, Restore, RestorePhase, RestoreTarget, WallTime, err,
 };
@@ -297,7 +296,8 @@ fn progress(cluster: &Cluster, restore: &Restore) -> Vec<String> {
         )),
         _ => None,
     };
-    let failures = report(cluster, leader)
+    let failures = cluster
+        .progress_of(leader)
         .into_iter()
         .flat_map(|it| &it.errors);
     let failures = failures.map(|it| line("warning", format!("{leader}: {it}")));

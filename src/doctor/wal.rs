@@ -1,7 +1,7 @@
 //! Checks for WAL that a server cannot remove: failing archiving and inactive replication slots.
 
 use super::{Diagnosis, Report};
-use pgherd_messages::operation_progress::{self, kept_standby};
+use pgherd_messages::operation_progress::kept_standby;
 use pgherd_postgres::ARCHIVE_BACKLOG;
 use pgherd_sql_client::client::ClientConnection;
 use pgherd_types::{Cluster, Error, MemberName, Result, Stage, bail, err};
@@ -31,7 +31,7 @@ pub async fn check(
     member: &MemberName,
     report: &mut Report,
 ) {
-    let progress = cluster.and_then(|it| operation_progress::report(it, member));
+    let progress = cluster.and_then(|it| it.progress_of(member));
     let is_suspended = progress.is_some_and(|it| it.stage == Stage::Switched);
     let kept_slot = cluster.and_then(kept_standby).map(MemberName::slot_name);
     let member = member.as_str();

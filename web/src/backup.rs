@@ -9,7 +9,8 @@ use pgherd_api::backup::{RestoreFindings, RestoreStatus};
 use pgherd_messages::backup_keeper::{QueryBackups, RequestBackup};
 use pgherd_messages::operation_progress::timestamp;
 use pgherd_types::{
-    BackupKind, Cluster, OperationRequest, RecoveryEnd, RestoreEnding, RestoreTarget, Timeline,
+    BackupKind, Cluster, Ending, OperationKind, OperationRequest, RecoveryEnd, RestoreTarget,
+    Timeline,
 };
 use serde_json::{Map, Value};
 use std::time::Duration;
@@ -98,16 +99,19 @@ pub fn restore_document(cluster: &Cluster) -> Option<RestoreStatus> {
 pub(crate) fn restore_request(fields: &Map<String, Value>) -> Result<OperationRequest, Response> {
     if let Some(action) = fields.get("action") {
         reject_unknown(fields, &["action"])?;
-        return Ok(OperationRequest::EndRestore(match action.as_str() {
-            Some("finish") => RestoreEnding::Finish,
-            Some("revert") => RestoreEnding::Revert,
-            Some("revert_from_repository") => RestoreEnding::RevertFromRepository,
-            _ => {
-                return Err(bad(
-                    "action must be finish, revert or revert_from_repository",
-                ));
-            }
-        }));
+        return Ok(OperationRequest::End(
+            OperationKind::Restore,
+            match action.as_str() {
+                Some("finish") => Ending::Confirm,
+                Some("revert") => Ending::Revert,
+                Some("revert_from_repository") => Ending::RevertFromRepository,
+                _ => {
+                    return Err(bad(
+                        "action must be finish, revert or revert_from_repository",
+                    ));
+                }
+            },
+        ));
     }
     reject_unknown(
         fields,

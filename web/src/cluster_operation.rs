@@ -8,7 +8,7 @@ use actix_web::http::{StatusCode, header};
 use actix_web::{HttpRequest, HttpResponse, web};
 use pgherd_api::cluster_operation::{RollingRestartStatus, UpgradeMember, UpgradeStatus};
 use pgherd_messages::cluster_requests::{BUNDLE_PROOF_HEADER, OpenBundle};
-use pgherd_types::{Cluster, ClusterOperation, Keep, MemberName, OperationRequest, Upgrade};
+use pgherd_types::{Cluster, Ending, Keep, MemberName, OperationKind, OperationRequest, Upgrade};
 use serde::Serialize;
 use serde_json::{Map, Value};
 use std::fs::File;
@@ -37,22 +37,14 @@ pub fn upgrade_document(cluster: &Cluster) -> Option<UpgradeStatus> {
         errors: upgrade.errors.clone(),
         notes: upgrade.notes.clone(),
         warnings: upgrade.warnings.clone(),
-        members: members(cluster, operation, upgrade),
+        members: members(cluster, upgrade),
     })
 }
 
 /// Members report nothing once the upgrade has ended.
-fn members(
-    cluster: &Cluster,
-    operation: &ClusterOperation,
-    upgrade: &Upgrade,
-) -> Vec<UpgradeMember> {
+fn members(cluster: &Cluster, upgrade: &Upgrade) -> Vec<UpgradeMember> {
     let describe = |name: &MemberName| {
-        let report = cluster
-            .members
-            .get(name)
-            .and_then(|it| it.doc.operation.as_ref())
-            .filter(|it| it.id == operation.id);
+        let report = cluster.progress_of(name);
         UpgradeMember {
             name: name.clone(),
             stage: report.map(|it| it.stage),
@@ -94,9 +86,15 @@ pub(crate) fn upgrade_request(fields: &Map<String, Value>) -> Result<OperationRe
     if let Some(action) = fields.get("action") {
         reject_unknown(fields, &["action"])?;
         return match action.as_str() {
-            Some("abort") => Ok(OperationRequest::AbortUpgrade),
-            Some("confirm") => Ok(OperationRequest::ConfirmUpgrade),
-            Some("revert") => Ok(OperationRequest::RevertUpgrade),
+            Some("abort") => Ok(OperationRequest::End(OperationKind::Upgrade, Ending::Abort)),
+            Some("confirm") => Ok(OperationRequest::End(
+                OperationKind::Upgrade,
+                Ending::Confirm,
+            )),
+            Some("revert") => Ok(OperationRequest::End(
+                OperationKind::Upgrade,
+                Ending::Revert,
+            )),
             _ => Err(bad("action must be abort, confirm or revert")),
         };
     }
@@ -221,7 +219,10 @@ mod tests {
         );
         assert_eq!(
             request(json!({"action": "revert"})),
-            Some(OperationRequest::RevertUpgrade)
+            Some(OperationRequest::End(
+                OperationKind::Upgrade,
+                Ending::Revert
+            ))
         );
         for body in [
             json!({}),

@@ -28,7 +28,9 @@ use pgherd_messages::cluster_requests::{
 use pgherd_messages::coordinator::{FailsafeResponse, RequestFailsafe, RequestNodeOperation};
 use pgherd_messages::events::{EventFeed, EventInput};
 use pgherd_messages::node::ReloadRequested;
-use pgherd_types::{MemberName, NodeRequest, NodeRequestResult, NodeStatus, OperationRequest};
+use pgherd_types::{
+    Ending, MemberName, NodeRequest, NodeRequestResult, NodeStatus, OperationKind, OperationRequest,
+};
 use serde_json::{Value, json};
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -309,7 +311,9 @@ async fn execute(
         Operation::RollingRestart => {
             operate(cluster_operation::restart_request(&body.or_empty()?)?).await
         }
-        Operation::AbortRollingRestart => operate(OperationRequest::AbortRestart).await,
+        Operation::AbortRollingRestart => {
+            operate(OperationRequest::End(OperationKind::Restart, Ending::Abort)).await
+        }
         Operation::Upgrade => operate(cluster_operation::upgrade_request(&body.needed()?)?).await,
         Operation::Backup => backup::request(&body.or_empty()?, requests).await,
         Operation::Restore => operate(backup::restore_request(&body.needed()?)?).await,

@@ -18,7 +18,9 @@ use pgherd_messages::postgres_operator::{OperatorCommand, StartOperation};
 use pgherd_messages::responder::Responder;
 use pgherd_messages::slot_manager::AlignSlots;
 use pgherd_messages::sync_manager::AlignSync;
-use pgherd_types::{DcsError, DcsWrite, Instant, MemberName, Now, OperationEnd, Settings, err};
+use pgherd_types::{
+    DcsError, DcsWrite, Instant, MemberName, Now, OperationEnd, OperationTask, Settings, err,
+};
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -117,8 +119,7 @@ impl Coordinator {
                 timeout,
             } => self.query_standby(member, server, sent_at, timeout, ctx),
             Command::Checkpoint => self.prepare_stop(ctx),
-            Command::CheckRestore { id, target } => self.check_restore(id, target, ctx),
-            Command::RunUpgradeTask(task) => self.run_upgrade_task(task, ctx),
+            Command::RunTask(task) => self.run_task(task, ctx),
             Command::Reconnect => self.operate(OperatorCommand::ConnectToUpstream),
             Command::AlignSync {
                 round,
@@ -307,29 +308,14 @@ impl Coordinator {
     }
 
     /// Every command of a task has its own time limit.
-    fn run_upgrade_task(&self, task: pgherd_types::UpgradeTask, ctx: &mut Context<Self>) {
+    fn run_task(&self, task: OperationTask, ctx: &mut Context<Self>) {
+        let lost = task.failed(err!("the PostgreSQL operator did not respond"));
         let request = crate::mailbox::request(&self.links.operator, move |responder| {
-            OperatorCommand::RunUpgradeTask(task, responder)
+            OperatorCommand::RunTask(task, responder)
         });
         ctx.spawn(
-            wrap_future::<_, Self>(request).map(|response, coordinator, ctx| {
-                let result = response
-                    .unwrap_or_else(|_| Err(err!("the PostgreSQL operator did not respond")));
-                coordinator.turn(Observation::UpgradeTaskFinished(result), ctx);
-            }),
-        );
-    }
-
-    /// Every access to the repository has its own time limit.
-    fn check_restore(&self, id: u64, target: pgherd_types::RestoreQuery, ctx: &mut Context<Self>) {
-        let request = crate::mailbox::request(&self.links.operator, move |responder| {
-            OperatorCommand::CheckRestore(target, responder)
-        });
-        ctx.spawn(
-            wrap_future::<_, Self>(request).map(move |response, coordinator, ctx| {
-                let result = response
-                    .unwrap_or_else(|_| Err(err!("the PostgreSQL operator did not respond")));
-                coordinator.turn(Observation::RestoreChecked { id, result }, ctx);
+            wrap_future::<_, Self>(request).map(|end, coordinator, ctx| {
+                coordinator.turn(Observation::TaskEnded(end.unwrap_or(lost)), ctx);
             }),
         );
     }

@@ -1,12 +1,14 @@
 //! Calls the function that carries out an operation.
 
-use pgherd_backup::run_restore_step;
+use super::upgrade::{self, UpgradeLinks};
+use crate::backup_keeper::on_thread;
+use pgherd_backup::{check_restore, run_restore_step, switch_wal};
 use pgherd_postgres::{
     OperationControl, Outcome, Postgres, StopPreparation, bootstrap, check_slot_copy,
     clone_by_basebackup, clone_from, copy_slots, follow, pre_promote, promote, restore, rewind,
     start_primary, start_replica, stop_fast_after, stop_immediately,
 };
-use pgherd_types::{Operation, OperationEnd, StopMode};
+use pgherd_types::{Operation, OperationEnd, OperationTask, StopMode, TaskEnd};
 use pgherd_upgrade::{discard_staged_upgrade, run_upgrade_step, suspend_unprepared_archive};
 use std::sync::Arc;
 
@@ -92,5 +94,24 @@ async fn run(
         } => stop_immediately(server, control),
         Operation::PointInTime(step) => run_restore_step(server, step, control).await,
         Operation::Upgrade(step) => run_upgrade_step(server, step, control),
+    }
+}
+
+/// Runs a task of a cluster operation, without blocking the thread.
+pub(super) async fn run_task(
+    server: Arc<Postgres>,
+    links: Option<UpgradeLinks>,
+    task: OperationTask,
+) -> TaskEnd {
+    match task {
+        OperationTask::Upgrade(task) => TaskEnd::Upgrade(upgrade::run(server, links, task).await),
+        OperationTask::CheckRestore(id, query) => {
+            let until = match query.without_primary {
+                true => None,
+                false => switch_wal(&server).await,
+            };
+            let found = on_thread(move |control| check_restore(&server, &query, until, control));
+            TaskEnd::CheckRestore(id, found.await)
+        }
     }
 }

@@ -1,7 +1,7 @@
 //! The parts of a major upgrade that are not operations: the tasks beside a running server, the
 //! download of the bundle, and the report of the record.
 
-use super::{PostgresOperator, on_own_thread};
+use super::on_own_thread;
 use crate::peer_client::{PeerClient, SharedPeers};
 use actix::prelude::*;
 use awc::error::PayloadError;
@@ -9,9 +9,8 @@ use awc::http::Method;
 use futures_util::StreamExt;
 use pgherd_messages::cluster_requests::BUNDLE_PROOF_HEADER;
 use pgherd_messages::coordinator::UpgradeRecorded;
-use pgherd_messages::responder::Responder;
 use pgherd_postgres::{OperationControl, Postgres};
-use pgherd_types::{Converted, Error, MemberName, OperationEnd, Result, UpgradeTask, bail, err};
+use pgherd_types::{Converted, Error, MemberName, OperationEnd, Result, UpgradeTask, bail};
 use pgherd_upgrade::{TEST_BUNDLE, bundle_proof, create_bundle, run_upgrade_task, upgrade_record};
 use std::io::Write;
 use std::ops::Deref;
@@ -28,45 +27,33 @@ pub(super) struct UpgradeLinks {
     pub peers: SharedPeers,
 }
 
-impl PostgresOperator {
-    pub(super) fn run_upgrade_task(&self, task: UpgradeTask, responder: Responder<Result<()>>) {
-        let (server, links) = (self.server.clone(), self.upgrade.clone());
-        actix_rt::spawn(async move {
-            let download_error = match (&task, &links) {
-                (
-                    UpgradeTask::Check {
-                        source: Some(source),
-                        ..
-                    },
-                    Some(links),
-                ) => {
-                    let cause = links.request(&server, source, TEST_BUNDLE).await.err();
-                    cause.map(|it| {
-                        err!(
-                            "could not test the download of the new catalog from {}",
-                            source.0,
-                            source = it
-                        )
-                    })
-                }
-                _ => None,
-            };
-            let own = server.clone();
-            let work = async move || {
-                let control = OperationControl::new(None);
-                let result = run_upgrade_task(&own, task, download_error, &control).await;
-                result.map_or_else(|error| error.end(), |()| OperationEnd::Done)
-            };
-            let end = on_own_thread("the upgrade's task", work).await;
-            if let Some(cause) = end.failure() {
-                log::error!("major upgrade: {cause}");
-            }
-            if let Some(links) = links {
-                links.report(&server).await;
-            }
-            responder.respond(end.failure().map_or(Ok(()), |cause| Err(cause.to_owned())));
-        });
+pub(super) async fn run(
+    server: Arc<Postgres>,
+    links: Option<UpgradeLinks>,
+    task: UpgradeTask,
+) -> Result<()> {
+    let mut download_error = None;
+    if let UpgradeTask::Check { source, .. } = &task
+        && let (Some(source @ (leader, _)), Some(links)) = (source, &links)
+    {
+        let what = format!("could not test the download of the new catalog from {leader}");
+        let response = links.request(&server, source, TEST_BUNDLE).await;
+        download_error = response.err().map(|it| it.context(what));
     }
+    let own = server.clone();
+    let work = async move || {
+        let control = OperationControl::new(None);
+        let result = run_upgrade_task(&own, task, download_error, &control).await;
+        result.map_or_else(|error| error.end(), |()| OperationEnd::Done)
+    };
+    let end = on_own_thread("the upgrade's task", work).await;
+    if let Some(cause) = end.failure() {
+        log::error!("major upgrade: {cause}");
+    }
+    if let Some(links) = links {
+        links.report(&server).await;
+    }
+    end.failure().cloned().map_or(Ok(()), Err)
 }
 
 impl UpgradeLinks {

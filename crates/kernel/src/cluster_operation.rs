@@ -5,6 +5,7 @@
 //! step from those keys and from the member's own files, so any agent can be restarted at any time.
 //!
 //! - `request` validates an operator's request, and returns the new value of the key.
+//! - `steps` connects each operation to the shared code.
 //! - `member_steps` are the steps on one member that the operations share.
 //! - `restore_request`, `restore_phases` and `restore_member` do the same for a restore as the
 //!   files of an upgrade. `restore_without_primary` selects the member that restores a damaged
@@ -22,10 +23,12 @@ mod restore_phases;
 mod restore_request;
 mod restore_without_primary;
 pub(crate) mod rolling_restart;
+pub(crate) mod steps;
 mod upgrade_checks;
 mod upgrade_keep;
 pub(crate) mod upgrade_member;
 mod upgrade_phases;
+mod upgrade_request;
 mod upgrade_state;
 mod upgrade_tasks;
 
@@ -37,62 +40,20 @@ mod tests;
 use crate::steps::reacquire;
 use crate::verdict::Verdict;
 use crate::{LeaderLock, View};
-use core::time::Duration;
-use pgherd_types::{
-    DcsWrite, Instant, MemberProgress, Plan, RestorePhase, RestoreQuery, UpgradePhase, UpgradeTask,
-};
-
-/// How often timeouts are checked while an operation is in progress.
-pub(crate) const CHECK_INTERVAL: Duration = Duration::from_millis(250);
-
-/// The routine work for the operation.
-#[derive(Default)]
-pub(crate) struct Due {
-    pub write: Option<DcsWrite>,
-    pub task: Option<UpgradeTask>,
-    pub restore_check: Option<(u64, RestoreQuery)>,
-    /// Other members are waiting for the next observation of PostgreSQL.
-    pub observe: bool,
-    pub next: Option<Instant>,
-}
+use pgherd_types::{Instant, MemberProgress, OperationTask};
+use steps::Due;
 
 pub(crate) fn due(view: &View, now: Instant) -> Due {
     let Some(cluster) = view.reachable_cluster() else {
         return Due::default();
     };
-    let operation = cluster.operation.as_ref().filter(|it| it.is_active());
-    let (write, observe) = operation.map_or((None, false), |operation| match &operation.plan {
-        Plan::Restart(restart) => (
-            rolling_restart::advance(view, cluster, operation, restart, now),
-            rolling_restart::own_step(view).is_some(),
-        ),
-        Plan::Upgrade(upgrade) => (
-            upgrade_phases::advance(view, cluster, operation, upgrade, now),
-            match upgrade.phase {
-                UpgradePhase::Checking if !view.leads(now) => {
-                    upgrade.position.is_some() && !upgrade_state::is_ready(view, upgrade)
-                }
-                phase => phase == UpgradePhase::Switching && view.leads(now),
-            },
-        ),
-        Plan::Restore(restore) => (
-            restore_phases::advance(view, cluster, operation, restore, now),
-            false,
-        ),
-    });
-    let is_waiting_for_operator = operation.is_some_and(|it| match &it.plan {
-        Plan::Restart(_) => false,
-        Plan::Upgrade(upgrade) => upgrade.phase == UpgradePhase::Unconfirmed,
-        Plan::Restore(restore) => restore.phase == RestorePhase::Unconfirmed,
-    });
-    Due {
-        write: write.filter(|_| has_read_own_write(view)),
-        task: upgrade_tasks::due(view, cluster, now),
-        restore_check: operation
-            .and_then(|it| Some((it.id, restore_phases::due_check(view, it.restore()?, now)?))),
-        observe,
-        next: (operation.is_some() && !is_waiting_for_operator).then_some(now + CHECK_INTERVAL),
-    }
+    let active = cluster.active_operation();
+    let mut due = active.map_or_else(Due::default, |it| steps::of(it).due(view, cluster, it, now));
+    due.write.take_if(|_| !has_read_own_write(view));
+    // An upgrade leaves work behind when it has ended.
+    let of_upgrade = upgrade_tasks::due(view, cluster, now).map(OperationTask::Upgrade);
+    due.tasks.splice(..0, of_upgrade);
+    due
 }
 
 /// What the operation requires of this member; `None` if the ordinary rules apply.
@@ -121,9 +82,5 @@ fn has_read_own_write(view: &View) -> bool {
 /// This member's acknowledgement.
 pub(crate) fn progress(view: &View, now: Instant) -> Option<MemberProgress> {
     let operation = view.cluster.get()?.operation.as_ref()?;
-    match &operation.plan {
-        Plan::Restart(_) => rolling_restart::progress(view, now),
-        Plan::Upgrade(upgrade) => upgrade_state::progress(view, operation.id, upgrade, now),
-        Plan::Restore(restore) => restore_member::progress(view, operation.id, restore, now),
-    }
+    steps::of(operation).progress(view, operation.id, now)
 }

@@ -7,8 +7,8 @@ use alloc::collections::BTreeMap;
 use alloc::{string::String, vec::Vec};
 use core::time::Duration;
 use pgherd_types::{
-    DcsWrite, Instant, LeaseId, MemberName, NodeRequestResult, Operation, OperationId, PeerTarget,
-    RequestId, SlotTarget, StatusKey, SyncApply, UpgradeTask,
+    DcsWrite, Instant, LeaseId, MemberName, NodeRequestResult, Operation, OperationId,
+    OperationTask, PeerTarget, RequestId, SlotTarget, StatusKey, SyncApply,
 };
 
 /// The single action that concerns this node's role.
@@ -72,10 +72,7 @@ pub struct Upkeep {
     pub failsafe: Option<(u64, BTreeMap<MemberName, String>)>,
     /// Steps of an early failover.
     pub early: Vec<EarlyStep>,
-    /// Work for a major upgrade that runs beside PostgreSQL.
-    pub upgrade_task: Option<UpgradeTask>,
-    /// The ID of a restore, and the target to look up in the repository.
-    pub restore_check: Option<(u64, pgherd_types::RestoreQuery)>,
+    pub tasks: Vec<OperationTask>,
     /// The results of operator requests that have completed.
     pub responses: Vec<(RequestId, NodeRequestResult)>,
 }

@@ -9,7 +9,7 @@ use core::time::Duration;
 use pgherd_types::{
     Cluster, DcsError, DcsWrite, Disk, Error, Instant, LeaseGrant, LeaseId, Lsn, MemberName,
     NodeRequest, OperationEnd, OperationId, PauseResponse, PeerReport, PoolerSettings,
-    PostgresState, Promotion, RequestId, Result, ServerWal, Settings, SlotReport, Tags,
+    PostgresState, Promotion, RequestId, ServerWal, Settings, SlotReport, Tags, TaskEnd,
     UpgradeRecord,
 };
 
@@ -138,15 +138,10 @@ pub enum Observation {
     VirtualIps(Vec<IpAddr>),
     /// The state of the backup repository. It is only published.
     BackupReported(pgherd_types::BackupReport),
-    /// The result of [`crate::Command::CheckRestore`].
-    RestoreChecked {
-        id: u64,
-        result: Result<pgherd_types::RestoreFindings>,
-    },
     /// The record of the major upgrade in the state directory, after a step or a task.
     UpgradeRecorded(UpgradeRecord),
-    /// The result of [`crate::Command::RunUpgradeTask`]. It follows the record.
-    UpgradeTaskFinished(Result<()>),
+    /// The result of [`crate::Command::RunTask`].
+    TaskEnded(TaskEnd),
     /// The agent must shut down.
     ShutdownRequested,
 }

@@ -120,11 +120,13 @@ impl<'v> UpkeepPlanner<'v> {
         if let Some(write) = due.write.filter(|_| is_idle) {
             self.write(write);
         }
-        self.upkeep.upgrade_task = due.task.filter(|_| is_idle);
-        self.upkeep.restore_check = due.restore_check.filter(|_| is_idle);
+        if is_idle {
+            self.upkeep.tasks = due.tasks;
+        }
         let observed_at = self.view.requests.observe;
         self.upkeep.observe |= due.observe
-            && observed_at.is_none_or(|at| self.now >= at + cluster_operation::CHECK_INTERVAL);
+            && observed_at
+                .is_none_or(|at| self.now >= at + cluster_operation::steps::CHECK_INTERVAL);
         due.next.into_iter().for_each(|at| self.wake(at));
     }
 

@@ -4,7 +4,9 @@
 use crate::responder::Responder;
 use actix::Message;
 use pgherd_dynamic_config::DynamicConfig;
-use pgherd_types::{Instant, Operation, OperationId, PostgresState, Result};
+use pgherd_types::{
+    Instant, Operation, OperationId, OperationTask, PostgresState, Result, TaskEnd,
+};
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
@@ -56,13 +58,7 @@ pub enum OperatorCommand {
     /// shorten the shutdown. The response is sent when the checkpoint has completed or failed.
     PrepareStop(Responder<()>),
     /// Runs beside any operation.
-    CheckRestore(
-        pgherd_types::RestoreQuery,
-        Responder<Result<pgherd_types::RestoreFindings>>,
-    ),
-    /// Runs beside any operation. The response follows `UpgradeRecorded`.
-    RunUpgradeTask(pgherd_types::UpgradeTask, Responder<Result<()>>),
-
+    RunTask(OperationTask, Responder<TaskEnd>),
     /// The upstream of this standby has just started. The standby reconnects at once instead of
     /// waiting for PostgreSQL's next attempt.
     ConnectToUpstream,

@@ -16,8 +16,8 @@ use pgherd_kernel::{
 };
 use pgherd_types::{
     AddressClaim, DcsError, DcsWrite, FenceOrder, Instant, NodeRequestResult, Now, Operation,
-    OperationId, PeerReport, PeerResponse, PeerStatus, PeerTarget, Progress, RevisionGuard,
-    RunningServer, Server, Settings, Silence, SlowNetwork, StatusKey, WallTime,
+    OperationId, OperationTask, PeerReport, PeerResponse, PeerStatus, PeerTarget, Progress,
+    RevisionGuard, RunningServer, Server, Settings, Silence, SlowNetwork, StatusKey, WallTime,
 };
 use std::mem::discriminant;
 use std::sync::Arc;
@@ -271,8 +271,10 @@ impl World {
     fn execute(&mut self, n: usize, command: Command) {
         let (now, inc) = (self.now, self.nodes[n].inc);
         match command {
-            Command::CheckRestore { id, target } => self.check_restore(n, id, &target),
-            Command::RunUpgradeTask(task) => self.begin_upgrade_task(n, task),
+            Command::RunTask(OperationTask::CheckRestore(id, target)) => {
+                self.check_restore(n, id, &target)
+            }
+            Command::RunTask(OperationTask::Upgrade(task)) => self.begin_upgrade_task(n, task),
             Command::RenewLease { prove_leader } => self.call(n, Kind::Renew(prove_leader)),
             Command::MoveLease { prove_leader, ttl } => {
                 self.call(n, Kind::Move(prove_leader, self.ms(ttl)))

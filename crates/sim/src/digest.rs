@@ -6,8 +6,8 @@
 use crate::operations::workload::Work;
 use pgherd_kernel::{Command, Ready};
 use pgherd_types::{
-    DcsWrite, FenceOrder, Instant, NodeRequestResult, Operation, PeerTarget, StatusKey, StopMode,
-    SyncWrite, Upstream,
+    DcsWrite, FenceOrder, Instant, NodeRequestResult, Operation, OperationTask, PeerTarget,
+    StatusKey, StopMode, SyncWrite, Upstream,
 };
 
 const FNV_OFFSET_BASIS: u64 = 0xcbf2_9ce4_8422_2325;
@@ -44,8 +44,10 @@ impl Digest {
 
     fn command(&mut self, command: &Command) {
         match command {
-            Command::CheckRestore { .. } => self.text("check restore"),
-            Command::RunUpgradeTask(task) => self.number(Work::of_task(task) as u64),
+            Command::RunTask(OperationTask::CheckRestore(..)) => self.text("check restore"),
+            Command::RunTask(OperationTask::Upgrade(task)) => {
+                self.number(Work::of_task(task) as u64)
+            }
             Command::RenewLease { prove_leader } => {
                 self.text("renew");
                 self.flag(*prove_leader);

@@ -3,8 +3,12 @@
 
 use crate::restore::{Restore, RestoreTarget, RestoredTimeline};
 use crate::upgrade::Upgrade;
-use crate::{Error, Lsn, MemberName, Revision, SystemId};
+use crate::{
+    Cluster, Error, Lsn, MemberName, RestoreFindings, RestoreQuery, Result, Revision, SystemId,
+    UpgradeTask,
+};
 use serde::{Deserialize, Serialize};
+use serde_json::{Value, json};
 
 /// The `operation` key. It remains after the operation has ended, until the next one begins.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
@@ -40,38 +44,77 @@ pub enum Plan {
     Restore(Restore),
 }
 
-impl ClusterOperation {
-    pub const fn is_active(&self) -> bool {
-        match &self.plan {
-            Plan::Restart(restart) => matches!(restart.phase, RestartPhase::Restarting),
-            Plan::Upgrade(upgrade) => !upgrade.phase.has_ended(),
-            Plan::Restore(restore) => !restore.phase.has_ended(),
+#[derive(Copy, Clone, PartialEq, Eq, Debug)]
+pub enum OperationKind {
+    Restart,
+    Upgrade,
+    Restore,
+}
+
+impl OperationKind {
+    /// A noun phrase for messages.
+    pub const fn description(self) -> &'static str {
+        match self {
+            Self::Restart => "rolling restart",
+            Self::Upgrade => "major upgrade",
+            Self::Restore => "restore",
         }
+    }
+}
+
+/// How far an operation has come. Each change restarts the timeouts, and is an event.
+#[derive(Copy, Clone, PartialEq, Eq, Debug)]
+pub struct OperationState {
+    pub kind: OperationKind,
+    /// The discriminant of the operation's own phase.
+    pub phase: u8,
+    pub step: usize,
+    pub is_active: bool,
+}
+
+/// What the code that all operations share must know about one.
+pub trait Planned {
+    fn state(&self) -> OperationState;
+
+    /// One line about the operation while it is active, without a capital or a full stop.
+    fn describe(&self, cluster: &Cluster) -> Option<String>;
+
+    /// The type and the data of the event for the current state.
+    fn event(&self, id: u64) -> (&'static str, Value);
+}
+
+impl ClusterOperation {
+    pub fn planned(&self) -> &dyn Planned {
+        match &self.plan {
+            Plan::Restart(restart) => restart,
+            Plan::Upgrade(upgrade) => upgrade,
+            Plan::Restore(restore) => restore,
+        }
+    }
+
+    pub fn kind(&self) -> OperationKind {
+        self.planned().state().kind
+    }
+
+    pub fn is_active(&self) -> bool {
+        self.planned().state().is_active
     }
     pub const fn restart(&self) -> Option<&RollingRestart> {
         match &self.plan {
             Plan::Restart(restart) => Some(restart),
-            Plan::Upgrade(_) | Plan::Restore(_) => None,
+            _ => None,
         }
     }
     pub const fn upgrade(&self) -> Option<&Upgrade> {
         match &self.plan {
             Plan::Upgrade(upgrade) => Some(upgrade),
-            Plan::Restart(_) | Plan::Restore(_) => None,
+            _ => None,
         }
     }
     pub const fn restore(&self) -> Option<&Restore> {
         match &self.plan {
             Plan::Restore(restore) => Some(restore),
-            Plan::Restart(_) | Plan::Upgrade(_) => None,
-        }
-    }
-    /// A noun phrase for messages.
-    pub const fn description(&self) -> &'static str {
-        match self.plan {
-            Plan::Restart(_) => "rolling restart",
-            Plan::Upgrade(_) => "major upgrade",
-            Plan::Restore(_) => "restore",
+            _ => None,
         }
     }
     /// The next value of the key. It can be written only while the key is still at this revision.
@@ -99,6 +142,41 @@ pub struct RollingRestart {
     pub position: Lsn,
     /// Why the restart has stopped.
     pub error: Option<Error>,
+}
+
+impl Planned for RollingRestart {
+    fn state(&self) -> OperationState {
+        OperationState {
+            kind: OperationKind::Restart,
+            phase: self.phase as u8,
+            step: self.step,
+            is_active: self.phase == RestartPhase::Restarting,
+        }
+    }
+
+    fn describe(&self, _: &Cluster) -> Option<String> {
+        let (member, step, steps) = (&self.current()?.member, self.step + 1, self.steps.len());
+        Some(format!(
+            "rolling restart: step {step} of {steps}, restarting {member}"
+        ))
+    }
+
+    fn event(&self, id: u64) -> (&'static str, Value) {
+        let steps = self.steps.len();
+        match self.current() {
+            Some(step) => (
+                "restart.rolling.step",
+                json!({"id": id, "member": step.member, "step": self.step + 1, "steps": steps}),
+            ),
+            None => (
+                "restart.rolling.ended",
+                json!({
+                    "id": id, "result": self.phase, "completed": self.step, "steps": steps,
+                    "error": self.error,
+                }),
+            ),
+        }
+    }
 }
 
 impl RollingRestart {
@@ -171,28 +249,27 @@ pub enum OperationRequest {
     RollingRestart {
         pending_only: bool,
     },
-    AbortRestart,
+
     Upgrade {
         to: u32,
         keep: Keep,
         check_only: bool,
         drop_slots: bool,
     },
-    AbortUpgrade,
-    ConfirmUpgrade,
-    RevertUpgrade,
+
     Restore {
         target: RestoreTarget,
         keep: Keep,
         check_only: bool,
     },
-    EndRestore(RestoreEnding),
+    End(OperationKind, Ending),
 }
 
 #[derive(Copy, Clone, PartialEq, Eq, Debug)]
-pub enum RestoreEnding {
-    Finish,
-    /// Aborts the restore if it has not changed any data yet.
+pub enum Ending {
+    Abort,
+    Confirm,
+    /// Aborts a restore if it has not changed any data yet.
     Revert,
     /// A revert without the kept standby.
     RevertFromRepository,
@@ -205,4 +282,42 @@ pub enum Keep {
     Default,
     None,
     Member(MemberName),
+}
+
+/// Work for an operation that runs beside PostgreSQL.
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub enum OperationTask {
+    /// No other task or step of the upgrade is running.
+    Upgrade(UpgradeTask),
+    /// Look up the target of the restore with this ID.
+    CheckRestore(u64, RestoreQuery),
+}
+
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub enum TaskEnd {
+    /// Follows the record of the upgrade.
+    Upgrade(Result<()>),
+    CheckRestore(u64, Result<RestoreFindings>),
+}
+
+impl OperationTask {
+    pub fn failed(&self, cause: Error) -> TaskEnd {
+        match self {
+            Self::Upgrade(_) => TaskEnd::Upgrade(Err(cause)),
+            Self::CheckRestore(id, _) => TaskEnd::CheckRestore(*id, Err(cause)),
+        }
+    }
+}
+
+impl Cluster {
+    pub fn active_operation(&self) -> Option<&ClusterOperation> {
+        self.operation.as_ref().filter(|it| it.is_active())
+    }
+
+    /// A member's acknowledgement for the current operation.
+    pub fn progress_of(&self, member: &MemberName) -> Option<&MemberProgress> {
+        let id = self.operation.as_ref()?.id;
+        let progress = self.members.get(member)?.doc.operation.as_ref();
+        progress.filter(|it| it.id == id)
+    }
 }

@@ -55,8 +55,9 @@ pub use backup::{BackupKind, BackupReport, LatestBackup};
 pub use callback::CallbackAction;
 pub use cluster::{Cluster, ConfigKey, Initialize, LeaderKey, LockEnd, StatusKey, StoreRecovery};
 pub use cluster_operation::{
-    ClusterOperation, Keep, Lineage, MemberProgress, OperationRequest, Plan, RestartPhase,
-    RestartStep, RestoreEnding, RollingRestart, Stage,
+    ClusterOperation, Ending, Keep, Lineage, MemberProgress, OperationKind, OperationRequest,
+    OperationState, OperationTask, Plan, Planned, RestartPhase, RestartStep, RollingRestart, Stage,
+    TaskEnd,
 };
 pub use condition::{Condition, Severity};
 pub use counts::{Counts, Times};

@@ -1,7 +1,11 @@
 //! A point-in-time recovery of the whole cluster: its state in the DCS, and the work on a member.
 
-use crate::{Error, Lsn, MemberName, ShutdownCheckpoint, SystemId, Timeline, WallTime};
+use crate::{
+    Cluster, Error, Lsn, MemberName, OperationKind, OperationState, Planned, ShutdownCheckpoint,
+    Stage, SystemId, Timeline, WallTime,
+};
 use serde::{Deserialize, Serialize};
+use serde_json::{Value, json};
 
 #[derive(Copy, Clone, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
@@ -208,4 +212,49 @@ pub enum RestoreStep {
     },
     /// Continue the kept data on this timeline.
     Resume { timeline: Timeline },
+}
+
+impl Planned for Restore {
+    fn state(&self) -> OperationState {
+        OperationState {
+            kind: OperationKind::Restore,
+            phase: self.phase as u8,
+            step: 0,
+            is_active: !self.phase.has_ended(),
+        }
+    }
+
+    fn describe(&self, cluster: &Cluster) -> Option<String> {
+        let detail = match (self.phase, &self.kept) {
+            (RestorePhase::Checking, _) => String::new(),
+            (RestorePhase::Unconfirmed, Some(kept))
+                if cluster
+                    .progress_of(kept)
+                    .is_none_or(|it| it.stage != Stage::Stopped) =>
+            {
+                format!(
+                    "; {kept} is down or has lost the previous data, so a revert needs --from-repository"
+                )
+            }
+            (RestorePhase::Unconfirmed, Some(kept)) => format!(
+                "; {kept} keeps the previous data until pgherd restore --finish or --revert"
+            ),
+            (RestorePhase::Unconfirmed, None) if !self.is_revertible() => {
+                "; run pgherd restore --finish, or restore to another target".to_owned()
+            }
+            (RestorePhase::Unconfirmed, None) => {
+                "; run pgherd restore --finish or --revert".to_owned()
+            }
+            _ => format!(" on {}; writes are paused", self.leader),
+        };
+        Some(format!("restore: {}{detail}", self.phase.as_str()))
+    }
+
+    fn event(&self, id: u64) -> (&'static str, Value) {
+        let data = json!({
+            "id": id, "phase": self.phase, "check": self.check_only, "leader": self.leader,
+            "kept": self.kept, "errors": self.errors,
+        });
+        ("restore.phase", data)
+    }
 }

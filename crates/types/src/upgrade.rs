@@ -1,7 +1,11 @@
 //! A major upgrade: its state in the DCS, the work on each member, and what a member has recorded.
 
-use crate::{ControlData, Error, Lsn, MemberName, Stage, SystemId, Timeline};
+use crate::{
+    Cluster, ControlData, Error, Lsn, MemberName, OperationKind, OperationState, Planned, Stage,
+    SystemId, Timeline,
+};
 use serde::{Deserialize, Serialize};
+use serde_json::{Value, json};
 
 #[derive(Copy, Clone, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
@@ -26,6 +30,14 @@ pub enum UpgradePhase {
 }
 
 impl UpgradePhase {
+    pub const fn pauses_writes(self) -> bool {
+        use UpgradePhase::{Converting, Linking, Reverting, Stopping, Switching};
+        matches!(
+            self,
+            Stopping | Converting | Linking | Switching | Reverting
+        )
+    }
+
     pub const fn has_ended(self) -> bool {
         matches!(
             self,
@@ -211,4 +223,38 @@ pub enum UpgradeTask {
     Finish { is_primary: bool },
     /// Remove the record and every file of the upgrade that is not in use.
     Discard,
+}
+
+impl Planned for Upgrade {
+    fn state(&self) -> OperationState {
+        OperationState {
+            kind: OperationKind::Upgrade,
+            phase: self.phase as u8,
+            step: 0,
+            is_active: !self.phase.has_ended(),
+        }
+    }
+
+    fn describe(&self, _: &Cluster) -> Option<String> {
+        let detail = match &self.kept {
+            _ if self.phase.pauses_writes() => "; writes are paused".to_owned(),
+            Some(kept) if self.phase == UpgradePhase::Unconfirmed => format!(
+                "; {kept} stays stopped on {} until pgherd upgrade --confirm or --revert",
+                self.from
+            ),
+            _ if self.check_only => " only".to_owned(),
+            _ => String::new(),
+        };
+        let (to, phase) = (self.to, self.phase.as_str());
+        Some(format!("major upgrade to PostgreSQL {to}: {phase}{detail}"))
+    }
+
+    fn event(&self, id: u64) -> (&'static str, Value) {
+        let data = json!({
+            "id": id, "phase": self.phase, "from": Some(self.from).filter(|it| *it > 0),
+            "to": self.to, "check": self.check_only, "kept": self.kept,
+            "estimate_ms": self.estimate_ms, "paused_ms": self.paused_ms, "errors": self.errors,
+        });
+        ("upgrade.phase", data)
+    }
 }

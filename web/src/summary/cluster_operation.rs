@@ -6,7 +6,7 @@ use pgherd_api::events::CloudEvent;
 use pgherd_api::summary::{Level, OperationSummary, Problem};
 use pgherd_messages::events::EventFeed;
 use pgherd_messages::operation_progress::{
-    active_upgrade, describe, pausing_upgrade, report, upgrade_errors,
+    active_upgrade, describe, pausing_upgrade, upgrade_errors,
 };
 use pgherd_types::{Cluster, RestorePhase, UpgradePhase, WallTime, err};
 use std::time::Duration;
@@ -49,7 +49,7 @@ pub fn problems(observed: &Observed) -> impl Iterator<Item = Problem> {
     let restore = cluster
         .restore()
         .filter(|it| it.phase == RestorePhase::Reverting);
-    let error = restore.and_then(|it| report(cluster, &it.leader)?.errors.first());
+    let error = restore.and_then(|it| cluster.progress_of(&it.leader)?.errors.first());
     let stuck = error.map(|it| {
         Problem::new(
             "restore_failing",

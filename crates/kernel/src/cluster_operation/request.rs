@@ -1,13 +1,11 @@
 //! Validates an operator's request against the cluster, and plans the operation.
 
 use super::upgrade_state::lineage;
-use super::{restore_phases, restore_request, upgrade_keep};
+use super::{restore_request, steps, upgrade_keep};
 use alloc::vec::Vec;
-use alloc::{format, vec};
 use pgherd_types::{
     Cluster, ClusterOperation, Keep, Member, OperationRequest, Plan, RestartPhase, RestartStep,
-    RestorePhase, Result, RollingRestart, ServerPhase, Settings, Stage, Upgrade, UpgradePhase,
-    WallTime, bail, err,
+    Result, RollingRestart, ServerPhase, Settings, Upgrade, UpgradePhase, WallTime, bail, err,
 };
 
 /// A standby cannot run with a lower value than its primary.
@@ -19,9 +17,6 @@ const AT_LEAST_AS_ON_PRIMARY: [&str; 5] = [
     "max_worker_processes",
 ];
 
-const CONTINUES: &str = "the upgrade is committed, and continues automatically once the errors \
-                         that pgherd upgrade shows are corrected";
-
 /// The value to write to the `operation` key, or why the request is refused.
 pub fn plan(
     cluster: &Cluster,
@@ -29,7 +24,7 @@ pub fn plan(
     request: &OperationRequest,
     now: WallTime,
 ) -> Result<ClusterOperation> {
-    let active = cluster.operation.as_ref().filter(|it| it.is_active());
+    let active = cluster.active_operation();
     let plan = match request {
         OperationRequest::RollingRestart { pending_only } => Plan::Restart(rolling_restart(
             cluster,
@@ -71,30 +66,16 @@ pub fn plan(
                 (target, keep, *check_only),
             )?)
         }
-        OperationRequest::EndRestore(ending) => {
-            let found = active.and_then(|it| Some((it, it.restore()?)));
-            let (operation, restore) = found.ok_or("no restore is in progress")?;
-            let ended = restore_request::end(cluster, operation.id, restore, *ending)?;
-            refuse_paused_revert(settings, ended.phase == RestorePhase::Reverting)?;
-            return Ok(operation.continued(Plan::Restore(restore_phases::settled(ended))));
-        }
-        OperationRequest::AbortRestart => {
-            let found = active.and_then(|it| Some((it, it.restart()?)));
-            let (operation, restart) = found.ok_or("no rolling restart is in progress")?;
-            let aborted = RollingRestart {
-                phase: RestartPhase::Aborted,
-                ..restart.clone()
+        OperationRequest::End(kind, ending) => {
+            let Some(operation) = active.filter(|it| it.kind() == *kind) else {
+                bail!("no {} is in progress", kind.description());
             };
-            return Ok(operation.continued(Plan::Restart(aborted)));
-        }
-        OperationRequest::AbortUpgrade
-        | OperationRequest::ConfirmUpgrade
-        | OperationRequest::RevertUpgrade => {
-            let found = active.and_then(|it| Some((it, it.upgrade()?)));
-            let (operation, upgrade) = found.ok_or("no major upgrade is in progress")?;
-            let ended = end_upgrade(cluster, operation.id, upgrade, request)?;
-            refuse_paused_revert(settings, ended.phase == UpgradePhase::Reverting)?;
-            return Ok(operation.continued(Plan::Upgrade(ended)));
+            let (plan, is_revert) = steps::of(operation).end(cluster, operation.id, *ending)?;
+            // A revert would stop the primary, and promote no other one until maintenance mode ends.
+            if is_revert && settings.pause {
+                bail!("maintenance mode is on", hint = "run pgherd resume first");
+            }
+            return Ok(operation.continued(plan));
         }
     };
     let previous = cluster.operation.as_ref().map_or(0, |it| it.id);
@@ -111,14 +92,6 @@ pub fn plan(
     })
 }
 
-/// The revert would stop the primary, and promote no other one until maintenance mode ends.
-fn refuse_paused_revert(settings: &Settings, is_revert: bool) -> Result<()> {
-    match is_revert && settings.pause {
-        true => bail!("maintenance mode is on", hint = "run pgherd resume first"),
-        false => Ok(()),
-    }
-}
-
 /// The leader, if a new operation can begin.
 fn leader_for_new(cluster: &Cluster) -> Result<&Member> {
     require_idle(cluster)?;
@@ -128,13 +101,17 @@ fn leader_for_new(cluster: &Cluster) -> Result<&Member> {
 }
 
 fn require_idle(cluster: &Cluster) -> Result<()> {
-    if let Some(active) = cluster.operation.as_ref().filter(|it| it.is_active()) {
+    if let Some(active) = cluster.active_operation() {
         let hint = match active.upgrade().map(|it| it.phase) {
             Some(UpgradePhase::Unconfirmed) => "confirm or revert it",
             None if active.restore().is_some() => "run pgherd restore --finish or --revert",
             Some(_) | None => "wait for it, or abort it",
         };
-        bail!("a {} is in progress", active.description(), hint = "{hint}");
+        bail!(
+            "a {} is in progress",
+            active.kind().description(),
+            hint = "{hint}"
+        );
     }
     if let Some(member) = cluster.members.values().find(|it| !it.doc.runs_operations) {
         bail!(
@@ -207,59 +184,4 @@ fn rolling_restart(
         position: leader.doc.xlog_location.unwrap_or_default(),
         error: None,
     })
-}
-
-fn end_upgrade(
-    cluster: &Cluster,
-    id: u64,
-    upgrade: &Upgrade,
-    request: &OperationRequest,
-) -> Result<Upgrade> {
-    use UpgradePhase::{Aborted, Confirming, Finishing, Reverting, Switching, Unconfirmed};
-    let next = |phase, errors| {
-        Ok(Upgrade {
-            phase,
-            errors,
-            ..upgrade.clone()
-        })
-    };
-    let refuse = |verb: &str, hint: &str| {
-        Err(err!(
-            "cannot {verb} the upgrade in phase {}",
-            upgrade.phase.as_str(),
-            hint = "{hint}"
-        ))
-    };
-    match (request, upgrade.phase) {
-        (OperationRequest::AbortUpgrade, phase) if phase.precedes_commit() => {
-            next(Aborted, vec![err!("an operator has aborted the upgrade")])
-        }
-        (OperationRequest::AbortUpgrade, Switching | Finishing | Unconfirmed)
-            if upgrade.kept.is_some() =>
-        {
-            refuse(
-                "abort",
-                &format!("{CONTINUES}; --revert returns to the old version"),
-            )
-        }
-        (OperationRequest::AbortUpgrade, _) => refuse("abort", CONTINUES),
-        (OperationRequest::ConfirmUpgrade, Unconfirmed) => next(Confirming, Vec::new()),
-        (OperationRequest::ConfirmUpgrade, _) => {
-            refuse("confirm", "wait for the phase unconfirmed")
-        }
-        // A new version that does not start never gets beyond `switching`.
-        (_, Switching | Finishing | Unconfirmed) => {
-            let kept = upgrade.kept.as_ref().ok_or_else(|| {
-                err!(
-                    "no standby was kept on the old version",
-                    hint = "{CONTINUES}"
-                )
-            })?;
-            match super::upgrade_state::report(cluster, id, kept).map(|it| it.stage) {
-                Some(Stage::Stopped) => next(Reverting, Vec::new()),
-                _ => bail!("{kept} is down, or no longer has the old data directory"),
-            }
-        }
-        _ => refuse("revert", "before the phase switching, use --abort"),
-    }
 }

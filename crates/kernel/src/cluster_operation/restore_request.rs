@@ -5,8 +5,8 @@ use super::upgrade_state::report;
 use alloc::boxed::Box;
 use alloc::vec;
 use pgherd_types::{
-    Cluster, Keep, Member, MemberName, RecoveryEnd, Restore, RestoreEnding, RestorePhase,
-    RestoreTarget, Result, Settings, Stage, SyncMode, bail, err,
+    Cluster, Ending, Keep, Member, MemberName, RecoveryEnd, Restore, RestorePhase, RestoreTarget,
+    Result, Settings, Stage, SyncMode, bail, err,
 };
 
 const WITHOUT_KEPT: &str = "with --keep none, the current data survives only in the repository";
@@ -169,15 +169,15 @@ pub(super) fn end(
     cluster: &Cluster,
     id: u64,
     restore: &Restore,
-    ending: RestoreEnding,
+    ending: Ending,
 ) -> Result<Restore> {
     let (phase, to_intact) = (restore.phase, with_intact_standby(cluster, id, restore));
     match ending {
-        RestoreEnding::Finish if phase == RestorePhase::Unconfirmed => Ok(Restore {
+        Ending::Confirm if phase == RestorePhase::Unconfirmed => Ok(Restore {
             phase: RestorePhase::Done,
             ..restore.clone()
         }),
-        RestoreEnding::Finish => bail!(
+        Ending::Confirm => bail!(
             "cannot finish the restore in phase {}",
             phase.as_str(),
             hint = "wait for the phase unconfirmed"
@@ -187,14 +187,13 @@ pub(super) fn end(
             errors: vec![err!("an operator has aborted the restore")],
             ..restore.clone()
         }),
-        RestoreEnding::Revert if to_intact.kept.is_some() => to_kept(cluster, id, &to_intact),
+        Ending::Abort => bail!("the restore has changed data", hint = "revert it"),
+        Ending::Revert if to_intact.kept.is_some() => to_kept(cluster, id, &to_intact),
         _ if !restore.is_revertible() => bail!(
             "there is no working data to return to",
             hint = "run pgherd restore again, with another target"
         ),
-        RestoreEnding::Revert | RestoreEnding::RevertFromRepository => {
-            from_repository(cluster, restore)
-        }
+        Ending::Revert | Ending::RevertFromRepository => from_repository(cluster, restore),
     }
 }
 

@@ -1,8 +1,8 @@
 use super::request::plan;
 use crate::testing::*;
-use pgherd_types::Result;
 use pgherd_types::postgres::ControlState;
 use pgherd_types::*;
+use pgherd_types::{Ending, OperationKind, Result};
 
 const ID: u64 = 7;
 const RESTORED: Timeline = Timeline(5);
@@ -158,7 +158,7 @@ fn with_stopped(case: Case, name: &str) -> Case {
 fn reverted(case: Case) -> Result<Restore> {
     let ((view, now), request) = (
         case.build(),
-        OperationRequest::EndRestore(RestoreEnding::Revert),
+        OperationRequest::End(OperationKind::Restore, Ending::Revert),
     );
     let next = plan(
         view.cluster.get().unwrap(),

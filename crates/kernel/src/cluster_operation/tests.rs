@@ -1,9 +1,9 @@
 use super::request::plan;
 use crate::testing::*;
 use crate::{Decision, Observation, decide};
-use pgherd_types::Result;
 use pgherd_types::postgres::ControlState;
 use pgherd_types::*;
+use pgherd_types::{Ending, OperationKind, OperationTask, Result};
 
 const ID: u64 = 7;
 const NEW: SystemId = SystemId(42);
@@ -162,7 +162,10 @@ fn a_linked_member_switches_only_after_the_commit_and_otherwise_discards() {
     let (_, decision) = standby(UpgradePhase::Aborted)
         .running(server(true))
         .decide();
-    assert_eq!(decision.upkeep.upgrade_task, Some(UpgradeTask::Discard));
+    assert_eq!(
+        decision.upkeep.tasks,
+        [OperationTask::Upgrade(UpgradeTask::Discard)]
+    );
 }
 
 #[test]
@@ -322,8 +325,8 @@ fn a_failed_start_of_the_new_version_is_reported() {
             OperationEnd::Failed("could not load pg_hba.conf".into()),
         );
     for request in [
-        OperationRequest::AbortUpgrade,
-        OperationRequest::RevertUpgrade,
+        OperationRequest::End(OperationKind::Upgrade, Ending::Abort),
+        OperationRequest::End(OperationKind::Upgrade, Ending::Revert),
     ] {
         let refusal = plan(&case.cluster, &Settings::default(), &request, WallTime(1));
         assert!(

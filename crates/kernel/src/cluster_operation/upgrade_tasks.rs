@@ -18,7 +18,7 @@ pub(super) fn due(view: &View, cluster: &Cluster, now: Instant) -> Option<Upgrad
     if memory.task.is_some() || view.shutdown.is_some() || has_just_failed {
         return None;
     }
-    let active = cluster.operation.as_ref().filter(|it| it.is_active());
+    let active = cluster.active_operation();
     let active = active.and_then(|it| Some((it.id, it.upgrade()?)));
     let phase = active
         .filter(|(id, _)| *id == record.id)

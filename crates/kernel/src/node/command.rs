@@ -13,8 +13,8 @@ use alloc::{string::String, vec::Vec};
 use core::time::Duration;
 use pgherd_types::{
     DcsWrite, Instant, LeaseGrant, LeaseId, Lsn, MemberName, NodeRequestResult, Operation,
-    OperationId, PeerTarget, Reach, RequestId, Revision, RevisionGuard, Server, SlotTarget,
-    StatusKey, SyncApply, SyncWrite, TakeOver,
+    OperationId, OperationTask, PeerTarget, Reach, RequestId, Revision, RevisionGuard, Server,
+    SlotTarget, StatusKey, SyncApply, SyncWrite, TakeOver,
 };
 
 #[derive(Clone, PartialEq, Debug)]
@@ -128,14 +128,7 @@ pub enum Command {
         cause: String,
     },
 
-    /// No other task or step of the upgrade is running.
-    RunUpgradeTask(pgherd_types::UpgradeTask),
-    /// Look up the target of the restore with this ID.
-    CheckRestore {
-        id: u64,
-        target: pgherd_types::RestoreQuery,
-    },
-
+    RunTask(OperationTask),
     /// An operator's request has completed.
     Respond(RequestId, NodeRequestResult),
     Exit(Exit),
@@ -184,8 +177,7 @@ pub(super) fn list(view: &View, action: Action, upkeep: Upkeep, now: Instant) ->
         commits_wait: _,
         failsafe,
         early,
-        upgrade_task,
-        restore_check,
+        tasks,
         responses,
     } = upkeep;
     let fence = fence_deadline(view, now);
@@ -215,8 +207,7 @@ pub(super) fn list(view: &View, action: Action, upkeep: Upkeep, now: Instant) ->
     commands.extend(repair_config.then_some(Command::RepairConfig));
     commands.extend(observe.then_some(Command::ObservePostgres));
     commands.extend(checkpoint.then_some(Command::Checkpoint));
-    commands.extend(upgrade_task.map(Command::RunUpgradeTask));
-    commands.extend(restore_check.map(|(id, target)| Command::CheckRestore { id, target }));
+    commands.extend(tasks.into_iter().map(Command::RunTask));
     commands.extend(reconnect.then_some(Command::Reconnect));
     commands.extend(sync.map(|(round, apply)| Command::AlignSync {
         round,

@@ -3,8 +3,8 @@
 use alloc::boxed::Box;
 use alloc::string::String;
 use pgherd_types::{
-    ClusterOperation, Error, Instant, Plan, Restore, RestoreFindings, RestorePhase, Result,
-    UpgradePhase, UpgradeTask,
+    ClusterOperation, Error, Instant, OperationState, OperationTask, Restore, RestoreFindings,
+    RestorePhase, Result, TaskEnd, Upgrade, UpgradePhase, UpgradeTask,
 };
 
 #[derive(Clone, Debug, Default)]
@@ -39,11 +39,11 @@ pub enum RestoreCheck {
 }
 
 #[derive(Copy, Clone, PartialEq, Eq, Debug)]
-enum Position {
-    Restart(u64, usize),
-    /// The flag shows that the standbys must have replayed a position.
-    Upgrade(u64, UpgradePhase, bool),
-    Restore(u64, RestorePhase),
+struct Position {
+    id: u64,
+    state: OperationState,
+    /// The standbys of an upgrade must have replayed a position.
+    awaits_replay: bool,
 }
 
 #[derive(Clone, Debug, Default)]
@@ -66,30 +66,28 @@ pub struct Failure {
 
 impl OperationMemory {
     pub fn operation_read(&mut self, operation: Option<&ClusterOperation>, now: Instant) {
-        let position = operation.map(|operation| match &operation.plan {
-            Plan::Restart(restart) => Position::Restart(operation.id, restart.step),
-            Plan::Upgrade(upgrade) => {
-                Position::Upgrade(operation.id, upgrade.phase, upgrade.position.is_some())
-            }
-            Plan::Restore(restore) => Position::Restore(operation.id, restore.phase),
+        let position = operation.map(|operation| Position {
+            id: operation.id,
+            state: operation.planned().state(),
+            awaits_replay: operation.upgrade().is_some_and(|it| it.position.is_some()),
         });
         if position == self.position.map(|(known, _)| known) {
             return;
         }
-        if position.map(Position::id) != self.position.map(|(known, _)| known.id()) {
+        if position.map(|it| it.id) != self.position.map(|(known, _)| known.id) {
             *self = Self {
                 task: self.task.take(),
                 ..Self::default()
             };
         }
-        if let Some(Position::Upgrade(id, UpgradePhase::Checking, _)) = position {
-            self.witnessed = Some(id);
-        }
+        let is_checking = |it: &Upgrade| it.phase == UpgradePhase::Checking;
         let precedes_clones = |it: &Restore| match it.phase {
             RestorePhase::Restoring => it.without_primary,
             phase => phase == RestorePhase::Unconfirmed && it.keeps_all,
         };
-        if let Some(operation) = operation.filter(|it| it.restore().is_some_and(precedes_clones)) {
+        if let Some(operation) = operation.filter(|it| {
+            it.upgrade().is_some_and(is_checking) || it.restore().is_some_and(precedes_clones)
+        }) {
             self.witnessed = Some(operation.id);
         }
         self.restart = None;
@@ -105,10 +103,24 @@ impl OperationMemory {
         self.witnessed == Some(id)
     }
 
-    /// The check of an earlier restore may end late.
-    pub fn restore_checked(&mut self, id: u64, result: Result<RestoreFindings>) {
-        if self.position.is_some_and(|(known, _)| known.id() == id) {
-            self.restore_check = RestoreCheck::Ended(result.map(Box::new));
+    pub fn task_begun(&mut self, task: &OperationTask) {
+        match task {
+            OperationTask::Upgrade(task) => self.task = Some(task.clone()),
+            OperationTask::CheckRestore(..) => self.restore_check = RestoreCheck::Running,
+        }
+    }
+
+    pub fn task_ended(&mut self, end: TaskEnd, now: Instant) {
+        match end {
+            TaskEnd::Upgrade(result) => {
+                self.task = None;
+                self.work_finished(result.err().as_ref(), now);
+            }
+            // The check of an earlier restore may end late.
+            TaskEnd::CheckRestore(id, _) if self.position.is_none_or(|(it, _)| it.id != id) => {}
+            TaskEnd::CheckRestore(_, result) => {
+                self.restore_check = RestoreCheck::Ended(result.map(Box::new))
+            }
         }
     }
 
@@ -118,13 +130,5 @@ impl OperationMemory {
             cause: cause.into(),
             at,
         });
-    }
-}
-
-impl Position {
-    const fn id(self) -> u64 {
-        match self {
-            Self::Restart(id, _) | Self::Upgrade(id, ..) | Self::Restore(id, _) => id,
-        }
     }
 }

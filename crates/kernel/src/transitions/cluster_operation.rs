@@ -4,7 +4,7 @@ use crate::cluster_operation::rolling_restart;
 use crate::state::lineage::LineageMemory;
 use crate::state::view::View;
 use pgherd_types::{
-    Cluster, Instant, NodeRequestResult, Operation, OperationEnd, PostgresState, Result, Server,
+    Cluster, Instant, NodeRequestResult, Operation, OperationEnd, PostgresState, Server,
     UpgradeStep, err,
 };
 
@@ -102,11 +102,5 @@ impl View {
         if (step, end) == (&UpgradeStep::Switch, &OperationEnd::Done) {
             self.forget_other_system();
         }
-    }
-
-    pub(super) fn upgrade_task_finished(&mut self, result: Result<()>, now: Instant) {
-        self.cluster_operation.task = None;
-        self.cluster_operation
-            .work_finished(result.err().as_ref(), now);
     }
 }

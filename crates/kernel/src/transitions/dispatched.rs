@@ -5,7 +5,6 @@ use crate::early::{self, EarlyStep};
 use crate::election::ballot;
 use crate::operator::validation;
 use crate::poolers::{self, Checkpoint};
-use crate::state::cluster_operation::RestoreCheck;
 use crate::state::leadership::Handover;
 use crate::state::requests::TrackedRequest;
 use crate::state::unreplicated::UnreplicatedCommits;
@@ -227,11 +226,8 @@ impl View {
             }
             self.early.dispatched(step, now);
         }
-        if upkeep.restore_check.is_some() {
-            self.cluster_operation.restore_check = RestoreCheck::Running;
-        }
-        if let Some(task) = &upkeep.upgrade_task {
-            self.cluster_operation.task = Some(task.clone());
+        for task in &upkeep.tasks {
+            self.cluster_operation.task_begun(task);
         }
         if let Some((_, result)) = validation::restart_ended(self, now) {
             self.restart_ended(result);

@@ -147,11 +147,8 @@ impl View {
             Observation::Disks(found) => self.disks_observed(found, now),
             Observation::VirtualIps(addresses) => self.virtual_ips = addresses,
             Observation::BackupReported(report) => self.me.backup = Some(report),
-            Observation::RestoreChecked { id, result } => {
-                self.cluster_operation.restore_checked(id, result)
-            }
             Observation::UpgradeRecorded(record) => self.me.upgrade = record,
-            Observation::UpgradeTaskFinished(result) => self.upgrade_task_finished(result, now),
+            Observation::TaskEnded(end) => self.cluster_operation.task_ended(end, now),
             Observation::ShutdownRequested => self.shutdown = self.shutdown.or(Some(now)),
         }
     }

@@ -8,7 +8,8 @@ use crate::operations::workload::Moment;
 use crate::postgres::{Data, Proc};
 use crate::world::World;
 use pgherd_types::{
-    Initialize, OperationRequest, RestartPhase, RestorePhase, Timeline, UpgradePhase,
+    Ending, Initialize, OperationKind, OperationRequest, RestartPhase, RestorePhase, Timeline,
+    UpgradePhase,
 };
 use std::collections::BTreeMap;
 use std::mem::take;
@@ -227,20 +228,25 @@ impl World {
             return self.check_restore_outcome(ending.cloned().as_ref());
         }
         let expected = match (&workload.request, ending, self.kept()) {
-            (_, Some(OperationRequest::AbortRestart), _) if run.was_ended => {
+            (_, Some(OperationRequest::End(OperationKind::Restart, Ending::Abort)), _)
+                if run.was_ended =>
+            {
                 Moment::End(RestartPhase::Aborted)
             }
             (OperationRequest::RollingRestart { .. }, ..) => Moment::End(RestartPhase::Done),
-            (_, Some(OperationRequest::AbortUpgrade), _) if run.was_ended => {
+            (_, Some(OperationRequest::End(OperationKind::Upgrade, Ending::Abort)), _)
+                if run.was_ended =>
+            {
                 Moment::Phase(UpgradePhase::Aborted)
             }
             (OperationRequest::Upgrade { check_only, .. }, ..) if *check_only => {
                 Moment::Phase(UpgradePhase::Checked)
             }
-            (_, Some(OperationRequest::ConfirmUpgrade), _) | (_, _, None) => {
-                Moment::Phase(UpgradePhase::Done)
+            (_, Some(OperationRequest::End(OperationKind::Upgrade, Ending::Confirm)), _)
+            | (_, _, None) => Moment::Phase(UpgradePhase::Done),
+            (_, Some(OperationRequest::End(OperationKind::Upgrade, Ending::Revert)), _) => {
+                Moment::Phase(UpgradePhase::Reverted)
             }
-            (_, Some(OperationRequest::RevertUpgrade), _) => Moment::Phase(UpgradePhase::Reverted),
             _ => Moment::Phase(UpgradePhase::Unconfirmed),
         };
         let clones = run.reinitializations;

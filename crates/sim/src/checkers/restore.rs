@@ -3,7 +3,7 @@
 
 use crate::operations::workload::Moment;
 use crate::world::World;
-use pgherd_types::{OperationRequest, RecoveryEnd, RestoreEnding, RestorePhase};
+use pgherd_types::{Ending, OperationKind, OperationRequest, RecoveryEnd, RestorePhase};
 use std::mem::take;
 
 impl World {
@@ -64,7 +64,9 @@ impl World {
     /// T4: without faults, the restore ends as the operator has requested.
     pub fn check_restore_outcome(&mut self, ending: Option<&OperationRequest>) {
         let expected: &[RestorePhase] = match ending {
-            Some(OperationRequest::EndRestore(RestoreEnding::Finish)) => &[RestorePhase::Done],
+            Some(OperationRequest::End(OperationKind::Restore, Ending::Confirm)) => {
+                &[RestorePhase::Done]
+            }
             _ => &[RestorePhase::Reverted, RestorePhase::Aborted],
         };
         let moment = self.operation.moment;

@@ -10,9 +10,9 @@ use crate::world::{Ev, World};
 use pgherd_kernel::Observation;
 use pgherd_types::postgres::ControlState;
 use pgherd_types::{
-    HistoryRow, Keep, Lsn, OperationEnd, OperationRequest, RecoveryEnd, RestoreEnding,
+    Ending, HistoryRow, Keep, Lsn, OperationEnd, OperationKind, OperationRequest, RecoveryEnd,
     RestoreFindings, RestorePhase, RestorePoint, RestoreQuery, RestoreStep, RestoreTarget,
-    ShutdownCheckpoint, Timeline,
+    ShutdownCheckpoint, TaskEnd, Timeline,
 };
 use std::sync::Arc;
 
@@ -73,17 +73,13 @@ impl Setup {
         };
         let moments = PHASES.map(Moment::Restore);
         let (end, at, later) = match rng.below(6) {
-            0 | 1 => (RestoreEnding::Finish, &moments[4..], &ENDS[2..]),
-            2 => (RestoreEnding::Revert, &moments[..], &ENDS[..2]),
-            3 => (
-                RestoreEnding::RevertFromRepository,
-                &moments[3..],
-                &ENDS[..2],
-            ),
-            _ => (RestoreEnding::Revert, &moments[4..], &ENDS[..2]),
+            0 | 1 => (Ending::Confirm, &moments[4..], &ENDS[2..]),
+            2 => (Ending::Revert, &moments[..], &ENDS[..2]),
+            3 => (Ending::RevertFromRepository, &moments[3..], &ENDS[..2]),
+            _ => (Ending::Revert, &moments[4..], &ENDS[..2]),
         };
-        let without_primary = end == RestoreEnding::Finish && seed.is_multiple_of(2);
-        let ending = ending(rng, OperationRequest::EndRestore(end), at);
+        let without_primary = end == Ending::Confirm && seed.is_multiple_of(2);
+        let ending = ending(rng, OperationRequest::End(OperationKind::Restore, end), at);
         let mut passed = moments[..4].to_vec();
         passed.extend([
             Moment::Work(Work::Recover),
@@ -186,7 +182,7 @@ impl World {
             }
             _ => Err("injected failure".into()),
         };
-        let fact = Box::new(Observation::RestoreChecked { id, result });
+        let fact = Box::new(Observation::TaskEnded(TaskEnd::CheckRestore(id, result)));
         let (inc, took) = (self.nodes[n].inc, self.rng.range(300, 3000));
         self.push(self.now + took, Ev::Turn { n, inc, fact });
     }

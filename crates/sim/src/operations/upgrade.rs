@@ -9,8 +9,8 @@ use crate::world::{Ev, World};
 use pgherd_kernel::Observation;
 use pgherd_types::postgres::ControlState;
 use pgherd_types::{
-    Converted, MemberName, OperationEnd, Stage, SystemId, Timeline, UpgradeRecord, UpgradeStep,
-    UpgradeTask,
+    Converted, MemberName, OperationEnd, Stage, SystemId, TaskEnd, Timeline, UpgradeRecord,
+    UpgradeStep, UpgradeTask,
 };
 use std::sync::Arc;
 
@@ -270,7 +270,7 @@ impl World {
         } else {
             Ok(())
         };
-        let fact = Box::new(Observation::UpgradeTaskFinished(result));
+        let fact = Box::new(Observation::TaskEnded(TaskEnd::Upgrade(result)));
         let inc = self.nodes[n].inc;
         self.push(self.now, Ev::Turn { n, inc, fact });
     }

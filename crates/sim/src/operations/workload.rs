@@ -3,9 +3,10 @@
 use crate::faults::{self, Fault, FaultTarget, PlannedFault};
 use crate::rng::Rng;
 use crate::scenario::{Setup, recovery_period};
+use pgherd_types::Ending::{Abort, Confirm, Revert};
 use pgherd_types::{
-    Keep, OperationRequest, RestartPhase, RestorePhase, SyncMode, UpgradePhase, UpgradeStep,
-    UpgradeTask,
+    Keep, OperationKind, OperationRequest, RestartPhase, RestorePhase, SyncMode, UpgradePhase,
+    UpgradeStep, UpgradeTask,
 };
 
 pub const NEW_VERSION: u32 = 18;
@@ -243,9 +244,13 @@ pub(super) fn ending(rng: &mut Rng, request: OperationRequest, moments: &[Moment
 fn rolling_restart(rng: &mut Rng, nodes: usize) -> (Workload, Vec<Moment>) {
     let steps: Vec<Moment> = (0..nodes).map(Moment::Step).collect();
     let pending_only = rng.permille(300);
-    let abort = rng
-        .permille(150)
-        .then(|| ending(rng, OperationRequest::AbortRestart, &steps));
+    let abort = rng.permille(150).then(|| {
+        ending(
+            rng,
+            OperationRequest::End(OperationKind::Restart, Abort),
+            &steps,
+        )
+    });
     let mut workload = Workload::new(OperationRequest::RollingRestart { pending_only }, abort);
     let max_connections = rng.pick(&[50, 200, 200]);
     let pending = (0..nodes).filter(|_| rng.permille(700));
@@ -269,17 +274,17 @@ fn upgrade(rng: &mut Rng, setup: &Setup) -> (Workload, Vec<Moment>) {
     let (request, phases, later): (_, &[UpgradePhase], &[Moment]) = match rng.below(10) {
         0 => (None, &[], &CONFIRMATION[1..]),
         1 | 2 => (
-            Some(OperationRequest::AbortUpgrade),
+            Some(OperationRequest::End(OperationKind::Upgrade, Abort)),
             &[Checking, Stopping, Converting, Linking],
             &ABORT,
         ),
         3..=5 => (
-            Some(OperationRequest::ConfirmUpgrade),
+            Some(OperationRequest::End(OperationKind::Upgrade, Confirm)),
             &[Unconfirmed],
             &CONFIRMATION,
         ),
         _ => (
-            Some(OperationRequest::RevertUpgrade),
+            Some(OperationRequest::End(OperationKind::Upgrade, Revert)),
             &[Switching, Finishing, Unconfirmed, Unconfirmed],
             &REVERT,
         ),
