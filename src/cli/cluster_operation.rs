@@ -6,7 +6,7 @@ use awc::http::Method;
 use pgherd_api::cluster_operation::ClusterOperationAccepted;
 use pgherd_api_client::{Request, printable};
 use pgherd_clock::boottime;
-use pgherd_types::{Cluster, ClusterOperation, bail, err};
+use pgherd_types::{Cluster, ClusterOperation, OperationKind, bail, err};
 use serde_json::Value;
 use std::time::Duration;
 
@@ -17,16 +17,16 @@ const OUTAGE_TIMEOUT: Duration = Duration::from_secs(120);
 /// The members end every step sooner, unless their agents are down.
 const STEP_TIMEOUT: Duration = Duration::from_secs(24 * 3600);
 
-/// Returns the ID of the operation.
+/// Returns the ID of the operation. A request without a body aborts it.
 pub async fn request(
     session: &Session<'_>,
     cluster: &Cluster,
-    (method, path): (Method, &str),
+    kind: OperationKind,
     body: Option<Value>,
 ) -> Result<u64, Stop> {
     let request = Request {
-        method,
-        path,
+        method: body.as_ref().map_or(Method::DELETE, |_| Method::POST),
+        path: &format!("/{}", kind.path()),
         body,
         timeout: REQUEST_TIMEOUT,
     };
@@ -100,4 +100,18 @@ pub async fn watch<T>(
         }
         tokio::time::sleep(POLL_INTERVAL).await;
     }
+}
+
+/// The ID of the last operation, which must be of this kind. `command` begins one.
+pub fn last(cluster: &Cluster, kind: OperationKind, command: &str) -> Result<u64, Stop> {
+    let name = kind.description();
+    match cluster.operation.as_ref().filter(|it| it.kind() == kind) {
+        Some(operation) => Ok(operation.id),
+        None => bail!("no {name} is recorded", hint = "begin with {command}"),
+    }
+}
+
+/// A line of progress.
+pub fn line(label: &str, text: impl ToString) -> String {
+    format!("{label:<12}{}", printable(text))
 }

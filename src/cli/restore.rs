@@ -2,7 +2,7 @@
 
 use super::backup::copy;
 use super::backup::target::TargetArguments;
-use super::cluster_operation::{request, watch};
+use super::cluster_operation::{last, line, request, watch};
 use super::console::{Outcome, Stop, Verdict};
 use super::session::Session;
 use awc::http::Method;
@@ -12,7 +12,7 @@ use jiff::tz::TimeZone;
 use pgherd_api::requests::{RestoreAction, RestoreRequest};
 use pgherd_api_client::{Request, printable};
 use pgherd_types::{
-    Cluster, ClusterOperation, Restore, RestorePhase, RestoreTarget, WallTime, err,
+    Cluster, ClusterOperation, OperationKind, Restore, RestorePhase, RestoreTarget, WallTime, err,
 };
 use serde_json::{Value, json};
 use std::collections::BTreeSet;
@@ -167,26 +167,15 @@ impl Command<'_> {
     }
 
     async fn show_last(&mut self) -> Outcome {
-        let operation = self.session.cluster(self.scope).await?.operation;
-        let last = operation.filter(|it| it.restore().is_some());
-        let last = last.ok_or_else(|| {
-            err!(
-                "no restore is recorded",
-                hint = "begin with pgherd restore --to-time TIME"
-            )
-        })?;
-        self.follow(last.id).await
+        let cluster = self.session.cluster(self.scope).await?;
+        let command = "pgherd restore --to-time TIME";
+        let id = last(&cluster, OperationKind::Restore, command)?;
+        self.follow(id).await
     }
 
     async fn run(&mut self, body: Value) -> Outcome {
         let cluster = self.session.cluster(self.scope).await?;
-        let id = request(
-            self.session,
-            &cluster,
-            (Method::POST, "/restore"),
-            Some(body),
-        )
-        .await?;
+        let id = request(self.session, &cluster, OperationKind::Restore, Some(body)).await?;
         self.follow(id).await
     }
 
@@ -218,10 +207,6 @@ impl Command<'_> {
         })
         .await
     }
-}
-
-fn line(label: &str, text: impl ToString) -> String {
-    format!("{label:<12}{}", printable(text))
 }
 
 fn findings(restore: &Restore, zone: &TimeZone) -> Vec<String> {

@@ -3,16 +3,13 @@
 use super::cluster_operation::{request, watch};
 use super::console::{Outcome, Verdict};
 use super::session::Session;
-use awc::http::Method;
 use pgherd_api::requests::RollingRestartRequest;
 use pgherd_api_client::printable;
-use pgherd_types::{Cluster, RestartPhase, bail};
+use pgherd_types::{Cluster, OperationKind, RestartPhase, bail};
 use serde_json::json;
 
-const PATH: &str = "/rolling-restart";
-
 pub async fn abort(session: &Session<'_>, cluster: &Cluster) -> Outcome {
-    request(session, cluster, (Method::DELETE, PATH), None).await?;
+    request(session, cluster, OperationKind::Restart, None).await?;
     session
         .console
         .print("The rolling restart was aborted; a restart that has begun is completed")?;
@@ -24,38 +21,20 @@ pub async fn run(
     session: &Session<'_>,
     scope: &str,
     cluster: &Cluster,
-    pending_only: bool,
+    restart_pending: bool,
     force: bool,
 ) -> Outcome {
-    let id = match cluster
-        .operation
-        .as_ref()
-        .filter(|it| it.is_active() && it.restart().is_some())
-    {
+    let (console, active) = (&session.console, cluster.active_operation());
+    let question = "Restart all members, one at a time, with a switchover?";
+    let id = match active.filter(|it| it.kind() == OperationKind::Restart) {
         Some(operation) => {
-            session
-                .console
-                .print("A rolling restart is already in progress")?;
+            console.print("A rolling restart is already in progress")?;
             operation.id
         }
+        None if !force && !console.confirm(question).await? => bail!("Aborted restart"),
         None => {
-            if !force
-                && !session
-                    .console
-                    .confirm("Restart all members, one at a time, with a switchover?")
-                    .await?
-            {
-                bail!("Aborted restart");
-            }
-            request(
-                session,
-                cluster,
-                (Method::POST, PATH),
-                Some(json!(RollingRestartRequest {
-                    restart_pending: pending_only
-                })),
-            )
-            .await?
+            let body = json!(RollingRestartRequest { restart_pending });
+            request(session, cluster, OperationKind::Restart, Some(body)).await?
         }
     };
     let mut announced = 0;

@@ -1,13 +1,12 @@
 //! `upgrade`: requests a major upgrade, or its end, and shows the progress.
 
-use super::cluster_operation::{request, watch};
+use super::cluster_operation::{last, line, request, watch};
 use super::console::{Outcome, Verdict};
 use super::session::Session;
-use awc::http::Method;
 use clap::Args;
 use pgherd_api::requests::{UpgradeAction, UpgradeRequest};
 use pgherd_api_client::printable;
-use pgherd_types::{Cluster, Upgrade, UpgradePhase, bail, err};
+use pgherd_types::{Cluster, OperationKind, Upgrade, UpgradePhase, bail};
 use serde_json::{Value, json};
 use std::collections::BTreeSet;
 
@@ -92,21 +91,13 @@ pub async fn upgrade(session: &Session<'_>, arguments: &UpgradeArguments) -> Out
             {
                 bail!("Aborted upgrade");
             }
-            request(session, &cluster, (Method::POST, "/upgrade"), Some(body)).await?
+            request(session, &cluster, OperationKind::Upgrade, Some(body)).await?
         }
-        None => {
-            let last = cluster
-                .operation
-                .as_ref()
-                .filter(|it| it.upgrade().is_some());
-            last.ok_or_else(|| {
-                err!(
-                    "no major upgrade is recorded",
-                    hint = "begin with pgherd upgrade --to VERSION --check"
-                )
-            })?
-            .id
-        }
+        None => last(
+            &cluster,
+            OperationKind::Upgrade,
+            "pgherd upgrade --to VERSION --check",
+        )?,
     };
     let is_ending = arguments.abort || arguments.confirm || arguments.revert;
     let mut printed = BTreeSet::new();
@@ -122,7 +113,7 @@ pub async fn upgrade(session: &Session<'_>, arguments: &UpgradeArguments) -> Out
         let result = result(upgrade, arguments.abort);
         let lines = history
             .into_iter()
-            .chain(member_errors(cluster, id, upgrade))
+            .chain(member_errors(cluster, upgrade))
             .chain(result.iter().flat_map(|(lines, _)| lines.clone()));
         for line in lines.filter(|line| printed.insert(line.clone())) {
             session.console.print(line)?;
@@ -130,10 +121,6 @@ pub async fn upgrade(session: &Session<'_>, arguments: &UpgradeArguments) -> Out
         Ok(result.map(|(_, verdict)| verdict))
     })
     .await
-}
-
-fn line(label: &str, text: impl ToString) -> String {
-    format!("{label:<12}{}", printable(text))
 }
 
 fn seconds(ms: u64) -> String {
@@ -200,25 +187,17 @@ fn completed_phases(upgrade: &Upgrade) -> Vec<String> {
 }
 
 /// Before the commit, errors end the upgrade and appear in its result.
-fn member_errors(cluster: &Cluster, id: u64, upgrade: &Upgrade) -> Vec<String> {
-    let members = cluster
-        .members
-        .values()
-        .filter(|_| !upgrade.phase.precedes_commit());
-    let reports = members.filter_map(|it| {
-        Some((
-            &it.name,
-            it.doc.operation.as_ref().filter(|it| it.id == id)?,
-        ))
-    });
-    reports
-        .flat_map(|(name, report)| {
-            report
-                .errors
-                .iter()
-                .map(move |error| line("warning", format!("{name}: {error}")))
-        })
-        .collect()
+fn member_errors(cluster: &Cluster, upgrade: &Upgrade) -> Vec<String> {
+    let mut lines = Vec::new();
+    for name in cluster.members.keys() {
+        if let Some(report) = cluster.progress_of(name)
+            && !upgrade.phase.precedes_commit()
+        {
+            let warning = |error| line("warning", format!("{name}: {error}"));
+            lines.extend(report.errors.iter().map(warning));
+        }
+    }
+    lines
 }
 
 /// `None` while the command must keep watching.

@@ -9,7 +9,6 @@ use actix_web::{HttpRequest, HttpResponse, web};
 use pgherd_api::cluster_operation::{RollingRestartStatus, UpgradeMember, UpgradeStatus};
 use pgherd_messages::cluster_requests::{BUNDLE_PROOF_HEADER, OpenBundle};
 use pgherd_types::{Cluster, Ending, Keep, MemberName, OperationKind, OperationRequest, Upgrade};
-use serde::Serialize;
 use serde_json::{Map, Value};
 use std::fs::File;
 use std::io::Read;
@@ -70,16 +69,6 @@ pub fn restart_document(cluster: &Cluster) -> Option<RollingRestartStatus> {
         completed: restart.step,
         error: restart.error.clone(),
     })
-}
-
-pub(crate) fn document_response(document: Option<impl Serialize>, kind: &str) -> Response {
-    match document {
-        Some(document) => Response::json(StatusCode::OK, &document),
-        None => Response::error(
-            StatusCode::NOT_FOUND,
-            format!("the last cluster operation, if any, is not a {kind}"),
-        ),
-    }
 }
 
 pub(crate) fn upgrade_request(fields: &Map<String, Value>) -> Result<OperationRequest, Response> {
@@ -163,7 +152,7 @@ pub(crate) async fn serve_bundle(request: &HttpRequest, state: &State) -> HttpRe
 
 async fn open_bundle(request: &HttpRequest, state: &State) -> Result<File, Response> {
     let access = operations::check_access(
-        Operation::Upgrade,
+        Operation::Cluster(OperationKind::Upgrade),
         request,
         &state.status.load_full(),
         state,

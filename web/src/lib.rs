@@ -17,6 +17,7 @@ mod backup;
 pub mod cluster;
 mod cluster_operation;
 pub mod connection;
+mod endpoints;
 pub mod events;
 pub mod explain;
 pub mod headers;

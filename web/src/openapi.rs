@@ -4,12 +4,12 @@
 
 mod changes;
 mod cluster_operation;
-mod parts;
+pub(crate) mod parts;
 mod reading;
 
 use crate::health;
-use crate::operations::{Operation, ROUTES};
-use crate::reading::{READINGS, Reading};
+use crate::operations::{Operation, routes};
+use crate::reading::{Reading, readings};
 use crate::response::Response;
 use actix_web::http::StatusCode;
 use parts::{Described, READERS, basic_login, operation};
@@ -32,18 +32,18 @@ fn document() -> OpenApi {
     for path in health::PATHS {
         add_reader(&mut api, path, reading::described(Reading::Health));
     }
-    for (segment, reading) in READINGS {
-        add_reader(&mut api, segment, reading::described(*reading));
+    for (segment, reading) in readings() {
+        add_reader(&mut api, segment, reading::described(reading));
     }
     add_reader(&mut api, "operations/{id}", reading::operation_by_id());
     add_reader(&mut api, "upgrade/bundle", cluster_operation::bundle());
-    for (method, segment, change) in ROUTES {
+    for (method, segment, change) in routes() {
         add(
             &mut api,
             segment,
             http_method(method),
-            change_id(*change),
-            changes::described(*change),
+            change_id(change),
+            changes::described(change),
         );
     }
     api
@@ -138,17 +138,15 @@ mod tests {
 
     #[test]
     fn every_route_is_described_and_everything_described_is_a_route() {
-        let reads = READINGS
-            .iter()
-            .map(|(segment, _)| *segment)
+        let reads = readings()
+            .map(|(segment, _)| segment)
             .chain(health::PATHS.iter().copied())
             .chain(["operations/{id}", "upgrade/bundle"]);
         let reads = reads.flat_map(|path| {
             ["GET", "HEAD", "OPTIONS"].map(|method| (method.to_owned(), path.to_owned()))
         });
-        let changes = ROUTES
-            .iter()
-            .map(|(method, segment, _)| ((*method).to_owned(), (*segment).to_owned()));
+        let changes =
+            routes().map(|(method, segment, _)| ((method).to_owned(), (segment).to_owned()));
         assert_eq!(documented(), reads.chain(changes).collect());
         for (method, path) in documented() {
             let segment = path.split('/').next().unwrap_or_default();

@@ -10,12 +10,12 @@ mod node_requests;
 mod strict_json;
 
 use crate::auth::{Caller, Denied, Members, SharedAccess};
+use crate::backup;
 use crate::connection::{Client, SharedTls};
 use crate::headers::SharedHeaders;
 use crate::requests::{Requests, SharedRequests, ask};
 use crate::response::Response;
-use crate::{PublishedStatus, health, origin, plain_http, store};
-use crate::{backup, cluster_operation};
+use crate::{PublishedStatus, endpoints, health, origin, plain_http, store};
 use actix_web::http::{Method, StatusCode, header};
 use actix_web::{HttpRequest, web};
 use background::Background;
@@ -74,16 +74,12 @@ pub enum Operation {
     CancelRestart,
     /// `POST /reinitialize`.
     Reinitialize,
-    /// `POST /rolling-restart`.
-    RollingRestart,
+    /// `POST` to the endpoint of a cluster operation.
+    Cluster(OperationKind),
     /// `DELETE /rolling-restart`.
     AbortRollingRestart,
-    /// `POST /upgrade`.
-    Upgrade,
     /// `POST /backup`.
     Backup,
-    /// `POST /restore`.
-    Restore,
     /// `POST /reload`.
     Reload,
     /// `POST /failsafe`.
@@ -109,11 +105,9 @@ impl Operation {
             Self::Restart => "restart",
             Self::CancelRestart => "cancel restart",
             Self::Reinitialize => "reinitialize",
-            Self::RollingRestart => "rolling restart",
+            Self::Cluster(kind) => endpoints::of(kind).name,
             Self::AbortRollingRestart => "abort rolling restart",
-            Self::Upgrade => "upgrade",
             Self::Backup => "backup",
-            Self::Restore => "restore",
             Self::Reload => "reload",
             Self::Failsafe => "failsafe",
             Self::Reach => "reach",
@@ -131,18 +125,19 @@ impl Operation {
     }
     /// The operation for a method and the first segment of a path.
     pub fn named(method: &Method, segment: &str) -> Option<Self> {
-        let is_match =
-            |(known, path, _): &&(&str, &str, Self)| *known == method.as_str() && *path == segment;
-        ROUTES
-            .iter()
-            .find(is_match)
-            .map(|(_, _, operation)| *operation)
+        let found = routes().find(|(known, path, _)| (*known, *path) == (method.as_str(), segment));
+        found.map(|(_, _, operation)| operation)
     }
 }
 
 /// Method and first segment of the path of each operation. The server and `/openapi.json` use this
 /// table.
-pub const ROUTES: &[(&str, &str, Operation)] = &[
+pub fn routes() -> impl Iterator<Item = (&'static str, &'static str, Operation)> {
+    let of_cluster = OperationKind::ALL.map(|it| ("POST", it.path(), Operation::Cluster(it)));
+    ROUTES.iter().copied().chain(of_cluster)
+}
+
+const ROUTES: &[(&str, &str, Operation)] = &[
     ("POST", "switchover", Operation::Switchover),
     ("POST", "failover", Operation::Failover),
     ("DELETE", "switchover", Operation::CancelSwitchover),
@@ -151,11 +146,8 @@ pub const ROUTES: &[(&str, &str, Operation)] = &[
     ("POST", "restart", Operation::Restart),
     ("DELETE", "restart", Operation::CancelRestart),
     ("POST", "reinitialize", Operation::Reinitialize),
-    ("POST", "rolling-restart", Operation::RollingRestart),
     ("DELETE", "rolling-restart", Operation::AbortRollingRestart),
-    ("POST", "upgrade", Operation::Upgrade),
     ("POST", "backup", Operation::Backup),
-    ("POST", "restore", Operation::Restore),
     ("POST", "reload", Operation::Reload),
     ("POST", "failsafe", Operation::Failsafe),
     ("POST", "reach", Operation::Reach),
@@ -308,15 +300,18 @@ async fn execute(
         })
     };
     match operation {
-        Operation::RollingRestart => {
-            operate(cluster_operation::restart_request(&body.or_empty()?)?).await
+        Operation::Cluster(kind) => {
+            let endpoint = endpoints::of(kind);
+            let fields = match endpoint.needs_body {
+                true => body.needed()?,
+                false => body.or_empty()?,
+            };
+            operate((endpoint.request)(&fields)?).await
         }
         Operation::AbortRollingRestart => {
             operate(OperationRequest::End(OperationKind::Restart, Ending::Abort)).await
         }
-        Operation::Upgrade => operate(cluster_operation::upgrade_request(&body.needed()?)?).await,
         Operation::Backup => backup::request(&body.or_empty()?, requests).await,
-        Operation::Restore => operate(backup::restore_request(&body.needed()?)?).await,
         Operation::Switchover | Operation::Failover => {
             let action = if operation == Operation::Failover {
                 "failover"

@@ -1,6 +1,8 @@
 //! The read-only endpoints, by first path segment. The server and `/openapi.json` both use this
 //! table.
 
+use pgherd_types::OperationKind;
+
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Reading {
     /// A health check. Unknown paths count as health checks, too.
@@ -23,16 +25,19 @@ pub enum Reading {
     Events,
     /// Operations that run in the background.
     Operations,
-    Upgrade,
-    RollingRestart,
+    ClusterOperation(OperationKind),
     Backup,
-    Restore,
     OpenApi,
     Page,
 }
 
 /// The paths that are not health checks.
-pub const READINGS: &[(&str, Reading)] = &[
+pub fn readings() -> impl Iterator<Item = (&'static str, Reading)> {
+    let operations = OperationKind::ALL.map(|it| (it.path(), Reading::ClusterOperation(it)));
+    READINGS.iter().copied().chain(operations)
+}
+
+const READINGS: &[(&str, Reading)] = &[
     ("liveness", Reading::Liveness),
     ("readiness", Reading::Readiness),
     ("patroni", Reading::Status),
@@ -46,19 +51,15 @@ pub const READINGS: &[(&str, Reading)] = &[
     ("store", Reading::Store),
     ("events", Reading::Events),
     ("operations", Reading::Operations),
-    ("upgrade", Reading::Upgrade),
-    ("rolling-restart", Reading::RollingRestart),
     ("backup", Reading::Backup),
-    ("restore", Reading::Restore),
     ("openapi.json", Reading::OpenApi),
     ("ui", Reading::Page),
 ];
 
 impl Reading {
     pub fn named(segment: &str) -> Self {
-        READINGS
-            .iter()
+        readings()
             .find(|(known, _)| *known == segment)
-            .map_or(Self::Health, |(_, reading)| *reading)
+            .map_or(Self::Health, |(_, reading)| reading)
     }
 }

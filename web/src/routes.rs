@@ -10,17 +10,16 @@ use crate::query::Parameters;
 use crate::reading::Reading;
 use crate::response::Response;
 use crate::{
-    addressee, backup, cluster, cluster_operation, events, explain, metrics, openapi, page,
-    plain_http, probes, status, store, summary,
+    addressee, backup, cluster, cluster_operation, endpoints, events, explain, metrics, openapi,
+    page, plain_http, probes, status, store, summary,
 };
 use actix_web::http::{Method, StatusCode};
 use actix_web::{HttpRequest, HttpResponse, web};
 use pgherd_api::cluster::FailsafeMembers;
 use pgherd_messages::coordinator::ObserveNow;
-use pgherd_types::Instant;
 use pgherd_types::RESIGNATION_HEADER;
 use pgherd_types::node_status::NodeStatus;
-use serde::Serialize;
+use pgherd_types::{Instant, OperationKind};
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -61,13 +60,7 @@ fn respond_to_read(
             Some((cluster, _)) => Response::json(StatusCode::OK, &cluster::history(cluster)),
             None => never_read(status),
         },
-        Reading::Upgrade => operation(status, cluster_operation::upgrade_document, "major upgrade"),
-        Reading::RollingRestart => operation(
-            status,
-            cluster_operation::restart_document,
-            "rolling restart",
-        ),
-        Reading::Restore => operation(status, backup::restore_document, "restore"),
+        Reading::ClusterOperation(kind) => operation(status, kind),
         Reading::Config => config(status),
         Reading::Failsafe => failsafe(status),
         Reading::OpenApi => openapi::response(&status.store),
@@ -110,15 +103,16 @@ fn health_check(
     Response::raw_json(code, status::text(status, now))
 }
 
-fn operation<T: Serialize>(
-    status: &NodeStatus,
-    document: fn(&pgherd_types::Cluster) -> Option<T>,
-    kind: &str,
-) -> Response {
-    match &status.cluster {
-        Some((cluster, _)) => cluster_operation::document_response(document(cluster), kind),
-        None => never_read(status),
+fn operation(status: &NodeStatus, kind: OperationKind) -> Response {
+    let Some((cluster, _)) = &status.cluster else {
+        return never_read(status);
+    };
+    let (document, kind) = ((endpoints::of(kind).document)(cluster), kind.description());
+    if document.is_null() {
+        let text = format!("the last cluster operation, if any, is not a {kind}");
+        return Response::error(StatusCode::NOT_FOUND, text);
     }
+    Response::json(StatusCode::OK, &document)
 }
 
 /// The dynamic configuration exactly as stored: tools compare checksums of it.
@@ -252,7 +246,7 @@ async fn respond(request: &HttpRequest, payload: web::Payload, state: &State) ->
             page::response(&state.status.load().store, state.tls.load().is_some())
         }
         Some(Reading::Events) => return events::serve(request, payload, state).await,
-        Some(Reading::Upgrade) if request.path() == "/upgrade/bundle" => {
+        Some(Reading::ClusterOperation(_)) if request.path() == "/upgrade/bundle" => {
             return cluster_operation::serve_bundle(request, state).await;
         }
         Some(Reading::Operations) => {

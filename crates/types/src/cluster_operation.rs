@@ -52,6 +52,17 @@ pub enum OperationKind {
 }
 
 impl OperationKind {
+    pub const ALL: [Self; 3] = [Self::Restart, Self::Upgrade, Self::Restore];
+
+    /// The path of the REST endpoint, without its slash.
+    pub const fn path(self) -> &'static str {
+        match self {
+            Self::Restart => "rolling-restart",
+            Self::Upgrade => "upgrade",
+            Self::Restore => "restore",
+        }
+    }
+
     /// A noun phrase for messages.
     pub const fn description(self) -> &'static str {
         match self {

@@ -1,12 +1,13 @@
 //! Descriptions of the requests that change state, and the error responses they share.
 
 use super::parts::{Body, Described, Payload, one_of, parameter};
+use crate::endpoints;
 use crate::operations::Operation;
 use pgherd_api::cluster_operation::ClusterOperationAccepted;
 use pgherd_api::early::{ReachRequest, ReachResponse, VoteRequest, VoteResponse};
 use pgherd_api::requests::{
     BackupRequest, FailsafeRequest, LeaderChangeRequest, ReinitializeRequest, RestartRequest,
-    RestoreRequest, RollingRestartRequest, SignedMessage, UpgradeRequest,
+    SignedMessage,
 };
 use utoipa::openapi::path::{Parameter, ParameterIn};
 
@@ -83,19 +84,18 @@ pub fn described(change: Operation) -> Described {
                 ..reinitialize
             }
         }
-        Operation::RollingRestart => changing(
-            "Begin a rolling restart",
-            Some((Body::of::<RollingRestartRequest>(), false)),
-            cluster_operation(),
-        ),
+        Operation::Cluster(kind) => {
+            let endpoint = endpoints::of(kind);
+            let (summary, body) = endpoint.post;
+            changing(
+                summary,
+                Some((body(), endpoint.needs_body)),
+                cluster_operation(),
+            )
+        }
         Operation::AbortRollingRestart => {
             changing("Abort the rolling restart", None, cluster_operation())
         }
-        Operation::Upgrade => changing(
-            "Check, begin or end a major upgrade",
-            Some((Body::of::<UpgradeRequest>(), true)),
-            cluster_operation(),
-        ),
         Operation::Backup => changing(
             "Take a backup, archive the current WAL, or maintain the repository",
             Some((Body::of::<BackupRequest>(), false)),
@@ -112,11 +112,6 @@ pub fn described(change: Operation) -> Described {
                     "this member is not a running primary, or nothing may be expired",
                 ),
             ],
-        ),
-        Operation::Restore => changing(
-            "Check, begin or end a point-in-time recovery of the cluster",
-            Some((Body::of::<RestoreRequest>(), true)),
-            cluster_operation(),
         ),
         Operation::Reload => changing(
             "Reload the configuration file",

@@ -1,29 +1,12 @@
 //! Descriptions of the read-only endpoints of the cluster operations and of backups.
 
-use super::parts::{Body, Described, Payload, one_of, parameter, query, text};
+use super::parts::{Described, Payload, one_of, parameter, query, text};
 use super::reading::NEVER_READ;
-use pgherd_api::backup::{BackupStatus, RestoreStatus};
-use pgherd_api::cluster_operation::{RollingRestartStatus, UpgradeStatus};
+use crate::endpoints;
+use pgherd_api::backup::BackupStatus;
 use pgherd_messages::cluster_requests::BUNDLE_PROOF_HEADER;
+use pgherd_types::OperationKind;
 use utoipa::openapi::path::ParameterIn;
-
-pub fn upgrade() -> Described {
-    state(
-        "The state of the major upgrade",
-        Body::of::<UpgradeStatus>(),
-    )
-}
-
-pub fn rolling_restart() -> Described {
-    state(
-        "The state of the rolling restart",
-        Body::of::<RollingRestartStatus>(),
-    )
-}
-
-pub fn restore() -> Described {
-    state("The state of the restore", Body::of::<RestoreStatus>())
-}
 
 pub fn backup() -> Described {
     let responses = vec![
@@ -71,12 +54,13 @@ pub fn bundle() -> Described {
     }
 }
 
-fn state(summary: &'static str, schema: Body) -> Described {
+pub fn state(kind: OperationKind) -> Described {
+    let (summary, schema) = endpoints::of(kind).get;
     let responses = vec![
         (
             200,
             "it is in progress, or was the last operation",
-            Payload::Json(schema),
+            Payload::Json(schema()),
         ),
         (
             404,

@@ -125,10 +125,8 @@ pub fn described(reading: Reading) -> Described {
         )]),
         Reading::Summary => summary(),
         Reading::Store => store(),
-        Reading::Upgrade => cluster_operation::upgrade(),
-        Reading::RollingRestart => cluster_operation::rolling_restart(),
+        Reading::ClusterOperation(kind) => cluster_operation::state(kind),
         Reading::Backup => cluster_operation::backup(),
-        Reading::Restore => cluster_operation::restore(),
         Reading::Events => events(),
         Reading::Operations => Described::reading(
             "Asynchronous operations",

@@ -144,7 +144,7 @@ async fn changes_from_a_foreign_origin_are_rejected_and_reach_no_actor() {
     let api = open();
     for origin in ["http://other.example", "null"] {
         let head = format!("Origin: {origin}\r\nContent-Type: text/plain\r\n");
-        for (method, path, _) in super::ROUTES {
+        for (method, path, _) in super::routes() {
             let response = api.full(&format!("{method} /{path}"), &head, "").await;
             assert!(response.starts_with("HTTP/1.1 403"), "{path}: {response}");
         }

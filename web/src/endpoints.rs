@@ -1,0 +1,64 @@
+//! The endpoint of each cluster operation: `GET` shows its state, and `POST` begins or ends it.
+
+use crate::backup::{restore_document, restore_request};
+use crate::cluster_operation::{
+    restart_document, restart_request, upgrade_document, upgrade_request,
+};
+use crate::openapi::parts::Body;
+use crate::response::Response;
+use pgherd_api::backup::RestoreStatus;
+use pgherd_api::cluster_operation::{RollingRestartStatus, UpgradeStatus};
+use pgherd_api::requests::{RestoreRequest, RollingRestartRequest, UpgradeRequest};
+use pgherd_types::{Cluster, OperationKind, OperationRequest};
+use serde_json::{Map, Value, json};
+
+pub(crate) struct Endpoint {
+    /// The name of the request in the log and in events.
+    pub name: &'static str,
+    pub needs_body: bool,
+    pub request: fn(&Map<String, Value>) -> Result<OperationRequest, Response>,
+    /// Null unless the last operation is of this kind.
+    pub document: fn(&Cluster) -> Value,
+    /// The OpenAPI summary and schema of the request.
+    pub post: (&'static str, fn() -> Body),
+    /// Those of the document.
+    pub get: (&'static str, fn() -> Body),
+}
+
+pub(crate) const fn of(kind: OperationKind) -> Endpoint {
+    match kind {
+        OperationKind::Restart => Endpoint {
+            name: "rolling restart",
+            needs_body: false,
+            request: restart_request,
+            document: |cluster| json!(restart_document(cluster)),
+            post: ("Begin a rolling restart", Body::of::<RollingRestartRequest>),
+            get: (
+                "The state of the rolling restart",
+                Body::of::<RollingRestartStatus>,
+            ),
+        },
+        OperationKind::Upgrade => Endpoint {
+            name: "upgrade",
+            needs_body: true,
+            request: upgrade_request,
+            document: |cluster| json!(upgrade_document(cluster)),
+            post: (
+                "Check, begin or end a major upgrade",
+                Body::of::<UpgradeRequest>,
+            ),
+            get: ("The state of the major upgrade", Body::of::<UpgradeStatus>),
+        },
+        OperationKind::Restore => Endpoint {
+            name: "restore",
+            needs_body: true,
+            request: restore_request,
+            document: |cluster| json!(restore_document(cluster)),
+            post: (
+                "Check, begin or end a point-in-time recovery of the cluster",
+                Body::of::<RestoreRequest>,
+            ),
+            get: ("The state of the restore", Body::of::<RestoreStatus>),
+        },
+    }
+}
