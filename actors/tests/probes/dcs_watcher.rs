@@ -2,13 +2,14 @@
 //! scripted DCS where it depends on the order of responses.
 
 use actix::prelude::*;
+use async_trait::async_trait;
 use pgherd_actors::dcs_watcher::{Adopted, DcsWatcher, WatcherOptions};
 use pgherd_actors::mailbox::request;
 use pgherd_clock::boottime;
 use pgherd_dcs::etcd::{self, EtcdApi, EtcdServer};
 use pgherd_dcs::{
-    Backend, Capabilities, Dcs, DcsFuture, DcsLeases, DcsOptions, DcsWrites, Reading, Watch,
-    WatchEnded, WatchEvent,
+    Backend, Capabilities, Dcs, DcsLeases, DcsOptions, DcsWrites, Reading, Watch, WatchEnded,
+    WatchEvent,
 };
 use pgherd_messages::coordinator::{ClusterObserved, DcsLost};
 use pgherd_messages::dcs_watcher::{ChangeTimes, DcsCommand, Renewed};
@@ -542,23 +543,23 @@ struct Scripted {
 /// Reports nothing if it has no event source.
 struct ScriptedWatch(i64, Option<Receiver<WatchEvent>>);
 
+#[async_trait(?Send)]
 impl Watch for ScriptedWatch {
     fn created_at(&self) -> ChangeIndex {
         ChangeIndex(self.0)
     }
-    fn next(&mut self) -> DcsFuture<'_, Result<WatchEvent, WatchEnded>> {
-        Box::pin(async {
-            match &mut self.1 {
-                Some(news) => news
-                    .recv()
-                    .await
-                    .ok_or_else(|| WatchEnded::Broken("the test is over".into())),
-                None => std::future::pending().await,
-            }
-        })
+    async fn next(&mut self) -> Result<WatchEvent, WatchEnded> {
+        match &mut self.1 {
+            Some(news) => news
+                .recv()
+                .await
+                .ok_or_else(|| WatchEnded::Broken("the test is over".into())),
+            None => std::future::pending().await,
+        }
     }
 }
 
+#[async_trait(?Send)]
 impl Dcs for Scripted {
     fn description(&self) -> StoreDescription {
         StoreDescription::default()
@@ -571,7 +572,7 @@ impl Dcs for Scripted {
             unique_names: false,
         }
     }
-    fn read(&self, _: Instant) -> DcsFuture<'_, Result<Reading, DcsError>> {
+    async fn read(&self, _: Instant) -> Result<Reading, DcsError> {
         self.reads.set(self.reads.get() + 1);
         let reading = Reading {
             cluster: self.cluster.borrow().clone(),
@@ -579,109 +580,85 @@ impl Dcs for Scripted {
             complaints: Vec::new(),
             next_expiry: None,
         };
-        Box::pin(async { Ok(reading) })
+        Ok(reading)
     }
-    fn remove_all(&self, _: Instant) -> DcsFuture<'_, Result<(), DcsError>> {
-        Box::pin(async { Ok(()) })
+    async fn remove_all(&self, _: Instant) -> Result<(), DcsError> {
+        Ok(())
     }
-    fn watch(
+    async fn watch(
         &self,
         _: Option<ChangeIndex>,
         _: Instant,
-    ) -> DcsFuture<'_, Result<Box<dyn Watch>, WatchEnded>> {
+    ) -> Result<Box<dyn Watch>, WatchEnded> {
         self.watches.set(self.watches.get() + 1);
         let watch: Box<dyn Watch> = Box::new(ScriptedWatch(
             self.index_seen().0 - self.lag.get(),
             self.news.take(),
         ));
-        Box::pin(async { Ok(watch) })
+        Ok(watch)
     }
     fn index_seen(&self) -> ChangeIndex {
         self.cluster.borrow().index
     }
 }
 
+#[async_trait(?Send)]
 impl DcsLeases for Scripted {
-    fn grant(&self, ttl: Duration, _: Instant) -> DcsFuture<'_, Result<LeaseGrant, DcsError>> {
+    async fn grant(&self, ttl: Duration, _: Instant) -> Result<LeaseGrant, DcsError> {
         self.leases.set(self.leases.get() + 1);
         let lease = LeaseId::new(self.leases.get());
         let ttl_ms = u64::try_from(ttl.as_millis()).unwrap();
-        Box::pin(async move {
-            Ok(LeaseGrant {
-                lease,
-                sent_at: boottime(),
-                ttl_ms,
-                requested_ttl_ms: Some(ttl_ms),
-            })
+        Ok(LeaseGrant {
+            lease,
+            sent_at: boottime(),
+            ttl_ms,
+            requested_ttl_ms: Some(ttl_ms),
         })
     }
-    fn renew(
-        &self,
-        lease: LeaseId,
-        _: bool,
-        _: Instant,
-    ) -> DcsFuture<'_, Result<LeaseGrant, DcsError>> {
+    async fn renew(&self, lease: LeaseId, _: bool, _: Instant) -> Result<LeaseGrant, DcsError> {
         self.renewals.set(self.renewals.get() + 1);
-        Box::pin(async move {
-            Ok(LeaseGrant {
-                lease,
-                sent_at: boottime(),
-                ttl_ms: 60_000,
-                requested_ttl_ms: None,
-            })
+        Ok(LeaseGrant {
+            lease,
+            sent_at: boottime(),
+            ttl_ms: 60_000,
+            requested_ttl_ms: None,
         })
     }
     fn renewal_is_valid(&self, _: LeaseId) -> bool {
         !self.stale_renewal.take()
     }
-    fn leader_lease_remaining(
+    async fn leader_lease_remaining(
         &self,
         _: LeaseId,
         _: Instant,
-    ) -> DcsFuture<'_, Result<Option<Duration>, DcsError>> {
-        Box::pin(std::future::ready(Ok(None)))
+    ) -> Result<Option<Duration>, DcsError> {
+        Ok(None)
     }
-    fn revoke(&self, _: LeaseId, _: Instant) -> DcsFuture<'_, ()> {
-        Box::pin(async {})
-    }
+    async fn revoke(&self, _: LeaseId, _: Instant) {}
 }
 
+#[async_trait(?Send)]
 impl DcsWrites for Scripted {
-    fn move_keys(
+    async fn move_keys(
         &self,
         from: LeaseId,
         to: LeaseId,
         _: bool,
         _: Instant,
-    ) -> DcsFuture<'_, Result<(), DcsError>> {
+    ) -> Result<(), DcsError> {
         self.moved.borrow_mut().push((from, to));
         let response = self.moves.borrow_mut().pop().unwrap_or(Ok(()));
-        Box::pin(async { response })
+        response
     }
-    fn acquire(
-        &self,
-        _: LeaseId,
-        _: RevisionGuard,
-        _: Instant,
-    ) -> DcsFuture<'_, Result<(), DcsError>> {
-        Box::pin(async { Ok(()) })
+    async fn acquire(&self, _: LeaseId, _: RevisionGuard, _: Instant) -> Result<(), DcsError> {
+        Ok(())
     }
-    fn release(
-        &self,
-        _: LeaseId,
-        _: Option<StatusKey>,
-        _: Instant,
-    ) -> DcsFuture<'_, Result<(), DcsError>> {
-        Box::pin(async { Ok(()) })
+    async fn release(&self, _: LeaseId, _: Option<StatusKey>, _: Instant) -> Result<(), DcsError> {
+        Ok(())
     }
-    fn write(
-        &self,
-        _: Option<LeaseId>,
-        _: DcsWrite,
-        _: Instant,
-    ) -> DcsFuture<'_, Result<(), DcsError>> {
+    async fn write(&self, _: Option<LeaseId>, _: DcsWrite, _: Instant) -> Result<(), DcsError> {
         self.writes_hang.set(self.writes_hang.get() + 1);
-        Box::pin(std::future::pending())
+        std::future::pending().await
     }
 }
 

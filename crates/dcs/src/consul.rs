@@ -26,7 +26,8 @@ mod wire;
 pub use options::{Consistency, ConsulServer, Service, SharedServer, endpoint};
 
 use crate::layout::Layout;
-use crate::port::{Capabilities, Dcs, DcsFuture, Reading, Watch, WatchEnded};
+use crate::port::{Capabilities, Dcs, Reading, Watch, WatchEnded};
+use async_trait::async_trait;
 use client::Client;
 use lease::Sessions;
 use pgherd_types::{ChangeIndex, DcsError, DcsSurvey, Error, Instant, StoreDescription};
@@ -71,6 +72,7 @@ struct Consul {
     index_seen: Cell<i64>,
 }
 
+#[async_trait(?Send)]
 impl Dcs for Consul {
     fn description(&self) -> StoreDescription {
         description(&self.layout)
@@ -78,30 +80,21 @@ impl Dcs for Consul {
     fn capabilities(&self) -> Capabilities {
         CAPABILITIES
     }
-    fn read(&self, deadline: Instant) -> DcsFuture<'_, Result<Reading, DcsError>> {
-        Box::pin(self.read_cluster(deadline))
+    async fn read(&self, deadline: Instant) -> Result<Reading, DcsError> {
+        self.read_cluster(deadline).await
     }
-    fn remove_all(&self, deadline: Instant) -> DcsFuture<'_, Result<(), DcsError>> {
-        Box::pin(self.remove_prefix(deadline))
+    async fn remove_all(&self, deadline: Instant) -> Result<(), DcsError> {
+        self.remove_prefix(deadline).await
     }
-    fn watch(
+    async fn watch(
         &self,
         after: Option<ChangeIndex>,
         deadline: Instant,
-    ) -> DcsFuture<'_, Result<Box<dyn Watch>, WatchEnded>> {
-        Box::pin(watch::open(
-            self.client.clone(),
-            self.layout.clone(),
-            after,
-            deadline,
-        ))
+    ) -> Result<Box<dyn Watch>, WatchEnded> {
+        watch::open(self.client.clone(), self.layout.clone(), after, deadline).await
     }
-    fn survey(
-        &self,
-        _leading: bool,
-        deadline: Instant,
-    ) -> DcsFuture<'_, Result<DcsSurvey, DcsError>> {
-        Box::pin(self.survey_consul(deadline))
+    async fn survey(&self, _leading: bool, deadline: Instant) -> Result<DcsSurvey, DcsError> {
+        self.survey_consul(deadline).await
     }
     fn login_refused(&self) -> Option<Error> {
         self.client.login_refused()

@@ -35,7 +35,8 @@ mod golden_tests;
 use crate::etcd::client::Client;
 use crate::etcd::{self, EtcdApi, SharedServer};
 use crate::layout::Layout;
-use crate::port::{Capabilities, Dcs, DcsFuture, Reading, Watch, WatchEnded};
+use crate::port::{Capabilities, Dcs, Reading, Watch, WatchEnded};
+use async_trait::async_trait;
 use pgherd_conditions::FindingSet;
 use pgherd_types::{ChangeIndex, DcsError, DcsSurvey, Error, Instant, StoreDescription};
 use reading::KeyCache;
@@ -67,6 +68,7 @@ impl Etcd3 {
     }
 }
 
+#[async_trait(?Send)]
 impl Dcs for Etcd3 {
     fn description(&self) -> StoreDescription {
         etcd::description(&self.layout)
@@ -74,25 +76,21 @@ impl Dcs for Etcd3 {
     fn capabilities(&self) -> Capabilities {
         EtcdApi::V3.capabilities()
     }
-    fn read(&self, deadline: Instant) -> DcsFuture<'_, Result<Reading, DcsError>> {
-        Box::pin(self.read_prefix(deadline))
+    async fn read(&self, deadline: Instant) -> Result<Reading, DcsError> {
+        self.read_prefix(deadline).await
     }
-    fn remove_all(&self, deadline: Instant) -> DcsFuture<'_, Result<(), DcsError>> {
-        Box::pin(self.remove_prefix(deadline))
+    async fn remove_all(&self, deadline: Instant) -> Result<(), DcsError> {
+        self.remove_prefix(deadline).await
     }
-    fn watch(
+    async fn watch(
         &self,
         after: Option<ChangeIndex>,
         deadline: Instant,
-    ) -> DcsFuture<'_, Result<Box<dyn Watch>, WatchEnded>> {
-        Box::pin(self.open_watch(after.map(|index| index.0), deadline))
+    ) -> Result<Box<dyn Watch>, WatchEnded> {
+        self.open_watch(after.map(|index| index.0), deadline).await
     }
-    fn survey(
-        &self,
-        leading: bool,
-        deadline: Instant,
-    ) -> DcsFuture<'_, Result<DcsSurvey, DcsError>> {
-        Box::pin(self.survey_etcd(leading, deadline))
+    async fn survey(&self, leading: bool, deadline: Instant) -> Result<DcsSurvey, DcsError> {
+        self.survey_etcd(leading, deadline).await
     }
     fn watch_broke(&self) {
         self.client.transport.count_incident();

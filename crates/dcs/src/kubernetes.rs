@@ -45,7 +45,8 @@ use crate::conditional::Writer;
 use crate::conditions::KUBERNETES_REQUEST_FAILED;
 use crate::emulated_lease::Leases;
 use crate::layout::Layout;
-use crate::port::{Capabilities, Dcs, DcsFuture, DcsWrites, Reading, Watch, WatchEnded};
+use crate::port::{Capabilities, Dcs, DcsWrites, Reading, Watch, WatchEnded};
+use async_trait::async_trait;
 use object::{Id, Kind, Names};
 use pgherd_conditions::FindingSet;
 use pgherd_types::{
@@ -150,6 +151,7 @@ fn report(api: &api::Api, task: &str, result: Result<(), DcsError>) {
     api.findings.set(&KUBERNETES_REQUEST_FAILED, task, text);
 }
 
+#[async_trait(?Send)]
 impl Dcs for Rc<Kubernetes> {
     fn description(&self) -> StoreDescription {
         self.description.clone()
@@ -157,37 +159,33 @@ impl Dcs for Rc<Kubernetes> {
     fn capabilities(&self) -> Capabilities {
         CAPABILITIES
     }
-    fn read(&self, deadline: Instant) -> DcsFuture<'_, Result<Reading, DcsError>> {
-        Box::pin(async move {
-            let reading = self.read_cluster(deadline).await?;
-            self.update_labels_soon();
-            self.discover_api_servers_soon();
-            Ok(reading)
-        })
+    async fn read(&self, deadline: Instant) -> Result<Reading, DcsError> {
+        let reading = self.read_cluster(deadline).await?;
+        self.update_labels_soon();
+        self.discover_api_servers_soon();
+        Ok(reading)
     }
-    fn remove_all(&self, deadline: Instant) -> DcsFuture<'_, Result<(), DcsError>> {
-        Box::pin(self.remove_cluster(deadline))
+    async fn remove_all(&self, deadline: Instant) -> Result<(), DcsError> {
+        self.remove_cluster(deadline).await
     }
-    fn watch(
+    async fn watch(
         &self,
         after: Option<ChangeIndex>,
         deadline: Instant,
-    ) -> DcsFuture<'_, Result<Box<dyn Watch>, WatchEnded>> {
-        Box::pin(self.open_watch(after, deadline))
+    ) -> Result<Box<dyn Watch>, WatchEnded> {
+        self.open_watch(after, deadline).await
     }
     /// The API server reveals nothing about its own health to a service account. The request
     /// verifies the credentials.
-    fn survey(&self, _: bool, deadline: Instant) -> DcsFuture<'_, Result<DcsSurvey, DcsError>> {
-        Box::pin(async move {
-            if !self.api.has_accepted_credentials() {
-                self.list(Kind::State, deadline).await?;
-            }
-            let failures = Vec::from_iter(self.pod_failure());
-            Ok(DcsSurvey {
-                troubles: failures.clone(),
-                failures,
-                ..DcsSurvey::default()
-            })
+    async fn survey(&self, _: bool, deadline: Instant) -> Result<DcsSurvey, DcsError> {
+        if !self.api.has_accepted_credentials() {
+            self.list(Kind::State, deadline).await?;
+        }
+        let failures = Vec::from_iter(self.pod_failure());
+        Ok(DcsSurvey {
+            troubles: failures.clone(),
+            failures,
+            ..DcsSurvey::default()
         })
     }
     fn login_refused(&self) -> Option<Error> {
@@ -202,81 +200,68 @@ impl Dcs for Rc<Kubernetes> {
     }
 }
 
+#[async_trait(?Send)]
 impl DcsWrites for Rc<Kubernetes> {
-    fn move_keys(
+    async fn move_keys(
         &self,
         from: LeaseId,
         to: LeaseId,
         prove_leader: bool,
         deadline: Instant,
-    ) -> DcsFuture<'_, Result<(), DcsError>> {
-        Box::pin(self.move_to_lease(from, to, prove_leader, deadline))
+    ) -> Result<(), DcsError> {
+        self.move_to_lease(from, to, prove_leader, deadline).await
     }
-    fn acquire(
+    async fn acquire(
         &self,
         lease: LeaseId,
         sync: RevisionGuard,
         deadline: Instant,
-    ) -> DcsFuture<'_, Result<(), DcsError>> {
-        Box::pin(async move {
-            let result = self.acquire_lock(lease, sync, deadline).await;
-            self.route_clients_soon(result.is_ok());
-            result
-        })
+    ) -> Result<(), DcsError> {
+        let result = self.acquire_lock(lease, sync, deadline).await;
+        self.route_clients_soon(result.is_ok());
+        result
     }
-    fn take_over(
+    async fn take_over(
         &self,
         lease: LeaseId,
         takeover: TakeOver,
         deadline: Instant,
-    ) -> DcsFuture<'_, Result<Revision, DcsError>> {
-        Box::pin(async move {
-            let result = self.take_over_lock(lease, &takeover, deadline).await;
-            self.route_clients_soon(result.is_ok());
-            result
-        })
+    ) -> Result<Revision, DcsError> {
+        let result = self.take_over_lock(lease, &takeover, deadline).await;
+        self.route_clients_soon(result.is_ok());
+        result
     }
-    fn repeat_sync(
-        &self,
-        write: SyncWrite,
-        deadline: Instant,
-    ) -> DcsFuture<'_, Result<(), DcsError>> {
-        Box::pin(async move { Writer::new(&**self).rewrite_sync(&write, deadline).await })
+    async fn repeat_sync(&self, write: SyncWrite, deadline: Instant) -> Result<(), DcsError> {
+        Writer::new(&**self).rewrite_sync(&write, deadline).await
     }
-    fn release(
+    async fn release(
         &self,
         lease: LeaseId,
         status: Option<StatusKey>,
         deadline: Instant,
-    ) -> DcsFuture<'_, Result<(), DcsError>> {
-        Box::pin(async move {
-            let writer = Writer::new(&**self);
-            writer.release_leader(lease, status, deadline).await?;
-            // The agent may exit next, which would cancel a background task.
-            if !self.pod_is_rejected.get() {
-                self.update_labels(lease::halfway_to(deadline)).await;
-            }
-            Ok(())
-        })
+    ) -> Result<(), DcsError> {
+        let writer = Writer::new(&**self);
+        writer.release_leader(lease, status, deadline).await?;
+        // The agent may exit next, which would cancel a background task.
+        if !self.pod_is_rejected.get() {
+            self.update_labels(lease::halfway_to(deadline)).await;
+        }
+        Ok(())
     }
-    fn write(
+    async fn write(
         &self,
         lease: Option<LeaseId>,
         write: DcsWrite,
         deadline: Instant,
-    ) -> DcsFuture<'_, Result<(), DcsError>> {
-        Box::pin(async move {
-            match (write, lease) {
-                (DcsWrite::Member(doc), Some(lease)) => {
-                    self.write_member(lease, &doc, deadline).await
-                }
-                // Every version of Patroni reads the annotation that `status` is stored in.
-                (DcsWrite::LegacyOptime(_), Some(_)) => Ok(()),
-                (write, _) => {
-                    let writer = Writer::new(&**self);
-                    writer.guarded_write(lease, write, deadline).await
-                }
+    ) -> Result<(), DcsError> {
+        match (write, lease) {
+            (DcsWrite::Member(doc), Some(lease)) => self.write_member(lease, &doc, deadline).await,
+            // Every version of Patroni reads the annotation that `status` is stored in.
+            (DcsWrite::LegacyOptime(_), Some(_)) => Ok(()),
+            (write, _) => {
+                let writer = Writer::new(&**self);
+                writer.guarded_write(lease, write, deadline).await
             }
-        })
+        }
     }
 }

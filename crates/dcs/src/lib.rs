@@ -42,6 +42,4 @@ pub use http::tls::ClientTls;
 pub use http::token::Token;
 pub use layout::Layout;
 pub use options::{Backend, DcsOptions};
-pub use port::{
-    Capabilities, Dcs, DcsFuture, DcsLeases, DcsWrites, Reading, Watch, WatchEnded, WatchEvent,
-};
+pub use port::{Capabilities, Dcs, DcsLeases, DcsWrites, Reading, Watch, WatchEnded, WatchEvent};

@@ -5,17 +5,14 @@
 
 use crate::codec::{self, Complaint, KeyValue};
 use crate::layout::Layout;
+use async_trait::async_trait;
 use pgherd_conditions::FindingSet;
 use pgherd_types::{
     ChangeIndex, Cluster, DcsError, DcsSurvey, DcsWrite, Error, Instant, LeaseGrant, LeaseId,
     Revision, RevisionGuard, StatusKey, StoreDescription, SyncWrite, TakeOver, err,
 };
 use std::fmt;
-use std::future::{Future, ready};
-use std::pin::Pin;
 use std::time::Duration;
-
-pub type DcsFuture<'a, T> = Pin<Box<dyn Future<Output = T> + 'a>>;
 
 /// The features in which the supported stores differ.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -114,18 +111,20 @@ impl fmt::Display for WatchEnded {
 }
 
 /// An open watch. Dropping it closes its connection.
+#[async_trait(?Send)]
 pub trait Watch {
     /// The index at which the watch was opened. It reports every later change.
     fn created_at(&self) -> ChangeIndex;
     /// Waits for the next event without a time limit, because a cluster without changes causes
     /// none.
-    fn next(&mut self) -> DcsFuture<'_, Result<WatchEvent, WatchEnded>>;
+    async fn next(&mut self) -> Result<WatchEvent, WatchEnded>;
 }
 
 /// A distributed configuration store. Every call returns by its deadline.
 ///
 /// If the response to a write is lost, the key is read back. The result is
 /// [`DcsError::OutcomeUnknown`] only if that fails, too.
+#[async_trait(?Send)]
 pub trait Dcs: DcsLeases + DcsWrites {
     /// How messages refer to this DCS.
     fn description(&self) -> StoreDescription;
@@ -133,17 +132,17 @@ pub trait Dcs: DcsLeases + DcsWrites {
     fn capabilities(&self) -> Capabilities;
 
     /// Reads all keys of the cluster, linearizably.
-    fn read(&self, deadline: Instant) -> DcsFuture<'_, Result<Reading, DcsError>>;
+    async fn read(&self, deadline: Instant) -> Result<Reading, DcsError>;
 
     /// Removes every key of the cluster. A key that another client writes concurrently may remain.
-    fn remove_all(&self, deadline: Instant) -> DcsFuture<'_, Result<(), DcsError>>;
+    async fn remove_all(&self, deadline: Instant) -> Result<(), DcsError>;
 
     /// Watches all keys of the cluster for changes after the index `after`, or from now on.
-    fn watch(
+    async fn watch(
         &self,
         after: Option<ChangeIndex>,
         deadline: Instant,
-    ) -> DcsFuture<'_, Result<Box<dyn Watch>, WatchEnded>>;
+    ) -> Result<Box<dyn Watch>, WatchEnded>;
 
     /// Called when a watch has failed. The DCS may have been restored from a backup in the
     /// meantime, so cached keys must be read again.
@@ -153,12 +152,8 @@ pub trait Dcs: DcsLeases + DcsWrites {
     ///
     /// `leading` is true on the leader of the PostgreSQL cluster. The leader of the DCS should then
     /// run on another host.
-    fn survey(
-        &self,
-        _leading: bool,
-        _deadline: Instant,
-    ) -> DcsFuture<'_, Result<DcsSurvey, DcsError>> {
-        Box::pin(ready(Ok(DcsSurvey::default())))
+    async fn survey(&self, _leading: bool, _deadline: Instant) -> Result<DcsSurvey, DcsError> {
+        Ok(DcsSurvey::default())
     }
 
     /// How an operator keeps the leader of the DCS off the primary's host, if the adapter can.
@@ -186,13 +181,10 @@ pub trait Dcs: DcsLeases + DcsWrites {
 }
 
 /// The requests of a [`Dcs`] that maintain leases.
+#[async_trait(?Send)]
 pub trait DcsLeases {
     /// Creates a lease.
-    fn grant(
-        &self,
-        ttl: Duration,
-        deadline: Instant,
-    ) -> DcsFuture<'_, Result<LeaseGrant, DcsError>>;
+    async fn grant(&self, ttl: Duration, deadline: Instant) -> Result<LeaseGrant, DcsError>;
 
     /// Renews the lease. With `prove_leader` it also checks that the leader key is attached to the
     /// lease. If the grant has a requested TTL, that replaces the original one, so that a lease which
@@ -202,12 +194,12 @@ pub trait DcsLeases {
     /// - [`DcsError::KeyMissing`]: there is no leader key, or it has this member's name and no
     ///   lease.
     /// - [`DcsError::Conflict`]: the leader key is attached to another lease.
-    fn renew(
+    async fn renew(
         &self,
         lease: LeaseId,
         prove_leader: bool,
         deadline: Instant,
-    ) -> DcsFuture<'_, Result<LeaseGrant, DcsError>>;
+    ) -> Result<LeaseGrant, DcsError>;
 
     /// False if the DCS elected another leader since the last renewal of this lease. The former
     /// leader may have confirmed a lease that has expired, so it must be renewed again.
@@ -217,17 +209,18 @@ pub trait DcsLeases {
 
     /// The remaining time of the lease to which the leader key is attached, rounded down. `None` if
     /// the lease does not exist. The lease may belong to another member, and is not renewed.
-    fn leader_lease_remaining(
+    async fn leader_lease_remaining(
         &self,
         lease: LeaseId,
         deadline: Instant,
-    ) -> DcsFuture<'_, Result<Option<Duration>, DcsError>>;
+    ) -> Result<Option<Duration>, DcsError>;
 
     /// Revokes a lease, which removes all keys attached to it.
-    fn revoke(&self, lease: LeaseId, deadline: Instant) -> DcsFuture<'_, ()>;
+    async fn revoke(&self, lease: LeaseId, deadline: Instant);
 }
 
 /// The conditional writes of a [`Dcs`].
+#[async_trait(?Send)]
 pub trait DcsWrites {
     /// Moves the member key from one lease to another, and the leader key if it is attached to the
     /// old lease. Both keys move in one step.
@@ -239,64 +232,60 @@ pub trait DcsWrites {
     ///
     /// - [`DcsError::KeyMissing`]: there is no leader key.
     /// - [`DcsError::Conflict`]: the leader key is attached to a third lease.
-    fn move_keys(
+    async fn move_keys(
         &self,
         from: LeaseId,
         to: LeaseId,
         prove_leader: bool,
         deadline: Instant,
-    ) -> DcsFuture<'_, Result<(), DcsError>>;
+    ) -> Result<(), DcsError>;
 
     /// Creates the leader key on this lease. This requires that no member holds the leader key, and
     /// that the `sync` key has not changed since this member decided to take over.
     ///
     /// Success does not prove how long the lease still lasts.
-    fn acquire(
+    async fn acquire(
         &self,
         lease: LeaseId,
         sync: RevisionGuard,
         deadline: Instant,
-    ) -> DcsFuture<'_, Result<(), DcsError>>;
+    ) -> Result<(), DcsError>;
 
     /// Takes over the leader key from an unresponsive leader and writes the `sync` key, in one
     /// atomic step ([`TakeOver`] documents the conditions). Returns the new revision of the `sync`
     /// key.
-    fn take_over(
+    async fn take_over(
         &self,
         _lease: LeaseId,
         _takeover: TakeOver,
         _deadline: Instant,
-    ) -> DcsFuture<'_, Result<Revision, DcsError>> {
-        Box::pin(ready(Err(no_transactions())))
+    ) -> Result<Revision, DcsError> {
+        Err(no_transactions())
     }
 
     /// Rewrites the `sync` key unchanged if it still has the revision `seen`. Every later
     /// transaction that is conditional on that revision then fails.
-    fn repeat_sync(
-        &self,
-        _write: SyncWrite,
-        _deadline: Instant,
-    ) -> DcsFuture<'_, Result<(), DcsError>> {
-        Box::pin(ready(Err(no_transactions())))
+    async fn repeat_sync(&self, _write: SyncWrite, _deadline: Instant) -> Result<(), DcsError> {
+        Err(no_transactions())
     }
 
     /// Writes `status`, if given, and removes the leader key if it is attached to this lease. Also
     /// removes a leader key that has this member's name and no lease.
-    fn release(
+    async fn release(
         &self,
         lease: LeaseId,
         status: Option<StatusKey>,
         deadline: Instant,
-    ) -> DcsFuture<'_, Result<(), DcsError>>;
+    ) -> Result<(), DcsError>;
 
     /// Writes one key on the condition that [`DcsWrite`] documents. A write that needs a lease
     /// fails with [`DcsError::LeaseExpired`] if there is none.
-    fn write(
+    async fn write(
         &self,
         lease: Option<LeaseId>,
         write: DcsWrite,
         deadline: Instant,
-    ) -> DcsFuture<'_, Result<(), DcsError>>;
+    ) -> Result<(), DcsError>;
 }
 
 pub(crate) fn no_transactions() -> DcsError {

@@ -36,7 +36,8 @@ mod wire;
 pub use options::{Acl, Credential, PERMISSIONS, SharedServer, ZooKeeperServer};
 
 use crate::layout::Layout;
-use crate::port::{Capabilities, Dcs, DcsFuture, Reading, Watch, WatchEnded};
+use crate::port::{Capabilities, Dcs, Reading, Watch, WatchEnded};
+use async_trait::async_trait;
 use ensemble::{Ensemble, Slot};
 use heartbeat::LeaderTimer;
 use lease::Session;
@@ -94,6 +95,7 @@ struct ZooKeeper {
     index_seen: Cell<i64>,
 }
 
+#[async_trait(?Send)]
 impl Dcs for ZooKeeper {
     fn description(&self) -> StoreDescription {
         description(&self.layout)
@@ -101,26 +103,22 @@ impl Dcs for ZooKeeper {
     fn capabilities(&self) -> Capabilities {
         CAPABILITIES
     }
-    fn read(&self, deadline: Instant) -> DcsFuture<'_, Result<Reading, DcsError>> {
-        Box::pin(self.read_cluster(deadline))
+    async fn read(&self, deadline: Instant) -> Result<Reading, DcsError> {
+        self.read_cluster(deadline).await
     }
-    fn remove_all(&self, deadline: Instant) -> DcsFuture<'_, Result<(), DcsError>> {
-        Box::pin(self.remove_cluster(deadline))
+    async fn remove_all(&self, deadline: Instant) -> Result<(), DcsError> {
+        self.remove_cluster(deadline).await
     }
-    fn watch(
+    async fn watch(
         &self,
         after: Option<ChangeIndex>,
         deadline: Instant,
-    ) -> DcsFuture<'_, Result<Box<dyn Watch>, WatchEnded>> {
+    ) -> Result<Box<dyn Watch>, WatchEnded> {
         let (ensemble, timer) = (self.ensemble.clone(), self.leader_timer.clone());
-        Box::pin(watch::open(ensemble, timer, &self.layout, after, deadline))
+        watch::open(ensemble, timer, &self.layout, after, deadline).await
     }
-    fn survey(
-        &self,
-        _leading: bool,
-        deadline: Instant,
-    ) -> DcsFuture<'_, Result<DcsSurvey, DcsError>> {
-        Box::pin(self.survey_ensemble(deadline))
+    async fn survey(&self, _leading: bool, deadline: Instant) -> Result<DcsSurvey, DcsError> {
+        self.survey_ensemble(deadline).await
     }
     fn login_refused(&self) -> Option<Error> {
         self.ensemble.login_refused()

@@ -1,7 +1,8 @@
 //! Implements [`DcsWrites`] for every store with multi-key transactions.
 
 use super::{KeyStore, Writer};
-use crate::port::{DcsFuture, DcsWrites};
+use crate::port::DcsWrites;
+use async_trait::async_trait;
 use pgherd_types::{
     DcsError, DcsWrite, Instant, LeaseId, Revision, RevisionGuard, StatusKey, SyncWrite, TakeOver,
 };
@@ -39,76 +40,65 @@ pub(crate) trait Transactional: KeyStore + Sized {
     }
 }
 
+#[async_trait(?Send)]
 impl<S: Transactional> DcsWrites for S {
-    fn move_keys(
+    async fn move_keys(
         &self,
         from: LeaseId,
         to: LeaseId,
         prove_leader: bool,
         deadline: Instant,
-    ) -> DcsFuture<'_, Result<(), DcsError>> {
-        Box::pin(async move {
-            let writer = Writer::new(self);
-            writer.move_our_keys(from, to, prove_leader, deadline).await
-        })
+    ) -> Result<(), DcsError> {
+        let writer = Writer::new(self);
+        writer.move_our_keys(from, to, prove_leader, deadline).await
     }
 
-    fn acquire(
+    async fn acquire(
         &self,
         lease: LeaseId,
         sync: RevisionGuard,
         deadline: Instant,
-    ) -> DcsFuture<'_, Result<(), DcsError>> {
-        Box::pin(async move {
-            let writer = Writer::new(self);
-            let result = writer.acquire_leader(lease, sync, deadline).await;
-            self.confirm(result, lease, deadline).await
-        })
+    ) -> Result<(), DcsError> {
+        let writer = Writer::new(self);
+        let result = writer.acquire_leader(lease, sync, deadline).await;
+        self.confirm(result, lease, deadline).await
     }
 
-    fn take_over(
+    async fn take_over(
         &self,
         lease: LeaseId,
         takeover: TakeOver,
         deadline: Instant,
-    ) -> DcsFuture<'_, Result<Revision, DcsError>> {
-        Box::pin(async move {
-            let writer = Writer::new(self);
-            let taken = writer.take_over_leadership(lease, &takeover, deadline);
-            let result = taken.await.map(Revision::new);
-            self.confirm(result, lease, deadline).await
-        })
+    ) -> Result<Revision, DcsError> {
+        let writer = Writer::new(self);
+        let taken = writer.take_over_leadership(lease, &takeover, deadline);
+        let result = taken.await.map(Revision::new);
+        self.confirm(result, lease, deadline).await
     }
 
-    fn repeat_sync(
-        &self,
-        write: SyncWrite,
-        deadline: Instant,
-    ) -> DcsFuture<'_, Result<(), DcsError>> {
-        Box::pin(async move { Writer::new(self).rewrite_sync(&write, deadline).await })
+    async fn repeat_sync(&self, write: SyncWrite, deadline: Instant) -> Result<(), DcsError> {
+        Writer::new(self).rewrite_sync(&write, deadline).await
     }
 
-    fn release(
+    async fn release(
         &self,
         lease: LeaseId,
         status: Option<StatusKey>,
         deadline: Instant,
-    ) -> DcsFuture<'_, Result<(), DcsError>> {
-        Box::pin(self.release_lock(lease, status, deadline))
+    ) -> Result<(), DcsError> {
+        self.release_lock(lease, status, deadline).await
     }
 
-    fn write(
+    async fn write(
         &self,
         lease: Option<LeaseId>,
         write: DcsWrite,
         deadline: Instant,
-    ) -> DcsFuture<'_, Result<(), DcsError>> {
-        Box::pin(async move {
-            let result = self.write_key(lease, write, deadline).await;
-            match lease {
-                Some(lease) => self.confirm(result, lease, deadline).await,
-                None => result,
-            }
-        })
+    ) -> Result<(), DcsError> {
+        let result = self.write_key(lease, write, deadline).await;
+        match lease {
+            Some(lease) => self.confirm(result, lease, deadline).await,
+            None => result,
+        }
     }
 }

@@ -10,7 +10,8 @@ use super::wire::{self, Operation, SessionInfo};
 use crate::conditional::{Commit, Rejection, Transactional, Writer};
 use crate::emulated_lease::new_lease;
 use crate::http::backoff::with_retries;
-use crate::port::{DcsFuture, DcsLeases};
+use crate::port::DcsLeases;
+use async_trait::async_trait;
 use pgherd_clock::{boottime, left_until};
 use pgherd_types::{
     DcsError, DcsWrite, Instant, LeaseGrant, LeaseId, MemberName, StatusKey, millis,
@@ -87,64 +88,57 @@ const fn lease_expired() -> Failure {
     Failure::rejected(DcsError::LeaseExpired)
 }
 
+#[async_trait(?Send)]
 impl DcsLeases for Consul {
     /// Requests half of the TTL for the session, as Patroni does, or Consul's minimum.
-    fn grant(
-        &self,
-        ttl: Duration,
-        deadline: Instant,
-    ) -> DcsFuture<'_, Result<LeaseGrant, DcsError>> {
-        Box::pin(async move {
-            let sent_at = boottime();
-            let mut granted = Duration::from_secs(millis(ttl).div_ceil(1000).max(1));
-            let mut created = self.create_session(granted, deadline).await;
-            if let Err(Failure::Refused(Rejection { error, .. })) = &created
-                && let Some(minimum_s) = wire::minimum_session_ttl_s(&error.to_string())
-            {
-                granted = granted.max(Duration::from_secs(minimum_s) * 2);
-                created = self.create_session(granted, deadline).await;
-            }
-            let lease = new_lease();
-            let session = Session {
-                id: created?,
-                node: String::new(),
-                ttl: granted,
-                renewed_at: sent_at,
-                heartbeat_at: None,
-            };
-            self.sessions.add(lease, session);
-            Ok(LeaseGrant {
-                lease,
-                sent_at,
-                ttl_ms: millis(granted),
-                requested_ttl_ms: Some(millis(ttl)),
-            })
+    async fn grant(&self, ttl: Duration, deadline: Instant) -> Result<LeaseGrant, DcsError> {
+        let sent_at = boottime();
+        let mut granted = Duration::from_secs(millis(ttl).div_ceil(1000).max(1));
+        let mut created = self.create_session(granted, deadline).await;
+        if let Err(Failure::Refused(Rejection { error, .. })) = &created
+            && let Some(minimum_s) = wire::minimum_session_ttl_s(&error.to_string())
+        {
+            granted = granted.max(Duration::from_secs(minimum_s) * 2);
+            created = self.create_session(granted, deadline).await;
+        }
+        let lease = new_lease();
+        let session = Session {
+            id: created?,
+            node: String::new(),
+            ttl: granted,
+            renewed_at: sent_at,
+            heartbeat_at: None,
+        };
+        self.sessions.add(lease, session);
+        Ok(LeaseGrant {
+            lease,
+            sent_at,
+            ttl_ms: millis(granted),
+            requested_ttl_ms: Some(millis(ttl)),
         })
     }
 
-    fn renew(
+    async fn renew(
         &self,
         lease: LeaseId,
         prove_leader: bool,
         deadline: Instant,
-    ) -> DcsFuture<'_, Result<LeaseGrant, DcsError>> {
-        Box::pin(async move {
-            let renew = async || {
-                let sent_at = boottime();
-                let ttl = self
-                    .renew_once(lease, prove_leader, sent_at, deadline)
-                    .await?;
-                Ok(LeaseGrant {
-                    lease,
-                    sent_at,
-                    ttl_ms: millis(ttl),
-                    requested_ttl_ms: None,
-                })
-            };
-            let grant = with_retries(deadline, renew).await?;
-            self.registrar.reconcile_in_background();
-            Ok(grant)
-        })
+    ) -> Result<LeaseGrant, DcsError> {
+        let renew = async || {
+            let sent_at = boottime();
+            let ttl = self
+                .renew_once(lease, prove_leader, sent_at, deadline)
+                .await?;
+            Ok(LeaseGrant {
+                lease,
+                sent_at,
+                ttl_ms: millis(ttl),
+                requested_ttl_ms: None,
+            })
+        };
+        let grant = with_retries(deadline, renew).await?;
+        self.registrar.reconcile_in_background();
+        Ok(grant)
     }
 
     fn renewal_is_valid(&self, lease: LeaseId) -> bool {
@@ -152,29 +146,24 @@ impl DcsLeases for Consul {
     }
 
     /// Consul does not report the remaining time of a session, so it is unknown for a Patroni leader.
-    fn leader_lease_remaining(
+    async fn leader_lease_remaining(
         &self,
         lease: LeaseId,
         deadline: Instant,
-    ) -> DcsFuture<'_, Result<Option<Duration>, DcsError>> {
-        Box::pin(async move {
-            let snapshot = self.read_snapshot(deadline).await?;
-            let heartbeat = snapshot.heartbeat.as_ref();
-            Ok(heartbeat
-                .filter(|it| it.value.lease() == Some(lease))
-                .map(|it| left_until(it.expires_at)))
-        })
+    ) -> Result<Option<Duration>, DcsError> {
+        let snapshot = self.read_snapshot(deadline).await?;
+        let heartbeat = snapshot.heartbeat.as_ref();
+        Ok(heartbeat
+            .filter(|it| it.value.lease() == Some(lease))
+            .map(|it| left_until(it.expires_at)))
     }
 
     /// A failure is harmless, because the session then expires.
-    fn revoke(&self, lease: LeaseId, deadline: Instant) -> DcsFuture<'_, ()> {
-        Box::pin(async move {
-            if let Some(session) = self.sessions.remove(lease) {
-                let request =
-                    Request::put(&format!("session/destroy/{}", session.id), &Value::Null);
-                let _ = self.client.send(&request, deadline).await;
-            }
-        })
+    async fn revoke(&self, lease: LeaseId, deadline: Instant) {
+        if let Some(session) = self.sessions.remove(lease) {
+            let request = Request::put(&format!("session/destroy/{}", session.id), &Value::Null);
+            let _ = self.client.send(&request, deadline).await;
+        }
     }
 }
 

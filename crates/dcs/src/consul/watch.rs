@@ -7,7 +7,8 @@ use super::reading::query;
 use super::wire::{self, Entry, stored_name};
 use crate::codec::MemberChanges;
 use crate::layout::Layout;
-use crate::port::{DcsFuture, Watch, WatchEnded, WatchEvent};
+use crate::port::{Watch, WatchEnded, WatchEvent};
+use async_trait::async_trait;
 use pgherd_clock::{boottime, sleep_until};
 use pgherd_types::{ChangeIndex, DcsError, Instant};
 use std::rc::Rc;
@@ -116,11 +117,12 @@ impl PrefixWatch {
     }
 }
 
+#[async_trait(?Send)]
 impl Watch for PrefixWatch {
     fn created_at(&self) -> ChangeIndex {
         ChangeIndex(self.created_at)
     }
-    fn next(&mut self) -> DcsFuture<'_, Result<WatchEvent, WatchEnded>> {
-        Box::pin(self.next_event())
+    async fn next(&mut self) -> Result<WatchEvent, WatchEnded> {
+        self.next_event().await
     }
 }

@@ -14,7 +14,8 @@ use super::wire::{Guard, Node, Request};
 use crate::codec;
 use crate::conditional;
 use crate::emulated_lease::state::LastWrite;
-use crate::port::{DcsFuture, DcsWrites};
+use crate::port::DcsWrites;
+use async_trait::async_trait;
 use pgherd_clock::boottime;
 use pgherd_types::{DcsError, DcsWrite, Instant, LeaseId, RevisionGuard, StatusKey};
 
@@ -34,80 +35,75 @@ impl Drop for Acquiring<'_> {
     }
 }
 
+#[async_trait(?Send)]
 impl DcsWrites for Etcd2 {
-    fn acquire(
+    async fn acquire(
         &self,
         lease: LeaseId,
         sync: RevisionGuard,
         deadline: Instant,
-    ) -> DcsFuture<'_, Result<(), DcsError>> {
-        Box::pin(async move {
-            let _acquiring = Acquiring::begin(self);
-            let response = match self.acquire_and_confirm(lease, sync, deadline).await {
-                Err(DcsError::Conflict)
-                    if self.remove_own_leader_key_without_ttl(deadline).await? =>
-                {
-                    self.acquire_and_confirm(lease, sync, deadline).await
-                }
-                response => response,
-            };
-            let unanswered = matches!(response, Err(DcsError::OutcomeUnknown(_)));
-            self.leases
-                .with(lease, |state| state.acquire_unconfirmed = unanswered);
-            response
-        })
+    ) -> Result<(), DcsError> {
+        let _acquiring = Acquiring::begin(self);
+        let response = match self.acquire_and_confirm(lease, sync, deadline).await {
+            Err(DcsError::Conflict) if self.remove_own_leader_key_without_ttl(deadline).await? => {
+                self.acquire_and_confirm(lease, sync, deadline).await
+            }
+            response => response,
+        };
+        let unanswered = matches!(response, Err(DcsError::OutcomeUnknown(_)));
+        self.leases
+            .with(lease, |state| state.acquire_unconfirmed = unanswered);
+        response
     }
 
     /// Writes the status before removing the key. Otherwise a fast successor would read a stale
     /// status, as after a crash. The two steps are not atomic, so `ended_on` is omitted: the leader
     /// may continue if the second step fails.
-    fn release(
+    async fn release(
         &self,
         lease: LeaseId,
         status: Option<StatusKey>,
         deadline: Instant,
-    ) -> DcsFuture<'_, Result<(), DcsError>> {
-        Box::pin(async move {
-            if let Some(status) = status {
-                let status = StatusKey {
-                    ended_on: None,
-                    ..status
-                };
-                let value = |previous: Option<&[u8]>| codec::rewrite_status(&status, previous);
-                self.put_as_leader(lease, "status", value, deadline).await?;
-            }
-            let key = self.layout.key("leader");
-            let next_step = |current: &CurrentKeys<'_>| match current
-                .leader_key_of(lease)
-                .or(current.own_leader_key_without_ttl())
-            {
-                Some(node) => NextStep::Try(Request::delete(&key, node.modified)),
-                None if current.maybe_written => NextStep::Done,
-                None => NextStep::Fail(DcsError::Conflict),
+    ) -> Result<(), DcsError> {
+        if let Some(status) = status {
+            let status = StatusKey {
+                ended_on: None,
+                ..status
             };
-            self.settle(None, next_step, deadline).await?;
-            self.leases.with(lease, |state| state.leader = None);
-            Ok(())
-        })
+            let value = |previous: Option<&[u8]>| codec::rewrite_status(&status, previous);
+            self.put_as_leader(lease, "status", value, deadline).await?;
+        }
+        let key = self.layout.key("leader");
+        let next_step = |current: &CurrentKeys<'_>| match current
+            .leader_key_of(lease)
+            .or(current.own_leader_key_without_ttl())
+        {
+            Some(node) => NextStep::Try(Request::delete(&key, node.modified)),
+            None if current.maybe_written => NextStep::Done,
+            None => NextStep::Fail(DcsError::Conflict),
+        };
+        self.settle(None, next_step, deadline).await?;
+        self.leases.with(lease, |state| state.leader = None);
+        Ok(())
     }
 
-    fn move_keys(
+    async fn move_keys(
         &self,
         from: LeaseId,
         to: LeaseId,
         prove_leader: bool,
         deadline: Instant,
-    ) -> DcsFuture<'_, Result<(), DcsError>> {
-        Box::pin(self.move_our_keys(from, to, prove_leader, deadline))
+    ) -> Result<(), DcsError> {
+        self.move_our_keys(from, to, prove_leader, deadline).await
     }
 
-    fn write(
+    async fn write(
         &self,
         lease: Option<LeaseId>,
         write: DcsWrite,
         deadline: Instant,
-    ) -> DcsFuture<'_, Result<(), DcsError>> {
-        Box::pin(self.guarded_write(lease, write, deadline))
+    ) -> Result<(), DcsError> {
+        self.guarded_write(lease, write, deadline).await
     }
 }
 

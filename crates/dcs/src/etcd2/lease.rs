@@ -8,7 +8,8 @@ use super::wire::{Guard, Node, Request};
 use crate::emulated_lease::state::{LastWrite, LeaseState, latest};
 use crate::emulated_lease::synthetic_lease;
 use crate::emulated_lease::tag::Tag;
-use crate::port::{DcsFuture, DcsLeases};
+use crate::port::DcsLeases;
+use async_trait::async_trait;
 use futures_util::future::{Either, select};
 use pgherd_clock::boottime;
 use pgherd_types::{DcsError, Instant, LeaseGrant, LeaseId};
@@ -19,108 +20,96 @@ use std::time::Duration;
 const MEMBER_TIMEOUT: Duration = Duration::from_millis(500);
 const CONTRADICTION: &str = "etcd returned inconsistent responses about this node's keys";
 
+#[async_trait(?Send)]
 impl DcsLeases for Etcd2 {
     /// The lease is granted only after a quorum read has shown that etcd is available.
-    fn grant(
-        &self,
-        ttl: Duration,
-        deadline: Instant,
-    ) -> DcsFuture<'_, Result<LeaseGrant, DcsError>> {
-        Box::pin(async move {
-            let ttl_s =
-                u64::try_from(ttl.as_millis().div_ceil(1000).max(1)).unwrap_or(u64::MAX / 2000);
-            let read = self.settle(None, |_| NextStep::Done, deadline).await?;
-            let lease = self.leases.grant(ttl_s);
-            let requested_ttl_ms = u64::try_from(ttl.as_millis()).ok();
-            Ok(LeaseGrant {
-                lease,
-                sent_at: read.sent_at,
-                ttl_ms: ttl_s * 1000,
-                requested_ttl_ms,
-            })
+    async fn grant(&self, ttl: Duration, deadline: Instant) -> Result<LeaseGrant, DcsError> {
+        let ttl_s = u64::try_from(ttl.as_millis().div_ceil(1000).max(1)).unwrap_or(u64::MAX / 2000);
+        let read = self.settle(None, |_| NextStep::Done, deadline).await?;
+        let lease = self.leases.grant(ttl_s);
+        let requested_ttl_ms = u64::try_from(ttl.as_millis()).ok();
+        Ok(LeaseGrant {
+            lease,
+            sent_at: read.sent_at,
+            ttl_ms: ttl_s * 1000,
+            requested_ttl_ms,
         })
     }
 
-    fn renew(
+    async fn renew(
         &self,
         lease: LeaseId,
         prove_leader: bool,
         deadline: Instant,
-    ) -> DcsFuture<'_, Result<LeaseGrant, DcsError>> {
-        Box::pin(async move {
-            if self.key_ttl_s(lease, deadline).await?.is_none() {
+    ) -> Result<LeaseGrant, DcsError> {
+        if self.key_ttl_s(lease, deadline).await?.is_none() {
+            return Err(DcsError::LeaseExpired);
+        }
+        let sent_at = if prove_leader {
+            self.renew_both(lease, deadline).await
+        } else {
+            self.renew_member_key(lease, deadline).await
+        };
+        let sent_at = match sent_at {
+            Err(DcsError::LeaseExpired) => {
+                self.leases.remove(lease);
                 return Err(DcsError::LeaseExpired);
             }
-            let sent_at = if prove_leader {
-                self.renew_both(lease, deadline).await
-            } else {
-                self.renew_member_key(lease, deadline).await
-            };
-            let sent_at = match sent_at {
-                Err(DcsError::LeaseExpired) => {
-                    self.leases.remove(lease);
-                    return Err(DcsError::LeaseExpired);
-                }
-                sent_at => sent_at?,
-            };
-            let ttl_s = self
-                .leases
-                .with(lease, |state| state.ttl_s)
-                .ok_or(DcsError::LeaseExpired)?;
-            Ok(LeaseGrant {
-                lease,
-                sent_at,
-                ttl_ms: ttl_s * 1000,
-                requested_ttl_ms: None,
-            })
+            sent_at => sent_at?,
+        };
+        let ttl_s = self
+            .leases
+            .with(lease, |state| state.ttl_s)
+            .ok_or(DcsError::LeaseExpired)?;
+        Ok(LeaseGrant {
+            lease,
+            sent_at,
+            ttl_ms: ttl_s * 1000,
+            requested_ttl_ms: None,
         })
     }
 
     /// The v2 API rounds the remaining seconds of a key up.
-    fn leader_lease_remaining(
+    async fn leader_lease_remaining(
         &self,
         _lease: LeaseId,
         deadline: Instant,
-    ) -> DcsFuture<'_, Result<Option<Duration>, DcsError>> {
-        Box::pin(async move {
-            let snapshot = self.read_snapshot(deadline).await;
-            let snapshot = snapshot?;
-            let ttl_s = snapshot
-                .get(&self.layout.key("leader"))
-                .and_then(|key| key.ttl);
-            Ok(ttl_s.map(|ttl_s| Duration::from_secs(u64::try_from(ttl_s - 1).unwrap_or(0))))
-        })
+    ) -> Result<Option<Duration>, DcsError> {
+        let snapshot = self.read_snapshot(deadline).await;
+        let snapshot = snapshot?;
+        let ttl_s = snapshot
+            .get(&self.layout.key("leader"))
+            .and_then(|key| key.ttl);
+        Ok(ttl_s.map(|ttl_s| Duration::from_secs(u64::try_from(ttl_s - 1).unwrap_or(0))))
     }
 
     /// Removes the keys of this lease if they have not changed. A failure is harmless, because the
     /// keys expire.
-    fn revoke(&self, lease: LeaseId, deadline: Instant) -> DcsFuture<'_, ()> {
-        Box::pin(async move {
-            let state = self.leases.remove(lease);
-            let Some(LeaseState { leader, claim, .. }) = state else {
-                return;
-            };
-            let Ok(snapshot) = self.read_snapshot(deadline).await else {
-                return;
-            };
-            let deletion = |name: &str, created: Option<i64>| {
-                let node = snapshot
-                    .get(&self.layout.key(name))
-                    .filter(|node| Some(node.created) == created);
-                node.map(|node| Request::delete(&self.layout.key(name), node.modified))
-            };
-            let member = snapshot.get(&self.layout.my_member());
-            let member =
-                member.filter(|node| Tag::parse(&node.value).is_some_and(|tag| tag.lease == lease));
-            let requests = [
-                deletion("leader", leader.map(|last_write| last_write.created)),
-                deletion("initialize", claim),
-                member.map(|node| Request::delete(&self.layout.my_member(), node.modified)),
-            ];
-            for request in requests.into_iter().flatten() {
-                let _ = send(&self.client, &request, deadline).await;
-            }
-        })
+    async fn revoke(&self, lease: LeaseId, deadline: Instant) {
+        let state = self.leases.remove(lease);
+        let Some(LeaseState { leader, claim, .. }) = state else {
+            return;
+        };
+        let Ok(snapshot) = self.read_snapshot(deadline).await else {
+            return;
+        };
+        let deletion = |name: &str, created: Option<i64>| {
+            let node = snapshot
+                .get(&self.layout.key(name))
+                .filter(|node| Some(node.created) == created);
+            node.map(|node| Request::delete(&self.layout.key(name), node.modified))
+        };
+        let member = snapshot.get(&self.layout.my_member());
+        let member =
+            member.filter(|node| Tag::parse(&node.value).is_some_and(|tag| tag.lease == lease));
+        let requests = [
+            deletion("leader", leader.map(|last_write| last_write.created)),
+            deletion("initialize", claim),
+            member.map(|node| Request::delete(&self.layout.my_member(), node.modified)),
+        ];
+        for request in requests.into_iter().flatten() {
+            let _ = send(&self.client, &request, deadline).await;
+        }
     }
 }
 

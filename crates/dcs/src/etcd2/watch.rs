@@ -10,7 +10,8 @@ use crate::etcd::failure::Failure;
 use crate::http::endpoint::Endpoint;
 use crate::http::failure::excerpt;
 use crate::http::stream::{Chunks, HEALTH_CHECK_TIMEOUT, HealthCheck, next_chunk};
-use crate::port::{DcsFuture, Watch, WatchEnded, WatchEvent};
+use crate::port::{Watch, WatchEnded, WatchEvent};
+use async_trait::async_trait;
 use futures_util::StreamExt;
 use pgherd_types::{ChangeIndex, DcsError, Error, Instant, err};
 use std::pin::Pin;
@@ -41,57 +42,56 @@ struct Etcd2Watch {
     health_check: HealthCheck,
 }
 
+#[async_trait(?Send)]
 impl Watch for Etcd2Watch {
     fn created_at(&self) -> ChangeIndex {
         ChangeIndex(self.created_at)
     }
-    fn next(&mut self) -> DcsFuture<'_, Result<WatchEvent, WatchEnded>> {
-        Box::pin(async move {
-            if self.pending.is_none() {
-                let opened =
-                    tokio::time::timeout(OPEN_TIMEOUT, (self.next_request)(self.last_index)).await;
-                let late = |_| {
-                    Err(WatchEnded::Broken(err!(
-                        "etcd did not resume the watch within {OPEN_TIMEOUT:?}"
-                    )))
-                };
-                self.pending = Some(opened.unwrap_or_else(late)?);
-            }
-            loop {
-                let Some(pending) = &mut self.pending else {
-                    return Err(WatchEnded::Broken("the watch has ended".into()));
-                };
-                match next_chunk(&mut pending.chunks, &self.health_check).await? {
-                    Some(Ok(chunk)) if pending.body.len() + chunk.len() <= EVENT_LIMIT_BYTES => {
-                        pending.body.extend(chunk)
-                    }
-                    Some(Ok(_)) => {
-                        let cause = err!("a watch event is larger than {EVENT_LIMIT_BYTES} bytes");
-                        return Err(WatchEnded::Broken(cause));
-                    }
-                    Some(Err(cause)) => {
-                        return Err(WatchEnded::Broken(err!(
-                            "the watch connection failed",
-                            source = cause
-                        )));
-                    }
-                    None => break,
-                }
-            }
-            let body = match self.pending.take() {
-                Some(pending) => pending.body,
-                None => Vec::new(),
+    async fn next(&mut self) -> Result<WatchEvent, WatchEnded> {
+        if self.pending.is_none() {
+            let opened =
+                tokio::time::timeout(OPEN_TIMEOUT, (self.next_request)(self.last_index)).await;
+            let late = |_| {
+                Err(WatchEnded::Broken(err!(
+                    "etcd did not resume the watch within {OPEN_TIMEOUT:?}"
+                )))
             };
-            let changed = event(&body)?;
-            self.last_index = changed.modified.max(self.last_index);
-            let name = changed.key.strip_prefix(&self.prefix).unwrap_or_default();
-            let can_wait = self
-                .member_changes
-                .only_position_changed(name.as_bytes(), changed.value.as_bytes());
-            Ok(WatchEvent {
-                index: ChangeIndex(self.last_index),
-                can_wait,
-            })
+            self.pending = Some(opened.unwrap_or_else(late)?);
+        }
+        loop {
+            let Some(pending) = &mut self.pending else {
+                return Err(WatchEnded::Broken("the watch has ended".into()));
+            };
+            match next_chunk(&mut pending.chunks, &self.health_check).await? {
+                Some(Ok(chunk)) if pending.body.len() + chunk.len() <= EVENT_LIMIT_BYTES => {
+                    pending.body.extend(chunk)
+                }
+                Some(Ok(_)) => {
+                    let cause = err!("a watch event is larger than {EVENT_LIMIT_BYTES} bytes");
+                    return Err(WatchEnded::Broken(cause));
+                }
+                Some(Err(cause)) => {
+                    return Err(WatchEnded::Broken(err!(
+                        "the watch connection failed",
+                        source = cause
+                    )));
+                }
+                None => break,
+            }
+        }
+        let body = match self.pending.take() {
+            Some(pending) => pending.body,
+            None => Vec::new(),
+        };
+        let changed = event(&body)?;
+        self.last_index = changed.modified.max(self.last_index);
+        let name = changed.key.strip_prefix(&self.prefix).unwrap_or_default();
+        let can_wait = self
+            .member_changes
+            .only_position_changed(name.as_bytes(), changed.value.as_bytes());
+        Ok(WatchEvent {
+            index: ChangeIndex(self.last_index),
+            can_wait,
         })
     }
 }

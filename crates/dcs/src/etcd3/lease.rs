@@ -12,7 +12,8 @@ use crate::conditional::{Transactional, Writer};
 use crate::etcd::error::EtcdError;
 use crate::etcd::failure::Failure;
 use crate::http::backoff::Backoff;
-use crate::port::{DcsFuture, DcsLeases};
+use crate::port::DcsLeases;
+use async_trait::async_trait;
 use pgherd_clock::boottime;
 use pgherd_types::{DcsError, Error, Instant, LeaseGrant, LeaseId, err};
 use serde_json::json;
@@ -29,78 +30,69 @@ fn lease_error_for_read() -> Error {
     )
 }
 
+#[async_trait(?Send)]
 impl DcsLeases for Etcd3 {
     /// If the response is lost, a lease without keys remains in etcd until it expires.
-    fn grant(
-        &self,
-        ttl: Duration,
-        deadline: Instant,
-    ) -> DcsFuture<'_, Result<LeaseGrant, DcsError>> {
-        Box::pin(async move {
-            let ttl_s = ttl.as_millis().div_ceil(1000).max(1).to_string();
-            let body = json!({"TTL": ttl_s, "ID": "0"}).to_string();
-            let mut backoff = Backoff::default();
-            loop {
-                let sent_at = boottime();
-                match self.grant_once(&body, deadline).await {
-                    Ok((id, ttl_ms)) => {
-                        let lease = LeaseId::new(id);
-                        let requested_ttl_ms = u64::try_from(ttl.as_millis()).ok();
-                        return Ok(LeaseGrant {
-                            lease,
-                            sent_at,
-                            ttl_ms: self.renewals.confirmed_ttl_ms(lease, ttl_ms),
-                            requested_ttl_ms,
-                        });
-                    }
-                    Err(Failure::NoResponse { .. }) if backoff.wait_within(deadline).await => {}
-                    Err(failure) => return Err(DcsError::from(failure)),
+    async fn grant(&self, ttl: Duration, deadline: Instant) -> Result<LeaseGrant, DcsError> {
+        let ttl_s = ttl.as_millis().div_ceil(1000).max(1).to_string();
+        let body = json!({"TTL": ttl_s, "ID": "0"}).to_string();
+        let mut backoff = Backoff::default();
+        loop {
+            let sent_at = boottime();
+            match self.grant_once(&body, deadline).await {
+                Ok((id, ttl_ms)) => {
+                    let lease = LeaseId::new(id);
+                    let requested_ttl_ms = u64::try_from(ttl.as_millis()).ok();
+                    return Ok(LeaseGrant {
+                        lease,
+                        sent_at,
+                        ttl_ms: self.renewals.confirmed_ttl_ms(lease, ttl_ms),
+                        requested_ttl_ms,
+                    });
                 }
+                Err(Failure::NoResponse { .. }) if backoff.wait_within(deadline).await => {}
+                Err(failure) => return Err(DcsError::from(failure)),
             }
-        })
+        }
     }
 
-    fn renew(
+    async fn renew(
         &self,
         lease: LeaseId,
         prove_leader: bool,
         deadline: Instant,
-    ) -> DcsFuture<'_, Result<LeaseGrant, DcsError>> {
-        Box::pin(async move {
-            let mut backoff = Backoff::default();
-            loop {
-                // The timestamp is taken before the request is sent, so the lease never expires in
-                // etcd earlier than this member assumes.
-                let sent_at = boottime();
-                let renewed = match self.keepalive(lease, sent_at, deadline).await {
-                    Ok(Some(ttl_ms)) => Ok(LeaseGrant {
-                        lease,
-                        sent_at,
-                        ttl_ms,
-                        requested_ttl_ms: None,
-                    }),
-                    Ok(None) if prove_leader => {
-                        Err(self.check_missing_lease(lease, deadline).await)
+    ) -> Result<LeaseGrant, DcsError> {
+        let mut backoff = Backoff::default();
+        loop {
+            // The timestamp is taken before the request is sent, so the lease never expires in
+            // etcd earlier than this member assumes.
+            let sent_at = boottime();
+            let renewed = match self.keepalive(lease, sent_at, deadline).await {
+                Ok(Some(ttl_ms)) => Ok(LeaseGrant {
+                    lease,
+                    sent_at,
+                    ttl_ms,
+                    requested_ttl_ms: None,
+                }),
+                Ok(None) if prove_leader => Err(self.check_missing_lease(lease, deadline).await),
+                Ok(None) => return Err(DcsError::LeaseExpired),
+                Err(failure) => Err(failure),
+            };
+            match renewed {
+                Ok(grant) if prove_leader => {
+                    self.prove_leader(lease, deadline).await?;
+                    if self.renewals.holds(lease) {
+                        return Ok(grant);
                     }
-                    Ok(None) => return Err(DcsError::LeaseExpired),
-                    Err(failure) => Err(failure),
-                };
-                match renewed {
-                    Ok(grant) if prove_leader => {
-                        self.prove_leader(lease, deadline).await?;
-                        if self.renewals.holds(lease) {
-                            return Ok(grant);
-                        }
-                        if !backoff.wait_within(deadline).await {
-                            return Err(DcsError::OutcomeUnknown(ETCD_LEADER_CHANGED.into()));
-                        }
+                    if !backoff.wait_within(deadline).await {
+                        return Err(DcsError::OutcomeUnknown(ETCD_LEADER_CHANGED.into()));
                     }
-                    Ok(grant) => return Ok(grant),
-                    Err(Failure::NoResponse { .. }) if backoff.wait_within(deadline).await => {}
-                    Err(failure) => return Err(DcsError::from(failure)),
                 }
+                Ok(grant) => return Ok(grant),
+                Err(Failure::NoResponse { .. }) if backoff.wait_within(deadline).await => {}
+                Err(failure) => return Err(DcsError::from(failure)),
             }
-        })
+        }
     }
 
     fn renewal_is_valid(&self, lease: LeaseId) -> bool {
@@ -108,34 +100,30 @@ impl DcsLeases for Etcd3 {
     }
 
     /// etcd reports whole seconds, rounded down, and -1 for a lease that does not exist.
-    fn leader_lease_remaining(
+    async fn leader_lease_remaining(
         &self,
         lease: LeaseId,
         deadline: Instant,
-    ) -> DcsFuture<'_, Result<Option<Duration>, DcsError>> {
-        Box::pin(async move {
-            let body = json!({"ID": lease.as_i64().to_string()}).to_string();
-            let reply = self
-                .client
-                .call("/kv/lease/timetolive", &body, deadline)
-                .await;
-            match reply.and_then(|reply| parse::<LeaseReply>(&reply)) {
-                Ok(reply) if reply.id == lease.as_i64() => {
-                    Ok(u64::try_from(reply.ttl_s).ok().map(Duration::from_secs))
-                }
-                Ok(_) => Ok(None),
-                Err(Failure::Refused(e)) if e.is_lease_not_found() => Ok(None),
-                Err(failure) => Err(DcsError::from(failure)),
+    ) -> Result<Option<Duration>, DcsError> {
+        let body = json!({"ID": lease.as_i64().to_string()}).to_string();
+        let reply = self
+            .client
+            .call("/kv/lease/timetolive", &body, deadline)
+            .await;
+        match reply.and_then(|reply| parse::<LeaseReply>(&reply)) {
+            Ok(reply) if reply.id == lease.as_i64() => {
+                Ok(u64::try_from(reply.ttl_s).ok().map(Duration::from_secs))
             }
-        })
+            Ok(_) => Ok(None),
+            Err(Failure::Refused(e)) if e.is_lease_not_found() => Ok(None),
+            Err(failure) => Err(DcsError::from(failure)),
+        }
     }
 
     /// A failure is harmless, because the lease then expires.
-    fn revoke(&self, lease: LeaseId, deadline: Instant) -> DcsFuture<'_, ()> {
-        Box::pin(async move {
-            let body = json!({"ID": lease.as_i64().to_string()}).to_string();
-            let _ = self.client.call("/lease/revoke", &body, deadline).await;
-        })
+    async fn revoke(&self, lease: LeaseId, deadline: Instant) {
+        let body = json!({"ID": lease.as_i64().to_string()}).to_string();
+        let _ = self.client.call("/lease/revoke", &body, deadline).await;
     }
 }
 

@@ -7,7 +7,8 @@ use crate::codec::MemberChanges;
 use crate::etcd::error::EtcdError;
 use crate::http::endpoint::Endpoint;
 use crate::http::stream::{Chunks, HealthCheck, next_chunk};
-use crate::port::{DcsFuture, Watch, WatchEnded, WatchEvent};
+use crate::port::{Watch, WatchEnded, WatchEvent};
+use async_trait::async_trait;
 use futures_util::{Stream, StreamExt};
 use pgherd_types::{ChangeIndex, DcsError, Error, Instant, Result, err};
 use std::collections::VecDeque;
@@ -25,22 +26,21 @@ struct EtcdWatch {
     member_changes: MemberChanges,
 }
 
+#[async_trait(?Send)]
 impl Watch for EtcdWatch {
     fn created_at(&self) -> ChangeIndex {
         ChangeIndex(self.created_at)
     }
-    fn next(&mut self) -> DcsFuture<'_, Result<WatchEvent, WatchEnded>> {
-        Box::pin(async move {
-            loop {
-                let frame = self.frame().await?;
-                if !frame.events.is_empty() {
-                    return Ok(WatchEvent {
-                        index: ChangeIndex(frame.header.revision),
-                        can_wait: self.can_wait(&frame),
-                    });
-                }
+    async fn next(&mut self) -> Result<WatchEvent, WatchEnded> {
+        loop {
+            let frame = self.frame().await?;
+            if !frame.events.is_empty() {
+                return Ok(WatchEvent {
+                    index: ChangeIndex(frame.header.revision),
+                    can_wait: self.can_wait(&frame),
+                });
             }
-        })
+        }
     }
 }
 

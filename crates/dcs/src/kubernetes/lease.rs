@@ -11,7 +11,8 @@ use super::{Kubernetes, report};
 use crate::conditional::Commit;
 use crate::emulated_lease::state::LeaseState;
 use crate::http::backoff::Backoff;
-use crate::port::{DcsFuture, DcsLeases};
+use crate::port::DcsLeases;
+use async_trait::async_trait;
 use pgherd_clock::{boottime, left_until};
 use pgherd_types::{DcsError, Instant, LeaseGrant, LeaseId, millis};
 use serde_json::Value;
@@ -25,89 +26,80 @@ pub(super) fn halfway_to(deadline: Instant) -> Instant {
     boottime() + left_until(deadline) / 2
 }
 
+#[async_trait(?Send)]
 impl DcsLeases for Rc<Kubernetes> {
-    fn grant(
-        &self,
-        ttl: Duration,
-        deadline: Instant,
-    ) -> DcsFuture<'_, Result<LeaseGrant, DcsError>> {
-        Box::pin(async move {
-            let (sent_at, ttl_s) = (boottime(), millis(ttl).div_ceil(1000).max(1));
-            self.list_all(deadline).await?;
-            Ok(LeaseGrant {
-                lease: self.leases.grant(ttl_s),
-                sent_at,
-                ttl_ms: ttl_s.saturating_mul(1000),
-                requested_ttl_ms: Some(millis(ttl)),
-            })
+    async fn grant(&self, ttl: Duration, deadline: Instant) -> Result<LeaseGrant, DcsError> {
+        let (sent_at, ttl_s) = (boottime(), millis(ttl).div_ceil(1000).max(1));
+        self.list_all(deadline).await?;
+        Ok(LeaseGrant {
+            lease: self.leases.grant(ttl_s),
+            sent_at,
+            ttl_ms: ttl_s.saturating_mul(1000),
+            requested_ttl_ms: Some(millis(ttl)),
         })
     }
 
-    fn renew(
+    async fn renew(
         &self,
         lease: LeaseId,
         prove_leader: bool,
         deadline: Instant,
-    ) -> DcsFuture<'_, Result<LeaseGrant, DcsError>> {
-        Box::pin(async move {
-            let ttl_s = self.ttl_s(lease, deadline).await?;
-            let sent_at = boottime();
-            if prove_leader && self.has_other_keys(lease) {
-                self.in_background(async move |this, deadline| {
-                    let result = this.renew_other_keys(lease, ttl_s, deadline).await;
-                    report(&this.api, RENEW_MEMBER_KEY, result);
-                });
-            } else {
-                report(&self.api, RENEW_MEMBER_KEY, Ok(()));
-            }
-            let result = if prove_leader {
-                self.prove_lock(lease, ttl_s, deadline).await
-            } else if self.has_other_keys(lease) {
-                self.renew_other_keys(lease, ttl_s, deadline).await
-            } else {
-                let reachable = self.list(Kind::State, deadline).await;
-                reachable.map(drop).map_err(DcsError::from)
-            };
-            self.route_clients_soon(prove_leader && result.is_ok());
-            self.probe_pod_soon();
-            result.map(|()| LeaseGrant {
-                lease,
-                sent_at,
-                ttl_ms: ttl_s.saturating_mul(1000),
-                requested_ttl_ms: None,
-            })
+    ) -> Result<LeaseGrant, DcsError> {
+        let ttl_s = self.ttl_s(lease, deadline).await?;
+        let sent_at = boottime();
+        if prove_leader && self.has_other_keys(lease) {
+            self.in_background(async move |this, deadline| {
+                let result = this.renew_other_keys(lease, ttl_s, deadline).await;
+                report(&this.api, RENEW_MEMBER_KEY, result);
+            });
+        } else {
+            report(&self.api, RENEW_MEMBER_KEY, Ok(()));
+        }
+        let result = if prove_leader {
+            self.prove_lock(lease, ttl_s, deadline).await
+        } else if self.has_other_keys(lease) {
+            self.renew_other_keys(lease, ttl_s, deadline).await
+        } else {
+            let reachable = self.list(Kind::State, deadline).await;
+            reachable.map(drop).map_err(DcsError::from)
+        };
+        self.route_clients_soon(prove_leader && result.is_ok());
+        self.probe_pod_soon();
+        result.map(|()| LeaseGrant {
+            lease,
+            sent_at,
+            ttl_ms: ttl_s.saturating_mul(1000),
+            requested_ttl_ms: None,
         })
     }
 
-    fn leader_lease_remaining(
+    async fn leader_lease_remaining(
         &self,
         lease: LeaseId,
         deadline: Instant,
-    ) -> DcsFuture<'_, Result<Option<Duration>, DcsError>> {
-        Box::pin(self.lock_remaining(lease, deadline))
+    ) -> Result<Option<Duration>, DcsError> {
+        self.lock_remaining(lease, deadline).await
     }
 
     /// A failure is harmless, because the keys expire.
-    fn revoke(&self, lease: LeaseId, deadline: Instant) -> DcsFuture<'_, ()> {
-        Box::pin(async move {
-            if self.leases.remove(lease).is_some() {
-                self.revoked.borrow_mut().insert(lease);
+    async fn revoke(&self, lease: LeaseId, deadline: Instant) {
+        if self.leases.remove(lease).is_some() {
+            self.revoked.borrow_mut().insert(lease);
+        }
+        let unclaimed =
+            || Patch::from_iter(["initialize", CLAIM].map(|it| (it.into(), Value::Null)));
+        let removed = async {
+            self.list_all(deadline).await?;
+            self.release_where(lease, |_| true, deadline).await?;
+            self.change_claim(lease, unclaimed, deadline).await?;
+            match self.has_member_key(lease) {
+                true => self.remove_own_member(deadline).await,
+                false => Ok(()),
             }
-            let unclaimed =
-                || Patch::from_iter(["initialize", CLAIM].map(|it| (it.into(), Value::Null)));
-            let removed = async {
-                self.list_all(deadline).await?;
-                self.release_where(lease, |_| true, deadline).await?;
-                self.change_claim(lease, unclaimed, deadline).await?;
-                match self.has_member_key(lease) {
-                    true => self.remove_own_member(deadline).await,
-                    false => Ok(()),
-                }
-            };
-            if let Err(cause) = removed.await {
-                log::debug!("could not remove the keys of lease {lease:x}: {cause}");
-            }
-        })
+        };
+        if let Err(cause) = removed.await {
+            log::debug!("could not remove the keys of lease {lease:x}: {cause}");
+        }
     }
 }
 

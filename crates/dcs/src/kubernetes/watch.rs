@@ -8,7 +8,8 @@ use crate::codec::{KeyValue, MemberChanges};
 use crate::http::failure::excerpt;
 use crate::http::stream::Chunks;
 use crate::http::transport::BODY_LIMIT_BYTES;
-use crate::port::{DcsFuture, Watch, WatchEnded, WatchEvent};
+use crate::port::{Watch, WatchEnded, WatchEvent};
+use async_trait::async_trait;
 use futures_util::StreamExt;
 use pgherd_clock::{boottime, sleep_until};
 use pgherd_types::{ChangeIndex, DcsError, Instant, err};
@@ -210,11 +211,12 @@ impl ObjectWatch {
     }
 }
 
+#[async_trait(?Send)]
 impl Watch for ObjectWatch {
     fn created_at(&self) -> ChangeIndex {
         self.created_at
     }
-    fn next(&mut self) -> DcsFuture<'_, Result<WatchEvent, WatchEnded>> {
-        Box::pin(self.next_event())
+    async fn next(&mut self) -> Result<WatchEvent, WatchEnded> {
+        self.next_event().await
     }
 }

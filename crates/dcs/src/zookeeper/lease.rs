@@ -21,7 +21,8 @@ use crate::codec::KeyValue;
 use crate::conditional::Writer;
 use crate::conditions::ZOOKEEPER_CONNECTIONS_REJECTED;
 use crate::http::backoff::with_retries;
-use crate::port::{DcsFuture, DcsLeases};
+use crate::port::DcsLeases;
+use async_trait::async_trait;
 use pgherd_clock::boottime;
 use pgherd_conditions::FindingSet;
 
@@ -53,74 +54,65 @@ impl Session {
     }
 }
 
+#[async_trait(?Send)]
 impl DcsLeases for ZooKeeper {
-    fn grant(
-        &self,
-        ttl: Duration,
-        deadline: Instant,
-    ) -> DcsFuture<'_, Result<LeaseGrant, DcsError>> {
-        Box::pin(async move {
-            let grant = async || self.grant_once(ttl, deadline).await;
-            let grant = with_retries(deadline, grant).await?;
-            if let Some(file) = &self.session_file {
-                file.replace(&self.session_keys(), &self.findings).await;
-            }
-            self.move_inherited_keys(grant.lease, deadline).await;
-            Ok(LeaseGrant {
-                requested_ttl_ms: Some(millis(ttl)),
-                ..grant
-            })
+    async fn grant(&self, ttl: Duration, deadline: Instant) -> Result<LeaseGrant, DcsError> {
+        let grant = async || self.grant_once(ttl, deadline).await;
+        let grant = with_retries(deadline, grant).await?;
+        if let Some(file) = &self.session_file {
+            file.replace(&self.session_keys(), &self.findings).await;
+        }
+        self.move_inherited_keys(grant.lease, deadline).await;
+        Ok(LeaseGrant {
+            requested_ttl_ms: Some(millis(ttl)),
+            ..grant
         })
     }
 
-    fn renew(
+    async fn renew(
         &self,
         lease: LeaseId,
         prove_leader: bool,
         deadline: Instant,
-    ) -> DcsFuture<'_, Result<LeaseGrant, DcsError>> {
-        Box::pin(async move {
-            let renew = async || self.renew_once(lease, deadline).await;
-            let (grant, leader) = with_retries(deadline, renew).await?;
-            if !prove_leader {
-                self.move_inherited_keys(lease, deadline).await;
-            }
-            if let Some(file) = &self.session_file
-                && file.should_retry(deadline)
-            {
-                file.replace(&self.session_keys(), &self.findings).await;
-            }
-            // A new leader of the ensemble uses a session's original timeout. If the servers' limit
-            // was raised, only a new session gets the configured `ttl`.
-            let could_be_longer = grant.ttl_ms < self.ensemble.session_limit_ms().into();
-            match Writer::new(self).leader_key_error(leader.as_ref(), lease) {
-                Some(error) if prove_leader => Err(error),
-                _ => Ok(LeaseGrant {
-                    requested_ttl_ms: could_be_longer.then_some(grant.ttl_ms),
-                    ..grant
-                }),
-            }
-        })
+    ) -> Result<LeaseGrant, DcsError> {
+        let renew = async || self.renew_once(lease, deadline).await;
+        let (grant, leader) = with_retries(deadline, renew).await?;
+        if !prove_leader {
+            self.move_inherited_keys(lease, deadline).await;
+        }
+        if let Some(file) = &self.session_file
+            && file.should_retry(deadline)
+        {
+            file.replace(&self.session_keys(), &self.findings).await;
+        }
+        // A new leader of the ensemble uses a session's original timeout. If the servers' limit
+        // was raised, only a new session gets the configured `ttl`.
+        let could_be_longer = grant.ttl_ms < self.ensemble.session_limit_ms().into();
+        match Writer::new(self).leader_key_error(leader.as_ref(), lease) {
+            Some(error) if prove_leader => Err(error),
+            _ => Ok(LeaseGrant {
+                requested_ttl_ms: could_be_longer.then_some(grant.ttl_ms),
+                ..grant
+            }),
+        }
     }
 
-    fn leader_lease_remaining(
+    async fn leader_lease_remaining(
         &self,
         lease: LeaseId,
         deadline: Instant,
-    ) -> DcsFuture<'_, Result<Option<Duration>, DcsError>> {
-        Box::pin(self.lease_remaining(lease, deadline))
+    ) -> Result<Option<Duration>, DcsError> {
+        self.lease_remaining(lease, deadline).await
     }
 
     /// A failure is harmless, because the session then expires.
-    fn revoke(&self, lease: LeaseId, deadline: Instant) -> DcsFuture<'_, ()> {
-        Box::pin(async move {
-            let session = self.sessions.borrow_mut().remove(&lease);
-            if let Some(session) = session {
-                let _ = self
-                    .call_on(&session, Request::CloseSession, deadline)
-                    .await;
-            }
-        })
+    async fn revoke(&self, lease: LeaseId, deadline: Instant) {
+        let session = self.sessions.borrow_mut().remove(&lease);
+        if let Some(session) = session {
+            let _ = self
+                .call_on(&session, Request::CloseSession, deadline)
+                .await;
+        }
     }
 }
 

@@ -8,7 +8,8 @@ use super::tree::{self, Consistency, Tree};
 use super::wire::Request;
 use crate::codec::{KeyValue, MemberChanges};
 use crate::layout::Layout;
-use crate::port::{DcsFuture, Watch, WatchEnded, WatchEvent};
+use crate::port::{Watch, WatchEnded, WatchEvent};
+use async_trait::async_trait;
 use pgherd_clock::boottime;
 use pgherd_types::{ChangeIndex, DcsError, Instant};
 use std::rc::Rc;
@@ -123,11 +124,12 @@ impl TreeWatch {
     }
 }
 
+#[async_trait(?Send)]
 impl Watch for TreeWatch {
     fn created_at(&self) -> ChangeIndex {
         ChangeIndex(self.created_at)
     }
-    fn next(&mut self) -> DcsFuture<'_, Result<WatchEvent, WatchEnded>> {
-        Box::pin(async { self.next_event().await.map_err(ended) })
+    async fn next(&mut self) -> Result<WatchEvent, WatchEnded> {
+        self.next_event().await.map_err(ended)
     }
 }

@@ -3,9 +3,9 @@
 
 use super::Store;
 use crate::common::{Client, boottime};
+use async_trait::async_trait;
 use pgherd_dcs::{
-    Capabilities, Dcs, DcsFuture, DcsLeases, DcsWrites, Reading, Watch, WatchEnded, WatchEvent,
-    codec,
+    Capabilities, Dcs, DcsLeases, DcsWrites, Reading, Watch, WatchEnded, WatchEvent, codec,
 };
 use pgherd_sim::etcd::{Etcd as Model, Reply, Request, next_revision};
 use pgherd_types::{
@@ -102,10 +102,10 @@ struct ModelClient {
     member: MemberName,
 }
 
-type Response<'a, T> = DcsFuture<'a, Result<T, DcsError>>;
-
-fn respond<'a, T: 'a>(call: impl FnOnce() -> Result<T, DcsError> + 'a) -> Response<'a, T> {
-    Box::pin(async { call() })
+async fn respond<'a, T: 'a>(
+    call: impl FnOnce() -> Result<T, DcsError> + 'a,
+) -> Result<T, DcsError> {
+    call()
 }
 
 impl ModelClient {
@@ -129,6 +129,7 @@ impl ModelClient {
     }
 }
 
+#[async_trait(?Send)]
 impl Dcs for ModelClient {
     fn description(&self) -> StoreDescription {
         StoreDescription::default()
@@ -141,7 +142,7 @@ impl Dcs for ModelClient {
             unique_names: false,
         }
     }
-    fn read(&self, _: Instant) -> Response<'_, Reading> {
+    async fn read(&self, _: Instant) -> Result<Reading, DcsError> {
         respond(|| {
             let cluster = Cluster::clone(&self.store.cluster());
             let empty = Cluster {
@@ -160,8 +161,9 @@ impl Dcs for ModelClient {
                 next_expiry: None,
             })
         })
+        .await
     }
-    fn remove_all(&self, _: Instant) -> Response<'_, ()> {
+    async fn remove_all(&self, _: Instant) -> Result<(), DcsError> {
         respond(|| {
             self.store.change(|cluster| {
                 *cluster = Cluster {
@@ -171,27 +173,29 @@ impl Dcs for ModelClient {
             });
             Ok(())
         })
+        .await
     }
-    fn watch(
+    async fn watch(
         &self,
         after: Option<ChangeIndex>,
         _: Instant,
-    ) -> DcsFuture<'_, Result<Box<dyn Watch>, WatchEnded>> {
+    ) -> Result<Box<dyn Watch>, WatchEnded> {
         let created_at = self.index_seen();
         let watch: Box<dyn Watch> = Box::new(ModelWatch {
             store: self.store.clone(),
             created_at,
             reported: after.unwrap_or(created_at),
         });
-        Box::pin(ready(Ok(watch)))
+        Ok(watch)
     }
     fn index_seen(&self) -> ChangeIndex {
         self.store.cluster().index
     }
 }
 
+#[async_trait(?Send)]
 impl DcsLeases for ModelClient {
-    fn grant(&self, ttl: Duration, _: Instant) -> Response<'_, LeaseGrant> {
+    async fn grant(&self, ttl: Duration, _: Instant) -> Result<LeaseGrant, DcsError> {
         respond(move || {
             let sent_at = boottime();
             match self.send(Request::Grant(millis(ttl).next_multiple_of(1000)))? {
@@ -204,8 +208,14 @@ impl DcsLeases for ModelClient {
                 other => panic!("{other:?}"),
             }
         })
+        .await
     }
-    fn renew(&self, lease: LeaseId, prove_leader: bool, _: Instant) -> Response<'_, LeaseGrant> {
+    async fn renew(
+        &self,
+        lease: LeaseId,
+        prove_leader: bool,
+        _: Instant,
+    ) -> Result<LeaseGrant, DcsError> {
         respond(move || {
             let sent_at = boottime();
             let reply = self.send(Request::KeepAlive(lease))?;
@@ -222,29 +232,34 @@ impl DcsLeases for ModelClient {
                 other => panic!("{other:?}"),
             }
         })
+        .await
     }
-    fn leader_lease_remaining(&self, lease: LeaseId, _: Instant) -> Response<'_, Option<Duration>> {
+    async fn leader_lease_remaining(
+        &self,
+        lease: LeaseId,
+        _: Instant,
+    ) -> Result<Option<Duration>, DcsError> {
         respond(move || match self.send(Request::TimeToLive(lease))? {
             Reply::Remaining(remaining) => Ok(remaining),
             other => panic!("{other:?}"),
         })
+        .await
     }
-    fn revoke(&self, lease: LeaseId, _: Instant) -> DcsFuture<'_, ()> {
-        Box::pin(async move {
-            self.store.model.borrow_mut().revoke(lease.as_i64());
-            self.store.served.notify_waiters();
-        })
+    async fn revoke(&self, lease: LeaseId, _: Instant) {
+        self.store.model.borrow_mut().revoke(lease.as_i64());
+        self.store.served.notify_waiters();
     }
 }
 
+#[async_trait(?Send)]
 impl DcsWrites for ModelClient {
-    fn move_keys(
+    async fn move_keys(
         &self,
         from: LeaseId,
         to: LeaseId,
         prove_leader: bool,
         _: Instant,
-    ) -> Response<'_, ()> {
+    ) -> Result<(), DcsError> {
         respond(move || {
             if prove_leader && !self.holds_leader_key(to) {
                 self.send(Request::CompareLeader(from))?;
@@ -252,36 +267,61 @@ impl DcsWrites for ModelClient {
             let read_at = self.index_seen();
             self.send(Request::MoveKeys { from, to, read_at }).map(drop)
         })
+        .await
     }
-    fn acquire(&self, lease: LeaseId, sync: RevisionGuard, _: Instant) -> Response<'_, ()> {
+    async fn acquire(
+        &self,
+        lease: LeaseId,
+        sync: RevisionGuard,
+        _: Instant,
+    ) -> Result<(), DcsError> {
         respond(
             move || match self.send(Request::CreateLeader(lease, sync)) {
                 Err(DcsError::Conflict) if self.holds_leader_key(lease) => Ok(()),
                 result => result.map(drop),
             },
         )
+        .await
     }
-    fn take_over(&self, lease: LeaseId, takeover: TakeOver, _: Instant) -> Response<'_, Revision> {
+    async fn take_over(
+        &self,
+        lease: LeaseId,
+        takeover: TakeOver,
+        _: Instant,
+    ) -> Result<Revision, DcsError> {
         respond(
             move || match self.send(Request::TakeOver(lease, Arc::new(takeover), true))? {
                 Reply::TookOver(revision) => Ok(revision),
                 other => panic!("{other:?}"),
             },
         )
+        .await
     }
-    fn repeat_sync(&self, write: SyncWrite, _: Instant) -> Response<'_, ()> {
+    async fn repeat_sync(&self, write: SyncWrite, _: Instant) -> Result<(), DcsError> {
         respond(move || {
             let seen = write.seen.ok_or(DcsError::Conflict)?;
             self.send(Request::RepeatSync(seen)).map(drop)
         })
+        .await
     }
-    fn release(&self, lease: LeaseId, status: Option<StatusKey>, _: Instant) -> Response<'_, ()> {
+    async fn release(
+        &self,
+        lease: LeaseId,
+        status: Option<StatusKey>,
+        _: Instant,
+    ) -> Result<(), DcsError> {
         respond(move || {
             self.send(Request::Release(lease, status.map(Box::new)))
                 .map(drop)
         })
+        .await
     }
-    fn write(&self, lease: Option<LeaseId>, write: DcsWrite, _: Instant) -> Response<'_, ()> {
+    async fn write(
+        &self,
+        lease: Option<LeaseId>,
+        write: DcsWrite,
+        _: Instant,
+    ) -> Result<(), DcsError> {
         respond(move || {
             // The model has no such checks, because the adapters make them before they send
             // anything.
@@ -299,6 +339,7 @@ impl DcsWrites for ModelClient {
             }
             self.send(Request::Write(lease, Arc::new(write))).map(drop)
         })
+        .await
     }
 }
 
@@ -308,20 +349,19 @@ struct ModelWatch {
     reported: ChangeIndex,
 }
 
+#[async_trait(?Send)]
 impl Watch for ModelWatch {
     fn created_at(&self) -> ChangeIndex {
         self.created_at
     }
-    fn next(&mut self) -> DcsFuture<'_, Result<WatchEvent, WatchEnded>> {
-        Box::pin(async {
-            while self.store.cluster().index <= self.reported {
-                self.store.served.notified().await;
-            }
-            self.reported = self.store.cluster().index;
-            Ok(WatchEvent {
-                index: self.reported,
-                can_wait: false,
-            })
+    async fn next(&mut self) -> Result<WatchEvent, WatchEnded> {
+        while self.store.cluster().index <= self.reported {
+            self.store.served.notified().await;
+        }
+        self.reported = self.store.cluster().index;
+        Ok(WatchEvent {
+            index: self.reported,
+            can_wait: false,
         })
     }
 }
