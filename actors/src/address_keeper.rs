@@ -37,6 +37,7 @@ mod problems;
 use crate::conditions::host::STATE_FILE_UNWRITABLE;
 use crate::shared::Shared;
 use actix::prelude::Recipient;
+use parking_lot::Mutex;
 use pgherd_clock::Alarm;
 use pgherd_messages::coordinator::VirtualIpsChanged;
 use pgherd_types::{
@@ -47,7 +48,7 @@ use problems::{Action, Failure};
 use std::io::ErrorKind;
 use std::net::IpAddr;
 use std::path::Path;
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::Arc;
 use std::time::Duration;
 use tokio::sync::watch;
 
@@ -110,10 +111,7 @@ impl AddressHandle {
     /// Reports the addresses that this node holds to `to`, now and after every change.
     pub fn report_to(&self, to: Recipient<VirtualIpsChanged>) {
         if let Some(thread) = &self.0 {
-            *thread
-                .listener
-                .lock()
-                .unwrap_or_else(PoisonError::into_inner) = Some(to);
+            *thread.listener.lock() = Some(to);
             thread.desired.waker.wake();
         }
     }
@@ -250,7 +248,7 @@ impl Keeper {
         if self.reported.as_ref() == Some(&has) {
             return true;
         }
-        let to = self.listener.lock().unwrap_or_else(PoisonError::into_inner);
+        let to = self.listener.lock();
         let Some(to) = &*to else { return true };
         let taken = crate::mailbox::try_send(to, VirtualIpsChanged(has.clone()));
         if taken {

@@ -2,13 +2,14 @@
 //! some time. This file preserves the acknowledgement across an agent restart. Without it, the
 //! agent would have to wait until any acknowledgement that it might have given has expired.
 
+use parking_lot::Mutex;
 use pgherd_kernel::{FailsafeAck, FailsafeAcks};
 use pgherd_state_file::{StateFile, names};
 use pgherd_types::{Instant, MemberName};
 use std::fs;
 use std::io::Result;
 use std::path::Path;
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::Arc;
 use std::time::Duration;
 
 /// One line: the boot ID and the time since which acknowledgements are known, followed by the time,
@@ -62,7 +63,7 @@ impl FailsafeRecord {
     /// Writes the record, or removes it if the write fails. An error means that a stale record
     /// remains.
     pub fn write(&self, failsafe_acks: &FailsafeAcks) -> Result<()> {
-        let mut written = self.written.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut written = self.written.lock();
         let made_at = failsafe_acks
             .last
             .as_ref()

@@ -17,6 +17,7 @@ pub use watchdog_keeper::Watch;
 use crate::conditions::host::{GUARD_UNAVAILABLE, STATE_FILE_UNWRITABLE};
 use crate::shared::Shared;
 use actix::prelude::Recipient;
+use parking_lot::Mutex;
 use pgherd_clock::Alarm;
 use pgherd_guard::{GuardProgram, Link, StandInConfigFile, StandInOrder};
 use pgherd_messages::coordinator::WatchdogChecked;
@@ -26,8 +27,8 @@ use pgherd_state_file::{StateFile, names};
 use pgherd_types::{FenceDue, FenceOrder, Instant, LeaseGrant, LeaseId, NodeStatus, log_error};
 use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
+use std::sync::Arc;
 use std::sync::mpsc::{Receiver, SyncSender, sync_channel};
-use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 use tokio::sync::watch;
 use watchdog_keeper::{SharedListener, WatchdogKeeper};
@@ -154,11 +155,7 @@ impl FenceHandle {
     /// Waits after `leave` for the guard process to exit. Returns false on timeout; the guard then
     /// exits on its own.
     pub fn wait_for_guard(&self, timeout: Duration) -> bool {
-        self.dismissed
-            .lock()
-            .unwrap_or_else(PoisonError::into_inner)
-            .recv_timeout(timeout)
-            .is_ok()
+        self.dismissed.lock().recv_timeout(timeout).is_ok()
     }
 
     /// Whether the guard process is armed. `None` if there is no guard process.
@@ -173,10 +170,7 @@ impl FenceHandle {
 
     /// Reports to `to` whether a required watchdog is usable, now and after every change.
     pub fn report_watchdog_to(&self, to: Recipient<WatchdogChecked>) {
-        *self
-            .watchdog_listener
-            .lock()
-            .unwrap_or_else(PoisonError::into_inner) = Some(to);
+        *self.watchdog_listener.lock() = Some(to);
         self.input.waker.wake();
     }
 }

@@ -1,7 +1,8 @@
 //! State that the coordinator shares with OS threads: a value, and a wakeup when it changes.
 
+use parking_lot::Mutex;
 use pgherd_clock::{Alarm, Waker};
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::Arc;
 
 /// A value that one thread sets and another waits for.
 pub(crate) struct Shared<T> {
@@ -24,7 +25,7 @@ impl<T: Copy + PartialEq> Shared<T> {
     pub(crate) fn get(&self) -> T {
         // no code that holds this lock can panic, so the value is complete even if the lock is
         // poisoned
-        *self.value.lock().unwrap_or_else(PoisonError::into_inner)
+        *self.value.lock()
     }
 
     pub(crate) fn set(&self, value: T) {
@@ -32,7 +33,7 @@ impl<T: Copy + PartialEq> Shared<T> {
     }
 
     pub(crate) fn change(&self, change: impl FnOnce(&mut T)) {
-        let mut value = self.value.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut value = self.value.lock();
         let before = *value;
         change(&mut value);
         if before != *value {

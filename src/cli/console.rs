@@ -1,13 +1,14 @@
 //! The standard streams and prompts of a command, and its possible outcomes.
 
 use super::colour::{Colour, Palette};
+use parking_lot::Mutex;
 use pgherd_node_config::encoding::text_of;
 use pgherd_types::{Error, ResultExt, err};
 use rustix::termios::{LocalModes, OptionalActions, Termios, tcgetattr, tcsetattr};
 use std::cell::RefCell;
 use std::fmt::Display;
 use std::io::{BufRead, BufReader, IsTerminal, Read, Write};
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::Arc;
 
 /// Longer input is rejected.
 const INPUT_BYTES_MAX: u64 = 1 << 20;
@@ -204,7 +205,7 @@ impl Console {
         let input = self.input.clone();
         let (sender, receiver) = tokio::sync::oneshot::channel();
         let read = move || {
-            let result = read_from(&mut *input.lock().unwrap_or_else(PoisonError::into_inner));
+            let result = read_from(&mut *input.lock());
             drop(sender.send(result));
         };
         let thread = std::thread::Builder::new()

@@ -1,10 +1,11 @@
 //! Rate-limited logging of failed TLS handshakes, so that a retrying client cannot flood the log.
 
+use parking_lot::Mutex;
 use pgherd_types::log_warning;
 use std::collections::HashMap;
 use std::io;
 use std::net::IpAddr;
-use std::sync::{LazyLock, Mutex, PoisonError};
+use std::sync::LazyLock;
 use std::time::{Duration, Instant};
 
 /// Each address is logged at most once per interval.
@@ -18,7 +19,7 @@ static LOGGED: LazyLock<Mutex<HashMap<IpAddr, Instant>>> = LazyLock::new(Mutex::
 pub fn report(client: Option<IpAddr>, error: &io::Error) {
     let address = client.map(|ip| ip.to_canonical());
     let peer = address.map_or_else(|| "an unknown address".to_owned(), |ip| ip.to_string());
-    let mut logged = LOGGED.lock().unwrap_or_else(PoisonError::into_inner);
+    let mut logged = LOGGED.lock();
     // Load balancers open and close connections to see whether the port is open.
     let is_port_check = error.kind() == io::ErrorKind::UnexpectedEof;
     if !is_port_check && address.is_some_and(|ip| should_log(&mut logged, ip, Instant::now())) {

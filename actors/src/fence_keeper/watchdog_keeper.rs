@@ -4,11 +4,12 @@
 use crate::conditions::host::WATCHDOG_NOT_DISARMED;
 use actix::prelude::*;
 use arc_swap::ArcSwap;
+use parking_lot::Mutex;
 use pgherd_messages::coordinator::WatchdogChecked;
 use pgherd_postgres::WatchdogGate;
 use pgherd_types::{FenceOrder, Instant, NodeStatus};
 use pgherd_watchdog::{Watchdog, Wish};
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::Arc;
 use std::time::Duration;
 
 /// The watchdog device, and the settings that it depends on.
@@ -108,7 +109,7 @@ impl WatchdogKeeper {
         if self.notified == Some(failed) {
             return;
         }
-        let to = self.notify.lock().unwrap_or_else(PoisonError::into_inner);
+        let to = self.notify.lock();
         if let Some(to) = &*to
             && crate::mailbox::try_send(to, WatchdogChecked { failed })
         {

@@ -14,12 +14,13 @@ use file::LogFile;
 use jiff::tz::TimeZone;
 use jiff::{Timestamp, Zoned};
 use log::{LevelFilter, Record};
+use parking_lot::Mutex;
 use pgherd_node_config::log::Log;
 use pgherd_node_config::log::levels::{Level, Levels};
 use pgherd_types::{Result, ResultExt, err};
 use queue::Queue;
 use std::io::{self, Write};
-use std::sync::{Arc, LazyLock, Mutex};
+use std::sync::{Arc, LazyLock};
 
 pub use pgherd_node_config::log::levels::CRITICAL;
 
@@ -156,9 +157,7 @@ impl Logger {
         if !is_heartbeat {
             return false;
         }
-        let mut last = last
-            .lock()
-            .unwrap_or_else(std::sync::PoisonError::into_inner);
+        let mut last = last.lock();
         let repeats = *last == text;
         *last = text;
         repeats

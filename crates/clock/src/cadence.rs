@@ -4,8 +4,9 @@
 //! itself. The checks of the DCS, PostgreSQL and the disks are therefore aligned with the lease
 //! renewal.
 
+use parking_lot::Mutex;
 use pgherd_types::{Instant, millis};
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::Arc;
 use std::time::Duration;
 
 /// Clones share their state. No check is moved before the first renewal.
@@ -23,7 +24,7 @@ impl Cadence {
     /// Records a lease renewal. A short lease is renewed more often than every `loop_wait`. Such
     /// renewals are ignored, because the checks would become equally frequent.
     pub fn renewing(&self, loop_wait: Duration, now: Instant) {
-        let mut renewals = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut renewals = self.0.lock();
         let followed_at = match *renewals {
             Some(known) if now.since(known.last_at) < loop_wait => known.followed_at,
             _ => now,
@@ -38,7 +39,7 @@ impl Cadence {
     /// interval late.
     pub fn next_after(&self, checked_at: Instant, interval: Duration) -> Instant {
         let usual = checked_at + interval;
-        let Some(renewals) = *self.0.lock().unwrap_or_else(PoisonError::into_inner) else {
+        let Some(renewals) = *self.0.lock() else {
             return usual;
         };
         let earlier_by = millis(usual.since(renewals.followed_at)) % millis(interval).max(1);

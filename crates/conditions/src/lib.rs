@@ -17,10 +17,10 @@ pub use finding::{Finding, FindingSet};
 pub use kind::{Kind, TEXT_CHARS_MAX};
 pub use pgherd_types::Severity;
 
+use parking_lot::Mutex;
 use pgherd_types::{Condition, Error, Now};
 use registry::Registry;
 use std::fmt::Display;
-use std::sync::{Mutex, PoisonError};
 use tokio::sync::Notify;
 
 static REGISTRY: Mutex<Registry> = Mutex::new(Registry::new());
@@ -39,7 +39,7 @@ pub async fn may_change() {
 
 /// Logs after releasing the lock, so that a slow log cannot block other threads here.
 fn with_registry<T>(change: impl FnOnce(&mut Registry, Now) -> T) -> T {
-    let mut registry = REGISTRY.lock().unwrap_or_else(PoisonError::into_inner);
+    let mut registry = REGISTRY.lock();
     let result = change(&mut registry, pgherd_clock::now());
     let messages = registry.take_messages();
     if !registry.is_empty() {

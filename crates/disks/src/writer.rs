@@ -2,6 +2,7 @@
 
 use crate::fault::{self, Fault};
 use crate::place;
+use parking_lot::Mutex;
 use pgherd_types::{DiskError, DiskUse, Instant};
 use rustix::fs::{Mode, OFlags, major, minor, statvfs};
 use rustix::io::Errno;
@@ -9,7 +10,7 @@ use std::fs::OpenOptions;
 use std::io;
 use std::os::unix::fs::{FileExt, OpenOptionsExt};
 use std::path::{Path, PathBuf};
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::Arc;
 use tokio::sync::{mpsc, oneshot};
 
 /// PostgreSQL's files grow in pages of 8 KiB, and cannot grow with less free space than this.
@@ -94,14 +95,11 @@ struct SharedState(Arc<Mutex<WriterState>>);
 
 impl SharedState {
     fn get(&self) -> WriterState {
-        self.0
-            .lock()
-            .unwrap_or_else(PoisonError::into_inner)
-            .clone()
+        self.0.lock().clone()
     }
 
     fn update(&self, change: impl FnOnce(&mut WriterState)) {
-        change(&mut self.0.lock().unwrap_or_else(PoisonError::into_inner));
+        change(&mut self.0.lock());
     }
 
     /// Performs one write. May block forever.

@@ -1,11 +1,11 @@
 //! Resolves the host names of servers, and remembers their addresses. A name that stops resolving
 //! says nothing about the server, so the last known addresses are used until it resolves again.
 
+use parking_lot::Mutex;
 use pgherd_types::{Instant, Result, bail};
 use std::collections::BTreeMap;
 use std::io;
 use std::net::{IpAddr, ToSocketAddrs};
-use std::sync::{Mutex, PoisonError};
 use std::time::Duration;
 use tokio::sync::watch;
 
@@ -103,7 +103,7 @@ impl Resolver {
     }
 
     fn entry(&self, host: &str) -> watch::Sender<Entry> {
-        let mut hosts = self.hosts.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut hosts = self.hosts.lock();
         hosts.entry(host.to_owned()).or_default().clone()
     }
 

@@ -1,7 +1,7 @@
 //! Suppresses repeated log messages about a problem that is checked or retried periodically. The
 //! caller writes the message, so that it keeps its own level and module.
 
-use std::sync::{Mutex, MutexGuard, PoisonError};
+use parking_lot::{Mutex, MutexGuard};
 
 /// The problem that was logged last. `P` distinguishes problems, typically by their message. With
 /// the default, all failures count as one problem until it is resolved.
@@ -65,7 +65,7 @@ impl<P: Clone + PartialEq> LogOnce<P> {
     }
 
     fn logged(&self) -> MutexGuard<'_, Option<P>> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+        self.0.lock()
     }
 }
 

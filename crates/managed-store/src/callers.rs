@@ -1,11 +1,12 @@
 //! Remembers the agents that have queried this one. They may belong to a store whose members this
 //! node does not list.
 
+use parking_lot::{Mutex, MutexGuard};
 use pgherd_clock::boottime;
 use pgherd_membership::Report;
 use pgherd_types::Instant;
 use std::collections::BTreeMap;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 use std::time::Duration;
 
 /// Two steps of an idle agent.
@@ -33,7 +34,7 @@ impl Callers {
     }
 
     fn recent(&self) -> MutexGuard<'_, BTreeMap<String, (Report, Instant)>> {
-        let mut callers = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut callers = self.0.lock();
         callers.retain(|_, (_, at)| boottime().since(*at) < MAX_AGE);
         callers
     }

@@ -1,13 +1,14 @@
 //! The event log. One recorder appends to it, and any number of readers follow it without blocking
 //! the recorder.
 
+use parking_lot::RwLock;
 use pgherd_types::{Error, NodeStatus, Result, bail};
 use serde_json::Value;
 use std::collections::VecDeque;
 use std::fmt;
+use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::mpsc::SyncSender;
-use std::sync::{Arc, PoisonError, RwLock};
 use tokio::sync::watch;
 
 /// An event ID: `term.seq`. `term` is the newest known timeline. `seq` increases by one with each
@@ -160,11 +161,7 @@ impl EventFeed {
     pub fn push(&self, event: Event) {
         let seq = event.id.seq;
         {
-            let mut events = self
-                .0
-                .events
-                .write()
-                .unwrap_or_else(PoisonError::into_inner);
+            let mut events = self.0.events.write();
             if events.len() == EVENTS_KEPT {
                 events.pop_front();
             }
@@ -182,7 +179,7 @@ impl EventFeed {
 
     /// The oldest events after this number, at most `limit`.
     pub fn after(&self, seq: u64, limit: usize) -> Events {
-        let events = self.0.events.read().unwrap_or_else(PoisonError::into_inner);
+        let events = self.0.events.read();
         let (Some(first), Some(last)) = (events.front(), events.back()) else {
             return Events::default();
         };
@@ -203,7 +200,7 @@ impl EventFeed {
 
     /// The newest selected events, in order.
     pub fn newest(&self, limit: usize, wanted: impl Fn(&Event) -> bool) -> Vec<Arc<Event>> {
-        let events = self.0.events.read().unwrap_or_else(PoisonError::into_inner);
+        let events = self.0.events.read();
         let mut newest: Vec<_> = events
             .iter()
             .rev()
@@ -217,7 +214,7 @@ impl EventFeed {
 
     /// The ids of the oldest and the newest event.
     pub fn ends(&self) -> Option<(EventId, EventId)> {
-        let events = self.0.events.read().unwrap_or_else(PoisonError::into_inner);
+        let events = self.0.events.read();
         Some((events.front()?.id, events.back()?.id))
     }
 

@@ -51,6 +51,7 @@ use crate::sql::pending_restart;
 use crate::sql::queries;
 use crate::sql::refusal;
 use crate::sql::replication::{self, Replication};
+use parking_lot::Mutex;
 use pgherd_clock::boottime;
 use pgherd_log_once::{Change, LogOnce};
 use pgherd_postmaster::{Alive, PidFileStatus, Postmaster, alive};
@@ -60,8 +61,8 @@ use pgherd_types::{
     err,
 };
 use serde_json::Value;
+use std::sync::Arc;
 use std::sync::atomic::Ordering;
-use std::sync::{Arc, Mutex, PoisonError};
 use tokio::task::{JoinError, spawn_blocking};
 use tokio_postgres::SimpleQueryRow;
 use tokio_postgres::error::SqlState;
@@ -140,10 +141,7 @@ impl Observer {
     pub async fn observe(&self) -> Observation {
         let server = &self.server;
         let now = pgherd_clock::now();
-        self.path_saver
-            .lock()
-            .unwrap_or_else(PoisonError::into_inner)
-            .save_if_due(server);
+        self.path_saver.lock().save_if_due(server);
         let (found, data, state) = match processes(server).await {
             Alive::Postmaster(postmaster)
                 if postmaster.accepts_clients()
@@ -401,7 +399,7 @@ impl Observer {
                 sender["replied"].as_str().map(str::to_owned),
             ))
         };
-        let mut replies = self.replies.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut replies = self.replies.lock();
         let ages_ms = replies.observe(senders.iter().filter_map(reply), pgherd_clock::boottime());
         for sender in &mut running.walsenders {
             sender.replied_ms_ago = ages_ms.get(&sender.pid).copied();

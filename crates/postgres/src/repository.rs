@@ -29,6 +29,7 @@ use crate::server::state_dir::{make_parents, private_temp_dir, set_owner, write_
 use crate::settings::backup::{PROGRAM, RepositoryOptions, UNARCHIVED};
 use crate::settings::options::PostgresOptions;
 use output::Output;
+use parking_lot::Mutex;
 use pgherd_sql_client::connection::Address;
 use pgherd_types::{Error, bail, err};
 use push_lock::PushLock;
@@ -38,7 +39,6 @@ use std::os::fd::AsRawFd;
 use std::os::unix::process::CommandExt;
 use std::path::{Path, PathBuf};
 use std::process::Command;
-use std::sync::{Mutex, PoisonError};
 use std::time::Duration;
 use tempfile::TempDir;
 
@@ -137,14 +137,14 @@ impl<'a> Repository<'a> {
     }
 
     pub fn take_warnings(&self) -> Vec<Error> {
-        let mut warnings = self.warnings.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut warnings = self.warnings.lock();
         std::mem::take(&mut *warnings).into_iter().collect()
     }
 
     /// Collects the warnings in the output of a command.
     pub fn parse(&self, text: &str) -> Output {
         let output = Output::parse(text);
-        let mut warnings = self.warnings.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut warnings = self.warnings.lock();
         warnings.extend(output.warnings.iter().cloned());
         output
     }

@@ -5,7 +5,6 @@ use super::nodes::Cluster;
 use super::writer::{self, Ledger, connect, rows};
 use pgherd_types::{Result, ResultExt, bail, err};
 use std::collections::BTreeSet;
-use std::sync::PoisonError;
 use std::time::{Duration, Instant};
 
 const ROWS_BEFORE: usize = 200;
@@ -41,12 +40,9 @@ async fn kill_primary(cluster: &mut Cluster, primary: usize, ledger: &Ledger) ->
     );
     cluster.nodes[primary].kill()?;
     let old_port = cluster.nodes[primary].pg_port;
-    let before = ledger.lock().unwrap_or_else(PoisonError::into_inner).len();
+    let before = ledger.lock().len();
     wait_for_rows(ledger, before + ROWS_AFTER).await?;
-    let entries = ledger
-        .lock()
-        .unwrap_or_else(PoisonError::into_inner)
-        .clone();
+    let entries = ledger.lock().clone();
     let last = entries
         .iter()
         .rfind(|ack| ack.port == old_port)
@@ -95,7 +91,7 @@ async fn kill_primary(cluster: &mut Cluster, primary: usize, ledger: &Ledger) ->
 
 async fn wait_for_rows(ledger: &Ledger, count: usize) -> Result<()> {
     let deadline = Instant::now() + RECOVERY_TIMEOUT;
-    while ledger.lock().unwrap_or_else(PoisonError::into_inner).len() < count {
+    while ledger.lock().len() < count {
         if Instant::now() > deadline {
             bail!(
                 "fewer than {count} rows were acknowledged within {} s",

@@ -1,8 +1,9 @@
 //! A simulated application that inserts rows into the primary sequentially and records which
 //! commits were acknowledged.
 
+use parking_lot::Mutex;
 use pgherd_types::{Error, Result};
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::Arc;
 use std::time::{Duration, Instant};
 use tokio_postgres::{Client, NoTls};
 
@@ -64,14 +65,11 @@ async fn write_until_error(client: &Client, port: u16, next: &mut i64, ledger: &
                 .await
         };
         match tokio::time::timeout(WRITE_TIMEOUT, insert).await {
-            Ok(Ok(1)) => ledger
-                .lock()
-                .unwrap_or_else(PoisonError::into_inner)
-                .push(Ack {
-                    id,
-                    at: Instant::now(),
-                    port,
-                }),
+            Ok(Ok(1)) => ledger.lock().push(Ack {
+                id,
+                at: Instant::now(),
+                port,
+            }),
             _ => {
                 // The insert may have committed despite the error, so its id is not reused.
                 *next += 1;

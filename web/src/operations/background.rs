@@ -14,6 +14,7 @@ use crate::PublishedStatus;
 use crate::response::Response;
 use actix_web::HttpRequest;
 use actix_web::http::StatusCode;
+use parking_lot::Mutex;
 use pgherd_api::operations::{OperationAccepted, OperationList};
 use pgherd_messages::events::{EventFeed, EventInput, EventSink};
 use pgherd_types::{NodeStatus, ServerPhase, err};
@@ -21,7 +22,7 @@ use record::Record;
 use serde_json::json;
 use std::collections::VecDeque;
 use std::future::{Future, poll_fn};
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::Arc;
 use std::task::Poll;
 use std::time::Duration;
 
@@ -148,7 +149,7 @@ impl Background {
     }
 
     fn all<T>(&self, with: impl FnOnce(&mut VecDeque<Record>) -> T) -> T {
-        with(&mut self.0.lock().unwrap_or_else(PoisonError::into_inner))
+        with(&mut self.0.lock())
     }
 }
 

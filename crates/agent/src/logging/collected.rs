@@ -2,8 +2,8 @@
 //! configuration.
 
 use log::{Level, LevelFilter, Log, Metadata, Record};
+use parking_lot::Mutex;
 use pgherd_types::Error;
-use std::sync::{Mutex, PoisonError};
 
 static LINES: Mutex<Vec<Error>> = Mutex::new(Vec::new());
 
@@ -15,10 +15,7 @@ impl Log for Collector {
     }
     fn log(&self, record: &Record) {
         if self.enabled(record.metadata()) {
-            LINES
-                .lock()
-                .unwrap_or_else(PoisonError::into_inner)
-                .push(Error::new(record.args()));
+            LINES.lock().push(Error::new(record.args()));
         }
     }
     fn flush(&self) {}
@@ -33,5 +30,5 @@ pub fn start() {
 
 /// Returns and clears the collected lines.
 pub fn take() -> Vec<Error> {
-    std::mem::take(&mut LINES.lock().unwrap_or_else(PoisonError::into_inner))
+    std::mem::take(&mut LINES.lock())
 }

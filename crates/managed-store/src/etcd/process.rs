@@ -3,6 +3,7 @@
 //! Every function blocks.
 
 use super::{arguments, log_file};
+use parking_lot::Mutex;
 use pgherd_membership::Version;
 use pgherd_process::PidFd;
 use pgherd_types::{Result, ResultExt, bail, err};
@@ -14,7 +15,6 @@ use std::os::unix::process::CommandExt;
 use std::path::Path;
 use std::process::{Child, Command, Stdio};
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::sync::{Mutex, PoisonError};
 use std::time::Duration;
 
 const VERSION_TIMEOUT: Duration = Duration::from_secs(30);
@@ -77,7 +77,7 @@ impl Etcd {
     /// Does not block.
     pub fn has_exited(&self) -> bool {
         let has_exited = self.process.ended();
-        let mut child = self.child.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut child = self.child.lock();
         if let Some(mut child) = child.take_if(|_| has_exited) {
             let _ = child.try_wait();
         }

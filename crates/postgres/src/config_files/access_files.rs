@@ -14,7 +14,6 @@ use pgherd_state_file::names;
 use pgherd_types::{Error, err, log_error};
 use std::fs;
 use std::path::PathBuf;
-use std::sync::PoisonError;
 
 /// A file that was just replaced, with its old and new text.
 #[derive(Clone, PartialEq, Eq, Debug)]
@@ -99,8 +98,7 @@ pub(crate) fn write(
 
 /// Without an `error`, the last one is repeated. It is unknown after a restart of the agent.
 fn report_rejected(server: &Postgres, file: AccessFile, error: Option<&str>) {
-    let errors = server.config_writers.access_errors.lock();
-    let mut errors = errors.unwrap_or_else(PoisonError::into_inner);
+    let mut errors = server.config_writers.access_errors.lock();
     errors.extend(error.map(|it| (file.parameter(), it.to_owned())));
     let error = errors
         .get(file.parameter())

@@ -15,7 +15,6 @@ use crate::settings::units;
 use pgherd_state_file::names;
 use pgherd_types::{err, log_warning};
 use std::collections::{BTreeMap, BTreeSet};
-use std::sync::PoisonError;
 use std::time::Duration;
 
 const PARAMETER_CHECK_TIMEOUT: Duration = Duration::from_secs(10);
@@ -75,11 +74,7 @@ impl Postgres {
         if wanted.is_empty() {
             return Ok(Default::default());
         }
-        let mut checked = self
-            .config_writers
-            .checked
-            .lock()
-            .unwrap_or_else(PoisonError::into_inner);
+        let mut checked = self.config_writers.checked.lock();
         // Another release accepts other parameters.
         let key = (server_binary::id(&self.options), wanted.clone());
         if let Some((_, result)) = checked.iter().find(|(known, _)| *known == key) {

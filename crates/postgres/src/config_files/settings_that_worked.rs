@@ -10,12 +10,13 @@ use crate::server::Postgres;
 use crate::server::session::Session;
 use crate::settings::server_config::is_recovery_parameter;
 use crate::sql::queries;
+use parking_lot::Mutex;
 use pgherd_state_file::names;
 use pgherd_types::{Error, Result, ResultExt, log_error};
 use std::collections::BTreeMap;
 use std::fs;
 use std::path::PathBuf;
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::Arc;
 use tokio::task::spawn_blocking;
 
 type Settings = BTreeMap<String, String>;
@@ -64,7 +65,7 @@ impl SettingsSaver {
         postmaster: (i32, u64),
         session: &Session,
     ) {
-        let saved_for = || self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        let saved_for = || self.0.lock();
         if *saved_for() == Some(postmaster) {
             return;
         }

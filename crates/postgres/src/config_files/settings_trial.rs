@@ -25,7 +25,6 @@ use pgherd_types::{Error, err};
 use std::fs::{self, DirBuilder};
 use std::os::unix::fs::{DirBuilderExt, symlink};
 use std::path::PathBuf;
-use std::sync::PoisonError;
 use std::time::{Duration, Instant};
 
 /// Older versions are not tested.
@@ -144,11 +143,7 @@ pub(crate) fn refusal(server: &Postgres) -> Outcome<Option<Error>> {
     else {
         return Ok(None);
     };
-    let _one_at_a_time = server
-        .next_start
-        .trying
-        .lock()
-        .unwrap_or_else(PoisonError::into_inner);
+    let _one_at_a_time = server.next_start.trying.lock();
     let mut refused = None;
     for _ in 0..ATTEMPTS {
         refused = refused_once(server, version)?;

@@ -2,6 +2,7 @@
 //! disk waits of the processes that have to do the work. Hung disks are detected separately.
 
 use crate::server::Postgres;
+use parking_lot::Mutex;
 use pgherd_clock::boottime;
 use pgherd_postmaster::{Postmaster, checkpointer, startup_process};
 use pgherd_process::{Stat, descendants};
@@ -9,8 +10,8 @@ use pgherd_state_file::names;
 use pgherd_types::postgres::ControlState;
 use pgherd_types::{DataDirectory, Instant, Server};
 use std::collections::BTreeMap;
+use std::sync::Arc;
 use std::sync::atomic::Ordering;
-use std::sync::{Arc, Mutex, PoisonError};
 use tokio::task::spawn_blocking;
 
 /// An idle process is charged a single clock tick now and then.
@@ -62,7 +63,7 @@ impl Activity {
             .has_verified_wal
             .swap(false, Ordering::Relaxed);
         let sample = move || {
-            let mut last = last.lock().unwrap_or_else(PoisonError::into_inner);
+            let mut last = last.lock();
             if has_verified_wal {
                 last.active_at = Some(boottime());
             }

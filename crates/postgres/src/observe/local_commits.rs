@@ -3,9 +3,10 @@
 use crate::config_files::config_paths::configured_value;
 use crate::server::Postgres;
 use crate::server::session::{STATEMENT_TIMEOUT, Session};
+use parking_lot::{Mutex, MutexGuard};
 use pgherd_sql_client::error::SqlError;
 use pgherd_types::{DataDirectory, LocalCommits, Server};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 use tokio::task::spawn_blocking;
 use tokio_postgres::SimpleQueryRow;
 
@@ -96,6 +97,6 @@ impl LevelAfterCrash {
     }
 
     fn known(&self) -> MutexGuard<'_, Option<bool>> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+        self.0.lock()
     }
 }

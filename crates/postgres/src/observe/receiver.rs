@@ -1,7 +1,7 @@
 //! Remembers the WAL receiver of a standby from one observation to the next.
 
+use parking_lot::Mutex;
 use std::path::Path;
-use std::sync::{Mutex, PoisonError};
 
 /// The WAL receiver at the last observation; `None` on a primary.
 #[derive(Debug, Default)]
@@ -17,13 +17,13 @@ impl KnownReceiver {
     /// Records the result of an observation.
     pub fn remember(&self, in_recovery: bool, pid: Option<u32>) {
         let receiver = in_recovery.then_some(pid.map_or(Receiver::Absent, Receiver::Process));
-        *self.0.lock().unwrap_or_else(PoisonError::into_inner) = receiver;
+        *self.0.lock() = receiver;
     }
 
     /// Was this a standby without a WAL receiver at the last observation, or has its receiver
     /// exited since?
     pub fn is_lost(&self) -> bool {
-        match *self.0.lock().unwrap_or_else(PoisonError::into_inner) {
+        match *self.0.lock() {
             Some(Receiver::Absent) => true,
             Some(Receiver::Process(pid)) => !Path::new(&format!("/proc/{pid}")).exists(),
             None => false,

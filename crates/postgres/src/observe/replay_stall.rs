@@ -3,8 +3,8 @@
 use crate::server::session::Session;
 use crate::sql::queries;
 use crate::sql::recovery_conflicts::Resource;
+use parking_lot::Mutex;
 use pgherd_types::{Error, Lsn, RunningServer, err};
-use std::sync::{Mutex, PoisonError};
 use std::time::{Duration, Instant};
 
 const STALL_TIME: Duration = Duration::from_secs(5);
@@ -30,7 +30,7 @@ impl ReplayStall {
     }
 
     fn waiting_since(&self, running: &RunningServer) -> Option<Instant> {
-        let mut known = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut known = self.0.lock();
         let unchanged = known.filter(|(position, _)| *position == running.replayed);
         let has_backlog = !running.replayed.has_replayed(running.received);
         *known = has_backlog.then(|| unchanged.unwrap_or((running.replayed, Instant::now())));

@@ -2,8 +2,8 @@
 //! replication connection, and a promotion waits for several observations of such a standby. The
 //! timeline changes only when a record is replayed.
 
+use parking_lot::Mutex;
 use pgherd_types::{Lsn, Timeline};
-use std::sync::{Mutex, PoisonError};
 
 /// A replayed position, as one backend reported it. No backend survives the restart of a recovery.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -29,11 +29,11 @@ impl ReplayedTimeline {
     }
 
     pub fn set(&self, known: Option<(ReplayPosition, Timeline)>) {
-        *self.0.lock().unwrap_or_else(PoisonError::into_inner) = known;
+        *self.0.lock() = known;
     }
 
     fn known(&self) -> Option<(ReplayPosition, Timeline)> {
-        *self.0.lock().unwrap_or_else(PoisonError::into_inner)
+        *self.0.lock()
     }
 }
 

@@ -8,9 +8,10 @@
 use crate::conditions::WAL_END_UNKNOWN;
 use crate::data_dir::wal_end;
 use crate::server::Postgres;
+use parking_lot::Mutex;
 use pgherd_postmaster::{Postmaster, startup_process};
 use pgherd_types::{Error, Lsn, Timeline, err};
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::Arc;
 use std::time::Duration;
 use tokio::task::spawn_blocking;
 
@@ -62,7 +63,7 @@ pub(super) fn report(server: &Postgres, failure: Option<&Error>) {
 impl StandbyWalEnd {
     /// The search for the WAL end of this recovery, if there was one.
     fn of(&self, recovery: Recovery) -> Option<Search> {
-        let known = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        let known = self.0.lock();
         known
             .filter(|(of, _)| *of == recovery)
             .map(|(_, search)| search)
@@ -70,7 +71,7 @@ impl StandbyWalEnd {
 
     /// Stores the state of the search.
     fn set(&self, of: Recovery, search: Search) {
-        *self.0.lock().unwrap_or_else(PoisonError::into_inner) = Some((of, search));
+        *self.0.lock() = Some((of, search));
     }
 
     /// The end of the WAL that this standby can replay without receiving anything, and its

@@ -4,10 +4,10 @@
 //! A busy process may have the same wait event at every observation. It is stuck only if Linux has
 //! not scheduled it in between.
 
+use parking_lot::Mutex;
 use pgherd_log_once::{Change, LogOnce};
 use pgherd_types::{Error, Instant, err, log_warning};
 use std::collections::BTreeMap;
-use std::sync::{Mutex, PoisonError};
 use std::time::Duration;
 
 /// On a busy disk the flush of a large file may take many seconds.
@@ -49,7 +49,7 @@ impl StuckWrites {
     }
 
     fn oldest_stuck(&self, writes: impl Iterator<Item = Write>, now: Instant) -> Option<Write> {
-        let mut seen_at = self.seen_at.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut seen_at = self.seen_at.lock();
         let before = std::mem::take(&mut *seen_at);
         for write in writes {
             let first_seen_at = before.get(&write).copied().unwrap_or(now);

@@ -3,10 +3,11 @@
 use crate::data_dir::wal_files::WalFiles;
 use crate::data_dir::wal_padding;
 use crate::server::Postgres;
+use parking_lot::Mutex;
 use pgherd_types::postgres::ControlState;
 use pgherd_types::{DataDirectory, Lsn, Server, SystemId, Timeline, WalPadding};
 use std::ops::Range;
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::Arc;
 use tokio::task::spawn_blocking;
 
 /// The padding before the segment that was read last.
@@ -40,11 +41,7 @@ impl KnownPadding {
             _ => return None,
         };
         let wal = (control.system_id, timeline);
-        let cached = self
-            .0
-            .lock()
-            .unwrap_or_else(PoisonError::into_inner)
-            .clone();
+        let cached = self.0.lock().clone();
         if let Some(cached) =
             cached.filter(|cached| cached.wal == wal && cached.segment.contains(&position))
         {
@@ -57,7 +54,7 @@ impl KnownPadding {
             let number = files.number_at(position);
             let segment = files.begin_of(number)..files.begin_of(number + 1);
             let padding = wal_padding::before(&files, &options.data_dir, timeline, segment.start);
-            *known.lock().unwrap_or_else(PoisonError::into_inner) = Some(SegmentPadding {
+            *known.lock() = Some(SegmentPadding {
                 wal,
                 segment,
                 padding,

@@ -13,7 +13,6 @@ use pgherd_types::{Progress, Upstream, bail, log_warning};
 use std::fs::File;
 use std::os::unix::fs::FileExt;
 use std::path::{Path, PathBuf};
-use std::sync::PoisonError;
 
 /// The reason for options about the connection.
 const SOURCE: &str = "pgherd selects the source member and connects with the credentials in \
@@ -52,12 +51,7 @@ impl Postgres {
     /// The progress of the running base backup or rewind; `None` if none is running or it reports
     /// no progress.
     pub fn progress(&self) -> Option<Progress> {
-        let log = self
-            .data_copy
-            .progress_log
-            .lock()
-            .unwrap_or_else(PoisonError::into_inner)
-            .clone()?;
+        let log = self.data_copy.progress_log.lock().clone()?;
         let file = File::open(log).ok()?;
         let from = file.metadata().ok()?.len().saturating_sub(TAIL_BYTES);
         let mut text = vec![0; usize::try_from(TAIL_BYTES).unwrap_or(0)];
@@ -66,11 +60,7 @@ impl Postgres {
     }
     /// Sets the log of a running command that reports its progress; `None` once it has exited.
     pub(crate) fn set_copying(&self, log: Option<PathBuf>) {
-        *self
-            .data_copy
-            .progress_log
-            .lock()
-            .unwrap_or_else(PoisonError::into_inner) = log;
+        *self.data_copy.progress_log.lock() = log;
     }
 }
 

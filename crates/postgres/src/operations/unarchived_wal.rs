@@ -16,6 +16,7 @@ use crate::repository::path_argument;
 use crate::server::state_dir::make_parents;
 use crate::server::{Postgres, archive_status, files};
 use crate::settings::backup::UNARCHIVED;
+use parking_lot::Mutex;
 use pgherd_postmaster::title;
 use pgherd_process::PidFd;
 use pgherd_types::{Lsn, bail};
@@ -23,7 +24,6 @@ use rustix::process::Signal;
 use std::fs;
 use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
-use std::sync::{Mutex, PoisonError};
 
 /// An operation and the backup keeper would use the same temporary file.
 static SAVING: Mutex<()> = Mutex::new(());
@@ -51,7 +51,7 @@ pub fn waiting(server: &Postgres) -> Vec<String> {
 /// Preserves a file under the name that it will have in the archive. A partial segment replaces a
 /// shorter one.
 pub fn save(server: &Postgres, file: &Path, name: &str) -> Outcome<()> {
-    let _one_writer = SAVING.lock().unwrap_or_else(PoisonError::into_inner);
+    let _one_writer = SAVING.lock();
     let (dir, to) = (dir(server), dir(server).join(name));
     make_parents(&to, server.options.run_as)?;
     let has_grown = || holds_more_wal(file, &to).tried(|| format!("compare the copies of {name}"));

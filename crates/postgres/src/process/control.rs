@@ -2,10 +2,11 @@
 //! cancellation.
 
 use crate::process::error::{OperationError, Outcome};
+use parking_lot::{Mutex, MutexGuard};
 use pgherd_postmaster::GuardedUntil;
 use pgherd_types::{Error, Instant, Promotion, bail, err};
+use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU8, AtomicU64, Ordering};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 use tokio::sync::Notify;
 
@@ -43,11 +44,11 @@ impl WatchdogGate {
         self.set(Gate::Unknown);
     }
     fn set(&self, gate: Gate) {
-        *self.0.lock().unwrap_or_else(PoisonError::into_inner) = gate;
+        *self.0.lock() = gate;
     }
     /// `None` while the device is being opened.
     fn verdict(&self) -> Option<Outcome<()>> {
-        match &*self.0.lock().unwrap_or_else(PoisonError::into_inner) {
+        match &*self.0.lock() {
             Gate::Unknown => None,
             Gate::Open => Some(Ok(())),
             Gate::Shut(cause) => Some(Err(err!(
@@ -131,9 +132,7 @@ impl OperationControl {
         self.promotion().take()
     }
     fn promotion(&self) -> MutexGuard<'_, Option<Promotion>> {
-        self.promotion
-            .lock()
-            .unwrap_or_else(PoisonError::into_inner)
+        self.promotion.lock()
     }
     /// Waits for the next stage of the operation.
     pub async fn progress(&self) {

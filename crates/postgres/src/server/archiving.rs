@@ -14,7 +14,6 @@ use pgherd_postmaster::{
 };
 use pgherd_types::postgres::ControlState;
 use std::path::{Path, PathBuf};
-use std::sync::PoisonError;
 use std::time::{Duration, Instant, SystemTime};
 
 /// Processes that may still run alongside the postmaster. None of them can commit for a client.
@@ -53,11 +52,7 @@ impl Postgres {
         if state != ControlState::ShutDown {
             return false;
         }
-        let mut known = self
-            .findings
-            .archiving
-            .lock()
-            .unwrap_or_else(PoisonError::into_inner);
+        let mut known = self.findings.archiving.lock();
         let archives = *known == Some(postmaster) || no_client_is_left(&self.options, postmaster);
         if archives {
             *known = Some(postmaster);

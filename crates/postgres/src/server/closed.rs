@@ -16,13 +16,13 @@ use crate::server::Postgres;
 use crate::server::control_data::{HELD_BACK, starts_in_recovery};
 use crate::server::file_modes::write_server_file;
 use crate::server::files;
+use parking_lot::{Mutex, MutexGuard};
 use pgherd_postmaster::{Alive, alive, belongs_to, find_postmaster};
 use pgherd_state_file::names;
 use pgherd_types::log_warning;
 use std::fs;
 use std::io::{self, ErrorKind};
 use std::path::{Path, PathBuf};
-use std::sync::{Mutex, MutexGuard, PoisonError};
 
 /// Orders the requests to take PostgreSQL's lock with the agent's exit. The last decision of an
 /// exiting leader makes such a request, which may be executed after the shutdown is complete.
@@ -33,9 +33,7 @@ pub(crate) struct StartBlock {
 
 impl StartBlock {
     fn agent_exits(&self) -> MutexGuard<'_, bool> {
-        self.agent_exits
-            .lock()
-            .unwrap_or_else(PoisonError::into_inner)
+        self.agent_exits.lock()
     }
 }
 

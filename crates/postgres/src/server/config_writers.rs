@@ -3,11 +3,11 @@
 
 use crate::server::server_binary::BinaryId;
 use crate::server::settings_mark::SettingsMark;
+use parking_lot::{Mutex, MutexGuard};
 use pgherd_log_once::LogOnce;
 use pgherd_types::Error;
 use std::collections::{BTreeMap, VecDeque};
 use std::sync::atomic::AtomicBool;
-use std::sync::{Mutex, MutexGuard, PoisonError};
 
 /// The binary that checked, and the parameters.
 type Checked = (Option<BinaryId>, Parameters);
@@ -40,6 +40,6 @@ pub(crate) struct ConfigWriters {
 impl ConfigWriters {
     /// Held while the files are written.
     pub fn lock(&self) -> MutexGuard<'_, ()> {
-        self.writing.lock().unwrap_or_else(PoisonError::into_inner)
+        self.writing.lock()
     }
 }

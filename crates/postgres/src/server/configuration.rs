@@ -11,9 +11,10 @@ use crate::settings::methods::{self, CloneMethod};
 use crate::settings::options::PostgresOptions;
 use crate::settings::server_config::ServerConfig;
 use arc_swap::ArcSwap;
+use parking_lot::{RwLock, RwLockReadGuard, RwLockWriteGuard};
 use pgherd_conditions::FindingSet;
 use pgherd_dynamic_config::{DynamicConfig, RoleClass, Scripts};
-use std::sync::{Arc, PoisonError, RwLock, RwLockReadGuard, RwLockWriteGuard};
+use std::sync::Arc;
 
 #[derive(Debug)]
 pub(super) struct Configuration {
@@ -31,13 +32,11 @@ impl Configuration {
     }
 
     fn read(&self) -> RwLockReadGuard<'_, InForce> {
-        self.in_force.read().unwrap_or_else(PoisonError::into_inner)
+        self.in_force.read()
     }
 
     fn write(&self) -> RwLockWriteGuard<'_, InForce> {
-        self.in_force
-            .write()
-            .unwrap_or_else(PoisonError::into_inner)
+        self.in_force.write()
     }
 }
 

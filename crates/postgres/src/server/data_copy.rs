@@ -1,8 +1,8 @@
 //! The state of a clone, restore or rewind. Operations set it. Observations read it, because they
 //! run at the same time.
 
+use parking_lot::Mutex;
 use std::path::PathBuf;
-use std::sync::Mutex;
 use std::sync::atomic::AtomicBool;
 
 #[derive(Debug, Default)]

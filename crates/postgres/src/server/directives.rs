@@ -4,9 +4,10 @@
 
 use crate::server::Postgres;
 use crate::settings::server_config::ServerConfig;
+use parking_lot::{Mutex, MutexGuard};
 use std::collections::BTreeSet;
+use std::sync::OnceLock;
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::sync::{Mutex, MutexGuard, OnceLock, PoisonError};
 
 #[derive(Debug, Default)]
 pub(crate) struct Directives {
@@ -26,9 +27,7 @@ pub(crate) struct Directives {
 
 impl Directives {
     fn standby_feedback(&self) -> MutexGuard<'_, Option<StandbyFeedback>> {
-        self.standby_feedback
-            .lock()
-            .unwrap_or_else(PoisonError::into_inner)
+        self.standby_feedback.lock()
     }
 }
 
@@ -50,15 +49,12 @@ pub(crate) struct WaitedSlots(Mutex<Option<BTreeSet<String>>>);
 impl WaitedSlots {
     /// Stores new slots without writing a file.
     pub fn set(&self, slots: BTreeSet<String>) {
-        *self.0.lock().unwrap_or_else(PoisonError::into_inner) = Some(slots);
+        *self.0.lock() = Some(slots);
     }
 
     /// `None` before the coordinator has decided.
     pub fn get(&self) -> Option<BTreeSet<String>> {
-        self.0
-            .lock()
-            .unwrap_or_else(PoisonError::into_inner)
-            .clone()
+        self.0.lock().clone()
     }
 }
 

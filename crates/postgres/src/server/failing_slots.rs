@@ -2,10 +2,10 @@
 //! longer needed, so observations remove the obsolete ones.
 
 use crate::conditions::SLOT_FAILING;
+use parking_lot::Mutex;
 use pgherd_conditions::FindingSet;
 use pgherd_types::{Error, RunningServer, Server, Settings, SlotChange};
 use std::collections::BTreeMap;
-use std::sync::{Mutex, PoisonError};
 use std::time::{Duration, Instant};
 
 /// Exceeds the kernel's longest backoff, after which it repeats a change that is still needed.
@@ -55,7 +55,7 @@ impl FailingSlots {
         error: Option<Error>,
         findings: &FindingSet,
     ) {
-        let mut state = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut state = self.0.lock();
         let name = change.slot();
         state.failures.remove(name);
         if error.is_some() {
@@ -73,7 +73,7 @@ impl FailingSlots {
     }
 
     pub fn observed(&self, server: &Server, settings: &Settings, findings: &FindingSet) {
-        let mut state = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut state = self.0.lock();
         let in_same_role = match server {
             Server::Unresponsive(_) | Server::Refusing(_) => return,
             Server::Running(running) => {

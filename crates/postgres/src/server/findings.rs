@@ -3,12 +3,12 @@
 
 use crate::server::known_drift::KnownDrift;
 use crate::server::known_wal_end::KnownWalEnd;
+use parking_lot::Mutex;
 use pgherd_postmaster::Postmaster;
 use pgherd_sql_client::error::SqlError;
 use pgherd_types::{Lsn, Timeline};
 use std::path::PathBuf;
 use std::sync::atomic::AtomicBool;
-use std::sync::{Mutex, PoisonError};
 use std::time::Instant;
 use tokio::sync::Notify;
 
@@ -53,7 +53,7 @@ pub(crate) struct StreamFailureState {
 impl StreamFailure {
     /// Reads or changes the state under its lock.
     pub fn with<T>(&self, change: impl FnOnce(&mut StreamFailureState) -> T) -> T {
-        change(&mut self.0.lock().unwrap_or_else(PoisonError::into_inner))
+        change(&mut self.0.lock())
     }
 }
 
@@ -63,13 +63,12 @@ pub(crate) struct LastReplayed(Mutex<((i32, u64), Lsn)>);
 
 impl LastReplayed {
     pub fn set(&self, postmaster: Postmaster, replayed: Lsn) {
-        *self.0.lock().unwrap_or_else(PoisonError::into_inner) =
-            ((postmaster.pid, postmaster.start_ticks), replayed);
+        *self.0.lock() = ((postmaster.pid, postmaster.start_ticks), replayed);
     }
 
     /// Zero if this postmaster has not been observed.
     pub fn get(&self, postmaster: Postmaster) -> Lsn {
-        let (observed, replayed) = *self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        let (observed, replayed) = *self.0.lock();
         if observed == (postmaster.pid, postmaster.start_ticks) {
             replayed
         } else {
@@ -87,11 +86,11 @@ type StartupProcess = (i32, u64);
 
 impl WarmWalEnd {
     pub fn set(&self, of: StartupProcess, end: (Timeline, Lsn)) {
-        *self.0.lock().unwrap_or_else(PoisonError::into_inner) = Some((of, end));
+        *self.0.lock() = Some((of, end));
     }
 
     pub fn get(&self, of: StartupProcess) -> Option<(Timeline, Lsn)> {
-        let (known, end) = (*self.0.lock().unwrap_or_else(PoisonError::into_inner))?;
+        let (known, end) = (*self.0.lock())?;
         (known == of).then_some(end)
     }
 }
@@ -103,10 +102,10 @@ pub(crate) struct CatalogLock(Mutex<Option<(Instant, Lsn)>>);
 
 impl CatalogLock {
     pub fn set(&self, seen: Option<(Instant, Lsn)>) {
-        *self.0.lock().unwrap_or_else(PoisonError::into_inner) = seen;
+        *self.0.lock() = seen;
     }
 
     pub fn get(&self) -> Option<(Instant, Lsn)> {
-        *self.0.lock().unwrap_or_else(PoisonError::into_inner)
+        *self.0.lock()
     }
 }

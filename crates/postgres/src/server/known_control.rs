@@ -4,12 +4,12 @@
 
 use crate::server::control_data::ControlFile;
 use crate::settings::options::PostgresOptions;
+use parking_lot::Mutex;
 use pgherd_types::Result;
 use std::fs::File;
 use std::io::{self, Read};
 use std::os::unix::fs::MetadataExt;
 use std::path::Path;
-use std::sync::{Mutex, PoisonError};
 
 /// PostgreSQL keeps the control data within one disk sector. The rest of the file is padding.
 const CONTROL_DATA_BYTES: u64 = 512;
@@ -48,7 +48,7 @@ impl KnownControl {
     /// changed. When a server exits, several callers arrive at once: the first runs the command,
     /// and the others wait for its result.
     pub fn read(&self, options: &PostgresOptions) -> Result<ControlFile> {
-        let mut known = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut known = self.0.lock();
         let path = options.data_dir.join("global/pg_control");
         let stamp = Stamp::of(&path).ok();
         if let (Some(stamp), Some((known_stamp, file))) = (&stamp, &*known)

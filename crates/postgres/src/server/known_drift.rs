@@ -3,8 +3,9 @@
 
 use crate::server::Postgres;
 use crate::settings::options::PostgresOptions;
+use parking_lot::Mutex;
 use pgherd_dynamic_config::DynamicConfig;
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::Arc;
 
 /// The inputs of a comparison.
 pub(crate) struct DriftInputs {
@@ -37,13 +38,13 @@ pub(crate) struct KnownDrift(Mutex<Option<(DriftInputs, bool)>>);
 impl KnownDrift {
     /// Are the parameters outdated? `None` if these inputs have not been compared.
     pub fn get(&self, inputs: &DriftInputs) -> Option<bool> {
-        let known = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        let known = self.0.lock();
         let (compared, is_outdated) = known.as_ref()?;
         compared.is_same(inputs).then_some(*is_outdated)
     }
 
     pub fn set(&self, inputs: DriftInputs, is_outdated: bool) {
-        *self.0.lock().unwrap_or_else(PoisonError::into_inner) = Some((inputs, is_outdated));
+        *self.0.lock() = Some((inputs, is_outdated));
     }
 }
 

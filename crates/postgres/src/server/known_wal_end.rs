@@ -1,8 +1,8 @@
 //! Caches the end of WAL of a stopped server. The search is slow, so its result is reused as long
 //! as the control data is unchanged.
 
+use parking_lot::Mutex;
 use pgherd_types::{ControlData, Instant, Lsn};
-use std::sync::{Mutex, PoisonError};
 use std::time::Duration;
 
 /// How long pgherd waits before it repeats a failed search.
@@ -29,7 +29,7 @@ pub(crate) struct KnownWalEnd(Mutex<Option<LastSearch>>);
 impl KnownWalEnd {
     /// `None` if a search is due, `Some(None)` if one has failed and must not be repeated yet.
     pub fn get(&self, control: &ControlData, now: Instant) -> Option<Option<WalEnd>> {
-        let last = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        let last = self.0.lock();
         let last = last.as_ref().filter(|last| last.control == *control)?;
         let is_retry_due = now.since(last.at) >= WAL_END_RETRY_INTERVAL;
         if last.end.is_none() && is_retry_due {
@@ -38,7 +38,7 @@ impl KnownWalEnd {
         Some(last.end)
     }
     pub fn set(&self, control: ControlData, end: Option<WalEnd>, now: Instant) {
-        *self.0.lock().unwrap_or_else(PoisonError::into_inner) = Some(LastSearch {
+        *self.0.lock() = Some(LastSearch {
             control,
             end,
             at: now,
@@ -46,7 +46,7 @@ impl KnownWalEnd {
     }
     /// Call this before a server is started, because it will write WAL.
     pub fn forget(&self) {
-        *self.0.lock().unwrap_or_else(PoisonError::into_inner) = None;
+        *self.0.lock() = None;
     }
 }
 

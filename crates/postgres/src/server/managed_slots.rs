@@ -6,13 +6,13 @@
 
 use crate::process::error::Outcome;
 use crate::server::state_dir::StateDir;
+use parking_lot::{Mutex, MutexGuard};
 use pgherd_state_file::names;
 use pgherd_types::log_warning;
 use std::collections::BTreeSet;
 use std::fs;
 use std::io::ErrorKind;
 use std::path::PathBuf;
-use std::sync::{Mutex, MutexGuard, PoisonError};
 
 /// The list and the file that holds it.
 #[derive(Debug)]
@@ -53,7 +53,7 @@ impl ManagedSlots {
     }
 
     fn names(&self) -> MutexGuard<'_, BTreeSet<String>> {
-        self.names.lock().unwrap_or_else(PoisonError::into_inner)
+        self.names.lock()
     }
 
     pub fn has(&self, name: &str) -> bool {
@@ -92,7 +92,7 @@ impl ManagedSlots {
     }
 
     fn change(&self, state: &StateDir, change: impl FnOnce(&mut BTreeSet<String>)) -> Outcome<()> {
-        let _exclusive = self.changing.lock().unwrap_or_else(PoisonError::into_inner);
+        let _exclusive = self.changing.lock();
         let mut all = self.names().clone();
         let before = all.len();
         change(&mut all);

@@ -3,7 +3,7 @@
 //! statements while PostgreSQL rejects new connections.
 
 use crate::server::session::Session;
-use std::sync::{Mutex, MutexGuard, PoisonError};
+use parking_lot::{Mutex, MutexGuard};
 use std::time::{Duration, Instant};
 
 /// How often pgherd opens a new monitoring connection, to detect that PostgreSQL rejects new
@@ -69,6 +69,6 @@ impl Monitoring {
     }
 
     fn kept(&self) -> MutexGuard<'_, Option<Connection>> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+        self.0.lock()
     }
 }

@@ -1,9 +1,9 @@
 //! Whether PostgreSQL would start again with the current configuration. The operator runs the trial
 //! (`config_files/settings_trial.rs`), and every observation reports its result.
 
+use parking_lot::Mutex;
 use pgherd_log_once::LogOnce;
 use pgherd_types::Error;
-use std::sync::Mutex;
 use std::time::Instant;
 use tokio::sync::watch;
 

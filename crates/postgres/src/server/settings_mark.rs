@@ -7,7 +7,7 @@
 //! Sessions that do not set their own `application_name` also show the mark until pgherd removes
 //! it.
 
-use std::sync::{Mutex, PoisonError};
+use parking_lot::Mutex;
 use std::time::{SystemTime, UNIX_EPOCH};
 
 pub(crate) const PARAMETER: &str = "application_name";
@@ -30,12 +30,9 @@ impl SettingsMark {
         self.set(None);
     }
     pub fn get(&self) -> Option<String> {
-        self.0
-            .lock()
-            .unwrap_or_else(PoisonError::into_inner)
-            .clone()
+        self.0.lock().clone()
     }
     fn set(&self, mark: Option<String>) {
-        *self.0.lock().unwrap_or_else(PoisonError::into_inner) = mark;
+        *self.0.lock() = mark;
     }
 }

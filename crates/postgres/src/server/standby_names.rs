@@ -6,12 +6,12 @@
 use crate::process::error::{Outcome, Tried};
 use crate::server::files;
 use crate::server::state_dir::StateDir;
+use parking_lot::{Mutex, MutexGuard};
 use pgherd_state_file::names;
 use pgherd_types::bail;
 use std::fs::{self, File};
 use std::io::ErrorKind;
 use std::path::PathBuf;
-use std::sync::{Mutex, MutexGuard, PoisonError};
 
 pub(crate) const PARAMETER: &str = "synchronous_standby_names";
 
@@ -68,7 +68,7 @@ impl StandbyNamesOwner {
     }
 
     fn inner(&self) -> MutexGuard<'_, Inner> {
-        self.inner.lock().unwrap_or_else(PoisonError::into_inner)
+        self.inner.lock()
     }
 
     /// The value that pgherd has set; `None` if the user's value applies.
