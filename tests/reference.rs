@@ -295,7 +295,7 @@ fn state_files() {
 #[test]
 fn eligibility() {
     let source = module_source("crates/kernel/src/eligibility");
-    let reasons = fs::read_to_string(path("crates/kernel/src/reason/id.rs")).unwrap();
+    let reasons = fs::read_to_string(path("crates/kernel/src/reason.rs")).unwrap();
     let row = |row: regex_lite::Captures| {
         let function = format!(
             r"\n\n/// (.*)\n(?:///.*\n)*pub fn {}\(((?s:.*?))\n\}}",
@@ -303,8 +303,9 @@ fn eligibility() {
         );
         let function = regex(&function).captures(&source).unwrap();
         let id = |variant: regex_lite::Captures| {
-            let arm = regex(&format!(r#"Self::{}\b[^"]*"(\w+)""#, &variant[1]));
-            format!("`{}`", &arm.captures(&reasons).unwrap()[1])
+            let renamed = regex(&format!(r#""(\w+)"\)\]\s*{}\b"#, &variant[1]));
+            let id = renamed.captures(&reasons).map(|it| it[1].to_owned());
+            format!("`{}`", id.as_deref().unwrap_or(&variant[1]))
         };
         let ids: Vec<_> = regex(r"Reason::(\w+)")
             .captures_iter(&function[2])

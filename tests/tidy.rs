@@ -202,10 +202,13 @@ fn events() {
 #[test]
 fn reasons() {
     let source = code("crates/kernel/src/reason(/.*)?");
-    let (_, rest) = source.split_once("fn id(").unwrap();
-    let (arms, _) = rest.split_once("\n    }").unwrap();
+    let (_, rest) = source.split_once("pub enum Reason {").unwrap();
+    let (variants, _) = rest.split_once("\n}").unwrap();
     assert_eq!(
-        find(r#""(\w+)""#, arms),
+        find(
+            r#"\n    (?:#\[strum\(serialize = ")?(\w+)(?:"\)\]\n)?"#,
+            variants
+        ),
         rows(&read("docs/reference/reasons.md"), "id")
     );
 }

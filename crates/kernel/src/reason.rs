@@ -3,7 +3,6 @@
 //! The first sentence of each variant's comment becomes its row in `docs/reference/reasons.md`, so
 //! it is written for operators.
 
-mod id;
 mod message;
 
 use crate::state::lineage::Diverged;
@@ -11,7 +10,7 @@ use crate::sync::Bar;
 use alloc::{string::String, vec::Vec};
 use pgherd_types::{DiskUse, Error, HandoverKind, Lsn, MemberName, SystemId, Timeline};
 
-#[derive(Clone, PartialEq, Debug)]
+#[derive(Clone, PartialEq, Debug, strum::IntoStaticStr)]
 pub enum Reason {
     /// The agent has just started and is waiting for its first health check of PostgreSQL.
     NothingKnown,
@@ -63,9 +62,11 @@ pub enum Reason {
     /// The postmaster has exited, and its remaining backends are being terminated.
     OrphanedBackends,
     /// The leader key was deleted while its lease was valid, and the leader is reacquiring it.
+    #[strum(serialize = "TakingVanishedKeyAgain")]
     ReacquiringDeletedLock,
     /// The leader lock expired during a DCS outage in failsafe mode, and the leader is reacquiring
     /// it.
+    #[strum(serialize = "TakingLapsedKeyAgain")]
     ReacquiringExpiredLock,
 
     // Leader
@@ -84,6 +85,7 @@ pub enum Reason {
     DemotedEarly,
     /// With `early_failover`, the primary is suspended or stopped because it can reach neither the
     /// DCS nor the required synchronous standbys.
+    #[strum(serialize = "CutOff")]
     Isolated,
     /// The DCS is unreachable, and failsafe mode keeps the primary running.
     FailsafeActive {
@@ -172,6 +174,7 @@ pub enum Reason {
     /// A reinitialization is not carried out because this node is the leader.
     LeaderIsNotReinitialized,
     /// A running operation is being cancelled for a forced reinitialization.
+    #[strum(serialize = "MakingRoom")]
     CancellingForRequest { name: &'static str },
     /// A rewind or base backup is being cancelled because its source is no longer the leader.
     SourceReplaced {
@@ -225,8 +228,10 @@ pub enum Reason {
         ours: i32,
     },
     /// This node defers to the candidate of a switchover or manual failover.
+    #[strum(serialize = "CandidateGoesFirst")]
     DeferringToCandidate { candidate: MemberName },
     /// This node defers to another member after stepping down, or to the leader before a DCS outage.
+    #[strum(serialize = "GivesWay")]
     DeferringToPeer { to: MemberName },
     /// This node is still receiving WAL, so it delays the leader election for up to
     /// `primary_race_backoff`.
@@ -268,6 +273,7 @@ pub enum Reason {
     },
     /// This node does not run for leader because it has acknowledged a primary that is running in
     /// failsafe mode.
+    #[strum(serialize = "FailsafePromised")]
     FailsafeAcknowledged { to: MemberName },
     /// This node does not run for leader because `failsafe_mode` is enabled and the `failsafe` key
     /// does not list it, or lists another address for it while a primary may be running.
@@ -277,6 +283,7 @@ pub enum Reason {
     AddressChanged { members: Vec<MemberName> },
     /// This node delays the leader election because it may have acknowledged a primary in failsafe
     /// mode before the agent was restarted.
+    #[strum(serialize = "MayHavePromised")]
     FailsafeAckUnknown,
     /// This node cannot be promoted because the `sync` key does not list it as a synchronous
     /// standby, or is invalid.
@@ -336,6 +343,7 @@ pub enum Reason {
     },
     /// With `early_failover`, this standby has suspended replication from an unresponsive leader so
     /// that another member can be promoted.
+    #[strum(serialize = "StandingStill")]
     ReplicationSuspended { leader: MemberName },
     /// This standby is changing `primary_conninfo` or other recovery parameters.
     ChangingUpstream { leader: MemberName },
@@ -466,6 +474,7 @@ pub enum Reason {
     /// This node is releasing the leader lock, and the DCS has not confirmed the release yet.
     GivingUpKey,
     /// The primary has been unresponsive for `ttl` seconds and is being stopped for a failover.
+    #[strum(serialize = "UnresponsiveMakesRoom")]
     SteppingDownUnresponsive,
     /// PostgreSQL has neither served nor made progress for `ttl` seconds, and is being restarted.
     RestartingStalled { state: &'static str },
@@ -497,4 +506,12 @@ pub enum Reason {
     // Shutdown
     /// The agent is shutting down.
     ShuttingDown { step: &'static str },
+}
+
+impl Reason {
+    /// The id in the REST API, events and the debug log. Monitoring matches it, so a variant that
+    /// is renamed must keep its id.
+    pub fn id(&self) -> &'static str {
+        self.into()
+    }
 }
