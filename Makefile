@@ -68,8 +68,9 @@ deps: ## install PostgreSQL, etcd, HAProxy and PgBouncer from Debian's packages
 clean: ## remove build output
 	$(CARGO) clean
 
+# Naming a small test selects the features of `cargo test --workspace`, so nothing is compiled twice.
 debug:
-	$(CARGO) build --bin pgherd
+	$(CARGO) build --workspace --bin pgherd --test layers
 
 # A third smaller than the release build, but takes minutes longer to compile.
 dist:

@@ -21,6 +21,7 @@ use pgherd_messages::coordinator::BackupReported;
 use pgherd_messages::events::{EventInput, EventSink};
 use pgherd_messages::operation_progress::active_restore;
 use pgherd_postgres::{OperationControl, Outcome, Postgres};
+use pgherd_process::task::spawn_blocking;
 use pgherd_types::{
     BackupKind, BackupReport, Error, Instant, MemberName, NodeStatus, Result, ResultExt, Role,
     Server, SystemId, Timeline, WallTime, bail, err,
@@ -396,7 +397,7 @@ impl BackupKeeper {
             return;
         }
         let server = self.server.clone();
-        let read = tokio::task::spawn_blocking(move || pgherd_backup::backup_progress(&server));
+        let read = spawn_blocking(move || pgherd_backup::backup_progress(&server));
         ctx.spawn(read.into_actor(self).map(|progress, keeper, _| {
             keeper
                 .attempts

@@ -22,6 +22,7 @@ use pgherd_messages::cluster_requests::{
 };
 use pgherd_messages::dcs_watcher::{DcsCommand, FreshCluster};
 use pgherd_postgres::{Postgres, PostgresOptions};
+use pgherd_process::task::spawn_blocking;
 use pgherd_types::{Cluster, DcsError, DcsWrite, Instant, NodeStatus, Settings, err};
 use pgherd_upgrade::open_bundle;
 use std::future::Future;
@@ -132,7 +133,7 @@ impl Handler<OpenBundle> for ClusterRequests {
     fn handle(&mut self, OpenBundle { proof }: OpenBundle, _: &mut Self::Context) -> Self::Result {
         let server = self.server.clone();
         let open = move || open_bundle(&*server?, &proof);
-        Box::pin(async move { tokio::task::spawn_blocking(open).await.ok()? })
+        Box::pin(async move { spawn_blocking(open).await.ok()? })
     }
 }
 

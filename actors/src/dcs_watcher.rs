@@ -19,6 +19,7 @@ use pgherd_messages::coordinator::{ClusterObserved, DcsLost, DcsSurveyed};
 use pgherd_messages::dcs_watcher::{
     ChangeTimes, DcsCommand, FreshCluster, KeysChanged, LinkLost, News,
 };
+use pgherd_process::task;
 use pgherd_types::{Error, LeaseId};
 use reader::Reader;
 use std::cell::Cell;
@@ -164,13 +165,13 @@ impl Actor for DcsWatcher {
             self.reader.missed_change(),
         );
         self.tasks = vec![
-            actix_rt::spawn(self.reader.clone().run()),
-            actix_rt::spawn(link.run()),
-            actix_rt::spawn(self.dcs.findings().publish()),
+            task::spawn(self.reader.clone().run()),
+            task::spawn(link.run()),
+            task::spawn(self.dcs.findings().publish()),
         ];
         if let Some(listeners) = self.survey.take() {
             let surveyor = Surveyor::new(self.dcs.clone(), self.leases.clone(), listeners);
-            self.tasks.push(actix_rt::spawn(surveyor.run()));
+            self.tasks.push(task::spawn(surveyor.run()));
         }
     }
 }

@@ -8,6 +8,7 @@ use pgherd_disks::Disks;
 use pgherd_log_once::LogOnce;
 use pgherd_messages::coordinator::DisksChanged;
 use pgherd_postgres::Postgres;
+use pgherd_process::task;
 use pgherd_types::{Disk, DiskTrouble, DiskUse, NodeStatus, Settings, log_warning};
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -38,7 +39,7 @@ pub fn start(
         server.state_dir().path(),
         cadence,
     ) {
-        Ok(disks) => drop(actix_rt::spawn(keeper.keep(disks))),
+        Ok(disks) => drop(task::spawn(keeper.keep(disks))),
         Err(e) => log::error!(
             "could not start the disk check threads: {e}; full disks will not be reported"
         ),

@@ -3,6 +3,7 @@
 
 use actix::prelude::*;
 use pgherd_messages::responder::Responder;
+use pgherd_process::task;
 use pgherd_types::log_warning;
 use std::sync::atomic::{AtomicU64, Ordering};
 
@@ -77,7 +78,7 @@ pub(crate) fn spawn_response<T: 'static>(
     responder: Responder<T>,
     result: impl Future<Output = T> + 'static,
 ) {
-    actix_rt::spawn(async move { responder.respond(result.await) });
+    task::spawn(async move { responder.respond(result.await) });
 }
 
 #[cfg(test)]

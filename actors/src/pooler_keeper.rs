@@ -20,6 +20,8 @@ use pgherd_conditions::member_key::PGBOUNCER_FAILING;
 use pgherd_messages::coordinator::{PoolerProblemsChanged, PoolersPaused};
 use pgherd_messages::pooler_keeper::{FinishPoolers, TendPoolers};
 use pgherd_pgbouncer::{PgbouncerOptions, Watcher, content};
+use pgherd_process::task;
+use pgherd_process::task::spawn_blocking;
 use pgherd_state_file::names;
 use pgherd_types::{
     Error, Instant, PauseId, PauseReport, PauseResponse, PoolerOrder, PoolerTarget, log_warning,
@@ -28,7 +30,6 @@ use std::path::PathBuf;
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 use tokio::sync::{mpsc, watch};
-use tokio::task::spawn_blocking;
 use tokio::time::{sleep, timeout};
 
 const LEADER_FILE_RETRY_INTERVAL: Duration = Duration::from_secs(1);
@@ -249,7 +250,7 @@ impl Work {
                 DeadConnections::new(pooler, &self.program, &self.state_dir),
                 may_be_paused,
             );
-            actix_rt::spawn(task.run());
+            task::spawn(task.run());
         }
         self.in_force = options;
         self.report();

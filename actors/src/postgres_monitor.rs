@@ -11,6 +11,7 @@ use pgherd_postgres::{
 };
 use pgherd_postmaster::Postmaster;
 use pgherd_process::PidFd;
+use pgherd_process::task::spawn_blocking;
 use pgherd_types::{DataDirectory, Error, PostgresState, RunningServer, Server, err};
 use std::sync::Arc;
 use std::time::Duration;
@@ -228,7 +229,7 @@ impl PostgresMonitor {
         };
         self.finding_wal_end = true;
         let (server, control) = (self.observer.server().clone(), control.clone());
-        let work = tokio::task::spawn_blocking(move || find_wal_end(&server, &control));
+        let work = spawn_blocking(move || find_wal_end(&server, &control));
         ctx.spawn(work.into_actor(self).map(|_, monitor, ctx| {
             monitor.finding_wal_end = false;
             monitor.start_observation(ctx);

@@ -22,6 +22,7 @@ use pgherd_postgres::{
     Observer, OperationControl, Postgres, StopPreparation, WatchdogGate, complete_roles,
 };
 use pgherd_postmaster::GuardedUntil;
+use pgherd_process::task;
 use pgherd_types::{Operation, OperationEnd, OperationId, StopMode, UpgradeStep, err};
 use std::sync::Arc;
 use upgrade::UpgradeLinks;
@@ -357,10 +358,10 @@ impl Handler<OperatorCommand> for PostgresOperator {
             OperatorCommand::PrepareStop(responder) => self.prepare_stop(responder, ctx),
             OperatorCommand::RunTask(task, responder) => {
                 let work = perform::run_task(self.server.clone(), self.upgrade.clone(), task);
-                actix_rt::spawn(async move { responder.respond(work.await) });
+                task::spawn(async move { responder.respond(work.await) });
             }
             OperatorCommand::ConnectToUpstream => {
-                actix_rt::spawn(self.server.clone().reconnect());
+                task::spawn(self.server.clone().reconnect());
             }
             OperatorCommand::ReloadConfig => self.request_reload(ctx),
         }

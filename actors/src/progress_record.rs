@@ -3,6 +3,8 @@
 
 use crate::conditions::host::STATE_FILE_UNWRITABLE;
 use pgherd_kernel::{ClusterRole, DcsProgress};
+use pgherd_process::task;
+use pgherd_process::task::spawn_blocking;
 use pgherd_state_file::{StateFile, names};
 use pgherd_types::{SystemId, Timeline};
 use serde_json::Value;
@@ -71,10 +73,10 @@ impl ProgressRecord {
     /// actix system.
     pub fn keep(self, found: Option<DcsProgress>) -> watch::Sender<Option<DcsProgress>> {
         let (sender, mut changes) = watch::channel(found);
-        actix_rt::spawn(async move {
+        task::spawn(async move {
             while changes.changed().await.is_ok() {
                 let (record, progress) = (self.clone(), changes.borrow_and_update().clone());
-                let written = tokio::task::spawn_blocking(move || record.write(progress)).await;
+                let written = spawn_blocking(move || record.write(progress)).await;
                 let Ok(Err(cause)) = written else {
                     STATE_FILE_UNWRITABLE.clear_for("DCS progress");
                     continue;

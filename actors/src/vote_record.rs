@@ -4,6 +4,8 @@
 
 use crate::conditions::host::STATE_FILE_UNWRITABLE;
 use pgherd_kernel::RecordedVote;
+use pgherd_process::task;
+use pgherd_process::task::spawn_blocking;
 use pgherd_state_file::{StateFile, names};
 
 use std::fs;
@@ -11,7 +13,6 @@ use std::io::{ErrorKind, Result};
 use std::path::Path;
 use std::time::Duration;
 use tokio::sync::watch;
-use tokio::task::spawn_blocking;
 
 const RECORD_RETRY_INTERVAL: Duration = Duration::from_secs(1);
 
@@ -72,7 +73,7 @@ impl VoteKeeper {
     pub fn start(record: VoteRecord, found: RecordedVote) -> Self {
         let (wanted, changes) = watch::channel(found.clone());
         let (written, on_disk) = watch::channel(found);
-        actix_rt::spawn(keep(record, changes, written));
+        task::spawn(keep(record, changes, written));
         Self { wanted, on_disk }
     }
 

@@ -6,6 +6,7 @@ use super::{Access, Now, STATUS_POLL_INTERVAL};
 use pgherd_dynamic_config::{DynamicConfig, new_errors, null_slot_warnings, read};
 use pgherd_messages::cluster_requests::{Reply, RequestConfig};
 use pgherd_postgres::{PostgresOptions, validate_changed_parameters};
+use pgherd_process::task::spawn_blocking;
 use pgherd_types::{Cluster, ConfigKey, DcsError, DcsWrite, Error, Revision, err};
 use serde_json::{Map, Value};
 use std::sync::Arc;
@@ -142,7 +143,7 @@ async fn reject_invalid_parameters(
     let before = key.map_or("{}", |key| &key.text).to_owned();
     let after = text.to_owned();
     let validate = move || validate_changed_parameters(binaries.as_deref(), &before, &after);
-    let report = tokio::task::spawn_blocking(validate)
+    let report = spawn_blocking(validate)
         .await
         .map_err(|e| Reply::new(503, format!("could not validate the parameters: {e}")))?;
     reject(&report.errors)?;

@@ -7,13 +7,13 @@ use pgherd_kernel::{Node, Observation};
 use pgherd_messages::coordinator::{FailsafeResponse, RequestFailsafe, RequestNodeOperation};
 use pgherd_messages::dcs_watcher::{DcsCommand, FreshCluster};
 use pgherd_messages::postgres_operator::{OperatorCommand, PrepareRestart};
+use pgherd_process::task::spawn_blocking;
 use pgherd_types::{NodeRequest, NodeRequestResult, PostgresState, RequestId, err};
 use std::collections::BTreeMap;
 use std::future::{Future, ready};
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 use tokio::sync::oneshot;
-use tokio::task::spawn_blocking;
 
 /// Time allowed for a restart beyond the kernel's own timeout. The response then reports that
 /// PostgreSQL is still starting.

@@ -7,6 +7,7 @@ use crate::conditions::dcs::LEASE_RENEWAL_FAILING;
 use pgherd_clock::left_until;
 use pgherd_dcs::Dcs;
 use pgherd_messages::dcs_watcher::{Renewed, TookOver};
+use pgherd_process::task;
 use pgherd_types::{
     Cluster, DcsError, DcsWrite, Instant, LeaseGrant, LeaseId, MemberName, RevisionGuard,
     StatusKey, SyncWrite, TakeOver, err,
@@ -288,7 +289,7 @@ impl LeaseManager {
     /// Revokes a lease without keys, in the background.
     fn end(&self, lease: LeaseId) {
         let dcs = self.dcs.clone();
-        actix_rt::spawn(async move {
+        task::spawn(async move {
             dcs.revoke(lease, pgherd_clock::boottime() + REVOKE_TIMEOUT)
                 .await
         });

@@ -15,6 +15,7 @@ use pgherd_dcs::codec::Complaint;
 use pgherd_dcs::{Dcs, Reading};
 use pgherd_messages::coordinator::{ClusterObserved, DcsLost};
 use pgherd_messages::dcs_watcher::ChangeTimes;
+use pgherd_process::task;
 use pgherd_types::{ChangeIndex, Cluster, DcsError, Error, Instant, Revision, err};
 use std::cell::{Cell, RefCell};
 use std::collections::BTreeMap;
@@ -150,7 +151,7 @@ impl Reader {
             return;
         }
         let reader = self.clone();
-        actix_rt::spawn(async move {
+        task::spawn(async move {
             pgherd_clock::sleep_until(boottime() + WATCH_NOTIFICATION_TIMEOUT).await;
             reader.overdue_check.set(false);
             if !reader.knows_of(index) {

@@ -2,6 +2,7 @@
 //! events are sent twice or skipped. That is acceptable, so it is not fsynced.
 
 use pgherd_log_once::LogOnce;
+use pgherd_process::task::spawn_blocking;
 use pgherd_state_file::{StateFile, names};
 use pgherd_types::log_warning;
 use sha2::{Digest, Sha256};
@@ -24,7 +25,7 @@ impl Position {
         let path = directory.join(names::WEBHOOK_POSITION.with(hash));
         let file = path.clone();
         let read = move || std::fs::read_to_string(file).ok()?.trim().parse().ok();
-        let known = tokio::task::spawn_blocking(read).await.ok().flatten();
+        let known = spawn_blocking(read).await.ok().flatten();
         Self {
             path,
             known,
@@ -50,7 +51,7 @@ impl Position {
         self.known = Some(seen);
         let file = StateFile::unsynced(&self.path);
         let write = move || file.write(format!("{seen}\n"));
-        let written = tokio::task::spawn_blocking(write).await;
+        let written = spawn_blocking(write).await;
         if let Ok(Err(e)) = written
             && self.write_failure.is_first()
         {

@@ -7,6 +7,7 @@
 
 use pgherd_clock::boottime;
 use pgherd_pgbouncer::{Console, NAME_BYTES_MAX, Pooler, Server, Watcher};
+use pgherd_process::task::spawn_blocking;
 use pgherd_sql_client::error::SqlError;
 use pgherd_state_file::{StateFile, names};
 use pgherd_types::{PoolerTarget, err};
@@ -16,7 +17,6 @@ use std::net::IpAddr;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 use tokio::net::lookup_host;
-use tokio::task::spawn_blocking;
 use tokio::time::timeout;
 
 const RESOLVE_TIMEOUT: Duration = Duration::from_millis(500);
@@ -114,7 +114,8 @@ impl DeadConnections {
                 boottime() + RESUME_DEADLINE,
             )
         };
-        self.watcher = Some(timeout(GUARD_TIMEOUT, spawn_blocking(start)).await???);
+        let started = timeout(GUARD_TIMEOUT, spawn_blocking(start)).await?;
+        self.watcher = Some(started.map_err(std::io::Error::other)??);
         Ok(())
     }
 }

@@ -2,11 +2,11 @@
 //! succeeds, PgBouncer points at the previous leader.
 
 use pgherd_pgbouncer::write;
+use pgherd_process::task::spawn_blocking;
 use pgherd_types::{Error, err};
 use std::path::Path;
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
-use tokio::task::spawn_blocking;
 use tokio::time::timeout;
 
 /// Limits how long a hung disk can delay the poolers.

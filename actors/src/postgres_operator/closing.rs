@@ -6,10 +6,10 @@ use crate::mailbox::spawn_response;
 use actix::prelude::*;
 use pgherd_messages::responder::Responder;
 use pgherd_postgres::{Postgres, close_directory, hold_back_successor, open_directory};
+use pgherd_process::task::spawn_blocking;
 use pgherd_types::{Result, err};
 use std::sync::Arc;
 use std::time::Duration;
-use tokio::task::spawn_blocking;
 
 /// Afterwards, regular observations detect a server started by another process. The block must not
 /// last longer, because tools such as pg_rewind need PostgreSQL's lock.

@@ -11,10 +11,10 @@ use pgherd_messages::coordinator::PostgresObserved;
 use pgherd_messages::postgres_operator::PrepareRestart;
 use pgherd_messages::responder::Responder;
 use pgherd_postgres::{Postgres, announce_adoption, apply_dynamic, complete_roles, reload_config};
+use pgherd_process::task::spawn_blocking;
 use pgherd_types::{PostgresState, err};
 use std::sync::Arc;
 use std::time::Duration;
-use tokio::task::spawn_blocking;
 
 /// Interval between checks whether a failed trial start is due for a retry.
 const TRIAL_CHECK_INTERVAL: Duration = Duration::from_secs(5);

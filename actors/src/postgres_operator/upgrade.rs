@@ -10,6 +10,7 @@ use futures_util::StreamExt;
 use pgherd_messages::cluster_requests::BUNDLE_PROOF_HEADER;
 use pgherd_messages::coordinator::UpgradeRecorded;
 use pgherd_postgres::{OperationControl, Postgres};
+use pgherd_process::task::spawn_blocking;
 use pgherd_types::{Converted, Error, MemberName, OperationEnd, Result, UpgradeTask, bail};
 use pgherd_upgrade::{TEST_BUNDLE, bundle_proof, create_bundle, run_upgrade_task, upgrade_record};
 use std::io::Write;
@@ -131,7 +132,5 @@ impl UpgradeLinks {
 async fn blocking<T: Send + 'static>(
     work: impl FnOnce() -> Result<T> + Send + 'static,
 ) -> Result<T> {
-    tokio::task::spawn_blocking(work)
-        .await
-        .map_err(Error::new)?
+    spawn_blocking(work).await?
 }

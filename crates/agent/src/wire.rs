@@ -44,6 +44,7 @@ use pgherd_messages::store_manager::ManagedStore;
 use pgherd_node_config::{NodeSettings, Source, WitnessSettings};
 use pgherd_postgres::{Postgres, PostgresOptions, cached_dynamic, open_directory_at_exit};
 use pgherd_postmaster::find_postmaster;
+use pgherd_process::task;
 use pgherd_types::{NodeStatus, Result, ResultExt, StoreDescription};
 use pgherd_watchdog::Watchdog;
 use pgherd_web::{ApiServer, Requests, SharedRequests, StopServing};
@@ -241,7 +242,7 @@ async fn serve(
     );
     let state_dir = parts.postgres.state_dir().path().to_owned();
     for (webhook, tls) in webhooks {
-        actix_rt::spawn(run_webhook(webhook, tls, feed.clone(), state_dir.clone()));
+        task::spawn(run_webhook(webhook, tls, feed.clone(), state_dir.clone()));
     }
     let api = options::api(&settings.restapi, certificates.listener());
     let bind = || ApiServer::bind(&api, status.clone(), feed.clone(), shared_requests.clone());
@@ -249,7 +250,7 @@ async fn serve(
     let stand_in = StandInSettings::new(parts.inherited.fence.clone(), &settings, &certificates);
     let adopts_primary = parts.inherited.fence.is_armed() && dcs_responds;
     if reaper::is_needed() {
-        actix_rt::spawn(reaper::run());
+        task::spawn(reaper::run());
     }
     let postgres = parts.postgres.clone();
     let addresses = parts.inherited.addresses.clone();
@@ -261,7 +262,7 @@ async fn serve(
     let api = api.start();
     binaries::watch(postgres.options().data_dir.clone());
     file_checks::watch(&postgres);
-    actix_rt::spawn(peer_access::watch(peers.clone(), status.clone()));
+    task::spawn(peer_access::watch(peers.clone(), status.clone()));
     let published_certificates = PublishedCertificates {
         recipient: node.certificates,
         status: published_status.clone(),
@@ -300,8 +301,7 @@ async fn serve(
         .start();
     let reload = owner.clone().recipient();
     let _ = shared_requests.set(api_requests(requests, reload, events, managed_store));
-    let systemd_notifier =
-        actix_rt::spawn(service_manager::notify_systemd(published_status.clone()));
+    let systemd_notifier = task::spawn(service_manager::notify_systemd(published_status.clone()));
     let reload_on_hangup = async {
         while hangup.recv().await.is_some() {
             let _ = owner.send(ReloadRequested).await;

@@ -40,7 +40,7 @@ pub use supervisor::Supervisor;
 
 /// Runs file I/O on another thread, so that a hung disk does not block responses to other agents.
 async fn blocking<T: Send + 'static>(work: impl FnOnce() -> T + Send + 'static) -> T {
-    match tokio::task::spawn_blocking(work).await {
+    match pgherd_process::task::spawn_blocking(work).await {
         Ok(result) => result,
         // The runtime is shutting down. A panic terminates the process before this point.
         Err(_) => std::future::pending().await,

@@ -55,15 +55,15 @@ use parking_lot::Mutex;
 use pgherd_clock::boottime;
 use pgherd_log_once::{Change, LogOnce};
 use pgherd_postmaster::{Alive, PidFileStatus, Postmaster, alive};
+use pgherd_process::task::spawn_blocking;
 use pgherd_sql_client::error::SqlError;
 use pgherd_types::{
-    ControlData, DataDirectory, Error, PostgresState, ResultExt, RunningServer, Server, Timeline,
-    err,
+    ControlData, DataDirectory, Error, PostgresState, Result, ResultExt, RunningServer, Server,
+    Timeline, err,
 };
 use serde_json::Value;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
-use tokio::task::{JoinError, spawn_blocking};
 use tokio_postgres::SimpleQueryRow;
 use tokio_postgres::error::SqlState;
 
@@ -548,7 +548,7 @@ fn read_data_directory(server: &Postgres) -> DataDirectory {
     })
 }
 
-fn or_unusable(observed: Result<DataDirectory, JoinError>) -> DataDirectory {
+fn or_unusable(observed: Result<DataDirectory>) -> DataDirectory {
     observed
         .unwrap_or_else(|e| DataDirectory::Unusable(err!("could not read the data directory: {e}")))
 }

@@ -53,6 +53,7 @@ use pgherd_conditions::FindingSet;
 use pgherd_dynamic_config::DynamicConfig;
 use pgherd_postmaster::{Alive, Killer, alive, find_postmaster, startup_process};
 use pgherd_process::PidFd;
+use pgherd_process::task::spawn_blocking;
 use pgherd_types::{bail, log_error, log_warning};
 use rustix::process::Signal;
 use std::sync::Arc;
@@ -180,7 +181,7 @@ impl Postgres {
         for delay in RECONNECT_DELAYS_MS {
             tokio::time::sleep(Duration::from_millis(delay)).await;
             let server = Arc::clone(&self);
-            let _ = tokio::task::spawn_blocking(move || server.wake_startup_process()).await;
+            let _ = spawn_blocking(move || server.wake_startup_process()).await;
         }
     }
 

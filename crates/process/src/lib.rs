@@ -5,6 +5,7 @@ mod pid_fd;
 pub mod proc_files;
 mod sockets;
 mod status;
+pub mod task;
 
 pub use mappings::runs_replaced_binary;
 pub use pid_fd::{PidFd, unwatchable_reason};

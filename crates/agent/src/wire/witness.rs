@@ -10,6 +10,7 @@ use pgherd_dcs::etcd::EtcdServer;
 use pgherd_managed_store::{Link, Supervisor};
 use pgherd_messages::store_manager::Role;
 use pgherd_node_config::{Source, WitnessSettings};
+use pgherd_process::task;
 use pgherd_tls::Issuer;
 use pgherd_types::{Result, ResultExt};
 use pgherd_web::{ApiServer, ChangeHeaders, ChangeTls, StopServing};
@@ -30,7 +31,7 @@ pub fn run(source: &Source, settings: WitnessSettings) -> Result<()> {
         let api = ApiServer::bind_witness(&options, (&member.scope, &member.name), store);
         let api = api?.start();
         if reaper::is_needed() {
-            actix_rt::spawn(reaper::run());
+            task::spawn(reaper::run());
         }
         service_manager::ready();
         let mut witness = Witness {

@@ -60,7 +60,7 @@ impl<S: KeyStore> Writer<'_, S> {
             }
         };
         let first = self.txn_from_cache(&sync, sync_revision, take);
-        self.settle_revision(&sync, first, next_step, deadline)
+        self.settle_revision(&sync, first, &next_step, deadline)
             .await
     }
 
@@ -82,6 +82,6 @@ impl<S: KeyStore> Writer<'_, S> {
             _ => Fail(DcsError::Conflict),
         };
         let first = self.txn_from_cache(&key, expected, put);
-        self.settle(&key, first, next_step, deadline).await
+        self.settle(&key, first, &next_step, deadline).await
     }
 }

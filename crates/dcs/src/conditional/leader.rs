@@ -46,7 +46,7 @@ impl<S: KeyStore> Writer<'_, S> {
             }
             Some(_) => Fail(DcsError::Conflict),
         };
-        self.settle(&sync_key, Some(create.clone()), next_step, deadline)
+        self.settle(&sync_key, Some(create.clone()), &next_step, deadline)
             .await
     }
 
@@ -88,7 +88,7 @@ impl<S: KeyStore> Writer<'_, S> {
                 _ => Fail(DcsError::Conflict),
             }
         };
-        self.settle(&status_key, None, next_step, deadline).await
+        self.settle(&status_key, None, &next_step, deadline).await
     }
 
     /// Moves both keys in one transaction. The condition includes their revisions, because a
@@ -125,7 +125,7 @@ impl<S: KeyStore> Writer<'_, S> {
             }
             Try(txn)
         };
-        self.settle(&member_key, None, next_step, deadline).await
+        self.settle(&member_key, None, &next_step, deadline).await
     }
 
     /// Why the leader key does not prove that this member holds the leader lock. `None` if it does.

@@ -66,7 +66,7 @@ impl<S: KeyStore> Writer<'_, S> {
         &self,
         key: &str,
         first: Option<Txn>,
-        next_step: impl Fn(&CurrentKeys) -> NextStep,
+        next_step: &dyn Fn(&CurrentKeys) -> NextStep,
         deadline: Instant,
     ) -> Result<(), DcsError> {
         let settled = self.settle_revision(key, first, next_step, deadline).await;
@@ -78,7 +78,7 @@ impl<S: KeyStore> Writer<'_, S> {
         &self,
         key: &str,
         mut first: Option<Txn>,
-        next_step: impl Fn(&CurrentKeys) -> NextStep,
+        next_step: &dyn Fn(&CurrentKeys) -> NextStep,
         deadline: Instant,
     ) -> Result<i64, DcsError> {
         let (mut maybe_written, mut backoff, mut rounds) = (false, Backoff::default(), 0);
@@ -107,7 +107,7 @@ impl<S: KeyStore> Writer<'_, S> {
                     continue;
                 }
                 Err(Failure::Refused(e)) if e.maybe_applied => {
-                    return self.check_refused_write(e, key, &next_step, deadline).await;
+                    return self.check_refused_write(e, key, next_step, deadline).await;
                 }
                 Err(refused) => return Err(refused.into()),
             }
@@ -123,7 +123,7 @@ impl<S: KeyStore> Writer<'_, S> {
         &self,
         refusal: Rejection,
         key: &str,
-        next_step: &impl Fn(&CurrentKeys) -> NextStep,
+        next_step: &dyn Fn(&CurrentKeys) -> NextStep,
         deadline: Instant,
     ) -> Result<i64, DcsError> {
         match self.read_current(key, true, deadline).await {

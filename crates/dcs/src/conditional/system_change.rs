@@ -46,7 +46,7 @@ impl<S: KeyStore> Writer<'_, S> {
                 NextStep::Fail(DcsError::Conflict)
             }
         };
-        self.settle(&key("operation"), Some(txn.clone()), next_step, deadline)
+        self.settle(&key("operation"), Some(txn.clone()), &next_step, deadline)
             .await
     }
 }

@@ -40,7 +40,7 @@ impl<S: KeyStore> Writer<'_, S> {
             _ => Fail(DcsError::Conflict),
         };
         let first = self.txn_from_cache(&key, expected, put);
-        self.settle(&key, first, next_step, deadline).await
+        self.settle(&key, first, &next_step, deadline).await
     }
 
     /// Builds a transaction from the value that the key had at this revision, which saves a read
@@ -75,7 +75,7 @@ impl<S: KeyStore> Writer<'_, S> {
             revision if revision == expected => Try(delete.clone()),
             _ => Fail(DcsError::Conflict),
         };
-        self.settle(&key, Some(delete.clone()), next_step, deadline)
+        self.settle(&key, Some(delete.clone()), &next_step, deadline)
             .await
     }
 
@@ -154,7 +154,7 @@ impl<S: KeyStore> Writer<'_, S> {
                 .if_modified(&key, current.mod_revision())
                 .put(&key, &value, None)),
         };
-        self.settle(&key, None, next_step, deadline).await
+        self.settle(&key, None, &next_step, deadline).await
     }
 
     async fn claim_initialize(&self, lease: LeaseId, deadline: Instant) -> Result<(), DcsError> {
@@ -165,7 +165,7 @@ impl<S: KeyStore> Writer<'_, S> {
             Some(b"") if current.key_has_lease(lease) => Done,
             Some(_) => Fail(DcsError::Conflict),
         };
-        self.settle(&key, Some(claim.clone()), next_step, deadline)
+        self.settle(&key, Some(claim.clone()), &next_step, deadline)
             .await
     }
 
@@ -185,7 +185,7 @@ impl<S: KeyStore> Writer<'_, S> {
             Some(value) if current.maybe_written && value == id => Done,
             _ => Fail(DcsError::Conflict),
         };
-        self.settle(&key, Some(finish.clone()), next_step, deadline)
+        self.settle(&key, Some(finish.clone()), &next_step, deadline)
             .await
     }
 
@@ -201,7 +201,7 @@ impl<S: KeyStore> Writer<'_, S> {
             None if current.maybe_written => Done,
             _ => Fail(DcsError::Conflict),
         };
-        self.settle(&key, None, next_step, deadline).await
+        self.settle(&key, None, &next_step, deadline).await
     }
 
     async fn adopt_initialize(&self, id: &[u8], deadline: Instant) -> Result<(), DcsError> {
@@ -212,7 +212,7 @@ impl<S: KeyStore> Writer<'_, S> {
             Some(value) if current.maybe_written && value == id => Done,
             Some(_) => Fail(DcsError::Conflict),
         };
-        self.settle(&key, Some(create.clone()), next_step, deadline)
+        self.settle(&key, Some(create.clone()), &next_step, deadline)
             .await
     }
 
@@ -229,7 +229,7 @@ impl<S: KeyStore> Writer<'_, S> {
             Some(present) if present == value && current.key_has_lease(lease) => Done,
             _ => Try(put.clone()),
         };
-        self.settle(&key, Some(put.clone()), next_step, deadline)
+        self.settle(&key, Some(put.clone()), &next_step, deadline)
             .await
     }
 
@@ -256,7 +256,7 @@ impl<S: KeyStore> Writer<'_, S> {
         };
         // Only the leader writes these keys, so the last read is usually current.
         let first = put(self.store.cached(&key).as_ref());
-        self.settle(&key, Some(first), next_step, deadline).await
+        self.settle(&key, Some(first), &next_step, deadline).await
     }
 
     /// A timeline must never be reserved twice. If the response was lost and the key has the
@@ -295,7 +295,7 @@ impl<S: KeyStore> Writer<'_, S> {
                 Try(guarded.put(&key, timeline.to_string().as_bytes(), None))
             }
         };
-        self.settle(&key, None, next_step, deadline).await
+        self.settle(&key, None, &next_step, deadline).await
     }
 
     async fn put_missing_config(
@@ -321,6 +321,6 @@ impl<S: KeyStore> Writer<'_, S> {
                 Try(guarded.put(&key, value, None))
             }
         };
-        self.settle(&key, None, next_step, deadline).await
+        self.settle(&key, None, &next_step, deadline).await
     }
 }

@@ -112,7 +112,7 @@ impl Etcd2 {
                 _ => Try(Request::put(&key, &value, None, Guard::of(node))),
             }
         };
-        self.settle(None, next_step, deadline).await.map(drop)
+        self.settle(None, &next_step, deadline).await.map(drop)
     }
 
     /// All members write the same value. If the response is lost, the owner of the claim cannot be
@@ -134,7 +134,7 @@ impl Etcd2 {
             Some(_) => Fail(DcsError::Conflict),
         };
         let settled = self
-            .settle(Some(claim.clone()), next_step, deadline)
+            .settle(Some(claim.clone()), &next_step, deadline)
             .await?;
         if let Some(node) = settled.node {
             self.leases
@@ -163,7 +163,7 @@ impl Etcd2 {
             Some(node) if current.maybe_written && node.value == id => Done,
             _ => Fail(DcsError::Conflict),
         };
-        self.settle(None, next_step, deadline).await?;
+        self.settle(None, &next_step, deadline).await?;
         self.leases.with(lease, |state| state.claim = None);
         Ok(())
     }
@@ -177,7 +177,7 @@ impl Etcd2 {
             None if current.maybe_written => Done,
             _ => Fail(DcsError::Conflict),
         };
-        self.settle(None, next_step, deadline).await?;
+        self.settle(None, &next_step, deadline).await?;
         self.leases.with(lease, |state| state.claim = None);
         Ok(())
     }
@@ -190,7 +190,7 @@ impl Etcd2 {
             Some(node) if current.maybe_written && node.value == id => Done,
             Some(_) => Fail(DcsError::Conflict),
         };
-        self.settle(Some(create.clone()), next_step, deadline)
+        self.settle(Some(create.clone()), &next_step, deadline)
             .await
             .map(drop)
     }
@@ -215,7 +215,7 @@ impl Etcd2 {
                 _ => Fail(DcsError::Conflict),
             }
         };
-        self.settle(None, next_step, deadline).await.map(drop)
+        self.settle(None, &next_step, deadline).await.map(drop)
     }
 
     /// A timeline must never be reserved twice. If the response is lost, the number in the key may
@@ -242,7 +242,7 @@ impl Etcd2 {
                 _ => Fail(DcsError::Conflict),
             }
         };
-        self.settle(None, next_step, deadline).await.map(drop)
+        self.settle(None, &next_step, deadline).await.map(drop)
     }
 
     async fn put_missing_config(
@@ -265,7 +265,7 @@ impl Etcd2 {
             _ if current.leader_key_of(lease).is_none() => Fail(DcsError::Conflict),
             node => Try(Request::put(&key, value, None, Guard::of(node))),
         };
-        self.settle(None, next_step, deadline).await.map(drop)
+        self.settle(None, &next_step, deadline).await.map(drop)
     }
 
     /// If the response is lost and the key has the new value, this member wrote it. The value
@@ -294,7 +294,7 @@ impl Etcd2 {
                 _ => Fail(DcsError::Conflict),
             }
         };
-        self.settle(None, next_step, deadline).await.map(drop)
+        self.settle(None, &next_step, deadline).await.map(drop)
     }
 
     async fn drop_sync(
@@ -310,6 +310,6 @@ impl Etcd2 {
             Some(node) if node.modified == expected => Try(Request::delete(&key, expected)),
             _ => Fail(DcsError::Conflict),
         };
-        self.settle(None, next_step, deadline).await.map(drop)
+        self.settle(None, &next_step, deadline).await.map(drop)
     }
 }

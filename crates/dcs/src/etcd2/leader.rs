@@ -82,7 +82,7 @@ impl DcsWrites for Etcd2 {
             None if current.maybe_written => NextStep::Done,
             None => NextStep::Fail(DcsError::Conflict),
         };
-        self.settle(None, next_step, deadline).await?;
+        self.settle(None, &next_step, deadline).await?;
         self.leases.with(lease, |state| state.leader = None);
         Ok(())
     }
@@ -142,7 +142,7 @@ impl Etcd2 {
             Some(_) => NextStep::Fail(DcsError::Conflict),
         };
         let settled = self
-            .settle(Some(create.clone()), next_step, deadline)
+            .settle(Some(create.clone()), &next_step, deadline)
             .await?;
         let Some(node) = settled.node else {
             return Err(DcsError::Conflict);
@@ -174,7 +174,7 @@ impl Etcd2 {
             Some(node) => NextStep::Try(Request::delete(&key, node.modified)),
             None => NextStep::Fail(DcsError::Conflict),
         };
-        match self.settle(None, next_step, deadline).await {
+        match self.settle(None, &next_step, deadline).await {
             Ok(_) => Ok(true),
             Err(DcsError::Conflict) => Ok(false),
             Err(cause) => Err(cause),
@@ -204,7 +204,7 @@ impl Etcd2 {
                 NextStep::Fail(DcsError::Conflict)
             }
         };
-        self.settle(None, next_step, deadline).await.map(drop)
+        self.settle(None, &next_step, deadline).await.map(drop)
     }
 
     /// Removes a leader key that this member created but could not confirm.
@@ -216,7 +216,7 @@ impl Etcd2 {
             }
             _ => NextStep::Done,
         };
-        self.settle(None, next_step, deadline).await.map(drop)
+        self.settle(None, &next_step, deadline).await.map(drop)
     }
 
     /// Removes an unused leader key with this member's name, which a delayed duplicate request may

@@ -25,7 +25,7 @@ impl DcsLeases for Etcd2 {
     /// The lease is granted only after a quorum read has shown that etcd is available.
     async fn grant(&self, ttl: Duration, deadline: Instant) -> Result<LeaseGrant, DcsError> {
         let ttl_s = u64::try_from(ttl.as_millis().div_ceil(1000).max(1)).unwrap_or(u64::MAX / 2000);
-        let read = self.settle(None, |_| NextStep::Done, deadline).await?;
+        let read = self.settle(None, &|_| NextStep::Done, deadline).await?;
         let lease = self.leases.grant(ttl_s);
         let requested_ttl_ms = u64::try_from(ttl.as_millis()).ok();
         Ok(LeaseGrant {
@@ -160,7 +160,7 @@ impl Etcd2 {
             }
             _ => NextStep::Fail(DcsError::Conflict),
         };
-        let response = self.settle(first, next_step, deadline).await;
+        let response = self.settle(first, &next_step, deadline).await;
         match response {
             Ok(Settled {
                 node: Some(node),
@@ -226,7 +226,7 @@ impl Etcd2 {
             None => return Err(DcsError::LeaseExpired),
             Some((_, None)) => {
                 return Ok(self
-                    .settle(None, |_| NextStep::Done, deadline)
+                    .settle(None, &|_| NextStep::Done, deadline)
                     .await?
                     .sent_at);
             }
@@ -252,7 +252,7 @@ impl Etcd2 {
             _ => NextStep::Fail(DcsError::LeaseExpired),
         };
         let first = renewal(&state.document, last_write.modified);
-        let settled = self.settle(Some(first), next_step, deadline).await?;
+        let settled = self.settle(Some(first), &next_step, deadline).await?;
         self.leases.with(lease, |state| match &settled.node {
             Some(node) => {
                 state.member = Some(latest(state.member, LastWrite::of(node, settled.sent_at)));
@@ -292,7 +292,7 @@ impl Etcd2 {
             // the name.
             Some(_) => NextStep::Try(Request::set(&key, &value, ttl_s)),
         };
-        let settled = self.settle(first, next_step, deadline).await?;
+        let settled = self.settle(first, &next_step, deadline).await?;
         self.leases.with(lease, |state| {
             state.member = settled
                 .node
@@ -328,7 +328,7 @@ impl Etcd2 {
             None if current.leader_is_free() => NextStep::Fail(DcsError::KeyMissing),
             None => NextStep::Fail(DcsError::Conflict),
         };
-        let leader = self.settle(None, next_step, deadline).await?;
+        let leader = self.settle(None, &next_step, deadline).await?;
         let leader = leader.node.map(|node| LastWrite::of(&node, leader.sent_at));
         let document_of = |lease| self.leases.with(lease, |state| state.document.clone());
         let document = document_of(from)
@@ -356,7 +356,7 @@ impl Etcd2 {
             }
             _ => NextStep::Done,
         };
-        let member = self.settle(None, next_step, deadline).await?;
+        let member = self.settle(None, &next_step, deadline).await?;
         let claim = self.leases.with(from, |state| {
             state.leader = None;
             state.member = None;
@@ -390,7 +390,12 @@ impl Etcd2 {
             }
             _ => NextStep::Done,
         };
-        if self.settle(None, next_step, deadline).await?.node.is_none() {
+        if self
+            .settle(None, &next_step, deadline)
+            .await?
+            .node
+            .is_none()
+        {
             self.leases.with(lease, |state| {
                 state.claim = state.claim.filter(|now| *now != created)
             });

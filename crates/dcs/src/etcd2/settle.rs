@@ -80,7 +80,7 @@ impl Etcd2 {
     pub(super) async fn settle(
         &self,
         mut first: Option<Request>,
-        next_step: impl Fn(&CurrentKeys<'_>) -> NextStep,
+        next_step: &dyn Fn(&CurrentKeys<'_>) -> NextStep,
         deadline: Instant,
     ) -> Result<Settled, DcsError> {
         let (mut maybe_written, mut backoff, mut rounds, mut last_error) =

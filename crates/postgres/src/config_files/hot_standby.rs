@@ -4,11 +4,11 @@
 use crate::process::error::Outcome;
 use crate::server::Postgres;
 use pgherd_dynamic_config::RoleClass;
+use pgherd_process::task::spawn_blocking;
 use pgherd_types::{Error, RunningServer, err};
 use serde_json::Value;
 use std::collections::BTreeMap;
 use std::sync::Arc;
-use tokio::task::spawn_blocking;
 
 /// The five parameters with their labels in the output of `pg_controldata`.
 const AT_LEAST_AS_PRIMARY: [(&str, &str); 5] = [

@@ -10,7 +10,8 @@ use crate::server::session::Session;
 use crate::sql::queries;
 use pgherd_dynamic_config::DynamicConfig;
 use pgherd_postmaster::find_postmaster;
-use pgherd_types::{Error, log_error, log_warning};
+use pgherd_process::task::spawn_blocking;
+use pgherd_types::{log_error, log_warning};
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 use tokio::runtime::Handle;
@@ -57,9 +58,8 @@ async fn reload_and_reconnect(server: &Arc<Postgres>, when: Reload) -> Outcome<b
 pub async fn rewrite_in_background(server: &Arc<Postgres>, when: Reload) -> Outcome<bool> {
     let (server, runtime) = (server.clone(), Handle::current());
     let work = move || runtime.block_on(rewrite(&server, Recovery::Keep, when));
-    tokio::task::spawn_blocking(work)
+    spawn_blocking(work)
         .await
-        .map_err(Error::new)
         .tried(|| "write the configuration".to_owned())?
 }
 

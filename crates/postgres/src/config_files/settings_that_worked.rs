@@ -11,13 +11,13 @@ use crate::server::session::Session;
 use crate::settings::server_config::is_recovery_parameter;
 use crate::sql::queries;
 use parking_lot::Mutex;
+use pgherd_process::task::spawn_blocking;
 use pgherd_state_file::names;
 use pgherd_types::{Error, Result, ResultExt, log_error};
 use std::collections::BTreeMap;
 use std::fs;
 use std::path::PathBuf;
 use std::sync::Arc;
-use tokio::task::spawn_blocking;
 
 type Settings = BTreeMap<String, String>;
 

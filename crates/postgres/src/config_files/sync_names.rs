@@ -18,11 +18,11 @@ use crate::server::control_data::has_signal_file;
 use crate::server::session::Session;
 use crate::sql::queries;
 use pgherd_process::sleep_number;
+use pgherd_process::task::spawn_blocking;
 use pgherd_types::{Error, Result, ResultExt, StandbyNames, SyncApply, bail, err};
 use std::path::Path;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
-use tokio::task::spawn_blocking;
 use tokio::time::sleep;
 
 /// A change that has not taken effect within this time fails and is retried later.

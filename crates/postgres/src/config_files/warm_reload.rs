@@ -10,10 +10,10 @@ use crate::server::accept::await_postmaster;
 use crate::server::standby_names::PARAMETER;
 use pgherd_postmaster::{checkpointer, find_postmaster};
 use pgherd_process::sleep_number;
-use pgherd_types::{Error, Result, bail};
+use pgherd_process::task::spawn_blocking;
+use pgherd_types::{Result, bail};
 use std::sync::Arc;
 use std::time::{Duration, Instant};
-use tokio::task::spawn_blocking;
 
 const RELOAD_TIMEOUT: Duration = Duration::from_secs(10);
 /// Shorter than the pauses of a spread restartpoint, which last 100 ms.
@@ -25,9 +25,7 @@ const PAUSES_REQUIRED: u32 = 3;
 /// Returns once the recorded value applies to the first commit after a promotion.
 pub(crate) async fn apply_standby_names(server: &Arc<Postgres>) -> Result<()> {
     let owner = server.clone();
-    spawn_blocking(move || write_and_check(&owner))
-        .await
-        .map_err(Error::new)??;
+    spawn_blocking(move || write_and_check(&owner)).await??;
     server.reload();
     await_postmaster(server).await?;
     await_checkpointer(server).await?;

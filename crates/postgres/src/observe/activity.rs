@@ -5,6 +5,7 @@ use crate::server::Postgres;
 use parking_lot::Mutex;
 use pgherd_clock::boottime;
 use pgherd_postmaster::{Postmaster, checkpointer, startup_process};
+use pgherd_process::task::spawn_blocking;
 use pgherd_process::{Stat, descendants};
 use pgherd_state_file::names;
 use pgherd_types::postgres::ControlState;
@@ -12,7 +13,6 @@ use pgherd_types::{DataDirectory, Instant, Server};
 use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
-use tokio::task::spawn_blocking;
 
 /// An idle process is charged a single clock tick now and then.
 const ACTIVE_TICKS_MIN: u64 = 2;

@@ -4,10 +4,10 @@ use crate::config_files::config_paths::configured_value;
 use crate::server::Postgres;
 use crate::server::session::{STATEMENT_TIMEOUT, Session};
 use parking_lot::{Mutex, MutexGuard};
+use pgherd_process::task::spawn_blocking;
 use pgherd_sql_client::error::SqlError;
 use pgherd_types::{DataDirectory, LocalCommits, Server};
 use std::sync::Arc;
-use tokio::task::spawn_blocking;
 use tokio_postgres::SimpleQueryRow;
 
 /// Both catalogs are shared, so one database shows the settings of all. A default of the agent's

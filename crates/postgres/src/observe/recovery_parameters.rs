@@ -4,9 +4,9 @@ use crate::conditions::RECOVERY_PARAMETERS_NOT_APPLIED;
 use crate::config_files::recovery_drift;
 use crate::server::Postgres;
 use crate::server::known_drift::DriftInputs;
+use pgherd_process::task::spawn_blocking;
 use pgherd_types::RunningServer;
 use std::sync::Arc;
-use tokio::task::spawn_blocking;
 
 /// `in_force` is the column of `sql/recovery_parameters.rs`.
 pub(crate) async fn are_outdated(

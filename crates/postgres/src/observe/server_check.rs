@@ -22,12 +22,13 @@ use crate::sql::queries;
 use crate::sql::server_facts::{self, ServerFacts};
 use pgherd_conditions::{Finding, Kind};
 use pgherd_dynamic_config::DynamicConfig;
+use pgherd_process::task::spawn_blocking;
 use pgherd_sql_client::error::SqlError;
 use pgherd_types::{PostgresState, RunningServer, Server, err};
 use std::sync::Arc;
 use std::time::Duration;
 use tokio::sync::watch;
-use tokio::task::{JoinHandle, spawn_blocking};
+use tokio::task::JoinHandle;
 use tokio::time::{sleep, timeout};
 
 const CHECK_INTERVAL: Duration = Duration::from_secs(60);

@@ -10,10 +10,10 @@ use crate::data_dir::wal_end;
 use crate::server::Postgres;
 use parking_lot::Mutex;
 use pgherd_postmaster::{Postmaster, startup_process};
+use pgherd_process::task::spawn_blocking;
 use pgherd_types::{Error, Lsn, Timeline, err};
 use std::sync::Arc;
 use std::time::Duration;
-use tokio::task::spawn_blocking;
 
 /// An observation waits this long for the search. If it takes longer, a later observation has the
 /// result.

@@ -11,6 +11,7 @@ use crate::server::control_data::has_signal_file;
 use crate::server::findings::{StreamFailure, StreamFailureState};
 use crate::sql::replication;
 use pgherd_log_once::LogOnce;
+use pgherd_process::task::spawn_blocking;
 use pgherd_sql_client::error::SqlError;
 use pgherd_types::{Error, ResultExt, RunningServer, StartTrouble, err};
 use std::fs::{self, File};
@@ -18,7 +19,6 @@ use std::os::unix::fs::FileExt;
 use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
-use tokio::task::spawn_blocking;
 use tokio_postgres::error::SqlState;
 
 /// A standby does not stream for a moment when its upstream changes or its primary restarts.

@@ -4,11 +4,11 @@ use crate::data_dir::wal_files::WalFiles;
 use crate::data_dir::wal_padding;
 use crate::server::Postgres;
 use parking_lot::Mutex;
+use pgherd_process::task::spawn_blocking;
 use pgherd_types::postgres::ControlState;
 use pgherd_types::{DataDirectory, Lsn, Server, SystemId, Timeline, WalPadding};
 use std::ops::Range;
 use std::sync::Arc;
-use tokio::task::spawn_blocking;
 
 /// The padding before the segment that was read last.
 #[derive(Debug, Default)]

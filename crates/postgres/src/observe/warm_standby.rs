@@ -11,12 +11,12 @@ use crate::observe::without_login;
 use crate::server::Postgres;
 use crate::server::control_data::major_version;
 use pgherd_postmaster::{Postmaster, startup_process, title};
+use pgherd_process::task::spawn_blocking;
 use pgherd_process::{age, descendants, sleep_number, start_ticks};
 use pgherd_types::postgres::ControlState;
 use pgherd_types::{Lsn, RunningServer, SyncReport, Timeline};
 use std::sync::Arc;
 use std::time::Duration;
-use tokio::task::spawn_blocking;
 
 /// An ordinary start may pass through the same state, and usually takes less time.
 const RECOVERY_AGE_MIN: Duration = Duration::from_secs(1);

@@ -20,13 +20,13 @@ use crate::server::Postgres;
 use crate::sql::replication::{self, Identified};
 use pgherd_postmaster::{Postmaster, startup_process, title};
 use pgherd_process::descendants;
+use pgherd_process::task::spawn_blocking;
 use pgherd_types::postgres::ControlState;
 use pgherd_types::{ControlData, DataDirectory, Lsn, RunningServer, Timeline};
 use std::fs;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
-use tokio::task::spawn_blocking;
 
 /// An observation waits this long for the end of WAL. If the search takes longer, a later
 /// observation has the result.

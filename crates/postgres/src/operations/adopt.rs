@@ -8,10 +8,10 @@ use crate::server::session::{STATEMENT_TIMEOUT, literal};
 use crate::sql::pending_restart::shown;
 use crate::sql::queries;
 use pgherd_dynamic_config::DynamicConfig;
+use pgherd_process::task::spawn_blocking;
 use pgherd_types::{Error, log_warning};
 use std::collections::BTreeMap;
 use std::sync::Arc;
-use tokio::task::spawn_blocking;
 use tokio_postgres::SimpleQueryRow;
 
 /// A parameter whose value changes.

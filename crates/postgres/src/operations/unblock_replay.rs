@@ -13,12 +13,12 @@ use crate::settings::options::PostgresOptions;
 use crate::sql::queries;
 use crate::sql::recovery_conflicts::{self, Blocker, Conflict, Resource};
 use pgherd_log_once::LogOnce;
+use pgherd_process::task::spawn_blocking;
 use pgherd_process::{PidFd, sleep_number};
 use pgherd_sql_client::error::SqlError;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
-use tokio::task::spawn_blocking;
 use tokio::time::{sleep, timeout};
 
 const POLL_INTERVAL: Duration = Duration::from_millis(50);

@@ -8,13 +8,13 @@ use crate::server::Postgres;
 use crate::server::session::{STATEMENT_TIMEOUT, Session, own_address};
 use crate::settings::libraries::{INSTALL_HINT, allow_hint};
 use crate::sql::slot_queries;
+use pgherd_process::task::spawn_blocking;
 use pgherd_sql_client::error::SqlError;
 use pgherd_types::{
     Error, Result, SlotChange, SlotFault, SlotReport, SlotTarget, Upstream, bail, err,
 };
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
-use tokio::task::spawn_blocking;
 use tokio_postgres::error::SqlState;
 
 /// Applies the changes. Returns an error if the remaining ones were skipped because the server is
@@ -114,7 +114,7 @@ async fn copies_in_time(
         }
         Ok(in_time.into_iter().map(|copy| copy.name).collect())
     };
-    let examined: Outcome<_> = spawn_blocking(examine).await.map_err(Error::new)?;
+    let examined: Outcome<_> = spawn_blocking(examine).await?;
     examined.map_err(Error::from)
 }
 
