@@ -74,12 +74,7 @@ pub fn configured(session: &Session<'_>, scope: &str) -> Vec<Member> {
 
 /// Looks up another member in the cluster state that the local agent read last.
 async fn known_to(session: &Session<'_>, local: &Member, name: &str) -> Result<Member, Stop> {
-    let request = Request {
-        method: Method::GET,
-        path: "/cluster",
-        body: None,
-        timeout: RESPONSE_TIMEOUT,
-    };
+    let request = Request::new(Method::GET, "/cluster", RESPONSE_TIMEOUT);
     let failure = format!("could not look up the address of {name}");
     let (_, response) = session
         .call_first_available(&[local], &request, &failure)

@@ -53,12 +53,7 @@ pub async fn events(session: &Session<'_>, arguments: &EventsArguments) -> Outco
     let members = diagnosed_members::find(session, &scope, arguments.member.as_ref()).await?;
     let members: Vec<_> = members.iter().collect();
     let path = path(arguments, arguments.since.as_deref());
-    let request = Request {
-        method: Method::GET,
-        path: &path,
-        body: None,
-        timeout: RESPONSE_TIMEOUT,
-    };
+    let request = Request::new(Method::GET, &path, RESPONSE_TIMEOUT);
     let (member, response) = session
         .call_first_available(&members, &request, "could not fetch events from any member")
         .await?;

@@ -63,12 +63,7 @@ pub async fn explain(session: &Session<'_>, arguments: &ExplainArguments) -> Out
     };
     let members = diagnosed_members::find(session, &scope, arguments.member.as_ref()).await?;
     let members: Vec<_> = members.iter().collect();
-    let request = Request {
-        method: Method::GET,
-        path,
-        body: None,
-        timeout: RESPONSE_TIMEOUT,
-    };
+    let request = Request::new(Method::GET, path, RESPONSE_TIMEOUT);
     let (_, response) = session
         .call_first_available(
             &members,

@@ -79,12 +79,7 @@ async fn restarts(
 /// scheduled restart, because the key may be stale.
 pub async fn flush_restart(session: &Session<'_>, member: &Member) -> Outcome {
     let action = format!("flush scheduled restart for member {}", member.name);
-    let request = Request {
-        method: Method::DELETE,
-        path: "/restart",
-        body: None,
-        timeout: RESPONSE_TIMEOUT,
-    };
+    let request = Request::new(Method::DELETE, "/restart", RESPONSE_TIMEOUT);
     match session.rest.call(member, request).await {
         Ok(response) if response.status == 200 => {
             session.console.print(format!("Success: {action}"))?;
@@ -116,12 +111,7 @@ async fn switchover(session: &Session<'_>, scope: &str, cluster: &Cluster) -> Ou
         return Ok(Verdict::Done);
     };
     for member in leader_first(cluster) {
-        let request = Request {
-            method: Method::DELETE,
-            path: "/switchover",
-            body: None,
-            timeout: RESPONSE_TIMEOUT,
-        };
+        let request = Request::new(Method::DELETE, "/switchover", RESPONSE_TIMEOUT);
         match session.rest.call(member, request).await {
             Ok(response) if response.status == 200 => return deleted(session),
             // The switchover was deleted or changed, so other members would respond the same way.

@@ -184,12 +184,7 @@ async fn wait(
 
 /// `None` if the member is unresponsive.
 async fn status(session: &Session<'_>, member: &Member) -> Option<Status> {
-    let request = Request {
-        method: Method::GET,
-        path: "/patroni",
-        body: None,
-        timeout: RESPONSE_TIMEOUT,
-    };
+    let request = Request::new(Method::GET, "/patroni", RESPONSE_TIMEOUT);
     let response = session.rest.call(member, request).await.ok()?;
     serde_json::from_str(&response.body).ok()
 }

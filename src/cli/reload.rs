@@ -49,12 +49,7 @@ async fn reload_member(
     loop_wait_s: u64,
 ) -> Result<Verdict, Stop> {
     let name = &member.name;
-    let request = Request {
-        method: Method::POST,
-        path: "/reload",
-        body: None,
-        timeout: RESPONSE_TIMEOUT,
-    };
+    let request = Request::new(Method::POST, "/reload", RESPONSE_TIMEOUT);
     let response = match session.rest.call(member, request).await {
         Ok(response) => response,
         Err(cause) => {

@@ -121,12 +121,7 @@ impl Command<'_> {
         let Some(kept) = restore.and_then(|it| cluster.members.get(it.kept.as_ref()?)) else {
             return Ok(());
         };
-        let request = Request {
-            method: Method::GET,
-            path: "/restore",
-            body: None,
-            timeout: KEPT_AGENT_TIMEOUT,
-        };
+        let request = Request::new(Method::GET, "/restore", KEPT_AGENT_TIMEOUT);
         match self.session.rest.call_verified(kept, request).await {
             Ok(response) if response.status == 200 => Ok(()),
             _ => Err(err!(

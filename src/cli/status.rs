@@ -169,12 +169,7 @@ async fn first_summary(session: &Session<'_>, members: &[Member]) -> Result<Summ
 }
 
 async fn fetch(session: &Session<'_>, member: &Member) -> Result<Summary> {
-    let request = Request {
-        method: Method::GET,
-        path: "/summary",
-        body: None,
-        timeout: SUMMARY_TIMEOUT,
-    };
+    let request = Request::new(Method::GET, "/summary", SUMMARY_TIMEOUT);
     let response = session.rest.call(member, request).await;
     let response = response.map_err(|error| error.text().to_owned())?;
     let document: Value = serde_json::from_str(&response.body).unwrap_or_default();

@@ -437,12 +437,8 @@ impl Plan<'_> {
     }
 
     async fn events(&self, query: &str) -> Option<EventList> {
-        let request = Request {
-            method: Method::GET,
-            path: &format!("/events?{query}"),
-            body: None,
-            timeout: RESPONSE_TIMEOUT,
-        };
+        let path = format!("/events?{query}");
+        let request = Request::new(Method::GET, &path, RESPONSE_TIMEOUT);
         let leader = self.cluster.leader_member()?;
         let response = self.session.rest.call(leader, request).await.ok()?;
         serde_json::from_str(&response.body).ok()

@@ -43,12 +43,7 @@ pub async fn version(session: &Session<'_>, arguments: &VersionArguments) -> Out
 }
 
 async fn print_member(session: &Session<'_>, member: &Member) -> Result<Verdict, Stop> {
-    let request = Request {
-        method: Method::GET,
-        path: "/patroni",
-        body: None,
-        timeout: RESPONSE_TIMEOUT,
-    };
+    let request = Request::new(Method::GET, "/patroni", RESPONSE_TIMEOUT);
     let response = session.rest.call(member, request).await;
     let document = match &response {
         Ok(response) => {

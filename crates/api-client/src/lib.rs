@@ -88,6 +88,18 @@ pub struct Request<'a> {
     pub timeout: Duration,
 }
 
+impl<'a> Request<'a> {
+    /// A request without a body.
+    pub fn new(method: Method, path: &'a str, timeout: Duration) -> Self {
+        Self {
+            method,
+            path,
+            body: None,
+            timeout,
+        }
+    }
+}
+
 /// The client. It cannot be moved to another thread.
 pub struct Rest {
     http: awc::Client,
