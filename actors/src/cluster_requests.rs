@@ -23,7 +23,7 @@ use pgherd_messages::cluster_requests::{
 use pgherd_messages::dcs_watcher::{DcsCommand, FreshCluster};
 use pgherd_postgres::{Postgres, PostgresOptions};
 use pgherd_process::task::spawn_blocking;
-use pgherd_types::{Cluster, DcsError, DcsWrite, Instant, NodeStatus, Settings, err};
+use pgherd_types::{Cluster, DcsError, DcsResult, DcsWrite, Instant, NodeStatus, Settings, err};
 use pgherd_upgrade::open_bundle;
 use std::future::Future;
 use std::rc::Rc;
@@ -214,7 +214,7 @@ impl Access {
         })
     }
 
-    async fn write(&self, write: DcsWrite) -> Result<(), DcsError> {
+    async fn write(&self, write: DcsWrite) -> DcsResult<()> {
         let unreachable = |cause: &str| DcsError::OutcomeUnknown(cause.into());
         let dcs = self
             .dcs

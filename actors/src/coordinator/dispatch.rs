@@ -19,7 +19,8 @@ use pgherd_messages::responder::Responder;
 use pgherd_messages::slot_manager::AlignSlots;
 use pgherd_messages::sync_manager::AlignSync;
 use pgherd_types::{
-    DcsError, DcsWrite, Instant, MemberName, Now, OperationEnd, OperationTask, Settings, err,
+    DcsError, DcsResult, DcsWrite, Instant, MemberName, Now, OperationEnd, OperationTask, Settings,
+    err,
 };
 use std::sync::Arc;
 use std::time::Duration;
@@ -382,10 +383,10 @@ impl Coordinator {
     /// Sends a request to the DCS watcher. No response by the deadline becomes an error.
     pub(super) fn ask<T: 'static>(
         &self,
-        command: impl FnOnce(Responder<Result<T, DcsError>>) -> DcsCommand + 'static,
+        command: impl FnOnce(Responder<DcsResult<T>>) -> DcsCommand + 'static,
         deadline: Instant,
         ctx: &mut Context<Self>,
-        then: impl FnOnce(&mut Self, Result<T, DcsError>, &mut Context<Self>) + 'static,
+        then: impl FnOnce(&mut Self, DcsResult<T>, &mut Context<Self>) + 'static,
     ) {
         let timeout = pgherd_clock::left_until(deadline) + ACTOR_RESPONSE_GRACE;
         let request = crate::mailbox::request(&self.links.dcs, command);

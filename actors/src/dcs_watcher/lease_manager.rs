@@ -9,8 +9,8 @@ use pgherd_dcs::Dcs;
 use pgherd_messages::dcs_watcher::{Renewed, TookOver};
 use pgherd_process::task;
 use pgherd_types::{
-    Cluster, DcsError, DcsWrite, Instant, LeaseGrant, LeaseId, MemberName, RevisionGuard,
-    StatusKey, SyncWrite, TakeOver, err,
+    Cluster, DcsError, DcsResult, DcsWrite, Instant, LeaseGrant, LeaseId, MemberName,
+    RevisionGuard, StatusKey, SyncWrite, TakeOver, err,
 };
 use std::cell::{Cell, RefCell};
 use std::rc::Rc;
@@ -103,7 +103,7 @@ impl LeaseManager {
         self.lock_owner.replace(Some((name, api_url)));
     }
 
-    async fn adopt_lock(&self, deadline: Instant) -> Result<(), DcsError> {
+    async fn adopt_lock(&self, deadline: Instant) -> DcsResult<()> {
         let Some((name, api_url)) = self.lock_owner.borrow().clone() else {
             return Ok(());
         };
@@ -164,7 +164,7 @@ impl LeaseManager {
         prove_leader: bool,
         new_ttl: Option<Duration>,
         deadline: Instant,
-    ) -> Result<Renewed, DcsError> {
+    ) -> DcsResult<Renewed> {
         let result = match (
             self.lease_id(),
             new_ttl.is_some() || self.moving.get().is_some(),
@@ -202,11 +202,7 @@ impl LeaseManager {
         }));
     }
 
-    async fn renew_current(
-        &self,
-        prove_leader: bool,
-        deadline: Instant,
-    ) -> Result<LeaseGrant, DcsError> {
+    async fn renew_current(&self, prove_leader: bool, deadline: Instant) -> DcsResult<LeaseGrant> {
         let held = match (prove_leader, self.lease.get()) {
             (false, _) => return self.live_lease(deadline).await,
             (true, None) => return Err(DcsError::LeaseExpired),
@@ -236,7 +232,7 @@ impl LeaseManager {
         prove_leader: bool,
         new_ttl: Option<Duration>,
         deadline: Instant,
-    ) -> Result<LeaseGrant, DcsError> {
+    ) -> DcsResult<LeaseGrant> {
         let new = match (self.moving.get(), new_ttl) {
             (Some(new), _) => match self.dcs.renew(new.lease, false, deadline).await {
                 Ok(grant) => LeaseGrant {
@@ -281,7 +277,7 @@ impl LeaseManager {
     }
 
     /// The new lease has expired, so the keys stay on the old one.
-    async fn stay(&self, prove_leader: bool, deadline: Instant) -> Result<LeaseGrant, DcsError> {
+    async fn stay(&self, prove_leader: bool, deadline: Instant) -> DcsResult<LeaseGrant> {
         self.moving.set(None);
         self.renew_current(prove_leader, deadline).await
     }
@@ -297,11 +293,7 @@ impl LeaseManager {
 
     /// Another command may have replaced the lease concurrently. An error about the old lease then
     /// does not apply to the new one, which may hold the leader key.
-    fn for_current_lease<T>(
-        &self,
-        asked: LeaseId,
-        result: Result<T, DcsError>,
-    ) -> Result<T, DcsError> {
+    fn for_current_lease<T>(&self, asked: LeaseId, result: DcsResult<T>) -> DcsResult<T> {
         match result {
             Err(DcsError::LeaseExpired | DcsError::Conflict | DcsError::KeyMissing)
                 if self.lease_id() != Some(asked) =>
@@ -316,11 +308,7 @@ impl LeaseManager {
 
     /// Acquires the leader lock. The lease is measured from the renewal before the key was created,
     /// so it covers the key.
-    pub async fn acquire(
-        &self,
-        sync: RevisionGuard,
-        deadline: Instant,
-    ) -> Result<LeaseGrant, DcsError> {
+    pub async fn acquire(&self, sync: RevisionGuard, deadline: Instant) -> DcsResult<LeaseGrant> {
         let result = match self.acquire_once(sync, deadline).await {
             Err(DcsError::LeaseExpired) => self.acquire_once(sync, deadline).await,
             result => result,
@@ -330,11 +318,7 @@ impl LeaseManager {
         result
     }
 
-    async fn acquire_once(
-        &self,
-        sync: RevisionGuard,
-        deadline: Instant,
-    ) -> Result<LeaseGrant, DcsError> {
+    async fn acquire_once(&self, sync: RevisionGuard, deadline: Instant) -> DcsResult<LeaseGrant> {
         let grant = self.live_lease(deadline).await?;
         match self.dcs.acquire(grant.lease, sync, deadline).await {
             Ok(()) => self.confirmed(grant, true, deadline).await,
@@ -349,22 +333,14 @@ impl LeaseManager {
 
     /// Takes the leader lock from an unresponsive leader. The lease is measured from the preceding
     /// renewal.
-    pub async fn take_over(
-        &self,
-        takeover: TakeOver,
-        deadline: Instant,
-    ) -> Result<TookOver, DcsError> {
+    pub async fn take_over(&self, takeover: TakeOver, deadline: Instant) -> DcsResult<TookOver> {
         let result = self.take_over_once(takeover, deadline).await;
         self.set_leader(result.is_ok());
         self.note_write(&result);
         result
     }
 
-    async fn take_over_once(
-        &self,
-        takeover: TakeOver,
-        deadline: Instant,
-    ) -> Result<TookOver, DcsError> {
+    async fn take_over_once(&self, takeover: TakeOver, deadline: Instant) -> DcsResult<TookOver> {
         let grant = self.live_lease(deadline).await?;
         match self.dcs.take_over(grant.lease, takeover, deadline).await {
             Ok(sync_revision) => Ok(TookOver {
@@ -380,7 +356,7 @@ impl LeaseManager {
         }
     }
 
-    pub async fn repeat_sync(&self, write: SyncWrite, deadline: Instant) -> Result<(), DcsError> {
+    pub async fn repeat_sync(&self, write: SyncWrite, deadline: Instant) -> DcsResult<()> {
         let result = self.dcs.repeat_sync(write, deadline).await;
         self.note_write(&result);
         result
@@ -393,7 +369,7 @@ impl LeaseManager {
         grant: LeaseGrant,
         prove_leader: bool,
         deadline: Instant,
-    ) -> Result<LeaseGrant, DcsError> {
+    ) -> DcsResult<LeaseGrant> {
         if self.dcs.renewal_is_valid(grant.lease) {
             return Ok(grant);
         }
@@ -404,11 +380,7 @@ impl LeaseManager {
         })
     }
 
-    pub async fn release(
-        &self,
-        status: Option<StatusKey>,
-        deadline: Instant,
-    ) -> Result<(), DcsError> {
+    pub async fn release(&self, status: Option<StatusKey>, deadline: Instant) -> DcsResult<()> {
         if let (Some(old), Some(_)) = (self.lease_id(), self.moving.get()) {
             self.move_keys(old, true, None, deadline).await?; // settle the pending move
         }
@@ -420,7 +392,7 @@ impl LeaseManager {
         result
     }
 
-    pub async fn write(&self, write: DcsWrite, deadline: Instant) -> Result<(), DcsError> {
+    pub async fn write(&self, write: DcsWrite, deadline: Instant) -> DcsResult<()> {
         let lease = self.lease_id();
         let is_own_key = matches!(write, DcsWrite::Member(_));
         let is_heartbeat = matches!(&write, DcsWrite::Member(doc) if doc.heartbeat.is_some());
@@ -458,7 +430,7 @@ impl LeaseManager {
     /// Checks whether another agent uses this name. An agent that was frozen for longer than its
     /// lease must not overwrite the key of another one, and two agents that start together must not
     /// overwrite each other's key.
-    async fn verify_name(&self, deadline: Instant) -> Result<(), DcsError> {
+    async fn verify_name(&self, deadline: Instant) -> DcsResult<()> {
         let cluster = Arc::new(self.dcs.read(deadline).await?.cluster);
         let Some(cause) = self.name_conflict(Some(cluster)) else {
             self.name_expired.set(false);
@@ -491,7 +463,7 @@ impl LeaseManager {
     }
 
     /// Renews the lease, or requests a new one.
-    async fn live_lease(&self, deadline: Instant) -> Result<LeaseGrant, DcsError> {
+    async fn live_lease(&self, deadline: Instant) -> DcsResult<LeaseGrant> {
         self.adopt_lock(deadline).await?;
         if let Some(held) = self.lease.get() {
             match self.renewed(held, deadline).await {
@@ -512,12 +484,12 @@ impl LeaseManager {
         }
     }
 
-    async fn renewed(&self, held: Held, deadline: Instant) -> Result<LeaseGrant, DcsError> {
+    async fn renewed(&self, held: Held, deadline: Instant) -> DcsResult<LeaseGrant> {
         let grant = self.dcs.renew(held.id, false, deadline).await?;
         Ok(held.complete(grant))
     }
 
-    async fn new_lease(&self, deadline: Instant) -> Result<LeaseGrant, DcsError> {
+    async fn new_lease(&self, deadline: Instant) -> DcsResult<LeaseGrant> {
         let grant = self.dcs.grant(self.ttl.get(), deadline).await?;
         log::info!(
             "{} granted lease {:x} with a ttl of {} s",
@@ -557,7 +529,7 @@ impl LeaseManager {
         }
     }
 
-    fn note<T>(&self, result: &Result<T, DcsError>) {
+    fn note<T>(&self, result: &DcsResult<T>) {
         match result {
             Ok(_) => self.reader.saw_index(self.dcs.index_seen()),
             Err(error) => self.note_error(error),
@@ -565,7 +537,7 @@ impl LeaseManager {
     }
 
     /// Requests an immediate read after a write, or after a rejection to find its cause.
-    fn note_write<T>(&self, result: &Result<T, DcsError>) {
+    fn note_write<T>(&self, result: &DcsResult<T>) {
         match result {
             Ok(_) => self.reader.request_index(self.dcs.index_seen()),
             Err(error) => self.note_error(error),

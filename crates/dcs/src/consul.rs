@@ -30,7 +30,7 @@ use crate::port::{Capabilities, Dcs, Reading, Watch, WatchEnded};
 use async_trait::async_trait;
 use client::Client;
 use lease::Sessions;
-use pgherd_types::{ChangeIndex, DcsError, DcsSurvey, Error, Instant, StoreDescription};
+use pgherd_types::{ChangeIndex, DcsResult, DcsSurvey, Error, Instant, StoreDescription};
 use service::Registrar;
 use std::cell::{Cell, RefCell};
 use std::rc::Rc;
@@ -80,10 +80,10 @@ impl Dcs for Consul {
     fn capabilities(&self) -> Capabilities {
         CAPABILITIES
     }
-    async fn read(&self, deadline: Instant) -> Result<Reading, DcsError> {
+    async fn read(&self, deadline: Instant) -> DcsResult<Reading> {
         self.read_cluster(deadline).await
     }
-    async fn remove_all(&self, deadline: Instant) -> Result<(), DcsError> {
+    async fn remove_all(&self, deadline: Instant) -> DcsResult<()> {
         self.remove_prefix(deadline).await
     }
     async fn watch(
@@ -93,7 +93,7 @@ impl Dcs for Consul {
     ) -> Result<Box<dyn Watch>, WatchEnded> {
         watch::open(self.client.clone(), self.layout.clone(), after, deadline).await
     }
-    async fn survey(&self, _leading: bool, deadline: Instant) -> Result<DcsSurvey, DcsError> {
+    async fn survey(&self, _leading: bool, deadline: Instant) -> DcsResult<DcsSurvey> {
         self.survey_consul(deadline).await
     }
     fn login_refused(&self) -> Option<Error> {

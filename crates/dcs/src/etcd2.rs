@@ -37,7 +37,7 @@ use crate::etcd::{self, EtcdApi, SharedServer};
 use crate::layout::Layout;
 use crate::port::{Capabilities, Dcs, Reading, Watch, WatchEnded};
 use async_trait::async_trait;
-use pgherd_types::{ChangeIndex, DcsError, DcsSurvey, Error, Instant, StoreDescription};
+use pgherd_types::{ChangeIndex, DcsResult, DcsSurvey, Error, Instant, StoreDescription};
 use reading::LastReading;
 use std::cell::{Cell, RefCell};
 
@@ -72,10 +72,10 @@ impl Dcs for Etcd2 {
     fn capabilities(&self) -> Capabilities {
         EtcdApi::V2.capabilities()
     }
-    async fn read(&self, deadline: Instant) -> Result<Reading, DcsError> {
+    async fn read(&self, deadline: Instant) -> DcsResult<Reading> {
         self.read_prefix(deadline).await
     }
-    async fn remove_all(&self, deadline: Instant) -> Result<(), DcsError> {
+    async fn remove_all(&self, deadline: Instant) -> DcsResult<()> {
         self.remove_prefix(deadline).await
     }
     async fn watch(
@@ -85,7 +85,7 @@ impl Dcs for Etcd2 {
     ) -> Result<Box<dyn Watch>, WatchEnded> {
         self.open_watch(after.map(|index| index.0), deadline).await
     }
-    async fn survey(&self, _leading: bool, deadline: Instant) -> Result<DcsSurvey, DcsError> {
+    async fn survey(&self, _leading: bool, deadline: Instant) -> DcsResult<DcsSurvey> {
         self.survey_etcd(deadline).await
     }
     fn login_refused(&self) -> Option<Error> {

@@ -38,7 +38,7 @@ use crate::layout::Layout;
 use crate::port::{Capabilities, Dcs, Reading, Watch, WatchEnded};
 use async_trait::async_trait;
 use pgherd_conditions::FindingSet;
-use pgherd_types::{ChangeIndex, DcsError, DcsSurvey, Error, Instant, StoreDescription};
+use pgherd_types::{ChangeIndex, DcsResult, DcsSurvey, Error, Instant, StoreDescription};
 use reading::KeyCache;
 use renewal::Renewals;
 use std::cell::RefCell;
@@ -76,10 +76,10 @@ impl Dcs for Etcd3 {
     fn capabilities(&self) -> Capabilities {
         EtcdApi::V3.capabilities()
     }
-    async fn read(&self, deadline: Instant) -> Result<Reading, DcsError> {
+    async fn read(&self, deadline: Instant) -> DcsResult<Reading> {
         self.read_prefix(deadline).await
     }
-    async fn remove_all(&self, deadline: Instant) -> Result<(), DcsError> {
+    async fn remove_all(&self, deadline: Instant) -> DcsResult<()> {
         self.remove_prefix(deadline).await
     }
     async fn watch(
@@ -89,7 +89,7 @@ impl Dcs for Etcd3 {
     ) -> Result<Box<dyn Watch>, WatchEnded> {
         self.open_watch(after.map(|index| index.0), deadline).await
     }
-    async fn survey(&self, leading: bool, deadline: Instant) -> Result<DcsSurvey, DcsError> {
+    async fn survey(&self, leading: bool, deadline: Instant) -> DcsResult<DcsSurvey> {
         self.survey_etcd(leading, deadline).await
     }
     fn watch_broke(&self) {

@@ -50,7 +50,7 @@ use async_trait::async_trait;
 use object::{Id, Kind, Names};
 use pgherd_conditions::FindingSet;
 use pgherd_types::{
-    ChangeIndex, DcsError, DcsSurvey, DcsWrite, Error, Instant, LeaseId, MemberName, Revision,
+    ChangeIndex, DcsResult, DcsSurvey, DcsWrite, Error, Instant, LeaseId, MemberName, Revision,
     RevisionGuard, StatusKey, StoreDescription, SyncWrite, TakeOver, err,
 };
 use std::cell::{Cell, RefCell};
@@ -144,7 +144,7 @@ impl Kubernetes {
 }
 
 /// For tasks that are repeated with every renewal. `task` completes "could not".
-fn report(api: &api::Api, task: &str, result: Result<(), DcsError>) {
+fn report(api: &api::Api, task: &str, result: DcsResult<()>) {
     let text = result
         .err()
         .map(|cause| err!("could not {task}", source = cause));
@@ -159,13 +159,13 @@ impl Dcs for Rc<Kubernetes> {
     fn capabilities(&self) -> Capabilities {
         CAPABILITIES
     }
-    async fn read(&self, deadline: Instant) -> Result<Reading, DcsError> {
+    async fn read(&self, deadline: Instant) -> DcsResult<Reading> {
         let reading = self.read_cluster(deadline).await?;
         self.update_labels_soon();
         self.discover_api_servers_soon();
         Ok(reading)
     }
-    async fn remove_all(&self, deadline: Instant) -> Result<(), DcsError> {
+    async fn remove_all(&self, deadline: Instant) -> DcsResult<()> {
         self.remove_cluster(deadline).await
     }
     async fn watch(
@@ -177,7 +177,7 @@ impl Dcs for Rc<Kubernetes> {
     }
     /// The API server reveals nothing about its own health to a service account. The request
     /// verifies the credentials.
-    async fn survey(&self, _: bool, deadline: Instant) -> Result<DcsSurvey, DcsError> {
+    async fn survey(&self, _: bool, deadline: Instant) -> DcsResult<DcsSurvey> {
         if !self.api.has_accepted_credentials() {
             self.list(Kind::State, deadline).await?;
         }
@@ -208,7 +208,7 @@ impl DcsWrites for Rc<Kubernetes> {
         to: LeaseId,
         prove_leader: bool,
         deadline: Instant,
-    ) -> Result<(), DcsError> {
+    ) -> DcsResult<()> {
         self.move_to_lease(from, to, prove_leader, deadline).await
     }
     async fn acquire(
@@ -216,7 +216,7 @@ impl DcsWrites for Rc<Kubernetes> {
         lease: LeaseId,
         sync: RevisionGuard,
         deadline: Instant,
-    ) -> Result<(), DcsError> {
+    ) -> DcsResult<()> {
         let result = self.acquire_lock(lease, sync, deadline).await;
         self.route_clients_soon(result.is_ok());
         result
@@ -226,12 +226,12 @@ impl DcsWrites for Rc<Kubernetes> {
         lease: LeaseId,
         takeover: TakeOver,
         deadline: Instant,
-    ) -> Result<Revision, DcsError> {
+    ) -> DcsResult<Revision> {
         let result = self.take_over_lock(lease, &takeover, deadline).await;
         self.route_clients_soon(result.is_ok());
         result
     }
-    async fn repeat_sync(&self, write: SyncWrite, deadline: Instant) -> Result<(), DcsError> {
+    async fn repeat_sync(&self, write: SyncWrite, deadline: Instant) -> DcsResult<()> {
         Writer::new(&**self).rewrite_sync(&write, deadline).await
     }
     async fn release(
@@ -239,7 +239,7 @@ impl DcsWrites for Rc<Kubernetes> {
         lease: LeaseId,
         status: Option<StatusKey>,
         deadline: Instant,
-    ) -> Result<(), DcsError> {
+    ) -> DcsResult<()> {
         let writer = Writer::new(&**self);
         writer.release_leader(lease, status, deadline).await?;
         // The agent may exit next, which would cancel a background task.
@@ -253,7 +253,7 @@ impl DcsWrites for Rc<Kubernetes> {
         lease: Option<LeaseId>,
         write: DcsWrite,
         deadline: Instant,
-    ) -> Result<(), DcsError> {
+    ) -> DcsResult<()> {
         match (write, lease) {
             (DcsWrite::Member(doc), Some(lease)) => self.write_member(lease, &doc, deadline).await,
             // Every version of Patroni reads the annotation that `status` is stored in.

@@ -8,10 +8,9 @@ use crate::layout::Layout;
 use async_trait::async_trait;
 use pgherd_conditions::FindingSet;
 use pgherd_types::{
-    ChangeIndex, Cluster, DcsError, DcsSurvey, DcsWrite, Error, Instant, LeaseGrant, LeaseId,
-    Revision, RevisionGuard, StatusKey, StoreDescription, SyncWrite, TakeOver, err,
+    ChangeIndex, Cluster, DcsError, DcsResult, DcsSurvey, DcsWrite, Error, Instant, LeaseGrant,
+    LeaseId, Revision, RevisionGuard, StatusKey, StoreDescription, SyncWrite, TakeOver, err,
 };
-use std::fmt;
 use std::time::Duration;
 
 /// The features in which the supported stores differ.
@@ -72,42 +71,27 @@ pub struct WatchEvent {
 }
 
 /// Why a watch ended or could not be opened.
-#[derive(Clone, PartialEq, Eq, Debug)]
+#[derive(Clone, PartialEq, Eq, Debug, thiserror::Error)]
 pub enum WatchEnded {
     /// The DCS has removed the history from which the watch should start, so events were missed.
+    #[error("events before revision {oldest} have been compacted")]
     Compacted {
         /// The oldest index that is still available.
         oldest: ChangeIndex,
     },
     /// The index of the DCS is lower than one that was read before: it was restored from a
     /// backup.
+    #[error("the revision decreased to {index}; the DCS may have been restored from a backup")]
     WentBack {
         /// The current index.
         index: ChangeIndex,
     },
     /// The server canceled the watch with this message.
+    #[error("canceled by the server: {0}")]
     Canceled(Error),
     /// The connection failed or could not be established.
-    Broken(Error),
-}
-
-impl fmt::Display for WatchEnded {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        match self {
-            Self::Compacted { oldest } => {
-                write!(f, "events before revision {oldest} have been compacted")
-            }
-            Self::WentBack { index } => {
-                write!(
-                    f,
-                    "the revision decreased to {index}; the DCS may have been restored from a \
-                     backup"
-                )
-            }
-            Self::Canceled(cause) => write!(f, "canceled by the server: {cause}"),
-            Self::Broken(cause) => cause.fmt(f),
-        }
-    }
+    #[error(transparent)]
+    Broken(#[from] Error),
 }
 
 /// An open watch. Dropping it closes its connection.
@@ -132,10 +116,10 @@ pub trait Dcs: DcsLeases + DcsWrites {
     fn capabilities(&self) -> Capabilities;
 
     /// Reads all keys of the cluster, linearizably.
-    async fn read(&self, deadline: Instant) -> Result<Reading, DcsError>;
+    async fn read(&self, deadline: Instant) -> DcsResult<Reading>;
 
     /// Removes every key of the cluster. A key that another client writes concurrently may remain.
-    async fn remove_all(&self, deadline: Instant) -> Result<(), DcsError>;
+    async fn remove_all(&self, deadline: Instant) -> DcsResult<()>;
 
     /// Watches all keys of the cluster for changes after the index `after`, or from now on.
     async fn watch(
@@ -152,7 +136,7 @@ pub trait Dcs: DcsLeases + DcsWrites {
     ///
     /// `leading` is true on the leader of the PostgreSQL cluster. The leader of the DCS should then
     /// run on another host.
-    async fn survey(&self, _leading: bool, _deadline: Instant) -> Result<DcsSurvey, DcsError> {
+    async fn survey(&self, _leading: bool, _deadline: Instant) -> DcsResult<DcsSurvey> {
         Ok(DcsSurvey::default())
     }
 
@@ -184,7 +168,7 @@ pub trait Dcs: DcsLeases + DcsWrites {
 #[async_trait(?Send)]
 pub trait DcsLeases {
     /// Creates a lease.
-    async fn grant(&self, ttl: Duration, deadline: Instant) -> Result<LeaseGrant, DcsError>;
+    async fn grant(&self, ttl: Duration, deadline: Instant) -> DcsResult<LeaseGrant>;
 
     /// Renews the lease. With `prove_leader` it also checks that the leader key is attached to the
     /// lease. If the grant has a requested TTL, that replaces the original one, so that a lease which
@@ -199,7 +183,7 @@ pub trait DcsLeases {
         lease: LeaseId,
         prove_leader: bool,
         deadline: Instant,
-    ) -> Result<LeaseGrant, DcsError>;
+    ) -> DcsResult<LeaseGrant>;
 
     /// False if the DCS elected another leader since the last renewal of this lease. The former
     /// leader may have confirmed a lease that has expired, so it must be renewed again.
@@ -213,7 +197,7 @@ pub trait DcsLeases {
         &self,
         lease: LeaseId,
         deadline: Instant,
-    ) -> Result<Option<Duration>, DcsError>;
+    ) -> DcsResult<Option<Duration>>;
 
     /// Revokes a lease, which removes all keys attached to it.
     async fn revoke(&self, lease: LeaseId, deadline: Instant);
@@ -238,7 +222,7 @@ pub trait DcsWrites {
         to: LeaseId,
         prove_leader: bool,
         deadline: Instant,
-    ) -> Result<(), DcsError>;
+    ) -> DcsResult<()>;
 
     /// Creates the leader key on this lease. This requires that no member holds the leader key, and
     /// that the `sync` key has not changed since this member decided to take over.
@@ -249,7 +233,7 @@ pub trait DcsWrites {
         lease: LeaseId,
         sync: RevisionGuard,
         deadline: Instant,
-    ) -> Result<(), DcsError>;
+    ) -> DcsResult<()>;
 
     /// Takes over the leader key from an unresponsive leader and writes the `sync` key, in one
     /// atomic step ([`TakeOver`] documents the conditions). Returns the new revision of the `sync`
@@ -259,13 +243,13 @@ pub trait DcsWrites {
         _lease: LeaseId,
         _takeover: TakeOver,
         _deadline: Instant,
-    ) -> Result<Revision, DcsError> {
+    ) -> DcsResult<Revision> {
         Err(no_transactions())
     }
 
     /// Rewrites the `sync` key unchanged if it still has the revision `seen`. Every later
     /// transaction that is conditional on that revision then fails.
-    async fn repeat_sync(&self, _write: SyncWrite, _deadline: Instant) -> Result<(), DcsError> {
+    async fn repeat_sync(&self, _write: SyncWrite, _deadline: Instant) -> DcsResult<()> {
         Err(no_transactions())
     }
 
@@ -276,7 +260,7 @@ pub trait DcsWrites {
         lease: LeaseId,
         status: Option<StatusKey>,
         deadline: Instant,
-    ) -> Result<(), DcsError>;
+    ) -> DcsResult<()>;
 
     /// Writes one key on the condition that [`DcsWrite`] documents. A write that needs a lease
     /// fails with [`DcsError::LeaseExpired`] if there is none.
@@ -285,7 +269,7 @@ pub trait DcsWrites {
         lease: Option<LeaseId>,
         write: DcsWrite,
         deadline: Instant,
-    ) -> Result<(), DcsError>;
+    ) -> DcsResult<()>;
 }
 
 pub(crate) fn no_transactions() -> DcsError {

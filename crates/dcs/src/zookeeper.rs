@@ -42,7 +42,7 @@ use ensemble::{Ensemble, Slot};
 use heartbeat::LeaderTimer;
 use lease::Session;
 use pgherd_conditions::FindingSet;
-use pgherd_types::{ChangeIndex, DcsError, DcsSurvey, Error, Instant, LeaseId, StoreDescription};
+use pgherd_types::{ChangeIndex, DcsResult, DcsSurvey, Error, Instant, LeaseId, StoreDescription};
 use session_file::SessionFile;
 use std::cell::{Cell, RefCell};
 use std::collections::BTreeMap;
@@ -103,10 +103,10 @@ impl Dcs for ZooKeeper {
     fn capabilities(&self) -> Capabilities {
         CAPABILITIES
     }
-    async fn read(&self, deadline: Instant) -> Result<Reading, DcsError> {
+    async fn read(&self, deadline: Instant) -> DcsResult<Reading> {
         self.read_cluster(deadline).await
     }
-    async fn remove_all(&self, deadline: Instant) -> Result<(), DcsError> {
+    async fn remove_all(&self, deadline: Instant) -> DcsResult<()> {
         self.remove_cluster(deadline).await
     }
     async fn watch(
@@ -117,7 +117,7 @@ impl Dcs for ZooKeeper {
         let (ensemble, timer) = (self.ensemble.clone(), self.leader_timer.clone());
         watch::open(ensemble, timer, &self.layout, after, deadline).await
     }
-    async fn survey(&self, _leading: bool, deadline: Instant) -> Result<DcsSurvey, DcsError> {
+    async fn survey(&self, _leading: bool, deadline: Instant) -> DcsResult<DcsSurvey> {
         self.survey_ensemble(deadline).await
     }
     fn login_refused(&self) -> Option<Error> {

@@ -4,7 +4,7 @@
 use crate::responder::Responder;
 use actix::Message;
 use pgherd_types::{
-    ChangeIndex, Cluster, DcsError, DcsWrite, Error, Instant, LeaseGrant, LeaseId, Revision,
+    ChangeIndex, Cluster, DcsResult, DcsWrite, Error, Instant, LeaseGrant, LeaseId, Revision,
     RevisionGuard, StatusKey, SyncWrite, TakeOver,
 };
 use std::sync::Arc;
@@ -27,7 +27,7 @@ pub enum DcsCommand {
         /// Move this node's keys to a new lease with this ttl.
         new_ttl: Option<Duration>,
         deadline: Instant,
-        responder: Responder<Result<Renewed, DcsError>>,
+        responder: Responder<DcsResult<Renewed>>,
     },
 
     /// Creates the leader key on this node's lease, unless another member holds it. In a
@@ -36,7 +36,7 @@ pub enum DcsCommand {
         /// The state of the `sync` key on which the election was based.
         sync: RevisionGuard,
         deadline: Instant,
-        responder: Responder<Result<LeaseGrant, DcsError>>,
+        responder: Responder<DcsResult<LeaseGrant>>,
     },
 
     /// Reads the remaining time of the lease to which another member's leader key is attached. The
@@ -44,14 +44,14 @@ pub enum DcsCommand {
     ReadLeaderLease {
         lease: LeaseId,
         deadline: Instant,
-        responder: Responder<Result<Option<Duration>, DcsError>>,
+        responder: Responder<DcsResult<Option<Duration>>>,
     },
 
     /// Early failover: takes the leader lock from an unresponsive leader and writes the `sync` key.
     TakeOverLeadership {
         takeover: TakeOver,
         deadline: Instant,
-        responder: Responder<Result<TookOver, DcsError>>,
+        responder: Responder<DcsResult<TookOver>>,
     },
 
     /// Early failover: rewrites the `sync` key with the same value, if it is still at revision
@@ -59,7 +59,7 @@ pub enum DcsCommand {
     RepeatSync {
         write: SyncWrite,
         deadline: Instant,
-        responder: Responder<Result<(), DcsError>>,
+        responder: Responder<DcsResult<()>>,
     },
 
     /// Writes the `status` key and deletes the leader key in one transaction, if the leader key is
@@ -68,21 +68,21 @@ pub enum DcsCommand {
         /// The last WAL position, for the next election. `None` leaves the `status` key unchanged.
         status: Option<StatusKey>,
         deadline: Instant,
-        responder: Responder<Result<(), DcsError>>,
+        responder: Responder<DcsResult<()>>,
     },
 
     /// Reads the cluster state now. Operator requests are validated against the result, because the
     /// published status may be stale.
     ReadCluster {
         deadline: Instant,
-        responder: Responder<Result<FreshCluster, DcsError>>,
+        responder: Responder<DcsResult<FreshCluster>>,
     },
 
     /// Writes a key, if its condition holds.
     WriteKey {
         write: DcsWrite,
         deadline: Instant,
-        responder: Responder<Result<(), DcsError>>,
+        responder: Responder<DcsResult<()>>,
     },
 
     /// New timing parameters from the dynamic configuration. A changed TTL applies to the next

@@ -116,7 +116,7 @@ pub use upgrade::{
     WaitedFor,
 };
 pub use virtual_ip::{AddressClaim, AddressClaims, AddressRole, VirtualIp};
-pub use writes::{DcsError, DcsWrite, RevisionGuard, SyncWrite, SystemChange, TakeOver};
+pub use writes::{DcsError, DcsResult, DcsWrite, RevisionGuard, SyncWrite, SystemChange, TakeOver};
 
 /// The Patroni version with which this agent is wire-compatible. It is published in the member key
 /// and in REST responses, because tools compare it.

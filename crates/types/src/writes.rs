@@ -5,7 +5,6 @@ use crate::{
     MemberName, Revision, StatusKey, SyncNames, SystemId, Timeline,
 };
 use std::collections::BTreeMap;
-use std::fmt;
 
 /// A conditional write. "Requires the lock" means that the same transaction compares the lease of
 /// the `leader` key with this node's lease.
@@ -136,33 +135,29 @@ pub enum RevisionGuard {
     At(Option<Revision>),
 }
 
+pub type DcsResult<T> = Result<T, DcsError>;
+
 /// Why a DCS request failed.
-#[derive(Clone, PartialEq, Eq, Debug)]
+#[derive(Clone, PartialEq, Eq, Debug, thiserror::Error)]
 pub enum DcsError {
     /// The comparison failed: another member was faster, or this node does not own the key. The
     /// outcome is certain.
+    #[error("the key was modified concurrently")]
     Conflict,
     /// The leader key has been deleted although the lease is still valid. The outcome is certain.
+    #[error("the leader key was removed")]
     KeyMissing,
     /// The lease no longer exists. The outcome is certain.
+    #[error("the lease has expired")]
     LeaseExpired,
     /// The DCS rejected the request, for example for lack of permission or space. Nothing was
     /// written.
+    #[error(transparent)]
     Denied(Error),
     /// There was no usable response in time, and reading the key back did not show whether the
     /// request took effect.
+    #[error(transparent)]
     OutcomeUnknown(Error),
-}
-
-impl fmt::Display for DcsError {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        match self {
-            Self::Conflict => f.write_str("the key was modified concurrently"),
-            Self::KeyMissing => f.write_str("the leader key was removed"),
-            Self::LeaseExpired => f.write_str("the lease has expired"),
-            Self::Denied(cause) | Self::OutcomeUnknown(cause) => cause.fmt(f),
-        }
-    }
 }
 
 impl From<DcsError> for Error {

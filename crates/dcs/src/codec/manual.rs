@@ -2,8 +2,8 @@
 
 use super::{Faults, is_config_object, json};
 use pgherd_types::{
-    DcsError, DcsWrite, FailoverKey, MemberName, RestartFilter, RestartRequest, Revision,
-    RevisionGuard, Role, Schedule, ScheduledRestart, WallTime, err,
+    DcsError, DcsResult, DcsWrite, FailoverKey, MemberName, RestartFilter, RestartRequest,
+    Revision, RevisionGuard, Role, Schedule, ScheduledRestart, WallTime, err,
 };
 use serde_json::{Map, Value};
 use std::collections::BTreeMap;
@@ -102,7 +102,7 @@ pub fn parse_timestamp(text: &str) -> Option<WallTime> {
 }
 
 /// The value to write for an operator request, and the revision that the key must still have.
-pub fn operators_value(write: &DcsWrite) -> Result<(Vec<u8>, RevisionGuard), DcsError> {
+pub fn operators_value(write: &DcsWrite) -> DcsResult<(Vec<u8>, RevisionGuard)> {
     match write {
         DcsWrite::ReplaceConfig { text, .. } if !is_config_object(text.as_bytes()) => Err(
             DcsError::Denied("the configuration to write is not a JSON object".into()),

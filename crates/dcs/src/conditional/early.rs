@@ -10,7 +10,7 @@ use super::settle::{CurrentKeys, NextStep};
 use super::{KeyStore, Txn, Writer, mod_revision};
 use crate::codec::{self, KeyValue};
 use NextStep::{Done, Fail, Try};
-use pgherd_types::{DcsError, Instant, LeaseId, SyncWrite, TakeOver};
+use pgherd_types::{DcsError, DcsResult, Instant, LeaseId, SyncWrite, TakeOver};
 
 impl<S: KeyStore> Writer<'_, S> {
     /// Changes both keys atomically, and only if nothing that the fencing votes depend on has
@@ -24,7 +24,7 @@ impl<S: KeyStore> Writer<'_, S> {
         lease: LeaseId,
         takeover: &TakeOver,
         deadline: Instant,
-    ) -> Result<i64, DcsError> {
+    ) -> DcsResult<i64> {
         let (leader, sync, config) = (
             self.layout.key("leader"),
             self.layout.key("sync"),
@@ -66,7 +66,7 @@ impl<S: KeyStore> Writer<'_, S> {
 
     /// Changes only the revision of the key. A concurrent change by another member invalidates the
     /// old revision just as well.
-    pub async fn rewrite_sync(&self, write: &SyncWrite, deadline: Instant) -> Result<(), DcsError> {
+    pub async fn rewrite_sync(&self, write: &SyncWrite, deadline: Instant) -> DcsResult<()> {
         let expected = write.seen.ok_or(DcsError::Conflict)?.number();
         let key = self.layout.key("sync");
         let put = |previous: Option<&[u8]>| {

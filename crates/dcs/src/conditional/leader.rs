@@ -10,7 +10,7 @@ use super::settle::{CurrentKeys, NextStep};
 use super::{KeyStore, Txn, Writer, compared};
 use crate::codec::{self, KeyValue};
 use NextStep::{Done, Fail, Try};
-use pgherd_types::{DcsError, Instant, LeaseId, RevisionGuard, StatusKey};
+use pgherd_types::{DcsError, DcsResult, Instant, LeaseId, RevisionGuard, StatusKey};
 
 impl<S: KeyStore> Writer<'_, S> {
     /// Two agents may have the same name. If the leader key has this name and no lease, each may
@@ -20,7 +20,7 @@ impl<S: KeyStore> Writer<'_, S> {
         lease: LeaseId,
         sync: RevisionGuard,
         deadline: Instant,
-    ) -> Result<(), DcsError> {
+    ) -> DcsResult<()> {
         let (key, sync_key, me) = (
             self.layout.key("leader"),
             self.layout.key("sync"),
@@ -60,7 +60,7 @@ impl<S: KeyStore> Writer<'_, S> {
         lease: LeaseId,
         status: Option<StatusKey>,
         deadline: Instant,
-    ) -> Result<(), DcsError> {
+    ) -> DcsResult<()> {
         let (leader, status_key) = (self.layout.key("leader"), self.layout.key("status"));
         let next_step = |current: &CurrentKeys| {
             let status = status
@@ -99,7 +99,7 @@ impl<S: KeyStore> Writer<'_, S> {
         to: LeaseId,
         prove_leader: bool,
         deadline: Instant,
-    ) -> Result<(), DcsError> {
+    ) -> DcsResult<()> {
         let (leader_key, member_key) = (self.layout.key("leader"), self.layout.my_member());
         let next_step = |current: &CurrentKeys| {
             let has_old_lease = |kv: &&KeyValue| kv.lease == Some(from);

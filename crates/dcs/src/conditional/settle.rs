@@ -10,7 +10,7 @@ use crate::codec::KeyValue;
 use crate::http::backoff::Backoff;
 use crate::http::failure::Failure;
 use crate::layout::Layout;
-use pgherd_types::{DcsError, Error, Instant, LeaseId};
+use pgherd_types::{DcsError, DcsResult, Error, Instant, LeaseId};
 
 /// The key to write and the leader key, read at the same revision.
 #[derive(Default)]
@@ -68,7 +68,7 @@ impl<S: KeyStore> Writer<'_, S> {
         first: Option<Txn>,
         next_step: &dyn Fn(&CurrentKeys) -> NextStep,
         deadline: Instant,
-    ) -> Result<(), DcsError> {
+    ) -> DcsResult<()> {
         let settled = self.settle_revision(key, first, next_step, deadline).await;
         settled.map(drop)
     }
@@ -80,7 +80,7 @@ impl<S: KeyStore> Writer<'_, S> {
         mut first: Option<Txn>,
         next_step: &dyn Fn(&CurrentKeys) -> NextStep,
         deadline: Instant,
-    ) -> Result<i64, DcsError> {
+    ) -> DcsResult<i64> {
         let (mut maybe_written, mut backoff, mut rounds) = (false, Backoff::default(), 0);
         loop {
             let result = match first.take() {
@@ -125,7 +125,7 @@ impl<S: KeyStore> Writer<'_, S> {
         key: &str,
         next_step: &dyn Fn(&CurrentKeys) -> NextStep,
         deadline: Instant,
-    ) -> Result<i64, DcsError> {
+    ) -> DcsResult<i64> {
         match self.read_current(key, true, deadline).await {
             Ok(current) => match next_step(&current) {
                 NextStep::Done => Ok(current.mod_revision()),

@@ -3,7 +3,7 @@
 use super::settle::{CurrentKeys, NextStep};
 use super::{KeyStore, Txn, Writer, mod_revision};
 use crate::codec;
-use pgherd_types::{DcsError, Instant, LeaseId, SystemChange};
+use pgherd_types::{DcsError, DcsResult, Instant, LeaseId, SystemChange};
 
 impl<S: KeyStore> Writer<'_, S> {
     pub(super) async fn change_system(
@@ -11,7 +11,7 @@ impl<S: KeyStore> Writer<'_, S> {
         lease: LeaseId,
         change: &SystemChange,
         deadline: Instant,
-    ) -> Result<(), DcsError> {
+    ) -> DcsResult<()> {
         let key = |name| self.layout.key(name);
         let (value, expected) = (
             codec::encode_operation(&change.operation),

@@ -4,7 +4,7 @@ use super::{KeyStore, Writer};
 use crate::port::DcsWrites;
 use async_trait::async_trait;
 use pgherd_types::{
-    DcsError, DcsWrite, Instant, LeaseId, Revision, RevisionGuard, StatusKey, SyncWrite, TakeOver,
+    DcsResult, DcsWrite, Instant, LeaseId, Revision, RevisionGuard, StatusKey, SyncWrite, TakeOver,
 };
 
 /// A store that commits any transaction atomically. An adapter overrides a method to add steps.
@@ -12,10 +12,10 @@ pub(crate) trait Transactional: KeyStore + Sized {
     /// Verifies the result of an acquisition, a takeover or a write that depends on this lease.
     async fn confirm<T>(
         &self,
-        result: Result<T, DcsError>,
+        result: DcsResult<T>,
         _lease: LeaseId,
         _deadline: Instant,
-    ) -> Result<T, DcsError> {
+    ) -> DcsResult<T> {
         result
     }
 
@@ -24,7 +24,7 @@ pub(crate) trait Transactional: KeyStore + Sized {
         lease: LeaseId,
         status: Option<StatusKey>,
         deadline: Instant,
-    ) -> Result<(), DcsError> {
+    ) -> DcsResult<()> {
         let writer = Writer::new(self);
         writer.release_leader(lease, status, deadline).await
     }
@@ -34,7 +34,7 @@ pub(crate) trait Transactional: KeyStore + Sized {
         lease: Option<LeaseId>,
         write: DcsWrite,
         deadline: Instant,
-    ) -> Result<(), DcsError> {
+    ) -> DcsResult<()> {
         let writer = Writer::new(self);
         writer.guarded_write(lease, write, deadline).await
     }
@@ -48,7 +48,7 @@ impl<S: Transactional> DcsWrites for S {
         to: LeaseId,
         prove_leader: bool,
         deadline: Instant,
-    ) -> Result<(), DcsError> {
+    ) -> DcsResult<()> {
         let writer = Writer::new(self);
         writer.move_our_keys(from, to, prove_leader, deadline).await
     }
@@ -58,7 +58,7 @@ impl<S: Transactional> DcsWrites for S {
         lease: LeaseId,
         sync: RevisionGuard,
         deadline: Instant,
-    ) -> Result<(), DcsError> {
+    ) -> DcsResult<()> {
         let writer = Writer::new(self);
         let result = writer.acquire_leader(lease, sync, deadline).await;
         self.confirm(result, lease, deadline).await
@@ -69,14 +69,14 @@ impl<S: Transactional> DcsWrites for S {
         lease: LeaseId,
         takeover: TakeOver,
         deadline: Instant,
-    ) -> Result<Revision, DcsError> {
+    ) -> DcsResult<Revision> {
         let writer = Writer::new(self);
         let taken = writer.take_over_leadership(lease, &takeover, deadline);
         let result = taken.await.map(Revision::new);
         self.confirm(result, lease, deadline).await
     }
 
-    async fn repeat_sync(&self, write: SyncWrite, deadline: Instant) -> Result<(), DcsError> {
+    async fn repeat_sync(&self, write: SyncWrite, deadline: Instant) -> DcsResult<()> {
         Writer::new(self).rewrite_sync(&write, deadline).await
     }
 
@@ -85,7 +85,7 @@ impl<S: Transactional> DcsWrites for S {
         lease: LeaseId,
         status: Option<StatusKey>,
         deadline: Instant,
-    ) -> Result<(), DcsError> {
+    ) -> DcsResult<()> {
         self.release_lock(lease, status, deadline).await
     }
 
@@ -94,7 +94,7 @@ impl<S: Transactional> DcsWrites for S {
         lease: Option<LeaseId>,
         write: DcsWrite,
         deadline: Instant,
-    ) -> Result<(), DcsError> {
+    ) -> DcsResult<()> {
         let result = self.write_key(lease, write, deadline).await;
         match lease {
             Some(lease) => self.confirm(result, lease, deadline).await,

@@ -5,7 +5,7 @@ use super::settle::{CurrentKeys, NextStep};
 use super::{KeyStore, Txn, Writer, compared, mod_revision};
 use crate::codec::{self, KeyValue};
 use NextStep::{Done, Fail, Try};
-use pgherd_types::{DcsError, DcsWrite, Instant, LeaseId, SyncWrite, Timeline};
+use pgherd_types::{DcsError, DcsResult, DcsWrite, Instant, LeaseId, SyncWrite, Timeline};
 
 impl<S: KeyStore> Writer<'_, S> {
     /// The write has two conditions: this member holds the leader lock, and the key still has the
@@ -18,7 +18,7 @@ impl<S: KeyStore> Writer<'_, S> {
         lease: LeaseId,
         write: &SyncWrite,
         deadline: Instant,
-    ) -> Result<(), DcsError> {
+    ) -> DcsResult<()> {
         let (key, leader) = (self.layout.key("sync"), self.layout.key("leader"));
         let expected = mod_revision(write.seen);
         let put = |previous: Option<&[u8]>| {
@@ -58,12 +58,7 @@ impl<S: KeyStore> Writer<'_, S> {
         (cached.mod_revision == mod_revision).then(|| txn(Some(&cached.value)))
     }
 
-    async fn drop_sync(
-        &self,
-        lease: LeaseId,
-        expected: i64,
-        deadline: Instant,
-    ) -> Result<(), DcsError> {
+    async fn drop_sync(&self, lease: LeaseId, expected: i64, deadline: Instant) -> DcsResult<()> {
         let (key, leader) = (self.layout.key("sync"), self.layout.key("leader"));
         let delete = Txn::new()
             .if_lease(&leader, lease)
@@ -84,35 +79,22 @@ impl<S: KeyStore> Writer<'_, S> {
         lease: Option<LeaseId>,
         write: DcsWrite,
         deadline: Instant,
-    ) -> Result<(), DcsError> {
-        match &write {
-            DcsWrite::AdoptInitialize(id) => {
-                return self
-                    .adopt_initialize(id.to_string().as_bytes(), deadline)
-                    .await;
-            }
-            DcsWrite::ReplaceConfig { .. }
-            | DcsWrite::SetFailover { .. }
-            | DcsWrite::Operation(_)
-            | DcsWrite::ClearFailover { .. } => {
-                return self.operators_write(&write, deadline).await;
-            }
-            _ => {}
-        }
-        let lease = lease.ok_or(DcsError::LeaseExpired)?;
+    ) -> DcsResult<()> {
+        // An operator's write and an adoption need no lease.
+        let lease = lease.ok_or(DcsError::LeaseExpired);
         match write {
-            DcsWrite::ClaimInitialize => self.claim_initialize(lease, deadline).await,
+            DcsWrite::ClaimInitialize => self.claim_initialize(lease?, deadline).await,
             DcsWrite::FinishInitialize(id) => {
-                self.finish_initialize(lease, id.to_string().as_bytes(), deadline)
+                self.finish_initialize(lease?, id.to_string().as_bytes(), deadline)
                     .await
             }
-            DcsWrite::DropInitialize => self.drop_initialize(lease, deadline).await,
+            DcsWrite::DropInitialize => self.drop_initialize(lease?, deadline).await,
             DcsWrite::AdoptInitialize(id) => {
                 self.adopt_initialize(id.to_string().as_bytes(), deadline)
                     .await
             }
             DcsWrite::Member(doc) => {
-                self.put_member(lease, &codec::encode_member(&doc), deadline)
+                self.put_member(lease?, &codec::encode_member(&doc), deadline)
                     .await
             }
             DcsWrite::Status(_)
@@ -121,19 +103,20 @@ impl<S: KeyStore> Writer<'_, S> {
             | DcsWrite::History(_)
             | DcsWrite::Failsafe(_) => {
                 let value = |previous: Option<&[u8]>| codec::leaders_value(&write, previous);
-                self.put_as_leader(lease, write.key(), value, deadline)
+                self.put_as_leader(lease?, write.key(), value, deadline)
                     .await
             }
             DcsWrite::ReserveTimeline { timeline, seen } => {
-                self.reserve_timeline(lease, timeline, seen, deadline).await
-            }
-            DcsWrite::Config(text) => {
-                self.put_missing_config(lease, text.as_bytes(), deadline)
+                self.reserve_timeline(lease?, timeline, seen, deadline)
                     .await
             }
-            DcsWrite::Sync(write) => self.write_sync(lease, &write, deadline).await,
-            DcsWrite::DropSync { seen } => self.drop_sync(lease, seen.number(), deadline).await,
-            DcsWrite::ChangeSystem(change) => self.change_system(lease, &change, deadline).await,
+            DcsWrite::Config(text) => {
+                self.put_missing_config(lease?, text.as_bytes(), deadline)
+                    .await
+            }
+            DcsWrite::Sync(write) => self.write_sync(lease?, &write, deadline).await,
+            DcsWrite::DropSync { seen } => self.drop_sync(lease?, seen.number(), deadline).await,
+            DcsWrite::ChangeSystem(change) => self.change_system(lease?, &change, deadline).await,
             DcsWrite::ReplaceConfig { .. }
             | DcsWrite::SetFailover { .. }
             | DcsWrite::Operation(_)
@@ -143,7 +126,7 @@ impl<S: KeyStore> Writer<'_, S> {
 
     /// Any member may write these keys on behalf of an operator, so the condition is the revision
     /// of the key rather than a lease.
-    async fn operators_write(&self, write: &DcsWrite, deadline: Instant) -> Result<(), DcsError> {
+    async fn operators_write(&self, write: &DcsWrite, deadline: Instant) -> DcsResult<()> {
         let key = self.layout.key(write.key());
         let (value, guard) = codec::operators_value(write)?;
         let expected = compared(guard);
@@ -157,7 +140,7 @@ impl<S: KeyStore> Writer<'_, S> {
         self.settle(&key, None, &next_step, deadline).await
     }
 
-    async fn claim_initialize(&self, lease: LeaseId, deadline: Instant) -> Result<(), DcsError> {
+    async fn claim_initialize(&self, lease: LeaseId, deadline: Instant) -> DcsResult<()> {
         let key = self.layout.key("initialize");
         let claim = Txn::new().if_absent(&key).put(&key, b"", Some(lease));
         let next_step = |current: &CurrentKeys| match current.value() {
@@ -174,7 +157,7 @@ impl<S: KeyStore> Writer<'_, S> {
         lease: LeaseId,
         id: &[u8],
         deadline: Instant,
-    ) -> Result<(), DcsError> {
+    ) -> DcsResult<()> {
         let key = self.layout.key("initialize");
         let finish = Txn::new()
             .if_value(&key, b"")
@@ -191,7 +174,7 @@ impl<S: KeyStore> Writer<'_, S> {
 
     /// The condition includes the revision of the key. Otherwise a delayed duplicate could remove a
     /// later claim on the same lease.
-    async fn drop_initialize(&self, lease: LeaseId, deadline: Instant) -> Result<(), DcsError> {
+    async fn drop_initialize(&self, lease: LeaseId, deadline: Instant) -> DcsResult<()> {
         let key = self.layout.key("initialize");
         let next_step = |current: &CurrentKeys| match current.value() {
             Some(b"") if current.key_has_lease(lease) => Try(Txn::new()
@@ -204,7 +187,7 @@ impl<S: KeyStore> Writer<'_, S> {
         self.settle(&key, None, &next_step, deadline).await
     }
 
-    async fn adopt_initialize(&self, id: &[u8], deadline: Instant) -> Result<(), DcsError> {
+    async fn adopt_initialize(&self, id: &[u8], deadline: Instant) -> DcsResult<()> {
         let key = self.layout.key("initialize");
         let create = Txn::new().if_absent(&key).put(&key, id, None);
         let next_step = |current: &CurrentKeys| match current.value() {
@@ -217,12 +200,7 @@ impl<S: KeyStore> Writer<'_, S> {
     }
 
     /// Needs no condition: a key cannot be attached to a lease that does not exist.
-    async fn put_member(
-        &self,
-        lease: LeaseId,
-        value: &[u8],
-        deadline: Instant,
-    ) -> Result<(), DcsError> {
+    async fn put_member(&self, lease: LeaseId, value: &[u8], deadline: Instant) -> DcsResult<()> {
         let key = self.layout.my_member();
         let put = Txn::new().put(&key, value, Some(lease));
         let next_step = |current: &CurrentKeys| match current.value() {
@@ -241,7 +219,7 @@ impl<S: KeyStore> Writer<'_, S> {
         name: &str,
         value: impl Fn(Option<&[u8]>) -> Vec<u8>,
         deadline: Instant,
-    ) -> Result<(), DcsError> {
+    ) -> DcsResult<()> {
         let (key, leader) = (self.layout.key(name), self.layout.key("leader"));
         let put = |previous: Option<&KeyValue>| {
             Txn::new()
@@ -271,7 +249,7 @@ impl<S: KeyStore> Writer<'_, S> {
         timeline: Timeline,
         expected: Option<Timeline>,
         deadline: Instant,
-    ) -> Result<(), DcsError> {
+    ) -> DcsResult<()> {
         let (key, leader) = (self.layout.key("timeline"), self.layout.key("leader"));
         let next_step = |current: &CurrentKeys| {
             let present = current.value().and_then(codec::read_timeline);
@@ -303,7 +281,7 @@ impl<S: KeyStore> Writer<'_, S> {
         lease: LeaseId,
         value: &[u8],
         deadline: Instant,
-    ) -> Result<(), DcsError> {
+    ) -> DcsResult<()> {
         if !codec::is_config_object(value) {
             return Err(DcsError::Denied(
                 "the configuration to write is not a JSON object".into(),

@@ -14,7 +14,7 @@ use crate::port::DcsLeases;
 use async_trait::async_trait;
 use pgherd_clock::{boottime, left_until};
 use pgherd_types::{
-    DcsError, DcsWrite, Instant, LeaseGrant, LeaseId, MemberName, StatusKey, millis,
+    DcsError, DcsResult, DcsWrite, Instant, LeaseGrant, LeaseId, MemberName, StatusKey, millis,
 };
 use serde_json::{Value, json};
 use std::cell::RefCell;
@@ -91,7 +91,7 @@ const fn lease_expired() -> Failure {
 #[async_trait(?Send)]
 impl DcsLeases for Consul {
     /// Requests half of the TTL for the session, as Patroni does, or Consul's minimum.
-    async fn grant(&self, ttl: Duration, deadline: Instant) -> Result<LeaseGrant, DcsError> {
+    async fn grant(&self, ttl: Duration, deadline: Instant) -> DcsResult<LeaseGrant> {
         let sent_at = boottime();
         let mut granted = Duration::from_secs(millis(ttl).div_ceil(1000).max(1));
         let mut created = self.create_session(granted, deadline).await;
@@ -123,7 +123,7 @@ impl DcsLeases for Consul {
         lease: LeaseId,
         prove_leader: bool,
         deadline: Instant,
-    ) -> Result<LeaseGrant, DcsError> {
+    ) -> DcsResult<LeaseGrant> {
         let renew = async || {
             let sent_at = boottime();
             let ttl = self
@@ -150,7 +150,7 @@ impl DcsLeases for Consul {
         &self,
         lease: LeaseId,
         deadline: Instant,
-    ) -> Result<Option<Duration>, DcsError> {
+    ) -> DcsResult<Option<Duration>> {
         let snapshot = self.read_snapshot(deadline).await?;
         let heartbeat = snapshot.heartbeat.as_ref();
         Ok(heartbeat
@@ -175,7 +175,7 @@ impl Transactional for Consul {
         lease: LeaseId,
         status: Option<StatusKey>,
         deadline: Instant,
-    ) -> Result<(), DcsError> {
+    ) -> DcsResult<()> {
         let result = Writer::new(self)
             .release_leader(lease, status, deadline)
             .await;
@@ -198,7 +198,7 @@ impl Transactional for Consul {
         lease: Option<LeaseId>,
         write: DcsWrite,
         deadline: Instant,
-    ) -> Result<(), DcsError> {
+    ) -> DcsResult<()> {
         let writer = Writer::new(self);
         let DcsWrite::Member(doc) = &write else {
             return writer.guarded_write(lease, write, deadline).await;

@@ -7,7 +7,7 @@ use super::view::Snapshot;
 use super::wire::{self, Entry, stored_name};
 use crate::port::Reading;
 use pgherd_clock::boottime;
-use pgherd_types::{DcsError, DcsSurvey, Instant};
+use pgherd_types::{DcsResult, DcsSurvey, Instant};
 use std::rc::Rc;
 
 /// The request for one key, or for the keys with a prefix.
@@ -16,7 +16,7 @@ pub(super) fn query(key: &str) -> Request {
 }
 
 impl Consul {
-    pub(super) async fn read_cluster(&self, deadline: Instant) -> Result<Reading, DcsError> {
+    pub(super) async fn read_cluster(&self, deadline: Instant) -> DcsResult<Reading> {
         let snapshot = self.read_snapshot(deadline).await?;
         Ok(Reading::of(
             &self.layout,
@@ -75,7 +75,7 @@ impl Consul {
         Ok(())
     }
 
-    pub(super) async fn survey_consul(&self, deadline: Instant) -> Result<DcsSurvey, DcsError> {
+    pub(super) async fn survey_consul(&self, deadline: Instant) -> DcsResult<DcsSurvey> {
         // The list of servers needs no permission, so it would not reveal an invalid token.
         self.verify_read_permission(&[], deadline).await?;
         let response = self

@@ -14,7 +14,7 @@ use crate::codec::KeyValue;
 use crate::conditional::{Change, Commit, KeyStore, Precondition, Txn};
 use crate::layout::Layout;
 use pgherd_clock::boottime;
-use pgherd_types::{DcsError, Instant, LeaseId};
+use pgherd_types::{DcsResult, Instant, LeaseId};
 
 /// A lease of this agent, and its current session.
 type Lock<'s> = (LeaseId, &'s Session);
@@ -103,7 +103,7 @@ impl Consul {
         })
     }
 
-    pub(super) async fn remove_prefix(&self, deadline: Instant) -> Result<(), DcsError> {
+    pub(super) async fn remove_prefix(&self, deadline: Instant) -> DcsResult<()> {
         let path = format!("kv/{}", stored_name(self.layout.prefix()));
         let request = Request::delete(&path).with("recurse");
         self.client.send_with_retries(&request, deadline).await?;

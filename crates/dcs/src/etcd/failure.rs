@@ -2,6 +2,7 @@
 
 use super::error::EtcdError;
 use crate::http::failure::{self, Refusal};
+use crate::port::WatchEnded;
 use awc::error::SendRequestError;
 use pgherd_types::{DcsError, Error, err};
 
@@ -114,4 +115,10 @@ fn advice(text: &str) -> Option<&'static str> {
         .iter()
         .find(|(part, _)| text.contains(part))
         .map(|(_, advice)| *advice)
+}
+
+impl From<Failure> for WatchEnded {
+    fn from(failure: Failure) -> Self {
+        Self::Broken(DcsError::from(failure).into())
+    }
 }

@@ -13,7 +13,7 @@ use crate::conditional;
 use crate::etcd::failure::Failure;
 use crate::http::backoff::Backoff;
 use NextStep::{Done, Fail, Try};
-use pgherd_types::{DcsError, DcsWrite, Instant, LeaseId, SyncWrite, Timeline};
+use pgherd_types::{DcsError, DcsResult, DcsWrite, Instant, LeaseId, SyncWrite, Timeline};
 
 const CLAIM_UNCONFIRMED: &str =
     "etcd did not confirm this node's claim to bootstrap the cluster; the claim will expire";
@@ -25,7 +25,7 @@ fn text(value: &[u8]) -> String {
 
 impl Etcd2 {
     /// Retries until the outcome is known. The deletion is idempotent.
-    pub(super) async fn remove_prefix(&self, deadline: Instant) -> Result<(), DcsError> {
+    pub(super) async fn remove_prefix(&self, deadline: Instant) -> DcsResult<()> {
         let request = Request::delete_all(self.layout.prefix());
         let mut backoff = Backoff::default();
         loop {
@@ -42,7 +42,7 @@ impl Etcd2 {
         lease: Option<LeaseId>,
         write: DcsWrite,
         deadline: Instant,
-    ) -> Result<(), DcsError> {
+    ) -> DcsResult<()> {
         match &write {
             DcsWrite::AdoptInitialize(id) => {
                 return self.adopt_initialize(&id.to_string(), deadline).await;
@@ -97,7 +97,7 @@ impl Etcd2 {
 
     /// Any member may write these keys on behalf of an operator, so the condition is the index of
     /// the key rather than the leader key.
-    async fn operators_write(&self, write: &DcsWrite, deadline: Instant) -> Result<(), DcsError> {
+    async fn operators_write(&self, write: &DcsWrite, deadline: Instant) -> DcsResult<()> {
         let key = self.layout.key(write.key());
         let (value, guard) = codec::operators_value(write)?;
         let expected = conditional::compared(guard);
@@ -122,7 +122,7 @@ impl Etcd2 {
         lease: LeaseId,
         ttl_s: u64,
         deadline: Instant,
-    ) -> Result<(), DcsError> {
+    ) -> DcsResult<()> {
         let key = self.layout.key("initialize");
         let claim = Request::put(&key, "", Some(ttl_s), Guard::Absent);
         let next_step = |current: &CurrentKeys<'_>| match current.get(&key) {
@@ -154,7 +154,7 @@ impl Etcd2 {
         lease: LeaseId,
         id: &str,
         deadline: Instant,
-    ) -> Result<(), DcsError> {
+    ) -> DcsResult<()> {
         let key = self.layout.key("initialize");
         let next_step = |current: &CurrentKeys<'_>| match current.get(&key) {
             Some(node) if node.value.is_empty() && self.claimed(lease, node.created) => {
@@ -168,7 +168,7 @@ impl Etcd2 {
         Ok(())
     }
 
-    async fn drop_initialize(&self, lease: LeaseId, deadline: Instant) -> Result<(), DcsError> {
+    async fn drop_initialize(&self, lease: LeaseId, deadline: Instant) -> DcsResult<()> {
         let key = self.layout.key("initialize");
         let next_step = |current: &CurrentKeys<'_>| match current.get(&key) {
             Some(node) if node.value.is_empty() && self.claimed(lease, node.created) => {
@@ -182,7 +182,7 @@ impl Etcd2 {
         Ok(())
     }
 
-    async fn adopt_initialize(&self, id: &str, deadline: Instant) -> Result<(), DcsError> {
+    async fn adopt_initialize(&self, id: &str, deadline: Instant) -> DcsResult<()> {
         let key = self.layout.key("initialize");
         let create = Request::put(&key, id, None, Guard::Absent);
         let next_step = |current: &CurrentKeys<'_>| match current.get(&key) {
@@ -202,7 +202,7 @@ impl Etcd2 {
         name: &str,
         value: impl Fn(Option<&[u8]>) -> Vec<u8>,
         deadline: Instant,
-    ) -> Result<(), DcsError> {
+    ) -> DcsResult<()> {
         let key = self.layout.key(name);
         let next_step = |current: &CurrentKeys<'_>| {
             let node = current.get(&key);
@@ -227,7 +227,7 @@ impl Etcd2 {
         timeline: Timeline,
         expected: Option<Timeline>,
         deadline: Instant,
-    ) -> Result<(), DcsError> {
+    ) -> DcsResult<()> {
         let key = self.layout.key("timeline");
         let next_step = |current: &CurrentKeys<'_>| {
             let node = current.get(&key);
@@ -250,7 +250,7 @@ impl Etcd2 {
         lease: LeaseId,
         value: &str,
         deadline: Instant,
-    ) -> Result<(), DcsError> {
+    ) -> DcsResult<()> {
         if !codec::is_config_object(value.as_bytes()) {
             return Err(DcsError::Denied(
                 "the configuration to write is not a JSON object".into(),
@@ -275,7 +275,7 @@ impl Etcd2 {
         lease: LeaseId,
         write: &SyncWrite,
         deadline: Instant,
-    ) -> Result<(), DcsError> {
+    ) -> DcsResult<()> {
         let key = self.layout.key("sync");
         let expected = conditional::mod_revision(write.seen);
         let next_step = |current: &CurrentKeys<'_>| {
@@ -297,12 +297,7 @@ impl Etcd2 {
         self.settle(None, &next_step, deadline).await.map(drop)
     }
 
-    async fn drop_sync(
-        &self,
-        lease: LeaseId,
-        expected: i64,
-        deadline: Instant,
-    ) -> Result<(), DcsError> {
+    async fn drop_sync(&self, lease: LeaseId, expected: i64, deadline: Instant) -> DcsResult<()> {
         let key = self.layout.key("sync");
         let next_step = |current: &CurrentKeys<'_>| match current.get(&key) {
             _ if current.leader_key_of(lease).is_none() => Fail(DcsError::Conflict),

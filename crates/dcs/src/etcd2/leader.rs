@@ -17,7 +17,7 @@ use crate::emulated_lease::state::LastWrite;
 use crate::port::DcsWrites;
 use async_trait::async_trait;
 use pgherd_clock::boottime;
-use pgherd_types::{DcsError, DcsWrite, Instant, LeaseId, RevisionGuard, StatusKey};
+use pgherd_types::{DcsError, DcsResult, DcsWrite, Instant, LeaseId, RevisionGuard, StatusKey};
 
 /// Suppresses the removal of stray leader keys while an acquisition is in progress.
 struct Acquiring<'a>(&'a Etcd2);
@@ -42,7 +42,7 @@ impl DcsWrites for Etcd2 {
         lease: LeaseId,
         sync: RevisionGuard,
         deadline: Instant,
-    ) -> Result<(), DcsError> {
+    ) -> DcsResult<()> {
         let _acquiring = Acquiring::begin(self);
         let response = match self.acquire_and_confirm(lease, sync, deadline).await {
             Err(DcsError::Conflict) if self.remove_own_leader_key_without_ttl(deadline).await? => {
@@ -64,7 +64,7 @@ impl DcsWrites for Etcd2 {
         lease: LeaseId,
         status: Option<StatusKey>,
         deadline: Instant,
-    ) -> Result<(), DcsError> {
+    ) -> DcsResult<()> {
         if let Some(status) = status {
             let status = StatusKey {
                 ended_on: None,
@@ -93,7 +93,7 @@ impl DcsWrites for Etcd2 {
         to: LeaseId,
         prove_leader: bool,
         deadline: Instant,
-    ) -> Result<(), DcsError> {
+    ) -> DcsResult<()> {
         self.move_our_keys(from, to, prove_leader, deadline).await
     }
 
@@ -102,7 +102,7 @@ impl DcsWrites for Etcd2 {
         lease: Option<LeaseId>,
         write: DcsWrite,
         deadline: Instant,
-    ) -> Result<(), DcsError> {
+    ) -> DcsResult<()> {
         self.guarded_write(lease, write, deadline).await
     }
 }
@@ -113,7 +113,7 @@ impl Etcd2 {
         lease: LeaseId,
         sync: RevisionGuard,
         deadline: Instant,
-    ) -> Result<(), DcsError> {
+    ) -> DcsResult<()> {
         let ttl_s = self
             .key_ttl_s(lease, deadline)
             .await?
@@ -168,7 +168,7 @@ impl Etcd2 {
 
     /// Returns true if such a key was removed. Two agents may have the same name, but only one can
     /// remove the key, and only one can create its replacement.
-    async fn remove_own_leader_key_without_ttl(&self, deadline: Instant) -> Result<bool, DcsError> {
+    async fn remove_own_leader_key_without_ttl(&self, deadline: Instant) -> DcsResult<bool> {
         let key = self.layout.key("leader");
         let next_step = |current: &CurrentKeys<'_>| match current.own_leader_key_without_ttl() {
             Some(node) => NextStep::Try(Request::delete(&key, node.modified)),
@@ -187,7 +187,7 @@ impl Etcd2 {
         node: &Node,
         sync: RevisionGuard,
         deadline: Instant,
-    ) -> Result<(), DcsError> {
+    ) -> DcsResult<()> {
         let judged_by = conditional::compared(sync);
         let key = self.layout.key("sync");
         let next_step = |current: &CurrentKeys<'_>| {
@@ -208,7 +208,7 @@ impl Etcd2 {
     }
 
     /// Removes a leader key that this member created but could not confirm.
-    async fn delete_leader_key(&self, node: &Node, deadline: Instant) -> Result<(), DcsError> {
+    async fn delete_leader_key(&self, node: &Node, deadline: Instant) -> DcsResult<()> {
         let key = self.layout.key("leader");
         let next_step = |current: &CurrentKeys<'_>| match current.leader() {
             Some(now) if now.created == node.created => {
@@ -228,7 +228,7 @@ impl Etcd2 {
         &self,
         lease: LeaseId,
         deadline: Instant,
-    ) -> Result<(), DcsError> {
+    ) -> DcsResult<()> {
         let snapshot = self.read_snapshot(deadline).await?;
         let current = CurrentKeys::of(self, &snapshot);
         let stray = current.leader().filter(|node| {

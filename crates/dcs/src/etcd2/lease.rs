@@ -12,7 +12,7 @@ use crate::port::DcsLeases;
 use async_trait::async_trait;
 use futures_util::future::{Either, select};
 use pgherd_clock::boottime;
-use pgherd_types::{DcsError, Instant, LeaseGrant, LeaseId};
+use pgherd_types::{DcsError, DcsResult, Instant, LeaseGrant, LeaseId};
 use std::pin::pin;
 use std::time::Duration;
 
@@ -23,7 +23,7 @@ const CONTRADICTION: &str = "etcd returned inconsistent responses about this nod
 #[async_trait(?Send)]
 impl DcsLeases for Etcd2 {
     /// The lease is granted only after a quorum read has shown that etcd is available.
-    async fn grant(&self, ttl: Duration, deadline: Instant) -> Result<LeaseGrant, DcsError> {
+    async fn grant(&self, ttl: Duration, deadline: Instant) -> DcsResult<LeaseGrant> {
         let ttl_s = u64::try_from(ttl.as_millis().div_ceil(1000).max(1)).unwrap_or(u64::MAX / 2000);
         let read = self.settle(None, &|_| NextStep::Done, deadline).await?;
         let lease = self.leases.grant(ttl_s);
@@ -41,7 +41,7 @@ impl DcsLeases for Etcd2 {
         lease: LeaseId,
         prove_leader: bool,
         deadline: Instant,
-    ) -> Result<LeaseGrant, DcsError> {
+    ) -> DcsResult<LeaseGrant> {
         if self.key_ttl_s(lease, deadline).await?.is_none() {
             return Err(DcsError::LeaseExpired);
         }
@@ -74,7 +74,7 @@ impl DcsLeases for Etcd2 {
         &self,
         _lease: LeaseId,
         deadline: Instant,
-    ) -> Result<Option<Duration>, DcsError> {
+    ) -> DcsResult<Option<Duration>> {
         let snapshot = self.read_snapshot(deadline).await;
         let snapshot = snapshot?;
         let ttl_s = snapshot
@@ -116,7 +116,7 @@ impl DcsLeases for Etcd2 {
 impl Etcd2 {
     /// The leader key alone proves leadership. A slow renewal of the member key is not awaited,
     /// because the kernel detects a missing member key independently.
-    async fn renew_both(&self, lease: LeaseId, deadline: Instant) -> Result<Instant, DcsError> {
+    async fn renew_both(&self, lease: LeaseId, deadline: Instant) -> DcsResult<Instant> {
         let leader = self.renew_leader_key(lease, deadline);
         let member = self.renew_member_key(lease, deadline);
         let (proven, renewed) = match select(pin!(leader), pin!(member)).await {
@@ -134,11 +134,7 @@ impl Etcd2 {
 
     /// A successful renewal proves that this member holds the leader lock. Returns the time at
     /// which the TTL starts.
-    async fn renew_leader_key(
-        &self,
-        lease: LeaseId,
-        deadline: Instant,
-    ) -> Result<Instant, DcsError> {
+    async fn renew_leader_key(&self, lease: LeaseId, deadline: Instant) -> DcsResult<Instant> {
         let Some((last_write, ttl_s)) = self
             .leases
             .with(lease, |state| (state.leader, state.key_ttl_s()))
@@ -204,11 +200,7 @@ impl Etcd2 {
 
     /// Also renews the bootstrap claim. If there is no member key, a read verifies that etcd is
     /// available.
-    async fn renew_member_key(
-        &self,
-        lease: LeaseId,
-        deadline: Instant,
-    ) -> Result<Instant, DcsError> {
+    async fn renew_member_key(&self, lease: LeaseId, deadline: Instant) -> DcsResult<Instant> {
         self.renew_claim(lease, deadline).await?;
         let may_have_stray_key = self
             .leases
@@ -269,7 +261,7 @@ impl Etcd2 {
         lease: LeaseId,
         document: &str,
         deadline: Instant,
-    ) -> Result<(), DcsError> {
+    ) -> DcsResult<()> {
         let key = self.layout.my_member();
         let ttl_s = self
             .key_ttl_s(lease, deadline)
@@ -312,7 +304,7 @@ impl Etcd2 {
         to: LeaseId,
         prove_leader: bool,
         deadline: Instant,
-    ) -> Result<(), DcsError> {
+    ) -> DcsResult<()> {
         let ttl_s = self
             .key_ttl_s(to, deadline)
             .await?
@@ -376,7 +368,7 @@ impl Etcd2 {
     }
 
     /// If this agent exits during bootstrap, the claim expires and another member can try.
-    async fn renew_claim(&self, lease: LeaseId, deadline: Instant) -> Result<(), DcsError> {
+    async fn renew_claim(&self, lease: LeaseId, deadline: Instant) -> DcsResult<()> {
         let claim = self.leases.with(lease, |state| {
             state.claim.map(|created| (created, state.key_ttl_s()))
         });

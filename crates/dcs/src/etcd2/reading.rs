@@ -7,7 +7,7 @@ use crate::codec::{self, KeyValue};
 use crate::emulated_lease::tag::Tag;
 use crate::etcd::failure::Failure;
 use crate::port::Reading;
-use pgherd_types::{ChangeIndex, DcsError, Instant, LeaseId, err, log_warning};
+use pgherd_types::{ChangeIndex, DcsResult, Instant, LeaseId, err, log_warning};
 use std::collections::BTreeMap;
 
 /// Keys that change constantly and whose corruption does little harm. All other keys determine what
@@ -73,7 +73,7 @@ impl LastReading {
 }
 
 impl Etcd2 {
-    pub(super) async fn read_prefix(&self, deadline: Instant) -> Result<Reading, DcsError> {
+    pub(super) async fn read_prefix(&self, deadline: Instant) -> DcsResult<Reading> {
         let (snapshot, now) = self.read_confirmed(deadline).await?;
         let before = self.last_reading.borrow().index;
         if now.index < before {

@@ -13,7 +13,7 @@ use super::wire::{Node, Request, Snapshot, code};
 use crate::etcd::failure::Failure;
 use crate::http::backoff::Backoff;
 use pgherd_clock::boottime;
-use pgherd_types::{DcsError, Instant, LeaseId};
+use pgherd_types::{DcsError, DcsResult, Instant, LeaseId};
 
 /// All keys of the cluster at one index.
 pub(super) struct CurrentKeys<'a> {
@@ -82,7 +82,7 @@ impl Etcd2 {
         mut first: Option<Request>,
         next_step: &dyn Fn(&CurrentKeys<'_>) -> NextStep,
         deadline: Instant,
-    ) -> Result<Settled, DcsError> {
+    ) -> DcsResult<Settled> {
         let (mut maybe_written, mut backoff, mut rounds, mut last_error) =
             (false, Backoff::default(), 0, None);
         loop {

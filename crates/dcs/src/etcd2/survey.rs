@@ -10,7 +10,7 @@ use super::wire::Request;
 use crate::etcd::failure::Failure;
 use crate::http::endpoint::Endpoint;
 use pgherd_clock::{boottime, left_until};
-use pgherd_types::{DcsError, DcsSurvey, Error, Instant, err};
+use pgherd_types::{DcsError, DcsResult, DcsSurvey, Error, Instant, err};
 use serde::Deserialize;
 use std::rc::Rc;
 use std::time::Duration;
@@ -39,7 +39,7 @@ struct ClockOffset {
 }
 
 impl Etcd2 {
-    pub(super) async fn survey_etcd(&self, deadline: Instant) -> Result<DcsSurvey, DcsError> {
+    pub(super) async fn survey_etcd(&self, deadline: Instant) -> DcsResult<DcsSurvey> {
         self.client.refresh_from_dns(deadline).await;
         let reply = send(&self.client, &Request::get("/v2/members"), deadline).await?;
         let invalid = |e| {

@@ -6,14 +6,13 @@ use super::request::{PreparedRequest, header_of, no_api, prepare};
 use super::wire::{Node, Request, Response, code, parse_error};
 use crate::codec::MemberChanges;
 use crate::etcd::client::{Client, OPEN_TIMEOUT};
-use crate::etcd::failure::Failure;
 use crate::http::endpoint::Endpoint;
 use crate::http::failure::excerpt;
 use crate::http::stream::{Chunks, HEALTH_CHECK_TIMEOUT, HealthCheck, next_chunk};
 use crate::port::{Watch, WatchEnded, WatchEvent};
 use async_trait::async_trait;
 use futures_util::StreamExt;
-use pgherd_types::{ChangeIndex, DcsError, Error, Instant, err};
+use pgherd_types::{ChangeIndex, Error, Instant, bail, err};
 use std::pin::Pin;
 use std::rc::Rc;
 
@@ -60,7 +59,7 @@ impl Watch for Etcd2Watch {
         }
         loop {
             let Some(pending) = &mut self.pending else {
-                return Err(WatchEnded::Broken("the watch has ended".into()));
+                bail!("the watch has ended");
             };
             match next_chunk(&mut pending.chunks, &self.health_check).await? {
                 Some(Ok(chunk)) if pending.body.len() + chunk.len() <= EVENT_LIMIT_BYTES => {
@@ -71,10 +70,7 @@ impl Watch for Etcd2Watch {
                     return Err(WatchEnded::Broken(cause));
                 }
                 Some(Err(cause)) => {
-                    return Err(WatchEnded::Broken(err!(
-                        "the watch connection failed",
-                        source = cause
-                    )));
+                    bail!("the watch connection failed", source = cause);
                 }
                 None => break,
             }
@@ -140,7 +136,7 @@ async fn request_event(
     at: &Endpoint,
     request: &Request,
 ) -> Result<PendingEvent, WatchEnded> {
-    let PreparedRequest { url, sending } = prepare(client, at, request, true).map_err(broken)?;
+    let PreparedRequest { url, sending } = prepare(client, at, request, true)?;
     await_headers(url, sending).await
 }
 
@@ -148,9 +144,7 @@ async fn await_headers(
     url: String,
     sending: awc::SendClientRequest,
 ) -> Result<PendingEvent, WatchEnded> {
-    let response = sending
-        .await
-        .map_err(|e| WatchEnded::Broken(err!("{url}: {e}")))?;
+    let response = sending.await.map_err(|e| err!("{url}: {e}"))?;
     let (status, header) = (response.status(), header_of(response.headers()));
     let chunks = response.map(|chunk| chunk.map(|c| c.to_vec()).map_err(Error::new));
     // The body of a response panics if it is polled again after its end.
@@ -171,13 +165,6 @@ async fn await_headers(
         None if status == 404 => WatchEnded::Broken(no_api().context(url)),
         None => WatchEnded::Broken(err!("{url}: {status}")),
     })
-}
-
-fn broken(failure: Failure) -> WatchEnded {
-    match DcsError::from(failure) {
-        DcsError::OutcomeUnknown(cause) | DcsError::Denied(cause) => WatchEnded::Broken(cause),
-        other => WatchEnded::Broken(err!("{other:?}")),
-    }
 }
 
 impl Etcd2 {
@@ -239,7 +226,7 @@ impl Etcd2 {
             Box::pin(async move {
                 let sending = sending
                     .query(&request.parameters)
-                    .map_err(|e| WatchEnded::Broken(err!("{url}: {e}")))?;
+                    .map_err(|e| err!("{url}: {e}"))?;
                 await_headers(url, sending.send()).await
             })
         })

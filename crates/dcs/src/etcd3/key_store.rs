@@ -8,7 +8,7 @@ use crate::etcd::failure::Failure;
 use crate::http::backoff::Backoff;
 use crate::http::failure;
 use crate::layout::Layout;
-use pgherd_types::{DcsError, Instant};
+use pgherd_types::{DcsError, DcsResult, Instant};
 
 impl KeyStore for Etcd3 {
     fn layout(&self) -> &Layout {
@@ -62,7 +62,7 @@ fn classify(failure: Failure) -> failure::Failure<Rejection> {
 
 impl Etcd3 {
     /// Retries until the outcome is known. The deletion is idempotent.
-    pub(super) async fn remove_prefix(&self, deadline: Instant) -> Result<(), DcsError> {
+    pub(super) async fn remove_prefix(&self, deadline: Instant) -> DcsResult<()> {
         let body = range_body(self.layout.prefix(), &self.layout.range_end());
         let mut backoff = Backoff::default();
         loop {

@@ -15,7 +15,7 @@ use crate::http::backoff::Backoff;
 use crate::port::DcsLeases;
 use async_trait::async_trait;
 use pgherd_clock::boottime;
-use pgherd_types::{DcsError, Error, Instant, LeaseGrant, LeaseId, err};
+use pgherd_types::{DcsError, DcsResult, Error, Instant, LeaseGrant, LeaseId, err};
 use serde_json::json;
 use std::time::Duration;
 
@@ -33,7 +33,7 @@ fn lease_error_for_read() -> Error {
 #[async_trait(?Send)]
 impl DcsLeases for Etcd3 {
     /// If the response is lost, a lease without keys remains in etcd until it expires.
-    async fn grant(&self, ttl: Duration, deadline: Instant) -> Result<LeaseGrant, DcsError> {
+    async fn grant(&self, ttl: Duration, deadline: Instant) -> DcsResult<LeaseGrant> {
         let ttl_s = ttl.as_millis().div_ceil(1000).max(1).to_string();
         let body = json!({"TTL": ttl_s, "ID": "0"}).to_string();
         let mut backoff = Backoff::default();
@@ -61,7 +61,7 @@ impl DcsLeases for Etcd3 {
         lease: LeaseId,
         prove_leader: bool,
         deadline: Instant,
-    ) -> Result<LeaseGrant, DcsError> {
+    ) -> DcsResult<LeaseGrant> {
         let mut backoff = Backoff::default();
         loop {
             // The timestamp is taken before the request is sent, so the lease never expires in
@@ -104,7 +104,7 @@ impl DcsLeases for Etcd3 {
         &self,
         lease: LeaseId,
         deadline: Instant,
-    ) -> Result<Option<Duration>, DcsError> {
+    ) -> DcsResult<Option<Duration>> {
         let body = json!({"ID": lease.as_i64().to_string()}).to_string();
         let reply = self
             .client
@@ -130,10 +130,10 @@ impl DcsLeases for Etcd3 {
 impl Transactional for Etcd3 {
     async fn confirm<T>(
         &self,
-        result: Result<T, DcsError>,
+        result: DcsResult<T>,
         lease: LeaseId,
         deadline: Instant,
-    ) -> Result<T, DcsError> {
+    ) -> DcsResult<T> {
         match result {
             Err(error) => Err(self.confirm_lease_expired(error, lease, deadline).await),
             applied => applied,
@@ -240,7 +240,7 @@ impl Etcd3 {
     }
 
     /// Fails if the leader key is not attached to the lease.
-    async fn prove_leader(&self, lease: LeaseId, deadline: Instant) -> Result<(), DcsError> {
+    async fn prove_leader(&self, lease: LeaseId, deadline: Instant) -> DcsResult<()> {
         let mut backoff = Backoff::default();
         loop {
             match self.confirmed_leader_key_error(lease, deadline).await {

@@ -20,7 +20,7 @@ use crate::etcd::failure::Failure;
 use crate::etcd::wire::Header;
 use crate::port::Reading;
 use pgherd_clock::boottime;
-use pgherd_types::{ChangeIndex, DcsError, Instant, err, log_warning};
+use pgherd_types::{ChangeIndex, DcsResult, Instant, err, log_warning};
 use std::collections::BTreeMap;
 use std::rc::Rc;
 use std::time::Duration;
@@ -113,7 +113,7 @@ impl KeyCache {
 }
 
 impl Etcd3 {
-    pub(super) async fn read_prefix(&self, deadline: Instant) -> Result<Reading, DcsError> {
+    pub(super) async fn read_prefix(&self, deadline: Instant) -> DcsResult<Reading> {
         let known = self.cache.borrow().clone();
         let now = self.read_confirmed(&known, deadline).await?;
         if now.is_older_than(&known) {

@@ -20,7 +20,7 @@ use crate::etcd::wire::MemberInfo;
 use crate::http::backoff::Backoff;
 use futures_util::future::join_all;
 use pgherd_clock::{boottime, left_until};
-use pgherd_types::{DcsError, DcsSurvey, Instant, err};
+use pgherd_types::{DcsError, DcsResult, DcsSurvey, Instant, err};
 use serde::de::DeserializeOwned;
 use std::cell::Cell;
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr, UdpSocket};
@@ -94,7 +94,7 @@ impl Etcd3 {
         &self,
         leading: bool,
         deadline: Instant,
-    ) -> Result<DcsSurvey, DcsError> {
+    ) -> DcsResult<DcsSurvey> {
         self.read_survey(leading, deadline)
             .await
             .map_err(DcsError::from)

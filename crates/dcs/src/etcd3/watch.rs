@@ -10,7 +10,7 @@ use crate::http::stream::{Chunks, HealthCheck, next_chunk};
 use crate::port::{Watch, WatchEnded, WatchEvent};
 use async_trait::async_trait;
 use futures_util::{Stream, StreamExt};
-use pgherd_types::{ChangeIndex, DcsError, Error, Instant, Result, err};
+use pgherd_types::{ChangeIndex, Error, Instant, Result, bail, err};
 use std::collections::VecDeque;
 use std::rc::Rc;
 use std::time::Duration;
@@ -103,10 +103,7 @@ impl EtcdWatch {
         let chunk = match next_chunk(&mut self.chunks, &self.health_check).await? {
             Some(Ok(chunk)) => chunk,
             Some(Err(cause)) => {
-                return Err(WatchEnded::Broken(err!(
-                    "the watch connection failed",
-                    source = cause
-                )));
+                bail!("the watch connection failed", source = cause);
             }
             None => return self.finish_stream(),
         };
@@ -121,9 +118,7 @@ impl EtcdWatch {
         let rest = std::mem::take(&mut self.lines.rest);
         self.frames.extend(frames(&rest)?);
         if self.frames.is_empty() {
-            return Err(WatchEnded::Broken(
-                "etcd closed the watch connection".into(),
-            ));
+            bail!("etcd closed the watch connection");
         }
         Ok(())
     }
@@ -161,9 +156,7 @@ impl Lines {
         let mut parts = chunk.split(|b| *b == b'\n').peekable();
         while let Some(part) = parts.next() {
             if self.rest.len() + part.len() > FRAME_LIMIT_BYTES {
-                return Err(WatchEnded::Broken(err!(
-                    "a watch event is larger than {FRAME_LIMIT_BYTES} bytes"
-                )));
+                bail!("a watch event is larger than {FRAME_LIMIT_BYTES} bytes");
             }
             self.rest.extend_from_slice(part);
             if parts.peek().is_some() {
@@ -194,16 +187,7 @@ impl Etcd3 {
     ) -> Result<EtcdWatch, WatchEnded> {
         let start = after.map(|revision| revision + 1);
         let body = watch_body(self.layout.prefix(), &self.layout.range_end(), start);
-        let request = self
-            .client
-            .stream_request(endpoint, "/watch")
-            .await
-            .map_err(|f| match DcsError::from(f) {
-                DcsError::OutcomeUnknown(cause) | DcsError::Denied(cause) => {
-                    WatchEnded::Broken(cause)
-                }
-                other => WatchEnded::Broken(err!("{other:?}")),
-            })?;
+        let request = self.client.stream_request(endpoint, "/watch").await?;
         // With this header, an etcd member that has no leader cancels the watch. Otherwise the
         // watch would stall indefinitely.
         let request = request.insert_header(("Grpc-Metadata-hasleader", "true"));
@@ -240,7 +224,7 @@ impl EtcdWatch {
     async fn created(&mut self) -> Result<i64, WatchEnded> {
         let frame = self.frame().await?;
         if !frame.created {
-            return Err(WatchEnded::Broken("etcd did not confirm the watch".into()));
+            bail!("etcd did not confirm the watch");
         }
         self.created_at = frame.header.revision;
         Ok(self.created_at)

@@ -9,7 +9,7 @@ use crate::conditions::DCS_FEATURE_UNAVAILABLE;
 use crate::http::endpoint::Endpoint;
 use crate::http::pools::Pools;
 use pgherd_clock::boottime;
-use pgherd_types::{DcsError, Instant, err};
+use pgherd_types::{DcsError, DcsResult, Instant, err};
 use serde_json::Value;
 use std::net::{IpAddr, SocketAddr};
 use std::rc::Rc;
@@ -39,7 +39,7 @@ impl Kubernetes {
 }
 
 impl Api {
-    async fn discover(&self, deadline: Instant) -> Result<(), DcsError> {
+    async fn discover(&self, deadline: Instant) -> DcsResult<()> {
         let settings = self.settings();
         let collection = Collection {
             namespace: "default",

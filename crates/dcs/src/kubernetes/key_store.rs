@@ -15,7 +15,7 @@ use crate::conditional::{Change, Commit, KeyStore, Precondition, Rejection, Txn}
 use crate::http::failure;
 use crate::layout::Layout;
 use pgherd_clock::boottime;
-use pgherd_types::{DcsError, Instant, err};
+use pgherd_types::{DcsError, DcsResult, Instant, err};
 use serde_json::{Value, json};
 
 impl KeyStore for Kubernetes {
@@ -216,7 +216,7 @@ impl Kubernetes {
     }
 
     /// Deletes by name, because unrelated objects may have the cluster's labels.
-    pub(super) async fn remove_cluster(&self, deadline: Instant) -> Result<(), DcsError> {
+    pub(super) async fn remove_cluster(&self, deadline: Instant) -> DcsResult<()> {
         let (collection, selector) = (self.collection(Kind::State), self.names.selector());
         for id in Id::STATE {
             let request = collection.delete(&selector, &self.names.name(&id));

@@ -14,7 +14,7 @@ use crate::http::backoff::Backoff;
 use crate::port::DcsLeases;
 use async_trait::async_trait;
 use pgherd_clock::{boottime, left_until};
-use pgherd_types::{DcsError, Instant, LeaseGrant, LeaseId, millis};
+use pgherd_types::{DcsError, DcsResult, Instant, LeaseGrant, LeaseId, millis};
 use serde_json::Value;
 use std::rc::Rc;
 use std::time::Duration;
@@ -28,7 +28,7 @@ pub(super) fn halfway_to(deadline: Instant) -> Instant {
 
 #[async_trait(?Send)]
 impl DcsLeases for Rc<Kubernetes> {
-    async fn grant(&self, ttl: Duration, deadline: Instant) -> Result<LeaseGrant, DcsError> {
+    async fn grant(&self, ttl: Duration, deadline: Instant) -> DcsResult<LeaseGrant> {
         let (sent_at, ttl_s) = (boottime(), millis(ttl).div_ceil(1000).max(1));
         self.list_all(deadline).await?;
         Ok(LeaseGrant {
@@ -44,7 +44,7 @@ impl DcsLeases for Rc<Kubernetes> {
         lease: LeaseId,
         prove_leader: bool,
         deadline: Instant,
-    ) -> Result<LeaseGrant, DcsError> {
+    ) -> DcsResult<LeaseGrant> {
         let ttl_s = self.ttl_s(lease, deadline).await?;
         let sent_at = boottime();
         if prove_leader && self.has_other_keys(lease) {
@@ -77,7 +77,7 @@ impl DcsLeases for Rc<Kubernetes> {
         &self,
         lease: LeaseId,
         deadline: Instant,
-    ) -> Result<Option<Duration>, DcsError> {
+    ) -> DcsResult<Option<Duration>> {
         self.lock_remaining(lease, deadline).await
     }
 
@@ -105,7 +105,7 @@ impl DcsLeases for Rc<Kubernetes> {
 
 impl Kubernetes {
     /// Adopts the lease of a previous agent if this member's lock or Pod still has it.
-    pub(super) async fn ttl_s(&self, lease: LeaseId, deadline: Instant) -> Result<u64, DcsError> {
+    pub(super) async fn ttl_s(&self, lease: LeaseId, deadline: Instant) -> DcsResult<u64> {
         if let Some(ttl_s) = self.leases.with(lease, |state| state.ttl_s) {
             return Ok(ttl_s);
         }
@@ -122,12 +122,7 @@ impl Kubernetes {
 
     /// Retries a denied request, because an API server that has just started denies everything
     /// until it has loaded the RBAC rules.
-    async fn prove_lock(
-        &self,
-        lease: LeaseId,
-        ttl_s: u64,
-        deadline: Instant,
-    ) -> Result<(), DcsError> {
+    async fn prove_lock(&self, lease: LeaseId, ttl_s: u64, deadline: Instant) -> DcsResult<()> {
         let mut backoff = Backoff::default();
         loop {
             match self.renew_lock(lease, (lease, ttl_s), None, deadline).await {
@@ -152,7 +147,7 @@ impl Kubernetes {
         lease: LeaseId,
         ttl_s: u64,
         deadline: Instant,
-    ) -> Result<(), DcsError> {
+    ) -> DcsResult<()> {
         let claim = || {
             let claim = record::claim(lease, ttl_s, &self.timestamps.next());
             Patch::from_iter([(CLAIM.into(), claim.into())])
@@ -170,7 +165,7 @@ impl Kubernetes {
         lease: LeaseId,
         patch: impl Fn() -> Patch,
         deadline: Instant,
-    ) -> Result<(), DcsError> {
+    ) -> DcsResult<()> {
         let mut contention = Contention::default();
         while self.has_claim(lease) {
             if let Commit::Applied(_) = self.update(&Id::Config, patch(), None, deadline).await? {
@@ -190,7 +185,7 @@ impl Kubernetes {
         to: LeaseId,
         prove_leader: bool,
         deadline: Instant,
-    ) -> Result<(), DcsError> {
+    ) -> DcsResult<()> {
         let ttl_s = self.ttl_s(to, deadline).await?;
         match self.renew_lock(from, (to, ttl_s), None, deadline).await {
             Err(DcsError::Conflict | DcsError::KeyMissing) if !prove_leader => {}

@@ -20,7 +20,7 @@ use super::object::{Id, Kind};
 use super::record::{ACQUIRE_TIME, LEADER, LEASE, Lock, RENEW_TIME, TRANSITIONS};
 use crate::conditional::{Commit, compared};
 use crate::http::backoff::Backoff;
-use pgherd_types::{DcsError, Instant, LeaseId, RevisionGuard, err};
+use pgherd_types::{DcsError, DcsResult, Instant, LeaseId, RevisionGuard, err};
 use serde_json::{Value, json};
 
 /// On the `sync` object: the `acquireTime` of the last acquisition.
@@ -58,7 +58,7 @@ impl Kubernetes {
         lease: LeaseId,
         guard: RevisionGuard,
         deadline: Instant,
-    ) -> Result<(), DcsError> {
+    ) -> DcsResult<()> {
         let ttl_s = self.ttl_s(lease, deadline).await?;
         let acquire_time = self.timestamps.next();
         self.list(Kind::State, deadline).await?;
@@ -123,7 +123,7 @@ impl Kubernetes {
         lease: (LeaseId, u64),
         confirms: Option<&str>,
         deadline: Instant,
-    ) -> Result<(), DcsError> {
+    ) -> DcsResult<()> {
         match self.renew_lock(lease.0, lease, confirms, deadline).await {
             Err(DcsError::KeyMissing) => Err(DcsError::Conflict),
             // The pending lock exists, so the outcome is not "nothing was written".
@@ -164,7 +164,7 @@ impl Kubernetes {
         to: (LeaseId, u64),
         confirms: Option<&str>,
         deadline: Instant,
-    ) -> Result<(), DcsError> {
+    ) -> DcsResult<()> {
         let (mut written, mut is_listed) = (Vec::new(), false);
         let mut contention = Contention::default();
         loop {
@@ -244,7 +244,7 @@ impl Kubernetes {
         lease: LeaseId,
         condition: impl Fn(&Lock) -> bool,
         deadline: Instant,
-    ) -> Result<(), DcsError> {
+    ) -> DcsResult<()> {
         let mut contention = Contention::default();
         while self.lock_on(&[lease]).is_some_and(|lock| condition(&lock)) {
             let (mut patch, _) = self.patch_for(&Id::Leader, &[("leader", None)]);
@@ -266,7 +266,7 @@ pub(super) struct Contention(Option<Backoff>);
 
 impl Contention {
     /// Never reports a conflict, which would demote the primary.
-    pub async fn wait(&mut self, deadline: Instant) -> Result<(), DcsError> {
+    pub async fn wait(&mut self, deadline: Instant) -> DcsResult<()> {
         let Some(backoff) = &mut self.0 else {
             self.0 = Some(Backoff::default());
             return Ok(());

@@ -12,7 +12,7 @@ use super::object::{Id, Kind};
 use super::record::{self, HEARTBEAT, MEMBER, Record};
 use crate::codec;
 use pgherd_clock::left_until;
-use pgherd_types::{DcsError, Instant, LeaseId, MemberDoc, err};
+use pgherd_types::{DcsError, DcsResult, Instant, LeaseId, MemberDoc, err};
 use serde_json::{Value, json};
 use std::rc::Rc;
 use tokio::sync::MutexGuard;
@@ -45,7 +45,7 @@ impl Kubernetes {
         lease: LeaseId,
         doc: &MemberDoc,
         deadline: Instant,
-    ) -> Result<(), DcsError> {
+    ) -> DcsResult<()> {
         self.ttl_s(lease, deadline).await?;
         let document = codec::encode_member(doc);
         self.put_member(lease, &String::from_utf8_lossy(&document), deadline)
@@ -59,7 +59,7 @@ impl Kubernetes {
         lease: LeaseId,
         document: &str,
         deadline: Instant,
-    ) -> Result<(), DcsError> {
+    ) -> DcsResult<()> {
         let _turn = self.member_turn(deadline).await?;
         let tag = self.leases.tag(lease).ok_or(DcsError::LeaseExpired)?;
         let document = tag.add_to(document);
@@ -67,11 +67,7 @@ impl Kubernetes {
             .await
     }
 
-    pub(super) async fn renew_member(
-        &self,
-        lease: LeaseId,
-        deadline: Instant,
-    ) -> Result<(), DcsError> {
+    pub(super) async fn renew_member(&self, lease: LeaseId, deadline: Instant) -> DcsResult<()> {
         let _turn = self.member_turn(deadline).await?;
         let Some(document) = self.member_document(lease) else {
             return Ok(());
@@ -90,7 +86,7 @@ impl Kubernetes {
     }
 
     /// A renewal may copy the cached key, and must not overwrite a newer one.
-    async fn member_turn(&self, deadline: Instant) -> Result<MutexGuard<'_, ()>, DcsError> {
+    async fn member_turn(&self, deadline: Instant) -> DcsResult<MutexGuard<'_, ()>> {
         let turn = pgherd_clock::timeout(left_until(deadline), self.member_writes.lock()).await;
         let cause = err!("the previous write of the member key has not finished");
         turn.ok_or_else(|| DcsError::OutcomeUnknown(cause.to_owned()))
@@ -102,7 +98,7 @@ impl Kubernetes {
         document: &str,
         mut pod_fields: Value,
         deadline: Instant,
-    ) -> Result<(), DcsError> {
+    ) -> DcsResult<()> {
         let has = |id| self.cache.borrow().object(&id).is_some();
         // A missing Pod is an error in the configuration.
         let can_divert = has(self.own_pod()) && has(Id::Config);
@@ -158,13 +154,13 @@ impl Kubernetes {
         }
     }
 
-    pub(super) async fn remove_own_member(&self, deadline: Instant) -> Result<(), DcsError> {
+    pub(super) async fn remove_own_member(&self, deadline: Instant) -> DcsResult<()> {
         let _turn = self.member_turn(deadline).await?;
         self.remove_spare_copy(halfway_to(deadline)).await;
         self.remove_member(self.me(), deadline).await
     }
 
-    pub(super) async fn remove_member(&self, pod: &str, deadline: Instant) -> Result<(), DcsError> {
+    pub(super) async fn remove_member(&self, pod: &str, deadline: Instant) -> DcsResult<()> {
         let metadata = json!({
             "annotations": {MEMBER: null, HEARTBEAT: null},
             "labels": self.no_labels(),

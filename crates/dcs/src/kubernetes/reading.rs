@@ -12,7 +12,7 @@ use super::{Kubernetes, keys};
 use crate::codec::{self, KeyValue};
 use crate::port::Reading;
 use pgherd_clock::boottime;
-use pgherd_types::{ChangeIndex, DcsError, Instant, LeaseId};
+use pgherd_types::{ChangeIndex, DcsResult, Instant, LeaseId};
 use std::collections::BTreeMap;
 use std::time::Duration;
 
@@ -188,7 +188,7 @@ impl Kubernetes {
         &self,
         lease: LeaseId,
         deadline: Instant,
-    ) -> Result<Option<Duration>, DcsError> {
+    ) -> DcsResult<Option<Duration>> {
         self.list(Kind::State, deadline).await?;
         let cache = self.cache.borrow();
         let is_lock = |it: &&CachedKey| it.key.name == "leader" && self.leader_key_is_on(lease);

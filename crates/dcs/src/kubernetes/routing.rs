@@ -11,7 +11,7 @@ use super::error::{CONFLICT, FORBIDDEN, Failure, INVALID};
 use super::object::Id;
 use super::{Kubernetes, report};
 use crate::conditions::{DCS_FEATURE_UNAVAILABLE, KUBERNETES_ADDRESS_UNKNOWN};
-use pgherd_types::{DcsError, Instant, err};
+use pgherd_types::{DcsResult, Instant, err};
 use serde_json::{Value, json};
 use std::rc::Rc;
 
@@ -87,7 +87,7 @@ impl Kubernetes {
         id: &Id,
         owner: Option<String>,
         deadline: Instant,
-    ) -> Result<(), DcsError> {
+    ) -> DcsResult<()> {
         let services = Collection {
             namespace: &self.names.namespace,
             resource: "services",

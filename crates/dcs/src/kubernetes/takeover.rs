@@ -19,7 +19,7 @@ use super::record::{self, LEADER, Lock, TAKEOVER};
 use crate::codec;
 use crate::conditional::{Commit, mod_revision};
 use crate::emulated_lease::synthetic_lease;
-use pgherd_types::{DcsError, Instant, LeaseId, Revision, TakeOver};
+use pgherd_types::{DcsError, DcsResult, Instant, LeaseId, Revision, TakeOver};
 use serde_json::json;
 
 /// The member whose takeover lacks the second write.
@@ -68,7 +68,7 @@ impl Kubernetes {
         lease: LeaseId,
         takeover: &TakeOver,
         deadline: Instant,
-    ) -> Result<Revision, DcsError> {
+    ) -> DcsResult<Revision> {
         let ttl_s = self.ttl_s(lease, deadline).await?;
         let mut contention = Contention::default();
         self.list(Kind::State, deadline).await?;
@@ -90,7 +90,7 @@ impl Kubernetes {
         lease: LeaseId,
         takeover: &TakeOver,
         deadline: Instant,
-    ) -> Result<Commit, DcsError> {
+    ) -> DcsResult<Commit> {
         let (from, config) = (&takeover.from, mod_revision(takeover.config));
         let (Some(lock), Some(sync)) = (self.lock(), self.cached_key("sync")) else {
             return Err(DcsError::Conflict);
@@ -129,7 +129,7 @@ impl Kubernetes {
         lease: LeaseId,
         ttl_s: u64,
         deadline: Instant,
-    ) -> Result<(), DcsError> {
+    ) -> DcsResult<()> {
         let is_due = || self.successor().is_some() && self.leader_key_is_on(lease);
         let mut contention = Contention::default();
         while is_due() {

@@ -63,7 +63,7 @@ impl Kubernetes {
             let version = versions[kind as usize];
             let request = self.collection(kind).watch(&self.names.selector(), version);
             let chunks = self.api.stream(&request, deadline).await;
-            Ok(Stream {
+            Ok::<_, WatchEnded>(Stream {
                 kind,
                 chunks: chunks.map_err(|failure| self.ended(failure))?,
                 buffer: Vec::new(),

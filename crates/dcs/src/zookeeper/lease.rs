@@ -26,7 +26,7 @@ use async_trait::async_trait;
 use pgherd_clock::boottime;
 use pgherd_conditions::FindingSet;
 
-use pgherd_types::{DcsError, Instant, LeaseGrant, LeaseId, err, log_warning, millis};
+use pgherd_types::{DcsError, DcsResult, Instant, LeaseGrant, LeaseId, err, log_warning, millis};
 use std::cell::Cell;
 use std::rc::Rc;
 use std::time::Duration;
@@ -56,7 +56,7 @@ impl Session {
 
 #[async_trait(?Send)]
 impl DcsLeases for ZooKeeper {
-    async fn grant(&self, ttl: Duration, deadline: Instant) -> Result<LeaseGrant, DcsError> {
+    async fn grant(&self, ttl: Duration, deadline: Instant) -> DcsResult<LeaseGrant> {
         let grant = async || self.grant_once(ttl, deadline).await;
         let grant = with_retries(deadline, grant).await?;
         if let Some(file) = &self.session_file {
@@ -74,7 +74,7 @@ impl DcsLeases for ZooKeeper {
         lease: LeaseId,
         prove_leader: bool,
         deadline: Instant,
-    ) -> Result<LeaseGrant, DcsError> {
+    ) -> DcsResult<LeaseGrant> {
         let renew = async || self.renew_once(lease, deadline).await;
         let (grant, leader) = with_retries(deadline, renew).await?;
         if !prove_leader {
@@ -101,7 +101,7 @@ impl DcsLeases for ZooKeeper {
         &self,
         lease: LeaseId,
         deadline: Instant,
-    ) -> Result<Option<Duration>, DcsError> {
+    ) -> DcsResult<Option<Duration>> {
         self.lease_remaining(lease, deadline).await
     }
 

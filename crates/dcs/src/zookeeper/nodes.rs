@@ -7,7 +7,7 @@ use super::wire::{
     self, ANY_VERSION, NO_NODE, NODE_EXISTS, NOT_EMPTY, Operation, Outcome, Request,
 };
 use crate::http::backoff::with_retries;
-use pgherd_types::{DcsError, Instant};
+use pgherd_types::{DcsResult, Instant};
 
 impl ZooKeeper {
     /// Creates the missing ancestors of a node. An existing one may forbid the attempt to create
@@ -36,7 +36,7 @@ impl ZooKeeper {
         Ok(())
     }
 
-    pub(super) async fn remove_cluster(&self, deadline: Instant) -> Result<(), DcsError> {
+    pub(super) async fn remove_cluster(&self, deadline: Instant) -> DcsResult<()> {
         let remove = async || self.remove_subtree(deadline).await;
         Ok(with_retries(deadline, remove).await?)
     }

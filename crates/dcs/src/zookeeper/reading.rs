@@ -9,7 +9,7 @@ use super::wire::{NO_AUTH, Operation, Outcome, Request};
 use crate::http::backoff::Backoff;
 use crate::port::Reading;
 use pgherd_clock::boottime;
-use pgherd_types::{DcsError, DcsSurvey, Error, Instant, LeaseId, err};
+use pgherd_types::{DcsError, DcsResult, DcsSurvey, Error, Instant, LeaseId, err};
 use std::rc::Rc;
 use std::time::Duration;
 use tokio::sync::MutexGuard;
@@ -45,7 +45,7 @@ impl ZooKeeper {
         self.ensemble.call(&mut link, &[request], deadline).await
     }
 
-    pub(super) async fn read_cluster(&self, deadline: Instant) -> Result<Reading, DcsError> {
+    pub(super) async fn read_cluster(&self, deadline: Instant) -> DcsResult<Reading> {
         let snapshot = self.read_snapshot(deadline).await?;
         let mut reading = Reading::of(&self.layout, snapshot.tree.index, &snapshot.keys, None);
         let limit = Duration::from_millis(self.ensemble.session_limit_ms().into());
@@ -82,12 +82,12 @@ impl ZooKeeper {
         &self,
         lease: LeaseId,
         deadline: Instant,
-    ) -> Result<Option<Duration>, DcsError> {
+    ) -> DcsResult<Option<Duration>> {
         self.read_snapshot(deadline).await?;
         Ok(self.leader_timer.remaining(lease))
     }
 
-    pub(super) async fn survey_ensemble(&self, deadline: Instant) -> Result<DcsSurvey, DcsError> {
+    pub(super) async fn survey_ensemble(&self, deadline: Instant) -> DcsResult<DcsSurvey> {
         let ttl = self.read_snapshot(deadline).await?.ttl.unwrap_or_default();
         let root = tree::root(&self.layout);
         // No node has this version, but the permission is checked first.
