@@ -39,11 +39,11 @@ use pgherd_postgres::PostgresOptions;
 use pgherd_postmaster::find_postmaster;
 use pgherd_types::{Cluster, Error};
 use serde::Serialize;
-use std::fmt;
 use std::path::Path;
 
 /// An actual or potential problem.
-#[derive(Clone, PartialEq, Eq, Debug, Serialize)]
+#[derive(Clone, PartialEq, Eq, Debug, Serialize, derive_more::Display)]
+#[display("{message}\n  Remedy: {remedy}")]
 pub struct Diagnosis {
     /// The stable name of the check, which [`Report::add`] sets.
     check: &'static str,
@@ -78,12 +78,6 @@ impl Diagnosis {
             error.cause(),
             error.hint().as_deref().unwrap_or(default_remedy),
         )
-    }
-}
-
-impl fmt::Display for Diagnosis {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "{}\n  Remedy: {}", self.message, self.remedy)
     }
 }
 

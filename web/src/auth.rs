@@ -13,7 +13,6 @@ use ctutils::CtEq;
 use futures_util::future::join_all;
 use ipnet::IpNet;
 use pgherd_types::{Cluster, Error, Result, bail, err, log_error};
-use std::fmt;
 use std::net::IpAddr;
 use std::sync::Arc;
 use std::time::Duration;
@@ -37,7 +36,8 @@ pub struct AccessOptions {
 }
 
 /// User name and password, as the header that a client must send.
-#[derive(Clone, PartialEq, Eq)]
+#[derive(Clone, PartialEq, Eq, derive_more::Debug)]
+#[debug("***")]
 pub struct BasicLogin(String);
 
 impl BasicLogin {
@@ -50,12 +50,6 @@ impl BasicLogin {
     /// Compares in constant time to prevent timing attacks.
     fn is(&self, header: &[u8]) -> bool {
         self.0.as_bytes().ct_eq(header).to_bool()
-    }
-}
-
-impl fmt::Debug for BasicLogin {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str("***")
     }
 }
 

@@ -2,7 +2,6 @@
 //! member or the network has caused.
 
 use pgherd_http_client::resolver::Resolver;
-use std::fmt;
 use std::io::{Error, ErrorKind, Result};
 use std::time::Duration;
 use tokio::net::TcpStream;
@@ -11,14 +10,8 @@ use tokio::net::TcpStream;
 const LOOKUP_GRACE: Duration = Duration::from_millis(100);
 
 /// No connection attempt has left this node, so nothing is known about the member.
-#[derive(Debug)]
+#[derive(Debug, derive_more::Display)]
 struct LocalError(String);
-
-impl fmt::Display for LocalError {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str(&self.0)
-    }
-}
 
 impl std::error::Error for LocalError {}
 

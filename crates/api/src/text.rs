@@ -3,11 +3,10 @@
 use crate::Lenient;
 use serde::Serialize;
 use serde_json::Value;
-use std::fmt;
 
 /// A string. Any other value is parsed as its JSON text, and a missing one as `null`, so that the
 /// output shows what the member has sent.
-#[derive(Clone, PartialEq, Eq, Debug, Serialize)]
+#[derive(Clone, PartialEq, Eq, Debug, Serialize, derive_more::Display)]
 pub struct Text(String);
 
 impl Text {
@@ -39,11 +38,5 @@ impl Lenient for Text {
 impl<T: Into<String>> From<T> for Text {
     fn from(text: T) -> Self {
         Self(text.into())
-    }
-}
-
-impl fmt::Display for Text {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        self.0.fmt(f)
     }
 }

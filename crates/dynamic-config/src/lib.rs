@@ -32,7 +32,6 @@ pub use values::{bytes, flag, is_set, seconds};
 use findings::{Diagnostics, Section};
 use pgherd_types::{Error, Settings};
 use serde_json::{Map, Value};
-use std::fmt;
 
 #[derive(Clone, PartialEq, Debug)]
 pub struct DynamicConfig {
@@ -75,18 +74,9 @@ pub struct Checked {
 }
 
 /// The text is not a JSON object, so the previous configuration stays in use.
-#[derive(Clone, PartialEq, Eq, Debug)]
+#[derive(Clone, PartialEq, Eq, Debug, derive_more::Display)]
+#[display("the dynamic configuration is not a JSON object: {_0}")]
 pub struct NotAnObject(pub String);
-
-impl fmt::Display for NotAnObject {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(
-            f,
-            "the dynamic configuration is not a JSON object: {}",
-            self.0
-        )
-    }
-}
 
 impl std::error::Error for NotAnObject {}
 

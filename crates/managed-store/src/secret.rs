@@ -8,7 +8,6 @@ use pgherd_types::{Result, bail};
 use ring::hmac::{self, HMAC_SHA256, Key};
 use ring::rand::{self, SystemRandom};
 use std::collections::BTreeSet;
-use std::fmt;
 
 /// 128 bits in hexadecimal. Anyone who can connect to etcd can test guesses offline.
 const LENGTH_MIN: usize = 32;
@@ -16,14 +15,9 @@ const LENGTH_MIN: usize = 32;
 const DISTINCT_MIN: usize = 8;
 
 /// `Debug` redacts it.
-#[derive(Clone, PartialEq, Eq)]
+#[derive(Clone, PartialEq, Eq, derive_more::Debug)]
+#[debug("***")]
 pub struct Secret(String);
-
-impl fmt::Debug for Secret {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str("***")
-    }
-}
 
 impl Secret {
     /// Surrounding white space is ignored. The error does not contain the text.

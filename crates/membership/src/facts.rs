@@ -4,7 +4,6 @@ use crate::version::Version;
 use alloc::collections::BTreeMap;
 use alloc::string::String;
 use alloc::vec::Vec;
-use core::fmt;
 use core::time::Duration;
 use pgherd_types::{Error, Instant};
 use serde::{Deserialize, Serialize};
@@ -13,7 +12,10 @@ use serde::{Deserialize, Serialize};
 const NEARBY_ROUND_TRIP: Duration = Duration::from_millis(20);
 
 /// Identifies one etcd cluster. Each store has its own CA, so two stores cannot communicate.
-#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug, Serialize, Deserialize)]
+#[derive(
+    Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug, Serialize, Deserialize, derive_more::Display,
+)]
+#[display("{token:016x}")]
 pub struct StoreId {
     /// 1 for the first store. Each recovery increments it.
     pub generation: u64,
@@ -21,21 +23,22 @@ pub struct StoreId {
     pub token: u64,
 }
 
-impl fmt::Display for StoreId {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "{:016x}", self.token)
-    }
-}
-
 /// etcd's ID of a member. It is displayed as `etcdctl` does.
-#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug, Default, Serialize, Deserialize)]
+#[derive(
+    Clone,
+    Copy,
+    PartialEq,
+    Eq,
+    PartialOrd,
+    Ord,
+    Debug,
+    Default,
+    Serialize,
+    Deserialize,
+    derive_more::Display,
+)]
+#[display("{_0:x}")]
 pub struct MemberId(pub u64);
-
-impl fmt::Display for MemberId {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "{:x}", self.0)
-    }
-}
 
 /// Which store this node uses. It is kept apart from etcd's data directory.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]

@@ -5,7 +5,6 @@ use parking_lot::RwLock;
 use pgherd_types::{Error, NodeStatus, Result, bail};
 use serde_json::Value;
 use std::collections::VecDeque;
-use std::fmt;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::mpsc::SyncSender;
@@ -13,16 +12,11 @@ use tokio::sync::watch;
 
 /// An event ID: `term.seq`. `term` is the newest known timeline. `seq` increases by one with each
 /// event of this node, across restarts. Neither ever decreases.
-#[derive(Copy, Clone, PartialEq, Eq, PartialOrd, Ord, Debug, Default)]
+#[derive(Copy, Clone, PartialEq, Eq, PartialOrd, Ord, Debug, Default, derive_more::Display)]
+#[display("{term}.{seq}")]
 pub struct EventId {
     pub term: u32,
     pub seq: u64,
-}
-
-impl fmt::Display for EventId {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "{}.{}", self.term, self.seq)
-    }
 }
 
 impl std::str::FromStr for EventId {

@@ -1,9 +1,9 @@
 //! Passwords, which never appear in messages.
 
-use std::fmt;
-
 /// A string that `Debug` and `Display` redact.
-#[derive(Clone, PartialEq, Eq)]
+#[derive(Clone, PartialEq, Eq, derive_more::Debug, derive_more::Display)]
+#[debug("***")]
+#[display("***")]
 pub struct Secret(String);
 
 impl Secret {
@@ -12,18 +12,6 @@ impl Secret {
     }
     pub fn expose(&self) -> &str {
         &self.0
-    }
-}
-
-impl fmt::Debug for Secret {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str("***")
-    }
-}
-
-impl fmt::Display for Secret {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str("***")
     }
 }
 

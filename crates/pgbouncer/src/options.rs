@@ -52,7 +52,9 @@ impl PgbouncerOptions {
 }
 
 /// The admin console of one PgBouncer.
-#[derive(Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, PartialEq, Eq, Serialize, Deserialize, derive_more::Display)]
+// Prints the address, for log messages.
+#[display("{host}:{port}")]
 pub struct Pooler {
     /// A host name, an address, or the directory of a Unix socket.
     pub host: String,
@@ -126,13 +128,6 @@ impl Pooler {
             password: password.map(|bytes| String::from_utf8_lossy(bytes).into_owned()),
             keywords: BTreeMap::from([("sslmode".to_owned(), sslmode.to_owned())]),
         })
-    }
-}
-
-/// Prints the address, for log messages.
-impl fmt::Display for Pooler {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "{}:{}", self.host, self.port)
     }
 }
 

@@ -10,7 +10,6 @@ use rcgen::{
     KeyPair, KeyUsagePurpose, PKCS_ED25519, date_time_ymd,
 };
 use rustls::pki_types::{PrivatePkcs8KeyDer, UnixTime};
-use std::fmt;
 use std::time::Duration;
 
 /// The PKCS #8 encoding of an Ed25519 key, up to its 32 bytes (RFC 8410).
@@ -18,16 +17,11 @@ const PKCS8_PREFIX: &[u8] = b"\x30\x2e\x02\x01\x00\x30\x05\x06\x03\x2b\x65\x70\x
 /// Much longer than the renewal interval, because etcd can run for months without its agent.
 const LIFETIME: Duration = Duration::from_secs(365 * 24 * 3600);
 
-#[derive(Clone, PartialEq, Eq)]
+#[derive(Clone, PartialEq, Eq, derive_more::Debug)]
+#[debug("Issuer for {hosts:?}")]
 pub struct Issuer {
     seed: [u8; 32],
     hosts: Vec<String>,
-}
-
-impl fmt::Debug for Issuer {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "Issuer for {:?}", self.hosts)
-    }
 }
 
 impl Issuer {

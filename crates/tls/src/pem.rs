@@ -4,7 +4,6 @@ use pgherd_types::{Error, Result, err};
 use rustls::pki_types::CertificateDer;
 use rustls::pki_types::pem::PemObject;
 use serde::{Deserialize, Serialize};
-use std::fmt;
 use std::io::{ErrorKind, Read};
 use std::path::{Path, PathBuf};
 
@@ -12,16 +11,11 @@ use std::path::{Path, PathBuf};
 const FILE_BYTES_MAX: u64 = 1 << 20;
 
 /// The content of a file. `Debug` omits the bytes, because they may include a private key.
-#[derive(Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, PartialEq, Eq, Serialize, Deserialize, derive_more::Debug)]
+#[debug("{} ({} bytes)", self.path.display(), self.bytes.len())]
 pub struct PemFile {
     pub path: PathBuf,
     pub bytes: Vec<u8>,
-}
-
-impl fmt::Debug for PemFile {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "{} ({} bytes)", self.path.display(), self.bytes.len())
-    }
 }
 
 impl PemFile {

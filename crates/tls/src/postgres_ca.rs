@@ -16,21 +16,15 @@ use rcgen::{
 };
 use rustls::pki_types::{CertificateDer, PrivatePkcs8KeyDer};
 use sha2::{Digest, Sha256};
-use std::fmt;
 use std::net::IpAddr;
 
 /// `Debug` shows only the name.
-#[derive(Clone, PartialEq, Eq)]
+#[derive(Clone, PartialEq, Eq, derive_more::Debug)]
+#[debug("{name}")]
 pub struct PostgresCa {
     name: String,
     key: Vec<u8>,
     certificate: String,
-}
-
-impl fmt::Debug for PostgresCa {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str(&self.name)
-    }
 }
 
 impl PostgresCa {

@@ -1,7 +1,8 @@
 //! The events on which a callback script runs.
 
 /// The first argument of a callback script.
-#[derive(Copy, Clone, PartialEq, Eq, PartialOrd, Ord, Hash, Debug)]
+#[derive(Copy, Clone, PartialEq, Eq, PartialOrd, Ord, Hash, Debug, strum::IntoStaticStr)]
+#[strum(serialize_all = "snake_case")]
 pub enum CallbackAction {
     /// PostgreSQL was started, or was found running by a new agent.
     OnStart,
@@ -25,13 +26,7 @@ impl CallbackAction {
     ];
 
     /// The name in the configuration and on the script's command line.
-    pub const fn as_str(self) -> &'static str {
-        match self {
-            Self::OnStart => "on_start",
-            Self::OnStop => "on_stop",
-            Self::OnRestart => "on_restart",
-            Self::OnReload => "on_reload",
-            Self::OnRoleChange => "on_role_change",
-        }
+    pub fn as_str(self) -> &'static str {
+        self.into()
     }
 }

@@ -126,7 +126,8 @@ impl Disk {
     }
 }
 
-#[derive(Copy, Clone, PartialEq, Eq, Debug)]
+#[derive(Copy, Clone, PartialEq, Eq, Debug, strum::IntoStaticStr)]
+#[strum(serialize_all = "snake_case")]
 pub enum DiskTrouble {
     /// Writes do not complete.
     Silent,
@@ -142,13 +143,8 @@ impl DiskTrouble {
     pub const ALL: [Self; 4] = [Self::Silent, Self::Full, Self::Failing, Self::Short];
 
     /// The label in metrics and events.
-    pub const fn as_str(self) -> &'static str {
-        match self {
-            Self::Silent => "silent",
-            Self::Full => "full",
-            Self::Failing => "failing",
-            Self::Short => "short",
-        }
+    pub fn as_str(self) -> &'static str {
+        self.into()
     }
 }
 

@@ -1,13 +1,25 @@
 //! A position in the write-ahead log.
 
 use serde::{Deserialize, Serialize};
-use std::fmt;
 
 /// Log sequence number: a byte position in the WAL.
 #[derive(
-    Copy, Clone, PartialEq, Eq, PartialOrd, Ord, Hash, Debug, Default, Serialize, Deserialize,
+    Copy,
+    Clone,
+    PartialEq,
+    Eq,
+    PartialOrd,
+    Ord,
+    Hash,
+    Debug,
+    Default,
+    Serialize,
+    Deserialize,
+    derive_more::Display,
 )]
 #[serde(transparent)]
+// PostgreSQL's text form, `0/4000060`.
+#[display("{:X}/{:X}", self.0 >> 32, self.0 & 0xFFFF_FFFF)]
 pub struct Lsn(pub u64);
 
 impl Lsn {
@@ -42,13 +54,6 @@ impl WalPadding {
     /// How many of the bytes between two positions are padding.
     pub fn between(self, from: Lsn, to: Lsn) -> u64 {
         self.end.min(to).ahead_of(self.start.max(from))
-    }
-}
-
-/// PostgreSQL's text form, `0/4000060`.
-impl fmt::Display for Lsn {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "{:X}/{:X}", self.0 >> 32, self.0 & 0xFFFF_FFFF)
     }
 }
 

@@ -7,11 +7,22 @@ use crate::{
 use serde::{Deserialize, Serialize};
 use std::borrow::Cow;
 use std::collections::BTreeMap;
-use std::fmt;
 use std::net::IpAddr;
 
 /// A member's name, unique in its cluster.
-#[derive(Clone, PartialEq, Eq, PartialOrd, Ord, Hash, Debug, Default, Serialize, Deserialize)]
+#[derive(
+    Clone,
+    PartialEq,
+    Eq,
+    PartialOrd,
+    Ord,
+    Hash,
+    Debug,
+    Default,
+    Serialize,
+    Deserialize,
+    derive_more::Display,
+)]
 #[serde(transparent)]
 pub struct MemberName(pub String);
 
@@ -55,12 +66,6 @@ impl MemberName {
     }
 }
 
-impl fmt::Display for MemberName {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        self.0.fmt(f)
-    }
-}
-
 impl From<&str> for MemberName {
     fn from(name: &str) -> Self {
         Self(name.to_owned())
@@ -68,7 +73,8 @@ impl From<&str> for MemberName {
 }
 
 /// The role shown in the member key and in REST.
-#[derive(Copy, Clone, PartialEq, Eq, Hash, Debug, Default)]
+#[derive(Copy, Clone, PartialEq, Eq, Hash, Debug, Default, strum::IntoStaticStr)]
+#[strum(serialize_all = "snake_case")]
 pub enum Role {
     /// Out of recovery.
     Primary,
@@ -87,15 +93,8 @@ pub enum Role {
 
 impl Role {
     /// The text on the wire.
-    pub const fn as_str(self) -> &'static str {
-        match self {
-            Self::Primary => "primary",
-            Self::Promoted => "promoted",
-            Self::Replica => "replica",
-            Self::StandbyLeader => "standby_leader",
-            Self::Demoted => "demoted",
-            Self::Uninitialized => "uninitialized",
-        }
+    pub fn as_str(self) -> &'static str {
+        self.into()
     }
     /// Parses the wire form. `master` is the legacy name for `primary`.
     pub fn parse(text: &str) -> Option<Self> {

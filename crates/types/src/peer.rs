@@ -49,7 +49,8 @@ impl<E: Into<Error>> From<E> for Silence {
 
 /// Whether a member would acquire the leader lock if it were free. Each member reports this itself,
 /// because a member that defers to another must know that the other is not deferring too.
-#[derive(Copy, Clone, PartialEq, Eq, Debug, Default)]
+#[derive(Copy, Clone, PartialEq, Eq, Debug, Default, strum::IntoStaticStr)]
+#[strum(serialize_all = "snake_case")]
 pub enum Candidacy {
     /// An ordinary candidate. This is assumed of a member that reports no candidacy.
     #[default]
@@ -73,13 +74,8 @@ impl Candidacy {
     ];
 
     /// The value in the status document.
-    pub const fn as_str(self) -> &'static str {
-        match self {
-            Self::Runs => "runs",
-            Self::SteppedDown => "stepped_down",
-            Self::LastResort => "last_resort",
-            Self::Barred => "barred",
-        }
+    pub fn as_str(self) -> &'static str {
+        self.into()
     }
     /// An unknown value, as from a newer release, yields the default.
     pub fn parse(word: &str) -> Self {

@@ -7,8 +7,11 @@ use crate::{
 use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
 
-#[derive(Copy, Clone, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
+#[derive(
+    Copy, Clone, PartialEq, Eq, Debug, Default, Serialize, Deserialize, strum::IntoStaticStr,
+)]
 #[serde(rename_all = "snake_case")]
+#[strum(serialize_all = "snake_case")]
 pub enum RestorePhase {
     #[default]
     Checking,
@@ -46,19 +49,8 @@ impl RestorePhase {
         )
     }
     /// The text on the wire.
-    pub const fn as_str(self) -> &'static str {
-        match self {
-            Self::Checking => "checking",
-            Self::Stopping => "stopping",
-            Self::Keeping => "keeping",
-            Self::Restoring => "restoring",
-            Self::Unconfirmed => "unconfirmed",
-            Self::Reverting => "reverting",
-            Self::Checked => "checked",
-            Self::Done => "done",
-            Self::Aborted => "aborted",
-            Self::Reverted => "reverted",
-        }
+    pub fn as_str(self) -> &'static str {
+        self.into()
     }
 }
 

@@ -1,7 +1,6 @@
 //! Versions in the DCS: the revision of one key, and the position of a read among all changes.
 
 use serde::{Deserialize, Serialize};
-use std::fmt;
 use std::num::ParseIntError;
 use std::str::FromStr;
 
@@ -10,7 +9,9 @@ use std::str::FromStr;
 /// unrelated.
 ///
 /// The default value is a placeholder for a value that has not been written yet.
-#[derive(Copy, Clone, PartialEq, Eq, Hash, Debug, Default, Serialize, Deserialize)]
+#[derive(
+    Copy, Clone, PartialEq, Eq, Hash, Debug, Default, Serialize, Deserialize, derive_more::Display,
+)]
 #[serde(transparent)]
 pub struct Revision(i64);
 
@@ -31,12 +32,6 @@ impl Revision {
     }
 }
 
-impl fmt::Display for Revision {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        self.0.fmt(f)
-    }
-}
-
 impl FromStr for Revision {
     type Err = ParseIntError;
     fn from_str(text: &str) -> Result<Self, Self::Err> {
@@ -47,12 +42,8 @@ impl FromStr for Revision {
 /// The position of a read or a watch event among the changes in the DCS. It grows with every
 /// change of the cluster's keys, and possibly of other keys. It decreases only if the DCS is
 /// restored from a backup. It cannot be compared with a [`Revision`].
-#[derive(Copy, Clone, PartialEq, Eq, PartialOrd, Ord, Debug, Default, Serialize)]
+#[derive(
+    Copy, Clone, PartialEq, Eq, PartialOrd, Ord, Debug, Default, Serialize, derive_more::Display,
+)]
 #[serde(transparent)]
 pub struct ChangeIndex(pub i64);
-
-impl fmt::Display for ChangeIndex {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        self.0.fmt(f)
-    }
-}

@@ -4,7 +4,8 @@
 use crate::{Result, err};
 
 /// `synchronous_cross_site`: where synchronous standbys are chosen, relative to the primary.
-#[derive(Copy, Clone, PartialEq, Eq, Hash, Debug, Default)]
+#[derive(Copy, Clone, PartialEq, Eq, Hash, Debug, Default, strum::IntoStaticStr)]
+#[strum(serialize_all = "snake_case")]
 pub enum CrossSite {
     #[default]
     Any,
@@ -28,15 +29,8 @@ impl CrossSite {
         Self::Balanced,
     ];
 
-    pub const fn as_str(self) -> &'static str {
-        match self {
-            Self::Any => "any",
-            Self::LocalOnly => "local_only",
-            Self::RemoteOnly => "remote_only",
-            Self::PreferLocal => "prefer_local",
-            Self::PreferRemote => "prefer_remote",
-            Self::Balanced => "balanced",
-        }
+    pub fn as_str(self) -> &'static str {
+        self.into()
     }
 
     pub fn parse(text: &str) -> Option<Self> {

@@ -4,7 +4,8 @@
 use std::collections::BTreeMap;
 
 /// The product and the location of this cluster's keys. It displays as the product's name.
-#[derive(Clone, PartialEq, Eq, Debug)]
+#[derive(Clone, PartialEq, Eq, Debug, derive_more::Display)]
+#[display("{name}")]
 pub struct StoreDescription {
     name: &'static str,
     delete_command: String,
@@ -44,11 +45,5 @@ impl StoreDescription {
 impl Default for StoreDescription {
     fn default() -> Self {
         Self::new("DCS", "delete the key ".to_owned())
-    }
-}
-
-impl std::fmt::Display for StoreDescription {
-    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        f.write_str(self.name)
     }
 }

@@ -5,13 +5,12 @@ use crate::{CrossSite, MemberName, Revision};
 use std::borrow::Cow;
 use std::cmp::Ordering;
 use std::collections::BTreeSet;
-use std::fmt;
 
 /// A member name with the equality that PostgreSQL and the `sync` key use: names are compared by
 /// [`MemberName::application_name`], ignoring ASCII case. The name in the `sync` key therefore
 /// equals the name that PostgreSQL shows for the same member. The case of non-ASCII letters is
 /// significant.
-#[derive(Clone, Debug)]
+#[derive(Clone, Debug, derive_more::Display)]
 pub struct SyncName(MemberName);
 
 /// A set of names, in the order used in the `sync` key and in `synchronous_standby_names`.
@@ -58,11 +57,6 @@ impl Ord for SyncName {
 impl PartialOrd for SyncName {
     fn partial_cmp(&self, other: &Self) -> Option<Ordering> {
         Some(self.cmp(other))
-    }
-}
-impl fmt::Display for SyncName {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        self.0.fmt(f)
     }
 }
 impl From<&str> for SyncName {

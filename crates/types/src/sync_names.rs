@@ -5,14 +5,9 @@ use crate::sync::{PLACEHOLDER, StandbyNames, SyncKind, SyncName, SyncNames};
 use std::fmt;
 
 /// PostgreSQL would reject the value.
-#[derive(Copy, Clone, PartialEq, Eq, Debug)]
+#[derive(Copy, Clone, PartialEq, Eq, Debug, derive_more::Display)]
+#[display("invalid value for synchronous_standby_names")]
 pub struct NotStandbyNames;
-
-impl fmt::Display for NotStandbyNames {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str("invalid value for synchronous_standby_names")
-    }
-}
 
 impl std::error::Error for NotStandbyNames {}
 

@@ -2,11 +2,21 @@
 
 use crate::Lsn;
 use serde::{Deserialize, Serialize};
-use std::fmt;
 
 /// A timeline number; 1 for a new cluster, larger after every promotion.
 #[derive(
-    Copy, Clone, PartialEq, Eq, PartialOrd, Ord, Hash, Debug, Default, Serialize, Deserialize,
+    Copy,
+    Clone,
+    PartialEq,
+    Eq,
+    PartialOrd,
+    Ord,
+    Hash,
+    Debug,
+    Default,
+    Serialize,
+    Deserialize,
+    derive_more::Display,
 )]
 #[serde(transparent)]
 pub struct Timeline(pub u32);
@@ -14,12 +24,6 @@ pub struct Timeline(pub u32);
 impl Timeline {
     pub const fn next(self) -> Self {
         Self(self.0.saturating_add(1))
-    }
-}
-
-impl fmt::Display for Timeline {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        self.0.fmt(f)
     }
 }
 

@@ -7,8 +7,11 @@ use crate::{
 use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
 
-#[derive(Copy, Clone, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
+#[derive(
+    Copy, Clone, PartialEq, Eq, Debug, Default, Serialize, Deserialize, strum::IntoStaticStr,
+)]
 #[serde(rename_all = "snake_case")]
+#[strum(serialize_all = "snake_case")]
 pub enum UpgradePhase {
     #[default]
     Checking,
@@ -52,22 +55,8 @@ impl UpgradePhase {
         )
     }
     /// The text on the wire.
-    pub const fn as_str(self) -> &'static str {
-        match self {
-            Self::Checking => "checking",
-            Self::Stopping => "stopping",
-            Self::Converting => "converting",
-            Self::Linking => "linking",
-            Self::Switching => "switching",
-            Self::Finishing => "finishing",
-            Self::Unconfirmed => "unconfirmed",
-            Self::Confirming => "confirming",
-            Self::Reverting => "reverting",
-            Self::Checked => "checked",
-            Self::Done => "done",
-            Self::Aborted => "aborted",
-            Self::Reverted => "reverted",
-        }
+    pub fn as_str(self) -> &'static str {
+        self.into()
     }
 }
 

@@ -1,7 +1,6 @@
 //! Virtual IP addresses, which follow the leader or one of the replicas.
 
 use crate::Instant;
-use std::fmt;
 use std::net::IpAddr;
 
 /// The member to which an address is assigned.
@@ -24,19 +23,14 @@ impl AddressRole {
 }
 
 /// An address of the section `virtual_ip`.
-#[derive(Clone, PartialEq, Eq, PartialOrd, Ord, Hash, Debug)]
+#[derive(Clone, PartialEq, Eq, PartialOrd, Ord, Hash, Debug, derive_more::Display)]
+#[display("{address}/{prefix_len}")]
 pub struct VirtualIp {
     pub address: IpAddr,
     /// The length of the network's prefix: 24 in `10.0.0.10/24`.
     pub prefix_len: u8,
     pub interface: String,
     pub role: AddressRole,
-}
-
-impl fmt::Display for VirtualIp {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "{}/{}", self.address, self.prefix_len)
-    }
 }
 
 /// What this node must do with the addresses of a role.

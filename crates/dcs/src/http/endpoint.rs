@@ -1,10 +1,9 @@
 //! The client URL of a DCS server.
 
 use pgherd_types::{Result, bail, err};
-use std::fmt;
 
 /// Has the form `http://host:port` or `https://host:port`.
-#[derive(Clone, PartialEq, Eq, PartialOrd, Ord, Hash, Debug)]
+#[derive(Clone, PartialEq, Eq, PartialOrd, Ord, Hash, Debug, derive_more::Display)]
 pub struct Endpoint(String);
 
 impl Endpoint {
@@ -66,12 +65,6 @@ pub fn is_loopback(host: &str) -> bool {
         || host
             .parse::<std::net::IpAddr>()
             .is_ok_and(|address| address.is_loopback())
-}
-
-impl fmt::Display for Endpoint {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str(&self.0)
-    }
 }
 
 #[cfg(test)]

@@ -2,12 +2,12 @@
 
 use pgherd_tls::{ClientConfig, ClientFiles, ClientMaterial};
 use pgherd_types::Result;
-use std::fmt;
 use std::sync::Arc;
 
 /// Two values are equal if their files had the same content. The system trust store is not compared,
 /// so a value that uses it is equal to no other.
-#[derive(Clone)]
+#[derive(Clone, derive_more::Debug)]
+#[debug("ClientTls")]
 pub struct ClientTls {
     material: ClientMaterial,
     uses_system_store: bool,
@@ -41,11 +41,5 @@ impl PartialEq for ClientTls {
     fn eq(&self, other: &Self) -> bool {
         Arc::ptr_eq(&self.config, &other.config)
             || (self.material == other.material && !self.uses_system_store)
-    }
-}
-
-impl fmt::Debug for ClientTls {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str("ClientTls")
     }
 }

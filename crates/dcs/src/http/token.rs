@@ -1,10 +1,10 @@
 //! A credential that is sent in an HTTP header.
 
 use pgherd_types::Result;
-use std::fmt;
 
 /// Never logged.
-#[derive(Clone, PartialEq, Eq)]
+#[derive(Clone, PartialEq, Eq, derive_more::Debug)]
+#[debug("Token")]
 pub struct Token(String);
 
 impl Token {
@@ -19,11 +19,5 @@ impl Token {
 
     pub(crate) fn expose(&self) -> &str {
         &self.0
-    }
-}
-
-impl fmt::Debug for Token {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str("Token")
     }
 }

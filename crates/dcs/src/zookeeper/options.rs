@@ -3,7 +3,6 @@
 use crate::http::tls::ClientTls;
 use arc_swap::ArcSwap;
 use pgherd_types::{HostPort, Result};
-use std::fmt;
 use std::sync::Arc;
 
 /// The names of the permissions, and their bits in an ACL.
@@ -70,16 +69,11 @@ pub struct Acl {
 }
 
 /// Sent on every connection, and never logged.
-#[derive(Clone, PartialEq, Eq)]
+#[derive(Clone, PartialEq, Eq, derive_more::Debug)]
+#[debug("Credential({scheme})")]
 pub struct Credential {
     /// `sasl` selects a DIGEST-MD5 login. Any other scheme is passed to the server.
     pub scheme: String,
     /// `user:password` for the schemes `digest` and `sasl`.
     pub secret: String,
-}
-
-impl fmt::Debug for Credential {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "Credential({})", self.scheme)
-    }
 }

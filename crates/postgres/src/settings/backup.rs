@@ -86,7 +86,8 @@ impl fmt::Display for Location {
     }
 }
 
-#[derive(Clone, PartialEq, Eq)]
+#[derive(Clone, PartialEq, Eq, derive_more::Debug)]
+#[debug("repository {location}, stanza {stanza}")]
 pub struct RepositoryOptions {
     pub location: Location,
     pub stanza: String,
@@ -94,12 +95,6 @@ pub struct RepositoryOptions {
     pub options: BTreeMap<String, String>,
     /// The environment variable from which a command has taken the passphrase, for hints.
     pub passphrase_variable: Option<&'static str>,
-}
-
-impl fmt::Debug for RepositoryOptions {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "repository {}, stanza {}", self.location, self.stanza)
-    }
 }
 
 /// `bootstrap.from_backup`.
