@@ -70,7 +70,7 @@ pub fn plan(
             let Some(operation) = active.filter(|it| it.kind() == *kind) else {
                 bail!("no {} is in progress", kind.description());
             };
-            let (plan, is_revert) = steps::of(operation).end(cluster, operation.id, *ending)?;
+            let (plan, is_revert) = steps::of(operation).end(cluster, *ending)?;
             // A revert would stop the primary, and promote no other one until maintenance mode ends.
             if is_revert && settings.pause {
                 bail!("maintenance mode is on", hint = "run pgherd resume first");

@@ -41,9 +41,7 @@ fn phase_step(view: &View, cluster: &Cluster, now: Instant) -> Option<Verdict> {
                 .unwrap_or_else(|| wait("looking for the member with the most WAL")),
         ),
         RestorePhase::Stopping if is_worker => stop_primary(view, cluster, operation, restore, now),
-        RestorePhase::Keeping if is_worker => {
-            Some(archive_tail(view, cluster, operation.id, restore, now))
-        }
+        RestorePhase::Keeping if is_worker => Some(archive_tail(view, cluster, restore, now)),
         RestorePhase::Keeping => {
             Some(keep(view, restore, now).unwrap_or_else(|| wait("waiting for the primary")))
         }
@@ -135,7 +133,7 @@ fn stop_primary(
     restore: &Restore,
     now: Instant,
 ) -> Option<Verdict> {
-    if !view.leads(now) || abort_cause(view, cluster, operation.id, restore, now).is_some() {
+    if !view.leads(now) || abort_cause(view, cluster, restore, now).is_some() {
         return None;
     }
     if stopped_at(view).is_some() {
@@ -157,14 +155,8 @@ fn stop_primary(
 
 /// The primary starts again only after it has read the abort, because its write of the next phase
 /// may be in flight.
-fn archive_tail(
-    view: &View,
-    cluster: &Cluster,
-    id: u64,
-    restore: &Restore,
-    now: Instant,
-) -> Verdict {
-    if abort_cause(view, cluster, id, restore, now).is_some() {
+fn archive_tail(view: &View, cluster: &Cluster, restore: &Restore, now: Instant) -> Verdict {
+    if abort_cause(view, cluster, restore, now).is_some() {
         wait("aborting")
     } else if has_archived(view) {
         wait("waiting for the kept standby")

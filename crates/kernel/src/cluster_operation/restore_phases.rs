@@ -7,7 +7,7 @@
 //! first restore, but a revert still returns to the data from before that one.
 
 use super::restore_without_primary::{self as without_primary, is_in_first_phase};
-use super::upgrade_state::{report, stopped_at};
+use super::upgrade_state::stopped_at;
 use crate::View;
 use crate::state::cluster_operation::RestoreCheck;
 use alloc::boxed::Box;
@@ -55,13 +55,13 @@ pub(super) fn advance(
     restore: &Restore,
     now: Instant,
 ) -> Option<DcsWrite> {
-    if let Some(cause) = abort_cause(view, cluster, operation.id, restore, now) {
+    if let Some(cause) = abort_cause(view, cluster, restore, now) {
         return Some(abort(operation, restore, cause));
     }
     if is_in_first_phase(restore) {
         return Some(write(
             operation,
-            without_primary::advance(view, cluster, operation.id, restore)?,
+            without_primary::advance(view, cluster, restore)?,
         ));
     }
     if restore.leader != view.me.name || !view.leads(now) || view.operation.is_some() {
@@ -77,12 +77,10 @@ pub(super) fn advance(
             shutdown: Some(stopped_at(view)?),
             ..next(RestorePhase::Keeping)
         },
-        RestorePhase::Keeping if is_kept(cluster, operation.id, restore) && has_archived(view) => {
-            Restore {
-                timeline: Some(unused_timeline(view, cluster, restore)),
-                ..restoring(restore)?
-            }
-        }
+        RestorePhase::Keeping if is_kept(cluster, restore) && has_archived(view) => Restore {
+            timeline: Some(unused_timeline(view, cluster, restore)),
+            ..restoring(restore)?
+        },
         RestorePhase::Restoring | RestorePhase::Reverting if restore.timeline.is_none() => {
             Restore {
                 timeline: Some(unused_timeline(view, cluster, restore)),
@@ -91,7 +89,7 @@ pub(super) fn advance(
         }
         RestorePhase::Restoring | RestorePhase::Reverting => match result(view, restore) {
             Some(result) => return Some(commit(view, cluster, operation, restore, result)),
-            None => after_failure(view, cluster, operation.id, restore)?,
+            None => after_failure(view, cluster, restore)?,
         },
         _ => return None,
     };
@@ -167,7 +165,6 @@ pub(super) fn abort(operation: &ClusterOperation, restore: &Restore, cause: Erro
 pub(super) fn abort_cause(
     view: &View,
     cluster: &Cluster,
-    id: u64,
     restore: &Restore,
     now: Instant,
 ) -> Option<Error> {
@@ -203,7 +200,7 @@ pub(super) fn abort_cause(
             "PostgreSQL on {leader} is not the primary, or was not shut down cleanly"
         ))
     } else if restore.phase == RestorePhase::Keeping {
-        keeping_failure(view, cluster, id, restore, now)
+        keeping_failure(view, cluster, restore, now)
     } else {
         None
     }
@@ -226,7 +223,6 @@ fn unsuitable(view: &View) -> Option<Error> {
 fn keeping_failure(
     view: &View,
     cluster: &Cluster,
-    id: u64,
     restore: &Restore,
     now: Instant,
 ) -> Option<Error> {
@@ -238,7 +234,7 @@ fn keeping_failure(
         return Some(err!("the unarchived WAL was not saved in time"));
     }
     let kept = restore.kept.as_ref()?;
-    match report(cluster, id, kept).and_then(|it| it.errors.first()) {
+    match cluster.progress_of(kept).and_then(|it| it.errors.first()) {
         Some(error) => Some(err!("{kept}", source = error)),
         None => (is_overdue || !cluster.members.contains_key(kept))
             .then(|| err!("{kept} has not stopped with the current data in time")),
@@ -263,8 +259,12 @@ pub(super) fn has_archived(view: &View) -> bool {
     )
 }
 
-fn is_kept(cluster: &Cluster, id: u64, restore: &Restore) -> bool {
-    let has_stopped = |name| report(cluster, id, name).is_some_and(|it| it.stage == Stage::Stopped);
+fn is_kept(cluster: &Cluster, restore: &Restore) -> bool {
+    let has_stopped = |name| {
+        cluster
+            .progress_of(name)
+            .is_some_and(|it| it.stage == Stage::Stopped)
+    };
     restore.kept.iter().all(has_stopped)
 }
 
@@ -317,11 +317,11 @@ pub(super) fn result(view: &View, restore: &Restore) -> Option<ShutdownCheckpoin
     stopped_at(view).filter(|it| it.system_id == previous.system_id && it.timeline >= wanted)
 }
 
-fn after_failure(view: &View, cluster: &Cluster, id: u64, restore: &Restore) -> Option<Restore> {
+fn after_failure(view: &View, cluster: &Cluster, restore: &Restore) -> Option<Restore> {
     let (_, end, failures) = ended(view)?;
     let gives_up = restore.phase == RestorePhase::Restoring && failures >= RECOVERY_FAILURES_MAX;
     let cause = end.failure().filter(|_| gives_up)?;
-    let restore = with_intact_standby(cluster, id, restore);
+    let restore = with_intact_standby(cluster, restore);
     let next = match restore.is_revertible() {
         true => reverting(&restore, restore.kept.as_ref().unwrap_or(&restore.leader)),
         false => Restore {
@@ -337,8 +337,12 @@ fn after_failure(view: &View, cluster: &Cluster, id: u64, restore: &Restore) -> 
 
 /// If no standby was to be kept, one that still has the previous data takes that role. Only the
 /// commit makes the standbys discard them.
-pub(super) fn with_intact_standby(cluster: &Cluster, id: u64, restore: &Restore) -> Restore {
-    let is_intact = |name| report(cluster, id, name).is_some_and(|it| it.stage == Stage::Stopped);
+pub(super) fn with_intact_standby(cluster: &Cluster, restore: &Restore) -> Restore {
+    let is_intact = |name| {
+        cluster
+            .progress_of(name)
+            .is_some_and(|it| it.stage == Stage::Stopped)
+    };
     let intact = (cluster.members.values())
         .filter(|it| restore.phase == RestorePhase::Restoring && is_intact(&it.name))
         .max_by_key(|it| it.doc.tags.allows_promotion());

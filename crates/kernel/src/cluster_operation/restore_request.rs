@@ -1,7 +1,6 @@
 //! Validates the requests that begin and end a restore.
 
 use super::restore_phases::{reverting, with_intact_standby};
-use super::upgrade_state::report;
 use alloc::boxed::Box;
 use alloc::vec;
 use pgherd_types::{
@@ -165,13 +164,8 @@ fn kept(
     Ok(Some(kept.name.clone()))
 }
 
-pub(super) fn end(
-    cluster: &Cluster,
-    id: u64,
-    restore: &Restore,
-    ending: Ending,
-) -> Result<Restore> {
-    let (phase, to_intact) = (restore.phase, with_intact_standby(cluster, id, restore));
+pub(super) fn end(cluster: &Cluster, restore: &Restore, ending: Ending) -> Result<Restore> {
+    let (phase, to_intact) = (restore.phase, with_intact_standby(cluster, restore));
     match ending {
         Ending::Confirm if phase == RestorePhase::Unconfirmed => Ok(Restore {
             phase: RestorePhase::Done,
@@ -188,7 +182,7 @@ pub(super) fn end(
             ..restore.clone()
         }),
         Ending::Abort => bail!("the restore has changed data", hint = "revert it"),
-        Ending::Revert if to_intact.kept.is_some() => to_kept(cluster, id, &to_intact),
+        Ending::Revert if to_intact.kept.is_some() => to_kept(cluster, &to_intact),
         _ if !restore.is_revertible() => bail!(
             "there is no working data to return to",
             hint = "run pgherd restore again, with another target"
@@ -197,13 +191,13 @@ pub(super) fn end(
     }
 }
 
-fn to_kept(cluster: &Cluster, id: u64, restore: &Restore) -> Result<Restore> {
+fn to_kept(cluster: &Cluster, restore: &Restore) -> Result<Restore> {
     let kept = restore.kept.as_ref().unwrap_or(&restore.leader);
     let is_at_work = restore.phase == RestorePhase::Reverting && restore.leader == *kept;
     if is_at_work && cluster.members.contains_key(kept) {
         return Ok(restore.clone());
     }
-    match report(cluster, id, kept).map(|it| it.stage) {
+    match cluster.progress_of(kept).map(|it| it.stage) {
         Some(Stage::Stopped) => Ok(reverting(restore, kept)),
         _ => bail!(
             "{kept} is down, or no longer has the previous data",

@@ -4,7 +4,6 @@
 //! the target with its own WAL, and reports where that ends. The member with the most WAL then
 //! enters `restoring` as the restore's leader. A check does the same without stopping anything.
 
-use super::upgrade_state::report;
 use crate::View;
 use crate::state::cluster_operation::RestoreCheck;
 use core::time::Duration;
@@ -78,18 +77,13 @@ pub(super) fn abort_cause(
 }
 
 /// The next state, if all members have reported and this one has the most WAL.
-pub(super) fn advance(
-    view: &View,
-    cluster: &Cluster,
-    id: u64,
-    restore: &Restore,
-) -> Option<Restore> {
+pub(super) fn advance(view: &View, cluster: &Cluster, restore: &Restore) -> Option<Restore> {
     let RestoreCheck::Ended(Ok(findings)) = &view.cluster_operation.restore_check else {
         return None;
     };
     let mut best = None;
     for member in cluster.members.values() {
-        let report = report(cluster, id, &member.name)?;
+        let report = cluster.progress_of(&member.name)?;
         best = best.max(Some((
             (report.wal_end?, report.stage),
             member.doc.tags.allows_promotion(),

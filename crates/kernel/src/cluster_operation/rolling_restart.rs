@@ -178,9 +178,9 @@ pub(super) fn advance(
         });
     };
     let member = cluster.members.get(&step.member);
-    let report = member
-        .and_then(|it| it.doc.operation.as_ref())
-        .filter(|it| (it.id, it.step) == (operation.id, restart.step));
+    let report = cluster
+        .progress_of(&step.member)
+        .filter(|it| it.step == restart.step);
     if report.is_some_and(|it| it.stage == Stage::Restarted) {
         let is_last = restart.step + 1 == restart.steps.len();
         return write(RollingRestart {

@@ -33,7 +33,7 @@ pub(super) trait Steps {
     fn progress(&self, view: &View, id: u64, now: Instant) -> Option<MemberProgress>;
 
     /// The plan after an operator's request to end the operation, and whether it is a revert.
-    fn end(&self, cluster: &Cluster, id: u64, ending: Ending) -> Result<(Plan, bool)>;
+    fn end(&self, cluster: &Cluster, ending: Ending) -> Result<(Plan, bool)>;
 }
 
 pub(super) fn of(operation: &ClusterOperation) -> &dyn Steps {
@@ -58,7 +58,7 @@ impl Steps for RollingRestart {
         rolling_restart::progress(view, now)
     }
 
-    fn end(&self, _: &Cluster, _: u64, _: Ending) -> Result<(Plan, bool)> {
+    fn end(&self, _: &Cluster, _: Ending) -> Result<(Plan, bool)> {
         let mut aborted = self.clone();
         aborted.phase = RestartPhase::Aborted;
         Ok((Plan::Restart(aborted), false))
@@ -84,8 +84,8 @@ impl Steps for Upgrade {
         upgrade_state::progress(view, id, self, now)
     }
 
-    fn end(&self, cluster: &Cluster, id: u64, ending: Ending) -> Result<(Plan, bool)> {
-        let ended = upgrade_request::end(cluster, id, self, ending)?;
+    fn end(&self, cluster: &Cluster, ending: Ending) -> Result<(Plan, bool)> {
+        let ended = upgrade_request::end(cluster, self, ending)?;
         let is_revert = ended.phase == UpgradePhase::Reverting;
         Ok((Plan::Upgrade(ended), is_revert))
     }
@@ -106,8 +106,8 @@ impl Steps for Restore {
         restore_member::progress(view, id, self, now)
     }
 
-    fn end(&self, cluster: &Cluster, id: u64, ending: Ending) -> Result<(Plan, bool)> {
-        let ended = restore_request::end(cluster, id, self, ending)?;
+    fn end(&self, cluster: &Cluster, ending: Ending) -> Result<(Plan, bool)> {
+        let ended = restore_request::end(cluster, self, ending)?;
         let is_revert = ended.phase == RestorePhase::Reverting;
         Ok((Plan::Restore(restore_phases::settled(ended)), is_revert))
     }

@@ -2,7 +2,7 @@
 //! found on its host.
 
 use super::upgrade_keep;
-use super::upgrade_state::{foreign_standbys, older_release, record, report};
+use super::upgrade_state::{foreign_standbys, older_release, record};
 use crate::View;
 use alloc::string::String;
 use alloc::vec::Vec;
@@ -45,7 +45,8 @@ pub(super) fn results(
             .members
             .get(name)
             .is_some_and(|it| it.doc.is_running());
-        match report(cluster, id, name)
+        match cluster
+            .progress_of(name)
             .filter(|it| it.stage == Stage::Checked || !it.errors.is_empty())
         {
             Some(report) => {
@@ -66,7 +67,7 @@ pub(super) fn results(
         } else {
             &mut notes
         };
-        list.extend(older_release(cluster, id, name));
+        list.extend(older_release(cluster, name));
     }
     for slot in absent_members(cluster) {
         let member = format!("the member with the replication slot {slot} is down");
@@ -92,12 +93,14 @@ pub(super) fn results(
 pub(super) fn unready_standbys(
     view: &View,
     cluster: &Cluster,
-    id: u64,
     upgrade: &Upgrade,
     now: Instant,
 ) -> Option<Vec<Error>> {
-    let is_unready =
-        |name: &&MemberName| report(cluster, id, name).is_some_and(|it| it.is_ready == Some(false));
+    let is_unready = |name: &&MemberName| {
+        cluster
+            .progress_of(name)
+            .is_some_and(|it| it.is_ready == Some(false))
+    };
     let unready = upgrade
         .standbys
         .iter()

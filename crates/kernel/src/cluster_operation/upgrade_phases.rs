@@ -12,7 +12,7 @@
 //! acquires it, which proves that no primary is running, and reverses the commit with the same
 //! transaction.
 
-use super::upgrade_state::{abort, acknowledgements_needed, record, report, stopped_at, write};
+use super::upgrade_state::{abort, acknowledgements_needed, record, stopped_at, write};
 use super::{upgrade_checks, upgrade_keep};
 use crate::View;
 use alloc::boxed::Box;
@@ -83,13 +83,11 @@ pub(super) fn advance(
         }
         UpgradePhase::Finishing
             if has_finished(view, operation.id)
-                && have_switched(view, cluster, operation.id, &upgrade.standbys, now) =>
+                && have_switched(view, cluster, &upgrade.standbys, now) =>
         {
             finished(view, operation.id, upgrade)
         }
-        UpgradePhase::Confirming
-            if have_switched(view, cluster, operation.id, upgrade.kept.as_slice(), now) =>
-        {
+        UpgradePhase::Confirming if have_switched(view, cluster, upgrade.kept.as_slice(), now) => {
             next(UpgradePhase::Done)
         }
         UpgradePhase::Reverting if upgrade.kept.as_ref() == Some(&view.me.name) => {
@@ -172,7 +170,7 @@ fn after_checks(
                 ..planned
             });
         }
-        checked.errors = upgrade_checks::unready_standbys(view, cluster, id, upgrade, now)?;
+        checked.errors = upgrade_checks::unready_standbys(view, cluster, upgrade, now)?;
     }
     let phase = if upgrade.check_only {
         UpgradePhase::Checked
@@ -193,7 +191,7 @@ fn commit(
     upgrade: &Upgrade,
     now: Instant,
 ) -> Option<DcsWrite> {
-    let report = |name| report(cluster, operation.id, name);
+    let report = |name| cluster.progress_of(name);
     let has_reached = |name, stage| report(name).is_some_and(|it| it.stage == stage);
     let has_failed = |name| {
         !cluster.members.contains_key(name) || report(name).is_some_and(|it| !it.errors.is_empty())
@@ -341,13 +339,7 @@ fn has_finished(view: &View, id: u64) -> bool {
 }
 
 /// Whether each of these members is streaming on the new version, has failed or is down.
-fn have_switched(
-    view: &View,
-    cluster: &Cluster,
-    id: u64,
-    members: &[MemberName],
-    now: Instant,
-) -> bool {
+fn have_switched(view: &View, cluster: &Cluster, members: &[MemberName], now: Instant) -> bool {
     let is_on_its_way = |name: &MemberName| {
         let streams = cluster
             .members
@@ -355,7 +347,9 @@ fn have_switched(
             .is_some_and(|it| it.doc.replication_state.is_some());
         *name != view.me.name
             && !streams
-            && report(cluster, id, name).is_some_and(|it| it.errors.is_empty())
+            && cluster
+                .progress_of(name)
+                .is_some_and(|it| it.errors.is_empty())
     };
     !members.iter().any(is_on_its_way) || now >= view.cluster_operation.since() + LATE_LINK_TIMEOUT
 }

@@ -6,12 +6,7 @@ use pgherd_types::{Cluster, Ending, Result, Stage, Upgrade, UpgradePhase, bail, 
 const CONTINUES: &str = "the upgrade is committed, and continues automatically once the errors \
                          that pgherd upgrade shows are corrected";
 
-pub(super) fn end(
-    cluster: &Cluster,
-    id: u64,
-    upgrade: &Upgrade,
-    ending: Ending,
-) -> Result<Upgrade> {
+pub(super) fn end(cluster: &Cluster, upgrade: &Upgrade, ending: Ending) -> Result<Upgrade> {
     use UpgradePhase::{Aborted, Confirming, Finishing, Reverting, Switching, Unconfirmed};
     let next = |phase, errors| {
         Ok(Upgrade {
@@ -46,7 +41,7 @@ pub(super) fn end(
                     hint = "{CONTINUES}"
                 )
             })?;
-            match super::upgrade_state::report(cluster, id, kept).map(|it| it.stage) {
+            match cluster.progress_of(kept).map(|it| it.stage) {
                 Some(Stage::Stopped) => next(Reverting, Vec::new()),
                 _ => bail!("{kept} is down, or no longer has the old data directory"),
             }

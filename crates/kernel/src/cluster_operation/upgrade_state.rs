@@ -16,21 +16,6 @@ const REPLACED_SYSTEMS_MAX: usize = 16;
 /// The member key has a limited size.
 const FOREIGN_STANDBYS_MAX: usize = 5;
 
-/// A member's acknowledgement for this operation.
-pub(super) fn report<'c>(
-    cluster: &'c Cluster,
-    id: u64,
-    member: &MemberName,
-) -> Option<&'c MemberProgress> {
-    cluster
-        .members
-        .get(member)?
-        .doc
-        .operation
-        .as_ref()
-        .filter(|it| it.id == id)
-}
-
 /// This member's record, if it belongs to this operation.
 pub(super) fn record(view: &View, id: u64) -> Option<&UpgradeRecord> {
     Some(&view.me.upgrade).filter(|it| it.id == id)
@@ -142,8 +127,8 @@ pub(super) fn foreign_standbys<'a>(
 
 /// A finding if this member's agent reports no readiness during the check. It is an obstacle if a WAL
 /// archive is in use.
-pub(super) fn older_release(cluster: &Cluster, id: u64, name: &MemberName) -> Option<Error> {
-    report(cluster, id, name)?.is_ready.is_none().then(|| {
+pub(super) fn older_release(cluster: &Cluster, name: &MemberName) -> Option<Error> {
+    cluster.progress_of(name)?.is_ready.is_none().then(|| {
         err!("{name} runs an older release of pgherd, which deletes directories named pg_* and can mix WAL archives", hint = "upgrade its agent first")
     })
 }
@@ -191,7 +176,7 @@ pub(super) fn progress(
         } else {
             &mut notes
         };
-        list.extend(older_release(cluster, id, &upgrade.leader));
+        list.extend(older_release(cluster, &upgrade.leader));
     }
     Some(MemberProgress {
         id,

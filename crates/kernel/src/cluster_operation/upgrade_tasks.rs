@@ -1,6 +1,6 @@
 //! The work of a major upgrade that runs beside PostgreSQL.
 
-use super::upgrade_state::{is_in_force, report};
+use super::upgrade_state::is_in_force;
 use crate::View;
 use core::time::Duration;
 use pgherd_types::{
@@ -51,7 +51,8 @@ pub(super) fn due(view: &View, cluster: &Cluster, now: Instant) -> Option<Upgrad
             // A leader that reports no readiness runs a release without the test download.
             let source = match is_leader {
                 true => None,
-                false => report(cluster, id, &upgrade.leader)?
+                false => cluster
+                    .progress_of(&upgrade.leader)?
                     .is_ready
                     .and_then(|_| {
                         let api_url = cluster.members.get(&upgrade.leader)?.doc.api_url.clone()?;
