@@ -9,6 +9,7 @@ mod backlog;
 mod report;
 mod requests;
 
+use crate::mailbox;
 use actix::prelude::*;
 use arc_swap::ArcSwap;
 use attempts::Attempts;
@@ -239,35 +240,32 @@ impl BackupKeeper {
                 on_thread(move |control| survey_as_primary(&server, timeline, control)).await,
             )
         };
-        ctx.spawn(
-            work.into_actor(self)
-                .map(move |(archiver, result), keeper, ctx| {
-                    keeper.surveying_since = None;
-                    // Only the primary has made sure that the stanza exists.
-                    if let Ok(survey) = &result
-                        && (timeline.is_some() || survey.full_backups > 0)
-                    {
-                        let has_backups = survey.full_backups > 0;
-                        if std::mem::replace(&mut keeper.had_backups, has_backups) && !has_backups {
-                            keeper.emptied_at = Some(pgherd_clock::wall());
-                        }
-                    }
-                    if keeper.duty == duty {
-                        keeper.archiver = archiver.unwrap_or(keeper.archiver.take());
-                        let ended_at = boottime();
-                        keeper.survey = Some(Surveyed {
-                            began_at,
-                            ended_at,
-                            leaders_label,
-                            is_substitute,
-                            result,
-                        });
-                        keeper.after_survey(ctx);
-                    }
-                    keeper.publish();
-                    keeper.surveyed.send_replace(began_at);
-                }),
-        );
+        mailbox::after(ctx, work, move |(archiver, result), keeper, ctx| {
+            keeper.surveying_since = None;
+            // Only the primary has made sure that the stanza exists.
+            if let Ok(survey) = &result
+                && (timeline.is_some() || survey.full_backups > 0)
+            {
+                let has_backups = survey.full_backups > 0;
+                if std::mem::replace(&mut keeper.had_backups, has_backups) && !has_backups {
+                    keeper.emptied_at = Some(pgherd_clock::wall());
+                }
+            }
+            if keeper.duty == duty {
+                keeper.archiver = archiver.unwrap_or(keeper.archiver.take());
+                let ended_at = boottime();
+                keeper.survey = Some(Surveyed {
+                    began_at,
+                    ended_at,
+                    leaders_label,
+                    is_substitute,
+                    result,
+                });
+                keeper.after_survey(ctx);
+            }
+            keeper.publish();
+            keeper.surveyed.send_replace(began_at);
+        });
     }
 
     /// Only a repository that has just responded is used.
@@ -373,7 +371,7 @@ impl BackupKeeper {
         let (server, began_at) = (self.server.clone(), boottime());
         let retention = (expiry, self.timeline());
         let work = on_thread(move |_| take_backup(&server, kind, retention, &control));
-        ctx.spawn(work.into_actor(self).map(move |result, keeper, ctx| {
+        mailbox::after(ctx, work, move |result, keeper, ctx| {
             let took = boottime().since(began_at);
             for warning in result.iter().flatten() {
                 log::warn!("{warning}");
@@ -389,7 +387,7 @@ impl BackupKeeper {
                 .send(EventInput::Happened("backup.ended", data));
             keeper.is_outdated = true;
             keeper.tick(ctx);
-        }));
+        });
     }
 
     fn watch_attempt(&self, ctx: &mut Context<Self>) {
@@ -398,24 +396,24 @@ impl BackupKeeper {
         }
         let server = self.server.clone();
         let read = spawn_blocking(move || pgherd_backup::backup_progress(&server));
-        ctx.spawn(read.into_actor(self).map(|progress, keeper, _| {
+        mailbox::after(ctx, read, |progress, keeper, _| {
             keeper
                 .attempts
                 .progress(progress.unwrap_or_default(), boottime());
-        }));
+        });
     }
 
     fn check_archiver(&mut self, ctx: &mut Context<Self>) {
         let (server, duty) = (self.server.clone(), self.duty);
         self.archiver_checked_at = boottime();
         let check = async move { archiver_trouble(&server).await };
-        ctx.spawn(check.into_actor(self).map(move |result, keeper, _| {
+        mailbox::after(ctx, check, move |result, keeper, _| {
             if let (Ok(trouble), true) = (result, keeper.duty == duty) {
                 let kind = |it: &Option<ArchiverTrouble>| it.as_ref().map(std::mem::discriminant);
                 keeper.is_outdated |= kind(&trouble) != kind(&keeper.archiver);
                 keeper.archiver = trouble;
             }
-        }));
+        });
     }
 
     /// A server that is stopped may have been restored from a backup, and then needs the archive.

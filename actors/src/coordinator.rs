@@ -26,6 +26,7 @@ pub use dispatch::Links;
 use crate::address_keeper::AddressHandle;
 use crate::failsafe_record::FailsafeRecord;
 use crate::fence_keeper::FenceHandle;
+use crate::mailbox;
 use crate::metrics::Metrics;
 use crate::peer_client::SharedPeers;
 use crate::progress_record::ProgressRecord;
@@ -186,7 +187,7 @@ impl Coordinator {
         let observations = once(fact).chain(settings.map(Observation::Settings));
         let ready = self.kernel.step(observations, now);
         if self.records.unmanaged.is_some() && ready.persist.unmanaged.is_none() {
-            crate::mailbox::send(&self.links.operator, OperatorCommand::ManageServer);
+            mailbox::send(&self.links.operator, OperatorCommand::ManageServer);
         }
         if is_reconfigured {
             self.links
@@ -270,7 +271,7 @@ impl Coordinator {
     }
 
     fn observe_postgres(&self) {
-        crate::mailbox::send(&self.links.monitor, MonitorCommand::ObserveNow);
+        mailbox::send(&self.links.monitor, MonitorCommand::ObserveNow);
     }
 
     fn set_alarm(&mut self, at: Instant, now: Instant, ctx: &mut Context<Self>) {

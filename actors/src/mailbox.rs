@@ -1,7 +1,9 @@
 //! Sends messages between actors. `do_send` queues without limit; `send` and `try_send` drop the
 //! message if the mailbox is full, and count and log the failure. `request` waits for a result.
 
+use actix::fut::wrap_future;
 use actix::prelude::*;
+use actix::{Actor, ActorFutureExt, AsyncContext, Context, SpawnHandle};
 use pgherd_messages::responder::Responder;
 use pgherd_process::task;
 use pgherd_types::log_warning;
@@ -79,6 +81,15 @@ pub(crate) fn spawn_response<T: 'static>(
     result: impl Future<Output = T> + 'static,
 ) {
     task::spawn(async move { responder.respond(result.await) });
+}
+
+/// Passes the result of the future to the actor, which handles other messages meanwhile.
+pub(crate) fn after<A: Actor<Context = Context<A>>, T: 'static>(
+    ctx: &mut Context<A>,
+    future: impl Future<Output = T> + 'static,
+    then: impl FnOnce(T, &mut A, &mut Context<A>) + 'static,
+) -> SpawnHandle {
+    ctx.spawn(wrap_future(future).map(then))
 }
 
 #[cfg(test)]

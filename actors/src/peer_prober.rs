@@ -4,6 +4,7 @@
 mod early;
 mod failsafe;
 
+use crate::mailbox;
 use crate::peer_client::{PeerClient, SharedPeers, failure};
 use actix::fut::wrap_future;
 use actix::prelude::*;
@@ -86,7 +87,7 @@ impl PeerProber {
             .collect();
         ctx.spawn(
             wrap_future::<_, Self>(join_all(probes)).map(move |reports, prober, _| {
-                crate::mailbox::send(&prober.coordinator, PeersProbed { round, reports });
+                mailbox::send(&prober.coordinator, PeersProbed { round, reports });
             }),
         );
     }

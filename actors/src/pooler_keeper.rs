@@ -10,6 +10,7 @@ mod dead_connections;
 mod leader_file;
 mod routing;
 
+use crate::mailbox;
 use actix::fut::wrap_future;
 use actix::prelude::*;
 use console_task::{ConsoleTask, State, Update};
@@ -383,7 +384,7 @@ impl Work {
         if problems != self.problems
             && let Some((_, coordinator)) = self.coordinator.get()
         {
-            crate::mailbox::send(coordinator, PoolerProblemsChanged(problems.clone()));
+            mailbox::send(coordinator, PoolerProblemsChanged(problems.clone()));
             self.problems = problems;
         }
     }
@@ -420,7 +421,7 @@ impl Work {
         let has_progress = response.report.complete || !response.report.busy.is_empty();
         if has_progress && self.responded.as_ref() != Some(&response) {
             if let Some((coordinator, _)) = self.coordinator.get() {
-                crate::mailbox::send(coordinator, PoolersPaused(response.clone()));
+                mailbox::send(coordinator, PoolersPaused(response.clone()));
             }
             self.responded = Some(response);
         }

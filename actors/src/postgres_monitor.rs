@@ -1,6 +1,7 @@
 //! Observes PostgreSQL periodically, on request, and immediately when the postmaster, a walsender
 //! or the WAL receiver exits. One observation runs at a time; a request during it triggers another.
 
+use crate::mailbox;
 use crate::walsender_watch::{Change, WalsenderWatch};
 use actix::prelude::*;
 use pgherd_clock::{Cadence, boottime, sleep_until};
@@ -87,11 +88,9 @@ impl PostgresMonitor {
         }
         let observer = self.observer.clone();
         let observation = async move { observer.observe().await };
-        ctx.spawn(
-            observation
-                .into_actor(self)
-                .map(|observation, monitor, ctx| monitor.observation_finished(observation, ctx)),
-        );
+        mailbox::after(ctx, observation, |observation, monitor, ctx| {
+            monitor.observation_finished(observation, ctx)
+        });
         self.hung = Some(ctx.run_interval(OBSERVATION_TIMEOUT, |monitor, _| monitor.report_hung()));
     }
 
@@ -120,7 +119,7 @@ impl PostgresMonitor {
             crashed_with_local_commits: false,
             active_at: None,
         };
-        crate::mailbox::send(&self.observed, PostgresObserved(Arc::new(state)));
+        mailbox::send(&self.observed, PostgresObserved(Arc::new(state)));
     }
 
     fn observation_finished(
@@ -141,7 +140,7 @@ impl PostgresMonitor {
         }
         self.server_check.observed(self.observer.server(), &state);
         self.schedule(&state, ctx);
-        crate::mailbox::send(&self.observed, PostgresObserved(Arc::new(state)));
+        mailbox::send(&self.observed, PostgresObserved(Arc::new(state)));
         if std::mem::take(&mut self.observe_again) {
             self.start_observation(ctx);
         }
@@ -230,10 +229,10 @@ impl PostgresMonitor {
         self.finding_wal_end = true;
         let (server, control) = (self.observer.server().clone(), control.clone());
         let work = spawn_blocking(move || find_wal_end(&server, &control));
-        ctx.spawn(work.into_actor(self).map(|_, monitor, ctx| {
+        mailbox::after(ctx, work, |_, monitor, ctx| {
             monitor.finding_wal_end = false;
             monitor.start_observation(ctx);
-        }));
+        });
     }
 }
 

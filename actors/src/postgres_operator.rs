@@ -8,6 +8,7 @@ mod config_lane;
 mod perform;
 mod upgrade;
 
+use crate::mailbox;
 use crate::peer_client::SharedPeers;
 use actix::prelude::*;
 use config_lane::ConfigLane;
@@ -139,10 +140,10 @@ impl PostgresOperator {
 
     fn prepare_stop(&mut self, responder: Responder<()>, ctx: &mut Context<Self>) {
         let checkpoint = self.stop_preparation.checkpoint(self.server.clone());
-        ctx.spawn(checkpoint.into_actor(self).map(|(), operator, _| {
+        mailbox::after(ctx, checkpoint, |(), operator, _| {
             operator.stop_preparation.mark_completed();
             responder.respond(());
-        }));
+        });
     }
 
     fn begin(
@@ -265,7 +266,7 @@ async fn wait_for_end(
         tokio::select! {
             end = &mut end => return end,
             () = control.progress() => match (control.take_promotion(), &promoted) {
-                (Some(promotion), Some(to)) => crate::mailbox::send(to, PostgresPromoted(promotion)),
+                (Some(promotion), Some(to)) => mailbox::send(to, PostgresPromoted(promotion)),
                 // The observation after completion supersedes this one.
                 _ => tokio::select! {
                     end = &mut end => return end,

@@ -3,6 +3,7 @@
 //! the response goes to the newest copy.
 
 use crate::conditions::server::{FailingOrders, SYNC_NOT_APPLIED};
+use crate::mailbox;
 use crate::slot_manager::in_time;
 use actix::fut::wrap_future;
 use actix::prelude::*;
@@ -45,10 +46,9 @@ impl SyncManager {
             };
             (order, result)
         };
-        ctx.spawn(
-            work.into_actor(self)
-                .map(|(order, result), manager, ctx| manager.done(order, result, ctx)),
-        );
+        mailbox::after(ctx, work, |(order, result), manager, ctx| {
+            manager.done(order, result, ctx)
+        });
     }
 
     fn done(&mut self, order: AlignSync, result: Result<()>, ctx: &mut Context<Self>) {

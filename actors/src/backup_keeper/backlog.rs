@@ -2,6 +2,7 @@
 //! other one may hang with the repository.
 
 use super::{BackupKeeper, on_thread};
+use crate::mailbox;
 use actix::prelude::*;
 use pgherd_backup::{archive_backlog, protect_backlog};
 use pgherd_postgres::discard_kept_data;
@@ -28,17 +29,17 @@ impl BackupKeeper {
                 protected
             }
         });
-        ctx.spawn(work.into_actor(self).map(|_, _, ctx| {
+        mailbox::after(ctx, work, |_, _, ctx| {
             ctx.run_later(INTERVAL, Self::protect_backlog);
-        }));
+        });
     }
 
     pub(super) fn archive_backlog(&mut self, ctx: &mut Context<Self>) {
         let server = self.server.clone();
         let work = on_thread(move |control| archive_backlog(&server, control));
-        ctx.spawn(work.into_actor(self).map(|result, keeper, ctx| {
+        mailbox::after(ctx, work, |result, keeper, ctx| {
             keeper.backlog_failure = result.err();
             ctx.run_later(INTERVAL, Self::archive_backlog);
-        }));
+        });
     }
 }

@@ -3,6 +3,7 @@
 
 use super::{Coordinator, reason_log, slot_log};
 use crate::conditions::node::*;
+use crate::mailbox;
 use actix::prelude::*;
 use pgherd_api::assessment::conditions::backup_unconfigured;
 use pgherd_conditions::member_key::{BACKUP_UNCONFIGURED, MEMBER_WARNING};
@@ -20,14 +21,14 @@ impl Coordinator {
             pgherd_conditions::may_change().await;
             tokio::time::sleep(PUBLISH_INTERVAL).await;
         };
-        ctx.spawn(due.into_actor(self).map(|(), coordinator, ctx| {
+        mailbox::after(ctx, due, |(), coordinator, ctx| {
             let status = coordinator.status.load_full();
             let active = active(&status);
             if active != coordinator.kernel.me().conditions || active != status.conditions {
                 coordinator.turn(Observation::Conditions(active), ctx);
             }
             coordinator.watch_conditions(ctx);
-        }));
+        });
     }
 }
 

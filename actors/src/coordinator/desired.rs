@@ -1,6 +1,7 @@
 //! Passes changes of the kernel's desired state on to the components that maintain it.
 
 use super::Coordinator;
+use crate::mailbox;
 use pgherd_kernel::Desired;
 use pgherd_messages::pooler_keeper::TendPoolers;
 use pgherd_messages::postgres_monitor::MonitorCommand;
@@ -44,7 +45,7 @@ impl Coordinator {
         }
         if replace(&mut self.sent.replay_has_priority, replay_has_priority) != replay_has_priority {
             let command = MonitorCommand::PrioritizeReplay(replay_has_priority);
-            crate::mailbox::send(&self.links.monitor, command);
+            mailbox::send(&self.links.monitor, command);
         }
         self.await_standby_slots(synchronized_standby_slots);
         if replace(&mut self.sent.leads_standby_cluster, leads_standby_cluster)
@@ -64,7 +65,7 @@ impl Coordinator {
             }
         }
         if self.sent.poolers != poolers {
-            crate::mailbox::send(&self.links.poolers, TendPoolers(poolers.clone()));
+            mailbox::send(&self.links.poolers, TendPoolers(poolers.clone()));
             self.sent.poolers = poolers;
         }
     }

@@ -3,7 +3,7 @@
 
 use super::{Coordinator, sync_log};
 use crate::callbacks::Announce;
-use actix::fut::wrap_future;
+use crate::mailbox;
 use actix::prelude::*;
 use pgherd_dynamic_config::DynamicConfig;
 use pgherd_kernel::{CHECKPOINT_TIMEOUT, Command, Observation, ProbePurpose, Reason};
@@ -53,7 +53,7 @@ impl Links {
             retry_timeout,
             ..
         } = *settings;
-        crate::mailbox::send(
+        mailbox::send(
             &self.dcs,
             DcsCommand::ChangeTimes(ChangeTimes {
                 ttl,
@@ -61,11 +61,11 @@ impl Links {
                 retry_timeout,
             }),
         );
-        crate::mailbox::send(
+        mailbox::send(
             &self.monitor,
             MonitorCommand::ChangeSchedule { every: loop_wait },
         );
-        crate::mailbox::send(&self.operator, OperatorCommand::ConfigChanged(dynamic));
+        mailbox::send(&self.operator, OperatorCommand::ConfigChanged(dynamic));
     }
 }
 
@@ -126,7 +126,7 @@ impl Coordinator {
                 round,
                 apply,
                 fence,
-            } => crate::mailbox::send(
+            } => mailbox::send(
                 &self.links.sync,
                 AlignSync {
                     round,
@@ -140,7 +140,7 @@ impl Coordinator {
                 fence,
             } => {
                 self.changes_slots = !(target.changes.is_empty() && target.claim.is_empty());
-                crate::mailbox::send(
+                mailbox::send(
                     &self.links.slots,
                     AlignSlots {
                         round,
@@ -221,11 +221,11 @@ impl Coordinator {
     }
 
     pub(super) fn operate(&self, command: OperatorCommand) {
-        crate::mailbox::send(&self.links.operator, command);
+        mailbox::send(&self.links.operator, command);
     }
 
     pub(super) fn probe(&self, command: ProberCommand) {
-        crate::mailbox::send(&self.links.prober, command);
+        mailbox::send(&self.links.prober, command);
     }
 
     /// The deadline of a request to the DCS that is sent now.
@@ -300,51 +300,46 @@ impl Coordinator {
     /// Requests a checkpoint. The kernel enforces its own timeout.
     fn prepare_stop(&self, ctx: &mut Context<Self>) {
         let timeout = CHECKPOINT_TIMEOUT + ACTOR_RESPONSE_GRACE;
-        let request = crate::mailbox::request(&self.links.operator, OperatorCommand::PrepareStop);
+        let request = mailbox::request(&self.links.operator, OperatorCommand::PrepareStop);
         let made = tokio::time::timeout(timeout, request);
-        ctx.spawn(
-            wrap_future::<_, Self>(made)
-                .map(|_, coordinator, ctx| coordinator.turn(Observation::Checkpointed, ctx)),
-        );
+        mailbox::after(ctx, made, |_, coordinator, ctx| {
+            coordinator.turn(Observation::Checkpointed, ctx)
+        });
     }
 
     /// Every command of a task has its own time limit.
     fn run_task(&self, task: OperationTask, ctx: &mut Context<Self>) {
         let lost = task.failed(err!("the PostgreSQL operator did not respond"));
-        let request = crate::mailbox::request(&self.links.operator, move |responder| {
+        let request = mailbox::request(&self.links.operator, move |responder| {
             OperatorCommand::RunTask(task, responder)
         });
-        ctx.spawn(
-            wrap_future::<_, Self>(request).map(|end, coordinator, ctx| {
-                coordinator.turn(Observation::TaskEnded(end.unwrap_or(lost)), ctx);
-            }),
-        );
+        mailbox::after(ctx, request, |end, coordinator, ctx| {
+            coordinator.turn(Observation::TaskEnded(end.unwrap_or(lost)), ctx);
+        });
     }
 
     fn start_operation(&self, start: StartOperation, ctx: &mut Context<Self>) {
         let id = start.id;
-        let request = crate::mailbox::request(&self.links.operator, |responder| {
+        let request = mailbox::request(&self.links.operator, |responder| {
             OperatorCommand::StartOperation(start, responder)
         });
         let request = tokio::time::timeout(ACTOR_RESPONSE_GRACE, request);
-        ctx.spawn(
-            wrap_future::<_, Self>(request).map(move |result, coordinator, ctx| {
-                let refused = match result {
-                    Ok(Ok(Ok(()))) => return,
-                    Ok(Ok(Err(busy))) => err!("operation {} is still running", busy.0.0),
-                    Ok(Err(_)) | Err(_) => {
-                        err!("the internal PostgreSQL operator did not respond")
-                    }
-                };
-                coordinator.turn(
-                    Observation::OperationFinished {
-                        id,
-                        end: OperationEnd::Failed(refused),
-                    },
-                    ctx,
-                );
-            }),
-        );
+        mailbox::after(ctx, request, move |result, coordinator, ctx| {
+            let refused = match result {
+                Ok(Ok(Ok(()))) => return,
+                Ok(Ok(Err(busy))) => err!("operation {} is still running", busy.0.0),
+                Ok(Err(_)) | Err(_) => {
+                    err!("the internal PostgreSQL operator did not respond")
+                }
+            };
+            coordinator.turn(
+                Observation::OperationFinished {
+                    id,
+                    end: OperationEnd::Failed(refused),
+                },
+                ctx,
+            );
+        });
     }
 
     fn query_standby(
@@ -355,7 +350,7 @@ impl Coordinator {
         timeout: Duration,
         ctx: &mut Context<Self>,
     ) {
-        let request = crate::mailbox::request(&self.links.monitor, move |responder| {
+        let request = mailbox::request(&self.links.monitor, move |responder| {
             MonitorCommand::QueryStandby {
                 server,
                 timeout,
@@ -363,21 +358,19 @@ impl Coordinator {
             }
         });
         let request = tokio::time::timeout(timeout + ACTOR_RESPONSE_GRACE, request);
-        ctx.spawn(
-            wrap_future::<_, Self>(request).map(move |result, coordinator, ctx| {
-                let result = result.ok().and_then(Result::ok);
-                let result = result.unwrap_or_else(|| Err(err!("the query timed out")));
-                coordinator
-                    .sync_log
-                    .standby_queried(&member, result.as_ref().err());
-                let fact = Observation::StandbyQueried {
-                    member,
-                    sent_at,
-                    wal: result.ok(),
-                };
-                coordinator.turn(fact, ctx);
-            }),
-        );
+        mailbox::after(ctx, request, move |result, coordinator, ctx| {
+            let result = result.ok().and_then(Result::ok);
+            let result = result.unwrap_or_else(|| Err(err!("the query timed out")));
+            coordinator
+                .sync_log
+                .standby_queried(&member, result.as_ref().err());
+            let fact = Observation::StandbyQueried {
+                member,
+                sent_at,
+                wal: result.ok(),
+            };
+            coordinator.turn(fact, ctx);
+        });
     }
 
     /// Sends a request to the DCS watcher. No response by the deadline becomes an error.
@@ -389,23 +382,21 @@ impl Coordinator {
         then: impl FnOnce(&mut Self, DcsResult<T>, &mut Context<Self>) + 'static,
     ) {
         let timeout = pgherd_clock::left_until(deadline) + ACTOR_RESPONSE_GRACE;
-        let request = crate::mailbox::request(&self.links.dcs, command);
+        let request = mailbox::request(&self.links.dcs, command);
         let request = tokio::time::timeout(timeout, request);
-        ctx.spawn(
-            wrap_future::<_, Self>(request).map(move |result, coordinator, ctx| {
-                let store = &coordinator.kernel.me().store;
-                let result = match result {
-                    Ok(Ok(result)) => result,
-                    Ok(Err(e)) => Err(DcsError::OutcomeUnknown(err!(
-                        "the {store} client of pgherd did not accept the request: {e}"
-                    ))),
-                    Err(_) => Err(DcsError::OutcomeUnknown(err!(
-                        "the request to {store} timed out"
-                    ))),
-                };
-                then(coordinator, result, ctx);
-            }),
-        );
+        mailbox::after(ctx, request, move |result, coordinator, ctx| {
+            let store = &coordinator.kernel.me().store;
+            let result = match result {
+                Ok(Ok(result)) => result,
+                Ok(Err(e)) => Err(DcsError::OutcomeUnknown(err!(
+                    "the {store} client of pgherd did not accept the request: {e}"
+                ))),
+                Err(_) => Err(DcsError::OutcomeUnknown(err!(
+                    "the request to {store} timed out"
+                ))),
+            };
+            then(coordinator, result, ctx);
+        });
     }
 }
 

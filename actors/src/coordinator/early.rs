@@ -6,7 +6,7 @@
 
 use super::Coordinator;
 use super::dispatch::RECORD_TIMEOUT;
-use actix::fut::wrap_future;
+use crate::mailbox;
 use actix::prelude::*;
 use pgherd_kernel::{EarlyFact, Observation};
 use pgherd_messages::coordinator::{EarlyResponse, RequestFencingVote, RequestReach, VoteRefusal};
@@ -73,10 +73,9 @@ impl Coordinator {
         then: impl FnOnce(&mut Self, bool, &mut Context<Self>) + 'static,
     ) {
         let on_disk = self.fencing_votes.when_on_disk(RECORD_TIMEOUT);
-        ctx.spawn(
-            wrap_future::<_, Self>(on_disk)
-                .map(move |is_on_disk, coordinator, ctx| then(coordinator, is_on_disk, ctx)),
-        );
+        mailbox::after(ctx, on_disk, move |is_on_disk, coordinator, ctx| {
+            then(coordinator, is_on_disk, ctx)
+        });
     }
 
     fn take_over(&self, takeover: TakeOver, ctx: &mut Context<Self>) {

@@ -3,6 +3,7 @@
 
 use super::Coordinator;
 use super::dispatch::{ACTOR_RESPONSE_GRACE, RECORD_TIMEOUT};
+use crate::mailbox;
 use actix::fut::wrap_future;
 use actix::prelude::*;
 use pgherd_kernel::Observation;
@@ -50,21 +51,19 @@ impl Coordinator {
         let on_record = self
             .fence
             .when_recorded(self.records.leader_grant, RECORD_TIMEOUT);
-        ctx.spawn(
-            wrap_future::<_, Self>(on_record).map(move |recorded, coordinator, ctx| {
-                if recorded {
-                    coordinator.renew(prove_leader, Some(ttl), pgherd_clock::boottime(), ctx);
-                } else {
-                    let cause = "could not write the lease record".to_owned();
-                    coordinator.turn(
-                        Observation::LeaseRefused {
-                            cause: DcsError::OutcomeUnknown(cause.into()),
-                        },
-                        ctx,
-                    );
-                }
-            }),
-        );
+        mailbox::after(ctx, on_record, move |recorded, coordinator, ctx| {
+            if recorded {
+                coordinator.renew(prove_leader, Some(ttl), pgherd_clock::boottime(), ctx);
+            } else {
+                let cause = "could not write the lease record".to_owned();
+                coordinator.turn(
+                    Observation::LeaseRefused {
+                        cause: DcsError::OutcomeUnknown(cause.into()),
+                    },
+                    ctx,
+                );
+            }
+        });
     }
 
     pub(super) fn renew(
@@ -108,14 +107,16 @@ impl Coordinator {
             }
             guarded.armed()
         };
-        ctx.spawn(wrap_future::<_, Self>(armed).map(move |armed, coordinator, ctx| {
+        mailbox::after(ctx, armed, move |armed, coordinator, ctx| {
             if armed {
                 return coordinator.acquire(sync, until, ctx);
             }
-            log::warn!("could not adopt PostgreSQL: the guard process is not ready; leaving it running and retrying");
+            log::warn!(
+                "could not adopt PostgreSQL: the guard process is not ready; leaving it running and retrying"
+            );
             let cause = err!("the guard process is not ready");
             coordinator.turn(Observation::AcquireRefused(DcsError::Denied(cause)), ctx);
-        }));
+        });
     }
 
     pub(super) fn acquire(&self, sync: RevisionGuard, deadline: Instant, ctx: &mut Context<Self>) {
@@ -188,9 +189,8 @@ impl Coordinator {
 
     /// Prevents other processes from starting PostgreSQL here. Fails if one already has.
     fn block_server_start(&self, is_needed: bool) -> impl Future<Output = Result<()>> + use<> {
-        let close = is_needed.then(|| {
-            crate::mailbox::request(&self.links.operator, OperatorCommand::CloseDirectory)
-        });
+        let close = is_needed
+            .then(|| mailbox::request(&self.links.operator, OperatorCommand::CloseDirectory));
         async move {
             let Some(close) = close else { return Ok(()) };
             match tokio::time::timeout(ACTOR_RESPONSE_GRACE, close).await {

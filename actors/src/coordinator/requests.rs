@@ -2,6 +2,7 @@
 //! request, which then becomes an observation. The client receives the response on completion.
 
 use super::Coordinator;
+use crate::mailbox;
 use actix::prelude::*;
 use pgherd_kernel::{Node, Observation};
 use pgherd_messages::coordinator::{FailsafeResponse, RequestFailsafe, RequestNodeOperation};
@@ -74,11 +75,10 @@ impl Handler<RequestNodeOperation> for Coordinator {
         _: &mut Self::Context,
     ) -> Self::Result {
         let deadline = pgherd_clock::boottime() + READ_TIMEOUT;
-        let read =
-            crate::mailbox::request(&self.links.dcs, move |responder| DcsCommand::ReadCluster {
-                deadline,
-                responder,
-            });
+        let read = mailbox::request(&self.links.dcs, move |responder| DcsCommand::ReadCluster {
+            deadline,
+            responder,
+        });
         let reads = self.kernel.is_dcs_reachable();
         let read = async move {
             if reads {
@@ -131,7 +131,7 @@ impl Coordinator {
             let prepare = PrepareRestart {
                 begin_checkpoint: self.kernel.validate(request, now).is_ok(),
             };
-            crate::mailbox::request(&self.links.operator, |responder| {
+            mailbox::request(&self.links.operator, |responder| {
                 OperatorCommand::PrepareRestart(prepare, responder)
             })
         });

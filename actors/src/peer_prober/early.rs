@@ -8,6 +8,7 @@
 //! probe that cannot be sent to both is inconclusive, unless the other one responds.
 
 use super::{PeerProber, route};
+use crate::mailbox;
 use crate::peer_client::connect::connect;
 use crate::peer_client::{PeerClient, failure};
 use actix::fut::wrap_future;
@@ -45,7 +46,7 @@ impl PeerProber {
         let (client, to) = (self.client.clone(), self.early.clone());
         let report = move |member: &MemberName, contact| {
             let member = member.clone();
-            crate::mailbox::send(&to, EarlyResponse::Contact { member, contact });
+            mailbox::send(&to, EarlyResponse::Contact { member, contact });
         };
         ctx.spawn(wrap_future(async move {
             let mut response = pin!(contact(&client, &query));
@@ -174,7 +175,7 @@ impl PeerProber {
         ctx.spawn(
             wrap_future::<_, Self>(join_all(requests)).map(move |payload, prober, _| {
                 let responses = payload.into_iter().flatten().collect();
-                crate::mailbox::send(&prober.early, EarlyResponse::Members { round, responses });
+                mailbox::send(&prober.early, EarlyResponse::Members { round, responses });
             }),
         );
     }
@@ -207,7 +208,7 @@ impl PeerProber {
         ctx.spawn(
             wrap_future::<_, Self>(join_all(requests)).map(move |payload, prober, _| {
                 let fencing_votes = payload.into_iter().flatten().collect();
-                crate::mailbox::send(
+                mailbox::send(
                     &prober.early,
                     EarlyResponse::FencingVotes {
                         round,

@@ -4,6 +4,7 @@
 
 use super::PostgresOperator;
 use crate::conditions::server::CONFIG_NOT_APPLIED;
+use crate::mailbox;
 use actix::prelude::*;
 use pgherd_dynamic_config::DynamicConfig;
 use pgherd_messages::callbacks::Reloaded;
@@ -168,26 +169,23 @@ impl PostgresOperator {
                 .await;
             (reloaded, failed, has_roles)
         };
-        ctx.spawn(
-            work.into_actor(self)
-                .map(|(reloaded, failed, has_roles), operator, ctx| {
-                    operator.config.write_failed = failed;
-                    if failed || !has_roles {
-                        operator.retry_config(ctx);
-                    } else {
-                        operator.cancel_retry(ctx);
-                    }
-                    if reloaded {
-                        log::info!("PostgreSQL's configuration files were written and reloaded");
-                        operator
-                            .reloaded
-                            .iter()
-                            .for_each(|to| crate::mailbox::send(to, Reloaded));
-                    }
-                    operator.config.busy = false;
-                    operator.apply_next_config(ctx);
-                }),
-        );
+        mailbox::after(ctx, work, |(reloaded, failed, has_roles), operator, ctx| {
+            operator.config.write_failed = failed;
+            if failed || !has_roles {
+                operator.retry_config(ctx);
+            } else {
+                operator.cancel_retry(ctx);
+            }
+            if reloaded {
+                log::info!("PostgreSQL's configuration files were written and reloaded");
+                operator
+                    .reloaded
+                    .iter()
+                    .for_each(|to| mailbox::send(to, Reloaded));
+            }
+            operator.config.busy = false;
+            operator.apply_next_config(ctx);
+        });
     }
 }
 
@@ -199,10 +197,10 @@ impl PostgresOperator {
             server.until_next_start_is_refused().await;
             tokio::time::sleep(TRIAL_CHECK_INTERVAL).await;
         };
-        ctx.spawn(due.into_actor(self).map(|(), operator, ctx| {
+        mailbox::after(ctx, due, |(), operator, ctx| {
             operator.repeat_failed_trial(ctx);
             operator.watch_failed_trials(ctx);
-        }));
+        });
     }
 
     /// Repeats a failed trial start, because a missing library may have been installed since.
@@ -230,10 +228,10 @@ impl PostgresOperator {
                 responder.respond(Some(state.clone()));
             }
         };
-        ctx.spawn(work.into_actor(self).map(|(), operator, ctx| {
+        mailbox::after(ctx, work, |(), operator, ctx| {
             operator.config.busy = false;
             operator.apply_next_config(ctx);
-        }));
+        });
     }
 }
 
