@@ -9,9 +9,7 @@ use pgherd_dynamic_config::DynamicConfig;
 use pgherd_kernel::{CHECKPOINT_TIMEOUT, Command, Observation, ProbePurpose, Reason};
 use pgherd_messages::dcs_watcher::{ChangeTimes, DcsCommand};
 use pgherd_messages::events::EventSink;
-use pgherd_messages::peer_prober::{
-    ContactMember, PollMembers, ProbePeers, ProberCommand, RequestFailsafeAcks, RequestFencingVotes,
-};
+use pgherd_messages::peer_prober::{ProbePeers, ProberCommand, RequestFailsafeAcks};
 use pgherd_messages::pooler_keeper::TendPoolers;
 use pgherd_messages::postgres_monitor::MonitorCommand;
 use pgherd_messages::postgres_operator::{OperatorCommand, StartOperation};
@@ -181,38 +179,9 @@ impl Coordinator {
                     timeout,
                 }));
             }
-            Command::ContactMember {
-                member,
-                api_url,
-                server,
-            } => self.probe(ProberCommand::ContactMember(ContactMember {
-                member,
-                api_url,
-                server,
-            })),
-            Command::PollMembers {
-                round,
-                leader,
-                members,
-            } => self.probe(ProberCommand::PollMembers(PollMembers {
-                round,
-                leader,
-                members,
-            })),
-            Command::RequestFencingVotes {
-                round,
-                revision,
-                leader,
-                voters,
-            } => self.request_fencing_votes(
-                RequestFencingVotes {
-                    round,
-                    revision,
-                    leader,
-                    voters,
-                },
-                ctx,
-            ),
+            Command::ContactMember(contact) => self.probe(ProberCommand::ContactMember(contact)),
+            Command::PollMembers(poll) => self.probe(ProberCommand::PollMembers(poll)),
+            Command::RequestFencingVotes(request) => self.request_fencing_votes(request, ctx),
             Command::TakeOver(takeover) => self.take_over_when_durable(takeover, ctx),
             Command::RevokeVotes { write, cause } => self.revoke_votes(write, &cause, ctx),
             Command::Respond(id, result) => self.waiting.respond(id, result),

@@ -20,7 +20,7 @@ use pgherd_http_client::resolver::Resolution;
 use pgherd_log_once::LogOnce;
 use pgherd_messages::coordinator::EarlyResponse;
 use pgherd_messages::node::STAND_IN_HEADER;
-use pgherd_messages::peer_prober::{ContactMember, PollMembers, RequestFencingVotes};
+use pgherd_types::early::{ContactMember, PollMembers, RequestFencingVotes};
 use pgherd_types::{
     Contact, Error, FencingVote, MemberName, PeerTarget, RESIGNATION_HEADER, Reach, Result, bail,
     err,

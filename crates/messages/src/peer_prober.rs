@@ -1,7 +1,8 @@
 //! Commands for the peer prober.
 
 use actix::Message;
-use pgherd_types::{Lsn, MemberName, PeerTarget, Revision};
+use pgherd_types::early::{ContactMember, PollMembers, RequestFencingVotes};
+use pgherd_types::{Lsn, MemberName, PeerTarget};
 use std::collections::BTreeMap;
 use std::time::Duration;
 
@@ -50,31 +51,4 @@ pub struct RequestFailsafeAcks {
     /// The positions of the primary's slots.
     pub slots: BTreeMap<String, Lsn>,
     pub timeout: Duration,
-}
-
-/// The addresses at which a member is probed.
-#[derive(Clone, PartialEq, Eq, Debug)]
-pub struct ContactMember {
-    pub member: MemberName,
-    pub api_url: Option<String>,
-    /// Host and port of the member's PostgreSQL.
-    pub server: Option<(String, u16)>,
-}
-
-/// One round of reachability queries.
-#[derive(Clone, PartialEq, Eq, Debug)]
-pub struct PollMembers {
-    pub round: u64,
-    pub leader: MemberName,
-    pub members: Vec<PeerTarget>,
-}
-
-/// One round of vote requests.
-#[derive(Clone, PartialEq, Eq, Debug)]
-pub struct RequestFencingVotes {
-    pub round: u64,
-    /// The revision of the `sync` key.
-    pub revision: Revision,
-    pub leader: MemberName,
-    pub voters: Vec<PeerTarget>,
 }

@@ -14,6 +14,7 @@ use pgherd_kernel::{
     Command, LeaseView, Observation, ProbePurpose, Quiescent, Ready, Reason, Records, Startup,
     Unmanaged,
 };
+use pgherd_types::early::{ContactMember, PollMembers, RequestFencingVotes};
 use pgherd_types::{
     AddressClaim, DcsError, DcsWrite, FenceOrder, Instant, NodeRequestResult, Now, Operation,
     OperationId, OperationTask, PeerReport, PeerResponse, PeerStatus, PeerTarget, Progress,
@@ -349,18 +350,18 @@ impl World {
                 slots,
                 timeout,
             } => self.request_failsafe_acks(n, round, &members, slots, timeout),
-            Command::ContactMember { member, .. } => self.contact_member(n, member),
-            Command::PollMembers {
+            Command::ContactMember(ContactMember { member, .. }) => self.contact_member(n, member),
+            Command::PollMembers(PollMembers {
                 round,
                 leader,
                 members,
-            } => self.start_early_round(n, round, &members, &EarlyQuery::Reach(leader)),
-            Command::RequestFencingVotes {
+            }) => self.start_early_round(n, round, &members, &EarlyQuery::Reach(leader)),
+            Command::RequestFencingVotes(RequestFencingVotes {
                 round,
                 revision,
                 leader,
                 voters,
-            } => {
+            }) => {
                 self.trace.count("happened:fencing votes requested");
                 let query = EarlyQuery::FencingVote { revision, leader };
                 self.start_early_round(n, round, &voters, &query);

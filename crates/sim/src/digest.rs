@@ -5,6 +5,7 @@
 
 use crate::operations::workload::Work;
 use pgherd_kernel::{Command, Ready};
+use pgherd_types::early::{ContactMember, PollMembers, RequestFencingVotes};
 use pgherd_types::{
     DcsWrite, FenceOrder, Instant, NodeRequestResult, Operation, OperationTask, PeerTarget,
     StatusKey, StopMode, SyncWrite, Upstream,
@@ -92,17 +93,17 @@ impl Digest {
                 self.number(target.changes.len() as u64);
             }
             Command::ProbePeers { round, peers, .. }
-            | Command::PollMembers {
+            | Command::PollMembers(PollMembers {
                 round,
                 members: peers,
                 ..
-            } => self.probe(*round, peers),
+            }) => self.probe(*round, peers),
             Command::RequestFailsafeAcks { round, members, .. } => {
                 self.number(*round);
                 members.keys().for_each(|name| self.text(name.as_str()));
             }
-            Command::ContactMember { member, .. } => self.text(member.as_str()),
-            Command::RequestFencingVotes { round, voters, .. } => {
+            Command::ContactMember(ContactMember { member, .. }) => self.text(member.as_str()),
+            Command::RequestFencingVotes(RequestFencingVotes { round, voters, .. }) => {
                 self.text("votes");
                 self.probe(*round, voters);
             }

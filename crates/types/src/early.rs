@@ -1,7 +1,7 @@
 //! What members exchange during an early failover, which replaces an unresponsive leader before its
 //! lease expires.
 
-use crate::{Lsn, MemberName, Revision, SyncName, Timeline};
+use crate::{Lsn, MemberName, PeerTarget, Revision, SyncName, Timeline};
 
 /// The result of one probe of the leader.
 #[derive(Copy, Clone, PartialEq, Eq, Debug)]
@@ -88,4 +88,31 @@ pub struct EarlyReport {
     pub lease_decides: Option<String>,
     /// The command or action that removes that cause.
     pub remedy: Option<String>,
+}
+
+/// One round of reachability queries.
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub struct PollMembers {
+    pub round: u64,
+    pub leader: MemberName,
+    pub members: Vec<PeerTarget>,
+}
+
+/// One round of vote requests.
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub struct RequestFencingVotes {
+    pub round: u64,
+    /// The revision of the `sync` key.
+    pub revision: Revision,
+    pub leader: MemberName,
+    pub voters: Vec<PeerTarget>,
+}
+
+/// The addresses at which a member is probed.
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub struct ContactMember {
+    pub member: MemberName,
+    pub api_url: Option<String>,
+    /// Host and port of the member's PostgreSQL.
+    pub server: Option<(String, u16)>,
 }

@@ -4,9 +4,10 @@
 use super::*;
 use pgherd_kernel::RecordedVote;
 use pgherd_messages::coordinator::{EarlyResponse, RequestFencingVote, RequestReach, VoteRefusal};
-use pgherd_messages::peer_prober::{ProberCommand, RequestFencingVotes};
+use pgherd_messages::peer_prober::ProberCommand;
 use pgherd_testkit::eventually::eventually;
 use pgherd_testkit::postgres::TestDir;
+use pgherd_types::early::RequestFencingVotes;
 use pgherd_types::postgres::{ControlState, SyncReport};
 use pgherd_types::{
     ConfigKey, Contact, ControlData, FencingVote, Lsn, Reach, Revision, RunningServer, SyncKey,

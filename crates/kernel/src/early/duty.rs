@@ -15,6 +15,7 @@ use crate::{LeaderLock, View};
 use alloc::collections::BTreeSet;
 use alloc::vec::Vec;
 use core::time::Duration;
+use pgherd_types::early::{PollMembers, RequestFencingVotes};
 use pgherd_types::{
     Candidacy, Cluster, Instant, LeaderKey, MemberName, Now, PeerTarget, Reach, SyncKey, SyncName,
     SyncWrite, TakeOver,
@@ -234,11 +235,11 @@ impl Candidate<'_> {
             let round = self.view.requests.last_round + 1;
             let pause = self.poll_interval();
             return due.at(retry_at(early.members.as_ref(), pause, now), now, || {
-                EarlyStep::PollMembers {
+                EarlyStep::PollMembers(PollMembers {
                     round,
                     leader: self.leader.name.clone(),
                     members: self.others(|_| true, MEMBER_TIMEOUT_MS),
-                }
+                })
             });
         }
         if self.defers_to_peer() {
@@ -271,11 +272,13 @@ impl Candidate<'_> {
         due.at(
             retry_at(early.voters.as_ref(), LEADER_PROBE_INTERVAL, now),
             now,
-            || EarlyStep::RequestFencingVotes {
-                round,
-                revision: self.key.mod_revision,
-                leader: self.leader.name.clone(),
-                voters: self.others(is_listed, VOTER_TIMEOUT_MS),
+            || {
+                EarlyStep::RequestFencingVotes(RequestFencingVotes {
+                    round,
+                    revision: self.key.mod_revision,
+                    leader: self.leader.name.clone(),
+                    voters: self.others(is_listed, VOTER_TIMEOUT_MS),
+                })
             },
         );
     }

@@ -17,6 +17,7 @@ use crate::state::server_history::TimedState;
 use crate::{LeaderLock, View};
 use alloc::vec::Vec;
 use core::time::Duration;
+use pgherd_types::early::PollMembers;
 use pgherd_types::{
     Cluster, Instant, Member, PeerTarget, RunningServer, Server, StandbyNames, SyncKey, SyncMode,
     SyncName, millis,
@@ -171,11 +172,11 @@ pub fn poll(view: &View, now: Instant) -> Option<(Instant, EarlyStep)> {
             timeout_ms: millis(POLL_INTERVAL),
         })
     };
-    let step = EarlyStep::PollMembers {
+    let step = EarlyStep::PollMembers(PollMembers {
         round: view.requests.last_round + 1,
         leader: view.me.name.clone(),
         members: others.filter_map(target).collect(),
-    };
+    });
     let last = view.contacts.polled_at();
     Some((last.map_or(now, |at| at + POLL_INTERVAL), step))
 }

@@ -3,6 +3,7 @@
 use super::*;
 use crate::testing::*;
 use crate::{Decision, Observation, View, decide};
+use pgherd_types::early::PollMembers;
 use pgherd_types::postgres::SyncReport;
 use pgherd_types::*;
 use std::sync::Arc;
@@ -78,7 +79,7 @@ impl Leader {
                 return Some(elapsed_ms);
             }
             for step in decision.upkeep.early {
-                if let EarlyStep::PollMembers { round, .. } = step {
+                if let EarlyStep::PollMembers(PollMembers { round, .. }) = step {
                     let responses = responses.iter().map(|(name, it)| ((*name).into(), *it));
                     let responses = responses.collect();
                     self.apply(Observation::Early(EarlyFact::MembersPolled {

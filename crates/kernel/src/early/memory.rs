@@ -7,9 +7,10 @@ use crate::sync::FencingVote;
 use alloc::collections::BTreeMap;
 use alloc::vec::Vec;
 use core::time::Duration;
+use pgherd_types::early::{PollMembers, RequestFencingVotes};
 use pgherd_types::{
-    Cluster, Contact, Instant, LeaseGrant, MemberName, PeerTarget, Reach, Revision, Settings,
-    SyncKey, SyncName, SyncWrite, TakeOver, millis,
+    Cluster, Contact, Instant, LeaseGrant, MemberName, Reach, Revision, Settings, SyncKey,
+    SyncName, SyncWrite, TakeOver, millis,
 };
 
 /// The interval between leader probes, and also the timeout of each probe.
@@ -34,19 +35,9 @@ pub enum EarlyStep {
     /// Probe a voter in the same way. Only the leader does this.
     ProbeVoter { voter: MemberName },
     /// Poll the members on whether they can reach the leader.
-    PollMembers {
-        round: u64,
-        leader: MemberName,
-        members: Vec<PeerTarget>,
-    },
+    PollMembers(PollMembers),
     /// Request fencing votes from these voters. This step also gives this node's own vote.
-    RequestFencingVotes {
-        round: u64,
-        /// The revision of the `sync` key.
-        revision: Revision,
-        leader: MemberName,
-        voters: Vec<PeerTarget>,
-    },
+    RequestFencingVotes(RequestFencingVotes),
     /// Take the leader key and the `sync` key in one transaction.
     TakeOver(TakeOver),
     /// Revoke the votes: rewrite the `sync` key unchanged with a compare-and-swap, so that any
@@ -331,15 +322,15 @@ impl EarlyMemory {
                     .or_default()
                     .sent(now);
             }
-            EarlyStep::PollMembers { round, .. } => {
+            EarlyStep::PollMembers(PollMembers { round, .. }) => {
                 self.members = Some(TrackedRequest::new(*round, now));
             }
-            EarlyStep::RequestFencingVotes {
+            EarlyStep::RequestFencingVotes(RequestFencingVotes {
                 round,
                 revision,
                 leader,
                 ..
-            } => {
+            }) => {
                 self.voters = Some(TrackedRequest::new(*round, now));
                 self.fencing_vote(*revision, leader, now);
                 self.probes.challenge.iter_mut().for_each(Challenge::voted);

@@ -7,6 +7,7 @@ use crate::state::view::{FinishedOperation, RunningOperation};
 use crate::sync::FencingVote;
 use crate::testing::*;
 use crate::{Action, Observation, View, decide};
+use pgherd_types::early::{PollMembers, RequestFencingVotes};
 use pgherd_types::postgres::SyncReport;
 use pgherd_types::*;
 use std::sync::Arc;
@@ -74,7 +75,7 @@ impl Harness {
                 .apply(Observation::OperationFinished { id, end }, self.now);
         }
         for step in &decision.upkeep.early {
-            if let EarlyStep::PollMembers { round, .. } = step {
+            if let EarlyStep::PollMembers(PollMembers { round, .. }) = step {
                 self.members_round = Some(*round);
             }
         }
@@ -156,7 +157,7 @@ fn suspecting() -> Harness {
 
 fn round_of(steps: &[EarlyStep]) -> Option<u64> {
     steps.iter().find_map(|step| match step {
-        EarlyStep::RequestFencingVotes { round, .. } => Some(*round),
+        EarlyStep::RequestFencingVotes(RequestFencingVotes { round, .. }) => Some(*round),
         _ => None,
     })
 }
@@ -551,7 +552,7 @@ fn an_isolated_standby_polls_the_members_at_a_limited_rate() {
                         contact,
                     });
                 }
-                EarlyStep::PollMembers { round, .. } => {
+                EarlyStep::PollMembers(PollMembers { round, .. }) => {
                     asked += 1;
                     let responses = vec![("c".into(), Reach::Yes)];
                     node.apply(EarlyFact::MembersPolled { round, responses });

@@ -29,8 +29,8 @@ pub(super) fn check(view: &View, step: &EarlyStep) -> Result<(), Violation> {
         (
             EarlyStep::ProbeLeader { .. }
             | EarlyStep::ProbeVoter { .. }
-            | EarlyStep::PollMembers { .. }
-            | EarlyStep::RequestFencingVotes { .. },
+            | EarlyStep::PollMembers(_)
+            | EarlyStep::RequestFencingVotes(_),
             _,
         ) => Ok(()),
     }

@@ -11,10 +11,11 @@ use crate::sync::identity::SERVER_QUERY_TIMEOUT;
 use alloc::collections::BTreeMap;
 use alloc::{string::String, vec::Vec};
 use core::time::Duration;
+use pgherd_types::early::{ContactMember, PollMembers, RequestFencingVotes};
 use pgherd_types::{
     DcsWrite, Instant, LeaseGrant, LeaseId, Lsn, MemberName, NodeRequestResult, Operation,
-    OperationId, OperationTask, PeerTarget, Reach, RequestId, Revision, RevisionGuard, Server,
-    SlotTarget, StatusKey, SyncApply, SyncWrite, TakeOver,
+    OperationId, OperationTask, PeerTarget, Reach, RequestId, RevisionGuard, Server, SlotTarget,
+    StatusKey, SyncApply, SyncWrite, TakeOver,
 };
 
 #[derive(Clone, PartialEq, Debug)]
@@ -101,24 +102,11 @@ pub enum Command {
     },
 
     /// Probe a member's agent, and its PostgreSQL port if the agent does not respond.
-    ContactMember {
-        member: MemberName,
-        api_url: Option<String>,
-        server: Option<(String, u16)>,
-    },
+    ContactMember(ContactMember),
     /// Poll the members on whether they can reach the leader.
-    PollMembers {
-        round: u64,
-        leader: MemberName,
-        members: Vec<PeerTarget>,
-    },
+    PollMembers(PollMembers),
     /// This node's own fencing vote must be durable first.
-    RequestFencingVotes {
-        round: u64,
-        revision: Revision,
-        leader: MemberName,
-        voters: Vec<PeerTarget>,
-    },
+    RequestFencingVotes(RequestFencingVotes),
     /// Take the leader key and the `sync` key in one transaction. This node's own fencing vote must
     /// be durable first.
     TakeOver(TakeOver),
@@ -309,32 +297,14 @@ fn of_write(view: &View, write: DcsWrite) -> Command {
 fn of_early_step(view: &View, step: EarlyStep, now: Instant) -> Command {
     match step {
         EarlyStep::ProbeLeader { leader: member } | EarlyStep::ProbeVoter { voter: member } => {
-            Command::ContactMember {
+            Command::ContactMember(ContactMember {
                 api_url: view.peers.api_url(&member).cloned(),
                 server: view.peers.endpoint(&member).cloned(),
                 member,
-            }
+            })
         }
-        EarlyStep::PollMembers {
-            round,
-            leader,
-            members,
-        } => Command::PollMembers {
-            round,
-            leader,
-            members,
-        },
-        EarlyStep::RequestFencingVotes {
-            round,
-            revision,
-            leader,
-            voters,
-        } => Command::RequestFencingVotes {
-            round,
-            revision,
-            leader,
-            voters,
-        },
+        EarlyStep::PollMembers(poll) => Command::PollMembers(poll),
+        EarlyStep::RequestFencingVotes(request) => Command::RequestFencingVotes(request),
         EarlyStep::TakeOver(takeover) => Command::TakeOver(takeover),
         EarlyStep::RevokeVote(write) => {
             let is_reachable = early::reach(view, &write.leader, now) == Reach::Yes;

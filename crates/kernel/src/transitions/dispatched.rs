@@ -12,6 +12,7 @@ use crate::state::update::ViewUpdate;
 use crate::state::view::{RunningOperation, View};
 use crate::sync::duty;
 use crate::{Action, Decision, LeaderLock};
+use pgherd_types::early::{PollMembers, RequestFencingVotes};
 use pgherd_types::{DcsWrite, Instant, Now, Operation};
 
 impl View {
@@ -214,11 +215,13 @@ impl View {
         }
         for step in &upkeep.early {
             match step {
-                EarlyStep::PollMembers { round, .. } => {
+                EarlyStep::PollMembers(PollMembers { round, .. }) => {
                     self.requests.round_begins(*round);
                     self.contacts.poll_sent(now);
                 }
-                EarlyStep::RequestFencingVotes { round, .. } => self.requests.round_begins(*round),
+                EarlyStep::RequestFencingVotes(RequestFencingVotes { round, .. }) => {
+                    self.requests.round_begins(*round)
+                }
                 EarlyStep::TakeOver(_) => self.note_lock_request(now),
                 EarlyStep::ProbeLeader { .. }
                 | EarlyStep::ProbeVoter { .. }

@@ -1,6 +1,7 @@
 //! A voter without a majority challenges the leader.
 
 use super::*;
+use pgherd_types::early::PollMembers;
 
 /// `a` is the only voter of `b`, and `c` is down.
 fn degraded() -> Case {
@@ -48,7 +49,7 @@ fn votes_after(case: Case, latency: fn(u64) -> u64, alive_ms: u64) -> Option<u64
             }
         }
         for step in decision.upkeep.early {
-            if let EarlyStep::PollMembers { round, .. } = step {
+            if let EarlyStep::PollMembers(PollMembers { round, .. }) = step {
                 let responses = Vec::new();
                 node.apply(EarlyFact::MembersPolled { round, responses });
             }

@@ -1,6 +1,7 @@
 use crate::early::{EarlyFact, EarlyStep, commits_are_blocked, due, reach};
 use crate::testing::*;
 use crate::{Observation, View};
+use pgherd_types::early::PollMembers;
 use pgherd_types::*;
 use std::sync::Arc;
 use std::time::Duration;
@@ -188,9 +189,9 @@ fn members_that_have_not_decided_yet_are_polled_again_sooner() {
         }
         let poll = |node: &Node| {
             let mut steps = due(&node.view, node.now).steps.into_iter();
-            steps.find(|step| matches!(step, EarlyStep::PollMembers { .. }))
+            steps.find(|step| matches!(step, EarlyStep::PollMembers(_)))
         };
-        let Some(step @ EarlyStep::PollMembers { round, .. }) = poll(&node) else {
+        let Some(step @ EarlyStep::PollMembers(PollMembers { round, .. })) = poll(&node) else {
             panic!("the members are not polled");
         };
         node.view.early.dispatched(&step, node.now.mono);
