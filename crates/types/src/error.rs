@@ -198,7 +198,7 @@ impl From<serde_json::Error> for Error {
 /// An `io::Error` can carry an `Error` through an interface of the standard library.
 impl From<std::io::Error> for Error {
     fn from(error: std::io::Error) -> Self {
-        error.downcast().unwrap_or_default()
+        error.downcast().unwrap_or_else(Self::new)
     }
 }
 
@@ -283,6 +283,14 @@ macro_rules! log_error {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn an_io_error_keeps_its_text_and_a_wrapped_error_its_hint() {
+        let denied = std::io::Error::from(std::io::ErrorKind::PermissionDenied);
+        assert_eq!(Error::from(denied).to_string(), "permission denied");
+        let wrapped = std::io::Error::other(full_disk());
+        assert_eq!(Error::from(wrapped).hint(), full_disk().hint());
+    }
 
     fn full_disk() -> Error {
         err!("disk {} is full", 1, hint = "free {} MB", 16)
