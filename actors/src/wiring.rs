@@ -44,11 +44,13 @@ use crate::start_up::Inherited;
 use crate::sync_manager::SyncManager;
 use crate::vote_record::VoteRecord;
 use actix::prelude::*;
+use actix::{Context, Handler, Message};
 use arc_swap::ArcSwap;
 use pgherd_clock::Cadence;
 use pgherd_dcs::DcsOptions;
 pub use pgherd_kernel::{Me, Unmanaged};
 use pgherd_kernel::{Node, RecordedVote, Records, Startup};
+use pgherd_messages::api_requests::Requests;
 use pgherd_messages::backup_keeper::{QueryBackups, RequestBackup};
 use pgherd_messages::callbacks::FinishCallbacks;
 use pgherd_messages::cluster_requests::{
@@ -112,7 +114,7 @@ pub struct RunningNode {
     /// Resolves with the receiver of requests to reload PostgreSQL's configuration.
     pub reload_config: oneshot::Receiver<Recipient<OperatorCommand>>,
     /// Receivers of requests from the REST API.
-    pub requests: NodeRequests,
+    pub requests: Requests,
     /// Waits for the user's scripts after the shutdown.
     pub finish_callbacks: Recipient<FinishCallbacks>,
     /// Resumes all PgBouncers after the shutdown.
@@ -127,37 +129,18 @@ pub struct PgbouncerRecipients {
     pub coordinator: Recipient<PoolersChanged>,
 }
 
-/// The receiver of each kind of request.
-pub struct NodeRequests {
-    /// Switchover and failover.
-    pub failover: Recipient<RequestFailover>,
-    /// Cancellation of a scheduled switchover.
-    pub cancel_switchover: Recipient<RequestCancelSwitchover>,
-    /// Queries whether maintenance mode is on.
-    pub paused: Recipient<QueryPaused>,
-    pub config: Recipient<RequestConfig>,
-    pub cluster_operation: Recipient<RequestClusterOperation>,
-    pub bundle: Recipient<OpenBundle>,
-    /// Both are `None` without a `backup` section.
-    pub backups: Option<Recipient<QueryBackups>>,
-    pub backup: Option<Recipient<RequestBackup>>,
-    /// Requests an observation of PostgreSQL.
-    pub observe: Recipient<ObserveNow>,
-    /// Restart and reinitialize.
-    pub node_request: Option<Recipient<RequestNodeOperation>>,
-    pub explain: Recipient<RequestExplanation>,
-    pub survey: Recipient<SurveyMembers>,
-    /// Requests a failsafe acknowledgement.
-    pub failsafe: Option<Recipient<RequestFailsafe>>,
-    /// Queries whether this node can reach the leader.
-    pub reach: Recipient<RequestReach>,
-    /// Requests a fencing vote.
-    pub fencing_vote: Recipient<RequestFencingVote>,
-}
-
 /// Each observation of PostgreSQL reads files on blocking threads. Respawning them every
 /// `loop_wait` would account for much of an idle agent's CPU time.
 const FILE_READER_KEEP_ALIVE: Duration = Duration::from_secs(60);
+
+/// The actor as the recipient of one of its messages.
+fn to<A, M>(actor: &Addr<A>) -> Recipient<M>
+where
+    A: Actor<Context = Context<A>> + Handler<M>,
+    M: Message<Result: Send> + Send + 'static,
+{
+    actor.clone().recipient()
+}
 
 /// A thread for actors.
 fn thread() -> Arbiter {
@@ -191,7 +174,7 @@ pub fn start(parts: NodeParts) -> RunningNode {
     let surveyor = MemberSurveyor::start_in_arbiter(&dcs_thread, |_| MemberSurveyor::new(peers));
     let server = parts.postgres.clone();
     let callbacks = Callbacks::start_in_arbiter(&postgres_thread, move |_| Callbacks::new(server));
-    let finish_callbacks = callbacks.clone().recipient();
+    let finish_callbacks = to(&callbacks);
     let coordinator_known = Arc::new(OnceLock::new());
     let keeper = KeeperParts {
         options: parts.pgbouncer.clone(),
@@ -200,7 +183,7 @@ pub fn start(parts: NodeParts) -> RunningNode {
         coordinator: coordinator_known.clone(),
     };
     let poolers = PoolerKeeper::start_in_arbiter(&postgres_thread, |_| PoolerKeeper::new(keeper));
-    let (tend_poolers, finish_poolers) = (poolers.clone().recipient(), poolers.clone().recipient());
+    let (tend_poolers, finish_poolers) = (to(&poolers), to(&poolers));
     let (server, status, events) = (
         parts.postgres.clone(),
         parts.status.clone(),
@@ -275,33 +258,34 @@ pub fn start(parts: NodeParts) -> RunningNode {
         })
     });
     let backups = server.options().backup.is_some().then(|| {
-        let reported = coordinator.clone().recipient();
+        let reported = to(&coordinator);
         BackupKeeper::start_in_arbiter(&postgres.handle(), |_| {
             BackupKeeper::new(server, status, reported, events)
         })
     });
-    let requests = NodeRequests {
-        backups: backups.clone().map(Addr::recipient),
-        backup: backups.map(Addr::recipient),
-        failover: cluster_requests.clone().recipient(),
-        cancel_switchover: cluster_requests.clone().recipient(),
-        paused: cluster_requests.clone().recipient(),
-        cluster_operation: cluster_requests.clone().recipient(),
-        bundle: cluster_requests.clone().recipient(),
-        config: cluster_requests.recipient(),
-        observe: coordinator.clone().recipient(),
-        explain: coordinator.clone().recipient(),
-        survey: surveyor.recipient(),
-        node_request: Some(coordinator.clone().recipient()),
-        failsafe: Some(coordinator.clone().recipient()),
-        reach: coordinator.clone().recipient(),
-        fencing_vote: coordinator.clone().recipient(),
+    let requests = Requests {
+        backups: backups.as_ref().map(to),
+        backup: backups.as_ref().map(to),
+        failover: Some(to(&cluster_requests)),
+        cancel_switchover: Some(to(&cluster_requests)),
+        paused: Some(to(&cluster_requests)),
+        cluster_operation: Some(to(&cluster_requests)),
+        bundle: Some(to(&cluster_requests)),
+        config: Some(to(&cluster_requests)),
+        survey: Some(to(&surveyor)),
+        observe: Some(to(&coordinator)),
+        explain: Some(to(&coordinator)),
+        node_request: Some(to(&coordinator)),
+        failsafe: Some(to(&coordinator)),
+        reach: Some(to(&coordinator)),
+        fencing_vote: Some(to(&coordinator)),
+        ..Requests::default()
     };
-    let (local, threads) = (coordinator.clone().recipient(), vec![brain, dcs, postgres]);
-    let certificates = coordinator.clone().recipient();
+    let (local, threads) = (to(&coordinator), vec![brain, dcs, postgres]);
+    let certificates = to(&coordinator);
     let pgbouncer = PgbouncerRecipients {
         keeper: poolers.recipient(),
-        coordinator: coordinator.clone().recipient(),
+        coordinator: to(&coordinator),
     };
     let shutdown = coordinator.recipient();
     RunningNode {
@@ -348,24 +332,15 @@ fn links(
         adopt_lease: parts.inherited.take_lease_over(parts.led_under),
         adopt_lock_at: parts.may_inherit_lock.then(|| parts.me.api_url.clone()),
     };
-    let (observed, lost) = (
-        coordinator.clone().recipient(),
-        coordinator.clone().recipient(),
-    );
-    let (probed, agreed) = (
-        coordinator.clone().recipient(),
-        coordinator.clone().recipient(),
-    );
-    let (surveyed, early) = (
-        coordinator.clone().recipient(),
-        coordinator.clone().recipient(),
-    );
+    let (observed, lost) = (to(&coordinator), to(&coordinator));
+    let (probed, agreed) = (to(&coordinator), to(&coordinator));
+    let (surveyed, early) = (to(&coordinator), to(&coordinator));
     let cadence = Cadence::default();
     disk_keeper::start(
         &parts.postgres,
         parts.status.clone(),
         cadence.clone(),
-        coordinator.clone().recipient(),
+        to(&coordinator),
     );
     let (me, renewals) = (parts.me.clone(), cadence.clone());
     let watcher = DcsWatcher::start_in_arbiter(dcs_thread, move |_| {
@@ -379,16 +354,10 @@ fn links(
     });
 
     let server = || parts.postgres.clone();
-    let (observed_by_monitor, observed_by_operator) = (
-        coordinator.clone().recipient(),
-        coordinator.clone().recipient(),
-    );
-    let (finished, aligned) = (
-        coordinator.clone().recipient(),
-        coordinator.clone().recipient(),
-    );
-    let (recorded, peers) = (coordinator.clone().recipient(), parts.peers.clone());
-    let (promoted, sync_aligned) = (coordinator.clone().recipient(), coordinator.recipient());
+    let (observed_by_monitor, observed_by_operator) = (to(&coordinator), to(&coordinator));
+    let (finished, aligned) = (to(&coordinator), to(&coordinator));
+    let (recorded, peers) = (to(&coordinator), parts.peers.clone());
+    let (promoted, sync_aligned) = (to(&coordinator), coordinator.recipient());
     let observer = Arc::new(Observer::new(server()));
     let (one, two, three, four) = (observer.clone(), observer, server(), server());
     let monitor = PostgresMonitor::start_in_arbiter(postgres_thread, move |_| {
@@ -398,7 +367,7 @@ fn links(
         parts.inherited.fence.guarded(),
         parts.inherited.fence.watchdog_gate(),
     );
-    let reloaded = callbacks.clone().recipient();
+    let reloaded = to(&callbacks);
     let operator = PostgresOperator::start_in_arbiter(postgres_thread, move |_| {
         PostgresOperator::new(two, observed_by_operator, finished)
             .guarded_by(guarded)
@@ -408,7 +377,7 @@ fn links(
             .report_upgrades_to(recorded, peers)
     });
     // Fails only if the node is already shutting down.
-    let _ = operator_known.send(operator.clone().recipient());
+    let _ = operator_known.send(to(&operator));
     let slots =
         SlotManager::start_in_arbiter(postgres_thread, move |_| SlotManager::new(three, aligned));
     let sync = SyncManager::start_in_arbiter(postgres_thread, move |_| {

@@ -4,63 +4,11 @@
 use crate::response::Response;
 use actix::{Message, Recipient};
 use actix_web::http::StatusCode;
-use pgherd_messages::backup_keeper::{QueryBackups, RequestBackup};
-use pgherd_messages::cluster_requests::{
-    OpenBundle, QueryPaused, RequestCancelSwitchover, RequestClusterOperation, RequestConfig,
-    RequestFailover,
-};
-use pgherd_messages::coordinator::ObserveNow;
-use pgherd_messages::coordinator::{
-    RequestFailsafe, RequestFencingVote, RequestNodeOperation, RequestReach,
-};
-use pgherd_messages::events::EventSink;
-use pgherd_messages::explain::RequestExplanation;
-use pgherd_messages::member_survey::SurveyMembers;
-use pgherd_messages::node::ReloadRequested;
-use pgherd_messages::store_manager::ManagedStore;
 use pgherd_types::{Error, err};
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
-/// The receiver of each kind of request.
-#[derive(Clone, Default)]
-pub struct Requests {
-    /// `POST /switchover`, `POST /failover`.
-    pub failover: Option<Recipient<RequestFailover>>,
-    /// `DELETE /switchover`.
-    pub cancel_switchover: Option<Recipient<RequestCancelSwitchover>>,
-    pub paused: Option<Recipient<QueryPaused>>,
-    /// `PATCH /config`, `PUT /config`.
-    pub config: Option<Recipient<RequestConfig>>,
-    /// `GET /backup`. `None` without a `backup` section.
-    pub backups: Option<Recipient<QueryBackups>>,
-    /// `POST /backup`.
-    pub backup: Option<Recipient<RequestBackup>>,
-    /// `/upgrade`, `/restore` and `/rolling-restart`.
-    pub cluster_operation: Option<Recipient<RequestClusterOperation>>,
-    /// `GET /upgrade/bundle`.
-    pub bundle: Option<Recipient<OpenBundle>>,
-    /// `/restart` and `/reinitialize`.
-    pub node_request: Option<Recipient<RequestNodeOperation>>,
-    /// `POST /failsafe`.
-    pub failsafe: Option<Recipient<RequestFailsafe>>,
-    /// `POST /reach`.
-    pub reach: Option<Recipient<RequestReach>>,
-    /// `POST /pledge`.
-    pub fencing_vote: Option<Recipient<RequestFencingVote>>,
-    /// `GET /patroni?look=now`.
-    pub observe: Option<Recipient<ObserveNow>>,
-    /// `GET /explain`.
-    pub explain: Option<Recipient<RequestExplanation>>,
-    /// `GET /summary`.
-    pub survey: Option<Recipient<SurveyMembers>>,
-    /// `/store`. `None` with an external DCS.
-    pub store: Option<ManagedStore>,
-    /// Records requests as events.
-    pub events: Option<EventSink>,
-    /// `POST /reload`.
-    pub reload: Option<Recipient<ReloadRequested>>,
-}
+pub use pgherd_messages::api_requests::Requests;
 
 /// Set when the actors run.
 pub type SharedRequests = Arc<OnceLock<Requests>>;

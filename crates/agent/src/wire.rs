@@ -29,9 +29,7 @@ use arc_swap::ArcSwap;
 use pgherd_actors::events::run_webhook;
 use pgherd_actors::fence_keeper::Watch;
 use pgherd_actors::name_check::{Admitted, Newcomer};
-use pgherd_actors::wiring::{
-    self, NodeParts, NodeRequests, Peers, Refusal, RunningNode, SharedPeers, Unmanaged,
-};
+use pgherd_actors::wiring::{self, NodeParts, Peers, Refusal, RunningNode, SharedPeers, Unmanaged};
 use pgherd_actors::{peer_access, start_up, store_manager};
 use pgherd_dcs::DcsOptions;
 use pgherd_managed_store::{Link, Supervisor};
@@ -300,7 +298,12 @@ async fn serve(
         .with_api(ApiRecipients::of(&api))
         .start();
     let reload = owner.clone().recipient();
-    let _ = shared_requests.set(api_requests(requests, reload, events, managed_store));
+    let _ = shared_requests.set(Requests {
+        store: managed_store,
+        reload: Some(reload),
+        events: Some(events),
+        ..requests
+    });
     let systemd_notifier = task::spawn(service_manager::notify_systemd(published_status.clone()));
     let reload_on_hangup = async {
         while hangup.recv().await.is_some() {
@@ -370,35 +373,6 @@ async fn check_name(parts: &NodeParts, peers: &SharedPeers) -> Result<Admitted> 
         server_runs: find_postmaster(&parts.postgres.options().data_dir).is_some(),
     };
     newcomer.check(&*parts.dcs.open()).await
-}
-
-/// The messages that the REST API can send to the actors.
-fn api_requests(
-    requests: NodeRequests,
-    reload: Recipient<ReloadRequested>,
-    events: EventSink,
-    store: Option<ManagedStore>,
-) -> Requests {
-    Requests {
-        failover: Some(requests.failover),
-        cancel_switchover: Some(requests.cancel_switchover),
-        paused: Some(requests.paused),
-        cluster_operation: Some(requests.cluster_operation),
-        bundle: Some(requests.bundle),
-        backups: requests.backups,
-        backup: requests.backup,
-        config: Some(requests.config),
-        node_request: requests.node_request,
-        failsafe: requests.failsafe,
-        reach: Some(requests.reach),
-        fencing_vote: Some(requests.fencing_vote),
-        observe: Some(requests.observe),
-        explain: Some(requests.explain),
-        survey: Some(requests.survey),
-        store,
-        reload: Some(reload),
-        events: Some(events),
-    }
 }
 
 /// Until the `config` key is read, the cached dynamic configuration overrides `bootstrap.dcs`.

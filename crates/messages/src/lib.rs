@@ -5,6 +5,7 @@
 //! An actor with several commands from the coordinator has one enum for them. A command with a
 //! result carries a `Responder`.
 
+pub mod api_requests;
 pub mod backup_keeper;
 pub mod callbacks;
 pub mod cluster_requests;
