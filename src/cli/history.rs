@@ -3,7 +3,7 @@
 use super::console::{Outcome, Verdict};
 use super::list::Format;
 use super::session::Session;
-use super::table::{Align, Column, Table};
+use super::table::{Align, Column, Table, plain};
 use super::{python_json, yaml_text};
 use clap::Args;
 use pgherd_types::{FailoverSummary, HistoryRow};
@@ -128,14 +128,6 @@ fn cells(row: &HistoryRow) -> [Value; 5] {
         text(&row.at),
         text(&row.new_leader),
     ]
-}
-
-fn plain(value: &Value) -> String {
-    match value {
-        Value::Null => String::new(),
-        Value::String(text) => text.clone(),
-        other => other.to_string(),
-    }
 }
 
 fn objects(headers: &[&str], rows: &[Vec<Value>]) -> Value {

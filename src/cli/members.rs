@@ -2,7 +2,7 @@
 
 use super::colour::Colour;
 use super::session::{paused, settings_of, sync_mode};
-use super::table::{Align, Column, Table};
+use super::table::{Align, Column, Table, plain};
 use super::{python_json, yaml_text};
 use pgherd_api::assessment::conditions;
 use pgherd_api::assessment::members::{Behind, MemberView, Position, members};
@@ -586,14 +586,6 @@ fn objects(scope: &str, cluster: &Cluster, extended: bool, footer: &[String]) ->
         Value::Object(object)
     };
     rows.iter().map(object).collect()
-}
-
-fn plain(value: &Value) -> String {
-    match value {
-        Value::Null => String::new(),
-        Value::String(text) => text.clone(),
-        other => other.to_string(),
-    }
 }
 
 #[cfg(test)]

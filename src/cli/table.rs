@@ -2,6 +2,7 @@
 //! the output of `patronictl`. No crate supports a title inside the first border.
 
 use super::colour::{Colour, Palette};
+use serde_json::Value;
 use std::fmt;
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -112,6 +113,15 @@ impl Table<'_> {
             lines.push(rule);
         }
         lines.join("\n")
+    }
+}
+
+/// The text of a cell.
+pub fn plain(value: &Value) -> String {
+    match value {
+        Value::Null => String::new(),
+        Value::String(text) => text.clone(),
+        other => other.to_string(),
     }
 }
 

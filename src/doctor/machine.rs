@@ -1,6 +1,7 @@
 //! Checks the PostgreSQL binaries and port, and the watchdog.
 
 use super::{Diagnosis, Node};
+use pgherd_postgres::server::control_data::major_version;
 use pgherd_types::{FenceOrder, err};
 use pgherd_watchdog::{Watchdog, Wish};
 use std::io::ErrorKind;
@@ -52,8 +53,8 @@ fn programs(node: &Node) -> Option<Diagnosis> {
 
 /// An earlier release, or a manual upgrade, may have left the old registration.
 fn registration(node: &Node) -> Option<Diagnosis> {
-    let text = std::fs::read_to_string(node.options.data_dir.join("PG_VERSION")).ok()?;
-    let problem = pgherd_postgres::misregistration(&node.options, text.trim().parse().ok()?)?;
+    let version = major_version(&node.options.data_dir)?;
+    let problem = pgherd_postgres::misregistration(&node.options, version)?;
     Some(Diagnosis::from_hinted(&problem, "remove the registration"))
 }
 

@@ -83,7 +83,8 @@ impl Dcs for Etcd2 {
         after: Option<ChangeIndex>,
         deadline: Instant,
     ) -> Result<Box<dyn Watch>, WatchEnded> {
-        self.open_watch(after.map(|index| index.0), deadline).await
+        let open = async |at: &_| self.watch_at(at, after.map(|index| index.0)).await;
+        Ok(Box::new(self.client.first_watch(open, deadline).await?))
     }
     async fn survey(&self, _leading: bool, deadline: Instant) -> DcsResult<DcsSurvey> {
         self.survey_etcd(deadline).await

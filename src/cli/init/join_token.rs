@@ -7,6 +7,7 @@ use super::token::Token;
 use crate::cli::variables;
 use clap::Args;
 use pgherd_node_config::NodeSettings;
+use pgherd_postgres::server::control_data;
 use pgherd_types::{Error, Result, ResultExt, bail, err};
 use std::path::Path;
 
@@ -98,8 +99,7 @@ fn check_pg_hba(machine: &Machine, settings: &NodeSettings) -> Result<()> {
 }
 
 fn major_version(data_dir: &Path) -> Result<u32> {
-    let text = std::fs::read_to_string(data_dir.join("PG_VERSION")).unwrap_or_default();
-    text.trim().parse().map_err(|_| {
+    control_data::major_version(data_dir).ok_or_else(|| {
         err!(
             "could not read the PostgreSQL version in {}",
             data_dir.display(),

@@ -30,7 +30,7 @@ struct PendingEvent {
 /// Sends the request for the next change after this index.
 type NextRequest = Box<dyn Fn(i64) -> PendingEventFuture>;
 
-struct Etcd2Watch {
+pub(super) struct Etcd2Watch {
     created_at: i64,
     pending: Option<PendingEvent>,
     /// The index of the last event.
@@ -168,19 +168,7 @@ async fn await_headers(
 }
 
 impl Etcd2 {
-    pub(super) async fn open_watch(
-        &self,
-        after: Option<i64>,
-        deadline: Instant,
-    ) -> Result<Box<dyn Watch>, WatchEnded> {
-        let watch = self
-            .client
-            .first_watch(async |at| self.watch_at(at, after).await, deadline)
-            .await?;
-        Ok(Box::new(watch))
-    }
-
-    async fn watch_at(
+    pub(super) async fn watch_at(
         &self,
         at: &Rc<Endpoint>,
         after: Option<i64>,

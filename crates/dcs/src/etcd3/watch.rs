@@ -16,7 +16,7 @@ use std::rc::Rc;
 use std::time::Duration;
 
 const FRAME_LIMIT_BYTES: usize = 16 << 20;
-struct EtcdWatch {
+pub(super) struct EtcdWatch {
     health_check: HealthCheck,
     chunks: Chunks,
     lines: Lines,
@@ -168,19 +168,7 @@ impl Lines {
 }
 
 impl Etcd3 {
-    pub(super) async fn open_watch(
-        &self,
-        after: Option<i64>,
-        deadline: Instant,
-    ) -> Result<Box<dyn Watch>, WatchEnded> {
-        let watch = self
-            .client
-            .first_watch(async |at| self.watch_at(at, after).await, deadline)
-            .await?;
-        Ok(Box::new(watch))
-    }
-
-    async fn watch_at(
+    pub(super) async fn watch_at(
         &self,
         endpoint: &Rc<Endpoint>,
         after: Option<i64>,

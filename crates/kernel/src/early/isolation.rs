@@ -212,10 +212,11 @@ impl View {
 
         let awaits_stop =
             self.lock(now) == LeaderLock::NotHeld && self.may_be_writable() && !self.settings.pause;
-        if must_not_serve(self, now) && can_suspend(self) {
+        let must_not_serve = must_not_serve(self, now);
+        if must_not_serve && can_suspend(self) {
             self.server.suspend();
             self.unreplicated.primary_suspended();
-        } else if !must_not_serve(self, now) && !awaits_stop {
+        } else if !must_not_serve && !awaits_stop {
             self.server.resume(now);
         }
     }
