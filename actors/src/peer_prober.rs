@@ -117,12 +117,10 @@ pub(crate) async fn ask(client: Rc<PeerClient>, peer: PeerTarget, purpose: &str)
         PeerResponse::Silent(cause) => {
             log::info!("{purpose}: could not get the status of {name} at {api_url}: {cause}")
         }
-        PeerResponse::Unreadable(cause) => {
-            log_error!(
-                "{purpose}: could not read the status of {name} at {api_url}: {cause}",
-                hint = "check that member's certificate and restapi.connect_address"
-            );
-        }
+        PeerResponse::Unreadable(cause) => log_error!(
+            "{purpose}: could not read the status of {name} at {api_url}: {cause}",
+            hint = "check that member's certificate and restapi.connect_address"
+        ),
         PeerResponse::Status(_) => {}
     }
     PeerReport { name, response }

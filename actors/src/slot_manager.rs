@@ -5,7 +5,7 @@ use actix::prelude::*;
 use pgherd_messages::coordinator::SlotsAligned;
 use pgherd_messages::slot_manager::AlignSlots;
 use pgherd_postgres::{Postgres, align_slots};
-use pgherd_types::{Instant, err};
+use pgherd_types::{Instant, ResultExt, err};
 use std::sync::Arc;
 
 pub struct SlotManager {
@@ -50,8 +50,8 @@ impl Handler<AlignSlots> for SlotManager {
             };
             let failure = result
                 .as_ref()
-                .err()
-                .map(|cause| err!("could not update the replication slots", source = cause));
+                .context("could not update the replication slots")
+                .err();
             let _ = aligned.send(SlotsAligned { round, result }).await;
             failure
         };

@@ -10,7 +10,7 @@ use actix::prelude::*;
 use pgherd_messages::coordinator::SyncAligned;
 use pgherd_messages::sync_manager::AlignSync;
 use pgherd_postgres::{Postgres, apply_sync};
-use pgherd_types::{Result, err};
+use pgherd_types::{Result, ResultExt, err};
 use std::collections::VecDeque;
 use std::sync::Arc;
 
@@ -55,8 +55,8 @@ impl SyncManager {
         self.busy = false;
         let failure = result
             .as_ref()
-            .err()
-            .map(|cause| err!("could not change synchronous replication", source = cause));
+            .context("could not change synchronous replication")
+            .err();
         self.failures.record(failure);
         let is_done = self
             .waiting

@@ -194,12 +194,10 @@ async fn take(session: &Session<'_>, leader: &Member, is_full: bool) -> Outcome 
         }
         let line = match (attempt.state, attempt.percent) {
             (AttemptState::Done, _) => break,
-            (AttemptState::Failed, _) => {
-                bail!(
-                    "the backup has failed: {}",
-                    printable(attempt.error.unwrap_or_default())
-                );
-            }
+            (AttemptState::Failed, _) => bail!(
+                "the backup has failed: {}",
+                printable(attempt.error.unwrap_or_default())
+            ),
             (AttemptState::Running, Some(percent @ PROGRESS_STEP_PERCENT..)) => {
                 format!("{}% copied", percent - percent % PROGRESS_STEP_PERCENT)
             }

@@ -48,13 +48,11 @@ pub async fn request(
                     });
             }
             Err(pgherd_api_client::RequestError::NotSent(error)) => cause = error,
-            Err(error) => {
-                bail!(
-                    "{} did not respond, but may have accepted the request",
-                    member.name,
-                    source = &error.text()
-                );
-            }
+            Err(error) => bail!(
+                "{} did not respond, but may have accepted the request",
+                member.name,
+                source = &error.text()
+            ),
         }
     }
     Err(err!("could not send the request to any member", source = cause).into())

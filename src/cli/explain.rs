@@ -1,9 +1,8 @@
 //! `explain`: prints the reason for a member's current decision and the failover candidates.
 
 use super::console::{Outcome, Verdict};
-use super::diagnosed_members;
-use super::python_json;
 use super::session::Session;
+use super::{diagnosed_members, python_json};
 use awc::http::Method;
 use clap::{Args, ValueEnum};
 use pgherd_api::explain::{ExplainedMember, Explanation, Fact, LeaseWait};

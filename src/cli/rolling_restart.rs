@@ -78,7 +78,7 @@ pub async fn run(
                 Verdict::Exit(1),
             ),
             RestartPhase::Failed => {
-                let cause = printable(restart.error.as_ref().cloned().unwrap_or_default());
+                let cause = printable(restart.error.clone().unwrap_or_default());
                 (
                     format!("Failed: the rolling restart has stopped at {cause}"),
                     Verdict::Exit(1),

@@ -1,12 +1,10 @@
 //! State shared by all cluster commands: the configuration, the DCS client and the REST client.
 
 use super::colour::Colour;
-use super::config_file;
 use super::console::{Console, Outcome, Stop, Verdict};
-use super::dcs_url;
-use super::members;
 use super::selection::{RoleFilter, select};
 use super::table::Table;
+use super::{config_file, dcs_url, members};
 use awc::http::Method;
 use clap::Args;
 use pgherd_api_client::{RESPONSE_TIMEOUT, Request, RequestError, Response, Rest};

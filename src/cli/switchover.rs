@@ -528,12 +528,10 @@ impl Plan<'_> {
                 "{} Wrote {written} to the failover key",
                 schedule::stamp()
             ))?,
-            Err(DcsError::Conflict) => {
-                bail!(
-                    "another switchover or failover was requested concurrently",
-                    hint = "check the cluster and try again"
-                );
-            }
+            Err(DcsError::Conflict) => bail!(
+                "another switchover or failover was requested concurrently",
+                hint = "check the cluster and try again"
+            ),
             Err(cause) => return Err(session.dcs_error("write the failover key", cause)),
         }
         self.print_now().await?;

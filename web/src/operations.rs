@@ -10,12 +10,11 @@ mod node_requests;
 mod strict_json;
 
 use crate::auth::{Caller, Denied, Members, SharedAccess};
-use crate::backup;
 use crate::connection::{Client, SharedTls};
 use crate::headers::SharedHeaders;
 use crate::requests::{Requests, SharedRequests, ask};
 use crate::response::Response;
-use crate::{PublishedStatus, endpoints, health, origin, plain_http, store};
+use crate::{PublishedStatus, backup, endpoints, health, origin, plain_http, store};
 use actix_web::http::{Method, StatusCode, header};
 use actix_web::{HttpRequest, web};
 use background::Background;

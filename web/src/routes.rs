@@ -17,9 +17,8 @@ use actix_web::http::{Method, StatusCode};
 use actix_web::{HttpRequest, HttpResponse, web};
 use pgherd_api::cluster::FailsafeMembers;
 use pgherd_messages::coordinator::ObserveNow;
-use pgherd_types::RESIGNATION_HEADER;
 use pgherd_types::node_status::NodeStatus;
-use pgherd_types::{Instant, OperationKind};
+use pgherd_types::{Instant, OperationKind, RESIGNATION_HEADER};
 use std::sync::Arc;
 use std::time::Duration;
 

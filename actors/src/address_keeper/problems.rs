@@ -85,18 +85,14 @@ fn obstacle(ip: &VirtualIp) -> Option<Error> {
             "the interface is down",
             hint = "enable it with \"ip link set\""
         ),
-        _ if is_servers_only_address(ip) => {
-            err!(
-                "it is the only address of its interface and appears to belong to this host",
-                hint = "correct virtual_ip, or remove the address with \"ip address delete\""
-            )
-        }
-        _ if !rights().changes_addresses => {
-            err!(
-                "pgherd lacks the capability CAP_NET_ADMIN",
-                hint = "{CAPABILITY_HINT}"
-            )
-        }
+        _ if is_servers_only_address(ip) => err!(
+            "it is the only address of its interface and appears to belong to this host",
+            hint = "correct virtual_ip, or remove the address with \"ip address delete\""
+        ),
+        _ if !rights().changes_addresses => err!(
+            "pgherd lacks the capability CAP_NET_ADMIN",
+            hint = "{CAPABILITY_HINT}"
+        ),
         _ => return None,
     })
 }

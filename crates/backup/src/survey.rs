@@ -12,9 +12,8 @@ use pgherd_postgres::repository::archive::History;
 use pgherd_postgres::repository::catalog::{Backup, MEMBER};
 use pgherd_postgres::repository::resolve::Contents;
 use pgherd_postgres::repository::version::require_support;
-use pgherd_postgres::server::Postgres;
-use pgherd_postgres::server::archive_status;
 use pgherd_postgres::server::control_data::major_version;
+use pgherd_postgres::server::{Postgres, archive_status};
 use pgherd_types::{Error, Timeline, WallTime, err};
 
 /// The repository as one member sees it. A standby only lists the backups.

@@ -101,7 +101,7 @@ pub(crate) fn read(
             "maximum_lag_on_failover",
             err!(
                 "with 0, only a standby that has all of the leader's WAL can be promoted, and \
-                  without synchronous_mode there may be none after a busy leader fails",
+                 without synchronous_mode there may be none after a busy leader fails",
                 hint = "allow some lag, or enable synchronous_mode"
             ),
         );

@@ -4,7 +4,8 @@ use crate::Reason;
 use crate::early::EarlyStep;
 use crate::state::update::ViewUpdate;
 use alloc::collections::BTreeMap;
-use alloc::{string::String, vec::Vec};
+use alloc::string::String;
+use alloc::vec::Vec;
 use core::time::Duration;
 use pgherd_types::{
     DcsWrite, Instant, LeaseId, MemberName, NodeRequestResult, Operation, OperationId,

@@ -25,15 +25,15 @@ use crate::state::requests::TrackedRequests;
 use crate::state::server_history::ServerHistory;
 use crate::state::view::{Me, Seen};
 use crate::{Action, Decision, LeaseView, Reason, View, decide};
+use alloc::borrow::ToOwned;
 use alloc::sync::Arc;
-use alloc::{borrow::ToOwned, vec::Vec};
+use alloc::vec::Vec;
 use pgherd_types::postgres::ControlState;
 use pgherd_types::{
-    Candidacy, Cluster, ControlData, DataDirectory, LeaseGrant, LeaseId, Lsn, Member, MemberName,
-    Now, PeerReport, PeerResponse, PeerStatus, PostgresState, RunningServer, Server, SystemId,
-    Timeline, millis,
+    Candidacy, Cluster, ControlData, DataDirectory, Error, Instant, LeaseGrant, LeaseId, Lsn,
+    Member, MemberName, Now, PeerReport, PeerResponse, PeerStatus, PostgresState, RunningServer,
+    Server, SystemId, Timeline, err, millis,
 };
-use pgherd_types::{Error, Instant, err};
 
 /// At most this many members are evaluated.
 pub const MEMBERS_MAX: usize = 64;

@@ -2,8 +2,9 @@
 
 use crate::early::EarlyFact;
 use alloc::collections::BTreeMap;
+use alloc::string::String;
 use alloc::sync::Arc;
-use alloc::{string::String, vec::Vec};
+use alloc::vec::Vec;
 use core::net::IpAddr;
 use core::time::Duration;
 use pgherd_types::{

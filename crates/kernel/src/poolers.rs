@@ -33,7 +33,9 @@ pub use route::{route, serving};
 use crate::View;
 use crate::report::member::phase;
 use crate::state::update::ViewUpdate;
-use alloc::{collections::BTreeMap, string::String, vec::Vec};
+use alloc::collections::BTreeMap;
+use alloc::string::String;
+use alloc::vec::Vec;
 use core::time::Duration;
 use pgherd_types::{
     Cluster, Error, Instant, Member, MemberPoolers, PauseId, PauseReport, PauseRequest,

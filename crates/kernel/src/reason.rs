@@ -7,7 +7,8 @@ mod message;
 
 use crate::state::lineage::Diverged;
 use crate::sync::Bar;
-use alloc::{string::String, vec::Vec};
+use alloc::string::String;
+use alloc::vec::Vec;
 use pgherd_types::{DiskUse, Error, HandoverKind, Lsn, MemberName, SystemId, Timeline};
 
 #[derive(Clone, PartialEq, Debug, strum::IntoStaticStr)]

@@ -1,9 +1,9 @@
 //! Building blocks of the rules. Each one requests a step unless it is pending or backing off.
 
-use crate::View;
 use crate::verdict::Verdict;
-use crate::{Action, Reason};
-use alloc::{borrow::ToOwned, vec::Vec};
+use crate::{Action, Reason, View};
+use alloc::borrow::ToOwned;
+use alloc::vec::Vec;
 use core::time::Duration;
 use pgherd_types::{DcsWrite, Instant, Operation, PeerTarget, Upstream};
 

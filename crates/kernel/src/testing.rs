@@ -6,8 +6,7 @@ use crate::state::server_history::ServedAs;
 use crate::state::view::Me;
 use crate::{Action, Decision, Observation, View, decide, invariants};
 use pgherd_types::postgres::ControlState;
-use pgherd_types::*;
-use pgherd_types::{ChangeIndex, Revision, err};
+use pgherd_types::{ChangeIndex, Revision, err, *};
 use std::sync::Arc;
 use std::time::Duration;
 

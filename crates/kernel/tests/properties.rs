@@ -8,15 +8,14 @@ use pgherd_kernel::sync::FencingVote;
 use pgherd_kernel::{EarlyFact, Me, Observation};
 use pgherd_types::postgres::{ControlState, SeenSlot};
 use pgherd_types::{
-    ChangeIndex, Cluster, ConfigKey, ControlData, DataDirectory, DcsError, DcsWrite, Disk,
+    ChangeIndex, Cluster, ConfigKey, Contact, ControlData, DataDirectory, DcsError, DcsWrite, Disk,
     DiskError, FailoverKey, FenceOrder, HistoryRow, Initialize, Instant, LeaderKey, LeaseGrant,
     LeaseId, Lsn, Member, MemberDoc, MemberName, NodeRequest, Now, Operation, OperationEnd,
-    OperationId, PeerReport, PeerResponse, PeerStatus, PostgresState, Promotion, RequestId,
+    OperationId, PeerReport, PeerResponse, PeerStatus, PostgresState, Promotion, Reach, RequestId,
     RestartFilter, RestartRequest, Revision, RewindPolicy, Role, RunningServer, Schedule,
     ScheduledRestart, Server, Settings, SlotReport, StandbyCluster, StatusKey, SyncKey, SyncMode,
     SyncName, SyncSeen, SyncSettings, SystemId, Tags, Timeline, WallTime,
 };
-use pgherd_types::{Contact, Reach};
 use proptest::collection::{btree_map, vec};
 use proptest::option;
 use proptest::prelude::*;

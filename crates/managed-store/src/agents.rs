@@ -32,12 +32,10 @@ impl Agents {
         let secret = match (&access.secret, &access.own) {
             (Some(secret), _) => secret.clone(),
             (None, Some((_, path))) => directory::generated_secret(path)?,
-            (None, None) => {
-                bail!(
-                    "the store section has no members",
-                    hint = "use the configuration file of a node"
-                );
-            }
+            (None, None) => bail!(
+                "the store section has no members",
+                hint = "use the configuration file of a node"
+            ),
         };
         Ok(Self {
             query_timeout: OPERATOR_QUERY_TIMEOUT,

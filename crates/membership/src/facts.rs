@@ -5,6 +5,7 @@ use alloc::collections::BTreeMap;
 use alloc::string::String;
 use alloc::vec::Vec;
 use core::time::Duration;
+use derive_more::Display;
 use pgherd_types::{Error, Instant};
 use serde::{Deserialize, Serialize};
 
@@ -12,9 +13,7 @@ use serde::{Deserialize, Serialize};
 const NEARBY_ROUND_TRIP: Duration = Duration::from_millis(20);
 
 /// Identifies one etcd cluster. Each store has its own CA, so two stores cannot communicate.
-#[derive(
-    Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug, Serialize, Deserialize, derive_more::Display,
-)]
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug, Serialize, Deserialize, Display)]
 #[display("{token:016x}")]
 pub struct StoreId {
     /// 1 for the first store. Each recovery increments it.
@@ -25,17 +24,7 @@ pub struct StoreId {
 
 /// etcd's ID of a member. It is displayed as `etcdctl` does.
 #[derive(
-    Clone,
-    Copy,
-    PartialEq,
-    Eq,
-    PartialOrd,
-    Ord,
-    Debug,
-    Default,
-    Serialize,
-    Deserialize,
-    derive_more::Display,
+    Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug, Default, Serialize, Deserialize, Display,
 )]
 #[display("{_0:x}")]
 pub struct MemberId(pub u64);

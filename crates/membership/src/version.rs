@@ -1,19 +1,10 @@
 //! Versions of etcd.
 
+use derive_more::Display;
 use serde::{Deserialize, Serialize};
 
 #[derive(
-    Clone,
-    Copy,
-    PartialEq,
-    Eq,
-    PartialOrd,
-    Ord,
-    Debug,
-    Default,
-    Serialize,
-    Deserialize,
-    derive_more::Display,
+    Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug, Default, Serialize, Deserialize, Display,
 )]
 #[display("{major}.{minor}.{patch}")]
 pub struct Version {

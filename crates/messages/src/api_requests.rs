@@ -5,8 +5,9 @@ use crate::cluster_requests::{
     OpenBundle, QueryPaused, RequestCancelSwitchover, RequestClusterOperation, RequestConfig,
     RequestFailover,
 };
-use crate::coordinator::ObserveNow;
-use crate::coordinator::{RequestFailsafe, RequestFencingVote, RequestNodeOperation, RequestReach};
+use crate::coordinator::{
+    ObserveNow, RequestFailsafe, RequestFencingVote, RequestNodeOperation, RequestReach,
+};
 use crate::events::EventSink;
 use crate::explain::RequestExplanation;
 use crate::member_survey::SurveyMembers;

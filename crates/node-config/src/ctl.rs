@@ -2,10 +2,9 @@
 //! `restapi` section.
 
 use super::error::SettingsError;
-use super::paths;
 use super::restapi::{BasicCredentials, authentication};
 use super::section::Section;
-use super::tls;
+use super::{paths, tls};
 use pgherd_api_client::{Login, Rest};
 use pgherd_tls::{ClientFiles, Issuer, PemFile};
 

@@ -147,12 +147,10 @@ fn plain(error: &std::io::Error) -> Error {
         std::io::ErrorKind::NotFound => {
             err!("no such file or directory", hint = "check the path")
         }
-        std::io::ErrorKind::PermissionDenied => {
-            err!(
-                "permission denied",
-                hint = "make the file readable by the user that runs pgherd"
-            )
-        }
+        std::io::ErrorKind::PermissionDenied => err!(
+            "permission denied",
+            hint = "make the file readable by the user that runs pgherd"
+        ),
         _ => err!("could not read the file: {error}"),
     }
 }

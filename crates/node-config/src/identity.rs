@@ -118,9 +118,9 @@ impl<'a> Identity<'a> {
                 key,
                 err!(
                     "is not supported in this section, and this member might use a different \
-                      leader lock than its peers",
-                    hint = "set namespace at the top level (or PATRONI_NAMESPACE) \
-                 to the prefix under which etcd has the keys of this cluster"
+                     leader lock than its peers",
+                    hint = "set namespace at the top level (or PATRONI_NAMESPACE) to the prefix \
+                            under which etcd has the keys of this cluster"
                 ),
             ));
         }

@@ -9,10 +9,8 @@ use crate::network::End;
 use crate::operations::key;
 use crate::store::{Response, Sent};
 use crate::world::{Ev, World};
-use pgherd_kernel::EarlyFact;
-use pgherd_kernel::Observation;
-use pgherd_kernel::simulation::EarlyFault;
-use pgherd_kernel::simulation::Mutant;
+use pgherd_kernel::simulation::{EarlyFault, Mutant};
+use pgherd_kernel::{EarlyFact, Observation};
 use pgherd_types::{
     Cluster, DcsError, DcsWrite, Instant, LeaseGrant, LeaseId, Revision, RevisionGuard, StatusKey,
     SyncWrite, TakeOver,

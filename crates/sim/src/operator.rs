@@ -12,12 +12,11 @@ use crate::remote::{self, REMOTE};
 use crate::slots::Slots;
 use crate::world::{Ev, World};
 use pgherd_kernel::Observation;
-use pgherd_kernel::simulation::EarlyFault;
-use pgherd_kernel::simulation::Mutant;
-use pgherd_types::Instant;
+use pgherd_kernel::simulation::{EarlyFault, Mutant};
 use pgherd_types::postgres::ControlState;
 use pgherd_types::{
-    LeaseId, Lsn, Operation, OperationEnd, OperationId, Promotion, StopMode, SystemId, Upstream,
+    Instant, LeaseId, Lsn, Operation, OperationEnd, OperationId, Promotion, StopMode, SystemId,
+    Upstream,
 };
 
 const FAST_STOP_TIMEOUT_MS: u64 = 30_000;

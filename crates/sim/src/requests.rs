@@ -4,9 +4,8 @@
 use crate::etcd::next_revision;
 use crate::network::End;
 use crate::node::PeerAccess;
-use crate::remote;
-use crate::sync_settings;
 use crate::world::{Ev, World};
+use crate::{remote, sync_settings};
 use pgherd_kernel::Observation;
 use pgherd_types::{
     ConfigKey, Error, FailoverKey, Instant, Lsn, MemberName, NodeRequest, RequestId,

@@ -70,12 +70,10 @@ impl PemFile {
 fn plain(error: &std::io::Error) -> Error {
     match error.kind() {
         ErrorKind::NotFound => err!("no such file"),
-        ErrorKind::PermissionDenied => {
-            err!(
-                "permission denied",
-                hint = "make the file readable for the user that runs pgherd"
-            )
-        }
+        ErrorKind::PermissionDenied => err!(
+            "permission denied",
+            hint = "make the file readable for the user that runs pgherd"
+        ),
         _ => err!("could not read the file: {error}"),
     }
 }

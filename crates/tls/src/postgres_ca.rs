@@ -109,7 +109,8 @@ fn common_name(key: &KeyPair) -> String {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use rustls::pki_types::{UnixTime, pem::PemObject};
+    use rustls::pki_types::UnixTime;
+    use rustls::pki_types::pem::PemObject;
     use std::time::Duration;
 
     #[test]

@@ -198,7 +198,7 @@ impl From<serde_json::Error> for Error {
 /// An `io::Error` can carry an `Error` through an interface of the standard library.
 impl From<std::io::Error> for Error {
     fn from(error: std::io::Error) -> Self {
-        error.downcast().unwrap_or_else(Self::new)
+        error.downcast().unwrap_or_default()
     }
 }
 

@@ -1,5 +1,6 @@
 //! A position in the write-ahead log.
 
+use derive_more::Display;
 use serde::{Deserialize, Serialize};
 
 /// Log sequence number: a byte position in the WAL.
@@ -15,7 +16,7 @@ use serde::{Deserialize, Serialize};
     Default,
     Serialize,
     Deserialize,
-    derive_more::Display,
+    Display,
 )]
 #[serde(transparent)]
 // PostgreSQL's text form, `0/4000060`.

@@ -4,24 +4,16 @@ use crate::{
     BackupReport, CopyProgress, Error, LeaseId, Lsn, MemberPoolers, MemberProgress,
     ScheduledRestart, ServerPhase, StandbyLag, Tags, Timeline, Upstream, kept_name,
 };
+use derive_more::Display;
 use serde::{Deserialize, Serialize};
 use std::borrow::Cow;
 use std::collections::BTreeMap;
 use std::net::IpAddr;
+use strum::IntoStaticStr;
 
 /// A member's name, unique in its cluster.
 #[derive(
-    Clone,
-    PartialEq,
-    Eq,
-    PartialOrd,
-    Ord,
-    Hash,
-    Debug,
-    Default,
-    Serialize,
-    Deserialize,
-    derive_more::Display,
+    Clone, PartialEq, Eq, PartialOrd, Ord, Hash, Debug, Default, Serialize, Deserialize, Display,
 )]
 #[serde(transparent)]
 pub struct MemberName(pub String);
@@ -73,7 +65,7 @@ impl From<&str> for MemberName {
 }
 
 /// The role shown in the member key and in REST.
-#[derive(Copy, Clone, PartialEq, Eq, Hash, Debug, Default, strum::IntoStaticStr)]
+#[derive(Copy, Clone, PartialEq, Eq, Hash, Debug, Default, IntoStaticStr)]
 #[strum(serialize_all = "snake_case")]
 pub enum Role {
     /// Out of recovery.

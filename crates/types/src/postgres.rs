@@ -4,22 +4,13 @@ pub use crate::slot::SeenSlot;
 use crate::{
     Error, HistoryRow, Instant, LocalCommits, Lsn, Now, Progress, Timeline, WalPadding, WallTime,
 };
+use derive_more::Display;
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeSet;
 
 /// PostgreSQL's database system identifier.
 #[derive(
-    Copy,
-    Clone,
-    PartialEq,
-    Eq,
-    PartialOrd,
-    Ord,
-    Hash,
-    Debug,
-    Serialize,
-    Deserialize,
-    derive_more::Display,
+    Copy, Clone, PartialEq, Eq, PartialOrd, Ord, Hash, Debug, Serialize, Deserialize, Display,
 )]
 #[serde(transparent)]
 pub struct SystemId(pub u64);

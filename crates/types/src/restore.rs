@@ -6,10 +6,9 @@ use crate::{
 };
 use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
+use strum::IntoStaticStr;
 
-#[derive(
-    Copy, Clone, PartialEq, Eq, Debug, Default, Serialize, Deserialize, strum::IntoStaticStr,
-)]
+#[derive(Copy, Clone, PartialEq, Eq, Debug, Default, Serialize, Deserialize, IntoStaticStr)]
 #[serde(rename_all = "snake_case")]
 #[strum(serialize_all = "snake_case")]
 pub enum RestorePhase {

@@ -1,5 +1,6 @@
 //! Versions in the DCS: the revision of one key, and the position of a read among all changes.
 
+use derive_more::Display;
 use serde::{Deserialize, Serialize};
 use std::num::ParseIntError;
 use std::str::FromStr;
@@ -9,9 +10,7 @@ use std::str::FromStr;
 /// unrelated.
 ///
 /// The default value is a placeholder for a value that has not been written yet.
-#[derive(
-    Copy, Clone, PartialEq, Eq, Hash, Debug, Default, Serialize, Deserialize, derive_more::Display,
-)]
+#[derive(Copy, Clone, PartialEq, Eq, Hash, Debug, Default, Serialize, Deserialize, Display)]
 #[serde(transparent)]
 pub struct Revision(i64);
 
@@ -42,8 +41,6 @@ impl FromStr for Revision {
 /// The position of a read or a watch event among the changes in the DCS. It grows with every
 /// change of the cluster's keys, and possibly of other keys. It decreases only if the DCS is
 /// restored from a backup. It cannot be compared with a [`Revision`].
-#[derive(
-    Copy, Clone, PartialEq, Eq, PartialOrd, Ord, Debug, Default, Serialize, derive_more::Display,
-)]
+#[derive(Copy, Clone, PartialEq, Eq, PartialOrd, Ord, Debug, Default, Serialize, Display)]
 #[serde(transparent)]
 pub struct ChangeIndex(pub i64);

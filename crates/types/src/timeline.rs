@@ -1,6 +1,7 @@
 //! Timelines and their history.
 
 use crate::Lsn;
+use derive_more::Display;
 use serde::{Deserialize, Serialize};
 
 /// A timeline number; 1 for a new cluster, larger after every promotion.
@@ -16,7 +17,7 @@ use serde::{Deserialize, Serialize};
     Default,
     Serialize,
     Deserialize,
-    derive_more::Display,
+    Display,
 )]
 #[serde(transparent)]
 pub struct Timeline(pub u32);

@@ -105,9 +105,9 @@ fn require_no_writes(databases: &Databases) -> Result<(), Stop> {
         (Some((primary, _)), Some(absent)) => Err(Stop::Error(
             printable(err!(
                 "{primary} is accepting writes in maintenance mode, but {absent} may have been \
-             promoted meanwhile",
+                 promoted meanwhile",
                 hint = "stop PostgreSQL on {primary} with pg_ctl, and run pgherd resume after the \
-                    recovery"
+                        recovery"
             ))
             .into(),
         )),

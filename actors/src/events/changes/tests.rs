@@ -1,10 +1,9 @@
 //! Events derived from successive statuses.
 
 use super::*;
-use pgherd_types::Revision;
 use pgherd_types::node_status::ReasonText;
 use pgherd_types::postgres::SeenSlot;
-use pgherd_types::*;
+use pgherd_types::{Revision, *};
 use serde_json::json;
 
 fn at(ms: u64, change: impl FnOnce(&mut NodeStatus, &mut Cluster)) -> NodeStatus {

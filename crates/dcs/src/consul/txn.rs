@@ -3,13 +3,12 @@
 //! The conditions refer to the keys that `view` presents. They are evaluated on the last read, and
 //! the transaction checks that the stored keys behind them have not changed since.
 
-use super::Consul;
 use super::client::Request;
 use super::failure::{self, Failure};
-use super::heartbeat;
 use super::lease::Session;
 use super::view::Snapshot;
 use super::wire::{self, Operation, TxnReply, stored_name};
+use super::{Consul, heartbeat};
 use crate::codec::KeyValue;
 use crate::conditional::{Change, Commit, KeyStore, Precondition, Txn};
 use crate::layout::Layout;

@@ -125,14 +125,12 @@ impl Client {
         }
         Err(match failures.first() {
             Some(cause) => cause.clone(),
-            None => {
-                err!(
-                    "{} has no etcd SRV record (tried {} to {})",
-                    srv.domain,
-                    SERVICES[0].name,
-                    SERVICES[5].name
-                )
-            }
+            None => err!(
+                "{} has no etcd SRV record (tried {} to {})",
+                srv.domain,
+                SERVICES[0].name,
+                SERVICES[5].name
+            ),
         })
     }
 

@@ -8,10 +8,9 @@ use super::Etcd2;
 use super::request::send;
 use super::settle::{CurrentKeys, NextStep};
 use super::wire::{Guard, Request};
-use crate::codec;
-use crate::conditional;
 use crate::etcd::failure::Failure;
 use crate::http::backoff::Backoff;
+use crate::{codec, conditional};
 use NextStep::{Done, Fail, Try};
 use pgherd_types::{DcsError, DcsResult, DcsWrite, Instant, LeaseId, SyncWrite, Timeline};
 

@@ -8,7 +8,8 @@ use crate::etcd::wire::Header;
 use crate::http::endpoint::Endpoint;
 use crate::http::failure::excerpt;
 use crate::http::transport::{BODY_LIMIT_BYTES, Reply};
-use awc::http::{Method, StatusCode, header::HeaderMap};
+use awc::http::header::HeaderMap;
+use awc::http::{Method, StatusCode};
 use pgherd_types::{Error, Instant, err};
 use std::rc::Rc;
 

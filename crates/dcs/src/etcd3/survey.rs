@@ -10,8 +10,7 @@
 
 use super::Etcd3;
 use super::version::{advisory, known_fault};
-use super::wire::parse;
-use super::wire::{MembersReply, StatusReply};
+use super::wire::{MembersReply, StatusReply, parse};
 use crate::conditions::DCS_FEATURE_UNAVAILABLE;
 use crate::etcd::advertised;
 use crate::etcd::error::EtcdError;

@@ -14,8 +14,9 @@
 
 use super::ensemble::{Link, Slot};
 use super::failure::{self, Failure};
-use super::wire::{self, ANY_VERSION, NO_NODE, NODE_EXISTS};
-use super::wire::{Operation, Outcome, Request, SessionKey};
+use super::wire::{
+    self, ANY_VERSION, NO_NODE, NODE_EXISTS, Operation, Outcome, Request, SessionKey,
+};
 use super::{ZooKeeper, heartbeat, tree};
 use crate::codec::KeyValue;
 use crate::conditional::Writer;

@@ -1,11 +1,10 @@
 //! Creates the parents of nodes, and deletes the cluster. ZooKeeper does neither recursively.
 
-use super::ZooKeeper;
 use super::failure::{self, Failure};
-use super::tree;
 use super::wire::{
     self, ANY_VERSION, NO_NODE, NODE_EXISTS, NOT_EMPTY, Operation, Outcome, Request,
 };
+use super::{ZooKeeper, tree};
 use crate::http::backoff::with_retries;
 use pgherd_types::{DcsResult, Instant};
 

@@ -13,12 +13,10 @@
 //! - The leader key is written only directly after a read, which leaves an operator or a restore
 //!   from a backup no time to recreate a node with the same version.
 
-use super::ZooKeeper;
 use super::failure::{self, Failure};
 use super::tree::{self, MEMBERS, Tree};
-use super::view;
-use super::wire::{self, ANY_VERSION, BAD_VERSION, NO_NODE, NODE_EXISTS};
-use super::wire::{Operation, Request, Step};
+use super::wire::{self, ANY_VERSION, BAD_VERSION, NO_NODE, NODE_EXISTS, Operation, Request, Step};
+use super::{ZooKeeper, view};
 use crate::codec::KeyValue;
 use crate::conditional::{Change, Commit, KeyStore, Transactional, Txn};
 use crate::layout::Layout;

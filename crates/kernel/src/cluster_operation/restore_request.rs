@@ -98,12 +98,10 @@ fn correction(cluster: &Cluster, active: &Restore, mut new: Restore) -> Result<R
         }
         (RestorePhase::Unconfirmed, true) if !active.is_revertible() => {}
         (RestorePhase::Restoring, true) if is_orphaned => {}
-        _ => {
-            bail!(
-                "a restore is in progress, and no primary serves its data",
-                hint = "wait for it, or run pgherd restore --finish or --revert"
-            );
-        }
+        _ => bail!(
+            "a restore is in progress, and no primary serves its data",
+            hint = "wait for it, or run pgherd restore --finish or --revert"
+        ),
     }
     if let Some(kept) = active
         .kept

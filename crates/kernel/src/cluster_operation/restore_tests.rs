@@ -1,8 +1,7 @@
 use super::request::plan;
 use crate::testing::*;
 use pgherd_types::postgres::ControlState;
-use pgherd_types::*;
-use pgherd_types::{Ending, OperationKind, Result};
+use pgherd_types::{Ending, OperationKind, Result, *};
 
 const ID: u64 = 7;
 const RESTORED: Timeline = Timeline(5);

@@ -2,8 +2,7 @@ use super::request::plan;
 use crate::testing::*;
 use crate::{Decision, Observation, decide};
 use pgherd_types::postgres::ControlState;
-use pgherd_types::*;
-use pgherd_types::{Ending, OperationKind, OperationTask, Result};
+use pgherd_types::{Ending, OperationKind, OperationTask, Result, *};
 
 const ID: u64 = 7;
 const NEW: SystemId = SystemId(42);

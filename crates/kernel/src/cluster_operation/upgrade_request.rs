@@ -1,6 +1,7 @@
 //! Validates the request to abort, confirm or revert a major upgrade.
 
-use alloc::{format, vec, vec::Vec};
+use alloc::vec::Vec;
+use alloc::{format, vec};
 use pgherd_types::{Cluster, Ending, Result, Stage, Upgrade, UpgradePhase, bail, err};
 
 const CONTINUES: &str = "the upgrade is committed, and continues automatically once the errors \

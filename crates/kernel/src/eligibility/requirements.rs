@@ -3,8 +3,10 @@
 
 use super::facts::{Facts, Received};
 use super::table::{Override, Row};
+use alloc::borrow::ToOwned;
 use alloc::collections::BTreeSet;
-use alloc::{borrow::ToOwned, string::String, vec::Vec};
+use alloc::string::String;
+use alloc::vec::Vec;
 use core::fmt;
 use pgherd_types::{
     Candidacy, Cluster, Error, FailoverKey, MemberName, PeerReport, PeerResponse, PeerStatus,

@@ -188,8 +188,7 @@ mod tests {
     use crate::state::requests::TrackedRequest;
     use crate::testing::*;
     use crate::{Observation, decide};
-    use pgherd_types::Error;
-    use pgherd_types::*;
+    use pgherd_types::{Error, *};
 
     /// A leader in failsafe mode that has just lost the DCS.
     fn without_dcs() -> (crate::View, Now) {

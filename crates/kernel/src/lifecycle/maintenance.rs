@@ -220,8 +220,7 @@ mod tests {
     use crate::state::server_history::TimedState;
     use crate::testing::*;
     use crate::{Observation, invariants};
-    use pgherd_types::Revision;
-    use pgherd_types::*;
+    use pgherd_types::{Revision, *};
 
     fn paused(case: Case) -> Case {
         case.with_view(|v| v.settings.pause = true)

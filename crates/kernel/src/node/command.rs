@@ -9,7 +9,8 @@ use crate::state::lease::LeaderLock;
 use crate::state::view::View;
 use crate::sync::identity::SERVER_QUERY_TIMEOUT;
 use alloc::collections::BTreeMap;
-use alloc::{string::String, vec::Vec};
+use alloc::string::String;
+use alloc::vec::Vec;
 use core::time::Duration;
 use pgherd_types::early::{ContactMember, PollMembers, RequestFencingVotes};
 use pgherd_types::{

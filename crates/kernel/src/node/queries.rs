@@ -14,7 +14,8 @@ use crate::state::peers::PeerRound;
 use crate::state::view::Me;
 use crate::sync::duty;
 use crate::{Reason, early};
-use alloc::{string::String, vec::Vec};
+use alloc::string::String;
+use alloc::vec::Vec;
 use core::time::Duration;
 use pgherd_types::{
     Cluster, Error, FencingVote, Instant, MemberName, NodeRequest, NodeRequestResult, NodeStatus,

@@ -1,10 +1,9 @@
 //! Operator requests to this node: their validation and their results.
 
-use crate::View;
-use crate::cluster_operation;
 use crate::lineage::precedes_restore;
 use crate::state::operator_requests::PendingRequest;
 use crate::state::view::{FinishedOperation, RunningOperation};
+use crate::{View, cluster_operation};
 use alloc::borrow::ToOwned;
 use core::time::Duration;
 use pgherd_types::{

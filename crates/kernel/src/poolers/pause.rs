@@ -5,7 +5,9 @@ use crate::poolers::{self, CheckpointState, Progress};
 use crate::state::update::ViewUpdate;
 use crate::verdict::Verdict;
 use crate::{Reason, View};
-use alloc::{borrow::ToOwned, boxed::Box, string::String};
+use alloc::borrow::ToOwned;
+use alloc::boxed::Box;
+use alloc::string::String;
 use core::time::Duration;
 use pgherd_types::{Error, Instant, OnPauseTimeout, err};
 

@@ -4,11 +4,9 @@
 use super::Reason;
 use crate::state::lineage::Diverged;
 use crate::sync::Bar;
-use alloc::{
-    borrow::ToOwned,
-    string::{String, ToString},
-    vec::Vec,
-};
+use alloc::borrow::ToOwned;
+use alloc::string::{String, ToString};
+use alloc::vec::Vec;
 
 use pgherd_types::{Error, Lsn, MemberName, StoreDescription, Timeline, err};
 
@@ -112,12 +110,10 @@ impl Reason {
             ),
             Self::FencedWithoutLock {
                 leader: Some(leader),
-            } => {
-                err!(
-                    "demoting self because I do not have the lock and I was a leader; the lock is \
-                     held by {leader}"
-                )
-            }
+            } => err!(
+                "demoting self because I do not have the lock and I was a leader; the lock is held \
+                 by {leader}"
+            ),
             Self::FencedWithoutLock { leader: None } => {
                 err!("demoting self because I do not have the lock and I was a leader")
             }
@@ -137,12 +133,10 @@ impl Reason {
             Self::LeaderWithLock { me } => {
                 err!("no action. I am ({me}), the leader with the lock")
             }
-            Self::LeaderHoldsWithoutDcs { me, left_s } => {
-                err!(
-                    "DCS is not accessible; I am ({me}), the leader, and will demote in {left_s} s \
-                     unless access is restored"
-                )
-            }
+            Self::LeaderHoldsWithoutDcs { me, left_s } => err!(
+                "DCS is not accessible; I am ({me}), the leader, and will demote in {left_s} s \
+                 unless access is restored"
+            ),
             Self::LeaderWithForeignInitialize { ours, key } => err!(
                 "system ID {key} in the initialize key does not match system ID {ours} of this \
                  cluster; continuing as the leader, but failover is not possible",
@@ -184,13 +178,11 @@ impl Reason {
                 err!("probing the other members for a candidate to take over as the leader")
             }
             Self::HandingOver { kind } => err!("{kind}: demoting myself"),
-            Self::HandoverGivenUp { cause } => {
-                err!(
-                    "could not confirm that a candidate has received the shutdown checkpoint, so \
-                     this node remains the leader",
-                    source = cause
-                )
-            }
+            Self::HandoverGivenUp { cause } => err!(
+                "could not confirm that a candidate has received the shutdown checkpoint, so this \
+                 node remains the leader",
+                source = cause
+            ),
             Self::ArchivingCutShort => err!(
                 "WAL archiving is delaying the restart of the leader; terminating PostgreSQL, \
                  which will archive the remaining files after startup",
@@ -218,12 +210,10 @@ impl Reason {
             Self::PausingPoolers { awaits } => {
                 err!("pausing PgBouncer before PostgreSQL stops: waiting for {awaits}")
             }
-            Self::RestartCalledOff { cause } => {
-                err!(
-                    "restart cancelled, PostgreSQL is still running",
-                    source = cause
-                )
-            }
+            Self::RestartCalledOff { cause } => err!(
+                "restart cancelled, PostgreSQL is still running",
+                source = cause
+            ),
             Self::ScheduledRestartNotNeeded => err!(
                 "scheduled restart cancelled: its conditions are not satisfied, or PostgreSQL has \
                  been restarted since it was scheduled",
@@ -245,12 +235,10 @@ impl Reason {
             Self::CancellingForRequest { name } => {
                 err!("cancelling {name}: reinitialization was requested")
             }
-            Self::DeferringToCandidate { candidate } => {
-                err!(
-                    "following a different leader because i am not the healthiest node: \
-                     {candidate} is the requested candidate"
-                )
-            }
+            Self::DeferringToCandidate { candidate } => err!(
+                "following a different leader because i am not the healthiest node: {candidate} is \
+                 the requested candidate"
+            ),
             Self::DeferringToPeer { to } => err!(
                 "following a different leader because i am not the healthiest node: this node \
                  defers to {to}"
@@ -262,13 +250,11 @@ impl Reason {
             Self::TimelineBehind {
                 ours: Some(ours),
                 latest,
-            } => {
-                err!(
-                    "My timeline {ours} is behind last known cluster timeline {latest}",
-                    hint = "start a member that is on the latest timeline, or accept the data loss \
-                            with {failover}"
-                )
-            }
+            } => err!(
+                "My timeline {ours} is behind last known cluster timeline {latest}",
+                hint = "start a member that is on the latest timeline, or accept the data loss \
+                        with {failover}"
+            ),
             Self::TimelineBehind { ours: None, .. } => {
                 err!("Can not figure out my timeline")
             }
@@ -350,13 +336,11 @@ impl Reason {
                 hint = "see the agent's log, or accept the data loss with {failover}"
             ),
             Self::WatchdogUnusable => err!("Watchdog device is not usable"),
-            Self::FailsafeAcknowledged { to } => {
-                err!(
-                    "no leader race: {to} is running as the leader in failsafe mode, and this node \
-                     has acknowledged it",
-                    hint = "restore the leader's access to {store}"
-                )
-            }
+            Self::FailsafeAcknowledged { to } => err!(
+                "no leader race: {to} is running as the leader in failsafe mode, and this node has \
+                 acknowledged it",
+                hint = "restore the leader's access to {store}"
+            ),
             Self::NotInFailsafeTopology => err!(
                 "no leader race: failsafe mode is enabled and I am not in the failsafe topology at \
                  this address",
@@ -470,12 +454,10 @@ impl Reason {
             Self::AskingPeers => {
                 err!("leader race: requesting the WAL positions of the other members")
             }
-            Self::AwaitingPeerPosition { peer } => {
-                err!(
-                    "leader race: {peer} has not reported a current WAL position since the leader \
-                     was lost; retrying"
-                )
-            }
+            Self::AwaitingPeerPosition { peer } => err!(
+                "leader race: {peer} has not reported a current WAL position since the leader was \
+                 lost; retrying"
+            ),
             Self::PeersUnreadable { peers } => {
                 let peers: Vec<String> = peers
                     .iter()
@@ -586,23 +568,19 @@ impl Reason {
             Self::LagTooLarge {
                 lag_bytes,
                 limit_bytes,
-            } => {
-                err!(
-                    "My wal position exceeds maximum replication lag: {lag_bytes} bytes, \
-                     maximum_lag_on_failover is {limit_bytes}",
-                    hint = "start a more advanced member or make it eligible, or accept the data \
-                            loss with {failover}"
-                )
-            }
+            } => err!(
+                "My wal position exceeds maximum replication lag: {lag_bytes} bytes, \
+                 maximum_lag_on_failover is {limit_bytes}",
+                hint = "start a more advanced member or make it eligible, or accept the data loss \
+                        with {failover}"
+            ),
             Self::Acquiring => {
                 err!("leader race: I am the healthiest node, acquiring the lock")
             }
-            Self::AcquireRefused { cause: Some(cause) } => {
-                err!(
-                    "could not acquire the leader lock in {store}; retrying",
-                    source = cause
-                )
-            }
+            Self::AcquireRefused { cause: Some(cause) } => err!(
+                "could not acquire the leader lock in {store}; retrying",
+                source = cause
+            ),
             Self::WriteRefused { key, cause } => err!(
                 "could not write the key {key} to {store}, and cannot continue without it; retrying",
                 source = cause
@@ -610,14 +588,12 @@ impl Reason {
             Self::AcquireRefused { cause: None } => {
                 err!("following new leader after trying and failing to obtain lock")
             }
-            Self::ScheduledRestartWouldFail { cause } => {
-                err!(
-                    "scheduled restart cancelled because PostgreSQL would not start with its \
-                     current configuration",
-                    source = cause,
-                    hint = "correct the configuration and schedule the restart again"
-                )
-            }
+            Self::ScheduledRestartWouldFail { cause } => err!(
+                "scheduled restart cancelled because PostgreSQL would not start with its current \
+                 configuration",
+                source = cause,
+                hint = "correct the configuration and schedule the restart again"
+            ),
             Self::AwaitingCandidate {
                 candidate: Some(name),
             } => {
@@ -626,12 +602,10 @@ impl Reason {
             Self::AwaitingCandidate { candidate: None } => {
                 err!("waiting for a candidate to start streaming before transferring leadership",)
             }
-            Self::NotStreaming { me, leader, cause } => {
-                err!(
-                    "I am ({me}), a secondary of the leader ({leader}), but not receiving WAL",
-                    source = cause
-                )
-            }
+            Self::NotStreaming { me, leader, cause } => err!(
+                "I am ({me}), a secondary of the leader ({leader}), but not receiving WAL",
+                source = cause
+            ),
             Self::Following {
                 me,
                 leader,
@@ -644,13 +618,11 @@ impl Reason {
                 };
                 err!("no action. I am ({me}), a secondary, and following {what} ({leader})")
             }
-            Self::AwaitingOtherSlots { slots } => {
-                err!(
-                    "waiting for the primary to publish logical slots {}, so that all slots are \
-                     copied in one restart",
-                    quoted(slots)
-                )
-            }
+            Self::AwaitingOtherSlots { slots } => err!(
+                "waiting for the primary to publish logical slots {}, so that all slots are copied \
+                 in one restart",
+                quoted(slots)
+            ),
             Self::CopyingSlots { slots } => {
                 err!("Copying logical slots {} from the primary", quoted(slots))
             }
@@ -661,12 +633,10 @@ impl Reason {
             Self::ChangingUpstream { leader } => {
                 err!("changing primary_conninfo to follow {leader}")
             }
-            Self::UpstreamLacksWal { upstream, leader } => {
-                err!(
-                    "{upstream} does not have the WAL that this standby needs; replicating from \
-                     {leader} until this standby has caught up"
-                )
-            }
+            Self::UpstreamLacksWal { upstream, leader } => err!(
+                "{upstream} does not have the WAL that this standby needs; replicating from \
+                 {leader} until this standby has caught up"
+            ),
             Self::WalRemoved { leader } => err!(
                 "the leader {leader} has removed WAL that this standby needs; the standby will be \
                  reinitialized unless restore_command supplies the WAL"
@@ -686,13 +656,11 @@ impl Reason {
                 hint = "if {leader} is not running, remove the key: {command}",
                 command = store.delete_command("leader")
             ),
-            Self::LeaderKeyNamesUsButIsNotOurs { me } => {
-                err!(
-                    "the leader key names {me} but is attached to another agent's lease; waiting \
-                     for it to expire",
-                    hint = "if this persists, check whether two nodes have the same name"
-                )
-            }
+            Self::LeaderKeyNamesUsButIsNotOurs { me } => err!(
+                "the leader key names {me} but is attached to another agent's lease; waiting for \
+                 it to expire",
+                hint = "if this persists, check whether two nodes have the same name"
+            ),
             Self::RemovingKeyWithoutLease => err!(
                 "the leader key names this node but has no lease, which blocks leader elections; \
                  removing the key",
@@ -800,23 +768,19 @@ impl Reason {
                  {delay_s} s",
                 hint = "see the PostgreSQL log, and check the kernel log for the OOM killer"
             ),
-            Self::StartFailedReleasing { cause } => {
-                err!(
-                    "removed leader key after trying and failing to start postgres",
-                    source = cause
-                )
-            }
+            Self::StartFailedReleasing { cause } => err!(
+                "removed leader key after trying and failing to start postgres",
+                source = cause
+            ),
             Self::WaitingBeforeRetry {
                 what,
                 failures,
                 cause,
-            } => {
-                err!(
-                    "{what} failed {}; waiting before the next attempt",
-                    times(*failures),
-                    source = cause
-                )
-            }
+            } => err!(
+                "{what} failed {}; waiting before the next attempt",
+                times(*failures),
+                source = cause
+            ),
             Self::StillStarting => err!("PostgreSQL is still starting up"),
             Self::StartHeldUp { cause } => err!("PostgreSQL is still starting up", source = cause),
             Self::StillStopping => err!("PostgreSQL is still stopping"),

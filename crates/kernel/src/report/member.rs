@@ -6,7 +6,8 @@ use crate::state::operator_requests::PendingRequest;
 use crate::sync::duty;
 use crate::verdict::Verdict;
 use crate::{Action, LeaderLock, View, early};
-use alloc::{borrow::ToOwned, vec::Vec};
+use alloc::borrow::ToOwned;
+use alloc::vec::Vec;
 use pgherd_types::{
     COMPATIBLE_VERSION, Instant, MemberDoc, Operation, PRODUCT_VERSION, Role, RunningServer,
     Server, ServerPhase, SyncMode, Tags,
@@ -312,9 +313,8 @@ pub fn phase(view: &View) -> ServerPhase {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::Observation;
-    use crate::Reason;
     use crate::testing::*;
+    use crate::{Observation, Reason};
     use pgherd_types::{OperationEnd, Revision, SyncKey, SyncSeen};
     use std::time::Duration;
 

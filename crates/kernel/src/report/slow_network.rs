@@ -115,8 +115,7 @@ mod tests {
     use crate::testing::*;
     use crate::{Observation, View, decide};
     use pgherd_types::postgres::WalSender;
-    use pgherd_types::*;
-    use pgherd_types::{Error, Revision};
+    use pgherd_types::{Error, Revision, *};
     use std::sync::Arc;
     use std::time::Duration;
 

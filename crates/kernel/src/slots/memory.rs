@@ -1,8 +1,9 @@
 //! Slot state kept between decisions: failed changes, copy attempts, and which copies are safe.
 
 use super::readiness::Readiness;
+use alloc::borrow::ToOwned;
 use alloc::collections::{BTreeMap, BTreeSet};
-use alloc::{borrow::ToOwned, string::String};
+use alloc::string::String;
 use core::time::Duration;
 use pgherd_types::{
     Error, Instant, Lsn, MemberName, OperationEnd, RunningServer, SeenSlot, SlotFault, SlotReport,

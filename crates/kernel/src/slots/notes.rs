@@ -5,7 +5,8 @@ use super::versions::major_version;
 use super::wanted::WantedSlots;
 use super::{unsafe_slots, wanted};
 use crate::View;
-use alloc::{borrow::ToOwned, vec::Vec};
+use alloc::borrow::ToOwned;
+use alloc::vec::Vec;
 use pgherd_types::{Cluster, Error, Instant, RunningServer, SeenSlot, SlotKind, SlotNote, err};
 
 pub fn notes(view: &View, now: Instant) -> Vec<SlotNote> {

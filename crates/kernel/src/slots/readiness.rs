@@ -1,7 +1,8 @@
 //! Tracks which of a standby's logical slot copies are safe. See `ready` for the safety argument.
 
+use alloc::borrow::ToOwned;
 use alloc::collections::BTreeSet;
-use alloc::{borrow::ToOwned, string::String};
+use alloc::string::String;
 use pgherd_types::{Error, Instant, LeaderSlots, MemberName, SeenSlot, Timeline, Xid, err};
 
 /// Valid for one promotion of one leader, and one run of the local postmaster.

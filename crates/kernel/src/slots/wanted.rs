@@ -3,8 +3,10 @@
 use super::chain::{can_cascade, upstream_chain};
 use super::versions::{CAN_ADVANCE, major_version};
 use crate::View;
+use alloc::borrow::ToOwned;
 use alloc::collections::BTreeMap;
-use alloc::{borrow::ToOwned, string::String, vec::Vec};
+use alloc::string::String;
+use alloc::vec::Vec;
 use pgherd_types::{
     Cluster, Instant, Lsn, Member, RunningServer, SlotKind, SlotNote, Timeline, err,
 };

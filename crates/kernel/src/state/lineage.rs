@@ -1,6 +1,7 @@
 //! What this agent remembers about the local data directory for [`crate::lineage`].
 
-use alloc::{string::String, vec::Vec};
+use alloc::string::String;
+use alloc::vec::Vec;
 use pgherd_types::{Error, Instant, Lsn, Timeline};
 
 /// The local WAL has diverged from the leader's history.

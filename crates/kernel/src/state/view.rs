@@ -28,8 +28,9 @@ use crate::early::{EarlyMemory, OwnFencingVote};
 use crate::poolers::PoolerMemory;
 use crate::slots::SlotMemory;
 use crate::sync::SyncMemory;
+use alloc::string::String;
 use alloc::sync::Arc;
-use alloc::{string::String, vec::Vec};
+use alloc::vec::Vec;
 use core::net::IpAddr;
 use core::time::Duration;
 use pgherd_types::{

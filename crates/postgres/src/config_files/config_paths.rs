@@ -4,10 +4,9 @@
 use crate::config_files::HEAD;
 use crate::config_files::last_options::last_options;
 use crate::process::error::{Outcome, Tried};
-use crate::server::Postgres;
 use crate::server::file_modes::{write_like, write_server_file};
-use crate::server::files;
 use crate::server::state_dir::make_parents;
+use crate::server::{Postgres, files};
 use crate::settings::server_config::ServerConfig;
 use std::fs;
 use std::path::{Path, PathBuf};

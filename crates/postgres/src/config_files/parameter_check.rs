@@ -9,8 +9,7 @@ use crate::conditions::{SETTING_IGNORED, SETTING_REJECTED};
 use crate::config_files::render;
 use crate::process::error::Outcome;
 use crate::server::config_writers::ParameterProblems;
-use crate::server::files;
-use crate::server::{Postgres, server_binary};
+use crate::server::{Postgres, files, server_binary};
 use crate::settings::units;
 use pgherd_state_file::names;
 use pgherd_types::{err, log_warning};
@@ -146,8 +145,8 @@ fn check_halves(
     let accepts_empty_file = check(server, &BTreeMap::new())?.accepted;
     if !accepts_empty_file {
         log_warning!(
-            "could not validate parameter {middle:?}: postgres also rejects an empty \
-             configuration file",
+            "could not validate parameter {middle:?}: postgres also rejects an empty configuration \
+             file",
             hint = "correct the other configuration errors first"
         );
         return Ok(parameters);

@@ -3,10 +3,9 @@
 use crate::config_files::access_files::{self, Replaced};
 use crate::config_files::{Recovery, Written, write_in_place};
 use crate::process::error::{Outcome, Tried};
-use crate::server::Postgres;
-use crate::server::control_data;
 use crate::server::control_data::is_incomplete;
 use crate::server::session::Session;
+use crate::server::{Postgres, control_data};
 use crate::sql::queries;
 use pgherd_dynamic_config::DynamicConfig;
 use pgherd_postmaster::find_postmaster;

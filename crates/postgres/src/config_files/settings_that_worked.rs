@@ -3,8 +3,7 @@
 //! an outdated configuration is better than none.
 
 use crate::conditions::FILE_NOT_WRITTEN;
-use crate::config_files::access_files;
-use crate::config_files::settings_trial;
+use crate::config_files::{access_files, settings_trial};
 use crate::process::error::{OperationError, Outcome};
 use crate::server::Postgres;
 use crate::server::session::Session;

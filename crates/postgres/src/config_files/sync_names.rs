@@ -273,13 +273,11 @@ async fn wait_for_checkpointer(session: &Session, started_at: Instant) -> Result
         match waits_for.as_deref() {
             Some(CHECKPOINTER_IDLE) => return Ok(()),
             Some("CheckpointWriteDelay") if since.elapsed() >= CHECKPOINT_PAUSE => return Ok(()),
-            _ if started_at.elapsed() >= APPLY_TIMEOUT => {
-                bail!(
-                    "a checkpoint is in progress, and the checkpointer did not reload \
-                     synchronous_standby_names within {} s",
-                    APPLY_TIMEOUT.as_secs()
-                );
-            }
+            _ if started_at.elapsed() >= APPLY_TIMEOUT => bail!(
+                "a checkpoint is in progress, and the checkpointer did not reload \
+                 synchronous_standby_names within {} s",
+                APPLY_TIMEOUT.as_secs()
+            ),
             _ => sleep(APPLY_POLL_INTERVAL).await,
         }
     }

@@ -3,10 +3,9 @@
 
 use crate::config_files::passfile;
 use crate::process::error::Outcome;
-use crate::server::Postgres;
-use crate::server::files;
 use crate::server::session_defaults::{as_options, of_tools};
 use crate::server::state_dir::write_private;
+use crate::server::{Postgres, files};
 use pgherd_sql_client::credentials::Credentials;
 use pgherd_sql_client::libpq_defaults::PasswordSources;
 use pgherd_state_file::names;

@@ -17,10 +17,9 @@ use crate::data_dir::replaced_data::{
 };
 use crate::data_dir::{own_files, rewind_marker, swap};
 use crate::process::error::{OperationError, Outcome, Tried};
-use crate::server::Postgres;
 use crate::server::control_data::{in_place_record, is_data, is_empty, is_incomplete};
-use crate::server::files;
 use crate::server::state_dir::{make_parents, set_owner};
+use crate::server::{Postgres, files};
 use crate::settings::paths::{INSIDE, is_fixed};
 use pgherd_types::{bail, err, log_warning};
 use serde::{Deserialize, Serialize};

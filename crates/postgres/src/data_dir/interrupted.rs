@@ -1,14 +1,11 @@
 //! Cleans up after a clone or a bootstrap that was interrupted, when the next agent starts.
 
 use crate::data_dir::attempt::Attempt;
-use crate::data_dir::in_place;
 use crate::data_dir::operation_marker::{end, finish, kill_tagged, marker, note};
 use crate::data_dir::replaced_data::{keep_failed, remove_tree};
-use crate::data_dir::rewind_marker;
-use crate::data_dir::swap;
+use crate::data_dir::{in_place, rewind_marker, swap};
 use crate::process::error::{Outcome, Tried};
-use crate::server::files;
-use crate::server::{KILL_TIMEOUT, Postgres};
+use crate::server::{KILL_TIMEOUT, Postgres, files};
 use crate::settings::options::PostgresOptions;
 use pgherd_postmaster::Killer;
 use pgherd_process::start_ticks;

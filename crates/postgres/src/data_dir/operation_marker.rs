@@ -3,8 +3,7 @@
 //! identifies the process that may still be writing to it.
 
 use crate::process::error::Outcome;
-use crate::server::Postgres;
-use crate::server::files;
+use crate::server::{Postgres, files};
 use pgherd_process::{PidFd, descendants, proc_files, start_ticks};
 use pgherd_state_file::names;
 use rustix::process::{Pid, Signal, kill_process_group};

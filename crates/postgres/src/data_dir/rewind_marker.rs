@@ -9,8 +9,7 @@
 use crate::data_dir::operation_marker::end;
 use crate::data_dir::saved_wal;
 use crate::process::error::{Outcome, Tried};
-use crate::server::Postgres;
-use crate::server::files;
+use crate::server::{Postgres, files};
 use crate::settings::options::PostgresOptions;
 use pgherd_postmaster::programs_on;
 use pgherd_process::{PidFd, start_ticks};

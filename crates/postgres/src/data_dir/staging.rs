@@ -3,13 +3,10 @@
 //! mount point for example, the new one is created inside it (`moving.rs`).
 
 use crate::data_dir::copy_layout::CopyLayout;
-use crate::data_dir::in_place;
-use crate::data_dir::outside;
 use crate::data_dir::replaced_data::remove_stray_files;
-use crate::data_dir::swap;
+use crate::data_dir::{in_place, outside, swap};
 use crate::process::error::{Outcome, Tried};
-use crate::server::control_data::is_empty;
-use crate::server::control_data::is_incomplete;
+use crate::server::control_data::{is_empty, is_incomplete};
 use crate::server::{Postgres, files};
 use crate::settings::paths::{is_fixed, staging_dir};
 use pgherd_types::{bail, log_warning};

@@ -3,11 +3,9 @@
 //! crashes, pgherd completes them at its next start.
 
 use crate::data_dir::moving::{move_to_new, relink};
-use crate::data_dir::own_files;
-use crate::data_dir::rewind_marker;
+use crate::data_dir::{own_files, rewind_marker};
 use crate::process::error::{Outcome, Tried};
-use crate::server::Postgres;
-use crate::server::files;
+use crate::server::{Postgres, files};
 use pgherd_postmaster::{Alive, alive};
 use pgherd_state_file::names;
 use pgherd_types::{bail, err};

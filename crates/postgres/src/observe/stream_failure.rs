@@ -169,12 +169,10 @@ pub(crate) async fn explain_start(server: &Arc<Postgres>) -> Option<StartTrouble
             (None, Some((host, port))) => {
                 err!("recovery needs more WAL from {host}:{port} to reach a consistent state")
             }
-            (None, None) => {
-                err!(
-                    "recovery needs more WAL to reach a consistent state, but the standby has no \
-                     upstream"
-                )
-            }
+            (None, None) => err!(
+                "recovery needs more WAL to reach a consistent state, but the standby has no \
+                 upstream"
+            ),
         };
         Some(StartTrouble { cause, wal_removed })
     });

@@ -36,12 +36,10 @@ impl StuckWrites {
     pub fn observe(&self, writes: impl Iterator<Item = Write>, now: Instant) -> Option<Error> {
         let stuck = self.oldest_stuck(writes, now).as_ref().map(describe);
         match self.problem.update(stuck.as_ref()) {
-            Change::New(text) => {
-                log_warning!(
-                    "{text}",
-                    hint = "check the storage, including that of tablespaces"
-                )
-            }
+            Change::New(text) => log_warning!(
+                "{text}",
+                hint = "check the storage, including that of tablespaces"
+            ),
             Change::Resolved => log::info!("PostgreSQL writes are no longer stalled"),
             Change::Unchanged => {}
         }

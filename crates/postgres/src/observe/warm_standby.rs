@@ -84,7 +84,7 @@ pub(crate) fn wal_end(server: &Postgres, postmaster: &Postmaster) -> Option<(Tim
         Some((timeline, end)) => standby_wal_end(options, timeline, end),
         None => standby_wal_end_without_position(options, &control),
     };
-    report(&server, found.as_ref().err());
+    report(server, found.as_ref().err());
     let found = found
         .ok()
         .filter(|(_, end)| *end >= control.min_recovery_lsn)?;

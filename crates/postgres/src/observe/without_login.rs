@@ -124,7 +124,7 @@ async fn end_of_wal(
     });
     match tokio::time::timeout(WAL_END_TIMEOUT, task).await {
         Ok(Ok(found)) => {
-            super::standby_wal_end::report(&server, found.as_ref().err());
+            super::standby_wal_end::report(server, found.as_ref().err());
             found.ok()
         }
         Ok(Err(_)) | Err(_) => None,

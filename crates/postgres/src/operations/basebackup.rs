@@ -1,8 +1,7 @@
 //! Clones another member with `pg_basebackup` and reports the progress.
 
 use crate::config_files::tool_login::ToolLogin;
-use crate::data_dir::flush;
-use crate::data_dir::operation_marker;
+use crate::data_dir::{flush, operation_marker};
 use crate::observe::source_watch::unless_source_hangs;
 use crate::process::control::OperationControl;
 use crate::process::error::Outcome;

@@ -3,28 +3,21 @@
 //! creates the roles and runs the user's script. The files of a failed attempt are kept for
 //! inspection.
 
-use crate::config_files::passfile;
-use crate::config_files::{self, Recovery};
+use crate::config_files::{self, Recovery, passfile};
 use crate::data_dir::copy_layout::CopyLayout;
-use crate::data_dir::flush;
-use crate::data_dir::in_place;
 use crate::data_dir::replaced_data::keep_failed;
 use crate::data_dir::staging::{install, require_replaceable};
 use crate::data_dir::tool::{Tool, one_time_password};
-use crate::data_dir::{interrupted, operation_marker};
-use crate::operations::custom_bootstrap;
-use crate::operations::from_repository;
-use crate::operations::initdb;
+use crate::data_dir::{flush, in_place, interrupted, operation_marker};
 use crate::operations::private_server::{NO_SUBSCRIPTIONS, PrivateServer};
 use crate::operations::roles::{self, Password};
-use crate::operations::unarchived_wal;
+use crate::operations::{custom_bootstrap, from_repository, initdb, unarchived_wal};
 use crate::process::control::OperationControl;
 use crate::process::error::{OperationError, Outcome, Tried};
-use crate::server::Postgres;
 use crate::server::control_data::{is_data, is_incomplete, major_version};
 use crate::server::file_modes::write_server_file;
-use crate::server::files;
 use crate::server::session::{STATEMENT_TIMEOUT, Session};
+use crate::server::{Postgres, files};
 use pgherd_sql_client::conninfo::pair;
 use pgherd_sql_client::credentials::Credentials;
 use pgherd_state_file::names;

@@ -2,24 +2,16 @@
 //! removed only if it is to be replaced, and only once the clone is complete. If there is no disk
 //! space for both, it is removed first (`data_dir/free_space.rs`).
 
-use crate::config_files::config_backup;
-use crate::config_files::debian;
-use crate::config_files::passfile;
-use crate::config_files::{self, Recovery};
-use crate::data_dir::copy_layout;
-use crate::data_dir::free_space;
-use crate::data_dir::in_place;
-use crate::data_dir::mounts;
-use crate::data_dir::outside;
-use crate::data_dir::own_files;
+use crate::config_files::{self, Recovery, config_backup, debian, passfile};
 use crate::data_dir::source_query::query_source;
 use crate::data_dir::staging::{install, require_replaceable};
 use crate::data_dir::tool::{Tool, file_name};
-use crate::data_dir::wal_gap;
-use crate::data_dir::{interrupted, operation_marker};
-use crate::operations::basebackup;
+use crate::data_dir::{
+    copy_layout, free_space, in_place, interrupted, mounts, operation_marker, outside, own_files,
+    wal_gap,
+};
 use crate::operations::from_repository::{self, ReplicaPlan};
-use crate::operations::unarchived_wal;
+use crate::operations::{basebackup, unarchived_wal};
 use crate::process::control::OperationControl;
 use crate::process::error::{OperationError, Outcome};
 use crate::repository::Repository;

@@ -5,11 +5,10 @@
 use crate::operations::shell;
 use crate::process::control::OperationControl;
 use crate::process::error::{OperationError, Outcome};
-use crate::server::Postgres;
 use crate::server::archive_status::ready;
 use crate::server::control_data::{ControlFile, major_version};
 use crate::server::file_modes::write_server_file;
-use crate::server::files;
+use crate::server::{Postgres, files};
 use pgherd_types::{Error, Timeline, bail, log_error};
 use std::time::{Duration, Instant};
 

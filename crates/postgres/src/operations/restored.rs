@@ -3,18 +3,15 @@
 //! directory. No client can connect to this server, and observations do not report it as the node's
 //! PostgreSQL.
 
-use crate::config_files::config_backup;
-use crate::config_files::recovery_target;
-use crate::config_files::{self, Recovery};
+use crate::config_files::{self, Recovery, config_backup, recovery_target};
 use crate::data_dir::{leftovers, timeline_files};
 use crate::operations::private_server::PrivateServer;
 use crate::operations::upgrade_marker;
 use crate::process::control::OperationControl;
 use crate::process::error::{OperationError, Outcome, Tried};
-use crate::server::Postgres;
 use crate::server::control_data::has_signal_file;
 use crate::server::file_modes::write_server_file;
-use crate::server::files;
+use crate::server::{Postgres, files};
 use crate::settings::bootstrap_method::BootstrapMethod;
 use crate::settings::server_config::ServerConfig;
 use pgherd_dynamic_config::Parameters;

@@ -1,24 +1,17 @@
 //! Rewinds a diverged data directory to the leader's timeline history with pg_rewind. The kernel
 //! decides whether and when.
 
-use crate::config_files::restore_command;
-use crate::config_files::{self, Recovery};
-use crate::data_dir::diverged_wal;
+use crate::config_files::{self, Recovery, restore_command};
 use crate::data_dir::outside::links;
-use crate::data_dir::own_files;
 use crate::data_dir::rewind_marker::{self, Found};
-use crate::data_dir::saved_wal;
+use crate::data_dir::{diverged_wal, own_files, saved_wal};
 use crate::observe::rewind_source::{Source, SourceState};
 use crate::operations::pg_rewind::{PgRewind, Plan, segment_bytes};
-use crate::operations::ready_wal;
-use crate::operations::single_user;
-use crate::operations::source_files;
-use crate::operations::unarchived_wal;
+use crate::operations::{ready_wal, single_user, source_files, unarchived_wal};
 use crate::process::control::OperationControl;
 use crate::process::error::{OperationError, Outcome, Tried};
-use crate::server::Postgres;
-use crate::server::archive_status;
 use crate::server::control_data::ControlFile;
+use crate::server::{Postgres, archive_status};
 use pgherd_postmaster::server_processes;
 use pgherd_state_file::names;
 use pgherd_types::postgres::ControlState;

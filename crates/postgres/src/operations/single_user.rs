@@ -4,15 +4,13 @@
 
 use crate::config_files::config_paths::ConfigPaths;
 use crate::config_files::last_options::last_options;
-use crate::data_dir::leftovers;
-use crate::data_dir::rewind_marker;
+use crate::data_dir::{leftovers, rewind_marker};
 use crate::operations::start::ignore_stale_lock_file;
 use crate::process::control::OperationControl;
 use crate::process::error::Outcome;
-use crate::server::Postgres;
 use crate::server::control_data::{ControlFile, major_version};
 use crate::server::file_modes::write_server_file;
-use crate::server::files;
+use crate::server::{Postgres, files};
 use pgherd_state_file::names;
 use pgherd_types::bail;
 use pgherd_types::postgres::ControlState;

@@ -1,30 +1,21 @@
 //! Starts PostgreSQL in its own session, so that it keeps running when pgherd exits.
 
-use crate::config_files::config_backup;
 use crate::config_files::config_paths::ConfigPaths;
-use crate::config_files::first_commits;
-use crate::config_files::hot_standby;
-use crate::config_files::restore_command;
-use crate::config_files::settings_that_worked;
-use crate::config_files::users_data;
-use crate::config_files::{self, Recovery};
+use crate::config_files::{
+    self, Recovery, config_backup, first_commits, hot_standby, restore_command,
+    settings_that_worked, users_data,
+};
 use crate::data_dir::contents::observe_data_directory;
-use crate::data_dir::flush;
-use crate::data_dir::leftovers;
-use crate::data_dir::rewind_marker;
-use crate::data_dir::timeline_files;
+use crate::data_dir::{flush, leftovers, rewind_marker, timeline_files};
 use crate::observe::warm_standby;
-use crate::operations::by_hand;
-use crate::operations::origins;
-use crate::operations::ready_wal;
+use crate::operations::{by_hand, origins, ready_wal};
 use crate::process::control::OperationControl;
 use crate::process::error::{OperationError, Outcome, Tried};
 use crate::process::orphan;
-use crate::server::Postgres;
 use crate::server::control_data::{self, ControlFile};
-use crate::server::files;
 use crate::server::programs::tail;
 use crate::server::state_dir::set_owner;
+use crate::server::{Postgres, files};
 use crate::slots;
 use pgherd_dynamic_config::RoleClass;
 use pgherd_postmaster::{PidFileStatus, Postmaster, belongs_to, find_postmaster};

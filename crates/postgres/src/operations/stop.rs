@@ -1,16 +1,14 @@
 //! Stops PostgreSQL. It has stopped only when no process of the data directory is alive.
 
 use crate::config_files::waited_slots;
-use crate::operations::crash_restart;
-use crate::operations::unarchived_wal;
 use crate::operations::waiting_workers::WaitingWorkers;
 use crate::operations::wal_receivers::WalReceivers;
+use crate::operations::{crash_restart, unarchived_wal};
 use crate::process::control::OperationControl;
 use crate::process::error::{OperationError, Outcome};
-use crate::server::Postgres;
 use crate::server::archiving::ShutdownWatch;
 use crate::server::control_data::has_signal_file;
-use crate::server::scripts;
+use crate::server::{Postgres, scripts};
 use crate::sql::queries;
 use pgherd_postmaster::{PidFileStatus, fast_shutdown, find_postmaster};
 use pgherd_process::PidFd;

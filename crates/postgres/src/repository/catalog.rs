@@ -229,13 +229,11 @@ impl Repository<'_> {
                 "the repository {location} has no stanza {stanza}",
                 hint = "check its location, that it is mounted, and the name of the cluster"
             ),
-            Some(found) if system_id.is_some_and(|it| it != found.system_id) => {
-                bail!(
-                    "the stanza {stanza} in the repository {location} belongs to another cluster (system identifier {})",
-                    found.system_id,
-                    hint = "set backup.stanza, or use another repository; after a manual major upgrade, run pgbackrest stanza-upgrade"
-                )
-            }
+            Some(found) if system_id.is_some_and(|it| it != found.system_id) => bail!(
+                "the stanza {stanza} in the repository {location} belongs to another cluster (system identifier {})",
+                found.system_id,
+                hint = "set backup.stanza, or use another repository; after a manual major upgrade, run pgbackrest stanza-upgrade"
+            ),
             Some(found) => Ok(found),
         }
     }

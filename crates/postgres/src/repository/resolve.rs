@@ -505,12 +505,10 @@ fn too_early(backups: &[&Backup]) -> OperationError {
             time_text(oldest.consistent_at()),
             hint = "see pgherd backup list"
         ),
-        None => {
-            err!(
-                "the repository has no backup from before it",
-                hint = "see pgherd backup list"
-            )
-        }
+        None => err!(
+            "the repository has no backup from before it",
+            hint = "see pgherd backup list"
+        ),
     })
 }
 

@@ -12,10 +12,9 @@
 //! divergence check needs to know.
 
 use crate::process::error::{Outcome, Tried};
-use crate::server::Postgres;
 use crate::server::control_data::{HELD_BACK, starts_in_recovery};
 use crate::server::file_modes::write_server_file;
-use crate::server::files;
+use crate::server::{Postgres, files};
 use parking_lot::{Mutex, MutexGuard};
 use pgherd_postmaster::{Alive, alive, belongs_to, find_postmaster};
 use pgherd_state_file::names;

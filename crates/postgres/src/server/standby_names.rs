@@ -49,14 +49,12 @@ impl StandbyNamesOwner {
         let set = match fs::read_to_string(&path) {
             Ok(text) => Some(text),
             Err(e) if e.kind() == ErrorKind::NotFound => None,
-            Err(e) => {
-                bail!(
-                    "could not read {}, which stores the synchronous standby names",
-                    path.display(),
-                    source = e,
-                    hint = "make it readable, or remove it if synchronous mode is not used"
-                );
-            }
+            Err(e) => bail!(
+                "could not read {}, which stores the synchronous standby names",
+                path.display(),
+                source = e,
+                hint = "make it readable, or remove it if synchronous mode is not used"
+            ),
         };
         Ok(Self {
             path,

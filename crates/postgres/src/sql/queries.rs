@@ -4,8 +4,7 @@
 use crate::server::Postgres;
 use crate::server::session::{STATEMENT_TIMEOUT, Session, literal, own_address};
 use crate::settings::access_file::AccessFile;
-use crate::sql::pending_restart;
-use crate::sql::recovery_parameters;
+use crate::sql::{pending_restart, recovery_parameters};
 use pgherd_sql_client::error::SqlError;
 use pgherd_types::err;
 use std::collections::BTreeMap;

@@ -48,7 +48,8 @@ fn a_replaced_primary_reports_the_length_of_its_stall() {
 
 #[test]
 fn a_leader_that_has_resigned_rewrites_the_sync_key_before_its_promotion() {
-    use crate::sync::{SyncStep, before_promotion, duty::dcs_write};
+    use crate::sync::duty::dcs_write;
+    use crate::sync::{SyncStep, before_promotion};
     let demoted = leader()
         .with_server(|it| (it.in_recovery, it.sync.names) = (true, "ANY 1 (b)".into()))
         .with_control(|it| it.standby_signal = true);

@@ -2,8 +2,7 @@
 
 use crate::testing::*;
 use crate::{Action, Observation, decide, invariants};
-use pgherd_types::Revision;
-use pgherd_types::*;
+use pgherd_types::{Revision, *};
 use std::time::Duration;
 
 fn mode(case: Case, mode: SyncMode) -> Case {

@@ -2,8 +2,7 @@
 
 use crate::testing::*;
 use crate::{Action, decide, registry};
-use pgherd_types::Silence;
-use pgherd_types::*;
+use pgherd_types::{Silence, *};
 
 const ELECTED: &str = "Acquiring";
 const UNPROVEN: &str = "AddressChanged";

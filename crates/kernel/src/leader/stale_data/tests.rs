@@ -2,8 +2,7 @@
 
 use crate::testing::{Case, check, primary, replica, responded, silent};
 use crate::{Action, Upkeep};
-use pgherd_types::Revision;
-use pgherd_types::*;
+use pgherd_types::{Revision, *};
 
 /// A new agent holds the lock, and the WAL of its stopped primary ends at 1000.
 fn restarted() -> Case {

@@ -2,8 +2,7 @@ use crate::poolers::{self, PAUSE_TTL};
 use crate::state::view::Seen;
 use crate::testing::*;
 use crate::{Action, Decision, Observation, View, decide};
-use pgherd_types::Revision;
-use pgherd_types::*;
+use pgherd_types::{Revision, *};
 use std::sync::Arc;
 use std::time::Duration;
 
