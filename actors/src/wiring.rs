@@ -51,20 +51,12 @@ use pgherd_dcs::DcsOptions;
 pub use pgherd_kernel::{Me, Unmanaged};
 use pgherd_kernel::{Node, RecordedVote, Records, Startup};
 use pgherd_messages::api_requests::Requests;
-use pgherd_messages::backup_keeper::{QueryBackups, RequestBackup};
 use pgherd_messages::callbacks::FinishCallbacks;
-use pgherd_messages::cluster_requests::{
-    OpenBundle, QueryPaused, RequestCancelSwitchover, RequestClusterOperation, RequestConfig,
-    RequestFailover,
-};
 use pgherd_messages::coordinator::{
-    CertificatesChanged, LocalChanged, ObserveNow, PoolersChanged, RequestFailsafe,
-    RequestFencingVote, RequestNodeOperation, RequestReach, ShutdownRequested,
+    CertificatesChanged, LocalChanged, PoolersChanged, ShutdownRequested,
 };
 use pgherd_messages::dcs_watcher::ChangeTimes;
 use pgherd_messages::events::EventSink;
-use pgherd_messages::explain::RequestExplanation;
-use pgherd_messages::member_survey::SurveyMembers;
 use pgherd_messages::pooler_keeper::{FinishPoolers, TendPoolers};
 use pgherd_messages::postgres_operator::OperatorCommand;
 use pgherd_pgbouncer::PgbouncerOptions;

@@ -163,7 +163,7 @@ impl<'a> Survey<'a> {
 pub(super) mod tests {
     use super::*;
     use pgherd_managed_store::{Access, Secret};
-    use pgherd_messages::store_manager::Diagnosis as Reported;
+    use pgherd_messages::store_manager::StoreProblem;
 
     /// The options of the first of these members.
     pub fn options(hosts: &[&str]) -> MemberOptions {
@@ -201,7 +201,7 @@ pub(super) mod tests {
             problems,
             ..StoreStatus::default()
         };
-        let no_quorum = Reported::critical("store_no_quorum", "no quorum; hint: recover");
+        let no_quorum = StoreProblem::critical("store_no_quorum", "no quorum; hint: recover");
         let remedies = |other: StoreStatus| {
             let statuses = [Ok(status(false, vec![no_quorum.clone()])), Ok(other)];
             let survey = Survey {

@@ -64,6 +64,7 @@ where
 mod tests {
     use super::*;
     use actix::{Actor, ActorContext, Context, Handler};
+    use pgherd_messages::node::ReloadRequested;
     use std::future::{Future, poll_fn};
     use std::task::Poll;
 

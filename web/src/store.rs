@@ -51,7 +51,7 @@ pub(crate) async fn receive(store: &ManagedStore, body: &Body) -> Result<Respons
 
 #[cfg(test)]
 pub(crate) mod tests {
-    use pgherd_messages::store_manager::{MemberState, MemberStatus, Problem, StoreStatus};
+    use pgherd_messages::store_manager::{MemberState, MemberStatus, StoreProblem, StoreStatus};
 
     /// A store of these voters, of which `down` are unhealthy.
     pub fn store(voters: &[&str], down: &[&str]) -> StoreStatus {
@@ -65,7 +65,7 @@ pub(crate) mod tests {
             site: None,
         };
         let spare = (voters.len() - down.len()).checked_sub(voters.len() / 2 + 1);
-        let is_down = |name: &&str| Problem::warning("store_member_down", *name);
+        let is_down = |name: &&str| StoreProblem::warning("store_member_down", *name);
         StoreStatus {
             id: Some("1".into()),
             quorum: spare.is_some(),
@@ -73,7 +73,7 @@ pub(crate) mod tests {
             members: voters.iter().map(member).collect(),
             problems: match spare {
                 Some(_) => down.iter().map(is_down).collect(),
-                None => vec![Problem::critical("store_no_quorum", "no quorum")],
+                None => vec![StoreProblem::critical("store_no_quorum", "no quorum")],
             },
             ..StoreStatus::default()
         }

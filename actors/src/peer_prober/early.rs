@@ -347,7 +347,11 @@ mod tests {
             "{status:?}"
         );
         RESOLVES.store(true, Ordering::SeqCst);
-        client.resolver().addresses("pg1").await.unwrap();
+        client
+            .resolver()
+            .addresses("pg1", Duration::from_secs(5))
+            .await
+            .unwrap();
         RESOLVES.store(false, Ordering::SeqCst);
         let alive = at(server(http("200 OK", "")).await, lasting_port());
         assert_eq!(contact(&client, &alive).await, Contact::Responded);

@@ -111,7 +111,7 @@ pub(super) async fn run_task(
                 false => switch_wal(&server).await,
             };
             let found = on_thread(move |control| check_restore(&server, &query, until, control));
-            TaskEnd::CheckRestore(id, found.await)
+            TaskEnd::CheckRestore(id, found.await.map(Box::new))
         }
     }
 }

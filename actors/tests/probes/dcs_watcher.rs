@@ -647,8 +647,8 @@ impl DcsWrites for Scripted {
         _: Instant,
     ) -> Result<(), DcsError> {
         self.moved.borrow_mut().push((from, to));
-        let response = self.moves.borrow_mut().pop().unwrap_or(Ok(()));
-        response
+
+        self.moves.borrow_mut().pop().unwrap_or(Ok(()))
     }
     async fn acquire(&self, _: LeaseId, _: RevisionGuard, _: Instant) -> Result<(), DcsError> {
         Ok(())

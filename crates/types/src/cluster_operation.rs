@@ -308,7 +308,7 @@ pub enum OperationTask {
 pub enum TaskEnd {
     /// Follows the record of the upgrade.
     Upgrade(Result<()>),
-    CheckRestore(u64, Result<RestoreFindings>),
+    CheckRestore(u64, Result<Box<RestoreFindings>>),
 }
 
 impl OperationTask {

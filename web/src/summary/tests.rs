@@ -353,7 +353,7 @@ fn no_failover_is_promised_if_the_quorum_depends_on_the_machine_of_the_primary()
 #[test]
 fn a_store_that_cannot_be_written_is_the_first_problem_and_prevents_a_failover() {
     let mut full = store(VOTERS, &[]);
-    full.problems = vec![store_manager::Problem::critical("store_full", "full")];
+    full.problems = vec![store_manager::StoreProblem::critical("store_full", "full")];
     for status in [store(VOTERS, &["pg1", "w1"]), full] {
         let (case, cause) = (Case::new().unreachable("pg1"), status.problems[0].clone());
         let mut case = case.with_store(status);

@@ -160,7 +160,10 @@ fn store() -> StoreStatus {
         leader: Some("pg1".into()),
         failures_tolerated: 0,
         members: vec![voter, absent],
-        problems: vec![Problem::warning("store_member_absent", "w1 is not a voter")],
+        problems: vec![StoreProblem::warning(
+            "store_member_absent",
+            "w1 is not a voter",
+        )],
         ..StoreStatus::default()
     }
 }

@@ -12,7 +12,7 @@ use crate::http::stream::{Chunks, HEALTH_CHECK_TIMEOUT, HealthCheck, next_chunk}
 use crate::port::{Watch, WatchEnded, WatchEvent};
 use async_trait::async_trait;
 use futures_util::StreamExt;
-use pgherd_types::{ChangeIndex, Error, Instant, bail, err};
+use pgherd_types::{ChangeIndex, Error, bail, err};
 use std::pin::Pin;
 use std::rc::Rc;
 

@@ -10,7 +10,7 @@ use crate::http::stream::{Chunks, HealthCheck, next_chunk};
 use crate::port::{Watch, WatchEnded, WatchEvent};
 use async_trait::async_trait;
 use futures_util::{Stream, StreamExt};
-use pgherd_types::{ChangeIndex, Error, Instant, Result, bail, err};
+use pgherd_types::{ChangeIndex, Error, Result, bail, err};
 use std::collections::VecDeque;
 use std::rc::Rc;
 use std::time::Duration;

@@ -92,23 +92,12 @@ mod tests {
             )
         };
         let bearer = |token: &str| Ok(Some(format!("Bearer {token}")));
-        assert!(
-            header(0, &FindingSet::default())
-                .unwrap_err()
-                .to_string()
-                .contains("token-file")
-        );
+        assert!(header(0).unwrap_err().to_string().contains("token-file"));
         std::fs::write(&path, "one\n").unwrap();
-        assert_eq!(header(0, &FindingSet::default()), bearer("one"));
+        assert_eq!(header(0), bearer("one"));
         std::fs::write(&path, "two").unwrap();
-        assert_eq!(
-            (
-                header(59, &FindingSet::default()),
-                header(60, &FindingSet::default())
-            ),
-            (bearer("one"), bearer("two"))
-        );
+        assert_eq!((header(59), header(60)), (bearer("one"), bearer("two")));
         std::fs::remove_file(&path).unwrap();
-        assert_eq!(header(120, &FindingSet::default()), bearer("two"));
+        assert_eq!(header(120), bearer("two"));
     }
 }

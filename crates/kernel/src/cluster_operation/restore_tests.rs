@@ -1,5 +1,6 @@
 use super::request::plan;
 use crate::testing::*;
+use pgherd_types::cluster_operation::TaskEnd;
 use pgherd_types::postgres::ControlState;
 use pgherd_types::{Ending, OperationKind, Result, *};
 
@@ -243,7 +244,8 @@ fn without_a_primary_the_member_with_the_most_wal_does_the_work() {
             ..RestoreFindings::default()
         };
         let (mut view, now) = case.build();
-        view.cluster_operation.restore_checked(ID, Ok(findings));
+        let end = TaskEnd::CheckRestore(ID, Ok(Box::new(findings)));
+        view.cluster_operation.task_ended(end, now.mono);
         match super::due(&view, now.mono).write? {
             DcsWrite::Operation(it) => it.restore().map(|it| (it.leader.clone(), it.phase)),
             _ => None,

@@ -1,8 +1,9 @@
 use super::request::plan;
 use crate::testing::*;
 use crate::{Decision, Observation, decide};
+use pgherd_types::Result;
 use pgherd_types::postgres::ControlState;
-use pgherd_types::{Ending, OperationKind, OperationTask, Result, *};
+use pgherd_types::*;
 
 const ID: u64 = 7;
 const NEW: SystemId = SystemId(42);
@@ -594,9 +595,9 @@ fn a_suspended_archive_is_prepared_after_a_revert_or_a_clone() {
                 (v.me.upgrade.id, v.me.upgrade.archive_pending) = (ID, Some(shutdown().system_id))
             })
             .build();
-        super::due(&view, now.mono).task
+        super::due(&view, now.mono).tasks.pop()
     };
-    let finish = |is_primary| Some(UpgradeTask::Finish { is_primary });
+    let finish = |is_primary| Some(OperationTask::Upgrade(UpgradeTask::Finish { is_primary }));
     assert_eq!(task(primary()), finish(true));
     assert_eq!(task(replica()), finish(false));
     assert_eq!(task(replica().locked()), None, "it is about to be promoted");
@@ -604,7 +605,7 @@ fn a_suspended_archive_is_prepared_after_a_revert_or_a_clone() {
 }
 
 /// The task of a member that has restored a backup of an upgraded cluster.
-fn task_after_restore(case: Case) -> Option<UpgradeTask> {
+fn task_after_restore(case: Case) -> Option<OperationTask> {
     let (mut view, now) = case.build();
     view.me.upgrade = UpgradeRecord {
         id: ID,
@@ -612,13 +613,13 @@ fn task_after_restore(case: Case) -> Option<UpgradeTask> {
         archive_pending: Some(control().system_id),
         ..UpgradeRecord::default()
     };
-    super::due(&view, now.mono).task
+    super::due(&view, now.mono).tasks.pop()
 }
 
 #[test]
 fn a_restored_backup_prepares_its_archive_without_the_dcs_keys() {
     let unregistered = || replica().unlocked().with_cluster(|c| c.initialize = None);
-    let finish = UpgradeTask::Finish { is_primary: false };
+    let finish = OperationTask::Upgrade(UpgradeTask::Finish { is_primary: false });
     assert_eq!(task_after_restore(unregistered()), Some(finish));
     assert_eq!(task_after_restore(unregistered().stopped()), None);
 }
@@ -646,7 +647,7 @@ fn the_archive_is_prepared_while_a_standby_waits_for_its_wal() {
         task_after_restore(case)
     };
     let start = || Operation::StartReplica { upstream: None };
-    let finish = UpgradeTask::Finish { is_primary: false };
+    let finish = OperationTask::Upgrade(UpgradeTask::Finish { is_primary: false });
     assert_eq!(during(start(), Server::Starting), Some(finish));
     assert_eq!(during(start(), Server::Stopped), None);
     assert_eq!(during(Operation::Restore, Server::Starting), None);

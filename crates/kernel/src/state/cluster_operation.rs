@@ -118,9 +118,7 @@ impl OperationMemory {
             }
             // The check of an earlier restore may end late.
             TaskEnd::CheckRestore(id, _) if self.position.is_none_or(|(it, _)| it.id != id) => {}
-            TaskEnd::CheckRestore(_, result) => {
-                self.restore_check = RestoreCheck::Ended(result.map(Box::new))
-            }
+            TaskEnd::CheckRestore(_, result) => self.restore_check = RestoreCheck::Ended(result),
         }
     }
 

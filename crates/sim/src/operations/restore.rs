@@ -182,7 +182,8 @@ impl World {
             }
             _ => Err("injected failure".into()),
         };
-        let fact = Box::new(Observation::TaskEnded(TaskEnd::CheckRestore(id, result)));
+        let end = TaskEnd::CheckRestore(id, result.map(Box::new));
+        let fact = Box::new(Observation::TaskEnded(end));
         let (inc, took) = (self.nodes[n].inc, self.rng.range(300, 3000));
         self.push(self.now + took, Ev::Turn { n, inc, fact });
     }

@@ -14,7 +14,6 @@ use pgherd_types::{
     Timeline, millis,
 };
 use std::cell::{Cell, RefCell};
-use std::future::ready;
 use std::rc::Rc;
 use std::sync::Arc;
 use std::time::Duration;
