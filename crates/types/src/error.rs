@@ -198,7 +198,10 @@ impl From<serde_json::Error> for Error {
 /// An `io::Error` can carry an `Error` through an interface of the standard library.
 impl From<std::io::Error> for Error {
     fn from(error: std::io::Error) -> Self {
-        error.downcast().unwrap_or_default()
+        match error.downcast() {
+            Ok(carried) => carried,
+            Err(other) => Self::new(other),
+        }
     }
 }
 
