@@ -77,15 +77,25 @@ fn server_problem(status: &Status, trouble: Option<&Error>) -> Option<Diagnosis>
     let reason = status.pgherd.get().and_then(|it| it.reason.text.as_ref());
     Some(match (trouble, reason) {
         (Some(cause), _) => warning(&cause.clone().context(problem)),
-        (None, Some(cause)) => {
-            Diagnosis::from_hinted(cause.clone().context(problem), SEE_LOG).same_as("member_stuck")
-        }
+        (None, Some(cause)) => reported(&cause.clone().context(problem)).same_as("member_stuck"),
         (None, None) => Diagnosis::new(problem, SEE_LOG),
     })
 }
 
 fn warning(trouble: &Error) -> Diagnosis {
-    Diagnosis::from_hinted(trouble, SEE_LOG).same_as("member_warning")
+    reported(trouble).same_as("member_warning")
+}
+
+/// An agent of version 1.0 may end its text with a hint inside a parenthesis.
+fn reported(error: &Error) -> Diagnosis {
+    let mut diagnosis = Diagnosis::from_hinted(error, SEE_LOG);
+    let Diagnosis {
+        message, remedy, ..
+    } = &mut diagnosis;
+    if remedy.ends_with(')') && !remedy.contains('(') {
+        message.extend(remedy.pop());
+    }
+    diagnosis
 }
 
 #[cfg(test)]
