@@ -244,9 +244,13 @@ fn first_sentence(comment: &str) -> String {
 fn reasons() {
     let source = module_source("crates/kernel/src/reason");
     let variants = item(&source, "pub enum Reason {", "\n}");
+    let renamed = regex(r#"serialize = "(\w+)""#);
     let comments: BTreeMap<_, _> = regex(r"((?:\n    (?://|#).*)*)\n    ([A-Z]\w*)")
         .captures_iter(variants)
-        .map(|found| (found[2].to_owned(), first_sentence(&found[1])))
+        .map(|found| {
+            let id = renamed.captures(&found[1]).map(|it| it[1].to_owned());
+            (id.unwrap_or(found[2].to_owned()), first_sentence(&found[1]))
+        })
         .collect();
 
     let undocumented: Vec<_> = comments
@@ -256,12 +260,16 @@ fn reasons() {
         .collect();
     assert!(undocumented.is_empty(), "no doc comment: {undocumented:?}");
 
-    let arms = item(&source, "fn id(", "\n    }");
-    let mut rows: Vec<Row> = regex(r#"Self::(\w+)[^"]*"(\w+)""#)
-        .captures_iter(arms)
-        .map(|arm| vec![format!("`{}`", &arm[2]), comments[&arm[1]].clone()])
+    let variant_count = regex(r"\n    [A-Z]").find_iter(variants).count();
+    assert_eq!(
+        comments.len(),
+        variant_count,
+        "one id per variant of Reason"
+    );
+    let mut rows: Vec<Row> = comments
+        .into_iter()
+        .map(|(id, text)| vec![format!("`{id}`"), text])
         .collect();
-    assert_eq!(rows.len(), comments.len(), "one id per variant of Reason");
     rows.sort_by_key(|row| row[0].replace('`', ""));
     expect(
         "docs/reference/reasons.md",

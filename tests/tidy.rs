@@ -99,10 +99,11 @@ fn configuration_keys() {
         &find(word, &code(&format!("{local}|{dynamic}"))),
         |name| documented.contains(name),
     );
-    let known = find(
+    let mut known = find(
         word,
         &code("crates/(node-config|dynamic-config|types|postgres|sql-client)/src/.*"),
     );
+    known.extend(pgherd_types::CallbackAction::ALL.map(|it| it.as_str().to_owned()));
     let role_suffix = Regex::new("_(primary|replica|standby_leader)$").unwrap();
     let leaf = |key: &str| key.rsplit('.').next().unwrap().to_owned();
     assert_all("unknown keys", &rows(&pages, "key|tag"), |key| {

@@ -201,7 +201,8 @@ pub(super) mod tests {
             problems,
             ..StoreStatus::default()
         };
-        let no_quorum = StoreProblem::critical("store_no_quorum", "no quorum; hint: recover");
+        let cause = pgherd_types::err!("no quorum", hint = "recover");
+        let no_quorum = StoreProblem::critical("store_no_quorum", cause);
         let remedies = |other: StoreStatus| {
             let statuses = [Ok(status(false, vec![no_quorum.clone()])), Ok(other)];
             let survey = Survey {
