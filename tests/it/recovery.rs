@@ -101,6 +101,13 @@ fn a_primary_whose_start_hangs_steps_down() {
     eventually(PATIENCE, "another node is the leader", || {
         (cluster.primary()? == 1 - old).then_some(())
     });
+    // The agent may already be waiting for the segment's header, and a rename would not wake it.
+    std::fs::hard_link(&place, &pipe).expect("keep the pipe");
+    let contents = std::fs::read(&aside).expect("read the segment");
     std::fs::rename(&aside, &place).expect("put the segment back");
+    let writer = std::fs::File::options().read(true).write(true).open(&pipe);
+    let mut writer = writer.expect("open the pipe");
+    std::fs::remove_file(&pipe).expect("remove the pipe");
+    std::io::Write::write_all(&mut writer, &contents[..4096]).expect("write the header");
     assert_eq!(cluster.await_complete(), 1 - old);
 }
