@@ -27,7 +27,7 @@ pub(crate) fn proof(view: &View) -> Option<(Timeline, Option<Timeline>)> {
     let is_forced = cluster.manual().is_some_and(|key| key.leader.is_none());
     let is_proof = !ballot.remembered
         && !is_forced
-        && view.server.commits_wait()
+        && (view.server.commits_wait() || view.postgres.get()?.is_warm_standby())
         && !view.settings.pause
         && view.settings.standby_cluster.is_none();
     is_proof.then_some((standby.timeline?, cluster.timeline_reserved))

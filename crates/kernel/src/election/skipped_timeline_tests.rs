@@ -23,6 +23,10 @@ fn election() -> Case {
 
 /// What this node publishes after it has won the election and reserved a timeline.
 fn abandoned(case: Case) -> Vec<Timeline> {
+    abandoned_after(case, None)
+}
+
+fn abandoned_after(case: Case, observed: Option<Case>) -> Vec<Timeline> {
     let (mut view, now) = case.build();
     let decision = decide(&view, now);
     assert_eq!(name_of(&decision.role), "Acquire");
@@ -30,6 +34,9 @@ fn abandoned(case: Case) -> Vec<Timeline> {
     let (timeline, seen) = (Timeline(3), Some(Timeline(2)));
     let write = DcsWrite::ReserveTimeline { timeline, seen };
     view.apply(Observation::Written(write), now);
+    if let Some(later) = observed {
+        view.apply(Observation::Postgres(later.postgres.into()), now);
+    }
     status::of_running(&view, view.cluster.get().unwrap(), &server(false)).abandoned_timelines
 }
 
@@ -56,4 +63,17 @@ fn fencing_votes_also_cover_a_timeline_that_was_reserved_during_the_takeover() {
     assert_eq!(abandoned(unaware()), []);
     let takeover = unaware().with_view(|view| view.leadership.took_over(Some(Timeline(1))));
     assert_eq!(abandoned(takeover), [Timeline(2)]);
+}
+
+#[test]
+fn a_standby_without_sessions_completes_the_proof_with_its_first_session() {
+    let warm = || {
+        election()
+            .warm()
+            .with_view(|view| view.server = Default::default())
+    };
+    let local = election().with_server(|it| it.sync.local_commits = vec![LocalCommits::Unknown]);
+    assert_eq!(abandoned(warm()), []);
+    assert_eq!(abandoned_after(warm(), Some(local)), []);
+    assert_eq!(abandoned_after(warm(), Some(election())), [Timeline(2)]);
 }

@@ -37,6 +37,8 @@ pub struct LineageMemory {
     has_cloned: bool,
     /// This node's timeline and the last reserved one, when it won a synchronous election.
     proof: Option<(Timeline, Option<Timeline>)>,
+    /// Has no acknowledged commit, provided that every commit waits for a standby.
+    skipped: Option<Timeline>,
     abandoned: Vec<Timeline>,
 }
 
@@ -128,7 +130,13 @@ impl LineageMemory {
         if let Some((ours, reserved)) = self.proof.take()
             && (took_over || reserved == previous)
         {
-            self.abandoned.extend(previous.filter(|it| ours < *it));
+            self.skipped = previous.filter(|it| ours < *it);
         }
+    }
+
+    /// A standby that accepts no sessions learns only after its promotion whether all commits wait.
+    pub fn verify_skipped(&mut self, commits_wait: bool) {
+        self.abandoned
+            .extend(self.skipped.take().filter(|_| commits_wait));
     }
 }

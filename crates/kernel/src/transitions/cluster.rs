@@ -216,6 +216,9 @@ impl View {
             DcsWrite::ReserveTimeline { timeline, seen } => {
                 let took_over = self.leadership.took_over_on().is_some();
                 self.lineage.reserved_after(*seen, took_over);
+                if self.server.commits_wait() {
+                    self.lineage.verify_skipped(true);
+                }
                 // A primary or a standby leader only records a timeline that is in use.
                 let is_record = self.serving().is_some_and(|it| !it.in_recovery)
                     || self.settings.standby_cluster.is_some();

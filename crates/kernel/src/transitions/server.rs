@@ -29,6 +29,9 @@ impl View {
             Server::Starting | Server::Stopping | Server::Archiving | Server::Unresponsive(_) => {}
         }
         self.server.observed(&state, self.operation.is_some());
+        if matches!(state.server, Server::Running(_) | Server::Stopped) {
+            self.lineage.verify_skipped(self.server.commits_wait());
+        }
         self.service.observed(&state);
         self.crash_recovery.observed(&state);
         match state.serving() {
