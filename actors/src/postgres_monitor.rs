@@ -8,7 +8,8 @@ use pgherd_clock::{Cadence, boottime, sleep_until};
 use pgherd_messages::coordinator::PostgresObserved;
 use pgherd_messages::postgres_monitor::MonitorCommand;
 use pgherd_postgres::{
-    GapArchiver, Observation, Observer, ServerCheck, find_wal_end, needs_wal_end,
+    GapArchiver, Observation, Observer, ServerCheck, WAL_SEARCH_TIMEOUT, find_wal_end,
+    needs_wal_end,
 };
 use pgherd_postmaster::Postmaster;
 use pgherd_process::PidFd;
@@ -229,6 +230,7 @@ impl PostgresMonitor {
         self.finding_wal_end = true;
         let (server, control) = (self.observer.server().clone(), control.clone());
         let work = spawn_blocking(move || find_wal_end(&server, &control));
+        let work = tokio::time::timeout(WAL_SEARCH_TIMEOUT, work);
         mailbox::after(ctx, work, |_, monitor, ctx| {
             monitor.finding_wal_end = false;
             monitor.start_observation(ctx);

@@ -12,6 +12,10 @@ use crate::data_dir::wal_reader::WalReader;
 use crate::settings::options::PostgresOptions;
 use pgherd_types::{ControlData, DataDirectory, Lsn, Result, ResultExt, Timeline, bail, err};
 use std::path::PathBuf;
+use std::time::Duration;
+
+/// A search that takes longer is abandoned, and begun again.
+pub const WAL_SEARCH_TIMEOUT: Duration = Duration::from_secs(600);
 
 /// The end of the WAL of a stopped primary, or the reason why it cannot be determined.
 pub fn wal_end(options: &PostgresOptions, control: &ControlData) -> Result<Lsn> {

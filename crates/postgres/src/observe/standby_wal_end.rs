@@ -11,7 +11,7 @@ use crate::server::Postgres;
 use parking_lot::Mutex;
 use pgherd_postmaster::{Postmaster, startup_process};
 use pgherd_process::task::spawn_blocking;
-use pgherd_types::{Error, Lsn, Timeline, err};
+use pgherd_types::{Error, Instant, Lsn, Timeline, err};
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -45,9 +45,9 @@ impl Recovery {
 
 #[derive(Clone, Copy, Debug)]
 enum Search {
-    InProgress,
     Found(Timeline, Lsn),
-    Failed(pgherd_types::Instant),
+    /// The search is in progress, or has failed.
+    RetryAt(Instant),
 }
 
 pub(super) fn report(server: &Postgres, failure: Option<&Error>) {
@@ -88,11 +88,10 @@ impl StandbyWalEnd {
         match self.of(recovery) {
             // The standby may have replayed more WAL from an archive meanwhile.
             Some(Search::Found(of, end)) => return Some((of.max(timeline), end.max(replayed))),
-            Some(Search::InProgress) => return None,
-            Some(Search::Failed(at)) if now < at + WAL_SCAN_RETRY_INTERVAL => return None,
-            Some(Search::Failed(_)) | None => {}
+            Some(Search::RetryAt(at)) if now < at => return None,
+            Some(Search::RetryAt(_)) | None => {}
         }
-        self.set(recovery, Search::InProgress);
+        self.set(recovery, Search::RetryAt(now + wal_end::WAL_SEARCH_TIMEOUT));
         let (server, known) = (server.clone(), self.clone());
         let search = spawn_blocking(move || {
             let found = wal_end::standby_wal_end(&server.options, timeline, replayed);
@@ -100,7 +99,7 @@ impl StandbyWalEnd {
             let end = found.ok();
             let result = match end {
                 Some((timeline, end)) => Search::Found(timeline, end),
-                None => Search::Failed(pgherd_clock::boottime()),
+                None => Search::RetryAt(pgherd_clock::boottime() + WAL_SCAN_RETRY_INTERVAL),
             };
             known.set(recovery, result);
             end
