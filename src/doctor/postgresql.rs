@@ -121,10 +121,14 @@ async fn check_own_server(node: &Node<'_>, cluster: Option<&Cluster>, report: &m
     if let Ok(connection) = agent_connection {
         wal::check(&connection, cluster, &node.settings.name, report).await;
         checklist::check_server(node, &connection, report).await;
-        let mut findings = check_server(node.options.clone()).await.unwrap_or_default();
+        let mut findings = match check_server(node.options.clone()).await {
+            Ok(findings) => findings,
+            Err(cause) => return report.skip("conditions", cause),
+        };
         // What would impair a primary is only advice for a member that is never promoted.
         let may_lead = node.settings.tags.allows_promotion();
-        findings.retain(|it| !report.covers(it.kind.id) && (may_lead || !it.kind.impairs_primary));
+        findings.retain(|it| may_lead || !it.kind.impairs_primary);
+        findings.retain(|it| !(it.subject == "replication" && report.covers(it.kind.id)));
         for Finding { kind, error, .. } in findings {
             let error = error.context(format!("member {}", node.settings.name));
             report.add(
@@ -158,8 +162,9 @@ fn remedy(error: &SqlError, key: &str) -> String {
         SqlError::Unreachable(cause) if cause.cause().contains("password missing") => {
             return password;
         }
+        // The driver reports a failed handshake. An unusable file has the section as its context.
         SqlError::Unreachable(cause)
-            if ["TLS", "ssl"].iter().any(|it| cause.cause().contains(it)) =>
+            if cause.cause().contains("TLS") || cause.split_context().is_some() =>
         {
             return format!(
                 "correct sslmode and the certificates in {key}, or the server's TLS parameters"

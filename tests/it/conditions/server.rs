@@ -250,3 +250,26 @@ fn a_failing_archiver_paused_replay_and_an_invalid_key_are_reported_without_secr
     standby.sql("SELECT pg_wal_replay_resume()");
     await_cleared(primary, "replay_paused");
 }
+
+#[test]
+fn doctor_checks_the_server_without_an_agent() {
+    let mut cluster = cluster(1);
+    configure(&cluster, json!({"pause": true}));
+    let node = &mut cluster.nodes[0];
+    node.await_reason(0, "Paused");
+    node.terminate();
+    node.sql("CREATE ROLE rewinder LOGIN PASSWORD 'right'; ALTER ROLE replicator PASSWORD 'new'");
+    edit(
+        node,
+        "superuser:",
+        "rewind: {username: rewinder, password: wrong}\n    superuser:",
+    );
+    let settings = fs::read_to_string(node.config()).expect("read");
+    let (_, text) = crate::doctor::doctor(node, &settings, 0o600);
+    assert!(text.contains("user replicator could not connect"), "{text}");
+    assert!(text.contains("not the password of role rewinder"), "{text}");
+    assert!(
+        !text.contains("not the password of role replicator"),
+        "{text}"
+    );
+}
