@@ -186,9 +186,8 @@ impl Access {
         };
         let known = self.status.load_full().settings.clone();
         let timeout = known.retry_timeout;
-        let read = mailbox::request(dcs, |responder| DcsCommand::ReadCluster {
-            deadline: boottime() + timeout,
-            responder,
+        let read = mailbox::request(dcs, |responder| {
+            DcsCommand::ReadCluster((boottime() + timeout, responder))
         });
         let Ok(Ok(Ok(FreshCluster { cluster, read_at }))) =
             tokio::time::timeout(timeout + DCS_RESPONSE_GRACE, read).await
@@ -221,10 +220,8 @@ impl Access {
             .get()
             .ok_or_else(|| unreachable("pgherd is still starting"))?;
         let timeout = self.status.load().settings.retry_timeout;
-        let written = mailbox::request(dcs, |responder| DcsCommand::WriteKey {
-            write,
-            deadline: boottime() + timeout,
-            responder,
+        let written = mailbox::request(dcs, |responder| {
+            DcsCommand::WriteKey(write, (boottime() + timeout, responder))
         });
         match tokio::time::timeout(timeout + DCS_RESPONSE_GRACE, written).await {
             Ok(Ok(response)) => response,

@@ -190,64 +190,42 @@ impl Handler<DcsCommand> for DcsWatcher {
             DcsCommand::RenewLease {
                 prove_leader,
                 new_ttl,
-                deadline,
-                responder,
+                call: (deadline, responder),
             } => {
                 self.reader.renewing();
                 spawn_response(responder, async move {
                     leases.renew(prove_leader, new_ttl, deadline).await
                 });
             }
-            DcsCommand::AcquireLease {
-                sync,
-                deadline,
-                responder,
-            } => spawn_response(
+            DcsCommand::AcquireLease(sync, (deadline, responder)) => spawn_response(
                 responder,
                 async move { leases.acquire(sync, deadline).await },
             ),
-            DcsCommand::ReadLeaderLease {
-                lease,
-                deadline,
-                responder,
-            } => spawn_response(responder, async move {
-                dcs.leader_lease_remaining(lease, deadline).await
-            }),
-            DcsCommand::TakeOverLeadership {
-                takeover,
-                deadline,
-                responder,
-            } => spawn_response(responder, async move {
-                leases.take_over(takeover, deadline).await
-            }),
-            DcsCommand::RepeatSync {
-                write,
-                deadline,
-                responder,
-            } => spawn_response(responder, async move {
-                leases.repeat_sync(write, deadline).await
-            }),
-            DcsCommand::ReleaseLease {
-                status,
-                deadline,
-                responder,
-            } => spawn_response(
+            DcsCommand::ReadLeaderLease(lease, (deadline, responder)) => {
+                spawn_response(responder, async move {
+                    dcs.leader_lease_remaining(lease, deadline).await
+                })
+            }
+            DcsCommand::TakeOverLeadership(takeover, (deadline, responder)) => {
+                spawn_response(responder, async move {
+                    leases.take_over(takeover, deadline).await
+                })
+            }
+            DcsCommand::RepeatSync(write, (deadline, responder)) => {
+                spawn_response(responder, async move {
+                    leases.repeat_sync(write, deadline).await
+                })
+            }
+            DcsCommand::ReleaseLease(status, (deadline, responder)) => spawn_response(
                 responder,
                 async move { leases.release(status, deadline).await },
             ),
-            DcsCommand::WriteKey {
-                write,
-                deadline,
-                responder,
-            } => spawn_response(
+            DcsCommand::WriteKey(write, (deadline, responder)) => spawn_response(
                 responder,
                 async move { leases.write(write, deadline).await },
             ),
 
-            DcsCommand::ReadCluster {
-                deadline,
-                responder,
-            } => {
+            DcsCommand::ReadCluster((deadline, responder)) => {
                 let read_at = pgherd_clock::boottime();
                 spawn_response(responder, async move {
                     let cluster = Arc::new(dcs.read(deadline).await?.cluster);

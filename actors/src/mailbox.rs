@@ -3,7 +3,6 @@
 
 use actix::fut::wrap_future;
 use actix::prelude::*;
-use actix::{Actor, ActorFutureExt, AsyncContext, Context, SpawnHandle};
 use pgherd_messages::responder::Responder;
 use pgherd_process::task;
 use pgherd_types::log_warning;

@@ -7,13 +7,12 @@ use crate::mailbox;
 use actix::prelude::*;
 use pgherd_dynamic_config::DynamicConfig;
 use pgherd_kernel::{CHECKPOINT_TIMEOUT, Command, Observation, ProbePurpose, Reason};
-use pgherd_messages::dcs_watcher::{ChangeTimes, DcsCommand};
+use pgherd_messages::dcs_watcher::{Call, ChangeTimes, DcsCommand};
 use pgherd_messages::events::EventSink;
 use pgherd_messages::peer_prober::{ProbePeers, ProberCommand, RequestFailsafeAcks};
 use pgherd_messages::pooler_keeper::TendPoolers;
 use pgherd_messages::postgres_monitor::MonitorCommand;
 use pgherd_messages::postgres_operator::{OperatorCommand, StartOperation};
-use pgherd_messages::responder::Responder;
 use pgherd_messages::slot_manager::AlignSlots;
 use pgherd_messages::sync_manager::AlignSync;
 use pgherd_types::{
@@ -211,11 +210,7 @@ impl Coordinator {
             text: self.config.in_force().text.clone(),
             seen: None,
         };
-        let sent = move |responder| DcsCommand::WriteKey {
-            write: config,
-            deadline,
-            responder,
-        };
+        let sent = move |call| DcsCommand::WriteKey(config, call);
         self.ask(
             sent,
             deadline,
@@ -239,11 +234,7 @@ impl Coordinator {
     fn write(&self, write: DcsWrite, now: Now, ctx: &mut Context<Self>) {
         let deadline = self.deadline(now.mono);
         let stamped = stamped(write.clone(), now);
-        let sent = move |responder| DcsCommand::WriteKey {
-            write: stamped,
-            deadline,
-            responder,
-        };
+        let sent = move |call| DcsCommand::WriteKey(stamped, call);
         self.ask(sent, deadline, ctx, move |coordinator, result, ctx| {
             let store = &coordinator.kernel.me().store;
             match &result {
@@ -345,13 +336,13 @@ impl Coordinator {
     /// Sends a request to the DCS watcher. No response by the deadline becomes an error.
     pub(super) fn ask<T: 'static>(
         &self,
-        command: impl FnOnce(Responder<DcsResult<T>>) -> DcsCommand + 'static,
+        command: impl FnOnce(Call<T>) -> DcsCommand + 'static,
         deadline: Instant,
         ctx: &mut Context<Self>,
         then: impl FnOnce(&mut Self, DcsResult<T>, &mut Context<Self>) + 'static,
     ) {
         let timeout = pgherd_clock::left_until(deadline) + ACTOR_RESPONSE_GRACE;
-        let request = mailbox::request(&self.links.dcs, command);
+        let request = mailbox::request(&self.links.dcs, move |to| command((deadline, to)));
         let request = tokio::time::timeout(timeout, request);
         mailbox::after(ctx, request, move |result, coordinator, ctx| {
             let store = &coordinator.kernel.me().store;

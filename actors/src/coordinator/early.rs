@@ -84,11 +84,7 @@ impl Coordinator {
         let (former, write) = (takeover.from.name.clone(), takeover.sync.clone());
         log::info!("taking over from {former} before its lease expires");
         self.ask(
-            move |responder| DcsCommand::TakeOverLeadership {
-                takeover,
-                deadline,
-                responder,
-            },
+            move |call| DcsCommand::TakeOverLeadership(takeover, call),
             deadline,
             ctx,
             move |coordinator, response, ctx| {
@@ -118,11 +114,7 @@ impl Coordinator {
         let deadline = self.deadline(pgherd_clock::boottime());
         log::info!("early failover cancelled: {cause}; resuming replication from the leader");
         self.ask(
-            move |responder| DcsCommand::RepeatSync {
-                write,
-                deadline,
-                responder,
-            },
+            move |call| DcsCommand::RepeatSync(write, call),
             deadline,
             ctx,
             |coordinator, response, ctx| {
@@ -145,10 +137,7 @@ impl Coordinator {
         let requested_at = pgherd_clock::boottime();
         let deadline = requested_at + DCS_PROBE_TIMEOUT;
         self.ask(
-            move |responder| DcsCommand::ReadCluster {
-                deadline,
-                responder,
-            },
+            DcsCommand::ReadCluster,
             deadline,
             ctx,
             move |coordinator, response, ctx| {

@@ -98,11 +98,7 @@ impl Coordinator {
         self.failover_log.attempt = Some((summary.clone(), again_at));
         let mut summaries: Vec<_> = status.failovers().cloned().collect();
         summaries.drain(..summaries.len().saturating_sub(FAILOVERS_MAX));
-        let request = move |responder| DcsCommand::WriteKey {
-            write: DcsWrite::FailoverHistory(summaries),
-            deadline,
-            responder,
-        };
+        let request = move |call| DcsCommand::WriteKey(DcsWrite::FailoverHistory(summaries), call);
         self.ask(request, deadline, ctx, |coordinator, result, _| {
             if let Err(cause) = result {
                 let store = &coordinator.kernel.me().store;

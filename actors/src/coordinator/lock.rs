@@ -23,11 +23,7 @@ impl Coordinator {
         ctx: &mut Context<Self>,
     ) {
         let deadline = self.deadline(requested_at);
-        let request = move |responder| DcsCommand::ReadLeaderLease {
-            lease,
-            deadline,
-            responder,
-        };
+        let request = move |call| DcsCommand::ReadLeaderLease(lease, call);
         self.ask(request, deadline, ctx, move |coordinator, response, ctx| {
             let remaining = response.unwrap_or_else(|error| {
                 log::debug!("could not read the remaining time of the leader's lease: {error}");
@@ -75,11 +71,10 @@ impl Coordinator {
     ) {
         let deadline = self.deadline(now);
         self.ask(
-            move |responder| DcsCommand::RenewLease {
+            move |call| DcsCommand::RenewLease {
                 prove_leader,
                 new_ttl,
-                deadline,
-                responder,
+                call,
             },
             deadline,
             ctx,
@@ -120,11 +115,7 @@ impl Coordinator {
     }
 
     pub(super) fn acquire(&self, sync: RevisionGuard, deadline: Instant, ctx: &mut Context<Self>) {
-        let acquire = move |responder| DcsCommand::AcquireLease {
-            sync,
-            deadline,
-            responder,
-        };
+        let acquire = move |call| DcsCommand::AcquireLease(sync, call);
         self.ask(acquire, deadline, ctx, |coordinator, result, ctx| {
             coordinator.turn(
                 result.map_or_else(Observation::AcquireRefused, Observation::LeaderAcquired),
@@ -174,11 +165,7 @@ impl Coordinator {
     }
 
     fn send_release(&self, status: Option<StatusKey>, deadline: Instant, ctx: &mut Context<Self>) {
-        let release = move |responder| DcsCommand::ReleaseLease {
-            status,
-            deadline,
-            responder,
-        };
+        let release = move |call| DcsCommand::ReleaseLease(status, call);
         self.ask(release, deadline, ctx, |coordinator, result, ctx| {
             let fact = result.map_or_else(Observation::ReleaseRefused, |()| {
                 Observation::LeaderReleased

@@ -75,9 +75,8 @@ impl Handler<RequestNodeOperation> for Coordinator {
         _: &mut Self::Context,
     ) -> Self::Result {
         let deadline = pgherd_clock::boottime() + READ_TIMEOUT;
-        let read = mailbox::request(&self.links.dcs, move |responder| DcsCommand::ReadCluster {
-            deadline,
-            responder,
+        let read = mailbox::request(&self.links.dcs, move |responder| {
+            DcsCommand::ReadCluster((deadline, responder))
         });
         let reads = self.kernel.is_dcs_reachable();
         let read = async move {

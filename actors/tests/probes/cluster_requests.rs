@@ -152,10 +152,8 @@ impl Handler<DcsCommand> for Watcher {
     type Result = ();
     fn handle(&mut self, command: DcsCommand, _: &mut Self::Context) {
         match command {
-            DcsCommand::WriteKey {
-                write, responder, ..
-            } => responder.respond(self.0.perform(write)),
-            DcsCommand::ReadCluster { responder, .. } => responder.respond(self.read()),
+            DcsCommand::WriteKey(write, (_, responder)) => responder.respond(self.0.perform(write)),
+            DcsCommand::ReadCluster((_, responder)) => responder.respond(self.read()),
             other => panic!("unexpected command: {other:?}"),
         }
     }

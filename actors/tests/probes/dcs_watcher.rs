@@ -126,8 +126,7 @@ fn move_to(ttl_s: u64) -> impl FnOnce(DcsResponder<Renewed>) -> DcsCommand {
     move |responder| DcsCommand::RenewLease {
         prove_leader: true,
         new_ttl: Some(Duration::from_secs(ttl_s)),
-        deadline: soon(),
-        responder,
+        call: (soon(), responder),
     }
 }
 
@@ -135,25 +134,16 @@ fn renew(prove_leader: bool) -> impl FnOnce(DcsResponder<Renewed>) -> DcsCommand
     move |responder| DcsCommand::RenewLease {
         prove_leader,
         new_ttl: None,
-        deadline: soon(),
-        responder,
+        call: (soon(), responder),
     }
 }
 
 fn acquire() -> impl FnOnce(DcsResponder<LeaseGrant>) -> DcsCommand {
-    move |responder| DcsCommand::AcquireLease {
-        sync: RevisionGuard::At(None),
-        deadline: soon(),
-        responder,
-    }
+    move |responder| DcsCommand::AcquireLease(RevisionGuard::At(None), (soon(), responder))
 }
 
 fn write(write: DcsWrite) -> impl FnOnce(DcsResponder<()>) -> DcsCommand {
-    move |responder| DcsCommand::WriteKey {
-        write,
-        deadline: soon(),
-        responder,
-    }
+    move |responder| DcsCommand::WriteKey(write, (soon(), responder))
 }
 
 fn status(optime: u64) -> StatusKey {
@@ -230,10 +220,8 @@ async fn the_leader_lock_is_acquired_renewed_and_released() {
             .unwrap(),
         Err(DcsError::Conflict)
     );
-    request(&a, |responder| DcsCommand::ReleaseLease {
-        status: Some(status(6)),
-        deadline: soon(),
-        responder,
+    request(&a, |responder| {
+        DcsCommand::ReleaseLease(Some(status(6)), (soon(), responder))
     })
     .await
     .unwrap()
@@ -412,8 +400,7 @@ async fn an_outage_is_reported_and_recovery_is_automatic() {
     let refused = request(&a, |responder| DcsCommand::RenewLease {
         prove_leader: false,
         new_ttl: None,
-        deadline: boottime() + Duration::from_millis(500),
-        responder,
+        call: (boottime() + Duration::from_millis(500), responder),
     })
     .await;
     assert!(matches!(refused.unwrap(), Err(DcsError::OutcomeUnknown(_))));
@@ -429,8 +416,10 @@ async fn an_outage_is_reported_and_recovery_is_automatic() {
     a.do_send(DcsCommand::RenewLease {
         prove_leader: false,
         new_ttl: None,
-        deadline: boottime() + Duration::from_millis(500),
-        responder: Responder::ignored(),
+        call: (
+            boottime() + Duration::from_millis(500),
+            Responder::ignored(),
+        ),
     });
     eventually(PATIENCE, "a stall is an outage too", async || {
         reports

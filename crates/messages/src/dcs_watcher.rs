@@ -10,6 +10,9 @@ use pgherd_types::{
 use std::sync::Arc;
 use std::time::Duration;
 
+/// The deadline of a request, and the receiver of its result.
+pub type Call<T> = (Instant, Responder<DcsResult<T>>);
+
 #[derive(Message, Debug)]
 #[rtype(result = "()")]
 pub enum DcsCommand {
@@ -26,64 +29,34 @@ pub enum DcsCommand {
         prove_leader: bool,
         /// Move this node's keys to a new lease with this ttl.
         new_ttl: Option<Duration>,
-        deadline: Instant,
-        responder: Responder<DcsResult<Renewed>>,
+        call: Call<Renewed>,
     },
 
     /// Creates the leader key on this node's lease, unless another member holds it. In a
-    /// synchronous mode the `sync` key must be unchanged.
-    AcquireLease {
-        /// The state of the `sync` key on which the election was based.
-        sync: RevisionGuard,
-        deadline: Instant,
-        responder: Responder<DcsResult<LeaseGrant>>,
-    },
+    /// synchronous mode the `sync` key must be as the election saw it.
+    AcquireLease(RevisionGuard, Call<LeaseGrant>),
 
     /// Reads the remaining time of the lease to which another member's leader key is attached. The
     /// result is `None` if the lease does not exist.
-    ReadLeaderLease {
-        lease: LeaseId,
-        deadline: Instant,
-        responder: Responder<DcsResult<Option<Duration>>>,
-    },
+    ReadLeaderLease(LeaseId, Call<Option<Duration>>),
 
     /// Early failover: takes the leader lock from an unresponsive leader and writes the `sync` key.
-    TakeOverLeadership {
-        takeover: TakeOver,
-        deadline: Instant,
-        responder: Responder<DcsResult<TookOver>>,
-    },
+    TakeOverLeadership(TakeOver, Call<TookOver>),
 
     /// Early failover: rewrites the `sync` key with the same value, if it is still at revision
     /// `seen`. This invalidates the fencing votes for that revision.
-    RepeatSync {
-        write: SyncWrite,
-        deadline: Instant,
-        responder: Responder<DcsResult<()>>,
-    },
+    RepeatSync(SyncWrite, Call<()>),
 
     /// Writes the `status` key and deletes the leader key in one transaction, if the leader key is
-    /// attached to this node's lease.
-    ReleaseLease {
-        /// The last WAL position, for the next election. `None` leaves the `status` key unchanged.
-        status: Option<StatusKey>,
-        deadline: Instant,
-        responder: Responder<DcsResult<()>>,
-    },
+    /// attached to this node's lease. `None` leaves the `status` key unchanged.
+    ReleaseLease(Option<StatusKey>, Call<()>),
 
     /// Reads the cluster state now. Operator requests are validated against the result, because the
     /// published status may be stale.
-    ReadCluster {
-        deadline: Instant,
-        responder: Responder<DcsResult<FreshCluster>>,
-    },
+    ReadCluster(Call<FreshCluster>),
 
     /// Writes a key, if its condition holds.
-    WriteKey {
-        write: DcsWrite,
-        deadline: Instant,
-        responder: Responder<DcsResult<()>>,
-    },
+    WriteKey(DcsWrite, Call<()>),
 
     /// New timing parameters from the dynamic configuration. A changed TTL applies to the next
     /// lease, which the coordinator requests with `RenewLease::new_ttl`.
