@@ -74,32 +74,6 @@ async fn list(
 }
 
 impl PrefixWatch {
-    async fn next_event(&mut self) -> Result<WatchEvent, WatchEnded> {
-        loop {
-            sleep_until(self.next_query_at).await;
-            self.next_query_at = boottime() + QUERY_INTERVAL_MIN;
-            // With index 0, a query would return immediately.
-            let request = prefix_query(&self.client, &self.layout)
-                .with(format!("index={}", self.index.max(1)))
-                .with(format!("wait={}s", WAIT.as_secs()));
-            let (index, entries) =
-                list(&self.client, &request, boottime() + RESPONSE_TIMEOUT).await?;
-            if index < self.index {
-                return Err(WatchEnded::WentBack {
-                    index: ChangeIndex(index),
-                });
-            }
-            if index > self.index {
-                let can_wait = self.only_positions_changed(&entries);
-                (self.index, self.entries) = (index, entries);
-                return Ok(WatchEvent {
-                    index: ChangeIndex(index),
-                    can_wait,
-                });
-            }
-        }
-    }
-
     fn only_positions_changed(&mut self, entries: &[Entry]) -> bool {
         let prefix = stored_name(self.layout.prefix());
         let identity = |entry: &Entry| (entry.key.clone(), entry.session.clone());
@@ -123,6 +97,28 @@ impl Watch for PrefixWatch {
         ChangeIndex(self.created_at)
     }
     async fn next(&mut self) -> Result<WatchEvent, WatchEnded> {
-        self.next_event().await
+        loop {
+            sleep_until(self.next_query_at).await;
+            self.next_query_at = boottime() + QUERY_INTERVAL_MIN;
+            // With index 0, a query would return immediately.
+            let request = prefix_query(&self.client, &self.layout)
+                .with(format!("index={}", self.index.max(1)))
+                .with(format!("wait={}s", WAIT.as_secs()));
+            let (index, entries) =
+                list(&self.client, &request, boottime() + RESPONSE_TIMEOUT).await?;
+            if index < self.index {
+                return Err(WatchEnded::WentBack {
+                    index: ChangeIndex(index),
+                });
+            }
+            if index > self.index {
+                let can_wait = self.only_positions_changed(&entries);
+                (self.index, self.entries) = (index, entries);
+                return Ok(WatchEvent {
+                    index: ChangeIndex(index),
+                    can_wait,
+                });
+            }
+        }
     }
 }

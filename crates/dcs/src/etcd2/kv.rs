@@ -55,10 +55,7 @@ impl Etcd2 {
             _ => {}
         }
         let lease = lease.ok_or(DcsError::LeaseExpired)?;
-        let ttl_s = self
-            .key_ttl_s(lease, deadline)
-            .await?
-            .ok_or(DcsError::LeaseExpired)?;
+        let ttl_s = self.live_ttl_s(lease, deadline).await?;
         match write {
             DcsWrite::ClaimInitialize => self.claim_initialize(lease, ttl_s, deadline).await,
             DcsWrite::FinishInitialize(id) => {

@@ -113,10 +113,7 @@ impl Etcd2 {
         sync: RevisionGuard,
         deadline: Instant,
     ) -> DcsResult<()> {
-        let ttl_s = self
-            .key_ttl_s(lease, deadline)
-            .await?
-            .ok_or(DcsError::LeaseExpired)?;
+        let ttl_s = self.live_ttl_s(lease, deadline).await?;
         let (key, me) = (self.layout.key("leader"), self.layout.me().as_str());
         let create = Request::put(&key, me, Some(ttl_s), Guard::Absent);
         let last_request_unconfirmed = self

@@ -114,6 +114,12 @@ impl DcsLeases for Etcd2 {
 }
 
 impl Etcd2 {
+    /// The TTL of the keys of a lease that must still exist.
+    pub(super) async fn live_ttl_s(&self, lease: LeaseId, deadline: Instant) -> DcsResult<u64> {
+        let ttl_s = self.key_ttl_s(lease, deadline).await?;
+        ttl_s.ok_or(DcsError::LeaseExpired)
+    }
+
     /// The leader key alone proves leadership. A slow renewal of the member key is not awaited,
     /// because the kernel detects a missing member key independently.
     async fn renew_both(&self, lease: LeaseId, deadline: Instant) -> DcsResult<Instant> {
@@ -263,10 +269,7 @@ impl Etcd2 {
         deadline: Instant,
     ) -> DcsResult<()> {
         let key = self.layout.my_member();
-        let ttl_s = self
-            .key_ttl_s(lease, deadline)
-            .await?
-            .ok_or(DcsError::LeaseExpired)?;
+        let ttl_s = self.live_ttl_s(lease, deadline).await?;
         let tag = self.leases.tag(lease).ok_or(DcsError::LeaseExpired)?;
         let value = tag.add_to(document);
         let put = |modified: i64| Request::put(&key, &value, Some(ttl_s), Guard::At(modified));
@@ -305,10 +308,7 @@ impl Etcd2 {
         prove_leader: bool,
         deadline: Instant,
     ) -> DcsResult<()> {
-        let ttl_s = self
-            .key_ttl_s(to, deadline)
-            .await?
-            .ok_or(DcsError::LeaseExpired)?;
+        let ttl_s = self.live_ttl_s(to, deadline).await?;
         let _ = self.key_ttl_s(from, deadline).await?;
         let leader_key = self.layout.key("leader");
         let next_step = |current: &CurrentKeys<'_>| match current

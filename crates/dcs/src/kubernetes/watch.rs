@@ -122,25 +122,6 @@ impl Stream {
 }
 
 impl ObjectWatch {
-    async fn next_event(&mut self) -> Result<WatchEvent, WatchEnded> {
-        loop {
-            if let Some(event) = self.unreported_change()? {
-                return Ok(event);
-            }
-            let [state, pods] = &mut self.streams;
-            let line = tokio::select! {
-                biased;
-                line = state.next_line() => Some(line?),
-                line = pods.next_line() => Some(line?),
-                () = sleep_until(self.check_at) => None,
-            };
-            match line {
-                Some((kind, line)) => self.apply(kind, &line)?,
-                None => self.check_progress()?,
-            }
-        }
-    }
-
     fn apply(&mut self, kind: Kind, line: &[u8]) -> Result<(), WatchEnded> {
         let invalid = || WatchEnded::Broken(err!("invalid event: {}", excerpt(line)));
         let event: Value = serde_json::from_slice(line).map_err(|_| invalid())?;
@@ -217,6 +198,21 @@ impl Watch for ObjectWatch {
         self.created_at
     }
     async fn next(&mut self) -> Result<WatchEvent, WatchEnded> {
-        self.next_event().await
+        loop {
+            if let Some(event) = self.unreported_change()? {
+                return Ok(event);
+            }
+            let [state, pods] = &mut self.streams;
+            let line = tokio::select! {
+                biased;
+                line = state.next_line() => Some(line?),
+                line = pods.next_line() => Some(line?),
+                () = sleep_until(self.check_at) => None,
+            };
+            match line {
+                Some((kind, line)) => self.apply(kind, &line)?,
+                None => self.check_progress()?,
+            }
+        }
     }
 }
