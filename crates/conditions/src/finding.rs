@@ -1,7 +1,7 @@
 //! What a check has found, before an actor publishes it as a condition.
 
 use crate::Kind;
-use pgherd_types::Error;
+use pgherd_types::{Error, Result};
 use tokio::sync::watch;
 
 #[derive(Clone, PartialEq, Eq, Debug)]
@@ -37,6 +37,10 @@ impl FindingSet {
     pub fn set(&self, kind: &'static Kind, subject: &str, error: Option<Error>) {
         let found = error.map(|error| Finding::new(kind, subject, error));
         self.replace(&|it| it.concerns(kind, subject), found.as_slice());
+    }
+
+    pub fn record<T>(&self, kind: &'static Kind, subject: &str, result: Result<T>) {
+        self.set(kind, subject, result.err());
     }
 
     pub fn clear(&self, kind: &'static Kind, subject: &str) {

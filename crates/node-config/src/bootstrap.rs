@@ -5,7 +5,7 @@ use super::error::SettingsError;
 use super::secret::Secret;
 use super::section::Section;
 use pgherd_dynamic_config::{DynamicConfig, oversized_section, read as read_config};
-use pgherd_postgres::{BackupSource, BootstrapMethod, command_words};
+use pgherd_postgres::{BackupSource, BootstrapMethod, INITDB_FORBIDDEN, command_words};
 use serde_json::Value;
 
 /// A role to create in a new cluster.
@@ -39,16 +39,6 @@ pub struct Bootstrap {
 
 /// Options of initdb that the agent sets itself.
 const INITDB_OWN: &[&str] = &["username"];
-/// Options with which initdb does not create a usable cluster.
-const INITDB_FORBIDDEN: &[&str] = &[
-    "pgdata",
-    "nosync",
-    "no-sync",
-    "pwfile",
-    "pwprompt",
-    "sync-only",
-    "version",
-];
 /// The error for a command line that cannot be split into words.
 pub const UNUSABLE_COMMAND: &str =
     "the command is empty, or has an unterminated quote or a trailing backslash";

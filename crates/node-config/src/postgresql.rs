@@ -9,7 +9,9 @@ use super::section::Section;
 use super::server_files::{self, ServerFiles};
 use super::{identity, managed_tls, paths};
 use pgherd_dynamic_config::{CallbackCommands, LocalScripts, Overlay, RoleClass, socket_warning};
-use pgherd_postgres::{ManagedTls, ReplicaMethod, VERSION_PLACEHOLDER, command_words};
+use pgherd_postgres::{
+    ManagedTls, REWIND_FORBIDDEN, ReplicaMethod, VERSION_PLACEHOLDER, command_words,
+};
 use pgherd_types::{CallbackAction, Error, HostPort, LocalPolicy};
 use std::collections::BTreeMap;
 use std::path::PathBuf;
@@ -114,20 +116,6 @@ const BASEBACKUP_OWN: &[&str] = &[
     "password",
 ];
 
-/// Options of pg_rewind that the agent sets itself, or that would change what it does.
-const REWIND_OWN: &[&str] = &[
-    "target-pgdata",
-    "source-pgdata",
-    "source-server",
-    "write-recovery-conf",
-    "dry-run",
-    "restore-target-wal",
-    "config-file",
-    "no-ensure-shutdown",
-    "version",
-    "help",
-];
-
 /// Connection parameters for PostgreSQL's utilities and for standbys. The agent's connections to
 /// the local server do not use them.
 const CONNECTION_KEYWORDS: &[&str] = &[
@@ -189,7 +177,7 @@ pub fn read(section: Section) -> Result<Postgresql, SettingsError> {
         basebackup: options(&section, "basebackup", BASEBACKUP_OWN)?,
         replica_methods: replica_methods(&section, &create_replica_methods)?,
         create_replica_methods,
-        rewind_options: options(&section, "rewind", REWIND_OWN)?,
+        rewind_options: options(&section, "rewind", &REWIND_FORBIDDEN)?,
         policy: LocalPolicy {
             use_pg_rewind: section.flag("use_pg_rewind")?,
             replace_on_failure: section.flag("remove_data_directory_on_rewind_failure")?,

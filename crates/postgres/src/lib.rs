@@ -48,6 +48,8 @@ pub use operations::bootstrap::bootstrap;
 pub use operations::clone::{clone_by_basebackup, clone_from, restore};
 pub use operations::copy_slots::{check_slot_copy, copy as copy_slots};
 pub use operations::follow::follow;
+pub use operations::initdb::INITDB_FORBIDDEN;
+pub use operations::pg_rewind::REWIND_FORBIDDEN;
 pub use operations::promote::{forget_promotion, pre_promote, promote, promotion_is_unfinished};
 pub use operations::rewind::rewind;
 pub use operations::roles::complete as complete_roles;

@@ -496,11 +496,12 @@ pub fn find_wal_end(server: &Postgres, control: &ControlData) {
         let extent = wal_end::wal_extent(&server.options, &control, end)?;
         Ok(WalEnd { end, extent })
     });
-    let failure = end
+    let result = end
         .as_ref()
-        .context("could not determine the end of WAL on this former primary")
-        .err();
-    server.conditions.set(&WAL_END_UNKNOWN, "primary", failure);
+        .context("could not determine the end of WAL on this former primary");
+    server
+        .conditions
+        .record(&WAL_END_UNKNOWN, "primary", result);
     server.findings.wal_end.set(control, end.ok(), boottime());
 }
 

@@ -9,6 +9,7 @@ use pgherd_postgres::process::control::OperationControl;
 use pgherd_postgres::process::error::Outcome;
 use pgherd_postgres::server::Postgres;
 use pgherd_postgres::server::control_data::major_version;
+use pgherd_postgres::server::files::readable_entries;
 use pgherd_postgres::server::programs::ProgramOutput;
 use pgherd_postgres::server::session::own_address;
 use pgherd_postgres::server::session_defaults::{as_options, of_tools};
@@ -219,12 +220,7 @@ impl Tools<'_> {
 
 /// `pg_upgrade` only names the files that contain the cause, and they are removed afterwards.
 fn collect_reports(dir: &Path, details: &mut Vec<String>) {
-    for path in fs::read_dir(dir)
-        .into_iter()
-        .flatten()
-        .flatten()
-        .map(|it| it.path())
-    {
+    for path in readable_entries(dir).map(|it| it.path()) {
         let is_report = path.extension().is_some_and(|it| it == "txt");
         if path.is_dir() {
             collect_reports(&path, details);

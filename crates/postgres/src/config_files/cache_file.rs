@@ -48,10 +48,8 @@ pub(crate) fn dynamic(options: &PostgresOptions) -> DynamicConfig {
 pub(crate) fn write(server: &Postgres) {
     let path = server.options.data_dir.join(NAME);
     let written = ConfigPaths::of(server).write_if_changed(server, &path, &server.dynamic().text);
-    let failure = written
-        .context("could not cache the dynamic configuration for the next start")
-        .err();
-    server.conditions.set(&FILE_NOT_WRITTEN, NAME, failure);
+    let result = written.context("could not cache the dynamic configuration for the next start");
+    server.conditions.record(&FILE_NOT_WRITTEN, NAME, result);
 }
 
 #[cfg(test)]

@@ -44,11 +44,9 @@ impl Postgres {
             log::info!("issued a new TLS certificate for PostgreSQL");
             self.reload();
         }
-        let failure = written
-            .context("could not renew the TLS certificate of PostgreSQL")
-            .err();
+        let result = written.context("could not renew the TLS certificate of PostgreSQL");
         self.conditions
-            .set(&FILE_NOT_WRITTEN, "certificate", failure);
+            .record(&FILE_NOT_WRITTEN, "certificate", result);
     }
 }
 

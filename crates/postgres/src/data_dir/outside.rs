@@ -422,10 +422,8 @@ pub fn save(options: &PostgresOptions, findings: &FindingSet) {
     let written = serde_json::to_string(&record)
         .tried(|| "serialize the WAL and tablespace locations".to_owned())
         .and_then(|text| write_private(&file(options), &text, options.run_as));
-    let failure = written
-        .context("could not record the WAL and tablespace locations")
-        .err();
-    findings.set(&FILE_NOT_WRITTEN, "locations", failure);
+    let result = written.context("could not record the WAL and tablespace locations");
+    findings.record(&FILE_NOT_WRITTEN, "locations", result);
 }
 
 /// The system identifier, which is the first field of the control file.

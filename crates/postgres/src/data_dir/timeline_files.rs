@@ -8,6 +8,7 @@ use crate::data_dir::removal::remove_entry;
 use crate::process::error::Outcome;
 use crate::server::Postgres;
 use crate::server::file_modes::write_server_file;
+use crate::server::files::readable_entries;
 use pgherd_types::{ControlData, HistoryRow, Lsn, Timeline, bail};
 use std::collections::BTreeSet;
 use std::fs;
@@ -31,10 +32,7 @@ fn is_placeholder(path: &Path) -> bool {
 
 /// The timelines that have a history file.
 fn numbers(data_dir: &Path) -> BTreeSet<u32> {
-    let entries = fs::read_dir(data_dir.join("pg_wal"))
-        .into_iter()
-        .flatten()
-        .flatten();
+    let entries = readable_entries(data_dir.join("pg_wal"));
     let number = |entry: fs::DirEntry| {
         let name = entry.file_name();
         let digits = name
@@ -166,10 +164,7 @@ pub(crate) fn forget_diverged(data_dir: &Path, control: &ControlData) -> Outcome
 
 /// The newer timelines of which this standby has the history file, but no WAL.
 pub(crate) fn without_wal(data_dir: &Path, control: &ControlData) -> Vec<Timeline> {
-    let entries = fs::read_dir(data_dir.join("pg_wal"))
-        .into_iter()
-        .flatten()
-        .flatten();
+    let entries = readable_entries(data_dir.join("pg_wal"));
     let names: Vec<_> = entries
         .map(|it| it.file_name().to_string_lossy().into_owned())
         .collect();

@@ -87,12 +87,10 @@ pub(crate) async fn explain(
     let (reader, is_streaming, upstream_host) = (server.clone(), running.streaming, host.clone());
     let read = spawn_blocking(move || {
         let stored = passfile::for_replication(&reader, &upstream_host, port);
-        let failure = stored
-            .context("could not store the password for streaming")
-            .err();
+        let result = stored.context("could not store the password for streaming");
         reader
             .conditions
-            .set(&FILE_NOT_WRITTEN, PASSWORD_FILE, failure);
+            .record(&FILE_NOT_WRITTEN, PASSWORD_FILE, result);
         if is_streaming {
             reader.findings.stream_failure.reset(&reader);
             return None;

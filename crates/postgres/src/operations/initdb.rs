@@ -12,7 +12,7 @@ use std::path::Path;
 use std::process::Command;
 
 /// Only pgherd sets these options.
-const FORBIDDEN: [&str; 7] = [
+pub const INITDB_FORBIDDEN: [&str; 7] = [
     "pgdata",
     "nosync",
     "no-sync",
@@ -34,7 +34,7 @@ pub(crate) fn run(
     let forbidden = options
         .initdb
         .iter()
-        .find(|(name, _)| FORBIDDEN.contains(&name.as_str()));
+        .find(|(name, _)| INITDB_FORBIDDEN.contains(&name.as_str()));
     if let Some((name, _)) = forbidden {
         bail!(
             "option {name} is not allowed in bootstrap.initdb",

@@ -22,7 +22,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 /// Options that only pgherd sets, or with which pg_rewind would not rewind.
-const FORBIDDEN: [&str; 10] = [
+pub const REWIND_FORBIDDEN: [&str; 10] = [
     "target-pgdata",
     "source-pgdata",
     "source-server",
@@ -304,7 +304,7 @@ fn missing_segment(messages: &str) -> Option<String> {
 /// The user's options without the forbidden ones.
 fn user_options(options: &[(String, Option<String>)]) -> Vec<String> {
     let is_allowed = |(name, _): &&(String, Option<String>)| {
-        let is_forbidden = FORBIDDEN.contains(&name.as_str());
+        let is_forbidden = REWIND_FORBIDDEN.contains(&name.as_str());
         if is_forbidden {
             log_warning!(
                 "ignoring option {name} of postgresql.rewind, which is not allowed",

@@ -2,16 +2,14 @@
 
 use crate::process::error::Outcome;
 use crate::server::files;
+use crate::server::files::readable_entries;
 use std::fs;
 use std::path::{Path, PathBuf};
 
 /// The sorted names of the existing files with the status `.ready`.
 pub(crate) fn ready(data_dir: &Path) -> Vec<String> {
     let wal = data_dir.join("pg_wal");
-    let entries = fs::read_dir(wal.join("archive_status"))
-        .into_iter()
-        .flatten()
-        .flatten();
+    let entries = readable_entries(wal.join("archive_status"));
     let name = |entry: fs::DirEntry| {
         Some(
             entry

@@ -61,6 +61,11 @@ pub(crate) fn make_unreadable(path: &Path) {
     std::os::unix::fs::symlink(path, path).unwrap();
 }
 
+/// Yields nothing for a directory that is missing or unreadable.
+pub fn readable_entries(dir: impl AsRef<Path>) -> impl Iterator<Item = fs::DirEntry> {
+    fs::read_dir(dir).into_iter().flatten().flatten()
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;

@@ -77,9 +77,7 @@ pub async fn align(
     if let Some(comparison) = target.compare.clone() {
         let server = server.clone();
         let response = spawn_blocking(move || leader::query_slots(&server, &comparison)).await;
-        let response = response
-            .map_err(Error::new)
-            .and_then(|response| response.map_err(Error::from));
+        let response = response.and_then(|response| response.map_err(Error::from));
         match response {
             Ok(slots) => report.leader = Some(slots),
             Err(cause) => log::info!("could not query the leader's slots: {cause}"),
@@ -253,7 +251,7 @@ async fn update_managed(
 ) -> Result<()> {
     let server = server.clone();
     let done = spawn_blocking(move || work(&server)).await;
-    done.map_err(Error::new)?.map_err(Error::from)
+    done?.map_err(Error::from)
 }
 
 /// Does the slot already exist, or is it already gone? The next observation shows the current

@@ -6,6 +6,7 @@
 
 use super::state_file;
 use crate::server::control_data::major_version;
+use crate::server::files::readable_entries;
 use pgherd_types::{Error, err};
 use std::collections::BTreeMap;
 use std::fs;
@@ -49,11 +50,7 @@ pub(crate) fn raise(dir: &Path, parameters: &mut BTreeMap<String, String>) -> Ve
 /// The number of slots, and the name of a logical one.
 fn found(dir: &Path) -> (usize, Option<String>) {
     let (mut count, mut logical) = (0, None);
-    for slot in fs::read_dir(dir.join("pg_replslot"))
-        .into_iter()
-        .flatten()
-        .flatten()
-    {
+    for slot in readable_entries(dir.join("pg_replslot")) {
         let name = slot.file_name().to_string_lossy().into_owned();
         // PostgreSQL itself removes a slot that it was creating or dropping when it died.
         let Ok(state) = fs::read(slot.path().join("state")) else {

@@ -4,9 +4,9 @@
 use super::slot_files;
 use crate::process::error::Outcome;
 use crate::server::Postgres;
+use crate::server::files::readable_entries;
 use crate::sql::slot_queries::DIRECTORY;
 use pgherd_types::Lsn;
-use std::fs;
 
 /// A snapshot from the leader.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -28,10 +28,7 @@ impl Snapshot {
 
 /// Is there a snapshot between these positions?
 pub(crate) fn is_saved(server: &Postgres, from: Lsn, to: Lsn) -> bool {
-    let files = fs::read_dir(server.options.data_dir.join(DIRECTORY))
-        .into_iter()
-        .flatten()
-        .flatten();
+    let files = readable_entries(server.options.data_dir.join(DIRECTORY));
     let mut positions = files.filter_map(|file| position(file.file_name().to_str()?));
     positions.any(|position| from <= position && position <= to)
 }
