@@ -103,7 +103,7 @@ struct Surveyed {
 
 impl Duty {
     fn of(status: &NodeStatus) -> Self {
-        let restore = status.cluster.as_ref().and_then(|(it, _)| it.restore());
+        let restore = status.cluster().and_then(|it| it.restore());
         if status.settings.standby_cluster.is_some()
             || restore.is_some_and(|it| it.phase.pauses_writes())
         {
@@ -131,9 +131,8 @@ fn is_running(status: &NodeStatus) -> bool {
 
 fn has_primary(status: &NodeStatus) -> bool {
     status
-        .cluster
-        .as_ref()
-        .is_some_and(|(it, _)| it.running_primary().is_some())
+        .cluster()
+        .is_some_and(|it| it.running_primary().is_some())
 }
 
 fn leaders_label(status: &NodeStatus) -> Option<String> {
@@ -306,10 +305,7 @@ impl BackupKeeper {
     /// The retention that applies, or why nothing may be expired.
     fn expiry(&self) -> Result<Expiry> {
         let status = self.status.load();
-        let (cluster, _) = status
-            .cluster
-            .as_ref()
-            .ok_or("the DCS has not been read yet")?;
+        let cluster = status.cluster().ok_or("the DCS has not been read yet")?;
         if active_restore(cluster).is_some() {
             bail!(
                 "a restore is in progress, and may need the oldest backup",

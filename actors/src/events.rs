@@ -140,10 +140,7 @@ fn time(at: WallTime) -> String {
 }
 
 fn term(status: &NodeStatus) -> u32 {
-    let of_cluster = status
-        .cluster
-        .as_ref()
-        .and_then(|(cluster, _)| cluster.latest_timeline());
+    let of_cluster = status.cluster().and_then(|it| it.latest_timeline());
     of_cluster
         .max(status.timeline)
         .map_or(0, |timeline| timeline.0)

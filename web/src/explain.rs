@@ -43,10 +43,7 @@ async fn of_leader(
     status: &NodeStatus,
     requests: &SharedRequests,
 ) -> Result<Explanation, Response> {
-    let leader = status
-        .cluster
-        .as_ref()
-        .and_then(|(it, _)| it.leader.as_ref());
+    let leader = status.cluster().and_then(|it| it.leader.as_ref());
     let store = crate::store::status(requests);
     let obstacle = store.and_then(|store| election_obstacle(&store, leader?.name.as_str()));
     Ok(with_obstacle(
@@ -66,11 +63,7 @@ async fn of_site(
     status: &NodeStatus,
     requests: &SharedRequests,
 ) -> Result<Explanation, Response> {
-    let Some((cluster, _)) = status
-        .cluster
-        .as_ref()
-        .filter(|_| status.dcs_lost_since.is_none())
-    else {
+    let Some(cluster) = status.cluster().filter(|_| status.dcs_lost_since.is_none()) else {
         let text = err!(
             "{} is unreachable",
             status.store,

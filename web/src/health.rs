@@ -176,10 +176,7 @@ fn is_paused_primary(status: &NodeStatus, now: Instant) -> bool {
 
 /// The same for a standby leader that held the leader lock at the last read from the DCS.
 fn is_paused_standby_leader(status: &NodeStatus, now: Instant) -> bool {
-    let led = status
-        .cluster
-        .as_ref()
-        .and_then(|(cluster, _)| cluster.leader.as_ref());
+    let led = status.cluster().and_then(|it| it.leader.as_ref());
     let follows = server(status, now).is_some_and(|server| server.in_recovery);
     let led = led.is_some_and(|leader| leader.name == status.name);
     status.settings.pause && dcs_unavailable(status) && is_standby_cluster(status) && follows && led
@@ -209,10 +206,7 @@ pub fn dcs_unavailable(status: &NodeStatus) -> bool {
 
 /// `sync_standby` or `quorum_standby`. `None` while the DCS is unreachable.
 pub fn standing(status: &NodeStatus) -> Option<&'static str> {
-    let (cluster, _) = status
-        .cluster
-        .as_ref()
-        .filter(|_| !dcs_unavailable(status))?;
+    let cluster = status.cluster().filter(|_| !dcs_unavailable(status))?;
     synchronous::standing(cluster, status.settings.sync_mode(), &status.name)
 }
 

@@ -261,7 +261,7 @@ pub(crate) async fn check_access(
         Operation::Store => return Ok(()),
         // must work when the cluster is not known
         Operation::Failsafe => Members::Ignore,
-        _ => Members::Count(status.cluster.as_ref().map(|(cluster, _)| &**cluster)),
+        _ => Members::Count(status.cluster()),
     };
     let verdict = state.access.load_full().check(caller, members).await;
     verdict.map_err(|denied| plain_http::without_prompt(denied, request))

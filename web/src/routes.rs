@@ -130,10 +130,7 @@ fn config(status: &NodeStatus) -> Response {
 
 /// The members that a primary contacts when it loses the DCS.
 fn failsafe(status: &NodeStatus) -> Response {
-    let members = status
-        .cluster
-        .as_ref()
-        .and_then(|(cluster, _)| cluster.failsafe.as_ref());
+    let members = status.cluster().and_then(|it| it.failsafe.as_ref());
     match members.filter(|_| status.settings.failsafe_mode) {
         Some(members) => Response::json(StatusCode::OK, &FailsafeMembers(members.clone())),
         None => Response::error(

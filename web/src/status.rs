@@ -79,10 +79,7 @@ impl Cached {
 /// PostgreSQL is recent.
 fn static_fields(status: &NodeStatus, now: Instant) -> Status {
     let server = server(status, now);
-    let has_leader = status
-        .cluster
-        .as_ref()
-        .is_some_and(|(cluster, _)| cluster.leader.is_some());
+    let has_leader = status.cluster().is_some_and(|it| it.leader.is_some());
     Status {
         state: Field::Valid(state(status, server).to_owned()),
         role: Field::Valid(role(status, server).as_str().to_owned()),

@@ -184,10 +184,7 @@ fn warn_about(text: &str, cluster: &Cluster) {
 async fn await_change(access: &Access, seen: Option<Revision>) {
     let unchanged = || {
         let status = access.status.load();
-        let key = status
-            .cluster
-            .as_ref()
-            .and_then(|(cluster, _)| cluster.config.as_ref());
+        let key = status.cluster().and_then(|it| it.config.as_ref());
         !key.is_some_and(|key| key.mod_revision.is_written_after(seen))
     };
     let change = async {

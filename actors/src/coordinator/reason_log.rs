@@ -46,10 +46,7 @@ pub(super) fn is_planned_election(status: &NodeStatus) -> bool {
     let is_planned = |loss: &LeaderLoss| {
         loss.cause.is_planned() && status.turned_at < loss.noticed_at + DURATION_MAX
     };
-    status
-        .cluster
-        .as_ref()
-        .is_some_and(|(it, _)| it.leader.is_none())
+    status.cluster().is_some_and(|it| it.leader.is_none())
         && status.leader_loss.as_ref().is_some_and(is_planned)
 }
 

@@ -117,6 +117,10 @@ pub struct NodeStatus {
 }
 
 impl NodeStatus {
+    pub fn cluster(&self) -> Option<&Cluster> {
+        self.cluster.as_ref().map(|(cluster, _)| &**cluster)
+    }
+
     /// The summary of this node's promotion, until it has been read back from the DCS.
     pub fn unstored_failover(&self) -> Option<&FailoverSummary> {
         let (cluster, _) = self.cluster.as_ref()?;

@@ -113,9 +113,8 @@ fn reason(
     }
     let id = status.reason.id.as_str();
     let has_no_leader = status
-        .cluster
-        .as_ref()
-        .is_some_and(|(cluster, _)| cluster.leader.is_none() && !cluster.is_reverting());
+        .cluster()
+        .is_some_and(|it| it.leader.is_none() && !it.is_reverting());
     if id == "ShuttingDown" {
         happened.push(Happening::new("agent.stopping", json!({})));
     } else if has_no_leader

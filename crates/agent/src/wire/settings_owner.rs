@@ -71,10 +71,7 @@ impl PublishedCertificates {
     /// True if the member key in the DCS contains this fingerprint.
     fn contains(&self, fingerprint: &String) -> bool {
         let status = self.status.load();
-        let member = status
-            .cluster
-            .as_ref()
-            .and_then(|(cluster, _)| cluster.members.get(&status.name));
+        let member = status.cluster().and_then(|it| it.members.get(&status.name));
         member.is_some_and(|member| member.doc.certificates.contains(fingerprint))
     }
 }
